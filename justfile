@@ -51,6 +51,11 @@ bench NAME *ARGUMENTS:
 deny:
     cargo deny check licenses bans sources
 
+# Build the Debian package in target/debian. Requires cargo-deb and dpkg-dev.
+deb:
+    SKINK_BUILD_COMMIT=$(git describe --always --dirty || echo unknown) cargo build --profile dist
+    shell/packaging/build-deb target/dist/skink target/debian
+
 # Run everything that CI runs.
 ci:
     bash .ci/run

@@ -31,4 +31,4 @@ pub use auth::passwords::PasswordError;
 pub use config::ServerConfig;
 pub use net::tls::{Certificate, CertificateError, cryptography};
 pub use server::limits::{check_offline_memory, reserve_descriptors};
-pub use server::{Reloader, RunningServer, StartError, Stopper, start};
+pub use server::{Reloader, RunningServer, StartError, Stopper, start, start_reporting};

@@ -129,6 +129,15 @@ impl Reloader {
 /// # Errors
 /// The address or the data directory cannot be used.
 pub fn start(config: ServerConfig) -> Result<RunningServer, StartError> {
+    start_reporting(config, || {})
+}
+
+/// Like [`start`], but calls `on_waiting` before a replica that has no cluster yet waits, without a time limit, for
+/// the other members. The client port is then open, and answers with errors.
+///
+/// # Errors
+/// The address or the data directory cannot be used.
+pub fn start_reporting(config: ServerConfig, on_waiting: fn()) -> Result<RunningServer, StartError> {
     let started = Instant::now();
     let passwords = config.password_file.clone().map(Passwords::open).transpose()?;
     let tls = config.certificate.clone().map(Tls::open).transpose().map_err(Box::new)?;
@@ -153,6 +162,9 @@ pub fn start(config: ServerConfig) -> Result<RunningServer, StartError> {
     let may_wait = Replica::waits_for_others(&environment, &config.data, &replica_options);
     let bootstrap_listener =
         may_wait.then(|| BootstrapListener::open(&listener)).transpose().map_err(StartError::Thread)?;
+    if may_wait {
+        on_waiting();
+    }
     let replica = Replica::start(environment, &config.data, replica_options);
     bootstrap_listener.into_iter().for_each(BootstrapListener::close);
     let replica = Arc::new(replica?);

@@ -2,9 +2,10 @@
 
 use crate::client::ConnectArguments;
 use crate::dump::Format;
+use crate::environment::{self, Variables};
 use crate::settings::{NewMember, Parallelizer, Recovery, Settings};
 use clap::error::{ContextKind, ContextValue};
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use skink_replication::paxos::ReplicaId;
 use std::ffi::OsString;
 use std::num::NonZeroU32;
@@ -17,6 +18,25 @@ pub struct Cli {
     /// The subcommand to run.
     #[command(subcommand)]
     pub command: Command,
+}
+
+/// Returns the command line's definition, with its environment variables.
+pub fn definition() -> clap::Command {
+    let command = environment::bind(Cli::command());
+    // Only a package build sets the commit, so that a new commit causes no rebuild during development.
+    match option_env!("SKINK_BUILD_COMMIT") {
+        Some(commit) => command.version(&*format!("{} ({commit})", env!("CARGO_PKG_VERSION")).leak()),
+        None => command,
+    }
+}
+
+/// Parses the process's arguments, starting with the program's name, and its environment variables.
+///
+/// # Errors
+/// Fails if they are invalid, or if help or the version was requested.
+pub fn parse(arguments: &[OsString]) -> Result<(Command, Variables), clap::Error> {
+    let (matches, variables) = environment::parse(definition(), arguments).map_err(without_urls)?;
+    Ok((Cli::from_arg_matches(&matches)?.command, variables))
 }
 
 /// The subcommands of `skink`.
@@ -42,12 +62,23 @@ pub enum Command {
     Replica(ReplicaArguments),
     /// Run three replicas under load, kill two of them in turn, and check that no write is lost.
     Demo(DemoArguments),
+    /// Print a completion script for a command shell.
+    Completions {
+        /// The shell that will load the script.
+        shell: clap_complete::Shell,
+    },
+    /// Write the man pages to a directory.
+    ManPages {
+        /// The directory, created if it does not exist.
+        #[arg(value_name = "DIR")]
+        folder: PathBuf,
+    },
 }
 
 /// Arguments of `skink serve`.
 #[derive(Debug, Args)]
 pub struct ServeArguments {
-    /// TOML configuration file; flags override its settings
+    /// TOML configuration file; flags and environment variables override its settings
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
     /// Exit when stdin is closed, which means that the parent process has exited
@@ -84,6 +115,9 @@ pub struct StatusArguments {
     /// The servers, and how to authenticate.
     #[command(flatten)]
     pub connection: ConnectArguments,
+    /// Print the status as a JSON object; with --watch, one per line.
+    #[arg(long)]
+    pub json: bool,
     /// Refresh the status until Ctrl-C.
     #[arg(long)]
     pub watch: bool,
@@ -270,7 +304,7 @@ pub struct DemoArguments {
 }
 
 /// Removes URLs from a usage error, which would otherwise quote them with their passwords.
-pub fn without_urls(mut error: clap::Error) -> clap::Error {
+fn without_urls(mut error: clap::Error) -> clap::Error {
     for kind in [ContextKind::InvalidValue, ContextKind::InvalidArg, ContextKind::InvalidSubcommand] {
         if matches!(error.get(kind), Some(ContextValue::String(text)) if text.contains("://") || text.contains('@')) {
             error.insert(kind, ContextValue::String("<URL>".into()));
@@ -284,8 +318,8 @@ mod tests {
     use super::{Cli, Command, ReplicaCommand};
     use crate::client::ConnectArguments;
     use crate::settings::LogLevel;
+    use clap::Parser;
     use clap::error::ErrorKind;
-    use clap::{CommandFactory, Parser};
 
     fn parsed(line: &str) -> Result<Command, clap::Error> {
         Cli::try_parse_from(line.split(' ')).map(|cli| cli.command)
@@ -297,7 +331,7 @@ mod tests {
 
     #[test]
     fn clap_definition_is_valid() {
-        Cli::command().debug_assert();
+        super::definition().debug_assert();
     }
 
     #[test]

@@ -8,14 +8,14 @@
 //! `tracing_appender::non_blocking` does not fit: it bounds lines rather than bytes, cannot flush except by shutting
 //! down, and reports a failed shutdown on stdout, which may be the same blocked pipe.
 
-use crate::settings::LogLevel;
+use crate::settings::{LogFormat, LogLevel};
 use parking_lot::{Condvar, Mutex};
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind, IsTerminal, Write};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, mpsc};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::MakeWriter;
 
@@ -40,6 +40,7 @@ struct State {
 /// A bounded queue of lines, drained by a thread of its own.
 #[derive(Default)]
 pub struct LogQueue {
+    format: LogFormat,
     state: Mutex<State>,
     line_queued: Condvar,
     line_finished: Condvar,
@@ -51,8 +52,8 @@ impl LogQueue {
     ///
     /// # Errors
     /// The thread cannot be started.
-    pub fn start(output: impl Write + Send + 'static) -> io::Result<Arc<LogQueue>> {
-        let queue = Arc::new(LogQueue::default());
+    pub fn start(output: impl Write + Send + 'static, format: LogFormat) -> io::Result<Arc<LogQueue>> {
+        let queue = Arc::new(LogQueue { format, ..LogQueue::default() });
         let drained = Arc::clone(&queue);
         std::thread::Builder::new().name("stderr".into()).spawn(move || drained.drain_into(output))?;
         Ok(queue)
@@ -65,7 +66,7 @@ impl LogQueue {
 
     /// Queues the reason why the process exits, even if the queue is full.
     pub fn push_final(&self, text: String) {
-        self.push(text.into_bytes(), usize::MAX);
+        self.push(error_lines(self.format, text).into_bytes(), usize::MAX);
     }
 
     /// Waits until the lines queued so far are written, or the timeout passes.
@@ -139,21 +140,39 @@ fn write_line(output: &mut impl Write, mut line: &[u8]) -> io::Result<()> {
     Ok(())
 }
 
-/// Sends log events to `writer` as compact lines. The filter is `level` if given, then `RUST_LOG`, then `info`.
-pub fn subscribe(level: Option<LogLevel>, writer: impl for<'a> MakeWriter<'a> + Send + Sync + 'static) {
+/// Formats a fatal error or a panic, which is written at every log level. In JSON, it looks like any other event.
+pub fn error_lines(format: LogFormat, text: String) -> String {
+    match format {
+        LogFormat::Text => text,
+        LogFormat::Json => {
+            let timestamp = humantime::format_rfc3339_micros(SystemTime::now().max(SystemTime::UNIX_EPOCH));
+            let message = serde_json::Value::from(text.strip_prefix("error: ").unwrap_or(&text).trim_end());
+            format!("{{\"timestamp\":\"{timestamp}\",\"level\":\"ERROR\",\"message\":{message}}}\n")
+        }
+    }
+}
+
+/// Sends log events to `writer`, one per line. The filter is `level` if given, then `RUST_LOG`, then `info`.
+pub fn subscribe(
+    level: Option<LogLevel>,
+    format: LogFormat,
+    writer: impl for<'a> MakeWriter<'a> + Send + Sync + 'static,
+) {
     let filter = match level {
         Some(level) => EnvFilter::new(level.directive()),
         None => EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("info")),
     };
-    // This fails only if a subscriber is already installed, which then stays in use.
-    let _ = tracing_subscriber::fmt()
-        .compact()
-        .with_ansi(io::stderr().is_terminal())
+    let builder = tracing_subscriber::fmt()
         .with_writer(writer)
         // Otherwise a failed write would be reported on the same broken stderr, and panic.
         .log_internal_errors(false)
-        .with_env_filter(filter)
-        .try_init();
+        .with_env_filter(filter);
+    // This fails only if a subscriber is already installed, which then stays in use.
+    let _ = match format {
+        LogFormat::Text => builder.compact().with_ansi(io::stderr().is_terminal()).try_init(),
+        // The module's key, `target`, would collide with an event's field of that name.
+        LogFormat::Json => builder.json().flatten_event(true).with_target(false).try_init(),
+    };
 }
 
 /// Sends panic messages through the queue. The default hook would block on stderr, and the failed replica would never
@@ -167,7 +186,7 @@ pub fn capture_panics(queue: &Arc<LogQueue>) {
             text.push_str(&format!("stack backtrace:\n{backtrace}"));
         }
         // Panics get extra capacity, but still a bound: each connection can panic.
-        queue.push(text.into_bytes(), 2 * CAPACITY);
+        queue.push(error_lines(queue.format, text).into_bytes(), 2 * CAPACITY);
         // The panic may abort the process.
         queue.flush(FLUSH_TIMEOUT);
     }));
@@ -190,13 +209,28 @@ pub fn print_line(line: String) {
 
 #[cfg(test)]
 mod tests {
-    use super::{CAPACITY, Duration, LogQueue, Ordering, Write};
-    use std::io::Read;
+    use super::{CAPACITY, Duration, LogFormat, LogQueue, Ordering, Write};
+    use std::io::{BufRead, BufReader, Read};
+
+    #[test]
+    fn panic_is_one_json_line() {
+        let (reader, writer) = std::io::pipe().unwrap();
+        let previous = std::panic::take_hook();
+        super::capture_panics(&LogQueue::start(writer, LogFormat::Json).unwrap());
+        std::thread::spawn(|| panic!("first\n\"second\"")).join().unwrap_err();
+        std::panic::set_hook(previous);
+        let line = BufReader::new(reader).lines().next().unwrap().unwrap();
+        let event: serde_json::Value = serde_json::from_str(&line).unwrap();
+        assert!(
+            event["level"] == "ERROR" && event["message"].as_str().unwrap().contains("first\n\"second\""),
+            "{line}"
+        );
+    }
 
     #[test]
     fn blocked_output_drops_lines_but_keeps_final_message() {
         let (mut reader, writer) = std::io::pipe().unwrap();
-        let queue = LogQueue::start(writer).unwrap();
+        let queue = LogQueue::start(writer, LogFormat::Text).unwrap();
         let (line, lines) = ([b'x'; 1024], 3 * CAPACITY / 1024);
         (0..lines).for_each(|_| (&*queue).write_all(&line).unwrap());
         queue.push_final("the end".into());
@@ -212,7 +246,7 @@ mod tests {
     fn closed_output_counts_lines_as_dropped() {
         let (reader, writer) = std::io::pipe().unwrap();
         drop(reader);
-        let queue = LogQueue::start(writer).unwrap();
+        let queue = LogQueue::start(writer, LogFormat::Text).unwrap();
         (0..3).for_each(|_| (&*queue).write_all(b"line\n").unwrap());
         queue.flush(Duration::from_secs(60));
         assert_eq!(queue.dropped().load(Ordering::Relaxed), 3);

@@ -12,11 +12,13 @@ mod cli;
 mod client;
 mod demo;
 mod dump;
+mod environment;
 mod export;
 mod import;
 mod inspect;
 mod live;
 mod logging;
+mod manual;
 mod membership;
 mod numbers;
 mod ownership;
@@ -34,12 +36,16 @@ mod status;
 mod table;
 mod verify;
 
-use clap::Parser;
-use cli::{Cli, Command};
+use cli::Command;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    let command = Cli::try_parse().unwrap_or_else(|error| cli::without_urls(error).exit()).command;
+    let arguments: Vec<_> = std::env::args_os().collect();
+    let (command, variables) = match cli::parse(&arguments) {
+        Ok(parsed) => parsed,
+        Err(error) if error.use_stderr() && serve::asks_for_json(&arguments) => return serve::reject_in_json(&error),
+        Err(error) => error.exit(),
+    };
     // By default SIGXFSZ kills a process whose file reaches the size limit. With a handler the write fails, and the
     // error names the limit.
     if let Err(error) = signal_hook::flag::register(signal_hook::consts::SIGXFSZ, std::sync::Arc::default()) {
@@ -52,7 +58,7 @@ fn main() -> ExitCode {
         }
     }
     match command {
-        Command::Serve(arguments) => serve::run(*arguments),
+        Command::Serve(arguments) => serve::run(*arguments, &variables),
         Command::Shell(arguments) => report::conclude(shell::run(&arguments)),
         Command::Verify(arguments) => report::conclude(verify::run(&arguments)),
         Command::Inspect(arguments) => report::conclude(inspect::run(&arguments)),
@@ -62,5 +68,7 @@ fn main() -> ExitCode {
         Command::Status(arguments) => report::conclude(status::run(&arguments)),
         Command::Replica(arguments) => report::conclude(membership::run(&arguments)),
         Command::Demo(arguments) => report::conclude(demo::run(&arguments)),
+        Command::Completions { shell } => manual::completions(shell),
+        Command::ManPages { folder } => report::conclude(manual::man_pages(&folder)),
     }
 }

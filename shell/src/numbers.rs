@@ -1,4 +1,4 @@
-//! Human-readable number formatting.
+//! Number formatting, for people and for JSON readers.
 
 /// Formats a number with thousands separators.
 pub fn thousands(number: u64) -> String {
@@ -16,6 +16,16 @@ pub fn thousands(number: u64) -> String {
 /// Formats a duration in milliseconds, or in seconds from one second up.
 pub fn milliseconds(ms: u64) -> String {
     if ms < 1_000 { format!("{ms} ms") } else { format!("{:.1} s", ms as f64 / 1_000.0) }
+}
+
+/// Converts an integer to JSON. From 2^53 in magnitude it becomes a string, because readers such as JavaScript and jq
+/// would round the number (RFC 7493, section 2.2).
+pub fn json_integer(number: impl Into<i128>) -> serde_json::Value {
+    let number = number.into();
+    match i64::try_from(number) {
+        Ok(exact) if exact.unsigned_abs() < 1 << 53 => exact.into(),
+        _ => number.to_string().into(),
+    }
 }
 
 #[cfg(test)]

@@ -106,9 +106,14 @@ impl Recovery {
         ]
     }
 
+    /// Returns the name and value of each row that is meant for programs. A missing value is empty.
+    pub fn values(&self) -> impl Iterator<Item = (&'static str, &str)> {
+        FIELDS.into_iter().map(|name| (name, self.text(name)))
+    }
+
     /// Formats the progress as space-separated `name=value` fields, named as in `SHOW RECOVERY`.
     pub fn fields(&self) -> String {
-        let fields = FIELDS.iter().map(|name| format!("{name}={}", self.text(name).replace(' ', "-")));
+        let fields = self.values().map(|(name, text)| format!("{name}={}", text.replace(' ', "-")));
         fields.collect::<Vec<String>>().join(" ")
     }
 

@@ -10,16 +10,19 @@
 //! flushes the log first.
 
 mod signals;
+mod systemd;
 
 use crate::cli::ServeArguments;
+use crate::environment::Variables;
 use crate::logging::{self, FLUSH_TIMEOUT, LogQueue};
 use crate::report;
-use crate::settings::Checked;
+use crate::settings::{Checked, LogFormat};
 use signal_hook::iterator::Signals;
 use signals::SignalHandler;
 use skink_engine::error::Fault;
-use skink_server::{ServerConfig, StartError, start};
-use std::io;
+use skink_server::{ServerConfig, StartError, start_reporting};
+use std::ffi::OsString;
+use std::io::{self, Write};
 use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode};
 use std::sync::Arc;
@@ -53,15 +56,31 @@ enum ServeError {
 }
 
 /// Runs a server until it stops, and reports any start-up error or fatal fault.
-pub fn run(arguments: ServeArguments) -> ExitCode {
+pub fn run(arguments: ServeArguments, variables: &Variables) -> ExitCode {
     let signals = signals::catch_hangup().map_err(ServeError::Signals);
     skink_server::reserve_descriptors();
-    let log = match LogQueue::start(io::stderr()) {
+    let (format, checked) = arguments.settings.load(arguments.config.as_deref());
+    let log = match LogQueue::start(io::stderr(), format) {
         Ok(log) => log,
-        Err(error) => return report::conclude(Err(ServeError::Thread(error))),
+        Err(error) => {
+            return report_directly(format, report::error_text(&ServeError::Thread(error)), ExitCode::FAILURE);
+        }
     };
     logging::capture_panics(&log);
-    let code = signals.and_then(|signals| serve(arguments, signals, &log)).unwrap_or_else(|error| {
+    let code = match checked {
+        Ok(checked) => {
+            logging::subscribe(checked.log, format, Arc::clone(&log));
+            variables.summary().iter().for_each(|summary| tracing::info!("{summary}"));
+            variables.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+            signals.and_then(|signals| serve(checked, arguments.end_with_stdin, signals, &log))
+        }
+        Err(error) => {
+            let notes = variables.summary().into_iter().chain(variables.warnings.clone());
+            log.push_final(notes.fold(report::error_text(&error), |text, note| format!("{text}  note: {note}\n")));
+            Ok(ExitCode::from(EXIT_USAGE))
+        }
+    };
+    let code = code.unwrap_or_else(|error| {
         log.push_final(report::error_text(&error));
         ExitCode::FAILURE
     });
@@ -69,16 +88,36 @@ pub fn run(arguments: ServeArguments) -> ExitCode {
     code
 }
 
-fn serve(arguments: ServeArguments, signals: Signals, log: &Arc<LogQueue>) -> Result<ExitCode, ServeError> {
-    let Checked { config, log: level, warnings } = match arguments.settings.checked(arguments.config.as_deref()) {
-        Ok(checked) => checked,
-        Err(error) => {
-            log.push_final(report::error_text(&error));
-            return Ok(ExitCode::from(EXIT_USAGE));
-        }
-    };
-    logging::subscribe(level, Arc::clone(log));
-    if arguments.end_with_stdin {
+/// Returns whether a command line that could not be parsed is that of a server with JSON logs.
+pub fn asks_for_json(arguments: &[OsString]) -> bool {
+    let flag = arguments.iter().enumerate().find_map(|(at, argument)| match argument.to_str()? {
+        "--log-format" => arguments.get(at + 1).cloned(),
+        argument => argument.strip_prefix("--log-format=").map(OsString::from),
+    });
+    arguments.get(1).is_some_and(|command| command == "serve")
+        && flag.or_else(|| std::env::var_os("SKINK_LOG_FORMAT")).is_some_and(|format| format == "json")
+}
+
+/// Reports an invalid command line as a JSON log line.
+pub fn reject_in_json(error: &clap::Error) -> ExitCode {
+    report_directly(LogFormat::Json, error.to_string(), ExitCode::from(EXIT_USAGE))
+}
+
+/// Reports an error before there is a log queue.
+fn report_directly(format: LogFormat, text: String, code: ExitCode) -> ExitCode {
+    // If stderr is closed, there is nowhere to report that.
+    let _ = io::stderr().write_all(logging::error_lines(format, text).as_bytes());
+    code
+}
+
+fn serve(
+    checked: Checked,
+    ends_with_stdin: bool,
+    signals: Signals,
+    log: &Arc<LogQueue>,
+) -> Result<ExitCode, ServeError> {
+    let Checked { config, warnings, .. } = checked;
+    if ends_with_stdin {
         let log = Arc::clone(log);
         let builder = std::thread::Builder::new().name("stdin".into());
         builder.spawn(move || end_with_stdin(&log)).map_err(ServeError::Thread)?;
@@ -90,8 +129,10 @@ fn serve(arguments: ServeArguments, signals: Signals, log: &Arc<LogQueue>) -> Re
     let handler = SignalHandler::start(signals, Arc::clone(log)).map_err(ServeError::Signals)?;
     let data = config.data.display().to_string();
     let config = ServerConfig { log_lines_dropped: log.dropped(), ..config };
-    let server = start(config).map_err(|source| ServeError::Start { data: data.clone(), source })?;
+    let server = start_reporting(config, systemd::waiting_for_peers);
+    let server = server.map_err(|source| ServeError::Start { data: data.clone(), source })?;
     handler.on_started(&server);
+    systemd::listening(server.address());
     // A script that has seen the ready line can rely on the start-up messages being in the log.
     log.flush(FLUSH_TIMEOUT);
     let (version, address) = (env!("CARGO_PKG_VERSION"), server.address());

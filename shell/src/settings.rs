@@ -1,8 +1,8 @@
-//! Server settings, from flags and the configuration file. Flags take precedence.
+//! Server settings, from flags, environment variables and the configuration file, in that order of precedence.
 //!
 //! ```text
-//! flags (clap) ----.
-//! file (TOML) -----+--> Settings, all optional --> check --> ServerConfig and warnings
+//! flags and variables (clap) --.
+//! file (TOML) -----------------+--> Settings, all optional --> check --> ServerConfig and warnings
 //! ```
 //!
 //! One struct defines each setting's flag, its name in the file and its valid range.
@@ -93,6 +93,9 @@ pub struct Settings {
     /// Level of the log on stderr [default: RUST_LOG if set, otherwise info]
     #[arg(long, value_name = "LEVEL")]
     pub log: Option<LogLevel>,
+    /// Format of the log on stderr [default: text]
+    #[arg(long, value_name = "FORMAT")]
+    pub log_format: Option<LogFormat>,
     /// Cluster settings.
     #[command(flatten)]
     #[serde(default)]
@@ -166,6 +169,17 @@ pub enum LogLevel {
     Trace,
 }
 
+/// The format of the log.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum LogFormat {
+    /// Lines for people.
+    #[default]
+    Text,
+    /// One JSON object per line.
+    Json,
+}
+
 impl LogLevel {
     /// Returns the level as a `tracing` filter directive.
     pub fn directive(self) -> &'static str {
@@ -181,16 +195,18 @@ impl LogLevel {
 }
 
 impl Settings {
-    /// Fills in missing settings from `file`, if given, and validates the result.
+    /// Fills in missing settings from `file`, if given, and validates the result. Also returns the log format, which is
+    /// needed to report an error.
     ///
     /// # Errors
     /// Fails if the file is unreadable or invalid, or a setting is invalid or conflicts with another.
-    pub fn checked(self, file: Option<&Path>) -> Result<Checked, SettingsError> {
-        let settings = match file {
-            Some(path) => self.or(file::read(path)?),
+    pub fn load(self, file: Option<&Path>) -> (LogFormat, Result<Checked, SettingsError>) {
+        let settings = match file.map(file::read) {
+            Some(Ok(from_file)) => self.or(from_file),
+            Some(Err(error)) => return (self.log_format.or(error.log_format()).unwrap_or_default(), Err(error.into())),
             None => self,
         };
-        check::check(settings)
+        (settings.log_format.unwrap_or_default(), check::check(settings))
     }
 
     /// Fills in missing settings from `other`. The destructuring is exhaustive, so that no new setting is overlooked.
@@ -216,6 +232,7 @@ impl Settings {
             recovery,
             io_threads,
             log,
+            log_format,
             cluster,
         } = self;
         Settings {
@@ -239,6 +256,7 @@ impl Settings {
             recovery: recovery.or(other.recovery),
             io_threads: io_threads.or(other.io_threads),
             log: log.or(other.log),
+            log_format: log_format.or(other.log_format),
             cluster: cluster.or(other.cluster),
         }
     }

@@ -24,7 +24,7 @@ mod transaction;
 use crate::cli::ShellArguments;
 use crate::client::{AccessArguments, AccessError, ClientError, Connector, ServerList};
 use crate::logging;
-use crate::settings::LogLevel;
+use crate::settings::{LogFormat, LogLevel};
 use connection::Connection;
 use render::Mode;
 use script::Source;
@@ -124,7 +124,7 @@ pub fn run(arguments: &ShellArguments) -> Result<ExitCode, ShellError> {
     let config =
         ServerConfig { password_file, ..ServerConfig::new(data.clone(), SocketAddr::from((Ipv4Addr::LOCALHOST, 0))) };
     // Log only warnings and errors, to keep the session readable.
-    logging::subscribe(std::env::var_os("RUST_LOG").is_none().then_some(LogLevel::Warn), io::stderr);
+    logging::subscribe(std::env::var_os("RUST_LOG").is_none().then_some(LogLevel::Warn), LogFormat::Text, io::stderr);
     let server = start(config).map_err(|source| ShellError::Start { data: data.display().to_string(), source })?;
     let outcome = Connector::new(&ServerList::of(server.address().to_string()), &access)
         .map_err(ShellError::Access)

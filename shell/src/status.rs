@@ -1,8 +1,8 @@
 //! `skink status`: shows the state of each replica, once or continuously.
 //!
 //! ```text
-//! addresses, in order -> first server that answers -> SHOW REPLICAS, SHOW ALARMS -> a table, or lines for a piped
-//! --watch
+//! addresses, in order -> first server that answers -> SHOW REPLICAS, SHOW ALARMS -> a table, JSON, or lines for a
+//! piped --watch
 //! ```
 //!
 //! | exit code | meaning |
@@ -15,6 +15,8 @@
 //! With `--watch`, the last poll determines the exit code.
 
 mod alarms;
+mod identity;
+mod json;
 mod view;
 
 use crate::cli::StatusArguments;
@@ -120,10 +122,22 @@ struct Snapshot {
 }
 
 impl Snapshot {
-    fn exit_code(&self) -> ExitCode {
-        let is_healthy = self.alarms.is_empty() && self.replicas.iter().all(ReplicaRow::has_saved_all);
-        if is_healthy { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    fn is_healthy(&self) -> bool {
+        self.alarms.is_empty() && self.replicas.iter().all(ReplicaRow::has_saved_all)
     }
+
+    fn exit_code(&self) -> ExitCode {
+        if self.is_healthy() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    }
+}
+
+/// How a poll is shown.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Layout {
+    /// A table that is repainted in place.
+    Table,
+    Lines,
+    Json,
 }
 
 /// Prints the cluster's status.
@@ -133,7 +147,12 @@ impl Snapshot {
 pub fn run(arguments: &StatusArguments) -> Result<ExitCode, StatusError> {
     let mut servers = Servers { connector: arguments.connection.connector()?, connected: None };
     let outcome = if arguments.watch {
-        watch(&mut servers, Duration::from_millis(u64::from(arguments.interval_ms)))
+        let for_people = if io::stdout().is_terminal() { Layout::Table } else { Layout::Lines };
+        let layout = if arguments.json { Layout::Json } else { for_people };
+        watch(&mut servers, layout, Duration::from_millis(u64::from(arguments.interval_ms)))
+    } else if arguments.json {
+        let (text, code) = servers.poll(Layout::Json);
+        print(&text).map(|()| code)
     } else {
         match servers.snapshot() {
             Ok(snapshot) => print(&view::table(&snapshot)).map(|()| snapshot.exit_code()),
@@ -151,21 +170,16 @@ pub fn run(arguments: &StatusArguments) -> Result<ExitCode, StatusError> {
 }
 
 /// Polls and prints the status until a signal arrives.
-fn watch(servers: &mut Servers, interval: Duration) -> Result<ExitCode, StatusError> {
+fn watch(servers: &mut Servers, layout: Layout, interval: Duration) -> Result<ExitCode, StatusError> {
     let must_stop = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM] {
         signal_hook::flag::register(signal, Arc::clone(&must_stop)).map_err(StatusError::Signals)?;
     }
-    let in_terminal = io::stdout().is_terminal();
     let mut area = LiveArea::new(io::stdout());
     loop {
         let looked = Instant::now();
-        let (text, code) = match servers.snapshot() {
-            Ok(snapshot) if in_terminal => (view::table(&snapshot), snapshot.exit_code()),
-            Ok(snapshot) => (view::lines(&snapshot), snapshot.exit_code()),
-            Err(error) => (crate::sanitize::sanitize(&format!("{error}\n")), error.exit_code()),
-        };
-        if in_terminal {
+        let (text, code) = servers.poll(layout);
+        if layout == Layout::Table {
             area.paint(&text).map_err(StatusError::Output)?;
         } else {
             print(&text)?;
@@ -196,6 +210,21 @@ struct Servers {
 }
 
 impl Servers {
+    /// Returns the current status or the error as text, and the exit code.
+    fn poll(&mut self, layout: Layout) -> (String, ExitCode) {
+        let polled = self.snapshot();
+        let text = match (layout, &polled) {
+            (Layout::Json, _) => {
+                let servers = identity::ask_all(&self.connector, TIMEOUTS);
+                json::line(polled.as_ref().ok(), polled.as_ref().err().map(ToString::to_string), &servers)
+            }
+            (Layout::Table, Ok(snapshot)) => view::table(snapshot),
+            (Layout::Lines, Ok(snapshot)) => view::lines(snapshot),
+            (_, Err(error)) => crate::sanitize::sanitize(&format!("{error}\n")),
+        };
+        (text, polled.map_or_else(|error| error.exit_code(), |snapshot| snapshot.exit_code()))
+    }
+
     fn snapshot(&mut self) -> Result<Snapshot, NoAnswer> {
         // Reuse the last connection. If that fails, reconnect and try the addresses in order.
         if let Some((address, mut client)) = self.connected.take()

@@ -1,5 +1,6 @@
 //! The demo's servers: child processes of this binary that are killed when their handle is dropped.
 
+use crate::environment;
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufRead, BufReader, Read};
@@ -90,7 +91,12 @@ impl Server {
         let program = std::env::current_exe().map_err(process("finding the program of"))?;
         let stderr =
             OpenOptions::new().create(true).append(true).open(&place.log).map_err(process("opening the log of"))?;
-        let mut child = Command::new(program)
+        let mut command = Command::new(program);
+        // The user's variables describe a real server, such as its cluster and its passwords.
+        for name in environment::names() {
+            command.env_remove(name);
+        }
+        let mut child = command
             .args(["serve", "--end-with-stdin"])
             .arg("--data")
             .arg(&place.data)

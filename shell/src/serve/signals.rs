@@ -8,6 +8,7 @@
 //! The signal-hook crate delivers signals to a thread, so the handling code need not be async-signal-safe. The ctrlc
 //! crate cannot tell signals apart, and Tokio would need a runtime just for this.
 
+use super::systemd;
 use crate::logging::LogQueue;
 use nix::sys::signal::{SigSet, Signal};
 use parking_lot::Mutex;
@@ -105,6 +106,7 @@ fn stop(phase: &mut Phase, signal: i32, log: &LogQueue) {
     let code = match std::mem::replace(phase, Phase::Stopping) {
         Phase::Running(stopper, _) => {
             tracing::info!(signal, "stopping; a second signal exits at once");
+            systemd::stopping();
             return stopper.stop();
         }
         // Start-up may wait indefinitely for other replicas.

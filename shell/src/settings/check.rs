@@ -31,7 +31,9 @@ pub enum SettingsError {
     #[error(transparent)]
     File(#[from] FileError),
     /// No data directory was given.
-    #[error("no data directory given: pass --data DIR, or set data = \"DIR\" in the configuration file")]
+    #[error(
+        "no data directory given: pass --data DIR, set SKINK_DATA, or set data = \"DIR\" in the configuration file"
+    )]
     NoData,
     /// The recovery rate limit is too low.
     #[error("--recovery-rate-mb {0} is too low: use at least {MIN_RECOVERY_RATE_MB}, or 0 for no limit")]

@@ -10,7 +10,7 @@
 //!
 //! An unknown name is an error that gives the line and a suggestion, so that a misspelled setting is never ignored.
 
-use super::{Recovery, Settings};
+use super::{LogFormat, Recovery, Settings};
 use serde::de::{Deserialize, Deserializer, Error as _};
 use std::fs::File;
 use std::io::{self, Read};
@@ -52,7 +52,19 @@ pub enum FileError {
         message: String,
         /// A suggested fix, or empty.
         hint: String,
+        /// The log format, if the file sets one despite the error.
+        log_format: Option<LogFormat>,
     },
+}
+
+impl FileError {
+    /// Returns the log format that the invalid file asks for.
+    pub(super) fn log_format(&self) -> Option<LogFormat> {
+        match self {
+            FileError::Wrong { log_format, .. } => *log_format,
+            FileError::Unreadable { .. } | FileError::TooLong { .. } => None,
+        }
+    }
 }
 
 /// Reads settings from a file.
@@ -71,9 +83,15 @@ pub fn read(path: &Path) -> Result<Settings, FileError> {
         place: offset.map(|offset| format!(" in line {}", line_of(&bytes, offset))).unwrap_or_default(),
         message: message.to_string(),
         hint: hint(message).map(|hint| format!("; {hint}")).unwrap_or_default(),
+        log_format: String::from_utf8_lossy(&bytes).lines().find_map(log_format_in),
     };
     let text = std::str::from_utf8(&bytes).map_err(|error| wrong(Some(error.valid_up_to()), "it is not UTF-8"))?;
     toml::from_str(text).map_err(|error| wrong(error.span().map(|span| span.start), error.message()))
+}
+
+/// Returns the log format that one line sets.
+fn log_format_in(line: &str) -> Option<LogFormat> {
+    line.contains("log_format").then(|| toml::from_str::<Settings>(line).ok()?.log_format)?
 }
 
 /// Accepts both `recovery.mode = "speedy"`, as in `SHOW CONFIG`, and `recovery = "speedy"`, like the flag.

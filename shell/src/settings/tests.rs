@@ -10,6 +10,12 @@ use std::time::Duration;
 
 const LOCAL: &str = "1=127.0.0.1:7401,2=127.0.0.1:7402,3=localhost:7403";
 
+impl Settings {
+    pub(super) fn checked(self, file: Option<&Path>) -> Result<Checked, SettingsError> {
+        self.load(file).1
+    }
+}
+
 /// Parses `line` as the flags of `skink serve`, ignoring its first word.
 pub(super) fn flags(line: &str) -> Settings {
     let line = ["skink", "serve"].into_iter().chain(line.split_whitespace().skip(1));

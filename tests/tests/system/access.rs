@@ -1,7 +1,7 @@
 //! Client authentication, TLS and the monitoring endpoints.
 
 mod attacks;
-mod monitoring;
+pub mod monitoring;
 mod passwords;
 mod tls;
 

@@ -12,6 +12,8 @@ use tempfile::TempDir;
 fn start(folder: &Path, arguments: &[&str]) -> Child {
     let mut command = Command::new(binary::skink());
     command.arg("demo").args(arguments).env("TMPDIR", folder).env_remove("RUST_LOG").stdin(Stdio::null());
+    // The settings of the user's real server must not reach the demo's.
+    command.env("SKINK_CONFIG", "/nowhere/skink.toml").env("SKINK_PASSWORD_FILE", "/nowhere/password");
     command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
 }
 

@@ -11,6 +11,7 @@ mod export;
 mod faults;
 mod hostile;
 mod pace;
+mod packaging;
 mod redis_tools;
 mod shell;
 mod status;

@@ -1,6 +1,7 @@
 //! `skink status`, and server configuration through flags and the configuration file.
 
 use rustix::process::{Pid, Signal, kill_process};
+use serde_json::{Value, json};
 use skink_tests::cluster::{REPLICAS, wait_until};
 use skink_tests::server::{Ended, run};
 use skink_tests::{Cluster, Server, Watchdog, binary};
@@ -74,6 +75,42 @@ fn status_lists_replicas_and_fails_if_one_down() {
         cluster.restart(away);
         seen(0, &["3 of 3 replicas are serving"]);
     }
+}
+
+#[test]
+fn json_status_has_documented_shape() {
+    let _watchdog = Watchdog::minutes(5, "json_status_has_documented_shape");
+    let mut cluster = Cluster::start(&["--segments", "8", "--log-file-mb", "2", "--max-value-mb", "1"]);
+    let (addresses, peer) = (REPLICAS.map(|replica| cluster.addresses().client(replica)), cluster.addresses().peer(3));
+    let seen = |code: i32, is_right: fn(&Value) -> bool| {
+        let last = RefCell::new(Value::Null);
+        let look = || {
+            let ended = run(["status", "--json", "--connect", &addresses.join(",")]);
+            last.replace(serde_json::from_str(&ended.text).unwrap());
+            ended.code == Some(code) && is_right(&last.borrow())
+        };
+        wait_until("the expected status", look, || last.borrow().to_string());
+        last.into_inner()
+    };
+    let status = seen(0, |status| status["servers"][2]["replica"] == 3);
+    let third = &status["replicas"][2];
+    assert_eq!([&status["healthy"], &third["reachable"]], [true, true]);
+    let found = ["state", "client_address", "peer_address", "version"].map(|name| &third[name]);
+    assert_eq!(found, ["serving", &addresses[2], &peer, env!("CARGO_PKG_VERSION")]);
+    let reference = include_str!("../../../docs/reference/command-line.md");
+    for name in [&status, third, &status["servers"][0]].iter().flat_map(|it| it.as_object().unwrap().keys()) {
+        assert!(reference.contains(&format!("`{name}`")), "{name} is not documented");
+    }
+
+    (2..=3).for_each(|replica| cluster.kill9(replica));
+    let status = seen(1, |it| it["replicas"][2]["reachable"] == false && it["alarms"][0]["name"] == "no_quorum");
+    let third = &status["replicas"][2];
+    assert_eq!([&status["source"], &third["state"], &third["peer_address"]], [&addresses[0], "unreachable", &peer]);
+    assert!(status["healthy"] == false && third["version"].is_null() && status["servers"][2]["error"].is_string());
+
+    cluster.kill9(1);
+    let status = seen(3, |status| status["error"].is_string());
+    assert_eq!(json!([status["healthy"], status["source"], status["replicas"]]), json!([false, null, []]));
 }
 
 #[test]

@@ -84,10 +84,9 @@ fn hexadecimal(bytes: &[u8]) -> String {
     text
 }
 
-/// Formats an integer as JSON. From 2^53 in magnitude it becomes a string, because readers such as JavaScript and jq
-/// would round the number (RFC 7493, section 2.2).
+/// Formats an integer as JSON. From 2^53 in magnitude it becomes a string.
 pub fn json_integer(number: i64) -> String {
-    if number.unsigned_abs() < 1 << 53 { number.to_string() } else { format!("\"{number}\"") }
+    crate::numbers::json_integer(number).to_string()
 }
 
 /// Quotes and escapes `text` as a JSON string.

@@ -1,0 +1,98 @@
+# Tests for `promtool test rules`. Each lists all alerts that fire, so a rule that fires needlessly fails too.
+rule_files: [alerts.yml]
+tests:
+  - name: a healthy cluster survives a short restart
+    interval: 1m
+    input_series:
+      - {series: 'up{job="skink",instance="a"}', values: 1x10 0 1x60}
+      - {series: 'up{job="other",instance="x"}', values: 0x70}
+      - {series: 'process_start_time_seconds{job="other",instance="x"}', values: 0+60x70}
+      - {series: 'process_start_time_seconds{job="skink",instance="a"}', values: 0x10 _ 700x60}
+      - {series: 'skink_ready{job="skink",instance="a"}', values: 1x10 0 1x60}
+      - {series: 'skink_up_to_date{job="skink",instance="a"}', values: 1x10 0x3 1x60}
+      - {series: 'skink_leader{job="skink",instance="a"}', values: 1x10 0x60}
+      - {series: 'skink_leader{job="skink",instance="b"}', values: 0x11 1x60}
+      - {series: 'skink_reaches{job="skink",instance="b",replica="1"}', values: 1x10 0 1x60}
+      - {series: 'skink_alarm{job="skink",instance="b",name="no_quorum"}', values: 0x10 1 0x60}
+      - {series: 'skink_lag_batches{job="skink",instance="a"}', values: 3x70}
+      - {series: 'skink_disk_free_bytes{job="skink",instance="a"}', values: 100000000000-1000000x70}
+      - {series: 'skink_clients{job="skink",instance="a"}', values: 80x70}
+      - {series: 'skink_max_clients{job="skink",instance="a"}', values: 100x70}
+      - {series: 'skink_commands_refused_total{job="skink",instance="b"}', values: 0x10 50x60}
+      - {series: 'skink_command_seconds_bucket{job="skink",instance="a",le="0.01"}', values: 0+999x70}
+      - {series: 'skink_command_seconds_bucket{job="skink",instance="a",le="1"}', values: 0+1000x70}
+      - {series: 'skink_command_seconds_bucket{job="skink",instance="a",le="+Inf"}', values: 0+1000x70}
+    promql_expr_test:
+      - {expr: 'max_over_time(ALERTS{alertstate="firing"}[1h])', eval_time: 1h, exp_samples: []}
+
+  - name: one of two clusters loses its majority
+    interval: 1m
+    input_series:
+      - {series: 'up{job="skink",instance="b"}', values: 0x20}
+      - {series: 'skink_leader{job="skink",instance="a"}', values: 0x20}
+      - {series: 'skink_leader{job="skink-2",instance="x"}', values: 1x20}
+      - {series: 'skink_ready{job="skink",instance="a"}', values: 0x20}
+      - {series: 'skink_reaches{job="skink",instance="a",replica="2"}', values: 0x20}
+      - {series: 'skink_alarm{job="skink",instance="a",name="no_quorum"}', values: 1x20}
+      - {series: 'skink_commands_refused_total{job="skink",instance="a"}', values: 0+10x20}
+    promql_expr_test:
+      - expr: &firing count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="SkinkReplicaDown"}', value: 1}
+          - {labels: '{alertname="SkinkNoLeader"}', value: 1}
+          - {labels: '{alertname="SkinkNoQuorum"}', value: 1}
+          - {labels: '{alertname="SkinkNotReady"}', value: 1}
+          - {labels: '{alertname="SkinkPeerUnreachable"}', value: 1}
+          - {labels: '{alertname="SkinkCommandsRefused"}', value: 1}
+    alert_rule_test:
+      - alertname: SkinkPeerUnreachable
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {job: skink, instance: a, replica: "2", severity: warning}
+            exp_annotations: {summary: a cannot reach replica 2., description: Start that replica or repair the network.}
+
+  - name: every other alarm fires an alert
+    interval: 1m
+    input_series:
+      - {series: 'skink_alarm{name="corruption"}', values: 1x5}
+      - {series: 'skink_alarm{name="divergence"}', values: 1x5}
+      - {series: 'skink_alarm{name="clock_ahead"}', values: 1x5}
+      - {series: 'skink_alarm{name="low_disk"}', values: 1x5}
+      - {series: 'skink_alarm{name="connection_limit"}', values: 1x5}
+      - {series: 'skink_alarm{name="certificate_expiring"}', values: 1x5}
+      - {series: 'skink_alarm{name="certificate_expired"}', values: 1x5}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 5m
+        exp_samples:
+          - {labels: '{alertname="SkinkDataAtRisk"}', value: 2}
+          - {labels: '{alertname="SkinkClockAhead"}', value: 1}
+          - {labels: '{alertname="SkinkDiskFull"}', value: 1}
+          - {labels: '{alertname="SkinkConnectionsExhausted"}', value: 1}
+          - {labels: '{alertname="SkinkCertificateExpiring"}', value: 1}
+          - {labels: '{alertname="SkinkCertificateExpired"}', value: 1}
+
+  - name: overload gives early warnings
+    interval: 1m
+    input_series:
+      - {series: 'skink_lag_batches{instance="a"}', values: 5000x60}
+      - {series: 'skink_up_to_date{instance="b"}', values: 0x60}
+      - {series: 'skink_disk_free_bytes{instance="a"}', values: 1000000000x60}
+      - {series: 'skink_disk_free_bytes{instance="b"}', values: 100000000000-100000000x60}
+      - {series: 'skink_clients{instance="a"}', values: 95x60}
+      - {series: 'skink_max_clients{instance="a"}', values: 100x60}
+      - {series: 'skink_ready{instance="c"}', values: 1x60}
+      - {series: 'process_start_time_seconds{instance="c"}', values: 0+60x60}
+      - {series: 'skink_command_seconds_bucket{instance="a",le="0.5"}', values: 0+950x60}
+      - {series: 'skink_command_seconds_bucket{instance="a",le="1"}', values: 0+1000x60}
+      - {series: 'skink_command_seconds_bucket{instance="a",le="+Inf"}', values: 0+1000x60}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 1h
+        exp_samples:
+          - {labels: '{alertname="SkinkReplicaLagging"}', value: 2}
+          - {labels: '{alertname="SkinkDiskFilling"}', value: 2}
+          - {labels: '{alertname="SkinkConnectionsExhausted"}', value: 1}
+          - {labels: '{alertname="SkinkRestarting"}', value: 1}
+          - {labels: '{alertname="SkinkSlowWrites"}', value: 1}

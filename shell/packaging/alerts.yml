@@ -1,0 +1,118 @@
+# Prometheus alert rules for Skink. They expect one job per cluster, with a name that starts with "skink", that scrapes
+# all of its replicas. The guide's pages are in /usr/share/doc/skink/guide.
+groups:
+  - name: skink-availability
+    rules:
+      - alert: SkinkReplicaDown
+        expr: up{job=~"skink.*"} == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} does not answer, or is waiting for its cluster to form."
+          description: Check systemctl status skink and the log.
+      - alert: SkinkNoLeader
+        expr: max by (job) (skink_leader) == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "No replica of {{ $labels.job }} is the leader, so writes fail."
+          description: Run skink status. Start the missing replicas or repair the network.
+      - alert: SkinkNoQuorum
+        expr: skink_alarm{name="no_quorum"} == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot reach a quorum or the leader."
+          description: Run skink status. Start the missing replicas or repair the network.
+      - alert: SkinkNotReady
+        expr: skink_ready == 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} is running, but does not serve requests."
+          description: Run skink status to see its state.
+      - alert: SkinkPeerUnreachable
+        expr: skink_reaches == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot reach replica {{ $labels.replica }}."
+          description: Start that replica or repair the network.
+      - alert: SkinkReplicaLagging
+        expr: skink_lag_batches > 1000 or skink_up_to_date == 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has been behind for 15 minutes."
+          description: Run skink status to see its progress, and check its disk and load.
+      - alert: SkinkRestarting
+        expr: changes(process_start_time_seconds[15m]) > 2 and on (job, instance) skink_ready
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has restarted {{ $value }} times in 15 minutes."
+          description: Look for errors in its log.
+
+  - name: skink-data
+    rules:
+      - alert: SkinkDataAtRisk
+        expr: skink_alarm{name="corruption"} == 1 or skink_alarm{name="divergence"} == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} reports {{ $labels.name }}."
+          description: Run skink status, and see disaster-recovery.md.
+      - alert: SkinkClockAhead
+        expr: skink_alarm{name="clock_ahead"} == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The ordered time on {{ $labels.instance }} is ahead of the clocks, so keys expire at wrong times."
+          description: See "Wrong clock" in disaster-recovery.md.
+      - alert: SkinkDiskFull
+        expr: skink_alarm{name="low_disk"} == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "Writes on {{ $labels.instance }} are refused or waiting for lack of disk space."
+          description: See "Full disk" in disaster-recovery.md.
+      - alert: SkinkDiskFilling
+        expr: skink_disk_free_bytes < 2 * 1024^3 or predict_linear(skink_disk_free_bytes[6h], 24 * 3600) < 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has less than 2 GiB free, or will fill its disk within a day."
+          description: Enlarge the disk or delete data.
+
+  - name: skink-clients
+    rules:
+      - alert: SkinkSlowWrites
+        expr: histogram_quantile(0.99, rate(skink_command_seconds_bucket[5m])) > 0.5
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "More than 1% of the writes on {{ $labels.instance }} take over 500 ms."
+          description: Check the disks and the network, and see "Overload" in monitoring.md.
+      - alert: SkinkCommandsRefused
+        expr: rate(skink_commands_refused_total[5m]) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} keeps refusing commands."
+          description: Run skink status, and look at the errors that clients get.
+      - alert: SkinkConnectionsExhausted
+        expr: skink_clients > 0.9 * skink_max_clients or skink_alarm{name="connection_limit"} == 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is at or near its connection limit."
+          description: Close idle connections.
+      - alert: SkinkCertificateExpiring
+        expr: skink_alarm{name="certificate_expiring"} == 1
+        labels: {severity: warning}
+        annotations:
+          summary: "A TLS certificate of {{ $labels.instance }} expires within 14 days."
+          description: Renew it.
+      - alert: SkinkCertificateExpired
+        expr: skink_alarm{name="certificate_expired"} == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "A TLS certificate of {{ $labels.instance }} has expired."
+          description: Renew it.

@@ -1,0 +1,61 @@
+//! Completions, man pages, and the shipped configuration and alert rules. `shell/packaging/test-deb` tests the package.
+
+use super::{Service, finish, skink};
+use crate::access::monitoring::get;
+use skink_tests::cluster::REPLICAS;
+use skink_tests::{Cluster, Watchdog, tools};
+
+const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../shell/packaging");
+
+#[test]
+fn completions_and_man_pages_cover_the_flags() {
+    let folder = tempfile::tempdir().unwrap();
+    for shell in ["bash", "zsh", "fish"] {
+        let (code, script, _) = finish(skink(folder.path(), &format!("completions {shell}"), &[]));
+        assert!(code == 0 && script.contains("log-format") && script.contains("handoff"), "{shell}");
+    }
+    assert_eq!(finish(skink(folder.path(), "man-pages man", &[])).0, 0);
+    let page = |name: &str| std::fs::read_to_string(folder.path().join("man").join(name)).unwrap();
+    assert!(page("skink.1").contains("skink\\-serve(1)") && page("skink-replica-add.1").contains("no\\-wait"));
+    assert!(page("skink-serve.1").contains("SKINK_LOG_FORMAT"));
+    let (code, _, error) = finish(skink(folder.path(), "man-pages man/skink.1", &[]));
+    assert!(code == 1 && error.contains("cannot write the man pages to man/skink.1"), "{error}");
+}
+
+#[test]
+fn shipped_configuration_starts_a_server() {
+    let _watchdog = Watchdog::minutes(5, "shipped_configuration_starts_a_server");
+    let (folder, file) = (tempfile::tempdir().unwrap(), format!("{FOLDER}/skink.toml"));
+    let line = "serve --backup-dir backups --metrics-listen 127.0.0.1:0";
+    let mut server = Service::spawn(skink(folder.path(), line, &[("SKINK_CONFIG", &file)]));
+    assert_eq!(server.wire().say("SET k v"), "+OK\\r\\n");
+}
+
+#[test]
+fn alert_rules_use_only_exported_metrics() {
+    let _watchdog = Watchdog::minutes(5, "alert_rules_use_only_exported_metrics");
+    let small = ["--segments", "4", "--log-file-mb", "2", "--max-value-mb", "1", "--metrics-listen", "127.0.0.1:0"];
+    let cluster = Cluster::start(&small);
+    assert_eq!(cluster.wire(REPLICAS[0]).say("SET k v"), "+OK\\r\\n");
+    let address = crate::access::monitoring::metrics_address(&cluster.server(REPLICAS[0]).log()).unwrap();
+    let (_, metrics) = get(&address, "GET", "/metrics");
+    let rules = std::fs::read_to_string(format!("{FOLDER}/alerts.yml")).unwrap();
+    // A word is a metric's name, with its labels if the rule selects any.
+    let words = rules.split(|c: char| c.is_whitespace() || "()[,".contains(c));
+    let series: Vec<&str> = words.filter(|word| word.starts_with("skink_") || word.starts_with("process_")).collect();
+    assert!(series.len() > 10);
+    for name in series {
+        let is_sample = |line: &str| line.strip_prefix(name).is_some_and(|rest| rest.starts_with([' ', '{']));
+        assert!(metrics.lines().any(is_sample), "{name} is not exported:\n{metrics}");
+    }
+    for alarm in metrics.lines().filter_map(|line| line.strip_prefix("skink_alarm{name=\"")?.split('"').next()) {
+        assert!(rules.contains(&format!("skink_alarm{{name=\"{alarm}\"}}")), "no rule for the alarm {alarm}");
+    }
+}
+
+#[test]
+#[ignore = "needs promtool"]
+fn alert_rules_pass_promtool() {
+    tools::run("promtool", &["check", "rules", "--lint-fatal", &format!("{FOLDER}/alerts.yml")], "");
+    tools::run("promtool", &["test", "rules", &format!("{FOLDER}/alerts.test.yml")], "");
+}

@@ -13,7 +13,7 @@ mod reply;
 mod shared;
 mod weight;
 
-pub use pattern::Pattern;
+pub use pattern::{Matcher, Pattern};
 pub use range::{Range, RangeQuery};
 pub use reply::{CommandError, Damage, Entry, Reply, TimeToLive, Versioned};
 pub use shared::{bytes as shared_bytes, share};

@@ -33,11 +33,15 @@ pub enum Alarm {
     CertificateExpiring = 6,
     /// The TLS certificate has expired.
     CertificateExpired = 7,
+    /// Another replica has other users, passwords or permissions.
+    UsersDiffer = 8,
+    /// The ACL file or password file cannot be reloaded, so changes to it are not in force.
+    UsersInvalid = 9,
 }
 
 impl Alarm {
     /// Every alarm.
-    pub const ALL: [Alarm; 8] = [
+    pub const ALL: [Alarm; 10] = [
         Alarm::Corruption,
         Alarm::Divergence,
         Alarm::LowDisk,
@@ -46,6 +50,8 @@ impl Alarm {
         Alarm::ConnectionLimit,
         Alarm::CertificateExpiring,
         Alarm::CertificateExpired,
+        Alarm::UsersDiffer,
+        Alarm::UsersInvalid,
     ];
 
     /// The name used in logs, metrics and `skink status`.
@@ -59,6 +65,8 @@ impl Alarm {
             Alarm::ConnectionLimit => "connection_limit",
             Alarm::CertificateExpiring => "certificate_expiring",
             Alarm::CertificateExpired => "certificate_expired",
+            Alarm::UsersDiffer => "users_differ",
+            Alarm::UsersInvalid => "users_invalid",
         }
     }
 
@@ -73,6 +81,8 @@ impl Alarm {
             Alarm::ConnectionLimit => "the client connection limit is reached",
             Alarm::CertificateExpiring => "the TLS certificate expires soon",
             Alarm::CertificateExpired => "the TLS certificate has expired",
+            Alarm::UsersDiffer => "the users or their passwords differ from another replica's",
+            Alarm::UsersInvalid => "the ACL file or password file is invalid, so the previous users stay in force",
         }
     }
 
@@ -98,6 +108,8 @@ impl Alarm {
             Alarm::CertificateExpiring | Alarm::CertificateExpired => {
                 "renew the certificate in the --tls-cert file; no restart is needed"
             }
+            Alarm::UsersDiffer => "give every replica the same --acl-file or --password-file",
+            Alarm::UsersInvalid => "correct the file; no restart is needed",
         }
     }
 

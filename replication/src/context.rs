@@ -7,6 +7,7 @@ use crate::header::BatchId;
 use crate::options::NodeOptions;
 use crate::paxos::ReplicaId;
 use crate::peers::message::PeerMessage;
+use crate::peers::users::UsersFingerprint;
 use crate::peers::{Peers, Session};
 use bytes::Bytes;
 use output::{Channel, Output, PendingReply};
@@ -115,6 +116,15 @@ impl Context {
         for peer in self.peers.connected().collect::<Vec<_>>() {
             if self.peers.alarms.must_send(peer, alarms) {
                 self.send(peer, PeerMessage::Alarms(alarms));
+            }
+        }
+    }
+
+    /// Sends the fingerprint of this replica's users to the peers that do not have it yet.
+    pub(crate) fn report_users(&mut self, users: UsersFingerprint) {
+        for peer in self.peers.connected().collect::<Vec<_>>() {
+            if self.peers.users.must_send(peer, users) {
+                self.send(peer, PeerMessage::Users(users));
             }
         }
     }

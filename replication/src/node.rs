@@ -57,6 +57,7 @@ use crate::peers::Session;
 use crate::peers::message::handoff::Handoff;
 use crate::peers::message::{PeerMessage, Transfer};
 use crate::peers::statuses::Reach;
+use crate::peers::users::UsersFingerprint;
 use crate::progress::Progress;
 use crate::reads::WaitingReads;
 use crate::recovery::{Recovery, install_all_segments};
@@ -348,6 +349,12 @@ impl Node {
         self.core.cx.report_alarms(alarms);
     }
 
+    /// Reports this replica's users to the peers, and returns the connected members that have reported other users.
+    pub(crate) fn compare_users(&mut self, users: UsersFingerprint) -> Vec<ReplicaId> {
+        self.core.cx.report_users(users);
+        self.core.cx.peers.users.differing(self.core.configuration().members(), users)
+    }
+
     // ---- messages ----
 
     /// Handles a message from a peer. An undecodable or invalid message ends the session.
@@ -375,8 +382,9 @@ impl Node {
         }
         let Node { core, checkpoints, recovery, members, .. } = self;
         let is_accepted = match &message {
-            // Alarms are sent only once, perhaps before the sender is known as a member here.
-            PeerMessage::Order(_) | PeerMessage::Summary(_) | PeerMessage::Diverged(_) | PeerMessage::Alarms(_) => true,
+            PeerMessage::Order(_) | PeerMessage::Summary(_) | PeerMessage::Diverged(_) => true,
+            // These are sent only once, perhaps before the sender is known as a member here.
+            PeerMessage::Alarms(_) | PeerMessage::Users(_) => true,
             PeerMessage::Transfer(_) if core.cx.peers.is_ahead(peer) => true,
             PeerMessage::Digest(_) if checkpoints.digests.has_cut_with(peer) => true,
             // A non-member is joining or leaving. If it stays, it repeats its request.
@@ -396,6 +404,7 @@ impl Node {
             }
             PeerMessage::Diverged(instance) => self.isolate(peer, instance),
             PeerMessage::Alarms(alarms) => core.cx.peers.alarms.on_report(peer, alarms),
+            PeerMessage::Users(users) => core.cx.peers.users.on_report(peer, users),
             PeerMessage::Propose(headers) => core.ordering.enqueue(&mut core.cx, headers),
             PeerMessage::Payload { id, bytes } => {
                 // A batch can appear twice in the Paxos log, and the second entry needs the payload too.
@@ -626,7 +635,7 @@ fn needs_whole_wal(message: &PeerMessage) -> bool {
         // Paxos messages are held together with their session.
         PeerMessage::Order(_) => false,
         PeerMessage::Payload { .. } | PeerMessage::Status(..) | PeerMessage::Digest(_) => false,
-        PeerMessage::Summary(_) | PeerMessage::Diverged(_) | PeerMessage::Alarms(_) => false,
+        PeerMessage::Summary(_) | PeerMessage::Diverged(_) | PeerMessage::Alarms(_) | PeerMessage::Users(_) => false,
         PeerMessage::Handoff(Handoff::Pinned { instance, fast_forward: Some(record), .. }) => {
             record.instance != *instance
         }

@@ -1,9 +1,10 @@
-//! What this replica knows about its peers: sessions, reported statuses, clocks and alarms.
+//! What this replica knows about its peers: sessions, reported statuses, clocks, alarms and users.
 
 pub(crate) mod alarms;
 pub(crate) mod clocks;
 pub mod message;
 pub(crate) mod statuses;
+pub(crate) mod users;
 
 use crate::paxos::{ReplicaId, SessionNumber};
 use crate::wire::WireVersion;
@@ -12,6 +13,7 @@ use clocks::Clocks;
 use statuses::PeerStatuses;
 use std::collections::BTreeMap;
 use std::time::Duration;
+use users::PeerUsers;
 
 /// An open session with a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,18 +38,21 @@ pub(crate) struct Peers {
     pub(crate) statuses: PeerStatuses,
     pub(crate) clocks: Clocks,
     pub(crate) alarms: PeerAlarms,
+    pub(crate) users: PeerUsers,
 }
 
 impl Peers {
     pub(crate) fn open(&mut self, peer: ReplicaId, session: Session) {
         self.sessions.insert(peer, session);
         self.alarms.on_connect(peer);
+        self.users.forget(peer);
     }
 
     pub(crate) fn close(&mut self, peer: ReplicaId) {
         self.sessions.remove(&peer);
         self.statuses.lost(peer);
         self.alarms.on_disconnect(peer);
+        self.users.forget(peer);
     }
 
     /// Discards what a diverged peer has reported. It describes another history, so it must not make this replica

@@ -48,6 +48,7 @@ use crate::node::{Node, ReadAhead, ReadBatch, ReadyReads};
 use crate::parallelizer::executor::{OnEngine, Workers};
 use crate::parallelizer::pool::{self, TimeSlices};
 use crate::paxos::MembershipChange;
+pub use crate::peers::users::UsersFingerprint;
 use crate::recovery::{RecoveryMode, RecoveryReport};
 use crate::status::{ClusterStatus, Condition, PublishedStatus};
 use crate::thread::spawn;
@@ -145,6 +146,8 @@ pub(crate) struct Shared {
     /// The last published status of all replicas.
     pub(crate) cluster_status: Mutex<PublishedStatus>,
     pub(crate) alarms: Alarms,
+    /// `None` until the server has reported its users.
+    users: Mutex<Option<UsersFingerprint>>,
     pub(crate) corruption: Corruption,
     expiry_guard: ExpiryGuard,
     room: Mutex<DiskSpaceCheck>,
@@ -174,6 +177,7 @@ impl Shared {
             recovery: Mutex::new(None),
             cluster_status: Mutex::new(PublishedStatus::now(node.status())),
             alarms: Alarms::default(),
+            users: Mutex::default(),
             corruption: Corruption::default(),
             expiry_guard: ExpiryGuard::new(node.ordered_time()),
             room: Mutex::default(),
@@ -386,6 +390,11 @@ impl Replica {
     /// Returns the alarms of this process.
     pub fn alarms(&self) -> &Alarms {
         &self.shared.alarms
+    }
+
+    /// Sets the fingerprint of this server's users. An alarm is raised while a connected member has another one.
+    pub fn set_users(&self, users: UsersFingerprint) {
+        *self.shared.users.lock() = Some(users);
     }
 
     /// Returns the replica's counters.

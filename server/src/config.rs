@@ -6,9 +6,26 @@ use crate::net::tls::Certificate;
 use skink_engine::engine::EngineOptions;
 use skink_replication::runtime::ReplicaOptions;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+
+/// The file that defines a server's users. It is reloaded when it changes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum UserFile {
+    /// An ACL file in Redis's format.
+    Acl(PathBuf),
+    /// The passwords of a `default` user with all permissions, one per line.
+    Passwords(PathBuf),
+}
+
+impl UserFile {
+    /// Returns the file's path.
+    pub fn path(&self) -> &Path {
+        let (UserFile::Acl(path) | UserFile::Passwords(path)) = self;
+        path
+    }
+}
 
 /// The settings that a server starts with.
 #[derive(Debug, Clone)]
@@ -27,8 +44,8 @@ pub struct ServerConfig {
     pub io_threads: usize,
     /// Maximum number of concurrent client connections.
     pub max_connections: usize,
-    /// A file of client passwords, one per line. Without it, only local clients are accepted and they need no password.
-    pub password_file: Option<PathBuf>,
+    /// The file of users. Without it, only local clients are accepted, and they may do everything without a password.
+    pub users: Option<UserFile>,
     /// Enables TLS, which is then optional for local clients and required for remote ones.
     pub certificate: Option<Certificate>,
     /// The address of the HTTP endpoint for metrics and health checks.
@@ -48,7 +65,7 @@ impl ServerConfig {
             replica: ReplicaOptions::default(),
             io_threads: 0,
             max_connections: 10_000,
-            password_file: None,
+            users: None,
             certificate: None,
             metrics_listen: None,
             log_lines_dropped: Arc::default(),

@@ -4,12 +4,13 @@
 //! socket --> Input --> dispatch --> Router --> Pipeline --> Output --> socket
 //!                        |                      ^    |
 //!                        |                      |    '--> proxy, or the local engine
-//!                        '--> Auth, Session, Transaction, Watches, Script, Export, admin
+//!                        '--> Auth, Session, Transaction, Watches, Script, Export, acl, admin
 //! ```
 //!
 //! This file is the event loop. Every request passes through `Connection::dispatch`. To bound memory, the server stops
 //! reading from a client that sends faster than it reads.
 
+mod acl;
 mod admin;
 mod auth;
 mod dispatch;
@@ -146,6 +147,9 @@ impl Connection {
 
     /// Starts the next complete request. Returns `false` if there is none.
     fn start_next(&mut self) -> bool {
+        if !self.auth.follow_users() {
+            return false;
+        }
         if let Some(request) = self.pipeline.take_deferred() {
             self.execute(request);
         } else if let Some((command, shape)) = self.script.pop() {
@@ -179,6 +183,10 @@ impl Connection {
         progressed |= self.auth.poll_delay_end(cx).is_ready();
         if !self.auth.is_delayed() {
             progressed |= self.pipeline.output_mut().poll_send(cx, &mut self.socket)?.is_ready();
+        }
+        // After sending, so that a user who removes itself gets the reply to `ACL LOAD`.
+        if self.auth.poll_revoked(cx).is_ready() {
+            return Poll::Ready(Err(io::ErrorKind::PermissionDenied.into()));
         }
         self.pipeline.output_mut().shrink();
         if has_more {

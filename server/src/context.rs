@@ -1,6 +1,6 @@
 //! State shared by all threads of a server.
 
-use crate::auth::passwords::Passwords;
+use crate::auth::control::AccessControl;
 use crate::config::ServerConfig;
 use crate::log_limiter::LogLimiter;
 use crate::net::admission::Admission;
@@ -30,8 +30,8 @@ pub struct ServerContext {
     pub requests: AtomicU64,
     /// Metrics for commands that go through the replicated log.
     pub commands: Arc<CommandMetrics>,
-    /// Passwords of clients, if they need one.
-    pub passwords: Option<Passwords>,
+    /// The users, and the record of what they were denied.
+    pub access: AccessControl,
     /// TLS, if there is a certificate.
     pub tls: Option<Tls>,
     /// Rate limiter for log lines about failed client connections.

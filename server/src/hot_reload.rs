@@ -26,8 +26,8 @@ struct Current<T> {
     value: Arc<T>,
     /// The files' stamps at the last load attempt.
     stamps: Vec<Stamp>,
-    /// The time of the last attempt, if it failed.
-    failed: Option<Instant>,
+    /// The time and the error of the last attempt, if it failed.
+    failed: Option<(Instant, String)>,
 }
 
 impl<T, E: Error> HotReloaded<T, E> {
@@ -46,18 +46,28 @@ impl<T, E: Error> HotReloaded<T, E> {
     pub(crate) fn get(&self) -> Arc<T> {
         let mut current = self.current.lock();
         let have_changed = stamps(&self.paths) != current.stamps;
-        if have_changed || current.failed.is_some_and(|at| at.elapsed() >= RETRY_INTERVAL) {
-            self.read_into(&mut current, have_changed);
+        if have_changed || current.failed.as_ref().is_some_and(|(at, _)| at.elapsed() >= RETRY_INTERVAL) {
+            drop(self.read_into(&mut current, have_changed));
         }
         Arc::clone(&current.value)
     }
 
-    /// Reads the files whether or not they have changed, and logs the outcome.
-    pub(crate) fn reload(&self) {
-        self.read_into(&mut self.current.lock(), true);
+    /// Returns the error of the last attempt to read the files, if it failed.
+    pub(crate) fn error(&self) -> Option<String> {
+        self.current.lock().failed.as_ref().map(|(_, error)| error.clone())
     }
 
-    fn read_into(&self, current: &mut Current<T>, logs_failure: bool) {
+    /// Reads the files whether or not they have changed, and logs the outcome.
+    pub(crate) fn reload(&self) {
+        drop(self.try_reload());
+    }
+
+    /// Like [`HotReloaded::reload`], but also returns the error of `read`.
+    pub(crate) fn try_reload(&self) -> Result<(), E> {
+        self.read_into(&mut self.current.lock(), true)
+    }
+
+    fn read_into(&self, current: &mut Current<T>, logs_failure: bool) -> Result<(), E> {
         current.stamps = stamps(&self.paths);
         match (self.read)(&self.paths) {
             Ok(value) => {
@@ -65,12 +75,14 @@ impl<T, E: Error> HotReloaded<T, E> {
                 files.dedup();
                 tracing::info!("reloaded {}", files.join(" and "));
                 (current.value, current.failed) = (Arc::new(value), None);
+                Ok(())
             }
             Err(error) => {
                 if logs_failure {
                     tracing::warn!("reload failed, the previous contents stay in use: {error}");
                 }
-                current.failed = Some(Instant::now());
+                current.failed = Some((Instant::now(), error.to_string()));
+                Err(error)
             }
         }
     }

@@ -8,7 +8,7 @@
 //! | `connection` | One client: decodes and dispatches its requests, and writes the replies in order |
 //! | `observability` | `INFO`, `SHOW`, alarms, metrics and health checks |
 //! | `context` | State shared by all threads |
-//! | `proxy`, `auth`, `config` | Batching of commands and reads; passwords; settings |
+//! | `proxy`, `auth`, `config` | Batching of commands and reads; access control; settings |
 //! | `net`, [`redis`] | Sockets, TLS and the connection limit; Redis commands |
 //! | [`resp`], [`statement`] | The wire protocol; the statement language |
 //! | `hot_reload`, `log_limiter` | Utilities |
@@ -27,8 +27,8 @@ pub mod resp;
 mod server;
 pub mod statement;
 
-pub use auth::passwords::PasswordError;
-pub use config::ServerConfig;
+pub use auth::file::UserFileError;
+pub use config::{ServerConfig, UserFile};
 pub use net::tls::{Certificate, CertificateError, cryptography};
 pub use server::limits::{check_offline_memory, reserve_descriptors};
 pub use server::{Reloader, RunningServer, StartError, Stopper, start, start_reporting};

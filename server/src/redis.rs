@@ -14,11 +14,13 @@ pub mod catalog;
 pub mod table;
 
 mod arguments;
+mod categories;
 mod encode;
 mod error;
 mod request;
 mod shape;
 
+mod acl;
 mod administration;
 mod connection;
 mod expiry;
@@ -32,11 +34,11 @@ mod values;
 #[cfg(test)]
 mod tests;
 
+pub use acl::AclRequest;
+pub use categories::{CATEGORIES, categories_of, is_in_category};
 pub use encode::encode_reply;
 pub use error::RequestError;
-pub use request::{
-    ClientAttribute, CommandQuery, ConnectionRequest, Credentials, Hello, Password, Request, WRONG_PASSWORD,
-};
+pub use request::{ClientAttribute, CommandQuery, ConnectionRequest, Credentials, Hello, Password, Request};
 pub use shape::Shape;
 pub use table::{CommandSpec, Flags, find};
 pub use transactions::transaction;

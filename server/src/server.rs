@@ -3,7 +3,8 @@
 mod io_thread;
 pub(crate) mod limits;
 
-use crate::auth::passwords::{PasswordError, Passwords};
+use crate::auth::control::AccessControl;
+use crate::auth::file::UserFileError;
 use crate::config::ServerConfig;
 use crate::context::ServerContext;
 use crate::log_limiter::LogLimiter;
@@ -52,12 +53,12 @@ pub enum StartError {
     },
     /// The address is reachable from other machines.
     #[error(
-        "{0} is reachable from other machines, but no client passwords are set: configure a password file, or listen on 127.0.0.1 or [::1]"
+        "{0} is reachable from other machines, but no client passwords are set: configure an ACL file or a password file, or listen on 127.0.0.1 or [::1]"
     )]
     NotLoopback(SocketAddr),
-    /// Passwords of clients cannot be used.
+    /// The ACL file or the password file cannot be used.
     #[error(transparent)]
-    Password(#[from] PasswordError),
+    Users(#[from] UserFileError),
     /// The certificate cannot be used.
     #[error(transparent)]
     Certificate(#[from] Box<CertificateError>),
@@ -106,7 +107,7 @@ impl Stopper {
     }
 }
 
-/// Makes a server read its password file and certificate again.
+/// Makes a server read its users and certificate again.
 #[derive(Clone)]
 pub struct Reloader {
     context: Arc<ServerContext>,
@@ -115,11 +116,11 @@ pub struct Reloader {
 impl Reloader {
     /// Reloads the files and logs the outcome. If one is invalid, its previous contents stay in use.
     pub fn reload(&self) {
-        let ServerContext { passwords, tls, .. } = self.context.as_ref();
-        if passwords.is_none() && tls.is_none() {
-            tracing::info!("nothing to reload: no password file or certificate is configured");
+        let ServerContext { access, config, tls, .. } = self.context.as_ref();
+        if config.users.is_none() && tls.is_none() {
+            tracing::info!("nothing to reload: no ACL file, password file or certificate is configured");
         }
-        passwords.iter().for_each(Passwords::reload);
+        drop(access.reload());
         tls.iter().for_each(Tls::reload);
     }
 }
@@ -139,9 +140,9 @@ pub fn start(config: ServerConfig) -> Result<RunningServer, StartError> {
 /// The address or the data directory cannot be used.
 pub fn start_reporting(config: ServerConfig, on_waiting: fn()) -> Result<RunningServer, StartError> {
     let started = Instant::now();
-    let passwords = config.password_file.clone().map(Passwords::open).transpose()?;
+    let access = AccessControl::open(&config)?;
     let tls = config.certificate.clone().map(Tls::open).transpose().map_err(Box::new)?;
-    if !config.listen.ip().is_loopback() && passwords.is_none() {
+    if !config.listen.ip().is_loopback() && !access.requires_login() {
         return Err(StartError::NotLoopback(config.listen));
     }
     let listen_error = |source| StartError::Listen { address: config.listen, source };
@@ -179,17 +180,18 @@ pub fn start_reporting(config: ServerConfig, on_waiting: fn()) -> Result<Running
     }
     let config = ServerConfig { max_connections, ..config };
     let io_threads = config.effective_io_threads();
+    let admission = Admission::new(max_connections, config.users.is_some());
     let context = Arc::new(ServerContext {
         replica: Arc::clone(&replica),
         config,
         address,
         started,
-        admission: Admission::new(max_connections, passwords.is_some()),
+        admission,
         connections_total: AtomicU64::new(0),
         requests: AtomicU64::new(0),
         commands: Arc::default(),
         warning_limiter: LogLimiter::default(),
-        passwords,
+        access,
         range_reads: Arc::new(tokio::sync::Semaphore::new(MAX_RANGE_READS)),
         exports: Arc::new(tokio::sync::Semaphore::new(MAX_EXPORTS)),
         backups: Arc::new(tokio::sync::Semaphore::new(limits::MAX_BACKUPS)),

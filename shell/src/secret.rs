@@ -27,7 +27,7 @@ pub enum SecretError {
     },
     /// A client's password is too short or too long for any server.
     #[error(
-        "invalid password in {path}: the first line must have {MIN_LEN} to {MAX_LEN} bytes, but has {len}; get the \
+        "invalid password in {path}: the first line must have 1 to {MAX_LEN} bytes, but has {len}; get the \
          password from the server's operator"
     )]
     NoPassword {
@@ -100,7 +100,8 @@ pub fn read(path: &Path) -> Result<Secret, SecretError> {
 pub fn read_line(path: &Path) -> Result<Line, SecretError> {
     let text = read_text(path)?;
     let line = text.trim_ascii().split(|byte| *byte == b'\n').next().unwrap_or_default().trim_ascii();
-    match has_valid_length(line) {
+    // A server knows only the hash of a password in an ACL file, so it cannot require a minimum length.
+    match (1..=MAX_LEN).contains(&line.len()) {
         true => Ok(Line(line.to_vec())),
         false => Err(SecretError::NoPassword { path: path.to_path_buf(), len: line.len() }),
     }

@@ -39,7 +39,11 @@ pub struct Settings {
     /// Address to listen on for clients; port 0 picks a free port [default: 127.0.0.1:7379]
     #[arg(long, value_name = "ADDRESS:PORT")]
     pub listen: Option<ListenAddress>,
-    /// File of client passwords, one per line; required unless --listen is a loopback address
+    /// File of users and their permissions, in Redis's ACL format; this or --password-file is required unless --listen
+    /// is a loopback address
+    #[arg(long, value_name = "FILE")]
+    pub acl_file: Option<PathBuf>,
+    /// File of passwords, one per line, for a single user with all permissions
     #[arg(long, value_name = "FILE")]
     pub password_file: Option<PathBuf>,
     /// TLS certificate file; TLS is then optional for local clients and required for remote ones
@@ -115,7 +119,7 @@ pub struct ClusterSettings {
     /// Address to listen on for peers [default: this replica's address in --cluster]
     #[arg(long, value_name = "HOST:PORT")]
     pub peer_listen: Option<PeerAddress>,
-    /// File with the secret shared by all replicas, 16 to 1024 bytes; required with --password-file
+    /// File with the secret shared by all replicas, 16 to 1024 bytes; required with --acl-file or --password-file
     #[arg(long, value_name = "FILE")]
     pub secret_file: Option<PathBuf>,
     /// How long a request waits for a quorum before it fails, in milliseconds [default: 5000]
@@ -215,6 +219,7 @@ impl Settings {
             data,
             backup_dir,
             listen,
+            acl_file,
             password_file,
             tls_cert,
             tls_key,
@@ -239,6 +244,7 @@ impl Settings {
             data: data.or(other.data),
             backup_dir: backup_dir.or(other.backup_dir),
             listen: listen.or(other.listen),
+            acl_file: acl_file.or(other.acl_file),
             password_file: password_file.or(other.password_file),
             tls_cert: tls_cert.or(other.tls_cert),
             tls_key: tls_key.or(other.tls_key),

@@ -121,8 +121,10 @@ pub fn run(arguments: &ShellArguments) -> Result<ExitCode, ShellError> {
     let password = password_file().map_err(ShellError::Password)?;
     let password_file = Some(password.path().to_path_buf());
     let access = AccessArguments { password_file: password_file.clone(), ..AccessArguments::default() };
-    let config =
-        ServerConfig { password_file, ..ServerConfig::new(data.clone(), SocketAddr::from((Ipv4Addr::LOCALHOST, 0))) };
+    let config = ServerConfig {
+        users: password_file.map(skink_server::UserFile::Passwords),
+        ..ServerConfig::new(data.clone(), SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))
+    };
     // Log only warnings and errors, to keep the session readable.
     logging::subscribe(std::env::var_os("RUST_LOG").is_none().then_some(LogLevel::Warn), LogFormat::Text, io::stderr);
     let server = start(config).map_err(|source| ShellError::Start { data: data.display().to_string(), source })?;

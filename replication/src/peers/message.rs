@@ -14,6 +14,7 @@
 
 pub mod handoff;
 
+use super::users::UsersFingerprint;
 use crate::alarm::AlarmSet;
 use crate::encoding::extend;
 use crate::header::{BatchId, Header};
@@ -60,6 +61,8 @@ pub enum PeerMessage {
     Status(ReplicaStatus, u64),
     /// The sender's active alarms, whenever they change.
     Alarms(AlarmSet),
+    /// The fingerprint of the sender's users, whenever it changes.
+    Users(UsersFingerprint),
     /// The digest of the sender's state at an instance (S3).
     Digest(StateDigest),
     /// A message of a checkpoint transfer to a replica that is too far behind.
@@ -156,6 +159,7 @@ mod kind {
     pub const SUMMARY: u8 = 16;
     pub const DIVERGED: u8 = 17;
     pub const ALARMS: u8 = 18;
+    pub const USERS: u8 = 19;
 }
 
 #[derive(Serialize, Deserialize)]
@@ -184,6 +188,7 @@ impl PeerMessage {
             PeerMessage::AskOld { id, instance } => (extend(head(kind::ASK_OLD), &(id, instance)), none),
             PeerMessage::Status(status, time_ms) => (extend(head(kind::STATUS), &(status, time_ms)), none),
             PeerMessage::Alarms(alarms) => (extend(head(kind::ALARMS), alarms), none),
+            PeerMessage::Users(users) => (extend(head(kind::USERS), users), none),
             PeerMessage::Digest(digest) => (extend(head(kind::DIGEST), digest), none),
             PeerMessage::Transfer(Transfer::Begin { manifest }) => (head(kind::TRANSFER_BEGIN), manifest.clone()),
             PeerMessage::Transfer(Transfer::Chunk { instance, segment, offset, bytes }) => {
@@ -244,6 +249,7 @@ impl PeerMessage {
                 PeerMessage::Status(status, time_ms)
             }
             kind::ALARMS => PeerMessage::Alarms(whole(&rest)?),
+            kind::USERS => PeerMessage::Users(whole(&rest)?),
             kind::DIGEST => PeerMessage::Digest(whole(&rest)?),
             kind::TRANSFER_BEGIN => PeerMessage::Transfer(Transfer::Begin { manifest: rest }),
             kind::TRANSFER_CHUNK => {

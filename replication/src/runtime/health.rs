@@ -22,7 +22,14 @@ pub(super) fn check(shared: &Shared, node: &mut Node) {
     {
         alarms.raise(Alarm::Corruption, fault.to_string());
     }
+    alarms.update(Alarm::UsersDiffer, differing_users(shared, node));
     node.report_alarms(alarms.active());
+}
+
+fn differing_users(shared: &Shared, node: &mut Node) -> Option<String> {
+    let own = (*shared.users.lock())?;
+    let peers: Vec<String> = node.compare_users(own).iter().map(|peer| format!("replica {peer}")).collect();
+    (!peers.is_empty()).then(|| format!("the users or their passwords differ from those of {}", peers.join(" and ")))
 }
 
 fn low_disk(shared: &Shared, node: &Node) -> Option<String> {

@@ -1,7 +1,10 @@
-//! A connection's authentication state, and the limits on unauthenticated clients.
+//! A connection's user, and the limits on unauthenticated clients.
 
 use super::input::Input;
-use crate::auth::passwords;
+use crate::auth::control::Login;
+use crate::auth::denials::Denial;
+use crate::auth::needs::Needs;
+use crate::auth::user::{User, Users};
 use crate::context::ServerContext;
 use crate::net::admission::Slot;
 use crate::redis::{CommandSpec, Credentials, Flags};
@@ -12,6 +15,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
+use tokio::sync::watch;
 use tokio::time::Sleep;
 
 /// Authentication timeout. Until a client authenticates, it occupies a slot that others may need.
@@ -19,19 +23,31 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum bytes of unread replies for an unauthenticated client.
 const MAX_UNAUTHENTICATED_OUTPUT: usize = 4 << 10;
 
+const NO_PASSWORD: &str = "ERR AUTH <password> called without any password configured for the default user. \
+                           Are you sure your configuration is correct?";
+
 enum State {
     Unauthenticated {
         deadline: Pin<Box<Sleep>>,
     },
     /// The client has sent a valid password, or none is required.
-    Authenticated,
+    Authenticated(Arc<User>),
+    /// The user was removed or disabled, so the connection must end.
+    Revoked,
 }
 
 impl State {
-    fn initial(server: &ServerContext) -> State {
-        match server.passwords {
-            Some(_) => State::Unauthenticated { deadline: Box::pin(tokio::time::sleep(TIMEOUT)) },
-            None => State::Authenticated,
+    /// Returns the state of a new connection, and exposes its slot to eviction until it has a user.
+    fn initial(users: &Users, slot: &Slot) -> State {
+        match users.anonymous() {
+            Some(user) => {
+                slot.mark_authenticated();
+                State::Authenticated(Arc::clone(user))
+            }
+            None => {
+                slot.mark_unauthenticated();
+                State::Unauthenticated { deadline: Box::pin(tokio::time::sleep(TIMEOUT)) }
+            }
         }
     }
 }
@@ -42,23 +58,81 @@ pub(super) struct Auth {
     slot: Rc<Slot>,
     client: Option<IpAddr>,
     state: State,
+    users: watch::Receiver<Arc<Users>>,
+    /// Wakes the connection when the users change. It is polled only once, because polling takes a shared lock.
+    wakeup: Option<Pin<Box<dyn Future<Output = ()>>>>,
     /// The delay of a throttled `AUTH`. Until it ends, no reply is sent and no request starts.
     delay: Option<Pin<Box<Sleep>>>,
 }
 
 impl Auth {
     pub(super) fn new(server: Arc<ServerContext>, slot: Rc<Slot>, client: Option<IpAddr>) -> Auth {
-        Auth { state: State::initial(&server), server, slot, client, delay: None }
+        let users = server.access.subscribe();
+        let state = State::initial(&server.access.users(), &slot);
+        Auth { state, server, slot, client, users, wakeup: None, delay: None }
+    }
+
+    /// Returns the connection's user, or `None` if it has not authenticated.
+    pub(super) fn user(&self) -> Option<&Arc<User>> {
+        match &self.state {
+            State::Authenticated(user) => Some(user),
+            State::Unauthenticated { .. } | State::Revoked => None,
+        }
     }
 
     pub(super) fn is_authenticated(&self) -> bool {
-        matches!(self.state, State::Authenticated)
+        self.user().is_some()
     }
 
-    /// Checks that the client may run this command. The error is the reply.
-    pub(super) fn authorize(&self, spec: &CommandSpec) -> Result<(), &'static str> {
+    /// Checks that the client has authenticated, if this command requires it. The error is the reply.
+    pub(super) fn require_login(&self, spec: &CommandSpec) -> Result<(), &'static str> {
         let is_allowed = self.is_authenticated() || spec.flags.has(Flags::NO_AUTH);
         if is_allowed { Ok(()) } else { Err("NOAUTH Authentication required.") }
+    }
+
+    /// Checks the user's permissions after [`Auth::require_login`], and logs a denial. The needs are worked out only
+    /// for a restricted user.
+    pub(super) fn authorize<'a, I: IntoIterator<Item = Needs<'a>>>(
+        &self,
+        in_transaction: bool,
+        needs: impl FnOnce() -> I,
+    ) -> Result<(), Denial> {
+        let Some(user) = self.user().filter(|user| !user.is_unrestricted()) else { return Ok(()) };
+        needs().into_iter().try_for_each(|needs| user.check(&needs)).inspect_err(|denial| {
+            let address = self.client.map_or_else(|| "unknown".to_string(), |address| address.to_string());
+            let client = format!("addr={address} user={}", user.name());
+            self.server.access.denials.record(denial, user.name().as_bytes(), in_transaction, client);
+        })
+    }
+
+    /// Adopts the user's current rules. Returns `false` if it was removed or disabled. Unless the users have changed,
+    /// this costs one atomic load.
+    pub(super) fn follow_users(&mut self) -> bool {
+        if self.users.has_changed().unwrap_or(false) {
+            let users = Arc::clone(&self.users.borrow_and_update());
+            self.wakeup = None;
+            if let State::Authenticated(user) = &self.state {
+                self.state =
+                    users.enabled(user.name().as_bytes()).cloned().map_or(State::Revoked, State::Authenticated);
+            }
+        }
+        !matches!(self.state, State::Revoked)
+    }
+
+    /// Returns `Ready` if the user was removed or disabled. Always call it from the same task.
+    pub(super) fn poll_revoked(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        if !self.follow_users() {
+            return Poll::Ready(());
+        }
+        if self.wakeup.is_none() {
+            let mut users = self.users.clone();
+            // A task that has used up its budget would otherwise not register for the wake-up.
+            let changed = tokio::task::unconstrained(async move { drop(users.changed().await) });
+            if self.wakeup.insert(Box::pin(changed)).as_mut().poll(cx).is_ready() {
+                cx.waker().wake_by_ref();
+            }
+        }
+        Poll::Pending
     }
 
     /// Returns whether another request may start, given the bytes of unread replies.
@@ -68,9 +142,9 @@ impl Auth {
 
     pub(super) fn request_limits(&self) -> RequestLimits {
         match self.state {
-            State::Unauthenticated { .. } => RequestLimits::UNAUTHENTICATED,
+            State::Unauthenticated { .. } | State::Revoked => RequestLimits::UNAUTHENTICATED,
             // A command must fit in one batch.
-            State::Authenticated => {
+            State::Authenticated(_) => {
                 RequestLimits::new(self.server.max_value_len(), self.server.replica.max_batch_len())
             }
         }
@@ -79,26 +153,24 @@ impl Auth {
     /// Checks credentials and returns the reply. Success raises the limits of `input`. A failed attempt does not revoke
     /// an earlier authentication.
     pub(super) fn authenticate(&mut self, credentials: &Credentials, input: &mut Input) -> Frame {
-        let passwords = self.server.passwords.as_ref();
-        let reply = passwords::answer(passwords, credentials, self.client);
-        self.delay = passwords
-            .map(|passwords| passwords.reply_delay(self.slot.origin(), reply == Frame::OK))
-            .filter(|delay| !delay.is_zero())
-            .map(|delay| Box::pin(tokio::time::sleep(delay)));
-        if reply == Frame::OK && !self.is_authenticated() {
-            self.state = State::Authenticated;
+        if credentials.user.is_none() && !self.server.access.requires_login() && self.is_authenticated() {
+            return Frame::error(NO_PASSWORD);
+        }
+        let Login { user, delay } = self.server.access.login(credentials, self.client, self.slot.origin());
+        self.delay = (!delay.is_zero()).then(|| Box::pin(tokio::time::sleep(delay)));
+        let Some(user) = user else { return Frame::error(Denial::Login.to_string()) };
+        if !matches!(std::mem::replace(&mut self.state, State::Authenticated(user)), State::Authenticated(_)) {
             self.slot.mark_authenticated();
             input.set_limits(self.request_limits());
         }
-        reply
+        Frame::OK
     }
 
     /// Restores the state and the input limits of a new connection.
     pub(super) fn reset(&mut self, input: &mut Input) {
         // An unauthenticated client must not be able to extend its deadline this way.
         if self.is_authenticated() {
-            self.state = State::initial(&self.server);
-            self.slot.mark_unauthenticated();
+            self.state = State::initial(&self.server.access.users(), &self.slot);
             input.set_limits(self.request_limits());
         }
     }
@@ -107,7 +179,7 @@ impl Auth {
     pub(super) fn poll_timeout(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         match &mut self.state {
             State::Unauthenticated { deadline } => deadline.as_mut().poll(cx),
-            State::Authenticated => Poll::Pending,
+            State::Authenticated(_) | State::Revoked => Poll::Pending,
         }
     }
 

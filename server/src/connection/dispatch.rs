@@ -6,7 +6,9 @@ use super::output::refusal_text;
 use super::router::Router;
 use super::script::{self, Script};
 use super::session::{Database, Session};
-use super::{Connection, admin};
+use super::{Connection, acl, admin};
+use crate::auth::denials::Denial;
+use crate::auth::needs::Needs;
 use crate::observability::info;
 use crate::redis::{self, CommandSpec, ConnectionRequest, Flags, Hello, Request, RequestError, catalog};
 use crate::resp::{Arguments, Frame, ProtocolVersion, ReplyWriter};
@@ -30,19 +32,36 @@ impl Connection {
             Ok(spec) => spec,
             Err(error) => return self.reject_unknown(&error),
         };
-        if let Err(error) = self.auth.authorize(spec).and_then(|()| self.session.check_database(spec)) {
+        if let Err(error) = self.auth.require_login(spec).and_then(|()| self.session.check_database(spec)) {
             return self.reject(error);
         }
-        if self.transaction.is_open() && !spec.flags.has(Flags::NOT_QUEUED) {
+        let is_queued = self.transaction.is_open() && !spec.flags.has(Flags::NOT_QUEUED);
+        if is_queued {
             // Copy, so that queued arguments do not pin the whole input buffer.
             arguments.iter_mut().for_each(|argument| *argument = Bytes::copy_from_slice(argument));
-            let request = self.parse(spec, arguments);
-            return self.queue(request);
         }
-        match self.parse(spec, arguments) {
+        let request = self.parse(spec, arguments);
+        let needs = || [request.as_ref().map_or(Needs::of_spec(spec), |request| Needs::of_request(spec, request))];
+        if let Err(denial) = self.auth.authorize(self.transaction.is_open(), needs) {
+            return self.deny(&request, &denial);
+        }
+        match request {
+            request if is_queued => self.queue(spec, request),
             Ok(request) => self.execute(request),
             Err(error) => self.pipeline.error(error),
         }
+    }
+
+    /// Rejects a request that the user may not send. The client may ignore the error, so this has the same effects as
+    /// any other failure of the request.
+    fn deny(&mut self, request: &Result<Request, RequestError>, denial: &Denial) {
+        match request {
+            Ok(Request::Connection(ConnectionRequest::Exec)) => return self.abort_exec(denial),
+            Ok(Request::Connection(ConnectionRequest::Watch(keys))) => self.watches.refuse(keys),
+            Ok(Request::Connection(ConnectionRequest::Select(..=-1 | 1..))) => self.session.select(Database::Invalid),
+            _ => {}
+        }
+        self.reject(denial);
     }
 
     fn parse(&mut self, spec: &'static CommandSpec, arguments: Arguments) -> Result<Request, RequestError> {
@@ -64,15 +83,17 @@ impl Connection {
         if *error != RequestError::WrongArity("exec") {
             return self.reject(error);
         }
-        // A client that has sent EXEC considers the transaction finished.
+        self.abort_exec(error.to_string().trim_start_matches("ERR "));
+    }
+
+    /// Rejects `EXEC`. A client that has sent it considers the transaction finished.
+    fn abort_exec(&mut self, reason: impl Display) {
         self.transaction.discard(&mut self.watches);
-        let text = error.to_string();
-        let reason = text.trim_start_matches("ERR ");
         self.pipeline.error(format_args!("EXECABORT Transaction discarded because of: {reason}"));
     }
 
     /// Handles a request between `MULTI` and `EXEC`.
-    fn queue(&mut self, request: Result<Request, RequestError>) {
+    fn queue(&mut self, spec: &'static CommandSpec, request: Result<Request, RequestError>) {
         let server = &self.context.server;
         let result = match request {
             Ok(Request::Connection(ConnectionRequest::Select(database))) if database != 0 => {
@@ -83,9 +104,9 @@ impl Connection {
             }
             // Only an authenticated client can be inside MULTI, and a failed AUTH does not change that.
             Ok(Request::Connection(ConnectionRequest::Auth(credentials))) => {
-                self.transaction.queue_reply(server, self.auth.authenticate(&credentials, &mut self.input))
+                self.transaction.queue_reply(server, spec, self.auth.authenticate(&credentials, &mut self.input))
             }
-            request => self.transaction.queue(server, request),
+            request => self.transaction.queue(server, spec, request),
         };
         match result {
             Ok(()) => self.pipeline.reply(|writer| writer.simple("QUEUED")),
@@ -126,6 +147,10 @@ impl Connection {
             }
 
             R::Auth(credentials) => pipeline.frame(&self.auth.authenticate(&credentials, &mut self.input)),
+            R::Acl(request) => {
+                let caller = self.auth.user().expect("ACL requires a login");
+                pipeline.frame(&acl::reply(server, caller, request));
+            }
             R::Hello(hello) => self.hello(hello),
             R::Select(database) => self.select(database),
             R::Reset => self.reset(),
@@ -149,6 +174,10 @@ impl Connection {
 
             R::Multi => self.transaction.begin(pipeline),
             R::Exec => {
+                // The user or its rules may have changed since the commands were queued.
+                if let Err(denial) = self.auth.authorize(true, || self.transaction.needs()) {
+                    return self.abort_exec(denial);
+                }
                 if let Some((command, shape)) = self.transaction.exec(&mut self.watches, pipeline) {
                     self.router().execute(command, shape);
                 }
@@ -266,6 +295,9 @@ impl Connection {
             Ok(statements) => statements,
             Err(error) => return self.pipeline.error(error),
         };
+        if let Err(denial) = self.auth.authorize(false, || statements.iter().flat_map(Needs::of_statement)) {
+            return self.pipeline.error(denial);
+        }
         match <[Statement; 1]>::try_from(statements) {
             Ok([statement]) => {
                 // A deferred command would lose `is_stale`, so a stale read waits here.

@@ -3,8 +3,9 @@
 use super::input::ENTRY_OVERHEAD;
 use super::pipeline::Pipeline;
 use super::watch::Watches;
+use crate::auth::needs::Needs;
 use crate::context::ServerContext;
-use crate::redis::{self, ConnectionRequest, Request, RequestError, Shape};
+use crate::redis::{self, CommandSpec, ConnectionRequest, Request, RequestError, Shape};
 use crate::resp::Frame;
 use skink_engine::command::Command;
 use skink_engine::evaluate::oversized_value;
@@ -15,13 +16,19 @@ const MAX_COMMANDS: usize = 65_535;
 const TOO_LARGE: &str = "ERR the transaction is too large: it must have at most 65535 commands and fit in one log \
     write; use a pipeline without MULTI";
 
+/// A queued request. One without an engine command carries its reply in the shape.
+struct Queued {
+    spec: &'static CommandSpec,
+    command: Option<Command>,
+    shape: Shape,
+}
+
 #[derive(Default)]
 enum State {
     #[default]
     Closed,
     Queuing {
-        /// An entry without an engine command carries its reply in the shape.
-        commands: Vec<(Option<Command>, Shape)>,
+        commands: Vec<Queued>,
         /// Total bytes of the commands and replies.
         bytes: usize,
     },
@@ -45,6 +52,15 @@ impl Transaction {
             State::Queuing { commands, bytes } => bytes + commands.len() * ENTRY_OVERHEAD,
             State::Closed | State::Aborted => 0,
         }
+    }
+
+    /// Returns the permissions that the queued requests need.
+    pub(super) fn needs(&self) -> impl Iterator<Item = Needs<'_>> {
+        let commands: &[Queued] = if let State::Queuing { commands, .. } = &self.0 { commands } else { &[] };
+        commands.iter().map(|Queued { spec, command, shape }| match command {
+            Some(command) => Needs::of_command(spec, command, shape),
+            None => Needs::of_spec(spec),
+        })
     }
 
     /// Handles `MULTI`.
@@ -74,6 +90,7 @@ impl Transaction {
     pub(super) fn queue(
         &mut self,
         server: &ServerContext,
+        spec: &'static CommandSpec,
         request: Result<Request, RequestError>,
     ) -> Result<(), String> {
         match request {
@@ -81,37 +98,36 @@ impl Transaction {
             Err(error @ RequestError::ExpireXxWithLt) => Err(error.to_string()),
             Ok(Request::Execute { command, shape }) => match oversized_value(&command, server.max_value_len()) {
                 Some(error) => Err(format!("ERR {error}")),
-                None => self.push(server, command.size(), Some(command), shape),
+                None => self.push(server, command.size(), Queued { spec, command: Some(command), shape }),
             },
-            Ok(Request::Connection(ConnectionRequest::Unwatch)) => self.queue_reply(server, Frame::OK),
+            Ok(Request::Connection(ConnectionRequest::Unwatch)) => self.queue_reply(server, spec, Frame::OK),
             Ok(Request::Connection(request)) => {
                 let reply = request.constant_reply().ok_or("ERR Command not allowed inside a transaction")?;
-                self.queue_reply(server, reply)
+                self.queue_reply(server, spec, reply)
             }
             Err(error) => {
                 let text = error.to_string();
-                self.push(server, text.len(), None, Shape::Answer(Frame::error(text)))
+                self.push(server, text.len(), Queued { spec, command: None, shape: Shape::Answer(Frame::error(text)) })
             }
         }
     }
 
     /// Like [`Transaction::queue`], for a request whose reply is already known.
-    pub(super) fn queue_reply(&mut self, server: &ServerContext, reply: Frame) -> Result<(), String> {
-        let len = if let Frame::Bulk(text) = &reply { text.len() } else { 0 };
-        self.push(server, len, None, Shape::Answer(reply))
-    }
-
-    fn push(
+    pub(super) fn queue_reply(
         &mut self,
         server: &ServerContext,
-        len: usize,
-        command: Option<Command>,
-        shape: Shape,
+        spec: &'static CommandSpec,
+        reply: Frame,
     ) -> Result<(), String> {
+        let len = if let Frame::Bulk(text) = &reply { text.len() } else { 0 };
+        self.push(server, len, Queued { spec, command: None, shape: Shape::Answer(reply) })
+    }
+
+    fn push(&mut self, server: &ServerContext, len: usize, queued: Queued) -> Result<(), String> {
         let max_len = server.replica.max_batch_len();
         match &mut self.0 {
             State::Queuing { commands, bytes } if commands.len() < MAX_COMMANDS && *bytes + len <= max_len => {
-                commands.push((command, shape));
+                commands.push(queued);
                 *bytes += len;
                 Ok(())
             }
@@ -130,6 +146,7 @@ impl Transaction {
         match std::mem::take(&mut self.0) {
             State::Queuing { commands, .. } if !has_failed_watch => {
                 if !commands.is_empty() || !watched.is_empty() {
+                    let commands = commands.into_iter().map(|queued| (queued.command, queued.shape)).collect();
                     return Some(redis::transaction(commands, watched, false));
                 }
                 pipeline.reply(|writer| writer.array(0));

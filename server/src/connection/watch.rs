@@ -77,7 +77,7 @@ impl Watches {
 
     /// Handles `WATCH`. If it starts an operation, pass the result to [`Watches::finish`].
     pub(super) fn watch(&mut self, context: &Rc<ThreadContext>, pipeline: &mut Pipeline, keys: &[Bytes]) {
-        self.last_hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(keys);
+        self.last_hash = hash(keys);
         // The keys are kept until EXEC, so their number and length are limited.
         if let Some(longest) = keys.iter().map(Bytes::len).max().filter(|len| *len > MAX_KEY_LEN) {
             let error = CommandError::KeyTooLong { len: longest, max: MAX_KEY_LEN };
@@ -113,11 +113,20 @@ impl Watches {
                 pipeline.ok();
             }
             Err(error) => {
-                let is_only = self.failure.is_none_or(|failure| failure == this);
-                self.failure = Some(if is_only { this } else { Failure::Several });
+                self.fail(this);
                 pipeline.error(error);
             }
         }
+    }
+
+    /// Records that the user may not watch these keys.
+    pub(super) fn refuse(&mut self, keys: &[Bytes]) {
+        self.fail(Failure::One(hash(keys)));
+    }
+
+    fn fail(&mut self, this: Failure) {
+        let is_only = self.failure.is_none_or(|failure| failure == this);
+        self.failure = Some(if is_only { this } else { Failure::Several });
     }
 
     /// Returns the guard for a read; `None` if it reads a range or none of its keys is watched as absent.
@@ -139,6 +148,10 @@ impl Watches {
         self.absent = HashSet::new();
         self.preconditions.iter_mut().take(1).for_each(|it| it.revision = Some(Revision::ZERO));
     }
+}
+
+fn hash(keys: &[Bytes]) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::default().hash_one(keys)
 }
 
 /// Reads the current revisions of `keys` behind a read barrier.

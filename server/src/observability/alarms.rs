@@ -1,4 +1,4 @@
-//! The alarms that the server detects itself (connection limit, certificate expiry), and the rows of `SHOW ALARMS`.
+//! The alarms that the server detects itself (connection limit, users, certificates), and the rows of `SHOW ALARMS`.
 
 use crate::context::ServerContext;
 use crate::net::admission::ConnectionCounts;
@@ -28,6 +28,10 @@ pub(crate) async fn watch(server: Arc<ServerContext>) {
             )
         };
         alarms.update(Alarm::ConnectionLimit, is_at_limit.then(detail));
+        // A removed user must lose its connections even if nobody logs in.
+        server.access.refresh();
+        server.replica.set_users(server.access.users().fingerprint());
+        alarms.update(Alarm::UsersInvalid, server.access.file_error());
         if let Some(tls) = &server.tls {
             let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
             check_certificate(alarms, tls.not_after(), now);

@@ -5,6 +5,7 @@ mod replication;
 
 pub(crate) use replication::{REDIS_ROLE, role};
 
+use crate::config::UserFile;
 use crate::context::ServerContext;
 use crate::resp::Frame;
 use crate::statement::ShowTopic;
@@ -97,7 +98,9 @@ fn sections(server: &ServerContext) -> Vec<(&'static str, Fields)> {
                 ("total_commands_processed", count(&server.requests)),
                 ("rejected_connections", server.admission.counts().refused.to_string()),
                 ("evicted_clients", server.admission.counts().evicted.to_string()),
-                ("acl_access_denied_auth", server.passwords.as_ref().map_or(0, |it| it.refused()).to_string()),
+                ("acl_access_denied_auth", server.access.denials.counts().logins.to_string()),
+                ("acl_access_denied_cmd", server.access.denials.counts().commands.to_string()),
+                ("acl_access_denied_key", server.access.denials.counts().keys.to_string()),
                 ("ordered_commands", count(&statistics.commands)),
                 ("ordered_batches", count(&statistics.batches)),
                 ("parallel_batches", count(&statistics.parallel_batches)),
@@ -201,6 +204,11 @@ pub(crate) fn info(server: &ServerContext, wanted: &[Bytes]) -> String {
 fn settings(server: &ServerContext) -> Vec<(&'static str, String)> {
     let config = &server.config;
     let file = |path: Option<&PathBuf>| path.map(|path| path.display().to_string()).unwrap_or_default();
+    let (acl_file, password_file) = match &config.users {
+        Some(UserFile::Acl(path)) => (Some(path), None),
+        Some(UserFile::Passwords(path)) => (None, Some(path)),
+        None => (None, None),
+    };
     let shape = server.replica.engine().format().shape;
     let mut all = vec![
         ("appendfsync", "always".to_string()),
@@ -216,7 +224,8 @@ fn settings(server: &ServerContext) -> Vec<(&'static str, String)> {
         ("log.file_bytes", server.replica.engine().format().log_file_len.to_string()),
         ("maxclients", config.max_connections.to_string()),
         ("metrics_listen", config.metrics_listen.map(|address| address.to_string()).unwrap_or_default()),
-        ("password_file", file(config.password_file.as_ref())),
+        ("acl_file", file(acl_file)),
+        ("password_file", file(password_file)),
         ("tls_cert", file(config.certificate.as_ref().map(|certificate| &certificate.chain))),
         ("tls_key", file(config.certificate.as_ref().map(|certificate| &certificate.key))),
         ("maxmemory", "0".to_string()),

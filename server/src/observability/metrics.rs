@@ -86,7 +86,7 @@ fn clients(page: &mut Page, server: &ServerContext) {
         "Unauthenticated connections evicted at the limit.",
         connections.evicted,
     );
-    let refused = server.passwords.as_ref().map_or(0, |passwords| passwords.refused());
+    let refused = server.access.denials.counts().logins;
     page.counter("skink_wrong_passwords_total", "Wrong passwords that clients sent.", refused);
     page.counter("skink_requests_total", "Client requests received.", count(&server.requests));
     let help = "Client latency of commands that go through the replicated log, excluding refused ones.";

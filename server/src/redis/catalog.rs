@@ -1,8 +1,8 @@
 //! Builds the replies to `COMMAND` and `HELP` from the command table.
 
 use super::arguments::ArgumentReader;
-use super::table::{self, CommandSpec, Flags};
-use super::{CommandQuery, ConnectionRequest, Request, RequestError};
+use super::table::{self, CommandSpec};
+use super::{CommandQuery, ConnectionRequest, Request, RequestError, categories_of};
 use crate::resp::Frame;
 use bytes::Bytes;
 
@@ -66,37 +66,11 @@ fn info(spec: &'static CommandSpec) -> Frame {
         Frame::Integer(spec.keys.first),
         Frame::Integer(spec.keys.last),
         Frame::Integer(spec.keys.step),
-        statuses(categories(spec)),
+        statuses(categories_of(spec).map(|category| format!("@{category}")).collect()),
         Frame::Array(Vec::new()),
         Frame::Array(Vec::new()),
         Frame::Array(spec.subcommands.iter().map(info).collect()),
     ])
-}
-
-/// Derives the Redis ACL categories from the command's flags and group.
-fn categories(spec: &CommandSpec) -> Vec<String> {
-    let of_flags = [
-        (Flags::READ_ONLY, "@read"),
-        (Flags::WRITE, "@write"),
-        (Flags::ADMIN, "@admin"),
-        (Flags::ADMIN, "@dangerous"),
-        (Flags::FAST, "@fast"),
-    ];
-    let mut categories: Vec<String> = of_flags
-        .into_iter()
-        .filter(|(flag, _)| spec.flags.has(*flag))
-        .map(|(_, category)| category.to_string())
-        .collect();
-    if !spec.flags.has(Flags::FAST) {
-        categories.push("@slow".to_string());
-    }
-    match spec.group {
-        "server" => {}
-        "generic" => categories.push("@keyspace".to_string()),
-        "transactions" => categories.push("@transaction".to_string()),
-        group => categories.push(format!("@{group}")),
-    }
-    categories
 }
 
 /// The version that introduced all current commands.

@@ -103,6 +103,15 @@ pub enum RequestError {
     /// `CLIENT SETINFO` with characters other than visible ASCII.
     #[error("ERR {0} cannot contain spaces, newlines or special characters.")]
     InvalidClientAttribute(&'static str),
+    /// `ACL CAT` with a name that is not a category.
+    #[error("ERR Unknown category '{0}'")]
+    UnknownCategory(String),
+    /// `ACL GENPASS` with a number of bits that is not between 1 and this limit.
+    #[error("ERR ACL GENPASS argument must be the number of bits for the output password, a positive number up to {0}")]
+    PasswordBits(i64),
+    /// `ACL SETUSER`, `ACL DELUSER` or `ACL SAVE`.
+    #[error("ERR users cannot be changed with commands: edit the --acl-file of every replica; no restart is needed")]
+    UsersAreInFile,
     /// `SLOWLOG GET` of a negative number other than -1.
     #[error("ERR count should be greater than or equal to -1")]
     SlowLogCount,

@@ -1,6 +1,6 @@
 //! Parsed client requests.
 
-use super::{CommandSpec, RequestError, Shape};
+use super::{AclRequest, CommandSpec, RequestError, Shape};
 use crate::resp::{Frame, ProtocolVersion};
 use bytes::Bytes;
 use skink_engine::command::Command;
@@ -38,6 +38,8 @@ pub enum ConnectionRequest {
     Hello(Hello),
     /// `AUTH`.
     Auth(Credentials),
+    /// `ACL`.
+    Acl(AclRequest),
     /// `SELECT`: only database 0 exists; others are `ERR DB index is out of range`.
     Select(i32),
     /// `QUIT`: answer with OK and close.
@@ -140,9 +142,6 @@ impl ConnectionRequest {
         })
     }
 }
-
-/// The answer to a wrong password, and to a user that does not exist.
-pub const WRONG_PASSWORD: &str = "WRONGPASS invalid username-password pair or user is disabled.";
 
 /// The arguments of `HELLO`.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

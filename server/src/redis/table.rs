@@ -5,8 +5,8 @@
 
 use super::arguments::ArgumentReader;
 use super::{
-    Request, RequestError, administration, connection, error, expiry, keys, membership, records, strings, transactions,
-    values,
+    Request, RequestError, acl, administration, connection, error, expiry, keys, membership, records, strings,
+    transactions, values,
 };
 use crate::resp::Arguments;
 
@@ -130,6 +130,11 @@ impl CommandSpec {
         (self.parser)(ArgumentReader::new(self, arguments))
     }
 
+    /// Returns whether `name`, in lower case, is the name of this command or of its parent.
+    pub fn is_named_by(&self, name: &str) -> bool {
+        self.name.strip_prefix(name).is_some_and(|rest| rest.is_empty() || rest.starts_with('|'))
+    }
+
     fn check_arity(&self, arguments: usize) -> Result<(), RequestError> {
         let arity = self.arity.unsigned_abs() as usize;
         if arguments == arity || (self.arity < 0 && arguments > arity) {
@@ -198,7 +203,12 @@ pub fn all() -> impl Iterator<Item = &'static CommandSpec> {
     FAMILIES.iter().flat_map(|family| family.iter())
 }
 
-static FAMILIES: [&[CommandSpec]; 9] = [
+/// Returns all commands, each followed by its subcommands.
+pub fn with_subcommands() -> impl Iterator<Item = &'static CommandSpec> {
+    all().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands))
+}
+
+static FAMILIES: [&[CommandSpec]; 10] = [
     values::COMMANDS,
     strings::COMMANDS,
     keys::COMMANDS,
@@ -208,6 +218,7 @@ static FAMILIES: [&[CommandSpec]; 9] = [
     connection::COMMANDS,
     administration::COMMANDS,
     membership::COMMANDS,
+    acl::COMMANDS,
 ];
 
 const MAX_NAME_LEN: usize = 16;

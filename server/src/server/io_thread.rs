@@ -61,7 +61,7 @@ pub fn run(proxy: u32, server: Arc<ServerContext>, mut sockets: mpsc::UnboundedR
 /// Serves one client, from the TLS handshake to the end of its connection.
 async fn serve(context: Rc<ThreadContext>, socket: TcpStream, slot: Rc<Slot>, id: u64) {
     let client = socket.peer_addr();
-    match Socket::open(socket, context.server.tls.as_ref(), context.server.passwords.is_some()).await {
+    match Socket::open(socket, context.server.tls.as_ref(), context.server.access.requires_login()).await {
         Ok(socket) => Connection::new(context, socket, slot, id).run().await,
         // A port probe, such as a TCP health check.
         Err(error) if error.kind() == ErrorKind::UnexpectedEof => {}

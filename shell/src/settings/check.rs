@@ -11,7 +11,7 @@ use skink_replication::paxos::ReplicaId;
 use skink_replication::recovery::RecoveryMode;
 use skink_replication::runtime::ClusterOptions;
 use skink_replication::wire::WireVersions;
-use skink_server::{Certificate, ServerConfig};
+use skink_server::{Certificate, ServerConfig, UserFile};
 use std::fmt;
 use std::io;
 use std::net::SocketAddr;
@@ -91,16 +91,19 @@ pub enum SettingsError {
     },
     /// Without a password, other machines could read and write.
     #[error(
-        "{0} is reachable from other machines, but no client password is set: pass --password-file, \
+        "{0} is reachable from other machines, but no client password is set: pass --password-file or --acl-file, \
          or listen on 127.0.0.1 or [::1]"
     )]
     NoPassword(SocketAddr),
     /// Without a secret, a local user could join as a replica and bypass the password.
     #[error(
-        "--password-file needs --secret-file in a cluster: without a secret, any user of this machine could join as a replica and \
+        "--acl-file or --password-file needs --secret-file in a cluster: without a secret, any user of this machine could join as a replica and \
          bypass the password. Create one (head -c 32 /dev/urandom | base64 > FILE; chmod 600 FILE) and give it to every replica"
     )]
     PasswordWithoutSecret,
+    /// Two files define the users.
+    #[error("--acl-file and --password-file cannot be combined: define the user `default` in the ACL file instead")]
+    TwoUserFiles,
     /// A private key was given without a certificate.
     #[error("--tls-key needs --tls-cert")]
     KeyAlone,
@@ -223,27 +226,30 @@ pub(super) fn check(settings: Settings) -> Result<Checked, SettingsError> {
         };
     }
     let mut warnings = Vec::new();
-    config.password_file = settings.password_file;
+    config.users = match (settings.acl_file, settings.password_file) {
+        (Some(_), Some(_)) => return Err(SettingsError::TwoUserFiles),
+        (acl, passwords) => acl.map(UserFile::Acl).or(passwords.map(UserFile::Passwords)),
+    };
     config.metrics_listen = settings.metrics_listen.map(ListenAddress::get);
     config.certificate = match (settings.tls_cert, settings.tls_key) {
         (Some(chain), key) => Some(Certificate { key: key.unwrap_or_else(|| chain.clone()), chain }),
         (None, Some(_)) => return Err(SettingsError::KeyAlone),
         (None, None) => None,
     };
-    if !listen.ip().is_loopback() && config.password_file.is_none() {
+    if !listen.ip().is_loopback() && config.users.is_none() {
         return Err(SettingsError::NoPassword(listen));
     }
     if !listen.ip().is_loopback() && config.certificate.is_none() {
         warnings.push(Warning::PlainText(listen));
     }
-    for path in config.password_file.iter().chain(config.certificate.as_ref().map(|certificate| &certificate.key)) {
+    let key = config.certificate.as_ref().map(|certificate| certificate.key.as_path());
+    for path in config.users.iter().map(UserFile::path).chain(key) {
         if let Some(mode) = secret::open_mode(path) {
-            warnings.push(Warning::OpenSecret { path: path.clone(), mode });
+            warnings.push(Warning::OpenSecret { path: path.to_path_buf(), mode });
         }
     }
     config.replica.cluster = cluster(settings.cluster, listen, &mut warnings)?;
-    if config.password_file.is_some() && config.replica.cluster.as_ref().is_some_and(|cluster| cluster.secret.is_none())
-    {
+    if config.users.is_some() && config.replica.cluster.as_ref().is_some_and(|cluster| cluster.secret.is_none()) {
         return Err(SettingsError::PasswordWithoutSecret);
     }
     Ok(Checked { config, log: settings.log, warnings })

@@ -148,6 +148,7 @@ mod tests {
 data = "d"
 backup_dir = "b"
 listen = "localhost:7000"
+acl_file = "a"
 password_file = "p"
 tls_cert = "c"
 tls_key = "k"
@@ -202,7 +203,7 @@ request_timeout_ms = 250
 
     #[test]
     fn file_and_flags_give_same_settings() {
-        let flags = "x --data d --backup-dir b --listen 127.0.0.1:7000 --password-file p --tls-cert c --tls-key k --metrics-listen 0.0.0.0:9379 --segments 16 --log-file-mb 8 --max-value-mb 1 \
+        let flags = "x --data d --backup-dir b --listen 127.0.0.1:7000 --acl-file a --password-file p --tls-cert c --tls-key k --metrics-listen 0.0.0.0:9379 --segments 16 --log-file-mb 8 --max-value-mb 1 \
                      --checkpoint-log-mb 32 --recovery-rate-mb 50 --checkpoint-seconds 9 --parallelizer graph --bitmap-bits 5000 --workers 3 --pin-workers --recovery on-demand --io-threads 2 --log debug --replica 2 \
                      --peer-listen 0.0.0.0:7380 --secret-file s --request-timeout-ms 250 --cluster 1=a:7380,2=b:7380";
         let flags = crate::settings::tests::flags(flags);

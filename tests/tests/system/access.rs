@@ -1,5 +1,7 @@
-//! Client authentication, TLS and the monitoring endpoints.
+//! Client authentication, access control, TLS and the monitoring endpoints.
 
+mod acl;
+mod acl_walk;
 mod attacks;
 pub mod monitoring;
 mod passwords;

@@ -8,8 +8,8 @@
 //! ones. The bit-parallel NFA takes 1/64 of that worst case for any pattern, but has to build a table first.
 
 use crate::command::MAX_KEY_LEN;
-use std::cell::OnceCell;
 use std::ops::RangeInclusive;
+use std::sync::OnceLock;
 
 /// The backtracking budget, in steps per key byte and per pattern element, before falling back to the NFA.
 const STEPS: usize = 4;
@@ -62,7 +62,7 @@ pub struct Matcher {
     elements: Option<Vec<Element>>,
     /// Whether a wildcard (`*` or `%`) precedes each element. The extra last entry is for a trailing wildcard.
     runs: Vec<bool>,
-    ways: OnceCell<Nfa>,
+    ways: OnceLock<Nfa>,
 }
 
 impl Matcher {
@@ -73,7 +73,7 @@ impl Matcher {
             match part {
                 None => runs[elements.len()] = true,
                 Some(_) if elements.len() == MAX_KEY_LEN => {
-                    return Matcher { elements: None, runs: Vec::new(), ways: OnceCell::new() };
+                    return Matcher { elements: None, runs: Vec::new(), ways: OnceLock::new() };
                 }
                 Some(element) => {
                     elements.push(element);
@@ -81,7 +81,7 @@ impl Matcher {
                 }
             }
         }
-        Matcher { elements: Some(elements), runs, ways: OnceCell::new() }
+        Matcher { elements: Some(elements), runs, ways: OnceLock::new() }
     }
 
     /// Returns whether the key matches.

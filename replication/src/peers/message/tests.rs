@@ -1,7 +1,7 @@
 //! Tests that every kind of message round-trips and keeps its encoding, and that malformed input is rejected.
 
 use super::handoff::{sample_of_changes, samples as handoffs};
-use super::{PeerMessage, StateDigest, Transfer};
+use super::{PeerMessage, StateDigest, Transfer, UsersFingerprint};
 use crate::alarm::Alarm;
 use crate::golden;
 use crate::header::{BatchId, Content, Header};
@@ -71,6 +71,7 @@ fn samples() -> Vec<PeerMessage> {
     samples.push(PeerMessage::Summary(LogSummary { configuration, promise, decided }));
     samples.push(PeerMessage::Diverged(at));
     samples.push(PeerMessage::Alarms([Alarm::Corruption, Alarm::ClockAhead].into_iter().collect()));
+    samples.push(PeerMessage::Users(UsersFingerprint([1, 2, 3, 4, 5, 6, 7, 8])));
     samples
 }
 

@@ -44,7 +44,7 @@ fn command_describes_commands() {
         Frame::Integer(1),
         Frame::Integer(1),
         Frame::Integer(1),
-        statuses(&["@read", "@fast", "@string"]),
+        statuses(&["@read", "@string", "@fast"]),
         Frame::Array(vec![]),
         Frame::Array(vec![]),
         Frame::Array(vec![]),

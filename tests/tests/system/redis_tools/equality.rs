@@ -227,7 +227,8 @@ fn every_shared_command_is_compared() {
     // Skip Skink's own commands, those that describe the server, and QUIT.
     let left_out = ["create", "read", "update", "delete", "statement", "checkpoint", "replica", "delex", "cluster"];
     let left_out =
-        [&left_out[..], &["export", "readonly", "readwrite", "info", "time", "lastsave", "role", "quit"]].concat();
+        [&left_out[..], &["acl", "export", "readonly", "readwrite", "info", "time", "lastsave", "role", "quit"]]
+            .concat();
     let compared: BTreeSet<&str> = random::names().collect();
     let missing: Vec<&String> = all
         .iter()

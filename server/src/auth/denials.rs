@@ -1,0 +1,127 @@
+//! Denied requests and failed logins: their error replies, their counters, and the log that `ACL LOG` shows.
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use std::collections::VecDeque;
+use std::time::{Duration, SystemTime};
+use thiserror::Error;
+
+/// Maximum number of entries, as in Redis by default.
+const MAX_ENTRIES: usize = 128;
+/// A denial that repeats within this time is counted in the existing entry.
+const GROUPING_TIME: Duration = Duration::from_secs(60);
+/// Maximum bytes kept of a key or a name that a client sent.
+const MAX_QUOTED_LEN: usize = 128;
+
+/// Why a request is denied. The error's text is the reply.
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
+pub(crate) enum Denial {
+    #[error("WRONGPASS invalid username-password pair or user is disabled.")]
+    Login,
+    #[error("NOPERM this user has no permissions to run the '{0}' command")]
+    Command(&'static str),
+    /// Holds the start of the key.
+    #[error("NOPERM this user has no permissions to access one of the keys used as arguments")]
+    Key(Bytes),
+    #[error(
+        "NOPERM this request can reach keys that this user has no permissions to access; limit it to a prefix of the \
+         user's keys, as in SCAN 0 MATCH app:* or WHERE KEY LIKE 'app:%'"
+    )]
+    Range,
+    #[error("NOPERM this request needs permission to {} all keys", if *.write { "write" } else { "read" })]
+    AllKeys { write: bool },
+}
+
+impl Denial {
+    pub(super) fn key(key: &[u8]) -> Denial {
+        Denial::Key(start_of(key))
+    }
+
+    /// Returns the reason as `ACL LOG` names it.
+    pub(crate) fn reason(&self) -> &'static str {
+        match self {
+            Denial::Login => "auth",
+            Denial::Command(_) => "command",
+            Denial::Key(_) | Denial::Range | Denial::AllKeys { .. } => "key",
+        }
+    }
+}
+
+fn start_of(text: &[u8]) -> Bytes {
+    Bytes::copy_from_slice(text.get(..MAX_QUOTED_LEN).unwrap_or(text))
+}
+
+/// A denial, or several equal ones in quick succession.
+#[derive(Debug, Clone)]
+pub(crate) struct Entry {
+    pub(crate) id: u64,
+    pub(crate) count: u64,
+    pub(crate) denial: Denial,
+    pub(crate) in_transaction: bool,
+    pub(crate) user: Bytes,
+    /// The latest client, as `field=value` pairs.
+    pub(crate) client: String,
+    pub(crate) first: SystemTime,
+    pub(crate) last: SystemTime,
+}
+
+/// The numbers of denials since the start, by reason.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct DenialCounts {
+    pub(crate) logins: u64,
+    pub(crate) commands: u64,
+    pub(crate) keys: u64,
+}
+
+/// The recent denials, in bounded memory.
+#[derive(Debug, Default)]
+pub(crate) struct DenialLog(Mutex<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    /// Newest first.
+    entries: VecDeque<Entry>,
+    next_id: u64,
+    counts: DenialCounts,
+}
+
+impl DenialLog {
+    /// Records that `user` was denied on the connection that `client` describes.
+    pub(crate) fn record(&self, denial: &Denial, user: &[u8], in_transaction: bool, client: String) {
+        let (user, now) = (start_of(user), SystemTime::now());
+        let mut state = self.0.lock();
+        match denial {
+            Denial::Login => state.counts.logins += 1,
+            Denial::Command(_) => state.counts.commands += 1,
+            Denial::Key(_) | Denial::Range | Denial::AllKeys { .. } => state.counts.keys += 1,
+        }
+        let repeated = state.entries.iter().position(|it| {
+            (&it.denial, &it.user, it.in_transaction) == (denial, &user, in_transaction)
+                && now.duration_since(it.last).unwrap_or_default() < GROUPING_TIME
+        });
+        let entry = match repeated.and_then(|index| state.entries.remove(index)) {
+            Some(entry) => Entry { count: entry.count + 1, client, last: now, ..entry },
+            None => {
+                let id = state.next_id;
+                state.next_id += 1;
+                Entry { id, count: 1, denial: denial.clone(), in_transaction, user, client, first: now, last: now }
+            }
+        };
+        state.entries.truncate(MAX_ENTRIES - 1);
+        state.entries.push_front(entry);
+    }
+
+    /// Returns at most `count` entries, newest first.
+    pub(crate) fn latest(&self, count: usize) -> Vec<Entry> {
+        self.0.lock().entries.iter().take(count).cloned().collect()
+    }
+
+    /// Removes the entries, but keeps the counts.
+    pub(crate) fn clear(&self) {
+        self.0.lock().entries.clear();
+    }
+
+    pub(crate) fn counts(&self) -> DenialCounts {
+        self.0.lock().counts
+    }
+}

@@ -1,0 +1,223 @@
+//! What a request or statement needs permission for.
+//!
+//! Keys are taken from the engine command that will execute, not from the arguments, so a parser cannot reach a key
+//! that is not checked. No match here has a catch-all arm: a new command or statement needs a decision.
+
+use crate::redis::{CommandSpec, ConnectionRequest, Flags, Request, Shape};
+use crate::statement::{ShowTopic, Statement, StatementKind};
+use bytes::Bytes;
+use skink_engine::command::{Command, Pattern, Range, RangeQuery};
+use smallvec::SmallVec;
+
+/// The access to keys that a request needs, or that a pattern grants.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct KeyAccess {
+    pub(super) read: bool,
+    pub(super) write: bool,
+}
+
+impl KeyAccess {
+    /// A key's existence or length. As in Redis, either permission grants it.
+    const METADATA: KeyAccess = KeyAccess { read: false, write: false };
+    pub(super) const READ: KeyAccess = KeyAccess { read: true, write: false };
+    const WRITE: KeyAccess = KeyAccess { read: false, write: true };
+    pub(super) const READ_WRITE: KeyAccess = KeyAccess { read: true, write: true };
+
+    pub(super) fn includes(self, other: KeyAccess) -> bool {
+        (self.read || !other.read) && (self.write || !other.write)
+    }
+}
+
+/// Keys that a request can reach.
+#[derive(Debug)]
+pub(super) enum Keys<'a> {
+    One(&'a [u8]),
+    /// Those in the range that match the pattern.
+    Some(Range, Option<&'a Pattern>),
+    All,
+}
+
+impl<'a> Keys<'a> {
+    fn of_query(query: &'a RangeQuery) -> Keys<'a> {
+        Keys::Some(query.narrowed(), query.pattern.as_ref())
+    }
+}
+
+/// Commands and keys that one selector of a user must allow together.
+#[derive(Debug, Default)]
+pub(crate) struct Needs<'a> {
+    /// Names from the command table.
+    pub(super) commands: SmallVec<[&'static str; 2]>,
+    pub(super) keys: SmallVec<[(Keys<'a>, KeyAccess); 2]>,
+}
+
+impl<'a> Needs<'a> {
+    /// Needs these commands, given by their names in the command table, and no keys.
+    pub(crate) fn commands(names: &[&'static str]) -> Needs<'a> {
+        Needs { commands: names.into(), keys: SmallVec::new() }
+    }
+
+    /// Needs read access to all keys, and no command.
+    pub(crate) fn read_all_keys() -> Needs<'a> {
+        Needs::default().and_read_all_keys()
+    }
+
+    /// Returns the needs of a command without regard to its arguments.
+    pub(crate) fn of_spec(spec: &CommandSpec) -> Needs<'a> {
+        if spec.flags.has(Flags::NO_AUTH) { Needs::default() } else { Needs::commands(&[spec.name]) }
+    }
+
+    /// Returns the needs of a request. Those of `STATEMENT` exclude its statements; see [`Needs::of_statement`].
+    pub(crate) fn of_request(spec: &CommandSpec, request: &'a Request) -> Needs<'a> {
+        use ConnectionRequest as R;
+        let mut needs = Needs::of_spec(spec);
+        let request = match request {
+            Request::Execute { command, shape } => return Needs::of_command(spec, command, shape),
+            Request::Connection(request) => request,
+        };
+        match request {
+            R::Watch(keys) => {
+                needs.add_keys(keys, KeyAccess::METADATA);
+                needs
+            }
+            // These copy all data, or show the arguments of other clients.
+            R::ExportBegin | R::ExportNext(_) | R::Hold(_) | R::SlowLogGet(_) => needs.and_read_all_keys(),
+            R::Ping(_)
+            | R::Echo(_)
+            | R::Hello(_)
+            | R::Auth(_)
+            | R::Acl(_)
+            | R::Select(_)
+            | R::Quit
+            | R::Reset
+            | R::Accepted
+            | R::ClientSetInfo { .. }
+            | R::ClientSetName(_)
+            | R::ClientGetName
+            | R::ClientId
+            | R::ClientStaleReads(_)
+            | R::Command(_)
+            | R::Help(_)
+            | R::ConfigGet(_)
+            | R::Info(_)
+            | R::Multi
+            | R::Exec
+            | R::Discard
+            | R::Unwatch
+            | R::Statement { .. }
+            | R::Checkpoint
+            | R::Release
+            | R::ChangeMembers(_)
+            | R::BackgroundSave
+            | R::LastSave
+            | R::Role
+            | R::Wait { .. }
+            | R::Time
+            | R::SlowLogLen
+            | R::SlowLogReset
+            | R::LatencyLatest
+            | R::LatencyReset => needs,
+        }
+    }
+
+    /// Returns the needs of a Redis command on keys.
+    pub(crate) fn of_command(spec: &CommandSpec, command: &'a Command, shape: &Shape) -> Needs<'a> {
+        let mut needs = Needs::of_spec(spec);
+        needs.add_command(command);
+        for (_, access) in &mut needs.keys {
+            // As in Redis, a write command needs write access even if its options make it a read (`GETEX key`).
+            access.write |= spec.flags.has(Flags::WRITE);
+            // `TYPE` executes as a query of the expiry, but does not reveal it.
+            access.read &= !matches!(shape, Shape::Type);
+        }
+        needs
+    }
+
+    /// Returns the needs of the commands that are equivalent to a statement. All of them must be met.
+    pub(crate) fn of_statement(statement: &'a Statement) -> Vec<Needs<'a>> {
+        vec![match statement {
+            Statement::Command { command, kind, is_stale: _ } => return Needs::of_kind(kind, command),
+            Statement::Explain(inner) => return Needs::of_statement(inner),
+            Statement::Show(
+                ShowTopic::Status
+                | ShowTopic::Replicas
+                | ShowTopic::Alarms
+                | ShowTopic::Segments
+                | ShowTopic::Checkpoints
+                | ShowTopic::Recovery,
+            ) => Needs::commands(&["info"]),
+            Statement::Show(ShowTopic::Config) => Needs::commands(&["config|get"]),
+            Statement::Checkpoint => Needs::commands(&["checkpoint"]),
+            Statement::Hold(_) => Needs::commands(&["checkpoint|hold"]).and_read_all_keys(),
+            Statement::Release => Needs::commands(&["checkpoint|release"]),
+            Statement::Backup { .. } => Needs::commands(&["checkpoint"]).and_read_all_keys(),
+            // These do nothing by themselves. A complete transaction is a command.
+            Statement::Begin | Statement::Commit | Statement::Rollback => Needs::default(),
+        }]
+    }
+
+    fn of_kind(kind: &StatementKind, command: &'a Command) -> Vec<Needs<'a>> {
+        let names: &[&str] = match kind {
+            StatementKind::Create | StatementKind::Update | StatementKind::Upsert => &["set"],
+            StatementKind::Read => &["get"],
+            StatementKind::ReadMany => &["mget"],
+            StatementKind::ReadWhere => &["scan", "get"],
+            StatementKind::Count if *command == Command::Count => &["dbsize"],
+            StatementKind::Count => &["scan"],
+            StatementKind::Delete => &["del"],
+            StatementKind::Increment => &["incrby"],
+            StatementKind::Transaction(kinds) => {
+                let Command::Transaction(transaction) = command else { unreachable!("the kind describes the command") };
+                assert_eq!(kinds.len(), transaction.commands.len(), "every command has a kind");
+                let inner = kinds.iter().zip(&transaction.commands).flat_map(|(kind, it)| Needs::of_kind(kind, it));
+                return [Needs::commands(&["multi"]), Needs::commands(&["exec"])].into_iter().chain(inner).collect();
+            }
+        };
+        let mut needs = Needs::commands(names);
+        needs.add_command(command);
+        vec![needs]
+    }
+
+    fn and_read_all_keys(mut self) -> Needs<'a> {
+        self.keys.push((Keys::All, KeyAccess::READ));
+        self
+    }
+
+    fn add_keys(&mut self, keys: impl IntoIterator<Item = &'a Bytes>, access: KeyAccess) {
+        self.keys.extend(keys.into_iter().map(|key| (Keys::One(key), access)));
+    }
+
+    fn add_command(&mut self, command: &'a Command) {
+        // A write also reads if its reply depends on the value, as it does with a condition.
+        let write = |read| KeyAccess { read, write: true };
+        match command {
+            Command::Put(put) => self.add_keys([&put.key], write(put.return_previous || put.condition.is_some())),
+            Command::Delete { key, condition } => self.add_keys([key], write(condition.is_some())),
+            Command::Increment { key, .. } => self.add_keys([key], KeyAccess::READ_WRITE),
+            Command::PutMany { entries, .. } => self.add_keys(entries.iter().map(|(key, _)| key), KeyAccess::WRITE),
+            Command::DeleteMany { keys } | Command::Sweep { keys } => self.add_keys(keys, KeyAccess::WRITE),
+            Command::WritePart { key, .. } | Command::Append { key, .. } | Command::SetExpiry { key, .. } => {
+                self.add_keys([key], KeyAccess::WRITE);
+            }
+            Command::Read { key } | Command::ReadPart { key, .. } | Command::TimeToLive { key } => {
+                self.add_keys([key], KeyAccess::READ);
+            }
+            Command::ReadMany { keys } => self.add_keys(keys, KeyAccess::READ),
+            Command::Exists { keys } => self.add_keys(keys, KeyAccess::METADATA),
+            Command::Length { key } => self.add_keys([key], KeyAccess::METADATA),
+            Command::ReadRange(query) | Command::CountRange(query) => {
+                self.keys.push((Keys::of_query(query), KeyAccess::READ));
+            }
+            Command::Scan { pattern, .. } => {
+                let range = Range::prefix(&pattern.as_ref().map(Pattern::literal_prefix).unwrap_or_default());
+                self.keys.push((Keys::Some(range, pattern.as_ref()), KeyAccess::READ));
+            }
+            Command::Count => self.keys.push((Keys::All, KeyAccess::READ)),
+            Command::Flush => self.keys.push((Keys::All, KeyAccess::WRITE)),
+            Command::Transaction(transaction) => {
+                self.add_keys(transaction.preconditions.iter().map(|it| &it.key), KeyAccess::METADATA);
+                transaction.commands.iter().for_each(|command| self.add_command(command));
+            }
+        }
+    }
+}

@@ -1,0 +1,163 @@
+//! A selector: a set of commands, and the keys on which they are allowed.
+
+use super::denials::Denial;
+use super::key_pattern::KeyPattern;
+use super::needs::{KeyAccess, Keys, Needs};
+use super::redis_names;
+use crate::redis::{self, CATEGORIES, CommandSpec, table};
+use std::collections::HashSet;
+
+/// The commands and keys that a list of rules allows. The default allows none.
+#[derive(Debug)]
+pub(crate) struct Selector {
+    /// The names of the allowed commands and subcommands.
+    commands: HashSet<&'static str>,
+    /// The rules that produced `commands`, from the last `+@all` or `-@all` on.
+    command_rules: Vec<String>,
+    keys: Vec<KeyPattern>,
+    /// Channel rules are only displayed, since Skink has no publish and subscribe.
+    channel_rules: Vec<Vec<u8>>,
+}
+
+impl Default for Selector {
+    fn default() -> Selector {
+        // A command without categories only carries others, so it is allowed unless a rule denies it by name.
+        let carriers = table::all().filter(|spec| redis::categories_of(spec).next().is_none());
+        Selector {
+            commands: carriers.map(|spec| spec.name).collect(),
+            command_rules: vec!["-@all".into()],
+            keys: Vec::new(),
+            channel_rules: Vec::new(),
+        }
+    }
+}
+
+impl Selector {
+    /// Returns a selector that allows everything.
+    pub(super) fn unrestricted() -> Selector {
+        let mut selector = Selector { channel_rules: vec![b"&*".into()], ..Selector::default() };
+        selector.allow_all_commands();
+        selector.add_keys(b"*", KeyAccess::READ_WRITE);
+        selector
+    }
+
+    pub(super) fn is_unrestricted(&self) -> bool {
+        table::with_subcommands().all(|spec| self.commands.contains(spec.name))
+            && self.grants(&Keys::All, KeyAccess::READ_WRITE)
+    }
+
+    /// Checks that this selector meets all of the needs.
+    pub(super) fn check(&self, needs: &Needs<'_>) -> Result<(), Denial> {
+        if let Some(name) = needs.commands.iter().find(|name| !self.commands.contains(**name)) {
+            return Err(Denial::Command(name));
+        }
+        match needs.keys.iter().find(|(keys, access)| !self.grants(keys, *access)) {
+            None => Ok(()),
+            Some((Keys::One(key), _)) => Err(Denial::key(key)),
+            Some((Keys::Some(..), _)) => Err(Denial::Range),
+            Some((Keys::All, access)) => Err(Denial::AllKeys { write: access.write }),
+        }
+    }
+
+    fn grants(&self, keys: &Keys<'_>, access: KeyAccess) -> bool {
+        self.keys.iter().any(|pattern| pattern.grants(keys, access))
+    }
+
+    /// Applies a rule about commands, keys or channels. The error says what is wrong. It quotes only rules about
+    /// commands, because any other word might be part of a password.
+    pub(super) fn apply(&mut self, rule: &[u8]) -> Result<(), String> {
+        let lower = String::from_utf8_lossy(rule).to_ascii_lowercase();
+        match (lower.as_str(), rule) {
+            ("allcommands" | "+@all", _) => self.allow_all_commands(),
+            ("nocommands" | "-@all", _) => {
+                Selector { commands: self.commands, command_rules: self.command_rules, .. } = Selector::default();
+            }
+            ("allkeys", _) => self.add_keys(b"*", KeyAccess::READ_WRITE),
+            ("resetkeys", _) => self.keys.clear(),
+            ("allchannels", _) => self.channel_rules = vec![b"&*".into()],
+            ("resetchannels", _) => self.channel_rules.clear(),
+            (_, [b'&', ..]) => self.channel_rules.push(rule.into()),
+            (_, [b'~', glob @ ..]) => self.add_keys(glob, KeyAccess::READ_WRITE),
+            (_, [b'%', ..]) => {
+                let letters = lower[1..].split_once('~').map_or("", |(letters, _)| letters);
+                if !matches!(letters, "r" | "w" | "rw" | "wr") {
+                    return Err("a key pattern must start with ~, %R~, %W~ or %RW~".into());
+                }
+                let access = KeyAccess { read: letters.contains('r'), write: letters.contains('w') };
+                self.add_keys(&rule[letters.len() + 2..], access);
+            }
+            (_, [sign @ (b'+' | b'-'), ..]) => {
+                for spec in named_commands(&lower[1..])? {
+                    match sign {
+                        b'+' => self.commands.insert(spec.name),
+                        _ => self.commands.remove(spec.name),
+                    };
+                }
+                self.command_rules.push(lower);
+            }
+            _ => {
+                return Err("unknown rule; expected one such as on, #HASH, ~PATTERN, +COMMAND or -@CATEGORY".into());
+            }
+        }
+        Ok(())
+    }
+
+    fn allow_all_commands(&mut self) {
+        self.commands = table::with_subcommands().map(|spec| spec.name).collect();
+        self.command_rules = vec!["+@all".into()];
+    }
+
+    fn add_keys(&mut self, glob: &[u8], access: KeyAccess) {
+        match self.keys.iter_mut().find(|pattern| pattern.glob == glob) {
+            Some(KeyPattern { access: own, .. }) => {
+                *own = KeyAccess { read: own.read || access.read, write: own.write || access.write };
+            }
+            None => self.keys.push(KeyPattern::new(glob, access)),
+        }
+    }
+
+    /// Returns the rules about commands, separated by spaces.
+    pub(crate) fn command_rules(&self) -> Vec<u8> {
+        self.command_rules.join(" ").into()
+    }
+
+    /// Returns the rules about keys, separated by spaces.
+    pub(crate) fn key_rules(&self) -> Vec<u8> {
+        self.keys.iter().map(KeyPattern::rule).collect::<Vec<_>>().join(&b' ')
+    }
+
+    /// Returns the rules about channels, separated by spaces.
+    pub(crate) fn channel_rules(&self) -> Vec<u8> {
+        self.channel_rules.join(&b' ')
+    }
+
+    /// Returns all rules, in the order in which Redis lists them.
+    pub(super) fn rules(&self) -> Vec<u8> {
+        let channels = self.channel_rules();
+        let reset = if channels == b"&*" { Vec::new() } else { b"resetchannels".into() };
+        let mut parts = vec![self.key_rules(), reset, channels, self.command_rules()];
+        parts.retain(|part| !part.is_empty());
+        parts.join(&b' ')
+    }
+}
+
+/// Returns the commands that `@category`, `command` or `command|subcommand` stands for.
+fn named_commands(name: &str) -> Result<Vec<&'static CommandSpec>, String> {
+    let shown: String = name.chars().take(64).collect();
+    if let Some(category) = name.strip_prefix('@') {
+        return match CATEGORIES.contains(&category) || redis_names::is_module_category(category) {
+            true => Ok(table::with_subcommands().filter(|spec| redis::is_in_category(spec, category)).collect()),
+            false => Err(format!("unknown category '{shown}'; ACL CAT lists the categories")),
+        };
+    }
+    let found: Vec<_> = table::with_subcommands().filter(|spec| spec.is_named_by(name)).collect();
+    let container = name.split_once('|').map_or(name, |(container, _)| container);
+    match table::lookup(container.as_bytes()) {
+        None if redis_names::is_command(container) => Ok(found),
+        Some(_) if !found.is_empty() || redis_names::is_command(name) => Ok(found),
+        Some(spec) if spec.subcommands.is_empty() => {
+            Err(format!("'{shown}' restricts a command's first argument, which is not supported; name the command"))
+        }
+        _ => Err(format!("unknown command '{shown}'; COMMAND LIST lists the commands")),
+    }
+}

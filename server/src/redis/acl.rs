@@ -1,0 +1,104 @@
+//! The `ACL` command, which shows the users and reloads their file.
+
+use super::arguments::{ArgumentReader, integer, is_keyword};
+use super::categories::CATEGORIES;
+use super::error::quote;
+use super::table::{CommandSpec, Flags, KeyPositions, Parser};
+use super::{ConnectionRequest, Request, RequestError, catalog};
+use crate::resp::Arguments;
+use bytes::Bytes;
+
+const ANYONE: Flags = Flags::LOADING;
+const ADMIN: Flags = Flags::ADMIN.and(Flags::LOADING);
+/// Number of entries that `ACL LOG` returns by default, as in Redis.
+const DEFAULT_LOG_ENTRIES: usize = 10;
+const DEFAULT_PASSWORD_BITS: i64 = 256;
+const MAX_PASSWORD_BITS: i64 = 4096;
+
+/// A subcommand of `ACL`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum AclRequest {
+    /// `ACL WHOAMI`.
+    WhoAmI,
+    /// `ACL USERS`.
+    Users,
+    /// `ACL LIST`.
+    List,
+    /// `ACL GETUSER` with a name.
+    GetUser(Bytes),
+    /// `ACL CAT`: the commands in this category, or the categories.
+    Categories(Option<&'static str>),
+    /// `ACL LOG` with the maximum number of entries.
+    Log(usize),
+    /// `ACL LOG RESET`.
+    ResetLog,
+    /// `ACL LOAD`.
+    Load,
+    /// `ACL GENPASS` with the number of hexadecimal digits.
+    GeneratePassword(usize),
+    /// `ACL DRYRUN`.
+    DryRun {
+        /// The user's name.
+        user: Bytes,
+        /// The request to check, starting with the command's name.
+        arguments: Box<Arguments>,
+    },
+}
+
+const fn spec(name: &'static str, arity: i32, flags: Flags, summary: &'static str, parser: Parser) -> CommandSpec {
+    CommandSpec::new(name, arity, flags, KeyPositions::NONE, "server", summary, parser)
+}
+
+pub(super) static COMMANDS: &[CommandSpec] =
+    &[spec("acl", -2, ANYONE, "Access control commands.", catalog::help_request).with_subcommands(&[
+        spec("acl|whoami", 2, ANYONE, "Returns the connection's user.", |_| request(AclRequest::WhoAmI)),
+        spec("acl|users", 2, ADMIN, "Returns the users' names.", |_| request(AclRequest::Users)),
+        spec("acl|list", 2, ADMIN, "Returns the users as lines of an ACL file.", |_| request(AclRequest::List)),
+        spec("acl|getuser", 3, ADMIN, "Returns a user's rules.", |mut reader| {
+            request(AclRequest::GetUser(reader.required()?))
+        }),
+        spec("acl|cat", -2, ANYONE, "Returns the categories, or the commands in one.", categories),
+        spec("acl|log", -2, ADMIN, "Returns or resets the recent denials and failed logins.", log),
+        spec("acl|load", 2, ADMIN, "Reloads this replica's ACL file.", |_| request(AclRequest::Load)),
+        spec("acl|genpass", -2, ANYONE, "Returns a random password.", generate_password),
+        spec("acl|dryrun", -4, ADMIN, "Checks whether a user may run a command.", |mut reader| {
+            request(AclRequest::DryRun { user: reader.required()?, arguments: Box::new(reader.all().into()) })
+        }),
+        spec("acl|setuser", -3, ADMIN, "Fails: edit the ACL file instead.", |_| Err(RequestError::UsersAreInFile)),
+        spec("acl|deluser", -3, ADMIN, "Fails: edit the ACL file instead.", |_| Err(RequestError::UsersAreInFile)),
+        spec("acl|save", 2, ADMIN, "Fails: edit the ACL file instead.", |_| Err(RequestError::UsersAreInFile)),
+        spec("acl|help", 2, ANYONE, "Lists the subcommands.", catalog::help_request),
+    ])];
+
+fn request(request: AclRequest) -> Result<Request, RequestError> {
+    Ok(Request::Connection(ConnectionRequest::Acl(request)))
+}
+
+/// Takes the only argument of a subcommand, if it has one.
+fn optional(mut reader: ArgumentReader, subcommand: &'static str) -> Result<Option<Bytes>, RequestError> {
+    let argument = reader.next();
+    reader.end().map(|()| argument).map_err(|_| RequestError::SubcommandArity { subcommand, command: "ACL" })
+}
+
+fn categories(reader: ArgumentReader) -> Result<Request, RequestError> {
+    let find = |name: Bytes| {
+        let category = CATEGORIES.into_iter().find(|category| is_keyword(&name, category));
+        category.ok_or_else(|| RequestError::UnknownCategory(quote(&name)))
+    };
+    request(AclRequest::Categories(optional(reader, "CAT")?.map(find).transpose()?))
+}
+
+fn log(reader: ArgumentReader) -> Result<Request, RequestError> {
+    request(match optional(reader, "LOG")? {
+        None => AclRequest::Log(DEFAULT_LOG_ENTRIES),
+        Some(option) if is_keyword(&option, "RESET") => AclRequest::ResetLog,
+        Some(count) => AclRequest::Log(usize::try_from(integer(&count)?).unwrap_or(0)),
+    })
+}
+
+fn generate_password(reader: ArgumentReader) -> Result<Request, RequestError> {
+    match optional(reader, "GENPASS")?.map_or(Ok(DEFAULT_PASSWORD_BITS), |bits| integer(&bits))? {
+        bits @ 1..=MAX_PASSWORD_BITS => request(AclRequest::GeneratePassword((bits as usize).div_ceil(4))),
+        _ => Err(RequestError::PasswordBits(MAX_PASSWORD_BITS)),
+    }
+}

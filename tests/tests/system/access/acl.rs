@@ -1,0 +1,202 @@
+//! ACL files: loading, reloading while clients are connected, and the `ACL` command.
+
+use super::secret;
+use skink_tests::cluster::wait_until;
+use skink_tests::{Cluster, Server, Watchdog, Wire};
+use std::path::Path;
+
+const ADMIN: &str = "user admin on >admin ~* +@all\n";
+const OK: &str = "+OK\\r\\n";
+
+/// Starts a server whose ACL file is `users` in `folder`.
+pub(super) fn start(folder: &Path, users: &str) -> Server {
+    Server::start(&["--acl-file", secret(folder, "users", users).to_str().unwrap()])
+}
+
+/// Authenticates as a user whose password is its name.
+pub(super) fn login(mut wire: Wire, user: &str) -> Wire {
+    assert_eq!(wire.say(&format!("AUTH {user} {user}")), OK);
+    wire
+}
+
+/// Checks that the reply to each request contains the given text.
+fn check(wire: &mut Wire, dialogue: &[(&str, &str)]) {
+    for (request, expected) in dialogue {
+        let reply = wire.insist_on(request);
+        assert!(reply.contains(expected), "{request}: {reply}");
+    }
+}
+
+#[test]
+fn file_without_default_user_leaves_nothing_open() {
+    let _watchdog = Watchdog::minutes(5, "file_without_default_user_leaves_nothing_open");
+    let folder = tempfile::tempdir().unwrap();
+    // The hash of `abc`.
+    let hash = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
+    let server = start(folder.path(), &format!("{ADMIN}user app on #{hash} +acl|whoami\nuser old off >old +@all\n"));
+    check(
+        &mut server.wire(),
+        &[
+            ("GET k", "-NOAUTH"),
+            ("ACL WHOAMI", "-NOAUTH"),
+            ("AUTH admin", "-WRONGPASS"),
+            ("AUTH default any", "-WRONGPASS"),
+            ("AUTH old old", "-WRONGPASS"),
+            (&format!("AUTH app {hash}"), "-WRONGPASS"),
+            ("HELLO 3 AUTH app abc", "proto"),
+            ("ACL WHOAMI", "\\napp\\r"),
+            ("RESET", "+RESET"),
+            ("ACL WHOAMI", "-NOAUTH"),
+            ("AUTH admin admin", OK),
+            ("ACL LIST", "user default off resetchannels -@all"),
+            ("ACL GETUSER app", hash),
+        ],
+    );
+    wait_until("the warning", || server.log().contains("has a password in plain text"), || server.log());
+}
+
+#[test]
+fn server_does_not_start_with_an_invalid_or_open_file() {
+    let _watchdog = Watchdog::minutes(5, "server_does_not_start_with_an_invalid_or_open_file");
+    let folder = tempfile::tempdir().unwrap();
+    for (users, options, expected) in [
+        ("user a on >a ~* +@all -flush", &[][..], "line 1, column 29: the file may be truncated"),
+        ("# Nobody.\n", &[], "defines no user"),
+        ("user a on >a\nuser b on nopass\n", &["--listen", "0.0.0.0:0"], "line 2, column 11: this user needs no pass"),
+        (ADMIN, &["--password-file", "passwords"], "cannot be combined"),
+    ] {
+        let path = secret(folder.path(), "users", users);
+        let options = [&["--acl-file", path.to_str().unwrap()], options].concat();
+        let refusal = Server::try_on(&folder.path().join("data"), &options).err().expect("a refusal");
+        assert!(refusal.text.contains(expected), "{}", refusal.text);
+    }
+}
+
+#[test]
+fn removed_and_disabled_users_lose_their_idle_connections() {
+    let _watchdog = Watchdog::minutes(5, "removed_and_disabled_users_lose_their_idle_connections");
+    let folder = tempfile::tempdir().unwrap();
+    let others = "user default on nopass +ping\nuser ann on >ann +@all\nuser bob on >bob +@all\n";
+    let server = start(folder.path(), &format!("{ADMIN}{others}"));
+    let [mut admin, mut ann, mut bob] = ["admin", "ann", "bob"].map(|user| login(server.wire(), user));
+    let mut anonymous = server.wire();
+    check(&mut anonymous, &[("PING", "+PONG"), ("GET k", "-NOPERM")]);
+    // An earlier change must not use up the wake-up of an idle connection.
+    secret(folder.path(), "users", &format!("{others}{ADMIN}"));
+    assert_eq!(admin.say("ACL LOAD"), OK);
+    secret(folder.path(), "users", &format!("{ADMIN}user bob off >bob +@all\n"));
+    assert_eq!([ann.rest(), bob.rest(), anonymous.rest()], [b""; 3]);
+    check(&mut admin, &[("PING", "+PONG")]);
+    // Nothing that follows the removal in a pipeline is executed.
+    secret(folder.path(), "users", "user ann on >ann ~* +@all\n");
+    let _ = admin.try_send(&skink_tests::wire::pipeline(&["ACL LOAD", "SET k v"]));
+    admin.rest();
+    check(&mut login(server.wire(), "ann"), &[("EXISTS k", ":0")]);
+}
+
+#[test]
+fn invalid_file_leaves_the_previous_users_in_force() {
+    let _watchdog = Watchdog::minutes(5, "invalid_file_leaves_the_previous_users_in_force");
+    let folder = tempfile::tempdir().unwrap();
+    let server = start(folder.path(), &format!("{ADMIN}user ann on >ann ~* +@all -flushall\n"));
+    let [mut admin, mut ann] = ["admin", "ann"].map(|user| login(server.wire(), user));
+    for (users, position) in [
+        (format!("{ADMIN}user ann on >ann ~* +@all"), "line 2, column 26"),
+        (format!("{ADMIN}user ann on >ann ~* +@all -flushal\n"), "line 2, column 27"),
+        (format!("{ADMIN}\0\0\0\0\n"), "line 2, column 1"),
+        (String::new(), "line 1, column 1"),
+    ] {
+        secret(folder.path(), "users", &users);
+        check(&mut admin, &[("ACL LOAD", position)]);
+        check(&mut ann, &[("AUTH ann ann", OK), ("SET k v", OK), ("FLUSHALL", "-NOPERM")]);
+        wait_until("the warning", || server.log().contains(position), || server.log());
+    }
+    let alarms = || String::from_utf8(login(server.wire(), "admin").call(&[b"STATEMENT", b"SHOW ALARMS"])).unwrap();
+    wait_until("the alarm", || alarms().contains("users_invalid"), alarms);
+    secret(folder.path(), "users", ADMIN);
+    wait_until("the alarm to clear", || !alarms().contains("users_invalid"), alarms);
+}
+
+#[test]
+fn changed_rules_bind_open_connections_transactions_and_exports() {
+    let _watchdog = Watchdog::minutes(5, "changed_rules_bind_open_connections_transactions_and_exports");
+    let folder = tempfile::tempdir().unwrap();
+    let server = start(folder.path(), &format!("{ADMIN}user ann on >ann ~* +@all\n"));
+    let mut admin = login(server.wire(), "admin");
+    let [mut keys, mut commands, mut export] = [(); 3].map(|()| login(server.wire(), "ann"));
+    check(&mut keys, &[("MULTI", OK), ("SET a 1", "+QUEUED"), ("SET b 1", "+QUEUED")]);
+    check(&mut commands, &[("MULTI", OK), ("INCR a", "+QUEUED")]);
+    check(&mut export, &[("SET c 1", OK), ("EXPORT BEGIN", ":1")]);
+    secret(folder.path(), "users", &format!("{ADMIN}user ann on >another ~a +@all -incr\n"));
+    assert_eq!(admin.say("ACL LOAD"), OK);
+    for wire in [&mut keys, &mut commands] {
+        check(wire, &[("EXEC", "-EXECABORT Transaction discarded because of: NOPERM"), ("EXISTS a", ":0")]);
+    }
+    check(&mut export, &[("EXPORT NEXT", "-NOPERM"), ("GET c", "-NOPERM")]);
+}
+
+#[test]
+fn ignored_denials_cause_no_write() {
+    let _watchdog = Watchdog::minutes(5, "ignored_denials_cause_no_write");
+    let folder = tempfile::tempdir().unwrap();
+    let server = start(folder.path(), "user ann on >ann ~a +@all -select\n");
+    check(
+        &mut login(server.wire(), "ann"),
+        &[
+            ("WATCH b", "-NOPERM"),
+            ("MULTI", OK),
+            ("SET a 1", "+QUEUED"),
+            ("EXEC", "-EXECABORT"),
+            ("MULTI", OK),
+            ("SET a 1", "+QUEUED"),
+            ("SET b 1", "-NOPERM"),
+            ("EXEC", "-EXECABORT"),
+            ("EXISTS a", ":0"),
+            ("SELECT 1", "-NOPERM"),
+            ("SET a 1", "-ERR there is only database 0"),
+        ],
+    );
+}
+
+#[test]
+fn log_shows_denials_but_hides_keys_that_the_reader_may_not_see() {
+    let _watchdog = Watchdog::minutes(5, "log_shows_denials_but_hides_keys_that_the_reader_may_not_see");
+    let folder = tempfile::tempdir().unwrap();
+    let server = start(folder.path(), &format!("{ADMIN}user ann on >ann ~a +get +acl\n"));
+    let [mut admin, mut ann] = ["admin", "ann"].map(|user| login(server.wire(), user));
+    check(&mut ann, &[("AUTH bob hunter2", "-WRONGPASS"), ("PING", "-NOPERM"), ("GET secret", "-NOPERM")]);
+    let (all, some) = (admin.say("ACL LOG"), ann.say("ACL LOG"));
+    assert!(all.starts_with("*3") && ["secret", "ping", "bob"].iter().all(|it| all.contains(it)), "{all}");
+    assert!(some.starts_with("*3") && !some.contains("secret") && !all.contains("hunter2"), "{some}");
+    check(
+        &mut admin,
+        &[
+            ("INFO", "acl_access_denied_auth:1\\r\\nacl_access_denied_cmd:1\\r\\nacl_access_denied_key:1\\r"),
+            ("ACL LOG RESET", OK),
+            ("ACL DRYRUN ann GET a", OK),
+            ("ACL DRYRUN ann GET b", "no permissions to access"),
+            ("ACL DRYRUN ann STATEMENT CHECKPOINT", "no permissions to run"),
+            ("ACL LOG", "*0"),
+            ("ACL GENPASS", "$64\\r"),
+        ],
+    );
+}
+
+#[test]
+fn replicas_with_different_users_raise_an_alarm() {
+    let _watchdog = Watchdog::minutes(5, "replicas_with_different_users_raise_an_alarm");
+    let folder = tempfile::tempdir().unwrap();
+    let users = format!("user default on nopass ~* +@all\n{ADMIN}");
+    let paths = ["1", "2", "3"].map(|name| secret(folder.path(), name, &users));
+    let shared = secret(folder.path(), "secret", "the secret of this cluster");
+    let options =
+        paths.each_ref().map(|path| ["--acl-file", path.to_str().unwrap(), "--secret-file", shared.to_str().unwrap()]);
+    let cluster = Cluster::start_each([&options[0], &options[1], &options[2]]);
+    let alarms = || format!("{:?}", cluster.show(1, "ALARMS"));
+    secret(folder.path(), "3", &format!("{users}user ann on >ann\n"));
+    wait_until("an alarm on every replica", || alarms().matches("users_differ").count() == 3, alarms);
+    assert!(alarms().contains("from those of replica 3"), "{}", alarms());
+    // Comments and the order of lines do not count.
+    secret(folder.path(), "3", &format!("# Reordered.\n{ADMIN}user default on nopass allkeys +@all\n"));
+    wait_until("the alarms to clear", || !alarms().contains("users_differ"), alarms);
+}

@@ -1,0 +1,282 @@
+//! Sends every command and every statement as restricted users.
+
+use super::acl::{login, start};
+use super::secret;
+use redis::Value;
+use skink_server::statement::ShowTopic;
+use skink_tests::{RedisServer, Server, Watchdog, Wire};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The key permissions that a request needs.
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Needs {
+    /// None, and no permission for the command either.
+    Nothing,
+    NoKey,
+    /// Read or write permission for `KEY`.
+    Either,
+    Read,
+    Write,
+    Both,
+    /// Read permission for the keys that start with `KEY`. Redis does not check this.
+    ReadRange,
+    ReadAll,
+    WriteAll,
+}
+use Needs::{Both, Either, NoKey, Nothing, Read, ReadAll, ReadRange, Write, WriteAll};
+
+/// Requests that Redis 7.0 also has. `KEY` stands for each of [`KEYS`].
+const SHARED: &[(Needs, &str)] = &[
+    (Nothing, "AUTH nobody, HELLO 2, RESET, QUIT"),
+    (NoKey, "PING, ECHO x, SELECT 0, READONLY, READWRITE, MULTI, EXEC, DISCARD, UNWATCH, WAIT 0 1"),
+    (NoKey, "CLIENT ID, CLIENT GETNAME, CLIENT SETNAME x, CLIENT NO-EVICT off, CLIENT HELP"),
+    (NoKey, "COMMAND, COMMAND COUNT, COMMAND LIST, COMMAND INFO get, COMMAND DOCS get, COMMAND HELP"),
+    (NoKey, "CONFIG GET databases, CONFIG HELP, INFO, TIME, SAVE, BGSAVE, LASTSAVE, ROLE"),
+    (NoKey, "SLOWLOG LEN, SLOWLOG RESET, SLOWLOG HELP, LATENCY LATEST, LATENCY RESET, LATENCY HELP"),
+    (NoKey, "ACL WHOAMI, ACL USERS, ACL LIST, ACL GETUSER x, ACL CAT, ACL LOG, ACL LOAD, ACL GENPASS, ACL HELP"),
+    (NoKey, "ACL DRYRUN admin PING, ACL SETUSER x, ACL DELUSER x, ACL SAVE"),
+    (Either, "EXISTS rw:2 KEY, TOUCH KEY, TYPE KEY, STRLEN KEY, WATCH rw:2 KEY"),
+    (Read, "GET KEY, MGET rw:2 KEY, GETRANGE KEY 0 -1, SUBSTR KEY 0 -1"),
+    (Read, "TTL KEY, PTTL KEY, EXPIRETIME KEY, PEXPIRETIME KEY"),
+    (Write, "SET KEY 1, SET KEY 1 NX, SETNX KEY 1, SETEX KEY 99 1, PSETEX KEY 99000 1, APPEND KEY 1, SETRANGE KEY 0 1"),
+    (Write, "MSET rw:2 1 KEY 1, MSETNX rw:2 1 KEY 1, DEL KEY, DEL rw:2 KEY, UNLINK KEY, PERSIST KEY"),
+    (Write, "EXPIRE KEY 99, PEXPIRE KEY 99000, EXPIREAT KEY 9999999999, PEXPIREAT KEY 9999999999000"),
+    (Both, "SET KEY 1 GET, GETSET KEY 1, GETDEL KEY, GETEX KEY, GETEX KEY PERSIST"),
+    (Both, "INCR KEY, DECR KEY, INCRBY KEY 0, DECRBY KEY 0"),
+    (ReadRange, "KEYS KEY*, SCAN 0 MATCH KEY* COUNT 1000"),
+    (ReadAll, "KEYS *, KEYS *:1, KEYS r*, SCAN 0 COUNT 1000, SCAN 0 MATCH rw:* MATCH *, DBSIZE, SLOWLOG GET"),
+    (WriteAll, "FLUSHALL, FLUSHDB"),
+];
+
+/// The other requests.
+const OWN: &[(Needs, &str)] = &[
+    (Nothing, "STATEMENT BEGIN;ROLLBACK"),
+    (NoKey, "CLIENT SETINFO LIB-NAME x, CLIENT NO-TOUCH off, CLIENT STALE-READS on, CLUSTER INFO"),
+    (NoKey, "CHECKPOINT, CHECKPOINT RELEASE, CHECKPOINT HELP, EXPORT HELP"),
+    (NoKey, "REPLICA ADD 4 127.0.0.1:1, REPLICA REMOVE 4, REPLICA HELP"),
+    (Read, "READ KEY, READ rw:2 KEY"),
+    (Write, "CREATE KEY 1, UPDATE KEY 1, DELETE KEY, DELEX KEY"),
+    (Both, "SET KEY 1 IFEQ 2, DELEX KEY IFEQ 2, UPDATE KEY 1 IFVALUE 2, DELETE KEY IFREVISION 2"),
+    (ReadAll, "EXPORT BEGIN, EXPORT NEXT, CHECKPOINT HOLD 1"),
+];
+
+/// Statements, with the commands whose permissions they need. `SHOW` is added for every topic.
+const STATEMENTS: &[(Needs, &str, &str)] = &[
+    (Write, "set", "CREATE 'KEY' = '1'"),
+    (Write, "set", "UPDATE 'KEY' = '1'"),
+    (Write, "set", "UPSERT 'KEY' = '1' EXPIRE 99s"),
+    (Both, "set", "UPDATE 'KEY' = '1' IF VALUE = '2'"),
+    (Both, "set", "UPSERT 'KEY' = '1' IF REVISION = 2"),
+    (Write, "del", "DELETE 'KEY'"),
+    (Write, "del", "DELETE 'rw:2', 'KEY'"),
+    (Both, "del", "DELETE 'KEY' IF VALUE = '2'"),
+    (Both, "incrby", "INCREMENT 'KEY'"),
+    (Read, "get", "READ 'KEY'"),
+    (Read, "get", "READ STALE 'KEY'"),
+    (Read, "mget", "READ 'rw:2', 'KEY'"),
+    (Read, "get", "EXPLAIN READ 'KEY'"),
+    (Write, "del", "EXPLAIN DELETE 'KEY'"),
+    (Read, "scan get", "READ WHERE KEY = 'KEY'"),
+    (ReadRange, "scan get", "READ WHERE KEY LIKE 'KEY%'"),
+    (ReadRange, "scan get", "READ STALE WHERE KEY BETWEEN 'KEY' AND 'KEYz' LIMIT 1"),
+    (ReadRange, "scan", "COUNT WHERE KEY LIKE 'KEY%'"),
+    (ReadAll, "scan get", "READ WHERE KEY >= 'KEY'"),
+    (ReadAll, "scan get", "READ WHERE KEY LIKE '%:1'"),
+    (ReadAll, "scan", "COUNT WHERE KEY < 'KEY'"),
+    (ReadAll, "dbsize", "COUNT"),
+    (Read, "set get", "UPSERT 'rw:2' = '1'; READ 'KEY'"),
+    (Write, "multi exec get del", "BEGIN; READ 'rw:2'; DELETE 'KEY'; COMMIT"),
+    (ReadRange, "multi exec scan get", "BEGIN; READ WHERE KEY LIKE 'KEY%'; COMMIT"),
+    (NoKey, "checkpoint", "CHECKPOINT"),
+    (ReadAll, "checkpoint|hold", "CHECKPOINT HOLD 1"),
+    (NoKey, "checkpoint|release", "CHECKPOINT RELEASE"),
+    // The folder is refused, but only after the permissions are checked.
+    (ReadAll, "checkpoint", "BACKUP TO '../outside'"),
+];
+
+/// A key that `limited` may read and write, one that it may only read, one that it may only write, and another.
+const KEYS: [&str; 4] = ["rw:1", "r:1", "w:1", "secret:1"];
+
+const USERS: &str = "\
+user admin on >admin ~* +@all
+user powerless on >powerless ~*
+user limited on >limited ~rw:* %R~r:* %W~w:* +@all
+user reader on >reader %R~* ~rw:2 +@all
+user writer on >writer %W~* ~rw:2 +@all
+";
+
+impl Needs {
+    /// Returns whether a user of [`USERS`] meets these needs for one of [`KEYS`].
+    fn are_met(self, user: &str, key: &str) -> bool {
+        let (read, write) = match (user, key) {
+            ("powerless", _) => return self == Nothing,
+            ("limited", "rw:1") => (true, true),
+            ("reader", _) | ("limited", "r:1") => (true, false),
+            ("writer", _) | ("limited", "w:1") => (false, true),
+            _ => (false, false),
+        };
+        match self {
+            Nothing | NoKey => true,
+            Either => read || write,
+            Read | ReadRange => read,
+            Write => write,
+            Both => read && write,
+            ReadAll => user == "reader",
+            WriteAll => user == "writer",
+        }
+    }
+}
+
+fn requests(table: &'static [(Needs, &str)]) -> impl Iterator<Item = (Needs, &'static str)> {
+    table.iter().flat_map(|(needs, lines)| lines.split(", ").map(|line| (*needs, line)))
+}
+
+fn statements() -> Vec<(Needs, &'static str, String)> {
+    let show = ShowTopic::ALL.map(|topic| {
+        let command = if topic == ShowTopic::Config { "config|get" } else { "info" };
+        (NoKey, command, format!("SHOW {}", topic.keyword()))
+    });
+    STATEMENTS.iter().map(|(needs, commands, text)| (*needs, *commands, text.to_string())).chain(show).collect()
+}
+
+/// Returns the categories of every command and subcommand that can run.
+fn categories(connection: &mut redis::Connection) -> BTreeMap<String, BTreeSet<String>> {
+    let mut infos: Vec<Vec<Value>> = redis::cmd("COMMAND").query(connection).unwrap();
+    let mut found = BTreeMap::new();
+    while let Some(info) = infos.pop() {
+        let subcommands: Vec<Vec<Value>> = redis::FromRedisValue::from_redis_value(info[9].clone()).unwrap();
+        if subcommands.is_empty() || info[1] != Value::Int(-2) {
+            let name = redis::FromRedisValue::from_redis_value(info[0].clone()).unwrap();
+            found.insert(name, redis::FromRedisValue::from_redis_value(info[6].clone()).unwrap());
+        }
+        infos.extend(subcommands);
+    }
+    found
+}
+
+fn is_denied(reply: &str) -> bool {
+    reply.starts_with("-NOPERM ") || reply.starts_with("-EXECABORT Transaction discarded because of: NOPERM ")
+}
+
+/// Sends a request as every user and with every key, on a new connection each time. Checks that it is denied exactly
+/// if its needs are not met, and that `limited` neither sees nor changes the secret key.
+fn walk(server: &Server, admin: &mut Wire, needs: Needs, in_transaction: bool, words: &[&str]) {
+    let keys = if words.concat().replace("KEYS", "").contains("KEY") { &KEYS[..] } else { &KEYS[..1] };
+    for user in ["powerless", "limited", "reader", "writer"] {
+        if user == "limited" {
+            assert_eq!(admin.insist_on("SET secret:1 classified"), "+OK\\r\\n");
+        }
+        for key in keys {
+            let mut wire = login(server.wire(), user);
+            if in_transaction {
+                wire.say("MULTI");
+            }
+            let words: Vec<String> = words.iter().map(|word| with_key(word, key)).collect();
+            let mut reply =
+                wire.call(&words.iter().map(String::as_bytes).collect::<Vec<_>>()).escape_ascii().to_string();
+            assert_eq!(!is_denied(&reply), needs.are_met(user, key), "{user}: {words:?}: {reply}");
+            assert!(!["-SYNTAX", "-ERR wrong n", "-ERR unknown"].iter().any(|it| reply.starts_with(it)), "{reply}");
+            if in_transaction {
+                reply += &wire.say("EXEC");
+            }
+            assert!(
+                user != "limited" || !reply.contains("secret:") && !reply.contains("classified"),
+                "{words:?}: {reply}"
+            );
+        }
+        if user == "limited" {
+            assert_eq!(admin.insist_on("GET secret:1"), "$10\\r\\nclassified\\r\\n", "{words:?}");
+            assert_eq!(admin.insist_on("TTL secret:1"), ":-1\\r\\n", "{words:?}");
+        }
+    }
+}
+
+/// Substitutes the key in an argument, or in the strings of a statement.
+fn with_key(word: &str, key: &str) -> String {
+    match word {
+        "KEY" | "KEY*" => word.replace("KEY", key),
+        _ => word.replace("'KEY", &format!("'{key}")),
+    }
+}
+
+#[test]
+fn every_command_obeys_the_rules() {
+    let _watchdog = Watchdog::minutes(10, "every_command_obeys_the_rules");
+    let mut untried = categories(&mut Server::start(&[]).connect());
+    assert!(untried.len() > 90, "{untried:?}");
+    let folder = tempfile::tempdir().unwrap();
+    let server = start(folder.path(), USERS);
+    let mut admin = login(server.wire(), "admin");
+    for (needs, line) in requests(SHARED).chain(requests(OWN)) {
+        let words: Vec<&str> = line.split(' ').collect();
+        let subcommand = words.iter().take(2).copied().collect::<Vec<_>>().join("|").to_lowercase();
+        untried.remove(&subcommand).or_else(|| untried.remove(&words[0].to_lowercase()));
+        walk(&server, &mut admin, needs, false, &words);
+        if !matches!(needs, Nothing | NoKey) {
+            walk(&server, &mut admin, needs, true, &words);
+        }
+    }
+    assert!(untried.is_empty(), "add these commands to the tables of this test: {:?}", untried.keys());
+}
+
+#[test]
+fn every_statement_obeys_the_rules() {
+    let _watchdog = Watchdog::minutes(10, "every_statement_obeys_the_rules");
+    let folder = tempfile::tempdir().unwrap();
+    // For each statement, a user with only its commands, and for each of those a user with all others.
+    let mut users = BTreeMap::from([("-statement".to_string(), "+@all -statement".to_string())]);
+    for (_, commands, _) in statements() {
+        users.insert(commands.replace(' ', ","), format!("+{}", commands.replace(' ', " +")));
+        users.extend(commands.split(' ').map(|command| (format!("-{command}"), format!("+@all -{command}"))));
+    }
+    let users: String = users.iter().map(|(name, rules)| format!("user {name} on >{name} ~* {rules}\n")).collect();
+    let server = start(folder.path(), &format!("{USERS}{users}"));
+    let mut admin = login(server.wire(), "admin");
+    for (needs, commands, text) in statements() {
+        walk(&server, &mut admin, needs, false, &["STATEMENT", "ROWS", &text]);
+        let is_denied_to = |user: &str| {
+            let reply = login(server.wire(), user).call(&[b"STATEMENT", with_key(&text, "k").as_bytes()]);
+            is_denied(&String::from_utf8_lossy(&reply))
+        };
+        assert!(!is_denied_to(&commands.replace(' ', ",")), "{text}");
+        assert!(commands.split(' ').chain(["statement"]).all(|command| is_denied_to(&format!("-{command}"))), "{text}");
+    }
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn redis_allows_the_same_with_the_file_that_it_saves() {
+    let _watchdog = Watchdog::minutes(10, "redis_allows_the_same_with_the_file_that_it_saves");
+    let folder = tempfile::tempdir().unwrap();
+    let more = "\
+user app on >app ~rw:* &news:* +@read +@write +@connection -@dangerous +config|get -client|id
+user safe on >safe allkeys allchannels sanitize-payload +@all -@dangerous -@transaction
+user fast off >fast %R~r* %W~rw:* +@fast -@string +@admin -acl
+user split on >split ~[rw]:? +get (%W~* +@write) (~secret:* +@keyspace)
+";
+    let path = secret(folder.path(), "users", &format!("{USERS}{more}"));
+    let redis = RedisServer::start_with(&["--aclfile", path.to_str().unwrap()]);
+    let mut theirs = redis.wire();
+    assert_eq!(theirs.say("ACL SAVE"), "+OK\\r\\n");
+    let skink = Server::start(&["--acl-file", path.to_str().unwrap()]);
+    let mut ours = skink.wire();
+    for request in ["ACL USERS", "ACL CAT", "ACL GETUSER limited", "ACL GETUSER app", "ACL GENPASS 0", "ACL LOG x"] {
+        assert_eq!(ours.say(request), theirs.say(request), "{request}");
+    }
+    for user in ["powerless", "limited", "reader", "writer", "app", "safe", "fast", "split"] {
+        for ((needs, line), key) in requests(SHARED).flat_map(|request| KEYS.map(|key| (request, key))) {
+            let words: Vec<String> = line.split(' ').map(|word| with_key(word, key)).collect();
+            let request = format!("ACL DRYRUN {user} {}", words.join(" "));
+            let [ours, theirs] = [&mut ours, &mut theirs].map(|wire| wire.say(&request));
+            // Redis does not apply key patterns to requests that name no key.
+            let is_stricter = matches!(needs, ReadRange | ReadAll | WriteAll) && !ours.contains("to run the");
+            let (ours, theirs) = (ours.starts_with('$'), theirs.starts_with('$'));
+            assert!(ours == theirs || ours && is_stricter, "{request}: denied by Skink: {ours}, by Redis: {theirs}");
+        }
+    }
+    let address = theirs.stream().peer_addr().unwrap();
+    let theirs = categories(&mut redis::Client::open(format!("redis://{address}")).unwrap().get_connection().unwrap());
+    for (name, ours) in categories(&mut skink.connect()) {
+        assert_eq!(theirs.get(&name).unwrap_or(&ours), &ours, "{name}");
+    }
+}

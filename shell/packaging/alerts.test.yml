@@ -60,6 +60,8 @@ tests:
       - {series: 'skink_alarm{name="clock_ahead"}', values: 1x5}
       - {series: 'skink_alarm{name="low_disk"}', values: 1x5}
       - {series: 'skink_alarm{name="connection_limit"}', values: 1x5}
+      - {series: 'skink_alarm{name="users_differ"}', values: 1x5}
+      - {series: 'skink_alarm{name="users_invalid"}', values: 1x5}
       - {series: 'skink_alarm{name="certificate_expiring"}', values: 1x5}
       - {series: 'skink_alarm{name="certificate_expired"}', values: 1x5}
     promql_expr_test:
@@ -70,6 +72,7 @@ tests:
           - {labels: '{alertname="SkinkClockAhead"}', value: 1}
           - {labels: '{alertname="SkinkDiskFull"}', value: 1}
           - {labels: '{alertname="SkinkConnectionsExhausted"}', value: 1}
+          - {labels: '{alertname="SkinkUsersOutOfDate"}', value: 2}
           - {labels: '{alertname="SkinkCertificateExpiring"}', value: 1}
           - {labels: '{alertname="SkinkCertificateExpired"}', value: 1}
 

@@ -104,6 +104,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is at or near its connection limit."
           description: Close idle connections.
+      - alert: SkinkUsersOutOfDate
+        expr: skink_alarm{name="users_differ"} == 1 or skink_alarm{name="users_invalid"} == 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "The users of {{ $labels.instance }} differ from those in its file or on another replica."
+          description: Give every replica the same valid ACL file or password file.
       - alert: SkinkCertificateExpiring
         expr: skink_alarm{name="certificate_expiring"} == 1
         labels: {severity: warning}

@@ -10,6 +10,7 @@
 //! images/       index images built by the running process
 //! checkpoints/  one folder each, named by instance
 //! log/          the write-ahead log (WAL)
+//! history/      the server's event history; not part of the state
 //! BACKUP        the backup's path, during an on-demand restore
 //! incoming/     a donor's checkpoint while it is being received; not part of the state
 //! ```
@@ -37,7 +38,8 @@ const MAGIC: &[u8; 8] = b"SKINKDIR";
 /// Replaces [`MAGIC`] in a hard-link copy that was made while the original was in use.
 pub(crate) const LINKED_IN_USE: &[u8; 8] = b"SKINKLNK";
 const FOLDERS: [&str; 5] = ["catalog", "segments", "images", "checkpoints", "log"];
-const OTHERS: [&str; 15] = [
+const OTHERS: &[&str] = &[
+    HISTORY,
     OUTLINE,
     LAZY_RESTORE,
     "BACKUP.new",
@@ -57,6 +59,7 @@ const OTHERS: [&str; 15] = [
 /// The names allowed before `FORMAT` exists. Any other entry could be a foreign file that startup would remove.
 const BEFORE_FORMAT: [&str; 5] = ["FORMAT.new", label::NAME, "LABEL.new", "LOCK", "lost+found"];
 const OUTLINE: &str = "outline";
+const HISTORY: &str = "history";
 const HOLDS: &str = "HOLDS";
 const LAZY_RESTORE: &str = "BACKUP";
 const SEGMENTS_OLD: &str = "segments.old";
@@ -271,7 +274,7 @@ impl Directory {
                 self.write_format(environment, &Format { stage: Stage::BeingRestored, ..format })?;
             }
         }
-        for name in FOLDERS.iter().chain(&OTHERS).filter(|name| !["FORMAT", "LOCK", "lost+found"].contains(name)) {
+        for name in FOLDERS.iter().chain(OTHERS).filter(|name| !["FORMAT", "LOCK", "lost+found"].contains(name)) {
             files::remove_tree(disk, &self.root.join(name))?;
         }
         disk.sync_folder(&self.root).map_err(Fault::sync(&self.root))?;
@@ -448,6 +451,11 @@ impl Directory {
     /// Returns the catalog's folder.
     pub fn catalog(&self) -> PathBuf {
         self.root.join("catalog")
+    }
+
+    /// Returns the folder in which the server keeps its event history. The engine never reads or copies it.
+    pub fn history(&self) -> PathBuf {
+        self.root.join(HISTORY)
     }
 
     /// Returns the folder of the segment files.

@@ -275,7 +275,9 @@ impl<'v, V: View> Evaluation<'v, V> {
             }
             Command::Scan { cursor, limit, pattern } => self.scan(*cursor, *limit, pattern.as_ref())?,
             Command::Count => Outcome::read(Reply::Integer(i64::try_from(self.view.count()?).unwrap_or(i64::MAX))),
-            Command::Flush => Outcome { reply: Reply::Done, effects: smallvec![Effect::Flush] },
+            Command::Flush => {
+                Outcome { reply: Reply::Written(self.context.revision), effects: smallvec![Effect::Flush] }
+            }
             Command::Transaction(_) => Outcome::fail(CommandError::NestedTransaction),
         })
     }

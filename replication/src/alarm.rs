@@ -10,7 +10,7 @@
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::time::{Duration, Instant};
 
@@ -155,6 +155,9 @@ impl FromIterator<Alarm> for AlarmSet {
     }
 }
 
+/// Changes kept until [`Alarms::take_changes`] is called.
+const MAX_CHANGES: usize = 64;
+
 #[derive(Debug)]
 struct Active {
     detail: String,
@@ -165,6 +168,7 @@ struct Active {
 #[derive(Debug, Default)]
 pub struct Alarms {
     active: Mutex<BTreeMap<Alarm, Active>>,
+    changes: Mutex<VecDeque<(Alarm, Option<String>)>>,
 }
 
 impl Alarms {
@@ -174,6 +178,7 @@ impl Alarms {
         let is_new = !active.contains_key(&alarm);
         if is_new {
             tracing::error!("alarm {alarm} raised: {detail}; to fix it, {}", alarm.action());
+            self.note_change(alarm, Some(detail.clone()));
         }
         active.insert(alarm, Active { detail, last_seen: Instant::now() });
         is_new
@@ -186,7 +191,21 @@ impl Alarms {
             active.remove(&alarm);
             // A warning, so that `--log warn` shows both ends of an alarm.
             tracing::warn!("alarm {alarm} cleared");
+            self.note_change(alarm, None);
         }
+    }
+
+    fn note_change(&self, alarm: Alarm, detail: Option<String>) {
+        let mut changes = self.changes.lock();
+        if changes.len() == MAX_CHANGES {
+            changes.pop_front();
+        }
+        changes.push_back((alarm, detail));
+    }
+
+    /// Returns the latest changes since the last call, oldest first. A raised alarm has a detail, a cleared one none.
+    pub fn take_changes(&self) -> Vec<(Alarm, Option<String>)> {
+        self.changes.lock().drain(..).collect()
     }
 
     /// Reports the result of a periodic check: the problem found, if any.
@@ -221,6 +240,8 @@ mod tests {
         alarms.clear(Alarm::NoQuorum);
         assert_eq!(alarms.active(), AlarmSet::default());
         assert!(alarms.raise(Alarm::NoQuorum, "third".into()));
+        let details: Vec<_> = alarms.take_changes().into_iter().map(|(_, detail)| detail).collect();
+        assert_eq!(details, [Some("first".into()), None, Some("third".into())]);
     }
 
     #[test]

@@ -12,6 +12,7 @@
 
 mod acl;
 mod admin;
+mod audit;
 mod auth;
 mod dispatch;
 mod export;

@@ -2,10 +2,12 @@
 
 use crate::auth::control::AccessControl;
 use crate::config::ServerConfig;
+use crate::history::{History, Monitor};
 use crate::log_limiter::LogLimiter;
 use crate::net::admission::Admission;
 use crate::net::tls::Tls;
 use crate::proxy::metrics::CommandMetrics;
+use parking_lot::Mutex;
 use skink_replication::runtime::Replica;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -22,6 +24,10 @@ pub struct ServerContext {
     pub address: std::net::SocketAddr,
     /// When the process started to serve.
     pub started: Instant,
+    /// The event history.
+    pub history: Arc<History>,
+    /// The source of the events about the replica.
+    pub monitor: Mutex<Monitor>,
     /// The connection limit and its counters.
     pub admission: Arc<Admission>,
     /// Number of connections accepted since the start.
@@ -47,6 +53,11 @@ pub struct ServerContext {
 }
 
 impl ServerContext {
+    /// Records in the history what has happened to the replica since the last call.
+    pub fn update_history(&self) {
+        self.monitor.lock().poll(&self.replica, &self.history);
+    }
+
     /// Returns the maximum size of a value, in bytes.
     pub fn max_value_len(&self) -> usize {
         self.replica.engine().format().shape.max_value_len as usize

@@ -9,6 +9,7 @@
 //! | `observability` | `INFO`, `SHOW`, alarms, metrics and health checks |
 //! | `context` | State shared by all threads |
 //! | `proxy`, `auth`, `config` | Batching of commands and reads; access control; settings |
+//! | `history` | The event history |
 //! | `net`, [`redis`] | Sockets, TLS and the connection limit; Redis commands |
 //! | [`resp`], [`statement`] | The wire protocol; the statement language |
 //! | `hot_reload`, `log_limiter` | Utilities |
@@ -17,6 +18,7 @@ mod auth;
 mod config;
 mod connection;
 mod context;
+mod history;
 mod hot_reload;
 mod log_limiter;
 mod net;

@@ -70,6 +70,10 @@ pub enum Delivery {
     Retry,
 }
 
+/// Learns the outcome of a command that reached the replica, even after its client has left or timed out. It runs on
+/// the thread that drives the replica, and must not block.
+pub type Observer = Box<dyn FnOnce(Result<&Reply, &WriteError>) + Send>;
+
 /// Replies for one connection, in the order of its commands.
 #[derive(Default)]
 pub struct Mailbox {
@@ -190,6 +194,7 @@ struct Pending {
     bytes: usize,
     /// Its arrival time, or slightly earlier.
     since: Instant,
+    observer: Option<Observer>,
 }
 
 /// A result from the replica.
@@ -274,7 +279,8 @@ impl Proxy {
         let local = LocalCommand { command, is_ordered };
         // Read the clock once for all commands that arrive before the next flush.
         let since = state.turn.get_or_insert_with(Instant::now);
-        let pending = Pending { local, owner: Rc::clone(mailbox), position: mailbox.reserve(), bytes, since: *since };
+        let (owner, position) = (Rc::clone(mailbox), mailbox.reserve());
+        let pending = Pending { local, owner, position, bytes, since: *since, observer: None };
         state.pending.push_back(pending);
         state.bytes += bytes;
         let was_short = state.pending_bytes < MAX_BATCH_BYTES;
@@ -282,6 +288,13 @@ impl Proxy {
         if state.pending.len() == 1 || was_short && state.pending_bytes >= MAX_BATCH_BYTES {
             // The flush runs after the connections that are ready now, so that their commands share a batch.
             self.has_pending.notify_one();
+        }
+    }
+
+    /// Sets the observer of the command that was just submitted.
+    pub fn observe_last(&self, observer: Observer) {
+        if let Some(last) = self.state.borrow_mut().pending.back_mut() {
+            last.observer = Some(observer);
         }
     }
 
@@ -315,7 +328,7 @@ impl Proxy {
             let (mut commands, mut owners) = (Vec::with_capacity(count), Vec::with_capacity(count));
             let (mut len, mut bytes) = (0, 0);
             let since = state.pending.front().map_or_else(Instant::now, |first| first.since);
-            let mut until = since;
+            let (mut until, mut observers) = (since, Vec::new());
             // Two limits apply: the batch must fit the WAL, and all its replies are in memory at once.
             while commands.len() < MAX_BATCH_COMMANDS && len.max(bytes) < MAX_BATCH_BYTES {
                 let next_len = state.pending.front().map_or(0, |next| next.local.command.size());
@@ -326,6 +339,7 @@ impl Proxy {
                 len += next_len;
                 bytes += next.bytes;
                 until = next.since;
+                observers.extend(next.observer.map(|observer| (commands.len(), observer)));
                 commands.push(next.local);
                 owners.push((next.owner, next.position));
             }
@@ -344,7 +358,12 @@ impl Proxy {
             state.in_flight.insert(number, InFlight { owners, bytes, payload_bytes: payload.len(), since, until });
             let outcomes = self.outcomes.clone();
             let batch = LocalBatch { proxy: self.id, time_ms, commands, content, payload };
-            let reply = Box::new(move |outcome| drop(outcomes.send(Outcome::Batch(number, outcome))));
+            let reply = Box::new(move |outcome: BatchOutcome| {
+                for (index, observer) in observers {
+                    observer(outcome.as_ref().map(|replies| replies.get(index).unwrap_or(&Reply::Missing)));
+                }
+                drop(outcomes.send(Outcome::Batch(number, outcome)));
+            });
             match is_inline {
                 true => self.replica.submit_and_help(batch, reply),
                 false => self.replica.submit(batch, reply),

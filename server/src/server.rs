@@ -7,6 +7,7 @@ use crate::auth::control::AccessControl;
 use crate::auth::file::UserFileError;
 use crate::config::ServerConfig;
 use crate::context::ServerContext;
+use crate::history::{Event, History, Kind, Monitor};
 use crate::log_limiter::LogLimiter;
 use crate::net::BACKLOG;
 use crate::net::admission::{Admission, Slot};
@@ -181,12 +182,17 @@ pub fn start_reporting(config: ServerConfig, on_waiting: fn()) -> Result<Running
     let config = ServerConfig { max_connections, ..config };
     let io_threads = config.effective_io_threads();
     let admission = Admission::new(max_connections, config.users.is_some());
+    let history = History::open(replica.engine().directory().history());
+    let (version, process) = (env!("CARGO_PKG_VERSION"), std::process::id());
+    history.record(Event::new(Kind::Server, format_args!("started: version {version}, process {process}")));
     let context = Arc::new(ServerContext {
         replica: Arc::clone(&replica),
         config,
         address,
         started,
         admission,
+        history,
+        monitor: Monitor::new(&replica).into(),
         connections_total: AtomicU64::new(0),
         requests: AtomicU64::new(0),
         commands: Arc::default(),
@@ -304,6 +310,10 @@ impl RunningServer {
             }
         }
         self.http.into_iter().for_each(HttpServer::close);
+        self.context.update_history();
+        let stopped = result.as_ref().map_or_else(|fault| format!("stopped: {fault}"), |()| "stopped".into());
+        self.context.history.record(Event::new(Kind::Server, stopped));
+        self.context.history.close();
         result
     }
 }

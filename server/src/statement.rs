@@ -12,7 +12,7 @@
 //! INCREMENT 'visits' [BY -5];
 //! BEGIN; ... ; COMMIT;                                      all or nothing; or ROLLBACK
 //! EXPLAIN <one of the above>;
-//! SHOW STATUS | REPLICAS | ALARMS | SEGMENTS | CHECKPOINTS | RECOVERY | CONFIG;
+//! SHOW STATUS | REPLICAS | ALARMS | SEGMENTS | CHECKPOINTS | RECOVERY | CONFIG | HISTORY [LIMIT 10];
 //! CHECKPOINT [HOLD <seconds> | RELEASE];   BACKUP TO '<folder>';
 //!
 //! <keys>:  KEY LIKE 'user:%'   KEY = 'a'   KEY < <= > >= 'a'   KEY BETWEEN 'a' AND 'b'   joined by AND
@@ -141,11 +141,16 @@ pub enum ShowTopic {
     Recovery,
     /// The effective configuration.
     Config,
+    /// The event history, newest first.
+    History {
+        /// The maximum number of events; `u32::MAX` for all.
+        limit: u32,
+    },
 }
 
 impl ShowTopic {
     /// All topics.
-    pub const ALL: [ShowTopic; 7] = [
+    pub const ALL: [ShowTopic; 8] = [
         ShowTopic::Status,
         ShowTopic::Replicas,
         ShowTopic::Alarms,
@@ -153,6 +158,7 @@ impl ShowTopic {
         ShowTopic::Checkpoints,
         ShowTopic::Recovery,
         ShowTopic::Config,
+        ShowTopic::History { limit: u32::MAX },
     ];
 
     /// Returns the topic's keyword.
@@ -165,6 +171,7 @@ impl ShowTopic {
             ShowTopic::Checkpoints => "CHECKPOINTS",
             ShowTopic::Recovery => "RECOVERY",
             ShowTopic::Config => "CONFIG",
+            ShowTopic::History { .. } => "HISTORY",
         }
     }
 }

@@ -127,7 +127,7 @@ impl Model {
             Command::Count => Reply::Integer(self.entries.len() as i64),
             Command::Flush => {
                 self.entries.clear();
-                Reply::Done
+                Reply::Written(context.revision)
             }
             Command::Transaction(transaction) => self.transaction(transaction, context),
         })

@@ -3,7 +3,7 @@
 //! Keys are taken from the engine command that will execute, not from the arguments, so a parser cannot reach a key
 //! that is not checked. No match here has a catch-all arm: a new command or statement needs a decision.
 
-use crate::redis::{CommandSpec, ConnectionRequest, Flags, Request, Shape};
+use crate::redis::{CommandSpec, ConnectionRequest, Flags, Request, Shape, table};
 use crate::statement::{ShowTopic, Statement, StatementKind};
 use bytes::Bytes;
 use skink_engine::command::{Command, Pattern, Range, RangeQuery};
@@ -146,6 +146,8 @@ impl<'a> Needs<'a> {
                 | ShowTopic::Checkpoints
                 | ShowTopic::Recovery,
             ) => Needs::commands(&["info"]),
+            // Both show other clients' names and addresses.
+            Statement::Show(ShowTopic::History { .. }) => Needs::commands(&["acl|log"]),
             Statement::Show(ShowTopic::Config) => Needs::commands(&["config|get"]),
             Statement::Checkpoint => Needs::commands(&["checkpoint"]),
             Statement::Hold(_) => Needs::commands(&["checkpoint|hold"]).and_read_all_keys(),
@@ -154,6 +156,12 @@ impl<'a> Needs<'a> {
             // These do nothing by themselves. A complete transaction is a command.
             Statement::Begin | Statement::Commit | Statement::Rollback => Needs::default(),
         }]
+    }
+
+    /// Returns whether the event history records any of the commands.
+    pub(crate) fn is_audited(&self) -> bool {
+        let specs = table::with_subcommands();
+        specs.filter(|spec| spec.is_audited()).any(|spec| self.commands.contains(&spec.name))
     }
 
     fn of_kind(kind: &StatementKind, command: &'a Command) -> Vec<Needs<'a>> {

@@ -8,6 +8,7 @@ use super::output::write_error_text;
 use super::pipeline::Pipeline;
 use crate::config::backup_dir;
 use crate::context::ServerContext;
+use crate::history::{Event, Kind};
 use crate::proxy::stall::{CHECK_INTERVAL, StallErrors};
 use crate::resp::Frame;
 use crate::statement::Literal;
@@ -94,11 +95,14 @@ fn run_backup(
         let result = server.replica.engine().backup_after(&folder, || take_checkpoint(&server.replica));
         let info = result.map_err(|error| {
             tracing::warn!(%client, folder = %shown, %error, "backup failed");
+            server.history.record(Event::new(Kind::Backup, format_args!("failed: {error}")));
             error.to_string()
         })?;
         let (instance, keys, bytes) = (info.instance.get(), info.live_records, info.bytes);
         let ms = started.elapsed().as_millis() as u64;
         tracing::info!(%client, folder = %shown, instance, keys, bytes, ms, "backup finished");
+        let detail = format!("finished in {ms} ms: {keys} keys, {bytes} bytes, instance {instance}, in {shown}");
+        server.history.record(Event::new(Kind::Backup, detail));
         Ok(Frame::Array(vec![
             Frame::bulk("instance"),
             Frame::Integer(instance as i64),

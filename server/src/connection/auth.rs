@@ -6,6 +6,7 @@ use crate::auth::denials::Denial;
 use crate::auth::needs::Needs;
 use crate::auth::user::{User, Users};
 use crate::context::ServerContext;
+use crate::history::Actor;
 use crate::net::admission::Slot;
 use crate::redis::{CommandSpec, Credentials, Flags};
 use crate::resp::{Frame, RequestLimits};
@@ -82,6 +83,11 @@ impl Auth {
 
     pub(super) fn is_authenticated(&self) -> bool {
         self.user().is_some()
+    }
+
+    /// Identifies the client for the history.
+    pub(super) fn actor(&self) -> Actor {
+        Actor::new(self.user().map_or("", |user| user.name()), self.client)
     }
 
     /// Checks that the client has authenticated, if this command requires it. The error is the reply.

@@ -6,13 +6,13 @@ use super::output::refusal_text;
 use super::router::Router;
 use super::script::{self, Script};
 use super::session::{Database, Session};
-use super::{Connection, acl, admin};
+use super::{Connection, acl, admin, audit};
 use crate::auth::denials::Denial;
 use crate::auth::needs::Needs;
 use crate::observability::info;
 use crate::redis::{self, CommandSpec, ConnectionRequest, Flags, Hello, Request, RequestError, catalog};
 use crate::resp::{Arguments, Frame, ProtocolVersion, ReplyWriter};
-use crate::statement::Statement;
+use crate::statement::{ShowTopic, Statement};
 use bytes::Bytes;
 use skink_engine::command::Access;
 use skink_replication::batch::WriteError;
@@ -47,7 +47,10 @@ impl Connection {
         }
         match request {
             request if is_queued => self.queue(spec, request),
-            Ok(request) => self.execute(request),
+            Ok(request) => {
+                audit::command(&self.context.server.history, || self.auth.actor(), spec, &request);
+                self.execute(request);
+            }
             Err(error) => self.pipeline.error(error),
         }
     }
@@ -124,7 +127,13 @@ impl Connection {
 
     pub(super) fn router(&mut self) -> Router<'_> {
         let wants_stale = self.session.stale_reads();
-        Router { context: &self.context, pipeline: &mut self.pipeline, watches: &self.watches, wants_stale }
+        Router {
+            context: &self.context,
+            pipeline: &mut self.pipeline,
+            watches: &self.watches,
+            auth: &self.auth,
+            wants_stale,
+        }
     }
 
     /// Executes a request about the connection or the server.
@@ -319,6 +328,7 @@ impl Connection {
     }
 
     fn execute_statement(&mut self, statement: Statement, rows: bool) {
+        audit::statement(&self.context.server.history, || self.auth.actor(), &statement);
         match statement {
             Statement::Command { command, kind, is_stale } => {
                 let (shape, mut router) = (script::shape_of(&kind, &command, rows), self.router());
@@ -333,6 +343,9 @@ impl Connection {
                 router.wants_stale |= is_stale;
                 let lines = info::explain(&router.context.server, &command, router.may_read_stale());
                 self.pipeline.reply(|writer| write_strings(writer, &lines));
+            }
+            Statement::Show(ShowTopic::History { limit }) => {
+                self.pipeline.start(audit::show_history(&self.context.server, limit));
             }
             Statement::Show(topic) => {
                 let table = info::show(&self.context.server, topic);

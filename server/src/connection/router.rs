@@ -6,10 +6,11 @@
 //! | Read of keys | The local state: immediately if it is known to be current, otherwise after a read barrier |
 //! | Range read or count | An operation, once earlier requests are answered |
 
+use super::auth::Auth;
 use super::output::refusal_text;
 use super::pipeline::{Freshness, Pipeline};
 use super::watch::{self, Watches};
-use super::{ThreadContext, operation};
+use super::{ThreadContext, audit, operation};
 use crate::redis::{Request, Shape};
 use skink_engine::command::{Access, Command, CommandError, Footprint, MAX_KEYS_PER_COMMAND};
 use skink_replication::alarm::Alarm;
@@ -25,6 +26,7 @@ pub(super) struct Router<'a> {
     pub(super) context: &'a Rc<ThreadContext>,
     pub(super) pipeline: &'a mut Pipeline,
     pub(super) watches: &'a Watches,
+    pub(super) auth: &'a Auth,
     /// Whether the client asked for a stale read.
     pub(super) wants_stale: bool,
 }
@@ -54,7 +56,11 @@ impl Router<'_> {
         if let Err(error) = admit_write(replica, &command) {
             self.pipeline.error(error);
         } else if !command.sets_expiry() || replica.is_ordered_time_confirmed() {
+            let observer = audit::flush(&self.context.server.history, || self.auth.actor(), &command);
             self.pipeline.submit(command, shape, Access::Write);
+            if let Some(observer) = observer {
+                self.context.proxy.observe_last(observer);
+            }
         } else if self.pipeline.is_drained() {
             self.pipeline.start(operation::confirm_ordered_time(replica, command, shape));
         } else {

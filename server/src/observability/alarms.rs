@@ -13,7 +13,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Remaining validity below which a certificate raises an alarm. ACME clients renew a 90-day certificate 30 days ahead.
 const EXPIRY_WARNING: Duration = Duration::from_secs(14 * 24 * 3600);
 
-/// Checks the conditions periodically, until the event loop ends.
+/// Checks the conditions and updates the history periodically, until the event loop ends.
 pub(crate) async fn watch(server: Arc<ServerContext>) {
     let alarms = server.replica.alarms();
     let (limit, mut turned_away) = (server.config.max_connections, 0);
@@ -36,6 +36,7 @@ pub(crate) async fn watch(server: Arc<ServerContext>) {
             let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
             check_certificate(alarms, tls.not_after(), now);
         }
+        server.update_history();
         tokio::time::sleep(CHECK_INTERVAL).await;
     }
 }

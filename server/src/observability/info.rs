@@ -7,6 +7,7 @@ pub(crate) use replication::{REDIS_ROLE, role};
 
 use crate::config::UserFile;
 use crate::context::ServerContext;
+use crate::history::Event;
 use crate::resp::Frame;
 use crate::statement::ShowTopic;
 use bytes::Bytes;
@@ -281,6 +282,12 @@ pub(crate) fn show(server: &ServerContext, topic: ShowTopic) -> Vec<Vec<String>>
         ShowTopic::Config => pairs(settings(server)),
         ShowTopic::Replicas => replication::rows(&replica.status()),
         ShowTopic::Alarms => crate::observability::alarms::rows(replica),
+        ShowTopic::History { limit } => {
+            server.update_history();
+            let events = server.history.latest(limit as usize);
+            let names = Event::COLUMNS.map(String::from);
+            std::iter::once(names).chain(events.iter().map(|event| event.row())).map(Vec::from).collect()
+        }
         ShowTopic::Recovery => {
             let report = replica.recovery();
             let mut fields = report.as_ref().map(|report| recovery::rows(report, statistics)).unwrap_or_default();

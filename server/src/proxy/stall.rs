@@ -109,6 +109,7 @@ mod tests {
                 position: mailbox.reserve(),
                 bytes: 7,
                 since,
+                observer: None,
             });
         }
         (state.bytes, state.pending_bytes) = (24, 14);

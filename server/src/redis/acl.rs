@@ -10,6 +10,7 @@ use bytes::Bytes;
 
 const ANYONE: Flags = Flags::LOADING;
 const ADMIN: Flags = Flags::ADMIN.and(Flags::LOADING);
+const QUERY: Flags = ADMIN.and(Flags::UNAUDITED);
 /// Number of entries that `ACL LOG` returns by default, as in Redis.
 const DEFAULT_LOG_ENTRIES: usize = 10;
 const DEFAULT_PASSWORD_BITS: i64 = 256;
@@ -52,16 +53,16 @@ const fn spec(name: &'static str, arity: i32, flags: Flags, summary: &'static st
 pub(super) static COMMANDS: &[CommandSpec] =
     &[spec("acl", -2, ANYONE, "Access control commands.", catalog::help_request).with_subcommands(&[
         spec("acl|whoami", 2, ANYONE, "Returns the connection's user.", |_| request(AclRequest::WhoAmI)),
-        spec("acl|users", 2, ADMIN, "Returns the users' names.", |_| request(AclRequest::Users)),
-        spec("acl|list", 2, ADMIN, "Returns the users as lines of an ACL file.", |_| request(AclRequest::List)),
-        spec("acl|getuser", 3, ADMIN, "Returns a user's rules.", |mut reader| {
+        spec("acl|users", 2, QUERY, "Returns the users' names.", |_| request(AclRequest::Users)),
+        spec("acl|list", 2, QUERY, "Returns the users as lines of an ACL file.", |_| request(AclRequest::List)),
+        spec("acl|getuser", 3, QUERY, "Returns a user's rules.", |mut reader| {
             request(AclRequest::GetUser(reader.required()?))
         }),
         spec("acl|cat", -2, ANYONE, "Returns the categories, or the commands in one.", categories),
-        spec("acl|log", -2, ADMIN, "Returns or resets the recent denials and failed logins.", log),
+        spec("acl|log", -2, QUERY, "Returns or resets the recent denials and failed logins.", log),
         spec("acl|load", 2, ADMIN, "Reloads this replica's ACL file.", |_| request(AclRequest::Load)),
         spec("acl|genpass", -2, ANYONE, "Returns a random password.", generate_password),
-        spec("acl|dryrun", -4, ADMIN, "Checks whether a user may run a command.", |mut reader| {
+        spec("acl|dryrun", -4, QUERY, "Checks whether a user may run a command.", |mut reader| {
             request(AclRequest::DryRun { user: reader.required()?, arguments: Box::new(reader.all().into()) })
         }),
         spec("acl|setuser", -3, ADMIN, "Fails: edit the ACL file instead.", |_| Err(RequestError::UsersAreInFile)),

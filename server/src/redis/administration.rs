@@ -8,7 +8,9 @@ use bytes::Bytes;
 
 const ANY_TIME: Flags = Flags::LOADING;
 const ADMIN: Flags = Flags::ADMIN.and(Flags::LOADING);
+const QUERY: Flags = ADMIN.and(Flags::UNAUDITED);
 const READ: Flags = Flags::READ_ONLY;
+const EXPORT: Flags = READ.and(Flags::AUDITED);
 const NONE: KeyPositions = KeyPositions::NONE;
 const GROUP: &str = "server";
 /// Maximum number of command or setting names per request. The reply for one can be 1000 times the size of its name.
@@ -35,7 +37,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
     ]),
     CommandSpec::new("config", -2, ADMIN, NONE, GROUP, "The configuration.", catalog::help_request).with_subcommands(
         &[
-            CommandSpec::new("config|get", -3, ADMIN, NONE, GROUP, "Returns settings.", |reader| {
+            CommandSpec::new("config|get", -3, QUERY, NONE, GROUP, "Returns settings.", |reader| {
                 Ok(Request::Connection(ConnectionRequest::ConfigGet(names(reader)?)))
             }),
             CommandSpec::new("config|help", 2, ANY_TIME, NONE, GROUP, "Lists the subcommands.", catalog::help_request),
@@ -59,7 +61,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
     ]),
     CommandSpec::new("export", -2, READ, NONE, GROUP, "Reads all keys from one cut.", catalog::help_request)
         .with_subcommands(&[
-            CommandSpec::new("export|begin", 2, READ, NONE, GROUP, "Pins a cut for this connection.", |_| {
+            CommandSpec::new("export|begin", 2, EXPORT, NONE, GROUP, "Pins a cut for this connection.", |_| {
                 Ok(Request::Connection(ConnectionRequest::ExportBegin))
             }),
             CommandSpec::new("export|next", -2, READ, NONE, GROUP, "Returns the cut's rows after a key.", export_next),
@@ -69,7 +71,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         Ok(Request::Connection(ConnectionRequest::Checkpoint))
     }),
     CommandSpec::new("bgsave", -1, ADMIN, NONE, GROUP, "Takes a checkpoint in the background.", bgsave),
-    CommandSpec::new("lastsave", 1, ADMIN.and(Flags::FAST), NONE, GROUP, "Returns the last checkpoint's time.", |_| {
+    CommandSpec::new("lastsave", 1, QUERY.and(Flags::FAST), NONE, GROUP, "Returns the last checkpoint's time.", |_| {
         Ok(Request::Connection(ConnectionRequest::LastSave))
     }),
     CommandSpec::new("role", 1, ANY_TIME.and(Flags::FAST), NONE, GROUP, "Returns the replication role.", |_| {
@@ -81,8 +83,8 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
     CommandSpec::new("wait", 3, Flags::NONE, NONE, "generic", "Waits until earlier writes are replicated.", wait),
     CommandSpec::new("slowlog", -2, ADMIN, NONE, GROUP, "The log of slow commands.", catalog::help_request)
         .with_subcommands(&[
-            CommandSpec::new("slowlog|get", -2, ADMIN, NONE, GROUP, "Returns the log's latest entries.", slowlog_get),
-            CommandSpec::new("slowlog|len", 2, ADMIN, NONE, GROUP, "Returns the number of entries.", |_| {
+            CommandSpec::new("slowlog|get", -2, QUERY, NONE, GROUP, "Returns the log's latest entries.", slowlog_get),
+            CommandSpec::new("slowlog|len", 2, QUERY, NONE, GROUP, "Returns the number of entries.", |_| {
                 Ok(Request::Connection(ConnectionRequest::SlowLogLen))
             }),
             CommandSpec::new("slowlog|reset", 2, ADMIN, NONE, GROUP, "Empties the log.", |_| {
@@ -92,7 +94,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         ]),
     CommandSpec::new("latency", -2, ADMIN, NONE, GROUP, "Latency monitoring commands.", catalog::help_request)
         .with_subcommands(&[
-            CommandSpec::new("latency|latest", 2, ADMIN, NONE, GROUP, "Returns the latest latency spikes.", |_| {
+            CommandSpec::new("latency|latest", 2, QUERY, NONE, GROUP, "Returns the latest latency spikes.", |_| {
                 Ok(Request::Connection(ConnectionRequest::LatencyLatest))
             }),
             CommandSpec::new("latency|reset", -2, ADMIN, NONE, GROUP, "Resets the latency data.", |_| {

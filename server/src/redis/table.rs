@@ -77,6 +77,10 @@ impl Flags {
     pub const NOT_QUEUED: Flags = Flags(1 << 6);
     /// The command is served at any stage of recovery.
     pub const LOADING: Flags = Flags(1 << 7);
+    /// The command is administrative, but only reports or continues earlier work, so the history leaves it out.
+    pub const UNAUDITED: Flags = Flags(1 << 14);
+    /// The history records the command although it is not administrative.
+    pub const AUDITED: Flags = Flags(1 << 15);
 
     /// Returns the union of both sets.
     pub const fn and(self, other: Flags) -> Flags {
@@ -133,6 +137,11 @@ impl CommandSpec {
     /// Returns whether `name`, in lower case, is the name of this command or of its parent.
     pub fn is_named_by(&self, name: &str) -> bool {
         self.name.strip_prefix(name).is_some_and(|rest| rest.is_empty() || rest.starts_with('|'))
+    }
+
+    /// Returns whether the event history records who runs this command.
+    pub fn is_audited(&self) -> bool {
+        self.flags.has(Flags::AUDITED) || self.flags.has(Flags::ADMIN) && !self.flags.has(Flags::UNAUDITED)
     }
 
     fn check_arity(&self, arguments: usize) -> Result<(), RequestError> {

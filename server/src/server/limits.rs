@@ -9,8 +9,8 @@ use skink_engine::error::Fault;
 
 /// Descriptors beside those listed in [`reserved_descriptors`]: standard streams, locks and listeners (16), the log and
 /// its readers (24), two groups of files that are synced together (32), compaction, images and transfers (20), backups
-/// (24). Pinned cuts hold none.
-const BASE_DESCRIPTORS: u64 = 116;
+/// (24), the history (4). Pinned cuts hold none.
+const BASE_DESCRIPTORS: u64 = 120;
 /// An event loop's.
 const DESCRIPTORS_PER_IO_THREAD: u64 = 4;
 /// The peer port's: unauthenticated connections (64), discoveries (32), three connections with each of 14 peers, event

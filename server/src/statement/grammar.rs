@@ -57,7 +57,7 @@ fn statement(tokens: &mut Tokens<'_>) -> Result<Statement, Failure> {
     } else if tokens.keyword("SHOW")? {
         for topic in ShowTopic::ALL {
             if tokens.keyword(topic.keyword())? {
-                return Ok(Statement::Show(topic));
+                return show(tokens, topic).map(Statement::Show);
             }
         }
         Err(tokens.unexpected())
@@ -71,6 +71,17 @@ fn statement(tokens: &mut Tokens<'_>) -> Result<Statement, Failure> {
     } else {
         Err(tokens.unexpected())
     }
+}
+
+/// Parses the options of a `SHOW` topic.
+fn show(tokens: &mut Tokens<'_>, topic: ShowTopic) -> Result<ShowTopic, Failure> {
+    if !matches!(topic, ShowTopic::History { .. }) || !tokens.keyword("LIMIT")? {
+        return Ok(topic);
+    }
+    let (text, offset) = tokens.number("a number")?;
+    let limit =
+        text.parse().map_err(|_| Failure::new(offset, format!("LIMIT must be a number from 0 to {}", u32::MAX)))?;
+    Ok(ShowTopic::History { limit })
 }
 
 /// Parses the rest of a `CHECKPOINT` statement.

@@ -1,6 +1,6 @@
 //! Prints statements as text that parses back to the same statement.
 
-use super::{Literal, Statement};
+use super::{Literal, ShowTopic, Statement};
 use bytes::Bytes;
 use skink_engine::command::{Command, Condition, Expiry, Pattern, Put, PutMode, RangeQuery, Transaction, Unmet};
 use std::ops::Bound;
@@ -19,6 +19,7 @@ impl Statement {
             Statement::Commit => "COMMIT".to_string(),
             Statement::Rollback => "ROLLBACK".to_string(),
             Statement::Explain(statement) => format!("EXPLAIN {}", statement.to_text()?),
+            Statement::Show(ShowTopic::History { limit }) if *limit < u32::MAX => format!("SHOW HISTORY LIMIT {limit}"),
             Statement::Show(topic) => format!("SHOW {}", topic.keyword()),
             Statement::Checkpoint => "CHECKPOINT".to_string(),
             Statement::Hold(timeout) => format!("CHECKPOINT HOLD {}", timeout.as_secs()),

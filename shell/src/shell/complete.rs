@@ -10,7 +10,7 @@ use rustyline::{Context, Helper};
 use skink_server::redis::table;
 
 /// The topics of `SHOW`.
-const TOPICS: [&str; 7] = ["ALARMS", "CHECKPOINTS", "CONFIG", "RECOVERY", "REPLICAS", "SEGMENTS", "STATUS"];
+const TOPICS: [&str; 8] = ["ALARMS", "CHECKPOINTS", "CONFIG", "HISTORY", "RECOVERY", "REPLICAS", "SEGMENTS", "STATUS"];
 /// Keywords that appear inside statements.
 const INNER_KEYWORDS: [&str; 14] = [
     "AND", "BETWEEN", "BY", "EXPIRE", "IF", "KEY", "LIKE", "LIMIT", "NEVER", "REVISION", "STALE", "TO", "VALUE",

@@ -9,6 +9,7 @@ mod crash;
 mod demo;
 mod export;
 mod faults;
+mod history;
 mod hostile;
 mod pace;
 mod packaging;

@@ -41,7 +41,8 @@ fn flush_and_compaction_do_not_deadlock() {
             for number in 0..400 {
                 put(&engine, round * 1000 + number + 1, &format!("k{:02}", number % 20), vec![1; 10_000]);
             }
-            assert_eq!(engine.execute(&Command::Flush, context(round * 1000 + 999)).unwrap(), Reply::Done);
+            let context = context(round * 1000 + 999);
+            assert_eq!(engine.execute(&Command::Flush, context).unwrap(), Reply::Written(context.revision));
         }
     };
     meanwhile(commands, || {

@@ -133,7 +133,11 @@ fn requests(table: &'static [(Needs, &str)]) -> impl Iterator<Item = (Needs, &'s
 
 fn statements() -> Vec<(Needs, &'static str, String)> {
     let show = ShowTopic::ALL.map(|topic| {
-        let command = if topic == ShowTopic::Config { "config|get" } else { "info" };
+        let command = match topic {
+            ShowTopic::Config => "config|get",
+            ShowTopic::History { .. } => "acl|log",
+            _ => "info",
+        };
         (NoKey, command, format!("SHOW {}", topic.keyword()))
     });
     STATEMENTS.iter().map(|(needs, commands, text)| (*needs, *commands, text.to_string())).chain(show).collect()

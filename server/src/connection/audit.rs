@@ -1,0 +1,82 @@
+//! Records in the history who ran which administrative command, and answers `SHOW HISTORY`.
+//!
+//! A command is recorded when it starts, whether or not it succeeds. Its arguments are left out unless they are known
+//! to hold no password, key or value. A flush is recorded with its outcome instead, because only that has its revision.
+
+use super::operation::{Operation, OperationResult};
+use crate::auth::needs::Needs;
+use crate::context::ServerContext;
+use crate::history::{Actor, Event, History, Kind};
+use crate::observability::info;
+use crate::proxy::Observer;
+use crate::redis::{AclRequest, CommandSpec, ConnectionRequest, Request};
+use crate::resp::Frame;
+use crate::statement::{ShowTopic, Statement};
+use skink_engine::command::{Command, CommandError, Reply};
+use skink_replication::batch::WriteError;
+use skink_replication::paxos::MembershipChange;
+use std::sync::Arc;
+
+/// Records a command if it is administrative.
+pub(super) fn command(history: &History, actor: impl FnOnce() -> Actor, spec: &CommandSpec, request: &Request) {
+    // `ACL LOG` is a query unless it has this argument.
+    if !spec.is_audited() && !matches!(request, Request::Connection(ConnectionRequest::Acl(AclRequest::ResetLog))) {
+        return;
+    }
+    let arguments = match request {
+        Request::Connection(ConnectionRequest::Acl(AclRequest::ResetLog)) => " RESET".into(),
+        Request::Connection(ConnectionRequest::Hold(timeout)) => format!(" {}", timeout.as_secs()),
+        Request::Connection(ConnectionRequest::ChangeMembers(change)) => match change {
+            MembershipChange::Add { replica, address } => format!(" {replica} {address}"),
+            MembershipChange::Remove { replica } => format!(" {replica}"),
+        },
+        _ => String::new(),
+    };
+    let name = spec.name.replace('|', " ").to_ascii_uppercase();
+    history.record(Event::new(Kind::Command, name + &arguments).by(actor()));
+}
+
+/// Records a statement if an equivalent command would be recorded.
+pub(super) fn statement(history: &History, actor: impl FnOnce() -> Actor, statement: &Statement) {
+    if !matches!(statement, Statement::Command { .. }) && Needs::of_statement(statement).iter().any(Needs::is_audited) {
+        history.record(Event::new(Kind::Command, statement.to_text().unwrap_or_default()).by(actor()));
+    }
+}
+
+/// If `command` deletes all keys, returns the observer that records its outcome.
+pub(super) fn flush(history: &Arc<History>, actor: impl FnOnce() -> Actor, command: &Command) -> Option<Observer> {
+    let is_flush = |command: &Command| matches!(command, Command::Flush);
+    let (name, index) = match command {
+        Command::Flush => ("FLUSHALL", 0),
+        Command::Transaction(it) => ("FLUSHALL in a transaction", it.commands.iter().position(is_flush)?),
+        _ => return None,
+    };
+    let (history, actor) = (Arc::clone(history), actor());
+    Some(Box::new(move |outcome| {
+        let outcome = match outcome {
+            Ok(Reply::Transaction(replies)) => Ok(replies.get(index).unwrap_or(&Reply::Missing)),
+            outcome => outcome,
+        };
+        let event = match outcome {
+            Ok(Reply::Written(revision)) => Event::new(Kind::Flush, name).at_revision(revision.get()),
+            Err(WriteError::Uncertain(_)) | Ok(Reply::Failed(CommandError::ReplyLost)) => {
+                Event::new(Kind::Flush, format_args!("{name}; the outcome is unknown"))
+            }
+            _ => Event::new(Kind::Command, format_args!("{name}; not executed")),
+        };
+        history.record(event.by(actor));
+    }))
+}
+
+/// Answers with the column names and the latest `limit` events, newest first.
+pub(super) fn show_history(server: &Arc<ServerContext>, limit: u32) -> Operation {
+    let server = Arc::clone(server);
+    Box::pin(async move {
+        if !server.history.loaded().await {
+            return OperationResult::Frame(Frame::error("ERR the history is still being loaded; the disk may be slow"));
+        }
+        let rows = info::show(&server, ShowTopic::History { limit }).into_iter();
+        let frame = |row: Vec<String>| Frame::Array(row.into_iter().map(|it| Frame::bulk(it.into_bytes())).collect());
+        OperationResult::Frame(Frame::Array(rows.map(frame).collect()))
+    })
+}

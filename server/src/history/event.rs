@@ -1,0 +1,162 @@
+//! Events, and the bounded collection that holds the latest ones of each kind.
+
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, VecDeque};
+use std::fmt::Display;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+/// Events kept of each kind, so that a flood of one kind evicts no other.
+pub(super) const MAX_EVENTS_PER_KIND: usize = 500;
+/// Maximum bytes of an event's detail.
+pub(super) const MAX_DETAIL_LEN: usize = 300;
+/// Maximum bytes of a user name.
+const MAX_USER_LEN: usize = 64;
+/// The last millisecond of the year 9999, beyond which RFC 3339 has no notation.
+const MAX_TIME_MS: u64 = 253_402_300_799_999;
+
+/// What an event is about. The store records a kind by its position, so add new ones at the end.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum Kind {
+    /// The server started or stopped, or something happened to the history itself.
+    Server,
+    Recovery,
+    Election,
+    Membership,
+    Checkpoint,
+    Backup,
+    Alarm,
+    /// A client sent an administrative command.
+    Command,
+    /// A client deleted all keys.
+    Flush,
+}
+
+impl Kind {
+    fn name(self) -> &'static str {
+        match self {
+            Kind::Server => "server",
+            Kind::Recovery => "recovery",
+            Kind::Election => "election",
+            Kind::Membership => "membership",
+            Kind::Checkpoint => "checkpoint",
+            Kind::Backup => "backup",
+            Kind::Alarm => "alarm",
+            Kind::Command => "command",
+            Kind::Flush => "flush",
+        }
+    }
+}
+
+/// The client that caused an event.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Actor {
+    user: String,
+    address: Option<IpAddr>,
+}
+
+impl Actor {
+    pub(crate) fn new(user: &str, address: Option<IpAddr>) -> Actor {
+        Actor { user: printable(user, MAX_USER_LEN), address }
+    }
+}
+
+/// One entry of the history.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Event {
+    /// This machine's clock, in milliseconds since 1970.
+    time_ms: u64,
+    kind: Kind,
+    actor: Option<Actor>,
+    revision: Option<u64>,
+    detail: String,
+}
+
+impl Event {
+    /// The names of the fields of [`Event::row`].
+    pub(crate) const COLUMNS: [&str; 6] = ["time", "event", "user", "address", "revision", "detail"];
+
+    /// Creates an event that happens now. `detail` must not contain passwords, keys or values.
+    pub(crate) fn new(kind: Kind, detail: impl Display) -> Event {
+        let time_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
+        Event { time_ms, kind, actor: None, revision: None, detail: printable(&detail.to_string(), MAX_DETAIL_LEN) }
+    }
+
+    pub(crate) fn by(self, actor: Actor) -> Event {
+        Event { actor: Some(actor), ..self }
+    }
+
+    pub(crate) fn at_revision(self, revision: u64) -> Event {
+        Event { revision: Some(revision), ..self }
+    }
+
+    /// Returns the fields as text. Those that do not apply are empty.
+    pub(crate) fn row(&self) -> [String; 6] {
+        let time = UNIX_EPOCH + Duration::from_millis(self.time_ms.min(MAX_TIME_MS));
+        let actor = self.actor.as_ref();
+        [
+            humantime::format_rfc3339_millis(time).to_string(),
+            self.kind.name().to_string(),
+            actor.map(|actor| actor.user.clone()).unwrap_or_default(),
+            actor.and_then(|actor| actor.address).map(|address| address.to_string()).unwrap_or_default(),
+            self.revision.map(|revision| revision.to_string()).unwrap_or_default(),
+            self.detail.clone(),
+        ]
+    }
+}
+
+/// Truncates `text` and blanks its control characters, with which a client could forge lines on a terminal.
+fn printable(text: &str, max_len: usize) -> String {
+    let kept = &text[..text.floor_char_boundary(max_len)];
+    kept.replace(char::is_control, " ") + if kept.len() < text.len() { "..." } else { "" }
+}
+
+/// Events by sequence number, which gives their order even if the clock jumps.
+pub(super) type Numbered = BTreeMap<u64, Arc<Event>>;
+
+/// The latest events of each kind.
+#[derive(Default)]
+pub(super) struct Events {
+    by_kind: BTreeMap<Kind, VecDeque<(u64, Arc<Event>)>>,
+    next_number: u64,
+}
+
+impl Events {
+    pub(super) fn push(&mut self, event: Event) {
+        self.insert(self.next_number, Arc::new(event));
+    }
+
+    fn insert(&mut self, number: u64, event: Arc<Event>) {
+        let events = self.by_kind.entry(event.kind).or_default();
+        if events.len() == MAX_EVENTS_PER_KIND {
+            events.pop_front();
+        }
+        events.push_back((number, event));
+        self.next_number = number.saturating_add(1);
+    }
+
+    /// Puts stored events, which keep their numbers, before the present ones.
+    pub(super) fn prepend(&mut self, stored: Numbered) {
+        let recent = std::mem::take(self).newest_of_each_kind(usize::MAX);
+        stored.into_iter().for_each(|(number, event)| self.insert(number, event));
+        recent.into_values().for_each(|event| self.insert(self.next_number, event));
+    }
+
+    pub(super) fn newest_of_each_kind(&self, limit: usize) -> Numbered {
+        self.by_kind.values().flat_map(|events| events.iter().rev().take(limit).cloned()).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Actor, Event, Kind, MAX_DETAIL_LEN};
+
+    #[test]
+    fn hostile_fields_are_bounded_and_printable() {
+        let event = Event::new(Kind::Command, format!("a{}", "ä".repeat(1000))).by(Actor::new("a\n\x1b[2Jb", None));
+        let [time, _, user, _, _, detail] = Event { time_ms: u64::MAX, ..event }.row();
+        assert_eq!((time.as_str(), user.as_str()), ("9999-12-31T23:59:59.999Z", "a  [2Jb"));
+        assert!(detail.len() <= MAX_DETAIL_LEN + 3 && detail.ends_with("ä..."), "{detail}");
+    }
+}

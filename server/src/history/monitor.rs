@@ -1,0 +1,79 @@
+//! Turns changes in the replica's published state into events, so that the replica knows nothing of the history.
+
+use super::{Event, History, Kind};
+use skink_engine::position::Instance;
+use skink_replication::paxos::ReplicaId;
+use skink_replication::recovery::{RecoveryReport, RecoveryState};
+use skink_replication::runtime::Replica;
+use std::time::Duration;
+
+/// The replica's state at the last poll.
+pub(crate) struct Monitor {
+    leader: Option<ReplicaId>,
+    configuration: u32,
+    checkpoint: Instance,
+    /// The state of recovery, and its duration, which tells one finished recovery from the next.
+    recovery: (RecoveryState, Option<Duration>),
+}
+
+impl Monitor {
+    pub(crate) fn new(replica: &Replica) -> Monitor {
+        Monitor {
+            leader: None,
+            configuration: replica.status().configuration,
+            checkpoint: replica.last_checkpoint(),
+            recovery: Default::default(),
+        }
+    }
+
+    /// Records what has changed since the last call.
+    pub(crate) fn poll(&mut self, replica: &Replica, history: &History) {
+        let record = |kind, detail: String| history.record(Event::new(kind, detail));
+        let status = replica.status();
+        if replica.is_clustered() && changes(&mut self.leader, status.leader) {
+            let elected = status.leader.map(|leader| format!("replica {leader} is the leader"));
+            record(Kind::Election, elected.unwrap_or_else(|| "no leader is known".into()));
+        }
+        if changes(&mut self.configuration, status.configuration) {
+            let (number, after) = (status.configuration, status.start);
+            record(Kind::Membership, format!("configuration {number} is in force after instance {after}"));
+        }
+        if let Some(report) = replica.recovery()
+            && changes(&mut self.recovery, (report.state, report.up_to_date))
+            && let Some(detail) = describe(&report)
+        {
+            record(Kind::Recovery, detail);
+        }
+        if changes(&mut self.checkpoint, replica.last_checkpoint()) {
+            record(Kind::Checkpoint, format!("durable at instance {}", self.checkpoint));
+        }
+        for (alarm, detail) in replica.alarms().take_changes() {
+            let raised = detail.map(|detail| format!("{alarm} raised: {detail}"));
+            record(Kind::Alarm, raised.unwrap_or_else(|| format!("{alarm} cleared")));
+        }
+    }
+}
+
+/// Stores `new`, and returns whether it differs.
+fn changes<T: PartialEq + Copy>(known: &mut T, new: T) -> bool {
+    std::mem::replace(known, new) != new
+}
+
+fn describe(report: &RecoveryReport) -> Option<String> {
+    let (mode, missed) = (report.mode, report.old_batches);
+    let Some(total) = report.up_to_date else {
+        let is_behind = report.state == RecoveryState::CatchingUp && missed > 0;
+        return is_behind.then(|| format!("catching up on {missed} batches ({mode})"));
+    };
+    let timing = |what: &str, time: Option<Duration>| time.map(|time| format!("{what} {} ms", time.as_millis()));
+    let parts = [
+        Some(format!("up to date after {} ms, {missed} batches ({mode})", total.as_millis())),
+        timing("first answer after", report.first_answer),
+        timing("installation took", report.transfer.map_or(report.installation, |it| it.installation)),
+        report.handoff.map(|it| format!("{} bytes from replica {}", it.bytes, it.donor)),
+        report.transfer.map(|it| {
+            format!("checkpoint of {} bytes from replica {} in {} ms", it.bytes.1, it.donor, it.download.as_millis())
+        }),
+    ];
+    Some(parts.into_iter().flatten().collect::<Vec<_>>().join("; "))
+}

@@ -206,6 +206,11 @@ impl Engine {
         self.store.expiring_count()
     }
 
+    /// Returns the number of expired keys removed since the start.
+    pub fn expired_count(&self) -> u64 {
+        self.store.expired_count()
+    }
+
     /// Returns the total size of the live records, in bytes.
     pub fn live_bytes(&self) -> u64 {
         self.store.live_bytes()

@@ -41,6 +41,8 @@ pub(crate) struct Store {
     is_adopting: AtomicBool,
     /// The tombstone horizon: keys deleted at or before this instance may have no tombstone in any segment.
     tombstone_horizon: AtomicU64,
+    /// Expired keys removed since the start.
+    expired: AtomicU64,
 }
 
 impl Store {
@@ -59,6 +61,7 @@ impl Store {
             layout: Layout::new(next_generation),
             pins: Pins::default(),
             ahead: AtomicU64::new(0),
+            expired: AtomicU64::new(0),
             is_adopting: AtomicBool::new(false),
             tombstone_horizon: AtomicU64::new(manifest.instance.get()),
         }

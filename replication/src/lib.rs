@@ -16,6 +16,7 @@ pub mod executor;
 mod golden;
 pub mod header;
 pub mod inspect;
+pub mod metrics;
 pub mod node;
 pub mod parallelizer;
 pub mod paxos;

@@ -43,6 +43,7 @@ pub(crate) use job::Job;
 
 use crate::alarm::Alarms;
 use crate::batch::{LocalBatch, Refusal, WriteError};
+use crate::metrics::Histogram;
 use crate::node::ChangeReply;
 use crate::node::{Node, ReadAhead, ReadBatch, ReadyReads};
 use crate::parallelizer::executor::{OnEngine, Workers};
@@ -86,6 +87,10 @@ pub struct Statistics {
     pub batches: AtomicU64,
     /// WAL writes since startup.
     pub cycles: AtomicU64,
+    /// The durations of those writes, each with its sync.
+    pub wal_syncs: Histogram,
+    /// How often this replica has learned of a newly elected leader, including the first.
+    pub leader_changes: AtomicU64,
     /// Reads currently waiting for old commands on their keys.
     pub parked_reads: AtomicU64,
     /// Reads answered during replay because no pending old command accessed their keys.

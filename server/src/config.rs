@@ -9,6 +9,15 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use tracing::level_filters::LevelFilter;
+
+/// Lets `CONFIG` read and change the log level of the process.
+pub trait LogControl: std::fmt::Debug + Send + Sync {
+    /// Returns the level or filter in effect.
+    fn level(&self) -> String;
+    /// Logs at this level from now on.
+    fn set_level(&self, level: LevelFilter);
+}
 
 /// The file that defines a server's users. It is reloaded when it changes.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,7 +51,7 @@ pub struct ServerConfig {
     pub replica: ReplicaOptions,
     /// Number of threads that serve connections; 0 derives it from the CPU count.
     pub io_threads: usize,
-    /// Maximum number of concurrent client connections.
+    /// Maximum number of concurrent client connections, until `CONFIG SET` changes it.
     pub max_connections: usize,
     /// The file of users. Without it, only local clients are accepted, and they may do everything without a password.
     pub users: Option<UserFile>,
@@ -52,6 +61,8 @@ pub struct ServerConfig {
     pub metrics_listen: Option<SocketAddr>,
     /// The number of log lines that the process has dropped, for `INFO` and metrics.
     pub log_lines_dropped: Arc<AtomicU64>,
+    /// Without it, there is no `loglevel` setting.
+    pub log_control: Option<Arc<dyn LogControl>>,
 }
 
 impl ServerConfig {
@@ -69,6 +80,7 @@ impl ServerConfig {
             certificate: None,
             metrics_listen: None,
             log_lines_dropped: Arc::default(),
+            log_control: None,
         }
     }
 

@@ -14,9 +14,11 @@ mod acl;
 mod admin;
 mod audit;
 mod auth;
+mod calls;
 mod dispatch;
 mod export;
 mod input;
+mod introspection;
 mod operation;
 mod output;
 mod pipeline;
@@ -26,6 +28,8 @@ mod session;
 mod transaction;
 mod watch;
 
+use crate::activity::clients::{Client, Usage};
+use crate::activity::counters::ThreadCounters;
 use crate::context::ServerContext;
 use crate::net::admission::Slot;
 use crate::net::socket::Socket;
@@ -50,14 +54,15 @@ const MAX_BURST: usize = 128;
 /// State shared by the connections of one IO thread.
 pub(crate) struct ThreadContext {
     pub(crate) server: Arc<ServerContext>,
+    pub(crate) counters: Arc<ThreadCounters>,
     proxy: Rc<Proxy>,
     input_budget: Rc<InputBudget>,
     output_budget: Rc<OutputBudget>,
 }
 
 impl ThreadContext {
-    pub(crate) fn new(server: Arc<ServerContext>, proxy: Rc<Proxy>) -> ThreadContext {
-        ThreadContext { server, proxy, input_budget: Rc::default(), output_budget: Rc::default() }
+    pub(crate) fn new(server: Arc<ServerContext>, proxy: Rc<Proxy>, counters: Arc<ThreadCounters>) -> ThreadContext {
+        ThreadContext { server, counters, proxy, input_budget: Rc::default(), output_budget: Rc::default() }
     }
 }
 
@@ -73,6 +78,7 @@ enum State {
 /// A client's connection.
 pub(crate) struct Connection {
     context: Rc<ThreadContext>,
+    client: Arc<Client>,
     socket: Socket,
     state: State,
     input: Input,
@@ -86,20 +92,21 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    /// Creates a connection with the given client ID.
-    pub(crate) fn new(context: Rc<ThreadContext>, socket: Socket, slot: Rc<Slot>, id: u64) -> Connection {
+    /// Creates a connection for a registered client.
+    pub(crate) fn new(context: Rc<ThreadContext>, socket: Socket, slot: Rc<Slot>, client: Arc<Client>) -> Connection {
         let auth = Auth::new(Arc::clone(&context.server), slot, socket.client);
         Connection {
             socket,
             state: State::Open,
             input: Input::new(Rc::clone(&context.input_budget), auth.request_limits()),
-            pipeline: Pipeline::new(Rc::clone(&context)),
+            pipeline: Pipeline::new(Rc::clone(&context), Arc::clone(&client)),
             auth,
-            session: Session::new(id),
+            session: Session::new(client.id()),
             transaction: Transaction::default(),
             watches: Watches::default(),
             script: Script::default(),
             export: Export::default(),
+            client,
             context,
         }
     }
@@ -109,6 +116,7 @@ impl Connection {
         loop {
             self.pipeline.collect_replies();
             let has_more = self.start_burst();
+            self.publish_usage();
             if self.state != State::Open && self.pipeline.is_finished() && !self.socket.needs_flush() {
                 return match self.state {
                     State::Rejected => self.socket.linger().await,
@@ -130,7 +138,12 @@ impl Connection {
     /// Starts a limited number of requests, so that replies are sent in between. Returns whether it hit the limit.
     fn start_burst(&mut self) -> bool {
         let (mut started, end) = (0, self.pipeline.output().len() + MAX_OUTPUT);
-        while started < MAX_BURST && self.pipeline.output().len() < end && self.can_start() && self.start_next() {
+        while started < MAX_BURST && self.pipeline.output().len() < end && self.can_start() {
+            let reply_start = self.pipeline.output().len();
+            if !self.start_next() {
+                break;
+            }
+            self.end_step(reply_start);
             started += 1;
         }
         self.pipeline.output_mut().update_charge();
@@ -140,8 +153,31 @@ impl Connection {
         started == MAX_BURST || self.pipeline.output().len() >= end
     }
 
+    /// Updates the statistics after a request has started or advanced, and written any reply at `reply_start`.
+    fn end_step(&mut self, reply_start: usize) {
+        self.pipeline.end_step(reply_start, self.script.is_finished());
+    }
+
+    /// Publishes the connection's state for `CLIENT LIST`.
+    fn publish_usage(&self) {
+        let (command, active_at) = self.pipeline.calls().latest();
+        let usage = Usage {
+            command,
+            active_at,
+            is_waiting: self.pipeline.calls().is_waiting(),
+            queued: self.transaction.queued(),
+            queued_bytes: self.transaction.bytes(),
+            input_bytes: self.input.buffered(),
+            output_bytes: self.pipeline.output().len(),
+            protocol: self.pipeline.output().version(),
+            stale_reads: self.session.stale_reads(),
+        };
+        self.client.set_usage(usage, self.auth.user().map(|user| user.name()));
+    }
+
     fn can_start(&self) -> bool {
         self.state == State::Open
+            && !self.client.is_killed()
             && self.pipeline.can_accept()
             && self.auth.allows_requests(self.pipeline.output().len())
     }
@@ -178,12 +214,19 @@ impl Connection {
         self.export.poll_timeout(cx);
         let mut progressed = false;
         if let Poll::Ready(finished) = self.pipeline.poll(cx) {
-            finished.into_iter().for_each(|result| self.finish_operation(result));
+            if let Some(result) = finished {
+                let reply_start = self.pipeline.output().len();
+                self.pipeline.calls_mut().forget_time();
+                self.finish_operation(result);
+                self.end_step(reply_start);
+            }
             progressed = true;
         }
         progressed |= self.auth.poll_delay_end(cx).is_ready();
         if !self.auth.is_delayed() {
+            let unsent = self.pipeline.output().len();
             progressed |= self.pipeline.output_mut().poll_send(cx, &mut self.socket)?.is_ready();
+            self.context.counters.output_bytes.add((unsent - self.pipeline.output().len()) as u64);
         }
         // After sending, so that a user who removes itself gets the reply to `ACL LOAD`.
         if self.auth.poll_revoked(cx).is_ready() {
@@ -209,9 +252,12 @@ impl Connection {
         if !self.input.reserve(self.retained_bytes()) {
             self.pipeline.error(OUT_OF_REQUEST_MEMORY);
             self.state = State::Rejected;
-        } else if ready!(self.input.poll_read(cx, &mut self.socket))? == 0 {
+            return Poll::Ready(Ok(()));
+        }
+        match ready!(self.input.poll_read(cx, &mut self.socket))? {
             // The socket is read only after all complete requests have started, so only their replies remain.
-            self.close();
+            0 => self.close(),
+            len => self.context.counters.input_bytes.add(len as u64),
         }
         Poll::Ready(Ok(()))
     }

@@ -1,16 +1,18 @@
 //! State shared by all threads of a server.
 
+use crate::activity::clients::Clients;
+use crate::activity::counters::Counters;
+use crate::activity::slow_log::SlowLog;
 use crate::auth::control::AccessControl;
 use crate::config::ServerConfig;
 use crate::history::{History, Monitor};
 use crate::log_limiter::LogLimiter;
 use crate::net::admission::Admission;
 use crate::net::tls::Tls;
-use crate::proxy::metrics::CommandMetrics;
 use parking_lot::Mutex;
 use skink_replication::runtime::Replica;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 use tokio::sync::Semaphore;
 
@@ -30,12 +32,14 @@ pub struct ServerContext {
     pub monitor: Mutex<Monitor>,
     /// The connection limit and its counters.
     pub admission: Arc<Admission>,
-    /// Number of connections accepted since the start.
-    pub connections_total: AtomicU64,
-    /// Number of requests received, including invalid ones.
-    pub requests: AtomicU64,
-    /// Metrics for commands that go through the replicated log.
-    pub commands: Arc<CommandMetrics>,
+    /// The highest connection limit that the open file limit allows.
+    pub room_for_connections: usize,
+    /// The open client connections.
+    pub clients: Arc<Clients>,
+    /// Statistics of client requests.
+    pub counters: Counters,
+    /// The latest slow requests.
+    pub slow_log: SlowLog,
     /// The users, and the record of what they were denied.
     pub access: AccessControl,
     /// TLS, if there is a certificate.

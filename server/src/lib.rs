@@ -10,10 +10,12 @@
 //! | `context` | State shared by all threads |
 //! | `proxy`, `auth`, `config` | Batching of commands and reads; access control; settings |
 //! | `history` | The event history |
+//! | `activity` | What clients do: open connections, request counters and the slow log |
 //! | `net`, [`redis`] | Sockets, TLS and the connection limit; Redis commands |
 //! | [`resp`], [`statement`] | The wire protocol; the statement language |
 //! | `hot_reload`, `log_limiter` | Utilities |
 
+mod activity;
 mod auth;
 mod config;
 mod connection;
@@ -30,7 +32,7 @@ mod server;
 pub mod statement;
 
 pub use auth::file::UserFileError;
-pub use config::{ServerConfig, UserFile};
+pub use config::{LogControl, ServerConfig, UserFile};
 pub use net::tls::{Certificate, CertificateError, cryptography};
 pub use server::limits::{check_offline_memory, reserve_descriptors};
 pub use server::{Reloader, RunningServer, StartError, Stopper, start, start_reporting};

@@ -4,3 +4,5 @@ pub(crate) mod alarms;
 pub(crate) mod http;
 pub(crate) mod info;
 mod metrics;
+mod process;
+pub(crate) mod reconfigure;

@@ -13,7 +13,6 @@
 //! locks.
 
 mod active_connections;
-pub mod metrics;
 mod quota;
 mod reads;
 mod reply_memory;
@@ -22,8 +21,8 @@ pub mod stall;
 pub use reads::{read_at_current_time, uses_local_clock};
 pub use reply_memory::Charge;
 
+use crate::activity::counters::ThreadCounters;
 use active_connections::ActiveConnections;
-use metrics::CommandMetrics;
 use quota::{InFlightTotals, Quota};
 use reads::{ReadQueue, Reads};
 use reply_memory::{ReplyAccount, UnitReplies};
@@ -234,7 +233,7 @@ pub struct Proxy {
     has_pending: Notify,
     outcomes: mpsc::UnboundedSender<Outcome>,
     active_connections: Cell<ActiveConnections>,
-    commands: Arc<CommandMetrics>,
+    counters: Arc<ThreadCounters>,
 }
 
 impl Proxy {
@@ -243,7 +242,7 @@ impl Proxy {
         id: u32,
         proxies: usize,
         replica: Arc<Replica>,
-        commands: Arc<CommandMetrics>,
+        counters: Arc<ThreadCounters>,
     ) -> (Rc<Proxy>, mpsc::UnboundedReceiver<Outcome>) {
         let (outcomes, receiver) = mpsc::unbounded_channel();
         let max_batch_len = replica.max_batch_len();
@@ -260,7 +259,7 @@ impl Proxy {
             has_pending,
             outcomes,
             active_connections,
-            commands,
+            counters,
         };
         (Rc::new(proxy), receiver)
     }
@@ -386,13 +385,13 @@ impl Proxy {
         state.bytes -= bytes;
         match outcome {
             Ok(replies) => {
-                self.commands.latency.record(since.elapsed(), owners.len() as u64);
+                self.counters.logged.record(since.elapsed(), owners.len() as u64);
                 owners.iter().zip(replies).for_each(|((owner, position), reply)| {
                     owner.fill(*position, reply_memory::delivery(reply, &owner.account, &self.held));
                 });
             }
             Err(error) => {
-                self.commands.refuse(owners.len());
+                self.counters.refused.add(owners.len() as u64);
                 for (owner, position) in &owners {
                     owner.fill(*position, Delivery::Reply(Err(error.clone()), None));
                 }

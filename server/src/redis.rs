@@ -11,6 +11,7 @@
 //! are defined next to their parsers, in one file per command family.
 
 pub mod catalog;
+pub mod syntax;
 pub mod table;
 
 mod arguments;
@@ -22,8 +23,10 @@ mod shape;
 
 mod acl;
 mod administration;
+mod clients;
 mod connection;
 mod expiry;
+mod key_specs;
 mod keys;
 mod membership;
 mod records;
@@ -36,9 +39,13 @@ mod tests;
 
 pub use acl::AclRequest;
 pub use categories::{CATEGORIES, categories_of, is_in_category};
+pub use clients::ClientFilter;
 pub use encode::encode_reply;
 pub use error::RequestError;
-pub use request::{ClientAttribute, CommandQuery, ConnectionRequest, Credentials, Hello, Password, Request};
+pub(crate) use error::quote;
+pub use request::{
+    ClientAttribute, CommandFilter, CommandQuery, ConnectionRequest, Credentials, Hello, Password, Request,
+};
 pub use shape::Shape;
 pub use table::{CommandSpec, Flags, find};
 pub use transactions::transaction;

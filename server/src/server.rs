@@ -3,6 +3,8 @@
 mod io_thread;
 pub(crate) mod limits;
 
+use crate::activity::counters::Counters;
+use crate::activity::slow_log::SlowLog;
 use crate::auth::control::AccessControl;
 use crate::auth::file::UserFileError;
 use crate::config::ServerConfig;
@@ -24,7 +26,7 @@ use socket2::{SockRef, TcpKeepalive};
 use std::io::{self, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use thiserror::Error;
@@ -171,7 +173,8 @@ pub fn start_reporting(config: ServerConfig, on_waiting: fn()) -> Result<Running
     bootstrap_listener.into_iter().for_each(BootstrapListener::close);
     let replica = Arc::new(replica?);
     // A replica that has just joined a cluster has that cluster's number of segments.
-    let max_connections = room_for_connections(&config, replica.engine().segment_count())?;
+    let room_for_connections = room_for_connections(&config, replica.engine().segment_count())?;
+    let max_connections = config.max_connections.min(room_for_connections);
     if max_connections < config.max_connections {
         tracing::warn!(
             "the open file limit allows {max_connections} clients at a time instead of {}: raise it with ulimit -n, or LimitNOFILE in a \
@@ -193,9 +196,10 @@ pub fn start_reporting(config: ServerConfig, on_waiting: fn()) -> Result<Running
         admission,
         history,
         monitor: Monitor::new(&replica).into(),
-        connections_total: AtomicU64::new(0),
-        requests: AtomicU64::new(0),
-        commands: Arc::default(),
+        room_for_connections,
+        clients: Arc::default(),
+        counters: Counters::new(io_threads),
+        slow_log: SlowLog::default(),
         warning_limiter: LogLimiter::default(),
         access,
         range_reads: Arc::new(tokio::sync::Semaphore::new(MAX_RANGE_READS)),

@@ -10,14 +10,18 @@
 
 use crate::settings::{LogFormat, LogLevel};
 use parking_lot::{Condvar, Mutex};
+use skink_server::LogControl;
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind, IsTerminal, Write};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant, SystemTime};
-use tracing_subscriber::EnvFilter;
+use tracing::level_filters::LevelFilter;
 use tracing_subscriber::fmt::MakeWriter;
+use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::util::SubscriberInitExt;
+use tracing_subscriber::{EnvFilter, Registry, reload};
 
 /// Bytes that may wait for the writer: several thousand lines.
 const CAPACITY: usize = 1 << 20;
@@ -152,27 +156,44 @@ pub fn error_lines(format: LogFormat, text: String) -> String {
     }
 }
 
+/// The filter of the installed subscriber.
+#[derive(Debug)]
+struct Filter(reload::Handle<EnvFilter, Registry>);
+
+impl LogControl for Filter {
+    fn level(&self) -> String {
+        self.0.with_current(EnvFilter::to_string).unwrap_or_default()
+    }
+
+    fn set_level(&self, level: LevelFilter) {
+        // This fails only if another subscriber is in use.
+        let _ = self.0.reload(EnvFilter::new(level.to_string()));
+    }
+}
+
 /// Sends log events to `writer`, one per line. The filter is `level` if given, then `RUST_LOG`, then `info`.
 pub fn subscribe(
     level: Option<LogLevel>,
     format: LogFormat,
     writer: impl for<'a> MakeWriter<'a> + Send + Sync + 'static,
-) {
+) -> Arc<dyn LogControl> {
     let filter = match level {
         Some(level) => EnvFilter::new(level.directive()),
         None => EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("info")),
     };
-    let builder = tracing_subscriber::fmt()
+    let (filter, handle) = reload::Layer::new(filter);
+    let registry = Registry::default().with(filter);
+    let lines = tracing_subscriber::fmt::layer()
         .with_writer(writer)
         // Otherwise a failed write would be reported on the same broken stderr, and panic.
-        .log_internal_errors(false)
-        .with_env_filter(filter);
+        .log_internal_errors(false);
     // This fails only if a subscriber is already installed, which then stays in use.
     let _ = match format {
-        LogFormat::Text => builder.compact().with_ansi(io::stderr().is_terminal()).try_init(),
+        LogFormat::Text => registry.with(lines.compact().with_ansi(io::stderr().is_terminal())).try_init(),
         // The module's key, `target`, would collide with an event's field of that name.
-        LogFormat::Json => builder.json().flatten_event(true).with_target(false).try_init(),
+        LogFormat::Json => registry.with(lines.json().flatten_event(true).with_target(false)).try_init(),
     };
+    Arc::new(Filter(handle))
 }
 
 /// Sends panic messages through the queue. The default hook would block on stderr, and the failed replica would never

@@ -68,8 +68,8 @@ pub fn run(arguments: ServeArguments, variables: &Variables) -> ExitCode {
     };
     logging::capture_panics(&log);
     let code = match checked {
-        Ok(checked) => {
-            logging::subscribe(checked.log, format, Arc::clone(&log));
+        Ok(mut checked) => {
+            checked.config.log_control = Some(logging::subscribe(checked.log, format, Arc::clone(&log)));
             variables.summary().iter().for_each(|summary| tracing::info!("{summary}"));
             variables.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
             signals.and_then(|signals| serve(checked, arguments.end_with_stdin, signals, &log))

@@ -33,7 +33,15 @@ impl Store {
         if !outcome.effects.is_empty() {
             self.apply(&mut locked, &outcome.effects, context.revision)?;
         }
+        if matches!(command, Command::Sweep { .. }) {
+            self.expired.fetch_add(outcome.effects.len() as u64, Ordering::Relaxed);
+        }
         Ok(outcome.reply)
+    }
+
+    /// Returns the number of expired keys removed since the start.
+    pub(crate) fn expired_count(&self) -> u64 {
+        self.expired.load(Ordering::Relaxed)
     }
 
     /// Executes a read-only command locally, outside the replicated log. Returns `None` if it reads a version whose

@@ -20,7 +20,7 @@ use crate::options::{
     DEFAULT_BURST, DEFAULT_FLOW_WINDOW, DEFAULT_OUT_OF_ORDER_BYTES, DEFAULT_OUT_OF_ORDER_LAG, HandoffOptions,
     NodeOptions, max_sync_len,
 };
-use crate::paxos::{self, ReplicaId, SessionNumber, Ticks};
+use crate::paxos::{self, Leadership, ReplicaId, SessionNumber, Ticks};
 use crate::status::PublishedStatus;
 use crate::transport::{Channel, Transport, TransportEvent};
 use crate::wire::WireVersion;
@@ -329,7 +329,11 @@ impl Runner {
         let mut next = Some(Step::Begin);
         while let Some(step) = next {
             let link_room = |peer| DONATION_BACKLOG.saturating_sub(self.transport.backlog(peer, Channel::Payload));
+            let write_started = (step == Step::Write).then(Instant::now);
             next = self.node.run(step, &link_room)?;
+            if let (Some(started), Some(Step::Vote)) = (write_started, next) {
+                self.shared.statistics.wal_syncs.record(started.elapsed(), 1);
+            }
             if step == Step::End || step == Step::AnswerDecided && self.node.has_outputs() {
                 self.publish_progress();
             }
@@ -400,6 +404,8 @@ impl Runner {
                 Output::LeadershipChanged(leadership) => {
                     if self.roster.is_some() {
                         tracing::info!(%leadership, "leader changed");
+                        let is_elected = matches!(leadership, Leadership::Leads | Leadership::Follows(_));
+                        self.shared.statistics.leader_changes.fetch_add(u64::from(is_elected), Ordering::Relaxed);
                     }
                     *self.shared.cluster_status.lock() = PublishedStatus::now(self.node.status());
                 }

@@ -95,10 +95,16 @@ impl<'a> Needs<'a> {
             | R::ClientSetName(_)
             | R::ClientGetName
             | R::ClientId
+            | R::ClientInfo
+            | R::ClientList(_)
+            | R::ClientKill(_)
+            | R::ClientKillAddress(_)
             | R::ClientStaleReads(_)
             | R::Command(_)
             | R::Help(_)
             | R::ConfigGet(_)
+            | R::ConfigSet(_)
+            | R::ConfigResetStat
             | R::Info(_)
             | R::Multi
             | R::Exec

@@ -6,18 +6,17 @@ use super::output::refusal_text;
 use super::router::Router;
 use super::script::{self, Script};
 use super::session::{Database, Session};
-use super::{Connection, acl, admin, audit};
+use super::{Connection, acl, admin, audit, introspection};
 use crate::auth::denials::Denial;
 use crate::auth::needs::Needs;
-use crate::observability::info;
-use crate::redis::{self, CommandSpec, ConnectionRequest, Flags, Hello, Request, RequestError, catalog};
+use crate::observability::{info, reconfigure};
+use crate::redis::{self, ClientFilter, CommandSpec, ConnectionRequest, Flags, Hello, Request, RequestError, catalog};
 use crate::resp::{Arguments, Frame, ProtocolVersion, ReplyWriter};
 use crate::statement::{ShowTopic, Statement};
 use bytes::Bytes;
 use skink_engine::command::Access;
 use skink_replication::batch::WriteError;
 use std::fmt::Display;
-use std::sync::atomic::Ordering;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 const HELLO_NEEDS_AUTH: &str = "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO \
@@ -27,14 +26,16 @@ const HELLO_NEEDS_AUTH: &str = "NOAUTH HELLO must be called with the client alre
 impl Connection {
     /// Handles a decoded request. Every request passes through here exactly once, even if it is queued or deferred.
     pub(super) fn dispatch(&mut self, mut arguments: Arguments) {
-        self.context.server.requests.fetch_add(1, Ordering::Relaxed);
-        let spec = match redis::find(&arguments) {
+        let found = redis::find(&arguments);
+        self.pipeline.calls_mut().begin(found.as_ref().ok().copied());
+        let spec = match found {
             Ok(spec) => spec,
             Err(error) => return self.reject_unknown(&error),
         };
         if let Err(error) = self.auth.require_login(spec).and_then(|()| self.session.check_database(spec)) {
             return self.reject(error);
         }
+        self.pipeline.calls_mut().capture(&arguments);
         let is_queued = self.transaction.is_open() && !spec.flags.has(Flags::NOT_QUEUED);
         if is_queued {
             // Copy, so that queued arguments do not pin the whole input buffer.
@@ -58,6 +59,7 @@ impl Connection {
     /// Rejects a request that the user may not send. The client may ignore the error, so this has the same effects as
     /// any other failure of the request.
     fn deny(&mut self, request: &Result<Request, RequestError>, denial: &Denial) {
+        self.pipeline.calls_mut().deny();
         match request {
             Ok(Request::Connection(ConnectionRequest::Exec)) => return self.abort_exec(denial),
             Ok(Request::Connection(ConnectionRequest::Watch(keys))) => self.watches.refuse(keys),
@@ -141,13 +143,18 @@ impl Connection {
         use ConnectionRequest as R;
         let (server, pipeline) = (&self.context.server, &mut self.pipeline);
         match request {
-            // Operations cannot overtake earlier requests, and RESET must not change the protocol of their replies.
+            // Operations cannot overtake earlier requests, RESET must not change the protocol of their replies, and
+            // statistics include a request only once it is answered.
             R::Checkpoint
             | R::Hold(_)
             | R::Release
             | R::ChangeMembers(_)
             | R::Wait { .. }
             | R::Reset
+            | R::ConfigResetStat
+            | R::SlowLogGet(_)
+            | R::SlowLogLen
+            | R::SlowLogReset
             | R::ExportBegin
             | R::ExportNext(_)
                 if !pipeline.is_drained() =>
@@ -174,7 +181,34 @@ impl Connection {
             }
             R::ClientSetName(name) => {
                 self.session.set_name(&name);
+                self.client.set_name(&name);
                 pipeline.ok();
+            }
+            R::ClientSetInfo { attribute, value } => {
+                self.client.set_library(attribute, &value);
+                pipeline.ok();
+            }
+            R::ClientInfo => {
+                self.publish_usage();
+                self.pipeline.frame(&introspection::describe([&self.client]));
+            }
+            R::ClientList(filter) => {
+                self.publish_usage();
+                self.pipeline
+                    .frame(&introspection::describe(&self.context.server.clients.matching(&filter, &self.client)));
+            }
+            R::ClientKill(filter) => {
+                if let Some(user) = filter.user.as_ref().filter(|user| server.access.users().get(user).is_none()) {
+                    return pipeline.error(format_args!("ERR No such user '{}'", redis::quote(user)));
+                }
+                let count = self.kill_clients(&filter);
+                self.pipeline.frame(&Frame::Integer(count as i64));
+            }
+            R::ClientKillAddress(address) => {
+                match self.kill_clients(&ClientFilter { address: Some(address), ..ClientFilter::default() }) {
+                    0 => self.pipeline.error("ERR No such client"),
+                    _ => self.pipeline.ok(),
+                }
             }
             R::ClientStaleReads(stale_reads) => {
                 self.session.set_stale_reads(stale_reads);
@@ -185,6 +219,7 @@ impl Connection {
             R::Exec => {
                 // The user or its rules may have changed since the commands were queued.
                 if let Err(denial) = self.auth.authorize(true, || self.transaction.needs()) {
+                    pipeline.calls_mut().deny();
                     return self.abort_exec(denial);
                 }
                 if let Some((command, shape)) = self.transaction.exec(&mut self.watches, pipeline) {
@@ -222,6 +257,20 @@ impl Connection {
             R::Command(query) => pipeline.frame(&catalog::reply(&query)),
             R::Help(spec) => pipeline.frame(&catalog::help(spec)),
             R::ConfigGet(patterns) => pipeline.frame(&info::config(server, &patterns)),
+            R::ConfigSet(pairs) => match reconfigure::set(server, &pairs, self.client.address()) {
+                Ok(()) => pipeline.ok(),
+                Err(error) => pipeline.error(error),
+            },
+            R::ConfigResetStat => {
+                server.counters.reset();
+                pipeline.ok();
+            }
+            R::SlowLogGet(count) => pipeline.frame(&introspection::slow_requests(&server.slow_log, count)),
+            R::SlowLogLen => pipeline.reply(|writer| writer.integer(server.slow_log.len() as i64)),
+            R::SlowLogReset => {
+                server.slow_log.clear();
+                pipeline.ok();
+            }
             R::Info(sections) => pipeline.reply(|writer| writer.bulk(info::info(server, &sections).as_bytes())),
             R::LastSave => pipeline.reply(|writer| writer.integer(info::last_save(server) as i64)),
             R::Role => pipeline.frame(&info::role()),
@@ -230,16 +279,23 @@ impl Connection {
                 let parts = [now.as_secs().to_string(), now.subsec_micros().to_string()];
                 pipeline.reply(|writer| write_strings(writer, &parts));
             }
-            R::Ping(_)
-            | R::Echo(_)
-            | R::Accepted
-            | R::ClientSetInfo { .. }
-            | R::SlowLogGet(_)
-            | R::SlowLogLen
-            | R::SlowLogReset
-            | R::LatencyLatest
-            | R::LatencyReset => pipeline.frame(&request.constant_reply().expect("these replies are constant")),
+            R::Ping(_) | R::Echo(_) | R::Accepted | R::LatencyLatest | R::LatencyReset => {
+                pipeline.frame(&request.constant_reply().expect("these replies are constant"))
+            }
         }
+    }
+
+    /// Closes the matching connections and returns their number. This one closes only after its reply.
+    fn kill_clients(&mut self, filter: &ClientFilter) -> usize {
+        self.publish_usage();
+        let clients = self.context.server.clients.matching(filter, &self.client);
+        for client in &clients {
+            if client.id() == self.client.id() { self.close() } else { client.kill() }
+        }
+        if !clients.is_empty() {
+            tracing::info!(client = %self.client.address(), count = clients.len(), "CLIENT KILL closed connections");
+        }
+        clients.len()
     }
 
     fn select(&mut self, database: i32) {
@@ -251,6 +307,7 @@ impl Connection {
     fn reset(&mut self) {
         self.auth.reset(&mut self.input);
         self.session = Session::new(self.session.id());
+        self.client.set_name(b"");
         self.transaction.discard(&mut self.watches);
         self.export.close();
         self.pipeline.reply(|writer| writer.simple("RESET"));
@@ -270,6 +327,7 @@ impl Connection {
         }
         if let Some(name) = hello.name {
             self.session.set_name(&name);
+            self.client.set_name(&name);
         }
         let current = self.pipeline.output().version();
         let version = hello.version.unwrap_or(current);
@@ -305,6 +363,7 @@ impl Connection {
             Err(error) => return self.pipeline.error(error),
         };
         if let Err(denial) = self.auth.authorize(false, || statements.iter().flat_map(Needs::of_statement)) {
+            self.pipeline.calls_mut().deny();
             return self.pipeline.error(denial);
         }
         match <[Statement; 1]>::try_from(statements) {

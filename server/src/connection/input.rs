@@ -49,6 +49,11 @@ impl Input {
         self.decoder.set_limits(limits);
     }
 
+    /// Returns the bytes received that belong to no started request.
+    pub(super) fn buffered(&self) -> usize {
+        self.buffer.len() + self.decoder.held()
+    }
+
     /// Takes the next request from the buffer. Returns `None` if it is still incomplete.
     pub(super) fn next_request(&mut self) -> Result<Option<Arguments>, ProtocolError> {
         let request = self.decoder.decode(&mut self.buffer);

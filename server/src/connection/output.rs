@@ -1,5 +1,6 @@
 //! A connection's output buffer, the error replies for failed commands, and the limits on unread replies.
 
+use super::calls::Lookups;
 use crate::net::socket::Socket;
 use crate::redis::{Shape, encode_reply};
 use crate::resp::{ProtocolVersion, ReplyWriter};
@@ -48,19 +49,41 @@ pub(super) struct Output {
     charged: usize,
     /// Whether there was no room when the connection last yielded.
     was_full: bool,
+    /// The lookups behind the reply that is being written.
+    lookups: Lookups,
 }
 
 impl Output {
     pub(super) fn new(budget: Rc<OutputBudget>) -> Output {
-        Output { buffer: BytesMut::new(), version: ProtocolVersion::default(), budget, charged: 0, was_full: false }
+        Output {
+            buffer: BytesMut::new(),
+            version: ProtocolVersion::default(),
+            budget,
+            charged: 0,
+            was_full: false,
+            lookups: Lookups::default(),
+        }
     }
 
     pub(super) fn len(&self) -> usize {
         self.buffer.len()
     }
 
+    /// Withdraws the reply at offset `len`.
     pub(super) fn truncate(&mut self, len: usize) {
         self.buffer.truncate(len);
+        self.lookups = Lookups::default();
+    }
+
+    /// Returns the bytes written at offset `start` and after it, and the lookups behind them.
+    pub(super) fn take_written(&mut self, start: usize) -> (&[u8], Lookups) {
+        (self.buffer.get(start..).unwrap_or_default(), std::mem::take(&mut self.lookups))
+    }
+
+    /// Writes the value of a key, or nil.
+    pub(super) fn write_value(&mut self, value: Option<&[u8]>) {
+        self.lookups.count(value.is_some());
+        self.writer().optional_bulk(value);
     }
 
     pub(super) fn version(&self) -> ProtocolVersion {
@@ -80,6 +103,7 @@ impl Output {
     }
 
     pub(super) fn encode(&mut self, reply: &Reply, shape: &Shape) {
+        self.lookups.count_reply(reply, shape);
         encode_reply(reply, shape, self.version, &mut self.buffer);
     }
 

@@ -5,8 +5,10 @@
 //! until the queue is empty.
 
 use super::ThreadContext;
+use super::calls::Calls;
 use super::operation::{self, Operation, OperationResult};
 use super::output::{MAX_OUTPUT, Output, refusal_text};
+use crate::activity::clients::Client;
 use crate::proxy::{Delivery, MAX_CONNECTION_BYTES, MAX_THREAD_BYTES, Mailbox, read_at_current_time};
 use crate::redis::{Request, Shape};
 use crate::resp::{Frame, ReplyWriter};
@@ -16,6 +18,7 @@ use skink_engine::position::Instance;
 use std::collections::VecDeque;
 use std::fmt::Display;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 /// Number of unanswered requests at which the server stops reading from a connection.
@@ -74,10 +77,11 @@ pub(super) struct Pipeline {
     /// The next request, if it must wait until `queue` is empty.
     deferred: Option<Request>,
     output: Output,
+    calls: Calls,
 }
 
 impl Pipeline {
-    pub(super) fn new(context: Rc<ThreadContext>) -> Pipeline {
+    pub(super) fn new(context: Rc<ThreadContext>, client: Arc<Client>) -> Pipeline {
         Pipeline {
             mailbox: Rc::default(),
             queue: VecDeque::new(),
@@ -87,7 +91,34 @@ impl Pipeline {
             operation: None,
             deferred: None,
             output: Output::new(Rc::clone(&context.output_budget)),
+            calls: Calls::new(Rc::clone(&context), client),
             context,
+        }
+    }
+
+    pub(super) fn calls(&self) -> &Calls {
+        &self.calls
+    }
+
+    pub(super) fn calls_mut(&mut self) -> &mut Calls {
+        &mut self.calls
+    }
+
+    /// Accounts for the reply that was written at `reply_start`, if any. `is_last` tells that the newest request has no
+    /// more commands to start.
+    pub(super) fn end_step(&mut self, reply_start: usize, is_last: bool) {
+        if is_last && self.operation.is_none() && self.deferred.is_none() {
+            self.calls.place(self.queue.len());
+        }
+        self.account(reply_start);
+    }
+
+    fn account(&mut self, reply_start: usize) {
+        let (reply, lookups) = self.output.take_written(reply_start);
+        lookups.add_to(&self.context.counters);
+        // An operation still owes the reply of the request that started it.
+        if self.operation.is_none() {
+            self.calls.finish(reply);
         }
     }
 
@@ -124,7 +155,7 @@ impl Pipeline {
         let can_queue = self.is_drained()
             || self.deferred.is_none()
                 && self.queue.len() < MAX_QUEUE_LEN
-                && self.queued_bytes < MAX_CONNECTION_BYTES
+                && self.queued_bytes + self.calls.bytes() < MAX_CONNECTION_BYTES
                 && self.context.proxy.bytes() < MAX_THREAD_BYTES;
         can_queue && self.can_answer()
     }
@@ -230,7 +261,7 @@ impl Pipeline {
                         if stored.is_some_and(|stored| time.doubts(&stored)) {
                             return None;
                         }
-                        output.writer().optional_bulk(stored.map(|stored| stored.value));
+                        output.write_value(stored.map(|stored| stored.value));
                         Some(stored.map(|stored| stored.revision.instance()))
                     })
                 }
@@ -258,6 +289,7 @@ impl Pipeline {
     /// Moves replies from the mailbox to the output, in request order and within the output limits.
     pub(super) fn collect_replies(&mut self) {
         let end = self.output.len() + MAX_OUTPUT;
+        self.calls.forget_time();
         while self.output.len() < end && self.can_answer() && self.answer_oldest() {}
         if self.is_drained() {
             self.growth = Growth::default();
@@ -284,7 +316,7 @@ impl Pipeline {
                 delivery => (*bytes, delivery),
             },
         };
-        let replica = &self.context.server.replica;
+        let (replica, reply_start) = (&self.context.server.replica, self.output.len());
         match (self.queue.pop_front(), delivery) {
             (Some(Entry::Encoded(reply)), _) => self.output.write_encoded(&reply),
             (Some(Entry::Logged { shape, access, .. }), Some(Delivery::Reply(result, _charge))) => {
@@ -308,6 +340,8 @@ impl Pipeline {
             _ => unreachable!("deliveries arrive in request order"),
         }
         self.queued_bytes -= bytes;
+        self.calls.advance();
+        self.account(reply_start);
         true
     }
 

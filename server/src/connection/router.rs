@@ -41,7 +41,9 @@ impl Router<'_> {
                  executed"
             ));
         }
-        if command.is_read_only() { self.read(command, shape) } else { self.write(command, shape) }
+        let access = if command.is_read_only() { Access::Read } else { Access::Write };
+        self.pipeline.calls_mut().note_access(access);
+        if access == Access::Read { self.read(command, shape) } else { self.write(command, shape) }
     }
 
     fn write(&mut self, command: Command, shape: Shape) {

@@ -36,6 +36,10 @@ impl Script {
         self.bytes
     }
 
+    pub(super) fn is_finished(&self) -> bool {
+        self.commands.is_empty()
+    }
+
     pub(super) fn pop(&mut self) -> Option<(Command, Shape)> {
         let next = self.commands.pop_front()?;
         if self.commands.is_empty() {

@@ -46,6 +46,15 @@ impl Transaction {
         !matches!(self.0, State::Closed)
     }
 
+    /// Returns the number of queued commands, or `None` outside a transaction.
+    pub(super) fn queued(&self) -> Option<usize> {
+        match &self.0 {
+            State::Closed => None,
+            State::Queuing { commands, .. } => Some(commands.len()),
+            State::Aborted => Some(0),
+        }
+    }
+
     /// Returns the approximate memory used, in bytes.
     pub(super) fn bytes(&self) -> usize {
         match &self.0 {

@@ -30,7 +30,6 @@ pub(crate) struct ConnectionCounts {
 /// Decides which connections the server keeps.
 #[derive(Debug)]
 pub(crate) struct Admission {
-    limit: usize,
     requires_authentication: bool,
     state: Mutex<State>,
     closed: Condvar,
@@ -38,6 +37,7 @@ pub(crate) struct Admission {
 
 #[derive(Debug, Default)]
 struct State {
+    limit: usize,
     counts: ConnectionCounts,
     last_id: u64,
     /// Unauthenticated connections by origin and id, with the signal that evicts each.
@@ -72,7 +72,17 @@ impl State {
 
 impl Admission {
     pub(crate) fn new(limit: usize, requires_authentication: bool) -> Arc<Admission> {
-        Arc::new(Admission { limit, requires_authentication, state: Mutex::default(), closed: Condvar::new() })
+        let state = Mutex::new(State { limit, ..State::default() });
+        Arc::new(Admission { requires_authentication, state, closed: Condvar::new() })
+    }
+
+    pub(crate) fn limit(&self) -> usize {
+        self.state.lock().limit
+    }
+
+    /// Changes the limit for new connections. Open ones stay open.
+    pub(crate) fn set_limit(&self, limit: usize) {
+        self.state.lock().limit = limit;
     }
 
     pub(crate) fn counts(&self) -> ConnectionCounts {
@@ -85,7 +95,7 @@ impl Admission {
         let mut state = self.state.lock();
         let is_backlogged = |state: &mut State| state.closing.len() >= MAX_CLOSING;
         self.closed.wait_while_until(&mut state, is_backlogged, deadline);
-        if is_backlogged(&mut state) || state.counts.open >= self.limit && state.evict().is_none() {
+        if is_backlogged(&mut state) || state.counts.open >= state.limit && state.evict().is_none() {
             state.counts.refused += 1;
             return None;
         }

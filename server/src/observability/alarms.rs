@@ -16,8 +16,9 @@ const EXPIRY_WARNING: Duration = Duration::from_secs(14 * 24 * 3600);
 /// Checks the conditions and updates the history periodically, until the event loop ends.
 pub(crate) async fn watch(server: Arc<ServerContext>) {
     let alarms = server.replica.alarms();
-    let (limit, mut turned_away) = (server.config.max_connections, 0);
+    let mut turned_away = 0;
     loop {
+        let limit = server.admission.limit();
         let ConnectionCounts { open, refused, evicted } = server.admission.counts();
         // The counters reveal a burst that came and went between two checks.
         let is_at_limit = open >= limit || refused + evicted > turned_away;

@@ -139,7 +139,10 @@ fn answer(method: &Method, path: &str, server: Option<&Arc<ServerContext>>) -> R
             let state = server.replica.status().own().map(|own| own.state()).unwrap_or_default();
             (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {state}\n"))
         }
-        ("/metrics", Some(server)) => (StatusCode::OK, metrics::text(server)),
+        ("/metrics", Some(server)) => match metrics::text(server) {
+            Ok(text) => (StatusCode::OK, text),
+            Err(_) => (StatusCode::INTERNAL_SERVER_ERROR, "the metrics cannot be encoded\n".to_string()),
+        },
         _ => (StatusCode::NOT_FOUND, "not found; use /metrics, /ready or /live\n".to_string()),
     };
     let mut response = Response::new(Full::new(Bytes::from(text)));

@@ -2,12 +2,14 @@
 
 mod recovery;
 mod replication;
+mod requests;
 
 pub(crate) use replication::{REDIS_ROLE, role};
 
 use crate::config::UserFile;
 use crate::context::ServerContext;
 use crate::history::Event;
+use crate::observability::{process, reconfigure};
 use crate::resp::Frame;
 use crate::statement::ShowTopic;
 use bytes::Bytes;
@@ -51,6 +53,7 @@ fn sections(server: &ServerContext) -> Vec<(&'static str, Fields)> {
     let has_failed = server.saving.load(Ordering::Relaxed);
     let is_loading = replication::is_catching_up(&status);
     let (keys, expiring) = (engine.key_count(), engine.expiring_count());
+    let (totals, cpu) = (server.counters.since_reset(), process::cpu_time());
     let mut all = vec![
         (
             "Server",
@@ -69,7 +72,7 @@ fn sections(server: &ServerContext) -> Vec<(&'static str, Fields)> {
             "Clients",
             vec![
                 ("connected_clients", server.admission.counts().open.to_string()),
-                ("maxclients", server.config.max_connections.to_string()),
+                ("maxclients", server.admission.limit().to_string()),
                 // There are no blocking commands.
                 ("blocked_clients", "0".to_string()),
             ],
@@ -95,8 +98,15 @@ fn sections(server: &ServerContext) -> Vec<(&'static str, Fields)> {
         (
             "Stats",
             vec![
-                ("total_connections_received", count(&server.connections_total)),
-                ("total_commands_processed", count(&server.requests)),
+                ("total_connections_received", totals.connections.to_string()),
+                ("total_commands_processed", totals.requests.to_string()),
+                ("total_net_input_bytes", totals.input_bytes.to_string()),
+                ("total_net_output_bytes", totals.output_bytes.to_string()),
+                ("total_error_replies", totals.errors.values().sum::<u64>().to_string()),
+                ("keyspace_hits", totals.hits.to_string()),
+                ("keyspace_misses", totals.misses.to_string()),
+                ("expired_keys", engine.expired_count().to_string()),
+                ("evicted_keys", "0".to_string()),
                 ("rejected_connections", server.admission.counts().refused.to_string()),
                 ("evicted_clients", server.admission.counts().evicted.to_string()),
                 ("acl_access_denied_auth", server.access.denials.counts().logins.to_string()),
@@ -105,6 +115,7 @@ fn sections(server: &ServerContext) -> Vec<(&'static str, Fields)> {
                 ("ordered_commands", count(&statistics.commands)),
                 ("ordered_batches", count(&statistics.batches)),
                 ("parallel_batches", count(&statistics.parallel_batches)),
+                ("leader_changes", count(&statistics.leader_changes)),
                 ("log_writes", count(&statistics.cycles)),
                 ("flow_control_ms", count(&statistics.flow_control_ms)),
                 ("parked_reads", count(&statistics.parked_reads)),
@@ -116,6 +127,13 @@ fn sections(server: &ServerContext) -> Vec<(&'static str, Fields)> {
             ],
         ),
         ("Replication", replication::info(&status)),
+        (
+            "CPU",
+            vec![
+                ("used_cpu_sys", format!("{:.6}", cpu.system_seconds)),
+                ("used_cpu_user", format!("{:.6}", cpu.user_seconds)),
+            ],
+        ),
         (
             "Recovery",
             replica
@@ -135,6 +153,8 @@ fn sections(server: &ServerContext) -> Vec<(&'static str, Fields)> {
                 ("unwritten_bytes", engine.unwritten_bytes().to_string()),
             ],
         ),
+        ("Commandstats", Vec::new()),
+        ("Errorstats", Vec::new()),
         ("Cluster", vec![("cluster_enabled", "0".to_string())]),
     ];
     if keys > 0 {
@@ -154,19 +174,8 @@ pub(crate) fn last_save(server: &ServerContext) -> u64 {
     }
 }
 
-/// Returns resident memory in bytes: first without, then with the reclaimable pages of mapped files.
-pub(crate) fn resident_memory() -> (u64, u64) {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let bytes = |name: &str| {
-        let line = status.lines().find_map(|line| line.strip_prefix(name));
-        let kib = line.and_then(|line| line.trim().split(' ').next()?.parse::<u64>().ok());
-        kib.unwrap_or(0) * 1024
-    };
-    (bytes("RssAnon:"), bytes("VmRSS:"))
-}
-
 fn memory() -> Fields {
-    let (own, all) = resident_memory();
+    let (own, all) = process::resident_memory();
     vec![
         ("used_memory", own.to_string()),
         ("used_memory_rss", all.to_string()),
@@ -177,14 +186,9 @@ fn memory() -> Fields {
 
 /// The text of INFO.
 pub(crate) fn info(server: &ServerContext, wanted: &[Bytes]) -> String {
-    let is_wanted = |name: &str| {
-        wanted.is_empty()
-            || wanted.iter().any(|section| {
-                [name.as_bytes(), b"all", b"everything", b"default"]
-                    .iter()
-                    .any(|known| section.eq_ignore_ascii_case(known))
-            })
-    };
+    let has = |name: &str| wanted.iter().any(|section| section.eq_ignore_ascii_case(name.as_bytes()));
+    let (has_all, has_default) = (has("all") || has("everything"), wanted.is_empty() || has("default"));
+    let is_wanted = |name: &str| has_all || has(name) || has_default && name != "Commandstats";
     let mut text = String::new();
     for (name, fields) in sections(server).into_iter().filter(|(name, _)| is_wanted(name)) {
         let separator = if text.is_empty() { "" } else { "\r\n" };
@@ -192,17 +196,21 @@ pub(crate) fn info(server: &ServerContext, wanted: &[Bytes]) -> String {
         for (field, value) in fields {
             let _ = write!(text, "{field}:{value}\r\n");
         }
-        if name == "Replication" {
-            for line in replication::members(&server.replica.status()) {
-                let _ = write!(text, "{line}\r\n");
-            }
+        let lines = match name {
+            "Replication" => replication::members(&server.replica.status()),
+            "Commandstats" => requests::commands(&server.counters.since_reset()),
+            "Errorstats" => requests::errors(&server.counters.since_reset()),
+            _ => Vec::new(),
+        };
+        for line in lines {
+            let _ = write!(text, "{line}\r\n");
         }
     }
     text
 }
 
 /// Returns the settings by name. Those that Redis tools query use the Redis names.
-fn settings(server: &ServerContext) -> Vec<(&'static str, String)> {
+pub(super) fn settings(server: &ServerContext) -> Vec<(&'static str, String)> {
     let config = &server.config;
     let file = |path: Option<&PathBuf>| path.map(|path| path.display().to_string()).unwrap_or_default();
     let (acl_file, password_file) = match &config.users {
@@ -223,7 +231,6 @@ fn settings(server: &ServerContext) -> Vec<(&'static str, String)> {
         ("io_threads", config.effective_io_threads().to_string()),
         ("limits.max_value_bytes", shape.max_value_len.to_string()),
         ("log.file_bytes", server.replica.engine().format().log_file_len.to_string()),
-        ("maxclients", config.max_connections.to_string()),
         ("metrics_listen", config.metrics_listen.map(|address| address.to_string()).unwrap_or_default()),
         ("acl_file", file(acl_file)),
         ("password_file", file(password_file)),
@@ -243,9 +250,9 @@ fn settings(server: &ServerContext) -> Vec<(&'static str, String)> {
         // An alias of `parallelizer`.
         ("scheduler", config.replica.parallelizer.to_string()),
         ("segments", shape.segments.to_string()),
-        ("timeout", "0".to_string()),
         ("workers", config.replica.workers.to_string()),
     ];
+    all.extend(reconfigure::settings(server));
     if let Kind::Bitmap { bits } = config.replica.parallelizer {
         all.push(("bitmap_bits", bits.to_string()));
     }

@@ -1,191 +1,223 @@
-//! Metrics in the Prometheus text format (version 0.0.4).
+//! Prometheus metrics. The values live with their owners, and a collector reads them on each scrape.
 
 use crate::context::ServerContext;
-use crate::observability::info;
-use crate::proxy::metrics::Histogram;
+use crate::observability::{info, process};
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::{
+    DescriptorEncoder, EncodeCounterValue, EncodeGaugeValue, EncodeMetric, NoLabelSet, prometheus_text,
+};
+use prometheus_client::metrics::MetricType;
+use prometheus_client::metrics::counter::ConstCounter;
+use prometheus_client::registry::Registry;
 use skink_replication::alarm::Alarm;
+use skink_replication::metrics::Histogram;
 use skink_replication::status::{Condition, Role};
-use std::fmt::{Display, Write};
+use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// A metrics page being written.
-#[derive(Default)]
-struct Page(String);
+/// Returns all metrics of a server in the Prometheus text format (version 0.0.4), which every scraper reads.
+///
+/// # Errors
+/// A value is out of the format's range.
+pub(crate) fn text(server: &Arc<ServerContext>) -> Result<String, fmt::Error> {
+    let (mut registry, mut text) = (Registry::default(), String::new());
+    registry.register_collector(Box::new(ServerCollector(Arc::clone(server))));
+    prometheus_text::encode(&mut text, &registry).map(|()| text)
+}
 
-impl Page {
-    fn head(&mut self, name: &str, kind: &str, help: &str) {
-        let _ = writeln!(self.0, "# HELP {name} {help}\n# TYPE {name} {kind}");
-    }
+struct ServerCollector(Arc<ServerContext>);
 
-    /// Writes a gauge.
-    fn gauge(&mut self, name: &str, help: &str, value: impl Display) {
-        self.head(name, "gauge", help);
-        let _ = writeln!(self.0, "{name} {value}");
-    }
-
-    /// Writes a counter.
-    fn counter(&mut self, name: &str, help: &str, value: impl Display) {
-        self.head(name, "counter", help);
-        let _ = writeln!(self.0, "{name} {value}");
-    }
-
-    fn histogram(&mut self, name: &str, help: &str, histogram: &Histogram) {
-        self.head(name, "histogram", help);
-        let mut count = 0;
-        for (bound_us, observations) in histogram.buckets() {
-            let end = bound_us.map_or_else(|| "+Inf".to_string(), |us| seconds(us).to_string());
-            count += observations;
-            let _ = writeln!(self.0, "{name}_bucket{{le=\"{end}\"}} {count}");
-        }
-        let sum = seconds(histogram.sum_us());
-        let _ = writeln!(self.0, "{name}_sum {sum}\n{name}_count {count}");
+impl fmt::Debug for ServerCollector {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("ServerCollector")
     }
 }
 
-fn seconds(us: u64) -> f64 {
-    us as f64 / 1e6
+impl Collector for ServerCollector {
+    fn encode(&self, encoder: DescriptorEncoder) -> fmt::Result {
+        let mut page = Page(encoder);
+        [health, clients, requests, cluster, work, state, resources]
+            .iter()
+            .try_for_each(|part| part(&mut page, &self.0))
+    }
 }
 
-/// All metrics of a server.
-pub(crate) fn text(server: &ServerContext) -> String {
-    let mut page = Page::default();
-    health(&mut page, server);
-    clients(&mut page, server);
-    cluster(&mut page, server);
-    work(&mut page, server);
-    state(&mut page, server);
-    page.0
+/// The metrics of one scrape. The encoder appends `_total` to the names of counters.
+struct Page<'a>(DescriptorEncoder<'a>);
+
+impl Page<'_> {
+    fn gauge(&mut self, name: &str, help: &str, value: impl EncodeGaugeValue) -> fmt::Result {
+        self.0.encode_descriptor(name, help, None, MetricType::Gauge)?.encode_gauge(&value)
+    }
+
+    fn counter(&mut self, name: &str, help: &str, value: impl EncodeCounterValue) -> fmt::Result {
+        ConstCounter::new(value).encode(self.0.encode_descriptor(name, help, None, MetricType::Counter)?)
+    }
+
+    /// Adds a gauge or counter with one sample for each value of `label`.
+    fn family(
+        &mut self,
+        (name, kind, label): (&str, MetricType, &str),
+        help: &str,
+        samples: impl IntoIterator<Item = (impl ToString, u64)>,
+    ) -> fmt::Result {
+        let mut family = self.0.encode_descriptor(name, help, None, kind)?;
+        samples.into_iter().try_for_each(|(text, value)| {
+            let labels = [(label, text.to_string())];
+            let mut sample = family.encode_family(&labels)?;
+            match kind {
+                MetricType::Counter => ConstCounter::new(value).encode(sample),
+                _ => sample.encode_gauge(&value),
+            }
+        })
+    }
+
+    fn histogram(&mut self, name: &str, help: &str, histogram: &Histogram) -> fmt::Result {
+        let (sum, buckets) = (histogram.sum().as_secs_f64(), histogram.buckets());
+        let count = buckets.iter().map(|(_, count)| count).sum();
+        let mut encoder = self.0.encode_descriptor(name, help, None, MetricType::Histogram)?;
+        encoder.encode_histogram::<NoLabelSet>(sum, count, &buckets, None)
+    }
 }
 
-fn health(page: &mut Page, server: &ServerContext) {
-    page.head("skink_alarm", "gauge", "1 while the alarm is active on this replica.");
+fn health(page: &mut Page, server: &ServerContext) -> fmt::Result {
     let active = server.replica.alarms().active();
-    for alarm in Alarm::ALL {
-        let _ = writeln!(page.0, "skink_alarm{{name=\"{alarm}\"}} {}", u8::from(active.contains(alarm)));
-    }
+    let alarms = Alarm::ALL.map(|alarm| (alarm, u64::from(active.contains(alarm))));
+    page.family(("skink_alarm", MetricType::Gauge, "name"), "1 while the alarm is active on this replica.", alarms)?;
     if let Some(not_after) = server.tls.as_ref().and_then(|tls| tls.not_after()) {
         let help = "When the first certificate of the TLS chain expires, in seconds since 1970.";
-        page.gauge("skink_certificate_expiry_timestamp_seconds", help, not_after.unix_duration().as_secs());
+        page.gauge("skink_certificate_expiry_timestamp_seconds", help, not_after.unix_duration().as_secs())?;
     }
     let dropped = server.config.log_lines_dropped.load(Ordering::Relaxed);
-    page.counter("skink_log_lines_dropped_total", "Log lines dropped because stderr was blocked or closed.", dropped);
+    page.counter("skink_log_lines_dropped", "Log lines dropped because stderr was blocked or closed.", dropped)
 }
 
-fn clients(page: &mut Page, server: &ServerContext) {
-    let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-    let ready = u8::from(info::is_ready(server));
-    page.gauge("skink_ready", "1 while this replica serves requests.", ready);
+fn clients(page: &mut Page, server: &ServerContext) -> fmt::Result {
+    let ready = u32::from(info::is_ready(server));
+    page.gauge("skink_ready", "1 while this replica serves requests.", ready)?;
     let connections = server.admission.counts();
-    page.gauge("skink_clients", "Open client connections.", connections.open);
-    page.gauge("skink_max_clients", "Maximum client connections.", server.config.max_connections);
-    page.counter("skink_connections_total", "Client connections accepted.", count(&server.connections_total));
-    page.counter("skink_connections_refused_total", "Connections refused at the limit.", connections.refused);
+    page.gauge("skink_clients", "Open client connections.", connections.open)?;
+    page.gauge("skink_max_clients", "Maximum client connections.", server.admission.limit())?;
+    page.counter("skink_connections", "Client connections accepted.", server.counters.sum(|it| &it.connections))?;
+    page.counter("skink_connections_refused", "Connections refused at the limit.", connections.refused)?;
     page.counter(
-        "skink_connections_evicted_total",
+        "skink_connections_evicted",
         "Unauthenticated connections evicted at the limit.",
         connections.evicted,
-    );
+    )?;
     let refused = server.access.denials.counts().logins;
-    page.counter("skink_wrong_passwords_total", "Wrong passwords that clients sent.", refused);
-    page.counter("skink_requests_total", "Client requests received.", count(&server.requests));
-    let help = "Client latency of commands that go through the replicated log, excluding refused ones.";
-    page.histogram("skink_command_seconds", help, &server.commands.latency);
-    let help = "Commands refused, for example for lack of a quorum or of disk space.";
-    page.counter("skink_commands_refused_total", help, count(&server.commands.refused));
+    page.counter("skink_wrong_passwords", "Wrong passwords that clients sent.", refused)
 }
 
-fn cluster(page: &mut Page, server: &ServerContext) {
+fn requests(page: &mut Page, server: &ServerContext) -> fmt::Result {
+    let (counters, totals) = (&server.counters, server.counters.since_start());
+    page.counter("skink_requests", "Client requests received.", totals.requests)?;
+    let calls = totals.commands.iter().map(|(name, totals)| (name, totals.calls));
+    page.family(("skink_calls", MetricType::Counter, "command"), "Requests answered, by command.", calls)?;
+    let errors = totals.errors.iter().map(|(code, count)| (code, *count));
+    page.family(("skink_error_replies", MetricType::Counter, "code"), "Error replies, by code.", errors)?;
+    let help = "Time from dispatch to reply of requests that only read keys, including local reads.";
+    page.histogram("skink_read_seconds", help, &counters.merged(|it| &it.reads))?;
+    let help = "Time from dispatch to reply of requests that write keys, including failed ones.";
+    page.histogram("skink_write_seconds", help, &counters.merged(|it| &it.writes))?;
+    let help = "Client latency of commands that go through the replicated log, excluding refused ones.";
+    page.histogram("skink_command_seconds", help, &counters.merged(|it| &it.logged))?;
+    let help = "Commands refused, for example for lack of a quorum or of disk space.";
+    page.counter("skink_commands_refused", help, counters.sum(|it| &it.refused))?;
+    page.counter("skink_keyspace_hits", "Lookups of keys that exist.", totals.hits)?;
+    page.counter("skink_keyspace_misses", "Lookups of keys that do not exist.", totals.misses)?;
+    page.counter("skink_received_bytes", "Bytes of requests received from clients.", totals.input_bytes)?;
+    page.counter("skink_sent_bytes", "Bytes of replies sent to clients.", totals.output_bytes)
+}
+
+fn cluster(page: &mut Page, server: &ServerContext) -> fmt::Result {
     let status = server.replica.status();
-    page.head("skink_info", "gauge", "The Skink version and the replica ID.");
-    let version = info::SKINK_VERSION;
-    let _ = writeln!(page.0, "skink_info{{version=\"{version}\",replica=\"{}\"}} 1", status.own);
+    let labels = [("version", info::SKINK_VERSION.to_string()), ("replica", status.own.to_string())];
+    page.0
+        .encode_descriptor("skink", "The Skink version and the replica ID.", None, MetricType::Info)?
+        .encode_info(&labels)?;
     let own = status.own();
     let is_up_to_date = own.is_some_and(|own| own.condition == Condition::Serving);
-    page.gauge("skink_up_to_date", "1 while this replica is caught up.", u8::from(is_up_to_date));
+    page.gauge("skink_up_to_date", "1 while this replica is caught up.", u32::from(is_up_to_date))?;
     let at_work = own.filter(|own| !matches!(own.condition, Condition::Stalled | Condition::Stopped));
     let leads = at_work.is_some_and(|own| matches!(own.role, Role::Leader | Role::Single));
-    page.gauge("skink_leader", "1 while this replica is the leader.", u8::from(leads));
-    let others: Vec<_> = status.replicas.iter().filter(|other| other.replica != status.own).collect();
-    if !others.is_empty() {
-        page.head("skink_reaches", "gauge", "1 while this replica is connected to the given peer.");
-    }
-    for other in others {
-        let is_reached = !matches!(other.condition, Condition::Unreachable | Condition::Stopped);
-        let _ = writeln!(page.0, "skink_reaches{{replica=\"{}\"}} {}", other.replica, u8::from(is_reached));
-    }
+    page.gauge("skink_leader", "1 while this replica is the leader.", u32::from(leads))?;
+    let changes = server.replica.statistics().leader_changes.load(Ordering::Relaxed);
+    page.counter("skink_leader_changes", "Newly elected leaders that this replica has learned of.", changes)?;
+    let peers =
+        status.replicas.iter().filter(|peer| peer.replica != status.own).map(|peer| {
+            (peer.replica, u64::from(!matches!(peer.condition, Condition::Unreachable | Condition::Stopped)))
+        });
+    let help = "1 while this replica is connected to the given peer.";
+    page.family(("skink_reaches", MetricType::Gauge, "replica"), help, peers)?;
     if let Some(own) = own {
-        page.gauge("skink_lag_batches", "Batches that are decided and not executed here.", status.lag(own));
-        page.gauge("skink_decided_instance", "The last batch that is known to be decided.", own.decided);
-        page.gauge("skink_executed_instance", "The last batch that was executed.", own.executed);
-        page.gauge("skink_durable_instance", "The last batch in the durable log.", own.durable);
-        page.gauge("skink_checkpoint_instance", "The last batch in a durable checkpoint.", own.checkpoint);
+        page.gauge("skink_lag_batches", "Batches that are decided and not executed here.", status.lag(own))?;
+        page.gauge("skink_decided_instance", "The last batch that is known to be decided.", own.decided.get())?;
+        page.gauge("skink_executed_instance", "The last batch that was executed.", own.executed.get())?;
+        page.gauge("skink_durable_instance", "The last batch in the durable log.", own.durable.get())?;
+        page.gauge("skink_checkpoint_instance", "The last batch in a durable checkpoint.", own.checkpoint.get())?;
     }
+    Ok(())
 }
 
-fn work(page: &mut Page, server: &ServerContext) {
+fn work(page: &mut Page, server: &ServerContext) -> fmt::Result {
     let statistics = server.replica.statistics();
     let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-    page.counter("skink_commands_total", "Commands executed from the replicated log.", count(&statistics.commands));
-    page.counter("skink_batches_total", "Batches executed.", count(&statistics.batches));
-    page.counter("skink_log_writes_total", "WAL writes, each with one sync.", count(&statistics.cycles));
+    page.counter("skink_commands", "Commands executed from the replicated log.", count(&statistics.commands))?;
+    page.counter("skink_batches", "Batches executed.", count(&statistics.batches))?;
+    page.counter("skink_log_writes", "WAL writes, each with one sync.", count(&statistics.cycles))?;
+    page.histogram("skink_wal_sync_seconds", "Duration of WAL writes, each with its sync.", &statistics.wal_syncs)?;
     let help = "Time this replica, as leader, throttled writes because a replica lagged in execution.";
-    page.counter("skink_flow_control_seconds_total", help, seconds(1000 * count(&statistics.flow_control_ms)));
-    page.counter("skink_checkpoints_total", "Checkpoints taken.", count(&statistics.checkpoints));
+    page.counter("skink_flow_control_seconds", help, count(&statistics.flow_control_ms) as f64 / 1000.0)?;
+    page.counter("skink_checkpoints", "Checkpoints taken.", count(&statistics.checkpoints))?;
     let since_1970 = count(&statistics.last_checkpoint_ms) / 1000;
     page.gauge(
         "skink_last_checkpoint_timestamp_seconds",
         "Time of the last checkpoint; 0 before the first.",
         since_1970,
-    );
+    )
 }
 
-fn state(page: &mut Page, server: &ServerContext) {
+fn state(page: &mut Page, server: &ServerContext) -> fmt::Result {
     let engine = server.replica.engine();
-    page.gauge("skink_keys", "Keys, including expired keys not yet removed.", engine.key_count());
-    page.gauge("skink_live_bytes", "Bytes of live records.", engine.live_bytes());
+    page.gauge("skink_keys", "Keys, including expired keys not yet removed.", engine.key_count())?;
+    page.counter("skink_expired_keys", "Expired keys removed.", engine.expired_count())?;
+    page.gauge("skink_live_bytes", "Bytes of live records.", engine.live_bytes())?;
     page.gauge(
         "skink_unwritten_bytes",
         "Dirty segment bytes not yet written back; they are durable in the WAL.",
         engine.unwritten_bytes(),
-    );
-    page.gauge("skink_segments", "Segments.", engine.segment_count());
-    page.gauge("skink_segments_installed", "Segments installed since the start.", engine.installed_count());
-    page.gauge("skink_segments_in_backup", "Segments that are still read from a backup.", engine.backup_backed_count());
-    let refuses = u8::from(server.replica.admit(false).is_err());
-    page.gauge("skink_writes_refused_for_disk_space", "1 while writes are refused for lack of disk space.", refuses);
-    let waits = u8::from(server.replica.is_stalled());
-    page.gauge("skink_writes_wait_for_disk_space", "1 while accepted commands wait for disk space.", waits);
+    )?;
+    page.gauge("skink_segments", "Segments.", engine.segment_count())?;
+    page.gauge("skink_segments_installed", "Segments installed since the start.", engine.installed_count())?;
+    page.gauge(
+        "skink_segments_in_backup",
+        "Segments that are still read from a backup.",
+        engine.backup_backed_count(),
+    )?;
+    let refuses = u32::from(server.replica.admit(false).is_err());
+    page.gauge("skink_writes_refused_for_disk_space", "1 while writes are refused for lack of disk space.", refuses)?;
+    let waits = u32::from(server.replica.is_stalled());
+    page.gauge("skink_writes_wait_for_disk_space", "1 while accepted commands wait for disk space.", waits)?;
     if let Ok(free) = engine.environment().disk.free_bytes(&server.config.data) {
-        page.gauge("skink_disk_free_bytes", "Free space on the data directory's file system.", free);
+        page.gauge("skink_disk_free_bytes", "Free space on the data directory's file system.", free)?;
     }
-    let memory = info::resident_memory();
-    page.gauge("skink_memory_bytes", "Resident memory, without mapped files.", memory.0);
-    page.gauge("process_resident_memory_bytes", "Resident memory size in bytes.", memory.1);
-    let started = SystemTime::now() - server.started.elapsed();
-    let started = started.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-    page.gauge("process_start_time_seconds", "Start time of the process since unix epoch in seconds.", started);
+    Ok(())
 }
 
-#[cfg(test)]
-mod tests {
-    use super::{Histogram, Page};
-    use std::time::Duration;
-
-    #[test]
-    fn histogram_buckets_are_cumulative_and_inclusive() {
-        let histogram = Histogram::default();
-        histogram.record(Duration::from_micros(100), 3);
-        histogram.record(Duration::from_micros(101), 1);
-        histogram.record(Duration::from_secs(60), 2);
-        let mut page = Page::default();
-        page.histogram("h", "Help.", &histogram);
-        let lines: Vec<&str> = page.0.lines().collect();
-        assert_eq!(lines[..2], ["# HELP h Help.", "# TYPE h histogram"]);
-        assert_eq!(
-            lines[2..5],
-            ["h_bucket{le=\"0.0001\"} 3", "h_bucket{le=\"0.00025\"} 4", "h_bucket{le=\"0.0005\"} 4"]
-        );
-        assert_eq!(lines[17..], ["h_bucket{le=\"10\"} 4", "h_bucket{le=\"+Inf\"} 6", "h_sum 120.000401", "h_count 6"]);
+fn resources(page: &mut Page, server: &ServerContext) -> fmt::Result {
+    let cpu = process::cpu_time();
+    page.counter("process_cpu_seconds", "User and system CPU time.", cpu.user_seconds + cpu.system_seconds)?;
+    page.gauge("process_open_fds", "Open file descriptors.", process::open_descriptors())?;
+    if let Some(limit) = process::max_descriptors() {
+        page.gauge("process_max_fds", "The limit on open file descriptors.", limit)?;
     }
+    let memory = process::resident_memory();
+    page.gauge("skink_memory_bytes", "Resident memory, without mapped files.", memory.0)?;
+    page.gauge("process_resident_memory_bytes", "Resident memory size in bytes.", memory.1)?;
+    let started = SystemTime::now() - server.started.elapsed();
+    let started = started.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+    page.gauge("process_start_time_seconds", "Start time of the process since unix epoch in seconds.", started)
 }

@@ -61,7 +61,7 @@ impl Proxy {
     pub(super) fn fail_overdue(&self) {
         if let Some(timeout) = self.replica.request_timeout() {
             let count = self.state.borrow_mut().fail_overdue(Instant::now(), timeout + GRACE);
-            self.commands.refuse(count);
+            self.counters.refused.add(count as u64);
         }
     }
 
@@ -72,12 +72,12 @@ impl Proxy {
         let state = &mut *self.state.borrow_mut();
         for InFlight { owners, bytes, .. } in std::mem::take(&mut state.in_flight).into_values() {
             state.bytes -= bytes;
-            self.commands.refuse(owners.len());
+            self.counters.refused.add(owners.len() as u64);
             for (owner, position) in owners {
                 owner.fill(position, Delivery::Reply(Err(uncertain.clone()), None));
             }
         }
-        self.commands.refuse(state.pending.len());
+        self.counters.refused.add(state.pending.len() as u64);
         state.pending_bytes = 0;
         for pending in state.pending.drain(..) {
             state.bytes -= pending.bytes;

@@ -46,8 +46,8 @@ pub enum AclRequest {
     },
 }
 
-const fn spec(name: &'static str, arity: i32, flags: Flags, summary: &'static str, parser: Parser) -> CommandSpec {
-    CommandSpec::new(name, arity, flags, KeyPositions::NONE, "server", summary, parser)
+const fn spec(usage: &'static str, arity: i32, flags: Flags, summary: &'static str, parser: Parser) -> CommandSpec {
+    CommandSpec::new(usage, arity, flags, KeyPositions::NONE, "server", summary, parser)
 }
 
 pub(super) static COMMANDS: &[CommandSpec] =
@@ -55,18 +55,28 @@ pub(super) static COMMANDS: &[CommandSpec] =
         spec("acl|whoami", 2, ANYONE, "Returns the connection's user.", |_| request(AclRequest::WhoAmI)),
         spec("acl|users", 2, QUERY, "Returns the users' names.", |_| request(AclRequest::Users)),
         spec("acl|list", 2, QUERY, "Returns the users as lines of an ACL file.", |_| request(AclRequest::List)),
-        spec("acl|getuser", 3, QUERY, "Returns a user's rules.", |mut reader| {
+        spec("acl|getuser username", 3, QUERY, "Returns a user's rules.", |mut reader| {
             request(AclRequest::GetUser(reader.required()?))
         }),
-        spec("acl|cat", -2, ANYONE, "Returns the categories, or the commands in one.", categories),
-        spec("acl|log", -2, QUERY, "Returns or resets the recent denials and failed logins.", log),
+        spec("acl|cat [category]", -2, ANYONE, "Returns the categories, or the commands in one.", categories),
+        spec("acl|log [count|RESET]", -2, QUERY, "Returns or resets the recent denials and failed logins.", log),
         spec("acl|load", 2, ADMIN, "Reloads this replica's ACL file.", |_| request(AclRequest::Load)),
-        spec("acl|genpass", -2, ANYONE, "Returns a random password.", generate_password),
-        spec("acl|dryrun", -4, QUERY, "Checks whether a user may run a command.", |mut reader| {
-            request(AclRequest::DryRun { user: reader.required()?, arguments: Box::new(reader.all().into()) })
+        spec("acl|genpass [bits]", -2, ANYONE, "Returns a random password.", generate_password),
+        spec(
+            "acl|dryrun username command [argument ...]",
+            -4,
+            QUERY,
+            "Checks whether a user may run a command.",
+            |mut reader| {
+                request(AclRequest::DryRun { user: reader.required()?, arguments: Box::new(reader.all().into()) })
+            },
+        ),
+        spec("acl|setuser username [rule ...]", -3, ADMIN, "Fails: edit the ACL file instead.", |_| {
+            Err(RequestError::UsersAreInFile)
         }),
-        spec("acl|setuser", -3, ADMIN, "Fails: edit the ACL file instead.", |_| Err(RequestError::UsersAreInFile)),
-        spec("acl|deluser", -3, ADMIN, "Fails: edit the ACL file instead.", |_| Err(RequestError::UsersAreInFile)),
+        spec("acl|deluser username [username ...]", -3, ADMIN, "Fails: edit the ACL file instead.", |_| {
+            Err(RequestError::UsersAreInFile)
+        }),
         spec("acl|save", 2, ADMIN, "Fails: edit the ACL file instead.", |_| Err(RequestError::UsersAreInFile)),
         spec("acl|help", 2, ANYONE, "Lists the subcommands.", catalog::help_request),
     ])];

@@ -2,7 +2,7 @@
 
 use super::arguments::{ArgumentReader, is_keyword};
 use super::table::{CommandSpec, Flags, KeyPositions};
-use super::{CommandQuery, ConnectionRequest, Request, RequestError, catalog};
+use super::{CommandFilter, CommandQuery, ConnectionRequest, Request, RequestError, catalog};
 use crate::resp::parse_integer;
 use bytes::Bytes;
 
@@ -24,28 +24,94 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         CommandSpec::new("command|count", 2, ANY_TIME, NONE, GROUP, "Returns the number of commands.", |_| {
             Ok(Request::Connection(ConnectionRequest::Command(CommandQuery::Count)))
         }),
-        CommandSpec::new("command|list", 2, ANY_TIME, NONE, GROUP, "Returns the commands' names.", |_| {
-            Ok(Request::Connection(ConnectionRequest::Command(CommandQuery::List)))
-        }),
-        CommandSpec::new("command|info", -2, ANY_TIME, NONE, GROUP, "Returns command metadata.", |reader| {
-            Ok(Request::Connection(ConnectionRequest::Command(CommandQuery::Info(names(reader)?))))
-        }),
-        CommandSpec::new("command|docs", -2, ANY_TIME, NONE, GROUP, "Returns command documentation.", |reader| {
-            Ok(Request::Connection(ConnectionRequest::Command(CommandQuery::Docs(names(reader)?))))
-        }),
+        CommandSpec::new(
+            "command|list [FILTERBY <MODULE name|ACLCAT category|PATTERN pattern>]",
+            -2,
+            ANY_TIME,
+            NONE,
+            GROUP,
+            "Returns the commands' names.",
+            command_list,
+        ),
+        CommandSpec::new(
+            "command|getkeys command [argument ...]",
+            -3,
+            ANY_TIME,
+            NONE,
+            GROUP,
+            "Returns the keys in a command.",
+            |reader| command_keys(reader, false),
+        ),
+        CommandSpec::new(
+            "command|getkeysandflags command [argument ...]",
+            -3,
+            ANY_TIME,
+            NONE,
+            GROUP,
+            "Returns the keys in a command, and how it may access them.",
+            |reader| command_keys(reader, true),
+        ),
+        CommandSpec::new(
+            "command|info [command ...]",
+            -2,
+            ANY_TIME,
+            NONE,
+            GROUP,
+            "Returns command metadata.",
+            |reader| Ok(Request::Connection(ConnectionRequest::Command(CommandQuery::Info(names(reader)?)))),
+        ),
+        CommandSpec::new(
+            "command|docs [command ...]",
+            -2,
+            ANY_TIME,
+            NONE,
+            GROUP,
+            "Returns command documentation.",
+            |reader| Ok(Request::Connection(ConnectionRequest::Command(CommandQuery::Docs(names(reader)?)))),
+        ),
         CommandSpec::new("command|help", 2, ANY_TIME, NONE, GROUP, "Lists the subcommands.", catalog::help_request),
     ]),
     CommandSpec::new("config", -2, ADMIN, NONE, GROUP, "The configuration.", catalog::help_request).with_subcommands(
         &[
-            CommandSpec::new("config|get", -3, QUERY, NONE, GROUP, "Returns settings.", |reader| {
-                Ok(Request::Connection(ConnectionRequest::ConfigGet(names(reader)?)))
-            }),
+            CommandSpec::new(
+                "config|get pattern [pattern ...]",
+                -3,
+                QUERY,
+                NONE,
+                GROUP,
+                "Returns settings.",
+                |reader| Ok(Request::Connection(ConnectionRequest::ConfigGet(names(reader)?))),
+            ),
+            CommandSpec::new(
+                "config|set name value [name value ...]",
+                -4,
+                ADMIN,
+                NONE,
+                GROUP,
+                "Changes settings of this replica until it restarts.",
+                config_set,
+            ),
+            CommandSpec::new(
+                "config|resetstat",
+                2,
+                ADMIN,
+                NONE,
+                GROUP,
+                "Resets the request statistics in INFO.",
+                |_| Ok(Request::Connection(ConnectionRequest::ConfigResetStat)),
+            ),
             CommandSpec::new("config|help", 2, ANY_TIME, NONE, GROUP, "Lists the subcommands.", catalog::help_request),
         ],
     ),
-    CommandSpec::new("info", -1, ANY_TIME, NONE, GROUP, "Returns server status and statistics.", |reader| {
-        Ok(Request::Connection(ConnectionRequest::Info(reader.all())))
-    }),
+    CommandSpec::new(
+        "info [section ...]",
+        -1,
+        ANY_TIME,
+        NONE,
+        GROUP,
+        "Returns server status and statistics.",
+        |reader| Ok(Request::Connection(ConnectionRequest::Info(reader.all()))),
+    ),
     CommandSpec::new("time", 1, ANY_TIME.and(Flags::FAST), NONE, GROUP, "Returns the server's time.", |_| {
         Ok(Request::Connection(ConnectionRequest::Time))
     }),
@@ -53,7 +119,15 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         Ok(Request::Connection(ConnectionRequest::Checkpoint))
     })
     .with_subcommands(&[
-        CommandSpec::new("checkpoint|hold", 3, ADMIN, NONE, GROUP, "Takes a checkpoint and holds its folder.", hold),
+        CommandSpec::new(
+            "checkpoint|hold seconds",
+            3,
+            ADMIN,
+            NONE,
+            GROUP,
+            "Takes a checkpoint and holds its folder.",
+            hold,
+        ),
         CommandSpec::new("checkpoint|release", 2, ADMIN, NONE, GROUP, "Releases all held checkpoints.", |_| {
             Ok(Request::Connection(ConnectionRequest::Release))
         }),
@@ -64,26 +138,56 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
             CommandSpec::new("export|begin", 2, EXPORT, NONE, GROUP, "Pins a cut for this connection.", |_| {
                 Ok(Request::Connection(ConnectionRequest::ExportBegin))
             }),
-            CommandSpec::new("export|next", -2, READ, NONE, GROUP, "Returns the cut's rows after a key.", export_next),
+            CommandSpec::new(
+                "export|next [after]",
+                -2,
+                READ,
+                NONE,
+                GROUP,
+                "Returns the cut's rows after a key.",
+                export_next,
+            ),
             CommandSpec::new("export|help", 2, ANY_TIME, NONE, GROUP, "Lists the subcommands.", catalog::help_request),
         ]),
     CommandSpec::new("save", 1, ADMIN, NONE, GROUP, "Takes a checkpoint; same as CHECKPOINT.", |_| {
         Ok(Request::Connection(ConnectionRequest::Checkpoint))
     }),
-    CommandSpec::new("bgsave", -1, ADMIN, NONE, GROUP, "Takes a checkpoint in the background.", bgsave),
+    CommandSpec::new("bgsave [SCHEDULE]", -1, ADMIN, NONE, GROUP, "Takes a checkpoint in the background.", bgsave),
     CommandSpec::new("lastsave", 1, QUERY.and(Flags::FAST), NONE, GROUP, "Returns the last checkpoint's time.", |_| {
         Ok(Request::Connection(ConnectionRequest::LastSave))
     }),
     CommandSpec::new("role", 1, ANY_TIME.and(Flags::FAST), NONE, GROUP, "Returns the replication role.", |_| {
         Ok(Request::Connection(ConnectionRequest::Role))
     }),
-    CommandSpec::new("cluster", -2, ADMIN, NONE, "cluster", "Fails: Redis Cluster is not supported.", |_| {
-        Err(RequestError::NoRedisCluster)
-    }),
-    CommandSpec::new("wait", 3, Flags::NONE, NONE, "generic", "Waits until earlier writes are replicated.", wait),
+    CommandSpec::new(
+        "cluster subcommand",
+        -2,
+        ADMIN,
+        NONE,
+        "cluster",
+        "Fails: Redis Cluster is not supported.",
+        |_| Err(RequestError::NoRedisCluster),
+    ),
+    CommandSpec::new(
+        "wait replicas milliseconds",
+        3,
+        Flags::NONE,
+        NONE,
+        "generic",
+        "Waits until earlier writes are replicated.",
+        wait,
+    ),
     CommandSpec::new("slowlog", -2, ADMIN, NONE, GROUP, "The log of slow commands.", catalog::help_request)
         .with_subcommands(&[
-            CommandSpec::new("slowlog|get", -2, QUERY, NONE, GROUP, "Returns the log's latest entries.", slowlog_get),
+            CommandSpec::new(
+                "slowlog|get [count]",
+                -2,
+                QUERY,
+                NONE,
+                GROUP,
+                "Returns the log's latest entries.",
+                slowlog_get,
+            ),
             CommandSpec::new("slowlog|len", 2, QUERY, NONE, GROUP, "Returns the number of entries.", |_| {
                 Ok(Request::Connection(ConnectionRequest::SlowLogLen))
             }),
@@ -97,7 +201,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
             CommandSpec::new("latency|latest", 2, QUERY, NONE, GROUP, "Returns the latest latency spikes.", |_| {
                 Ok(Request::Connection(ConnectionRequest::LatencyLatest))
             }),
-            CommandSpec::new("latency|reset", -2, ADMIN, NONE, GROUP, "Resets the latency data.", |_| {
+            CommandSpec::new("latency|reset [event ...]", -2, ADMIN, NONE, GROUP, "Resets the latency data.", |_| {
                 Ok(Request::Connection(ConnectionRequest::LatencyReset))
             }),
             CommandSpec::new("latency|help", 2, ANY_TIME, NONE, GROUP, "Lists the subcommands.", catalog::help_request),
@@ -106,6 +210,31 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
 
 fn names(reader: ArgumentReader) -> Result<Vec<Bytes>, RequestError> {
     if reader.len() > MAX_NAMES { Err(RequestError::TooManyNames(MAX_NAMES)) } else { Ok(reader.all()) }
+}
+
+fn command_list(mut reader: ArgumentReader) -> Result<Request, RequestError> {
+    let filter = match reader.next() {
+        None => None,
+        Some(option) if is_keyword(&option, "FILTERBY") => Some(match (reader.required()?, reader.required()?) {
+            (kind, _) if is_keyword(&kind, "MODULE") => CommandFilter::Module,
+            (kind, name) if is_keyword(&kind, "ACLCAT") => CommandFilter::Category(name),
+            (kind, glob) if is_keyword(&kind, "PATTERN") => CommandFilter::Pattern(glob),
+            _ => return Err(RequestError::Syntax),
+        }),
+        Some(_) => return Err(RequestError::Syntax),
+    };
+    reader.end().map(|()| Request::Connection(ConnectionRequest::Command(CommandQuery::List(filter))))
+}
+
+fn command_keys(reader: ArgumentReader, with_flags: bool) -> Result<Request, RequestError> {
+    Ok(Request::Connection(ConnectionRequest::Command(CommandQuery::Keys { arguments: reader.all(), with_flags })))
+}
+
+fn config_set(reader: ArgumentReader) -> Result<Request, RequestError> {
+    let words = names(reader)?;
+    let (pairs, []) = words.as_chunks::<2>() else { return Err(RequestError::Syntax) };
+    let pairs = pairs.iter().map(|[name, value]| (name.clone(), value.clone()));
+    Ok(Request::Connection(ConnectionRequest::ConfigSet(pairs.collect())))
 }
 
 fn hold(mut reader: ArgumentReader) -> Result<Request, RequestError> {

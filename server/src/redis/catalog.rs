@@ -2,16 +2,18 @@
 
 use super::arguments::ArgumentReader;
 use super::table::{self, CommandSpec};
-use super::{CommandQuery, ConnectionRequest, Request, RequestError, categories_of};
+use super::{CommandFilter, CommandQuery, ConnectionRequest, Request, RequestError, categories_of, key_specs, syntax};
 use crate::resp::Frame;
 use bytes::Bytes;
+use skink_engine::command::Pattern;
 
 /// Returns the reply to `COMMAND` or one of its subcommands.
 pub fn reply(query: &CommandQuery) -> Frame {
     match query {
         CommandQuery::All => Frame::Array(table::all().map(info).collect()),
         CommandQuery::Count => Frame::Integer(i64::try_from(table::all().count()).unwrap_or(i64::MAX)),
-        CommandQuery::List => Frame::Array(table::all().map(|spec| Frame::bulk(spec.name)).collect()),
+        CommandQuery::List(filter) => list(filter.as_ref()),
+        CommandQuery::Keys { arguments, with_flags } => key_specs::keys_of(arguments, *with_flags),
         CommandQuery::Info(names) if names.is_empty() => reply(&CommandQuery::All),
         CommandQuery::Info(names) => {
             Frame::Array(names.iter().map(|name| named(name).map_or(Frame::Null, info)).collect())
@@ -22,12 +24,28 @@ pub fn reply(query: &CommandQuery) -> Frame {
     }
 }
 
+fn list(filter: Option<&CommandFilter>) -> Frame {
+    let mut specs: Vec<_> = table::with_subcommands().collect();
+    match filter {
+        None => {}
+        Some(CommandFilter::Module) => specs.clear(),
+        Some(CommandFilter::Category(wanted)) => {
+            specs.retain(|spec| categories_of(spec).any(|name| wanted.eq_ignore_ascii_case(name.as_bytes())))
+        }
+        Some(CommandFilter::Pattern(glob)) => {
+            let matcher = Pattern::Glob(glob.to_ascii_lowercase().into()).matcher();
+            specs.retain(|spec| matcher.matches(spec.name.as_bytes()));
+        }
+    }
+    Frame::Array(specs.into_iter().map(|spec| Frame::bulk(spec.name)).collect())
+}
+
 /// Returns the `HELP` reply of a command with subcommands.
 pub fn help(spec: &CommandSpec) -> Frame {
     let name = spec.name.to_ascii_uppercase();
     let mut lines = vec![Frame::simple(format!("{name} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:"))];
     for subcommand in spec.subcommands {
-        lines.push(Frame::simple(own_name(subcommand).to_ascii_uppercase()));
+        lines.push(Frame::simple(subcommand.usage().split_off(name.len() + 1)));
         lines.push(Frame::simple(format!("    {}", subcommand.summary)));
     }
     Frame::Array(lines)
@@ -52,11 +70,7 @@ fn named(name: &Bytes) -> Option<&'static CommandSpec> {
     }
 }
 
-fn own_name(spec: &CommandSpec) -> &'static str {
-    spec.name.rsplit('|').next().unwrap_or(spec.name)
-}
-
-/// Returns the ten-element description of Redis 7, with empty tips and key specifications.
+/// Returns the ten-element description of Redis 7, with empty tips.
 fn info(spec: &'static CommandSpec) -> Frame {
     let statuses = |names: Vec<String>| Frame::Set(names.into_iter().map(Frame::simple).collect());
     Frame::Array(vec![
@@ -68,7 +82,7 @@ fn info(spec: &'static CommandSpec) -> Frame {
         Frame::Integer(spec.keys.step),
         statuses(categories_of(spec).map(|category| format!("@{category}")).collect()),
         Frame::Array(Vec::new()),
-        Frame::Array(Vec::new()),
+        key_specs::describe(spec),
         Frame::Array(spec.subcommands.iter().map(info).collect()),
     ])
 }
@@ -82,6 +96,9 @@ fn docs(spec: &'static CommandSpec) -> (Frame, Frame) {
         (Frame::bulk("since"), Frame::bulk(FIRST_VERSION)),
         (Frame::bulk("group"), Frame::bulk(spec.group)),
     ];
+    if !spec.syntax.is_empty() {
+        entries.push((Frame::bulk("arguments"), syntax::describe(&syntax::parse(spec.syntax))));
+    }
     if !spec.subcommands.is_empty() {
         entries.push((Frame::bulk("subcommands"), Frame::Map(spec.subcommands.iter().map(docs).collect())));
     }

@@ -4,21 +4,22 @@ use super::arguments::{ArgumentReader, is_keyword};
 use super::error::quote;
 use super::request::{ClientAttribute, Credentials, Hello, Password};
 use super::table::{CommandSpec, Flags, KeyPositions};
-use super::{ConnectionRequest, Request, RequestError, catalog};
+use super::{ConnectionRequest, Request, RequestError, catalog, clients};
 use crate::resp::{ProtocolVersion, parse_integer};
 use bytes::Bytes;
 
 const ANY_TIME: Flags = Flags::FAST.and(Flags::LOADING);
 const BEFORE_AUTH: Flags = ANY_TIME.and(Flags::NO_AUTH);
 const BEFORE_AUTH_NOT_QUEUED: Flags = BEFORE_AUTH.and(Flags::NOT_QUEUED);
+const ADMIN: Flags = Flags::ADMIN.and(Flags::LOADING);
 const NONE: KeyPositions = KeyPositions::NONE;
 const GROUP: &str = "connection";
 
 pub(super) static COMMANDS: &[CommandSpec] = &[
-    CommandSpec::new("ping", -1, ANY_TIME, NONE, GROUP, "Checks that the server responds.", ping),
-    CommandSpec::new("echo", 2, ANY_TIME, NONE, GROUP, "Returns its argument.", echo),
+    CommandSpec::new("ping [message]", -1, ANY_TIME, NONE, GROUP, "Checks that the server responds.", ping),
+    CommandSpec::new("echo message", 2, ANY_TIME, NONE, GROUP, "Returns its argument.", echo),
     CommandSpec::new(
-        "hello",
+        "hello [version [AUTH username password] [SETNAME name]]",
         -1,
         BEFORE_AUTH,
         NONE,
@@ -26,8 +27,8 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         "Negotiates the protocol version and authenticates.",
         hello,
     ),
-    CommandSpec::new("auth", -2, BEFORE_AUTH, NONE, GROUP, "Authenticates the connection.", auth),
-    CommandSpec::new("select", 2, ANY_TIME, NONE, GROUP, "Selects the database; only 0 exists.", select),
+    CommandSpec::new("auth [username] password", -2, BEFORE_AUTH, NONE, GROUP, "Authenticates the connection.", auth),
+    CommandSpec::new("select index", 2, ANY_TIME, NONE, GROUP, "Selects the database; only 0 exists.", select),
     CommandSpec::new("quit", -1, BEFORE_AUTH_NOT_QUEUED, NONE, GROUP, "Closes the connection.", |_| {
         Ok(Request::Connection(ConnectionRequest::Quit))
     }),
@@ -44,10 +45,18 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
             CommandSpec::new("client|getname", 2, ANY_TIME, NONE, GROUP, "Returns the connection's name.", |_| {
                 Ok(Request::Connection(ConnectionRequest::ClientGetName))
             }),
-            CommandSpec::new("client|setname", 3, ANY_TIME, NONE, GROUP, "Names the connection.", client_setname),
-            CommandSpec::new("client|setinfo", 4, ANY_TIME, NONE, GROUP, "Reports the client library.", client_setinfo),
+            CommandSpec::new("client|setname name", 3, ANY_TIME, NONE, GROUP, "Names the connection.", client_setname),
             CommandSpec::new(
-                "client|no-evict",
+                "client|setinfo <LIB-NAME name|LIB-VER version>",
+                4,
+                ANY_TIME,
+                NONE,
+                GROUP,
+                "Reports the client library.",
+                client_setinfo,
+            ),
+            CommandSpec::new(
+                "client|no-evict <ON|OFF>",
                 3,
                 ANY_TIME,
                 NONE,
@@ -56,7 +65,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
                 accept_switch,
             ),
             CommandSpec::new(
-                "client|no-touch",
+                "client|no-touch <ON|OFF>",
                 3,
                 ANY_TIME,
                 NONE,
@@ -65,13 +74,35 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
                 accept_switch,
             ),
             CommandSpec::new(
-                "client|stale-reads",
+                "client|stale-reads <ON|OFF>",
                 3,
                 ANY_TIME,
                 NONE,
                 GROUP,
                 "Sets whether reads may be served from this replica's possibly stale state.",
                 client_stale_reads,
+            ),
+            CommandSpec::new("client|info", 2, ANY_TIME, NONE, GROUP, "Describes this connection.", |_| {
+                Ok(Request::Connection(ConnectionRequest::ClientInfo))
+            }),
+            CommandSpec::new(
+                "client|list [TYPE type|ID id [id ...]]",
+                -2,
+                ADMIN.and(Flags::UNAUDITED),
+                NONE,
+                GROUP,
+                "Describes this replica's client connections.",
+                clients::list,
+            ),
+            CommandSpec::new(
+                "client|kill <ip:port|[ID id] [ADDR ip:port] [LADDR ip:port] [USER username] [TYPE type] \
+                 [MAXAGE seconds] [SKIPME yes/no]>",
+                -3,
+                ADMIN,
+                NONE,
+                GROUP,
+                "Closes the client connections that match all filters.",
+                clients::kill,
             ),
             CommandSpec::new("client|help", 2, ANY_TIME, NONE, GROUP, "Lists the subcommands.", catalog::help_request),
         ]),

@@ -112,6 +112,15 @@ pub enum RequestError {
     /// `ACL SETUSER`, `ACL DELUSER` or `ACL SAVE`.
     #[error("ERR users cannot be changed with commands: edit the --acl-file of every replica; no restart is needed")]
     UsersAreInFile,
+    /// `CLIENT LIST` or `CLIENT KILL` with a type that Redis does not have.
+    #[error("ERR Unknown client type '{0}'")]
+    UnknownClientType(String),
+    /// `CLIENT LIST` with an ID that is not a number.
+    #[error("ERR Invalid client ID")]
+    InvalidClientId,
+    /// `CLIENT KILL` with an ID or an age that is not a positive number.
+    #[error("ERR {0} should be greater than 0")]
+    NotPositive(&'static str),
     /// `SLOWLOG GET` of a negative number other than -1.
     #[error("ERR count should be greater than or equal to -1")]
     SlowLogCount,
@@ -149,7 +158,7 @@ impl RequestError {
 }
 
 /// Returns the start of an argument, for quoting in an error.
-pub(super) fn quote(argument: &[u8]) -> String {
+pub(crate) fn quote(argument: &[u8]) -> String {
     start_of(argument, MAX_QUOTED_LEN)
 }
 

@@ -11,14 +11,14 @@ const WRITE: Flags = Flags::WRITE.and(Flags::FAST);
 const KEY: KeyPositions = KeyPositions::FIRST;
 
 pub(super) static COMMANDS: &[CommandSpec] = &[
-    CommandSpec::new("ttl", 2, READ, KEY, "generic", "Returns a key's time to live in seconds.", |reader| {
+    CommandSpec::new("ttl key", 2, READ, KEY, "generic", "Returns a key's time to live in seconds.", |reader| {
         time_to_live(reader, Shape::TtlSeconds)
     }),
-    CommandSpec::new("pttl", 2, READ, KEY, "generic", "Returns a key's time to live in milliseconds.", |reader| {
+    CommandSpec::new("pttl key", 2, READ, KEY, "generic", "Returns a key's time to live in milliseconds.", |reader| {
         time_to_live(reader, Shape::TtlMs)
     }),
     CommandSpec::new(
-        "expiretime",
+        "expiretime key",
         2,
         READ,
         KEY,
@@ -27,7 +27,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         |reader| time_to_live(reader, Shape::ExpireTimeSeconds),
     ),
     CommandSpec::new(
-        "pexpiretime",
+        "pexpiretime key",
         2,
         READ,
         KEY,
@@ -35,14 +35,26 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         "Returns when a key expires, in milliseconds since 1970.",
         |reader| time_to_live(reader, Shape::ExpireTimeMs),
     ),
-    CommandSpec::new("expire", -3, WRITE, KEY, "generic", "Sets a key's time to live in seconds.", |reader| {
-        expire(reader, TimeForm::InSeconds)
-    }),
-    CommandSpec::new("pexpire", -3, WRITE, KEY, "generic", "Sets a key's time to live in milliseconds.", |reader| {
-        expire(reader, TimeForm::InMs)
-    }),
     CommandSpec::new(
-        "expireat",
+        "expire key seconds [NX|XX|GT|LT]",
+        -3,
+        WRITE,
+        KEY,
+        "generic",
+        "Sets a key's time to live in seconds.",
+        |reader| expire(reader, TimeForm::InSeconds),
+    ),
+    CommandSpec::new(
+        "pexpire key milliseconds [NX|XX|GT|LT]",
+        -3,
+        WRITE,
+        KEY,
+        "generic",
+        "Sets a key's time to live in milliseconds.",
+        |reader| expire(reader, TimeForm::InMs),
+    ),
+    CommandSpec::new(
+        "expireat key unix-time-seconds [NX|XX|GT|LT]",
         -3,
         WRITE,
         KEY,
@@ -51,7 +63,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         |reader| expire(reader, TimeForm::AtSeconds),
     ),
     CommandSpec::new(
-        "pexpireat",
+        "pexpireat key unix-time-milliseconds [NX|XX|GT|LT]",
         -3,
         WRITE,
         KEY,
@@ -59,7 +71,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         "Sets a key's expiry to a Unix time in milliseconds.",
         |reader| expire(reader, TimeForm::AtMs),
     ),
-    CommandSpec::new("persist", 2, WRITE, KEY, "generic", "Removes a key's expiry.", persist),
+    CommandSpec::new("persist key", 2, WRITE, KEY, "generic", "Removes a key's expiry.", persist),
 ];
 
 fn time_to_live(mut reader: ArgumentReader, shape: Shape) -> Result<Request, RequestError> {

@@ -13,10 +13,18 @@ const ALL: KeyPositions = KeyPositions::ALL;
 const NONE: KeyPositions = KeyPositions::NONE;
 
 pub(super) static COMMANDS: &[CommandSpec] = &[
-    CommandSpec::new("del", -2, Flags::WRITE, ALL, "generic", "Deletes keys.", del),
-    CommandSpec::new("unlink", -2, Flags::WRITE.and(Flags::FAST), ALL, "generic", "Deletes keys; as DEL.", del),
+    CommandSpec::new("del key [key ...]", -2, Flags::WRITE, ALL, "generic", "Deletes keys.", del),
     CommandSpec::new(
-        "delex",
+        "unlink key [key ...]",
+        -2,
+        Flags::WRITE.and(Flags::FAST),
+        ALL,
+        "generic",
+        "Deletes keys; as DEL.",
+        del,
+    ),
+    CommandSpec::new(
+        "delex key [IFEQ current]",
         -2,
         Flags::WRITE.and(Flags::FAST),
         KeyPositions::FIRST,
@@ -24,12 +32,36 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         "Deletes a key, optionally only if it has the IFEQ value.",
         delete_if,
     ),
-    CommandSpec::new("exists", -2, FAST_READ, ALL, "generic", "Counts how many of the keys exist.", exists),
-    CommandSpec::new("touch", -2, FAST_READ, ALL, "generic", "Counts existing keys; same as EXISTS.", exists),
-    CommandSpec::new("scan", -2, READ, NONE, "generic", "Iterates over the keys incrementally.", scan),
-    CommandSpec::new("keys", 2, READ, NONE, "generic", "Returns the keys that match a pattern.", keys),
     CommandSpec::new(
-        "type",
+        "exists key [key ...]",
+        -2,
+        FAST_READ,
+        ALL,
+        "generic",
+        "Counts how many of the keys exist.",
+        exists,
+    ),
+    CommandSpec::new(
+        "touch key [key ...]",
+        -2,
+        FAST_READ,
+        ALL,
+        "generic",
+        "Counts existing keys; same as EXISTS.",
+        exists,
+    ),
+    CommandSpec::new(
+        "scan cursor [MATCH pattern] [COUNT count] [TYPE type]",
+        -2,
+        READ,
+        NONE,
+        "generic",
+        "Iterates over the keys incrementally.",
+        scan,
+    ),
+    CommandSpec::new("keys pattern", 2, READ, NONE, "generic", "Returns the keys that match a pattern.", keys),
+    CommandSpec::new(
+        "type key",
         2,
         FAST_READ,
         KeyPositions::FIRST,
@@ -38,8 +70,16 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         key_type,
     ),
     CommandSpec::new("dbsize", 1, FAST_READ, NONE, "server", "Returns the number of keys.", dbsize),
-    CommandSpec::new("flushall", -1, Flags::WRITE, NONE, "server", "Deletes all keys.", flush),
-    CommandSpec::new("flushdb", -1, Flags::WRITE, NONE, "server", "Deletes all keys; same as FLUSHALL.", flush),
+    CommandSpec::new("flushall [ASYNC|SYNC]", -1, Flags::WRITE, NONE, "server", "Deletes all keys.", flush),
+    CommandSpec::new(
+        "flushdb [ASYNC|SYNC]",
+        -1,
+        Flags::WRITE,
+        NONE,
+        "server",
+        "Deletes all keys; same as FLUSHALL.",
+        flush,
+    ),
 ];
 
 fn del(reader: ArgumentReader) -> Result<Request, RequestError> {

@@ -12,8 +12,8 @@ const GROUP: &str = "server";
 pub(super) static COMMANDS: &[CommandSpec] =
     &[CommandSpec::new("replica", -2, ADMIN, NONE, GROUP, "The members of the cluster.", catalog::help_request)
         .with_subcommands(&[
-            CommandSpec::new("replica|add", 4, ADMIN, NONE, GROUP, "Adds a replica.", add),
-            CommandSpec::new("replica|remove", 3, ADMIN, NONE, GROUP, "Removes a replica.", remove),
+            CommandSpec::new("replica|add number host:port", 4, ADMIN, NONE, GROUP, "Adds a replica.", add),
+            CommandSpec::new("replica|remove number", 3, ADMIN, NONE, GROUP, "Removes a replica.", remove),
             CommandSpec::new(
                 "replica|help",
                 2,

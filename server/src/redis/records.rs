@@ -14,7 +14,7 @@ const WRITE: Flags = Flags::WRITE.and(Flags::DENY_OOM);
 
 pub(super) static COMMANDS: &[CommandSpec] = &[
     CommandSpec::new(
-        "create",
+        "create key value [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds]",
         -3,
         WRITE,
         KeyPositions::FIRST,
@@ -23,7 +23,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         create,
     ),
     CommandSpec::new(
-        "read",
+        "read key [key ...]",
         -2,
         Flags::READ_ONLY.and(Flags::FAST),
         KeyPositions::ALL,
@@ -32,7 +32,8 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         read,
     ),
     CommandSpec::new(
-        "update",
+        "update key value [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds] \
+         [IFVALUE current|IFREVISION revision]",
         -3,
         WRITE,
         KeyPositions::FIRST,
@@ -41,7 +42,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         update,
     ),
     CommandSpec::new(
-        "delete",
+        "delete key [key ...] [IFVALUE current|IFREVISION revision]",
         -2,
         Flags::WRITE,
         KeyPositions::ALL,
@@ -50,7 +51,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         delete_records,
     ),
     CommandSpec::new(
-        "statement",
+        "statement [ROWS] text",
         -2,
         // Whether a full disk refuses it depends on the statement.
         Flags::WRITE,

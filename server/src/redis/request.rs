@@ -1,6 +1,6 @@
 //! Parsed client requests.
 
-use super::{AclRequest, CommandSpec, RequestError, Shape};
+use super::{AclRequest, ClientFilter, CommandSpec, RequestError, Shape};
 use crate::resp::{Frame, ProtocolVersion};
 use bytes::Bytes;
 use skink_engine::command::Command;
@@ -61,6 +61,14 @@ pub enum ConnectionRequest {
     ClientGetName,
     /// `CLIENT ID`.
     ClientId,
+    /// `CLIENT INFO`.
+    ClientInfo,
+    /// `CLIENT LIST`.
+    ClientList(Box<ClientFilter>),
+    /// `CLIENT KILL` with filters: answer with the number of connections closed.
+    ClientKill(Box<ClientFilter>),
+    /// `CLIENT KILL` with only an address: answer with OK, or an error if there is no such client.
+    ClientKillAddress(Bytes),
     /// `CLIENT STALE-READS`: whether this connection's reads may be served from the possibly stale local state.
     ClientStaleReads(bool),
     /// `COMMAND`: [`catalog::reply`](super::catalog::reply) answers it.
@@ -69,6 +77,10 @@ pub enum ConnectionRequest {
     Help(&'static CommandSpec),
     /// `CONFIG GET` of settings that match one of these globs: a map.
     ConfigGet(Vec<Bytes>),
+    /// `CONFIG SET` with these names and values.
+    ConfigSet(Vec<(Bytes, Bytes)>),
+    /// `CONFIG RESETSTAT`.
+    ConfigResetStat,
     /// `INFO` with these sections; an empty list means the default ones.
     Info(Vec<Bytes>),
     /// `MULTI`.
@@ -135,9 +147,8 @@ impl ConnectionRequest {
             ConnectionRequest::Ping(None) => Frame::simple("PONG"),
             ConnectionRequest::Ping(Some(text)) | ConnectionRequest::Echo(text) => Frame::bulk(text.clone()),
             ConnectionRequest::Select(0) | ConnectionRequest::Accepted => Frame::OK,
-            ConnectionRequest::ClientSetInfo { .. } | ConnectionRequest::SlowLogReset => Frame::OK,
-            ConnectionRequest::SlowLogGet(_) | ConnectionRequest::LatencyLatest => Frame::Array(Vec::new()),
-            ConnectionRequest::SlowLogLen | ConnectionRequest::LatencyReset => Frame::Integer(0),
+            ConnectionRequest::LatencyLatest => Frame::Array(Vec::new()),
+            ConnectionRequest::LatencyReset => Frame::Integer(0),
             _ => return None,
         })
     }
@@ -204,9 +215,27 @@ pub enum CommandQuery {
     /// `COMMAND COUNT`.
     Count,
     /// `COMMAND LIST`.
-    List,
+    List(Option<CommandFilter>),
+    /// `COMMAND GETKEYS` or `COMMAND GETKEYSANDFLAGS`.
+    Keys {
+        /// The command to examine, including its name.
+        arguments: Vec<Bytes>,
+        /// Whether each key comes with its access flags.
+        with_flags: bool,
+    },
     /// `COMMAND INFO` for these names, or for all commands if the list is empty.
     Info(Vec<Bytes>),
     /// `COMMAND DOCS` for these names, or for all commands if the list is empty.
     Docs(Vec<Bytes>),
+}
+
+/// The filter of `COMMAND LIST FILTERBY`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum CommandFilter {
+    /// The commands of a module, of which there are none.
+    Module,
+    /// The commands of an ACL category, named without `@`.
+    Category(Bytes),
+    /// The commands whose name matches a glob.
+    Pattern(Bytes),
 }

@@ -61,7 +61,7 @@ pub enum Shape {
 
 impl Shape {
     /// Returns the number of engine commands that this shape covers in a transaction.
-    pub(super) fn width(&self) -> usize {
+    pub(crate) fn width(&self) -> usize {
         match self {
             Shape::Pick { of, .. } => *of,
             Shape::Answer(_) => 0,

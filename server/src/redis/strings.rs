@@ -11,15 +11,15 @@ const FAST_WRITE: Flags = WRITE.and(Flags::FAST);
 const KEY: KeyPositions = KeyPositions::FIRST;
 
 pub(super) static COMMANDS: &[CommandSpec] = &[
-    CommandSpec::new("incr", 2, FAST_WRITE, KEY, "string", "Adds one to a number.", |reader| increment(reader, 1)),
-    CommandSpec::new("decr", 2, FAST_WRITE, KEY, "string", "Subtracts one from a number.", |reader| {
+    CommandSpec::new("incr key", 2, FAST_WRITE, KEY, "string", "Adds one to a number.", |reader| increment(reader, 1)),
+    CommandSpec::new("decr key", 2, FAST_WRITE, KEY, "string", "Subtracts one from a number.", |reader| {
         increment(reader, -1)
     }),
-    CommandSpec::new("incrby", 3, FAST_WRITE, KEY, "string", "Adds to a number.", incrby),
-    CommandSpec::new("decrby", 3, FAST_WRITE, KEY, "string", "Subtracts from a number.", decrby),
-    CommandSpec::new("append", 3, FAST_WRITE, KEY, "string", "Appends to a value.", append),
+    CommandSpec::new("incrby key increment", 3, FAST_WRITE, KEY, "string", "Adds to a number.", incrby),
+    CommandSpec::new("decrby key decrement", 3, FAST_WRITE, KEY, "string", "Subtracts from a number.", decrby),
+    CommandSpec::new("append key value", 3, FAST_WRITE, KEY, "string", "Appends to a value.", append),
     CommandSpec::new(
-        "strlen",
+        "strlen key",
         2,
         READ.and(Flags::FAST),
         KEY,
@@ -27,9 +27,17 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         "Returns the length of a value in bytes.",
         strlen,
     ),
-    CommandSpec::new("getrange", 4, READ, KEY, "string", "Returns part of a value.", getrange),
-    CommandSpec::new("substr", 4, READ, KEY, "string", "Returns part of a value; same as GETRANGE.", getrange),
-    CommandSpec::new("setrange", 4, WRITE, KEY, "string", "Overwrites part of a value.", setrange),
+    CommandSpec::new("getrange key start end", 4, READ, KEY, "string", "Returns part of a value.", getrange),
+    CommandSpec::new(
+        "substr key start end",
+        4,
+        READ,
+        KEY,
+        "string",
+        "Returns part of a value; same as GETRANGE.",
+        getrange,
+    ),
+    CommandSpec::new("setrange key offset value", 4, WRITE, KEY, "string", "Overwrites part of a value.", setrange),
 ];
 
 fn increment(mut reader: ArgumentReader, by: i64) -> Result<Request, RequestError> {

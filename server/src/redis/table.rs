@@ -9,11 +9,14 @@ use super::{
     transactions, values,
 };
 use crate::resp::Arguments;
+use std::sync::LazyLock;
 
 /// A command's metadata and parser.
 pub struct CommandSpec {
     /// The lower-case name. A subcommand's includes its parent's (`client|setname`).
     pub name: &'static str,
+    /// The arguments after the name, in the notation of [`syntax`](super::syntax): `key [key ...]`.
+    pub syntax: &'static str,
     /// The number of arguments, including the names; `-n` means at least `n`.
     pub arity: i32,
     /// The command's flags.
@@ -27,6 +30,8 @@ pub struct CommandSpec {
     /// Its subcommands.
     pub subcommands: &'static [CommandSpec],
     pub(super) parser: Parser,
+    /// A hash of the name.
+    fingerprint: u64,
 }
 
 /// Parses the arguments after the command and subcommand names.
@@ -108,9 +113,9 @@ impl Flags {
 }
 
 impl CommandSpec {
-    /// Creates a command without subcommands.
+    /// Creates a command without subcommands. `usage` is the name, then a space and the syntax if it has arguments.
     pub(super) const fn new(
-        name: &'static str,
+        usage: &'static str,
         arity: i32,
         flags: Flags,
         keys: KeyPositions,
@@ -118,7 +123,30 @@ impl CommandSpec {
         summary: &'static str,
         parser: Parser,
     ) -> CommandSpec {
-        CommandSpec { name, arity, flags, keys, group, summary, subcommands: &[], parser }
+        // The hash is FNV-1a.
+        let (mut len, mut fingerprint) = (0, 0xcbf2_9ce4_8422_2325_u64);
+        while len < usage.len() && usage.as_bytes()[len] != b' ' {
+            fingerprint = (fingerprint ^ usage.as_bytes()[len] as u64).wrapping_mul(0x100_0000_01b3);
+            len += 1;
+        }
+        let (name, syntax) = usage.split_at(len);
+        let syntax = syntax.trim_ascii_start();
+        CommandSpec { name, syntax, arity, flags, keys, group, summary, subcommands: &[], parser, fingerprint }
+    }
+
+    /// Returns the name as it is typed, followed by the syntax: `CLIENT SETNAME name`.
+    pub fn usage(&self) -> String {
+        format!("{} {}", self.name.replace('|', " ").to_ascii_uppercase(), self.syntax).trim_end().to_string()
+    }
+
+    /// Returns a number that is unique to this command and less than the length of [`with_subcommands`].
+    pub fn index(&self) -> usize {
+        static FINGERPRINTS: LazyLock<Vec<u64>> = LazyLock::new(|| {
+            let mut all: Vec<u64> = with_subcommands().map(|spec| spec.fingerprint).collect();
+            all.sort_unstable();
+            all
+        });
+        FINGERPRINTS.partition_point(|other| *other < self.fingerprint)
     }
 
     /// Adds subcommands to the command.

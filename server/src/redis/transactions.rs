@@ -19,7 +19,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         Ok(Request::Connection(ConnectionRequest::Discard))
     }),
     CommandSpec::new(
-        "watch",
+        "watch key [key ...]",
         -2,
         FLAGS,
         KeyPositions::ALL,

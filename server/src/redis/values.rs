@@ -11,9 +11,10 @@ const WRITE: Flags = Flags::WRITE.and(Flags::DENY_OOM);
 const FAST_WRITE: Flags = WRITE.and(Flags::FAST);
 
 pub(super) static COMMANDS: &[CommandSpec] = &[
-    CommandSpec::new("get", 2, READ, KeyPositions::FIRST, "string", "Returns the value of a key.", get),
+    CommandSpec::new("get key", 2, READ, KeyPositions::FIRST, "string", "Returns the value of a key.", get),
     CommandSpec::new(
-        "set",
+        "set key value [NX|XX|IFEQ current] [GET] \
+         [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|KEEPTTL]",
         -3,
         WRITE,
         KeyPositions::FIRST,
@@ -22,7 +23,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         set,
     ),
     CommandSpec::new(
-        "setnx",
+        "setnx key value",
         3,
         FAST_WRITE,
         KeyPositions::FIRST,
@@ -31,7 +32,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         setnx,
     ),
     CommandSpec::new(
-        "setex",
+        "setex key seconds value",
         4,
         WRITE,
         KeyPositions::FIRST,
@@ -40,7 +41,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         |reader| set_with_expiry(reader, TimeForm::InSeconds),
     ),
     CommandSpec::new(
-        "psetex",
+        "psetex key milliseconds value",
         4,
         WRITE,
         KeyPositions::FIRST,
@@ -49,7 +50,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         |reader| set_with_expiry(reader, TimeForm::InMs),
     ),
     CommandSpec::new(
-        "getset",
+        "getset key value",
         3,
         FAST_WRITE,
         KeyPositions::FIRST,
@@ -58,7 +59,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         getset,
     ),
     CommandSpec::new(
-        "getdel",
+        "getdel key",
         2,
         Flags::WRITE.and(Flags::FAST),
         KeyPositions::FIRST,
@@ -67,7 +68,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         getdel,
     ),
     CommandSpec::new(
-        "getex",
+        "getex key [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|PERSIST]",
         -2,
         Flags::WRITE.and(Flags::FAST),
         KeyPositions::FIRST,
@@ -75,12 +76,18 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         "Returns the value of a key and changes the key's expiry.",
         getex,
     ),
-    CommandSpec::new("mget", -2, READ, KeyPositions::ALL, "string", "Returns the values of keys.", mget),
-    CommandSpec::new("mset", -3, WRITE, KeyPositions::PAIRS, "string", "Sets the values of keys.", |reader| {
-        put_many(reader, false, Shape::Status)
-    }),
+    CommandSpec::new("mget key [key ...]", -2, READ, KeyPositions::ALL, "string", "Returns the values of keys.", mget),
     CommandSpec::new(
-        "msetnx",
+        "mset key value [key value ...]",
+        -3,
+        WRITE,
+        KeyPositions::PAIRS,
+        "string",
+        "Sets the values of keys.",
+        |reader| put_many(reader, false, Shape::Status),
+    ),
+    CommandSpec::new(
+        "msetnx key value [key value ...]",
         -3,
         WRITE,
         KeyPositions::PAIRS,

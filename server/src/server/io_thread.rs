@@ -1,5 +1,6 @@
 //! IO threads: each runs its connections and its proxy on an event loop of its own.
 
+use crate::activity::clients::Client;
 use crate::connection::{Connection, ThreadContext};
 use crate::context::ServerContext;
 use crate::net::admission::Slot;
@@ -10,7 +11,6 @@ use std::io::ErrorKind;
 use std::net::TcpStream;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
@@ -34,20 +34,24 @@ pub fn run(proxy: u32, server: Arc<ServerContext>, mut sockets: mpsc::UnboundedR
         // One thread does this for the whole server.
         if proxy == 1 {
             tokio::task::spawn_local(alarms::watch(Arc::clone(&server)));
+            tokio::task::spawn_local(Arc::clone(&server.clients).close_idle());
         }
         let proxies = server.config.effective_io_threads();
-        let (proxy, outcomes) = Proxy::new(proxy, proxies, Arc::clone(&server.replica), Arc::clone(&server.commands));
+        let counters = server.counters.of_thread(proxy as usize - 1);
+        let (proxy, outcomes) = Proxy::new(proxy, proxies, Arc::clone(&server.replica), Arc::clone(&counters));
         tokio::task::spawn_local(Rc::clone(&proxy).run(outcomes));
-        let context = Rc::new(ThreadContext::new(server, proxy));
+        let context = Rc::new(ThreadContext::new(server, proxy, counters));
         while let Some((socket, slot)) = sockets.recv().await {
-            let id = context.server.connections_total.fetch_add(1, Ordering::Relaxed) + 1;
+            context.counters.connections.add(1);
+            let listed = context.server.clients.register(&socket);
             let context = Rc::clone(&context);
             tokio::task::spawn_local(async move {
                 let slot = Rc::new(slot);
                 tokio::select! {
                     biased;
                     () = slot.evicted() => {}
-                    () = serve(context, socket, Rc::clone(&slot), id) => {}
+                    () = listed.client().killed() => {}
+                    () = serve(context, socket, Rc::clone(&slot), Arc::clone(listed.client())) => {}
                 }
             });
         }
@@ -59,15 +63,13 @@ pub fn run(proxy: u32, server: Arc<ServerContext>, mut sockets: mpsc::UnboundedR
 }
 
 /// Serves one client, from the TLS handshake to the end of its connection.
-async fn serve(context: Rc<ThreadContext>, socket: TcpStream, slot: Rc<Slot>, id: u64) {
-    let client = socket.peer_addr();
+async fn serve(context: Rc<ThreadContext>, socket: TcpStream, slot: Rc<Slot>, client: Arc<Client>) {
     match Socket::open(socket, context.server.tls.as_ref(), context.server.access.requires_login()).await {
-        Ok(socket) => Connection::new(context, socket, slot, id).run().await,
+        Ok(socket) => Connection::new(context, socket, slot, client).run().await,
         // A port probe, such as a TCP health check.
         Err(error) if error.kind() == ErrorKind::UnexpectedEof => {}
         Err(error) if context.server.warning_limiter.may_log() => {
-            let client = client.map_or_else(|_| "a client".to_string(), |client| client.to_string());
-            tracing::info!("{client} cannot be served: {error}");
+            tracing::info!("{} cannot be served: {error}", client.address());
         }
         Err(_) => {}
     }

@@ -54,8 +54,7 @@ fn reserved_descriptors(config: &ServerConfig, segments: usize) -> u64 {
     BASE_DESCRIPTORS + cluster + io_threads + (segments + http::MAX_CONNECTIONS + admission::MAX_CLOSING) as u64
 }
 
-/// Raises the open file limit as far as allowed, and returns how many client connections fit, up to the configured
-/// number.
+/// Raises the open file limit as far as allowed, and returns how many client connections fit.
 ///
 /// # Errors
 /// The limit is too low for the server's own files.
@@ -70,7 +69,7 @@ pub(crate) fn room_for_connections(config: &ServerConfig, segments: usize) -> Re
             config.max_connections
         )));
     }
-    Ok(config.max_connections.min(usize::try_from(limit - reserved).unwrap_or(usize::MAX)))
+    Ok(usize::try_from(limit - reserved).unwrap_or(usize::MAX))
 }
 
 /// Checks the memory limits for a server.

@@ -47,7 +47,7 @@ pub fn text(topic: Option<&str>) -> Result<String, String> {
 }
 
 fn describe(command: &CommandSpec) -> String {
-    format!("  {} (Redis command): {}\n", command.name.replace('|', " ").to_uppercase(), command.summary)
+    format!("  {} (Redis command): {}\n", command.usage(), command.summary)
 }
 
 #[cfg(test)]

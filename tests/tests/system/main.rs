@@ -11,6 +11,7 @@ mod export;
 mod faults;
 mod history;
 mod hostile;
+mod introspection;
 mod pace;
 mod packaging;
 mod redis_tools;

@@ -203,7 +203,7 @@ fn parses_connection_and_server_commands() {
         ("client stale-reads OFF", C::ClientStaleReads(false)),
         ("COMMAND", C::Command(CommandQuery::All)),
         ("COMMAND COUNT", C::Command(CommandQuery::Count)),
-        ("COMMAND LIST", C::Command(CommandQuery::List)),
+        ("COMMAND LIST", C::Command(CommandQuery::List(None))),
         ("COMMAND INFO k l", C::Command(CommandQuery::Info(keys()))),
         ("COMMAND DOCS", C::Command(CommandQuery::Docs(vec![]))),
         ("CONFIG GET k l", C::ConfigGet(keys())),

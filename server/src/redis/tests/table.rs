@@ -1,7 +1,7 @@
 //! Tests of the command table and of the `COMMAND` and `HELP` replies built from it.
 
-use super::super::table::{all, lookup};
-use super::super::{CommandQuery, Flags, catalog};
+use super::super::table::{all, lookup, with_subcommands};
+use super::super::{CommandQuery, Flags, catalog, key_specs, syntax};
 use crate::resp::Frame;
 
 #[test]
@@ -46,7 +46,7 @@ fn command_describes_commands() {
         Frame::Integer(1),
         statuses(&["@read", "@string", "@fast"]),
         Frame::Array(vec![]),
-        Frame::Array(vec![]),
+        key_specs::describe(lookup(b"get").unwrap()),
         Frame::Array(vec![]),
     ]);
     let names = vec!["GET".into(), "nope".into(), "client|nope".into()];
@@ -55,9 +55,10 @@ fn command_describes_commands() {
         (Frame::bulk("summary"), Frame::bulk("Returns the value of a key.")),
         (Frame::bulk("since"), Frame::bulk("0.1.0")),
         (Frame::bulk("group"), Frame::bulk("string")),
+        (Frame::bulk("arguments"), syntax::describe(&syntax::parse("key"))),
     ]);
     assert_eq!(catalog::reply(&CommandQuery::Docs(names)), Frame::Map(vec![(Frame::bulk("get"), docs)]));
-    for query in [CommandQuery::All, CommandQuery::List, CommandQuery::Info(vec![])] {
+    for query in [CommandQuery::All, CommandQuery::Info(vec![])] {
         assert!(matches!(catalog::reply(&query), Frame::Array(commands) if commands.len() as i64 == count));
     }
     let client_id = catalog::reply(&CommandQuery::Info(vec!["CLIENT|ID".into()]));
@@ -69,10 +70,21 @@ fn help_lists_subcommands() {
     let Frame::Array(lines) = catalog::help(lookup(b"config").unwrap()) else { panic!("help is an array") };
     let expected = [
         "CONFIG <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
-        "GET",
+        "GET pattern [pattern ...]",
         "    Returns settings.",
+        "SET name value [name value ...]",
+        "    Changes settings of this replica until it restarts.",
+        "RESETSTAT",
+        "    Resets the request statistics in INFO.",
         "HELP",
         "    Lists the subcommands.",
     ];
     assert_eq!(lines, expected.map(Frame::simple));
+}
+
+#[test]
+fn indexes_are_unique_and_dense() {
+    let mut indexes: Vec<usize> = with_subcommands().map(|spec| spec.index()).collect();
+    indexes.sort_unstable();
+    assert!(indexes.iter().copied().eq(0..indexes.len()));
 }

@@ -200,3 +200,25 @@ fn replicas_with_different_users_raise_an_alarm() {
     secret(folder.path(), "3", &format!("# Reordered.\n{ADMIN}user default on nopass allkeys +@all\n"));
     wait_until("the alarms to clear", || !alarms().contains("users_differ"), alarms);
 }
+
+#[test]
+fn clients_are_listed_and_killed_by_user() {
+    let _watchdog = Watchdog::minutes(5, "clients_are_listed_and_killed_by_user");
+    let folder = tempfile::tempdir().unwrap();
+    let server = start(folder.path(), &format!("{ADMIN}user app on >app ~app:* +@all -@admin\n"));
+    let [mut admin, mut app] = ["admin", "app"].map(|user| login(server.wire(), user));
+    check(&mut admin, &[("CONFIG SET slowlog-log-slower-than 0", OK), ("ACL SETUSER ann >hidden", "-ERR")]);
+    check(&mut app, &[("CLIENT INFO", " user=app "), ("CLIENT KILL USER admin", "-NOPERM"), ("GET hidden", "-NOPERM")]);
+    let slow_log = admin.say("SLOWLOG GET");
+    assert!(slow_log.contains("SETUSER") && !slow_log.contains("hidden"), "{slow_log}");
+    check(
+        &mut admin,
+        &[
+            ("INFO commandstats", "cmdstat_get:calls=0,usec=0,usec_per_call=0.00,rejected_calls=1,"),
+            ("CLIENT LIST", " user=app "),
+            ("CLIENT KILL USER nobody", "-ERR No such user"),
+            ("CLIENT KILL USER app", ":1"),
+        ],
+    );
+    assert_eq!(app.rest(), b"");
+}

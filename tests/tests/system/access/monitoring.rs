@@ -61,6 +61,9 @@ fn serves_metrics_and_health() {
     assert_eq!(["skink_ready", "skink_keys", "skink_commands_total"].map(value), [1.0, 10.0, 10.0]);
     assert_eq!(["skink_command_seconds_count", "skink_command_seconds_bucket{le=\"+Inf\"}"].map(value), [10.0, 10.0]);
     assert!(value("skink_command_seconds_sum") > 0.0 && value("skink_disk_free_bytes") > 0.0);
+    assert_eq!(["skink_write_seconds_count", "skink_read_seconds_count"].map(value), [10.0, 0.0]);
+    assert!(value("skink_wal_sync_seconds_count") >= 10.0 && value("skink_wal_sync_seconds_sum") > 0.0);
+    assert!(value("process_open_fds") > 3.0 && value("process_cpu_seconds_total") >= 0.0);
     assert_eq!(get(&address, "GET", "/ready"), ("HTTP/1.1 200 OK".to_string(), "ready\n".to_string()));
     assert_eq!(get(&address, "HEAD", "/live"), ("HTTP/1.1 200 OK".to_string(), String::new()));
     assert_eq!(get(&address, "GET", "/").0, "HTTP/1.1 404 Not Found");

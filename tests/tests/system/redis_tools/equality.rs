@@ -5,6 +5,7 @@
 //! | commands | difference | handling in this test |
 //! | --- | --- | --- |
 //! | `COMMAND` `CONFIG GET` `INFO` `ROLE` `TIME` `LASTSAVE` `CLIENT ID`, `HELP` subcommands | they describe the server | sent only with invalid arguments |
+//! | `SLOWLOG` | which commands are slow | limited to 0 entries |
 //! | `HELLO` | server version and connection ID | masked |
 //! | `TTL` `PTTL` `EXPIRETIME` `PEXPIRETIME` | the second server is queried later | compared within 5 s |
 //! | `SCAN` `KEYS` | order and cursors | compared with sorted lines; not sent in `MULTI` |
@@ -13,7 +14,7 @@
 //! | `GETEX` | an invalid time is an error even if the key is missing | [`is_deliberate`] |
 //! | `EXPIRE` and variants | `XX` with `LT` is refused | not sent |
 //! | `WATCH` | a key that was created and deleted again counts as unchanged | keys are created first |
-//! | `HELLO` `CLIENT` `CONFIG` `COMMAND` `WAIT` `BGSAVE` in `MULTI` | cannot be queued | not sent in `MULTI` |
+//! | `HELLO` `CLIENT` `CONFIG` `COMMAND` `SLOWLOG` `WAIT` `BGSAVE` in `MULTI` | cannot be queued | not sent in `MULTI` |
 //! | `SELECT` | an error persists until `SELECT 0` | no other databases; a failure is followed by `SELECT 0`, and never sent in `MULTI` |
 //! | `READONLY` `READWRITE` `CLUSTER` | accepted or refused regardless of arguments | not sent |
 //! | errors that echo an argument | unprintable bytes are replaced | sent with text arguments |
@@ -76,7 +77,7 @@ impl Pair {
 
     fn may_send(&self, name: &str) -> bool {
         let outside_of_transactions =
-            ["hello", "client", "config", "command", "wait", "bgsave", "dbsize", "scan", "keys"];
+            ["hello", "client", "config", "command", "slowlog", "wait", "bgsave", "dbsize", "scan", "keys"];
         self.queued.is_none() || !outside_of_transactions.contains(&name)
     }
 }
@@ -142,6 +143,7 @@ fn is_near(redis: &str, skink: &str) -> bool {
 
 fn compare(version: &str, redis: &RedisServer, skink: &Server, random: &mut StdRng) {
     let mut pairs = [Pair::new(redis, skink), Pair::new(redis, skink)];
+    pairs[0].say("CONFIG SET slowlog-max-len 0");
     let mut history = VecDeque::new();
     for number in 0..COMMANDS {
         if number % 500 == 0 {

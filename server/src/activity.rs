@@ -1,0 +1,7 @@
+//! What clients do: the open connections, request counters and the slow log.
+//!
+//! IO threads record here on the request path, so a fast request touches nothing that another thread writes.
+
+pub(crate) mod clients;
+pub(crate) mod counters;
+pub(crate) mod slow_log;

@@ -1,0 +1,253 @@
+//! The registry of open client connections, through which any thread can list and close them.
+
+use crate::redis::{ClientAttribute, ClientFilter, CommandSpec};
+use crate::resp::ProtocolVersion;
+use bytes::Bytes;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::net::{SocketAddr, TcpStream};
+use std::os::fd::{AsRawFd, RawFd};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+use tokio::sync::Notify;
+
+/// Bytes of a client's name or library that are shown. This bounds the reply to `CLIENT LIST`.
+const MAX_LABEL_LEN: usize = 256;
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The state of a connection, as it last published it.
+#[derive(Clone, Copy)]
+pub(crate) struct Usage {
+    /// The latest command, unless it was unknown.
+    pub(crate) command: Option<&'static CommandSpec>,
+    /// When a request last started or was answered.
+    pub(crate) active_at: Instant,
+    /// Whether a request is unanswered.
+    pub(crate) is_waiting: bool,
+    /// The number of commands in the open transaction.
+    pub(crate) queued: Option<usize>,
+    pub(crate) queued_bytes: usize,
+    pub(crate) input_bytes: usize,
+    pub(crate) output_bytes: usize,
+    pub(crate) protocol: ProtocolVersion,
+    pub(crate) stale_reads: bool,
+}
+
+#[derive(Clone)]
+struct Details {
+    /// `None` until the client has authenticated.
+    user: Option<Arc<str>>,
+    name: Bytes,
+    library_name: Bytes,
+    library_version: Bytes,
+    usage: Usage,
+}
+
+impl Details {
+    /// Returns the user. As in Redis, a connection that has not authenticated belongs to `default`.
+    fn user(&self) -> &str {
+        self.user.as_deref().unwrap_or("default")
+    }
+}
+
+/// An open connection.
+pub(crate) struct Client {
+    id: u64,
+    /// As text, which is empty if the client had already disconnected.
+    address: String,
+    local_address: String,
+    descriptor: RawFd,
+    connected_at: Instant,
+    /// Contended only while the connection is being listed.
+    details: Mutex<Details>,
+    is_killed: AtomicBool,
+    kill_signal: Notify,
+}
+
+fn label(text: &[u8]) -> Bytes {
+    Bytes::copy_from_slice(&text[..text.len().min(MAX_LABEL_LEN)])
+}
+
+impl Client {
+    pub(crate) fn id(&self) -> u64 {
+        self.id
+    }
+
+    /// Returns the client's `IP:PORT`.
+    pub(crate) fn address(&self) -> &str {
+        &self.address
+    }
+
+    /// Returns the start of the client's name.
+    pub(crate) fn name(&self) -> Bytes {
+        self.details.lock().name.clone()
+    }
+
+    pub(crate) fn set_name(&self, name: &[u8]) {
+        self.details.lock().name = label(name);
+    }
+
+    pub(crate) fn set_library(&self, attribute: ClientAttribute, value: &[u8]) {
+        let mut details = self.details.lock();
+        match attribute {
+            ClientAttribute::LibraryName => details.library_name = label(value),
+            ClientAttribute::LibraryVersion => details.library_version = label(value),
+        }
+    }
+
+    pub(crate) fn set_usage(&self, usage: Usage, user: Option<&Arc<str>>) {
+        let mut details = self.details.lock();
+        details.usage = usage;
+        // All of a user's connections share the reference count, so leave it alone if possible.
+        if details.user.as_ref().map(Arc::as_ptr) != user.map(Arc::as_ptr) {
+            details.user = user.cloned();
+        }
+    }
+
+    /// Closes the connection: it starts no more requests, and its unsent replies are dropped. Commands that it has
+    /// already submitted may still execute.
+    pub(crate) fn kill(&self) {
+        self.is_killed.store(true, Ordering::Relaxed);
+        self.kill_signal.notify_one();
+    }
+
+    pub(crate) fn is_killed(&self) -> bool {
+        self.is_killed.load(Ordering::Relaxed)
+    }
+
+    /// Completes after [`Client::kill`]. Only the connection's task may wait for this.
+    pub(crate) async fn killed(&self) {
+        self.kill_signal.notified().await;
+    }
+
+    /// Returns the line of `CLIENT LIST`. Client libraries need the fields that are always 0 here.
+    pub(crate) fn describe(&self) -> String {
+        let Client { id, address, local_address, descriptor, .. } = self;
+        let details = self.details.lock().clone();
+        let (user, usage) = (details.user(), details.usage);
+        let Usage { queued_bytes, input_bytes, output_bytes, .. } = usage;
+        let [name, library_name, library_version] =
+            [&details.name, &details.library_name, &details.library_version].map(|text| String::from_utf8_lossy(text));
+        let flags = [(usage.queued.is_some(), 'x'), (usage.stale_reads, 'r')];
+        let flags: String = flags.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag)).collect();
+        format!(
+            "id={id} addr={address} laddr={local_address} fd={descriptor} name={name} age={age} idle={idle} \
+             flags={flags} db=0 sub=0 psub=0 ssub=0 multi={multi} qbuf={input_bytes} qbuf-free=0 argv-mem=0 \
+             multi-mem={queued_bytes} rbs=0 rbp=0 obl=0 oll=0 omem={output_bytes} tot-mem={total} events={events} \
+             cmd={command} user={user} redir=-1 resp={protocol} lib-name={library_name} lib-ver={library_version}\n",
+            age = self.connected_at.elapsed().as_secs(),
+            idle = usage.active_at.elapsed().as_secs(),
+            flags = if flags.is_empty() { "N" } else { &flags },
+            multi = usage.queued.map_or(-1, |queued| queued as i64),
+            total = input_bytes + queued_bytes + output_bytes,
+            events = if output_bytes > 0 { "rw" } else { "r" },
+            command = usage.command.map_or("NULL", |spec| spec.name),
+            protocol = usage.protocol.number(),
+        )
+    }
+
+    fn matches(&self, filter: &ClientFilter) -> bool {
+        let is = |wanted: &Option<Bytes>, own: &[u8]| wanted.as_ref().is_none_or(|wanted| wanted == own);
+        !filter.is_other_type
+            && filter.ids.as_ref().is_none_or(|ids| ids.contains(&self.id))
+            && is(&filter.address, self.address.as_bytes())
+            && is(&filter.local_address, self.local_address.as_bytes())
+            && is(&filter.user, self.details.lock().user().as_bytes())
+            && self.connected_at.elapsed() >= filter.min_age
+    }
+
+    fn is_idle_for(&self, timeout: Duration) -> bool {
+        let usage = self.details.lock().usage;
+        !usage.is_waiting && usage.output_bytes == 0 && usage.active_at.elapsed() > timeout
+    }
+}
+
+/// All open connections.
+#[derive(Default)]
+pub(crate) struct Clients {
+    open: Mutex<BTreeMap<u64, Arc<Client>>>,
+    last_id: AtomicU64,
+    /// The `timeout` setting, in seconds; 0 means none.
+    idle_timeout_seconds: AtomicU64,
+}
+
+/// Keeps a connection in the registry.
+pub(crate) struct Registration {
+    clients: Arc<Clients>,
+    client: Arc<Client>,
+}
+
+impl Registration {
+    pub(crate) fn client(&self) -> &Arc<Client> {
+        &self.client
+    }
+}
+
+impl Drop for Registration {
+    fn drop(&mut self) {
+        self.clients.open.lock().remove(&self.client.id);
+    }
+}
+
+impl Clients {
+    /// Adds an accepted connection and assigns its ID.
+    pub(crate) fn register(self: &Arc<Self>, socket: &TcpStream) -> Registration {
+        let text = |address: SocketAddr| SocketAddr::new(address.ip().to_canonical(), address.port()).to_string();
+        let now = Instant::now();
+        let usage = Usage {
+            command: None,
+            active_at: now,
+            is_waiting: false,
+            queued: None,
+            queued_bytes: 0,
+            input_bytes: 0,
+            output_bytes: 0,
+            protocol: ProtocolVersion::default(),
+            stale_reads: false,
+        };
+        let [name, library_name, library_version] = [const { Bytes::new() }; 3];
+        let client = Arc::new(Client {
+            id: self.last_id.fetch_add(1, Ordering::Relaxed) + 1,
+            address: socket.peer_addr().map(text).unwrap_or_default(),
+            local_address: socket.local_addr().map(text).unwrap_or_default(),
+            descriptor: socket.as_raw_fd(),
+            connected_at: now,
+            details: Mutex::new(Details { user: None, name, library_name, library_version, usage }),
+            is_killed: AtomicBool::new(false),
+            kill_signal: Notify::new(),
+        });
+        self.open.lock().insert(client.id, Arc::clone(&client));
+        Registration { clients: Arc::clone(self), client }
+    }
+
+    fn all(&self) -> Vec<Arc<Client>> {
+        self.open.lock().values().filter(|client| !client.is_killed()).cloned().collect()
+    }
+
+    /// Returns the connections that match the filter that `caller` sent, by ascending ID.
+    pub(crate) fn matching(&self, filter: &ClientFilter, caller: &Client) -> Vec<Arc<Client>> {
+        let mut clients = self.all();
+        clients.retain(|client| client.matches(filter) && !(filter.skips_caller && client.id == caller.id));
+        clients
+    }
+
+    pub(crate) fn idle_timeout_seconds(&self) -> u64 {
+        self.idle_timeout_seconds.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_idle_timeout_seconds(&self, seconds: u64) {
+        self.idle_timeout_seconds.store(seconds, Ordering::Relaxed);
+    }
+
+    /// Closes the connections that exceed the idle timeout, until the event loop ends.
+    pub(crate) async fn close_idle(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(IDLE_CHECK_INTERVAL).await;
+            let timeout = Duration::from_secs(self.idle_timeout_seconds());
+            if !timeout.is_zero() {
+                self.all().iter().filter(|client| client.is_idle_for(timeout)).for_each(|client| client.kill());
+            }
+        }
+    }
+}

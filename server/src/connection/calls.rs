@@ -1,0 +1,229 @@
+//! Measures a connection's requests from dispatch to reply, for the statistics and the slow log.
+//!
+//! ```text
+//! begin --> capture --> place -----------------------------> finish
+//!                       (its reply is written, or is the      (the pipeline has answered
+//!                        last entry in the pipeline's queue)   that many entries)
+//! ```
+//!
+//! Replies keep the order of requests, so calls form a queue. A request costs no allocation and at most one clock read:
+//! the end of one is the start of the next, and queued requests share a reading.
+
+use super::ThreadContext;
+use crate::activity::clients::Client;
+use crate::activity::counters::ThreadCounters;
+use crate::activity::slow_log::{self, SlowRequest};
+use crate::redis::{CommandSpec, Shape};
+use bytes::{Buf, Bytes, BytesMut};
+use skink_engine::command::{Access, Reply, TimeToLive};
+use skink_replication::metrics::rounded_micros;
+use std::collections::VecDeque;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::{Instant, SystemTime};
+
+/// A buffer of captured arguments that grew beyond this many bytes is freed when it is empty.
+const SMALL_CAPTURE: usize = 64 << 10;
+
+/// An unanswered request.
+struct Call {
+    /// `None` if the command is unknown or has the wrong number of arguments.
+    spec: Option<&'static CommandSpec>,
+    started: Instant,
+    /// The bytes that it has in [`Calls::captured`]; `None` if it was denied.
+    captured_len: Option<usize>,
+    /// How it accesses keys, if it does.
+    access: Option<Access>,
+    /// The value of [`Calls::answered`] at which its reply is written, once that is known.
+    ends_at: Option<u64>,
+}
+
+/// The unanswered requests of a connection.
+pub(super) struct Calls {
+    context: Rc<ThreadContext>,
+    client: Arc<Client>,
+    calls: VecDeque<Call>,
+    /// The arguments of `calls`, in case they turn out to be slow.
+    captured: BytesMut,
+    /// The most bytes that `captured` has held since it was allocated.
+    captured_peak: usize,
+    /// The number of entries that have left the pipeline's queue.
+    answered: u64,
+    /// The latest clock reading, and whether it is recent enough to use again.
+    clock: (Instant, bool),
+    latest_command: Option<&'static CommandSpec>,
+}
+
+impl Calls {
+    pub(super) fn new(context: Rc<ThreadContext>, client: Arc<Client>) -> Calls {
+        Calls {
+            context,
+            client,
+            calls: VecDeque::new(),
+            captured: BytesMut::new(),
+            captured_peak: 0,
+            answered: 0,
+            clock: (Instant::now(), false),
+            latest_command: None,
+        }
+    }
+
+    /// Returns the latest command, and when a request last started or was answered.
+    pub(super) fn latest(&self) -> (Option<&'static CommandSpec>, Instant) {
+        (self.latest_command, self.clock.0)
+    }
+
+    pub(super) fn is_waiting(&self) -> bool {
+        !self.calls.is_empty()
+    }
+
+    /// Returns the bytes of captured arguments.
+    pub(super) fn bytes(&self) -> usize {
+        self.captured.len()
+    }
+
+    /// Discards the clock reading. Call this when time may have passed.
+    pub(super) fn forget_time(&mut self) {
+        self.clock.1 = false;
+    }
+
+    fn now(&mut self) -> Instant {
+        if !self.clock.1 {
+            self.clock = (Instant::now(), true);
+        }
+        self.clock.0
+    }
+
+    /// Starts measuring a request.
+    pub(super) fn begin(&mut self, spec: Option<&'static CommandSpec>) {
+        self.context.counters.requests.add(1);
+        self.latest_command = spec;
+        let started = self.now();
+        self.calls.push_back(Call { spec, started, captured_len: None, access: None, ends_at: None });
+    }
+
+    /// Keeps the arguments of the newest request. Without this, it counts as denied.
+    pub(super) fn capture(&mut self, arguments: &[Bytes]) {
+        let Some(Call { spec: Some(spec), captured_len, .. }) = self.calls.back_mut() else { return };
+        let before = self.captured.len();
+        if self.context.server.slow_log.threshold_us() >= 0 {
+            slow_log::capture(spec, arguments, &mut self.captured);
+            self.captured_peak = self.captured_peak.max(self.captured.len());
+        }
+        *captured_len = Some(self.captured.len() - before);
+    }
+
+    /// Records that the client may not run the newest request after all.
+    pub(super) fn deny(&mut self) {
+        let captured_len = self.calls.back_mut().and_then(|call| call.captured_len.take());
+        self.captured.truncate(self.captured.len() - captured_len.unwrap_or(0));
+    }
+
+    /// Records that the newest request accesses keys. A script that writes at all counts as a write.
+    pub(super) fn note_access(&mut self, access: Access) {
+        if let Some(call) = self.calls.back_mut().filter(|call| call.access != Some(Access::Write)) {
+            call.access = Some(access);
+        }
+    }
+
+    /// Records that the newest request is complete once the pipeline has answered the `queued` entries that it has now.
+    pub(super) fn place(&mut self, queued: usize) {
+        if let Some(call) = self.calls.back_mut() {
+            call.ends_at.get_or_insert(self.answered + queued as u64);
+        }
+        if queued == 0 {
+            // It has executed since the last reading.
+            self.forget_time();
+        }
+    }
+
+    /// Records that an entry has left the pipeline's queue.
+    pub(super) fn advance(&mut self) {
+        self.answered += 1;
+    }
+
+    /// Records the request that `reply` has completed, if any.
+    pub(super) fn finish(&mut self, mut reply: &[u8]) {
+        let answered = self.answered;
+        while let Some(call) = self.calls.pop_front_if(|call| call.ends_at.is_some_and(|end| end <= answered)) {
+            self.record(&call, std::mem::take(&mut reply).strip_prefix(b"-"));
+        }
+    }
+
+    fn record(&mut self, call: &Call, error: Option<&[u8]>) {
+        let duration = self.now().saturating_duration_since(call.started);
+        let (counters, slow_log) = (&self.context.counters, &self.context.server.slow_log);
+        error.inspect(|text| counters.count_error(text));
+        let Some(spec) = call.spec else { return };
+        let (command, duration_us) = (&counters.commands[spec.index()], rounded_micros(duration));
+        let Some(captured_len) = call.captured_len else { return command.rejected.add(1) };
+        command.calls.add(1);
+        command.us.add(duration_us);
+        command.failed.add(u64::from(error.is_some()));
+        match call.access {
+            Some(Access::Read) => counters.reads.record(duration, 1),
+            Some(Access::Write) => counters.writes.record(duration, 1),
+            None => {}
+        }
+        if captured_len > 0 && slow_log.is_slow(duration_us) {
+            slow_log.push(SlowRequest {
+                answered_at: SystemTime::now(),
+                duration_us,
+                captured: self.captured[..captured_len].into(),
+                client: Arc::clone(&self.client),
+                client_name: self.client.name(),
+            });
+        }
+        self.captured.advance(captured_len);
+        if self.captured_peak > SMALL_CAPTURE && self.captured.is_empty() {
+            (self.captured, self.captured_peak) = (BytesMut::new(), 0);
+        }
+    }
+}
+
+/// Counts the keys that were found and not found.
+#[derive(Default, Clone, Copy)]
+pub(super) struct Lookups {
+    hits: u64,
+    misses: u64,
+}
+
+impl Lookups {
+    pub(super) fn count(&mut self, is_hit: bool) {
+        self.hits += u64::from(is_hit);
+        self.misses += u64::from(!is_hit);
+    }
+
+    /// Counts the keys whose value, expiry or type a reply holds.
+    pub(super) fn count_reply(&mut self, reply: &Reply, shape: &Shape) {
+        match (reply, shape) {
+            (Reply::Value(_), _) => self.count(true),
+            (Reply::Missing, Shape::Value | Shape::RowsOf(_)) => self.count(false),
+            (Reply::Values(values), _) => values.iter().for_each(|value| self.count(value.is_some())),
+            (Reply::TimeToLive(time), _) => self.count(!matches!(time, TimeToLive::Missing)),
+            (Reply::Transaction(replies), _) => self.count_group(replies, shape),
+            _ => {}
+        }
+    }
+
+    fn count_group(&mut self, mut replies: &[Reply], shape: &Shape) {
+        match (replies, shape) {
+            (_, Shape::Transaction(shapes)) => {
+                for shape in shapes {
+                    let Some(group) = replies.split_off(..shape.width()) else { return };
+                    self.count_group(group, shape);
+                }
+            }
+            (_, Shape::Pick { index, shape, .. }) => {
+                replies.get(*index).into_iter().for_each(|reply| self.count_reply(reply, shape));
+            }
+            ([reply], _) => self.count_reply(reply, shape),
+            _ => {}
+        }
+    }
+
+    pub(super) fn add_to(self, counters: &ThreadCounters) {
+        counters.hits.add(self.hits);
+        counters.misses.add(self.misses);
+    }
+}

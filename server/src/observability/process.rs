@@ -1,0 +1,41 @@
+//! The resources that this process uses, from `/proc`. A value that cannot be read is 0.
+
+use std::fs;
+
+/// CPU time of all threads.
+pub(super) struct CpuTime {
+    pub(super) user_seconds: f64,
+    pub(super) system_seconds: f64,
+}
+
+pub(super) fn cpu_time() -> CpuTime {
+    let stat = fs::read_to_string("/proc/self/stat").unwrap_or_default();
+    // Field 2 is the program's name in parentheses, which may contain spaces. See proc_pid_stat(5).
+    let (_, from_third) = stat.rsplit_once(") ").unwrap_or_default();
+    let seconds = |field: usize| {
+        let ticks = from_third.split(' ').nth(field - 3).and_then(|ticks| ticks.parse::<f64>().ok());
+        ticks.unwrap_or(0.0) / rustix::param::clock_ticks_per_second() as f64
+    };
+    CpuTime { user_seconds: seconds(14), system_seconds: seconds(15) }
+}
+
+/// Returns resident memory in bytes: first without, then with the reclaimable pages of mapped files.
+pub(super) fn resident_memory() -> (u64, u64) {
+    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let bytes = |name: &str| {
+        let line = status.lines().find_map(|line| line.strip_prefix(name));
+        let kib = line.and_then(|line| line.trim().split(' ').next()?.parse::<u64>().ok());
+        kib.unwrap_or(0) * 1024
+    };
+    (bytes("RssAnon:"), bytes("VmRSS:"))
+}
+
+pub(super) fn open_descriptors() -> usize {
+    // The listing includes its own descriptor.
+    fs::read_dir("/proc/self/fd").map_or(0, |entries| entries.count().saturating_sub(1))
+}
+
+/// Returns the open file limit, if there is one.
+pub(super) fn max_descriptors() -> Option<u64> {
+    rustix::process::getrlimit(rustix::process::Resource::Nofile).current
+}

@@ -1,0 +1,76 @@
+//! The arguments of `CLIENT LIST` and `CLIENT KILL`.
+
+use super::arguments::{ArgumentReader, is_keyword};
+use super::error::quote;
+use super::{ConnectionRequest, Request, RequestError};
+use crate::resp::parse_integer;
+use bytes::Bytes;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// Selects the connections that meet all of these conditions. The default selects every connection.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct ClientFilter {
+    /// The connection has one of these IDs.
+    pub ids: Option<BTreeSet<u64>>,
+    /// The client's `IP:PORT`.
+    pub address: Option<Bytes>,
+    /// The server's `IP:PORT`.
+    pub local_address: Option<Bytes>,
+    /// The connection's user.
+    pub user: Option<Bytes>,
+    /// The connection has been open at least this long.
+    pub min_age: Duration,
+    /// Whether a type other than `normal` is wanted, which no connection has.
+    pub is_other_type: bool,
+    /// Whether the connection that sent the request is left out.
+    pub skips_caller: bool,
+}
+
+pub(super) fn list(mut reader: ArgumentReader) -> Result<Request, RequestError> {
+    let mut filter = ClientFilter::default();
+    match reader.next() {
+        None => {}
+        Some(option) if is_keyword(&option, "TYPE") && reader.len() == 1 => {
+            filter.is_other_type = is_other_type(&reader.required()?)?;
+        }
+        Some(option) if is_keyword(&option, "ID") && reader.len() > 0 => {
+            // No connection has the ID 0.
+            let id = |id: Bytes| parse_integer(&id).map(|id| id.max(0) as u64).ok_or(RequestError::InvalidClientId);
+            filter.ids = Some(reader.all().into_iter().map(id).collect::<Result<_, _>>()?);
+        }
+        Some(_) => return Err(RequestError::Syntax),
+    }
+    Ok(Request::Connection(ConnectionRequest::ClientList(Box::new(filter))))
+}
+
+pub(super) fn kill(mut reader: ArgumentReader) -> Result<Request, RequestError> {
+    if reader.len() == 1 {
+        return Ok(Request::Connection(ConnectionRequest::ClientKillAddress(reader.required()?)));
+    }
+    let mut filter = ClientFilter { skips_caller: true, ..ClientFilter::default() };
+    while let Some(option) = reader.next() {
+        let value = reader.required()?;
+        match option.to_ascii_uppercase().as_slice() {
+            b"ID" => filter.ids = Some([positive(&value, "client-id")?].into()),
+            b"ADDR" => filter.address = Some(value),
+            b"LADDR" => filter.local_address = Some(value),
+            b"USER" => filter.user = Some(value),
+            b"TYPE" => filter.is_other_type = is_other_type(&value)?,
+            b"MAXAGE" => filter.min_age = Duration::from_secs(positive(&value, "maxage")?),
+            b"SKIPME" if is_keyword(&value, "YES") => filter.skips_caller = true,
+            b"SKIPME" if is_keyword(&value, "NO") => filter.skips_caller = false,
+            _ => return Err(RequestError::Syntax),
+        }
+    }
+    Ok(Request::Connection(ConnectionRequest::ClientKill(Box::new(filter))))
+}
+
+fn positive(text: &[u8], name: &'static str) -> Result<u64, RequestError> {
+    parse_integer(text).filter(|number| *number > 0).map(i64::unsigned_abs).ok_or(RequestError::NotPositive(name))
+}
+
+fn is_other_type(name: &[u8]) -> Result<bool, RequestError> {
+    let position = ["normal", "master", "replica", "slave", "pubsub"].iter().position(|known| is_keyword(name, known));
+    position.map(|position| position > 0).ok_or_else(|| RequestError::UnknownClientType(quote(name)))
+}

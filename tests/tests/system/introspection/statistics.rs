@@ -1,0 +1,161 @@
+//! The slow log, the request statistics of `INFO`, and the programs that read them.
+
+use super::text;
+use crate::access::monitoring::{get, metrics_address};
+use skink_tests::cluster::wait_until;
+use skink_tests::wire::pipeline;
+use skink_tests::{Server, Watchdog, tools};
+use std::net::{TcpListener, TcpStream};
+use std::process::{Child, Command, Stdio};
+
+/// ID, time, microseconds, arguments, client address and client name.
+type SlowEntry = (u64, u64, u64, Vec<String>, String, String);
+
+fn slow_log(server: &Server) -> Vec<SlowEntry> {
+    redis::cmd("SLOWLOG").arg("GET").arg(-1).query(&mut server.connect()).unwrap()
+}
+
+#[test]
+fn slow_log_measures_until_the_reply() {
+    let _watchdog = Watchdog::minutes(5, "slow_log_measures_until_the_reply");
+    let server = Server::start(&[]);
+    let mut wire = server.wire();
+    wire.say("CLIENT SETNAME ann");
+    wire.say("CONFIG SET slowlog-log-slower-than 300000");
+    wire.say("WAIT 1 300");
+    let log = slow_log(&server);
+    let (_, time, us, _, address, name) = log.iter().find(|entry| entry.3 == ["WAIT", "1", "300"]).unwrap();
+    assert!(*time > 1_700_000_000 && *us >= 300_000 && log.iter().all(|entry| entry.2 >= 300_000), "{log:?}");
+    assert_eq!((address, name.as_str()), (&wire.stream().local_addr().unwrap().to_string(), "ann"));
+    wire.say("CONFIG SET slowlog-log-slower-than -1");
+    wire.say("SLOWLOG RESET");
+    wire.say("WAIT 1 20");
+    assert_eq!(wire.say("SLOWLOG LEN"), ":0\\r\\n");
+}
+
+#[test]
+fn slow_log_is_bounded_and_holds_no_passwords() {
+    let _watchdog = Watchdog::minutes(5, "slow_log_is_bounded_and_holds_no_passwords");
+    let server = Server::start(&[]);
+    let mut wire = server.wire();
+    wire.say("CONFIG SET slowlog-log-slower-than 0");
+    let (long, many) = (format!("SET k {}", "v".repeat(200)), format!("DEL{}", " k".repeat(40)));
+    let lines = [&long, "AUTH secret", "HELLO 2 AUTH default secret", "CONFIG SET requirepass secret", &many, "GET k"];
+    wire.send(&pipeline(&lines));
+    lines.iter().for_each(|_| drop(wire.reply()));
+    let own = wire.stream().local_addr().unwrap().to_string();
+    let log: Vec<_> = slow_log(&server).iter().filter(|it| it.4 == own).map(|it| it.3.join(" ")).collect();
+    let expected = [
+        "GET k".to_string(),
+        format!("DEL{} ... (10 more arguments)", " k".repeat(30)),
+        "CONFIG SET requirepass (redacted)".to_string(),
+        format!("HELLO{}", " (redacted)".repeat(4)),
+        "AUTH (redacted)".to_string(),
+        format!("SET k {}... (72 more bytes)", "v".repeat(128)),
+    ];
+    assert_eq!(log[..6], expected);
+    wire.say("CONFIG SET slowlog-max-len 2");
+    assert_eq!(wire.say("SLOWLOG LEN"), ":2\\r\\n");
+}
+
+#[test]
+fn info_counts_requests_exactly() {
+    let _watchdog = Watchdog::minutes(5, "info_counts_requests_exactly");
+    let server = Server::start(&["--io-threads", "2", "--metrics-listen", "127.0.0.1:0"]);
+    let lines = [
+        "SET k v",
+        "GET k",
+        "INCR k",
+        "GET none",
+        "NONSENSE",
+        "MGET k none k",
+        "KEYS *",
+        "MULTI",
+        "GETDEL none",
+        "TTL k",
+        "EXEC",
+        "EXPIRE k x",
+    ];
+    let (mut wires, requests) = ([server.wire(), server.wire()], pipeline(&lines));
+    let mut received = 0;
+    // One connection pipelines, so that its reads go through the log, and the other does not.
+    wires[0].send(&requests);
+    for line in lines {
+        received += wires[0].reply().len();
+        wires[1].send(&pipeline(&[line]));
+        received += wires[1].reply().len();
+    }
+    let metrics = || get(&metrics_address(&server.log()).unwrap(), "GET", "/metrics").1;
+    // Sent bytes are counted after the client can have them.
+    wait_until("the sent bytes", || metrics().contains(&format!("skink_sent_bytes_total {received}\n")), metrics);
+    let info = text(&mut wires[0], "INFO all");
+    let input = 2 * requests.len() + pipeline(&["INFO all"]).len();
+    let expected = format!(
+        "total_net_input_bytes:{input}\r total_net_output_bytes:{received}\r total_commands_processed:25\r \
+         keyspace_hits:8\r keyspace_misses:6\r total_error_replies:6\r errorstat_ERR:count=6\r cmdstat_get:calls=4, \
+         cmdstat_keys:calls=2, cmdstat_exec:calls=2,"
+    );
+    expected.split(' ').for_each(|field| assert!(info.contains(field), "{field} in {info}"));
+    let line = |start| info.lines().find(|line| line.starts_with(start)).unwrap();
+    assert!(line("cmdstat_incr:").ends_with("failed_calls=2") && line("cmdstat_set:").ends_with("failed_calls=0"));
+    assert!(!text(&mut wires[0], "INFO").contains("cmdstat_"));
+
+    assert_eq!(wires[1].say("CONFIG RESETSTAT"), "+OK\\r\\n");
+    let info = text(&mut wires[0], "INFO all");
+    assert!(info.contains("keyspace_hits:0\r") && !info.contains("cmdstat_get") && !info.contains("errorstat_"));
+    let metrics = metrics();
+    for sample in ["keyspace_hits_total 8", "read_seconds_count 8", "write_seconds_count 6"] {
+        assert!(metrics.contains(&format!("\nskink_{sample}\n")), "{sample} in {metrics}");
+    }
+    wires[0].say("SET short v PX 1");
+    server.wait_for_info("expired_keys", |expired| expired == 1);
+}
+
+struct Exporter(Child);
+
+impl Drop for Exporter {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+#[test]
+#[ignore = "needs promtool and prometheus-redis-exporter"]
+fn prometheus_tools_read_the_server() {
+    let _watchdog = Watchdog::minutes(5, "prometheus_tools_read_the_server");
+    let server = Server::start(&["--metrics-listen", "127.0.0.1:0"]);
+    let mut wire = server.wire();
+    for line in ["CONFIG SET slowlog-log-slower-than 0", "SET k v", "GET k", "GET none", "INCR k"] {
+        wire.say(line);
+    }
+    let metrics = get(&metrics_address(&server.log()).unwrap(), "GET", "/metrics").1;
+    assert_eq!(tools::run("promtool", &["check", "metrics"], &metrics), "");
+
+    let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+    let mut command = Command::new("prometheus-redis-exporter");
+    command.args(["-redis.addr", server.address(), "-web.listen-address", &address, "-export-client-list"]);
+    let _exporter = Exporter(command.stderr(Stdio::null()).spawn().expect("the exporter is installed"));
+    wait_until("the exporter", || TcpStream::connect(&address).is_ok(), String::new);
+    // Unlike HTTP/1.1, this closes the connection and does not split the body into chunks.
+    let mut scrape = skink_tests::Wire::connect(&address);
+    scrape.send(b"GET /metrics HTTP/1.0\r\n\r\n");
+    let exported = String::from_utf8(scrape.rest()).unwrap();
+    for sample in [
+        "up 1\n",
+        "commands_total{cmd=\"get\"} 2\n",
+        "commands_failed_calls_total{cmd=\"incr\"} 1\n",
+        "keyspace_hits_total 1\n",
+        "keyspace_misses_total 1\n",
+        "expired_keys_total 0\n",
+        "db_keys{db=\"db0\"} 1\n",
+        "errors_total{err=\"ERR\"} ",
+        "net_input_bytes_total ",
+        "net_output_bytes_total ",
+        "cpu_user_seconds_total ",
+        "slowlog_length ",
+        "connected_clients_details{",
+    ] {
+        assert!(exported.contains(&format!("\nredis_{sample}")), "{sample} in {exported}");
+    }
+}

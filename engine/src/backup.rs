@@ -1,18 +1,20 @@
 //! Backups: copies of a checkpoint outside the data directory.
 //!
 //! Any program can copy a checkpoint folder. This module copies less: each segment file only up to its length in the
-//! cut.
+//! cut. It also copies the archive's history before the checkpoint, into the subfolder `archive/`.
 
 pub(crate) mod lazy_restore;
 mod source;
 
 pub(crate) use source::BackupFolder;
 
+use crate::archive::{Archive, Base, Span};
 use crate::checkpoint::{Checkpoints, PinnedCheckpoint};
 use crate::directory::{Directory, OpenDirectory};
 use crate::disk_space::DiskSpace;
 use crate::env::{Disk, DiskFile, Open};
 use crate::error::Fault;
+use crate::files;
 use crate::manifest::Manifest;
 use crate::position::Instance;
 use crate::segment::{Place, SegmentCut, backup_backed_len};
@@ -41,6 +43,7 @@ pub(crate) struct Backups {
     space: Arc<DiskSpace>,
     disk_cache: Arc<DiskCache>,
     checkpoints: Arc<Checkpoints>,
+    archive: Arc<Archive>,
 }
 
 impl Backups {
@@ -50,8 +53,9 @@ impl Backups {
         space: Arc<DiskSpace>,
         disk_cache: Arc<DiskCache>,
         checkpoints: Arc<Checkpoints>,
+        archive: Arc<Archive>,
     ) -> Backups {
-        Backups { data, store, space, disk_cache, checkpoints }
+        Backups { data, store, space, disk_cache, checkpoints, archive }
     }
 
     /// Copies the newest checkpoint into a new folder, verifying every record. The manifest is written last, so an
@@ -90,7 +94,7 @@ impl Backups {
             return Err(Fault::Refused(format!("{shown} is inside a data directory; choose a folder outside it")));
         }
         let mut claim = Claim::make(disk, folder, (self.data.environment.random)())?;
-        let copied = self.check_disk_space_for_backup(folder, &self.store.segment_cuts()).and_then(|()| {
+        let copied = self.check_disk_space_for_backup(folder, &self.store.segment_cuts(), 0).and_then(|()| {
             take_checkpoint()?;
             // The pin keeps the checkpoint during the copy, which can take minutes, without blocking later checkpoints.
             self.copy_checkpoint(&self.checkpoints.newest_checkpoint()?, &mut claim)
@@ -108,9 +112,9 @@ impl Backups {
         copied
     }
 
-    fn check_disk_space_for_backup(&self, folder: &Path, cuts: &[SegmentCut]) -> Result<(), Fault> {
+    fn check_disk_space_for_backup(&self, folder: &Path, cuts: &[SegmentCut], more: u64) -> Result<(), Fault> {
         let free = self.data.disk().free_bytes(folder).map_err(Fault::io("checking free space at", folder))?;
-        let needed = cuts.iter().map(backup_backed_len).sum::<u64>() + self.space.min_free_for_writes();
+        let needed = cuts.iter().map(backup_backed_len).sum::<u64>() + more + self.space.min_free_for_writes();
         if free < needed {
             return Err(Fault::Refused(format!(
                 "the disk of {} has {} MiB free, and the backup needs {} MiB; free some space or use another disk",
@@ -125,7 +129,10 @@ impl Backups {
     fn copy_checkpoint(&self, source: &PinnedCheckpoint, claim: &mut Claim<'_>) -> Result<BackupInfo, Fault> {
         let (folder, manifest) = (claim.folder, source.manifest());
         let bytes: u64 = manifest.files().map(|(_, cut)| cut.length).sum();
-        self.check_disk_space_for_backup(folder, &manifest.segments)?;
+        let archive = self.archive.pin();
+        let history = archive.timeline.before(manifest.instance);
+        let len = |(base, spans): &(&Base, Vec<&Span>)| base.len + spans.iter().map(|span| span.len).sum::<u64>();
+        self.check_disk_space_for_backup(folder, &manifest.segments, history.iter().map(len).sum())?;
         for (id, cut) in manifest.files() {
             let name = Place::segment_name(id, cut.generation);
             copy_to_new(self.store.place(), id, &cut, &source.open(&name)?, &claim.next(&name)?)?;
@@ -138,9 +145,35 @@ impl Backups {
                 }
             }
         }
+        for (base, spans) in history {
+            match self.copy_history(base, &spans, claim) {
+                // A backup of the current state matters more than its history.
+                Err(fault @ Fault::Corrupt { .. }) => tracing::warn!(%fault, "backup skips part of the archive"),
+                result => result?,
+            }
+        }
         claim.finish(manifest.encode())?;
         Directory::at(folder).sync_names_above(&self.data.environment)?;
         Ok(BackupInfo { instance: manifest.instance, live_records: manifest.live_records(), bytes })
+    }
+
+    /// Copies one range of the archive. After corruption, the files that precede it stay usable.
+    fn copy_history(&self, base: &Base, spans: &[&Span], claim: &mut Claim<'_>) -> Result<(), Fault> {
+        let (disk, archive) = (self.data.disk(), Directory::at(claim.folder).archive());
+        let (source, manifest) = BackupFolder::open(&self.data.environment, &base.folder)?;
+        let folder = Manifest::folder(&archive, manifest.instance);
+        claim.check()?;
+        claim.has_archive = true;
+        disk.create_folder(&folder).map_err(Fault::io("creating", &folder))?;
+        manifest.files().try_for_each(|(id, cut)| source.restore_segment(id, &cut, &folder))?;
+        files::write_atomically(disk, &Manifest::path(&folder), &manifest.encode())?;
+        let copied = spans.iter().try_for_each(|span| {
+            claim.check()?;
+            let to = archive.join(span.name());
+            span.copy(disk, &to).inspect_err(|_| drop(disk.remove_file(&to)))
+        });
+        disk.sync_folder(&archive).map_err(Fault::sync(&archive))?;
+        copied
     }
 }
 
@@ -162,6 +195,8 @@ struct Claim<'a> {
     /// Whether a write to the marker file failed, leaving its content unknown.
     is_torn: bool,
     files: Vec<PathBuf>,
+    /// Whether the subfolder `archive/` was created.
+    has_archive: bool,
 }
 
 impl<'a> Claim<'a> {
@@ -190,7 +225,7 @@ impl<'a> Claim<'a> {
             disk.remove_file(&marker).map_err(Fault::io("removing", &marker))?;
             return Err(exists(folder));
         }
-        Ok(Claim { disk, folder, file, mark, is_torn: false, files: vec![marker] })
+        Ok(Claim { disk, folder, file, mark, is_torn: false, files: vec![marker], has_archive: false })
     }
 
     fn marker(folder: &Path) -> PathBuf {
@@ -246,7 +281,10 @@ impl<'a> Claim<'a> {
         }
         // On a network file system, an open file keeps a directory entry after it is unlinked.
         drop(self.file);
-        self.files.iter().rev().try_for_each(|file| crate::files::remove_incrementally(self.disk, file))?;
+        self.files.iter().rev().try_for_each(|file| files::remove_incrementally(self.disk, file))?;
+        if self.has_archive {
+            files::remove_tree(self.disk, &Directory::at(self.folder).archive())?;
+        }
         self.disk.remove_folder(self.folder).map_err(Fault::io("removing", self.folder))
     }
 }

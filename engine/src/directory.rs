@@ -11,6 +11,7 @@
 //! checkpoints/  one folder each, named by instance
 //! log/          the write-ahead log (WAL)
 //! history/      the server's event history; not part of the state
+//! archive/      checkpoints and executed batches, for point-in-time restore
 //! BACKUP        the backup's path, during an on-demand restore
 //! incoming/     a donor's checkpoint while it is being received; not part of the state
 //! ```
@@ -40,6 +41,7 @@ pub(crate) const LINKED_IN_USE: &[u8; 8] = b"SKINKLNK";
 const FOLDERS: [&str; 5] = ["catalog", "segments", "images", "checkpoints", "log"];
 const OTHERS: &[&str] = &[
     HISTORY,
+    ARCHIVE,
     OUTLINE,
     LAZY_RESTORE,
     "BACKUP.new",
@@ -58,6 +60,7 @@ const OTHERS: &[&str] = &[
 ];
 /// The names allowed before `FORMAT` exists. Any other entry could be a foreign file that startup would remove.
 const BEFORE_FORMAT: [&str; 5] = ["FORMAT.new", label::NAME, "LABEL.new", "LOCK", "lost+found"];
+const ARCHIVE: &str = "archive";
 const OUTLINE: &str = "outline";
 const HISTORY: &str = "history";
 const HOLDS: &str = "HOLDS";
@@ -491,6 +494,11 @@ impl Directory {
     /// Returns the path of the file that records the backup of an on-demand restore.
     pub(crate) fn lazy_restore(&self) -> PathBuf {
         self.root.join(LAZY_RESTORE)
+    }
+
+    /// Returns the folder of the archive. A backup has one under the same name.
+    pub fn archive(&self) -> PathBuf {
+        self.root.join(ARCHIVE)
     }
 
     /// Returns the folder of the WAL's sidecar index.

@@ -3,7 +3,9 @@
 //! ```text
 //! reserve = a quarter of a WAL file, at least 4 MiB
 //!
-//! free:  below one WAL file + reserve ----------> spare files kept for reuse are removed one by one
+//! free:  within a WAL file and two reserves
+//!        of refusing writes -------------------> the archive is given up, oldest part first
+//!        below one WAL file + reserve ----------> spare files kept for reuse are removed one by one
 //!        below reserve + largest segment
 //!        + the next WAL file -------------------> writes are refused; compaction starts at a lower dead fraction, only
 //!                                                 one checkpoint is retained, and a new one frees replaced files
@@ -135,6 +137,15 @@ impl DiskSpace {
     /// donor's checkpoint does not fit.
     pub(crate) fn is_too_full_for_holds(&self) -> bool {
         !self.has_room_for(self.data.format.log_file_len) || self.space_wanted.load(Ordering::Relaxed) > 0
+    }
+
+    /// Returns whether the archive must shrink. It starts earlier than the holds, since it is removed in steps while
+    /// clients keep writing.
+    pub(crate) fn is_too_full_for_archive(&self) -> bool {
+        let margin = self.data.format.log_file_len + 2 * self.disk_space_reserve();
+        self.free_bytes().is_ok_and(|free| {
+            free < (self.min_free_for_writes() + margin).max(self.space_wanted.load(Ordering::Relaxed))
+        })
     }
 
     /// Checks that a donor's checkpoint of `bytes` bytes fits. If it does not, maintenance tries to reclaim the space.

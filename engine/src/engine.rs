@@ -22,16 +22,18 @@
 //! | `writeback` | the backlog of dirty data and the estimate of the WAL's load |
 //! | `checkpoint` | retained, held and retired checkpoints; index images |
 //! | `transfer` | the checkpoint that is being received |
+//! | `archive` | the history that is kept for point-in-time restore |
 //! | `backup` | copies to and from backups |
 //! | `maintenance` | the choice of the next compaction, corruption reports and obsolete files |
 //!
 //! # Lock order
 //!
 //! 1. The checkpoint lock, while a checkpoint is written, installed or held.
-//! 2. The retention lock, on the list of checkpoints.
-//! 3. The image lock, while an index image is rewritten.
-//! 4. Segment locks, in ascending order.
-//! 5. The layout lock, while a cut is taken or a segment switches to another file.
+//! 2. The archive lock, while the archive's folder is read or changed.
+//! 3. The retention lock, on the list of checkpoints.
+//! 4. The image lock, while an index image is rewritten.
+//! 5. Segment locks, in ascending order.
+//! 6. The layout lock, while a cut is taken or a segment switches to another file.
 //!
 //! All other locks guard one list, path or counter, and none of the above is taken while one of them is held.
 
@@ -50,6 +52,7 @@ pub use crate::writeback::{DiskLoad, WriteBehindStatus};
 pub use open::Opened;
 pub use restore::{Interrupt, Lineage, RestoreError, RestoreInfo, RestoreOptions, RestoreSource, Rewrite};
 
+use crate::archive::Archive;
 use crate::backup::Backups;
 use crate::checkpoint::Checkpoints;
 use crate::command::{Access, Command, Reply};
@@ -81,6 +84,7 @@ pub struct Engine {
     writeback: Arc<Writeback>,
     checkpoints: Arc<Checkpoints>,
     receiver: Receiver,
+    archive: Arc<Archive>,
     backups: Arc<Backups>,
     maintenance: Maintenance,
 }
@@ -106,6 +110,11 @@ impl Engine {
     /// Returns the WAL files of the data directory.
     pub fn log_files(&self) -> &Arc<LogFiles> {
         &self.data.log_files
+    }
+
+    /// Returns the history that is kept for point-in-time restore.
+    pub fn archive(&self) -> &Archive {
+        &self.archive
     }
 
     // Commands

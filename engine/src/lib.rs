@@ -5,6 +5,7 @@
 //! [`directory`]. All disk access goes through [`env`](mod@env). This crate knows nothing about networking or
 //! replication protocols.
 
+pub mod archive;
 mod backup;
 pub mod catalog;
 mod checkpoint;

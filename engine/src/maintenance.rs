@@ -5,6 +5,7 @@ mod obsolete_files;
 
 pub(crate) use obsolete_files::{ObsoleteFiles, reconcile_segments};
 
+use crate::archive::Archive;
 use crate::backup::Backups;
 use crate::checkpoint::{BackgroundWork, Checkpoints};
 use crate::directory::OpenDirectory;
@@ -36,6 +37,7 @@ pub(crate) struct Maintenance {
     store: Arc<Store>,
     space: Arc<DiskSpace>,
     checkpoints: Arc<Checkpoints>,
+    archive: Arc<Archive>,
     backups: Arc<Backups>,
     progress: Mutex<Progress>,
     obsolete_files: Mutex<ObsoleteFiles>,
@@ -57,11 +59,12 @@ impl Maintenance {
         store: Arc<Store>,
         space: Arc<DiskSpace>,
         checkpoints: Arc<Checkpoints>,
+        archive: Arc<Archive>,
         backups: Arc<Backups>,
         obsolete_files: ObsoleteFiles,
     ) -> Maintenance {
         let (progress, obsolete_files) = (Mutex::default(), Mutex::new(obsolete_files));
-        Maintenance { data, store, space, checkpoints, backups, progress, obsolete_files }
+        Maintenance { data, store, space, checkpoints, archive, backups, progress, obsolete_files }
     }
 
     /// Performs one unit of background work and returns whether there was any. `pause` is called with the number of
@@ -79,6 +82,9 @@ impl Maintenance {
         }
         self.store.layout().remove_flushed(self.data.disk())?;
         self.checkpoints.expire_holds()?;
+        if self.archive.maintain() {
+            return Ok(true);
+        }
         let is_full = self.space.is_disk_full();
         if self.reclaim_disk_space(is_full)? {
             return Ok(true);

@@ -1,5 +1,6 @@
 //! Verifies every checksum in a data directory or a backup, without relying on any index.
 
+use crate::archive::Timeline;
 use crate::backup::lazy_restore::lazy_restore_of;
 use crate::catalog::Catalog;
 use crate::checkpoint::held_instances;
@@ -27,6 +28,8 @@ pub struct VerifyReport {
     pub live_records: u64,
     /// The number of WAL frames after the oldest checkpoint.
     pub log_frames: usize,
+    /// The number of batches in the archive.
+    pub archived_batches: usize,
     /// Bytes of a torn final WAL write. It was never acknowledged, so it is not corruption.
     pub torn: u64,
     /// Bytes of a partially received checkpoint. It is not part of the state, and is verified before it is installed.
@@ -54,7 +57,8 @@ const MAX_LOOKS: usize = 5;
 /// Fails if the folder is neither of these, cannot be read, or has its checkpoints replaced too quickly. Corruption is
 /// listed in the report rather than returned as an error.
 pub fn verify(environment: &Environment, root: &Path) -> Result<VerifyReport, Fault> {
-    let checkpoints = || environment.disk.list(&Directory::at(root).checkpoints()).unwrap_or_default();
+    let folders = [Directory::at(root).checkpoints(), Directory::at(root).archive()];
+    let checkpoints = || folders.each_ref().map(|folder| environment.disk.list(folder).unwrap_or_default());
     for _ in 0..MAX_LOOKS {
         let before = checkpoints();
         let result = look(environment, root);
@@ -75,6 +79,7 @@ fn look(environment: &Environment, root: &Path) -> Result<VerifyReport, Fault> {
         if let Some(manifest) = verify_checkpoint(environment, root, None, &mut report)? {
             report.live_records = manifest.live_records();
         }
+        verify_archive(environment, &Directory::at(root).archive(), &mut report)?;
         return Ok(report);
     }
     let directory = Directory::at(root);
@@ -95,6 +100,7 @@ fn look(environment: &Environment, root: &Path) -> Result<VerifyReport, Fault> {
     report.incoming = incoming_bytes(environment, &directory);
     note(Catalog::read_only(environment, &directory.catalog()), &mut report)?;
     let lazy_restore = note(lazy_restore_of(environment, &directory), &mut report)?.flatten();
+    verify_archive(environment, &directory.archive(), &mut report)?;
     let checkpoints = directory.checkpoints();
     let mut manifests: Vec<Manifest> = Vec::new();
     for name in disk.list(&checkpoints).map_err(Fault::io("listing", &checkpoints))? {
@@ -165,6 +171,24 @@ fn verify_checkpoint(
         }
     }
     Ok(Some(manifest))
+}
+
+/// Verifies the bases and spans of an archive, if there is one.
+fn verify_archive(environment: &Environment, folder: &Path, report: &mut VerifyReport) -> Result<(), Fault> {
+    let disk = environment.disk.as_ref();
+    let (timeline, damage) = Timeline::read(disk, folder)?;
+    report.damage.extend(damage);
+    for base in &timeline.bases {
+        let mut own = VerifyReport::default();
+        verify_checkpoint(environment, &base.folder, None, &mut own)?;
+        report.segment_files += own.segment_files;
+        report.segment_bytes += own.segment_bytes;
+        report.damage.extend(own.damage);
+    }
+    for span in &timeline.spans {
+        report.archived_batches += note(span.verify(disk), report)?.unwrap_or(0);
+    }
+    Ok(())
 }
 
 /// Verifies the files in `segments/`, which a server would use. They are normally hard links to the newest checkpoint's

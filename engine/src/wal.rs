@@ -28,5 +28,5 @@ pub use frame::{FrameKind, MAX_FRAME_OVERHEAD};
 pub use outline::Outline;
 #[cfg(feature = "testing")]
 pub(crate) use outline::around as outline_around;
-pub use reader::{BodyReader, Frame, LogScan, damaged, salvage, scan, scan_with};
+pub use reader::{BodyReader, Frame, LogScan, damaged, salvage, salvage_live, scan, scan_with};
 pub use writer::LogWriter;

@@ -197,16 +197,22 @@ impl WriteError {
 /// The outcome of a batch: a reply for each of its commands, or one error for all of them.
 pub type BatchOutcome = Result<Vec<Reply>, WriteError>;
 
-/// Verifies a payload against its header and decodes its commands.
-///
-/// # Errors
-/// The length or checksum differs from the header's, or the payload cannot be decoded.
-pub(crate) fn commands(header: &Header, payload: &Bytes) -> Result<Vec<LocalCommand>, String> {
+/// Verifies a payload against the length and checksum in its header.
+pub(crate) fn check(header: &Header, payload: &Bytes) -> Result<(), String> {
     if let Content::Commands { payload_crc, payload_len, .. } = header.content
         && (payload_len as usize != payload.len() || payload_crc != crc32fast::hash(payload))
     {
         return Err("a payload does not match the length or checksum in its header".into());
     }
+    Ok(())
+}
+
+/// Verifies a payload against its header and decodes its commands.
+///
+/// # Errors
+/// The length or checksum differs from the header's, or the payload cannot be decoded.
+pub(crate) fn commands(header: &Header, payload: &Bytes) -> Result<Vec<LocalCommand>, String> {
+    check(header, payload)?;
     let commands = decode(payload).map_err(|error| error.to_string())?;
     Ok(commands.into_iter().map(|command| LocalCommand { command, is_ordered: true }).collect())
 }

@@ -83,8 +83,7 @@ pub(crate) struct Checkpoints {
 }
 
 fn digest_of(cut: &Cut) -> StateDigest {
-    let digest = cut.segments.iter().fold(0_u64, |sum, segment| sum.wrapping_add(segment.totals.digest));
-    StateDigest { instance: cut.instance, digest }
+    StateDigest { instance: cut.instance, digest: cut.digest() }
 }
 
 impl Checkpoints {

@@ -8,6 +8,7 @@
 //! knows nothing about clients or their protocols.
 
 pub mod alarm;
+pub mod archiver;
 pub mod batch;
 pub mod bootstrap;
 pub mod deduplication;
@@ -27,6 +28,7 @@ pub mod status;
 pub mod transport;
 pub mod wire;
 
+mod accepted_log;
 mod checkpoint;
 mod context;
 mod core;

@@ -1,7 +1,8 @@
-//! Offline restore: from a backup, from a surviving replica, or from the output of another restore.
+//! Offline restore: from a backup, from a surviving replica, to a point in time, or from the output of another restore.
 //!
 //! ```text
 //! backup ----------------------------------.
+//! base + history up to a target -----------+
 //! survivor: checkpoint + accepted log -----+--> reset the clock (optional) --> advance revisions --> new cluster
 //! output of a restore, not used yet ------------------------------------------ identical copy -----> the same new cluster
 //! ```
@@ -10,16 +11,25 @@
 //! whole [`REVISION_STEP`] later, and a client's stale revision matches nothing that is written from then on.
 
 mod clock;
+mod history;
+mod replay;
 mod survivor;
+mod target;
 
 pub use clock::{ClockReset, ClockResetReport, DeadlineShift};
+pub use history::History;
+pub use replay::{Landmark, PointReport};
 pub use survivor::{Loss, LossCause, ReplayReport};
+pub use target::{Target, format_range, format_time};
 
 use crate::inspect::{DependencyLogReport, Touched};
 use crate::progress::Progress;
 use crate::runtime::is_unused_restore;
+use replay::Replay;
 use skink_engine::directory::{Directory, Stage};
-use skink_engine::engine::{Engine, Interrupt, Lineage, RestoreInfo, RestoreOptions, RestoreSource, Rewrite};
+use skink_engine::engine::{
+    Engine, Interrupt, Lineage, RestoreError, RestoreInfo, RestoreOptions, RestoreSource, Rewrite,
+};
 use skink_engine::env::Environment;
 use skink_engine::error::Fault;
 use skink_engine::position::Instance;
@@ -43,6 +53,8 @@ pub enum Scope {
     WholeLog,
     /// A data directory's checkpoint, and its log up to the first gap.
     LogUpToGap,
+    /// The decided history of a data directory, a backup or a folder of backups, up to a target.
+    Until(Target),
 }
 
 /// What to restore, and how.
@@ -74,6 +86,8 @@ pub struct Report {
     pub revision_steps: u32,
     /// What was taken from a survivor's log.
     pub replay: Option<ReplayReport>,
+    /// Where a point-in-time restore stopped.
+    pub point: Option<PointReport>,
     /// What resetting the clock did.
     pub clock_reset: Option<ClockResetReport>,
     /// Whether the checkpoint lies in a data directory that holds later writes, or may hold some.
@@ -97,6 +111,12 @@ pub enum Error {
     DataLoss(Box<Loss>),
 }
 
+impl From<RestoreError> for Error {
+    fn from(error: RestoreError) -> Error {
+        if error.is_half_restored { Error::HalfRestored(error.fault) } else { Error::Failed(error.fault) }
+    }
+}
+
 /// Creates a data directory. The source is never modified.
 ///
 /// # Errors
@@ -107,6 +127,7 @@ pub fn restore(environment: &Environment, request: Request<'_>, interrupt: &Inte
     let _lock = match request.scope {
         Scope::Checkpoint => None,
         _ if is_directory => Some(Directory::take_read_only(environment, request.source)?),
+        Scope::Until(_) => None,
         _ => return Err(not_a_data_directory(request.source).into()),
     };
     let mut options = request.options;
@@ -116,10 +137,13 @@ pub fn restore(environment: &Environment, request: Request<'_>, interrupt: &Inte
         Some(Err(fault)) if is_directory => return Err(fault.into()),
         format => format.and_then(Result::ok),
     };
+    if let Some(directory) = directory.as_ref().filter(|_| format.is_some_and(|it| it.stage == Stage::BeingRestored)) {
+        return Err(directory.half_restored().into());
+    }
+    if let Scope::Until(target) = request.scope {
+        return restore_until(environment, request, target, interrupt);
+    }
     if let (Some(directory), Some(format)) = (&directory, format) {
-        if format.stage == Stage::BeingRestored {
-            return Err(directory.half_restored().into());
-        }
         is_restore_output = match is_unused_restore(environment, directory) {
             Err(fault @ Fault::Io { .. }) if is_directory && request.scope == Scope::Checkpoint => {
                 return Err(fault.into());
@@ -157,15 +181,45 @@ pub fn restore(environment: &Environment, request: Request<'_>, interrupt: &Inte
     };
     let rewrite = (survivor.is_some() || request.clock_reset.is_some()).then_some(&mut rewrite as Rewrite<'_>);
     let lineage = if revision_steps == 0 { Lineage::Sibling } else { Lineage::NewCluster { instance, rewrite } };
-    let restored = source.restore(request.target, options, lineage, interrupt).map_err(|error| {
-        if error.is_half_restored { Error::HalfRestored(error.fault) } else { Error::Failed(error.fault) }
-    })?;
+    let restored = source.restore(request.target, options, lineage, interrupt)?;
 
     let checkpoint = source.manifest().instance;
     let skips_later_writes =
         !is_directory && directory.is_some_and(|directory| has_writes_after(environment, &directory, checkpoint));
     let replay = survivor.map(Survivor::into_report);
-    Ok(Report { restored, checkpoint, revision_steps, replay, clock_reset, skips_later_writes })
+    Ok(Report { restored, checkpoint, revision_steps, replay, point: None, clock_reset, skips_later_writes })
+}
+
+/// Copies the newest base before `target`, and replays the history from there.
+fn restore_until(
+    environment: &Environment,
+    request: Request<'_>,
+    target: Target,
+    interrupt: &Interrupt,
+) -> Result<Report, Error> {
+    let history = History::read(environment, request.source)?;
+    let (base, pieces) = history.route(target)?;
+    let (source, checkpoint) = (history.open(environment, base)?, base.mark.instance);
+    let revision_steps = request.revision_steps.map_or(1, NonZeroU32::get);
+    // Clients have also seen the revisions after the target.
+    let instance = advance(history.highest, revision_steps)?;
+    let (mut point, mut clock_reset) = (PointReport::default(), None);
+    let mut rewrite = |engine: &Arc<Engine>| {
+        point = Replay::new(engine, checkpoint, target, interrupt).run(&pieces)?;
+        let mut time_ms = point.last.map_or(base.mark.time_ms, |last| last.time_ms);
+        if let Some(reset) = request.clock_reset {
+            clock_reset = Some(reset.apply(engine, instance, time_ms, environment.clock.now_ms(), interrupt)?);
+            time_ms = clock::RESET_TIME_MS;
+        }
+        // No batch of the old cluster reaches the new one, so any deduplication window will do.
+        Ok((time_ms, source.manifest().proxies.clone()))
+    };
+    let log_file_len = request.options.log_file_len.or(history.format.map(|format| format.log_file_len));
+    let options = RestoreOptions { log_file_len, is_on_demand: false };
+    let lineage = Lineage::NewCluster { instance, rewrite: Some(&mut rewrite) };
+    let restored = source.restore(request.target, options, lineage, interrupt)?;
+    let point = Some(PointReport { damage: history.damage, ..point });
+    Ok(Report { restored, checkpoint, revision_steps, replay: None, point, clock_reset, skips_later_writes: false })
 }
 
 /// The data directory that `source` is, or whose `checkpoints/` holds it.

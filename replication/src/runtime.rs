@@ -62,6 +62,7 @@ use job::{Queue, SHUTTING_DOWN};
 use joining::Joined;
 use log_preparation::LogPreparation;
 use parking_lot::Mutex;
+use skink_engine::archive::{Extent, Mark};
 use skink_engine::engine::Engine;
 use skink_engine::engine::PinnedCut;
 use skink_engine::env::Environment;
@@ -314,6 +315,7 @@ impl Replica {
         let connector = StartupConnector::begin(transport)?;
         let tail = options.recovery.uses_handoff().then_some(cluster::TAIL_WRITES);
         let (engine, opened) = Engine::open_at_tail(environment.clone(), root, engine, tail)?;
+        engine.archive().set_retention(options.retention);
         let engine = Arc::new(engine);
         let (open_ms, checkpoint, frames) =
             (started.elapsed().as_millis() as u64, opened.manifest.instance, opened.log.frames.len());
@@ -334,7 +336,7 @@ impl Replica {
         let shared = Arc::new(Shared::new(engine, options, &node, waker, clock));
         let start_ms = started.elapsed().as_millis() as u64;
         tracing::info!(%checkpoint, frames, open_ms, start_ms, "opened the data directory");
-        let (background, background_thread) = background::start(Arc::clone(&shared))?;
+        let (background, background_thread) = background::start(Arc::clone(&shared), membership.configuration.clone())?;
         let log_preparation = LogPreparation::start(Arc::clone(&shared))?;
         let roster = cluster_identity.map(members::Roster::new);
         let runner = cluster::Runner::new(
@@ -552,6 +554,23 @@ impl Replica {
     /// Returns the instance of the last durable checkpoint.
     pub fn last_checkpoint(&self) -> Instance {
         self.shared.engine.last_checkpoint()
+    }
+
+    /// Returns the ranges that a backup taken now could restore, oldest first. Performs no IO.
+    pub fn restorable_ranges(&self) -> Vec<Extent> {
+        let (engine, status) = (&self.shared.engine, self.status());
+        let mut ranges = engine.archive().timeline().ranges();
+        // The WAL continues the archive, unless state has come from another replica since the last checkpoint.
+        let own = status.replicas.iter().find(|replica| replica.replica == status.own);
+        let own = own.filter(|own| own.durable >= own.executed && engine.archive().retention().is_some());
+        if let Some(own) = own.filter(|own| !matches!(own.condition, Condition::CatchingUp | Condition::Installing))
+            && let Some(last) = ranges.last_mut()
+            && (engine.last_checkpoint()..own.executed).contains(&last.to.instance)
+        {
+            let time_ms = self.shared.settled_ms.load(Ordering::Acquire);
+            last.to = Mark { instance: own.executed, time_ms, digest: None };
+        }
+        ranges
     }
 
     /// Returns the path of the data directory.

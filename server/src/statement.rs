@@ -137,6 +137,8 @@ pub enum ShowTopic {
     Segments,
     /// The checkpoints that are kept.
     Checkpoints,
+    /// The ranges that a point-in-time restore can reach.
+    Restorable,
     /// Recovery progress.
     Recovery,
     /// The effective configuration.
@@ -150,12 +152,13 @@ pub enum ShowTopic {
 
 impl ShowTopic {
     /// All topics.
-    pub const ALL: [ShowTopic; 8] = [
+    pub const ALL: [ShowTopic; 9] = [
         ShowTopic::Status,
         ShowTopic::Replicas,
         ShowTopic::Alarms,
         ShowTopic::Segments,
         ShowTopic::Checkpoints,
+        ShowTopic::Restorable,
         ShowTopic::Recovery,
         ShowTopic::Config,
         ShowTopic::History { limit: u32::MAX },
@@ -169,6 +172,7 @@ impl ShowTopic {
             ShowTopic::Alarms => "ALARMS",
             ShowTopic::Segments => "SEGMENTS",
             ShowTopic::Checkpoints => "CHECKPOINTS",
+            ShowTopic::Restorable => "RESTORABLE",
             ShowTopic::Recovery => "RECOVERY",
             ShowTopic::Config => "CONFIG",
             ShowTopic::History { .. } => "HISTORY",

@@ -3,10 +3,12 @@
 use crate::client::ConnectArguments;
 use crate::dump::Format;
 use crate::environment::{self, Variables};
+use crate::point_in_time;
 use crate::settings::{NewMember, Parallelizer, Recovery, Settings};
 use clap::error::{ContextKind, ContextValue};
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use skink_replication::paxos::ReplicaId;
+use skink_replication::restore::Target;
 use std::ffi::OsString;
 use std::num::NonZeroU32;
 use std::path::PathBuf;
@@ -50,7 +52,7 @@ pub enum Command {
     Verify(VerifyArguments),
     /// Inspect the contents of a data directory.
     Inspect(InspectArguments),
-    /// Create a data directory from a backup or a surviving replica.
+    /// Create a data directory from a backup or a surviving replica, or as it was at a point in time.
     Restore(RestoreArguments),
     /// Write all keys, from one consistent state, as JSON lines or CSV.
     Export(ExportArguments),
@@ -160,7 +162,7 @@ pub enum InspectCommand {
 #[derive(Debug, Args)]
 pub struct RestoreArguments {
     /// A backup, a checkpoint, the output of another restore or, with --force-new-cluster, a surviving replica's data
-    /// directory
+    /// directory. With --until or --before: a backup, a folder of backups or a stopped replica's data directory
     #[arg(value_name = "SOURCE")]
     pub source: PathBuf,
     /// The data directory to create; it must be empty or not exist.
@@ -174,6 +176,14 @@ pub struct RestoreArguments {
     /// is complete
     #[arg(long, conflicts_with_all = ["force_new_cluster", "reset_clock"])]
     pub on_demand: bool,
+    /// Restore every write up to and including this revision or RFC 3339 time; see serve --retention
+    #[arg(long, value_name = "POINT", value_parser = point_in_time::parse)]
+    #[arg(conflicts_with_all = ["before", "on_demand", "force_new_cluster"])]
+    pub until: Option<Target>,
+    /// Like --until, but leave out the write at this revision or time: use it to undo a FLUSHALL
+    #[arg(long, value_name = "POINT", value_parser = point_in_time::parse)]
+    #[arg(conflicts_with_all = ["on_demand", "force_new_cluster"])]
+    pub before: Option<Target>,
     /// Recover a stopped replica or standalone server from its checkpoint and every later write in its WAL. Run this on
     /// one surviving replica, then restore the others from the result
     #[arg(long)]

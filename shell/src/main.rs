@@ -22,6 +22,7 @@ mod manual;
 mod membership;
 mod numbers;
 mod ownership;
+mod point_in_time;
 mod progress;
 mod recovery;
 mod replicas;

@@ -1,5 +1,6 @@
-//! `skink restore`: creates a data directory from a backup or from a surviving replica.
+//! `skink restore`: creates a data directory from a backup, from a surviving replica, or at a point in time.
 
+mod point;
 mod summary;
 
 use crate::cli::RestoreArguments;
@@ -95,7 +96,7 @@ fn restore(environment: &Environment, arguments: &RestoreArguments, interrupt: &
         ownership::check_owner_can_read(target, &source)?;
     }
     let scope = match (arguments.force_new_cluster, arguments.accept_data_loss) {
-        (false, _) => Scope::Checkpoint,
+        (false, _) => point::target(arguments).map_or(Scope::Checkpoint, Scope::Until),
         (true, false) => Scope::WholeLog,
         (true, true) => Scope::LogUpToGap,
     };

@@ -24,7 +24,7 @@ use clap::{Args, ValueEnum};
 use members::Members;
 use serde::Deserialize;
 use std::path::{Path, PathBuf};
-use value::{Bounded, ListenAddress};
+use value::{Bounded, ListenAddress, Retention};
 
 /// The settings of a server. Fields that were not given are `None`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Args, Deserialize)]
@@ -73,6 +73,9 @@ pub struct Settings {
     /// Take a checkpoint after this many seconds, if there were writes [default: 300]
     #[arg(long, value_name = "N")]
     pub checkpoint_seconds: Option<Bounded<1, { u32::MAX }>>,
+    /// Keep this much history, such as 24h or 7d, for skink restore --until; backups include it [default: off]
+    #[arg(long, value_name = "DURATION")]
+    pub retention: Option<Retention>,
     /// Algorithm that finds non-conflicting commands to execute in parallel [default: table]
     #[arg(long, visible_alias = "scheduler", value_name = "NAME")]
     #[serde(alias = "scheduler")]
@@ -230,6 +233,7 @@ impl Settings {
             checkpoint_log_mb,
             recovery_rate_mb,
             checkpoint_seconds,
+            retention,
             parallelizer,
             bitmap_bits,
             workers,
@@ -255,6 +259,7 @@ impl Settings {
             checkpoint_log_mb: checkpoint_log_mb.or(other.checkpoint_log_mb),
             recovery_rate_mb: recovery_rate_mb.or(other.recovery_rate_mb),
             checkpoint_seconds: checkpoint_seconds.or(other.checkpoint_seconds),
+            retention: retention.or(other.retention),
             parallelizer: parallelizer.or(other.parallelizer),
             bitmap_bits: bitmap_bits.or(other.bitmap_bits),
             workers: workers.or(other.workers),

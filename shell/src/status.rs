@@ -17,6 +17,7 @@
 mod alarms;
 mod identity;
 mod json;
+mod restorable;
 mod view;
 
 use crate::cli::StatusArguments;
@@ -26,6 +27,7 @@ use crate::recovery::{self, Recovery};
 use crate::replicas::{self, ReplicaRow, ReplicasError};
 use crate::report;
 use alarms::AlarmRow;
+use restorable::RestorableRow;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use skink_replication::alarm::Alarm;
 use std::fmt;
@@ -119,6 +121,8 @@ struct Snapshot {
     alarms: Vec<AlarmRow>,
     /// The address and progress of each recovering server.
     recoveries: Vec<(String, Recovery)>,
+    /// The ranges that the server at `address` could be restored to.
+    restorable: Vec<RestorableRow>,
 }
 
 impl Snapshot {
@@ -257,6 +261,7 @@ impl Servers {
 
     fn complete_snapshot(&mut self, address: String, mut client: Client, report: Report) -> Snapshot {
         let Report { replicas, alarms } = report;
+        let restorable = restorable::ask(&mut client);
         let own = recovery::ask(&mut client);
         if own.is_ok() {
             self.connected = Some((address.clone(), client));
@@ -272,6 +277,12 @@ impl Servers {
         }
         let in_progress =
             |(address, recovery): (String, Option<Recovery>)| Some((address, recovery.filter(Recovery::goes_on)?));
-        Snapshot { address, replicas, alarms, recoveries: reported.into_iter().filter_map(in_progress).collect() }
+        Snapshot {
+            address,
+            replicas,
+            alarms,
+            restorable,
+            recoveries: reported.into_iter().filter_map(in_progress).collect(),
+        }
     }
 }

@@ -2,9 +2,11 @@
 
 use crate::cli::VerifyArguments;
 use crate::report;
+use skink_engine::archive::Extent;
 use skink_engine::env::Environment;
 use skink_engine::error::Fault;
 use skink_engine::verify::{VerifyReport, verify};
+use skink_replication::restore::{History, format_range};
 use std::fmt::Write as _;
 use std::path::Path;
 use std::process::ExitCode;
@@ -27,7 +29,9 @@ pub fn run(arguments: &VerifyArguments) -> Result<ExitCode, VerifyError> {
     let started = Instant::now();
     let found = verify(&Environment::real(), &arguments.folder)
         .map_err(|source| VerifyError { folder: arguments.folder.display().to_string(), source })?;
-    let written = crate::report::output(&summary(&arguments.folder, &found, started.elapsed()));
+    // Whatever makes the history unreadable has been found above.
+    let ranges = History::read(&Environment::real(), &arguments.folder).map(|it| it.ranges()).unwrap_or_default();
+    let written = crate::report::output(&summary(&arguments.folder, &found, &ranges, started.elapsed()));
     if found.is_clean() {
         return Ok(written);
     }
@@ -37,7 +41,7 @@ pub fn run(arguments: &VerifyArguments) -> Result<ExitCode, VerifyError> {
     Ok(ExitCode::FAILURE)
 }
 
-fn summary(folder: &Path, found: &VerifyReport, elapsed: Duration) -> String {
+fn summary(folder: &Path, found: &VerifyReport, ranges: &[Extent], elapsed: Duration) -> String {
     let checkpoints: Vec<String> = found.checkpoints.iter().map(ToString::to_string).collect();
     let checkpoints = if checkpoints.is_empty() { "none".to_string() } else { checkpoints.join(", ") };
     let mut lines = vec![
@@ -46,6 +50,10 @@ fn summary(folder: &Path, found: &VerifyReport, elapsed: Duration) -> String {
         ("segment files", format!("{} ({})", found.segment_files, bytes(found.segment_bytes))),
         ("WAL frames", found.log_frames.to_string()),
     ];
+    if found.archived_batches > 0 {
+        lines.push(("archived batches", found.archived_batches.to_string()));
+    }
+    lines.extend(ranges.iter().map(|range| ("restorable", format_range(range))));
     if found.torn > 0 {
         lines.push(("torn last write", format!("{}, never acknowledged; harmless", bytes(found.torn))));
     }
@@ -96,7 +104,7 @@ mod tests {
             log_frames: 5,
             ..VerifyReport::default()
         };
-        let text = summary(Path::new("d"), &clean, Duration::from_millis(1500));
+        let text = summary(Path::new("d"), &clean, &[], Duration::from_millis(1500));
         assert!(text.starts_with("verified d in 1.5 s\n"), "{text}");
         assert!(text.contains("2 (3.0 MiB)") && text.contains("clean") && !text.contains("torn"), "{text}");
         let fault = Fault::corrupt(Path::new("f"), 8, "the checksum is wrong");
@@ -107,7 +115,7 @@ mod tests {
             damage: vec![fault],
             ..VerifyReport::default()
         };
-        let text = summary(Path::new("d"), &damaged, Duration::ZERO);
+        let text = summary(Path::new("d"), &damaged, &[], Duration::ZERO);
         assert!(text.contains("DAMAGED in 1 place") && text.contains("9 bytes, never acknowledged"), "{text}");
         assert!(text.contains("2.0 KiB, not in use") && text.contains("3; keep the backup"), "{text}");
     }

@@ -11,6 +11,7 @@ use crate::key::SegmentId;
 use crate::manifest::Manifest;
 use crate::segment::{Place, too_short};
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
 
 /// The most bytes returned by one read.
@@ -44,6 +45,11 @@ impl PinnedCheckpoint {
         let (path, file) = self.folder.open(self.environment.disk.as_ref(), name);
         let file = file.map_err(Fault::io("opening", &path))?;
         Ok((path, file))
+    }
+
+    /// Creates a hard link to a file of the checkpoint.
+    pub(crate) fn link(&self, name: &str, to: &Path) -> Result<(), Fault> {
+        self.folder.link(self.environment.disk.as_ref(), name, to)
     }
 
     /// Returns the segments that have a file, each with its length in the cut, in bytes.

@@ -64,6 +64,13 @@ impl CheckpointFolder {
         self.path.lock()
     }
 
+    /// Creates a hard link to a file of the checkpoint.
+    pub(super) fn link(&self, disk: &dyn Disk, name: &str, to: &Path) -> Result<(), Fault> {
+        let folder = self.path.lock();
+        let path = folder.join(name);
+        disk.hard_link(&path, to).map_err(Fault::io("linking", &path))
+    }
+
     /// Opens a file of the checkpoint for reading, and also returns its path.
     pub(super) fn open(&self, disk: &dyn Disk, name: &str) -> (PathBuf, io::Result<Arc<dyn DiskFile>>) {
         let folder = self.path.lock();

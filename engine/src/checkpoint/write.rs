@@ -43,6 +43,13 @@ pub struct Cut {
     replaced: u64,
 }
 
+impl Cut {
+    /// Returns the sum of the segments' digests, which is equal on all replicas at the same instance.
+    pub fn digest(&self) -> u64 {
+        self.segments.iter().fold(0, |sum, cut| sum.wrapping_add(cut.totals.digest))
+    }
+}
+
 /// Statistics of a completed checkpoint.
 #[derive(Debug, Clone, Copy)]
 pub struct CheckpointInfo {

@@ -1,6 +1,7 @@
 //! Opens a data directory at its newest valid checkpoint, without reading any segment.
 
 use super::{Engine, EngineOptions};
+use crate::archive::Archive;
 use crate::backup::{Backups, lazy_restore};
 use crate::checkpoint::{Checkpoints, Retention};
 use crate::directory::OpenDirectory;
@@ -122,17 +123,25 @@ impl Engine {
             Arc::new(Checkpoints::new(data.clone(), store.clone(), space.clone(), writeback.clone(), retention));
         let cache = writeback.disk_cache();
         let receiver = Receiver::new(data.clone(), store.clone(), space.clone(), cache.clone(), checkpoints.clone());
-        let backups =
-            Arc::new(Backups::new(data.clone(), store.clone(), space.clone(), cache.clone(), checkpoints.clone()));
+        let archive = Arc::new(Archive::new(data.clone(), store.clone(), space.clone(), checkpoints.clone()));
+        let backups = Arc::new(Backups::new(
+            data.clone(),
+            store.clone(),
+            space.clone(),
+            cache.clone(),
+            checkpoints.clone(),
+            archive.clone(),
+        ));
         let maintenance = Maintenance::new(
             data.clone(),
             store.clone(),
             space.clone(),
             checkpoints.clone(),
+            archive.clone(),
             backups.clone(),
             obsolete_files,
         );
-        let engine = Engine { data, store, space, writeback, checkpoints, receiver, backups, maintenance };
+        let engine = Engine { data, store, space, writeback, checkpoints, receiver, archive, backups, maintenance };
         Ok((engine, Opened { manifest, log, writer }))
     }
 }

@@ -94,6 +94,8 @@ pub struct LogFiles {
     pub(super) is_awaited: AtomicBool,
     /// Incremented at the start and at the end of every write.
     pub(super) writes: AtomicU64,
+    /// The end of the last durable write with frames, where a scan of the live WAL can stop.
+    pub(super) durable: AtomicU64,
     /// Moving average of the write size, in bytes.
     usual_write_len: AtomicU64,
     shared: Mutex<Shared>,
@@ -125,6 +127,7 @@ impl LogFiles {
             making: Mutex::default(),
             is_awaited: AtomicBool::new(false),
             writes: AtomicU64::new(0),
+            durable: AtomicU64::new(0),
             usual_write_len: AtomicU64::new(0),
             shared: Mutex::default(),
         }

@@ -17,6 +17,7 @@ use bytes::Bytes;
 use std::cell::RefCell;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// A frame that a scan found.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -262,6 +263,14 @@ pub(super) fn scan_until(
 pub fn salvage(files: &LogFiles, from: LogPosition, outline: &Outline) -> (LogScan, Result<(), Fault>) {
     let mut scan = LogScan::empty(files, from);
     let result = walk(files, &mut scan, None, false, outline);
+    (scan, result)
+}
+
+/// Like [`salvage`], for the WAL that this process is writing: stops at its last durable write.
+pub fn salvage_live(files: &LogFiles, from: LogPosition) -> (LogScan, Result<(), Fault>) {
+    let until = LogPosition::new(files.durable.load(Ordering::Acquire));
+    let mut scan = LogScan::empty(files, from);
+    let result = walk(files, &mut scan, Some(until), false, &files.outline_from(from));
     (scan, result)
 }
 

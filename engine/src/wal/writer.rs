@@ -69,6 +69,7 @@ impl LogWriter {
     fn new(files: Arc<LogFiles>, file: LogFile, start: LogPosition) -> LogWriter {
         let nonce = (files.environment.random)() as u32;
         assert!(start.get().is_multiple_of(BLOCK as u64) && start > file.first);
+        files.durable.store(start.get(), Ordering::Release);
         let outline = files.outline_writer();
         LogWriter {
             outline,
@@ -229,6 +230,7 @@ impl LogWriter {
         }
         if head.kind != FrameKind::End {
             self.files.note_write_len(len);
+            self.files.durable.store(self.write_start.get(), Ordering::Release);
         }
         self.durable = self.write_start;
         let is_long = len > BLOCK;

@@ -9,31 +9,25 @@
 //! is, because those commands would run on a state that never existed.
 
 use super::{Error, Scope};
+use crate::accepted_log::{AcceptedLog, Break, Delivery, Effect, fast_forward_target, membership};
 use crate::batch::{self, LocalCommand};
-use crate::bootstrap::Label;
-use crate::deduplication::Verdict;
 use crate::executor::{Work, execute_in_order};
-use crate::header::{BatchId, Content, Header};
-use crate::node::{FastForward, OrderingMetadata};
+use crate::header::Header;
 use crate::parallelizer::executor::OnEngine;
-use crate::paxos::{Configuration, OrderingFrame, Recovery, ReplicaId, Rules};
 use crate::progress::Progress;
-use skink_engine::catalog::Catalog;
 use skink_engine::directory::{Directory, Format};
 use skink_engine::engine::{Engine, Interrupt, RestoreSource};
 use skink_engine::env::Environment;
 use skink_engine::error::Fault;
-use skink_engine::label;
 use skink_engine::manifest::Manifest;
 use skink_engine::position::{Instance, LogPosition};
-use skink_engine::wal::{self, BodyReader, Frame, FrameKind, LogFiles, LogOptions};
-use std::collections::HashMap;
+use skink_engine::wal::{self, BodyReader, LogFiles, LogOptions};
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 /// Batches that are replayed between two rounds of compaction.
-const COMPACTION_INTERVAL: usize = 1024;
+pub(super) const COMPACTION_INTERVAL: usize = 1024;
 
 /// What was taken from a survivor's log.
 #[derive(Debug, Default)]
@@ -126,13 +120,16 @@ impl Survivor {
             LogFiles::new(environment, &directory.log(), options, format.directory).with_outline(&directory.outline());
         let (scan, scanned) = wal::salvage(&files, manifest.log_position, &files.outline_from(manifest.log_position));
         let (configuration, is_newcomer) = membership(environment, directory, manifest)?;
-        let mut log = AcceptedLog::new(configuration, manifest.instance);
-        scan.frames.iter().filter(|frame| frame.kind == FrameKind::Ordering).for_each(|frame| log.add(&files, frame));
+        let log = AcceptedLog::read(&files, &scan, manifest, configuration);
 
         let report = ReplayReport { has_torn_tail: scan.torn > 0, ..ReplayReport::default() };
         let mut survivor = Survivor { files, batches: Vec::new(), progress: Progress::at(manifest), report };
-        let AcceptedLog { recovery, payloads, decided, highest, end, .. } = log;
-        let gap = survivor.plan(recovery.into_accepted(), &payloads, decided, interrupt)?;
+        let gap = survivor.plan(&log, manifest, interrupt)?;
+        let AcceptedLog { decided, highest, end, .. } = log;
+        let end = end.map(|end| match end {
+            Break::Gap => LossCause::Gap,
+            Break::Damage(fault) => LossCause::Damage(fault),
+        });
         let last_kept = survivor.progress.instance;
 
         let (fast_forward, catalog_damage) = match fast_forward_target(environment, directory, manifest.instance) {
@@ -152,41 +149,37 @@ impl Survivor {
         Ok((source, survivor))
     }
 
-    /// Delivers entries as a replica would, up to the first one that cannot be executed. Returns why it stopped early.
+    /// Keeps the entries up to the first one that cannot be executed. Returns why it stopped early.
     fn plan(
         &mut self,
-        entries: Vec<(Instance, Option<Arc<Header>>)>,
-        payloads: &HashMap<BatchId, LogPosition>,
-        decided: Instance,
+        log: &AcceptedLog,
+        manifest: &Manifest,
         interrupt: &Interrupt,
     ) -> Result<Option<LossCause>, Fault> {
         let mut reader = BodyReader::new(&self.files);
-        for (instance, header) in entries {
+        let (mut last, mut cause) = (manifest.instance, log.has_gap.then_some(LossCause::Gap));
+        for &Delivery { instance, time_ms, ref effect, .. } in &log.deliveries {
             interrupt.check()?;
-            if instance != self.progress.instance.next() {
-                return Ok(Some(LossCause::Gap));
+            match effect {
+                Effect::None => {}
+                Effect::Duplicate => self.report.duplicates += 1,
+                Effect::Batch(header, payload) => {
+                    match read_commands(&self.files, &mut reader, header, *payload) {
+                        Ok(commands) => self.report.commands += commands.len() as u64,
+                        Err(fault) => {
+                            cause = Some(as_damage(fault)?);
+                            break;
+                        }
+                    }
+                    self.report.batches += 1;
+                    self.report.undecided += u64::from(instance > log.decided);
+                    self.batches.push(Batch { instance, time_ms, header: Arc::clone(header), payload: *payload });
+                }
             }
-            let Some(header) = header else {
-                self.progress.pass(instance);
-                continue;
-            };
-            let is_duplicate = self.progress.ids.verdict(&header.id) == Verdict::Skip;
-            if is_duplicate || header.content == Content::CheckpointMarker {
-                self.report.duplicates += u64::from(is_duplicate);
-                self.progress.deliver(instance, &header);
-                continue;
-            }
-            let Some(&payload) = payloads.get(&header.id) else { return Ok(Some(LossCause::Gap)) };
-            match read_commands(&self.files, &mut reader, &header, payload) {
-                Ok(commands) => self.report.commands += commands.len() as u64,
-                Err(fault) => return as_damage(fault).map(Some),
-            }
-            self.report.batches += 1;
-            self.report.undecided += u64::from(instance > decided);
-            let (time_ms, _) = self.progress.deliver(instance, &header);
-            self.batches.push(Batch { instance, time_ms, header, payload });
+            last = instance;
         }
-        Ok(None)
+        self.progress = log.progress(manifest, last);
+        Ok(cause)
     }
 
     /// Refuses a survivor with a gap, unless the scope allows one.
@@ -224,63 +217,6 @@ impl Survivor {
 
     pub(super) fn into_report(self) -> ReplayReport {
         self.report
-    }
-}
-
-/// The accepted entries, rebuilt from ordering frames up to the first frame that does not continue them.
-struct AcceptedLog {
-    recovery: Recovery,
-    /// The configuration of the last frame that was used.
-    configuration: u32,
-    is_single_server: bool,
-    payloads: HashMap<BatchId, LogPosition>,
-    /// The last instance that the checkpoint or a frame shows to be decided.
-    decided: Instance,
-    /// The highest instance that any frame mentions.
-    highest: Instance,
-    /// Why later frames are not used.
-    end: Option<LossCause>,
-}
-
-impl AcceptedLog {
-    fn new(configuration: Configuration, checkpoint: Instance) -> AcceptedLog {
-        AcceptedLog {
-            configuration: configuration.id(),
-            is_single_server: configuration.members().len() == 1,
-            payloads: HashMap::new(),
-            // A replica that joined a later configuration lacks everything before that configuration's start.
-            decided: checkpoint.max(configuration.start()),
-            highest: checkpoint,
-            end: None,
-            recovery: Recovery::new(configuration, checkpoint, Rules::default()),
-        }
-    }
-
-    fn add(&mut self, files: &LogFiles, frame: &Frame) {
-        let added = OrderingFrame::decode(&frame.body).map_err(|error| error.to_string()).and_then(|it| self.apply(it));
-        if let Err(what) = added {
-            self.end.get_or_insert(LossCause::Damage(wal::damaged(files, frame.position, what)));
-        }
-    }
-
-    fn apply(&mut self, frame: OrderingFrame) -> Result<(), String> {
-        self.payloads.extend(frame.payloads.iter().copied());
-        if frame.configuration < self.configuration {
-            return Ok(());
-        }
-        let last = frame.suffix.as_ref().map(|suffix| suffix.after.get().saturating_add(suffix.entries.len() as u64));
-        self.highest = last.and_then(Instance::new).into_iter().fold(self.highest.max(frame.decided), Ord::max);
-        // A snapshot from another replica replaced entries that this one had not seen decided, and the checkpoint does
-        // not include it.
-        if frame.configuration == self.configuration && frame.base > self.decided && !self.is_single_server {
-            self.end.get_or_insert(LossCause::Gap);
-        }
-        if self.end.is_none() {
-            let (configuration, decided) = (frame.configuration, frame.decided);
-            self.recovery.replay(frame).map_err(|error| error.to_string())?;
-            (self.configuration, self.decided) = (configuration, self.decided.max(decided));
-        }
-        Ok(())
     }
 }
 
@@ -330,40 +266,6 @@ fn newest_usable_checkpoint(
     }
     let none = || Fault::Refused(format!("{} holds no checkpoint", checkpoints.display()));
     Err(skipped.into_iter().next().map_or_else(none, |(_, fault)| fault))
-}
-
-/// The configuration that the log continues with after a checkpoint, and whether the replica joined an existing cluster
-/// with an empty directory.
-fn membership(
-    environment: &Environment,
-    directory: &Directory,
-    manifest: &Manifest,
-) -> Result<(Configuration, bool), Fault> {
-    let facts = OrderingMetadata::decode(&manifest.ordering).map_err(Fault::Refused)?;
-    let label = match label::read(environment, directory.root()) {
-        Err(Fault::Corrupt { .. }) if facts.is_some() => None,
-        result => result?,
-    };
-    let label = label.map(|bytes| Label::decode(&bytes)).transpose();
-    let label = label.map_err(|what| Fault::Refused(format!("{}: {what}", directory.root().display())))?;
-    let is_newcomer = label.as_ref().is_some_and(|label| label.founding.is_some() && !label.is_founder());
-    let first = label.and_then(|label| label.first_configuration());
-    let known = first.into_iter().chain(facts.map(|facts| facts.configuration)).max_by_key(Configuration::id);
-    match known.or_else(|| Configuration::new(1, vec![ReplicaId::FIRST], Instance::ZERO)) {
-        Some(configuration) => Ok((configuration, is_newcomer)),
-        None => unreachable!("one replica is a configuration"),
-    }
-}
-
-/// The instance that an unfinished hand-off was to bring the state to.
-fn fast_forward_target(
-    environment: &Environment,
-    directory: &Directory,
-    checkpoint: Instance,
-) -> Result<Option<Instance>, Fault> {
-    let folder = directory.catalog();
-    let fast_forward = FastForward::load(&Catalog::read_only(environment, &folder)?, checkpoint);
-    Ok(fast_forward.map_err(|what| Fault::corrupt(&folder, 0, what))?.map(|fast_forward| fast_forward.instance))
 }
 
 #[cfg(test)]

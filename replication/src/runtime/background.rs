@@ -1,8 +1,10 @@
-//! The background thread: checkpoints, write-behind, compaction, index images, expiry sweeps and scrubbing.
+//! The background thread: checkpoints, archiving, write-behind, compaction, index images, expiry sweeps and scrubbing.
 
 mod scrubber;
 mod space;
 
+use crate::archiver;
+use crate::paxos::Configuration;
 use crate::recovery::RecoveryState;
 use crate::runtime::{CheckpointReply, Job, Shared};
 use crate::thread::spawn;
@@ -110,8 +112,11 @@ impl Handle {
     }
 }
 
-/// Starts the background thread.
-pub(crate) fn start(shared: Arc<Shared>) -> Result<(Handle, JoinHandle<Result<(), Fault>>), Fault> {
+/// Starts the background thread. `first_configuration` is the one that the data directory started in.
+pub(crate) fn start(
+    shared: Arc<Shared>,
+    first_configuration: Configuration,
+) -> Result<(Handle, JoinHandle<Result<(), Fault>>), Fault> {
     let common = Arc::new(Common {
         state: Mutex::new(State { jobs: Vec::new(), is_closed: false }),
         wake: Condvar::new(),
@@ -125,6 +130,7 @@ pub(crate) fn start(shared: Arc<Shared>) -> Result<(Handle, JoinHandle<Result<()
             write_behind: WriteBehind::new(&shared.engine),
             shared,
             common,
+            first_configuration,
             sweep_cursor: 0,
             sweep_due: Instant::now(),
             scrub_segment: 0,
@@ -154,6 +160,7 @@ pub(crate) fn start(shared: Arc<Shared>) -> Result<(Handle, JoinHandle<Result<()
 struct Worker {
     shared: Arc<Shared>,
     common: Arc<Common>,
+    first_configuration: Configuration,
     sweep_cursor: u64,
     sweep_due: Instant,
     scrub_segment: usize,
@@ -316,6 +323,7 @@ impl Worker {
             self.abandon(cut);
             return brought;
         }
+        self.archive(cut)?;
         let engine = &self.shared.engine;
         let result = engine.checkpoint(cut, false);
         let answer: Result<CheckpointInfo, String> = match &result {
@@ -347,6 +355,20 @@ impl Worker {
         self.common.wants_checkpoint.store(false, Ordering::Relaxed);
         let _ = self.shared.push(Job::CheckpointDone(result.as_ref().ok().copied()));
         result.map(drop)
+    }
+
+    /// Archives the batches up to a cut. Only a fault of write-behind, which continues meanwhile, is fatal.
+    fn archive(&mut self, cut: &Cut) -> Result<(), Fault> {
+        let (engine, mut written) = (&self.shared.engine, Ok(()));
+        let mut write_behind = || {
+            if written.is_ok() {
+                written = self.write_behind.step(engine).map(drop);
+            }
+        };
+        if let Err(fault) = archiver::archive(engine, &self.first_configuration, cut, &mut write_behind) {
+            tracing::warn!(%fault, "failed to archive the WAL; the restorable history may have a gap");
+        }
+        written
     }
 
     fn abandon(&self, cut: &Cut) {

@@ -19,6 +19,8 @@ pub struct ReplicaOptions {
     pub checkpoint_log_bytes: u64,
     /// Time after which a checkpoint is taken if anything was written.
     pub checkpoint_interval: Duration,
+    /// How far back a point-in-time restore must reach; `None` to archive nothing.
+    pub retention: Option<Duration>,
     /// The parallelizer, which finds commands that do not conflict.
     pub parallelizer: Kind,
     /// The number of executing threads, including the replica thread. With 0 or 1, the replica thread executes
@@ -72,6 +74,7 @@ impl Default for ReplicaOptions {
             engine: EngineOptions::default(),
             checkpoint_log_bytes: 512 << 20,
             checkpoint_interval: Duration::from_secs(300),
+            retention: None,
             parallelizer: Kind::Table,
             workers: 0,
             pin_workers: false,

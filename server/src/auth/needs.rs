@@ -149,6 +149,7 @@ impl<'a> Needs<'a> {
                 | ShowTopic::Replicas
                 | ShowTopic::Alarms
                 | ShowTopic::Segments
+                | ShowTopic::Restorable
                 | ShowTopic::Checkpoints
                 | ShowTopic::Recovery,
             ) => Needs::commands(&["info"]),

@@ -3,6 +3,7 @@
 mod recovery;
 mod replication;
 mod requests;
+mod restorable;
 
 pub(crate) use replication::{REDIS_ROLE, role};
 
@@ -155,6 +156,7 @@ fn sections(server: &ServerContext) -> Vec<(&'static str, Fields)> {
         ),
         ("Commandstats", Vec::new()),
         ("Errorstats", Vec::new()),
+        ("Retention", restorable::info(replica)),
         ("Cluster", vec![("cluster_enabled", "0".to_string())]),
     ];
     if keys > 0 {
@@ -246,6 +248,7 @@ pub(super) fn settings(server: &ServerContext) -> Vec<(&'static str, String)> {
         ("proto-max-bulk-len", shape.max_value_len.to_string()),
         ("save", String::new()),
         ("recovery.mode", config.replica.recovery.to_string()),
+        ("retention_seconds", config.replica.retention.unwrap_or_default().as_secs().to_string()),
         ("requirepass", String::new()),
         // An alias of `parallelizer`.
         ("scheduler", config.replica.parallelizer.to_string()),
@@ -295,6 +298,7 @@ pub(crate) fn show(server: &ServerContext, topic: ShowTopic) -> Vec<Vec<String>>
             let names = Event::COLUMNS.map(String::from);
             std::iter::once(names).chain(events.iter().map(|event| event.row())).map(Vec::from).collect()
         }
+        ShowTopic::Restorable => restorable::rows(replica),
         ShowTopic::Recovery => {
             let report = replica.recovery();
             let mut fields = report.as_ref().map(|report| recovery::rows(report, statistics)).unwrap_or_default();

@@ -1,5 +1,6 @@
 //! The report and the warnings that `skink restore` prints.
 
+use super::point;
 use crate::cli::RestoreArguments;
 use crate::ownership;
 use crate::verify::bytes;
@@ -19,6 +20,7 @@ pub(super) fn text(arguments: &RestoreArguments, report: &Report, elapsed: Durat
     let (source, data, restored) = (arguments.source.display(), arguments.data.display(), &report.restored);
     let mut lines = vec![("checkpoint", format!("instance {}", report.checkpoint))];
     lines.extend(report.replay.iter().flat_map(replay_lines));
+    lines.extend(report.point.iter().flat_map(point::lines));
     lines.extend(report.clock_reset.iter().flat_map(clock_lines));
     let revisions = match report.revision_steps {
         0 => "unchanged: the source is the output of a restore, and this is an identical copy".to_string(),
@@ -47,7 +49,7 @@ pub(super) fn text(arguments: &RestoreArguments, report: &Report, elapsed: Durat
     for (name, value) in lines {
         let _ = writeln!(text, "  {name:<30} {value}");
     }
-    if report.replay.is_some() || report.clock_reset.is_some() {
+    if report.replay.is_some() || report.point.is_some() || report.clock_reset.is_some() {
         let _ = writeln!(
             text,
             "For a cluster, restore every other replica from this directory (or from a copy of all of it) before you start it:\n  \
@@ -113,6 +115,7 @@ pub(super) fn warnings(arguments: &RestoreArguments, report: &Report, now_ms: u6
     for damage in report.replay.iter().flat_map(|replay| &replay.skipped_checkpoints) {
         warnings.push(format!("{damage}; an older checkpoint and the log were used"));
     }
+    warnings.extend(report.point.iter().flat_map(|it| point::warnings(arguments, it)));
     if report.skips_later_writes {
         warnings.push(format!(
             "the data directory that holds {} may have newer writes in its log, and they were NOT restored; to keep them, stop its server \

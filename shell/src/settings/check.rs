@@ -201,6 +201,7 @@ pub(super) fn check(settings: Settings) -> Result<Checked, SettingsError> {
     if let Some(seconds) = settings.checkpoint_seconds {
         config.replica.checkpoint_interval = Duration::from_secs(u64::from(seconds.get()));
     }
+    config.replica.retention = settings.retention.and_then(|retention| retention.get());
     if let Some(threads) = settings.io_threads {
         config.io_threads = threads.get() as usize;
     }

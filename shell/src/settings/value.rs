@@ -6,6 +6,7 @@ use serde::{Deserialize, Deserializer};
 use std::fmt;
 use std::net::SocketAddr;
 use std::str::FromStr;
+use std::time::Duration;
 use thiserror::Error;
 
 /// An integer from `MIN` to `MAX`, inclusive.
@@ -101,9 +102,53 @@ impl TryFrom<String> for ListenAddress {
     }
 }
 
+/// How much history to keep: a duration of at least a second, or `off`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(try_from = "String")]
+pub struct Retention(Option<Duration>);
+
+impl Retention {
+    /// Returns the duration, or `None` if retention is off.
+    pub fn get(self) -> Option<Duration> {
+        self.0
+    }
+}
+
+/// The error for input that is not a retention period.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
+#[error("expected a duration of at least a second with its unit, such as 90m, 24h or 7d; or off")]
+pub struct NotARetention;
+
+impl FromStr for Retention {
+    type Err = NotARetention;
+
+    fn from_str(text: &str) -> Result<Retention, NotARetention> {
+        match humantime::parse_duration(text) {
+            Ok(duration) if duration.as_secs() > 0 => Ok(Retention(Some(duration))),
+            _ if text == "off" || text == "0" => Ok(Retention(None)),
+            _ => Err(NotARetention),
+        }
+    }
+}
+
+impl TryFrom<String> for Retention {
+    type Error = NotARetention;
+
+    fn try_from(text: String) -> Result<Retention, NotARetention> {
+        text.parse()
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use super::{Bounded, ListenAddress, NotAnAddress};
+    use super::{Bounded, ListenAddress, NotAnAddress, Retention};
+
+    #[test]
+    fn retention_is_a_duration_or_off() {
+        let seconds = |text: &str| text.parse::<Retention>().ok().map(|it| it.get().map(|it| it.as_secs()));
+        assert_eq!(["7d", "1h 30m", "off"].map(seconds), [Some(Some(604_800)), Some(Some(5400)), Some(None)]);
+        assert_eq!(["7", "-1h", "5ms", ""].map(seconds), [None; 4]);
+    }
 
     #[test]
     fn numbers_are_range_checked() {

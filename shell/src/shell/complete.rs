@@ -10,7 +10,8 @@ use rustyline::{Context, Helper};
 use skink_server::redis::table;
 
 /// The topics of `SHOW`.
-const TOPICS: [&str; 8] = ["ALARMS", "CHECKPOINTS", "CONFIG", "HISTORY", "RECOVERY", "REPLICAS", "SEGMENTS", "STATUS"];
+const TOPICS: [&str; 9] =
+    ["ALARMS", "CHECKPOINTS", "CONFIG", "HISTORY", "RECOVERY", "REPLICAS", "RESTORABLE", "SEGMENTS", "STATUS"];
 /// Keywords that appear inside statements.
 const INNER_KEYWORDS: [&str; 14] = [
     "AND", "BETWEEN", "BY", "EXPIRE", "IF", "KEY", "LIKE", "LIMIT", "NEVER", "REVISION", "STALE", "TO", "VALUE",

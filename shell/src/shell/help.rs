@@ -16,7 +16,7 @@ Statements end with a semicolon. Keywords are case-insensitive; strings are 'quo
   INCREMENT 'visits' [BY -5];
   BEGIN; ...; COMMIT;                         an atomic transaction
   EXPLAIN <statement>;   SHOW STATUS | REPLICAS | ALARMS | SEGMENTS | CHECKPOINTS | RECOVERY | CONFIG;
-  SHOW HISTORY [LIMIT 10];
+  SHOW HISTORY [LIMIT 10];   SHOW RESTORABLE;
   CHECKPOINT [HOLD <seconds> | RELEASE];
   BACKUP TO 'name';                           creates a backup in the server's backup directory
 Any other line is a Redis command: GET user:1, INFO, SCAN 0, ...

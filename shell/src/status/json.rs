@@ -3,6 +3,7 @@
 use super::Snapshot;
 use super::alarms::AlarmRow;
 use super::identity::{Identity, Server};
+use super::restorable::RestorableRow;
 use crate::numbers::json_integer;
 use crate::recovery::Recovery;
 use crate::replicas::ReplicaRow;
@@ -17,6 +18,7 @@ pub(super) fn line(snapshot: Option<&Snapshot>, error: Option<String>, servers: 
         "error": error,
         "replicas": replicas.collect::<Value>(),
         "alarms": snapshot.iter().flat_map(|snapshot| &snapshot.alarms).map(alarm).collect::<Value>(),
+        "restorable": snapshot.iter().flat_map(|snapshot| &snapshot.restorable).map(range).collect::<Value>(),
         "servers": servers.iter().map(server).collect::<Value>(),
     });
     format!("{document}\n")
@@ -57,6 +59,16 @@ fn alarm(AlarmRow { replica, name, detail, action }: &AlarmRow) -> Value {
     json!({ "replica": replica, "name": name, "detail": detail, "action": action })
 }
 
+fn range(row: &RestorableRow) -> Value {
+    let revision = |text: &str| text.parse::<u64>().ok().map(json_integer);
+    json!({
+        "first_time": row.first_time,
+        "last_time": row.last_time,
+        "first_revision": revision(&row.first_revision),
+        "last_revision": revision(&row.last_revision),
+    })
+}
+
 fn server(Server { address, identity }: &Server) -> Value {
     let replica = identity.as_ref().ok().map(|Identity { replica, .. }| json_integer(*replica));
     json!({ "address": address, "replica": replica, "error": identity.as_ref().err() })
@@ -75,6 +87,7 @@ mod tests {
             address: "b:1".into(),
             replicas: vec![replica(1, "leader", "serving", (1 << 53) - 1), replica(2, "follower", "saving", 1 << 53)],
             alarms: vec![alarm],
+            restorable: Vec::new(),
             recoveries: vec![("b:1".into(), recovery(&[("state", "catching up"), ("left_batches", "3")]).unwrap())],
         };
         let identity = Ok(Identity { replica: 2, version: "9".into(), peer_addresses: [].into() });

@@ -2,6 +2,7 @@
 
 use super::Snapshot;
 use super::alarms::AlarmRow;
+use super::restorable::RestorableRow;
 use crate::replicas::ReplicaRow;
 use crate::table::{self, Column};
 use std::fmt::Write;
@@ -35,6 +36,10 @@ pub(super) fn table(snapshot: &Snapshot) -> String {
     let mut text = table::table(COLUMNS, snapshot.replicas.iter().map(cells));
     for (address, recovery) in &snapshot.recoveries {
         let _ = writeln!(text, "{address} is {}", recovery.progress().join("\n    "));
+    }
+    for RestorableRow { first_time, last_time, first_revision, last_revision } in &snapshot.restorable {
+        let _ =
+            writeln!(text, "restorable: {first_time} to {last_time}, revisions {first_revision} to {last_revision}");
     }
     for AlarmRow { replica, name, detail, action } in &snapshot.alarms {
         let _ = writeln!(text, "alarm {name} on replica {replica}: {detail}\n    to fix it, {action}");
@@ -80,7 +85,13 @@ mod tests {
         let mut behind = replica(3, "follower", "catching up", 1200);
         (behind.executed, behind.lag) = (900, 334);
         let replicas = vec![replica(1, "follower", "serving", 1234), replica(2, "leader", "serving", 1234), behind];
-        Snapshot { address: "127.0.0.1:7379".to_string(), replicas, alarms: Vec::new(), recoveries: Vec::new() }
+        Snapshot {
+            address: "127.0.0.1:7379".to_string(),
+            replicas,
+            alarms: Vec::new(),
+            recoveries: Vec::new(),
+            restorable: Vec::new(),
+        }
     }
 
     #[test]

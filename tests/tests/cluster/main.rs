@@ -25,6 +25,7 @@ mod namespaces;
 mod parallelizers;
 mod partitions;
 mod pauses;
+mod point_in_time;
 mod recovery;
 mod restored;
 mod stalls;

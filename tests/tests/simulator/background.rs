@@ -5,6 +5,7 @@ use crate::plan::MS;
 use crate::process::{Input, Job};
 use crate::world::{Next, World};
 use skink_engine::error::Fault;
+use skink_replication::archiver;
 
 impl World {
     pub fn push_job(&mut self, at: usize, job: Job) {
@@ -24,6 +25,7 @@ impl World {
     }
 
     pub fn background(&mut self, at: usize) -> Result<(), String> {
+        let first = self.machines[at].membership(&self.plan).configuration;
         let Some(process) = &mut self.machines[at].process else { return Ok(()) };
         let Some(job) = process.jobs.pop_front() else { return Ok(()) };
         let has_more = !process.jobs.is_empty();
@@ -38,6 +40,8 @@ impl World {
                 self.input(at, Input::CheckpointDone(None));
             }
             (Job::Checkpoint { cut, replies }, _) => {
+                // As in the real server, a failure only leaves a gap.
+                let _ = archiver::archive(&process.engine, &first, &cut, &mut || ());
                 let result = process.engine.checkpoint(&cut, false);
                 let answer = result.as_ref().map(|info| *info).map_err(ToString::to_string);
                 replies.into_iter().for_each(|reply| reply(answer.clone()));

@@ -33,6 +33,8 @@ pub struct Done {
     pub stops: u64,
     /// Reads that went through the replicated log because a key had expired only by the local clock.
     pub doubts: u64,
+    /// Commands that point-in-time restores replayed.
+    pub restored_commands: u64,
     pub recoveries: Recoveries,
     /// See [`crate::trace_hash`].
     pub trace_hash: u64,
@@ -78,7 +80,7 @@ pub fn one_run(seed: u64, rules: Rules, bug: Option<InjectedBug>) -> Result<Done
 }
 
 /// Runs a plan. A panic is returned as an error with its message.
-fn run_plan(plan: Plan) -> Result<Done, String> {
+pub fn run_plan(plan: Plan) -> Result<Done, String> {
     let path = std::env::var_os("SKINK_SIM_TRACE");
     let run = || {
         let mut world = World::new(plan);
@@ -89,7 +91,9 @@ fn run_plan(plan: Plan) -> Result<Done, String> {
         }
         result.unwrap_or_else(|panic| resume_unwind(panic))?;
         (0..world.machines.len()).for_each(|at| world.machines[at].end_process());
+        let restored_commands = plan.retention.map_or(Ok(0), |_| crate::checkers::point_in_time::check(&mut world))?;
         let done = Done {
+            restored_commands,
             instances: world.last().get(),
             batches: world.reference.batches_executed() as u64,
             operations: world.clients.answered,

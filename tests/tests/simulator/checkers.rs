@@ -10,6 +10,7 @@ pub mod o1;
 pub mod o2;
 pub mod o3;
 pub mod o4;
+pub mod point_in_time;
 pub mod reads;
 pub mod refused;
 pub mod s2;

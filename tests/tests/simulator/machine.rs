@@ -109,7 +109,7 @@ impl Machine {
         }
     }
 
-    fn environment(&self, plan: &Plan) -> Environment {
+    pub fn environment(&self, plan: &Plan) -> Environment {
         let random = Arc::clone(&self.random);
         let disk: Arc<dyn Disk> = match plan.bug {
             Some(InjectedBug::LogIsNotDurable) => Arc::new(UnsyncedDisk(self.disk.clone())),
@@ -132,6 +132,7 @@ impl Machine {
     pub fn start(&mut self, plan: &Plan) -> Result<(), StartError> {
         let tail = [None, Some(2), Some(4), Some(8)][((plan.seed + self.life) % 4) as usize];
         let (engine, opened) = Engine::open_at_tail(self.environment(plan), root(), plan.engine_options(), tail)?;
+        engine.archive().set_retention(plan.retention);
         let engine = Arc::new(engine);
         let before = (self.log.promise, self.log.end());
         let facts = OrderingMetadata::decode(&opened.manifest.ordering).ok().flatten();

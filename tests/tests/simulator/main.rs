@@ -110,6 +110,19 @@ fn few_seeds_uphold_invariants() {
 }
 
 #[test]
+#[ignore = "slow: simulates a dozen seeds"]
+fn point_in_time_restores_equal_the_model() {
+    let first = number("SKINK_SIM_FIRST").unwrap_or(1);
+    let plans =
+        (first..first + number("SKINK_SIM_COUNT").unwrap_or(12)).map(|it| Plan::of_seed(it, Rules::default(), None));
+    for plan in plans.filter(|plan| !plan.loses_syncs) {
+        let done = campaign::run_plan(Plan { retention: Some(plan::RETENTION), ..plan });
+        let done = done.unwrap_or_else(|what| panic!("{what}\nreproduce: SKINK_SIM_FIRST={}", plan.seed));
+        assert!(done.restored_commands > 0, "seed {} replayed nothing", plan.seed);
+    }
+}
+
+#[test]
 #[ignore = "slow: simulates dozens of seeds"]
 fn whole_replicas_uphold_invariants() {
     let (rules, bug) = switches();

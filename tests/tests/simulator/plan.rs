@@ -25,6 +25,9 @@ pub const FIRST_STORM: u64 = 1_000_000_000_000_000;
 /// With these timeouts, failover takes two to three election timeouts.
 const TICKS: Ticks = Ticks { election: 10, resend: 15, retry: 5, probe: 8, stall: 15 };
 
+/// Long enough to keep most of the fault phase, and short enough for its start to expire.
+pub const RETENTION: Duration = Duration::from_secs(8);
+
 /// The parameters of a run.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Plan {
@@ -39,6 +42,8 @@ pub struct Plan {
     pub overwrites: bool,
     /// Whether clients occasionally delete all keys.
     pub flushes: bool,
+    /// How much history the replicas archive.
+    pub retention: Option<Duration>,
     pub gate: Gate,
     pub rules: Rules,
     pub bug: Option<InjectedBug>,
@@ -78,6 +83,7 @@ impl Plan {
             clients: 4 + (seed / 3 % 3) as usize * 3,
             overwrites: seed % 13 < 3 && is_usual,
             flushes: seed % 13 == 5 && is_usual,
+            retention: (seed % 23 == 2 && is_usual && !loses_syncs).then_some(RETENTION),
             gate: if seed % 5 < 2 { Gate::Strict } else { Gate::Eager },
             rules,
             bug,

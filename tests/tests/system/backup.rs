@@ -3,6 +3,7 @@
 mod copies;
 mod hard_links;
 mod holds;
+mod point_in_time;
 mod targets;
 
 use skink_tests::server::{Ended, run, verify};

@@ -5,7 +5,7 @@ use crate::bootstrap::{Founding, Label};
 use crate::header::{BatchId, Header};
 use crate::node::FastForward;
 use crate::paxos::{Ballot, Entry, OrderingFrame, ReplicaId, StopSign, Suffix};
-use crate::restore::{Error, LossCause, REVISION_STEP, Report, Request, Scope, restore};
+use crate::restore::{Error, LossCause, REVISION_STEP, Report, Request, Scope, Target, restore};
 use skink_engine::catalog::Catalog;
 use skink_engine::command::{Command, Put, PutMode};
 use skink_engine::engine::{Engine, EngineOptions, Interrupt, RestoreOptions};
@@ -116,6 +116,19 @@ fn replay_skips_duplicates_and_overwritten_entries() {
     let replay = report.replay.unwrap();
     assert_eq!((value.as_str(), replay.batches, replay.undecided, replay.duplicates), ("second", 2, 1, 1));
     assert_eq!((report.restored.instance, report.restored.time_ms), (at(3 + REVISION_STEP), 2));
+}
+
+#[test]
+fn point_in_time_restore_replays_only_decided_entries_once() {
+    let mut survivor = Fixture::new();
+    let [first, second, third] = [(1, "first"), (2, "second"), (3, "third")].map(|(n, value)| survivor.set(n, value));
+    survivor.write(frame(0, vec![first.clone(), second, first, third], 3));
+    for undecided in [Target::Revision(at(4).revision(0)), Target::Time(3)] {
+        let refusal = survivor.restore(Scope::Until(undecided)).unwrap_err().to_string();
+        assert!(refusal.contains("after the end of the history"), "{refusal}");
+    }
+    let (report, value) = survivor.restore(Scope::Until(Target::Revision(at(3).revision(0)))).unwrap();
+    assert_eq!((value.as_str(), report.restored.instance), ("second", at(4 + REVISION_STEP)));
 }
 
 #[test]

@@ -125,7 +125,8 @@ LINE 1: INCREMENT 'k' BY 9223372036854775808
         ),
         (
             "SHOW SEGMENT",
-            "expected STATUS, REPLICAS, ALARMS, SEGMENTS, CHECKPOINTS, RECOVERY, CONFIG or HISTORY, but found SEGMENT
+            "expected STATUS, REPLICAS, ALARMS, SEGMENTS, CHECKPOINTS, RESTORABLE, RECOVERY, CONFIG or HISTORY, \
+             but found SEGMENT
 LINE 1: SHOW SEGMENT
              ^
 hint: did you mean SEGMENTS?",

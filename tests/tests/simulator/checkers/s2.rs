@@ -8,7 +8,7 @@ use skink_engine::evaluate::Context;
 use skink_engine::position::Instance;
 
 /// Computes the state's digest by reading every key.
-fn digest(engine: &Engine) -> Result<Result<u64, String>, Fault> {
+pub fn digest(engine: &Engine) -> Result<Result<u64, String>, Fault> {
     // At time 0 nothing has expired.
     let context = Context { revision: Instance::ZERO.revision(0), now_ms: 0, max_value_len: 1 << 20 };
     let reply = engine.execute(&Command::ReadRange(RangeQuery::new(Range::all(), u32::MAX)), context)?;

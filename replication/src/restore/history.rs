@@ -1,0 +1,174 @@
+//! Finds the history in the source of a point-in-time restore, without changing the source.
+//!
+//! | source | bases | batches |
+//! | --- | --- | --- |
+//! | data directory | `checkpoints/`, `archive/` | `archive/`, and the decided entries in the WAL |
+//! | backup | itself, `archive/` | `archive/` |
+//! | folder of backups | those of each backup | those of each backup |
+
+use super::target::{Target, format_range};
+use crate::accepted_log::{AcceptedLog, Break, Delivery, membership};
+use skink_engine::archive::{self, Base, Extent, Span, Timeline};
+use skink_engine::directory::{Directory, Format};
+use skink_engine::engine::RestoreSource;
+use skink_engine::env::Environment;
+use skink_engine::error::Fault;
+use skink_engine::manifest::Manifest;
+use skink_engine::position::Instance;
+use skink_engine::wal::{self, LogFiles, LogOptions};
+use std::path::{Path, PathBuf};
+
+/// A stretch of decided batches.
+pub(super) enum Piece {
+    Span(Span),
+    Wal { extent: Extent, files: Box<LogFiles>, deliveries: Vec<Delivery> },
+}
+
+impl AsRef<Extent> for Piece {
+    fn as_ref(&self) -> &Extent {
+        match self {
+            Piece::Span(Span { extent, .. }) | Piece::Wal { extent, .. } => extent,
+        }
+    }
+}
+
+/// Everything that a source holds of one cluster's past.
+pub struct History {
+    source: PathBuf,
+    /// The source's format, if it is a data directory.
+    pub(super) format: Option<Format>,
+    bases: Vec<Base>,
+    pieces: Vec<Piece>,
+    /// The highest instance that the source mentions, decided or not.
+    pub(super) highest: Instance,
+    /// Why some files were left out.
+    pub(super) damage: Vec<Fault>,
+}
+
+impl History {
+    /// Reads a data directory, a backup or a folder of backups. Reads no archived batch and no segment.
+    ///
+    /// # Errors
+    /// Fails if the source is none of these or mixes several clusters, or on an IO error.
+    pub fn read(environment: &Environment, source: &Path) -> Result<History, Fault> {
+        let (disk, directory) = (environment.disk.as_ref(), Directory::at(source));
+        let format = directory.has_format(environment)?.then(|| directory.read_format(environment)).transpose()?;
+        let (mut timeline, mut damage) = match format {
+            Some(_) => Timeline::read(disk, &directory.checkpoints())?,
+            None if disk.metadata(&Manifest::path(source)).is_ok() => {
+                let base = Base::of(source.to_path_buf(), &Manifest::read(disk, source)?);
+                (Timeline { bases: vec![base], spans: Vec::new() }, Vec::new())
+            }
+            None => Timeline::read(disk, source)?,
+        };
+        let own = timeline.bases.clone();
+        let holders = if format.is_some() { vec![source] } else { own.iter().map(|it| it.folder.as_path()).collect() };
+        for holder in holders {
+            let (archive, faults) = Timeline::read(disk, &Directory::at(holder).archive())?;
+            timeline.merge(archive);
+            damage.extend(faults);
+        }
+        let Timeline { bases, spans } = timeline;
+        let Some(newest) = bases.last() else {
+            let none = || Fault::Refused(format!("{} holds no backup and no data directory", source.display()));
+            return Err(damage.into_iter().next().unwrap_or_else(none));
+        };
+        let clusters = bases.iter().map(|base| (base.cluster, &base.folder));
+        let mut clusters = clusters.chain(spans.iter().map(|span| (span.cluster, &span.path)));
+        if let Some((_, other)) = clusters.find(|(cluster, _)| *cluster != newest.cluster) {
+            return Err(Fault::Refused(format!(
+                "{} and {} belong to different databases, or to one before and after a restore; name a single backup",
+                other.display(),
+                newest.folder.display()
+            )));
+        }
+        let highest = spans.iter().map(|span| span.extent.to.instance).fold(newest.mark.instance, Ord::max);
+        let pieces = spans.into_iter().map(Piece::Span).collect();
+        let mut history = History { source: source.to_path_buf(), format, bases, pieces, highest, damage };
+        if let Some(format) = format {
+            history.add_wal(environment, &directory, &format, &own)?;
+        }
+        Ok(history)
+    }
+
+    /// Adds the decided entries after the last two checkpoints. The WAL reaches back no further.
+    fn add_wal(
+        &mut self,
+        environment: &Environment,
+        directory: &Directory,
+        format: &Format,
+        checkpoints: &[Base],
+    ) -> Result<(), Fault> {
+        let mut next: Option<Instance> = None;
+        for base in checkpoints.iter().rev().take(2) {
+            let archived = archive::chain(base.mark.instance, &self.pieces).pop().map(|it| it.as_ref().to.instance);
+            if next.is_some() && archived >= next {
+                break;
+            }
+            let manifest = Manifest::read(environment.disk.as_ref(), &base.folder)?;
+            let options = LogOptions { file_len: format.log_file_len, ..LogOptions::default() };
+            let files = LogFiles::new(environment, &directory.log(), options, format.directory);
+            let (files, from) = (Box::new(files.with_outline(&directory.outline())), manifest.log_position);
+            let (scan, scanned) = wal::salvage(&files, from, &files.outline_from(from));
+            let (configuration, _) = membership(environment, directory, &manifest)?;
+            let AcceptedLog { mut deliveries, certain, highest, end, .. } =
+                AcceptedLog::read(&files, &scan, &manifest, configuration);
+            match (scanned, end) {
+                // A held checkpoint has no claim on the WAL.
+                (Err(Fault::Refused(_)), _) if next.is_some() => {}
+                (Err(fault @ (Fault::Corrupt { .. } | Fault::Refused(_))), _)
+                | (Ok(()), Some(Break::Damage(fault))) => {
+                    self.damage.push(fault);
+                }
+                (scanned, _) => scanned?,
+            }
+            deliveries.retain(|delivery| delivery.instance <= certain);
+            if let Some((first, last)) = deliveries.first().zip(deliveries.last()) {
+                let extent = Extent { from: base.mark, to: last.mark(), first_ms: first.time_ms };
+                self.pieces.push(Piece::Wal { extent, files, deliveries });
+                self.pieces.sort_by_key(|piece| piece.as_ref().from.instance);
+            }
+            (self.highest, next) = (self.highest.max(highest), Some(base.mark.instance));
+        }
+        Ok(())
+    }
+
+    /// Returns the restorable ranges, oldest first.
+    pub fn ranges(&self) -> Vec<Extent> {
+        archive::ranges(&self.bases, &self.pieces)
+    }
+
+    /// Returns the newest base that `target` includes, and the pieces after it, which reach the target.
+    pub(super) fn route(&self, target: Target) -> Result<(&Base, Vec<&Piece>), Fault> {
+        let ranges = self.ranges();
+        let range =
+            ranges.iter().rfind(|range| target.is_in(range)).ok_or_else(|| self.unreachable(target, &ranges))?;
+        let is_usable = |base: &&Base| base.mark.instance <= range.to.instance && target.includes_all(base.mark);
+        let Some(base) = self.bases.iter().rfind(is_usable) else { unreachable!("a range starts at a base") };
+        Ok((base, archive::chain(base.mark.instance, &self.pieces)))
+    }
+
+    fn unreachable(&self, target: Target, ranges: &[Extent]) -> Fault {
+        let place = match ranges.iter().filter(|range| target.includes_all(range.to)).count() {
+            0 => "before the retained history",
+            passed if passed == ranges.len() => "after the end of the history",
+            _ => "in a gap of the history",
+        };
+        let mut text =
+            format!("{target} is {place}; try another replica or backup. {} can restore", self.source.display());
+        text.extend(ranges.iter().map(|range| format!("\n  {}", format_range(range))));
+        text.extend(self.damage.iter().map(|fault| format!("\nbut {}", fault.without_advice())));
+        Fault::Refused(text)
+    }
+
+    /// Opens a base for copying.
+    pub(super) fn open(&self, environment: &Environment, base: &Base) -> Result<RestoreSource, Fault> {
+        let directory = Directory::at(&self.source);
+        match self.format {
+            Some(_) if base.folder.starts_with(directory.checkpoints()) => {
+                RestoreSource::open_in(environment, &directory, &base.folder)
+            }
+            _ => RestoreSource::open(environment, &base.folder),
+        }
+    }
+}

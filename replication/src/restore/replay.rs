@@ -1,0 +1,155 @@
+//! Replays history on a copy of a base, up to a target.
+//!
+//! Commands run with their original revisions and ordered times (E2). Wherever the history knows the digest that the
+//! replicas had, the replayed state is compared with it.
+
+use super::history::Piece;
+use super::survivor::COMPACTION_INTERVAL;
+use super::target::Target;
+use crate::batch;
+use crate::executor::Executor;
+use crate::parallelizer::executor::OnEngine;
+use skink_engine::archive::{ArchivedBatch, Mark};
+use skink_engine::command::Command;
+use skink_engine::engine::{Engine, Interrupt};
+use skink_engine::error::Fault;
+use skink_engine::position::{Instance, Revision};
+use skink_engine::wal::BodyReader;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+/// A command of the history.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Landmark {
+    /// Its revision.
+    pub revision: Revision,
+    /// Its ordered time, in milliseconds since 1970.
+    pub time_ms: u64,
+    /// Whether it is `FLUSHALL`, or a transaction with one.
+    pub is_flush: bool,
+}
+
+/// Where a point-in-time restore stopped.
+#[derive(Debug, Default)]
+pub struct PointReport {
+    /// Commands that were replayed.
+    pub commands: u64,
+    /// The last of them.
+    pub last: Option<Landmark>,
+    /// The last of them that deleted all keys.
+    pub last_flush: Option<Landmark>,
+    /// The first command that was left out, if the history has one.
+    pub next: Option<Landmark>,
+    /// Unusable files of the source, which the restore did not need.
+    pub damage: Vec<Fault>,
+}
+
+/// A replay in progress.
+pub(super) struct Replay<'a> {
+    engine: &'a Arc<Engine>,
+    executor: OnEngine,
+    target: Target,
+    interrupt: &'a Interrupt,
+    /// The last instance that is fully executed.
+    instance: Instance,
+    batches: usize,
+    report: PointReport,
+}
+
+impl<'a> Replay<'a> {
+    /// Starts on an engine that holds the state after `instance`.
+    pub(super) fn new(engine: &'a Arc<Engine>, instance: Instance, target: Target, interrupt: &'a Interrupt) -> Self {
+        let (executor, report) = (OnEngine::new(engine), PointReport::default());
+        Replay { engine, executor, target, interrupt, instance, batches: 0, report }
+    }
+
+    /// Replays a chain of pieces up to the target.
+    pub(super) fn run(mut self, pieces: &[&Piece]) -> Result<PointReport, Fault> {
+        for &piece in pieces {
+            let extent = piece.as_ref();
+            self.check(extent.from)?;
+            if self.replay(piece)?.is_break() {
+                break;
+            }
+            self.instance = extent.to.instance;
+            self.check(extent.to)?;
+        }
+        Ok(self.report)
+    }
+
+    fn replay(&mut self, piece: &Piece) -> Result<ControlFlow<()>, Fault> {
+        match piece {
+            Piece::Span(span) => {
+                let mut reader = span.read(self.engine.environment().disk.as_ref())?;
+                while let Some(batch) = reader.next_batch()? {
+                    if self.execute(&batch, |what| reader.damaged(what))?.is_break() {
+                        return Ok(ControlFlow::Break(()));
+                    }
+                }
+            }
+            Piece::Wal { files, deliveries, .. } => {
+                let mut reader = BodyReader::new(files);
+                for delivery in &deliveries[deliveries.partition_point(|it| it.instance <= self.instance)..] {
+                    let Some(batch) = delivery.read(files, &mut reader)? else { continue };
+                    let undecodable = |what| Fault::Refused(format!("instance {} in the WAL: {what}", batch.instance));
+                    if self.execute(&batch, undecodable)?.is_break() {
+                        return Ok(ControlFlow::Break(()));
+                    }
+                }
+            }
+        }
+        Ok(ControlFlow::Continue(()))
+    }
+
+    /// Executes the commands of a batch that the target includes, unless an earlier piece had the batch too (O3).
+    fn execute(
+        &mut self,
+        batch: &ArchivedBatch,
+        undecodable: impl FnOnce(String) -> Fault,
+    ) -> Result<ControlFlow<()>, Fault> {
+        self.interrupt.check()?;
+        let &ArchivedBatch { instance, time_ms, ref payload } = batch;
+        if instance <= self.instance {
+            return Ok(ControlFlow::Continue(()));
+        }
+        let commands = batch::decode(payload).map_err(|error| undecodable(error.to_string()))?;
+        for (index, command) in (0..=u16::MAX).zip(&commands) {
+            let landmark = Landmark { revision: instance.revision(index), time_ms, is_flush: is_flush(command) };
+            if !self.target.includes(instance, index, time_ms) {
+                self.report.next = Some(landmark);
+                return Ok(ControlFlow::Break(()));
+            }
+            self.executor.execute(command, landmark.revision, time_ms)?;
+            self.report.commands += 1;
+            self.report.last = Some(landmark);
+            if landmark.is_flush {
+                self.report.last_flush = Some(landmark);
+            }
+        }
+        (self.instance, self.batches) = (instance, self.batches + 1);
+        if self.batches.is_multiple_of(COMPACTION_INTERVAL) {
+            while self.engine.maintain(&|_| ())? {}
+        }
+        Ok(ControlFlow::Continue(()))
+    }
+
+    /// Compares the state with a mark, if the replay is exactly there.
+    fn check(&self, mark: Mark) -> Result<(), Fault> {
+        let digest = self.engine.segment_cuts().iter().fold(0_u64, |sum, cut| sum.wrapping_add(cut.totals.digest));
+        match mark.digest {
+            Some(expected) if mark.instance == self.instance && expected != digest => Err(Fault::Refused(format!(
+                "the replayed state after instance {} differs from the one that was recorded there; the source mixes \
+                 the histories of two databases, or another version of skink wrote it",
+                mark.instance
+            ))),
+            _ => Ok(()),
+        }
+    }
+}
+
+fn is_flush(command: &Command) -> bool {
+    match command {
+        Command::Transaction(transaction) => transaction.commands.contains(&Command::Flush),
+        command => *command == Command::Flush,
+    }
+}

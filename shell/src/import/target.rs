@@ -3,6 +3,7 @@
 use crate::cli::Existing;
 use crate::client::{Client, ClientError, Reply};
 use crate::dump::Record;
+use skink_engine::command::DEFAULT_MAX_VALUE_LEN;
 use std::time::Instant;
 use thiserror::Error;
 
@@ -45,11 +46,15 @@ pub struct Target {
 }
 
 impl Target {
-    /// Asks the server for its time and its limit on values.
+    /// Asks the server for its time and its limit on values. A user who may not ask gets the default limit.
     pub fn new(mut client: Client) -> Result<Target, TargetError> {
         let reply = client.request(&[b"CONFIG", b"GET", b"proto-max-bulk-len"])?;
-        let limit =
-            if let Reply::Map(settings) = &reply { settings.first().and_then(|it| number(&it.1)) } else { None };
+        let limit = match &reply {
+            Reply::Map(settings) => settings.first().and_then(|it| number(&it.1)),
+            // Writing keys must not require an administrative permission.
+            Reply::Error(error) if error.starts_with("NOPERM ") => Some(DEFAULT_MAX_VALUE_LEN as u64),
+            _ => None,
+        };
         let max_value_len = limit.ok_or_else(|| refused("CONFIG GET", reply))? as usize;
         let reply = client.request(&[b"TIME"])?;
         let now_ms = time_ms(&reply).ok_or_else(|| refused("TIME", reply))?;

@@ -183,6 +183,32 @@ fn log_shows_denials_but_hides_keys_that_the_reader_may_not_see() {
 }
 
 #[test]
+fn tools_work_with_the_documented_permissions() {
+    let _watchdog = Watchdog::minutes(5, "tools_work_with_the_documented_permissions");
+    let folder = tempfile::tempdir().unwrap();
+    let users = "user monitor on >monitor +info\nuser exporter on >exporter %R~* +export\n\
+                 user importer on >importer %W~app:* +time +exists +set\nuser app on >app ~app:* +@all\n";
+    let server = start(folder.path(), users);
+    let run = |user: &str, arguments: &[&str]| {
+        let password = secret(folder.path(), "password", user);
+        let access = ["--connect", server.address(), "--user", user, "--password-file", password.to_str().unwrap()];
+        skink_tests::server::run([arguments, &access].concat())
+    };
+    let [own, foreign] = ["app:1", "other"]
+        .map(|key| secret(folder.path(), key, &format!("{{\"key\":\"{key}\",\"value\":\"imported\"}}\n")));
+    for (user, arguments, code, expected) in [
+        ("importer", &["import", own.to_str().unwrap()][..], 0, ""),
+        ("importer", &["import", foreign.to_str().unwrap()], 1, "NOPERM"),
+        ("exporter", &["export"], 0, "imported"),
+        ("app", &["export"], 1, "permission to read all keys"),
+        ("monitor", &["status"], 0, ""),
+    ] {
+        let ended = run(user, arguments);
+        assert!(ended.code == Some(code) && ended.text.contains(expected), "{user} {arguments:?}: {ended:?}");
+    }
+}
+
+#[test]
 fn replicas_with_different_users_raise_an_alarm() {
     let _watchdog = Watchdog::minutes(5, "replicas_with_different_users_raise_an_alarm");
     let folder = tempfile::tempdir().unwrap();

@@ -2,8 +2,10 @@
 //!
 //! Any program can copy a checkpoint folder. This module copies less: each segment file only up to its length in the
 //! cut. It also copies the archive's history before the checkpoint, into the subfolder `archive/`.
+//! [`repository`] keeps a series of backups that are fetched from a server.
 
 pub(crate) mod lazy_restore;
+pub mod repository;
 mod source;
 
 pub(crate) use source::BackupFolder;
@@ -128,7 +130,7 @@ impl Backups {
 
     fn copy_checkpoint(&self, source: &PinnedCheckpoint, claim: &mut Claim<'_>) -> Result<BackupInfo, Fault> {
         let (folder, manifest) = (claim.folder, source.manifest());
-        let bytes: u64 = manifest.files().map(|(_, cut)| cut.length).sum();
+        let bytes = manifest.segment_bytes();
         let archive = self.archive.pin();
         let history = archive.timeline.before(manifest.instance);
         let len = |(base, spans): &(&Base, Vec<&Span>)| base.len + spans.iter().map(|span| span.len).sum::<u64>();

@@ -13,7 +13,8 @@ mod write;
 
 pub use holds::MAX_HOLD;
 pub(crate) use holds::held_instances;
-pub use pinned::PinnedCheckpoint;
+pub(crate) use pinned::block_hash;
+pub use pinned::{BLOCK_HASH_LEN, BLOCK_LEN, MAX_HASHED, PinnedCheckpoint};
 pub(crate) use retention::Retention;
 pub(crate) use write::BackgroundWork;
 pub use write::{CheckpointInfo, Cut};
@@ -233,6 +234,15 @@ impl Checkpoints {
             retention.remove_retired(NO_JOB)?;
         }
         Ok(has_older)
+    }
+
+    /// Removes the older checkpoint if it keeps files that the newest one has replaced.
+    pub(crate) fn free_replaced_files(&self) -> Result<(), Fault> {
+        self.remove_retired_checkpoints()?;
+        if self.bytes_of_older_checkpoint() > 0 {
+            self.drop_older_checkpoints()?;
+        }
+        Ok(())
     }
 
     /// Returns the size of the segment files that the previous checkpoint has and the newest one does not, in bytes.

@@ -22,7 +22,7 @@ pub(crate) mod names;
 mod open;
 
 pub(crate) use hard_links::disown_linked_copies;
-pub(crate) use open::{OpenDirectory, place};
+pub(crate) use open::{MAX_SEGMENT_LEN, OpenDirectory, place};
 
 use crate::env::{Disk, Environment};
 use crate::error::Fault;

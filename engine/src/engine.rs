@@ -46,6 +46,7 @@ pub(crate) mod tests;
 pub use crate::backup::BackupInfo;
 pub use crate::checkpoint::{CheckpointInfo, Cut, MAX_HOLD, PinnedCheckpoint, SpaceReport};
 pub use crate::directory::create::{EngineOptions, Identity};
+pub use crate::maintenance::Compaction;
 pub use crate::store::{Among, Found, PinnedCut, Version};
 pub use crate::transfer::{CheckedIncoming, Incoming};
 pub use crate::writeback::{DiskLoad, WriteBehindStatus};
@@ -471,6 +472,16 @@ impl Engine {
     /// Like [`Engine::maintain`], but takes the disk's load into account.
     pub fn maintain_with(&self, disk_load: DiskLoad, pause: &dyn Fn(u64)) -> Result<bool, Fault> {
         self.maintenance.maintain_with(disk_load, pause)
+    }
+
+    /// Asks [maintenance](Engine::maintain) to compact every segment file that holds dead bytes now.
+    pub fn request_compaction(&self) -> Compaction {
+        self.maintenance.request_compaction()
+    }
+
+    /// Removes the older checkpoint if it keeps segment files that the newest one has replaced.
+    pub fn free_replaced_files(&self) -> Result<(), Fault> {
+        self.checkpoints.free_replaced_files()
     }
 
     /// Scans about `limit` keys for expired ones, starting at `cursor` (0 to begin) and skipping segments without

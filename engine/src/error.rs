@@ -120,6 +120,14 @@ impl Fault {
         matches!(self, Fault::Io { action, source, .. } if *action != SYNCING && source.kind() == io::ErrorKind::PermissionDenied)
     }
 
+    /// Makes a full disk an ordinary IO error, for work that does not resume when space becomes available.
+    pub fn into_final(self) -> Fault {
+        match self {
+            Fault::Full { action, path, source } => Fault::Io { action, path, source },
+            fault => fault,
+        }
+    }
+
     /// Returns whether the same operation may succeed later without a repair.
     pub fn is_transient(&self) -> bool {
         matches!(self, Fault::Full { .. })

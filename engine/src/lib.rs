@@ -35,4 +35,5 @@ pub mod verify;
 pub mod wal;
 mod writeback;
 
+pub use backup::repository;
 pub use segment::{SegmentCut, Totals};

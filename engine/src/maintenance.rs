@@ -2,8 +2,10 @@
 //! disk space.
 
 mod obsolete_files;
+mod requests;
 
 pub(crate) use obsolete_files::{ObsoleteFiles, reconcile_segments};
+pub use requests::Compaction;
 
 use crate::archive::Archive;
 use crate::backup::Backups;
@@ -11,11 +13,13 @@ use crate::checkpoint::{BackgroundWork, Checkpoints};
 use crate::directory::OpenDirectory;
 use crate::disk_space::DiskSpace;
 use crate::error::Fault;
+use crate::key::Generation;
 use crate::segment::{Kind, Reading, SegmentCut};
 use crate::store::{self, Store};
 use crate::writeback::DiskLoad;
 use bytes::Bytes;
 use parking_lot::Mutex;
+use requests::Requests;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -40,6 +44,7 @@ pub(crate) struct Maintenance {
     archive: Arc<Archive>,
     backups: Arc<Backups>,
     progress: Mutex<Progress>,
+    requests: Requests,
     obsolete_files: Mutex<ObsoleteFiles>,
 }
 
@@ -64,7 +69,17 @@ impl Maintenance {
         obsolete_files: ObsoleteFiles,
     ) -> Maintenance {
         let (progress, obsolete_files) = (Mutex::default(), Mutex::new(obsolete_files));
-        Maintenance { data, store, space, checkpoints, archive, backups, progress, obsolete_files }
+        Maintenance {
+            data,
+            store,
+            space,
+            checkpoints,
+            archive,
+            backups,
+            progress,
+            requests: Requests::default(),
+            obsolete_files,
+        }
     }
 
     /// Performs one unit of background work and returns whether there was any. `pause` is called with the number of
@@ -87,6 +102,9 @@ impl Maintenance {
         }
         let is_full = self.space.is_disk_full();
         if self.reclaim_disk_space(is_full)? {
+            return Ok(true);
+        }
+        if self.serve_request(pause)? {
             return Ok(true);
         }
         let (start, damaged) = {
@@ -142,6 +160,45 @@ impl Maintenance {
             return done.map(|()| true);
         }
         Ok(false)
+    }
+
+    /// Asks maintenance to compact every segment file that holds dead bytes now, ahead of its other compactions.
+    pub(crate) fn request_compaction(&self) -> Compaction {
+        let cuts = self.store.segment_cuts().into_iter().enumerate();
+        self.requests
+            .add(cuts.filter(|(_, cut)| cut.dead_bytes() > 0).map(|(index, cut)| (index, cut.generation)).collect())
+    }
+
+    /// Compacts one segment for the oldest request, and returns whether there was a request.
+    fn serve_request(&self, pause: &dyn Fn(u64)) -> Result<bool, Fault> {
+        let Some(request) = self.requests.oldest() else { return Ok(false) };
+        let Some((index, generation)) = request.next() else { return Ok(true) };
+        let result = self.compact_on_request(index, generation, pause);
+        request.advance(result.as_ref().map_err(Fault::to_string).and_then(|done| done.map_err(String::from)));
+        result.map(|_| true)
+    }
+
+    /// Compacts a segment unless its file was already replaced. The inner error says why that is impossible now.
+    fn compact_on_request(
+        &self,
+        index: usize,
+        generation: Generation,
+        pause: &dyn Fn(u64),
+    ) -> Result<Result<(), &'static str>, Fault> {
+        let cut = || self.store.segments()[index].cut();
+        if cut().generation == generation && !self.store.is_adopting() {
+            if !self.space.has_room_to_compact(cut().totals.live_bytes) {
+                return Ok(Err("the disk has no room for the copy of a segment; free some space"));
+            }
+            drop(self.store.lock_segment(index)?);
+            self.compact_segment(index, pause)?;
+        }
+        // A hand-off needs the tombstones, and cancels a compaction in progress.
+        Ok(if cut().generation == generation {
+            Err("this replica is recovering; try again afterwards")
+        } else {
+            Ok(())
+        })
     }
 
     fn compact_segment(&self, index: usize, pause: &dyn Fn(u64)) -> Result<(), Fault> {

@@ -145,6 +145,11 @@ impl Manifest {
         segments.map(|(number, cut)| (SegmentId(number as u16), *cut))
     }
 
+    /// Returns the total length of the segment files, in bytes.
+    pub fn segment_bytes(&self) -> u64 {
+        self.segments.iter().fold(0, |sum, cut| sum.saturating_add(cut.length))
+    }
+
     /// Returns the number of keys in the checkpoint.
     pub fn live_records(&self) -> u64 {
         self.segments.iter().map(|cut| cut.totals.live_records).sum()

@@ -34,7 +34,9 @@ pub(crate) fn content_digest(key: &[u8], content: &Content<'_>, key_hash: u64) -
 }
 
 pub(crate) use backup_backed::{BackupBacked, backup_backed_len};
-pub(crate) use check::{check_image_file, check_open_file, check_segment_file, too_short};
+pub(crate) use check::{
+    check_and_index, check_image_file, check_open_file, check_segment_file, covered_by_image, too_short,
+};
 pub(crate) use compaction::{Replaced, compact};
 pub(crate) use file::SegmentFile;
 #[cfg(feature = "testing")]
@@ -42,7 +44,7 @@ pub(crate) use image::Image;
 pub(crate) use install::Place;
 pub(crate) use installed::{Installed, PREFETCH_MAX};
 pub(crate) use record::{Content, Kind, Record, record_len};
-pub(crate) use refresh::{NextImage, refresh_at};
+pub(crate) use refresh::{NextImage, is_image_due, refresh_at};
 
 use crate::command::Access;
 use crate::env::map::Needed;
@@ -122,6 +124,13 @@ pub struct SegmentCut {
     pub length: u64,
     /// Totals of the records within `length`.
     pub totals: Totals,
+}
+
+impl SegmentCut {
+    /// Returns the bytes of overwritten records and tombstones.
+    pub fn dead_bytes(&self) -> u64 {
+        self.length.saturating_sub(crate::page::PAGE_LEN as u64 + self.totals.live_bytes)
+    }
 }
 
 impl fmt::Display for SegmentCut {

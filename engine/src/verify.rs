@@ -57,11 +57,23 @@ const MAX_LOOKS: usize = 5;
 /// Fails if the folder is neither of these, cannot be read, or has its checkpoints replaced too quickly. Corruption is
 /// listed in the report rather than returned as an error.
 pub fn verify(environment: &Environment, root: &Path) -> Result<VerifyReport, Fault> {
+    verify_with_progress(environment, root, &|_, _| ())
+}
+
+/// Like [`verify`], but calls `progress` with the bytes verified and their total, for each checkpoint in turn.
+///
+/// # Errors
+/// Those of [`verify`].
+pub fn verify_with_progress(
+    environment: &Environment,
+    root: &Path,
+    progress: &dyn Fn(u64, u64),
+) -> Result<VerifyReport, Fault> {
     let folders = [Directory::at(root).checkpoints(), Directory::at(root).archive()];
     let checkpoints = || folders.each_ref().map(|folder| environment.disk.list(folder).unwrap_or_default());
     for _ in 0..MAX_LOOKS {
         let before = checkpoints();
-        let result = look(environment, root);
+        let result = look(environment, root, progress);
         if result.as_ref().is_ok_and(VerifyReport::is_clean) || checkpoints() == before {
             return result;
         }
@@ -72,11 +84,11 @@ pub fn verify(environment: &Environment, root: &Path) -> Result<VerifyReport, Fa
     )))
 }
 
-fn look(environment: &Environment, root: &Path) -> Result<VerifyReport, Fault> {
+fn look(environment: &Environment, root: &Path, progress: &dyn Fn(u64, u64)) -> Result<VerifyReport, Fault> {
     let mut report = VerifyReport::default();
     let disk = environment.disk.as_ref();
     if disk.metadata(&Manifest::path(root)).is_ok() {
-        if let Some(manifest) = verify_checkpoint(environment, root, None, &mut report)? {
+        if let Some(manifest) = verify_checkpoint(environment, root, None, &mut report, progress)? {
             report.live_records = manifest.live_records();
         }
         verify_archive(environment, &Directory::at(root).archive(), &mut report)?;
@@ -106,7 +118,7 @@ fn look(environment: &Environment, root: &Path) -> Result<VerifyReport, Fault> {
     for name in disk.list(&checkpoints).map_err(Fault::io("listing", &checkpoints))? {
         if Manifest::instance_of_name(&name).is_some()
             && let Some(manifest) =
-                verify_checkpoint(environment, &checkpoints.join(name), lazy_restore.as_deref(), &mut report)?
+                verify_checkpoint(environment, &checkpoints.join(name), lazy_restore.as_deref(), &mut report, progress)?
         {
             report.live_records = manifest.live_records();
             manifests.push(manifest);
@@ -152,10 +164,12 @@ fn verify_checkpoint(
     folder: &Path,
     lazy_restore: Option<&Path>,
     report: &mut VerifyReport,
+    progress: &dyn Fn(u64, u64),
 ) -> Result<Option<Manifest>, Fault> {
     let Some(manifest) = note(Manifest::read(environment.disk.as_ref(), folder), report)? else { return Ok(None) };
     report.checkpoints.push(manifest.instance);
     let place: Place = place(environment, &Directory::at(folder), &manifest.shape);
+    let (before, total) = (report.segment_bytes, manifest.segment_bytes());
     for (id, cut) in manifest.files() {
         let name = Place::segment_name(id, cut.generation);
         let lazy_restore = lazy_restore.filter(|_| environment.disk.metadata(&folder.join(&name)).is_err());
@@ -165,6 +179,7 @@ fn verify_checkpoint(
         note(readable(check_segment_file(&place, id, &cut, &path, &mut |_| Ok(())), &path), report)?;
         report.segment_files += 1;
         report.segment_bytes += cut.length;
+        progress(report.segment_bytes - before, total);
         if manifest.images.contains(&id) {
             let image = folder.join(Place::image_name(id, cut.generation));
             note(check_image_file(&place, id, cut.generation, &image), report)?;
@@ -180,7 +195,7 @@ fn verify_archive(environment: &Environment, folder: &Path, report: &mut VerifyR
     report.damage.extend(damage);
     for base in &timeline.bases {
         let mut own = VerifyReport::default();
-        verify_checkpoint(environment, &base.folder, None, &mut own)?;
+        verify_checkpoint(environment, &base.folder, None, &mut own, &|_, _| ())?;
         report.segment_files += own.segment_files;
         report.segment_bytes += own.segment_bytes;
         report.damage.extend(own.damage);

@@ -4,7 +4,7 @@
 //! socket --> Input --> dispatch --> Router --> Pipeline --> Output --> socket
 //!                        |                      ^    |
 //!                        |                      |    '--> proxy, or the local engine
-//!                        '--> Auth, Session, Transaction, Watches, Script, Export, acl, admin
+//!                        '--> Auth, Session, Transaction, Watches, Script, acl, admin, backup, export
 //! ```
 //!
 //! This file is the event loop. Every request passes through `Connection::dispatch`. To bound memory, the server stops
@@ -14,11 +14,13 @@ mod acl;
 mod admin;
 mod audit;
 mod auth;
+mod backup;
 mod calls;
 mod dispatch;
 mod export;
 mod input;
 mod introspection;
+mod lease;
 mod operation;
 mod output;
 mod pipeline;
@@ -35,8 +37,8 @@ use crate::net::admission::Slot;
 use crate::net::socket::Socket;
 use crate::proxy::Proxy;
 use auth::Auth;
-use export::Export;
 use input::{Input, InputBudget, OUT_OF_REQUEST_MEMORY};
+use lease::Lease;
 use output::{MAX_OUTPUT, OutputBudget};
 use pipeline::Pipeline;
 use script::Script;
@@ -88,7 +90,8 @@ pub(crate) struct Connection {
     transaction: Transaction,
     watches: Watches,
     script: Script,
-    export: Export,
+    export: Lease<export::Snapshot>,
+    backup: Lease<backup::Transfer>,
 }
 
 impl Connection {
@@ -105,7 +108,8 @@ impl Connection {
             transaction: Transaction::default(),
             watches: Watches::default(),
             script: Script::default(),
-            export: Export::default(),
+            export: Lease::default(),
+            backup: Lease::default(),
             client,
             context,
         }
@@ -212,6 +216,7 @@ impl Connection {
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }
         self.export.poll_timeout(cx);
+        self.backup.poll_timeout(cx);
         let mut progressed = false;
         if let Poll::Ready(finished) = self.pipeline.poll(cx) {
             if let Some(result) = finished {

@@ -23,6 +23,7 @@ mod shape;
 
 mod acl;
 mod administration;
+mod backup;
 mod clients;
 mod connection;
 mod expiry;
@@ -44,7 +45,8 @@ pub use encode::encode_reply;
 pub use error::RequestError;
 pub(crate) use error::quote;
 pub use request::{
-    ClientAttribute, CommandFilter, CommandQuery, ConnectionRequest, Credentials, Hello, Password, Request,
+    BackupRequest, ClientAttribute, CommandFilter, CommandQuery, ConnectionRequest, Credentials, FileRange, Hello,
+    Password, Request,
 };
 pub use shape::Shape;
 pub use table::{CommandSpec, Flags, find};

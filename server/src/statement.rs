@@ -13,7 +13,7 @@
 //! BEGIN; ... ; COMMIT;                                      all or nothing; or ROLLBACK
 //! EXPLAIN <one of the above>;
 //! SHOW STATUS | REPLICAS | ALARMS | SEGMENTS | CHECKPOINTS | RECOVERY | CONFIG | HISTORY [LIMIT 10];
-//! CHECKPOINT [HOLD <seconds> | RELEASE];   BACKUP TO '<folder>';
+//! CHECKPOINT [HOLD <seconds> | RELEASE];   BACKUP TO '<folder>';   COMPACT;
 //!
 //! <keys>:  KEY LIKE 'user:%'   KEY = 'a'   KEY < <= > >= 'a'   KEY BETWEEN 'a' AND 'b'   joined by AND
 //! ```
@@ -92,6 +92,8 @@ pub enum Statement {
     Hold(std::time::Duration),
     /// `CHECKPOINT RELEASE`.
     Release,
+    /// `COMPACT`.
+    Compact,
     /// `BACKUP TO`.
     Backup {
         /// The target folder; not empty and without NUL bytes.

@@ -1,6 +1,6 @@
 //! Command-line definition. The doc comments of the clap items are the `--help` text.
 
-use crate::client::ConnectArguments;
+use crate::client::{AccessArguments, ConnectArguments, DEFAULT_ADDRESS, ServerList};
 use crate::dump::Format;
 use crate::environment::{self, Variables};
 use crate::point_in_time;
@@ -10,8 +10,9 @@ use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use skink_replication::paxos::ReplicaId;
 use skink_replication::restore::Target;
 use std::ffi::OsString;
-use std::num::NonZeroU32;
+use std::num::{NonZeroU32, NonZeroUsize};
 use std::path::PathBuf;
+use std::time::Duration;
 
 /// Skink, a durable, replicated key-value database that speaks the Redis protocol.
 #[derive(Debug, Parser)]
@@ -52,6 +53,8 @@ pub enum Command {
     Verify(VerifyArguments),
     /// Inspect the contents of a data directory.
     Inspect(InspectArguments),
+    /// Copy a running server's data into a folder of verified, incremental backups.
+    Backup(BackupArguments),
     /// Create a data directory from a backup or a surviving replica, or as it was at a point in time.
     Restore(RestoreArguments),
     /// Write all keys, from one consistent state, as JSON lines or CSV.
@@ -131,7 +134,7 @@ pub struct StatusArguments {
 /// Arguments of `skink verify`.
 #[derive(Debug, Args)]
 pub struct VerifyArguments {
-    /// The data directory or backup to verify.
+    /// A data directory, a backup, or a folder of skink backup, whose newest backup is verified.
     #[arg(value_name = "DIR")]
     pub folder: PathBuf,
 }
@@ -158,11 +161,38 @@ pub enum InspectCommand {
     },
 }
 
+/// Arguments of `skink backup`.
+#[derive(Debug, Args)]
+pub struct BackupArguments {
+    /// Servers to try in order, separated by commas: HOST:PORT, or a URL such as `redis://USER:PASSWORD@HOST:PORT`
+    /// (`rediss://` for TLS)
+    #[arg(long, visible_alias = "connect", value_name = "SERVERS", default_value = DEFAULT_ADDRESS)]
+    pub from: ServerList,
+    /// The folder for this cluster's backups. It must be new, empty, or filled by this command
+    #[arg(long, value_name = "DIR")]
+    pub to: PathBuf,
+    /// Keep running, also through server outages, and take a backup this often, such as 15m or 6h.
+    #[arg(long, value_name = "DURATION", value_parser = period)]
+    pub every: Option<Duration>,
+    /// After each backup, remove all but the newest N [default: keep all]
+    #[arg(long, value_name = "N")]
+    pub keep: Option<NonZeroUsize>,
+    /// User, password and TLS options.
+    #[command(flatten)]
+    pub access: AccessArguments,
+}
+
+fn period(text: &str) -> Result<Duration, String> {
+    let period = humantime::parse_duration(text).ok().filter(|period| !period.is_zero());
+    period.ok_or_else(|| "expected a positive duration with a unit, such as 90s, 15m, 6h or 1d".into())
+}
+
 /// Arguments of `skink restore`.
 #[derive(Debug, Args)]
 pub struct RestoreArguments {
-    /// A backup, a checkpoint, the output of another restore or, with --force-new-cluster, a surviving replica's data
-    /// directory. With --until or --before: a backup, a folder of backups or a stopped replica's data directory
+    /// A backup, a folder of skink backup (its newest backup), a checkpoint, the output of another restore or, with
+    /// --force-new-cluster, a surviving replica's data directory. With --until or --before: a backup, a folder of
+    /// backups or a stopped replica's data directory
     #[arg(value_name = "SOURCE")]
     pub source: PathBuf,
     /// The data directory to create; it must be empty or not exist.

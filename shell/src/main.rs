@@ -8,6 +8,7 @@
 //! | 3 | `serve`: the server stopped on a fatal fault; `status`: no server answered |
 //! | 128 + n | terminated by signal n |
 
+mod backup;
 mod cli;
 mod client;
 mod demo;
@@ -63,6 +64,7 @@ fn main() -> ExitCode {
         Command::Shell(arguments) => report::conclude(shell::run(&arguments)),
         Command::Verify(arguments) => report::conclude(verify::run(&arguments)),
         Command::Inspect(arguments) => report::conclude(inspect::run(&arguments)),
+        Command::Backup(arguments) => report::conclude(backup::run(&arguments)),
         Command::Restore(arguments) => report::conclude(restore::run(&arguments)),
         Command::Export(arguments) => report::conclude(export::run(&arguments)),
         Command::Import(arguments) => report::conclude(import::run(&arguments)),

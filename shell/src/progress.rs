@@ -26,6 +26,17 @@ pub fn bar(label: &'static str, unit: Unit, total: Option<u64>) -> ProgressBar {
     bar
 }
 
+/// Returns a callback that moves a bar, given the amount done and its total.
+pub fn follow(bar: &ProgressBar) -> impl Fn(u64, u64) + Send + Sync + use<> {
+    let bar = bar.downgrade();
+    move |done, total| {
+        if let Some(bar) = bar.upgrade() {
+            bar.set_length(total);
+            bar.set_position(done);
+        }
+    }
+}
+
 /// Formats a number of keys, such as `1 key` or `1,000 keys`.
 pub fn keys(count: u64) -> String {
     format!("{} key{}", crate::numbers::thousands(count), if count == 1 { "" } else { "s" })

@@ -4,6 +4,7 @@ mod point;
 mod summary;
 
 use crate::cli::RestoreArguments;
+use crate::progress::{self, Unit};
 use crate::{ownership, report};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::flag;
@@ -11,6 +12,7 @@ use skink_engine::directory::Directory;
 use skink_engine::engine::{Interrupt, RestoreOptions};
 use skink_engine::env::Environment;
 use skink_engine::error::Fault;
+use skink_engine::repository;
 use skink_replication::restore::{self, ClockReset, DeadlineShift, Error, Report, Request, Scope};
 use std::io;
 use std::path::Path;
@@ -55,14 +57,21 @@ pub fn run(arguments: &RestoreArguments) -> Result<ExitCode, RestoreError> {
     let started = Instant::now();
     let interrupt = interrupt_on_signal().map_err(RestoreError::Signals)?;
     let environment = Environment::real();
-    let restored = restore(&environment, arguments, &interrupt).map_err(|source| {
+    let failed = |source| {
         let (backup, data) = (arguments.source.display().to_string(), arguments.data.display().to_string());
         match source {
             Error::HalfRestored(_) => RestoreError::HalfRestored { backup, data, source },
             _ => RestoreError::Refused { backup, data, source },
         }
-    })?;
-    let code = report::output(&summary::text(arguments, &restored, started.elapsed()));
+    };
+    let selected = repository::select(&environment, &arguments.source).map_err(|fault| failed(fault.into()))?;
+    // A point in time can lie in any backup of a repository.
+    let source = if point::target(arguments).is_some() { &arguments.source } else { selected.folder() };
+    let bar = progress::bar("restoring", Unit::Bytes, Some(0));
+    let interrupt = interrupt.with_progress(progress::follow(&bar));
+    let restored = restore(&environment, arguments, source, &interrupt).map_err(failed)?;
+    drop(bar);
+    let code = report::output(&summary::text(arguments, source, &restored, started.elapsed()));
     if code != ExitCode::SUCCESS {
         report::warn(&format!("the restore to {} is complete; only its report is lost", arguments.data.display()));
     }
@@ -84,10 +93,15 @@ fn interrupt_on_signal() -> io::Result<Interrupt> {
     Ok(interrupt)
 }
 
-fn restore(environment: &Environment, arguments: &RestoreArguments, interrupt: &Interrupt) -> Result<Report, Error> {
+fn restore(
+    environment: &Environment,
+    arguments: &RestoreArguments,
+    source: &Path,
+    interrupt: &Interrupt,
+) -> Result<Report, Error> {
     // Use an absolute path, because a server that reads the source later may have another working directory. The
     // restore itself reports a missing source.
-    let source = arguments.source.canonicalize().unwrap_or_else(|_| arguments.source.clone());
+    let source = source.canonicalize().unwrap_or_else(|_| source.to_path_buf());
     let target = arguments.data.as_path();
     check_target(environment, &source, target)?;
     ownership::check_user(target)?;

@@ -1,11 +1,13 @@
 //! `skink verify`: checks every checksum of a data directory or a backup.
 
 use crate::cli::VerifyArguments;
+use crate::progress::{self, Unit};
 use crate::report;
 use skink_engine::archive::Extent;
 use skink_engine::env::Environment;
 use skink_engine::error::Fault;
-use skink_engine::verify::{VerifyReport, verify};
+use skink_engine::repository;
+use skink_engine::verify::{VerifyReport, verify_with_progress};
 use skink_replication::restore::{History, format_range};
 use std::fmt::Write as _;
 use std::path::Path;
@@ -27,11 +29,15 @@ pub struct VerifyError {
 /// Fails if the path is unreadable, or is neither a data directory nor a backup.
 pub fn run(arguments: &VerifyArguments) -> Result<ExitCode, VerifyError> {
     let started = Instant::now();
-    let found = verify(&Environment::real(), &arguments.folder)
-        .map_err(|source| VerifyError { folder: arguments.folder.display().to_string(), source })?;
+    let environment = Environment::real();
+    let failed = |source| VerifyError { folder: arguments.folder.display().to_string(), source };
+    let selected = repository::select(&environment, &arguments.folder).map_err(failed)?;
+    let bar = progress::bar("verifying", Unit::Bytes, Some(0));
+    let found = verify_with_progress(&environment, selected.folder(), &progress::follow(&bar)).map_err(failed)?;
+    drop(bar);
     // Whatever makes the history unreadable has been found above.
-    let ranges = History::read(&Environment::real(), &arguments.folder).map(|it| it.ranges()).unwrap_or_default();
-    let written = crate::report::output(&summary(&arguments.folder, &found, &ranges, started.elapsed()));
+    let ranges = History::read(&environment, selected.folder()).map(|it| it.ranges()).unwrap_or_default();
+    let written = crate::report::output(&summary(selected.folder(), &found, &ranges, started.elapsed()));
     if found.is_clean() {
         return Ok(written);
     }

@@ -10,8 +10,8 @@
 //! No other checkpoint is taken until then. A restart finds this checkpoint, the segments linked into it so far, and
 //! the WAL after it.
 
-use super::Backups;
 use super::source::{BackupFolder, copy_segment};
+use super::{Backups, repository};
 use crate::directory::Directory;
 use crate::env::{Environment, Open};
 use crate::error::Fault;
@@ -71,8 +71,9 @@ pub(crate) fn lazy_restore_of(environment: &Environment, directory: &Directory) 
     Ok(Some(lazy_restore.folder.into()))
 }
 
-/// Durably removes the `BACKUP` file once all segments have been copied.
-fn forget(environment: &Environment, directory: &Directory) -> Result<(), Fault> {
+/// Durably removes the `BACKUP` file once all segments have been copied, and lets the backup be pruned.
+fn forget(environment: &Environment, directory: &Directory, backup: &Path) -> Result<(), Fault> {
+    repository::unmark_in_use(environment.disk.as_ref(), backup, directory.read_format(environment)?.directory);
     let path = directory.lazy_restore();
     environment.disk.remove_file(&path).map_err(Fault::io("removing", &path))?;
     environment.disk.sync_folder(directory.root()).map_err(Fault::sync(directory.root()))
@@ -94,7 +95,7 @@ pub(crate) fn backup_backed(
     if missing.is_empty() {
         // The previous process may have died before it synced the last link.
         environment.disk.sync_folder(checkpoint).map_err(Fault::sync(checkpoint))?;
-        forget(environment, directory)?;
+        forget(environment, directory, &folder)?;
         return Ok(BackupBacked::default());
     }
     let refused = |what: &str| {
@@ -153,7 +154,7 @@ impl Backups {
             borrowed.switch_to_local_file(&cut)?;
         }
         if backup_backed.mark_restored(id) == 0 {
-            forget(&self.data.environment, &self.data.directory)?;
+            forget(&self.data.environment, &self.data.directory, backup_backed.folder())?;
             tracing::info!(backup = %backup_backed.folder().display(), "restore complete; the backup is no longer needed");
         }
         Ok(true)

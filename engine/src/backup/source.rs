@@ -1,7 +1,7 @@
 //! Reads backups, which any program may have copied, and copies only the verified bytes of their files.
 
 use crate::directory::create::MAX_SEGMENTS;
-use crate::directory::{Directory, place};
+use crate::directory::{Directory, MAX_SEGMENT_LEN, place};
 use crate::env::{Environment, Open};
 use crate::error::Fault;
 use crate::files::{self, OpenFile, allocate_copy, copy};
@@ -105,6 +105,12 @@ fn read_manifest(environment: &Environment, folder: &Path) -> Result<Manifest, F
         result => result.map_err(Fault::io("reading", &path))?,
     };
     let manifest = Manifest::read(disk, folder)?;
+    check_manifest(&manifest, &path)?;
+    Ok(manifest)
+}
+
+/// Checks that this program can hold the state that a manifest describes. `path` names it in the error.
+pub(super) fn check_manifest(manifest: &Manifest, path: &Path) -> Result<(), Fault> {
     let shape = &manifest.shape;
     if shape.hash_version != HASH_VERSION || !(1..=MAX_SEGMENTS).contains(&shape.segments) {
         return Err(Fault::Refused(format!(
@@ -115,7 +121,11 @@ fn read_manifest(environment: &Environment, folder: &Path) -> Result<Manifest, F
             shape.hash_version
         )));
     }
-    Ok(manifest)
+    let is_possible = |cut: &SegmentCut| cut.length <= MAX_SEGMENT_LEN && cut.totals.live_records <= cut.length;
+    match manifest.segments.iter().find(|cut| !is_possible(cut)) {
+        Some(cut) => Err(Fault::corrupt(path, 0, format!("no segment can have {cut}"))),
+        None => Ok(()),
+    }
 }
 
 /// Reads a segment file and passes each verified chunk and its offset to `write`.

@@ -14,8 +14,17 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-/// The most bytes returned by one read.
-const MAX_READ: usize = 1 << 20;
+/// The length of a block, in bytes: the most that one read returns, and the unit in which files are compared.
+pub const BLOCK_LEN: u64 = 1 << 20;
+/// The length of a block's hash, in bytes.
+pub const BLOCK_HASH_LEN: usize = 16;
+/// The most bytes that one call hashes.
+pub const MAX_HASHED: u64 = 64 * BLOCK_LEN;
+
+/// Hashes a block with the seed of the key hash, which clients who write values do not know.
+pub(crate) fn block_hash(block: &[u8], seed: u64) -> [u8; BLOCK_HASH_LEN] {
+    xxhash_rust::xxh3::xxh3_128_with_seed(block, seed).to_le_bytes()
+}
 
 /// A checkpoint whose files stay on disk until this value is dropped.
 ///
@@ -71,7 +80,7 @@ impl PinnedCheckpoint {
                 "the checkpoint at instance {instance} has no byte {offset} of segment {segment}"
             )));
         };
-        let len = (cut.length - offset).min(len.min(MAX_READ) as u64) as usize;
+        let len = (cut.length - offset).min(BLOCK_LEN).min(len as u64) as usize;
         let (path, file) = self.open(&Place::segment_name(segment, cut.generation))?;
         let mut bytes = vec![0; len];
         match file.read_exact_at(&mut bytes, offset) {
@@ -81,6 +90,19 @@ impl PinnedCheckpoint {
             }
             Err(error) => Err(Fault::io("reading", &path)(error)),
         }
+    }
+
+    /// Splits `len` bytes of a segment file, at most [`MAX_HASHED`], into blocks of [`BLOCK_LEN`] from `offset` on, and
+    /// returns their hashes one after another. The last block may be shorter.
+    ///
+    /// # Errors
+    /// Those of [`PinnedCheckpoint::read`], for any block.
+    pub fn hashes(&self, segment: SegmentId, offset: u64, len: u64) -> Result<Vec<u8>, Fault> {
+        let (end, mut hashes) = (offset.saturating_add(len.min(MAX_HASHED)), Vec::new());
+        for start in (offset..end).step_by(BLOCK_LEN as usize) {
+            hashes.extend(block_hash(&self.read(segment, start, (end - start) as usize)?, self.manifest.shape.seed));
+        }
+        Ok(hashes)
     }
 }
 

@@ -24,9 +24,7 @@ pub(crate) fn check(environment: &Environment, directory: &Directory) -> Result<
     }
     let checkpoints = directory.checkpoints();
     for name in check_folder(environment, &checkpoints, "checkpoint", &is_checkpoint)? {
-        check_folder(environment, &checkpoints.join(name), "checkpoint file", &|name| {
-            is_file(name, &["seg", "idx"]) || name == manifest::NAME || name == manifest::NEW_NAME
-        })?;
+        check_folder(environment, &checkpoints.join(name), "checkpoint file", &is_checkpoint_file)?;
     }
     Ok(())
 }
@@ -69,6 +67,11 @@ fn is_file(name: &str, extensions: &[&str]) -> bool {
         && is_number(segment)
         && generation.parse::<u32>().is_ok_and(|number| number.to_string() == generation)
         && extensions.contains(&extension)
+}
+
+/// Matches a file that belongs in a checkpoint's folder.
+pub(crate) fn is_checkpoint_file(name: &str) -> bool {
+    is_file(name, &["seg", "idx"]) || name == manifest::NAME || name == manifest::NEW_NAME
 }
 
 /// Matches a segment file, including a spare kept for reuse and a file moved aside with a random suffix.

@@ -16,7 +16,7 @@ use std::time::Duration;
 const ADDRESS_BUDGET: u64 = 16 << 40;
 
 /// The largest length addressable by 32-bit offsets in units of 8 bytes.
-const MAX_SEGMENT_LEN: u64 = 32 << 30;
+pub(crate) const MAX_SEGMENT_LEN: u64 = 32 << 30;
 
 /// A locked and validated data directory: the context that all components of an engine share. It never changes.
 pub(crate) struct OpenDirectory {

@@ -11,7 +11,7 @@
 //! The new directory keeps the checkpoint's ordered time and deduplication window, and gets an empty WAL.
 
 use super::Engine;
-use crate::backup::{BackupFolder, lazy_restore};
+use crate::backup::{BackupFolder, lazy_restore, repository};
 use crate::directory::create::{check_log_file_len, complete, fitting_log_file_len, make};
 use crate::directory::{Directory, OpenDirectory, Stage, names};
 use crate::env::Environment;
@@ -52,6 +52,8 @@ pub struct RestoreInfo {
     pub bytes: u64,
     /// Corrupt index images that were skipped. No data is lost: a segment without an image is indexed from its records.
     pub damaged_images: Vec<Fault>,
+    /// Why an on-demand restore could not protect its backup from being pruned.
+    pub unprotected: Option<Fault>,
 }
 
 /// A failed restore.
@@ -70,14 +72,22 @@ impl From<Fault> for RestoreError {
     }
 }
 
-/// A request to stop a restore, usually set by a signal handler.
-#[derive(Debug, Clone, Default)]
-pub struct Interrupt(Arc<AtomicBool>);
+/// The caller's link to a running restore: a request to stop it, usually set by a signal handler, and its progress.
+#[derive(Clone, Default)]
+pub struct Interrupt {
+    flag: Arc<AtomicBool>,
+    progress: Option<Arc<dyn Fn(u64, u64) + Send + Sync>>,
+}
 
 impl Interrupt {
+    /// Calls `progress` with the bytes copied and their total after each segment.
+    pub fn with_progress(self, progress: impl Fn(u64, u64) + Send + Sync + 'static) -> Interrupt {
+        Interrupt { progress: Some(Arc::new(progress)), ..self }
+    }
+
     /// The flag to set.
     pub fn flag(&self) -> Arc<AtomicBool> {
-        Arc::clone(&self.0)
+        Arc::clone(&self.flag)
     }
 
     /// Fails once the flag is set.
@@ -85,7 +95,7 @@ impl Interrupt {
     /// # Errors
     /// The restore was interrupted.
     pub fn check(&self) -> Result<(), Fault> {
-        if self.0.load(Ordering::Relaxed) { Err(Fault::Refused("interrupted by a signal".into())) } else { Ok(()) }
+        if self.flag.load(Ordering::Relaxed) { Err(Fault::Refused("interrupted by a signal".into())) } else { Ok(()) }
     }
 }
 
@@ -168,7 +178,7 @@ impl RestoreSource {
                 let _ = environment.disk.remove_file(&directory.lock_file());
                 let _ = (!existed).then(|| environment.disk.remove_folder(root));
             }
-            RestoreError { fault: final_fault(fault), is_half_restored }
+            RestoreError { fault: fault.into_final(), is_half_restored }
         })
     }
 
@@ -206,20 +216,24 @@ impl RestoreSource {
             result = apply(OpenDirectory { environment, directory, format, log_files }, rewrite)?;
         }
         interrupt.check()?;
-        complete(environment, directory, format)?;
+        let (disk, backup, id) = (environment.disk.as_ref(), self.files.folder(), format.directory);
+        // A backup on read-only storage must still be restorable.
+        let unprotected = is_on_demand.then(|| repository::mark_in_use(disk, backup, id, directory.root()));
+        complete(environment, directory, format).inspect_err(|_| repository::unmark_in_use(disk, backup, id))?;
         Ok(RestoreInfo {
             instance: result.instance,
             time_ms: result.time_ms,
             live_records: result.live_records(),
             segment_files: result.files().count(),
-            bytes: result.files().map(|(_, cut)| cut.length).sum(),
+            bytes: result.segment_bytes(),
             damaged_images,
+            unprotected: unprotected.and_then(Result::err),
         })
     }
 
     /// Copies segment files and index images into a checkpoint folder. Returns the corrupt images, which are skipped.
     fn copy_files(&self, folder: &Path, interrupt: &Interrupt) -> Result<Vec<Fault>, Fault> {
-        let mut damaged_images = Vec::new();
+        let (mut damaged_images, mut done, total) = (Vec::new(), 0, self.manifest.segment_bytes());
         for (id, cut) in self.manifest.files() {
             interrupt.check()?;
             self.files.restore_segment(id, &cut, folder)?;
@@ -227,6 +241,8 @@ impl RestoreSource {
                 Err(damage @ Fault::Corrupt { .. }) => damaged_images.push(damage),
                 result => result?,
             }
+            done += cut.length;
+            interrupt.progress.iter().for_each(|progress| progress(done, total));
         }
         Ok(damaged_images)
     }
@@ -302,12 +318,4 @@ fn check_disk_space(environment: &Environment, root: &Path, manifest: &Manifest,
         return Err(Fault::Refused(format!("{shown}: {free} bytes are free on this disk, and {needed} are needed")));
     }
     Ok(())
-}
-
-/// Makes a full disk a permanent error, because a restore does not resume when space becomes available.
-fn final_fault(fault: Fault) -> Fault {
-    match fault {
-        Fault::Full { action, path, source } => Fault::Io { action, path, source },
-        fault => fault,
-    }
 }

@@ -3,6 +3,7 @@
 //! The file is read rather than mapped, so an unreadable page yields an error instead of killing the process. Verified
 //! bytes are passed to a callback in order, which lets the caller copy exactly the data that was verified.
 
+use super::image::Image;
 use super::install::{Place, SEGMENT_MAGIC, SegmentFileHeader, open_image};
 use super::{Record, SegmentCut, Totals};
 use crate::env::{DiskFile, Open};
@@ -81,9 +82,37 @@ pub(crate) fn check_open_file(
     place: &Place,
     id: SegmentId,
     cut: &SegmentCut,
-    (path, file): (&Path, Arc<dyn DiskFile>),
+    file: (&Path, Arc<dyn DiskFile>),
     checked: Checked<'_>,
 ) -> Result<(), Fault> {
+    newest_versions(place, id, cut, file, checked).map(drop)
+}
+
+/// Verifies a segment file like [`check_open_file`], and returns the contents of an index image that covers the cut.
+pub(crate) fn check_and_index(
+    place: &Place,
+    id: SegmentId,
+    cut: &SegmentCut,
+    file: (&Path, Arc<dyn DiskFile>),
+) -> Result<Vec<u8>, Fault> {
+    let newest = newest_versions(place, id, cut, file, &mut |_| Ok(()))?;
+    let mut keys: Vec<(Vec<u8>, u64)> = newest.into_iter().map(|(key, (offset, _))| (key, offset)).collect();
+    keys.sort_unstable();
+    let entries: Vec<(u32, u64)> =
+        keys.into_iter().map(|(key, offset)| (KeyHash::of(&key, place.seed).digest(), offset)).collect();
+    Ok(Image::build(&entries).encode(id, cut.generation, place.seed, cut.length, cut.totals))
+}
+
+/// Maps each key to the offset of its newest version and that version's contribution to the totals.
+type Newest = HashMap<Vec<u8>, (u64, Totals), RandomState>;
+
+fn newest_versions(
+    place: &Place,
+    id: SegmentId,
+    cut: &SegmentCut,
+    (path, file): (&Path, Arc<dyn DiskFile>),
+    checked: Checked<'_>,
+) -> Result<Newest, Fault> {
     let len = file.len().map_err(Fault::io("reading", path))?;
     if len < cut.length {
         return Err(too_short(path, len, cut.length));
@@ -91,8 +120,7 @@ pub(crate) fn check_open_file(
     let mut window = Window { file, path, end: cut.length, start: 0, bytes: Vec::new() };
     window.load(0, PAGE_LEN as u64, checked)?;
     check_header(place, id, cut.generation, &window)?;
-    // Maps each key to the offset of its newest version and that version's contribution to the totals.
-    let mut newest: HashMap<Vec<u8>, (u64, Totals), RandomState> = HashMap::default();
+    let mut newest = Newest::default();
     let mut offset = PAGE_LEN as u64;
     while offset < cut.length {
         let damaged = |what: &str| Fault::corrupt(path, offset, what);
@@ -123,7 +151,8 @@ pub(crate) fn check_open_file(
         let what = format!("S3: records up to offset {offset} add up to {totals}, but the checkpoint has {cut}");
         return Err(Fault::corrupt(path, cut.length, what));
     }
-    checked(&window.bytes)
+    checked(&window.bytes)?;
+    Ok(newest)
 }
 
 /// Returns the fault for a file that is shorter than its cut requires.
@@ -151,4 +180,14 @@ fn check_header(place: &Place, id: SegmentId, generation: Generation, window: &W
 /// Corruption, or an IO error.
 pub(crate) fn check_image_file(place: &Place, id: SegmentId, generation: Generation, path: &Path) -> Result<(), Fault> {
     open_image(place, id, generation, path).map(drop)
+}
+
+/// Verifies an index image file, and returns the length of the segment file that it covers, or `None` if it is missing.
+pub(crate) fn covered_by_image(
+    place: &Place,
+    id: SegmentId,
+    generation: Generation,
+    path: &Path,
+) -> Result<Option<u64>, Fault> {
+    Ok(open_image(place, id, generation, path)?.map(|(covered, ..)| covered))
 }

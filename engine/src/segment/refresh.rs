@@ -39,6 +39,11 @@ pub(super) fn swap_tail(rounds: u32) -> u64 {
     SWAP_TAIL << rounds.saturating_sub(USUAL_ROUNDS).min(32)
 }
 
+/// Returns whether a checkpoint needs a new image of a segment with this many keys and `tail` unindexed bytes.
+pub(crate) fn is_image_due(tail: u64, keys: u64) -> bool {
+    tail > MIN_CUT_TAIL.max(keys * CUT_TAIL_OF_A_KEY)
+}
+
 impl Installed {
     /// Returns whether a refresh is due: the delta exceeds an eighth of the keys, or much of the file is not covered by
     /// the image.
@@ -51,7 +56,7 @@ impl Installed {
     /// Returns whether an image should be built as of `cut`.
     pub fn wants_image_for(&self, cut: &SegmentCut) -> bool {
         let (tail, keys) = (cut.length.saturating_sub(self.imaged), self.image.len() + self.delta.len());
-        self.generation == cut.generation && tail > MIN_CUT_TAIL.max(keys as u64 * CUT_TAIL_OF_A_KEY)
+        self.generation == cut.generation && is_image_due(tail, keys as u64)
     }
 
     /// Returns whether a due refresh can be deferred until a checkpoint has taken the existing image.

@@ -81,7 +81,9 @@ impl<'a> Needs<'a> {
                 needs
             }
             // These copy all data, or show the arguments of other clients.
-            R::ExportBegin | R::ExportNext(_) | R::Hold(_) | R::SlowLogGet(_) => needs.and_read_all_keys(),
+            R::ExportBegin | R::ExportNext(_) | R::Backup(_) | R::Hold(_) | R::SlowLogGet(_) => {
+                needs.and_read_all_keys()
+            }
             R::Ping(_)
             | R::Echo(_)
             | R::Hello(_)
@@ -113,6 +115,7 @@ impl<'a> Needs<'a> {
             | R::Statement { .. }
             | R::Checkpoint
             | R::Release
+            | R::Compact
             | R::ChangeMembers(_)
             | R::BackgroundSave
             | R::LastSave
@@ -159,6 +162,7 @@ impl<'a> Needs<'a> {
             Statement::Checkpoint => Needs::commands(&["checkpoint"]),
             Statement::Hold(_) => Needs::commands(&["checkpoint|hold"]).and_read_all_keys(),
             Statement::Release => Needs::commands(&["checkpoint|release"]),
+            Statement::Compact => Needs::commands(&["compact"]),
             Statement::Backup { .. } => Needs::commands(&["checkpoint"]).and_read_all_keys(),
             // These do nothing by themselves. A complete transaction is a command.
             Statement::Begin | Statement::Commit | Statement::Rollback => Needs::default(),

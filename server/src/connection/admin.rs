@@ -1,4 +1,4 @@
-//! Administration requests that wait for the replica: checkpoints, backups, membership changes and `WAIT`.
+//! Administration requests that wait for the replica: checkpoints, backups, compaction, membership and `WAIT`.
 //!
 //! `BACKUP TO`, `CHECKPOINT HOLD` and `CHECKPOINT RELEASE` run on a blocking thread from start to end, so they finish
 //! and are logged even if the client disconnects.
@@ -26,6 +26,8 @@ use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 /// Maximum timeout of `WAIT`, in milliseconds.
 const MAX_WAIT_MS: u64 = 60_000;
+/// How often `COMPACT` checks whether the background thread has finished.
+const COMPACTION_POLL: Duration = Duration::from_millis(20);
 
 /// Handles `WAIT`. Every acknowledged write is durable on a quorum. Nothing more is tracked, so a request for more
 /// replicas waits for its timeout.
@@ -42,16 +44,60 @@ pub(super) fn wait(replica: &Replica, pipeline: &mut Pipeline, replicas: i64, ti
 
 /// Takes a checkpoint.
 pub(super) fn checkpoint(replica: &Arc<Replica>) -> Operation {
-    let (sender, done) = oneshot::channel();
-    replica.checkpoint(Box::new(move |result| drop(sender.send(result))));
-    let done = unless_stalled(Arc::clone(replica), done, |it| it.refused.to_string());
+    let done = request_checkpoint(replica);
     Box::pin(async move {
         match done.await {
-            Ok(Ok(_)) => OperationResult::Frame(Frame::OK),
+            Ok(Ok(())) => OperationResult::Frame(Frame::OK),
             Ok(Err(what)) => OperationResult::Frame(Frame::error(format!("ERR the checkpoint failed: {what}"))),
             Err(_) => OperationResult::Close,
         }
     })
+}
+
+/// Requests a checkpoint. The future ends when it is durable or the replica stalls, and fails if the replica stops.
+fn request_checkpoint(
+    replica: &Arc<Replica>,
+) -> impl Future<Output = Result<Result<(), String>, oneshot::error::RecvError>> + use<> {
+    let (sender, done) = oneshot::channel();
+    replica.checkpoint(Box::new(move |result| drop(sender.send(result.map(drop)))));
+    unless_stalled(Arc::clone(replica), done, |it| it.refused.to_string())
+}
+
+/// Compacts this replica's segments and frees their old files. Answers with the size of the segments before and after.
+pub(super) fn compact(replica: &Arc<Replica>, client: Option<IpAddr>) -> Operation {
+    let (replica, client) = (Arc::clone(replica), client_name(client));
+    Box::pin(async move {
+        let size = || replica.engine().segment_cuts().iter().map(|cut| cut.length).sum::<u64>();
+        let (started, bytes_before) = (Instant::now(), size());
+        tracing::info!(%client, bytes_before, "compaction requested");
+        if let Err(error) = compact_and_free(&replica).await {
+            tracing::warn!(%client, %error, "requested compaction failed");
+            return OperationResult::Frame(Frame::error(format!("ERR the compaction failed: {error}")));
+        }
+        let (bytes_after, ms) = (size(), started.elapsed().as_millis() as u64);
+        tracing::info!(%client, bytes_before, bytes_after, ms, "requested compaction finished");
+        OperationResult::Frame(Frame::Array(vec![
+            Frame::bulk("bytes_before"),
+            Frame::Integer(bytes_before as i64),
+            Frame::bulk("bytes_after"),
+            Frame::Integer(bytes_after as i64),
+        ]))
+    })
+}
+
+async fn compact_and_free(replica: &Arc<Replica>) -> Result<(), String> {
+    let compaction = replica.engine().request_compaction();
+    loop {
+        match compaction.outcome() {
+            Some(outcome) => break outcome?,
+            None => tokio::time::sleep(COMPACTION_POLL).await,
+        }
+    }
+    // The old files stay on disk for as long as a checkpoint links to them.
+    let checkpoint = request_checkpoint(replica).await.unwrap_or_else(|_| Err("the server is stopping".into()));
+    checkpoint.map_err(|error| format!("the old files are freed by a checkpoint, which failed: {error}"))?;
+    let replica = Arc::clone(replica);
+    run_blocking(move || replica.engine().free_replaced_files()).await?.map_err(|error| error.to_string())
 }
 
 /// Changes the members of the cluster.
@@ -147,7 +193,7 @@ fn run(
     failure: &'static str,
     work: impl FnOnce(&ServerContext, &str) -> Result<Frame, String> + Send + 'static,
 ) -> Operation {
-    let (server, client) = (Arc::clone(server), client.map_or_else(|| "unknown".into(), |client| client.to_string()));
+    let (server, client) = (Arc::clone(server), client_name(client));
     let done = run_blocking(move || work(&server, &client));
     Box::pin(async move {
         let result = done.await.unwrap_or_else(Err);
@@ -155,8 +201,13 @@ fn run(
     })
 }
 
+/// Returns a client's address as the log shows it.
+pub(super) fn client_name(client: Option<IpAddr>) -> String {
+    client.map_or_else(|| "unknown".into(), |client| client.to_string())
+}
+
 /// Blocks until a new checkpoint is durable, unless the replica stalls.
-fn take_checkpoint(replica: &Replica) -> Result<(), Fault> {
+pub(super) fn take_checkpoint(replica: &Replica) -> Result<(), Fault> {
     let (sender, done) = mpsc::channel();
     replica.checkpoint(Box::new(move |result| drop(sender.send(result))));
     loop {

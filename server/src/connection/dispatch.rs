@@ -6,7 +6,7 @@ use super::output::refusal_text;
 use super::router::Router;
 use super::script::{self, Script};
 use super::session::{Database, Session};
-use super::{Connection, acl, admin, audit, introspection};
+use super::{Connection, acl, admin, audit, backup, export, introspection};
 use crate::auth::denials::Denial;
 use crate::auth::needs::Needs;
 use crate::observability::{info, reconfigure};
@@ -148,6 +148,8 @@ impl Connection {
             R::Checkpoint
             | R::Hold(_)
             | R::Release
+            | R::Backup(_)
+            | R::Compact
             | R::ChangeMembers(_)
             | R::Wait { .. }
             | R::Reset
@@ -241,12 +243,14 @@ impl Connection {
 
             R::Statement { text, rows } => self.execute_statements(text, rows),
 
-            R::ExportBegin => self.export.begin(&self.context, pipeline),
-            R::ExportNext(after) => self.export.next(&self.context, pipeline, after),
+            R::ExportBegin => export::begin(&mut self.export, &self.context, pipeline),
+            R::ExportNext(after) => export::next(&mut self.export, &self.context, pipeline, after),
 
             R::Checkpoint => pipeline.start(admin::checkpoint(&server.replica)),
             R::Hold(timeout) => pipeline.start(admin::hold(server, self.socket.client, timeout)),
             R::Release => pipeline.start(admin::release(server, self.socket.client)),
+            R::Backup(request) => backup::execute(request, &mut self.backup, server, self.socket.client, pipeline),
+            R::Compact => pipeline.start(admin::compact(&server.replica, self.socket.client)),
             R::ChangeMembers(change) => pipeline.start(admin::change_members(&server.replica, change)),
             R::Wait { replicas, timeout_ms } => admin::wait(&server.replica, pipeline, replicas, timeout_ms),
             R::BackgroundSave => match server.save_in_background() {
@@ -310,6 +314,7 @@ impl Connection {
         self.client.set_name(b"");
         self.transaction.discard(&mut self.watches);
         self.export.close();
+        self.backup.close();
         self.pipeline.reply(|writer| writer.simple("RESET"));
         self.pipeline.output_mut().set_version(ProtocolVersion::default());
     }
@@ -416,6 +421,7 @@ impl Connection {
             Statement::Checkpoint => self.execute_local(ConnectionRequest::Checkpoint),
             Statement::Hold(timeout) => self.execute_local(ConnectionRequest::Hold(timeout)),
             Statement::Release => self.execute_local(ConnectionRequest::Release),
+            Statement::Compact => self.execute_local(ConnectionRequest::Compact),
             Statement::Backup { folder } => {
                 self.pipeline.start(admin::backup(&self.context.server, self.socket.client, folder));
             }
@@ -437,6 +443,10 @@ impl Connection {
             OperationResult::Exported(snapshot, reply, shape) => {
                 self.export.keep(snapshot);
                 pipeline.output_mut().write_read(replica, Ok(reply), &shape);
+            }
+            OperationResult::Transferred(transfer, frame) => {
+                self.backup.keep(transfer);
+                pipeline.frame(&frame);
             }
             OperationResult::Frame(frame) => pipeline.frame(&frame),
             OperationResult::Submit(command, shape) => pipeline.submit(command, shape, Access::Read),

@@ -4,6 +4,7 @@
 //! number, and end when their client stops reading.
 
 use super::ThreadContext;
+use super::lease::{Absent, Lease};
 use super::operation::{self, Operation, OperationResult, run_blocking};
 use super::pipeline::Pipeline;
 use crate::proxy::{Mailbox, uses_local_clock};
@@ -15,20 +16,14 @@ use skink_engine::engine::PinnedCut;
 use skink_engine::error::Fault;
 use skink_engine::evaluate::{View, Walk};
 use std::ops::Bound;
-use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::task::Context;
-use std::time::Duration;
 use tokio::sync::OwnedSemaphorePermit;
-use tokio::time::Sleep;
 
 /// Maximum number of rows in a page.
 const PAGE_ROWS: u32 = 8192;
 /// A page ends with the row that brings its keys and values to this many bytes.
 const PAGE_BYTES: usize = 512 << 10;
-/// How long a cut stays pinned without a request for a page.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 
 const NOT_OPEN: &str = "ERR this connection has no export in progress; send EXPORT BEGIN first";
 const ALREADY_OPEN: &str = "ERR this connection has an export in progress; read it to the end, or send RESET";
@@ -61,70 +56,29 @@ impl Snapshot {
     }
 }
 
-#[derive(Default)]
-enum State {
-    /// There is no export, or an operation holds its snapshot.
-    #[default]
-    Closed,
-    Idle(Box<Snapshot>, Pin<Box<Sleep>>),
-    TimedOut,
-}
-
-/// A connection's export.
-#[derive(Default)]
-pub(super) struct Export(State);
-
-impl Export {
-    /// Handles `EXPORT BEGIN`.
-    pub(super) fn begin(&mut self, context: &Rc<ThreadContext>, pipeline: &mut Pipeline) {
-        if matches!(self.0, State::Idle(..)) {
-            return pipeline.error(ALREADY_OPEN);
-        }
-        self.0 = State::Closed;
-        match Arc::clone(&context.server.exports).try_acquire_owned() {
-            Ok(permit) => pipeline.start(pin(Rc::clone(context), permit)),
-            Err(_) => pipeline.error(TOO_MANY),
-        }
+/// Handles `EXPORT BEGIN`.
+pub(super) fn begin(lease: &mut Lease<Snapshot>, context: &Rc<ThreadContext>, pipeline: &mut Pipeline) {
+    if lease.is_held() {
+        return pipeline.error(ALREADY_OPEN);
     }
-
-    /// Handles `EXPORT NEXT`.
-    pub(super) fn next(&mut self, context: &Rc<ThreadContext>, pipeline: &mut Pipeline, after: Option<Bytes>) {
-        match std::mem::take(&mut self.0) {
-            State::Closed => pipeline.error(NOT_OPEN),
-            State::TimedOut => pipeline.error(TIMED_OUT),
-            State::Idle(snapshot, _) => pipeline.start(read_page(Rc::clone(context), snapshot, after)),
-        }
-    }
-
-    /// Takes the snapshot from a finished operation, and keeps it for the next request.
-    pub(super) fn keep(&mut self, snapshot: Box<Snapshot>) {
-        self.0 = State::Idle(snapshot, Box::pin(tokio::time::sleep(IDLE_TIMEOUT)));
-    }
-
-    /// Ends the export if it has been idle for too long, and otherwise arranges a wake-up for that time.
-    pub(super) fn poll_timeout(&mut self, cx: &mut Context<'_>) {
-        if let State::Idle(_, timeout) = &mut self.0
-            && timeout.as_mut().poll(cx).is_ready()
-        {
-            self.close();
-            self.0 = State::TimedOut;
-        }
-    }
-
-    /// Ends the export, if there is one.
-    pub(super) fn close(&mut self) {
-        // Unpinning may unmap a file of every segment, which is too slow for an IO thread.
-        if let State::Idle(snapshot, _) = std::mem::take(&mut self.0)
-            && tokio::runtime::Handle::try_current().is_ok()
-        {
-            drop(run_blocking(move || drop(snapshot)));
-        }
+    lease.close();
+    match Arc::clone(&context.server.exports).try_acquire_owned() {
+        Ok(permit) => pipeline.start(pin(Rc::clone(context), permit)),
+        Err(_) => pipeline.error(TOO_MANY),
     }
 }
 
-impl Drop for Export {
-    fn drop(&mut self) {
-        self.close();
+/// Handles `EXPORT NEXT`.
+pub(super) fn next(
+    lease: &mut Lease<Snapshot>,
+    context: &Rc<ThreadContext>,
+    pipeline: &mut Pipeline,
+    after: Option<Bytes>,
+) {
+    match lease.take() {
+        Ok(snapshot) => pipeline.start(read_page(Rc::clone(context), snapshot, after)),
+        Err(Absent::Closed) => pipeline.error(NOT_OPEN),
+        Err(Absent::TimedOut) => pipeline.error(TIMED_OUT),
     }
 }
 

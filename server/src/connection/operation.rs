@@ -1,6 +1,7 @@
 //! Operations: long-running requests that block their own connection but no other.
 
 use super::ThreadContext;
+use super::backup::Transfer;
 use super::export::Snapshot;
 use crate::proxy::stall::{CHECK_INTERVAL, StallErrors};
 use crate::proxy::{Mailbox, uses_local_clock};
@@ -32,6 +33,8 @@ pub(super) enum OperationResult {
     LoggedRead(Result<Reply, Refusal>, Shape),
     /// A reply of an export that continues, its shape, and the snapshot to keep for the next request.
     Exported(Box<Snapshot>, Reply, Shape),
+    /// A reply of a backup that continues, and the transfer to keep for the next request.
+    Transferred(Box<Transfer>, Frame),
     /// A reply.
     Frame(Frame),
     /// The current revisions of the keys to watch, or the error reply.

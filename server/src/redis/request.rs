@@ -4,6 +4,7 @@ use super::{AclRequest, ClientFilter, CommandSpec, RequestError, Shape};
 use crate::resp::{Frame, ProtocolVersion};
 use bytes::Bytes;
 use skink_engine::command::Command;
+use skink_engine::key::SegmentId;
 use skink_replication::paxos::MembershipChange;
 use std::fmt;
 
@@ -111,6 +112,10 @@ pub enum ConnectionRequest {
     Hold(std::time::Duration),
     /// `CHECKPOINT RELEASE`: end all holds, answer with OK.
     Release,
+    /// `BACKUP`.
+    Backup(BackupRequest),
+    /// `COMPACT`: free this replica's dead space, and answer with the size of its segments before and after.
+    Compact,
     /// `REPLICA ADD` or `REPLICA REMOVE`: answer with OK when the change is in force here.
     ChangeMembers(MembershipChange),
     /// `BGSAVE`: begin a checkpoint, answer with the status `Background saving started`.
@@ -152,6 +157,30 @@ impl ConnectionRequest {
             _ => return None,
         })
     }
+}
+
+/// A subcommand of `BACKUP`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum BackupRequest {
+    /// `BEGIN`: take a checkpoint, pin it for this connection, and answer with its manifest file.
+    Begin,
+    /// `HASH`: answer with one string that holds a hash for each block of the range.
+    Hash(FileRange),
+    /// `READ`: answer with the bytes of the range, at most one block.
+    Read(FileRange),
+    /// `END`: the client has the whole backup; unpin the checkpoint and answer with OK.
+    End,
+}
+
+/// A range of a segment file in a pinned checkpoint.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct FileRange {
+    /// The segment.
+    pub segment: SegmentId,
+    /// The offset of the first byte.
+    pub offset: u64,
+    /// The length in bytes.
+    pub len: u64,
 }
 
 /// The arguments of `HELLO`.

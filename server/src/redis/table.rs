@@ -5,7 +5,7 @@
 
 use super::arguments::ArgumentReader;
 use super::{
-    Request, RequestError, acl, administration, connection, error, expiry, keys, membership, records, strings,
+    Request, RequestError, acl, administration, backup, connection, error, expiry, keys, membership, records, strings,
     transactions, values,
 };
 use crate::resp::Arguments;
@@ -245,7 +245,7 @@ pub fn with_subcommands() -> impl Iterator<Item = &'static CommandSpec> {
     all().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands))
 }
 
-static FAMILIES: [&[CommandSpec]; 10] = [
+static FAMILIES: [&[CommandSpec]; 11] = [
     values::COMMANDS,
     strings::COMMANDS,
     keys::COMMANDS,
@@ -254,6 +254,7 @@ static FAMILIES: [&[CommandSpec]; 10] = [
     transactions::COMMANDS,
     connection::COMMANDS,
     administration::COMMANDS,
+    backup::COMMANDS,
     membership::COMMANDS,
     acl::COMMANDS,
 ];

@@ -61,6 +61,8 @@ fn statement(tokens: &mut Tokens<'_>) -> Result<Statement, Failure> {
             }
         }
         Err(tokens.unexpected())
+    } else if tokens.keyword("COMPACT")? {
+        Ok(Statement::Compact)
     } else if tokens.keyword("BACKUP")? {
         tokens.require_keyword("TO")?;
         let (folder, offset) = tokens.text("a folder in single quotes", "folder", MAX_FOLDER_LEN)?;

@@ -7,6 +7,7 @@ use crate::verify::bytes;
 use skink_replication::node::MAX_LEAD_MS;
 use skink_replication::restore::{ClockResetReport, REVISION_STEP, ReplayReport, Report};
 use std::fmt::Write as _;
+use std::path::Path;
 use std::time::Duration;
 use time::OffsetDateTime;
 
@@ -16,8 +17,8 @@ const INEXACT_FROM: u64 = 1 << 53;
 type Line = (&'static str, String);
 
 /// Formats the report: what was restored, and the next steps.
-pub(super) fn text(arguments: &RestoreArguments, report: &Report, elapsed: Duration) -> String {
-    let (source, data, restored) = (arguments.source.display(), arguments.data.display(), &report.restored);
+pub(super) fn text(arguments: &RestoreArguments, source: &Path, report: &Report, elapsed: Duration) -> String {
+    let (source, data, restored) = (source.display(), arguments.data.display(), &report.restored);
     let mut lines = vec![("checkpoint", format!("instance {}", report.checkpoint))];
     lines.extend(report.replay.iter().flat_map(replay_lines));
     lines.extend(report.point.iter().flat_map(point::lines));
@@ -116,6 +117,13 @@ pub(super) fn warnings(arguments: &RestoreArguments, report: &Report, now_ms: u6
         warnings.push(format!("{damage}; an older checkpoint and the log were used"));
     }
     warnings.extend(report.point.iter().flat_map(|it| point::warnings(arguments, it)));
+    if let Some(fault) = &report.restored.unprotected {
+        warnings.push(format!(
+            "the backup cannot be marked as in use ({}); do not let skink backup --keep remove it before the server has \
+             copied every segment",
+            fault.without_advice()
+        ));
+    }
     if report.skips_later_writes {
         warnings.push(format!(
             "the data directory that holds {} may have newer writes in its log, and they were NOT restored; to keep them, stop its server \

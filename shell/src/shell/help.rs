@@ -18,6 +18,7 @@ Statements end with a semicolon. Keywords are case-insensitive; strings are 'quo
   EXPLAIN <statement>;   SHOW STATUS | REPLICAS | ALARMS | SEGMENTS | CHECKPOINTS | RECOVERY | CONFIG;
   SHOW HISTORY [LIMIT 10];   SHOW RESTORABLE;
   CHECKPOINT [HOLD <seconds> | RELEASE];
+  COMPACT;                                    frees the space of overwritten and deleted values
   BACKUP TO 'name';                           creates a backup in the server's backup directory
 Any other line is a Redis command: GET user:1, INFO, SCAN 0, ...
 Shell commands:

@@ -20,11 +20,12 @@
 //! The input is scanned in a single pass. The server validates the syntax.
 
 /// Words that statements start with.
-pub const STATEMENT_KEYWORDS: [&str; 14] = [
+pub const STATEMENT_KEYWORDS: [&str; 15] = [
     "BACKUP",
     "BEGIN",
     "CHECKPOINT",
     "COMMIT",
+    "COMPACT",
     "COUNT",
     "CREATE",
     "DELETE",

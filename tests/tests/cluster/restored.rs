@@ -116,3 +116,23 @@ fn modified_restore_cannot_join_cluster() {
     let refusal = Server::try_on(&data, &together).err().unwrap();
     assert!(refusal.text.contains("take a backup, and restore that for each replica"), "{refusal:?}");
 }
+
+#[test]
+fn one_folder_takes_backups_from_every_replica() {
+    let _watchdog = Watchdog::minutes(5, "one_folder_takes_backups_from_every_replica");
+    let (cluster, names) = (Cluster::start(SMALL), ["one", "two", "three"]);
+    let to = cluster.folder().join("backups");
+    for (replica, name) in REPLICAS.into_iter().zip(names) {
+        let pairs: Vec<(String, u32)> = (0..500).map(|number| (format!("{name}:{number}"), number)).collect();
+        for _ in 0..2 {
+            redis::cmd("MSET").arg(&pairs).exec(&mut cluster.server(cluster.leader()).connect()).unwrap();
+            cluster.checkpoint(replica);
+        }
+        // Each replica compacts another state, so their files differ under equal names.
+        assert!(cluster.wire(replica).say("COMPACT").contains("bytes_after"));
+        let ended = run(["backup", "--from", cluster.server(replica).address(), "--to", to.to_str().unwrap()]);
+        assert!(ended.code == Some(0) && !ended.text.contains("warning"), "{}", ended.text);
+    }
+    cluster.assert_states_equal();
+    begin(&to, &names).finish();
+}

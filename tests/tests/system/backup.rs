@@ -1,9 +1,11 @@
 //! Online backups and restores: a restored directory holds the state at the backup's cut and supports a working server.
 
+mod compact;
 mod copies;
 mod hard_links;
 mod holds;
 mod point_in_time;
+mod remote;
 mod targets;
 
 use skink_tests::server::{Ended, run, verify};

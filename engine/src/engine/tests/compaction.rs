@@ -142,3 +142,29 @@ fn nearly_full_segment_rejects_writes_allows_deletes() {
     engine.execute(&delete, super::context(numbers.next().unwrap())).unwrap();
     engine.check_disk_space(false).unwrap();
 }
+
+#[test]
+fn requests_share_compactions_and_end_under_writes() {
+    let rewritten = Rewritten::new(4, 400);
+    rewritten.write(400..440);
+    let engine = &rewritten.engine;
+    assert_eq!(rewritten.compacted(|engine| engine.maintain(&|_| ()).unwrap()), 0, "too little is dead");
+    drop(engine.request_compaction());
+    assert!(!engine.maintain(&|_| ()).unwrap(), "a dropped request is cancelled");
+
+    let (first, second) = (engine.request_compaction(), engine.request_compaction());
+    let mut next = 440;
+    while first.outcome().is_none() {
+        rewritten.write(next..next + 10);
+        next += 10;
+        assert!(engine.maintain(&|_| ()).unwrap());
+    }
+    assert_eq!((first.outcome(), next), (Some(Ok(())), 480));
+    assert_eq!(rewritten.compacted(|engine| engine.maintain(&|_| ()).unwrap()), 0);
+    assert_eq!(second.outcome(), Some(Ok(())));
+
+    engine.set_adopting(true);
+    let during_handoff = engine.request_compaction();
+    assert_eq!(rewritten.compacted(|engine| engine.maintain(&|_| ()).unwrap()), 0);
+    assert!(during_handoff.outcome().unwrap().unwrap_err().contains("recovering"));
+}

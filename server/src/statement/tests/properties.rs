@@ -98,7 +98,7 @@ fn statement() -> impl Strategy<Value = Statement> {
         1 => command().prop_map(stale_if_it_reads),
         1 => command().prop_map(|statement| Statement::Explain(Box::new(statement))),
         1 => select(ShowTopic::ALL.to_vec()).prop_map(Statement::Show),
-        1 => select(vec![Statement::Begin, Statement::Commit, Statement::Rollback, Statement::Checkpoint, Statement::Release]),
+        1 => select(vec![Statement::Begin, Statement::Commit, Statement::Rollback, Statement::Checkpoint, Statement::Release, Statement::Compact]),
         1 => (1..u64::MAX).prop_map(|seconds| Statement::Hold(std::time::Duration::from_secs(seconds))),
         1 => folder.prop_map(|folder| Statement::Backup { folder }),
     ]

@@ -46,7 +46,7 @@ pub fn views(statements: &[Statement], reply: &Reply) -> Vec<View> {
         }
         ([Statement::Command { kind, .. }], reply) => vec![view(Some(kind), reply)],
         ([Statement::Show(_)], Reply::Array(rows)) if let Some(grid) = shown_grid(rows) => vec![View::Grid(grid)],
-        ([Statement::Backup { .. }], Reply::Array(fields)) if fields.len().is_multiple_of(2) => {
+        ([Statement::Backup { .. } | Statement::Compact], Reply::Array(fields)) if fields.len().is_multiple_of(2) => {
             let pairs = fields.chunks_exact(2).map(|pair| (pair[0].clone(), pair[1].clone()));
             vec![View::Grid(pairs_grid(&pairs.collect::<Vec<_>>()))]
         }

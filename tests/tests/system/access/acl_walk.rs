@@ -54,12 +54,13 @@ const SHARED: &[(Needs, &str)] = &[
 const OWN: &[(Needs, &str)] = &[
     (Nothing, "STATEMENT BEGIN;ROLLBACK"),
     (NoKey, "CLIENT SETINFO LIB-NAME x, CLIENT NO-TOUCH off, CLIENT STALE-READS on, CLUSTER INFO"),
-    (NoKey, "CHECKPOINT, CHECKPOINT RELEASE, CHECKPOINT HELP, EXPORT HELP"),
+    (NoKey, "CHECKPOINT, CHECKPOINT RELEASE, CHECKPOINT HELP, EXPORT HELP, BACKUP HELP, COMPACT"),
     (NoKey, "REPLICA ADD 4 127.0.0.1:1, REPLICA REMOVE 4, REPLICA HELP"),
     (Read, "READ KEY, READ rw:2 KEY"),
     (Write, "CREATE KEY 1, UPDATE KEY 1, DELETE KEY, DELEX KEY"),
     (Both, "SET KEY 1 IFEQ 2, DELEX KEY IFEQ 2, UPDATE KEY 1 IFVALUE 2, DELETE KEY IFREVISION 2"),
     (ReadAll, "EXPORT BEGIN, EXPORT NEXT, CHECKPOINT HOLD 1"),
+    (ReadAll, "BACKUP BEGIN, BACKUP HASH 0 0 1, BACKUP READ 0 0 1, BACKUP END"),
 ];
 
 /// Statements, with the commands whose permissions they need. `SHOW` is added for every topic.
@@ -92,6 +93,7 @@ const STATEMENTS: &[(Needs, &str, &str)] = &[
     (NoKey, "checkpoint", "CHECKPOINT"),
     (ReadAll, "checkpoint|hold", "CHECKPOINT HOLD 1"),
     (NoKey, "checkpoint|release", "CHECKPOINT RELEASE"),
+    (NoKey, "compact", "COMPACT"),
     // The folder is refused, but only after the permissions are checked.
     (ReadAll, "checkpoint", "BACKUP TO '../outside'"),
 ];

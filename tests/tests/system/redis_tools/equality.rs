@@ -228,9 +228,11 @@ fn every_shared_command_is_compared() {
     let all: Vec<String> = redis::cmd("COMMAND").arg("LIST").query(&mut server.connect()).unwrap();
     // Skip Skink's own commands, those that describe the server, and QUIT.
     let left_out = ["create", "read", "update", "delete", "statement", "checkpoint", "replica", "delex", "cluster"];
-    let left_out =
-        [&left_out[..], &["acl", "export", "readonly", "readwrite", "info", "time", "lastsave", "role", "quit"]]
-            .concat();
+    let left_out = [
+        &left_out[..],
+        &["acl", "backup", "compact", "export", "readonly", "readwrite", "info", "time", "lastsave", "role", "quit"],
+    ]
+    .concat();
     let compared: BTreeSet<&str> = random::names().collect();
     let missing: Vec<&String> = all
         .iter()

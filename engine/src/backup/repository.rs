@@ -1,0 +1,216 @@
+//! Backup repositories: folders that `skink backup` fills with the backups of one cluster.
+//!
+//! ```text
+//! SKINK-BACKUPS                      marks the folder as a repository; locked by the process that writes to it
+//! 000007-20270101T030000Z/           a backup: a checkpoint folder that shares files with its neighbours
+//! 000007-20270101T030000Z.in-use-ID  an on-demand restore still reads that backup
+//! partial/                           the backup in progress; the next run resumes it
+//! ```
+//!
+//! A backup gets its name by one rename, after all of it is verified and durable. Bytes that a backup uses are never
+//! written again, so an interrupted run damages nothing. Only names that Skink gives are ever removed.
+
+mod fetch;
+mod names;
+mod readers;
+
+#[cfg(test)]
+mod tests;
+
+pub use crate::checkpoint::{BLOCK_HASH_LEN, BLOCK_LEN, MAX_HASHED};
+pub use fetch::Source;
+pub use readers::{Selected, select};
+pub(crate) use readers::{mark_in_use, unmark_in_use};
+
+use super::source::check_manifest;
+use crate::directory::{Directory, names::is_checkpoint_file};
+use crate::env::{Disk, Environment};
+use crate::error::Fault;
+use crate::files;
+use crate::manifest::Manifest;
+use fetch::{Fetch, Previous};
+use names::{BackupName, MARKER, PARTIAL, PRUNED};
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+/// A backup that was added to a repository.
+#[derive(Debug)]
+pub struct Added {
+    /// Its folder.
+    pub folder: PathBuf,
+    /// The total size of its segment files, in bytes.
+    pub bytes: u64,
+    /// How many of those bytes were read from the source.
+    pub fetched_bytes: u64,
+    /// Corruption found in earlier backups. The new one does not depend on the damaged bytes.
+    pub damage: Vec<Fault>,
+}
+
+/// The result of pruning.
+#[derive(Debug, Default)]
+pub struct Pruned {
+    /// The folders of the removed backups.
+    pub removed: Vec<PathBuf>,
+    /// The backups that were due for removal but stay, each with the reason.
+    pub spared: Vec<(PathBuf, String)>,
+}
+
+/// A repository that this process has locked for writing.
+pub struct Repository {
+    environment: Environment,
+    root: PathBuf,
+    _lock: Box<dyn Send + Sync>,
+}
+
+impl Repository {
+    /// Locks the repository at `root`, and creates it if the folder is absent or empty.
+    ///
+    /// # Errors
+    /// Returns [`Fault::Refused`] if the folder holds something else, lies in a data directory, or is locked by another
+    /// process. Also fails on an IO error.
+    pub fn open(environment: &Environment, root: &Path) -> Result<Repository, Fault> {
+        let (disk, shown, marker) = (environment.disk.as_ref(), root.display(), root.join(MARKER));
+        if Directory::holds(disk, root) {
+            return Err(Fault::Refused(format!("{shown} is inside a data directory; choose a folder outside it")));
+        }
+        disk.create_folder(root).map_err(Fault::io("creating", root))?;
+        let names = disk.list(root).map_err(Fault::io("listing", root))?;
+        if !names.iter().any(|name| name == MARKER) {
+            if let Some(name) = names.iter().find(|name| *name != "lost+found") {
+                return Err(Fault::Refused(format!(
+                    "{shown} holds {name:?} and was not created by skink backup; choose a new or empty folder"
+                )));
+            }
+            match disk.open(&marker, crate::env::Open::CreateNew) {
+                // A concurrent first run created it, and the lock decides.
+                Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
+                created => drop(created.map_err(Fault::io("creating", &marker))?),
+            }
+        }
+        let lock = disk.lock(&marker).map_err(|error| match error.kind() {
+            ErrorKind::WouldBlock => {
+                Fault::Refused(format!("another skink backup is writing to {shown}; wait for it, or stop it"))
+            }
+            _ => Fault::io("locking", &marker)(error),
+        })?;
+        disk.sync_folder(root).map_err(Fault::sync(root))?;
+        Directory::at(root).sync_names_above(environment)?;
+        Ok(Repository { environment: environment.clone(), root: root.to_path_buf(), _lock: lock })
+    }
+
+    fn disk(&self) -> &dyn Disk {
+        self.environment.disk.as_ref()
+    }
+
+    /// Adds the checkpoint that `manifest` describes as the newest backup, and verifies every record of it. Reads from
+    /// `source` only what the previous backup or an interrupted run lacks. `progress` gets the bytes done and their
+    /// total.
+    ///
+    /// # Errors
+    /// Returns [`Fault::Refused`] if the repository belongs to another cluster, its disk lacks space, or the source
+    /// sends invalid data. Also fails if the source does, or on an IO error. Earlier backups stay usable.
+    pub fn add<S: Source>(
+        &self,
+        manifest: &Manifest,
+        source: &mut S,
+        progress: &dyn Fn(u64, u64),
+    ) -> Result<Added, S::Error> {
+        check_manifest(manifest, Path::new("the server's checkpoint"))?;
+        let (disk, partial) = (self.disk(), self.root.join(PARTIAL));
+        let (backups, mut damage) = (names::backups(disk, &self.root)?, Vec::new());
+        let previous = self.newest_readable(&backups, &mut damage)?;
+        if let Some(previous) = previous.as_ref().filter(|previous| previous.manifest.shape != manifest.shape) {
+            return Err(Fault::Refused(format!(
+                "{} holds backups of cluster {:016x}, but the server belongs to cluster {:016x}; use another folder \
+                 for each cluster, including one that was restored from these backups",
+                self.root.display(),
+                previous.manifest.shape.cluster,
+                manifest.shape.cluster
+            ))
+            .into());
+        }
+        let fetched = Fetch::new(&self.environment, &partial, manifest, previous, progress).run(source)?;
+        damage.extend(fetched.damage);
+
+        // The data files' directory entries must be durable before the manifest's.
+        disk.sync_folder(&partial).map_err(Fault::sync(&partial))?;
+        let manifest = Manifest { images: fetched.images, ..manifest.clone() };
+        files::write_atomically(disk, &Manifest::path(&partial), &manifest.encode())?;
+        let folder = BackupName::after(backups.last(), self.environment.clock.now_ms()).path(&self.root);
+        disk.rename(&partial, &folder).map_err(Fault::io("renaming", &partial))?;
+        disk.sync_folder(&self.root).map_err(Fault::sync(&self.root))?;
+        Ok(Added { folder, bytes: manifest.segment_bytes(), fetched_bytes: fetched.bytes, damage })
+    }
+
+    /// Returns the newest backup with an intact manifest, and adds the corruption of newer ones to `damage`.
+    fn newest_readable(&self, backups: &[BackupName], damage: &mut Vec<Fault>) -> Result<Option<Previous>, Fault> {
+        for folder in backups.iter().rev().map(|backup| backup.path(&self.root)) {
+            match Manifest::read(self.disk(), &folder) {
+                Ok(manifest) => return Ok(Some(Previous { folder, manifest })),
+                Err(fault @ Fault::Corrupt { .. }) => damage.push(fault),
+                Err(fault) => return Err(fault),
+            }
+        }
+        Ok(None)
+    }
+
+    /// Removes all but the newest `keep` backups. A backup stays if it is being read, holds foreign files, or does not
+    /// provably belong to the cluster of the newest one; the last kind does not count towards `keep`.
+    ///
+    /// # Errors
+    /// Fails on an IO error. The next call finishes an interrupted removal.
+    pub fn prune(&self, keep: std::num::NonZeroUsize) -> Result<Pruned, Fault> {
+        let (disk, root, mut pruned) = (self.disk(), &self.root, Pruned::default());
+        let (mut shape, mut kept) = (None, 0);
+        for folder in names::backups(disk, root)?.iter().rev().map(|backup| backup.path(root)) {
+            let reason = match Manifest::read(disk, &folder) {
+                Err(fault) => Some(format!("{}; remove it by hand", fault.without_advice())),
+                Ok(manifest) if *shape.get_or_insert(manifest.shape) != manifest.shape => {
+                    Some("it belongs to another cluster".into())
+                }
+                Ok(_) if kept < keep.get() => {
+                    kept += 1;
+                    continue;
+                }
+                Ok(_) => self.retire(&folder)?,
+            };
+            match reason {
+                Some(reason) => pruned.spared.push((folder, reason)),
+                None => pruned.removed.push(folder),
+            }
+        }
+        for name in disk.list(root).map_err(Fault::io("listing", root))?.iter().filter(|name| names::is_pruned(name)) {
+            let folder = root.join(name);
+            remove_files(disk, &folder, |_| true)?;
+            disk.remove_folder(&folder).map_err(Fault::io("removing", &folder))?;
+        }
+        Ok(pruned)
+    }
+
+    /// Durably takes a backup's name away, so that a partly removed one is never selected. Returns the reason if the
+    /// backup must stay.
+    fn retire(&self, folder: &Path) -> Result<Option<String>, Fault> {
+        let disk = self.disk();
+        let names = disk.list(folder).map_err(Fault::io("listing", folder))?;
+        if let Some(name) = names.iter().find(|name| !is_checkpoint_file(name)) {
+            return Ok(Some(format!("it holds {name:?}, which skink did not put there")));
+        }
+        let _no_readers = match readers::exclude(disk, folder)? {
+            Ok(lock) => lock,
+            Err(reason) => return Ok(Some(reason)),
+        };
+        disk.rename(folder, &folder.with_extension(PRUNED)).map_err(Fault::io("renaming", folder))?;
+        disk.sync_folder(&self.root).map_err(Fault::sync(&self.root))?;
+        Ok(None)
+    }
+}
+
+/// Unlinks the checkpoint files in a folder that `is_unwanted` selects. Nothing is truncated first, because another
+/// process may have the file mapped.
+fn remove_files(disk: &dyn Disk, folder: &Path, is_unwanted: impl Fn(&str) -> bool) -> Result<(), Fault> {
+    let names = disk.list(folder).map_err(Fault::io("listing", folder))?;
+    let unwanted = names.iter().filter(|name| is_checkpoint_file(name) && is_unwanted(name));
+    unwanted
+        .map(|name| folder.join(name))
+        .try_for_each(|path| disk.remove_file(&path).map_err(Fault::io("removing", &path)))
+}

@@ -1,0 +1,221 @@
+//! Repositories on a simulated disk, filled from an engine on another one.
+
+use super::{Added, Repository, Source, select};
+use crate::command::{Command, Range as KeyRange, RangeQuery};
+use crate::engine::tests::{get, options, put};
+use crate::engine::{Engine, EngineOptions, Identity, PinnedCheckpoint, RestoreOptions};
+use crate::env::sim::{Faults, environment};
+use crate::env::{Disk, Environment};
+use crate::error::Fault;
+use crate::evaluate::Context;
+use crate::key::SegmentId;
+use crate::manifest::Manifest;
+use crate::position::Instance;
+use crate::verify::verify;
+use std::num::NonZeroUsize;
+use std::ops::Range;
+use std::path::Path;
+
+const MAX_FILE_LEN: usize = 8 << 20;
+
+impl Source for &PinnedCheckpoint {
+    type Error = Fault;
+
+    fn hashes(&mut self, segment: SegmentId, range: Range<u64>) -> Result<Vec<u8>, Fault> {
+        PinnedCheckpoint::hashes(self, segment, range.start, range.end - range.start)
+    }
+
+    fn read(&mut self, segment: SegmentId, range: Range<u64>) -> Result<Vec<u8>, Fault> {
+        let mut bytes = Vec::new();
+        while range.start + (bytes.len() as u64) < range.end {
+            let at = range.start + bytes.len() as u64;
+            bytes.extend(PinnedCheckpoint::read(self, segment, at, (range.end - at) as usize)?);
+        }
+        Ok(bytes)
+    }
+}
+
+fn root() -> &'static Path {
+    Path::new("/backups")
+}
+
+/// A replica of the one cluster that all these tests use.
+struct Replica {
+    engine: Engine,
+    instance: u64,
+}
+
+impl Replica {
+    fn new(segments: u16) -> Replica {
+        let options = EngineOptions { segments, identity: Some(Identity { cluster: 1, seed: 2 }), ..options() };
+        Replica {
+            engine: Engine::open(environment(1, MAX_FILE_LEN).0, Path::new("/data"), options).unwrap().0,
+            instance: 0,
+        }
+    }
+
+    /// Sets keys to `len` times `byte`, and pins a checkpoint of the result.
+    fn write(&mut self, keys: Range<u32>, byte: u8, len: usize) -> PinnedCheckpoint {
+        for key in keys {
+            self.instance += 1;
+            put(&self.engine, self.instance, &format!("key:{key}"), vec![byte; len]);
+        }
+        let position = self.engine.newest_checkpoint().unwrap().manifest().log_position;
+        let cut = self.engine.cut(Instance::new(self.instance).unwrap(), 1_000, position, Vec::new(), Vec::new());
+        self.engine.checkpoint(&cut, false).unwrap();
+        self.engine.newest_checkpoint().unwrap()
+    }
+
+    fn execute(&mut self, command: &Command) -> crate::command::Reply {
+        self.instance += 1;
+        self.engine.execute(command, context(self.instance)).unwrap()
+    }
+}
+
+fn context(instance: u64) -> Context {
+    Context { revision: Instance::new(instance).unwrap().revision(0), now_ms: 1_000, max_value_len: 100_000 }
+}
+
+fn add(environment: &Environment, mut checkpoint: &PinnedCheckpoint) -> Result<Added, Fault> {
+    Repository::open(environment, root())?.add(checkpoint.manifest(), &mut checkpoint, &|_, _| ())
+}
+
+/// Verifies a backup and returns its instance.
+fn verified(environment: &Environment, path: &Path) -> Instance {
+    let report = verify(environment, select(environment, path).unwrap().folder()).unwrap();
+    assert!(report.is_clean(), "{report:?}");
+    report.checkpoints[0]
+}
+
+#[test]
+fn any_interruption_keeps_a_usable_backup_and_resumes() {
+    let mut replica = Replica::new(2);
+    let (first, appended) = (replica.write(0..40, 1, 100), replica.write(30..60, 2, 100));
+    let other_layout = Replica::new(2).write(10..80, 3, 100);
+    let faults: [fn(u64) -> Faults; 2] = [
+        |count| Faults { changes_until_power_cut: Some(count), ..Faults::default() },
+        |count| Faults { syncs_until_failure: Some(count), ..Faults::default() },
+    ];
+    for (second, faults) in [&appended, &other_layout].into_iter().flat_map(|second| faults.map(|it| (second, it))) {
+        for count in 0.. {
+            let (environment, disk, _) = environment(count, MAX_FILE_LEN);
+            add(&environment, &first).unwrap();
+            let run = || {
+                add(&environment, second)?;
+                Repository::open(&environment, root())?.prune(NonZeroUsize::MIN)
+            };
+            disk.set_faults(faults(count));
+            let is_done = run().is_ok();
+            disk.power_cut();
+            disk.set_faults(Faults::default());
+            let found = verified(&environment, root());
+            assert!(found == second.manifest().instance || !is_done && found == first.manifest().instance, "{count}");
+            run().unwrap();
+            assert_eq!(verified(&environment, root()), second.manifest().instance);
+            assert_eq!(disk.list(root()).unwrap().len(), 2, "{:?}", disk.paths());
+            if is_done {
+                assert!(count > 5);
+                break;
+            }
+        }
+    }
+}
+
+#[test]
+fn full_disk_keeps_previous_backup() {
+    let mut replica = Replica::new(2);
+    let (first, second) = (replica.write(0..40, 1, 1000), replica.write(30..400, 2, 1000));
+    let (environment, disk, _) = environment(1, MAX_FILE_LEN);
+    add(&environment, &first).unwrap();
+    let mut capacity = 0;
+    while {
+        disk.set_faults(Faults { capacity, ..Faults::default() });
+        add(&environment, &second).is_err()
+    } {
+        assert_eq!(verified(&environment, root()), first.manifest().instance);
+        capacity += 4096;
+    }
+    assert!(capacity > 400_000);
+    assert_eq!(verified(&environment, root()), second.manifest().instance);
+}
+
+#[test]
+fn corrupt_block_is_reported_and_fetched_alone() {
+    let mut replica = Replica::new(1);
+    let checkpoint = replica.write(0..70, 1, 50_000);
+    let (environment, disk, _) = environment(1, MAX_FILE_LEN);
+    let first = add(&environment, &checkpoint).unwrap();
+    assert_eq!(first.fetched_bytes, first.bytes);
+    let name = disk.list(&first.folder).unwrap().into_iter().find(|name| name.ends_with(".seg")).unwrap();
+    disk.flip_bit(&first.folder.join(&name), (1 << 20) + 9, 0).unwrap();
+    let second = add(&environment, &checkpoint).unwrap();
+    assert_eq!(second.fetched_bytes, 1 << 20);
+    assert!(matches!(&second.damage[..], [Fault::Corrupt { path, .. }] if *path == first.folder.join(name)));
+    verified(&environment, root());
+    let third = add(&environment, &checkpoint).unwrap();
+    assert!(third.fetched_bytes == 0 && third.damage.is_empty());
+}
+
+#[test]
+fn built_and_shared_images_index_the_records() {
+    let mut replica = Replica::new(1);
+    replica.write(0..3000, 1, 100);
+    let keys = (0..3000).step_by(7).map(|key| format!("key:{key}").into()).collect();
+    replica.execute(&Command::DeleteMany { keys });
+    let (environment, disk, _) = environment(1, MAX_FILE_LEN);
+    add(&environment, &replica.write(100..200, 2, 108)).unwrap();
+    let second = add(&environment, &replica.write(0..30, 3, 100)).unwrap();
+    let image = disk.list(&second.folder).unwrap().into_iter().find(|name| name.ends_with(".idx")).unwrap();
+    assert_eq!(disk.metadata(&second.folder.join(image)).unwrap().links, 2);
+    assert_eq!(Manifest::read(&disk, &second.folder).unwrap().images.len(), 1);
+
+    let target = Path::new("/restored");
+    let options_of_restore = RestoreOptions { log_file_len: Some(1 << 20), is_on_demand: false };
+    Engine::restore(&environment, &second.folder, target, options_of_restore).unwrap();
+    let (restored, _) = Engine::open(environment, target, EngineOptions { segments: 1, ..options() }).unwrap();
+    let all = Command::ReadRange(RangeQuery::new(KeyRange::all(), 10_000));
+    assert_eq!(restored.execute(&all, context(9000)).unwrap(), replica.execute(&all));
+    for key in (0..3000).map(|key| format!("key:{key}")) {
+        assert_eq!(get(&restored, &key), get(&replica.engine, &key), "{key}");
+    }
+    // The version chain of a deleted key continues at its tombstone.
+    put(&restored, 9001, "key:700", "again");
+    restored.scrub(0).unwrap();
+}
+
+#[test]
+fn on_demand_restore_keeps_its_backup_until_copied() {
+    let mut replica = Replica::new(2);
+    let (environment, disk, _) = environment(1, MAX_FILE_LEN);
+    let first = add(&environment, &replica.write(0..40, 1, 100)).unwrap();
+    let target = Path::new("/restored");
+    let on_demand = RestoreOptions { log_file_len: Some(1 << 20), is_on_demand: true };
+    Engine::restore(&environment, &first.folder, target, on_demand).unwrap();
+    disk.power_cut();
+    add(&environment, &replica.write(0..40, 2, 100)).unwrap();
+    let prune = || Repository::open(&environment, root()).unwrap().prune(NonZeroUsize::MIN).unwrap();
+    assert!(matches!(&prune().spared[..], [(_, why)] if why.contains("on-demand restore")));
+    let (restored, _) = Engine::open(environment.clone(), target, EngineOptions { segments: 2, ..options() }).unwrap();
+    while restored.maintain(&|_| ()).unwrap() {}
+    assert_eq!(prune().removed, [first.folder]);
+    assert_eq!(get(&restored, "key:7"), Some(vec![1; 100]));
+}
+
+#[test]
+fn impossible_manifest_is_refused() {
+    let checkpoint = Replica::new(2).write(0..40, 1, 100);
+    let (environment, ..) = environment(1, MAX_FILE_LEN);
+    let changes: [fn(&mut Manifest); 4] = [
+        |manifest| manifest.segments[0].length = u64::MAX,
+        |manifest| manifest.segments[0].length = 5,
+        |manifest| manifest.segments[0].totals.digest ^= 1,
+        |manifest| (manifest.shape.segments, manifest.segments) = (0, Vec::new()),
+    ];
+    for change in changes {
+        let mut manifest = checkpoint.manifest().clone();
+        change(&mut manifest);
+        let repository = Repository::open(&environment, root()).unwrap();
+        assert!(repository.add(&manifest, &mut &checkpoint, &|_, _| ()).is_err());
+        assert!(select(&environment, root()).is_err());
+    }
+}

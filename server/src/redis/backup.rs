@@ -1,0 +1,73 @@
+//! `BACKUP`, with which `skink backup` copies a checkpoint, and `COMPACT`.
+
+use super::arguments::ArgumentReader;
+use super::table::{CommandSpec, Flags, KeyPositions};
+use super::{BackupRequest, ConnectionRequest, FileRange, Request, RequestError, catalog};
+use skink_engine::key::SegmentId;
+
+const ADMIN: Flags = Flags::ADMIN.and(Flags::LOADING);
+/// The history records the start of a backup and its outcome, but not each step.
+const STEP: Flags = ADMIN.and(Flags::UNAUDITED);
+const NONE: KeyPositions = KeyPositions::NONE;
+const GROUP: &str = "server";
+
+pub(super) static COMMANDS: &[CommandSpec] = &[
+    CommandSpec::new("backup", -2, ADMIN, NONE, GROUP, "Sends a checkpoint to the client.", catalog::help_request)
+        .with_subcommands(&[
+            CommandSpec::new(
+                "backup|begin",
+                2,
+                ADMIN,
+                NONE,
+                GROUP,
+                "Pins a new checkpoint for this connection.",
+                |_| Ok(backup(BackupRequest::Begin)),
+            ),
+            CommandSpec::new(
+                "backup|hash segment offset length",
+                5,
+                STEP,
+                NONE,
+                GROUP,
+                "Hashes blocks of a segment file.",
+                |reader| range(reader).map(BackupRequest::Hash).map(backup),
+            ),
+            CommandSpec::new(
+                "backup|read segment offset length",
+                5,
+                STEP,
+                NONE,
+                GROUP,
+                "Returns bytes of a segment file.",
+                |reader| range(reader).map(BackupRequest::Read).map(backup),
+            ),
+            CommandSpec::new("backup|end", 2, STEP, NONE, GROUP, "Confirms the backup and ends the pin.", |_| {
+                Ok(backup(BackupRequest::End))
+            }),
+            CommandSpec::new(
+                "backup|help",
+                2,
+                Flags::LOADING,
+                NONE,
+                GROUP,
+                "Lists the subcommands.",
+                catalog::help_request,
+            ),
+        ]),
+    CommandSpec::new("compact", 1, ADMIN, NONE, GROUP, "Frees this replica's dead space and waits for that.", |_| {
+        Ok(Request::Connection(ConnectionRequest::Compact))
+    }),
+];
+
+fn backup(request: BackupRequest) -> Request {
+    Request::Connection(ConnectionRequest::Backup(request))
+}
+
+/// Parses `segment offset length`.
+fn range(mut reader: ArgumentReader) -> Result<FileRange, RequestError> {
+    let (segment, offset, len) = (reader.integer()?, reader.integer()?, reader.integer()?);
+    match (segment.try_into(), offset.try_into(), len.try_into()) {
+        (Ok(segment), Ok(offset), Ok(len)) => Ok(FileRange { segment: SegmentId(segment), offset, len }),
+        _ => Err(RequestError::NotAnInteger),
+    }
+}

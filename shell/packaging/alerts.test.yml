@@ -22,6 +22,9 @@ tests:
       - {series: 'skink_command_seconds_bucket{job="skink",instance="a",le="0.01"}', values: 0+999x70}
       - {series: 'skink_command_seconds_bucket{job="skink",instance="a",le="1"}', values: 0+1000x70}
       - {series: 'skink_command_seconds_bucket{job="skink",instance="a",le="+Inf"}', values: 0+1000x70}
+      - {series: 'skink_wal_sync_seconds_bucket{instance="a",le="0.01"}', values: 0+999x70}
+      - {series: 'skink_wal_sync_seconds_bucket{instance="a",le="0.25"}', values: 0+1000x70}
+      - {series: 'skink_wal_sync_seconds_bucket{instance="a",le="+Inf"}', values: 0+1000x70}
     promql_expr_test:
       - {expr: 'max_over_time(ALERTS{alertstate="firing"}[1h])', eval_time: 1h, exp_samples: []}
 
@@ -50,7 +53,9 @@ tests:
         eval_time: 5m
         exp_alerts:
           - exp_labels: {job: skink, instance: a, replica: "2", severity: warning}
-            exp_annotations: {summary: a cannot reach replica 2., description: Start that replica or repair the network.}
+            exp_annotations:
+              summary: a cannot reach replica 2.
+              description: Start that replica or repair the network.
 
   - name: every other alarm fires an alert
     interval: 1m
@@ -90,6 +95,9 @@ tests:
       - {series: 'skink_command_seconds_bucket{instance="a",le="0.5"}', values: 0+950x60}
       - {series: 'skink_command_seconds_bucket{instance="a",le="1"}', values: 0+1000x60}
       - {series: 'skink_command_seconds_bucket{instance="a",le="+Inf"}', values: 0+1000x60}
+      - {series: 'skink_wal_sync_seconds_bucket{instance="a",le="0.1"}', values: 0+950x70}
+      - {series: 'skink_wal_sync_seconds_bucket{instance="a",le="0.25"}', values: 0+1000x70}
+      - {series: 'skink_wal_sync_seconds_bucket{instance="a",le="+Inf"}', values: 0+1000x70}
     promql_expr_test:
       - expr: *firing
         eval_time: 1h
@@ -99,3 +107,4 @@ tests:
           - {labels: '{alertname="SkinkConnectionsExhausted"}', value: 1}
           - {labels: '{alertname="SkinkRestarting"}', value: 1}
           - {labels: '{alertname="SkinkSlowWrites"}', value: 1}
+          - {labels: '{alertname="SkinkSlowWalSyncs"}', value: 1}

@@ -90,6 +90,13 @@ groups:
         annotations:
           summary: "More than 1% of the writes on {{ $labels.instance }} take over 500 ms."
           description: Check the disks and the network, and see "Overload" in monitoring.md.
+      - alert: SkinkSlowWalSyncs
+        expr: histogram_quantile(0.99, rate(skink_wal_sync_seconds_bucket[5m])) > 0.1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "More than 1% of the WAL syncs on {{ $labels.instance }} take over 100 ms."
+          description: Check its disk, and what else uses it.
       - alert: SkinkCommandsRefused
         expr: rate(skink_commands_refused_total[5m]) > 0
         for: 10m

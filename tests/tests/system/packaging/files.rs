@@ -32,6 +32,19 @@ fn shipped_configuration_starts_a_server() {
 }
 
 #[test]
+fn commented_settings_in_shipped_configuration_are_valid() {
+    let (folder, text) =
+        (tempfile::tempdir().unwrap(), std::fs::read_to_string(format!("{FOLDER}/skink.toml")).unwrap());
+    let lines = text.lines().map(|line| line.trim_start_matches("# "));
+    let settings: Vec<&str> = lines.filter(|line| line.starts_with('[') || line.contains(" = ")).collect();
+    assert!(settings.contains(&"[cluster]"));
+    std::fs::write(folder.path().join("skink.toml"), settings.join("\n")).unwrap();
+    // This flag is rejected only after the file has been accepted.
+    let (_, _, error) = finish(skink(folder.path(), "serve --config skink.toml --recovery-rate-mb 1", &[]));
+    assert!(error.contains("--recovery-rate-mb 1 is too low"), "{error}");
+}
+
+#[test]
 fn alert_rules_use_only_exported_metrics() {
     let _watchdog = Watchdog::minutes(5, "alert_rules_use_only_exported_metrics");
     let small = ["--segments", "4", "--log-file-mb", "2", "--max-value-mb", "1", "--metrics-listen", "127.0.0.1:0"];

@@ -14,7 +14,7 @@ mod shared;
 mod weight;
 
 pub use pattern::{Matcher, Pattern};
-pub use range::{Range, RangeQuery};
+pub use range::{Order, Range, RangeQuery};
 pub use reply::{CommandError, Damage, Entry, Reply, TimeToLive, Versioned};
 pub use shared::{bytes as shared_bytes, share};
 
@@ -34,8 +34,11 @@ pub const MAX_REPLY_LEN: usize = 64 << 20;
 /// The most value bytes that a transaction may write without carrying them, or the maximum value length if that is
 /// larger ([`CommandError::TooMuchRewritten`]). Every replica holds these bytes in memory, including during replay.
 pub const MAX_REWRITTEN_LEN: usize = 256 << 20;
-/// The most entries that one range read returns. Longer reads are paginated.
+/// The most entries that one range read returns. Longer reads are paginated. Also the most keys that
+/// [`Command::DeleteRange`] deletes, on its own or in one transaction.
 pub const MAX_RANGE_LIMIT: u32 = 65_536;
+/// The most keys that [`Command::DeleteRange`] examines, including those that have expired or do not match its pattern.
+pub const MAX_EXAMINED_KEYS: usize = 1 << 20;
 
 /// A condition for a write, checked against the key's current version.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -256,7 +259,7 @@ pub enum Command {
         /// The condition for applying the new expiry.
         rule: ExpiryRule,
     },
-    /// Reads a range in key order: [`Reply::Entries`].
+    /// Reads a range in the query's order: [`Reply::Entries`].
     ReadRange(RangeQuery),
     /// Counts the keys in a range that match the query's pattern. The query's limit is ignored.
     CountRange(RangeQuery),
@@ -280,6 +283,9 @@ pub enum Command {
         /// The keys.
         keys: Vec<Bytes>,
     },
+    /// Deletes the keys that a [`Command::ReadRange`] without a cap would return, and replies with their number. Fails
+    /// without effect beyond [`MAX_RANGE_LIMIT`] or [`MAX_EXAMINED_KEYS`].
+    DeleteRange(RangeQuery),
 }
 
 /// How a command touches a key.
@@ -318,6 +324,7 @@ impl Command {
             | Command::PutMany { .. }
             | Command::Delete { .. }
             | Command::DeleteMany { .. }
+            | Command::DeleteRange(_)
             | Command::WritePart { .. }
             | Command::Append { .. }
             | Command::Increment { .. }
@@ -331,7 +338,11 @@ impl Command {
     /// Returns whether the command can only shrink the state. Such commands are accepted on a nearly full disk.
     pub fn only_deletes(&self) -> bool {
         match self {
-            Command::Delete { .. } | Command::DeleteMany { .. } | Command::Flush | Command::Sweep { .. } => true,
+            Command::Delete { .. }
+            | Command::DeleteMany { .. }
+            | Command::DeleteRange(_)
+            | Command::Flush
+            | Command::Sweep { .. } => true,
             Command::Transaction(transaction) => {
                 transaction.commands.iter().all(|command| command.is_read_only() || command.only_deletes())
             }
@@ -393,7 +404,12 @@ impl Command {
             Command::ReadMany { keys } | Command::Exists { keys } => {
                 keys.iter().for_each(|key| visit(key, Access::Read));
             }
-            Command::ReadRange(_) | Command::CountRange(_) | Command::Scan { .. } | Command::Count | Command::Flush => {
+            Command::ReadRange(_)
+            | Command::CountRange(_)
+            | Command::DeleteRange(_)
+            | Command::Scan { .. }
+            | Command::Count
+            | Command::Flush => {
                 return Footprint::Everything;
             }
             Command::Transaction(transaction) => {

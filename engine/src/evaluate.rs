@@ -9,6 +9,7 @@
 //! caller can handle storage faults before applying any, which makes each command atomic.
 
 mod blind;
+mod delete_range;
 mod local_read;
 mod read;
 mod transaction;
@@ -22,7 +23,7 @@ pub use local_read::ReadTime;
 pub(crate) use local_read::read_local;
 
 use crate::command::{
-    Command, CommandError, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, MAX_REPLY_LEN, Pattern, Range, Reply, TimeToLive,
+    Command, CommandError, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, MAX_REPLY_LEN, Order, Pattern, Range, Reply, TimeToLive,
     Versioned,
 };
 use crate::position::Revision;
@@ -74,8 +75,13 @@ pub trait View {
     /// Returns a key's version, even if it has expired.
     fn stored(&self, key: &[u8]) -> Result<Option<Stored<'_>>, Self::Error>;
 
-    /// Visits the keys of a range in order.
-    fn walk(&self, range: &Range, visit: &mut dyn FnMut(&[u8], Stored<'_>) -> Walk) -> Result<(), Self::Error>;
+    /// Visits the keys of a range in `order`.
+    fn walk(
+        &self,
+        range: &Range,
+        order: Order,
+        visit: &mut dyn FnMut(&[u8], Stored<'_>) -> Walk,
+    ) -> Result<(), Self::Error>;
 
     /// Visits about `limit` keys from `cursor`, in a stable, implementation-defined order. Returns the next cursor, or
     /// 0 at the end.
@@ -216,6 +222,7 @@ impl<'v, V: View> Evaluation<'v, V> {
             Command::DeleteMany { keys } => {
                 self.delete_many(keys, |stored| stored.is_visible_at(self.context.now_ms))?
             }
+            Command::DeleteRange(query) => self.delete_range(query)?,
             Command::Sweep { keys } => self.delete_many(keys, |stored| !stored.is_visible_at(self.context.now_ms))?,
             Command::Read { key } => Outcome::read(match self.visible(key)? {
                 Some(stored) => Reply::Value(stored.to_versioned()),
@@ -267,7 +274,7 @@ impl<'v, V: View> Evaluation<'v, V> {
             Command::CountRange(query) => {
                 let (mut count, matcher) = (0, query.pattern.as_ref().map(Pattern::matcher));
                 let takes = |key: &[u8]| matcher.as_ref().is_none_or(|matcher| matcher.matches(key));
-                self.view.walk(&query.narrowed(), &mut |key, stored| {
+                self.view.walk(&query.narrowed(), Order::Ascending, &mut |key, stored| {
                     count += i64::from(stored.is_visible_at(self.context.now_ms) && takes(key));
                     Walk::On
                 })?;

@@ -6,7 +6,8 @@
 
 use bytes::Bytes;
 use skink_engine::command::{
-    Command, Condition, Expiry, ExpiryRule, Pattern, Precondition, Put, PutMode, Range, RangeQuery, Transaction, Unmet,
+    Command, Condition, Expiry, ExpiryRule, Order, Pattern, Precondition, Put, PutMode, Range, RangeQuery, Transaction,
+    Unmet,
 };
 use skink_engine::key::KeyHash;
 use skink_engine::position::Revision;
@@ -37,8 +38,7 @@ fn commands() -> Vec<Command> {
     let put = |mode, condition, expiry, return_previous, unmet| {
         Command::Put(Put { condition, expiry, return_previous, unmet, ..Put::new(mode, key(), "value") })
     };
-    let range =
-        |start, end, pattern| RangeQuery { range: Range { start, end }, pattern, limit: 300, with_values: true };
+    let range = |start, end, pattern| RangeQuery { pattern, ..RangeQuery::new(Range { start, end }, 300) };
     let rules =
         [ExpiryRule::Always, ExpiryRule::IfNone, ExpiryRule::IfSome, ExpiryRule::IfLater, ExpiryRule::IfEarlier];
     let mut commands = vec![
@@ -80,6 +80,9 @@ fn commands() -> Vec<Command> {
         Command::Sweep { keys: keys() },
     ];
     commands.extend(rules.map(|rule| Command::SetExpiry { key: key(), expiry: Expiry::InMs(500), rule }));
+    let descending = RangeQuery { order: Order::Descending, ..range(Bound::Unbounded, Bound::Unbounded, None) };
+    commands.push(Command::DeleteRange(RangeQuery { with_values: false, ..descending.clone() }));
+    commands.push(Command::ReadRange(descending));
     commands
 }
 

@@ -41,12 +41,12 @@ mod tests;
 pub use acl::AclRequest;
 pub use categories::{CATEGORIES, categories_of, is_in_category};
 pub use clients::ClientFilter;
-pub use encode::encode_reply;
+pub use encode::{RESULT_TOO_LARGE, encode_reply};
 pub use error::RequestError;
 pub(crate) use error::quote;
 pub use request::{
     BackupRequest, ClientAttribute, CommandFilter, CommandQuery, ConnectionRequest, Credentials, FileRange, Hello,
-    Password, Request,
+    Password, Request, StatementReply,
 };
 pub use shape::Shape;
 pub use table::{CommandSpec, Flags, find};

@@ -3,12 +3,13 @@
 //! ```text
 //! CREATE 'user:1' = 'Ann' [EXPIRE 60s];                     durations: 500ms 60s 5m 2h 7d
 //! READ 'user:1' [, 'user:2' ...];
-//! READ WHERE <keys> [LIMIT 10];                             in key order
+//! READ WHERE <keys> [ORDER BY KEY [ASC | DESC]] [LIMIT 10];
 //! READ STALE ..;                                            from this replica's possibly stale state
 //! COUNT [WHERE <keys>];
 //! UPDATE 'user:1' = 'Bob' [EXPIRE 60s | EXPIRE NEVER] [IF VALUE = 'Ann' | IF REVISION = 42];
 //! UPSERT 'user:1' = 'Bob' [EXPIRE ..] [IF ..];
 //! DELETE 'user:1' [, 'user:2' ...];   DELETE 'user:1' [IF ..];
+//! DELETE WHERE <keys> [ORDER BY ..] [LIMIT 10];
 //! INCREMENT 'visits' [BY -5];
 //! BEGIN; ... ; COMMIT;                                      all or nothing; or ROLLBACK
 //! EXPLAIN <one of the above>;
@@ -20,7 +21,7 @@
 //!
 //! Keywords are case-insensitive; strings are in single quotes, with `''` for a quote, or hexadecimal as `X'00ff'`;
 //! `--` starts a comment. The text is bytes, not UTF-8: a string may hold any. UPDATE and UPSERT keep a key's expiry
-//! unless they give one.
+//! unless they give one. A value may also be a decimal number, which stands for its text.
 //!
 //! ```text
 //! text -> token (lexer, winnow) -> grammar (one token ahead, no nesting) -> statements -> group -> transactions

@@ -3,7 +3,32 @@
 use super::{MAX_RANGE_LIMIT, Pattern};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use std::cmp::Ordering;
 use std::ops::Bound;
+
+/// The direction in which a range is traversed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Order {
+    /// From the smallest key to the largest.
+    Ascending,
+    /// From the largest key to the smallest.
+    Descending,
+}
+
+impl Order {
+    /// Compares two keys; `Less` means that `a` is visited first.
+    pub fn compare(self, a: &[u8], b: &[u8]) -> Ordering {
+        match self {
+            Order::Ascending => a.cmp(b),
+            Order::Descending => b.cmp(a),
+        }
+    }
+
+    /// Returns the items of an ascending iterator in this order.
+    pub fn arrange<I: DoubleEndedIterator>(self, mut ascending: I) -> impl Iterator<Item = I::Item> {
+        std::iter::from_fn(move || if self == Order::Ascending { ascending.next() } else { ascending.next_back() })
+    }
+}
 
 /// A range of keys in byte order.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -67,6 +92,14 @@ impl Range {
         Range { start, end }
     }
 
+    /// Returns the part of the range that is visited after `key`.
+    pub fn after(&self, key: Bytes, order: Order) -> Range {
+        self.clone().intersect(match order {
+            Order::Ascending => Range { start: Bound::Excluded(key), end: Bound::Unbounded },
+            Order::Descending => Range { start: Bound::Unbounded, end: Bound::Excluded(key) },
+        })
+    }
+
     /// Returns whether the key satisfies the lower bound.
     pub fn starts_at_or_before(&self, key: &[u8]) -> bool {
         match &self.start {
@@ -91,8 +124,9 @@ impl Range {
     }
 }
 
-/// A read over a range, in key order.
+/// A selection of keys from a range.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "EncodedQuery", into = "EncodedQuery")]
 pub struct RangeQuery {
     /// The range to read.
     pub range: Range,
@@ -102,12 +136,51 @@ pub struct RangeQuery {
     pub limit: u32,
     /// Whether to return the values too.
     pub with_values: bool,
+    /// The order in which keys are visited, which also decides what the limit keeps.
+    pub order: Order,
+}
+
+/// A query in a payload.
+#[derive(Serialize, Deserialize)]
+struct EncodedQuery(Range, Option<Pattern>, u32, Visit);
+
+/// A query's order, and whether it returns values, in one byte.
+#[derive(Serialize, Deserialize)]
+enum Visit {
+    KeysAscending,
+    EntriesAscending,
+    KeysDescending,
+    EntriesDescending,
+}
+
+impl From<RangeQuery> for EncodedQuery {
+    fn from(query: RangeQuery) -> EncodedQuery {
+        let visit = match (query.with_values, query.order) {
+            (false, Order::Ascending) => Visit::KeysAscending,
+            (true, Order::Ascending) => Visit::EntriesAscending,
+            (false, Order::Descending) => Visit::KeysDescending,
+            (true, Order::Descending) => Visit::EntriesDescending,
+        };
+        EncodedQuery(query.range, query.pattern, query.limit, visit)
+    }
+}
+
+impl From<EncodedQuery> for RangeQuery {
+    fn from(EncodedQuery(range, pattern, limit, visit): EncodedQuery) -> RangeQuery {
+        let (with_values, order) = match visit {
+            Visit::KeysAscending => (false, Order::Ascending),
+            Visit::EntriesAscending => (true, Order::Ascending),
+            Visit::KeysDescending => (false, Order::Descending),
+            Visit::EntriesDescending => (true, Order::Descending),
+        };
+        RangeQuery { range, pattern, limit, with_values, order }
+    }
 }
 
 impl RangeQuery {
-    /// Creates a query that returns values and has no pattern.
+    /// Creates an ascending query that returns values and has no pattern.
     pub fn new(range: Range, limit: u32) -> RangeQuery {
-        RangeQuery { range, pattern: None, limit, with_values: true }
+        RangeQuery { range, pattern: None, limit, with_values: true, order: Order::Ascending }
     }
 
     /// Returns the range, narrowed to the pattern's literal prefix.

@@ -192,10 +192,22 @@ pub enum CommandError {
     #[error("{} is damaged at offset {}: {}", .0.path.display(), .0.offset, .0.what)]
     Damaged(Box<Damage>),
     /// A range read in an all-or-nothing transaction would return only part of the requested rows.
-    #[error("there are more rows than one reply holds: add LIMIT {count}, and continue with AND KEY > the last key")]
+    #[error("there are more rows than one reply holds: add LIMIT {count}, and continue after the last key")]
     TooManyRows {
         /// The number of rows that fit.
         count: usize,
+    },
+    /// A range deletion, or those of one transaction together, would delete too many keys.
+    #[error("more than {max} keys match, so nothing was changed; add LIMIT {max}, and repeat until 0 keys are deleted")]
+    TooManyDeleted {
+        /// The limit.
+        max: u32,
+    },
+    /// A range deletion would pass over too many keys.
+    #[error("more than {max} keys would be examined, so nothing was changed; narrow the range with AND KEY BETWEEN")]
+    TooManyExamined {
+        /// The limit.
+        max: usize,
     },
     /// The expiry time is out of range.
     #[error("invalid expire time")]

@@ -31,7 +31,7 @@ impl Command {
             | Command::Sweep { keys }
             | Command::ReadMany { keys }
             | Command::Exists { keys } => keys_len(keys),
-            Command::ReadRange(query) | Command::CountRange(query) => query.size(),
+            Command::ReadRange(query) | Command::CountRange(query) | Command::DeleteRange(query) => query.size(),
             Command::Scan { pattern, .. } => pattern.as_ref().map_or(0, Pattern::len),
             Command::Count | Command::Flush => 0,
             Command::Transaction(transaction) => {
@@ -76,7 +76,7 @@ impl Command {
 
     /// Returns whether the command iterates over keys that it does not list. Returns `false` for a transaction.
     pub fn is_over_ranges(&self) -> bool {
-        matches!(self, Command::ReadRange(_) | Command::CountRange(_) | Command::Scan { .. })
+        matches!(self, Command::ReadRange(_) | Command::CountRange(_) | Command::DeleteRange(_) | Command::Scan { .. })
     }
 
     /// Returns an upper bound on the bytes by which the command can grow a value.

@@ -1,7 +1,7 @@
 //! Computes the effects of blind writes, which do not depend on the state.
 
 use super::{Context, Effect, Stored, View, Walk, evaluate};
-use crate::command::{Command, Range};
+use crate::command::{Command, Order, Range};
 use bytes::Bytes;
 use std::convert::Infallible;
 
@@ -15,7 +15,7 @@ impl View for Empty {
         Ok(None)
     }
 
-    fn walk(&self, _: &Range, _: &mut dyn FnMut(&[u8], Stored<'_>) -> Walk) -> Result<(), Infallible> {
+    fn walk(&self, _: &Range, _: Order, _: &mut dyn FnMut(&[u8], Stored<'_>) -> Walk) -> Result<(), Infallible> {
         Ok(())
     }
 

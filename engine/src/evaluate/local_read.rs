@@ -5,7 +5,7 @@
 //! read therefore returns no result if it sees a key that has expired by the clock but not yet by the log's time.
 
 use super::{Context, Stored, View, Walk, evaluate};
-use crate::command::{Command, Range, Reply};
+use crate::command::{Command, Order, Range, Reply};
 use crate::position::Revision;
 use std::cell::Cell;
 
@@ -69,8 +69,13 @@ impl<V: View> View for ObservedView<'_, V> {
         Ok(self.view.stored(key)?.map(|stored| self.show(stored)))
     }
 
-    fn walk(&self, range: &Range, visit: &mut dyn FnMut(&[u8], Stored<'_>) -> Walk) -> Result<(), V::Error> {
-        self.view.walk(range, &mut |key, stored| visit(key, self.show(stored)))
+    fn walk(
+        &self,
+        range: &Range,
+        order: Order,
+        visit: &mut dyn FnMut(&[u8], Stored<'_>) -> Walk,
+    ) -> Result<(), V::Error> {
+        self.view.walk(range, order, &mut |key, stored| visit(key, self.show(stored)))
     }
 
     fn scan(&self, cursor: u64, limit: usize, visit: &mut dyn FnMut(&[u8], Stored<'_>)) -> Result<u64, V::Error> {

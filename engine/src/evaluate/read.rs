@@ -16,7 +16,7 @@ impl<V: View> Evaluation<'_, V> {
         }
         let matcher = query.pattern.as_ref().map(Pattern::matcher);
         let takes = |key: &[u8]| matcher.as_ref().is_none_or(|matcher| matcher.matches(key));
-        self.view.walk(&query.narrowed(), &mut |key, stored| {
+        self.view.walk(&query.narrowed(), query.order, &mut |key, stored| {
             if !stored.is_visible_at(self.context.now_ms) || !takes(key) {
                 return Walk::On;
             }

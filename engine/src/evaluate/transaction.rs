@@ -1,7 +1,7 @@
 //! Transactions: commands are evaluated in sequence on an overlay that holds the earlier commands' writes.
 
 use super::{Context, Effect, Effects, Evaluation, Outcome, Stored, View, Walk, evaluate_single, oversized_value};
-use crate::command::{Command, CommandError, MAX_REWRITTEN_LEN, Range, Reply, Transaction};
+use crate::command::{Command, CommandError, MAX_RANGE_LIMIT, MAX_REWRITTEN_LEN, Order, Range, Reply, Transaction};
 use crate::position::Revision;
 use bytes::Bytes;
 use smallvec::smallvec;
@@ -18,7 +18,7 @@ pub(super) fn evaluate<V: View>(transaction: &Transaction, view: &V, context: Co
     }
     let mut overlay = Overlay::new(view, context.revision);
     let mut replies = Vec::with_capacity(transaction.commands.len());
-    let (mut replies_len, mut rewritten, mut scanned) = (0, 0, 0);
+    let (mut replies_len, mut rewritten, mut scanned, mut deleted) = (0, 0, 0, 0);
     for (index, command) in transaction.commands.iter().enumerate() {
         let outcome = match oversized_value(command, context.max_value_len) {
             Some(error) => Outcome::fail(error),
@@ -59,6 +59,12 @@ pub(super) fn evaluate<V: View>(transaction: &Transaction, view: &V, context: Co
             let max = MAX_REWRITTEN_LEN.max(context.max_value_len);
             if rewritten > max {
                 return Ok(Outcome::fail(CommandError::TooMuchRewritten { max }));
+            }
+        }
+        if let Command::DeleteRange(_) = command {
+            deleted += outcome.effects.len();
+            if deleted > MAX_RANGE_LIMIT as usize {
+                return Ok(Outcome::fail(CommandError::TooManyDeleted { max: MAX_RANGE_LIMIT }));
             }
         }
         overlay.apply(outcome.effects)?;
@@ -154,7 +160,12 @@ impl<V: View> View for Overlay<'_, V> {
         }
     }
 
-    fn walk(&self, range: &Range, visit: &mut dyn FnMut(&[u8], Stored<'_>) -> Walk) -> Result<(), V::Error> {
+    fn walk(
+        &self,
+        range: &Range,
+        order: Order,
+        visit: &mut dyn FnMut(&[u8], Stored<'_>) -> Walk,
+    ) -> Result<(), V::Error> {
         let bounds = (range.start.as_ref(), range.end.as_ref());
         // `BTreeMap::range` panics if the start is after the end.
         let empty = match bounds {
@@ -167,11 +178,12 @@ impl<V: View> View for Overlay<'_, V> {
         if empty {
             return Ok(());
         }
-        let mut changes = self.changes.range::<Bytes, _>(bounds).peekable();
+        let mut changes = order.arrange(self.changes.range::<Bytes, _>(bounds)).peekable();
         let mut stopped = false;
         if !self.flushed {
-            self.base.walk(range, &mut |key, stored| {
-                while let Some((changed, change)) = changes.next_if(|(changed, _)| changed.as_ref() < key) {
+            self.base.walk(range, order, &mut |key, stored| {
+                while let Some((changed, change)) = changes.next_if(|(changed, _)| order.compare(changed, key).is_lt())
+                {
                     if let Some(stored) = self.shown(change)
                         && visit(changed, stored) == Walk::Stop
                     {

@@ -3,11 +3,10 @@
 use super::file::SegmentFile;
 use super::installed::Installed;
 use super::record::{RECORD_HEAD_LEN, Record};
-use crate::command::Range;
+use crate::command::{Order, Range};
 use crate::error::Fault;
 use crate::key::KeyHash;
 use crate::position::Instance;
-use std::cmp::Ordering;
 use std::ops::{self, Bound};
 
 /// Prefetch distance in records: about as many cache misses as a CPU core can overlap.
@@ -32,54 +31,39 @@ impl Installed {
         self.delta.sort(|offset| Ok(file.record(offset)?.key))
     }
 
-    /// Returns, in key order, up to `limit` offsets of the newest records in the range, including tombstones. Call
+    /// Returns, in `order`, up to `limit` offsets of the newest records in the range, including tombstones. Call
     /// [`Installed::sort`] first.
-    pub(crate) fn range_offsets(&self, range: &Range, limit: usize) -> Result<Vec<u64>, Fault> {
-        let key_at = |offset: u64| Ok::<_, Fault>(self.record(offset)?.key);
-        let is_before = |offset: u64| -> Result<bool, Fault> {
-            Ok(match &range.start {
-                Bound::Unbounded => false,
-                Bound::Included(start) => key_at(offset)? < start.as_ref(),
-                Bound::Excluded(start) => key_at(offset)? <= start.as_ref(),
+    pub(crate) fn range_offsets(&self, range: &Range, order: Order, limit: usize) -> Result<Vec<u64>, Fault> {
+        let keyed = |offset: u64| Ok::<_, Fault>((offset, self.record(offset)?.key));
+        // Finds the end of the range at which the walk begins.
+        let is_below = |offset: u64| -> Result<bool, Fault> {
+            Ok(match (order, &range.start, &range.end) {
+                (Order::Ascending, Bound::Unbounded, _) => false,
+                (Order::Descending, _, Bound::Unbounded) => true,
+                (Order::Ascending, ..) => !range.starts_at_or_before(keyed(offset)?.1),
+                (Order::Descending, ..) => range.ends_at_or_after(keyed(offset)?.1),
             })
         };
-        let mut image_at = self.image.partition(is_before)?;
-        let mut delta_at = self.delta.partition(is_before)?;
-        let image_key = |at: usize| -> Result<Option<(u64, &[u8])>, Fault> {
-            if at == self.image.len() {
-                return Ok(None);
-            }
-            let offset = self.image.offset(self.image.sorted(at));
-            Ok(Some((offset, key_at(offset)?)))
-        };
-        let delta_key = |at: usize| -> Result<Option<(u64, &[u8])>, Fault> {
-            if at == self.delta.len() {
-                return Ok(None);
-            }
-            let (_, offset) = self.delta.sorted(at);
-            Ok(Some((offset, key_at(offset)?)))
-        };
-        let (mut from_image, mut from_delta) = (image_key(image_at)?, delta_key(delta_at)?);
+        let positions =
+            |begin: usize, len: usize| order.arrange(if order == Order::Ascending { begin..len } else { 0..begin });
+        let mut image = positions(self.image.partition(is_below)?, self.image.len())
+            .map(|at| keyed(self.image.offset(self.image.sorted(at))));
+        let mut delta =
+            positions(self.delta.partition(is_below)?, self.delta.len()).map(|at| keyed(self.delta.sorted(at).1));
+        let (mut from_image, mut from_delta) = (image.next().transpose()?, delta.next().transpose()?);
         let mut offsets = Vec::new();
         while offsets.len() < limit {
-            let order = match (from_image, from_delta) {
-                (None, None) => break,
-                (Some(_), None) => Ordering::Less,
-                (None, Some(_)) => Ordering::Greater,
-                (Some((_, image)), Some((_, delta))) => image.cmp(delta),
+            let is_image_next = match (from_image, from_delta) {
+                (Some((_, image)), Some((_, delta))) => order.compare(image, delta).is_lt(),
+                (image, _) => image.is_some(),
             };
-            let next = if order == Ordering::Less { from_image } else { from_delta };
-            let Some((offset, key)) = next else { break };
-            if !range.ends_at_or_after(key) {
-                break;
-            }
+            let next = if is_image_next { from_image } else { from_delta };
+            let Some((offset, _)) = next.filter(|(_, key)| range.contains(key)) else { break };
             offsets.push(offset);
-            if order == Ordering::Less {
-                image_at += 1;
-                from_image = image_key(image_at)?;
+            if is_image_next {
+                from_image = image.next().transpose()?;
             } else {
-                delta_at += 1;
-                from_delta = delta_key(delta_at)?;
+                from_delta = delta.next().transpose()?;
             }
         }
         Ok(offsets)

@@ -212,7 +212,7 @@ impl Store {
 fn needs_key_order(command: &Command) -> bool {
     match command {
         Command::Transaction(transaction) => transaction.commands.iter().any(needs_key_order),
-        _ => matches!(command, Command::ReadRange(_) | Command::CountRange(_)),
+        _ => matches!(command, Command::ReadRange(_) | Command::CountRange(_) | Command::DeleteRange(_)),
     }
 }
 

@@ -2,23 +2,22 @@
 
 use super::Store;
 use super::view;
-use crate::command::{Command, Range, Reply};
+use crate::command::{Command, Order, Range, Reply};
 use crate::error::Fault;
 use crate::evaluate::{Context, ReadTime, Stored, View, Walk, evaluate, read_local};
 use crate::key::{KeyHash, SegmentId};
 use crate::position::Instance;
 use crate::segment::{Reading, SegmentCut, SegmentFile, Totals};
 use bytes::Bytes;
-use std::cmp::Reverse;
+use std::cmp::Ordering;
 use std::collections::{BinaryHeap, VecDeque};
-use std::ops::Bound;
 use std::sync::Arc;
 
 /// The initial and the maximum number of keys fetched from a segment at a time.
 const FIRST_CHUNK: usize = 4;
 const MAX_CHUNK: usize = 256;
 
-/// Maps `(segment, range, limit)` to the offsets of the newest records in the range, in key order.
+/// Maps `(segment, range, limit)` to the offsets of the newest records in the range, in the order of the walk.
 type ChunkOf<'a> = dyn Fn(usize, &Range, usize) -> Result<Vec<u64>, Fault> + 'a;
 
 /// One segment's part of a merge.
@@ -28,29 +27,49 @@ struct Lane {
     is_exhausted: bool,
 }
 
-/// Visits the keys of a range in order. `files` holds each segment's file and visible length, and `chunk` supplies
-/// record offsets in key order. `passes` is called with the segment number for each tombstone skipped.
+/// A segment's next key. The greatest head is the one to visit first.
+#[derive(PartialEq, Eq)]
+struct Head<'a> {
+    key: &'a [u8],
+    segment: usize,
+    order: Order,
+}
+
+impl Ord for Head<'_> {
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.order.compare(other.key, self.key).then(other.segment.cmp(&self.segment))
+    }
+}
+
+impl PartialOrd for Head<'_> {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+/// Visits the keys of a range in `order`. `files` holds each segment's file and visible length, and `chunk` supplies
+/// record offsets in that order. `passes` is called with the segment number for each tombstone skipped.
 pub(super) fn merge(
     files: &[(Option<SegmentFile>, u64)],
     chunk: &ChunkOf<'_>,
     passes: &dyn Fn(usize),
     range: &Range,
+    order: Order,
     visit: &mut dyn FnMut(&[u8], Stored<'_>) -> Walk,
 ) -> Result<(), Fault> {
     let mut lanes: Vec<Lane> = Vec::with_capacity(files.len());
-    // The next key of each segment, the smallest on top.
-    let mut heads: BinaryHeap<Reverse<(&[u8], usize)>> = BinaryHeap::with_capacity(files.len());
+    let mut heads: BinaryHeap<Head<'_>> = BinaryHeap::with_capacity(files.len());
     for (segment, (file, _)) in files.iter().enumerate() {
         let mut lane = Lane { offsets: VecDeque::new(), chunk: FIRST_CHUNK, is_exhausted: file.is_none() };
         if let Some(file) = file {
             lane.fill(segment, chunk, range.clone())?;
             if let Some(&offset) = lane.offsets.front() {
-                heads.push(Reverse((file.record(offset)?.key, segment)));
+                heads.push(Head { key: file.record(offset)?.key, segment, order });
             }
         }
         lanes.push(lane);
     }
-    while let Some(Reverse((key, segment))) = heads.pop() {
+    while let Some(Head { key, segment, .. }) = heads.pop() {
         let (lane, (file, length)) = (&mut lanes[segment], &files[segment]);
         let (Some(file), Some(offset)) = (file, lane.offsets.pop_front()) else { continue };
         if let Some(record) = file.version_at(file.record(offset)?, *length)? {
@@ -61,11 +80,10 @@ pub(super) fn merge(
             }
         }
         if lane.offsets.is_empty() && !lane.is_exhausted {
-            let rest = Range { start: Bound::Excluded(Bytes::copy_from_slice(key)), end: range.end.clone() };
-            lane.fill(segment, chunk, rest)?;
+            lane.fill(segment, chunk, range.after(Bytes::copy_from_slice(key), order))?;
         }
         if let Some(&offset) = lane.offsets.front() {
-            heads.push(Reverse((file.record(offset)?.key, segment)));
+            heads.push(Head { key: file.record(offset)?.key, segment, order });
         }
     }
     Ok(())
@@ -190,16 +208,16 @@ impl View for PinnedCut {
         unreachable!("single-key commands execute on the live state")
     }
 
-    fn walk(&self, range: &Range, visit: &mut dyn FnMut(&[u8], Stored<'_>) -> Walk) -> Result<(), Fault> {
+    fn walk(&self, range: &Range, order: Order, visit: &mut dyn FnMut(&[u8], Stored<'_>) -> Walk) -> Result<(), Fault> {
         let files = (0..self.segments.len()).map(|segment| self.file(segment)).collect::<Result<Vec<_>, _>>()?;
         let chunk = |segment: usize, range: &Range, limit| {
             self.with(segment, |installed| {
                 installed.sort()?;
-                installed.range_offsets(range, limit)
+                installed.range_offsets(range, order, limit)
             })
         };
         let passes = |segment: usize| self.store.segments[segment].pass_tombstone(self.segments[segment].generation);
-        merge(&files, &chunk, &passes, range, visit)
+        merge(&files, &chunk, &passes, range, order, visit)
     }
 
     fn scan(&self, cursor: u64, limit: usize, visit: &mut dyn FnMut(&[u8], Stored<'_>)) -> Result<u64, Fault> {

@@ -1,7 +1,7 @@
 //! A command's view of the state: the segments that it touches, locked.
 
 use super::range::merge;
-use crate::command::Range;
+use crate::command::{Order, Range};
 use crate::error::Fault;
 use crate::evaluate::{Stored, View, Walk};
 use crate::key::{KeyHash, SegmentId};
@@ -64,13 +64,14 @@ impl View for Locked<'_> {
         })
     }
 
-    fn walk(&self, range: &Range, visit: &mut dyn FnMut(&[u8], Stored<'_>) -> Walk) -> Result<(), Fault> {
+    fn walk(&self, range: &Range, order: Order, visit: &mut dyn FnMut(&[u8], Stored<'_>) -> Walk) -> Result<(), Fault> {
         let guards = self.all();
         let files: Vec<_> = guards.iter().map(|guard| (guard.installed().share(), u64::MAX)).collect();
-        let chunk = |segment: usize, range: &Range, limit| guards[segment].installed().range_offsets(range, limit);
+        let chunk =
+            |segment: usize, range: &Range, limit| guards[segment].installed().range_offsets(range, order, limit);
         let passes =
             |segment: usize| guards[segment].segment().pass_tombstone(guards[segment].installed().generation());
-        merge(&files, &chunk, &passes, range, visit)
+        merge(&files, &chunk, &passes, range, order, visit)
     }
 
     fn scan(&self, cursor: u64, limit: usize, visit: &mut dyn FnMut(&[u8], Stored<'_>)) -> Result<u64, Fault> {

@@ -11,8 +11,8 @@ mod write;
 pub use matching::matches;
 
 use crate::command::{
-    Command, CommandError, Entry, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, MAX_RANGE_LIMIT, RangeQuery, Reply, TimeToLive,
-    Transaction, Versioned,
+    Command, CommandError, Entry, MAX_EXAMINED_KEYS, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, MAX_RANGE_LIMIT, Order,
+    RangeQuery, Reply, TimeToLive, Transaction, Versioned,
 };
 use crate::evaluate::Context;
 use bytes::Bytes;
@@ -81,6 +81,7 @@ impl Model {
             Command::DeleteMany { keys } => {
                 Reply::Integer(keys.iter().map(|key| self.remove_visible(key, now_ms)).sum())
             }
+            Command::DeleteRange(query) => self.delete_range(query, now_ms)?,
             Command::Sweep { keys } => Reply::Integer(keys.iter().map(|key| self.remove_expired(key, now_ms)).sum()),
             Command::Read { key } => match self.get(key, now_ms) {
                 Some(version) => Reply::Value(version.clone()),
@@ -144,9 +145,32 @@ impl Model {
             Bound::Included(end) => key <= end.as_ref(),
             Bound::Excluded(end) => key < end.as_ref(),
         };
-        self.visible(now_ms).filter(move |(key, _)| {
-            starts(key) && ends(key) && query.pattern.as_ref().is_none_or(|pattern| matches(pattern, key))
-        })
+        let mut selected: Vec<_> = self
+            .visible(now_ms)
+            .filter(move |(key, _)| {
+                starts(key) && ends(key) && query.pattern.as_ref().is_none_or(|pattern| matches(pattern, key))
+            })
+            .collect();
+        if query.order == Order::Descending {
+            selected.reverse();
+        }
+        selected.into_iter()
+    }
+
+    fn delete_range(&mut self, query: &RangeQuery, now_ms: u64) -> Result<Reply, CommandError> {
+        // The search ends at the limit, at the first key too many, or at the end of the range.
+        let most = query.limit.min(MAX_RANGE_LIMIT + 1) as usize;
+        let keys: Vec<Vec<u8>> = self.selected(query, now_ms).take(most).map(|(key, _)| key.to_vec()).collect();
+        let is_reached =
+            |key: &[u8]| keys.len() < most || keys.last().is_some_and(|last| query.order.compare(key, last).is_le());
+        let range = query.narrowed();
+        if self.entries.keys().filter(|key| range.contains(key) && is_reached(key)).count() > MAX_EXAMINED_KEYS {
+            return Err(CommandError::TooManyExamined { max: MAX_EXAMINED_KEYS });
+        }
+        if keys.len() > MAX_RANGE_LIMIT as usize {
+            return Err(CommandError::TooManyDeleted { max: MAX_RANGE_LIMIT });
+        }
+        Ok(Reply::Integer(keys.iter().map(|key| self.remove_visible(key, now_ms)).sum()))
     }
 
     fn read_range(&self, query: &RangeQuery, now_ms: u64) -> Reply {
@@ -174,12 +198,18 @@ impl Model {
             }
         }
         let mut copy = self.clone();
-        let mut replies = Vec::new();
+        let (mut replies, mut deleted) = (Vec::new(), 0);
         for (index, command) in transaction.commands.iter().enumerate() {
             let reply = match command {
                 Command::Transaction(_) => Reply::Failed(CommandError::NestedTransaction),
                 command => copy.execute(command, context),
             };
+            if let (Command::DeleteRange(_), Reply::Integer(count)) = (command, &reply) {
+                deleted += count;
+                if deleted > MAX_RANGE_LIMIT.into() {
+                    return Reply::Failed(CommandError::TooManyDeleted { max: MAX_RANGE_LIMIT });
+                }
+            }
             match reply {
                 Reply::Failed(error) if transaction.all_or_nothing => return Reply::RolledBack { index, error },
                 reply => replies.push(reply),
@@ -244,7 +274,12 @@ fn named_keys(command: &Command) -> Vec<&Bytes> {
         | Command::Append { key, .. }
         | Command::Increment { key, .. }
         | Command::SetExpiry { key, .. } => vec![key],
-        Command::ReadRange(_) | Command::CountRange(_) | Command::Scan { .. } | Command::Count | Command::Flush => {
+        Command::ReadRange(_)
+        | Command::CountRange(_)
+        | Command::DeleteRange(_)
+        | Command::Scan { .. }
+        | Command::Count
+        | Command::Flush => {
             vec![]
         }
         Command::Transaction(transaction) => {

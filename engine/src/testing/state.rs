@@ -1,6 +1,6 @@
 //! An in-memory state: the simplest [`View`] that effects can be applied to.
 
-use crate::command::{Command, Pattern, Range, Reply, Versioned};
+use crate::command::{Command, Order, Pattern, Range, Reply, Versioned};
 use crate::evaluate::{Context, Effect, Outcome, Stored, View, Walk, evaluate};
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -69,8 +69,13 @@ impl View for MapState {
         Ok(self.entries.get(key).map(stored))
     }
 
-    fn walk(&self, range: &Range, visit: &mut dyn FnMut(&[u8], Stored<'_>) -> Walk) -> Result<(), Infallible> {
-        for (key, version) in self.entries.iter().filter(|(key, _)| range.contains(key)) {
+    fn walk(
+        &self,
+        range: &Range,
+        order: Order,
+        visit: &mut dyn FnMut(&[u8], Stored<'_>) -> Walk,
+    ) -> Result<(), Infallible> {
+        for (key, version) in order.arrange(self.entries.iter()).filter(|(key, _)| range.contains(key)) {
             if visit(key, stored(version)) == Walk::Stop {
                 break;
             }

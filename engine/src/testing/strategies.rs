@@ -4,7 +4,7 @@
 //! times near the current one, values at the length limit, extreme integers, and text that is almost a number.
 
 use crate::command::{
-    Command, Condition, Expiry, ExpiryRule, MAX_KEY_LEN, Pattern, Precondition, Put, PutMode, Range, RangeQuery,
+    Command, Condition, Expiry, ExpiryRule, MAX_KEY_LEN, Order, Pattern, Precondition, Put, PutMode, Range, RangeQuery,
     Transaction, Unmet,
 };
 use crate::evaluate::Context;
@@ -77,6 +77,7 @@ pub fn single_command() -> impl Strategy<Value = Command> {
         8 => read(),
         1 => prop_oneof![
             8 => keys().prop_map(|keys| Command::Sweep { keys }),
+            8 => range_query().prop_map(Command::DeleteRange),
             1 => Just(Command::Flush),
         ],
     ]
@@ -214,12 +215,14 @@ pub fn expiry_rule() -> impl Strategy<Value = ExpiryRule> {
 /// Generates a range query, including empty and inverted ranges.
 pub fn range_query() -> impl Strategy<Value = RangeQuery> {
     let limit = prop_oneof![5 => 0..6_u32, 1 => Just(u32::MAX)];
-    (range(), of(pattern()), limit, any::<bool>()).prop_map(|(range, pattern, limit, with_values)| RangeQuery {
-        range,
-        pattern,
-        limit,
-        with_values,
+    (range(), of(pattern()), limit, any::<bool>(), order()).prop_map(|(range, pattern, limit, with_values, order)| {
+        RangeQuery { range, pattern, limit, with_values, order }
     })
+}
+
+/// Generates either order.
+pub fn order() -> impl Strategy<Value = Order> {
+    prop_oneof![Just(Order::Ascending), Just(Order::Descending)]
 }
 
 /// Generates a range with arbitrary bounds, which may be inverted.

@@ -37,8 +37,8 @@ mod tests {
     fn fingerprint_covers_state_parameters_not_wire_versions() {
         let disks = vec![(ReplicaId::FIRST, 300)];
         let founding = Founding { cluster: 7, seed: 8, segments: 300, max_value_len: 1 << 20, disks };
-        let bytes = [7, 8, 172, 2, 128, 128, 64, 1, 1, 172, 2, 1, 4, 128, 128, 128, 1];
-        let text = "cluster 0000000000000007 (founded as 0000012c), 300 segments, values up to 1048576 bytes, key hash 1, commands 4, --log-file-mb 2";
+        let bytes = [7, 8, 172, 2, 128, 128, 64, 1, 1, 172, 2, 1, 5, 128, 128, 128, 1];
+        let text = "cluster 0000000000000007 (founded as 0000012c), 300 segments, values up to 1048576 bytes, key hash 1, commands 5, --log-file-mb 2";
         // Older releases refuse a release that hashes anything else.
         assert_eq!(agreement(&founding, 2 << 20), Agreement::new(&bytes, text));
     }

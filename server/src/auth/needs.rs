@@ -9,6 +9,9 @@ use bytes::Bytes;
 use skink_engine::command::{Command, Pattern, Range, RangeQuery};
 use smallvec::SmallVec;
 
+/// The commands that are equivalent to `READ WHERE`.
+const READ_WHERE: &[&str] = &["scan", "get"];
+
 /// The access to keys that a request needs, or that a pattern grants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct KeyAccess {
@@ -113,6 +116,8 @@ impl<'a> Needs<'a> {
             | R::Discard
             | R::Unwatch
             | R::Statement { .. }
+            | R::CursorNext
+            | R::CursorClose
             | R::Checkpoint
             | R::Release
             | R::Compact
@@ -175,14 +180,22 @@ impl<'a> Needs<'a> {
         specs.filter(|spec| spec.is_audited()).any(|spec| self.commands.contains(&spec.name))
     }
 
+    /// Returns the needs of reading another page of a cursor.
+    pub(crate) fn of_cursor(query: &'a RangeQuery) -> Needs<'a> {
+        let mut needs = Needs::commands(READ_WHERE);
+        needs.keys.push((Keys::of_query(query), KeyAccess::READ));
+        needs
+    }
+
     fn of_kind(kind: &StatementKind, command: &'a Command) -> Vec<Needs<'a>> {
         let names: &[&str] = match kind {
             StatementKind::Create | StatementKind::Update | StatementKind::Upsert => &["set"],
             StatementKind::Read => &["get"],
             StatementKind::ReadMany => &["mget"],
-            StatementKind::ReadWhere => &["scan", "get"],
+            StatementKind::ReadWhere => READ_WHERE,
             StatementKind::Count if *command == Command::Count => &["dbsize"],
             StatementKind::Count => &["scan"],
+            StatementKind::Delete if command.is_over_ranges() => &["scan", "del"],
             StatementKind::Delete => &["del"],
             StatementKind::Increment => &["incrby"],
             StatementKind::Transaction(kinds) => {
@@ -227,6 +240,7 @@ impl<'a> Needs<'a> {
             Command::ReadRange(query) | Command::CountRange(query) => {
                 self.keys.push((Keys::of_query(query), KeyAccess::READ));
             }
+            Command::DeleteRange(query) => self.keys.push((Keys::of_query(query), KeyAccess::READ_WRITE)),
             Command::Scan { pattern, .. } => {
                 let range = Range::prefix(&pattern.as_ref().map(Pattern::literal_prefix).unwrap_or_default());
                 self.keys.push((Keys::Some(range, pattern.as_ref()), KeyAccess::READ));

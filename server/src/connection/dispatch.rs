@@ -1,5 +1,6 @@
 //! Request dispatch: checks each request, then queues it in a transaction or passes it to its handler.
 
+use super::export::Selection;
 use super::input::OUT_OF_REQUEST_MEMORY;
 use super::operation::OperationResult;
 use super::output::refusal_text;
@@ -10,11 +11,13 @@ use super::{Connection, acl, admin, audit, backup, export, introspection};
 use crate::auth::denials::Denial;
 use crate::auth::needs::Needs;
 use crate::observability::{info, reconfigure};
-use crate::redis::{self, ClientFilter, CommandSpec, ConnectionRequest, Flags, Hello, Request, RequestError, catalog};
+use crate::redis::{
+    self, ClientFilter, CommandSpec, ConnectionRequest, Flags, Hello, Request, RequestError, StatementReply, catalog,
+};
 use crate::resp::{Arguments, Frame, ProtocolVersion, ReplyWriter};
 use crate::statement::{ShowTopic, Statement};
 use bytes::Bytes;
-use skink_engine::command::Access;
+use skink_engine::command::{Access, Command};
 use skink_replication::batch::WriteError;
 use std::fmt::Display;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -157,6 +160,8 @@ impl Connection {
             | R::SlowLogGet(_)
             | R::SlowLogLen
             | R::SlowLogReset
+            | R::CursorNext
+            | R::CursorClose
             | R::ExportBegin
             | R::ExportNext(_)
                 if !pipeline.is_drained() =>
@@ -241,9 +246,23 @@ impl Connection {
                 pipeline.ok();
             }
 
-            R::Statement { text, rows } => self.execute_statements(text, rows),
+            R::Statement { text, reply } => self.execute_statements(text, reply),
+            // The user or its rules may have changed since the cursor was opened.
+            R::CursorNext => {
+                match self.auth.authorize(false, || self.export.get().map(|it| Needs::of_cursor(it.query()))) {
+                    Ok(()) => export::advance(&mut self.export, &self.context, pipeline),
+                    Err(denial) => {
+                        pipeline.calls_mut().deny();
+                        pipeline.error(denial);
+                    }
+                }
+            }
+            R::CursorClose => {
+                self.export.close();
+                pipeline.ok();
+            }
 
-            R::ExportBegin => export::begin(&mut self.export, &self.context, pipeline),
+            R::ExportBegin => export::begin(&mut self.export, &self.context, pipeline, Selection::Everything),
             R::ExportNext(after) => export::next(&mut self.export, &self.context, pipeline, after),
 
             R::Checkpoint => pipeline.start(admin::checkpoint(&server.replica)),
@@ -362,7 +381,7 @@ impl Connection {
     }
 
     /// Handles `STATEMENT`.
-    fn execute_statements(&mut self, text: Bytes, rows: bool) {
+    fn execute_statements(&mut self, text: Bytes, reply: StatementReply) {
         let statements = match script::parse(&text, self.context.server.max_value_len(), &self.watches) {
             Ok(statements) => statements,
             Err(error) => return self.pipeline.error(error),
@@ -371,14 +390,32 @@ impl Connection {
             self.pipeline.calls_mut().deny();
             return self.pipeline.error(denial);
         }
+        let rows = reply == StatementReply::Rows;
         match <[Statement; 1]>::try_from(statements) {
+            Ok([Statement::Command { command: Command::ReadRange(query), is_stale, .. }])
+                if reply == StatementReply::Cursor && self.watches.is_empty() =>
+            {
+                if !self.pipeline.is_drained() {
+                    return self.pipeline.defer(Request::Connection(ConnectionRequest::Statement { text, reply }));
+                }
+                let is_stale = is_stale || self.session.stale_reads();
+                export::begin(
+                    &mut self.export,
+                    &self.context,
+                    &mut self.pipeline,
+                    Selection::Cursor { query, is_stale },
+                );
+            }
+            _ if reply == StatementReply::Cursor => {
+                self.pipeline.error("ERR a cursor reads exactly one READ WHERE, on a connection without a WATCH");
+            }
             Ok([statement]) => {
                 // A deferred command would lose `is_stale`, so a stale read waits here.
                 let can_queue = matches!(&statement, Statement::Command { command, is_stale: false, .. }
                     if !command.is_over_ranges());
                 match can_queue || self.pipeline.is_drained() {
                     true => self.execute_statement(statement, rows),
-                    false => self.pipeline.defer(Request::Connection(ConnectionRequest::Statement { text, rows })),
+                    false => self.pipeline.defer(Request::Connection(ConnectionRequest::Statement { text, reply })),
                 }
             }
             Err(statements) => {

@@ -33,6 +33,10 @@ impl<T: Send + 'static> Lease<T> {
         self.0.is_ok()
     }
 
+    pub(super) fn get(&self) -> Option<&T> {
+        self.0.as_ref().ok().map(|(value, _)| value.as_ref())
+    }
+
     /// Takes the value for an operation.
     pub(super) fn take(&mut self) -> Result<Box<T>, Absent> {
         std::mem::replace(&mut self.0, Err(Absent::Closed)).map(|(value, _)| value)

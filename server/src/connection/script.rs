@@ -61,7 +61,7 @@ pub(super) fn parse(text: &Bytes, max_value_len: usize, watches: &Watches) -> Re
     } else if !statements.iter().all(|it| matches!(it, Statement::Command { .. })) {
         "ERR a multi-statement request may only contain statements on keys"
     } else if statements.iter().any(|it| matches!(it, Statement::Command { command, .. } if command.is_over_ranges())) {
-        "ERR READ WHERE and COUNT must be sent in a separate request"
+        "ERR DELETE WHERE, READ WHERE and COUNT must be sent in a separate request"
     } else if statements.iter().any(|it| matches!(it, Statement::Command { is_stale: true, .. })) {
         "ERR READ STALE must be sent in a separate request"
     } else {

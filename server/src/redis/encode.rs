@@ -7,6 +7,9 @@ use bytes::{Bytes, BytesMut};
 use skink_engine::command::{CommandError, Reply, TimeToLive, Versioned};
 use std::fmt::Debug;
 
+/// The start of the error for a range that does not fit in one reply.
+pub const RESULT_TOO_LARGE: &str = "ERR result exceeds the reply limit of 65536 rows or 32 MiB";
+
 /// Appends the encoding of `reply` in the given shape to `out`.
 pub fn encode_reply(reply: &Reply, shape: &Shape, version: ProtocolVersion, out: &mut BytesMut) {
     write_reply(reply, shape, &mut ReplyWriter::new(out, version));
@@ -64,7 +67,7 @@ fn write_reply(reply: &Reply, shape: &Shape, writer: &mut ReplyWriter<'_>) {
             // A truncated result would be mistaken for a complete one.
             let (count, last) = (entries.len(), Literal(last));
             writer.error(format_args!(
-                "ERR result exceeds the reply limit of 65536 rows or 32 MiB: add LIMIT {count}, and continue with AND KEY > {last}"
+                "{RESULT_TOO_LARGE}: use STATEMENT CURSOR, or add LIMIT {count} and continue after the key {last}"
             ));
         }
         (Shape::Entries(_), Reply::Entries { entries, .. }) => {
@@ -157,6 +160,8 @@ fn code(error: &CommandError) -> &'static str {
         | CommandError::TooMuchRewritten { .. }
         | CommandError::Damaged(_)
         | CommandError::TooManyRows { .. }
+        | CommandError::TooManyDeleted { .. }
+        | CommandError::TooManyExamined { .. }
         | CommandError::InvalidExpiry
         | CommandError::NestedTransaction => "ERR",
     }

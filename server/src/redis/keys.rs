@@ -146,7 +146,7 @@ fn scan(mut reader: ArgumentReader) -> Result<Request, RequestError> {
 
 fn keys(mut reader: ArgumentReader) -> Result<Request, RequestError> {
     let pattern = glob(reader.required()?);
-    let query = RangeQuery { range: Range::all(), pattern, limit: MAX_RANGE_LIMIT, with_values: false };
+    let query = RangeQuery { pattern, with_values: false, ..RangeQuery::new(Range::all(), MAX_RANGE_LIMIT) };
     Ok(Request::execute(Command::ReadRange(query), Shape::Keys))
 }
 

@@ -6,7 +6,7 @@
 use super::arguments::{ArgumentReader, TimeForm, is_keyword};
 use super::keys::delete;
 use super::table::{CommandSpec, Flags, KeyPositions};
-use super::{ConnectionRequest, Request, RequestError, Shape};
+use super::{ConnectionRequest, Request, RequestError, Shape, StatementReply};
 use skink_engine::command::{Command, Condition, Expiry, Put, PutMode};
 use skink_engine::position::Revision;
 
@@ -124,11 +124,18 @@ fn condition(option: &[u8], reader: &mut ArgumentReader) -> Result<Condition, Re
 }
 
 fn statement(mut reader: ArgumentReader) -> Result<Request, RequestError> {
-    let rows = reader.len() == 2 && reader.peek(0).is_some_and(|option| is_keyword(option, "ROWS"));
-    if rows {
+    let is_next = |keyword| reader.peek(0).is_some_and(|option| is_keyword(option, keyword));
+    let reply = match reader.len() {
+        1 if is_next("NEXT") => return Ok(Request::Connection(ConnectionRequest::CursorNext)),
+        1 if is_next("CLOSE") => return Ok(Request::Connection(ConnectionRequest::CursorClose)),
+        2 if is_next("ROWS") => StatementReply::Rows,
+        2 if is_next("CURSOR") => StatementReply::Cursor,
+        _ => StatementReply::Plain,
+    };
+    if reply != StatementReply::Plain {
         reader.next();
     }
     let text = reader.required()?;
     reader.end()?;
-    Ok(Request::Connection(ConnectionRequest::Statement { text, rows }))
+    Ok(Request::Connection(ConnectionRequest::Statement { text, reply }))
 }

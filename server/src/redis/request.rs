@@ -98,9 +98,13 @@ pub enum ConnectionRequest {
     Statement {
         /// The statement's text.
         text: Bytes,
-        /// Whether the client wants rows with revision and expiry ([`Shape::Rows`]).
-        rows: bool,
+        /// The form of the results.
+        reply: StatementReply,
     },
+    /// `STATEMENT NEXT`: the next page of the connection's cursor.
+    CursorNext,
+    /// `STATEMENT CLOSE`.
+    CursorClose,
     /// `EXPORT BEGIN`: pin a cut for this connection, and answer with its number of keys, including expired ones.
     ExportBegin,
     /// `EXPORT NEXT`: answer with the cut's next [rows](Shape::Rows) after this key, or from the start. An empty array
@@ -143,6 +147,17 @@ pub enum ConnectionRequest {
     LatencyLatest,
     /// `LATENCY RESET`: an integer, how many events were reset.
     LatencyReset,
+}
+
+/// How `STATEMENT` returns its results.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StatementReply {
+    /// As the equivalent Redis commands do.
+    Plain,
+    /// `ROWS`: reads return rows of key, value, revision and expiry.
+    Rows,
+    /// `CURSOR`: a range read returns `OK`, and `STATEMENT NEXT` returns its rows in pages.
+    Cursor,
 }
 
 impl ConnectionRequest {

@@ -5,7 +5,9 @@ use super::token::{Token, Tokens, shown};
 use super::where_clause;
 use super::{Located, ShowTopic, Statement, StatementKind};
 use bytes::Bytes;
-use skink_engine::command::{Command, Condition, Expiry, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, Put, PutMode, RangeQuery};
+use skink_engine::command::{
+    Command, Condition, Expiry, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, MAX_RANGE_LIMIT, Put, PutMode, RangeQuery,
+};
 use skink_engine::position::Revision;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -153,8 +155,7 @@ fn put(tokens: &mut Tokens<'_>, mode: PutMode) -> Result<Command, Failure> {
 fn read(tokens: &mut Tokens<'_>) -> Result<Statement, Failure> {
     let is_stale = tokens.keyword("STALE")?;
     if tokens.keyword("WHERE")? {
-        let mut query = where_clause::conditions(tokens)?;
-        query.limit = where_clause::limit(tokens)?;
+        let query = where_clause::selection(tokens, u32::MAX - 1)?;
         return Ok(Statement::Command { command: Command::ReadRange(query), kind: StatementKind::ReadWhere, is_stale });
     }
     let (key, keys) = keys(tokens)?;
@@ -167,10 +168,9 @@ fn read(tokens: &mut Tokens<'_>) -> Result<Statement, Failure> {
 }
 
 fn delete(tokens: &mut Tokens<'_>) -> Result<Command, Failure> {
-    if tokens.is_at("WHERE")? {
-        let (_, offset) = tokens.peek()?;
-        return Err(Failure::new(offset, "DELETE does not support WHERE")
-            .hint("find the keys with READ WHERE, then list them: DELETE 'a', 'b'"));
+    if tokens.keyword("WHERE")? {
+        let query = where_clause::selection(tokens, MAX_RANGE_LIMIT)?;
+        return Ok(Command::DeleteRange(RangeQuery { with_values: false, ..query }));
     }
     let (key, keys) = keys(tokens)?;
     if !keys.is_empty() {
@@ -267,5 +267,21 @@ fn key(tokens: &mut Tokens<'_>) -> Result<Bytes, Failure> {
 
 fn value(tokens: &mut Tokens<'_>) -> Result<Bytes, Failure> {
     let max_len = tokens.limits().max_value_len;
-    Ok(tokens.text("a value in single quotes", "value", max_len)?.0)
+    let number = |token: &Token<'_>| match token {
+        Token::Word(word) if word.len() <= max_len && is_decimal(word) => Some(Bytes::copy_from_slice(word)),
+        _ => None,
+    };
+    match tokens.take("a number", number)? {
+        Some((number, _)) => Ok(number),
+        None => Ok(tokens.text("a value in single quotes", "value", max_len)?.0),
+    }
+}
+
+/// Returns whether a word is a number such as `5` or `-0.25`. Leading zeros are excluded, because SQL would drop them
+/// and a string would keep them.
+fn is_decimal(word: &[u8]) -> bool {
+    let is_digits = |part: &[u8]| !part.is_empty() && part.iter().all(u8::is_ascii_digit);
+    let mut parts = word.strip_prefix(b"-").unwrap_or(word).splitn(2, |byte| *byte == b'.');
+    parts.next().is_some_and(|whole| is_digits(whole) && (whole == b"0" || !whole.starts_with(b"0")))
+        && parts.all(is_digits)
 }

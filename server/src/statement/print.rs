@@ -2,7 +2,7 @@
 
 use super::{Literal, ShowTopic, Statement};
 use bytes::Bytes;
-use skink_engine::command::{Command, Condition, Expiry, Pattern, Put, PutMode, RangeQuery, Transaction, Unmet};
+use skink_engine::command::{Command, Condition, Expiry, Order, Pattern, Put, PutMode, RangeQuery, Transaction, Unmet};
 use std::ops::Bound;
 use std::os::unix::ffi::OsStrExt;
 
@@ -35,13 +35,8 @@ fn command_text(command: &Command) -> Option<String> {
         Command::Put(put) => put_text(put)?,
         Command::Read { key } => format!("READ {}", Literal(key)),
         Command::ReadMany { keys } if keys.len() > 1 => format!("READ {}", list(keys)),
-        Command::ReadRange(query) if query.with_values => {
-            let limit = match query.limit {
-                u32::MAX => String::new(),
-                limit => format!(" LIMIT {limit}"),
-            };
-            format!("READ WHERE {}{limit}", conditions(query)?)
-        }
+        Command::ReadRange(query) if query.with_values => format!("READ WHERE {}", selection(query)?),
+        Command::DeleteRange(query) => format!("DELETE WHERE {}", selection(query)?),
         Command::Count => "COUNT".to_string(),
         Command::CountRange(query) => format!("COUNT WHERE {}", conditions(query)?),
         Command::Delete { key, condition } => format!("DELETE {}{}", Literal(key), condition_text(condition.as_ref())),
@@ -99,6 +94,13 @@ fn condition_text(condition: Option<&Condition>) -> String {
         Some(Condition::ValueIs(value)) => format!(" IF VALUE = {}", Literal(value)),
         Some(Condition::RevisionIs(revision)) => format!(" IF REVISION = {revision}"),
     }
+}
+
+/// Formats a query's conditions, order and limit.
+fn selection(query: &RangeQuery) -> Option<String> {
+    let order = if query.order == Order::Descending { " ORDER BY KEY DESC" } else { "" };
+    let limit = if query.limit == u32::MAX { String::new() } else { format!(" LIMIT {}", query.limit) };
+    Some(format!("{}{order}{limit}", conditions(query)?))
 }
 
 /// Formats the `WHERE` conditions of a query. Returns `None` if no condition expresses it, as for all keys.

@@ -1,12 +1,12 @@
-//! The parser for `WHERE` and `LIMIT` clauses.
+//! The parser for `WHERE`, `ORDER BY` and `LIMIT` clauses.
 
 use super::error::Failure;
 use super::token::Tokens;
 use bytes::Bytes;
-use skink_engine::command::{MAX_KEY_LEN, MAX_RANGE_LIMIT, Pattern, Range, RangeQuery};
+use skink_engine::command::{MAX_KEY_LEN, MAX_RANGE_LIMIT, Order, Pattern, Range, RangeQuery};
 use std::ops::Bound;
 
-/// Parses the conditions after `WHERE`, joined by `AND`. The limit is parsed separately.
+/// Parses the conditions after `WHERE`, joined by `AND`.
 pub(super) fn conditions(tokens: &mut Tokens<'_>) -> Result<RangeQuery, Failure> {
     let mut query = RangeQuery::new(Range::all(), MAX_RANGE_LIMIT);
     loop {
@@ -29,16 +29,23 @@ pub(super) fn conditions(tokens: &mut Tokens<'_>) -> Result<RangeQuery, Failure>
     }
 }
 
-/// Parses an optional `LIMIT n`. Without one, all rows are requested.
-pub(super) fn limit(tokens: &mut Tokens<'_>) -> Result<u32, Failure> {
-    if !tokens.keyword("LIMIT")? {
-        return Ok(u32::MAX);
+/// Parses the conditions, an optional `ORDER BY KEY` and an optional `LIMIT`. Without a limit, all rows are requested.
+pub(super) fn selection(tokens: &mut Tokens<'_>, max_limit: u32) -> Result<RangeQuery, Failure> {
+    let mut query = RangeQuery { limit: u32::MAX, ..conditions(tokens)? };
+    if tokens.keyword("ORDER")? {
+        tokens.require_keyword("BY")?;
+        tokens.require_keyword("KEY")?;
+        if !tokens.keyword("ASC")? && tokens.keyword("DESC")? {
+            query.order = Order::Descending;
+        }
     }
-    let (number, offset) = tokens.number("a number")?;
-    number.parse().ok().filter(|limit| *limit <= MAX_RANGE_LIMIT).ok_or_else(|| {
-        Failure::new(offset, format!("LIMIT must be a number from 0 to {MAX_RANGE_LIMIT}"))
-            .hint("to continue, add AND KEY > the last key read")
-    })
+    if tokens.keyword("LIMIT")? {
+        let (number, offset) = tokens.number("a number")?;
+        let limit = number.parse().ok().filter(|limit| *limit <= max_limit);
+        query.limit =
+            limit.ok_or_else(|| Failure::new(offset, format!("LIMIT must be a number from 0 to {max_limit}")))?;
+    }
+    Ok(query)
 }
 
 fn comparison(tokens: &mut Tokens<'_>) -> Result<Range, Failure> {

@@ -5,7 +5,7 @@
 use crate::random::Random;
 use bytes::Bytes;
 use skink_engine::command::{
-    Command, Condition, Expiry, ExpiryRule, Precondition, Put, PutMode, Range, RangeQuery, Transaction, Unmet,
+    Command, Condition, Expiry, ExpiryRule, Order, Precondition, Put, PutMode, Range, RangeQuery, Transaction, Unmet,
 };
 use skink_engine::testing::model::Model;
 
@@ -61,8 +61,16 @@ impl RandomCommands<'_> {
         }
     }
 
+    fn query(&mut self, max_limit: u64) -> RangeQuery {
+        let order = if self.random.percent(50) { Order::Ascending } else { Order::Descending };
+        RangeQuery {
+            order,
+            ..RangeQuery::new(Range::prefix(PREFIX.as_bytes()), self.random.between(1, max_limit) as u32)
+        }
+    }
+
     fn wide_read(&mut self) -> Command {
-        let query = RangeQuery::new(Range::prefix(PREFIX.as_bytes()), self.random.between(1, 2 * KEYS) as u32);
+        let query = self.query(2 * KEYS);
         match self.random.below(4) {
             0 => Command::Count,
             1 => Command::CountRange(query),
@@ -95,6 +103,8 @@ impl RandomCommands<'_> {
                 only_if_none_exists: self.random.percent(40),
             },
             9 => Command::Delete { condition: self.condition(&key), key },
+            // This is rare, because no other batch can overtake it during a recovery.
+            10 if self.random.percent(20) => Command::DeleteRange(self.query(3)),
             10 => Command::DeleteMany { keys: self.keys() },
             11 => Command::WritePart { key, offset: self.random.below(4), bytes: value },
             12 => Command::Append { key, bytes: value },

@@ -216,7 +216,9 @@ fn refresh_merges_new_keys_in_order() {
         let guard = one.engine.store.lock_segment(0).unwrap();
         let installed = guard.installed();
         assert_eq!(installed.index_len(), (expected.len(), 0));
-        let offsets = installed.range_offsets(&crate::command::Range::all(), usize::MAX).unwrap();
+        let offsets = installed
+            .range_offsets(&crate::command::Range::all(), crate::command::Order::Ascending, usize::MAX)
+            .unwrap();
         assert_eq!(offsets.iter().map(|at| installed.record(*at).unwrap().key).collect::<Vec<_>>(), expected);
     }
 }

@@ -8,7 +8,6 @@ use crate::testing::strategies::{self, Step, history};
 use bytes::Bytes;
 use proptest::prelude::{ProptestConfig, prop_assert, prop_assert_eq, proptest};
 use std::collections::BTreeSet;
-use std::ops::Bound;
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(4 * ProptestConfig::default().cases))]
@@ -42,10 +41,11 @@ proptest! {
         range in strategies::range(),
         pattern in proptest::option::of(strategies::pattern()),
         limit in 1..4_u32,
+        order in strategies::order(),
     ) {
         let (state, context) = after(&steps);
         let read = |range: Range, limit| {
-            let query = RangeQuery { range, pattern: pattern.clone(), limit, with_values: true };
+            let query = RangeQuery { range, pattern: pattern.clone(), limit, with_values: true, order };
             match state.evaluate(&Command::ReadRange(query), context).reply {
                 Reply::Entries { entries, next } => (entries, next),
                 other => panic!("{other:?}"),
@@ -57,7 +57,7 @@ proptest! {
             let (entries, next) = read(range.clone(), limit);
             prop_assert!(entries.len() <= limit as usize);
             pieces.extend(entries);
-            rest = next.map(|key| Range { start: Bound::Excluded(key), end: range.end });
+            rest = next.map(|key| range.after(key, order));
         }
         prop_assert_eq!(pieces, whole);
     }
@@ -148,7 +148,8 @@ fn check_outcome(command: &Command, state: &MapState, context: Context) {
             }
             Effect::Delete { key } => {
                 assert!(state.entries().contains_key(key.as_ref()), "deletes a key that does not exist");
-                assert!(seen.insert(key) && written.contains(key), "one effect for a key, in the footprint");
+                let is_covered = written.contains(key) || footprint == Footprint::Everything;
+                assert!(seen.insert(key) && is_covered, "one effect for a key, in the footprint");
             }
         }
     }

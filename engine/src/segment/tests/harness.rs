@@ -1,6 +1,6 @@
 //! Test harness: a segment on a simulated disk and a model map that receives the same writes.
 
-use crate::command::Range;
+use crate::command::{Order, Range};
 use crate::env::sim::{SimDisk, environment};
 use crate::env::{Disk, Open};
 use crate::key::{Generation, KeyHash, SegmentId};
@@ -234,10 +234,13 @@ impl Harness {
         let mut guard = self.segment.lock(&self.place).unwrap();
         let installed = guard.installed_mut();
         installed.sort().unwrap();
+        let mut descending = installed.range_offsets(&range, Order::Descending, usize::MAX).unwrap();
+        descending.reverse();
+        assert_eq!(descending, installed.range_offsets(&range, Order::Ascending, usize::MAX).unwrap());
         // Page through the range, `limit` keys at a time.
         let (mut found, mut rest) = (Vec::new(), range.clone());
         loop {
-            let offsets = installed.range_offsets(&rest, limit).unwrap();
+            let offsets = installed.range_offsets(&rest, Order::Ascending, limit).unwrap();
             let records: Vec<_> = offsets.iter().map(|&offset| installed.record(offset).unwrap()).collect();
             let Some(last) = records.last() else { break };
             rest.start = Bound::Excluded(Bytes::copy_from_slice(last.key));

@@ -64,7 +64,7 @@ fn replies_match_golden_bytes() {
         (
             entries(Some("b")),
             Shape::Entries(3),
-            "-ERR result exceeds the reply limit of 65536 rows or 32 MiB: add LIMIT 2, and continue with AND KEY > 'b'\r\n",
+            "-ERR result exceeds the reply limit of 65536 rows or 32 MiB: use STATEMENT CURSOR, or add LIMIT 2 and continue after the key 'b'\r\n",
         ),
         (entries(Some("b")), Shape::Entries(2), "*2\r\n*2\r\n$1\r\na\r\n$1\r\n1\r\n*2\r\n$1\r\nb\r\n$1\r\n2\r\n"),
         (

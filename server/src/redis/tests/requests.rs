@@ -3,11 +3,12 @@
 use super::super::request::{ClientAttribute, CommandQuery, Credentials, Hello, Password};
 use super::super::{ConnectionRequest, Request, RequestError, Shape, parse};
 use super::arguments;
+use crate::redis::StatementReply;
 use crate::resp::{Arguments, Frame, ProtocolVersion};
 use bytes::Bytes;
 use skink_engine::command::{
-    Command, Condition, Expiry, ExpiryRule, MAX_RANGE_LIMIT, Pattern, Put, PutMode, Range, RangeQuery, Transaction,
-    Unmet,
+    Command, Condition, Expiry, ExpiryRule, MAX_RANGE_LIMIT, Order, Pattern, Put, PutMode, Range, RangeQuery,
+    Transaction, Unmet,
 };
 use skink_engine::position::Revision;
 use skink_replication::paxos::{MembershipChange, ReplicaId};
@@ -105,6 +106,7 @@ fn parses_data_commands() {
                 pattern: glob("a*"),
                 limit: MAX_RANGE_LIMIT,
                 with_values: false,
+                order: Order::Ascending,
             }),
             Shape::Keys,
         ),
@@ -214,9 +216,12 @@ fn parses_connection_and_server_commands() {
         ("DISCARD", C::Discard),
         ("WATCH k l", C::Watch(keys())),
         ("UNWATCH", C::Unwatch),
-        ("STATEMENT k", C::Statement { text: key(), rows: false }),
-        ("STATEMENT ROWS", C::Statement { text: "ROWS".into(), rows: false }),
-        ("STATEMENT rows k", C::Statement { text: key(), rows: true }),
+        ("STATEMENT k", C::Statement { text: key(), reply: StatementReply::Plain }),
+        ("STATEMENT ROWS", C::Statement { text: "ROWS".into(), reply: StatementReply::Plain }),
+        ("STATEMENT rows k", C::Statement { text: key(), reply: StatementReply::Rows }),
+        ("STATEMENT cursor k", C::Statement { text: key(), reply: StatementReply::Cursor }),
+        ("STATEMENT next", C::CursorNext),
+        ("STATEMENT CLOSE", C::CursorClose),
         ("CHECKPOINT", C::Checkpoint),
         ("CHECKPOINT hold 60", C::Hold(std::time::Duration::from_secs(60))),
         ("CHECKPOINT RELEASE", C::Release),

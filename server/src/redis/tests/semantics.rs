@@ -8,7 +8,7 @@ use proptest::collection::vec;
 use proptest::prelude::{ProptestConfig, Strategy, proptest};
 use proptest::sample::select;
 use redis_protocol::{resp2, resp3};
-use skink_engine::command::{Command, Range, Reply};
+use skink_engine::command::{Command, Order, Range, Reply};
 use skink_engine::evaluate::{Context, Effect, Stored, View, Walk, evaluate};
 use skink_engine::position::Revision;
 use std::collections::BTreeMap;
@@ -33,8 +33,13 @@ impl View for State {
         }))
     }
 
-    fn walk(&self, range: &Range, visit: &mut dyn FnMut(&[u8], Stored<'_>) -> Walk) -> Result<(), Infallible> {
-        for (key, (value, revision, expires_at_ms)) in &self.records {
+    fn walk(
+        &self,
+        range: &Range,
+        order: Order,
+        visit: &mut dyn FnMut(&[u8], Stored<'_>) -> Walk,
+    ) -> Result<(), Infallible> {
+        for (key, (value, revision, expires_at_ms)) in order.arrange(self.records.iter()) {
             let stored = Stored { value, revision: *revision, expires_at_ms: *expires_at_ms };
             if range.contains(key) && visit(key, stored) == Walk::Stop {
                 break;
@@ -44,7 +49,7 @@ impl View for State {
     }
 
     fn scan(&self, _: u64, _: usize, visit: &mut dyn FnMut(&[u8], Stored<'_>)) -> Result<u64, Infallible> {
-        self.walk(&Range::all(), &mut |key, stored| {
+        self.walk(&Range::all(), Order::Ascending, &mut |key, stored| {
             visit(key, stored);
             Walk::On
         })?;

@@ -66,11 +66,11 @@ LINE 1: CREATE 'k' = 'v' EXPIRE 60weeks
 hint: write 500ms, 60s, 5m, 2h or 7d",
         ),
         (
-            "DELETE WHERE KEY LIKE '%'",
-            "DELETE does not support WHERE
-LINE 1: DELETE WHERE KEY LIKE '%'
-               ^
-hint: find the keys with READ WHERE, then list them: DELETE 'a', 'b'",
+            "UPSERT 'zip' = 01234",
+            "expected a number or a value in single quotes, but found 01234
+LINE 1: UPSERT 'zip' = 01234
+                       ^
+hint: strings are in single quotes: '01234'",
         ),
         (
             "CREATE 'Zoë' = 'unended",
@@ -111,11 +111,10 @@ LINE 1: READ WHERE KEY LIKE 'a' AND KEY LIKE 'b'
                                         ^",
         ),
         (
-            "READ WHERE KEY > 'a' LIMIT 100000",
+            "DELETE WHERE KEY > 'a' LIMIT 100000",
             "LIMIT must be a number from 0 to 65536
-LINE 1: READ WHERE KEY > 'a' LIMIT 100000
-                                   ^
-hint: to continue, add AND KEY > the last key read",
+LINE 1: DELETE WHERE KEY > 'a' LIMIT 100000
+                                     ^",
         ),
         (
             "INCREMENT 'k' BY 9223372036854775808",

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use proptest::collection::vec;
 use proptest::prelude::{Just, Strategy, any, prop_assert, prop_assert_eq, prop_oneof, proptest};
 use proptest::sample::select;
-use skink_engine::command::{Command, Condition, Expiry, Pattern, Put, PutMode, Range, RangeQuery};
+use skink_engine::command::{Command, Condition, Expiry, Order, Pattern, Put, PutMode, Range, RangeQuery};
 use skink_engine::position::Revision;
 use std::ffi::OsStr;
 use std::ops::Bound;
@@ -56,8 +56,8 @@ fn range_query() -> impl Strategy<Value = RangeQuery> {
         1 => bytes().prop_map(|key| Range { start: Bound::Included(key.clone()), end: Bound::Included(key) }),
     ];
     let pattern = proptest::option::of(bytes().prop_map(Pattern::Like));
-    (range, pattern, 0..=65_536_u32)
-        .prop_map(|(range, pattern, limit)| RangeQuery { range, pattern, limit, with_values: true })
+    (range, pattern, 0..=65_536_u32, select(vec![Order::Ascending, Order::Descending]))
+        .prop_map(|(range, pattern, limit, order)| RangeQuery { range, pattern, limit, with_values: true, order })
         .prop_filter("a WHERE without a condition", |query| query.pattern.is_some() || query.range != Range::all())
 }
 
@@ -69,8 +69,11 @@ fn command() -> impl Strategy<Value = Statement> {
         1 => vec(bytes(), 2..5).prop_map(|keys| (Command::ReadMany { keys }, StatementKind::ReadMany)),
         3 => range_query().prop_map(|query| (Command::ReadRange(query), StatementKind::ReadWhere)),
         1 => range_query().prop_map(|query| {
-            let query = RangeQuery { limit: 65_536, with_values: false, ..query };
+            let query = RangeQuery { limit: 65_536, with_values: false, order: Order::Ascending, ..query };
             (Command::CountRange(query), StatementKind::Count)
+        }),
+        1 => range_query().prop_map(|query| {
+            (Command::DeleteRange(RangeQuery { with_values: false, ..query }), StatementKind::Delete)
         }),
         1 => Just((Command::Count, StatementKind::Count)),
         2 => (bytes(), condition())

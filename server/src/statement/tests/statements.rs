@@ -6,7 +6,7 @@ use crate::statement::{
 };
 use bytes::Bytes;
 use skink_engine::command::{
-    Command, Condition, Expiry, MAX_RANGE_LIMIT, Pattern, Put, PutMode, Range, RangeQuery, Transaction,
+    Command, Condition, Expiry, MAX_RANGE_LIMIT, Order, Pattern, Put, PutMode, Range, RangeQuery, Transaction,
 };
 use skink_engine::position::Revision;
 use std::ops::Bound;
@@ -107,10 +107,23 @@ fn conditions_on_keys_are_intersected() {
         pattern: Some(Pattern::Like(key("user:%"))),
         limit: 10,
         with_values: true,
+        order: Order::Ascending,
     };
     let expected =
         Statement::Command { command: Command::ReadRange(query), kind: StatementKind::ReadWhere, is_stale: false };
     assert_eq!(one("READ WHERE KEY LIKE 'user:%' AND KEY >= 'user:5' LIMIT 10"), expected);
+    assert_eq!(one("READ WHERE KEY LIKE 'user:%' AND KEY >= 'user:5' ORDER BY KEY ASC LIMIT 10"), expected);
+}
+
+#[test]
+fn numbers_stand_for_their_text() {
+    for number in ["0", "-5", "0.50", "123456789012345678901234567890"] {
+        let quoted = one(format!("UPDATE 'n' = '{number}' IF VALUE = '{number}'"));
+        assert_eq!(one(format!("UPDATE 'n' = {number} IF VALUE={number}")), quoted);
+    }
+    for word in ["1.", ".5", "1.2.3", "1e3", "0x10", "2024-01-01", "5 6", "-"] {
+        assert!(super::super::parse(format!("UPSERT 'n' = {word}").as_bytes(), Default::default()).is_err(), "{word}");
+    }
 }
 
 #[test]

@@ -73,6 +73,8 @@ const STATEMENTS: &[(Needs, &str, &str)] = &[
     (Write, "del", "DELETE 'KEY'"),
     (Write, "del", "DELETE 'rw:2', 'KEY'"),
     (Both, "del", "DELETE 'KEY' IF VALUE = '2'"),
+    (Both, "scan del", "DELETE WHERE KEY LIKE 'KEY%'"),
+    (Both, "multi exec scan del", "BEGIN; DELETE WHERE KEY = 'KEY' ORDER BY KEY DESC LIMIT 1; COMMIT"),
     (Both, "incrby", "INCREMENT 'KEY'"),
     (Read, "get", "READ 'KEY'"),
     (Read, "get", "READ STALE 'KEY'"),
@@ -249,6 +251,22 @@ fn every_statement_obeys_the_rules() {
         assert!(!is_denied_to(&commands.replace(' ', ",")), "{text}");
         assert!(commands.split(' ').chain(["statement"]).all(|command| is_denied_to(&format!("-{command}"))), "{text}");
     }
+}
+
+#[test]
+fn cursors_and_range_deletions_obey_the_rules() {
+    let _watchdog = Watchdog::minutes(10, "cursors_and_range_deletions_obey_the_rules");
+    let folder = tempfile::tempdir().unwrap();
+    let server = start(folder.path(), USERS);
+    let mut admin = login(server.wire(), "admin");
+    walk(&server, &mut admin, ReadRange, false, &["STATEMENT", "CURSOR", "READ WHERE KEY LIKE 'KEY%'"]);
+    let mut limited = login(server.wire(), "limited");
+    assert!(limited.call(&[b"STATEMENT", b"DELETE WHERE KEY >= 'rw:'"]).starts_with(b"-NOPERM"));
+    assert_eq!(limited.call(&[b"STATEMENT", b"CURSOR", b"READ WHERE KEY LIKE 'rw:%'"]), b"+OK\r\n");
+    assert_eq!(limited.say("STATEMENT NEXT"), "*0\\r\\n");
+    // Each page is checked against the current user.
+    assert_eq!(admin.call(&[b"STATEMENT", b"CURSOR", b"READ WHERE KEY > ''"]), b"+OK\r\n");
+    assert!(is_denied(&login(admin, "limited").say("STATEMENT NEXT")));
 }
 
 #[test]

@@ -142,3 +142,43 @@ fn statement_transaction_is_refused_under_watch() {
     assert_eq!(say(&mut connection, "UNWATCH"), "+OK");
     assert_eq!(statement(&mut connection, pay), "[+OK]");
 }
+
+#[test]
+fn ranges_are_ordered_deleted_and_paged() {
+    let _watchdog = Watchdog::minutes(5, "ranges_are_ordered_deleted_and_paged");
+    let server = Server::start(&[]);
+    let (mut connection, mut wire) = (server.connect(), server.wire());
+    let keys = |numbers: std::ops::Range<u32>| numbers.map(|number| format!("k{number:05}"));
+    // Half of the keys are in the segments' images, and half in their deltas.
+    for half in 0..2 {
+        let pairs: Vec<_> = keys(0..20_000).skip(half).step_by(2).map(|key| (key, "v")).collect();
+        wire.say("CHECKPOINT");
+        redis::cmd("MSET").arg(pairs).exec(&mut connection).unwrap();
+    }
+    let mut run = |text: &str| wire.call(&[b"STATEMENT", text.as_bytes()]).escape_ascii().to_string();
+    let mut ask = |arguments: &[&str]| redis::cmd("STATEMENT").arg(arguments).query::<redis::Value>(&mut connection);
+    ask(&["CURSOR", "READ WHERE KEY LIKE 'k%' AND KEY < 'k19000' ORDER BY KEY DESC LIMIT 10000"]).unwrap();
+
+    assert_eq!(run("DELETE WHERE KEY LIKE 'k1%' ORDER BY KEY DESC LIMIT 9999"), r":9999\r\n");
+    assert!(run("BEGIN; DELETE WHERE KEY >= ''; UPDATE 'k00000' = 1; COMMIT").starts_with("-NOTFOUND"));
+    let last = run(
+        "BEGIN; UPSERT 'k2' = 5; DELETE WHERE KEY LIKE '%0'; READ WHERE KEY > '' ORDER BY KEY DESC LIMIT 2; COMMIT",
+    );
+    assert!(last.contains(":1001") && last.ends_with(r"k2\r\n$1\r\n5\r\n*2\r\n$6\r\nk09999\r\n$1\r\nv\r\n"), "{last}");
+
+    // The cursor still reads the state from before the deletions.
+    let mut found = Vec::new();
+    loop {
+        let page: Vec<(String, String, i64, Option<i64>)> = redis::from_redis_value(ask(&["NEXT"]).unwrap()).unwrap();
+        if page.is_empty() {
+            break;
+        }
+        found.extend(page.into_iter().map(|row| row.0));
+    }
+    assert!(found.into_iter().eq(keys(9000..19_000).rev()));
+    assert!(ask(&["NEXT"]).is_err() && ask(&["CURSOR", "DELETE WHERE KEY > ''"]).is_err());
+    for _ in 0..20 {
+        ask(&["CURSOR", "READ STALE WHERE KEY > ''"]).and_then(|_| ask(&["CLOSE"])).unwrap();
+    }
+    assert_eq!(run("COUNT"), r":9001\r\n");
+}

@@ -106,7 +106,7 @@ impl Alarm {
                 "close leaked or idle client connections; if maxclients is below 10000, raise the open-file limit"
             }
             Alarm::CertificateExpiring | Alarm::CertificateExpired => {
-                "renew the certificate in the --tls-cert file; no restart is needed"
+                "renew the certificate in the --tls-cert or --peer-cert file; no restart is needed"
             }
             Alarm::UsersDiffer => "give every replica the same --acl-file or --password-file",
             Alarm::UsersInvalid => "correct the file; no restart is needed",

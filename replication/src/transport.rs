@@ -1,8 +1,8 @@
 //! The transport between replicas: sessions over TCP, driven by the thread that polls it.
 //!
 //! ```text
-//! dial, accept -> handshake -> session: heartbeat, control, payload -> Connected, Received.., Disconnected
-//!                          \-> discovery: exchange of announcements -> Discovered
+//! dial, accept -> TLS -> handshake -> session: heartbeat, control, payload -> Connected, Received.., Disconnected
+//!                                 \-> discovery: exchange of announcements -> Discovered
 //! ```
 //!
 //! A session consists of three connections that open and close together. Each is ordered independently, so a large
@@ -16,17 +16,16 @@
 //!
 //! Operators can rely on these:
 //!
-//! - Both ends of a connection prove that they know the cluster secret before any other data is trusted.
+//! - With certificates, every connection uses mutual TLS from its first byte. Without them, only loopback addresses
+//!   are used, and any local process counts as authenticated.
 //! - Everything is bounded: send queues, the memory that a peer can make this end hold, unauthenticated connections,
 //!   and warnings.
 //! - Nothing blocks, and no peer can starve another.
-//!
-//! Traffic after the handshake is checksummed, but neither encrypted nor authenticated. An attacker who can modify
-//! packets between replicas can do harm, so run them on a private network or through a tunnel.
 
 mod agreement;
 mod dial;
 mod discovery;
+mod encryption;
 mod event;
 mod forming;
 mod frame;
@@ -42,9 +41,9 @@ mod peer;
 mod pending_handshakes;
 mod resolve;
 mod round;
-mod secret;
 mod session;
 mod stream;
+mod tls;
 mod warnings;
 
 #[cfg(test)]
@@ -54,7 +53,7 @@ pub use agreement::Agreement;
 pub use discovery::MAX_BLOB_LEN;
 pub use event::{Channel, Sent, TransportEvent};
 pub use options::{ChannelLimits, MAX_BODY_LEN, Random, TransportError, TransportOptions};
-pub use secret::Secret;
+pub use tls::{PeerTls, PeerTlsError, REPLICA_NAME, TlsSource, cryptography};
 
 use crate::paxos::{ReplicaId, SessionNumber};
 use bytes::Bytes;

@@ -1,4 +1,4 @@
-//! Checks the version 1 encodings of payloads and of the replica handshake, byte for byte.
+//! Checks the encodings of payloads and of the replica handshake, byte for byte.
 //!
 //! After a deliberate change, `SKINK_REGENERATE_GOLDEN=1 cargo test --workspace --test golden written` regenerates the
 //! fixtures. Compressed data is only checked for decoding, because another zstd version may compress differently.
@@ -14,6 +14,7 @@ use skink_engine::position::Revision;
 use skink_replication::batch::{BatchEncoder, LocalCommand, decode};
 use skink_replication::header::Content;
 use skink_replication::transport::fuzzing;
+use skink_replication::wire::WireVersions;
 use std::fs;
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
@@ -111,13 +112,13 @@ fn compressed_payload_written_earlier_still_decodes() {
 
 #[test]
 fn handshake_is_written_and_read_unchanged() {
-    let [hello, challenge, claim, welcome] = fuzzing::conversation();
-    let messages = [&hello, &challenge, &claim, &welcome, &fuzzing::refusal("a reason")];
+    let versions = WireVersions::new(4, 4);
+    let [hello, welcome] = fuzzing::conversation(versions);
+    let messages = [&hello, &welcome, &fuzzing::refusal("a reason")];
     let frames: Vec<u8> = messages.iter().flat_map(|message| fuzzing::frame(message)).collect();
     let golden = fixture("transport-handshake.bin", &frames);
     assert_eq!(frames, golden);
     let frame_len = |start: usize| 8 + u32::from_le_bytes(golden[start..start + 4].try_into().unwrap()) as usize;
-    let (first, second) = (frame_len(0), frame_len(frame_len(0)));
-    let third = first + second;
-    assert!(fuzzing::is_taken(&golden[8..first], &golden[third + 8..third + frame_len(third)]));
+    let second = frame_len(0);
+    assert!(fuzzing::is_taken(&golden[8..second], &golden[second + 8..second + frame_len(second)], versions));
 }

@@ -37,7 +37,7 @@ fn options(own: ReplicaId, addresses: &BTreeMap<ReplicaId, String>, versions: Wi
             own,
             listen: addresses[&own].parse().unwrap(),
             peers: addresses.clone(),
-            secret: None,
+            tls: None,
             request_timeout: Duration::from_secs(5),
             versions,
         }),

@@ -2,6 +2,7 @@
 
 pub(crate) mod backup_dir;
 
+use crate::net::peer_tls::PeerCertificate;
 use crate::net::tls::Certificate;
 use skink_engine::engine::EngineOptions;
 use skink_replication::runtime::ReplicaOptions;
@@ -57,6 +58,10 @@ pub struct ServerConfig {
     pub users: Option<UserFile>,
     /// Enables TLS, which is then optional for local clients and required for remote ones.
     pub certificate: Option<Certificate>,
+    /// With `certificate`, requires of every client a certificate that a CA in this PEM file has signed.
+    pub client_ca: Option<PathBuf>,
+    /// Enables mutual TLS between the replicas of a cluster; overrides the `tls` field of the cluster options.
+    pub peer_certificate: Option<PeerCertificate>,
     /// The address of the HTTP endpoint for metrics and health checks.
     pub metrics_listen: Option<SocketAddr>,
     /// The number of log lines that the process has dropped, for `INFO` and metrics.
@@ -78,6 +83,8 @@ impl ServerConfig {
             max_connections: 10_000,
             users: None,
             certificate: None,
+            client_ca: None,
+            peer_certificate: None,
             metrics_listen: None,
             log_lines_dropped: Arc::default(),
             log_control: None,

@@ -8,9 +8,11 @@ use crate::config::ServerConfig;
 use crate::history::{History, Monitor};
 use crate::log_limiter::LogLimiter;
 use crate::net::admission::Admission;
-use crate::net::tls::Tls;
+use crate::net::peer_tls::PeerTlsFiles;
+use crate::net::tls::{NotAfter, Tls};
 use parking_lot::Mutex;
 use skink_replication::runtime::Replica;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
@@ -44,6 +46,8 @@ pub struct ServerContext {
     pub access: AccessControl,
     /// TLS, if there is a certificate.
     pub tls: Option<Tls>,
+    /// TLS between replicas, if there is a peer certificate.
+    pub peer_tls: Option<Arc<PeerTlsFiles>>,
     /// Rate limiter for log lines about failed client connections.
     pub warning_limiter: LogLimiter,
     /// Whether the last `BGSAVE` failed. Each pending `BGSAVE` holds a clone, so the reference count tracks them.
@@ -65,6 +69,14 @@ impl ServerContext {
     /// Returns the maximum size of a value, in bytes.
     pub fn max_value_len(&self) -> usize {
         self.replica.engine().format().shape.max_value_len as usize
+    }
+
+    /// Returns when the first of this server's certificates expires, and its file.
+    pub fn certificate_expiry(&self) -> Option<(NotAfter, &Path)> {
+        let clients = self.tls.as_ref().and_then(Tls::not_after).zip(self.config.certificate.as_ref());
+        let own = self.config.peer_certificate.as_ref().map(|files| &files.own);
+        let peers = self.peer_tls.as_deref().and_then(PeerTlsFiles::not_after).zip(own);
+        clients.into_iter().chain(peers).map(|(not_after, files)| (not_after, files.chain.as_path())).min()
     }
 
     /// Starts a background checkpoint. Returns `false` if 100 are already pending, since each uses memory.

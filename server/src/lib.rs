@@ -33,6 +33,8 @@ pub mod statement;
 
 pub use auth::file::UserFileError;
 pub use config::{LogControl, ServerConfig, UserFile};
-pub use net::tls::{Certificate, CertificateError, cryptography};
+pub use net::peer_tls::PeerCertificate;
+pub use net::tls::{Certificate, CertificateError};
 pub use server::limits::{check_offline_memory, reserve_descriptors};
 pub use server::{Reloader, RunningServer, StartError, Stopper, start, start_reporting};
+pub use skink_replication::transport::cryptography;

@@ -3,6 +3,7 @@
 pub(crate) mod admission;
 pub(crate) mod bootstrap_listener;
 pub(crate) mod origin;
+pub(crate) mod peer_tls;
 pub(crate) mod socket;
 pub(crate) mod tls;
 

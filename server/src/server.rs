@@ -15,6 +15,7 @@ use crate::net::BACKLOG;
 use crate::net::admission::{Admission, Slot};
 use crate::net::bootstrap_listener::BootstrapListener;
 use crate::net::origin::Origin;
+use crate::net::peer_tls::PeerTlsFiles;
 use crate::net::tls::{CertificateError, Tls};
 use crate::observability::http::HttpServer;
 use limits::{check_server_memory, room_for_connections};
@@ -119,12 +120,13 @@ pub struct Reloader {
 impl Reloader {
     /// Reloads the files and logs the outcome. If one is invalid, its previous contents stay in use.
     pub fn reload(&self) {
-        let ServerContext { access, config, tls, .. } = self.context.as_ref();
-        if config.users.is_none() && tls.is_none() {
+        let ServerContext { access, config, tls, peer_tls, .. } = self.context.as_ref();
+        if config.users.is_none() && tls.is_none() && peer_tls.is_none() {
             tracing::info!("nothing to reload: no ACL file, password file or certificate is configured");
         }
         drop(access.reload());
         tls.iter().for_each(Tls::reload);
+        peer_tls.iter().for_each(|tls| tls.reload());
     }
 }
 
@@ -144,7 +146,9 @@ pub fn start(config: ServerConfig) -> Result<RunningServer, StartError> {
 pub fn start_reporting(config: ServerConfig, on_waiting: fn()) -> Result<RunningServer, StartError> {
     let started = Instant::now();
     let access = AccessControl::open(&config)?;
-    let tls = config.certificate.clone().map(Tls::open).transpose().map_err(Box::new)?;
+    let tls = config.certificate.clone().map(|files| Tls::open(files, config.client_ca.clone()));
+    let tls = tls.transpose().map_err(Box::new)?;
+    let peer_tls = config.peer_certificate.clone().map(PeerTlsFiles::open).transpose().map_err(Box::new)?.map(Arc::new);
     if !config.listen.ip().is_loopback() && !access.requires_login() {
         return Err(StartError::NotLoopback(config.listen));
     }
@@ -159,6 +163,9 @@ pub fn start_reporting(config: ServerConfig, on_waiting: fn()) -> Result<Running
     let http = http.transpose()?;
     let mut replica_options = config.replica.clone();
     replica_options.engine = config.engine;
+    if let (Some(cluster), Some(peer_tls)) = (&mut replica_options.cluster, &peer_tls) {
+        cluster.tls = Some(Arc::clone(peer_tls) as _);
+    }
     let environment = Environment::real();
     check_server_memory(&config)?;
     let format = Directory::at(&config.data).read_format(&environment);
@@ -206,6 +213,7 @@ pub fn start_reporting(config: ServerConfig, on_waiting: fn()) -> Result<Running
         exports: Arc::new(tokio::sync::Semaphore::new(MAX_EXPORTS)),
         backups: Arc::new(tokio::sync::Semaphore::new(limits::MAX_BACKUPS)),
         tls,
+        peer_tls,
         saving: Arc::default(),
     });
     http.iter().for_each(|http| http.attach(&context));

@@ -1,10 +1,11 @@
 //! Command-line definition. The doc comments of the clap items are the `--help` text.
 
+use crate::certs::CertsArguments;
 use crate::client::{AccessArguments, ConnectArguments, DEFAULT_ADDRESS, ServerList};
 use crate::dump::Format;
 use crate::environment::{self, Variables};
 use crate::point_in_time;
-use crate::settings::{NewMember, Parallelizer, Recovery, Settings};
+use crate::settings::{NO_SECRET, NewMember, Parallelizer, Recovery, Settings};
 use clap::error::{ContextKind, ContextValue};
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use skink_replication::paxos::ReplicaId;
@@ -65,6 +66,8 @@ pub enum Command {
     Status(StatusArguments),
     /// Add, remove or replace a replica of a cluster.
     Replica(ReplicaArguments),
+    /// Create a CA, and TLS certificates for replicas, servers and clients.
+    Certs(CertsArguments),
     /// Run three replicas under load, kill two of them in turn, and check that no write is lost.
     Demo(DemoArguments),
     /// Print a completion script for a command shell.
@@ -89,6 +92,9 @@ pub struct ServeArguments {
     /// Exit when stdin is closed, which means that the parent process has exited
     #[arg(long, hide = true)]
     pub end_with_stdin: bool,
+    /// Always refused, with advice
+    #[arg(long = "secret-file", hide = true, value_name = "FILE", value_parser = |_: &str| Err::<String, _>(NO_SECRET))]
+    _secret_file: Option<String>,
     /// Settings that can also be given in the configuration file.
     #[command(flatten)]
     pub settings: Settings,

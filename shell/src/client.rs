@@ -197,6 +197,9 @@ impl Client {
             | ErrorKind::ConnectionReset
             | ErrorKind::ConnectionAborted
             | ErrorKind::BrokenPipe => ClientError::Closed { address },
+            _ if error::client_certificate_advice(&source).is_some() => {
+                ClientError::Handshake { address, what: source }
+            }
             _ => ClientError::Lost { address, source },
         }
     }

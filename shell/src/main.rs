@@ -9,6 +9,7 @@
 //! | 128 + n | terminated by signal n |
 
 mod backup;
+mod certs;
 mod cli;
 mod client;
 mod demo;
@@ -70,6 +71,7 @@ fn main() -> ExitCode {
         Command::Import(arguments) => report::conclude(import::run(&arguments)),
         Command::Status(arguments) => report::conclude(status::run(&arguments)),
         Command::Replica(arguments) => report::conclude(membership::run(&arguments)),
+        Command::Certs(arguments) => report::conclude(certs::run(&arguments)),
         Command::Demo(arguments) => report::conclude(demo::run(&arguments)),
         Command::Completions { shell } => manual::completions(shell),
         Command::ManPages { folder } => report::conclude(manual::man_pages(&folder)),

@@ -133,7 +133,7 @@ fn joined(replica: ReplicaId, members: usize) -> String {
 fn start_hint(replica: ReplicaId) -> String {
     format!(
         "start it with an empty data directory: skink serve --data DIR --replica {replica} --cluster N=HOST:PORT,... \
-         (all members, including itself), plus --secret-file if the others use one"
+         (all members, including itself), plus --peer-cert if the others use one"
     )
 }
 

@@ -1,4 +1,4 @@
-//! Reads the cluster secret and client passwords from files. Neither is ever logged or displayed.
+//! Reads a client's password from a file, and checks the modes of secret files. No password is logged or displayed.
 
 use std::fmt;
 use std::fs::File;
@@ -7,18 +7,16 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use thiserror::Error;
 
-/// Minimum length of a secret, in bytes. Shorter ones could be guessed.
-const MIN_LEN: usize = 16;
-/// Maximum length of a secret, in bytes.
+/// Maximum length of a password, in bytes.
 const MAX_LEN: usize = 1024;
-/// Number of bytes read from the file: enough for the secret and surrounding whitespace.
+/// Number of bytes read from the file: enough for the password and surrounding whitespace.
 const MAX_FILE_LEN: usize = 4096;
 
 /// An error in reading a secret.
 #[derive(Debug, Error)]
 pub enum SecretError {
     /// The file cannot be read.
-    #[error("cannot read the secret in {path}")]
+    #[error("cannot read the password in {path}")]
     Unreadable {
         /// The secret's file.
         path: PathBuf,
@@ -36,26 +34,6 @@ pub enum SecretError {
         /// The length in bytes, without surrounding whitespace.
         len: usize,
     },
-    /// The secret is too short or too long.
-    #[error(
-        "invalid secret in {path}: it must have {MIN_LEN} to {MAX_LEN} bytes, but has {len}{more}; \
-         create one with: head -c 32 /dev/urandom | base64 > {path}",
-        more = if *.len > MAX_LEN { " or more" } else { "" }
-    )]
-    WrongLength {
-        /// The secret's file.
-        path: PathBuf,
-        /// The length in bytes, without surrounding whitespace.
-        len: usize,
-    },
-}
-
-/// A secret, and whether other users can read its file.
-pub struct Secret {
-    /// The secret.
-    pub bytes: Vec<u8>,
-    /// The file's mode, if it grants access to other users.
-    pub open_mode: Option<u32>,
 }
 
 /// A password, redacted in `Debug` output.
@@ -77,19 +55,6 @@ impl Line {
 impl fmt::Debug for Line {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Line(..)")
-    }
-}
-
-/// Reads the cluster secret: the whole file, without surrounding whitespace.
-///
-/// # Errors
-/// Fails if the file is unreadable or the secret's length is out of range.
-pub fn read(path: &Path) -> Result<Secret, SecretError> {
-    let text = read_text(path)?;
-    let secret = text.trim_ascii();
-    match has_valid_length(secret) {
-        true => Ok(Secret { bytes: secret.to_vec(), open_mode: open_mode(path) }),
-        false => Err(SecretError::WrongLength { path: path.to_path_buf(), len: secret.len() }),
     }
 }
 
@@ -120,41 +85,22 @@ fn read_text(path: &Path) -> Result<Vec<u8>, SecretError> {
     Ok(text)
 }
 
-fn has_valid_length(secret: &[u8]) -> bool {
-    (MIN_LEN..=MAX_LEN).contains(&secret.len())
-}
-
 #[cfg(test)]
 mod tests {
-    use super::{SecretError, read};
+    use super::{SecretError, open_mode, read_line};
     use std::fs::{Permissions, set_permissions, write};
     use std::os::unix::fs::PermissionsExt;
 
     #[test]
-    fn surrounding_whitespace_is_trimmed() {
+    fn empty_long_and_missing_passwords_are_refused() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("secret");
-        for text in ["0123456789abcdef", "0123456789abcdef\n", " 0123456789abcdef \r\n\n"] {
+        for (text, len) in [(" ".repeat(50), 0), ("x".repeat(1025), 1025)] {
             write(&path, text).unwrap();
-            assert_eq!(read(&path).unwrap().bytes, b"0123456789abcdef", "{text:?}");
+            let found = read_line(&path).err();
+            assert!(matches!(found, Some(SecretError::NoPassword { len: found, .. }) if found == len), "{len}");
         }
-        write(&path, "0123 4567\n89abcdef\n").unwrap();
-        assert_eq!(read(&path).unwrap().bytes, b"0123 4567\n89abcdef");
-    }
-
-    #[test]
-    fn short_long_and_missing_secrets_are_refused() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("secret");
-        for (text, len) in [("0123456789abcde\n".to_string(), 15), (" ".repeat(50), 0), ("x".repeat(1025), 1025)] {
-            write(&path, text).unwrap();
-            let found = read(&path).err();
-            assert!(matches!(found, Some(SecretError::WrongLength { len: found, .. }) if found == len), "{len}");
-        }
-        write(&path, "x".repeat(1 << 20)).unwrap();
-        assert!(read(&path).err().unwrap().to_string().contains("but has 4096 or more"));
-        assert!(matches!(read(&folder.path().join("none")), Err(SecretError::Unreadable { .. })));
-        assert!(matches!(read(folder.path()), Err(SecretError::Unreadable { .. })));
+        assert!(matches!(read_line(&folder.path().join("none")), Err(SecretError::Unreadable { .. })));
     }
 
     #[test]
@@ -164,7 +110,7 @@ mod tests {
         write(&path, "0123456789abcdef").unwrap();
         for (mode, expected) in [(0o600, None), (0o400, None), (0o640, Some(0o640)), (0o604, Some(0o604))] {
             set_permissions(&path, Permissions::from_mode(mode)).unwrap();
-            assert_eq!(read(&path).unwrap().open_mode, expected, "{mode:o}");
+            assert_eq!(open_mode(&path), expected, "{mode:o}");
         }
     }
 }

@@ -26,6 +26,10 @@ use serde::Deserialize;
 use std::path::{Path, PathBuf};
 use value::{Bounded, ListenAddress, Retention};
 
+/// Advice for those who look for a shared secret between replicas.
+pub const NO_SECRET: &str = "replicas authenticate with TLS certificates, not with a secret: create them with `skink certs \
+                             --out DIR`, and set --peer-cert (`peer_cert` in [cluster]) to DIR/replica-N.pem";
+
 /// The settings of a server. Fields that were not given are `None`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Args, Deserialize)]
 #[serde(deny_unknown_fields, expecting = "server settings")]
@@ -52,6 +56,9 @@ pub struct Settings {
     /// TLS private key file [default: the certificate file]
     #[arg(long, value_name = "FILE")]
     pub tls_key: Option<PathBuf>,
+    /// Require of every client, local ones too, a TLS certificate that a CA in this file has signed
+    #[arg(long, value_name = "FILE")]
+    pub tls_client_ca: Option<PathBuf>,
     /// Address of the HTTP metrics and health endpoints [default: none]
     #[arg(long, value_name = "ADDRESS:PORT")]
     pub metrics_listen: Option<ListenAddress>,
@@ -122,9 +129,16 @@ pub struct ClusterSettings {
     /// Address to listen on for peers [default: this replica's address in --cluster]
     #[arg(long, value_name = "HOST:PORT")]
     pub peer_listen: Option<PeerAddress>,
-    /// File with the secret shared by all replicas, 16 to 1024 bytes; required with --acl-file or --password-file
+    /// This replica's certificate for mutual TLS with its peers, from `skink certs`; required unless all replicas are
+    /// on this machine and clients need no login
     #[arg(long, value_name = "FILE")]
-    pub secret_file: Option<PathBuf>,
+    pub peer_cert: Option<PathBuf>,
+    /// Private key of the peer certificate [default: the certificate file]
+    #[arg(long, value_name = "FILE")]
+    pub peer_key: Option<PathBuf>,
+    /// Certificates of the CAs that sign peer certificates [default: ca.pem, next to the peer certificate]
+    #[arg(long, value_name = "FILE")]
+    pub peer_ca: Option<PathBuf>,
     /// How long a request waits for a quorum before it fails, in milliseconds [default: 5000]
     #[arg(long, value_name = "N")]
     pub request_timeout_ms: Option<Bounded<100, 3_600_000>>,
@@ -226,6 +240,7 @@ impl Settings {
             password_file,
             tls_cert,
             tls_key,
+            tls_client_ca,
             metrics_listen,
             segments,
             log_file_mb,
@@ -252,6 +267,7 @@ impl Settings {
             password_file: password_file.or(other.password_file),
             tls_cert: tls_cert.or(other.tls_cert),
             tls_key: tls_key.or(other.tls_key),
+            tls_client_ca: tls_client_ca.or(other.tls_client_ca),
             metrics_listen: metrics_listen.or(other.metrics_listen),
             segments: segments.or(other.segments),
             log_file_mb: log_file_mb.or(other.log_file_mb),
@@ -275,24 +291,28 @@ impl Settings {
 
 impl ClusterSettings {
     fn or(self, other: ClusterSettings) -> ClusterSettings {
-        let ClusterSettings { replica, members, peer_listen, secret_file, request_timeout_ms } = self;
+        let ClusterSettings { replica, members, peer_listen, peer_cert, peer_key, peer_ca, request_timeout_ms } = self;
         ClusterSettings {
             replica: replica.or(other.replica),
             members: members.or(other.members),
             peer_listen: peer_listen.or(other.peer_listen),
-            secret_file: secret_file.or(other.secret_file),
+            peer_cert: peer_cert.or(other.peer_cert),
+            peer_key: peer_key.or(other.peer_key),
+            peer_ca: peer_ca.or(other.peer_ca),
             request_timeout_ms: request_timeout_ms.or(other.request_timeout_ms),
         }
     }
 
     /// Returns the flag of the first cluster setting that is given, or `None` for a standalone server.
     fn first_given(&self) -> Option<&'static str> {
-        let ClusterSettings { replica, members, peer_listen, secret_file, request_timeout_ms } = self;
+        let ClusterSettings { replica, members, peer_listen, peer_cert, peer_key, peer_ca, request_timeout_ms } = self;
         [
             (replica.is_some(), "--replica"),
             (members.is_some(), "--cluster"),
             (peer_listen.is_some(), "--peer-listen"),
-            (secret_file.is_some(), "--secret-file"),
+            (peer_cert.is_some(), "--peer-cert"),
+            (peer_key.is_some(), "--peer-key"),
+            (peer_ca.is_some(), "--peer-ca"),
             (request_timeout_ms.is_some(), "--request-timeout-ms"),
         ]
         .into_iter()

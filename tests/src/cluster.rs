@@ -5,7 +5,7 @@
 
 use crate::forwarder::Network;
 use crate::server::Refusal;
-use crate::{Server, Wire};
+use crate::{Certificates, Server, Wire};
 use rand::RngExt;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
@@ -90,6 +90,7 @@ pub struct Cluster {
     servers: Vec<Server>,
     addresses: Addresses,
     network: Option<Network>,
+    certificates: Option<Certificates>,
     /// Declared last, so that it is removed after the servers exit.
     folder: TempDir,
 }
@@ -108,7 +109,7 @@ impl Cluster {
     /// # Panics
     /// Panics if a replica does not start.
     pub fn start_on(options: &[&str], data: impl Fn(&Path, usize) -> PathBuf) -> Cluster {
-        Cluster::begin(Addresses::free(), None, [options; 3], data)
+        Cluster::begin(Addresses::free(), None, None, [options; 3], data)
     }
 
     /// Starts a new cluster with different options for each replica.
@@ -116,7 +117,7 @@ impl Cluster {
     /// # Panics
     /// Panics if a replica does not start.
     pub fn start_each(options: [&[&str]; 3]) -> Cluster {
-        Cluster::begin(Addresses::free(), None, options, |folder, replica| folder.join(format!("data-{replica}")))
+        Cluster::begin(Addresses::free(), None, None, options, |folder, replica| folder.join(format!("data-{replica}")))
     }
 
     /// Starts a new cluster on a network that can be partitioned.
@@ -126,12 +127,30 @@ impl Cluster {
     pub fn start_with_network(options: &[&str]) -> Cluster {
         let addresses = Addresses::free();
         let network = Network::new(addresses);
-        Cluster::begin(addresses, Some(network), [options; 3], |folder, replica| folder.join(format!("data-{replica}")))
+        Cluster::begin(addresses, Some(network), None, [options; 3], |folder, replica| {
+            folder.join(format!("data-{replica}"))
+        })
+    }
+
+    /// Starts a new cluster with mutual TLS between its replicas, on a network that can be partitioned. The client
+    /// ports offer TLS too, and also accept this machine's plaintext connections.
+    ///
+    /// # Panics
+    /// Panics if a replica does not start.
+    pub fn start_with_tls(options: &[&str]) -> Cluster {
+        let addresses = Addresses::free();
+        let hosts = REPLICAS.map(|replica| addresses.host(replica));
+        let certificates = Certificates::for_hosts(&hosts.each_ref().map(String::as_str));
+        let server = certificates.path("server.pem");
+        let options = [options, &["--tls-cert", &server]].concat();
+        let data = |folder: &Path, replica| folder.join(format!("data-{replica}"));
+        Cluster::begin(addresses, Some(Network::new(addresses)), Some(certificates), [&options[..]; 3], data)
     }
 
     fn begin(
         addresses: Addresses,
         network: Option<Network>,
+        certificates: Option<Certificates>,
         options: [&[&str]; 3],
         data: impl Fn(&Path, usize) -> PathBuf,
     ) -> Cluster {
@@ -141,14 +160,15 @@ impl Cluster {
         // Start them concurrently: no replica is ready until all are up.
         let servers = std::thread::scope(|scope| {
             let start = |replica: usize, data: &Path| {
-                let options = addresses.options(replica, has_network, options[replica - 1]);
+                let mut options = addresses.options(replica, has_network, options[replica - 1]);
+                options.extend(certificates.iter().flat_map(|certificates| certificates.peer_options(replica)));
                 Server::on(data, &options.iter().map(String::as_str).collect::<Vec<_>>())
             };
             let starts = REPLICAS.iter().zip(&data).map(|(replica, data)| scope.spawn(move || start(*replica, data)));
             let starts: Vec<_> = starts.collect();
             starts.into_iter().map(|start| start.join().expect("a replica starts")).collect()
         });
-        let cluster = Cluster { servers, addresses, network, folder };
+        let cluster = Cluster { servers, addresses, network, certificates, folder };
         cluster.leader();
         cluster
     }
@@ -164,6 +184,14 @@ impl Cluster {
     /// Panics if the cluster was started without one.
     pub fn network(&self) -> &Network {
         self.network.as_ref().expect("the cluster was started with a network")
+    }
+
+    /// Returns the cluster's certificates.
+    ///
+    /// # Panics
+    /// Panics if the cluster was started without TLS.
+    pub fn certificates(&self) -> &Certificates {
+        self.certificates.as_ref().expect("the cluster was started with TLS")
     }
 
     /// Returns the temporary directory that holds the data directories by default.

@@ -1,4 +1,4 @@
-//! A TCP proxy between replicas, for simulating network partitions.
+//! A TCP proxy between replicas, for simulating network partitions, eavesdropping and tampering.
 //!
 //! ```text
 //! replica N --> 127.A.B.NM (this proxy) --> replica M        one connection, in both directions
@@ -8,23 +8,44 @@
 //! heals, if the connection is still open.
 
 use crate::cluster::{Addresses, REPLICAS};
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::thread::JoinHandle;
+use std::thread::{JoinHandle, ThreadId};
 use std::time::Duration;
 
 /// How often a forwarder thread polls the shared state.
 const STEP: Duration = Duration::from_millis(5);
+/// Minimum length in bytes of data that is tampered with. Only a payload with a large value is that long.
+pub const TAMPERED_LEN: usize = 4000;
+/// The generator polynomial of CRC-32. Adding it to a frame leaves the checksum valid.
+const CRC_POLYNOMIAL: [u8; 5] = [0x41, 0x06, 0x71, 0xdb, 0x01];
 
-/// The directions that are cut, and the shutdown flag.
+/// The faults to inject, the recording, and the shutdown flag.
 #[derive(Default)]
 struct State {
     cut: BTreeSet<(usize, usize)>,
     /// Connections from an earlier epoch are closed.
     epoch: u64,
+    /// While recording, the data of each direction of each connection, by the thread that forwards it.
+    recording: Option<HashMap<ThreadId, Vec<u8>>>,
+    /// The direction in which to modify the next long piece of data.
+    tampered: Option<(usize, usize)>,
     is_over: bool,
+}
+
+impl State {
+    /// Records data that is about to be forwarded, and modifies it if that was requested.
+    fn intercept(&mut self, way: (usize, usize), data: &mut [u8]) {
+        if let Some(recording) = &mut self.recording {
+            recording.entry(std::thread::current().id()).or_default().extend_from_slice(data);
+        }
+        if data.len() >= TAMPERED_LEN && self.tampered.take_if(|tampered| *tampered == way).is_some() {
+            let middle = data.len() / 2;
+            data[middle..].iter_mut().zip(CRC_POLYNOMIAL).for_each(|(byte, bits)| *byte ^= bits);
+        }
+    }
 }
 
 type Shared = Arc<Mutex<State>>;
@@ -68,6 +89,22 @@ impl Network {
     /// Unblocks all traffic.
     pub fn heal(&self) {
         lock(&self.state).cut.clear();
+    }
+
+    /// Starts to record all traffic.
+    pub fn record(&self) {
+        lock(&self.state).recording = Some(HashMap::new());
+    }
+
+    /// Ends the recording, and returns the data of each direction of each connection.
+    pub fn recorded(&self) -> Vec<Vec<u8>> {
+        lock(&self.state).recording.take().unwrap_or_default().into_values().collect()
+    }
+
+    /// Modifies the next piece of at least [`TAMPERED_LEN`] bytes from one replica to another, in a way that the
+    /// checksum of a frame does not detect.
+    pub fn tamper(&self, from: usize, to: usize) {
+        lock(&self.state).tampered = Some((from, to));
     }
 
     /// Closes all connections, as a restarting middlebox would.
@@ -121,7 +158,10 @@ fn carry(mut input: TcpStream, mut output: TcpStream, way: (usize, usize), epoch
         if held.is_empty() {
             match input.read(&mut buffer) {
                 Ok(0) => break,
-                Ok(len) => held = 0..len,
+                Ok(len) => {
+                    lock(state).intercept(way, &mut buffer[..len]);
+                    held = 0..len;
+                }
                 Err(error) if [ErrorKind::WouldBlock, ErrorKind::TimedOut].contains(&error.kind()) => {}
                 Err(_) => break,
             }

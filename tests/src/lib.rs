@@ -4,7 +4,8 @@
 //! binary        builds and locates `skink`
 //! server        one server process: start, kill -9, stop, restart; start-up failures; `skink verify`
 //! cluster       three replicas on their own addresses
-//! forwarder     a network between them that can be partitioned
+//! certificates  a CA and its certificates, for TLS
+//! forwarder     a network between replicas that can be partitioned, recorded and tampered with
 //! limited       a server under resource limits
 //! small_disk    a small file system that can fill up or stall
 //! wire          a client that sends arbitrary bytes and returns the exact bytes of each reply
@@ -14,6 +15,7 @@
 //! ```
 
 pub mod binary;
+pub mod certificates;
 pub mod cluster;
 pub mod forwarder;
 pub mod limited;
@@ -24,6 +26,7 @@ pub mod tools;
 pub mod watchdog;
 pub mod wire;
 
+pub use certificates::Certificates;
 pub use cluster::Cluster;
 pub use redis_server::RedisServer;
 pub use server::Server;

@@ -6,7 +6,7 @@ use super::{ClusterOptions, ReplicaOptions};
 use crate::bootstrap::{Announcement, Bootstrap, Found, Founding, Label, Restored, Wish};
 use crate::node::Membership;
 use crate::paxos::{Configuration, FOUNDERS_INCARNATION, ReplicaId};
-use crate::transport::{Secret, Transport, TransportError, TransportEvent, TransportOptions};
+use crate::transport::{Transport, TransportError, TransportEvent, TransportOptions};
 use skink_engine::directory::{Directory, Stage};
 use skink_engine::engine::{EngineOptions, Identity};
 use skink_engine::env::Environment;
@@ -109,7 +109,7 @@ pub(super) fn join(
             MAX_VALUE_LEN >> 20
         )));
     }
-    let mut transport = Transport::bind(transport_options(environment, cluster)?).map_err(transport_fault)?;
+    let mut transport = Transport::bind(transport_options(environment, cluster)).map_err(transport_fault)?;
     if label.founding.is_none() {
         let wish = restored.map_or_else(|| wish(environment, options), |restored| restored.wish);
         let mut formation = Bootstrap::new(cluster.own, label.disk, members(cluster), wish);
@@ -260,22 +260,13 @@ fn read_label(
 }
 
 /// Returns the options for the peer transport.
-pub(super) fn transport_options(
-    environment: &Environment,
-    cluster: &ClusterOptions,
-) -> Result<TransportOptions, Fault> {
-    let secret = match &cluster.secret {
-        None => None,
-        Some(bytes) => Some(Secret::new(bytes.clone()).ok_or_else(|| {
-            Fault::Refused(format!("the cluster's secret must have at least {} bytes", Secret::MIN_LEN))
-        })?),
-    };
-    Ok(TransportOptions {
+pub(super) fn transport_options(environment: &Environment, cluster: &ClusterOptions) -> TransportOptions {
+    TransportOptions {
         peers: cluster.peers.clone(),
-        secret,
+        tls: cluster.tls.clone(),
         versions: cluster.versions,
         ..TransportOptions::new(cluster.own, cluster.listen, Arc::clone(&environment.random))
-    })
+    }
 }
 
 /// Converts an error of the whole transport into a fault.

@@ -3,11 +3,12 @@
 use crate::parallelizer::Kind;
 use crate::paxos::ReplicaId;
 use crate::recovery::RecoveryMode;
+use crate::transport::TlsSource;
 use crate::wire::WireVersions;
 use skink_engine::engine::EngineOptions;
 use std::collections::BTreeMap;
-use std::fmt;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The settings of a replica.
@@ -39,7 +40,7 @@ pub struct ReplicaOptions {
 }
 
 /// The settings of a cluster member.
-#[derive(Clone)]
+#[derive(Debug, Clone)]
 pub struct ClusterOptions {
     /// This replica's id.
     pub own: ReplicaId,
@@ -47,25 +48,12 @@ pub struct ClusterOptions {
     pub listen: SocketAddr,
     /// The peers' addresses, as `HOST:PORT`. For a new cluster, this also defines the membership.
     pub peers: BTreeMap<ReplicaId, String>,
-    /// The shared secret that authenticates members. Without one, only loopback addresses are allowed.
-    pub secret: Option<Vec<u8>>,
+    /// The certificates that authenticate members. Without them, only loopback addresses are allowed.
+    pub tls: Option<Arc<dyn TlsSource>>,
     /// How long a client waits for a quorum before it gets an error.
     pub request_timeout: Duration,
     /// The supported wire versions: [`WireVersions::OWN`], except in tests.
     pub versions: WireVersions,
-}
-
-impl fmt::Debug for ClusterOptions {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ClusterOptions")
-            .field("own", &self.own)
-            .field("listen", &self.listen)
-            .field("peers", &self.peers)
-            .field("has_secret", &self.secret.is_some())
-            .field("request_timeout", &self.request_timeout)
-            .field("versions", &self.versions)
-            .finish()
-    }
 }
 
 impl Default for ReplicaOptions {

@@ -1,9 +1,9 @@
 //! The check of a new replica before it is added.
 //!
 //! A new member counts towards the quorum at once, so one that cannot join costs the cluster its fault tolerance. The
-//! probe runs the discovery handshake against the given address, which verifies the replica's id, secret and protocol
-//! version, and then inspects what the replica announces. It has its own thread and its own transport, so it neither
-//! blocks nor changes the replica.
+//! probe runs the discovery handshake against the given address, which verifies the replica's id, certificate and
+//! protocol version, and then inspects what the replica announces. It has its own thread and its own transport,
+//! so it neither blocks nor changes the replica.
 
 use super::ClusterOptions;
 use super::joining::transport_options;
@@ -34,7 +34,7 @@ impl Probe {
         newcomer: ReplicaId,
         address: &str,
     ) -> Result<Probe, String> {
-        let options = transport_options(environment, cluster).map_err(|fault| fault.to_string())?;
+        let options = transport_options(environment, cluster);
         let options = TransportOptions { listen: None, peers: [(newcomer, address.to_owned())].into(), ..options };
         let run = move || {
             let verdict = probe(options, &own, &running, newcomer);
@@ -101,8 +101,8 @@ fn probe(
     }
     let failure = if failures.is_empty() { "no answer in time".into() } else { failures.join("; ") };
     Err(format!(
-        "the handshake failed ({failure}). Start the new replica first, with --replica {newcomer} and the cluster's secret, and give its \
-         peer address, not its client address"
+        "the handshake failed ({failure}). Start the new replica first, with --replica {newcomer} and, if the \
+         others have one, a certificate from their CA. Give its peer address, not its client address"
     ))
 }
 

@@ -36,7 +36,7 @@ pub(super) fn admit<Peer>(
     let Some(agreement) = agreement else {
         return Err(format!("replica {own} opens no sessions yet: it is starting, or its cluster is not formed"));
     };
-    let Some(claim) = &applicant.claim.agreement else {
+    let Some(claim) = &applicant.hello.agreement else {
         return Err(format!("replica {from} does not say which cluster it belongs to"));
     };
     if claim.hash != agreement.hash {

@@ -1,10 +1,10 @@
 //! An outgoing connection up to the end of its handshake, and the backoff between attempts.
 
-use super::handshake::{Claim, Hello, Purpose, Terms};
+use super::handshake::{Purpose, Terms};
 use super::host::Host;
-use super::negotiation::{Dialer, DialerStep, Failure};
+use super::negotiation::{Failure, read_answer};
 use super::stream::{Stream, StreamError};
-use crate::wire::{WireVersion, WireVersions};
+use crate::wire::WireVersion;
 use bytes::Bytes;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -28,22 +28,14 @@ pub(super) enum DialError {
 #[derive(Debug)]
 pub(super) struct Dial {
     stream: Stream,
-    dialer: Dialer,
     purpose: Purpose,
     deadline: Instant,
 }
 
 impl Dial {
-    pub(super) fn new(
-        mut stream: Stream,
-        hello: &Hello,
-        claim: Claim,
-        versions: WireVersions,
-        deadline: Instant,
-    ) -> Dial {
-        let (dialer, message) = Dialer::new(hello, claim, versions);
-        stream.push(&[&message]);
-        Dial { stream, dialer, purpose: hello.purpose, deadline }
+    /// Wraps a connection on which the hello is queued.
+    pub(super) fn new(stream: Stream, purpose: Purpose, deadline: Instant) -> Dial {
+        Dial { stream, purpose, deadline }
     }
 
     pub(super) fn purpose(&self) -> Purpose {
@@ -68,22 +60,18 @@ impl Dial {
         host: &mut Host,
         now: Instant,
     ) -> Result<Option<(Terms, WireVersion)>, DialError> {
-        self.stream.flush(usize::MAX)?;
-        while let Some(message) = self.receive(host)? {
-            match self.dialer.receive(&message, host.secret())? {
-                DialerStep::Say(answer) => {
-                    self.stream.push(&[&answer]);
-                    self.stream.flush(usize::MAX)?;
-                }
-                DialerStep::Done(terms, version) => return Ok(Some((terms, version))),
-            }
+        if let Some(message) = self.receive(host)? {
+            return Ok(Some(read_answer(&message, host.options.versions)?));
         }
+        // Write after reading, because reading advances the TLS handshake.
+        self.stream.flush(usize::MAX)?;
         if now >= self.deadline { Err(DialError::Late) } else { Ok(None) }
     }
 
     fn receive(&mut self, host: &mut Host) -> Result<Option<Bytes>, DialError> {
         self.stream.receive_one(&mut host.scratch).map_err(|error| match error {
             StreamError::Frame(_) => Failure::Garbage.into(),
+            StreamError::UnexpectedTls => Failure::UnexpectedTls.into(),
             error => error.into(),
         })
     }

@@ -115,6 +115,11 @@ impl FrameDecoder {
         self.body_len().is_some_and(|body_len| body_len > len)
     }
 
+    /// Returns whether the current frame's header begins like a TLS alert or handshake record (RFC 8446, section 5.1).
+    pub(super) fn begins_like_tls(&self) -> bool {
+        matches!(self.head[..self.head_len], [0x15 | 0x16, 0x03, ..])
+    }
+
     /// Sets the body length limit for subsequent frames.
     pub(super) fn set_max_body_len(&mut self, max_body_len: usize) {
         self.max_body_len = max_body_len;

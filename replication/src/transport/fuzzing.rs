@@ -1,14 +1,13 @@
 //! Entry points for fuzzing and golden tests, which feed untrusted input to the transport without sockets.
 //!
-//! Checksums and proofs are fixed up first, because no fuzzer would guess them and the target is the code behind them.
+//! Handshake messages are passed without their frames, because no fuzzer would guess a checksum.
 
 use super::agreement::{Agreement, admit, check_address};
 use super::frame::{self, FrameDecoder, FrameError};
-use super::handshake::{Answer, Claim, Hello, Purpose, Terms};
-use super::negotiation::{Acceptor, AcceptorStep, Applicant, Dialer, DialerStep};
-use super::secret::{Prover, Secret, prove};
+use super::handshake::{Answer, Hello, Purpose, Terms};
+use super::negotiation::{read_answer, read_hello};
 use crate::paxos::{ReplicaId, SessionNumber};
-use crate::wire::{WireVersion, WireVersions};
+use crate::wire::WireVersions;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
@@ -51,28 +50,18 @@ pub fn frames(data: &[u8]) {
     assert!(bytes.starts_with(&again), "there is one encoding of a body");
 }
 
-/// The versions used by both ends of the reference handshake, whose bytes are in a golden file.
-const SPOKEN: WireVersions = WireVersions::new(1, 1);
-
-/// Returns the messages of a valid handshake, in order. The dialer sends the first and the third.
-pub fn conversation() -> [Vec<u8>; 4] {
-    let hello = Hello { purpose: Purpose::Control, from: replica(2), to: replica(1), nonce: [0xd1; 32] };
-    let agreement = Some(agreement().claim());
-    let claim = Claim { incarnation: 300, session: SessionNumber::new(1 << 50), agreement };
-    let (mut dialer, hello) = Dialer::new(&hello, claim, SPOKEN);
-    let mut acceptor = Acceptor::Waiting;
-    let Ok(AcceptorStep::Say(challenge)) = acceptor.receive(&hello, SPOKEN, secret().as_ref(), || [0xac; 32]) else {
-        unreachable!("a good hello")
+/// Returns the hello and the welcome of a valid handshake between replicas that support `versions`.
+pub fn conversation(versions: WireVersions) -> [Vec<u8>; 2] {
+    let hello = Hello {
+        purpose: Purpose::Control,
+        from: replica(2),
+        to: replica(1),
+        incarnation: 300,
+        session: SessionNumber::new(1 << 50),
+        agreement: Some(agreement().claim()),
     };
-    let Ok(DialerStep::Say(claim)) = dialer.receive(&challenge, secret().as_ref()) else {
-        unreachable!("a good challenge")
-    };
-    let Ok(AcceptorStep::Decide(applicant)) = acceptor.receive(&claim, SPOKEN, secret().as_ref(), || [0; 32]) else {
-        unreachable!("a good claim")
-    };
-    let welcome = applicant.welcome(terms(), secret().as_ref());
-    assert_eq!(dialer.receive(&welcome, secret().as_ref()), Ok(DialerStep::Done(terms(), WireVersion::new(1))));
-    [hello, challenge, claim, welcome]
+    let terms = Terms { incarnation: 7, session: SessionNumber::new((1 << 50) + 1) };
+    [hello.encode(versions), Answer::Welcome(versions, terms).encode()]
 }
 
 /// Encodes a refusal with the given text.
@@ -80,45 +69,23 @@ pub fn refusal(text: &str) -> Vec<u8> {
     Answer::Refusal(text.to_owned()).encode()
 }
 
-/// Returns whether an acceptor that uses the nonce of [`conversation`] accepts these two messages as a valid handshake.
-pub fn is_taken(hello: &[u8], claim: &[u8]) -> bool {
-    let mut acceptor = Acceptor::Waiting;
-    acceptor.receive(hello, SPOKEN, secret().as_ref(), || [0xac; 32]).is_ok()
-        && matches!(acceptor.receive(claim, SPOKEN, secret().as_ref(), || [0; 32]), Ok(AcceptorStep::Decide(_)))
-}
-
-fn secret() -> Option<Secret> {
-    Secret::new("a secret for golden files")
+/// Returns whether replicas that support `versions` accept these two messages as a valid handshake.
+pub fn is_taken(hello: &[u8], welcome: &[u8], versions: WireVersions) -> bool {
+    read_hello(hello, versions).is_ok() && read_answer(welcome, versions).is_ok()
 }
 
 fn agreement() -> Agreement {
     Agreement::new(b"agreement", "a description")
 }
 
-fn terms() -> Terms {
-    Terms { incarnation: 7, session: SessionNumber::new((1 << 50) + 1) }
-}
-
-/// Feeds two messages to both ends of a handshake, as they are and with valid proofs. The first byte of `data` is the
-/// length of the first message.
-pub fn handshake(data: &[u8]) {
-    let Some((&len, rest)) = data.split_first() else { return };
-    let (first, second) = rest.split_at(usize::from(len).min(rest.len()));
-    at_acceptor(first, second);
-    at_dialer(first, second);
-}
-
-fn at_acceptor(first: &[u8], second: &[u8]) {
-    let secret = secret();
-    let mut acceptor = Acceptor::Waiting;
-    let challenge = match acceptor.receive(first, WireVersions::OWN, secret.as_ref(), || [1; 32]) {
-        Ok(AcceptorStep::Say(challenge)) => challenge,
-        Ok(AcceptorStep::Decide(applicant)) => unreachable!("nothing was proven: {applicant:?}"),
+/// Feeds a message to both ends of a handshake.
+pub fn handshake(message: &[u8]) {
+    let answer = read_answer(message, WireVersions::OWN);
+    let applicant = match read_hello(message, WireVersions::OWN) {
+        Ok(applicant) => applicant,
         Err(failure) => return drop(failure.refusal(replica(1))),
     };
-    let proof = prove(secret.as_ref(), Prover::Dialer, &[first, &challenge, second]);
-    let step = acceptor.receive(&Claim::message(second, &proof), WireVersions::OWN, secret.as_ref(), || [2; 32]);
-    let Ok(AcceptorStep::Decide(applicant)) = step else { return };
+    assert!(answer.is_err(), "no message is both a hello and a welcome");
     let peers = BTreeMap::from([(replica(2), ()), (replica(3), ())]);
     for number in [1, 2] {
         let refused = check_address(&applicant, replica(number))
@@ -127,27 +94,5 @@ fn at_acceptor(first: &[u8], second: &[u8]) {
             let Some(Answer::Refusal(told)) = Answer::decode(&refusal(&text)) else { unreachable!("it is a refusal") };
             assert_eq!(told, text, "a refusal fits the limit and is printable");
         }
-    }
-    welcome(&applicant);
-}
-
-fn welcome(applicant: &Applicant) {
-    assert!(matches!(Answer::decode(&applicant.welcome(terms(), None)), Some(Answer::Welcome(..))));
-}
-
-fn at_dialer(first: &[u8], second: &[u8]) {
-    let hello = Hello { purpose: Purpose::Payload, from: replica(2), to: replica(1), nonce: [3; 32] };
-    let claim = Claim { incarnation: 1, session: SessionNumber::new(2), agreement: None };
-    let (mut dialer, hello) = Dialer::new(&hello, claim.clone(), WireVersions::OWN);
-    assert_eq!(Hello::decode(&hello).map(|(versions, _)| versions), Some(WireVersions::OWN));
-    let Ok(DialerStep::Say(_)) = dialer.receive(first, secret().as_ref()) else { return };
-    if let Some(Answer::Welcome(_, terms)) = Answer::decode(second) {
-        let said: [&[u8]; 4] = [&hello, first, &claim.encode(), &terms.encode()];
-        let proof = prove(secret().as_ref(), Prover::Acceptor, &said);
-        let welcome = Answer::Welcome(proof, terms).encode();
-        let is_done = |step| matches!(step, Ok(DialerStep::Done(told, _)) if told == terms);
-        assert!(is_done(dialer.receive(&welcome, secret().as_ref())));
-    } else {
-        assert!(dialer.receive(second, secret().as_ref()).is_err());
     }
 }

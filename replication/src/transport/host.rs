@@ -2,17 +2,20 @@
 
 use super::agreement::Agreement;
 use super::dial::Dial;
+use super::encryption::Encryption;
 use super::event::TransportEvent;
-use super::handshake::{Claim, Hello, Purpose, Terms};
+use super::handshake::{Answer, Hello, Purpose, Terms};
 use super::options::TransportOptions;
 use super::resolve::Resolver;
-use super::secret::{Nonce, Secret};
 use super::stream::Stream;
+use super::tls::PeerTls;
 use super::warnings::{About, Warnings};
 use crate::paxos::{ReplicaId, SessionNumber};
 use crate::wire::WireVersion;
 use bytes::Bytes;
+use mio::net::TcpStream;
 use mio::{Registry, Token};
+use rustls::Connection;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
@@ -65,26 +68,16 @@ impl Host {
         self.options.own
     }
 
-    pub(super) fn secret(&self) -> Option<&Secret> {
-        self.options.secret.as_ref()
-    }
-
-    pub(super) fn registry(&self) -> &Registry {
-        &self.registry
-    }
-
     /// Returns a poll token that has never been used.
-    pub(super) fn token(&mut self) -> Token {
+    fn token(&mut self) -> Token {
         self.next_token += 1;
         Token(self.next_token)
     }
 
-    pub(super) fn nonce(&self) -> Nonce {
-        let mut nonce = Nonce::default();
-        for piece in nonce.chunks_exact_mut(8) {
-            piece.copy_from_slice(&(self.options.random)().to_le_bytes());
-        }
-        nonce
+    /// Starts one side of a TLS connection with the current certificate, if this replica has one.
+    fn encryption(&self, side: fn(PeerTls) -> Result<Connection, rustls::Error>) -> io::Result<Option<Encryption>> {
+        let connection = self.options.tls.as_ref().map(|tls| side(tls.current()));
+        Ok(connection.transpose().map_err(io::Error::other)?.map(Encryption::new))
     }
 
     /// Returns a random duration between `time / 2` and `time`, so that simultaneous failures are not retried
@@ -105,20 +98,31 @@ impl Host {
     ) -> io::Result<Dial> {
         self.options.check_reach(&[address]).map_err(io::Error::other)?;
         let agreed = self.agreed.as_ref();
-        let claim = Claim {
+        let hello = Hello {
+            purpose,
+            from: self.own(),
+            to,
             incarnation: agreed.map_or(0, |agreed| agreed.incarnation),
             session,
             agreement: agreed.filter(|_| purpose != Purpose::Discovery).map(|agreed| agreed.agreement.claim()),
         };
-        let hello = Hello { purpose, from: self.own(), to, nonce: self.nonce() };
         let token = self.token();
-        let stream = Stream::dial(&self.registry, token, address)?;
-        Ok(Dial::new(stream, &hello, claim, self.options.versions, now + self.options.handshake_deadline))
+        let mut stream = Stream::dial(&self.registry, token, address, self.encryption(PeerTls::dial)?)?;
+        stream.push(&[&hello.encode(self.options.versions)]);
+        Ok(Dial::new(stream, purpose, now + self.options.handshake_deadline))
     }
 
-    /// Returns this replica's terms for a session.
-    pub(super) fn terms(&self, session: SessionNumber) -> Terms {
-        Terms { incarnation: self.agreed.as_ref().map_or(0, |agreed| agreed.incarnation), session }
+    /// Takes over a connection from `address` that the listener has accepted.
+    pub(super) fn accepted(&mut self, socket: TcpStream, address: SocketAddr) -> io::Result<Stream> {
+        self.options.check_reach(&[address, socket.local_addr()?]).map_err(io::Error::other)?;
+        let token = self.token();
+        Stream::accepted(&self.registry, token, address, socket, self.encryption(PeerTls::accept)?)
+    }
+
+    /// Returns the message that admits a dialer to a session.
+    pub(super) fn welcome(&self, session: SessionNumber) -> Vec<u8> {
+        let terms = Terms { incarnation: self.agreed.as_ref().map_or(0, |agreed| agreed.incarnation), session };
+        Answer::Welcome(self.options.versions, terms).encode()
     }
 
     /// Reports a warning, unless it is a duplicate.

@@ -3,10 +3,9 @@
 use super::host::Host;
 use super::options::TransportError;
 use super::pending_handshakes::PendingHandshakes;
-use super::stream::Stream;
 use mio::net::TcpListener;
 use mio::{Interest, Registry, Token};
-use std::io::{self, ErrorKind};
+use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
@@ -76,13 +75,7 @@ impl Listener {
                     return;
                 }
             };
-            let token = host.token();
-            let entered = Stream::accepted(host.registry(), token, address, socket).and_then(|stream| {
-                let addresses = [stream.address(), stream.local_address()?];
-                host.options.check_reach(&addresses).map_err(io::Error::other)?;
-                Ok(stream)
-            });
-            match entered {
+            match host.accepted(socket, address) {
                 Ok(stream) => pending_handshakes.enter(stream, host, now),
                 Err(error) => host.warn_unauthenticated(address.ip(), &error.to_string(), now),
             }

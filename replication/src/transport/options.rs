@@ -1,7 +1,7 @@
 //! Transport settings and fatal transport errors.
 
 use super::event::Channel;
-use super::secret::Secret;
+use super::tls::TlsSource;
 use crate::paxos::ReplicaId;
 use crate::wire::WireVersions;
 use std::collections::BTreeMap;
@@ -24,7 +24,7 @@ pub struct ChannelLimits {
     pub max_buffered_len: usize,
 }
 
-/// A source of random numbers. They must be unpredictable, because nonces are built from them.
+/// A source of random numbers.
 pub type Random = Arc<dyn Fn() -> u64 + Send + Sync>;
 
 /// The settings of a transport.
@@ -36,11 +36,11 @@ pub struct TransportOptions {
     pub listen: Option<SocketAddr>,
     /// The peers' addresses, as `host:port`. An entry for this replica is ignored.
     pub peers: BTreeMap<ReplicaId, String>,
-    /// The cluster's secret; without one, only loopback addresses are used.
-    pub secret: Option<Secret>,
+    /// The certificates for mutual TLS. Without them, traffic is plaintext and only loopback addresses are used.
+    pub tls: Option<Arc<dyn TlsSource>>,
     /// The supported wire versions.
     pub versions: WireVersions,
-    /// The source of nonces and jitter.
+    /// The source of jitter.
     pub random: Random,
     /// The idle timeout: a session ends if nothing arrives for this long. Each end sends three keepalives in this time.
     pub silence: Duration,
@@ -64,7 +64,7 @@ impl TransportOptions {
             own,
             listen: listen.into(),
             peers: BTreeMap::new(),
-            secret: None,
+            tls: None,
             versions: WireVersions::OWN,
             random,
             silence: Duration::from_secs(3),
@@ -85,12 +85,12 @@ impl TransportOptions {
         }
     }
 
-    /// Checks that the transport may use these addresses: any other than loopback requires a secret.
+    /// Checks that the transport may use these addresses: any other than loopback requires TLS.
     pub(super) fn check_reach(&self, addresses: &[SocketAddr]) -> Result<(), String> {
         let is_far = |address: &&SocketAddr| !address.ip().to_canonical().is_loopback();
         match addresses.iter().find(is_far) {
-            Some(address) if self.secret.is_none() => Err(format!(
-                "{} is not a loopback address: set a secret that all replicas of the cluster share",
+            Some(address) if self.tls.is_none() => Err(format!(
+                "{} is not a loopback address: give every replica a certificate (--peer-cert)",
                 address.ip()
             )),
             _ => Ok(()),
@@ -114,12 +114,12 @@ impl TransportOptions {
 
 impl fmt::Debug for TransportOptions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let TransportOptions { own, listen, peers, secret, .. } = self;
+        let TransportOptions { own, listen, peers, tls, .. } = self;
         f.debug_struct("TransportOptions")
             .field("own", own)
             .field("listen", listen)
             .field("peers", peers)
-            .field("secret", secret)
+            .field("has_tls", &tls.is_some())
             .finish_non_exhaustive()
     }
 }

@@ -254,7 +254,7 @@ impl Peer {
             }
         };
         let Some(channel) = applicant.hello.purpose.channel() else { return };
-        stream.push(&[&applicant.welcome(host.terms(number), host.secret())]);
+        stream.push(&[&host.welcome(number)]);
         let added = stream.flush(usize::MAX).map_err(|error: StreamError| error.to_string());
         match (added.and_then(|()| established(stream, channel, host)), &mut self.link) {
             (Ok(stream), Link::Forming(forming)) => forming.add(channel, stream),
@@ -267,7 +267,7 @@ impl Peer {
     /// Accepts the first connection of a new session. The peer would not dial if the old session were alive, so that
     /// one ends. A different incarnation is a different process, however, and must not displace a live session.
     fn accept_first(&mut self, applicant: &Applicant, host: &mut Host, now: Instant) -> Result<SessionNumber, String> {
-        let (proposed, incarnation) = (applicant.claim.session, applicant.claim.incarnation);
+        let (proposed, incarnation) = (applicant.hello.session, applicant.hello.incarnation);
         if let Some(reason) = self.refusal(incarnation, now) {
             return Err(reason.clone());
         }
@@ -290,11 +290,11 @@ impl Peer {
     }
 
     fn accept_next(&self, applicant: &Applicant) -> Result<SessionNumber, String> {
-        let claim = &applicant.claim;
-        match (&self.link, applicant.hello.purpose.channel()) {
+        let hello = &applicant.hello;
+        match (&self.link, hello.purpose.channel()) {
             (Link::Forming(forming), Some(channel))
-                if forming.number == claim.session
-                    && forming.incarnation == claim.incarnation
+                if forming.number == hello.session
+                    && forming.incarnation == hello.incarnation
                     && forming.version == applicant.version
                     && forming.lacks(channel) =>
             {

@@ -41,6 +41,7 @@ impl Transport {
         let listener = self.listener.as_ref();
         let has_work = !self.host.events.is_empty()
             || listener.is_some_and(Listener::has_work)
+            || self.pending_handshakes.has_work()
             || self.peers.values().any(Peer::has_work);
         if has_work {
             return Duration::ZERO;
@@ -112,10 +113,9 @@ impl Transport {
             }
             (Ok(()), peer) if is_discovery => {
                 if let Some(peer) = peer {
-                    peer.is_there(applicant.claim.incarnation, now);
+                    peer.is_there(applicant.hello.incarnation, now);
                 }
-                let terms = self.host.terms(applicant.claim.session);
-                stream.push(&[&applicant.welcome(terms, self.host.secret())]);
+                stream.push(&[&self.host.welcome(applicant.hello.session)]);
                 if self.exchanges.len() >= MAX_EXCHANGES {
                     self.exchanges.remove(0);
                 }

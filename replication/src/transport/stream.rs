@@ -1,9 +1,10 @@
-//! One connection: a non-blocking socket, its send queue and its frame decoder.
+//! One connection: a non-blocking socket, optional TLS, its send queue and its frame decoder.
 //!
 //! Readiness is edge-triggered: the system reports once that a socket is readable or writable, and only a failed
 //! attempt shows that it no longer is. The stream remembers both states, so a round can stop before the socket is
 //! drained.
 
+use super::encryption::Encryption;
 use super::frame::{FrameDecoder, FrameError};
 use super::handshake::MAX_MESSAGE_LEN;
 use super::output::Output;
@@ -26,18 +27,22 @@ pub(super) enum StreamError {
     /// The peer closed the connection.
     #[error("it closed the connection")]
     Closed,
-    /// A socket operation failed.
+    /// A socket operation or TLS failed.
     #[error("{0}")]
     Io(#[from] io::Error),
     /// The peer sent an invalid frame.
     #[error("{0}")]
     Frame(#[from] FrameError),
+    /// The peer sent a TLS record in place of a handshake frame.
+    #[error("it sent a TLS record")]
+    UnexpectedTls,
 }
 
 /// A connection.
 #[derive(Debug)]
 pub(super) struct Stream {
     socket: TcpStream,
+    encryption: Option<Box<Encryption>>,
     token: Token,
     address: SocketAddr,
     is_connecting: bool,
@@ -53,9 +58,14 @@ pub(super) struct Stream {
 
 impl Stream {
     /// Starts a non-blocking connect. Success or failure shows later.
-    pub(super) fn dial(registry: &Registry, token: Token, address: SocketAddr) -> io::Result<Stream> {
+    pub(super) fn dial(
+        registry: &Registry,
+        token: Token,
+        address: SocketAddr,
+        encryption: Option<Encryption>,
+    ) -> io::Result<Stream> {
         let socket = TcpStream::connect(address)?;
-        Stream::new(registry, token, address, socket, true)
+        Stream::new(registry, token, address, socket, encryption, true)
     }
 
     /// Wraps an accepted socket.
@@ -64,8 +74,9 @@ impl Stream {
         token: Token,
         address: SocketAddr,
         socket: TcpStream,
+        encryption: Option<Encryption>,
     ) -> io::Result<Stream> {
-        Stream::new(registry, token, address, socket, false)
+        Stream::new(registry, token, address, socket, encryption, false)
     }
 
     fn new(
@@ -73,11 +84,14 @@ impl Stream {
         token: Token,
         address: SocketAddr,
         mut socket: TcpStream,
+        encryption: Option<Encryption>,
         is_connecting: bool,
     ) -> io::Result<Stream> {
+        socket.set_nodelay(true)?;
         registry.register(&mut socket, token, Interest::READABLE | Interest::WRITABLE)?;
         Ok(Stream {
             socket,
+            encryption: encryption.map(Box::new),
             token,
             address,
             is_connecting,
@@ -96,11 +110,6 @@ impl Stream {
         self.address
     }
 
-    /// Returns the local address.
-    pub(super) fn local_address(&self) -> io::Result<SocketAddr> {
-        self.socket.local_addr()
-    }
-
     pub(super) fn token(&self) -> Token {
         self.token
     }
@@ -114,7 +123,6 @@ impl Stream {
     /// timeout from the idle timeout `silence`.
     pub(super) fn establish(&mut self, max_body_len: usize, silence: Duration) -> io::Result<()> {
         self.set_max_body_len(max_body_len);
-        self.socket.set_nodelay(true)?;
         let socket = SockRef::from(&self.socket);
         let interval = (silence / 3).max(Duration::from_secs(1));
         socket.set_tcp_keepalive(
@@ -134,7 +142,7 @@ impl Stream {
 
     /// Returns whether any handshake byte has been received.
     pub(super) fn has_spoken(&self) -> bool {
-        self.has_spoken
+        self.has_spoken || self.encryption.as_ref().is_some_and(|encryption| encryption.has_received())
     }
 
     /// Returns whether there may be data to read.
@@ -144,12 +152,16 @@ impl Stream {
 
     /// Returns whether queued data can be written now.
     pub(super) fn has_work(&self) -> bool {
-        self.is_writable && !self.output.is_empty()
+        self.is_writable
+            && match &self.encryption {
+                None => !self.output.is_empty(),
+                Some(encryption) => encryption.wants_write(&self.output),
+            }
     }
 
     /// Returns the number of queued bytes.
     pub(super) fn backlog(&self) -> usize {
-        self.output.len()
+        self.output.len() + self.encryption.as_ref().map_or(0, |encryption| encryption.unsent_len())
     }
 
     /// See [`Output::holds`].
@@ -180,6 +192,12 @@ impl Stream {
     /// Returns the next handshake frame once it is complete. Never reads past the frame, because the following bytes
     /// may belong to a session that is not yet established.
     pub(super) fn receive_one(&mut self, scratch: &mut [u8]) -> Result<Option<Bytes>, StreamError> {
+        let received = self.read_frame(scratch);
+        let is_tls = self.encryption.is_none() && self.decoder.begins_like_tls();
+        received.map_err(|error| if is_tls { StreamError::UnexpectedTls } else { error })
+    }
+
+    fn read_frame(&mut self, scratch: &mut [u8]) -> Result<Option<Bytes>, StreamError> {
         while self.is_readable {
             let len = self.decoder.missing().min(scratch.len());
             let Some(mut piece) = self.read(&mut scratch[..len])? else { continue };
@@ -204,8 +222,8 @@ impl Stream {
             let Some(mut piece) = self.read(&mut scratch[..len])? else { continue };
             left -= piece.len();
             self.has_received = true;
-            // A short read drained the socket, but a pending end of stream must still be read.
-            self.is_readable = piece.len() == len || self.is_ending;
+            // A short read drained the socket, but a pending end of stream must still be read, and TLS has buffers.
+            self.is_readable = piece.len() == len || self.is_ending || self.encryption.is_some();
             while let Some(body) = self.decoder.decode(&mut piece)? {
                 bodies.push(body);
             }
@@ -216,7 +234,11 @@ impl Stream {
     /// Reads once. Returns `None` if no data was available.
     fn read<'s>(&mut self, scratch: &'s mut [u8]) -> Result<Option<&'s [u8]>, StreamError> {
         if self.check_connected()? {
-            match self.socket.read(scratch) {
+            let read = match &mut self.encryption {
+                None => self.socket.read(scratch),
+                Some(encryption) => encryption.read(&mut self.socket, scratch),
+            };
+            match read {
                 Ok(0) => return Err(StreamError::Closed),
                 Ok(len) => return Ok(Some(&scratch[..len])),
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {}
@@ -232,19 +254,26 @@ impl Stream {
     pub(super) fn flush(&mut self, max_len: usize) -> Result<(), StreamError> {
         let mut left = max_len;
         while self.has_work() && left > 0 && self.check_connected()? {
-            let front = self.output.front(left);
-            match self.socket.write(front) {
-                Ok(len) => {
-                    self.is_writable = len == front.len();
-                    self.output.advance(len);
-                    left -= len;
-                }
+            match self.write(left) {
+                Ok(len) => left = left.saturating_sub(len),
                 Err(error) if error.kind() == ErrorKind::WouldBlock => self.is_writable = false,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) => return Err(error.into()),
             }
         }
         Ok(())
+    }
+
+    /// Writes once, and returns the number of bytes written.
+    fn write(&mut self, max_len: usize) -> io::Result<usize> {
+        if let Some(encryption) = &mut self.encryption {
+            return encryption.write(&mut self.socket, &mut self.output, max_len);
+        }
+        let front = self.output.front(max_len);
+        let len = self.socket.write(front)?;
+        self.is_writable = len == front.len();
+        self.output.advance(len);
+        Ok(len)
     }
 
     /// Returns whether the non-blocking connect has completed.

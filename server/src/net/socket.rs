@@ -5,6 +5,8 @@
 //! any other byte, from this machine ------> Plain
 //!                 from another machine ---> error and close if there is a certificate; else Plain
 //! ```
+//!
+//! A server that requires client certificates makes no exception for this machine.
 
 use super::tls::Tls;
 use bytes::{Buf, BytesMut};
@@ -26,6 +28,7 @@ const HANDSHAKE_TIME: Duration = Duration::from_secs(10);
 const LINGER_LEN: u64 = 1 << 30;
 const LINGER_TIME: Duration = Duration::from_secs(2);
 const NEEDS_TLS: &[u8] = b"-ERR this server requires TLS for remote clients\r\n";
+const NEEDS_CERTIFICATE: &[u8] = b"-ERR this server requires TLS with a client certificate\r\n";
 
 enum Stream {
     Plain(TcpStream),
@@ -60,7 +63,8 @@ impl Socket {
         let (Some(tls), Stream::Plain(socket)) = (tls, &plain.stream) else { return Ok(plain) };
         let mut first = [0];
         let begins = socket.peek(&mut first);
-        let may_be_silent = is_local && !requires_auth;
+        let may_be_plain = is_local && !tls.verifies_clients;
+        let may_be_silent = may_be_plain && !requires_auth;
         let begun = if may_be_silent { begins.await } else { tokio::time::timeout(HANDSHAKE_TIME, begins).await? };
         if begun? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
@@ -71,12 +75,12 @@ impl Socket {
             let stream = tokio::time::timeout(HANDSHAKE_TIME, handshake).await??;
             return Ok(Socket { stream: Stream::Encrypted(Box::new(stream)), client, needs_flush: false });
         }
-        if is_local {
+        if may_be_plain {
             return Ok(plain);
         }
-        plain.write_all(NEEDS_TLS).await?;
+        plain.write_all(if tls.verifies_clients { NEEDS_CERTIFICATE } else { NEEDS_TLS }).await?;
         plain.linger().await;
-        Err(io::Error::other("remote clients must use TLS"))
+        Err(io::Error::other("the client must use TLS"))
     }
 
     /// Sends as much of `bytes` as possible. Returns `Ready` if any were sent or buffered data was fully flushed.

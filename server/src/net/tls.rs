@@ -1,23 +1,24 @@
 //! TLS for client connections. The certificate can be renewed without a restart.
 
 use crate::hot_reload::HotReloaded;
-use std::path::PathBuf;
+use skink_replication::transport::{PeerTlsError, cryptography};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use thiserror::Error;
-use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 use tokio_rustls::rustls::pki_types::pem::{self, PemObject};
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use tokio_rustls::rustls::{self, ServerConfig};
+use tokio_rustls::rustls::server::WebPkiClientVerifier;
+use tokio_rustls::rustls::{self, RootCertStore, ServerConfig};
 use x509_cert::certificate::{CertificateInner, Raw};
 use x509_cert::der::Decode;
 
 /// The end of a certificate's validity.
 pub(crate) type NotAfter = x509_cert::der::DateTime;
 
-/// The PEM files of the server's TLS certificate.
+/// The PEM files of a TLS certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Certificate {
-    /// The server certificate, followed by any intermediate certificates.
+    /// The certificate, followed by any intermediate certificates.
     pub chain: PathBuf,
     /// Its private key; may be the same file.
     pub key: PathBuf,
@@ -27,12 +28,12 @@ pub struct Certificate {
 #[derive(Debug, Error)]
 pub enum CertificateError {
     /// A file is unreadable or does not contain the expected item.
-    #[error(
-        "cannot read the {what} in {path}: {source}; --tls-cert names the file with the certificate, --tls-key that with its key"
-    )]
+    #[error("cannot read the {what} in {path}: {source}; {flag} names the PEM file that has it")]
     Unreadable {
-        /// The expected item: the certificate or the private key.
+        /// The expected item: the certificate, the private key or the CA certificate.
         what: &'static str,
+        /// The flag that names the file.
+        flag: &'static str,
         /// The path of the file.
         path: PathBuf,
         /// The underlying error.
@@ -46,6 +47,24 @@ pub enum CertificateError {
         /// The underlying error.
         source: rustls::Error,
     },
+    /// A CA certificate is invalid.
+    #[error("a CA certificate in {path} is invalid: {source}")]
+    Authority {
+        /// The path of the file.
+        path: PathBuf,
+        /// The underlying error.
+        source: rustls::Error,
+    },
+    /// The certificate does not identify a replica.
+    #[error("the peer certificate in {chain} cannot be used with the CA in {ca}: {source}")]
+    NotOfReplica {
+        /// The certificate's file.
+        chain: PathBuf,
+        /// The CA's file.
+        ca: PathBuf,
+        /// The reason.
+        source: PeerTlsError,
+    },
 }
 
 /// The parsed contents of the certificate files.
@@ -57,37 +76,42 @@ struct Loaded {
 
 /// The current TLS configuration, reloaded when its files change.
 #[derive(Debug)]
-pub(crate) struct Tls(HotReloaded<Loaded, CertificateError>);
+pub(crate) struct Tls {
+    loaded: HotReloaded<Loaded, CertificateError>,
+    /// Whether every client must present a certificate.
+    pub(crate) verifies_clients: bool,
+}
 
 impl Tls {
-    /// Reads the certificate.
+    /// Reads the certificate. With `client_ca`, clients need a certificate that a CA in that file has signed.
     ///
     /// # Errors
-    /// The certificate or key is unreadable or invalid.
-    pub(crate) fn open(files: Certificate) -> Result<Tls, CertificateError> {
-        HotReloaded::open(vec![files.chain, files.key], read).map(Tls)
+    /// A certificate or the key is unreadable or invalid.
+    pub(crate) fn open(files: Certificate, client_ca: Option<PathBuf>) -> Result<Tls, CertificateError> {
+        let verifies_clients = client_ca.is_some();
+        let paths = [files.chain, files.key].into_iter().chain(client_ca).collect();
+        Ok(Tls { loaded: HotReloaded::open(paths, read)?, verifies_clients })
     }
 
     /// Returns the configuration to use for a new connection.
     pub(crate) fn get(&self) -> Arc<ServerConfig> {
-        Arc::clone(&self.0.get().config)
+        Arc::clone(&self.loaded.get().config)
     }
 
     /// The earliest expiry in the certificate chain, if it could be parsed.
     pub(crate) fn not_after(&self) -> Option<NotAfter> {
-        self.0.get().not_after
+        self.loaded.get().not_after
     }
 
     /// Reads the files again, and logs the outcome.
     pub(crate) fn reload(&self) {
-        self.0.reload();
+        self.loaded.reload();
     }
 }
 
-/// Returns the TLS crypto provider for servers and clients.
-#[expect(deprecated, reason = "aws-lc offers post-quantum key exchange, but adds a minute to the build")]
-pub fn cryptography() -> Arc<CryptoProvider> {
-    Arc::new(ring::default_provider())
+/// Returns when the first certificate of a chain expires.
+pub(super) fn earliest_expiry(chain: &[CertificateDer<'_>]) -> Option<NotAfter> {
+    chain.iter().filter_map(not_after).min()
 }
 
 /// Clients may accept a certificate that the parser does not, so a failure only costs the expiry alarm.
@@ -97,21 +121,50 @@ fn not_after(certificate: &CertificateDer<'_>) -> Option<NotAfter> {
     Some(parsed.ok()?.tbs_certificate().validity().not_after.to_date_time())
 }
 
+/// Reads all certificates in a file, of which there must be at least one.
+fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, pem::Error> {
+    let found: Vec<_> = CertificateDer::pem_file_iter(path)?.collect::<Result<_, _>>()?;
+    if found.is_empty() { Err(pem::Error::NoItemsFound) } else { Ok(found) }
+}
+
+fn unreadable(what: &'static str, flag: &'static str, path: &Path) -> impl FnOnce(pem::Error) -> CertificateError {
+    move |source| CertificateError::Unreadable { what, flag, path: path.into(), source }
+}
+
+/// Reads a certificate chain and its private key from the files that the two flags name.
+pub(super) fn read_identity(
+    chain: &Path,
+    key: &Path,
+    [chain_flag, key_flag]: [&'static str; 2],
+) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), CertificateError> {
+    let certificates = read_certificates(chain).map_err(unreadable("certificate", chain_flag, chain))?;
+    Ok((certificates, PrivateKeyDer::from_pem_file(key).map_err(unreadable("private key", key_flag, key))?))
+}
+
+/// Reads the CA certificates in the file that `flag` names.
+pub(super) fn read_authorities(path: &Path, flag: &'static str) -> Result<RootCertStore, CertificateError> {
+    let mut authorities = RootCertStore::empty();
+    for certificate in read_certificates(path).map_err(unreadable("CA certificate", flag, path))? {
+        authorities.add(certificate).map_err(|source| CertificateError::Authority { path: path.into(), source })?;
+    }
+    Ok(authorities)
+}
+
 fn read(paths: &[PathBuf]) -> Result<Loaded, CertificateError> {
-    let [chain, key] = paths else { unreachable!("there are two files") };
-    let unreadable = |what, path: &PathBuf| {
-        let path = path.clone();
-        move |source| CertificateError::Unreadable { what, path, source }
+    let [chain, key, client_ca @ ..] = paths else { unreachable!("there are two or three files") };
+    let (certificates, private) = read_identity(chain, key, ["--tls-cert", "--tls-key"])?;
+    let not_after = earliest_expiry(&certificates);
+    let clients = match client_ca.first() {
+        None => WebPkiClientVerifier::no_client_auth(),
+        Some(path) => {
+            let authorities = Arc::new(read_authorities(path, "--tls-client-ca")?);
+            let verifier = WebPkiClientVerifier::builder_with_provider(authorities, cryptography()).build();
+            verifier.unwrap_or_else(|error| unreachable!("there is a CA and no revocation list: {error}"))
+        }
     };
-    let certificates = CertificateDer::pem_file_iter(chain)
-        .and_then(Iterator::collect::<Result<Vec<_>, _>>)
-        .and_then(|found| if found.is_empty() { Err(pem::Error::NoItemsFound) } else { Ok(found) })
-        .map_err(unreadable("certificate", chain))?;
-    let private = PrivateKeyDer::from_pem_file(key).map_err(unreadable("private key", key))?;
-    let not_after = certificates.iter().filter_map(not_after).min();
     let config = ServerConfig::builder_with_provider(cryptography())
         .with_safe_default_protocol_versions()
-        .and_then(|builder| builder.with_no_client_auth().with_single_cert(certificates, private));
+        .and_then(|builder| builder.with_client_cert_verifier(clients).with_single_cert(certificates, private));
     let files = || Certificate { chain: chain.clone(), key: key.clone() };
     let config = config.map_err(|source| CertificateError::Unusable { files: files(), source })?;
     Ok(Loaded { config: Arc::new(config), not_after })
@@ -126,16 +179,22 @@ mod tests {
     fn certificate_requires_matching_key() {
         let folder = tempfile::tempdir().unwrap();
         let files = Certificate { chain: folder.path().join("chain"), key: folder.path().join("key") };
-        assert!(matches!(Tls::open(files.clone()), Err(CertificateError::Unreadable { what: "certificate", .. })));
+        assert!(matches!(
+            Tls::open(files.clone(), None),
+            Err(CertificateError::Unreadable { what: "certificate", .. })
+        ));
         let made = rcgen::generate_simple_self_signed(["localhost".to_string()]).unwrap();
         let other = rcgen::generate_simple_self_signed(["localhost".to_string()]).unwrap();
         replace(&files.chain, &made.cert.pem());
         replace(&files.key, &made.cert.pem());
-        assert!(matches!(Tls::open(files.clone()), Err(CertificateError::Unreadable { what: "private key", .. })));
+        assert!(matches!(
+            Tls::open(files.clone(), None),
+            Err(CertificateError::Unreadable { what: "private key", .. })
+        ));
         replace(&files.key, &other.signing_key.serialize_pem());
-        assert!(matches!(Tls::open(files.clone()), Err(CertificateError::Unusable { .. })));
+        assert!(matches!(Tls::open(files.clone(), None), Err(CertificateError::Unusable { .. })));
         replace(&files.key, &made.signing_key.serialize_pem());
-        let encryption = Tls::open(files.clone()).unwrap();
+        let encryption = Tls::open(files.clone(), None).unwrap();
         // The certificate is replaced before its key. The old pair stays in use until both match.
         let before = encryption.get();
         replace(&files.chain, &other.cert.pem());

@@ -6,6 +6,7 @@ use crate::net::tls::NotAfter;
 use skink_replication::alarm::{Alarm, Alarms};
 use skink_replication::paxos::ReplicaId;
 use skink_replication::runtime::Replica;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -33,20 +34,20 @@ pub(crate) async fn watch(server: Arc<ServerContext>) {
         server.access.refresh();
         server.replica.set_users(server.access.users().fingerprint());
         alarms.update(Alarm::UsersInvalid, server.access.file_error());
-        if let Some(tls) = &server.tls {
-            let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-            check_certificate(alarms, tls.not_after(), now);
-        }
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        check_certificate(alarms, server.certificate_expiry(), now);
         server.update_history();
         tokio::time::sleep(CHECK_INTERVAL).await;
     }
 }
 
-fn check_certificate(alarms: &Alarms, not_after: Option<NotAfter>, now: Duration) {
-    let expired = not_after.filter(|at| at.unix_duration() < now);
-    let expiring = not_after.filter(|at| (now..now + EXPIRY_WARNING).contains(&at.unix_duration()));
-    alarms.update(Alarm::CertificateExpired, expired.map(|at| format!("the TLS certificate expired at {at}")));
-    alarms.update(Alarm::CertificateExpiring, expiring.map(|at| format!("the TLS certificate expires at {at}")));
+fn check_certificate(alarms: &Alarms, expiry: Option<(NotAfter, &Path)>, now: Duration) {
+    let expired = expiry.filter(|(at, _)| at.unix_duration() < now);
+    let expiring = expiry.filter(|(at, _)| (now..now + EXPIRY_WARNING).contains(&at.unix_duration()));
+    let detail =
+        |verb, (at, file): (NotAfter, &Path)| format!("the TLS certificate in {} {verb} at {at}", file.display());
+    alarms.update(Alarm::CertificateExpired, expired.map(|expiry| detail("expired", expiry)));
+    alarms.update(Alarm::CertificateExpiring, expiring.map(|expiry| detail("expires", expiry)));
 }
 
 /// `SHOW ALARMS`: the column names, then this replica's alarms, then those that the others reported.
@@ -70,13 +71,13 @@ mod tests {
         let (alarms, second) = (Alarms::default(), Duration::from_secs(1));
         let end = Duration::from_secs(2_000_000_000);
         let active_at = |now| {
-            check_certificate(&alarms, Some(NotAfter::from_unix_duration(end).unwrap()), now);
+            check_certificate(&alarms, Some((NotAfter::from_unix_duration(end).unwrap(), "a.pem".as_ref())), now);
             alarms.active().iter().collect::<Vec<_>>()
         };
         assert_eq!(active_at(end - EXPIRY_WARNING), []);
         assert_eq!(active_at(end - EXPIRY_WARNING + second), [Alarm::CertificateExpiring]);
         assert_eq!(active_at(end), [Alarm::CertificateExpiring]);
         assert_eq!(active_at(end + second), [Alarm::CertificateExpired]);
-        assert_eq!(alarms.details()[0].1, "the TLS certificate expired at 2033-05-18T03:33:20Z");
+        assert_eq!(alarms.details()[0].1, "the TLS certificate in a.pem expired at 2033-05-18T03:33:20Z");
     }
 }

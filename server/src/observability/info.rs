@@ -238,6 +238,7 @@ pub(super) fn settings(server: &ServerContext) -> Vec<(&'static str, String)> {
         ("password_file", file(password_file)),
         ("tls_cert", file(config.certificate.as_ref().map(|certificate| &certificate.chain))),
         ("tls_key", file(config.certificate.as_ref().map(|certificate| &certificate.key))),
+        ("tls_client_ca", file(config.client_ca.as_ref())),
         ("maxmemory", "0".to_string()),
         ("maxmemory-policy", "noeviction".to_string()),
         ("notify-keyspace-events", String::new()),
@@ -260,7 +261,7 @@ pub(super) fn settings(server: &ServerContext) -> Vec<(&'static str, String)> {
         all.push(("bitmap_bits", bits.to_string()));
     }
     if let Some(cluster) = &config.replica.cluster {
-        all.extend(replication::settings(cluster));
+        all.extend(replication::settings(cluster, config.peer_certificate.as_ref()));
     }
     all.sort_unstable_by_key(|(name, _)| *name);
     all

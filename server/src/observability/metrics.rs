@@ -86,8 +86,8 @@ fn health(page: &mut Page, server: &ServerContext) -> fmt::Result {
     let active = server.replica.alarms().active();
     let alarms = Alarm::ALL.map(|alarm| (alarm, u64::from(active.contains(alarm))));
     page.family(("skink_alarm", MetricType::Gauge, "name"), "1 while the alarm is active on this replica.", alarms)?;
-    if let Some(not_after) = server.tls.as_ref().and_then(|tls| tls.not_after()) {
-        let help = "When the first certificate of the TLS chain expires, in seconds since 1970.";
+    if let Some((not_after, _)) = server.certificate_expiry() {
+        let help = "When the first certificate for clients or peers expires, in seconds since 1970.";
         page.gauge("skink_certificate_expiry_timestamp_seconds", help, not_after.unix_duration().as_secs())?;
     }
     let dropped = server.config.log_lines_dropped.load(Ordering::Relaxed);

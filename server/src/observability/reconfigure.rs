@@ -104,7 +104,6 @@ fn advice(name: &str) -> String {
         "bind" | "port" => "listen",
         "checkpoint.interval_seconds" => "checkpoint-seconds",
         "checkpoint.log_bytes" => "checkpoint-log-mb",
-        "cluster.has_secret" => "secret-file",
         "dir" => "data",
         "recovery.mode" => "recovery",
         "recovery.rate_bytes" => "recovery-rate-mb",

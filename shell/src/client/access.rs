@@ -6,7 +6,7 @@ use clap::Args;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::pem::{self, PemObject};
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
 use std::fmt::Display;
 use std::io;
@@ -26,6 +26,12 @@ pub struct AccessArguments {
     /// Connect with TLS, trusting the server or CA certificates in this PEM file.
     #[arg(long, global = true, value_name = "FILE", env = "SKINK_TLS_CA")]
     pub tls_ca: Option<PathBuf>,
+    /// Connect with TLS, presenting the client certificate in this PEM file.
+    #[arg(long, global = true, value_name = "FILE", env = "SKINK_TLS_CLIENT_CERT")]
+    pub tls_cert: Option<PathBuf>,
+    /// Private key of the client certificate [default: the certificate file]
+    #[arg(long, global = true, value_name = "FILE", env = "SKINK_TLS_CLIENT_KEY", requires = "tls_cert")]
+    pub tls_key: Option<PathBuf>,
 }
 
 /// An error in loading the password or certificates.
@@ -42,7 +48,15 @@ pub enum AccessError {
         /// The reason.
         what: String,
     },
-    /// A `rediss://` URL was given without `--tls-ca`, and the system's certificates are unusable.
+    /// The client's private key is unreadable, or does not belong to its certificate.
+    #[error("cannot use the private key in {path}: {what}; --tls-key names the file with the key of --tls-cert")]
+    Key {
+        /// The key file.
+        path: PathBuf,
+        /// The reason.
+        what: String,
+    },
+    /// TLS was requested without `--tls-ca`, and the system's certificates are unusable.
     #[error("cannot load the system's root certificates ({0}); name the certificates to trust with --tls-ca")]
     SystemRoots(String),
 }
@@ -66,7 +80,7 @@ impl Access {
             Some(password) => Some(password.clone()),
             None => arguments.password_file.as_deref().map(secret::read_line).transpose()?,
         };
-        let needs_tls = server.needs_tls || arguments.tls_ca.is_some();
+        let needs_tls = server.needs_tls || arguments.tls_ca.is_some() || arguments.tls_cert.is_some();
         let encryption = needs_tls.then(|| trust(arguments)).transpose()?;
         Ok(Access { user, password: password.map(Arc::new), encryption: encryption.map(Arc::new) })
     }
@@ -89,7 +103,8 @@ impl Access {
     }
 }
 
-/// Builds a TLS configuration that trusts the certificates of `--tls-ca`, or else the system's.
+/// Builds a TLS configuration that trusts the certificates of `--tls-ca`, or else the system's, and presents
+/// `--tls-cert`.
 fn trust(arguments: &AccessArguments) -> Result<ClientConfig, AccessError> {
     let wrong = |what: &dyn Display| match &arguments.tls_ca {
         Some(path) => AccessError::Certificates { path: path.clone(), what: what.to_string() },
@@ -108,7 +123,12 @@ fn trust(arguments: &AccessArguments) -> Result<ClientConfig, AccessError> {
     let trusted = Trusted { named, authorities: authorities.map_err(|error| wrong(&error))? };
     let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let builder = builder.map_err(|error| wrong(&error))?;
-    Ok(builder.dangerous().with_custom_certificate_verifier(Arc::new(trusted)).with_no_client_auth())
+    let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(trusted));
+    let Some(certificate) = &arguments.tls_cert else { return Ok(builder.with_no_client_auth()) };
+    let (chain, key_file) = (read_certificates(certificate)?, arguments.tls_key.as_ref().unwrap_or(certificate));
+    let wrong_key = |what: &dyn Display| AccessError::Key { path: key_file.clone(), what: what.to_string() };
+    let key = PrivateKeyDer::from_pem_file(key_file).map_err(|error| wrong_key(&error))?;
+    builder.with_client_auth_cert(chain, key).map_err(|error| wrong_key(&error))
 }
 
 /// Reads a PEM file with at least one certificate.

@@ -1,6 +1,7 @@
 //! Client connection errors.
 
 use super::{DEFAULT_ADDRESS, DecodeError};
+use rustls::AlertDescription;
 use std::io;
 use thiserror::Error;
 
@@ -95,10 +96,37 @@ fn listen_option(address: &str) -> String {
     if address == DEFAULT_ADDRESS { String::new() } else { format!(" --listen {address}") }
 }
 
+fn tls_error(error: &io::Error) -> Option<&rustls::Error> {
+    error.get_ref()?.downcast_ref()
+}
+
+/// Explains an error that is the server's verdict on the client certificate. In TLS 1.3, the verdict arrives in place of
+/// the first reply.
+pub(super) fn client_certificate_advice(error: &io::Error) -> Option<&'static str> {
+    match tls_error(error)? {
+        rustls::Error::AlertReceived(AlertDescription::CertificateRequired) => {
+            Some("the server needs a client certificate: pass it with --tls-cert")
+        }
+        rustls::Error::AlertReceived(AlertDescription::CertificateExpired) => {
+            Some("the client certificate has expired, or a clock is wrong: renew it")
+        }
+        rustls::Error::AlertReceived(
+            AlertDescription::UnknownCA
+            | AlertDescription::DecryptError
+            | AlertDescription::BadCertificate
+            | AlertDescription::UnsupportedCertificate
+            | AlertDescription::CertificateUnknown,
+        ) => Some("the server refused the client certificate: get one from the CA in its --tls-client-ca file"),
+        _ => None,
+    }
+}
+
 /// Suggests a fix for a failed TLS handshake.
 fn handshake_advice(error: &io::Error) -> &'static str {
-    let error = error.get_ref().and_then(|error| error.downcast_ref::<rustls::Error>());
-    match error {
+    if let Some(advice) = client_certificate_advice(error) {
+        return advice;
+    }
+    match tls_error(error) {
         Some(rustls::Error::InvalidCertificate(_)) => {
             "--tls-ca must name the server's certificate, or that of the authority that signed it"
         }

@@ -5,13 +5,13 @@ use super::file::FileError;
 use super::value::ListenAddress;
 use super::{ClusterSettings, LogLevel, Parallelizer, Recovery, Settings};
 use crate::client::DEFAULT_ADDRESS;
-use crate::secret::{self, SecretError};
+use crate::secret;
 use skink_replication::parallelizer::{DEFAULT_BITMAP_BITS, Kind};
 use skink_replication::paxos::ReplicaId;
 use skink_replication::recovery::RecoveryMode;
 use skink_replication::runtime::ClusterOptions;
 use skink_replication::wire::WireVersions;
-use skink_server::{Certificate, ServerConfig, UserFile};
+use skink_server::{Certificate, PeerCertificate, ServerConfig, UserFile};
 use std::fmt;
 use std::io;
 use std::net::SocketAddr;
@@ -23,6 +23,10 @@ use thiserror::Error;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The lowest recovery rate in MiB per second. Data is sent in chunks, which a lower limit could not spread out.
 const MIN_RECOVERY_RATE_MB: u32 = 8;
+
+/// How to get peer certificates.
+const CREATE_CERTIFICATES: &str =
+    "Create certificates with `skink certs --out DIR`, and start each replica with --peer-cert DIR/replica-N.pem";
 
 /// An error in the settings.
 #[derive(Debug, Error)]
@@ -80,12 +84,12 @@ pub enum SettingsError {
         /// The conflicting address.
         address: SocketAddr,
     },
-    /// Without a secret, other machines could join.
+    /// Without peer certificates, other machines could join.
     #[error(
-        "{what} is not a loopback address, and without a secret any host could join the cluster: pass \
-         --secret-file, or use loopback addresses (127.0.0.1)"
+        "{what} is not a loopback address, and without TLS any host could join the cluster. {CREATE_CERTIFICATES}, or \
+         use loopback addresses (127.0.0.1)"
     )]
-    NoSecret {
+    NoPeerCertificate {
         /// A description of the offending address.
         what: String,
     },
@@ -95,21 +99,18 @@ pub enum SettingsError {
          or listen on 127.0.0.1 or [::1]"
     )]
     NoPassword(SocketAddr),
-    /// Without a secret, a local user could join as a replica and bypass the password.
+    /// Without peer certificates, a local user could join as a replica and bypass the login that this flag sets up.
     #[error(
-        "--acl-file or --password-file needs --secret-file in a cluster: without a secret, any user of this machine could join as a replica and \
-         bypass the password. Create one (head -c 32 /dev/urandom | base64 > FILE; chmod 600 FILE) and give it to every replica"
+        "{0} needs --peer-cert in a cluster: otherwise any user of this machine could join as a replica and bypass the \
+         login. {CREATE_CERTIFICATES}"
     )]
-    PasswordWithoutSecret,
+    LoginWithoutPeerCertificate(&'static str),
+    /// The first flag was given without the second, which names a certificate.
+    #[error("{0} needs {1}")]
+    NoCertificate(&'static str, &'static str),
     /// Two files define the users.
     #[error("--acl-file and --password-file cannot be combined: define the user `default` in the ACL file instead")]
     TwoUserFiles,
-    /// A private key was given without a certificate.
-    #[error("--tls-key needs --tls-cert")]
-    KeyAlone,
-    /// The secret file is unreadable or invalid.
-    #[error(transparent)]
-    Secret(#[from] SecretError),
 }
 
 /// A setting that is allowed but probably unintended.
@@ -234,26 +235,52 @@ pub(super) fn check(settings: Settings) -> Result<Checked, SettingsError> {
     config.metrics_listen = settings.metrics_listen.map(ListenAddress::get);
     config.certificate = match (settings.tls_cert, settings.tls_key) {
         (Some(chain), key) => Some(Certificate { key: key.unwrap_or_else(|| chain.clone()), chain }),
-        (None, Some(_)) => return Err(SettingsError::KeyAlone),
+        (None, Some(_)) => return Err(SettingsError::NoCertificate("--tls-key", "--tls-cert")),
         (None, None) => None,
     };
+    config.client_ca = settings.tls_client_ca;
+    if config.client_ca.is_some() && config.certificate.is_none() {
+        return Err(SettingsError::NoCertificate("--tls-client-ca", "--tls-cert"));
+    }
+    config.peer_certificate = peer_certificate(&settings.cluster)?;
     if !listen.ip().is_loopback() && config.users.is_none() {
         return Err(SettingsError::NoPassword(listen));
     }
     if !listen.ip().is_loopback() && config.certificate.is_none() {
         warnings.push(Warning::PlainText(listen));
     }
-    let key = config.certificate.as_ref().map(|certificate| certificate.key.as_path());
-    for path in config.users.iter().map(UserFile::path).chain(key) {
+    let certificates = config.certificate.iter().chain(config.peer_certificate.as_ref().map(|files| &files.own));
+    for path in config.users.iter().map(UserFile::path).chain(certificates.map(|certificate| certificate.key.as_path()))
+    {
         if let Some(mode) = secret::open_mode(path) {
             warnings.push(Warning::OpenSecret { path: path.to_path_buf(), mode });
         }
     }
     config.replica.cluster = cluster(settings.cluster, listen, &mut warnings)?;
-    if config.users.is_some() && config.replica.cluster.as_ref().is_some_and(|cluster| cluster.secret.is_none()) {
-        return Err(SettingsError::PasswordWithoutSecret);
+    let login = match &config.users {
+        Some(UserFile::Acl(_)) => Some("--acl-file"),
+        Some(UserFile::Passwords(_)) => Some("--password-file"),
+        None => config.client_ca.is_some().then_some("--tls-client-ca"),
+    };
+    if let Some(flag) = login
+        && config.replica.cluster.is_some()
+        && config.peer_certificate.is_none()
+    {
+        return Err(SettingsError::LoginWithoutPeerCertificate(flag));
     }
     Ok(Checked { config, log: settings.log, warnings })
+}
+
+fn peer_certificate(settings: &ClusterSettings) -> Result<Option<PeerCertificate>, SettingsError> {
+    match (settings.peer_cert.clone(), settings.peer_key.clone(), settings.peer_ca.clone()) {
+        (Some(chain), key, ca) => Ok(Some(PeerCertificate {
+            ca: ca.unwrap_or_else(|| chain.with_file_name("ca.pem")),
+            own: Certificate { key: key.unwrap_or_else(|| chain.clone()), chain },
+        })),
+        (None, Some(_), _) => Err(SettingsError::NoCertificate("--peer-key", "--peer-cert")),
+        (None, None, Some(_)) => Err(SettingsError::NoCertificate("--peer-ca", "--peer-cert")),
+        (None, None, None) => Ok(None),
+    }
 }
 
 fn default_listen() -> SocketAddr {
@@ -292,8 +319,7 @@ fn cluster(
     if clients.port() == listen.port() && (listen.ip() == clients.ip() || listen.ip().is_unspecified()) {
         return Err(SettingsError::SamePort { own, address: clients });
     }
-    let secret = settings.secret_file.map(|path| secret::read(&path).map(|secret| (path, secret))).transpose()?;
-    if secret.is_none() {
+    if settings.peer_cert.is_none() {
         need_loopback(own, listen, members.iter())?;
     }
     if members.len() == 2 {
@@ -302,34 +328,29 @@ fn cluster(
     if listen.ip().is_loopback() && members.values().any(|address| !address.is_loopback()) {
         warnings.push(Warning::ListensOnLoopback { listen, name: listen_address.to_string() });
     }
-    let secret = secret.map(|(path, secret)| {
-        if let Some(mode) = secret.open_mode {
-            warnings.push(Warning::OpenSecret { path, mode });
-        }
-        secret.bytes
-    });
     let request_timeout = settings.request_timeout_ms.map(|ms| Duration::from_millis(u64::from(ms.get())));
     Ok(Some(ClusterOptions {
         own,
         listen,
         peers: members.iter().map(|(replica, address)| (*replica, address.to_string())).collect(),
-        secret,
+        // The server loads the peer certificate.
+        tls: None,
         request_timeout: request_timeout.unwrap_or(REQUEST_TIMEOUT),
         versions: WireVersions::OWN,
     }))
 }
 
-/// Checks that the listen address and all members are loopback addresses, as required without a secret.
+/// Checks that the listen address and all members are loopback addresses, as required without TLS.
 fn need_loopback<'a>(
     own: ReplicaId,
     listen: SocketAddr,
     mut members: impl Iterator<Item = (&'a ReplicaId, &'a PeerAddress)>,
 ) -> Result<(), SettingsError> {
     if let Some((replica, address)) = members.find(|(_, address)| !address.is_loopback()) {
-        return Err(SettingsError::NoSecret { what: format!("replica {replica} ({address})") });
+        return Err(SettingsError::NoPeerCertificate { what: format!("replica {replica} ({address})") });
     }
     if listen.ip().is_loopback() {
         return Ok(());
     }
-    Err(SettingsError::NoSecret { what: format!("the peer listen address of replica {own} ({listen})") })
+    Err(SettingsError::NoPeerCertificate { what: format!("the peer listen address of replica {own} ({listen})") })
 }

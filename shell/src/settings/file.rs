@@ -10,7 +10,7 @@
 //!
 //! An unknown name is an error that gives the line and a suggestion, so that a misspelled setting is never ignored.
 
-use super::{LogFormat, Recovery, Settings};
+use super::{LogFormat, NO_SECRET, Recovery, Settings};
 use serde::de::{Deserialize, Deserializer, Error as _};
 use std::fs::File;
 use std::io::{self, Read};
@@ -20,7 +20,8 @@ use thiserror::Error;
 /// Maximum file size, in bytes.
 const MAX_LEN: u64 = 1 << 20;
 /// The settings of the `[cluster]` section, which users often put at the top level by mistake.
-const CLUSTER_SETTINGS: [&str; 5] = ["replica", "members", "peer_listen", "secret_file", "request_timeout_ms"];
+const CLUSTER_SETTINGS: [&str; 7] =
+    ["replica", "members", "peer_listen", "peer_cert", "peer_key", "peer_ca", "request_timeout_ms"];
 /// Minimum Jaro-Winkler similarity (0 to 1) for suggesting a name.
 const SIMILARITY: f64 = 0.8;
 
@@ -118,6 +119,9 @@ fn hint(message: &str) -> Option<String> {
     let names = message.strip_prefix("unknown field ")?;
     let mut names = names.split('`').skip(1).step_by(2);
     let unknown = names.next()?.replace('-', "_").to_ascii_lowercase();
+    if unknown == "secret_file" {
+        return Some(NO_SECRET.into());
+    }
     let expected: Vec<&str> = names.collect();
     if CLUSTER_SETTINGS.contains(&unknown.as_str()) && !expected.contains(&"members") {
         return Some(format!("`{unknown}` belongs in the section [cluster]"));
@@ -152,6 +156,7 @@ acl_file = "a"
 password_file = "p"
 tls_cert = "c"
 tls_key = "k"
+tls_client_ca = "a"
 metrics_listen = "0.0.0.0:9379"
 segments = 16
 log_file_mb = 8
@@ -170,7 +175,9 @@ log = "debug"
 [cluster]
 replica = 2
 peer_listen = "0.0.0.0:7380"
-secret_file = "s"
+peer_cert = "r"
+peer_key = "s"
+peer_ca = "t"
 request_timeout_ms = 250
 
 [cluster.members]
@@ -205,7 +212,7 @@ request_timeout_ms = 250
     fn file_and_flags_give_same_settings() {
         let flags = "x --data d --backup-dir b --listen 127.0.0.1:7000 --acl-file a --password-file p --tls-cert c --tls-key k --metrics-listen 0.0.0.0:9379 --segments 16 --log-file-mb 8 --max-value-mb 1 \
                      --checkpoint-log-mb 32 --recovery-rate-mb 50 --checkpoint-seconds 9 --parallelizer graph --bitmap-bits 5000 --workers 3 --pin-workers --recovery on-demand --io-threads 2 --log debug --replica 2 \
-                     --peer-listen 0.0.0.0:7380 --secret-file s --request-timeout-ms 250 --cluster 1=a:7380,2=b:7380";
+                     --peer-listen 0.0.0.0:7380 --peer-cert r --peer-key s --peer-ca t --tls-client-ca a --request-timeout-ms 250 --cluster 1=a:7380,2=b:7380";
         let flags = crate::settings::tests::flags(flags);
         assert_eq!(read_text(ALL), Ok(flags));
         assert_eq!(read_text(""), Ok(Settings::default()));
@@ -233,6 +240,7 @@ request_timeout_ms = 250
             ("[cluster.members]\n1 = \"a:1\"\n2 = \"b\"", "replica 2: `b` has no port"),
             ("[cluster.members]\n1 = \"a:1\"\n1 = \"b:1\"", "in line 3: duplicate key"),
             ("[cluster]\nreplica = 16", "in line 2: invalid value: integer `16`, expected a whole number from 1 to 15"),
+            ("[cluster]\nsecret_file = \"s\"", "create them with `skink certs --out DIR`"),
             ("a = [", "in line 1: "),
         ];
         for (text, expected) in cases {

@@ -37,12 +37,12 @@ fn warnings(line: &str) -> Vec<String> {
     checked(line).unwrap().warnings.iter().map(ToString::to_string).collect()
 }
 
-/// Writes a secret file with mode 600, and returns the flag that names it.
+/// Writes a secret file with mode 600, and returns a flag that names it.
 fn secret(folder: &Path) -> String {
     let path = folder.join("secret");
-    std::fs::write(&path, "a secret of a cluster\n").unwrap();
+    std::fs::write(&path, "a secret of a replica\n").unwrap();
     set_permissions(&path, Permissions::from_mode(0o600)).unwrap();
-    format!("--secret-file {}", path.display())
+    format!("--peer-cert {}", path.display())
 }
 
 #[test]
@@ -69,7 +69,7 @@ fn cluster_flags_build_cluster_options() {
         cluster.peers.into_iter().map(|(replica, address)| (replica.get(), address)).collect();
     let expected = [(1, "127.0.0.1:7401"), (2, "127.0.0.1:7402"), (3, "localhost:7403")];
     assert_eq!(peers, expected.map(|(replica, address)| (replica, address.to_string())));
-    assert_eq!((cluster.secret, cluster.request_timeout), (None, Duration::from_millis(250)));
+    assert_eq!((checked.config.peer_certificate, cluster.request_timeout), (None, Duration::from_millis(250)));
 }
 
 #[test]
@@ -83,17 +83,35 @@ fn incomplete_cluster_settings_are_rejected() {
 }
 
 #[test]
-fn cluster_without_secret_requires_loopback() {
+fn cluster_without_certificate_requires_loopback() {
     let elsewhere = "--replica 1 --cluster 1=127.0.0.1:7401,2=replica-2.example:7402";
     assert!(error(elsewhere).contains("replica 2 (replica-2.example:7402) is not a loopback address"));
     let open = format!("--replica 1 --cluster {LOCAL} --peer-listen 0.0.0.0:7401");
     assert!(error(&open).contains("peer listen address of replica 1 (0.0.0.0:7401)"), "{}", error(&open));
-    let folder = tempfile::tempdir().unwrap();
-    let secret = secret(folder.path());
-    let cluster = checked(&format!("{open} {secret}")).unwrap().config.replica.cluster.unwrap();
-    assert_eq!(cluster.secret.as_deref(), Some(b"a secret of a cluster".as_slice()));
+    let cluster = checked(&format!("{open} --peer-cert c")).unwrap().config.replica.cluster.unwrap();
     assert_eq!(cluster.listen.to_string(), "0.0.0.0:7401");
-    assert!(!format!("{cluster:?}").contains("a secret"), "a secret is never shown");
+}
+
+#[test]
+fn peer_key_and_ca_have_defaults() {
+    let cluster = format!("--replica 1 --cluster {LOCAL}");
+    let files = |flags: &str| {
+        let files = checked(&format!("{cluster} {flags}")).unwrap().config.peer_certificate.unwrap();
+        [files.own.chain, files.own.key, files.ca].map(|path| path.display().to_string())
+    };
+    assert_eq!(files("--peer-cert tls/1.pem"), ["tls/1.pem", "tls/1.pem", "tls/ca.pem"]);
+    assert_eq!(files("--peer-cert tls/c --peer-key k --peer-ca a"), ["tls/c", "k", "a"]);
+    assert!(error(&format!("{cluster} --peer-key k")).contains("--peer-key needs --peer-cert"));
+    assert!(error(&format!("{cluster} --peer-ca a")).contains("--peer-ca needs --peer-cert"));
+    assert!(error("--peer-cert c").contains("--peer-cert needs --replica and --cluster"));
+}
+
+#[test]
+fn client_ca_needs_certificates_for_server_and_peers() {
+    assert!(error("--tls-client-ca a").contains("--tls-client-ca needs --tls-cert"));
+    let cluster = format!("--tls-cert c --tls-client-ca a --replica 1 --cluster {LOCAL}");
+    assert!(error(&cluster).contains("--tls-client-ca needs --peer-cert in a cluster"));
+    assert!(error(&format!("--acl-file a --replica 1 --cluster {LOCAL}")).contains("--acl-file needs --peer-cert"));
 }
 
 #[test]
@@ -149,7 +167,7 @@ fn remote_listen_requires_password_and_recommends_tls() {
     assert!(error(open).contains("0.0.0.0:7379 is reachable from other machines, but no client password"));
     assert!(error("--tls-key k").contains("--tls-key needs --tls-cert"));
     let folder = tempfile::tempdir().unwrap();
-    let passwords = secret(folder.path()).replace("--secret-file", "--password-file");
+    let passwords = secret(folder.path()).replace("--peer-cert", "--password-file");
     let plain = warnings(&format!("{open} {passwords}"));
     assert!(matches!(plain.as_slice(), [warning] if warning.contains("--tls-cert")), "{plain:?}");
     let checked = checked(&format!("{open} {passwords} --tls-cert c --metrics-listen localhost:9379")).unwrap();

@@ -1,6 +1,7 @@
 //! Fuzz targets for the peer transport's input before authentication.
 
 use skink_replication::transport::fuzzing;
+use skink_replication::wire::WireVersions;
 
 /// Checks that frames decode the same way however the stream is chunked.
 pub fn frames(data: &[u8]) {
@@ -9,7 +10,8 @@ pub fn frames(data: &[u8]) {
 
 /// Returns seeds for [`frames`].
 pub fn frame_seeds() -> Vec<Vec<u8>> {
-    let frames: Vec<u8> = fuzzing::conversation().iter().flat_map(|message| fuzzing::frame(message)).collect();
+    let frames: Vec<u8> =
+        fuzzing::conversation(WireVersions::OWN).iter().flat_map(|message| fuzzing::frame(message)).collect();
     let empty = [fuzzing::frame(b""), fuzzing::frame(b"body"), fuzzing::frame(b"")].concat();
     let start = |step: u8, bytes: &[u8]| [&[step], bytes].concat();
     vec![start(1, &empty), start(7, &frames), start(200, &fuzzing::frame(&[5; 4096])), start(3, &[0; 20])]
@@ -20,10 +22,8 @@ pub fn handshake(data: &[u8]) {
     fuzzing::handshake(data);
 }
 
-/// Returns seeds for [`handshake`]. Claims omit their proofs, which the target recomputes.
+/// Returns seeds for [`handshake`].
 pub fn handshake_seeds() -> Vec<Vec<u8>> {
-    let [hello, challenge, claim, welcome] = fuzzing::conversation();
-    let pair = |first: &[u8], second: &[u8]| [&[first.len() as u8], first, second].concat();
-    let claim = &claim[32..];
-    vec![pair(&hello, claim), pair(&challenge, &welcome), pair(&challenge, &fuzzing::refusal("no"))]
+    let [hello, welcome] = fuzzing::conversation(WireVersions::OWN);
+    vec![hello, welcome, fuzzing::refusal("no")]
 }

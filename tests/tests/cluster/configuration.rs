@@ -34,7 +34,7 @@ fn invalid_cluster_flags_are_refused() {
         (&["--replica", "1", "--cluster", "1=127.0.0.1:1"], &["a cluster needs 2 to 15 replicas"]),
         (&["--replica", "1"], &["--replica needs --cluster"]),
         (&["--cluster", "1=127.0.0.1:1,2=127.0.0.1:2"], &["--cluster needs --replica"]),
-        (&["--replica", "1", "--cluster", "1=10.1.2.3:1,2=127.0.0.1:2"], &["without a secret"]),
+        (&["--replica", "1", "--cluster", "1=10.1.2.3:1,2=127.0.0.1:2"], &["without TLS"]),
     ];
     for (options, says) in cases {
         assert_refused(&data, &owned(options), 2, says);

@@ -2,9 +2,8 @@
 
 use crate::SMALL;
 use crate::load::Load;
-use skink_tests::cluster::{Addresses, REPLICAS, others, wait_until};
+use skink_tests::cluster::{Addresses, REPLICAS, wait_until};
 use skink_tests::{Cluster, Server, Watchdog, seed};
-use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
@@ -91,42 +90,6 @@ fn garbage_on_peer_port_is_harmless() {
             "{log}"
         );
     }
-    cluster.finish();
-}
-
-#[test]
-fn replica_with_wrong_secret_is_rejected() {
-    let test = "replica_with_wrong_secret_is_rejected";
-    let _watchdog = Watchdog::minutes(5, test);
-    let folder = tempfile::tempdir().unwrap();
-    let secret = folder.path().join("secret");
-    fs::write(&secret, "the secret of this cluster").unwrap();
-    let options = ["--secret-file", secret.to_str().unwrap(), "--request-timeout-ms", "700"];
-    let mut cluster = Cluster::start(&[SMALL, &options].concat());
-    let mut load = Load::new(&cluster, 2, seed(test));
-    load.during(|progress| progress.wait_for(&REPLICAS, 50));
-    let outside = cluster.follower();
-    cluster.kill9(outside);
-    fs::write(&secret, "the secret of another cluster").unwrap();
-    cluster.restart(outside);
-    let told = || REPLICAS.iter().filter(|replica| cluster.server(**replica).log().contains("secret")).count();
-    wait_until("replicas to say that the secret is wrong", || told() >= 2, || cluster.server(outside).log());
-    let read = cluster.wire(outside).say("GET k");
-    assert!(read.starts_with("-CLUSTERDOWN "), "{read}");
-    load.during(|progress| {
-        progress.wait_for(&others(outside), 100);
-    });
-    for replica in REPLICAS {
-        let log = cluster.server(replica).log();
-        // One line per peer, one for unauthenticated connections, and one per start for the file's mode. The secret
-        // itself is never logged.
-        assert!(log.lines().filter(|line| line.contains("secret")).count() <= 6, "{log}");
-        assert!(!log.contains("the secret of"), "{log}");
-    }
-    cluster.kill9(outside);
-    fs::write(&secret, "the secret of this cluster\n").unwrap();
-    cluster.restart(outside);
-    load.check(&cluster);
     cluster.finish();
 }
 

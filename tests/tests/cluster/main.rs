@@ -29,6 +29,7 @@ mod point_in_time;
 mod recovery;
 mod restored;
 mod stalls;
+mod tls;
 
 /// Options for a data directory with few, small files.
 const SMALL: &[&str] =

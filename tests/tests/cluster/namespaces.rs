@@ -77,24 +77,24 @@ struct Replicas {
     processes: Vec<Child>,
     namespaces: Namespaces,
     folder: TempDir,
+    _certificates: skink_tests::Certificates,
 }
 
 impl Replicas {
     fn start(namespaces: Namespaces) -> Replicas {
         let folder = tempfile::tempdir().unwrap();
-        let secret = folder.path().join("secret");
-        std::fs::write(&secret, "a secret of three replicas").unwrap();
+        let certificates = skink_tests::Certificates::create();
         let members = REPLICAS.map(|replica| format!("{replica}=10.0.0.{replica}:7380")).join(",");
         let start = |replica: usize| {
             let data = folder.path().join(format!("data-{replica}"));
             let mut command = namespaces.command(replica);
-            command.arg(binary::skink()).arg("serve").arg("--data").arg(&data).arg("--secret-file").arg(&secret);
+            command.arg(binary::skink()).arg("serve").arg("--data").arg(&data).args(certificates.peer_options(replica));
             command.args(["--listen", "127.0.0.1:7379", "--replica", &replica.to_string(), "--cluster", &members]);
             command.args(SMALL).args(["--request-timeout-ms", "700"]).stdout(Stdio::null());
             command.stderr(File::create(data.with_extension("log")).unwrap()).spawn().unwrap()
         };
         let processes = REPLICAS.map(start).into();
-        Replicas { processes, namespaces, folder }
+        Replicas { processes, namespaces, folder, _certificates: certificates }
     }
 
     fn log(&self, replica: usize) -> String {

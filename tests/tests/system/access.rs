@@ -3,6 +3,7 @@
 mod acl;
 mod acl_walk;
 mod attacks;
+mod certificates;
 pub mod monitoring;
 mod passwords;
 mod tls;

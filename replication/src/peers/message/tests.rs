@@ -117,7 +117,7 @@ fn samples_cover_every_handoff_message() {
 
 #[test]
 fn rejects_truncated_messages_and_other_versions() {
-    let (version, other) = (WireVersion::NEWEST, WireVersion::new(4));
+    let (version, other) = (WireVersion::NEWEST, WireVersion::new(2));
     for message in samples() {
         let bytes = bytes_of(&message, version);
         let carries_bytes = matches!(message, PeerMessage::Payload { .. } | PeerMessage::Transfer(_));
@@ -127,7 +127,10 @@ fn rejects_truncated_messages_and_other_versions() {
             assert!(decoded.is_err() || carries_bytes, "{message:?} cut to {len}");
         }
         let error = PeerMessage::decode(&bytes.clone().into(), other).unwrap_err();
-        assert!(error.to_string().contains("got version 3, but the session uses version 4"), "{error}");
+        assert!(
+            error.to_string().contains(&format!("got version {version}, but the session uses version 2")),
+            "{error}"
+        );
         let mut longer = bytes;
         longer.push(0);
         assert!(PeerMessage::decode(&longer.into(), version).is_err() || carries_bytes, "{message:?} with a byte more");

@@ -1,6 +1,6 @@
 //! Tests of connections that break, corrupt data or go silent.
 
-use super::cluster::{Member, options, pair, pair_with, replica, tapped, until};
+use super::cluster::{Member, options, pair, pair_with, plaintext, replica, tapped, until};
 use super::tap::{Link, Tap};
 use crate::paxos::SessionNumber;
 use crate::transport::{Channel, ChannelLimits, TransportEvent, TransportOptions};
@@ -51,15 +51,16 @@ fn link_of<'t>(one: &mut Member, two: &mut Member, tap: &'t mut Tap, channel: Ch
 
 #[test]
 fn corruption_ends_session_before_delivery() {
-    for channel in Channel::ALL {
+    for (channel, options) in Channel::ALL.into_iter().flat_map(|it| [options, plaintext].map(|options| (it, options)))
+    {
         let (mut one, mut two, mut tap) = tapped(options(1), options(2));
         let old = one.session(2).unwrap();
         link_of(&mut one, &mut two, &mut tap, channel).there.is_noisy = true;
         two.send(1, channel, b"damaged");
         until_later(&mut one, &mut two, &mut tap, old);
         assert_eq!(one.bodies(2, channel).len(), 1, "{channel:?}");
-        // A corrupt length exceeds the limit, fails the checksum, or waits for bytes that never arrive.
-        assert!(one.has_warning(&["the session ended with replica 2 at"]), "{:?}", one.warnings());
+        let reason = if options(1).tls.is_some() { "modified in transit" } else { "checksum mismatch" };
+        assert!(one.has_warning(&["the session ended with replica 2 at", reason]), "{:?}", one.warnings());
     }
 }
 

@@ -1,8 +1,9 @@
 //! Test helpers that poll several transports on one thread until a condition holds.
 
+use super::certificates::{Authority, source};
 use super::tap::Tap;
 use crate::paxos::{ReplicaId, SessionNumber};
-use crate::transport::{Agreement, Channel, Secret, Sent, Transport, TransportEvent, TransportOptions};
+use crate::transport::{Agreement, Channel, Sent, Transport, TransportEvent, TransportOptions};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -19,12 +20,14 @@ pub(super) fn agreement() -> Agreement {
     Agreement::new(b"cluster 7, formats 1", "cluster 7 with formats 1")
 }
 
-/// Returns the options for a replica on a free port.
+/// Returns the options for a replica on a free port, with TLS.
 pub(super) fn options(number: u8) -> TransportOptions {
-    let mut options =
-        TransportOptions::new(replica(number), SocketAddr::from(([127, 0, 0, 1], 0)), Arc::new(rand::random::<u64>));
-    options.secret = Secret::new("the secret of the tests");
-    options
+    TransportOptions { tls: source(Authority::ours().replica()), ..plaintext(number) }
+}
+
+/// Returns the options for a replica on a free port, without TLS.
+pub(super) fn plaintext(number: u8) -> TransportOptions {
+    TransportOptions::new(replica(number), SocketAddr::from(([127, 0, 0, 1], 0)), Arc::new(rand::random::<u64>))
 }
 
 /// A transport and the events that it has returned.

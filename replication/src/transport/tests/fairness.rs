@@ -1,12 +1,17 @@
 //! Tests of queue limits, channel priority and fairness.
 
-use super::cluster::{options, pair_with, replica, tapped, until};
+use super::cluster::{options, pair_with, plaintext, replica, tapped, until};
 use crate::transport::{Channel, ChannelLimits, Sent, TransportEvent, TransportOptions};
 
 const LIMITS: ChannelLimits = ChannelLimits { max_body_len: 40_000, max_buffered_len: 100_000 };
 
 #[test]
 fn send_queue_is_bounded_and_accepted_messages_arrive() {
+    fill_and_drain_send_queue(options);
+    fill_and_drain_send_queue(plaintext);
+}
+
+fn fill_and_drain_send_queue(options: fn(u8) -> TransportOptions) {
     let [first, second] = [1, 2].map(|number| TransportOptions { payload: LIMITS, ..options(number) });
     let (mut one, mut two, mut tap) = tapped(first, second);
     let session = two.session(1).unwrap();

@@ -1,45 +1,24 @@
 //! Tests that incompatible replicas are refused, with a warning at both ends.
 
-use super::cluster::{Member, address, agreement, open_all, options, pair_with, replica, until};
-use crate::transport::{Agreement, Secret, TransportError, TransportEvent, TransportOptions};
+use super::cluster::{Member, address, agreement, open_all, options, pair_with, plaintext, replica, until};
+use crate::transport::{Agreement, TransportError, TransportEvent, TransportOptions};
 use crate::wire::WireVersions;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Lets the second replica dial the first until each has reported a warning with the given fragments.
-fn until_refused(one: &mut Member, two: &mut Member, at_one: &[&str], at_two: &[&str]) {
+pub(super) fn until_refused(one: &mut Member, two: &mut Member, at_one: &[&str], at_two: &[&str]) {
     until(&mut [one, two], |members| members[0].has_warning(at_one) && members[1].has_warning(at_two));
     assert!(![one, two].iter().any(|member| member.has(|event| matches!(event, TransportEvent::Connected { .. }))));
 }
 
 #[test]
-fn wrong_secret_is_refused() {
-    for secret in [Secret::new("the secret of others"), None] {
-        let other = TransportOptions { secret, ..options(2) };
-        let (mut one, mut two) = (Member::new(options(1)), Member::new(other));
-        open_all(&mut [&mut one, &mut two], &[1, 2]);
-        until_refused(
-            &mut one,
-            &mut two,
-            &["a connection from 127.0.0.1: it does not know the secret", "give all replicas of the cluster the same"],
-            &["no session with replica 1", "it refused: replica 1 has a different secret", "give all replicas"],
-        );
-        // Discovery reveals nothing either.
-        one.transport.set_discovery(b"one".to_vec());
-        two.transport.discover(replica(1));
-        until(&mut [&mut one, &mut two], |members| members[1].has_warning(&["cannot query", "has a different secret"]));
-        assert!(!two.has(|event| matches!(event, TransportEvent::Discovered { .. })));
-    }
-}
-
-#[test]
-fn only_loopback_is_allowed_without_secret() {
-    let without = |number| TransportOptions { secret: None, ..options(number) };
-    let (mut one, mut two) = pair_with(without(1), without(2));
+fn only_loopback_is_allowed_without_tls() {
+    let (mut one, mut two) = pair_with(plaintext(1), plaintext(2));
     let refused =
-        crate::transport::Transport::bind(TransportOptions { listen: "0.0.0.0:0".parse().ok(), ..without(3) });
+        crate::transport::Transport::bind(TransportOptions { listen: "0.0.0.0:0".parse().ok(), ..plaintext(3) });
     let Err(TransportError::Refused(text)) = refused else { panic!("{refused:?}") };
-    assert!(text.contains("0.0.0.0 is not a loopback address: set a secret"), "{text}");
+    assert!(text.contains("0.0.0.0 is not a loopback address: give every replica a certificate"), "{text}");
     // An unassigned address; nothing is sent to it.
     two.transport.set_peers(BTreeMap::from([(replica(1), "192.0.2.1:7000".into())]));
     let session = two.session(1).unwrap();

@@ -11,7 +11,7 @@ pub(super) struct Way {
     waiting: Vec<u8>,
     /// Silently stops forwarding in this direction.
     pub(super) is_stuck: bool,
-    /// Corrupts the next byte in this direction.
+    /// Corrupts the last of the next bytes in this direction.
     pub(super) is_noisy: bool,
     is_over: bool,
 }
@@ -87,7 +87,7 @@ impl Way {
             }
             match from.read(&mut buffer) {
                 Ok(len) if len > 0 => {
-                    buffer[0] ^= u8::from(std::mem::take(&mut self.is_noisy));
+                    buffer[len - 1] ^= u8::from(std::mem::take(&mut self.is_noisy));
                     self.recorded.extend_from_slice(&buffer[..len]);
                     self.waiting.extend_from_slice(&buffer[..len]);
                 }

@@ -1,8 +1,9 @@
 //! Tests of unauthenticated peers: foreign protocols, floods and replay attacks.
 
-use super::cluster::{Member, address, agreement, linger, open_all, options, replica, tapped, until};
-use crate::transport::handshake::{Hello, Purpose};
-use crate::transport::pending_handshakes::MAX_PENDING_HANDSHAKES;
+use super::certificates::Authority;
+use super::cluster::{Member, address, agreement, linger, open_all, options, plaintext, replica, tapped, until};
+use crate::transport::negotiation::tests::applicant;
+use crate::transport::pending_handshakes::{MAX_PENDING_HANDSHAKES, MAX_TURNS};
 use crate::transport::{Channel, TransportEvent, TransportOptions, frame};
 use crate::wire::WireVersions;
 use std::io::{ErrorKind, Read, Write};
@@ -52,17 +53,37 @@ impl Raw {
 }
 
 fn hello(versions: WireVersions) -> Vec<u8> {
-    Hello { purpose: Purpose::Control, from: replica(2), to: replica(1), nonce: [3; 32] }.encode(versions)
+    applicant(2, 1, None).hello.encode(versions)
 }
 
-/// Returns options with a short handshake timeout.
-fn impatient(number: u8) -> TransportOptions {
-    TransportOptions { handshake_deadline: Duration::from_millis(300), ..options(number) }
+/// Returns the first flight of a TLS handshake.
+fn client_hello() -> Vec<u8> {
+    let mut bytes = Vec::new();
+    Authority::ours().replica().dial().unwrap().write_tls(&mut bytes).unwrap();
+    bytes
+}
+
+/// Shortens the handshake timeout.
+fn impatient(options: TransportOptions) -> TransportOptions {
+    TransportOptions { handshake_deadline: Duration::from_millis(300), ..options }
+}
+
+/// Lengthens the handshake timeout.
+fn patient(options: TransportOptions) -> TransportOptions {
+    TransportOptions { handshake_deadline: Duration::from_secs(600), ..options }
+}
+
+/// Connects from an address other than the usual one.
+fn connect_from_elsewhere(to: &Member) -> Raw {
+    let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).unwrap();
+    socket.bind(&std::net::SocketAddr::from(([127, 0, 0, 2], 0)).into()).unwrap();
+    socket.connect(&address(to).into()).unwrap();
+    Raw::over(socket.into())
 }
 
 #[test]
 fn foreign_protocol_is_disconnected() {
-    let mut one = Member::new(options(1));
+    let mut one = Member::new(plaintext(1));
     let hellos: [&[u8]; 4] = [
         b"GET / HTTP/1.1\r\nHost: skink\r\n\r\n",
         &[0; 100],
@@ -93,10 +114,10 @@ fn port_probe_causes_no_warning() {
 
 #[test]
 fn incomplete_handshake_times_out() {
-    let mut one = Member::new(impatient(1));
+    let mut one = Member::new(impatient(options(1)));
     let mut raws: Vec<Raw> = (0..3).map(|_| Raw::connect(&one)).collect();
-    raws[1].say_frame(&hello(WireVersions::OWN));
-    raws[2].say(&frame::head(&[&hello(WireVersions::OWN)]));
+    raws[1].say(&client_hello());
+    raws[2].say(&client_hello()[..20]);
     until(&mut [&mut one], |_| {
         raws.iter_mut().for_each(Raw::step);
         raws.iter().all(|raw| raw.is_closed)
@@ -107,7 +128,7 @@ fn incomplete_handshake_times_out() {
 
 #[test]
 fn unsupported_version_is_reported() {
-    let mut one = Member::new(options(1));
+    let mut one = Member::new(TransportOptions { versions: WireVersions::new(3, 3), ..plaintext(1) });
     let mut raw = Raw::connect(&one);
     raw.say_frame(&hello(WireVersions::new(8, 9)));
     until(&mut [&mut one], |_| {
@@ -129,7 +150,7 @@ fn sessions_open_during_connection_flood() {
     for number in 0..300 {
         let mut raw = Raw::connect(&one);
         if number % 2 == 0 {
-            raw.say_frame(&hello(WireVersions::OWN));
+            raw.say(&client_hello());
         }
         raws.push(raw);
         one.poll();
@@ -144,17 +165,15 @@ fn sessions_open_during_connection_flood() {
 
 #[test]
 fn flood_does_not_evict_other_addresses() {
-    let mut one = Member::new(TransportOptions { handshake_deadline: Duration::from_secs(600), ..options(1) });
+    let mut one = Member::new(patient(options(1)));
     let mut slow = Raw::connect(&one);
     let flood = (0..3 * MAX_PENDING_HANDSHAKES).map(|_| {
-        let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).unwrap();
-        socket.bind(&std::net::SocketAddr::from(([127, 0, 0, 2], 0)).into()).unwrap();
-        socket.connect(&address(&one).into()).unwrap();
+        let raw = connect_from_elsewhere(&one);
         one.poll();
-        socket
+        raw
     });
     let _flood: Vec<_> = flood.collect();
-    slow.say_frame(&hello(WireVersions::OWN));
+    slow.say(&client_hello());
     until(&mut [&mut one], |_| {
         slow.step();
         assert!(!slow.is_closed);
@@ -164,15 +183,43 @@ fn flood_does_not_evict_other_addresses() {
 }
 
 #[test]
+fn round_advances_few_handshakes_and_prefers_quiet_addresses() {
+    let mut one = Member::new(patient(options(1)));
+    let mut raws: Vec<Raw> = (0..5 * MAX_TURNS).map(|_| connect_from_elsewhere(&one)).collect();
+    raws.push(Raw::connect(&one));
+    until(&mut [&mut one], |members| members[0].transport.pending_handshakes.len() == raws.len());
+    raws.iter_mut().for_each(|raw| raw.say(&client_hello()));
+    let mut rounds = 0;
+    until(&mut [&mut one], |_| {
+        raws.iter_mut().for_each(Raw::step);
+        let answered = raws.iter().filter(|raw| !raw.received.is_empty()).count();
+        assert!(answered <= rounds * MAX_TURNS, "{answered} in {rounds} rounds");
+        assert!(answered < 3 * MAX_TURNS || !raws[5 * MAX_TURNS].received.is_empty(), "the newest is not last");
+        rounds += 1;
+        answered == raws.len()
+    });
+}
+
+#[test]
+fn endless_tls_handshake_is_cut_off() {
+    let mut one = Member::new(patient(options(1)));
+    let mut raw = Raw::connect(&one);
+    // A client hello that claims 65,000 bytes, and its first 40,000 in records of 4,000.
+    let message = [&[1, 0, 0xfd, 0xe8][..], &[0; 39_996]].concat();
+    message.chunks(4000).for_each(|piece| raw.say(&[&[0x16, 3, 1, 0x0f, 0xa0], piece].concat()));
+    until(&mut [&mut one], |members| members[0].has_warning(&["its TLS handshake is too long"]));
+}
+
+#[test]
 fn truncated_first_frame_is_reported() {
     let mut one = Member::new(options(1));
-    Raw::connect(&one).say(&frame::head(&[&hello(WireVersions::OWN)])[..5]);
+    Raw::connect(&one).say(&client_hello()[..5]);
     until(&mut [&mut one], |members| members[0].has_warning(&["a connection from 127.0.0.1: it closed"]));
 }
 
 #[test]
 fn oversized_handshake_frame_is_not_read() {
-    let mut one = Member::new(options(1));
+    let mut one = Member::new(plaintext(1));
     let mut raw = Raw::connect(&one);
     // The frame claims a length that a session allows, but a handshake does not.
     raw.say(&[&(1_u32 << 20).to_le_bytes()[..], &[7; 60_000]].concat());
@@ -185,15 +232,15 @@ fn oversized_handshake_frame_is_not_read() {
 
 #[test]
 fn dialer_rejects_invalid_answers() {
-    // No answer, garbage, an unsupported version, and a welcome before a challenge.
+    // No answer, garbage, an unsupported version, and a truncated welcome.
     let answers: [(&[u8], &str); 4] = [
         (b"", "did not answer in time"),
         (b"\x07garbage", "does not speak the replication protocol"),
-        (b"\x01\x09\0\x08\0................................", "supports versions 8 to 9"),
-        (b"\x02................................\x05\x05", "does not speak the replication protocol"),
+        (b"\x01\x09\0\x08\0\x05\x05", "supports versions 8 to 9"),
+        (b"\x01\x09\0\x01\0\x05", "does not speak the replication protocol"),
     ];
     for (answer, text) in answers {
-        let mut two = Member::new(impatient(2));
+        let mut two = Member::new(impatient(plaintext(2)));
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let to = listener.local_addr().unwrap();
         two.transport.set_peers([(replica(1), to.to_string())].into());
@@ -222,31 +269,15 @@ fn replayed_traffic_opens_no_session() {
     let recorded: Vec<Vec<u8>> = tap.links.iter().map(|link| link.there.recorded.clone()).collect();
     let session = one.session(2);
     let seen = one.events.len();
-    let mut replay = |raws: &mut [Raw], members: &mut [&mut Member]| {
-        until(members, |_| {
-            tap.step();
-            raws.iter_mut().for_each(Raw::step);
-            raws.iter().all(|raw| raw.is_closed)
-        });
-    };
-    // Replay whole connections at once, and then only the traffic after the handshake.
-    let handshake_len = |bytes: &[u8]| {
-        let frame_len = |at: usize| 8 + u32::from_le_bytes(bytes[at..at + 4].try_into().unwrap()) as usize;
-        frame_len(0) + frame_len(frame_len(0))
-    };
-    for start in [|_: &[u8]| 0, handshake_len as fn(&[u8]) -> usize] {
-        let mut raws: Vec<Raw> = recorded.iter().map(|_| Raw::connect(&one)).collect();
-        for (raw, bytes) in raws.iter_mut().zip(&recorded) {
-            // The payload connection carried nothing after its handshake.
-            raw.say(&bytes[start(bytes)..]);
-            raw.socket.shutdown(std::net::Shutdown::Write).unwrap();
-        }
-        replay(&mut raws, &mut [&mut one, &mut two]);
-        // The acceptor sends a challenge, and a refusal if a claim arrived.
-        assert!(raws.iter().all(|raw| raw.received.get(8) != Some(&2)), "no connection is welcomed");
-    }
+    let mut raws: Vec<Raw> = recorded.iter().map(|_| Raw::connect(&one)).collect();
+    raws.iter_mut().zip(&recorded).for_each(|(raw, bytes)| raw.say(bytes));
+    until(&mut [&mut one, &mut two], |_| {
+        tap.step();
+        raws.iter_mut().for_each(Raw::step);
+        raws.iter().all(|raw| raw.is_closed)
+    });
     assert_eq!(one.session(2), session, "the open session is unaffected");
     let is_warning = |event: &TransportEvent| matches!(event, TransportEvent::Warning { .. });
     assert!(one.events[seen..].iter().all(is_warning), "{:?}", &one.events[seen..]);
-    assert!(one.has_warning(&["a connection from 127.0.0.1: it does not know the secret"]));
+    assert!(one.has_warning(&["a connection from 127.0.0.1: a TLS record was corrupted or modified"]));
 }

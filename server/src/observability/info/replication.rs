@@ -3,9 +3,11 @@
 //! Fields specific to Redis replication (offsets, backlogs, replication IDs) have no equivalent and are omitted.
 
 use super::Fields;
+use crate::net::peer_tls::PeerCertificate;
 use crate::resp::Frame;
 use skink_replication::runtime::ClusterOptions;
 use skink_replication::status::{ClusterStatus, Condition, ReplicaStatus};
+use std::path::PathBuf;
 
 /// Columns of `SHOW REPLICAS`; `skink status` reads them by these names.
 const COLUMNS: [&str; 8] = ["replica", "role", "state", "decided", "executed", "durable", "checkpoint", "lag"];
@@ -93,13 +95,15 @@ pub(super) fn rows(status: &ClusterStatus) -> Vec<Vec<String>> {
     std::iter::once(COLUMNS.map(String::from).to_vec()).chain(status.replicas.iter().map(row)).collect()
 }
 
-/// Returns the cluster settings. They show whether a secret is set, but never its value.
-pub(super) fn settings(cluster: &ClusterOptions) -> Fields {
+/// Returns the cluster settings.
+pub(super) fn settings(cluster: &ClusterOptions, files: Option<&PeerCertificate>) -> Fields {
     let members: Vec<String> = cluster.peers.iter().map(|(replica, address)| format!("{replica}={address}")).collect();
-    let has_secret = if cluster.secret.is_some() { "yes" } else { "no" };
+    let file = |path: Option<&PathBuf>| path.map(|path| path.display().to_string()).unwrap_or_default();
     vec![
-        ("cluster.has_secret", has_secret.to_string()),
         ("cluster.members", members.join(",")),
+        ("cluster.peer_ca", file(files.map(|files| &files.ca))),
+        ("cluster.peer_cert", file(files.map(|files| &files.own.chain))),
+        ("cluster.peer_key", file(files.map(|files| &files.own.key))),
         ("cluster.peer_listen", cluster.listen.to_string()),
         ("cluster.replica", cluster.own.to_string()),
         ("cluster.request_timeout_ms", cluster.request_timeout.as_millis().to_string()),
@@ -216,19 +220,18 @@ mod tests {
     }
 
     #[test]
-    fn settings_never_show_the_secret() {
+    fn settings_list_members_and_timeout() {
         let options = ClusterOptions {
             own: id(2),
             listen: "127.0.0.1:7402".parse().unwrap(),
             peers: [(id(1), "a:7401".to_string()), (id(2), "b:7402".to_string())].into(),
-            secret: Some(b"a secret of a cluster".to_vec()),
+            tls: None,
             request_timeout: Duration::from_millis(5000),
             versions: WireVersions::OWN,
         };
-        let fields = settings(&options);
+        let fields = settings(&options, None);
         assert_eq!(field(&fields, "cluster.members"), Some("1=a:7401,2=b:7402"));
-        assert_eq!(field(&fields, "cluster.has_secret"), Some("yes"));
+        assert_eq!(field(&fields, "cluster.peer_cert"), Some(""));
         assert_eq!(field(&fields, "cluster.request_timeout_ms"), Some("5000"));
-        assert!(fields.iter().all(|(_, value)| !value.contains("a secret")), "{fields:?}");
     }
 }

@@ -20,16 +20,15 @@ fn add_is_refused_unless_replica_can_join() {
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     assert_refused(&silent.local_addr().unwrap().to_string(), "did not answer in time");
 
-    std::fs::write(path("secret"), "a secret that the cluster does not have").unwrap();
     let single = Server::start(&["--segments", "8", "--log-file-mb", "4", "--max-value-mb", "1"]);
     assert_eq!(single.wire().say("CHECKPOINT"), "+OK\\r\\n");
     let checkpoint = std::fs::read_dir(single.data().join("checkpoints")).unwrap().map(|it| it.unwrap().path()).max();
     let restored = server::run(["restore", checkpoint.unwrap().to_str().unwrap(), "--data", &path("restored")]);
     assert_eq!(restored.code, Some(0), "{}", restored.text);
-    let secret = ["--secret-file".to_string(), path("secret")];
+    let certificates = skink_tests::Certificates::create();
     let newcomers = [
         ("id", 5, &[1, 2, 3][..], &[][..], "this is replica 5, not replica 4"),
-        ("other-secret", 4, &[1, 2, 3], &secret, "has a different secret"),
+        ("tls", 4, &[1, 2, 3], &certificates.peer_options(4), "it uses TLS, but this replica does not"),
         ("members", 4, &[1, 3], &[], "lacks replica 2"),
         ("addresses", 4, &[1, 2, 3], &[], "cannot connect to replica 2"),
         ("restored", 4, &[1, 2, 3], &[], "holds a restored backup"),

@@ -214,9 +214,9 @@ fn replicas_with_different_users_raise_an_alarm() {
     let folder = tempfile::tempdir().unwrap();
     let users = format!("user default on nopass ~* +@all\n{ADMIN}");
     let paths = ["1", "2", "3"].map(|name| secret(folder.path(), name, &users));
-    let shared = secret(folder.path(), "secret", "the secret of this cluster");
-    let options =
-        paths.each_ref().map(|path| ["--acl-file", path.to_str().unwrap(), "--secret-file", shared.to_str().unwrap()]);
+    let certificates = skink_tests::Certificates::create();
+    let shared = certificates.path("replica-1.pem");
+    let options = paths.each_ref().map(|path| ["--acl-file", path.to_str().unwrap(), "--peer-cert", &shared]);
     let cluster = Cluster::start_each([&options[0], &options[1], &options[2]]);
     let alarms = || format!("{:?}", cluster.show(1, "ALARMS"));
     secret(folder.path(), "3", &format!("{users}user ann on >ann\n"));

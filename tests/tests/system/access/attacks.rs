@@ -17,14 +17,14 @@ fn authenticated(address: &str) -> Wire {
 }
 
 #[test]
-fn cluster_with_passwords_requires_a_secret() {
-    let _watchdog = Watchdog::minutes(5, "cluster_with_passwords_requires_a_secret");
+fn cluster_with_passwords_requires_peer_certificates() {
+    let _watchdog = Watchdog::minutes(5, "cluster_with_passwords_requires_peer_certificates");
     let folder = tempfile::tempdir().unwrap();
     let (passwords, data) = (secret(folder.path(), "passwords", PASSWORD), folder.path().join("data"));
     let cluster = ["--replica", "1", "--cluster", "1=127.0.0.1:1,2=127.0.0.1:2,3=127.0.0.1:3", "--end-with-stdin"];
     let files = ["--data", data.to_str().unwrap(), "--password-file", passwords.to_str().unwrap()];
     let ended = server::run([&["serve", "--listen", "127.0.0.1:0"][..], &cluster, &files].concat());
-    assert!(ended.code == Some(2) && ended.text.contains("--password-file needs --secret-file"), "{ended:?}");
+    assert!(ended.code == Some(2) && ended.text.contains("--password-file needs --peer-cert"), "{ended:?}");
     assert!(!data.exists());
 }
 

@@ -84,13 +84,12 @@ fn closed_log_pipe_counts_dropped_lines() {
 fn sighup_during_bootstrap_reloads_passwords() {
     let _watchdog = Watchdog::minutes(3, "sighup_during_bootstrap_reloads_passwords");
     let (folder, addresses) = (tempfile::tempdir().unwrap(), Addresses::free());
-    let (passwords, secret) = (folder.path().join("passwords"), folder.path().join("secret"));
+    let (passwords, certificates) = (folder.path().join("passwords"), skink_tests::Certificates::create());
     std::fs::write(&passwords, PASSWORD).unwrap();
-    std::fs::write(&secret, "the secret of the cluster in this test").unwrap();
     let start = |replica: usize| {
         Process::spawn(&folder.path().join(replica.to_string()), &addresses.client(replica), |command| {
             command.args(["--replica", &replica.to_string(), "--cluster", &addresses.members(replica, false)]);
-            command.arg("--password-file").arg(&passwords).arg("--secret-file").arg(&secret)
+            command.arg("--password-file").arg(&passwords).args(certificates.peer_options(replica))
         })
     };
     let first = start(1);

@@ -97,7 +97,7 @@ pub(crate) struct Connection {
 impl Connection {
     /// Creates a connection for a registered client.
     pub(crate) fn new(context: Rc<ThreadContext>, socket: Socket, slot: Rc<Slot>, client: Arc<Client>) -> Connection {
-        let auth = Auth::new(Arc::clone(&context.server), slot, socket.client);
+        let auth = Auth::new(Arc::clone(&context.server), slot, socket.client, Arc::clone(&client));
         Connection {
             socket,
             state: State::Open,

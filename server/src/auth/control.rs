@@ -92,17 +92,24 @@ impl AccessControl {
         self.file.as_ref().map_or(Ok(()), HotReloaded::try_reload).inspect(|()| self.refresh())
     }
 
-    /// Checks a user's password against the current file. A failure is counted and logged.
-    pub(crate) fn login(&self, credentials: &Credentials, client: Option<IpAddr>, origin: Origin) -> Login {
+    /// Checks a user's password against the current file. A failure is counted, and logged with the result of
+    /// `describe`, which has the format of `CLIENT INFO`.
+    pub(crate) fn login(
+        &self,
+        credentials: &Credentials,
+        client: Option<IpAddr>,
+        origin: Origin,
+        describe: impl FnOnce() -> String,
+    ) -> Login {
         self.refresh();
         let name = credentials.user.as_deref().unwrap_or(DEFAULT_USER.as_bytes());
         // Hash first, so that timing does not reveal whether the user exists.
         let password = PasswordHash::of(credentials.password.reveal());
         let user = self.users().enabled(name).filter(|user| user.accepts(password)).cloned();
         if user.is_none() {
-            let client = client.map_or_else(|| "unknown".to_string(), |address| address.to_string());
-            self.denials.record(&Denial::Login, name, false, format!("addr={client}"));
+            self.denials.record(&Denial::Login, name, false, describe());
             if self.log_limiter.may_log() {
+                let client = client.map_or_else(|| "a client".to_string(), |address| address.to_string());
                 tracing::warn!(refused = self.denials.counts().logins, "{client} sent a wrong password");
             }
         }

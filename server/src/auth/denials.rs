@@ -59,7 +59,7 @@ pub(crate) struct Entry {
     pub(crate) denial: Denial,
     pub(crate) in_transaction: bool,
     pub(crate) user: Bytes,
-    /// The latest client, as `field=value` pairs.
+    /// The latest client, as `CLIENT INFO` describes it.
     pub(crate) client: String,
     pub(crate) first: SystemTime,
     pub(crate) last: SystemTime,

@@ -168,7 +168,7 @@ impl<'a> Needs<'a> {
             Statement::Hold(_) => Needs::commands(&["checkpoint|hold"]).and_read_all_keys(),
             Statement::Release => Needs::commands(&["checkpoint|release"]),
             Statement::Compact => Needs::commands(&["compact"]),
-            Statement::Backup { .. } => Needs::commands(&["checkpoint"]).and_read_all_keys(),
+            Statement::Backup { .. } => Needs::commands(&["checkpoint", "backup|begin"]).and_read_all_keys(),
             // These do nothing by themselves. A complete transaction is a command.
             Statement::Begin | Statement::Commit | Statement::Rollback => Needs::default(),
         }]

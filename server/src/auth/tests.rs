@@ -125,7 +125,7 @@ fn open(file: UserFile) -> Result<AccessControl, UserFileError> {
 
 fn accepts(access: &AccessControl, user: Option<&'static str>, password: &'static str) -> bool {
     let credentials = Credentials { user: user.map(Bytes::from), password: Password::new(password.into()) };
-    access.login(&credentials, None, Origin::of([10, 0, 0, 1].into())).user.is_some()
+    access.login(&credentials, None, Origin::of([10, 0, 0, 1].into()), String::new).user.is_some()
 }
 
 #[test]

@@ -90,7 +90,7 @@ fn log_entry(entry: Entry, shows_keys: bool) -> Frame {
         ("object", object),
         ("username", Frame::bulk(entry.user)),
         ("age-seconds", Frame::Double(entry.last.elapsed().unwrap_or_default().as_millis() as f64 / 1000.0)),
-        ("client-info", Frame::bulk(entry.client)),
+        ("client-info", Frame::bulk(entry.client.trim_end().to_string())),
         ("entry-id", Frame::Integer(entry.id as i64)),
         ("timestamp-created", Frame::Integer(unix_ms(entry.first))),
         ("timestamp-last-updated", Frame::Integer(unix_ms(entry.last))),

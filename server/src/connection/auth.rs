@@ -1,6 +1,7 @@
 //! A connection's user, and the limits on unauthenticated clients.
 
 use super::input::Input;
+use crate::activity::clients::Client;
 use crate::auth::control::Login;
 use crate::auth::denials::Denial;
 use crate::auth::needs::Needs;
@@ -57,7 +58,8 @@ impl State {
 pub(super) struct Auth {
     server: Arc<ServerContext>,
     slot: Rc<Slot>,
-    client: Option<IpAddr>,
+    address: Option<IpAddr>,
+    client: Arc<Client>,
     state: State,
     users: watch::Receiver<Arc<Users>>,
     /// Wakes the connection when the users change. It is polled only once, because polling takes a shared lock.
@@ -67,10 +69,15 @@ pub(super) struct Auth {
 }
 
 impl Auth {
-    pub(super) fn new(server: Arc<ServerContext>, slot: Rc<Slot>, client: Option<IpAddr>) -> Auth {
+    pub(super) fn new(
+        server: Arc<ServerContext>,
+        slot: Rc<Slot>,
+        address: Option<IpAddr>,
+        client: Arc<Client>,
+    ) -> Auth {
         let users = server.access.subscribe();
         let state = State::initial(&server.access.users(), &slot);
-        Auth { state, server, slot, client, users, wakeup: None, delay: None }
+        Auth { state, server, slot, address, client, users, wakeup: None, delay: None }
     }
 
     /// Returns the connection's user, or `None` if it has not authenticated.
@@ -87,7 +94,7 @@ impl Auth {
 
     /// Identifies the client for the history.
     pub(super) fn actor(&self) -> Actor {
-        Actor::new(self.user().map_or("", |user| user.name()), self.client)
+        Actor::new(self.user().map_or("", |user| user.name()), self.address)
     }
 
     /// Checks that the client has authenticated, if this command requires it. The error is the reply.
@@ -96,19 +103,14 @@ impl Auth {
         if is_allowed { Ok(()) } else { Err("NOAUTH Authentication required.") }
     }
 
-    /// Checks the user's permissions after [`Auth::require_login`], and logs a denial. The needs are worked out only
-    /// for a restricted user.
+    /// Checks the user's permissions after [`Auth::require_login`]. The needs are worked out only for a restricted
+    /// user.
     pub(super) fn authorize<'a, I: IntoIterator<Item = Needs<'a>>>(
         &self,
-        in_transaction: bool,
         needs: impl FnOnce() -> I,
     ) -> Result<(), Denial> {
         let Some(user) = self.user().filter(|user| !user.is_unrestricted()) else { return Ok(()) };
-        needs().into_iter().try_for_each(|needs| user.check(&needs)).inspect_err(|denial| {
-            let address = self.client.map_or_else(|| "unknown".to_string(), |address| address.to_string());
-            let client = format!("addr={address} user={}", user.name());
-            self.server.access.denials.record(denial, user.name().as_bytes(), in_transaction, client);
-        })
+        needs().into_iter().try_for_each(|needs| user.check(&needs))
     }
 
     /// Adopts the user's current rules. Returns `false` if it was removed or disabled. Unless the users have changed,
@@ -162,7 +164,8 @@ impl Auth {
         if credentials.user.is_none() && !self.server.access.requires_login() && self.is_authenticated() {
             return Frame::error(NO_PASSWORD);
         }
-        let Login { user, delay } = self.server.access.login(credentials, self.client, self.slot.origin());
+        let Login { user, delay } =
+            self.server.access.login(credentials, self.address, self.slot.origin(), || self.client.describe());
         self.delay = (!delay.is_zero()).then(|| Box::pin(tokio::time::sleep(delay)));
         let Some(user) = user else { return Frame::error(Denial::Login.to_string()) };
         if !matches!(std::mem::replace(&mut self.state, State::Authenticated(user)), State::Authenticated(_)) {

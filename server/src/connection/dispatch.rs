@@ -46,7 +46,7 @@ impl Connection {
         }
         let request = self.parse(spec, arguments);
         let needs = || [request.as_ref().map_or(Needs::of_spec(spec), |request| Needs::of_request(spec, request))];
-        if let Err(denial) = self.auth.authorize(self.transaction.is_open(), needs) {
+        if let Err(denial) = self.auth.authorize(needs) {
             return self.deny(&request, &denial);
         }
         match request {
@@ -62,7 +62,7 @@ impl Connection {
     /// Rejects a request that the user may not send. The client may ignore the error, so this has the same effects as
     /// any other failure of the request.
     fn deny(&mut self, request: &Result<Request, RequestError>, denial: &Denial) {
-        self.pipeline.calls_mut().deny();
+        self.record_denial(denial);
         match request {
             Ok(Request::Connection(ConnectionRequest::Exec)) => return self.abort_exec(denial),
             Ok(Request::Connection(ConnectionRequest::Watch(keys))) => self.watches.refuse(keys),
@@ -70,6 +70,14 @@ impl Connection {
             _ => {}
         }
         self.reject(denial);
+    }
+
+    /// Counts the newest request as rejected, and adds it to `ACL LOG`.
+    fn record_denial(&mut self, denial: &Denial) {
+        self.pipeline.calls_mut().deny();
+        self.publish_usage();
+        let user = self.auth.user().map_or("", |user| user.name()).as_bytes();
+        self.context.server.access.denials.record(denial, user, self.transaction.is_open(), self.client.describe());
     }
 
     fn parse(&mut self, spec: &'static CommandSpec, arguments: Arguments) -> Result<Request, RequestError> {
@@ -225,8 +233,8 @@ impl Connection {
             R::Multi => self.transaction.begin(pipeline),
             R::Exec => {
                 // The user or its rules may have changed since the commands were queued.
-                if let Err(denial) = self.auth.authorize(true, || self.transaction.needs()) {
-                    pipeline.calls_mut().deny();
+                if let Err(denial) = self.auth.authorize(|| self.transaction.needs()) {
+                    self.record_denial(&denial);
                     return self.abort_exec(denial);
                 }
                 if let Some((command, shape)) = self.transaction.exec(&mut self.watches, pipeline) {
@@ -248,15 +256,13 @@ impl Connection {
 
             R::Statement { text, reply } => self.execute_statements(text, reply),
             // The user or its rules may have changed since the cursor was opened.
-            R::CursorNext => {
-                match self.auth.authorize(false, || self.export.get().map(|it| Needs::of_cursor(it.query()))) {
-                    Ok(()) => export::advance(&mut self.export, &self.context, pipeline),
-                    Err(denial) => {
-                        pipeline.calls_mut().deny();
-                        pipeline.error(denial);
-                    }
+            R::CursorNext => match self.auth.authorize(|| self.export.get().map(|it| Needs::of_cursor(it.query()))) {
+                Ok(()) => export::advance(&mut self.export, &self.context, pipeline),
+                Err(denial) => {
+                    self.record_denial(&denial);
+                    self.pipeline.error(denial);
                 }
-            }
+            },
             R::CursorClose => {
                 self.export.close();
                 pipeline.ok();
@@ -386,8 +392,8 @@ impl Connection {
             Ok(statements) => statements,
             Err(error) => return self.pipeline.error(error),
         };
-        if let Err(denial) = self.auth.authorize(false, || statements.iter().flat_map(Needs::of_statement)) {
-            self.pipeline.calls_mut().deny();
+        if let Err(denial) = self.auth.authorize(|| statements.iter().flat_map(Needs::of_statement)) {
+            self.record_denial(&denial);
             return self.pipeline.error(denial);
         }
         let rows = reply == StatementReply::Rows;

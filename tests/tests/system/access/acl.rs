@@ -167,6 +167,8 @@ fn log_shows_denials_but_hides_keys_that_the_reader_may_not_see() {
     check(&mut ann, &[("AUTH bob hunter2", "-WRONGPASS"), ("PING", "-NOPERM"), ("GET secret", "-NOPERM")]);
     let (all, some) = (admin.say("ACL LOG"), ann.say("ACL LOG"));
     assert!(all.starts_with("*3") && ["secret", "ping", "bob"].iter().all(|it| all.contains(it)), "{all}");
+    // Client libraries parse this field like a line of CLIENT LIST.
+    assert!(all.matches(" tot-mem=").count() == 3 && all.contains(" cmd=get user=ann "), "{all}");
     assert!(some.starts_with("*3") && !some.contains("secret") && !all.contains("hunter2"), "{some}");
     check(
         &mut admin,
@@ -187,13 +189,16 @@ fn tools_work_with_the_documented_permissions() {
     let _watchdog = Watchdog::minutes(5, "tools_work_with_the_documented_permissions");
     let folder = tempfile::tempdir().unwrap();
     let users = "user monitor on >monitor +info\nuser exporter on >exporter %R~* +export\n\
+                 user copier on >copier %R~* +backup\n\
                  user importer on >importer %W~app:* +time +exists +set\nuser app on >app ~app:* +@all\n";
     let server = start(folder.path(), users);
     let run = |user: &str, arguments: &[&str]| {
         let password = secret(folder.path(), "password", user);
-        let access = ["--connect", server.address(), "--user", user, "--password-file", password.to_str().unwrap()];
+        let flag = if arguments[0] == "backup" { "--from" } else { "--connect" };
+        let access = [flag, server.address(), "--user", user, "--password-file", password.to_str().unwrap()];
         skink_tests::server::run([arguments, &access].concat())
     };
+    let backup = folder.path().join("backup");
     let [own, foreign] = ["app:1", "other"]
         .map(|key| secret(folder.path(), key, &format!("{{\"key\":\"{key}\",\"value\":\"imported\"}}\n")));
     for (user, arguments, code, expected) in [
@@ -201,6 +206,8 @@ fn tools_work_with_the_documented_permissions() {
         ("importer", &["import", foreign.to_str().unwrap()], 1, "NOPERM"),
         ("exporter", &["export"], 0, "imported"),
         ("app", &["export"], 1, "permission to read all keys"),
+        ("copier", &["backup", "--to", backup.to_str().unwrap()], 0, ""),
+        ("app", &["backup", "--to", backup.to_str().unwrap()], 1, "permission to read all keys"),
         ("monitor", &["status"], 0, ""),
     ] {
         let ended = run(user, arguments);

@@ -97,7 +97,7 @@ const STATEMENTS: &[(Needs, &str, &str)] = &[
     (NoKey, "checkpoint|release", "CHECKPOINT RELEASE"),
     (NoKey, "compact", "COMPACT"),
     // The folder is refused, but only after the permissions are checked.
-    (ReadAll, "checkpoint", "BACKUP TO '../outside'"),
+    (ReadAll, "checkpoint backup", "BACKUP TO '../outside'"),
 ];
 
 /// A key that `limited` may read and write, one that it may only read, one that it may only write, and another.

@@ -173,6 +173,7 @@ pub struct BackupArguments {
     /// Servers to try in order, separated by commas: HOST:PORT, or a URL such as `redis://USER:PASSWORD@HOST:PORT`
     /// (`rediss://` for TLS)
     #[arg(long, visible_alias = "connect", value_name = "SERVERS", default_value = DEFAULT_ADDRESS)]
+    #[arg(env = "SKINK_CONNECT")]
     pub from: ServerList,
     /// The folder for this cluster's backups. It must be new, empty, or filled by this command
     #[arg(long, value_name = "DIR")]

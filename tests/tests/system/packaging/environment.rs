@@ -53,7 +53,9 @@ fn help_names_every_variable_without_its_value() {
     for flag in flags {
         assert!(serve.contains(&format!("[env: SKINK_{}]", flag.replace('-', "_").to_uppercase())), "{flag}");
     }
-    for line in ["shell --help", "status --help", "export --help", "import --help", "replica add --help"] {
+    for line in
+        ["shell --help", "status --help", "export --help", "import --help", "backup --help", "replica add --help"]
+    {
         let text = help(line);
         assert!(text.contains("SKINK_CONNECT") && text.contains("SKINK_PASSWORD_FILE"), "{text}");
         assert!(!text.contains("hunter2") && !text.contains("SKINK_DATA"), "{text}");

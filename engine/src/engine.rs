@@ -198,7 +198,12 @@ impl Engine {
 
     /// Returns the number of segments installed since startup.
     pub fn installed_count(&self) -> usize {
-        self.store.installed_count()
+        self.installed().filter(|is_installed| *is_installed).count()
+    }
+
+    /// Returns for each segment, in order, whether it is installed.
+    pub fn installed(&self) -> impl Iterator<Item = bool> {
+        self.store.installed()
     }
 
     /// Returns the number of keys, including expired keys that have not been swept.

@@ -95,9 +95,9 @@ impl Store {
         self.segments[index].lock(&self.place)
     }
 
-    /// Returns the number of segments installed since startup.
-    pub(crate) fn installed_count(&self) -> usize {
-        self.segments.iter().filter(|segment| segment.is_installed()).count()
+    /// Returns for each segment whether it has been installed since startup.
+    pub(crate) fn installed(&self) -> impl Iterator<Item = bool> {
+        self.segments.iter().map(Segment::is_installed)
     }
 
     /// Returns the number of keys, including expired keys that have not been swept.

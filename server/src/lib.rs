@@ -6,7 +6,7 @@
 //! | --- | --- |
 //! | `server` | Startup, shutdown, the acceptor and the IO threads |
 //! | `connection` | One client: decodes and dispatches its requests, and writes the replies in order |
-//! | `observability` | `INFO`, `SHOW`, alarms, metrics and health checks |
+//! | `observability` | `INFO`, `SHOW`, alarms, metrics, health checks and the web console |
 //! | `context` | State shared by all threads |
 //! | `proxy`, `auth`, `config` | Batching of commands and reads; access control; settings |
 //! | `history` | The event history |

@@ -1,6 +1,7 @@
-//! What a server reports about itself: `INFO` and `SHOW`, alarms, metrics and health checks.
+//! What a server reports about itself: `INFO` and `SHOW`, alarms, metrics, health checks and the console.
 
 pub(crate) mod alarms;
+mod console;
 pub(crate) mod http;
 pub(crate) mod info;
 mod metrics;

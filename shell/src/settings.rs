@@ -59,7 +59,7 @@ pub struct Settings {
     /// Require of every client, local ones too, a TLS certificate that a CA in this file has signed
     #[arg(long, value_name = "FILE")]
     pub tls_client_ca: Option<PathBuf>,
-    /// Address of the HTTP metrics and health endpoints [default: none]
+    /// HTTP address for metrics, health checks and the web console [default: none]
     #[arg(long, value_name = "ADDRESS:PORT")]
     pub metrics_listen: Option<ListenAddress>,
     /// Number of segments, for a new data directory [default: 256]

@@ -15,6 +15,7 @@
 //! ```
 
 pub mod binary;
+pub mod browser;
 pub mod certificates;
 pub mod cluster;
 pub mod forwarder;

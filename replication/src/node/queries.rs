@@ -224,6 +224,11 @@ impl Node {
         self.recovery.handoff_report()
     }
 
+    /// During a hand-off, returns the percentage of each segment that has been received.
+    pub fn handoff_percent(&self) -> Option<impl Iterator<Item = u8>> {
+        self.recovery.handoff_percent()
+    }
+
     /// Returns why the last donor request did not lead to a hand-off.
     pub fn fallback(&self) -> Option<Fallback> {
         self.recovery.fallback()

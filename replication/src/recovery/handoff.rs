@@ -350,6 +350,11 @@ impl Recovery {
     pub(crate) fn handoff_report(&self) -> Option<HandoffReport> {
         self.phase.handoff().map_or(self.last_handoff, ActiveHandoff::report)
     }
+
+    /// During a hand-off, returns the percentage of each segment that has been received.
+    pub(crate) fn handoff_percent(&self) -> Option<impl Iterator<Item = u8>> {
+        self.phase.handoff().map(ActiveHandoff::percent)
+    }
 }
 
 /// Returns whether the local Paxos log has reached the cut. A hand-off cannot finish before that.

@@ -4,6 +4,7 @@ use crate::options::RecoveryMode;
 use crate::paxos::ReplicaId;
 use skink_engine::position::Instance;
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The progress of a replica's recovery, as shown to operators.
@@ -56,6 +57,8 @@ pub struct RecoveryReport {
     pub up_to_date: Option<Duration>,
     /// The hand-off from a donor, if there was one.
     pub handoff: Option<HandoffReport>,
+    /// During a hand-off, the percentage of each segment that has been received.
+    pub handoff_percent: Option<Arc<[u8]>>,
     /// Recent hand-off rate, in bytes per second.
     pub handoff_rate: u64,
     /// The full checkpoint transfer, if one took place instead.

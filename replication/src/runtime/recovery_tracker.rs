@@ -108,6 +108,10 @@ impl RecoveryTracker {
         }
         self.report.since_start = now - self.began;
         (self.report.handoff, self.report.transfer) = (handoff, transfer);
+        // There may be thousands of segments, so look at them only as often as at the rates.
+        let earlier = self.report.handoff_percent.take().filter(|_| now - self.looked.0 < STEP);
+        self.report.handoff_percent =
+            node.handoff_percent().map(|percent| earlier.unwrap_or_else(|| percent.collect()));
         self.report.fallback = node.fallback();
         if let Some(target) = self.target {
             let left = target.get().saturating_sub(executed);

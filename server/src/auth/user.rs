@@ -79,7 +79,7 @@ impl User {
     }
 
     /// Returns whether anyone can log in as this user.
-    pub(super) fn is_open(&self) -> bool {
+    pub(crate) fn is_open(&self) -> bool {
         self.is_enabled && matches!(self.passwords, Passwords::Any)
     }
 

@@ -7,7 +7,7 @@ use super::operation::{Operation, OperationResult};
 use crate::auth::needs::Needs;
 use crate::context::ServerContext;
 use crate::history::{Actor, Event, History, Kind};
-use crate::observability::info;
+use crate::observability::{info, reconfigure};
 use crate::proxy::Observer;
 use crate::redis::{AclRequest, CommandSpec, ConnectionRequest, Request};
 use crate::resp::Frame;
@@ -18,7 +18,7 @@ use skink_replication::paxos::MembershipChange;
 use std::sync::Arc;
 
 /// Records a command if it is administrative.
-pub(super) fn command(history: &History, actor: impl FnOnce() -> Actor, spec: &CommandSpec, request: &Request) {
+pub(super) fn command(server: &ServerContext, actor: impl FnOnce() -> Actor, spec: &CommandSpec, request: &Request) {
     // `ACL LOG` is a query unless it has this argument.
     if !spec.is_audited() && !matches!(request, Request::Connection(ConnectionRequest::Acl(AclRequest::ResetLog))) {
         return;
@@ -30,10 +30,11 @@ pub(super) fn command(history: &History, actor: impl FnOnce() -> Actor, spec: &C
             MembershipChange::Add { replica, address } => format!(" {replica} {address}"),
             MembershipChange::Remove { replica } => format!(" {replica}"),
         },
+        Request::Connection(ConnectionRequest::ConfigSet(pairs)) => reconfigure::valid_pairs(server, pairs),
         _ => String::new(),
     };
     let name = spec.name.replace('|', " ").to_ascii_uppercase();
-    history.record(Event::new(Kind::Command, name + &arguments).by(actor()));
+    server.history.record(Event::new(Kind::Command, name + &arguments).by(actor()));
 }
 
 /// Records a statement if an equivalent command would be recorded.

@@ -52,7 +52,7 @@ impl Connection {
         match request {
             request if is_queued => self.queue(spec, request),
             Ok(request) => {
-                audit::command(&self.context.server.history, || self.auth.actor(), spec, &request);
+                audit::command(&self.context.server, || self.auth.actor(), spec, &request);
                 self.execute(request);
             }
             Err(error) => self.pipeline.error(error),

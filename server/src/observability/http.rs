@@ -1,12 +1,17 @@
-//! HTTP endpoint for metrics and health checks.
+//! HTTP endpoint for metrics, health checks and the console.
 //!
 //! | path | answers |
 //! | --- | --- |
 //! | `/metrics` | 200 with [`metrics`]; 503 before the replica has started |
 //! | `/ready` | 200 while this replica serves requests, otherwise 503 |
 //! | `/live` | 200 while the process is running |
+//! | others | the [`console`], which needs a login where clients do |
+//!
+//! If the client port has a certificate, this port speaks TLS too. The first byte of a connection selects the mode.
 
 use crate::context::ServerContext;
+use crate::net::socket::HANDSHAKE;
+use crate::observability::console::{self, Resource, Visitor};
 use crate::observability::info;
 use crate::observability::metrics;
 use http_body_util::Full;
@@ -24,7 +29,10 @@ use std::net::{SocketAddr, TcpListener};
 use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
 use tokio::sync::oneshot;
+use tokio_rustls::TlsAcceptor;
 
 /// Connections at the same time. A new one evicts the oldest, so that idle sockets cannot keep a health check waiting.
 pub(crate) const MAX_CONNECTIONS: usize = 64;
@@ -66,6 +74,7 @@ impl HttpServer {
             }
         };
         let thread = std::thread::Builder::new().name("skink-metrics".into()).spawn(serve)?;
+        tracing::info!("console on http://{address}/");
         tracing::info!("metrics on http://{address}/metrics");
         Ok(HttpServer { server, stop, thread })
     }
@@ -103,15 +112,8 @@ async fn serve(listener: TcpListener, server: Server, stopped: oneshot::Receiver
                 let _ = oldest.await;
             }
             connections.push_back(tokio::task::spawn_local(async move {
-                let answer = service_fn(|request: Request<Incoming>| {
-                    let answer = answer(request.method(), request.uri().path(), server.get());
-                    async { Ok::<_, Infallible>(answer) }
-                });
-                let mut server = http1::Builder::new();
-                server.keep_alive(false).timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT);
-                let connection = server.serve_connection(TokioIo::new(stream), answer);
                 // Disconnects and timeouts need no handling.
-                let _ = tokio::time::timeout(TIMEOUT, connection).await;
+                let _ = tokio::time::timeout(TIMEOUT, connect(stream, server)).await;
             }));
         }
     };
@@ -122,15 +124,37 @@ async fn serve(listener: TcpListener, server: Server, stopped: oneshot::Receiver
     Ok(())
 }
 
-fn answer(method: &Method, path: &str, server: Option<&Arc<ServerContext>>) -> Response<Full<Bytes>> {
+async fn connect(stream: TcpStream, server: Server) -> io::Result<()> {
+    let (address, own) = (stream.peer_addr()?.ip().to_canonical(), stream.local_addr()?.ip().to_canonical());
+    let visitor = Visitor { address, is_local: address.is_loopback() || address == own, uses_tls: false };
+    if let Some(tls) = server.get().and_then(|server| server.tls.as_ref()) {
+        let mut first = [0];
+        tokio::time::timeout(HEAD_TIMEOUT, stream.peek(&mut first)).await??;
+        if first == [HANDSHAKE] {
+            let stream = TlsAcceptor::from(tls.get()).accept(stream).await?;
+            return converse(stream, Visitor { uses_tls: true, ..visitor }, &server).await;
+        }
+    }
+    converse(stream, visitor, &server).await
+}
+
+async fn converse(stream: impl AsyncRead + AsyncWrite + Unpin, visitor: Visitor, server: &Server) -> io::Result<()> {
+    let service = service_fn(|request: Request<Incoming>| async move {
+        Ok::<_, Infallible>(answer(&request, visitor, server.get()).await.map(Full::new))
+    });
+    let mut builder = http1::Builder::new();
+    builder.keep_alive(false).timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT);
+    builder.serve_connection(TokioIo::new(stream), service).await.map_err(io::Error::other)
+}
+
+async fn answer(request: &Request<Incoming>, visitor: Visitor, server: Option<&Arc<ServerContext>>) -> Response<Bytes> {
+    let (method, path) = (request.method(), request.uri().path());
     let (status, text) = match (path, server) {
         _ if method != Method::GET && method != Method::HEAD => {
             (StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD are supported\n".to_string())
         }
         ("/live", _) => (StatusCode::OK, "alive\n".to_string()),
-        ("/ready" | "/metrics", None) => {
-            (StatusCode::SERVICE_UNAVAILABLE, "the replica has not started yet; see its log\n".to_string())
-        }
+        (_, None) => (StatusCode::SERVICE_UNAVAILABLE, "the replica has not started yet; see its log\n".to_string()),
         ("/ready", Some(server)) if info::is_ready(server) => (StatusCode::OK, "ready\n".to_string()),
         ("/ready", Some(server)) if info::is_corrupt(server) => {
             (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {}\n", Alarm::Corruption.summary()))
@@ -143,9 +167,12 @@ fn answer(method: &Method, path: &str, server: Option<&Arc<ServerContext>>) -> R
             Ok(text) => (StatusCode::OK, text),
             Err(_) => (StatusCode::INTERNAL_SERVER_ERROR, "the metrics cannot be encoded\n".to_string()),
         },
-        _ => (StatusCode::NOT_FOUND, "not found; use /metrics, /ready or /live\n".to_string()),
+        (_, Some(server)) if let Some(resource) = Resource::at(path) => {
+            return console::answer(server, visitor, request.headers(), resource).await;
+        }
+        _ => (StatusCode::NOT_FOUND, "not found; use /, /metrics, /ready or /live\n".to_string()),
     };
-    let mut response = Response::new(Full::new(Bytes::from(text)));
+    let mut response = Response::new(Bytes::from(text));
     *response.status_mut() = status;
     let kind = "text/plain; version=0.0.4; charset=utf-8";
     response.headers_mut().insert(CONTENT_TYPE, hyper::header::HeaderValue::from_static(kind));

@@ -88,6 +88,16 @@ pub(super) fn settings(server: &ServerContext) -> impl Iterator<Item = (&'static
     SETTINGS.iter().filter_map(|setting| Some((setting.name, (setting.get)(server)?)))
 }
 
+/// Formats the pairs that are valid settings, each after a space. Others could hold anything, such as a password.
+pub(crate) fn valid_pairs(server: &ServerContext, pairs: &[(Bytes, Bytes)]) -> String {
+    let valid = SETTINGS.iter().filter_map(|setting| {
+        let (_, value) = pairs.iter().find(|(name, _)| name.eq_ignore_ascii_case(setting.name.as_bytes()))?;
+        let value = str::from_utf8(value).ok().filter(|value| (setting.prepare)(server, value).is_ok())?;
+        Some(format!(" {} {value}", setting.name))
+    });
+    valid.collect()
+}
+
 /// Tells how to change a setting that `CONFIG SET` cannot.
 fn advice(name: &str) -> String {
     let flag = match name {

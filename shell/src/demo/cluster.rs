@@ -6,6 +6,7 @@
 //!  -> stop the load -> read every key on every replica, linearizable and stale -> SIGTERM -> verify
 //! ```
 
+mod keep;
 mod load;
 mod members;
 mod pace;
@@ -50,6 +51,7 @@ pub fn play(arguments: &DemoArguments, folder: &Path, signal: &AtomicUsize) -> R
         Ok(replicas.iter().any(|replica| replica.is_leader()) && replicas.iter().all(|replica| replica.is_serving()))
     })?;
     step("start cluster", &format!("all three replicas serving after {}", ms(started.elapsed())));
+    step("web consoles", &members.consoles().join(" "));
     let Outcome { mut ledgers, rounds: [leader, follower], writes } = load_and_kill(arguments, &mut members, signal)?;
     check_all(&members, &mut ledgers, signal)?;
     let started = Instant::now();
@@ -69,7 +71,7 @@ pub fn play(arguments: &DemoArguments, folder: &Path, signal: &AtomicUsize) -> R
         ("  and restarted", restart(follower)),
     ];
     summary(&findings, "Every acknowledged write is present on every replica.");
-    Ok(())
+    if arguments.keep { keep::keep(&mut members, signal) } else { Ok(()) }
 }
 
 /// The result of the load.

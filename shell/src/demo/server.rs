@@ -130,6 +130,16 @@ impl Server {
         &self.address
     }
 
+    /// Returns the process ID.
+    pub fn process(&self) -> u32 {
+        self.child.id()
+    }
+
+    /// Returns whether the process has exited.
+    pub fn has_exited(&mut self) -> bool {
+        matches!(self.child.try_wait(), Ok(Some(_)))
+    }
+
     /// Kills the process with SIGKILL.
     ///
     /// # Errors

@@ -2,7 +2,7 @@
 
 use rustix::process::{Pid, Signal, kill_process};
 use skink_tests::cluster::wait_until;
-use skink_tests::{Watchdog, binary};
+use skink_tests::{Watchdog, Wire, binary};
 use std::io::{BufRead, BufReader, Read};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -73,7 +73,9 @@ fn run_cluster_demo(options: &[&str]) -> String {
     let text = run_demo(&[&["--keys", "16", "--seconds", "1"], options].concat());
     let round = ["load", "kill -9", "while it is down", "restart", "caught up"];
     let end = ["total load", "read back", "read back locally", "shut down (SIGTERM)", "verify replica 1"];
-    let steps = [&["start cluster"], &round[..], &round, &end, &["verify replica 2", "verify replica 3"]].concat();
+    let steps =
+        [&["start cluster", "web consoles"], &round[..], &round, &end, &["verify replica 2", "verify replica 3"]]
+            .concat();
     assert_steps(&text, &steps);
     assert_steps(&text, &["kill -9 the leader", "kill -9 a follower"]);
     let summary = ["Summary", "load", "leader killed", "and restarted", "follower killed", "and restarted"];
@@ -114,6 +116,25 @@ fn interrupted_demo_cleans_up() {
         assert_eq!((child.wait().unwrap().code(), errors.as_str()), (Some(128 + signal.as_raw()), ""));
         assert_nothing_is_left(folder.path());
     }
+}
+
+#[test]
+fn kept_cluster_serves_restarts_killed_replicas_and_cleans_up() {
+    let _watchdog = Watchdog::minutes(5, "kept_cluster_serves_restarts_killed_replicas_and_cleans_up");
+    let folder = tempfile::tempdir().unwrap();
+    let mut child = start(folder.path(), &["--keep", "--keys", "16", "--seconds", "1"]);
+    let mut lines = BufReader::new(child.stdout.take().unwrap()).lines().map(Result::unwrap);
+    let line = lines.find(|line| line.starts_with("  replica 2") && line.contains("process")).unwrap();
+    let words: Vec<&str> = line.split([' ', ',']).filter(|word| !word.is_empty()).collect();
+    let ["replica", "2", address, "process", process, console] = words[..] else { panic!("{line}") };
+    assert_eq!(Wire::connect(address).insist_on("SET k v"), "+OK\\r\\n");
+    kill_process(Pid::from_raw(process.parse().unwrap()).unwrap(), Signal::KILL).unwrap();
+    assert!(lines.any(|line| line.contains("restarted as process")));
+    let console = console.trim_start_matches("http://").trim_end_matches('/');
+    assert!(crate::access::monitoring::get(console, "GET", "/").1.contains("<title>Skink"));
+    kill_process(Pid::from_child(&child), Signal::INT).unwrap();
+    assert!(child.wait().unwrap().success());
+    assert_nothing_is_left(folder.path());
 }
 
 #[test]

@@ -79,11 +79,23 @@ fn administration_is_recorded_without_polling_or_secrets_and_survives_restarts()
     for command in ["SAVE", "EXPORT BEGIN", "EXPORT NEXT secret-key", "REPLICA REMOVE 2"] {
         wire.say(command);
     }
+    for command in ["CONFIG SET requirepass secret maxclients secret TIMEOUT 90", "CLIENT LIST", "CLIENT KILL ID 99"] {
+        wire.say(command);
+    }
+    statement::<redis::Value>(&server, "COMPACT");
     statement::<redis::Value>(&server, "BACKUP TO 'nightly'");
     server.stop();
     server.restart();
 
-    let commands = ["BACKUP TO 'nightly'", "REPLICA REMOVE 2", "EXPORT BEGIN", "SAVE"];
+    let commands = [
+        "BACKUP TO 'nightly'",
+        "COMPACT",
+        "CLIENT KILL",
+        "CONFIG SET timeout 90",
+        "REPLICA REMOVE 2",
+        "EXPORT BEGIN",
+        "SAVE",
+    ];
     assert_eq!(details(&server, "command"), commands);
     let lifecycle = details(&server, "server");
     assert_eq!(lifecycle.iter().map(|it| &it[..7]).collect::<Vec<_>>(), ["started", "stopped", "started"]);

@@ -185,6 +185,11 @@ impl ActiveHandoff {
         self.snapshot_index
     }
 
+    /// Returns the percentage of each segment's key digests that has been received.
+    pub(crate) fn percent(&self) -> impl Iterator<Item = u8> {
+        self.segments.iter().map(|next| (100 * END.min(*next) / END) as u8)
+    }
+
     pub(crate) fn report(&self) -> Option<HandoffReport> {
         self.report
     }

@@ -30,6 +30,8 @@ struct Member {
     place: Place,
     /// The client address.
     address: String,
+    /// The address of the console and the metrics.
+    console: String,
     arguments: Vec<String>,
     /// `None` while the replica is down.
     server: Option<Server>,
@@ -41,24 +43,27 @@ impl Members {
     /// # Errors
     /// Fails if a replica does not start.
     pub fn start(folder: &Path, options: &[String]) -> Result<Members, DemoError> {
-        let ports = free_ports(2 * MEMBERS)?;
-        let (clients, peers) = ports.split_at(MEMBERS);
+        let ports = free_ports(3 * MEMBERS)?;
+        let (clients, others) = ports.split_at(MEMBERS);
+        let (peers, consoles) = others.split_at(MEMBERS);
         let cluster: Vec<String> =
             peers.iter().enumerate().map(|(member, port)| format!("{}=127.0.0.1:{port}", member + 1)).collect();
         let cluster = cluster.join(",");
         let member = |(member, port): (usize, &u16)| {
             let number = (member + 1).to_string();
             let address = format!("127.0.0.1:{port}");
+            let console = format!("127.0.0.1:{}", consoles[member]);
             let timeout = REQUEST_TIMEOUT_MS.to_string();
             let arguments = [
                 ["--listen", &address],
+                ["--metrics-listen", &console],
                 ["--replica", &number],
                 ["--cluster", &cluster],
                 ["--request-timeout-ms", &timeout],
             ];
             let arguments = arguments.concat().into_iter().map(str::to_string).chain(options.iter().cloned()).collect();
             let place = Place::new(folder, &format!("replica-{number}"));
-            Member { place, address, arguments, server: None }
+            Member { place, address, console, arguments, server: None }
         };
         let mut members = Members { members: clients.iter().enumerate().map(member).collect() };
         // Bootstrap needs every replica, so launch them all before waiting for any.
@@ -74,6 +79,21 @@ impl Members {
     /// Returns the client address of each replica.
     pub fn addresses(&self) -> Vec<String> {
         self.members.iter().map(|member| member.address.clone()).collect()
+    }
+
+    /// Returns the URL of each replica's console.
+    pub fn consoles(&self) -> Vec<String> {
+        self.members.iter().map(|member| format!("http://{}/", member.console)).collect()
+    }
+
+    /// Returns a replica's process ID, unless it is down.
+    pub fn process(&self, member: usize) -> Option<u32> {
+        self.members[member].server.as_ref().map(Server::process)
+    }
+
+    /// Returns whether a replica has exited unasked since the last call. It then counts as down.
+    pub fn has_exited(&mut self, member: usize) -> bool {
+        self.members[member].server.take_if(Server::has_exited).is_some()
     }
 
     /// Returns a replica's data directory.

@@ -66,7 +66,7 @@ fn serves_metrics_and_health() {
     assert!(value("process_open_fds") > 3.0 && value("process_cpu_seconds_total") >= 0.0);
     assert_eq!(get(&address, "GET", "/ready"), ("HTTP/1.1 200 OK".to_string(), "ready\n".to_string()));
     assert_eq!(get(&address, "HEAD", "/live"), ("HTTP/1.1 200 OK".to_string(), String::new()));
-    assert_eq!(get(&address, "GET", "/").0, "HTTP/1.1 404 Not Found");
+    assert_eq!(get(&address, "GET", "/nothing").0, "HTTP/1.1 404 Not Found");
     assert_eq!(get(&address, "POST", "/metrics").0, "HTTP/1.1 405 Method Not Allowed");
     drop(silent);
     server.stop();

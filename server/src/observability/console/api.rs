@@ -1,0 +1,54 @@
+//! The JSON that the console polls. Tables are those of `SHOW`, so their fields are text.
+
+use crate::context::ServerContext;
+use crate::observability::info;
+use crate::statement::ShowTopic;
+use serde_json::{Value, json};
+use skink_replication::runtime::Replica;
+
+/// The part of the history that the console shows.
+pub(super) const HISTORY: ShowTopic = ShowTopic::History { limit: 500 };
+
+pub(super) fn status(server: &ServerContext) -> Value {
+    let (replica, engine) = (&server.replica, server.replica.engine());
+    let recovery = info::show(server, ShowTopic::Recovery).into_iter().skip(1);
+    let recovery: Value = recovery.filter_map(|row| <[String; 2]>::try_from(row).ok()).map(<(_, _)>::from).collect();
+    let (source, percent) = segments(replica);
+    json!({
+        "version": info::SKINK_VERSION,
+        "replica": replica.status().own.to_string(),
+        "uptime_seconds": server.started.elapsed().as_secs(),
+        "keys": engine.key_count(),
+        "live_bytes": engine.live_bytes(),
+        "clients": server.admission.counts().open,
+        "replicas": table(server, ShowTopic::Replicas),
+        "alarms": table(server, ShowTopic::Alarms),
+        "recovery": recovery,
+        "segments": { "source": source, "percent": percent },
+    })
+}
+
+pub(super) fn history(server: &ServerContext) -> Value {
+    table(server, HISTORY)
+}
+
+/// Returns an array with an object for each row.
+fn table(server: &ServerContext, topic: ShowTopic) -> Value {
+    let mut rows = info::show(server, topic).into_iter();
+    let names = rows.next().unwrap_or_default();
+    rows.map(|row| names.iter().cloned().zip(row).collect::<Value>()).collect()
+}
+
+/// Returns how segments are arriving, and the percentage of each that has arrived.
+fn segments(replica: &Replica) -> (String, Vec<u8>) {
+    let (report, engine) = (replica.recovery().unwrap_or_default(), replica.engine());
+    match (report.handoff.zip(report.handoff_percent), report.transfer.filter(|it| it.installation.is_none())) {
+        (_, Some(transfer)) => {
+            let percent = transfer.bytes.0.saturating_mul(100) / transfer.bytes.1.max(1);
+            let source = format!("installed; {percent} % of a checkpoint received from replica {}", transfer.donor);
+            (source, vec![0; engine.segment_count()])
+        }
+        (Some((handoff, percent)), None) => (format!("received from replica {}", handoff.donor), percent.to_vec()),
+        (None, None) => ("installed".into(), engine.installed().map(|is_here| 100 * u8::from(is_here)).collect()),
+    }
+}

@@ -1,0 +1,187 @@
+// The console: polls the replica that served this page, and keeps polling while that replica is down.
+
+import { bytes, chart, compact, count, duration, element, fact, fill } from "./view.js";
+
+/** Number of samples in a chart, one per second. */
+const SAMPLES = 300;
+const COUNTERS = { requests: "skink_requests_total", "commands executed": "skink_commands_total" };
+const HISTOGRAMS = {
+  reads: "skink_read_seconds",
+  writes: "skink_write_seconds",
+  "WAL syncs": "skink_wal_sync_seconds",
+};
+const STATE_COLORS = { serving: "good", saving: "good", "catching up": "busy", installing: "busy" };
+const EVENT_COLORS = { flush: "bad", alarm: "busy", recovery: "good", command: "blue" };
+
+const byId = (id) => document.getElementById(id);
+const pill = (text, color) => element("span", `pill ${color}`, text);
+const cell = (classes, ...children) => element("td", classes, ...children);
+const notice = (color, ...children) => element("p", `notice ${color}`, ...children);
+
+/** The server refused the request, and would refuse it again. */
+class Refused extends Error {}
+
+async function get(path) {
+  // `fetch` rejects a URL with credentials, which a relative one would inherit from the page.
+  const url = new URL(path, location.origin + location.pathname);
+  const response = await fetch(url, { signal: AbortSignal.timeout(10e3) });
+  if (response.ok) return response;
+  throw new ([401, 403].includes(response.status) ? Refused : Error)((await response.text()).trim());
+}
+
+/** Calls `step` again and again; it returns the pause in milliseconds. Retrying a wrong password would be throttled. */
+async function repeat(step, onError) {
+  for (;;) {
+    let pause = 300;
+    try {
+      pause = await step();
+    } catch (error) {
+      onError(error);
+      if (error instanceof Refused) return;
+    }
+    await new Promise((resolve) => setTimeout(resolve, pause));
+  }
+}
+
+function showState(text, color) {
+  byId("state").textContent = text;
+  byId("state").className = `pill ${color}`;
+}
+
+function showReplicas({ replica, replicas, alarms }) {
+  const row = (it) => {
+    const own = alarms.filter((alarm) => alarm.replica === it.replica).map((alarm) => pill(alarm.alarm, "bad"));
+    const known = (text) => (it.state === "unreachable" ? "–" : text);
+    return element("tr", "",
+      cell("", it.replica, element("span", "dim", it.replica === replica ? " (this one)" : "")),
+      cell("", known(it.role)),
+      cell("", pill(it.state, STATE_COLORS[it.state] ?? "bad")),
+      cell("number", known(count(+it.executed))),
+      cell("number", known(count(+it.lag))),
+      cell("dim", ...(own.length ? own : [known("none")])));
+  };
+  fill("replicas", replicas.map(row));
+  fill("notices", alarms.map((it) =>
+    notice("bad", element("b", "", `Replica ${it.replica}, ${it.alarm}: `), `${it.detail}. To fix it, ${it.action}.`)));
+}
+
+function showRecovery(it) {
+  const facts = [
+    ["First answer", it.first_answer_ms, duration],
+    ["Up to date after", it.up_to_date_ms, duration],
+    ["Missed batches", it.old_batches, count],
+    ["Received", it.handoff_bytes || it.download_bytes, bytes],
+    ["Time left", it.time_left_ms, duration],
+  ];
+  fill("recovery", facts.filter(([, value]) => value).map(([name, value, format]) => fact(name, format(+value))));
+  fill("recovery-state", it.state ? [`${it.state} (${it.mode})`] : []);
+}
+
+function showSegments({ source, percent }) {
+  const map = byId("map");
+  if (map.children.length !== percent.length) {
+    map.style.setProperty("--columns", Math.max(16, 2 ** Math.round(Math.log2(Math.sqrt(percent.length * 3)))));
+    map.replaceChildren(...percent.map(() => element("div", "")));
+  }
+  percent.forEach((value, number) => {
+    const segment = map.children[number];
+    segment.className = value === 100 ? "full" : "";
+    segment.title = `Segment ${number}: ${value} %`;
+    segment.style.setProperty("--fill", `${value}%`);
+  });
+  fill("caption", [`${percent.filter((value) => value === 100).length} of ${percent.length} ${source}`]);
+}
+
+async function pollStatus() {
+  const status = await (await get("api/status")).json();
+  const state = status.replicas.find((it) => it.replica === status.replica)?.state ?? "removed";
+  document.body.classList.remove("offline");
+  document.title = `Skink replica ${status.replica}: ${state}`;
+  fill("name", [`replica ${status.replica}`]);
+  showState(state, STATE_COLORS[state] ?? "bad");
+  fill("totals", [
+    fact("Keys", count(status.keys)),
+    fact("Data", bytes(status.live_bytes)),
+    fact("Clients", count(status.clients)),
+    fact("Uptime", duration(status.uptime_seconds * 1e3)),
+    fact("Version", status.version),
+  ]);
+  showReplicas(status);
+  showRecovery(status.recovery);
+  showSegments(status.segments);
+  return status.recovery.state === "up to date" ? 1000 : 200;
+}
+
+function showOffline(error) {
+  const isRefused = error instanceof Refused;
+  document.body.classList.add("offline");
+  document.title = "Skink: no answer";
+  showState(isRefused ? "access denied" : "no answer", "bad");
+  const text = isRefused ? `${error.message}. Reload the page to log in.` : "The replica does not answer. Retrying…";
+  fill("notices", [notice("busy", text)]);
+}
+
+/** Parses Prometheus text into a map from a name with its labels to a value. */
+function parseMetrics(text) {
+  const lines = text.split("\n").filter((line) => line && !line.startsWith("#"));
+  return new Map(lines.map((line) => [line.slice(0, line.lastIndexOf(" ")), +line.slice(line.lastIndexOf(" "))]));
+}
+
+/** Estimates the 99th percentile, in milliseconds, of what a histogram observed between two scrapes. */
+function percentile(name, before, after) {
+  const keys = [...after.keys()].filter((key) => key.startsWith(`${name}_bucket{`));
+  const buckets = keys.map((key) => [parseFloat(/le="(.*?)"/.exec(key)[1]), after.get(key) - before.get(key)]);
+  const rank = 0.99 * buckets.at(-1)?.[1];
+  if (!(rank > 0)) return undefined;
+  const index = buckets.findIndex(([, observed]) => observed >= rank);
+  const [[low, below], [high, within]] = [buckets[index - 1] ?? [0, 0], buckets[index]];
+  // The last bucket has no upper bound.
+  return 1e3 * (Number.isNaN(high) ? low : low + ((high - low) * (rank - below)) / (within - below));
+}
+
+const samples = [];
+let scrape;
+
+async function pollMetrics() {
+  const before = scrape;
+  const metrics = await get("metrics").then((response) => response.text()).then(parseMetrics, () => undefined);
+  const sample = { time: performance.now() };
+  scrape = metrics && { metrics, time: sample.time };
+  const growth = (name) => metrics.get(name) - before.metrics.get(name);
+  // A counter falls when the replica restarts.
+  if (before && metrics && Object.values(COUNTERS).every((name) => growth(name) >= 0)) {
+    const seconds = (sample.time - before.time) / 1e3;
+    for (const [label, name] of Object.entries(COUNTERS)) sample[label] = growth(name) / seconds;
+    for (const [label, name] of Object.entries(HISTOGRAMS)) sample[label] = percentile(name, before.metrics, metrics);
+  }
+  if (samples.push(sample) > SAMPLES) samples.shift();
+  chart("throughput", samples, { requests: "good", "commands executed": "blue" }, compact);
+  chart("latency", samples, { reads: "good", writes: "blue", "WAL syncs": "busy" }, duration);
+  return 1000;
+}
+
+let events = [];
+
+function showHistory() {
+  const filter = byId("filter");
+  for (const kind of new Set(events.map((it) => it.event))) {
+    if (![...filter.options].some((option) => option.value === kind)) filter.add(new Option(kind, kind));
+  }
+  const row = (it) => element("tr", "",
+    cell("dim", it.time.replace("T", " ").replace(/\.\d+Z/, " UTC")),
+    cell("", pill(it.event, EVENT_COLORS[it.event] ?? "dim")),
+    cell("detail", it.detail, it.revision && `, revision ${it.revision}`),
+    cell("dim", it.user && `${it.user} at ${it.address}`));
+  fill("history", events.filter((it) => [it.event, ""].includes(filter.value)).map(row));
+}
+
+async function pollHistory() {
+  events = await (await get("api/history")).json();
+  showHistory();
+  return 2000;
+}
+
+byId("filter").addEventListener("change", showHistory);
+repeat(pollStatus, showOffline);
+repeat(pollMetrics, console.error);
+repeat(pollHistory, (error) => error instanceof Refused && fill("history-note", [error.message]));

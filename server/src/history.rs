@@ -117,6 +117,7 @@ impl History {
                 Ok(()) if is_failing => tracing::info!("the event history is being saved again"),
                 Err(error) if !is_failing => {
                     tracing::warn!(%error, folder = %folder.display(), "the event history is kept only in memory");
+                    self.record(Event::new(Kind::Server, format_args!("the history cannot use the disk: {error}")));
                 }
                 _ => {}
             }

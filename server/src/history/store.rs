@@ -143,8 +143,9 @@ impl Store {
     /// # Errors
     /// The disk is nearly full, or an IO error occurred.
     pub(super) fn open(folder: &Path) -> Result<(Store, Numbered), Error> {
+        // sled writes while it opens a database, and running out of space then could ruin it.
+        check_space(folder.parent().unwrap_or(folder))?;
         if !fs::symlink_metadata(folder).is_ok_and(|found| found.is_dir()) {
-            check_space(folder.parent().unwrap_or(folder))?;
             remove(folder)?;
             DirBuilder::new().mode(0o750).create(folder)?;
         }

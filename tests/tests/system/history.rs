@@ -2,6 +2,7 @@
 
 use skink_tests::Server;
 use skink_tests::cluster::wait_until;
+use skink_tests::small_disk::SmallDisk;
 use skink_tests::wire::pipeline;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -142,6 +143,25 @@ fn corrupt_history_is_set_aside() {
     server.stop();
     server.restart();
     assert_eq!(events(&server, "flush").len(), 1);
+}
+
+#[test]
+#[ignore = "needs root to mount a file system"]
+fn history_waits_in_memory_while_disk_space_is_low() {
+    let disk = SmallDisk::mount(64);
+    let mut server = Server::on(&disk.path("data"), &["--segments", "8", "--log-file-mb", "2", "--max-value-mb", "1"]);
+    server.wire().say("FLUSHALL");
+    server.stop();
+    disk.put("ballast", 36 << 20);
+    server.restart();
+    assert_eq!(server.wire().say("FLUSHALL"), "+OK\\r\\n");
+    let is_reported = || details(&server, "server").iter().any(|detail| detail.contains("cannot use the disk"));
+    wait_until("the event about the disk", is_reported, || server.log());
+    assert_eq!(events(&server, "flush").len(), 1);
+    disk.remove("ballast");
+    server.stop();
+    server.restart();
+    assert_eq!(events(&server, "flush").len(), 2);
 }
 
 #[test]

@@ -77,6 +77,8 @@ struct Database {
     path: PathBuf,
     /// `None` only while it is being dropped.
     sled: Option<sled::Db>,
+    /// sled's main file.
+    file: File,
     /// The sequence numbers of the events in it.
     numbers: BTreeSet<u64>,
 }
@@ -84,9 +86,12 @@ struct Database {
 impl Database {
     /// Opens or creates a database, and reads its events.
     fn open(path: PathBuf) -> Result<(Database, Numbered), Error> {
+        // Keep sled away from a disk that fails.
+        File::open(path.parent().unwrap_or(&path))?.sync_all()?;
         let config = sled::Config::new().path(&path).segment_size(SEGMENT_BYTES).cache_capacity(CACHE_BYTES);
         let sled = guarded(|| Ok(config.flush_every_ms(None).open()?))?;
-        let mut database = Database { path, sled: Some(sled), numbers: BTreeSet::new() };
+        let file = File::open(path.join("db"))?;
+        let mut database = Database { path, sled: Some(sled), file, numbers: BTreeSet::new() };
         let decode = |entry: sled::Result<(sled::IVec, sled::IVec)>| {
             let (key, value) = entry?;
             match (<[u8; 8]>::try_from(&*key), postcard::from_bytes(&value)) {
@@ -113,7 +118,7 @@ impl Database {
         })?;
         self.numbers = events.keys().copied().collect();
         // sled flushes with `sync_file_range`, which leaves out the file's length and the drive's cache.
-        Ok(File::open(self.path.join("db"))?.sync_data()?)
+        Ok(self.file.sync_all()?)
     }
 
     fn is_oversized(&self) -> bool {
@@ -123,8 +128,12 @@ impl Database {
 
 impl Drop for Database {
     fn drop(&mut self) {
-        // sled panics if its last sync fails.
-        let _ = catch_unwind(AssertUnwindSafe(|| drop(self.sled.take())));
+        // sled panics if its last sync fails, so leak it on a failing disk. No other is opened until syncs work again.
+        let sled = self.sled.take();
+        match self.file.sync_all() {
+            Ok(()) => drop(catch_unwind(AssertUnwindSafe(|| drop(sled)))),
+            Err(_) => std::mem::forget(sled),
+        }
     }
 }
 

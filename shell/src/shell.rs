@@ -8,17 +8,22 @@
 
 mod complete;
 mod connection;
+mod cursor;
 mod dot;
 mod encoding;
 mod help;
+mod helper;
 mod history;
 mod interactive;
 mod interrupt;
+mod keys;
 mod mistakes;
+mod pager;
 mod render;
 mod script;
 mod session;
 mod split;
+mod syntax;
 mod transaction;
 
 use crate::cli::ShellArguments;
@@ -83,6 +88,17 @@ pub enum ShellError {
     /// The user pressed Ctrl-C during a request.
     #[error("cancelled; a request that was already sent may still take effect")]
     Cancelled,
+    /// The server answered a request of a cursor with an error.
+    #[error("{0}")]
+    Refused(String),
+    /// A streamed result ended early.
+    #[error("the result is incomplete: it stopped after {rows} rows")]
+    Incomplete {
+        /// The number of rows printed.
+        rows: usize,
+        /// The cause.
+        source: Box<ShellError>,
+    },
     /// The handler or thread that lets Ctrl-C cancel a request cannot be set up.
     #[error("cannot watch for Ctrl-C")]
     Interrupt(#[source] io::Error),
@@ -161,6 +177,7 @@ fn run_session(arguments: &ShellArguments, connector: Connector, whose: &str) ->
     let settings = Settings {
         mode: Mode::Table,
         timing: interactive,
+        pager: true,
         in_terminal,
         fit_terminal: in_terminal && arguments.text.is_none(),
     };

@@ -1,121 +1,181 @@
-//! Language support for the line editor: keyword completion.
+//! Completion of keywords, Redis commands, dot commands and keys.
 
 use super::dot::DOT_COMMANDS;
-use super::split::{Pending, STATEMENT_KEYWORDS, Splitter};
-use rustyline::completion::Completer;
-use rustyline::highlight::Highlighter;
-use rustyline::hint::Hinter;
-use rustyline::validate::Validator;
-use rustyline::{Context, Helper};
+use super::render::Mode;
+use super::split::STATEMENT_KEYWORDS;
+use super::syntax::{self, INNER_KEYWORDS, Kind, Language, Token};
+use bytes::Bytes;
 use skink_server::redis::table;
+use skink_server::resp::split_inline;
+use skink_server::statement::{Literal, is_printable};
 
-/// The topics of `SHOW`.
-const TOPICS: [&str; 9] =
-    ["ALARMS", "CHECKPOINTS", "CONFIG", "HISTORY", "RECOVERY", "REPLICAS", "RESTORABLE", "SEGMENTS", "STATUS"];
-/// Keywords that appear inside statements.
-const INNER_KEYWORDS: [&str; 14] = [
-    "AND", "BETWEEN", "BY", "EXPIRE", "IF", "KEY", "LIKE", "LIMIT", "NEVER", "REVISION", "STALE", "TO", "VALUE",
-    "WHERE",
-];
+/// Returns some of the keys that start with a prefix.
+pub type KeySource<'a> = &'a dyn Fn(&[u8]) -> Vec<Vec<u8>>;
 
-/// The rustyline helper that completes input.
-pub struct StatementHelper {
-    /// The entry's lines before the one that is being edited.
-    pub earlier: String,
+/// Returns the offset of the token at the end of `text`, and the texts that may replace it. Returns `None` where
+/// nothing is ever completed, as in a value or a comment.
+pub fn completions(text: &str, keys: KeySource<'_>) -> Option<(usize, Vec<String>)> {
+    let tokens = syntax::tokens(text);
+    let mut unit = tokens.rsplit(|token| token.kind == Kind::End).next().unwrap_or_default().to_vec();
+    let typed = unit.pop_if(|last| last.end() == text.len() && last.kind != Kind::Symbol);
+    let typed = typed.unwrap_or(Token { start: text.len(), text: "", kind: Kind::Word });
+    if !matches!(typed.kind, Kind::Keyword | Kind::Word | Kind::Number | Kind::OpenText) {
+        return None;
+    }
+    unit.retain(|token| token.kind != Kind::Comment);
+    let candidates = match unit.first().map(|first| syntax::language(first.text)) {
+        None if typed.text.is_empty() => return None,
+        None => matching(&typed, first_words().chain(DOT_COMMANDS)),
+        Some(Language::Statement) => in_statement(&unit, &typed, keys)?,
+        Some(Language::Command) => in_command(&unit, &typed, keys)?,
+        Some(Language::Dot) => in_dot_command(&unit, &typed)?,
+    };
+    Some((typed.start, candidates))
 }
 
-impl Helper for StatementHelper {}
-impl Highlighter for StatementHelper {}
-impl Validator for StatementHelper {}
-
-impl Hinter for StatementHelper {
-    type Hint = String;
+fn first_words() -> impl Iterator<Item = &'static str> {
+    STATEMENT_KEYWORDS.into_iter().chain(table::all().map(|command| command.name))
 }
 
-impl Completer for StatementHelper {
-    type Candidate = String;
-
-    fn complete(&self, line: &str, at: usize, _: &Context<'_>) -> rustyline::Result<(usize, Vec<String>)> {
-        Ok(on_tab(&self.earlier, line.get(..at).unwrap_or_default()))
-    }
+/// Returns the words that start with `typed`: in lower case if it is, and otherwise in capitals.
+fn matching(typed: &Token<'_>, words: impl IntoIterator<Item = &'static str>) -> Vec<String> {
+    let start = typed.text.to_ascii_lowercase();
+    let in_lower_case = !start.is_empty() && start == typed.text;
+    let words = words.into_iter().map(str::to_ascii_lowercase).filter(|word| word.starts_with(&start));
+    let written = |word: String| if in_lower_case || word.starts_with('.') { word } else { word.to_ascii_uppercase() };
+    let mut words: Vec<String> = words.map(written).collect();
+    words.sort_unstable();
+    words.dedup();
+    words
 }
 
-/// Returns the offset in `before`, the line up to the cursor, from which Tab replaces it, and the candidates.
-///
-/// A pasted tab cannot be told from the key, so Tab inserts itself wherever valid input could contain one.
-fn on_tab(earlier: &str, before: &str) -> (usize, Vec<String>) {
-    let text = format!("{earlier}{before}");
-    let (start, candidates) = completions(&text, text.len());
-    let word = text.get(start..).unwrap_or_default();
-    let mut splitter = Splitter::default();
-    splitter.push(text.as_bytes());
-    while splitter.next_unit().is_some() {}
-    let takes_keyword = word.starts_with('.') || splitter.pending() == Some(Pending::Statement);
-    let is_unit = text.get(..start).is_some_and(|rest| rest.ends_with(|last: char| last.is_ascii_digit()));
-    let is_whole =
-        table::lookup(word.as_bytes()).is_some() || candidates.iter().any(|it| it.eq_ignore_ascii_case(word));
-    match start.checked_sub(earlier.len()) {
-        Some(start) if takes_keyword && !is_unit && !is_whole && !candidates.is_empty() => (start, candidates),
-        _ => (before.len(), vec!["\t".to_string()]),
-    }
+fn in_statement(unit: &[Token<'_>], typed: &Token<'_>, keys: KeySource<'_>) -> Option<Vec<String>> {
+    let previous = unit.last()?;
+    let follows_key = unit.iter().rev().nth(1).is_some_and(|token| token.is_any(&["KEY", "<", ">"]));
+    let takes_key = previous.is_any(&["CREATE", "READ", "STALE", "UPDATE", "UPSERT", "DELETE", "INCREMENT"])
+        || previous.is_any(&[",", "<", ">", "BETWEEN"])
+        || previous.is_any(&["="]) && follows_key
+        || previous.is_any(&["AND"]) && typed.kind == Kind::OpenText;
+    Some(match typed.kind {
+        Kind::OpenText | Kind::Word if takes_key && (typed.text.is_empty() || typed.text.starts_with('\'')) => {
+            let prefix = typed.text.get(1..).unwrap_or_default().replace("''", "'");
+            keys(prefix.as_bytes()).iter().map(|key| Literal(key).to_string()).collect()
+        }
+        Kind::OpenText | Kind::Number => return None,
+        _ if previous.is_any(&["SHOW"]) => matching(typed, syntax::topics()),
+        _ if previous.is_any(&["EXPLAIN"]) => matching(typed, STATEMENT_KEYWORDS),
+        _ if previous.is_any(&["WHERE"]) => matching(typed, ["KEY"]),
+        _ if typed.text.is_empty() => return None,
+        _ => matching(typed, INNER_KEYWORDS),
+    })
 }
 
-/// Returns the start of the word at the cursor, and its possible completions.
-fn completions(line: &str, at: usize) -> (usize, Vec<String>) {
-    let before = line.get(..at).unwrap_or_default();
-    let start = before.rfind(|byte: char| !byte.is_ascii_alphabetic() && byte != '.').map_or(0, |place| place + 1);
-    let start = if before.is_char_boundary(start) { start } else { at };
-    let word = before.get(start..).unwrap_or_default();
-    let in_string = before.matches('\'').count() % 2 == 1;
-    let earlier = before.get(..start).unwrap_or_default().trim_end();
-    let is_topic =
-        earlier.to_ascii_uppercase().split(|byte: char| !byte.is_ascii_alphabetic()).next_back() == Some("SHOW");
-    if word.is_empty() && !is_topic || in_string {
-        return (at, Vec::new());
+fn in_command(unit: &[Token<'_>], typed: &Token<'_>, keys: KeySource<'_>) -> Option<Vec<String>> {
+    let command = table::lookup(unit.first()?.text.as_bytes())?;
+    if unit.len() == 1 && !command.subcommands.is_empty() {
+        return Some(matching(typed, syntax::subcommands(command.name)));
     }
-    if word.starts_with('.') {
-        let names = DOT_COMMANDS.iter().filter(|name| start == 0 && name.starts_with(word));
-        return (start, names.map(|name| (*name).to_string()).collect());
+    let (position, positions) = (i64::try_from(unit.len()).ok()?, command.keys);
+    let is_key = positions.first > 0
+        && position >= positions.first
+        && (positions.last < 0 || position <= positions.last)
+        && (position - positions.first) % positions.step == 0;
+    if !is_key {
+        return None;
     }
-    let capitals = word.to_ascii_uppercase();
-    let is_first = earlier.is_empty() || earlier.ends_with(';');
-    // EXPLAIN is followed by a statement.
-    let is_start = is_first || earlier.to_ascii_uppercase().ends_with("EXPLAIN");
-    let starting = STATEMENT_KEYWORDS.iter().filter(|_| is_start);
-    let inner = if is_topic { &TOPICS[..] } else { &INNER_KEYWORDS };
-    let inner = inner.iter().filter(|_| !is_first);
-    let matching = starting.chain(inner).filter(|keyword| keyword.starts_with(&capitals));
-    // Complete in lower case if the user is typing in lower case.
-    let in_small = !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_lowercase());
-    let written = |keyword: &&str| if in_small { keyword.to_ascii_lowercase() } else { (*keyword).to_string() };
-    (start, matching.map(written).collect())
+    let quote = typed.text.get(..1).filter(|_| typed.kind == Kind::OpenText).unwrap_or_default();
+    let words = split_inline(&Bytes::from(format!("{}{quote}", typed.text)))?;
+    let keys = keys(words.first().map_or(&[][..], |prefix| &prefix[..]));
+    // All candidates are quoted alike, so that they keep their common prefix.
+    let is_bare = quote.is_empty() && keys.iter().all(|key| needs_no_quotes(key));
+    Some(keys.iter().map(|key| if is_bare { String::from_utf8_lossy(key).into_owned() } else { quoted(key) }).collect())
+}
+
+fn in_dot_command(unit: &[Token<'_>], typed: &Token<'_>) -> Option<Vec<String>> {
+    let [command] = unit else { return None };
+    let choices = match command.text {
+        ".help" => return Some(matching(typed, first_words())),
+        ".mode" => Mode::ALL.map(Mode::name).to_vec(),
+        ".pager" | ".timing" => vec!["off", "on"],
+        _ => return None,
+    };
+    Some(choices.into_iter().filter(|choice| choice.starts_with(typed.text)).map(str::to_string).collect())
+}
+
+/// Returns whether a key, as a bare argument, looks like no comment and holds no quote or space.
+fn needs_no_quotes(key: &[u8]) -> bool {
+    std::str::from_utf8(key).is_ok_and(|key| {
+        !key.is_empty()
+            && !key.starts_with("//")
+            && !key.contains("--")
+            && key.chars().all(|character| character.is_alphanumeric() || ":_.-/@{}+".contains(character))
+    })
+}
+
+/// Writes a key as an argument of a Redis command, in double quotes.
+fn quoted(key: &[u8]) -> String {
+    let escaped = |bytes: &[u8]| bytes.iter().map(|byte| format!("\\x{byte:02x}")).collect::<Vec<_>>().concat();
+    let mut text = String::from('"');
+    for chunk in key.utf8_chunks() {
+        for character in chunk.valid().chars() {
+            match character {
+                '"' | '\\' => text.extend(['\\', character]),
+                _ if is_printable(character) => text.push(character),
+                _ => text += &escaped(character.to_string().as_bytes()),
+            }
+        }
+        text += &escaped(chunk.invalid());
+    }
+    text + "\""
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{completions, on_tab};
+    use super::{Bytes, completions, split_inline};
+    use crate::shell::mistakes::ambiguity;
+    use proptest::prelude::{Strategy, any, prop, prop_assert_eq, prop_oneof, proptest};
 
-    #[test]
-    fn tab_is_kept_unless_it_completes_keyword() {
-        for before in ["", "DEL", "DEL a", "read", "READ 'a", "-- re", "UPSERT 'a' = 'b' EXPIRE 1s", "SET k \"wh"] {
-            assert_eq!(on_tab("", before), (before.len(), vec!["\t".to_string()]), "{before}");
-        }
-        assert_eq!(on_tab("READ\n", " wh"), (1, vec!["where".to_string()]));
-        assert_eq!(on_tab("", ".re"), (0, vec![".read".to_string()]));
+    fn candidates(text: &str) -> Option<String> {
+        let all: [&[u8]; 5] = [b"user:1", b"user:2", b"it's", b"a b", b"a\xff"];
+        let keys = |prefix: &[u8]| all.iter().filter(|key| key.starts_with(prefix)).map(|key| key.to_vec()).collect();
+        completions(text, &keys).map(|(_, candidates)| candidates.join(" "))
     }
 
     #[test]
-    fn keywords_are_completed_outside_strings() {
-        let at_end = |line: &str| completions(line, line.len());
-        assert_eq!(at_end("RE"), (0, vec!["READ".to_string()]));
-        assert_eq!(at_end("COUNT; co").1, ["commit", "count"]);
-        assert_eq!(at_end("SHOW RE").1, ["RECOVERY", "REPLICAS"]);
-        assert_eq!(at_end("READ 'a'; show ").1.len(), 7);
-        assert_eq!(at_end("EXPLAIN DE").1, ["DELETE"]);
-        assert_eq!(at_end("read wh"), (5, vec!["where".to_string()]));
-        assert_eq!(at_end(".m"), (0, vec![".mode".to_string()]));
-        assert_eq!(at_end("READ 'wh").1, Vec::<String>::new());
-        assert_eq!(at_end("READ 'é' li").1, ["like", "limit"]);
-        assert_eq!(at_end("é").1, Vec::<String>::new());
+    fn completes_by_position() {
+        for (text, expected) in [
+            ("UPS", "UPSERT"),
+            ("COUNT; getr", "getrange"),
+            ("client setn", "setname"),
+            ("SHOW REC", "RECOVERY"),
+            ("EXPLAIN DE", "DELETE"),
+            ("read /* x */\nwh", "where"),
+            ("READ 'é' li", "like limit"),
+            (".p", ".pager"),
+            (".mode v", "vertical"),
+            ("GET us", "user:1 user:2"),
+            ("MSET a 1 'it", "\"it's\""),
+            ("DEL x a", r#""a b" "a\xff""#),
+            ("READ 'x', 'it''", "'it''s'"),
+            ("DELETE WHERE KEY >= 'a", "'a b' X'61ff'"),
+            ("GET none", ""),
+        ] {
+            assert_eq!(candidates(text).as_deref(), Some(expected), "{text}");
+        }
+        for text in ["", "SET k us", "MSET a us", "UPSERT 'a' = 'us", "-- re", "READ 'a'", "UPSERT 'a' = 1 EXPIRE 1s"] {
+            assert_eq!(candidates(text), None, "{text}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn completed_argument_is_exactly_the_key(
+            key in prop_oneof![prop::collection::vec(any::<u8>(), 0..6), "[-a/#*é\"'\\\\; ]{0,4}".prop_map(String::into_bytes)]
+        ) {
+            let (_, candidates) = completions("DEL ", &|_| vec![key.clone()]).unwrap();
+            let line = format!("DEL {} x", candidates[0]);
+            prop_assert_eq!(ambiguity(line.as_bytes()), None);
+            prop_assert_eq!(&split_inline(&Bytes::from(line)).unwrap()[1][..], &key[..]);
+        }
     }
 }

@@ -9,6 +9,7 @@ use super::transaction::{Admission, Transaction};
 use crate::client::{Client, ClientError, Connector, Reply, Timeouts};
 use crate::report;
 use std::net::Shutdown;
+use std::time::Duration;
 
 /// Whether a request may be sent again after its connection failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -65,6 +66,23 @@ impl Connection {
     /// Returns the `HOST:PORT` of the server that was connected last.
     pub fn address(&self) -> &str {
         &self.address
+    }
+
+    /// Returns the servers with this connection's credentials, and the address of the current one.
+    pub fn server(&self) -> (Connector, String) {
+        (self.connector.clone(), self.address.clone())
+    }
+
+    /// Waits between two requests.
+    ///
+    /// # Errors
+    /// Fails after Ctrl-C.
+    pub fn pause(&self, duration: Duration) -> Result<(), ShellError> {
+        match &self.interrupt {
+            Some(interrupt) => interrupt.sleep(duration)?,
+            None => std::thread::sleep(duration),
+        }
+        Ok(())
     }
 
     /// Sends a request, unless it belongs to a transaction that was lost with its connection.

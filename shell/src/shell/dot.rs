@@ -1,9 +1,13 @@
-//! Dot commands, which the shell handles itself: `.help`, `.mode`, `.read`, `.timing`, `.quit`.
+//! Dot commands, which the shell handles itself.
 
 use super::render::Mode;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
+use std::time::Duration;
+
+/// The interval of `.watch` unless one is given.
+const WATCH_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A parsed dot command.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -18,10 +22,14 @@ pub enum DotCommand {
     Mode(Mode),
     /// `.timing on|off`
     Timing(bool),
+    /// `.pager on|off`
+    Pager(bool),
+    /// `.watch [SECONDS] [TEXT]`; an empty text stands for the previous request.
+    Watch(Duration, Vec<u8>),
 }
 
 /// Names that the editor completes.
-pub const DOT_COMMANDS: [&str; 5] = [".help", ".mode", ".quit", ".read", ".timing"];
+pub const DOT_COMMANDS: [&str; 7] = [".help", ".mode", ".pager", ".quit", ".read", ".timing", ".watch"];
 
 /// Parses a line that starts with a dot. The error describes the expected input.
 pub fn parse(line: &[u8]) -> Result<DotCommand, String> {
@@ -36,10 +44,26 @@ pub fn parse(line: &[u8]) -> Result<DotCommand, String> {
         [".timing", "on"] => Ok(DotCommand::Timing(true)),
         [".timing", "off"] => Ok(DotCommand::Timing(false)),
         [".timing", ..] => Err("expected .timing on or .timing off".to_string()),
+        [".pager", state @ ("on" | "off")] => Ok(DotCommand::Pager(*state == "on")),
+        [".pager", ..] => Err("expected .pager on or .pager off".to_string()),
+        [".watch", ..] => watch(line.strip_prefix(b".watch").unwrap_or(line).trim_ascii()),
         [".mode", name] if let Some(mode) = mode(name) => Ok(DotCommand::Mode(mode)),
         [".mode", ..] => Err("expected .mode table, vertical, list, csv or json".to_string()),
         [name, ..] => Err(format!("unknown command {name}; type .help for a list")),
         [] => Err("expected a command; type .help for a list".to_string()),
+    }
+}
+
+/// Parses the arguments of `.watch`.
+fn watch(rest: &[u8]) -> Result<DotCommand, String> {
+    if !matches!(rest, [b'0'..=b'9' | b'.' | b'-', ..]) {
+        return Ok(DotCommand::Watch(WATCH_INTERVAL, rest.to_vec()));
+    }
+    let len = rest.iter().take_while(|byte| !byte.is_ascii_whitespace() && **byte != b';').count();
+    let (seconds, text) = rest.split_at(len);
+    match String::from_utf8_lossy(seconds).parse::<f64>() {
+        Ok(seconds @ 0.01..=86_400.0) => Ok(DotCommand::Watch(Duration::from_secs_f64(seconds), text.to_vec())),
+        _ => Err("expected .watch [SECONDS] [TEXT], with 0.01 to 86400 seconds".to_string()),
     }
 }
 
@@ -58,7 +82,7 @@ fn mode(name: &str) -> Option<Mode> {
 
 #[cfg(test)]
 mod tests {
-    use super::{DOT_COMMANDS, DotCommand, parse};
+    use super::{DOT_COMMANDS, DotCommand, Duration, parse};
     use crate::shell::render::Mode;
 
     #[test]
@@ -69,6 +93,8 @@ mod tests {
         assert!(parse(b".mode xml").unwrap_err().contains("csv or json"));
         assert!(parse(b".timing").unwrap_err().contains("on or"));
         assert!(parse(b".tables").unwrap_err().contains("unknown command .tables"));
+        assert_eq!(parse(b".watch 0.5 GET k"), Ok(DotCommand::Watch(Duration::from_millis(500), b" GET k".into())));
+        assert!([".watch 0", ".watch -1", ".watch 1e99", ".watch 2x"].iter().all(|it| parse(it.as_bytes()).is_err()));
         assert!(parse(b".\xff").is_err());
     }
 

@@ -8,11 +8,13 @@ Statements end with a semicolon. Keywords are case-insensitive; strings are 'quo
   CREATE 'user:1' = 'Ann' [EXPIRE 60s];       fails if the key exists
   READ 'user:1', 'user:2';
   READ WHERE KEY LIKE 'user:%' LIMIT 10;      in key order; also =, <, <=, >, >=, BETWEEN, joined by AND
+  READ WHERE KEY < 'user:5' ORDER BY KEY DESC;
   READ STALE 'user:1';                        reads this replica's local state, which may lag
   COUNT [WHERE KEY LIKE 'user:%'];
   UPDATE 'user:1' = 'Bob' [EXPIRE 60s | EXPIRE NEVER] [IF VALUE = 'Ann' | IF REVISION = 42];
-  UPSERT 'user:1' = 'Bob';                    creates or updates
+  UPSERT 'visits' = 5;                        creates or updates; a number is stored as its text
   DELETE 'user:1' [IF VALUE = 'Bob'];
+  DELETE WHERE KEY LIKE 'tmp:%' [LIMIT 10];   atomic; fails if more than 65536 keys match
   INCREMENT 'visits' [BY -5];
   BEGIN; ...; COMMIT;                         an atomic transaction
   EXPLAIN <statement>;   SHOW STATUS | REPLICAS | ALARMS | SEGMENTS | CHECKPOINTS | RECOVERY | CONFIG;
@@ -21,10 +23,13 @@ Statements end with a semicolon. Keywords are case-insensitive; strings are 'quo
   COMPACT;                                    frees the space of overwritten and deleted values
   BACKUP TO 'name';                           creates a backup in the server's backup directory
 Any other line is a Redis command: GET user:1, INFO, SCAN 0, ...
+Tab completes keywords, commands and keys.
 Shell commands:
   .mode table|vertical|list|csv|json          sets the output format
+  .pager on|off                               shows long results in $PAGER, or prints them
   .read FILE                                  runs a script, and stops at its first error
   .timing on|off                              shows or hides the elapsed time
+  .watch [SECONDS] [TEXT]                     repeats TEXT or the last read, until Ctrl-C
   .help [TOPIC]                               explains a statement, a Redis command or a shell command
   .quit                                       exits, as does Ctrl-D
 ";

@@ -4,26 +4,28 @@
 //! it runs before it is complete, and it stops at its first error.
 
 use super::ShellError;
-use super::complete::StatementHelper;
+use super::helper::LineHelper;
 use super::history::HistoryFile;
 use super::interrupt::Interrupt;
 use super::mistakes;
+use super::pager::Pager;
 use super::script::Source;
-use super::session::{Outcome, Session};
+use super::session::{Origin, Outcome, Session};
 use super::split::{Pending, Splitter, Unit};
+use crate::client::Connector;
 use crate::report;
 use rustix::termios::{self, InputModes, LocalModes, OptionalActions, QueueSelector, Termios};
 use rustyline::error::ReadlineError;
 use rustyline::history::FileHistory;
 use rustyline::{CompletionType, Config, Editor};
-use std::io::{self, Write};
+use std::io::{self, ErrorKind, Write};
 
 const MAX_HISTORY: usize = 10_000;
 
 /// Values of `TERM` for which rustyline leaves editing and echo to the terminal driver.
 const PLAIN_TERMINALS: [&str; 3] = ["dumb", "cons25", "emacs"];
 
-type LineEditor = Editor<StatementHelper, FileHistory>;
+type LineEditor = Editor<LineHelper, FileHistory>;
 
 /// Reads and runs input until the user quits. `whose` precedes the server's address in the greeting.
 ///
@@ -43,8 +45,10 @@ pub fn run(
         .map_err(ShellError::Output)?;
     let mut history = FileHistory::with_config(&config()?);
     let file = if keeps_history { HistoryFile::load(&mut history) } else { HistoryFile::default() };
-    let mut terminal = Terminal { editor: editor(history)?, file, unread: None };
+    let server = session.connection().server();
+    let mut terminal = Terminal { editor: editor(history)?, file, unread: None, server, can_page: mode.is_some() };
     loop {
+        terminal.server = session.connection().server();
         let entry = match terminal.read_entry(session.connection().is_in_transaction())? {
             Input::Text(entry) => entry,
             Input::Interrupted => continue,
@@ -96,6 +100,10 @@ struct Terminal {
     file: HistoryFile,
     /// A line that arrived in place of an answer, and is the next one to run.
     unread: Option<String>,
+    /// Where keys are looked up for completion.
+    server: (Connector, String),
+    /// Whether the terminal can run a full-screen program.
+    can_page: bool,
 }
 
 impl Terminal {
@@ -104,9 +112,9 @@ impl Terminal {
         if let Some(line) = self.unread.take() {
             return Ok(Input::Text(line));
         }
-        self.editor.set_helper(Some(StatementHelper { earlier: earlier.to_string() }));
+        self.editor.set_helper(Some(LineHelper::new(earlier, self.server.clone())));
         match self.editor.readline(prompt) {
-            Ok(line) => Ok(Input::Text(line)),
+            Ok(line) => Ok(Input::Text(self.editor.helper().into_iter().fold(line, |line, it| it.entered(line)))),
             Err(ReadlineError::Interrupted) => Ok(Input::Interrupted),
             Err(ReadlineError::Eof) => Ok(Input::End),
             Err(error) => {
@@ -144,9 +152,13 @@ impl Terminal {
     fn run_entry(&mut self, session: &mut Session, entry: &str, out: &mut dyn Write) -> Result<Outcome, ShellError> {
         let mut splitter = Splitter::default();
         splitter.push(entry.as_bytes());
-        while let Some(unit) = splitter.finish() {
-            let origin = Source::OneLine.origin(splitter.line());
+        let mut units = std::iter::from_fn(|| splitter.finish().map(|unit| (unit, splitter.line()))).peekable();
+        while let Some((unit, line)) = units.next() {
+            let origin = Source::OneLine.origin(line);
+            // A pager would hold up the rest of the entry, or of a `.read` or `.watch`.
+            let is_paged = self.can_page && session.uses_pager() && units.peek().is_none();
             let outcome = match self.confirm(&unit)? {
+                true if is_paged && !matches!(unit, Unit::Dot(_)) => run_paged(session, &unit, origin, out),
                 true => session.run(&unit, origin, out),
                 false => session.refuse("not confirmed, so the command was not run", origin),
             };
@@ -159,8 +171,8 @@ impl Terminal {
                 Err(error) => report::print(&error),
             }
             // The rest of the entry may depend on the unit that failed.
-            if splitter.finish().is_some() {
-                report::warn(&format!("the rest of the input, from line {}, was not run", splitter.line()));
+            if let Some((_, line)) = units.peek() {
+                report::warn(&format!("the rest of the input, from line {line}, was not run"));
             }
             return Ok(Outcome::Failed);
         }
@@ -169,8 +181,7 @@ impl Terminal {
 
     /// Returns whether `unit` may run, asking first if it is destructive.
     fn confirm(&mut self, unit: &Unit) -> Result<bool, ShellError> {
-        let Unit::Command(line) = unit else { return Ok(true) };
-        let Some(effect) = mistakes::destructive_effect(line) else { return Ok(true) };
+        let Some(effect) = mistakes::destructive_effect(unit) else { return Ok(true) };
         let Input::Text(answer) = self.read_line(&format!("This {effect}. Continue? [y/N] "), "")? else {
             return Ok(false);
         };
@@ -180,6 +191,17 @@ impl Terminal {
             _ => self.unread = Some(answer),
         }
         Ok(false)
+    }
+}
+
+fn run_paged(session: &mut Session, unit: &Unit, origin: Origin, out: &mut dyn Write) -> Result<Outcome, ShellError> {
+    let mut pager = Pager::new(out);
+    let outcome = session.run(unit, origin, &mut pager);
+    pager.finish().map_err(ShellError::Output)?;
+    match outcome {
+        // The user quit the pager before the end of the result.
+        Err(ShellError::Output(error)) if error.kind() == ErrorKind::BrokenPipe => Ok(Outcome::Done),
+        outcome => outcome,
     }
 }
 

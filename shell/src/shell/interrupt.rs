@@ -7,7 +7,7 @@ use super::ShellError;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// The longest delay between Ctrl-C and its effect.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -32,19 +32,35 @@ impl Interrupt {
         self.0.swap(false, Ordering::Relaxed)
     }
 
+    /// Waits for `duration`.
+    ///
+    /// # Errors
+    /// Gives [`ShellError::Cancelled`] after the signal.
+    pub fn sleep(&self, duration: Duration) -> Result<(), ShellError> {
+        let started = Instant::now();
+        while let Some(left) = duration.checked_sub(started.elapsed()) {
+            self.check()?;
+            std::thread::sleep(left.min(POLL_INTERVAL));
+        }
+        self.check()
+    }
+
+    fn check(&self) -> Result<(), ShellError> {
+        if self.0.load(Ordering::Relaxed) { Err(ShellError::Cancelled) } else { Ok(()) }
+    }
+
     /// Runs `work` and waits for its result or for the signal.
     ///
     /// # Errors
     /// Gives [`ShellError::Cancelled`] after the signal. Work that has started then continues in the background.
     pub fn wait_for<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, ShellError> {
-        let check = || if self.0.load(Ordering::Relaxed) { Err(ShellError::Cancelled) } else { Ok(()) };
-        check()?;
+        self.check()?;
         let (sender, receiver) = mpsc::channel();
         std::thread::Builder::new().spawn(move || drop(sender.send(work()))).map_err(ShellError::Interrupt)?;
         loop {
             match receiver.recv_timeout(POLL_INTERVAL) {
                 Ok(result) => return Ok(result),
-                Err(RecvTimeoutError::Timeout) => check()?,
+                Err(RecvTimeoutError::Timeout) => self.check()?,
                 Err(RecvTimeoutError::Disconnected) => panic!("the request thread sends a result before it ends"),
             }
         }

@@ -1,10 +1,11 @@
 //! Recognizes input that would not do what its author meant: comments that a command would take for arguments,
 //! characters from word processors, and SQL. It also names the commands that need a confirmation.
 
-use super::split::is_escape;
+use super::split::{Unit, is_escape};
 use bytes::Bytes;
+use skink_engine::command::Command;
 use skink_server::resp::split_inline;
-use skink_server::statement::is_printable;
+use skink_server::statement::{Limits, Statement, StatementError, is_printable, parse_script};
 
 const READ_HINT: &str =
     "there are no tables or numbered databases; read keys with READ 'key'; or READ WHERE KEY LIKE 'prefix%';";
@@ -108,14 +109,42 @@ fn lookalike_at(text: &[u8], starts_word: bool) -> Option<String> {
     Some(format!("U+{:04X} is {what}; {advice}", u32::from(character)))
 }
 
-/// Describes the effect of a command that destroys data or redundancy, to follow "This".
-pub fn destructive_effect(command: &[u8]) -> Option<&'static str> {
+/// Describes the effect of a unit that destroys redundancy, or keys that it does not name, to follow "This".
+pub fn destructive_effect(unit: &Unit) -> Option<&'static str> {
+    match unit {
+        Unit::Statement(text) => effect_of_statements(text),
+        Unit::Command(line) => effect_of_command(line),
+        Unit::Dot(_) | Unit::UnclosedComment => None,
+    }
+}
+
+/// Parses statements of any size; only the server knows its limits.
+///
+/// # Errors
+/// Returns the first syntax error.
+pub fn parse_all(text: &[u8]) -> Result<Vec<Statement>, StatementError> {
+    parse_script(text, Limits { max_text_len: usize::MAX, max_value_len: usize::MAX, ..Limits::default() })
+}
+
+fn effect_of_statements(text: &[u8]) -> Option<&'static str> {
+    let deletes_range = |command: &Command| matches!(command, Command::DeleteRange(_));
+    let is_destructive = |statement: &Statement| match statement {
+        Statement::Command { command: Command::Transaction(it), .. } => it.commands.iter().any(deletes_range),
+        Statement::Command { command, .. } => deletes_range(command),
+        _ => false,
+    };
+    parse_all(text).ok()?.iter().any(is_destructive).then_some("deletes the keys that match")
+}
+
+fn effect_of_command(command: &[u8]) -> Option<&'static str> {
     let words = split_inline(&Bytes::copy_from_slice(command))?;
     let is = |at: usize, name: &str| words.get(at).is_some_and(|word| word.eq_ignore_ascii_case(name.as_bytes()));
     if is(0, "FLUSHALL") || is(0, "FLUSHDB") {
         Some("deletes every key")
     } else if is(0, "REPLICA") && is(1, "REMOVE") {
         Some("removes a replica from the cluster")
+    } else if is(0, "STATEMENT") {
+        effect_of_statements(words.last()?)
     } else {
         None
     }
@@ -123,7 +152,7 @@ pub fn destructive_effect(command: &[u8]) -> Option<&'static str> {
 
 #[cfg(test)]
 mod tests {
-    use super::{ambiguity, destructive_effect, lookalike, sql_hint};
+    use super::{ambiguity, effect_of_command, lookalike, sql_hint};
 
     #[test]
     fn unquoted_semicolon_comment_or_lookalike_is_ambiguous() {
@@ -165,8 +194,14 @@ mod tests {
 
     #[test]
     fn quoting_does_not_hide_destructive_commands() {
-        for (text, expected) in [("\"flushall\" ASYNC", true), ("replica REMOVE 2", true), ("GET FLUSHALL", false)] {
-            assert_eq!(destructive_effect(text.as_bytes()).is_some(), expected, "{text}");
+        for (text, expected) in [
+            ("\"flushall\" ASYNC", true),
+            ("replica REMOVE 2", true),
+            ("GET FLUSHALL", false),
+            ("STATEMENT \"COUNT; DELETE WHERE KEY > ''\"", true),
+            ("STATEMENT \"EXPLAIN DELETE WHERE KEY > ''\"", false),
+        ] {
+            assert_eq!(effect_of_command(text.as_bytes()).is_some(), expected, "{text}");
         }
     }
 }

@@ -7,14 +7,14 @@
 
 mod cell;
 mod list;
+mod printer;
 mod redis;
 mod table;
 mod view;
 
+pub use printer::Printer;
 pub use redis::{reply_json, reply_of_command};
-pub use view::{View, views};
-
-use std::io::{self, Write};
+pub use view::{View, page_of_records, views};
 
 /// The output format for the results of statements.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -45,26 +45,5 @@ impl Mode {
             Mode::List => "list",
             Mode::Json => "json",
         }
-    }
-}
-
-/// Writes one result.
-///
-/// # Errors
-/// Fails if the write fails.
-pub fn write_view(
-    view: &View,
-    mode: Mode,
-    in_terminal: bool,
-    width: Option<usize>,
-    now_ms: u64,
-    out: &mut dyn Write,
-) -> io::Result<()> {
-    match mode {
-        Mode::Table => table::write(view, width, now_ms, out),
-        Mode::Vertical => list::write_vertical(view, now_ms, out),
-        Mode::Csv => list::write_csv(view, in_terminal, out),
-        Mode::List => list::write_list(view, now_ms, out),
-        Mode::Json => list::write_json(view, out),
     }
 }

@@ -2,14 +2,15 @@
 
 use super::connection::{Connection, Resend};
 use super::dot::{self, DotCommand};
-use super::render::{Mode, View, reply_json, reply_of_command, views, write_view};
+use super::mistakes::{self, parse_all};
+use super::render::{Mode, Printer, View, reply_json, reply_of_command, views};
 use super::script::{self, Source};
-use super::split::Unit;
-use super::{ShellError, help, mistakes, transaction};
+use super::split::{Splitter, Unit};
+use super::{ShellError, cursor, help, transaction};
 use crate::client::Reply;
 use crate::sanitize::sanitize;
 use bytes::Bytes;
-use skink_server::redis::{self, Flags, table};
+use skink_server::redis::{self, Flags, RESULT_TOO_LARGE, table};
 use skink_server::resp::{Arguments, ProtocolError, split_inline};
 use skink_server::statement::{Limits, Statement, StatementError, parse_script};
 use std::fs::File;
@@ -46,6 +47,8 @@ pub struct Settings {
     pub mode: Mode,
     /// Whether to print the elapsed time.
     pub timing: bool,
+    /// Whether an interactive session shows long results in a pager.
+    pub pager: bool,
     /// Whether the output is a terminal, which must not receive control characters from values.
     pub in_terminal: bool,
     /// Whether to truncate tables to the terminal's width.
@@ -70,17 +73,24 @@ pub struct Session {
     settings: Settings,
     /// Number of `.read` commands in progress.
     read_depth: usize,
+    /// The last statement or command, if `.watch` may repeat it.
+    watchable: Option<Unit>,
 }
 
 impl Session {
     /// Starts a session on `connection`.
     pub fn new(connection: Connection, settings: Settings) -> Session {
-        Session { connection, settings, read_depth: 0 }
+        Session { connection, settings, read_depth: 0, watchable: None }
     }
 
     /// Returns the session's connection.
     pub fn connection(&mut self) -> &mut Connection {
         &mut self.connection
+    }
+
+    /// Returns whether the user wants long results in a pager.
+    pub fn uses_pager(&self) -> bool {
+        self.settings.pager
     }
 
     /// Ends the input, failing if a transaction is still open.
@@ -140,12 +150,16 @@ impl Session {
     fn statement(&mut self, text: &[u8], origin: &Origin, out: &mut dyn Write) -> Result<Outcome, ShellError> {
         // The server's parse is authoritative. The shell parses too, to interpret the reply and to show the position of
         // a syntax error, which does not fit in a one-line RESP error.
-        let parsed =
-            parse_script(text, Limits { max_text_len: usize::MAX, max_value_len: usize::MAX, ..Limits::default() });
+        let parsed = parse_all(text);
         let only_reads = parsed.as_ref().is_ok_and(|statements| statements.iter().all(is_read));
+        self.watchable = only_reads.then(|| Unit::Statement(text.to_vec()));
         let resend = if only_reads { Resend::Harmless } else { Resend::Never };
         let reply = self.connection.request(&[b"STATEMENT", b"ROWS", text], resend)?;
         if let Reply::Error(error) = &reply {
+            if error.starts_with(RESULT_TOO_LARGE) {
+                let printer = self.printer();
+                return cursor::stream(&mut self.connection, text, printer, out).map(|()| Outcome::Done);
+            }
             return Ok(origin.failed(&with_location(error, parsed.map_err(|error| explain(error, text, origin)))));
         }
         let statements: Vec<Statement> = parsed.unwrap_or_default();
@@ -154,8 +168,7 @@ impl Session {
             if let View::Error(error) = &view {
                 outcome = origin.failed(error);
             }
-            write_view(&view, self.settings.mode, self.settings.in_terminal, self.width(), now_ms(), out)
-                .map_err(ShellError::Output)?;
+            self.printer().view(&view, out).map_err(ShellError::Output)?;
         }
         Ok(outcome)
     }
@@ -168,6 +181,7 @@ impl Session {
         out: &mut dyn Write,
     ) -> Result<Outcome, ShellError> {
         let arguments: Vec<&[u8]> = words.iter().map(AsRef::as_ref).collect();
+        self.watchable = is_watchable(words, line).then(|| Unit::Command(line.to_vec()));
         let only_reads = redis::find(words).is_ok_and(|command| command.flags.has(Flags::READ_ONLY));
         let reply = self.connection.request(&arguments, if only_reads { Resend::Harmless } else { Resend::Never })?;
         let written = match &reply {
@@ -196,6 +210,8 @@ impl Session {
                 Ok(text) => out.write_all(text.as_bytes()).map_err(ShellError::Output)?,
                 Err(problem) => return Ok(origin.failed(&problem)),
             },
+            Ok(DotCommand::Watch(interval, text)) => return self.watch(interval, &text, origin, out),
+            Ok(DotCommand::Pager(pager)) => self.settings.pager = pager,
             Ok(DotCommand::Mode(mode)) => self.settings.mode = mode,
             Ok(DotCommand::Timing(timing)) => self.settings.timing = timing,
         }
@@ -218,6 +234,50 @@ impl Session {
         outcome
     }
 
+    /// Repeats `text`, or the previous request, until it fails or the user presses Ctrl-C.
+    fn watch(
+        &mut self,
+        interval: Duration,
+        text: &[u8],
+        origin: Origin,
+        out: &mut dyn Write,
+    ) -> Result<Outcome, ShellError> {
+        let mut splitter = Splitter::default();
+        splitter.push(text);
+        let unit = match (splitter.finish(), splitter.finish()) {
+            (None, _) => self.watchable.clone(),
+            (unit, None) => unit.filter(|unit| match unit {
+                Unit::Statement(text) => parse_all(text).iter().flatten().all(is_read),
+                Unit::Command(line) => words(line).is_ok_and(|words| is_watchable(&words, line)),
+                Unit::Dot(_) | Unit::UnclosedComment => false,
+            }),
+            _ => None,
+        };
+        let Some(unit) = unit.filter(|_| !self.connection.is_in_transaction()) else {
+            return self.refuse(".watch repeats one read, outside MULTI; for example: .watch 2 SHOW REPLICAS", origin);
+        };
+        loop {
+            if !matches!(self.settings.mode, Mode::Csv | Mode::Json) {
+                let now = humantime::format_rfc3339_seconds(SystemTime::now());
+                writeln!(out, "-- {now}, every {interval:?}; Ctrl-C stops").map_err(ShellError::Output)?;
+            }
+            let round = self.run(&unit, origin.clone(), out);
+            match round.and_then(|outcome| match outcome {
+                Outcome::Done => self.connection.pause(interval).map(|()| None),
+                last => Ok(Some(last)),
+            }) {
+                Ok(None) => {}
+                Ok(Some(last)) => return Ok(last),
+                Err(ShellError::Cancelled) => return Ok(Outcome::Done),
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    fn printer(&self) -> Printer {
+        Printer::new(self.settings.mode, self.settings.in_terminal, self.width(), now_ms())
+    }
+
     /// Returns the terminal's width, if results should be fitted to it.
     fn width(&self) -> Option<usize> {
         if !self.settings.fit_terminal {
@@ -227,6 +287,12 @@ impl Session {
         // A terminal of unknown width reports 0.
         (size.ws_col > 0).then_some(usize::from(size.ws_col))
     }
+}
+
+/// Returns whether a command may be repeated unattended: it is known, writes no key, and needs no confirmation.
+fn is_watchable(words: &Arguments, line: &[u8]) -> bool {
+    redis::find(words).is_ok_and(|command| !command.flags.has(Flags::WRITE))
+        && mistakes::destructive_effect(&Unit::Command(line.to_vec())).is_none()
 }
 
 fn is_read(statement: &Statement) -> bool {

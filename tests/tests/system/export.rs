@@ -203,3 +203,35 @@ fn exports_are_limited_and_released() {
         wires.push(wire);
     }
 }
+
+#[test]
+fn import_names_the_line_at_which_its_server_failed() {
+    let _watchdog = Watchdog::minutes(5, "import_names_the_line_at_which_its_server_failed");
+    let mut server = Server::start(&[]);
+    let rows: String = (2..2 + MANY).flat_map(|line| [line.to_string(), ",v\n".into()]).collect();
+    let input = format!("key,value\n{rows}");
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let mut import = start(&listener.local_addr().unwrap().to_string(), &["import", "--existing", "keep"]);
+    let (mut stdin, bytes) = (import.stdin.take().unwrap(), input.as_bytes());
+    // Forward about a quarter of the writes, then kill the server.
+    let (client, _) = listener.accept().unwrap();
+    let upstream = std::net::TcpStream::connect(server.address()).unwrap();
+    std::thread::scope(|scope| {
+        scope.spawn(move || stdin.write_all(bytes).unwrap());
+        scope.spawn(|| std::io::copy(&mut &upstream, &mut &client));
+        std::io::copy(&mut (&client).take(10 * MANY as u64), &mut &upstream).unwrap();
+        server.kill9();
+    });
+    drop(client);
+    let output = import.wait_with_output().unwrap();
+    let error = String::from_utf8(output.stderr).unwrap();
+    assert!(output.status.code() == Some(1) && error.contains("run it again with --existing keep"), "{error}");
+    let line: usize = error.split_once("after line ").unwrap().1.split_once(';').unwrap().0.parse().unwrap();
+
+    server.restart();
+    let earlier: Vec<usize> = (2..line).collect();
+    assert!(line > 2 && line < MANY, "{error}");
+    assert_eq!(redis::cmd("EXISTS").arg(&earlier).query::<usize>(&mut server.connect()).unwrap(), earlier.len());
+    succeed(&server, &["import", "--existing", "keep"], &input);
+    assert_eq!(query::<usize>(&server, "DBSIZE"), MANY);
+}

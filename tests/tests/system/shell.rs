@@ -3,6 +3,7 @@
 mod connect;
 mod input;
 mod output;
+mod ranges;
 mod terminal;
 
 use skink_tests::server::verify;

@@ -1,8 +1,7 @@
 //! Renders results as bordered tables, fitted to the terminal's width if there is one.
 
-use super::view::{Grid, View};
-use comfy_table::presets::UTF8_FULL_CONDENSED;
-use comfy_table::{Cell as TableCell, CellAlignment, ContentArrangement, Table};
+use super::cell::Cell;
+use super::view::Grid;
 use std::io::{self, Write};
 use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 
@@ -11,46 +10,66 @@ const COLUMN_FRAME: usize = 3;
 /// Columns are never shrunk below this width; a narrower terminal wraps the lines.
 const MIN_WIDTH: usize = 6;
 
-/// Writes one result. If `width` is given, long cells are truncated with `…`.
-pub fn write(view: &View, width: Option<usize>, now_ms: u64, out: &mut dyn Write) -> io::Result<()> {
-    match view {
-        View::Message(text) => writeln!(out, "{text}"),
-        // The session prints errors on stderr.
-        View::Error(_) => Ok(()),
-        View::Grid(grid) => {
-            writeln!(out, "{}", table(grid, width, now_ms))?;
-            match (grid.counted, grid.rows.len()) {
-                (true, 1) => writeln!(out, "(1 row)"),
-                (true, rows) => writeln!(out, "({rows} rows)"),
-                (false, _) => Ok(()),
-            }
+/// A table whose rows are written a page at a time.
+#[derive(Debug)]
+pub struct Table {
+    /// If given, long cells are truncated with `…` to fit this width.
+    max_width: Option<usize>,
+    /// The widths of the columns, once the header is written.
+    widths: Option<Vec<usize>>,
+}
+
+impl Table {
+    /// Starts a table.
+    pub fn new(max_width: Option<usize>) -> Table {
+        Table { max_width, widths: None }
+    }
+
+    /// Writes a page. If it needs wider columns than the pages before it, it gets a header of its own.
+    pub fn write(&mut self, grid: &Grid, now_ms: u64, out: &mut dyn Write) -> io::Result<()> {
+        // One character more than can be shown is enough to detect truncation.
+        let most = self.max_width.map(|width| width + 1);
+        let rows: Vec<Vec<String>> =
+            grid.rows.iter().map(|row| row.iter().map(|cell| cell.to_text(most, now_ms)).collect()).collect();
+        let mut widths = natural_widths(grid, &rows);
+        for (width, earlier) in widths.iter_mut().zip(self.widths.iter().flatten()) {
+            *width = (*width).max(*earlier);
         }
+        if let Some(total) = self.max_width {
+            widths = fit(&widths, total);
+        }
+        if self.widths.as_ref() != Some(&widths) {
+            self.finish(out)?;
+            write_rule(&widths, ["┌", "─", "┬", "┐"], out)?;
+            write_row(&widths, grid.columns.iter().map(|name| (name.clone(), false)), out)?;
+            write_rule(&widths, ["╞", "═", "╪", "╡"], out)?;
+        }
+        for (texts, cells) in rows.into_iter().zip(&grid.rows) {
+            write_row(&widths, texts.into_iter().zip(cells.iter().map(Cell::is_number)), out)?;
+        }
+        self.widths = Some(widths);
+        Ok(())
+    }
+
+    /// Writes the bottom border, if anything was written.
+    pub fn finish(&self, out: &mut dyn Write) -> io::Result<()> {
+        self.widths.as_ref().map_or(Ok(()), |widths| write_rule(widths, ["└", "─", "┴", "┘"], out))
     }
 }
 
-fn table(grid: &Grid, width: Option<usize>, now_ms: u64) -> Table {
-    // One character more than can be shown is enough to detect truncation.
-    let most = width.map(|width| width + 1);
-    let mut rows: Vec<Vec<String>> =
-        grid.rows.iter().map(|row| row.iter().map(|cell| cell.to_text(most, now_ms)).collect()).collect();
-    if let Some(width) = width {
-        let widths = fit(&natural_widths(grid, &rows), width);
-        for row in &mut rows {
-            for (text, width) in row.iter_mut().zip(&widths) {
-                cut(text, *width);
-            }
-        }
-    }
-    let mut table = Table::new();
-    table.load_style(UTF8_FULL_CONDENSED).set_content_arrangement(ContentArrangement::Disabled);
-    table.set_header(&grid.columns);
-    for (texts, cells) in rows.into_iter().zip(&grid.rows) {
-        table.add_row(texts.into_iter().zip(cells).map(|(text, cell)| {
-            let alignment = if cell.is_number() { CellAlignment::Right } else { CellAlignment::Left };
-            TableCell::new(text).set_alignment(alignment)
-        }));
-    }
-    table
+fn write_rule(widths: &[usize], [left, line, crossing, right]: [&str; 4], out: &mut dyn Write) -> io::Result<()> {
+    let lines: Vec<String> = widths.iter().map(|width| line.repeat(width + 2)).collect();
+    writeln!(out, "{left}{}{right}", lines.join(crossing))
+}
+
+/// Writes cells, each given as its text and whether it is aligned to the right.
+fn write_row(widths: &[usize], cells: impl Iterator<Item = (String, bool)>, out: &mut dyn Write) -> io::Result<()> {
+    let padded = |((mut text, is_right_aligned), &width): ((String, bool), &usize)| {
+        cut(&mut text, width);
+        let padding = " ".repeat(width.saturating_sub(text.width()));
+        if is_right_aligned { [padding, text].concat() } else { [text, padding].concat() }
+    };
+    writeln!(out, "│ {} │", cells.zip(widths).map(padded).collect::<Vec<_>>().join(" ┆ "))
 }
 
 /// Returns the width of each column without truncation.
@@ -98,9 +117,10 @@ fn cut(text: &mut String, width: usize) {
 
 #[cfg(test)]
 mod tests {
-    use super::{cut, fit, write};
+    use super::{cut, fit};
     use crate::shell::render::cell::Cell;
     use crate::shell::render::view::{Grid, View};
+    use crate::shell::render::{Mode, Printer};
     use unicode_width::UnicodeWidthStr;
 
     fn shown(value: &[u8], width: Option<usize>) -> String {
@@ -112,7 +132,9 @@ mod tests {
             Cell::Expires(Some(60_000)),
         ];
         let mut out = Vec::new();
-        write(&View::Grid(Grid { columns, rows: vec![row], counted: true }), width, 0, &mut out).unwrap();
+        Printer::new(Mode::Table, false, width, 0)
+            .view(&View::Grid(Grid { columns, rows: vec![row], counted: true }), &mut out)
+            .unwrap();
         String::from_utf8(out).unwrap()
     }
 
@@ -144,7 +166,7 @@ mod tests {
     fn empty_result_is_table() {
         let mut out = Vec::new();
         let grid = Grid { columns: vec!["key".to_string()], rows: vec![], counted: true };
-        write(&View::Grid(grid), Some(80), 0, &mut out).unwrap();
+        Printer::new(Mode::Table, false, Some(80), 0).view(&View::Grid(grid), &mut out).unwrap();
         assert!(String::from_utf8(out).unwrap().ends_with("(0 rows)\n"));
     }
 

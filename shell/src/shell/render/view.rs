@@ -61,10 +61,10 @@ fn view(kind: Option<&StatementKind>, reply: &Reply) -> View {
     match (kind, reply) {
         (_, Reply::Error(text)) => View::Error(text.clone()),
         (_, Reply::Status(text)) => View::Message(sanitize(text)),
-        (Some(StatementKind::Read | StatementKind::ReadMany | StatementKind::ReadWhere), Reply::Array(rows))
-            if rows.iter().all(|row| record(row).is_some()) =>
+        (Some(StatementKind::Read | StatementKind::ReadMany | StatementKind::ReadWhere), reply)
+            if let Some(grid) = page_of_records(reply) =>
         {
-            View::Grid(records(rows))
+            View::Grid(grid)
         }
         (Some(StatementKind::Create | StatementKind::Update | StatementKind::Upsert), Reply::Integer(number)) => {
             Grid::one("revision", Cell::Integer(*number))
@@ -84,9 +84,11 @@ fn view(kind: Option<&StatementKind>, reply: &Reply) -> View {
     }
 }
 
-fn records(rows: &[Reply]) -> Grid {
+/// Converts rows of key, value, revision and expiry to a table. Returns `None` for any other reply.
+pub fn page_of_records(reply: &Reply) -> Option<Grid> {
+    let Reply::Array(rows) = reply else { return None };
     let columns = ["key", "value", "revision", "expires in"].map(str::to_string).to_vec();
-    Grid { columns, rows: rows.iter().filter_map(record).collect(), counted: true }
+    Some(Grid { columns, rows: rows.iter().map(record).collect::<Option<_>>()?, counted: true })
 }
 
 /// Returns the cells of a `[key, value, revision, expiry]` reply, or `None` for any other shape.

@@ -24,13 +24,20 @@ fn formats_keep_values_exact() {
 #[test]
 fn unwritable_output_is_a_failure() {
     let _watchdog = Watchdog::minutes(5, "unwritable_output_is_a_failure");
-    let mut server = Server::start(&[]);
-    server.stop();
-    for arguments in [&["verify"][..], &["inspect", "deplog"], &["shell", "-c", "PING", "--data"]] {
+    let (mut server, folder) = (Server::start(&[]), tempfile::tempdir().unwrap());
+    let check = |arguments: &[&str], last: &str| {
         let full = File::options().write(true).open("/dev/full").unwrap();
-        let output = Command::new(binary::skink()).args(arguments).arg(server.data()).stdout(full).output().unwrap();
+        let output = Command::new(binary::skink()).args(arguments).arg(last).stdout(full).output().unwrap();
         let error = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.code() == Some(1) && error.contains("cannot write"), "{arguments:?}: {error}");
+    };
+    for arguments in [&["status"][..], &["export"], &["replica", "replace", "1"]] {
+        check(arguments, &format!("--connect={}", server.address()));
+    }
+    server.stop();
+    let restore = ["restore", "--force-new-cluster", "--data", folder.path().to_str().unwrap()];
+    for arguments in [&["verify"][..], &["inspect", "deplog"], &["shell", "-c", "PING", "--data"], &restore] {
+        check(arguments, server.data().to_str().unwrap());
     }
 }
 

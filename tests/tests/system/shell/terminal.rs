@@ -4,6 +4,7 @@ use nix::fcntl::OFlag;
 use nix::pty::{grantpt, posix_openpt, ptsname_r, unlockpt};
 use nix::sys::termios::{LocalFlags, tcgetattr};
 use rustix::process::{Pid, Signal, kill_process};
+use rustix::termios::{Winsize, tcsetwinsize};
 use skink_tests::{Server, Watchdog, binary};
 use std::fs::{self, File};
 use std::io::{Read, Write};
@@ -27,6 +28,11 @@ struct Terminal {
 impl Terminal {
     /// Starts a shell that keeps its history under `home`, and waits for its prompt.
     fn open(server: &Server, home: &Path, flags: &[&str]) -> Terminal {
+        Terminal::open_with(server, home, flags, &[("NO_COLOR", "1")])
+    }
+
+    /// Like [`Terminal::open`], but with colors unless `environment` turns them off.
+    fn open_with(server: &Server, home: &Path, flags: &[&str], environment: &[(&str, &str)]) -> Terminal {
         let master = posix_openpt(OFlag::O_RDWR | OFlag::O_NOCTTY | OFlag::O_CLOEXEC).unwrap();
         grantpt(&master).and_then(|()| unlockpt(&master)).unwrap();
         let path = ptsname_r(&master).unwrap();
@@ -35,6 +41,7 @@ impl Terminal {
         let mut command = Command::new(binary::skink());
         command.args(["shell", "--connect", server.address()]).args(flags);
         command.env("TERM", "xterm").env("XDG_DATA_HOME", home).env_remove("SKINK_NO_HISTORY");
+        command.env_remove("NO_COLOR").envs(environment.iter().copied());
         let shell = command.stdin(device()).stdout(device()).stderr(device()).spawn().unwrap();
         drop(command);
         let keyboard = File::from(OwnedFd::from(master));
@@ -53,17 +60,30 @@ impl Terminal {
     /// Types `keys` all at once, and waits until the shell prints `expected`.
     #[track_caller]
     fn send(&mut self, keys: &str, expected: &str) -> &mut Terminal {
+        self.read_until(keys, expected);
+        self
+    }
+
+    /// Like [`Terminal::send`], but returns what the shell printed before `expected`.
+    #[track_caller]
+    fn read_until(&mut self, keys: &str, expected: &str) -> String {
         self.keyboard.write_all(keys.as_bytes()).unwrap();
         loop {
-            if let Some((_, rest)) = self.screen.split_once(expected) {
+            if let Some((before, rest)) = self.screen.clone().split_once(expected) {
                 self.screen = rest.to_string();
-                return self;
+                return before.to_string();
             }
             match self.output.recv_timeout(Duration::from_secs(50)) {
                 Ok(piece) => self.screen.push_str(&String::from_utf8_lossy(&piece)),
                 Err(error) => panic!("no {expected:?} ({error}) in {:?}", self.screen),
             }
         }
+    }
+
+    /// Gives the terminal a size, without which nothing is paged.
+    fn resize(&mut self) -> &mut Terminal {
+        tcsetwinsize(&self.keyboard, Winsize { ws_row: 24, ws_col: 80, ws_xpixel: 0, ws_ypixel: 0 }).unwrap();
+        self
     }
 
     /// Types `keys`, which end the shell, and returns its exit code.
@@ -118,7 +138,7 @@ fn prompt_shows_state_and_mistakes_are_harmless() {
     terminal.send("SELECT 1;\r", "hint: ").send("EXISTS a\r", "(integer) 1");
     terminal.send("DEL b /* and not\rDEL a\r*/\r", "before a comment");
     terminal.send("MULTI\r", "multi> ").send("DEL a\rDEL b # old\rEXEC\r", "EXECABORT");
-    terminal.send("help get\r", "GET (Redis command)");
+    terminal.send("help get\r", "GET key (Redis command)");
     terminal.send("DELETE 'a'\r", "...> ").send("\x03", "skink> ").send("DELETE 'a'\r", "...> ");
     assert_eq!(terminal.end("\x04"), Some(1));
     assert_eq!(server.wire().say("EXISTS a"), ":1\\r\\n");
@@ -132,6 +152,8 @@ fn destructive_commands_ask_first() {
     terminal.send("SET a 1\rFLUSHALL\r", "[y/N]").send("\r", "was not run");
     // A line that was typed ahead is no answer, and still runs.
     terminal.send("flushdb\rSET b 1\rDBSIZE\r", "(integer) 2");
+    terminal.send("BEGIN; DELETE WHERE KEY > ''; COMMIT;\r", "[y/N]").send("n\rDBSIZE\r", "(integer) 2");
+    terminal.send("DELETE WHERE KEY > 'a';\r", "[y/N]").send("y\rDBSIZE\r", "(integer) 1");
     terminal.send("FLUSHALL\r", "[y/N]").send("y\rDBSIZE\r", "(integer) 0");
 }
 
@@ -178,4 +200,83 @@ fn history_is_shared_private_and_optional() {
     fs::remove_file(&file).and_then(|()| std::os::unix::fs::symlink(&special, &file)).unwrap();
     assert_eq!(Terminal::open(&server, home.path(), &[]).end("PING\r.quit\r"), Some(0));
     assert_eq!(fs::metadata(&special).unwrap().permissions().mode() & 0o777, 0o666);
+}
+
+#[test]
+fn colors_need_a_capable_terminal() {
+    let _watchdog = Watchdog::minutes(5, "colors_need_a_capable_terminal");
+    let (server, home) = (Server::start(&[]), tempdir().unwrap());
+    for (environment, has_colors) in [(("NO_COLOR", ""), true), (("NO_COLOR", "1"), false), (("TERM", "dumb"), false)] {
+        let mut terminal = Terminal::open_with(&server, home.path(), &[], &[environment]);
+        let echo = terminal.read_until("STRLEN 'k'\r", "(integer) 0");
+        assert_eq!(echo.contains("\x1b[1;32mSTRLEN\x1b[0m \x1b[33m'k'\x1b[0m"), has_colors, "{echo:?}");
+        assert_eq!(echo.contains("\x1b[0m"), has_colors, "{echo:?}");
+    }
+}
+
+#[test]
+fn tab_completes_commands_and_keys_unless_pasted() {
+    let _watchdog = Watchdog::minutes(5, "tab_completes_commands_and_keys_unless_pasted");
+    let (server, home) = (Server::start(&[]), tempdir().unwrap());
+    let mut pairs: Vec<_> = (100..300).map(|number| (format!("user:{number}"), "v")).collect();
+    pairs.extend([("it's 100%", "quoted"), ("abc", "kept"), ("a", "v"), ("b", "v")].map(|(k, v)| (k.to_string(), v)));
+    redis::cmd("MSET").arg(pairs).exec(&mut server.connect()).unwrap();
+    let mut terminal = Terminal::open(&server, home.path(), &[]);
+    terminal.send("client getn\t", "client getname").send("\r", "(nil)");
+    terminal.send("READ 'it''\t", "'it''s 100%'").send(";\r", "quoted");
+    // Completion is not queued in the transaction.
+    terminal.send("MULTI\r", "multi> ").send("GET it\t", "\"it's 100%\"").send("\rEXEC\r", "1) \"quoted\"");
+    // The keys that are offered all start with `user:1`, except the last.
+    terminal.send("STRLEN us\t", "STRLEN user:").send("299\r", "(integer) 1");
+    terminal.send("DEL ab\t\r", "(integer) 0").send("DEL ab\ta\tb\r", "(integer) 2").send("GET abc\r", "kept");
+    pause(&server);
+    terminal.send("GET ab\t", "\x07");
+    server.resume();
+    terminal.send("c\r", "kept");
+}
+
+#[test]
+fn long_results_are_paged() {
+    let _watchdog = Watchdog::minutes(5, "long_results_are_paged");
+    let (server, home) = (Server::start(&[]), tempdir().unwrap());
+    super::ranges::fill(&server);
+    let open = |pager| Terminal::open_with(&server, home.path(), &[], &[("NO_COLOR", "1"), ("PAGER", pager)]);
+    let long = "READ WHERE KEY > '' LIMIT 30;\r";
+    let mut terminal = open("sed 's/^/paged /'");
+    assert!(!terminal.resize().read_until("READ WHERE KEY > '' LIMIT 3;\r", "(3 rows)").contains("paged"));
+    terminal.send(long, "paged (30 rows)").send("", "skink> ");
+    assert!(!terminal.read_until(&format!(".pager off\r{long}"), "(30 rows)").contains("paged"));
+    open("no-such-pager").resize().send(long, "cannot start the pager").send("", "(30 rows)");
+    // This pager quits early. A cursor that stayed open would fail the second read.
+    let mut terminal = open("head -n 4");
+    for _ in 0..2 {
+        let rest = terminal.resize().send("READ WHERE KEY > '';\r", "key:00000").read_until("", "skink> ");
+        assert!(!rest.contains("error") && !rest.contains("key:00001"), "{rest}");
+    }
+}
+
+#[test]
+fn interrupt_ends_watch_and_stream() {
+    let _watchdog = Watchdog::minutes(5, "interrupt_ends_watch_and_stream");
+    let (server, home) = (Server::start(&[]), tempdir().unwrap());
+    let mut terminal = Terminal::open_with(
+        &server,
+        home.path(),
+        &[],
+        &[("NO_COLOR", "1"), ("PAGER", "sh -c 'echo waiting; read line < \"$XDG_DATA_HOME/go\"; cat > /dev/null'")],
+    );
+    let shell = Pid::from_child(&terminal.shell);
+    terminal.send("INCR n\r.watch\r", "repeats one read").send(".watch 1 FLUSHALL\r", "repeats one read");
+    terminal.send("GET n\r.watch 0.05\r", "every 50ms");
+    server.wire().say("SET n changed");
+    terminal.send("", "changed");
+    kill_process(shell, Signal::INT).unwrap();
+    terminal.send("", "skink> ");
+    // The pager holds up the stream until the signal has been sent.
+    super::ranges::fill(&server);
+    nix::unistd::mkfifo(&home.path().join("go"), nix::sys::stat::Mode::S_IRWXU).unwrap();
+    terminal.resize().send("READ WHERE KEY >= 'a';\r", "waiting");
+    kill_process(shell, Signal::INT).unwrap();
+    fs::write(home.path().join("go"), "\n").unwrap();
+    terminal.send("", "the result is incomplete").send("", "skink> ").send("GET n\r", "changed");
 }

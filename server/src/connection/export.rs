@@ -117,7 +117,7 @@ pub(super) fn advance(lease: &mut Lease<Snapshot>, context: &Rc<ThreadContext>, 
     next(lease, context, pipeline, after);
 }
 
-/// Pins a cut that includes every acknowledged write, unless it may be stale. Answers an export with the number of keys.
+/// Pins a cut that includes every acknowledged write, unless it may be stale. Answers an export with its key count.
 fn pin(context: Rc<ThreadContext>, selection: Selection, permit: OwnedSemaphorePermit) -> Operation {
     Box::pin(async move {
         let replica = &context.server.replica;

@@ -170,7 +170,10 @@ mod tests {
     proptest! {
         #[test]
         fn completed_argument_is_exactly_the_key(
-            key in prop_oneof![prop::collection::vec(any::<u8>(), 0..6), "[-a/#*é\"'\\\\; ]{0,4}".prop_map(String::into_bytes)]
+            key in prop_oneof![
+                prop::collection::vec(any::<u8>(), 0..6),
+                "[-a/#*é\"'\\\\; ]{0,4}".prop_map(String::into_bytes),
+            ]
         ) {
             let (_, candidates) = completions("DEL ", &|_| vec![key.clone()]).unwrap();
             let line = format!("DEL {} x", candidates[0]);

@@ -2,8 +2,8 @@
 //!
 //! Unless the terminal marks pastes, a pasted tab looks like the Tab key, and completing it could turn `DEL a<tab>b`
 //! into the deletion of another key. A tab is therefore kept if more input had already arrived behind it. The editor
-//! hides its read buffer, so that may only show afterwards, when the editor continues without reading from the terminal.
-//! The completion is then undone before the line runs.
+//! hides its read buffer, so that may only show afterwards, when the editor continues without reading from the
+//! terminal. The completion is then undone before the line runs.
 
 use super::{complete, keys, syntax};
 use crate::client::Connector;

@@ -235,7 +235,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn colors_leave_text_unchanged(earlier in "(READ|GET|[ \n'\"\\\\;#/*é1=xX.-]){0,12}", line in "(READ|GET|[ \t\r\n'\"\\\\;#/*é1=xX.-]){0,20}") {
+        fn colors_leave_text_unchanged(
+            earlier in "(READ|GET|[ \n'\"\\\\;#/*é1=xX.-]){0,12}",
+            line in "(READ|GET|[ \t\r\n'\"\\\\;#/*é1=xX.-]){0,20}",
+        ) {
             prop_assert_eq!(marked(&earlier, &line, [""; 5]), line);
         }
     }

@@ -5,9 +5,11 @@
 //! [`repository`] keeps a series of backups that are fetched from a server.
 
 pub(crate) mod lazy_restore;
+mod outgoing;
 pub mod repository;
 mod source;
 
+pub use outgoing::Outgoing;
 pub(crate) use source::BackupFolder;
 
 use crate::archive::{Archive, Base, Span};

@@ -43,7 +43,7 @@ mod restore;
 #[cfg(test)]
 pub(crate) mod tests;
 
-pub use crate::backup::BackupInfo;
+pub use crate::backup::{BackupInfo, Outgoing};
 pub use crate::checkpoint::{CheckpointInfo, Cut, MAX_HOLD, PinnedCheckpoint, SpaceReport};
 pub use crate::directory::create::{EngineOptions, Identity};
 pub use crate::maintenance::Compaction;
@@ -430,6 +430,11 @@ impl Engine {
     /// old files are being removed, which can take seconds.
     pub fn newest_checkpoint_at_once(&self) -> Result<Option<PinnedCheckpoint>, Fault> {
         self.checkpoints.newest_checkpoint_at_once()
+    }
+
+    /// Pins the newest checkpoint and the archive, for a remote backup.
+    pub fn outgoing_backup(&self) -> Result<Outgoing, Fault> {
+        Ok(Outgoing::new(&self.data.environment, self.newest_checkpoint()?, self.archive.pin()))
     }
 
     /// Starts receiving the checkpoint described by a donor's manifest.

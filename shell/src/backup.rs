@@ -121,6 +121,9 @@ fn back_up(repository: &Repository, arguments: &BackupArguments) -> Result<ExitC
     for fault in &added.damage {
         report::warn(&format!("{fault}; older backups may share the damage, but the new backup is complete"));
     }
+    for fault in &added.left_out {
+        report::warn(&format!("the server's {fault}; the history in the new backup has a gap there"));
+    }
     let mut text = format!(
         "backed up {} to {} in {:.1} s: fetched {} of {}, all checksums verified\n",
         progress::keys(keys),

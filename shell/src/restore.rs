@@ -64,9 +64,10 @@ pub fn run(arguments: &RestoreArguments) -> Result<ExitCode, RestoreError> {
             _ => RestoreError::Refused { backup, data, source },
         }
     };
-    let selected = repository::select(&environment, &arguments.source).map_err(|fault| failed(fault.into()))?;
     // A point in time can lie in any backup of a repository.
-    let source = if point::target(arguments).is_some() { &arguments.source } else { selected.folder() };
+    let select = if point::target(arguments).is_some() { repository::select_all } else { repository::select };
+    let selected = select(&environment, &arguments.source).map_err(|fault| failed(fault.into()))?;
+    let source = selected.folder();
     let bar = progress::bar("restoring", Unit::Bytes, Some(0));
     let interrupt = interrupt.with_progress(progress::follow(&bar));
     let restored = restore(&environment, arguments, source, &interrupt).map_err(failed)?;

@@ -35,8 +35,8 @@ pub fn run(arguments: &VerifyArguments) -> Result<ExitCode, VerifyError> {
     let bar = progress::bar("verifying", Unit::Bytes, Some(0));
     let found = verify_with_progress(&environment, selected.folder(), &progress::follow(&bar)).map_err(failed)?;
     drop(bar);
-    // Whatever makes the history unreadable has been found above.
-    let ranges = History::read(&environment, selected.folder()).map(|it| it.ranges()).unwrap_or_default();
+    // In a repository, the ranges are those of all backups together, as a restore sees them.
+    let ranges = History::read(&environment, &arguments.folder).map(|it| it.ranges()).unwrap_or_default();
     let written = crate::report::output(&summary(selected.folder(), &found, &ranges, started.elapsed()));
     if found.is_clean() {
         return Ok(written);

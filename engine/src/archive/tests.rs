@@ -1,13 +1,17 @@
 //! The archive on a simulated disk: expiry, gaps, power cuts, a full disk and corruption.
 
-use super::{ArchivedBatch, Mark, Span};
+use super::{ArchivedBatch, Mark, Span, Timeline};
 use crate::engine::tests::{options, put};
-use crate::engine::{Engine, Opened};
+use crate::engine::{Engine, Opened, Outgoing};
 use crate::env::sim::{Faults, SimClock, SimDisk, environment};
 use crate::env::{Disk, Environment, Open};
 use crate::error::Fault;
+use crate::key::SegmentId;
 use crate::position::Instance;
+use crate::repository::{Added, Repository, Source, select};
 use crate::verify::verify;
+use std::num::NonZeroUsize;
+use std::ops::Range;
 use std::path::Path;
 use std::time::Duration;
 
@@ -73,6 +77,14 @@ impl Replica {
     fn ranges(&self) -> Vec<(u64, u64)> {
         let ranges = self.engine.archive().timeline().ranges();
         ranges.iter().map(|range| (range.from.instance.get(), range.to.instance.get())).collect()
+    }
+
+    /// Adds a backup to a repository on another machine, and keeps only that one.
+    fn back_up(&self, to: &Environment) -> Result<Added, Fault> {
+        let (repository, mut source) = (Repository::open(to, Path::new("/backups"))?, self.engine.outgoing_backup()?);
+        let added = repository.add(&source.manifest().clone(), &mut source, &|_, _| ())?;
+        repository.prune(NonZeroUsize::MIN)?;
+        Ok(added)
     }
 
     fn files(&self) -> usize {
@@ -178,4 +190,72 @@ fn any_damage_to_a_span_is_reported_with_its_position() {
     assert_eq!(replica.damage("/data").len(), 1);
     replica.engine.backup(Path::new("/backup")).unwrap();
     assert!(replica.damage("/backup").is_empty(), "a backup leaves corrupt history out");
+}
+
+impl Source for Outgoing {
+    type Error = Fault;
+
+    fn hashes(&mut self, segment: SegmentId, range: Range<u64>) -> Result<Vec<u8>, Fault> {
+        Outgoing::hashes(self, segment, range.start, range.end - range.start)
+    }
+
+    fn list(&mut self) -> Result<Vec<u8>, Fault> {
+        Ok(Outgoing::list(self))
+    }
+
+    fn open(&mut self, index: usize) -> Result<Vec<u8>, Fault> {
+        Outgoing::open(self, index)
+    }
+
+    fn read(&mut self, segment: SegmentId, range: Range<u64>) -> Result<Vec<u8>, Fault> {
+        Outgoing::read(self, segment, range.start, (range.end - range.start) as usize)
+    }
+}
+
+/// Verifies the newest remote backup, and returns the ends of its ranges.
+fn remote_ranges(environment: &Environment) -> Vec<(u64, u64)> {
+    let newest = select(environment, Path::new("/backups")).unwrap();
+    let report = verify(environment, newest.folder()).unwrap();
+    assert!(report.is_clean(), "{report:?}");
+    let (timeline, _) = Timeline::read(environment.disk.as_ref(), &newest.folder().join("archive")).unwrap();
+    timeline.ranges().iter().map(|range| (range.from.instance.get(), range.to.instance.get())).collect()
+}
+
+#[test]
+fn remote_backup_fetches_only_new_history_and_skips_corrupt_spans() {
+    let (replica, (remote, disk, _)) = (Replica::new(1), environment(2, 4 << 20));
+    replica.hours(6, 100_000);
+    assert!(replica.back_up(&remote).unwrap().fetched_bytes > 500_000);
+    replica.hours(2, 100_000);
+    assert!((200_000..220_000).contains(&replica.back_up(&remote).unwrap().fetched_bytes));
+    assert_eq!(remote_ranges(&remote), [(3, 8)]);
+    assert_eq!(disk.list(Path::new("/backups")).unwrap().len(), 2, "the marker and one backup");
+
+    replica.hours(1, 100_000);
+    let newest = replica.engine.archive().timeline().spans.last().unwrap().path.clone();
+    replica.disk.flip_bit(&newest, 1000, 0).unwrap();
+    let oldest = disk.paths().into_iter().find(|path| path.extension().is_some_and(|it| it == "wal")).unwrap();
+    disk.flip_bit(&oldest, 1000, 0).unwrap();
+    let added = replica.back_up(&remote).unwrap();
+    assert_eq!((added.left_out.len(), added.damage.len(), remote_ranges(&remote)), (1, 1, vec![(3, 8)]));
+}
+
+#[test]
+fn interrupted_remote_backup_keeps_its_history() {
+    for changes in 0.. {
+        let (replica, (remote, disk, _)) = (Replica::new(1), environment(changes, 4 << 20));
+        replica.hours(6, 10);
+        replica.back_up(&remote).unwrap();
+        replica.hours(2, 10);
+        disk.set_faults(Faults { changes_until_power_cut: Some(changes), ..Faults::default() });
+        let is_done = replica.back_up(&remote).is_ok() && disk.is_powered();
+        disk.power_cut();
+        let found = remote_ranges(&remote);
+        assert!(found == [(3, 8)] || !is_done && found == [(1, 6)], "{changes}: {found:?}");
+        replica.back_up(&remote).unwrap();
+        assert_eq!((remote_ranges(&remote), disk.list(Path::new("/backups")).unwrap().len()), (vec![(3, 8)], 2));
+        if is_done {
+            break;
+        }
+    }
 }

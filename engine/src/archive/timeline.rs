@@ -93,7 +93,7 @@ impl Timeline {
         let (mut found, mut damage) = (Timeline::default(), Vec::new());
         for name in names {
             let path = folder.join(&name);
-            let is_in_transition = path.extension().is_some_and(|extension| extension == "new" || extension == "old");
+            let is_in_transition = path.extension().is_some_and(|it| it == "new" || it == "old" || it == "pruned");
             let added = if Span::instances_of_name(&name).is_some() {
                 Span::open(disk, &path).map(|span| found.spans.push(span))
             } else if !is_in_transition && disk.metadata(&Manifest::path(&path)).is_ok() {

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! SKINK-BACKUPS                      marks the folder as a repository; locked by the process that writes to it
-//! 000007-20270101T030000Z/           a backup: a checkpoint folder that shares files with its neighbours
+//! 000007-20270101T030000Z/           a backup: a checkpoint folder and its archive; shares files with its neighbours
 //! 000007-20270101T030000Z.in-use-ID  an on-demand restore still reads that backup
 //! partial/                           the backup in progress; the next run resumes it
 //! ```
@@ -11,6 +11,7 @@
 //! written again, so an interrupted run damages nothing. Only names that Skink gives are ever removed.
 
 mod fetch;
+mod history;
 mod names;
 mod readers;
 
@@ -19,7 +20,7 @@ mod tests;
 
 pub use crate::checkpoint::{BLOCK_HASH_LEN, BLOCK_LEN, MAX_HASHED};
 pub use fetch::Source;
-pub use readers::{Selected, select};
+pub use readers::{Selected, select, select_all};
 pub(crate) use readers::{mark_in_use, unmark_in_use};
 
 use super::source::check_manifest;
@@ -29,6 +30,7 @@ use crate::error::Fault;
 use crate::files;
 use crate::manifest::Manifest;
 use fetch::{Fetch, Previous};
+use history::HistoryFetch;
 use names::{BackupName, MARKER, PARTIAL, PRUNED};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -38,12 +40,14 @@ use std::path::{Path, PathBuf};
 pub struct Added {
     /// Its folder.
     pub folder: PathBuf,
-    /// The total size of its segment files, in bytes.
+    /// The total size of its segment files and its history, in bytes.
     pub bytes: u64,
     /// How many of those bytes were read from the source.
     pub fetched_bytes: u64,
     /// Corruption found in earlier backups. The new one does not depend on the damaged bytes.
     pub damage: Vec<Fault>,
+    /// Corrupt spans of the source's archive, which leave gaps in the new backup's history.
+    pub left_out: Vec<Fault>,
 }
 
 /// The result of pruning.
@@ -102,9 +106,9 @@ impl Repository {
         self.environment.disk.as_ref()
     }
 
-    /// Adds the checkpoint that `manifest` describes as the newest backup, and verifies every record of it. Reads from
-    /// `source` only what the previous backup or an interrupted run lacks. `progress` gets the bytes done and their
-    /// total.
+    /// Adds the checkpoint that `manifest` describes as the newest backup, with the source's history, and verifies
+    /// every record. Reads from `source` only what earlier backups or an interrupted run lack. `progress` gets the
+    /// bytes done and their total, for each part in turn.
     ///
     /// # Errors
     /// Returns [`Fault::Refused`] if the repository belongs to another cluster, its disk lacks space, or the source
@@ -131,15 +135,26 @@ impl Repository {
         }
         let fetched = Fetch::new(&self.environment, &partial, manifest, previous, progress).run(source)?;
         damage.extend(fetched.damage);
+        let manifest = Manifest { images: fetched.images, ..manifest.clone() };
+        let folder = BackupName::after(backups.last(), self.environment.clock.now_ms()).path(&self.root);
+        let (bytes, left_out) = (manifest.segment_bytes(), Vec::new());
+        let mut added = Added { folder, bytes, fetched_bytes: fetched.bytes, damage, left_out };
+        let backups: Vec<PathBuf> = backups.iter().map(|backup| backup.path(&self.root)).collect();
+        HistoryFetch {
+            environment: &self.environment,
+            partial: &partial,
+            manifest: &manifest,
+            backups: &backups,
+            progress,
+        }
+        .run(source, &mut added)?;
 
         // The data files' directory entries must be durable before the manifest's.
         disk.sync_folder(&partial).map_err(Fault::sync(&partial))?;
-        let manifest = Manifest { images: fetched.images, ..manifest.clone() };
         files::write_atomically(disk, &Manifest::path(&partial), &manifest.encode())?;
-        let folder = BackupName::after(backups.last(), self.environment.clock.now_ms()).path(&self.root);
-        disk.rename(&partial, &folder).map_err(Fault::io("renaming", &partial))?;
+        disk.rename(&partial, &added.folder).map_err(Fault::io("renaming", &partial))?;
         disk.sync_folder(&self.root).map_err(Fault::sync(&self.root))?;
-        Ok(Added { folder, bytes: manifest.segment_bytes(), fetched_bytes: fetched.bytes, damage })
+        Ok(added)
     }
 
     /// Returns the newest backup with an intact manifest, and adds the corruption of newer ones to `damage`.
@@ -181,6 +196,7 @@ impl Repository {
         }
         for name in disk.list(root).map_err(Fault::io("listing", root))?.iter().filter(|name| names::is_pruned(name)) {
             let folder = root.join(name);
+            history::remove_archive(disk, &folder, |_| true)?;
             remove_files(disk, &folder, |_| true)?;
             disk.remove_folder(&folder).map_err(Fault::io("removing", &folder))?;
         }
@@ -192,7 +208,9 @@ impl Repository {
     fn retire(&self, folder: &Path) -> Result<Option<String>, Fault> {
         let disk = self.disk();
         let names = disk.list(folder).map_err(Fault::io("listing", folder))?;
-        if let Some(name) = names.iter().find(|name| !is_checkpoint_file(name)) {
+        if let Some(name) =
+            names.iter().find(|name| !is_checkpoint_file(name) && !history::is_own_archive(disk, folder, name))
+        {
             return Ok(Some(format!("it holds {name:?}, which skink did not put there")));
         }
         let _no_readers = match readers::exclude(disk, folder)? {

@@ -44,6 +44,12 @@ impl PinnedCheckpoint {
         Ok(PinnedCheckpoint { environment: environment.clone(), folder: Arc::clone(&newest.folder), manifest })
     }
 
+    /// Opens a base, which a pin on its archive keeps.
+    pub(crate) fn of_base(environment: &Environment, folder: &Path) -> Result<PinnedCheckpoint, Fault> {
+        let (manifest, folder) = (Manifest::read(environment.disk.as_ref(), folder)?, folder.to_path_buf());
+        Ok(PinnedCheckpoint { environment: environment.clone(), folder: CheckpointFolder::new(folder), manifest })
+    }
+
     /// Returns the checkpoint's manifest.
     pub fn manifest(&self) -> &Manifest {
         &self.manifest

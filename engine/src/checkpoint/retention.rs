@@ -50,7 +50,7 @@ pub(super) struct CheckpointFolder {
 }
 
 impl CheckpointFolder {
-    fn new(path: PathBuf) -> Arc<CheckpointFolder> {
+    pub(super) fn new(path: PathBuf) -> Arc<CheckpointFolder> {
         Arc::new(CheckpointFolder { path: Mutex::new(path) })
     }
 

@@ -1,10 +1,10 @@
-//! `BACKUP`: lets a client copy a checkpoint over its connection.
+//! `BACKUP`: lets a client copy a checkpoint and its history over its connection.
 //!
 //! ```text
-//! BEGIN: take a checkpoint, pin it, send its manifest --> HASH and READ, in any order --> END
+//! BEGIN: take a checkpoint, pin it, send its manifest --> HASH, READ --> ARCHIVE --> (OPEN, HASH, READ)* --> END
 //! ```
 //!
-//! The client names files only by segment number. Each request runs on a blocking thread and holds about 1 MiB.
+//! The client names files only by number. Each request runs on a blocking thread and holds about 1 MiB.
 
 use super::admin::{client_name, take_checkpoint};
 use super::lease::{Absent, Lease};
@@ -14,7 +14,7 @@ use crate::context::ServerContext;
 use crate::history::{Event, History, Kind};
 use crate::redis::{BackupRequest, FileRange};
 use crate::resp::Frame;
-use skink_engine::engine::PinnedCheckpoint;
+use skink_engine::engine::Outgoing;
 use skink_engine::error::Fault;
 use std::fmt::Display;
 use std::net::IpAddr;
@@ -36,7 +36,7 @@ enum Outcome {
 
 /// A backup in progress. Its outcome is logged and recorded when it is dropped.
 pub(super) struct Transfer {
-    checkpoint: PinnedCheckpoint,
+    source: Outgoing,
     history: Arc<History>,
     client: String,
     started: Instant,
@@ -49,26 +49,18 @@ impl Transfer {
     fn begin(server: &ServerContext, client: String, permit: OwnedSemaphorePermit) -> Result<Transfer, Fault> {
         let started = Instant::now();
         tracing::info!(%client, "remote backup started");
-        let checkpoint = take_checkpoint(&server.replica).and_then(|()| server.replica.engine().newest_checkpoint());
-        let checkpoint = checkpoint.inspect_err(|error| report_failure(&server.history, &client, error))?;
+        let source = take_checkpoint(&server.replica).and_then(|()| server.replica.engine().outgoing_backup());
+        let source = source.inspect_err(|error| report_failure(&server.history, &client, error))?;
         let history = Arc::clone(&server.history);
-        Ok(Transfer {
-            checkpoint,
-            history,
-            client,
-            started,
-            sent_bytes: 0,
-            outcome: Outcome::Abandoned,
-            _permit: permit,
-        })
+        Ok(Transfer { source, history, client, started, sent_bytes: 0, outcome: Outcome::Abandoned, _permit: permit })
     }
 
     fn hashes(&mut self, range: FileRange) -> Result<Vec<u8>, Fault> {
-        self.checkpoint.hashes(range.segment, range.offset, range.len)
+        self.source.hashes(range.segment, range.offset, range.len)
     }
 
     fn read(&mut self, range: FileRange) -> Result<Vec<u8>, Fault> {
-        let bytes = self.checkpoint.read(range.segment, range.offset, range.len.try_into().unwrap_or(usize::MAX))?;
+        let bytes = self.source.read(range.segment, range.offset, range.len.try_into().unwrap_or(usize::MAX))?;
         self.sent_bytes += bytes.len() as u64;
         Ok(bytes)
     }
@@ -81,7 +73,7 @@ impl Drop for Transfer {
             Outcome::Abandoned => report_failure(history, client, &"the client gave up, disconnected or timed out"),
             Outcome::Failed(error) => report_failure(history, client, error),
             Outcome::Finished => {
-                let (manifest, ms) = (self.checkpoint.manifest(), self.started.elapsed().as_millis() as u64);
+                let (manifest, ms) = (self.source.manifest(), self.started.elapsed().as_millis() as u64);
                 let (instance, keys, bytes) =
                     (manifest.instance.get(), manifest.live_records(), manifest.segment_bytes());
                 tracing::info!(%client, instance, keys, bytes, sent_bytes, ms, "remote backup finished");
@@ -120,6 +112,8 @@ pub(super) fn execute(
         (_, Err(Absent::TimedOut)) => pipeline.error(TIMED_OUT),
         (BackupRequest::Hash(range), Ok(transfer)) => pipeline.start(serve(transfer, move |it| it.hashes(range))),
         (BackupRequest::Read(range), Ok(transfer)) => pipeline.start(serve(transfer, move |it| it.read(range))),
+        (BackupRequest::Archive, Ok(transfer)) => pipeline.start(serve(transfer, |it| Ok(it.source.list()))),
+        (BackupRequest::Open(index), Ok(transfer)) => pipeline.start(serve(transfer, move |it| it.source.open(index))),
         (BackupRequest::End, Ok(mut transfer)) => {
             transfer.outcome = Outcome::Finished;
             pipeline.ok();
@@ -130,7 +124,7 @@ pub(super) fn execute(
 fn begin(server: Arc<ServerContext>, client: String, permit: OwnedSemaphorePermit) -> Operation {
     run(move || {
         let transfer = Transfer::begin(&server, client, permit).map_err(|error| error.to_string())?;
-        let manifest = transfer.checkpoint.manifest().encode();
+        let manifest = transfer.source.manifest().encode();
         Ok((Box::new(transfer), manifest))
     })
 }

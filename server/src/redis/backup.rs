@@ -41,6 +41,21 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
                 "Returns bytes of a segment file.",
                 |reader| range(reader).map(BackupRequest::Read).map(backup),
             ),
+            CommandSpec::new("backup|archive", 2, STEP, NONE, GROUP, "Lists the parts of the history.", |_| {
+                Ok(backup(BackupRequest::Archive))
+            }),
+            CommandSpec::new(
+                "backup|open index",
+                3,
+                STEP,
+                NONE,
+                GROUP,
+                "Selects a part of the history.",
+                |mut reader| {
+                    let index = reader.integer()?.try_into().map_err(|_| RequestError::NotAnInteger)?;
+                    Ok(backup(BackupRequest::Open(index)))
+                },
+            ),
             CommandSpec::new("backup|end", 2, STEP, NONE, GROUP, "Confirms the backup and ends the pin.", |_| {
                 Ok(backup(BackupRequest::End))
             }),

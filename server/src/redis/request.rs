@@ -183,6 +183,10 @@ pub enum BackupRequest {
     Hash(FileRange),
     /// `READ`: answer with the bytes of the range, at most one block.
     Read(FileRange),
+    /// `ARCHIVE`: answer with the list of the archive's parts.
+    Archive,
+    /// `OPEN`: later ranges refer to the part with this index; answer with its manifest file, if it is a base.
+    Open(usize),
     /// `END`: the client has the whole backup; unpin the checkpoint and answer with OK.
     End,
 }

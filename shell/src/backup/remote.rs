@@ -55,6 +55,14 @@ impl Source for Remote {
         self.request("HASH", segment, std::iter::once(range))
     }
 
+    fn list(&mut self) -> Result<Vec<u8>, BackupError> {
+        bytes_of(self.0.request(&[b"BACKUP", b"ARCHIVE"]).map_err(BackupError::Interrupted)?)
+    }
+
+    fn open(&mut self, index: usize) -> Result<Vec<u8>, BackupError> {
+        bytes_of(self.0.request(&[b"BACKUP", b"OPEN", index.to_string().as_bytes()]).map_err(BackupError::Interrupted)?)
+    }
+
     fn read(&mut self, segment: SegmentId, range: Range<u64>) -> Result<Vec<u8>, BackupError> {
         let blocks = range.clone().step_by(BLOCK_LEN as usize).map(|start| start..range.end.min(start + BLOCK_LEN));
         self.request("READ", segment, blocks)

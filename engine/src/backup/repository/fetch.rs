@@ -28,9 +28,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// The most bytes requested from the source at once.
-const FETCH_STEP: u64 = 8 * BLOCK_LEN;
+pub(super) const FETCH_STEP: u64 = 8 * BLOCK_LEN;
 
-/// The checkpoint that is being backed up. Its answers are not trusted.
+/// The checkpoint that is being backed up, and its history. Its answers are not trusted.
 pub trait Source {
     /// An error of the source or of the repository.
     type Error: From<Fault>;
@@ -42,7 +42,19 @@ pub trait Source {
     /// Fails if the source is unavailable.
     fn hashes(&mut self, segment: SegmentId, range: Range<u64>) -> Result<Vec<u8>, Self::Error>;
 
-    /// Returns up to 8 MiB of a segment file.
+    /// Returns what [`Outgoing::list`](crate::engine::Outgoing::list) does.
+    ///
+    /// # Errors
+    /// Fails if the source is unavailable.
+    fn list(&mut self) -> Result<Vec<u8>, Self::Error>;
+
+    /// Does what [`Outgoing::open`](crate::engine::Outgoing::open) does.
+    ///
+    /// # Errors
+    /// Fails if the source is unavailable.
+    fn open(&mut self, index: usize) -> Result<Vec<u8>, Self::Error>;
+
+    /// Returns up to 8 MiB of a segment file, or of the opened span.
     ///
     /// # Errors
     /// Fails if the source is unavailable.
@@ -298,6 +310,6 @@ impl<'a> Fetch<'a> {
 }
 
 /// Splits a range into consecutive ranges of at most `step` bytes.
-fn steps(range: Range<u64>, step: u64) -> impl Iterator<Item = Range<u64>> {
+pub(super) fn steps(range: Range<u64>, step: u64) -> impl Iterator<Item = Range<u64>> {
     range.clone().step_by(step as usize).map(move |start| start..range.end.min(start + step))
 }

@@ -16,10 +16,13 @@ type Lock = Box<dyn Send + Sync>;
 /// What follows a backup's name in the name of an on-demand restore's file, before the data directory's id.
 const IN_USE: &str = ".in-use-";
 
+/// The most backups that one command locks.
+const MAX_LOCKS: usize = 256;
+
 /// A folder to verify or restore. If it is a backup in a repository, it is not pruned while this value exists.
 pub struct Selected {
     folder: PathBuf,
-    _lock: Option<Lock>,
+    _locks: Vec<Lock>,
 }
 
 impl Selected {
@@ -48,7 +51,21 @@ pub fn select(environment: &Environment, path: &Path) -> Result<Selected, Fault>
         // Storage without locks is still readable, and the reader reports a missing folder.
         lock => lock.and_then(Result::ok),
     };
-    Ok(Selected { folder, _lock: lock })
+    Ok(Selected { folder, _locks: lock.into_iter().collect() })
+}
+
+/// Selects `path` itself. If it is a repository, its oldest backups and its newest one are not pruned.
+///
+/// # Errors
+/// Those of [`select`].
+pub fn select_all(environment: &Environment, path: &Path) -> Result<Selected, Fault> {
+    let (disk, Selected { _locks: mut locks, .. }) = (environment.disk.as_ref(), select(environment, path)?);
+    if names::is_repository(disk, path) {
+        let manifests = names::backups(disk, path)?.into_iter().map(|backup| Manifest::path(&backup.path(path)));
+        // Pruning removes the oldest first. The limit on open files rules out locking thousands.
+        locks.extend(manifests.take(MAX_LOCKS).filter_map(|manifest| disk.lock_shared(&manifest).ok()));
+    }
+    Ok(Selected { folder: path.to_path_buf(), _locks: locks })
 }
 
 fn has_backup_name(folder: &Path) -> bool {

@@ -25,6 +25,14 @@ impl Source for &PinnedCheckpoint {
         PinnedCheckpoint::hashes(self, segment, range.start, range.end - range.start)
     }
 
+    fn list(&mut self) -> Result<Vec<u8>, Fault> {
+        Ok(Vec::new())
+    }
+
+    fn open(&mut self, _: usize) -> Result<Vec<u8>, Fault> {
+        unreachable!("the list is empty")
+    }
+
     fn read(&mut self, segment: SegmentId, range: Range<u64>) -> Result<Vec<u8>, Fault> {
         let mut bytes = Vec::new();
         while range.start + (bytes.len() as u64) < range.end {

@@ -60,7 +60,7 @@ const OWN: &[(Needs, &str)] = &[
     (Write, "CREATE KEY 1, UPDATE KEY 1, DELETE KEY, DELEX KEY"),
     (Both, "SET KEY 1 IFEQ 2, DELEX KEY IFEQ 2, UPDATE KEY 1 IFVALUE 2, DELETE KEY IFREVISION 2"),
     (ReadAll, "EXPORT BEGIN, EXPORT NEXT, CHECKPOINT HOLD 1"),
-    (ReadAll, "BACKUP BEGIN, BACKUP HASH 0 0 1, BACKUP READ 0 0 1, BACKUP END"),
+    (ReadAll, "BACKUP BEGIN, BACKUP HASH 0 0 1, BACKUP READ 0 0 1, BACKUP ARCHIVE, BACKUP OPEN 0, BACKUP END"),
 ];
 
 /// Statements, with the commands whose permissions they need. `SHOW` is added for every topic.

@@ -116,6 +116,30 @@ fn flushall_is_undone_from_a_data_directory_and_from_backups() {
 }
 
 #[test]
+fn flushall_is_undone_from_remote_backups() {
+    let _watchdog = Watchdog::minutes(5, "flushall_is_undone_from_remote_backups");
+    let folder = tempfile::tempdir().unwrap();
+    let (server, mut state, to) = (start(folder.path()), State::new(), folder.path().join("remote"));
+    let back_up = || {
+        let ended = run(["backup", "--from", server.address(), "--to", text(&to), "--keep", "1"]);
+        assert!(ended.code == Some(0) && !ended.text.contains("warning"), "{}", ended.text);
+    };
+    load(&mut server.wire(), &mut state, 0..60, "first");
+    let (early, early_state) = (now(), state.clone());
+    back_up();
+    load(&mut server.wire(), &mut state, 30..90, "second");
+    let flush = flush_by_mistake(&server, &mut state);
+    let history = run(["shell", "--connect", server.address(), "-c", "SHOW HISTORY"]).text;
+    assert!(history.contains(&flush.to_string()), "{history}");
+    back_up();
+    assert_eq!(fs::read_dir(&to).unwrap().count(), 2, "the marker and one backup");
+    assert_restores(&to, "--before", flush, &state);
+    assert_restores(&to, "--until", early, &early_state);
+    let verified = verify(&to);
+    assert!(verified.is_clean && verified.text.contains("archived batches"), "{}", verified.text);
+}
+
+#[test]
 fn last_checkpoint_interval_is_restorable_without_retention() {
     let (mut server, mut state) = (Server::start(SMALL), State::new());
     load(&mut server.wire(), &mut state, 0..20, "first");

@@ -194,6 +194,8 @@ const SERVER: &[(&str, &str)] = &[
     ("CHECKPOINT HELP", "[..."),
     ("BACKUP READ 0 0 1", "-ERR this connection has no backup in progress..."),
     ("BACKUP HASH 0 -1 1", "-ERR value is not an integer or out of range"),
+    ("BACKUP ARCHIVE", "-ERR this connection has no backup in progress..."),
+    ("BACKUP OPEN -1", "-ERR value is not an integer or out of range"),
     ("BACKUP END", "-ERR this connection has no backup in progress..."),
     ("BACKUP BEGIN x", "-ERR wrong number of arguments..."),
     ("BACKUP HELP", "[..."),

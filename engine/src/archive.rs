@@ -38,8 +38,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Bases per retention period. A base can cost a full copy of the data, and a restore replays from the last one. With
-/// two, there are at most three bases, and at most one and a half periods are kept.
+/// two, at most one and a half periods are kept.
 const BASES_PER_PERIOD: u64 = 2;
+/// A base is also added after spans of this many times its size, if they are one in this many bytes of all spans.
+const SIZE_RATIO: u64 = 4;
 /// The name of a span or a base while it is being written.
 const NEW_SPAN: &str = "span.new";
 const NEW_BASE: &str = "base.new";
@@ -177,7 +179,7 @@ impl Archive {
         change(Arc::make_mut(&mut self.timeline.lock()));
     }
 
-    /// Makes the newest checkpoint a base if no range includes it, or if the last base is old enough.
+    /// Makes the newest checkpoint a base if no range includes it, or if the last base is too far back.
     fn consider_base(&self, upkeep: &mut Upkeep, retention: Duration) -> Result<(), Fault> {
         // The checkpoint lacks its files until an on-demand restore has copied them.
         if self.store.backup_backed_count() > 0 {
@@ -187,8 +189,8 @@ impl Archive {
         let (timeline, checkpoint) = (self.timeline(), self.checkpoints.newest_checkpoint()?);
         let Manifest { instance, time_ms, .. } = *checkpoint.manifest();
         let is_recent = |base: &Base| {
-            base.mark.instance == instance
-                || time_ms.saturating_sub(base.mark.time_ms) < millis(retention) / BASES_PER_PERIOD
+            let is_old = time_ms.saturating_sub(base.mark.time_ms) >= millis(retention) / BASES_PER_PERIOD;
+            base.mark.instance == instance || !is_old && !self.has_long_replay(&timeline, base)
         };
         let is_included = timeline.range_at(instance).is_some();
         if is_included && timeline.bases.last().is_some_and(is_recent) || self.space.is_too_full_for_archive() {
@@ -215,6 +217,16 @@ impl Archive {
         }
         self.change(|timeline| timeline.bases.push(Base::of(folder, &manifest)));
         Ok(())
+    }
+
+    /// Returns whether the spans after a base are much larger than it, and a large part of the archive. Another base is
+    /// then cheap, and lets a full disk take part of the history instead of all.
+    fn has_long_replay(&self, timeline: &Timeline, base: &Base) -> bool {
+        let bytes_after = |instance| -> u64 {
+            timeline.spans.iter().filter(|span| span.extent.to.instance > instance).map(|span| span.len).sum()
+        };
+        let limit = base.len.saturating_mul(SIZE_RATIO).max(bytes_after(Instance::ZERO) / SIZE_RATIO);
+        bytes_after(base.mark.instance) >= limit.max(self.data.format.log_file_len)
     }
 
     /// Drops the oldest base if no restore within the retention period needs it. Returns whether it did.

@@ -268,3 +268,29 @@ impl SpanWriter {
         Ok(Span { path: self.path.clone(), cluster, extent, len })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::{ArchivedBatch, Disk, Instance, Mark, Path, SpanWriter};
+    use crate::env::sim::SimDisk;
+
+    #[test]
+    fn layout_matches_version_1() {
+        let (disk, path) = (SimDisk::new(1, 4096), Path::new("/archive/span"));
+        let at = |number| Instance::new(number).unwrap();
+        disk.create_folder(Path::new("/archive")).unwrap();
+        let mut writer = SpanWriter::create(&disk, path).unwrap();
+        writer.append(&ArchivedBatch { instance: at(3), time_ms: 4, payload: "ab".into() }).unwrap();
+        let from = Mark { instance: at(1), time_ms: 2, digest: Some(3) };
+        let span = writer.finish(9, from, Mark { instance: at(5), time_ms: 6, digest: None }).unwrap();
+        let name = span.name();
+        assert_eq!(name, "0000000000000001-0000000000000005.wal");
+        let bytes = disk.read(path, 4096).unwrap();
+        assert_eq!(bytes[..8], *b"SKINKSPN");
+        assert_eq!(bytes[8..31], [1, 0, 0, 0, 11, 0, 0, 0, 9, 1, 2, 1, 3, 5, 6, 0, 4, 154, 2, 38, 73, 135, 9]);
+        assert_eq!(
+            bytes[256..],
+            [234, 95, 78, 186, 2, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0, 4, 0, 0, 0, 0, 0, 0, 0, 97, 98]
+        );
+    }
+}

@@ -46,7 +46,7 @@ pub(crate) mod tests;
 pub use crate::backup::{BackupInfo, Outgoing};
 pub use crate::checkpoint::{CheckpointInfo, Cut, MAX_HOLD, PinnedCheckpoint, SpaceReport};
 pub use crate::directory::create::{EngineOptions, Identity};
-pub use crate::maintenance::Compaction;
+pub use crate::maintenance::{Compaction, CompactionStatus};
 pub use crate::store::{Among, Found, PinnedCut, Version};
 pub use crate::transfer::{CheckedIncoming, Incoming};
 pub use crate::writeback::{DiskLoad, WriteBehindStatus};

@@ -5,7 +5,7 @@ mod obsolete_files;
 mod requests;
 
 pub(crate) use obsolete_files::{ObsoleteFiles, reconcile_segments};
-pub use requests::Compaction;
+pub use requests::{Compaction, CompactionStatus};
 
 use crate::archive::Archive;
 use crate::backup::Backups;
@@ -13,7 +13,6 @@ use crate::checkpoint::{BackgroundWork, Checkpoints};
 use crate::directory::OpenDirectory;
 use crate::disk_space::DiskSpace;
 use crate::error::Fault;
-use crate::key::Generation;
 use crate::segment::{Kind, Reading, SegmentCut};
 use crate::store::{self, Store};
 use crate::writeback::DiskLoad;
@@ -169,36 +168,31 @@ impl Maintenance {
             .add(cuts.filter(|(_, cut)| cut.dead_bytes() > 0).map(|(index, cut)| (index, cut.generation)).collect())
     }
 
-    /// Compacts one segment for the oldest request, and returns whether there was a request.
+    /// Performs one step of the oldest request, and returns whether there was one to perform.
     fn serve_request(&self, pause: &dyn Fn(u64)) -> Result<bool, Fault> {
-        let Some(request) = self.requests.oldest() else { return Ok(false) };
-        let Some((index, generation)) = request.next() else { return Ok(true) };
-        let result = self.compact_on_request(index, generation, pause);
-        request.advance(result.as_ref().map_err(Fault::to_string).and_then(|done| done.map_err(String::from)));
-        result.map(|_| true)
-    }
-
-    /// Compacts a segment unless its file was already replaced. The inner error says why that is impossible now.
-    fn compact_on_request(
-        &self,
-        index: usize,
-        generation: Generation,
-        pause: &dyn Fn(u64),
-    ) -> Result<Result<(), &'static str>, Fault> {
+        let Some((request, (index, generation))) = self.requests.next() else { return Ok(false) };
         let cut = || self.store.segments()[index].cut();
-        if cut().generation == generation && !self.store.is_adopting() {
-            if !self.space.has_room_to_compact(cut().totals.live_bytes) {
-                return Ok(Err("the disk has no room for the copy of a segment; free some space"));
+        let step = || {
+            // A hand-off needs the tombstones. It also cancels a compaction in progress.
+            if cut().generation == generation && !self.store.is_adopting() {
+                let live_bytes = cut().totals.live_bytes;
+                if !request.admit(!self.space.has_room_for(live_bytes), self.space.free_bytes()?) {
+                    return Ok(());
+                }
+                if !self.space.has_room_to_compact(live_bytes) {
+                    request.fail("the disk has no room for the copy of a segment; free some space");
+                    return Ok(());
+                }
+                drop(self.store.lock_segment(index)?);
+                self.compact_segment(index, pause)?;
             }
-            drop(self.store.lock_segment(index)?);
-            self.compact_segment(index, pause)?;
-        }
-        // A hand-off needs the tombstones, and cancels a compaction in progress.
-        Ok(if cut().generation == generation {
-            Err("this replica is recovering; try again afterwards")
-        } else {
+            match cut().generation == generation {
+                true => request.fail("this replica is recovering; try again afterwards"),
+                false => request.advance(),
+            }
             Ok(())
-        })
+        };
+        step().map(|()| true).inspect_err(|fault: &Fault| request.fail(fault))
     }
 
     fn compact_segment(&self, index: usize, pause: &dyn Fn(u64)) -> Result<(), Fault> {

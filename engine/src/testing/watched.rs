@@ -15,6 +15,8 @@ pub enum Touch {
     Remove,
     /// Renaming something to this path.
     Rename,
+    /// Creating a hard link at this path.
+    Link,
     /// Listing the folder.
     List,
     /// Syncing the folder.
@@ -57,6 +59,7 @@ impl<F: Fn(&Path, Touch) -> io::Result<()> + Send + Sync + 'static> Disk for Wat
     }
 
     fn hard_link(&self, from: &Path, to: &Path) -> io::Result<()> {
+        (self.look)(to, Touch::Link)?;
         self.disk.hard_link(from, to)
     }
 

@@ -12,7 +12,7 @@ use crate::history::{Event, Kind};
 use crate::proxy::stall::{CHECK_INTERVAL, StallErrors};
 use crate::resp::Frame;
 use crate::statement::Literal;
-use skink_engine::engine::MAX_HOLD;
+use skink_engine::engine::{CompactionStatus, MAX_HOLD};
 use skink_engine::error::Fault;
 use skink_replication::paxos::MembershipChange;
 use skink_replication::runtime::Replica;
@@ -88,12 +88,17 @@ pub(super) fn compact(replica: &Arc<Replica>, client: Option<IpAddr>) -> Operati
 async fn compact_and_free(replica: &Arc<Replica>) -> Result<(), String> {
     let compaction = replica.engine().request_compaction();
     loop {
-        match compaction.outcome() {
-            Some(outcome) => break outcome?,
-            None => tokio::time::sleep(COMPACTION_POLL).await,
+        match compaction.status() {
+            CompactionStatus::Running => tokio::time::sleep(COMPACTION_POLL).await,
+            CompactionStatus::Paused => free_replaced_files(replica).await.map(|()| compaction.resume())?,
+            CompactionStatus::Done => return free_replaced_files(replica).await,
+            CompactionStatus::Failed(why) => return Err(why),
         }
     }
-    // The old files stay on disk for as long as a checkpoint links to them.
+}
+
+/// Frees the files that compaction has replaced, which stay on disk for as long as a checkpoint links to them.
+async fn free_replaced_files(replica: &Arc<Replica>) -> Result<(), String> {
     let checkpoint = request_checkpoint(replica).await.unwrap_or_else(|_| Err("the server is stopping".into()));
     checkpoint.map_err(|error| format!("the old files are freed by a checkpoint, which failed: {error}"))?;
     let replica = Arc::clone(replica);

@@ -110,7 +110,7 @@ pub(super) fn exclude(disk: &dyn Disk, backup: &Path) -> Result<Result<Lock, Str
     let prefix = format!("{}{IN_USE}", backup.file_name().unwrap_or_default().display());
     Ok(match disk.list(root).map_err(Fault::io("listing", root))?.iter().find(|name| name.starts_with(&prefix)) {
         Some(name) => Err(format!(
-            "an on-demand restore still reads it; if that restore was abandoned, remove {}",
+            "an on-demand restore still reads it; if that restore has finished or was abandoned, remove {}",
             root.join(name).display()
         )),
         None => Ok(lock),

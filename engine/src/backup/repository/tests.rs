@@ -11,7 +11,9 @@ use crate::evaluate::Context;
 use crate::key::SegmentId;
 use crate::manifest::Manifest;
 use crate::position::Instance;
+use crate::testing::watched::{Touch, watched};
 use crate::verify::verify;
+use std::io::ErrorKind;
 use std::num::NonZeroUsize;
 use std::ops::Range;
 use std::path::Path;
@@ -145,6 +147,18 @@ fn full_disk_keeps_previous_backup() {
     }
     assert!(capacity > 400_000);
     assert_eq!(verified(&environment, root()), second.manifest().instance);
+}
+
+#[test]
+fn without_hard_links_local_files_are_copied() {
+    let mut replica = Replica::new(1);
+    let (mut environment, disk, _) = environment(1, MAX_FILE_LEN);
+    let no_links = |_: &Path, touch| if touch == Touch::Link { Err(ErrorKind::Unsupported.into()) } else { Ok(()) };
+    environment.disk = watched(disk, no_links);
+    let first = add(&environment, &replica.write(0..30, 1, 50_000)).unwrap();
+    let second = add(&environment, &replica.write(25..60, 2, 50_000)).unwrap();
+    assert_eq!(second.fetched_bytes, second.bytes - first.bytes);
+    assert!(verified(&environment, &first.folder) < verified(&environment, &second.folder));
 }
 
 #[test]

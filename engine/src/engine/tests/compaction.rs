@@ -2,7 +2,7 @@
 
 use super::{context, get, options, put};
 use crate::command::{Command, Range as KeyRange, RangeQuery};
-use crate::engine::{DiskLoad, Engine, EngineOptions};
+use crate::engine::{CompactionStatus, DiskLoad, Engine, EngineOptions};
 use crate::env::sim::environment;
 use std::cell::Cell;
 use std::ops::Range;
@@ -154,17 +154,17 @@ fn requests_share_compactions_and_end_under_writes() {
 
     let (first, second) = (engine.request_compaction(), engine.request_compaction());
     let mut next = 440;
-    while first.outcome().is_none() {
+    while first.status() == CompactionStatus::Running {
         rewritten.write(next..next + 10);
         next += 10;
         assert!(engine.maintain(&|_| ()).unwrap());
     }
-    assert_eq!((first.outcome(), next), (Some(Ok(())), 480));
+    assert_eq!((first.status(), next), (CompactionStatus::Done, 480));
     assert_eq!(rewritten.compacted(|engine| engine.maintain(&|_| ()).unwrap()), 0);
-    assert_eq!(second.outcome(), Some(Ok(())));
+    assert_eq!(second.status(), CompactionStatus::Done);
 
     engine.set_adopting(true);
     let during_handoff = engine.request_compaction();
     assert_eq!(rewritten.compacted(|engine| engine.maintain(&|_| ()).unwrap()), 0);
-    assert!(during_handoff.outcome().unwrap().unwrap_err().contains("recovering"));
+    assert!(matches!(during_handoff.status(), CompactionStatus::Failed(why) if why.contains("recovering")));
 }

@@ -1,6 +1,7 @@
 //! `COMPACT`.
 
 use super::{SMALL, State, assert_holds, load};
+use skink_tests::small_disk::SmallDisk;
 use skink_tests::{Server, Watchdog};
 use std::collections::BTreeSet;
 use std::fs;
@@ -44,4 +45,34 @@ fn compact_frees_dead_space_for_concurrent_callers() {
     assert_holds(&server, &state);
     server.stop();
     server.assert_verifies();
+}
+
+#[test]
+#[ignore = "needs root to mount a file system"]
+fn compact_works_in_rounds_and_never_fills_the_disk() {
+    let _watchdog = Watchdog::minutes(5, "compact_works_in_rounds_and_never_fills_the_disk");
+    let disk = SmallDisk::mount(128);
+    let server = Server::on(&disk.path("data"), SMALL);
+    let write = |keys: std::ops::Range<u32>, len: usize| {
+        let mut connection = server.connect();
+        keys.for_each(|key| redis::cmd("SET").arg(key).arg("x".repeat(len)).exec(&mut connection).unwrap());
+        assert_eq!(server.wire().say("CHECKPOINT"), "+OK\\r\\n");
+    };
+    write(0..1000, 20_000);
+    write(0..200, 20_008);
+    // Leave 12 MiB free: less than a copy of the 20 MB of live data needs.
+    disk.put("gap", 12 << 20);
+    disk.put("ballast", 128 << 20);
+    disk.remove("gap");
+
+    let mut pin = server.wire();
+    assert!(pin.say("BACKUP BEGIN").contains("SKINKMAN"));
+    let reply = server.wire().say("COMPACT");
+    assert!(reply.contains("keep the old files"), "{reply}");
+    assert_eq!(server.wire().say("SET key value"), "+OK\\r\\n");
+    assert_eq!(pin.say("BACKUP END"), "+OK\\r\\n");
+    assert_eq!(server.wire().say("CHECKPOINT"), "+OK\\r\\n");
+    let (_, after) = compact(&server, &["COMPACT"]);
+    assert!(after < 20_200_000, "{after}");
+    assert_eq!([server.wire().say("SET key value"), server.wire().say("DBSIZE")], ["+OK\\r\\n", ":1001\\r\\n"]);
 }

@@ -202,6 +202,9 @@ fn defect(error: &CertificateError) -> String {
             "is not a replica's: that needs the DNS name {REPLICA_NAME} and the usages serverAuth and clientAuth, as \
              from `skink certs --replica`. Check the peer address and --peer-cert"
         ),
+        CertificateError::Other(error) => {
+            format!("is invalid ({error}): it must be of X.509 version 3, and must not be marked as a CA (CA:TRUE)")
+        }
         error => format!("is invalid ({error}): issue a new one with `skink certs`"),
     }
 }

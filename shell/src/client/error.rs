@@ -1,7 +1,7 @@
 //! Client connection errors.
 
 use super::{DEFAULT_ADDRESS, DecodeError};
-use rustls::AlertDescription;
+use rustls::{AlertDescription, CertificateError};
 use std::io;
 use thiserror::Error;
 
@@ -100,8 +100,8 @@ fn tls_error(error: &io::Error) -> Option<&rustls::Error> {
     error.get_ref()?.downcast_ref()
 }
 
-/// Explains an error that is the server's verdict on the client certificate. In TLS 1.3, the verdict arrives in place of
-/// the first reply.
+/// Explains an error that is the server's verdict on the client certificate. In TLS 1.3, the verdict arrives in place
+/// of the first reply.
 pub(super) fn client_certificate_advice(error: &io::Error) -> Option<&'static str> {
     match tls_error(error)? {
         rustls::Error::AlertReceived(AlertDescription::CertificateRequired) => {
@@ -127,6 +127,9 @@ fn handshake_advice(error: &io::Error) -> &'static str {
         return advice;
     }
     match tls_error(error) {
+        Some(rustls::Error::InvalidCertificate(CertificateError::NotValidForNameContext { .. })) => {
+            "connect with a name that the certificate has, or issue one for this name with `skink certs --host`"
+        }
         Some(rustls::Error::InvalidCertificate(_)) => {
             "--tls-ca must name the server's certificate, or that of the authority that signed it"
         }

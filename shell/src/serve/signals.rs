@@ -3,7 +3,7 @@
 //! | signal | during start-up | afterwards |
 //! | --- | --- | --- |
 //! | SIGINT, SIGTERM | exit immediately: nothing was accepted yet | graceful shutdown; a second one exits immediately |
-//! | SIGHUP | reload as soon as the server has started | reload passwords and the certificate |
+//! | SIGHUP | reload as soon as the server has started | reload users and certificates |
 //!
 //! The signal-hook crate delivers signals to a thread, so the handling code need not be async-signal-safe. The ctrlc
 //! crate cannot tell signals apart, and Tokio would need a runtime just for this.
@@ -91,11 +91,11 @@ impl SignalHandler {
 fn reload(phase: &mut Phase) {
     match phase {
         Phase::Starting { is_reload_pending } => {
-            tracing::info!("SIGHUP: passwords and the certificate will be reloaded when start-up completes");
+            tracing::info!("SIGHUP: users and certificates will be reloaded when start-up completes");
             *is_reload_pending = true;
         }
         Phase::Running(_, reloader) => {
-            tracing::info!("SIGHUP: reloading passwords and the certificate");
+            tracing::info!("SIGHUP: reloading users and certificates");
             reloader.reload();
         }
         Phase::Stopping => tracing::info!("SIGHUP: ignored, because the server is stopping"),

@@ -212,7 +212,8 @@ request_timeout_ms = 250
     fn file_and_flags_give_same_settings() {
         let flags = "x --data d --backup-dir b --listen 127.0.0.1:7000 --acl-file a --password-file p --tls-cert c --tls-key k --metrics-listen 0.0.0.0:9379 --segments 16 --log-file-mb 8 --max-value-mb 1 \
                      --checkpoint-log-mb 32 --recovery-rate-mb 50 --checkpoint-seconds 9 --parallelizer graph --bitmap-bits 5000 --workers 3 --pin-workers --recovery on-demand --io-threads 2 --log debug --replica 2 \
-                     --peer-listen 0.0.0.0:7380 --peer-cert r --peer-key s --peer-ca t --tls-client-ca a --request-timeout-ms 250 --cluster 1=a:7380,2=b:7380";
+                     --peer-listen 0.0.0.0:7380 --peer-cert r --peer-key s --peer-ca t --tls-client-ca a \
+                     --request-timeout-ms 250 --cluster 1=a:7380,2=b:7380";
         let flags = crate::settings::tests::flags(flags);
         assert_eq!(read_text(ALL), Ok(flags));
         assert_eq!(read_text(""), Ok(Settings::default()));

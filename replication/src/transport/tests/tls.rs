@@ -8,6 +8,7 @@ use crate::transport::{PeerTls, REPLICA_NAME, TransportEvent, TransportOptions, 
 use crate::wire::WireVersions;
 use parking_lot::Mutex;
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
+use rcgen::{BasicConstraints, IsCa};
 use rustls::{ClientConfig, ClientConnection, Connection, ServerConfig, ServerConnection};
 use std::io::Write;
 use std::net::{TcpListener, TcpStream};
@@ -21,6 +22,7 @@ fn impostors() -> Vec<(Identity, &'static str)> {
         (Authority::new("ours").issue(REPLICA_NAME, |_| {}), "is not signed by a trusted CA"),
         (ours.issue("alice", |it| it.extended_key_usages = vec![ClientAuth]), "is not a replica's"),
         (ours.issue("skink-1.example", |it| it.extended_key_usages = vec![ServerAuth]), "is not a replica's"),
+        (ours.issue(REPLICA_NAME, |it| it.is_ca = IsCa::Ca(BasicConstraints::Unconstrained)), "is invalid (CaUsedAs"),
         (ours.issue("localhost", |_| {}), "is not a replica's"),
         (ours.issue(REPLICA_NAME, |it| it.not_after = rcgen::date_time_ymd(2001, 1, 1)), "has expired"),
         (ours.issue(REPLICA_NAME, |it| it.not_before = rcgen::date_time_ymd(4001, 1, 1)), "is not valid yet"),

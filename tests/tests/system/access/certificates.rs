@@ -93,6 +93,17 @@ fn client_ca_admits_only_clients_with_its_certificates() {
 }
 
 #[test]
+fn certificate_for_another_host_is_explained() {
+    let _watchdog = Watchdog::minutes(5, "certificate_for_another_host_is_explained");
+    let folder = tempfile::tempdir().unwrap();
+    assert_eq!(certs(folder.path(), &["--host", "elsewhere.example"]).code, Some(0));
+    let path = |name| folder.path().join(name).display().to_string();
+    let server = Server::start(&["--tls-cert", &path("server.pem")]);
+    let ended = run(["shell", "--connect", server.address(), "--tls-ca", &path("ca.pem"), "-c", "PING"]);
+    assert!(ended.code == Some(1) && ended.text.contains("`skink certs --host`"), "{ended:?}");
+}
+
+#[test]
 #[ignore = "needs redis-cli"]
 fn redis_cli_accepts_the_certificates() {
     let _watchdog = Watchdog::minutes(5, "redis_cli_accepts_the_certificates");

@@ -14,6 +14,7 @@ mod divergence;
 mod expiry;
 mod full_disk;
 mod group_commit;
+mod guide;
 mod hostile;
 mod kills;
 mod libraries;

@@ -15,6 +15,8 @@ const NONE: KeyPositions = KeyPositions::NONE;
 const GROUP: &str = "server";
 /// Maximum number of command or setting names per request. The reply for one can be 1000 times the size of its name.
 const MAX_NAMES: usize = 512;
+/// Maximum bytes of a pattern for command names. Its matcher is many times larger.
+const MAX_PATTERN_LEN: usize = 1024;
 
 pub(super) static COMMANDS: &[CommandSpec] = &[
     CommandSpec::new("command", -1, ANY_TIME, NONE, GROUP, "Describes the commands.", |_| {
@@ -218,7 +220,10 @@ fn command_list(mut reader: ArgumentReader) -> Result<Request, RequestError> {
         Some(option) if is_keyword(&option, "FILTERBY") => Some(match (reader.required()?, reader.required()?) {
             (kind, _) if is_keyword(&kind, "MODULE") => CommandFilter::Module,
             (kind, name) if is_keyword(&kind, "ACLCAT") => CommandFilter::Category(name),
-            (kind, glob) if is_keyword(&kind, "PATTERN") => CommandFilter::Pattern(glob),
+            (kind, glob) if is_keyword(&kind, "PATTERN") => match glob.len() {
+                ..=MAX_PATTERN_LEN => CommandFilter::Pattern(glob),
+                _ => return Err(RequestError::PatternTooLong(MAX_PATTERN_LEN)),
+            },
             _ => return Err(RequestError::Syntax),
         }),
         Some(_) => return Err(RequestError::Syntax),

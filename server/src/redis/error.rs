@@ -53,6 +53,9 @@ pub enum RequestError {
     /// `COMMAND INFO`, `COMMAND DOCS` or `CONFIG GET` with more names than this limit.
     #[error("ERR at most {0} names are allowed per request")]
     TooManyNames(usize),
+    /// `COMMAND LIST` with a pattern of more bytes than this limit.
+    #[error("ERR the pattern must have at most {0} bytes")]
+    PatternTooLong(usize),
     /// `SELECT 0` in a transaction, after a failed `SELECT`.
     #[error("ERR this connection selected a database other than 0: send SELECT 0 outside a transaction")]
     SelectInTransaction,

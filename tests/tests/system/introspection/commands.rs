@@ -52,6 +52,13 @@ fn syntax_agrees_with_arity() {
 }
 
 #[test]
+fn command_list_refuses_a_long_pattern() {
+    let request = ["COMMAND", "LIST", "FILTERBY", "PATTERN"].map(String::from).into_iter().chain(["*?".repeat(513)]);
+    let error = skink_server::redis::parse(request.map(Into::into).collect()).unwrap_err();
+    assert_eq!(error.to_string(), "ERR the pattern must have at most 1024 bytes");
+}
+
+#[test]
 #[ignore = "needs redis-cli"]
 fn redis_cli_shows_the_syntax() {
     let _watchdog = Watchdog::minutes(5, "redis_cli_shows_the_syntax");

@@ -2,11 +2,12 @@
 
 use super::text;
 use crate::access::monitoring::{get, metrics_address};
-use skink_tests::cluster::wait_until;
+use skink_tests::cluster::{others, wait_until};
 use skink_tests::wire::pipeline;
-use skink_tests::{Server, Watchdog, tools};
+use skink_tests::{Cluster, Server, Watchdog, tools};
 use std::net::{TcpListener, TcpStream};
 use std::process::{Child, Command, Stdio};
+use std::time::Duration;
 
 /// ID, time, microseconds, arguments, client address and client name.
 type SlowEntry = (u64, u64, u64, Vec<String>, String, String);
@@ -109,6 +110,29 @@ fn info_counts_requests_exactly() {
     }
     wires[0].say("SET short v PX 1");
     server.wait_for_info("expired_keys", |expired| expired == 1);
+}
+
+#[test]
+fn wait_for_a_quorum_is_slow_and_an_election_is_counted() {
+    let _watchdog = Watchdog::minutes(5, "wait_for_a_quorum_is_slow_and_an_election_is_counted");
+    let mut cluster = Cluster::start(&[]);
+    let leader = cluster.leader();
+    let (observer, other) = (others(leader)[0], others(leader)[1]);
+    let mut wire = cluster.wire(observer);
+    wire.insist_on("SET k first");
+    let changes = cluster.server(observer).info("leader_changes");
+    cluster.server(other).pause();
+    cluster.kill9(leader);
+    let id = wire.say("CLIENT ID").replace(|character: char| !character.is_ascii_digit(), "");
+    wire.send(&pipeline(&["SET k second"]));
+    let line = || text(&mut cluster.wire(observer), &format!("CLIENT LIST ID {id}"));
+    wait_until("the write to start", || line().contains(" cmd=set "), line);
+    std::thread::sleep(Duration::from_millis(300));
+    cluster.server(other).resume();
+    wire.reply();
+    let log = slow_log(cluster.server(observer));
+    assert!(log.iter().any(|entry| entry.3 == ["SET", "k", "second"] && entry.2 >= 300_000), "{log:?}");
+    cluster.server(observer).wait_for_info("leader_changes", |count| count > changes);
 }
 
 struct Exporter(Child);

@@ -50,7 +50,11 @@ impl ThreadCounters {
     /// Counts an error reply, given its text after the `-`.
     pub(crate) fn count_error(&self, text: &[u8]) {
         let code = text.split(u8::is_ascii_whitespace).next().unwrap_or_default();
-        *self.errors.lock().entry(String::from_utf8_lossy(code).into_owned()).or_default() += 1;
+        let (code, mut errors) = (String::from_utf8_lossy(code), self.errors.lock());
+        match errors.get_mut(code.as_ref()) {
+            Some(count) => *count += 1,
+            None => drop(errors.insert(code.into_owned(), 1)),
+        }
     }
 }
 

@@ -118,6 +118,7 @@ fn advice(name: &str) -> String {
         "recovery.mode" => "recovery",
         "recovery.rate_bytes" => "recovery-rate-mb",
         "requirepass" => "password-file",
+        "retention_seconds" => "retention",
         "scheduler" => "parallelizer",
         name => name.trim_start_matches("cluster."),
     };

@@ -51,13 +51,13 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         delete_records,
     ),
     CommandSpec::new(
-        "statement [ROWS] text",
+        "statement <[ROWS|CURSOR] text|NEXT|CLOSE>",
         -2,
         // Whether a full disk refuses it depends on the statement.
         Flags::WRITE,
         KeyPositions::NONE,
         "generic",
-        "Runs a statement of the shell's language.",
+        "Runs a statement of the shell's language, or pages through its result.",
         statement,
     ),
 ];

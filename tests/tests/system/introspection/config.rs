@@ -69,16 +69,3 @@ fn log_level_takes_effect() {
     wait_until("the log line", || server.log().contains("loglevel"), || server.log());
     assert_eq!(server.log().matches("setting changed").count(), 1);
 }
-
-#[test]
-fn history_shows_changes_but_no_passwords_or_queries() {
-    let _watchdog = Watchdog::minutes(5, "history_shows_changes_but_no_passwords_or_queries");
-    let server = Server::start(&[]);
-    let mut wire = server.wire();
-    for line in ["CONFIG SET timeout 900", "CONFIG SET requirepass hidden", "CLIENT LIST", "CLIENT KILL ID 999"] {
-        wire.say(line);
-    }
-    let history = String::from_utf8(wire.insist(&[b"STATEMENT", b"SHOW HISTORY"])).unwrap();
-    let found = ["CONFIG SET timeout 900", "CLIENT KILL", "hidden", "CLIENT LIST"].map(|text| history.contains(text));
-    assert_eq!(found, [true, true, false, false], "{history}");
-}

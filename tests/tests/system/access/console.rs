@@ -148,7 +148,7 @@ fn browser_shows_segments_filling_in_during_a_recovery() {
     for command in ["SET k v", "GET k"] {
         cluster.wire(3).insist_on(command);
     }
-    for series in ["requests", "commands executed", "reads", "writes", "WAL syncs"] {
+    for series in ["all requests", "read requests", "write requests", "reads", "writes", "WAL syncs"] {
         browser.wait_until(&format!("document.querySelector('[data-series=\"{series}\"]').getAttribute('d') != ''"));
     }
     assert_eq!(browser.evaluate("document.images.length == 1 && !document.body.innerText.includes('secret')"), true);

@@ -4,7 +4,11 @@ import { bytes, chart, compact, count, duration, element, fact, fill } from "./v
 
 /** Number of samples in a chart, one per second. */
 const SAMPLES = 300;
-const COUNTERS = { requests: "skink_requests_total", "commands executed": "skink_commands_total" };
+const COUNTERS = {
+  "all requests": "skink_requests_total",
+  "read requests": "skink_read_seconds_count",
+  "write requests": "skink_write_seconds_count",
+};
 const HISTOGRAMS = {
   reads: "skink_read_seconds",
   writes: "skink_write_seconds",
@@ -155,7 +159,7 @@ async function pollMetrics() {
     for (const [label, name] of Object.entries(HISTOGRAMS)) sample[label] = percentile(name, before.metrics, metrics);
   }
   if (samples.push(sample) > SAMPLES) samples.shift();
-  chart("throughput", samples, { requests: "good", "commands executed": "blue" }, compact);
+  chart("throughput", samples, { "all requests": "dim", "read requests": "good", "write requests": "blue" }, compact);
   chart("latency", samples, { reads: "good", writes: "blue", "WAL syncs": "busy" }, duration);
   return 1000;
 }

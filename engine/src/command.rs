@@ -283,7 +283,7 @@ pub enum Command {
         /// The keys.
         keys: Vec<Bytes>,
     },
-    /// Deletes the keys that a [`Command::ReadRange`] without a cap would return, and replies with their number. Fails
+    /// Deletes the keys that a [`Command::ReadRange`] without a cap would return: [`Reply::RangeDeleted`]. Fails
     /// without effect beyond [`MAX_RANGE_LIMIT`] or [`MAX_EXAMINED_KEYS`].
     DeleteRange(RangeQuery),
 }

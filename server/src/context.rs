@@ -56,6 +56,8 @@ pub struct ServerContext {
     pub range_reads: Arc<Semaphore>,
     /// Permits for exports in progress.
     pub exports: Arc<Semaphore>,
+    /// Permits for open cursors. Users with few rights can open those, and must not be able to block exports.
+    pub cursors: Arc<Semaphore>,
     /// Permits for running backups.
     pub backups: Arc<Semaphore>,
 }

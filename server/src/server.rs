@@ -36,7 +36,7 @@ use tokio::sync::mpsc;
 /// Maximum number of concurrent range reads. Each uses a thread, builds a reply of up to tens of megabytes, and may
 /// keep one file of every segment mapped.
 const MAX_RANGE_READS: usize = 4;
-/// Maximum number of exports in progress. Each may keep one replaced file of every segment on disk.
+/// Maximum number of exports, and of cursors. Each may keep one replaced file of every segment on disk.
 const MAX_EXPORTS: usize = 4;
 /// Idle time before TCP keepalive probes start.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(300);
@@ -211,6 +211,7 @@ pub fn start_reporting(config: ServerConfig, on_waiting: fn()) -> Result<Running
         access,
         range_reads: Arc::new(tokio::sync::Semaphore::new(MAX_RANGE_READS)),
         exports: Arc::new(tokio::sync::Semaphore::new(MAX_EXPORTS)),
+        cursors: Arc::new(tokio::sync::Semaphore::new(MAX_EXPORTS)),
         backups: Arc::new(tokio::sync::Semaphore::new(limits::MAX_BACKUPS)),
         tls,
         peer_tls,

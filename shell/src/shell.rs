@@ -113,6 +113,9 @@ pub enum ShellError {
     /// A statement exceeds the buffer limit.
     #[error("a statement is not terminated within {} MiB", MAX_HELD_LEN >> 20)]
     Endless,
+    /// A script ends inside a statement that deletes a range.
+    #[error("the input ends in a DELETE WHERE without ;, so it may be truncated; the statement was not run")]
+    Unterminated,
     /// The output cannot be written.
     #[error("cannot write the results")]
     Output(#[source] io::Error),
@@ -189,7 +192,7 @@ fn run_session(arguments: &ShellArguments, connector: Connector, whose: &str) ->
             script::run(&mut session, &mut text, source, &mut out)
         }
         None if interactive => interactive::run(&mut session, whose, !arguments.no_history, &mut out),
-        None => script::run(&mut session, &mut io::stdin().lock(), Source::Lines, &mut out),
+        None => script::run(&mut session, &mut io::stdin().lock(), Source::Stdin, &mut out),
     };
     match outcome {
         Ok(outcome) if outcome == Outcome::Failed || session.end() == Outcome::Failed => Ok(ExitCode::FAILURE),

@@ -47,6 +47,13 @@ pub enum Reply {
     Done,
     /// The write succeeded with this revision.
     Written(Revision),
+    /// A range was deleted.
+    RangeDeleted {
+        /// The number of keys deleted.
+        count: u32,
+        /// The revision of the command.
+        revision: Revision,
+    },
     /// The key does not exist, or the write's mode or condition was not met.
     Missing,
     /// A value.

@@ -26,6 +26,7 @@ impl<V: View> Evaluation<'_, V> {
             }
             if error.is_some() { Walk::Stop } else { Walk::On }
         })?;
-        Ok(error.map_or(Outcome { reply: Reply::Integer(effects.len() as i64), effects }, Outcome::fail))
+        let reply = Reply::RangeDeleted { count: effects.len() as u32, revision: self.context.revision };
+        Ok(error.map_or(Outcome { reply, effects }, Outcome::fail))
     }
 }

@@ -81,7 +81,9 @@ impl Model {
             Command::DeleteMany { keys } => {
                 Reply::Integer(keys.iter().map(|key| self.remove_visible(key, now_ms)).sum())
             }
-            Command::DeleteRange(query) => self.delete_range(query, now_ms)?,
+            Command::DeleteRange(query) => {
+                Reply::RangeDeleted { count: self.delete_range(query, now_ms)?, revision: context.revision }
+            }
             Command::Sweep { keys } => Reply::Integer(keys.iter().map(|key| self.remove_expired(key, now_ms)).sum()),
             Command::Read { key } => match self.get(key, now_ms) {
                 Some(version) => Reply::Value(version.clone()),
@@ -157,7 +159,7 @@ impl Model {
         selected.into_iter()
     }
 
-    fn delete_range(&mut self, query: &RangeQuery, now_ms: u64) -> Result<Reply, CommandError> {
+    fn delete_range(&mut self, query: &RangeQuery, now_ms: u64) -> Result<u32, CommandError> {
         // The search ends at the limit, at the first key too many, or at the end of the range.
         let most = query.limit.min(MAX_RANGE_LIMIT + 1) as usize;
         let keys: Vec<Vec<u8>> = self.selected(query, now_ms).take(most).map(|(key, _)| key.to_vec()).collect();
@@ -170,7 +172,7 @@ impl Model {
         if keys.len() > MAX_RANGE_LIMIT as usize {
             return Err(CommandError::TooManyDeleted { max: MAX_RANGE_LIMIT });
         }
-        Ok(Reply::Integer(keys.iter().map(|key| self.remove_visible(key, now_ms)).sum()))
+        Ok(keys.iter().map(|key| self.remove_visible(key, now_ms) as u32).sum())
     }
 
     fn read_range(&self, query: &RangeQuery, now_ms: u64) -> Reply {
@@ -204,9 +206,9 @@ impl Model {
                 Command::Transaction(_) => Reply::Failed(CommandError::NestedTransaction),
                 command => copy.execute(command, context),
             };
-            if let (Command::DeleteRange(_), Reply::Integer(count)) = (command, &reply) {
+            if let Reply::RangeDeleted { count, .. } = &reply {
                 deleted += count;
-                if deleted > MAX_RANGE_LIMIT.into() {
+                if deleted > MAX_RANGE_LIMIT {
                     return Reply::Failed(CommandError::TooManyDeleted { max: MAX_RANGE_LIMIT });
                 }
             }

@@ -40,7 +40,9 @@ fn public_arguments(spec: &CommandSpec, arguments: &[Bytes]) -> usize {
     };
     match spec.name {
         _ if spec.flags.has(Flags::NO_AUTH) => 1,
-        "acl|setuser" | "acl|dryrun" => 3,
+        "acl|setuser" => 2,
+        // These contain another command.
+        "command|getkeys" | "command|getkeysandflags" | "acl|dryrun" => 3,
         "config|set" => arguments.iter().position(names_secret).map_or(usize::MAX, |position| position + 1),
         _ => usize::MAX,
     }

@@ -1,7 +1,7 @@
 //! Records in the history who ran which administrative command, and answers `SHOW HISTORY`.
 //!
 //! A command is recorded when it starts, whether or not it succeeds. Its arguments are left out unless they are known
-//! to hold no password, key or value. A flush is recorded with its outcome instead, because only that has its revision.
+//! to hold no password, key or value. A mass deletion is recorded with its outcome instead, which has its revision.
 
 use super::operation::{Operation, OperationResult};
 use crate::auth::needs::Needs;
@@ -44,26 +44,40 @@ pub(super) fn statement(history: &History, actor: impl FnOnce() -> Actor, statem
     }
 }
 
-/// If `command` deletes all keys, returns the observer that records its outcome.
-pub(super) fn flush(history: &Arc<History>, actor: impl FnOnce() -> Actor, command: &Command) -> Option<Observer> {
-    let is_flush = |command: &Command| matches!(command, Command::Flush);
-    let (name, index) = match command {
-        Command::Flush => ("FLUSHALL", 0),
-        Command::Transaction(it) => ("FLUSHALL in a transaction", it.commands.iter().position(is_flush)?),
-        _ => return None,
+/// If `command` deletes all keys or a range of them, returns the observer that records its outcome.
+pub(super) fn mass_deletion(
+    history: &Arc<History>,
+    actor: impl FnOnce() -> Actor,
+    command: &Command,
+) -> Option<Observer> {
+    let (commands, place) = match command {
+        Command::Transaction(it) => (it.commands.as_slice(), " in a transaction"),
+        command => (std::slice::from_ref(command), ""),
+    };
+    let (kind, name, index) = match commands.iter().position(|command| matches!(command, Command::Flush)) {
+        Some(index) => (Kind::Flush, "FLUSHALL", index),
+        None => (Kind::Delete, "DELETE WHERE", commands.iter().position(|it| matches!(it, Command::DeleteRange(_)))?),
     };
     let (history, actor) = (Arc::clone(history), actor());
     Some(Box::new(move |outcome| {
-        let outcome = match outcome {
-            Ok(Reply::Transaction(replies)) => Ok(replies.get(index).unwrap_or(&Reply::Missing)),
-            outcome => outcome,
+        let replies = match outcome {
+            Ok(Reply::Transaction(replies)) => replies.get(index..).unwrap_or_default(),
+            Ok(reply) => std::slice::from_ref(reply),
+            Err(_) => &[],
         };
-        let event = match outcome {
-            Ok(Reply::Written(revision)) => Event::new(Kind::Flush, name).at_revision(revision.get()),
-            Err(WriteError::Uncertain(_)) | Ok(Reply::Failed(CommandError::ReplyLost)) => {
-                Event::new(Kind::Flush, format_args!("{name}; the outcome is unknown"))
+        let count = |reply: &Reply| if let Reply::RangeDeleted { count, .. } = reply { *count } else { 0 };
+        let event = match (replies.first(), outcome) {
+            (Some(Reply::Written(revision)), _) => {
+                Event::new(kind, format_args!("{name}{place}")).at_revision(revision.get())
             }
-            _ => Event::new(Kind::Command, format_args!("{name}; not executed")),
+            (Some(Reply::RangeDeleted { revision, .. }), _) => {
+                let keys: u32 = replies.iter().map(count).sum();
+                Event::new(kind, format_args!("{name}{place}; keys deleted: {keys}")).at_revision(revision.get())
+            }
+            (Some(Reply::Failed(CommandError::ReplyLost)), _) | (_, Err(WriteError::Uncertain(_))) => {
+                Event::new(kind, format_args!("{name}{place}; the outcome is unknown"))
+            }
+            _ => Event::new(Kind::Command, format_args!("{name}{place}; not executed")),
         };
         history.record(event.by(actor));
     }))

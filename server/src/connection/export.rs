@@ -27,7 +27,6 @@ const PAGE_BYTES: usize = 512 << 10;
 const NOT_OPEN: &str = "ERR this connection has no export in progress; send EXPORT BEGIN or STATEMENT CURSOR first";
 const ALREADY_OPEN: &str = "ERR this connection has an export in progress; read it to the end, or send RESET";
 const TIMED_OUT: &str = "ERR the export or cursor ended because no page was requested for 10 minutes; start it again";
-const TOO_MANY: &str = "TRYAGAIN too many exports and cursors are open on this replica";
 
 /// The keys that an export returns.
 pub(super) enum Selection {
@@ -91,9 +90,13 @@ pub(super) fn begin(
         return pipeline.error(ALREADY_OPEN);
     }
     lease.close();
-    match Arc::clone(&context.server.exports).try_acquire_owned() {
+    let (permits, name) = match selection {
+        Selection::Everything => (&context.server.exports, "exports"),
+        Selection::Cursor { .. } => (&context.server.cursors, "cursors"),
+    };
+    match Arc::clone(permits).try_acquire_owned() {
         Ok(permit) => pipeline.start(pin(Rc::clone(context), selection, permit)),
-        Err(_) => pipeline.error(TOO_MANY),
+        Err(_) => pipeline.error(format_args!("TRYAGAIN too many {name} are open on this replica")),
     }
 }
 

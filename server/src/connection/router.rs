@@ -58,7 +58,7 @@ impl Router<'_> {
         if let Err(error) = admit_write(replica, &command) {
             self.pipeline.error(error);
         } else if !command.sets_expiry() || replica.is_ordered_time_confirmed() {
-            let observer = audit::flush(&self.context.server.history, || self.auth.actor(), &command);
+            let observer = audit::mass_deletion(&self.context.server.history, || self.auth.actor(), &command);
             self.pipeline.submit(command, shape, Access::Write);
             if let Some(observer) = observer {
                 self.context.proxy.observe_last(observer);

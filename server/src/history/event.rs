@@ -31,6 +31,8 @@ pub(crate) enum Kind {
     Command,
     /// A client deleted all keys.
     Flush,
+    /// A client deleted a range of keys.
+    Delete,
 }
 
 impl Kind {
@@ -45,6 +47,7 @@ impl Kind {
             Kind::Alarm => "alarm",
             Kind::Command => "command",
             Kind::Flush => "flush",
+            Kind::Delete => "delete",
         }
     }
 }

@@ -39,6 +39,7 @@ fn write_reply(reply: &Reply, shape: &Shape, writer: &mut ReplyWriter<'_>) {
         }
         (Shape::Bytes, Reply::Bytes(bytes)) => writer.bulk(bytes),
         (Shape::Integer | Shape::Deleted, Reply::Integer(number)) => writer.integer(*number),
+        (Shape::Integer | Shape::Deleted, Reply::RangeDeleted { count, .. }) => writer.integer((*count).into()),
         (Shape::TtlSeconds, Reply::TimeToLive(time)) => writer.integer(time_left(time, |_, in_ms| rounded(in_ms))),
         (Shape::TtlMs, Reply::TimeToLive(time)) => writer.integer(time_left(time, |_, in_ms| in_ms)),
         (Shape::ExpireTimeSeconds, Reply::TimeToLive(time)) => {

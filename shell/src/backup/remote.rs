@@ -17,7 +17,9 @@ pub(super) struct Remote(Client);
 impl Remote {
     /// Connects, and has the server take and pin a checkpoint.
     pub(super) fn begin(address: &str, access: &Access) -> Result<(Remote, Manifest), BackupError> {
-        let mut client = Client::connect_as(access, address, Timeouts::default()).map_err(BackupError::Connect)?;
+        // The kernel accepts connections for a server that hangs, so limit the login like the connection itself.
+        let login = Timeouts { silence: Timeouts::default().connect, ..Timeouts::default() };
+        let mut client = Client::connect_as(access, address, login).map_err(BackupError::Connect)?;
         client
             .set_timeouts(Timeouts { silence: REPLY_TIMEOUT, ..Timeouts::default() })
             .map_err(BackupError::Connect)?;

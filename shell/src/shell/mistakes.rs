@@ -11,13 +11,14 @@ const READ_HINT: &str =
     "there are no tables or numbered databases; read keys with READ 'key'; or READ WHERE KEY LIKE 'prefix%';";
 
 /// Hints for SQL, by its first words. `_` stands for any word.
-const SQL_HINTS: [(&[&str], &str); 13] = [
+const SQL_HINTS: [(&[&str], &str); 14] = [
     (&["SELECT COUNT", "COUNT (", "COUNT *"], "count keys with COUNT; or COUNT WHERE KEY LIKE 'prefix%';"),
     (&["SELECT", "WITH", "USE", "READ *", "READ FROM", "SHOW TABLES", "SHOW DATABASES"], READ_HINT),
     (&["INSERT", "REPLACE", "UPSERT INTO"], "write a key with CREATE 'key' = 'value'; or UPSERT 'key' = 'value';"),
     (&["UPDATE _ SET"], "there are no tables; change a key with UPDATE 'key' = 'value';"),
     (&["DELETE FROM", "DELETE *"], "there are no tables; delete keys with DELETE 'a', 'b';"),
     (&["DEL FROM _"], "delete keys with DELETE 'a', 'b'; quote 'FROM' if it is a key"),
+    (&["DEL WHERE _", "UNLINK WHERE _"], "delete a range with DELETE WHERE KEY ..; quote 'WHERE' if it is a key"),
     (&["DROP", "TRUNCATE"], "there are no tables; DELETE 'a', 'b'; deletes some keys, and FLUSHALL deletes all"),
     (&["CREATE TABLE", "CREATE DATABASE", "CREATE INDEX", "ALTER"], "there is no schema; try CREATE 'key' = 'value';"),
     (&["START", "BEGIN TRANSACTION", "BEGIN WORK"], "a transaction is BEGIN; ...; COMMIT;"),

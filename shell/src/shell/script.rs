@@ -1,8 +1,9 @@
 //! Runs a script: the text of `-c`, a pipe or a file. It stops at the first error, which names its line.
 
 use super::encoding::Decoder;
+use super::mistakes::destructive_effect;
 use super::session::{Origin, Outcome, Session};
-use super::split::Splitter;
+use super::split::{Splitter, Unit};
 use super::{MAX_HELD_LEN, ShellError};
 use std::io::{ErrorKind, Read, Write};
 use std::path::Path;
@@ -12,8 +13,10 @@ use std::path::Path;
 pub enum Source<'a> {
     /// A single line, whose errors need no position.
     OneLine,
-    /// Lines without a file name.
+    /// Several lines from the command line.
     Lines,
+    /// Standard input.
+    Stdin,
     /// A file given to `.read`.
     File(&'a Path),
 }
@@ -23,10 +26,14 @@ impl Source<'_> {
     pub fn origin(self, line: usize) -> Origin {
         let location = match self {
             Source::OneLine => None,
-            Source::Lines => Some(format!("line {line}")),
+            Source::Lines | Source::Stdin => Some(format!("line {line}")),
             Source::File(path) => Some(format!("{}, line {line}", path.display())),
         };
         Origin { line, location }
+    }
+
+    fn may_be_truncated(self) -> bool {
+        matches!(self, Source::Stdin | Source::File(_))
     }
 
     /// Adds the position to an error, unless it concerns the output.
@@ -36,6 +43,11 @@ impl Source<'_> {
             (Some(location), error) => ShellError::Script { location, source: Box::new(error) },
         }
     }
+}
+
+/// Returns whether `unit` is a `DELETE WHERE` without its `;`. Losing the end of one makes it delete more keys.
+fn is_open_ended_deletion(unit: &Unit) -> bool {
+    matches!(unit, Unit::Statement(text) if !text.ends_with(b";")) && destructive_effect(unit).is_some()
 }
 
 /// Runs `text` to its end, to the first error, or to `.quit`.
@@ -62,6 +74,9 @@ pub fn run(
         let is_finished = len == 0 && is_valid;
         while let Some(unit) = if is_finished { splitter.finish() } else { splitter.next_unit() } {
             let line = splitter.line();
+            if is_finished && source.may_be_truncated() && is_open_ended_deletion(&unit) {
+                return Err(source.locate(line, ShellError::Unterminated));
+            }
             match session.run(&unit, source.origin(line), out).map_err(|error| source.locate(line, error))? {
                 Outcome::Done => {}
                 outcome => return Ok(outcome),

@@ -235,3 +235,12 @@ fn import_names_the_line_at_which_its_server_failed() {
     succeed(&server, &["import", "--existing", "keep"], &input);
     assert_eq!(query::<usize>(&server, "DBSIZE"), MANY);
 }
+
+#[test]
+fn cursors_cannot_block_exports() {
+    let server = Server::start(&[]);
+    let mut wires: Vec<_> = (0..5).map(|_| server.wire()).collect();
+    let replies = wires.iter_mut().map(|wire| wire.call(&[b"STATEMENT", b"CURSOR", b"READ WHERE KEY LIKE 'a%'"]));
+    assert_eq!(replies.filter(|reply| reply.starts_with(b"-TRYAGAIN too many cursors")).count(), 1);
+    assert_eq!(server.wire().say("EXPORT BEGIN"), ":0\\r\\n");
+}

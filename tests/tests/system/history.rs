@@ -178,3 +178,17 @@ fn history_written_by_root_belongs_to_the_owner_of_the_directory() {
         assert_eq!(fs::metadata(data.join(name)).unwrap().uid(), 65_534, "{name}");
     }
 }
+
+#[test]
+fn range_deletion_is_recorded_with_its_revision() {
+    let server = Server::start(&[]);
+    let mut wire = server.wire();
+    wire.say("MSET secret:1 a secret:2 b");
+    let script = "BEGIN; CREATE 'x' = '1'; DELETE WHERE KEY = 'secret:1'; DELETE WHERE KEY LIKE 'secret%'; COMMIT;";
+    wire.call(&[b"STATEMENT", script.as_bytes()]);
+    let [.., revision, detail] = events(&server, "delete").remove(0);
+    assert_eq!(detail, "DELETE WHERE in a transaction; keys deleted: 2");
+    assert_eq!(revision.parse(), Ok(revision_of(&server, "x")));
+    assert_eq!(wire.call(&[b"STATEMENT", b"DELETE WHERE KEY >= ''"]), b":1\r\n");
+    assert_eq!(details(&server, "delete")[0], "DELETE WHERE; keys deleted: 1");
+}

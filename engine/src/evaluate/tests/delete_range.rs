@@ -32,8 +32,8 @@ fn too_many_matches_delete_nothing() {
         run(Command::Transaction(Transaction { preconditions: vec![], commands, all_or_nothing: false })),
         too_many
     );
-    assert_eq!(run(delete(1)), Reply::Integer(1));
-    assert_eq!(run(delete(u32::MAX)), Reply::Integer(MAX_RANGE_LIMIT.into()));
+    assert!(matches!(run(delete(1)), Reply::RangeDeleted { count: 1, .. }));
+    assert!(matches!(run(delete(u32::MAX)), Reply::RangeDeleted { count: MAX_RANGE_LIMIT, .. }));
 }
 
 /// A state that only a walk can see, with this many keys.
@@ -66,6 +66,6 @@ fn pattern_examines_limited_number_of_keys() {
     let query = RangeQuery { pattern: Some(Pattern::Like("_".into())), ..RangeQuery::new(Range::all(), u32::MAX) };
     let command = Command::DeleteRange(query);
     let reply = |keys| evaluate(&command, &Keys(keys), Session::new().context).unwrap().reply;
-    assert_eq!(reply(MAX_EXAMINED_KEYS), Reply::Integer(0));
+    assert!(matches!(reply(MAX_EXAMINED_KEYS), Reply::RangeDeleted { count: 0, .. }));
     assert_eq!(reply(usize::MAX), Reply::Failed(CommandError::TooManyExamined { max: MAX_EXAMINED_KEYS }));
 }

@@ -90,3 +90,17 @@ fn read_runs_files_and_names_them_in_errors() {
     }
     assert_eq!(server.wire().say("GET n"), "$1\\r\\n3\\r\\n");
 }
+
+#[test]
+fn doubtful_range_deletion_does_not_run() {
+    let server = Server::start(&[]);
+    let connect = ["--connect", server.address()];
+    server.wire().say("MSET a 1 b 1 KEY 1");
+    for script in ["DELETE WHERE KEY >= 'a'", "PING\nDELETE WHERE KEY >= 'a'\n", "DEL WHERE KEY LIKE 'a%';"] {
+        let said = piped(&connect, script);
+        assert!(said.code == Some(1) && said.err.contains("DELETE WHERE"), "{script}: {}", said.err);
+    }
+    assert_eq!(server.wire().say("DBSIZE"), ":3\\r\\n");
+    assert_eq!(piped(&connect, "DELETE WHERE KEY >= 'a' AND KEY < 'b';").code, Some(0));
+    assert_eq!(server.wire().say("DBSIZE"), ":2\\r\\n");
+}

@@ -77,7 +77,7 @@ impl Compaction {
     }
 }
 
-/// The requests that somebody waits for, oldest first.
+/// The requests that a caller waits for, oldest first.
 #[derive(Default)]
 pub(super) struct Requests(Mutex<Vec<Weak<Mutex<Request>>>>);
 

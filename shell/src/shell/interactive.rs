@@ -114,7 +114,14 @@ impl Terminal {
         }
         self.editor.set_helper(Some(LineHelper::new(earlier, self.server.clone())));
         match self.editor.readline(prompt) {
-            Ok(line) => Ok(Input::Text(self.editor.helper().into_iter().fold(line, |line, it| it.entered(line)))),
+            Ok(shown) => {
+                let line = self.editor.helper().into_iter().fold(shown.clone(), |line, it| it.entered(line));
+                if line != shown {
+                    let line = crate::sanitize::sanitize(&line.replace('\t', " "));
+                    let _ = writeln!(io::stderr(), "note: a pasted tab is not completed; the line is: {line}");
+                }
+                Ok(Input::Text(line))
+            }
             Err(ReadlineError::Interrupted) => Ok(Input::Interrupted),
             Err(ReadlineError::Eof) => Ok(Input::End),
             Err(error) => {

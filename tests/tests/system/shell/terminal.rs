@@ -228,7 +228,11 @@ fn tab_completes_commands_and_keys_unless_pasted() {
     terminal.send("MULTI\r", "multi> ").send("GET it\t", "\"it's 100%\"").send("\rEXEC\r", "1) \"quoted\"");
     // The keys that are offered all start with `user:1`, except the last.
     terminal.send("STRLEN us\t", "STRLEN user:").send("299\r", "(integer) 1");
-    terminal.send("DEL ab\t\r", "(integer) 0").send("DEL ab\ta\tb\r", "(integer) 2").send("GET abc\r", "kept");
+    terminal
+        .send("DEL ab\t\r", "the line is: DEL ab ")
+        .send("", "(integer) 0")
+        .send("DEL ab\ta\tb\r", "(integer) 2")
+        .send("GET abc\r", "kept");
     pause(&server);
     terminal.send("GET ab\t", "\x07");
     server.resume();

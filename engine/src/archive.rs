@@ -12,6 +12,7 @@
 //! The database never depends on its archive. After a failure the archive continues at a new base, and on a full disk
 //! it is given up before writes are refused.
 
+mod damage;
 mod span;
 mod timeline;
 
@@ -35,6 +36,7 @@ use span::SpanWriter;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// Bases per retention period. A base can cost a full copy of the data, and a restore replays from the last one. With
@@ -48,7 +50,7 @@ const NEW_BASE: &str = "base.new";
 /// The extension of a base that is being removed.
 const OLD: &str = "old";
 
-/// The archive of a data directory. Only the background thread changes it.
+/// The archive of a data directory. The background thread extends and trims it; backups set corrupt parts aside.
 pub struct Archive {
     data: Arc<OpenDirectory>,
     store: Arc<Store>,
@@ -60,6 +62,8 @@ pub struct Archive {
     timeline: Mutex<Arc<Timeline>>,
     /// The archive lock, held while the folder is read or changed. `None` until it has been read.
     upkeep: Mutex<Option<Upkeep>>,
+    /// Whether the folder has been read, readable without the archive lock.
+    is_read: AtomicBool,
     /// Cloned by each pin.
     pins: Arc<()>,
 }
@@ -86,8 +90,8 @@ impl Archive {
         checkpoints: Arc<Checkpoints>,
     ) -> Archive {
         let folder = data.directory.archive();
-        let (retention, timeline, upkeep) = Default::default();
-        Archive { data, store, space, checkpoints, folder, retention, timeline, upkeep, pins: Arc::default() }
+        let (retention, timeline, upkeep, is_read) = Default::default();
+        Archive { data, store, space, checkpoints, folder, retention, timeline, upkeep, is_read, pins: Arc::default() }
     }
 
     /// Sets how far back restores must reach. With `None`, the default, an existing archive neither grows nor expires.
@@ -100,9 +104,16 @@ impl Archive {
         *self.retention.lock()
     }
 
-    /// Returns the contents, without IO. They are empty until the first maintenance step.
+    /// Returns the contents, without IO. They are empty until the first maintenance step or [`Archive::ensure_read`].
     pub fn timeline(&self) -> Arc<Timeline> {
         Arc::clone(&self.timeline.lock())
+    }
+
+    /// Reads the folder, unless that has happened since startup.
+    pub fn ensure_read(&self) {
+        if !self.is_read.load(Ordering::Acquire) {
+            self.locked(|_| ());
+        }
     }
 
     /// Keeps the current contents from expiring.
@@ -145,6 +156,7 @@ impl Archive {
     fn locked<T>(&self, work: impl FnOnce(&mut Upkeep) -> T) -> T {
         work(self.upkeep.lock().get_or_insert_with(|| {
             let loaded = self.load().inspect_err(|fault| tracing::warn!(%fault, "cannot read the archive"));
+            self.is_read.store(true, Ordering::Release);
             // Files that could not be read are not garbage.
             Upkeep { considered: None, has_garbage: loaded.unwrap_or(false) }
         }))
@@ -291,7 +303,9 @@ impl Archive {
                 .is_some_and(|(base, extension)| extension == OLD && Manifest::instance_of_name(base).is_some());
             if is_retired || Manifest::instance_of_name(&name).is_some_and(|base| base < first) {
                 files::remove_folder(disk, &self.folder.join(name))?;
-            } else if Span::instances_of_name(&name).is_some_and(|(_, to)| to <= first) {
+            } else if Span::instances_of_name(name.trim_end_matches(damage::SET_ASIDE))
+                .is_some_and(|(_, to)| to <= first)
+            {
                 files::remove_incrementally(disk, &self.folder.join(&name))?;
                 self.change(|timeline| timeline.spans.retain(|span| !span.path.ends_with(&name)));
             } else {

@@ -30,7 +30,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// Summary of a completed backup.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug)]
 pub struct BackupInfo {
     /// The last instance included.
     pub instance: Instance,
@@ -38,6 +38,8 @@ pub struct BackupInfo {
     pub live_records: u64,
     /// The total size of the segment files, in bytes.
     pub bytes: u64,
+    /// Corrupt parts of the archive, which leave gaps in the history.
+    pub left_out: Vec<Fault>,
 }
 
 /// Copies checkpoints to backups and, during an on-demand restore, segments from a backup.
@@ -149,35 +151,55 @@ impl Backups {
                 }
             }
         }
-        for (base, spans) in history {
-            match self.copy_history(base, &spans, claim) {
-                // A backup of the current state matters more than its history.
-                Err(fault @ Fault::Corrupt { .. }) => tracing::warn!(%fault, "backup skips part of the archive"),
-                result => result?,
-            }
-        }
+        let left_out = self.copy_history(manifest.instance, claim)?;
         claim.finish(manifest.encode())?;
         Directory::at(folder).sync_names_above(&self.data.environment)?;
-        Ok(BackupInfo { instance: manifest.instance, live_records: manifest.live_records(), bytes })
+        Ok(BackupInfo { instance: manifest.instance, live_records: manifest.live_records(), bytes, left_out })
     }
 
-    /// Copies one range of the archive. After corruption, the files that precede it stay usable.
-    fn copy_history(&self, base: &Base, spans: &[&Span], claim: &mut Claim<'_>) -> Result<(), Fault> {
+    /// Copies the history before `instance`, and returns the corruption that it met. A backup of the current state
+    /// matters more than its history, so that continues at the next base.
+    fn copy_history(&self, instance: Instance, claim: &mut Claim<'_>) -> Result<Vec<Fault>, Fault> {
         let (disk, archive) = (self.data.disk(), Directory::at(claim.folder).archive());
-        let (source, manifest) = BackupFolder::open(&self.data.environment, &base.folder)?;
-        let folder = Manifest::folder(&archive, manifest.instance);
-        claim.check()?;
-        claim.has_archive = true;
-        disk.create_folder(&folder).map_err(Fault::io("creating", &folder))?;
-        manifest.files().try_for_each(|(id, cut)| source.restore_segment(id, &cut, &folder))?;
-        files::write_atomically(disk, &Manifest::path(&folder), &manifest.encode())?;
-        let copied = spans.iter().try_for_each(|span| {
+        let (mut left_out, mut last_base) = (Vec::new(), None);
+        loop {
+            // Setting a part aside splits its range.
+            let timeline = self.archive.timeline();
+            let mut ranges = timeline.before(instance).into_iter();
+            let Some((base, spans)) = ranges.find(|(base, _)| Some(base.mark.instance) > last_base) else { break };
+            last_base = Some(base.mark.instance);
             claim.check()?;
-            let to = archive.join(span.name());
-            span.copy(disk, &to).inspect_err(|_| drop(disk.remove_file(&to)))
-        });
-        disk.sync_folder(&archive).map_err(Fault::sync(&archive))?;
-        copied
+            claim.has_archive = true;
+            let folder = Manifest::folder(&archive, base.mark.instance);
+            disk.create_folder(&folder).map_err(Fault::io("creating", &folder))?;
+            if let Err(fault) = self.copy_base(base, &folder) {
+                left_out.push(self.archive.set_aside(&base.folder, fault)?);
+                files::remove_tree(disk, &folder)?;
+                continue;
+            }
+            for span in spans {
+                claim.check()?;
+                let to = archive.join(span.name());
+                if let Err(fault) = span.copy(disk, &to) {
+                    left_out.push(self.archive.set_aside(&span.path, fault)?);
+                    files::remove_tree(disk, &to)?;
+                    break;
+                }
+            }
+        }
+        if claim.has_archive {
+            disk.sync_folder(&archive).map_err(Fault::sync(&archive))?;
+        }
+        Ok(left_out)
+    }
+
+    fn copy_base(&self, base: &Base, folder: &Path) -> Result<(), Fault> {
+        let source = PinnedCheckpoint::of_base(&self.data.environment, &base.folder)?;
+        for (id, cut) in source.manifest().files() {
+            let name = Place::segment_name(id, cut.generation);
+            copy_to_new(self.store.place(), id, &cut, &source.open(&name)?, &folder.join(name))?;
+        }
+        files::write_atomically(self.data.disk(), &Manifest::path(folder), &source.manifest().encode())
     }
 }
 

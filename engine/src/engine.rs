@@ -434,7 +434,7 @@ impl Engine {
 
     /// Pins the newest checkpoint and the archive, for a remote backup.
     pub fn outgoing_backup(&self) -> Result<Outgoing, Fault> {
-        Ok(Outgoing::new(&self.data.environment, self.newest_checkpoint()?, self.archive.pin()))
+        Ok(Outgoing::new(&self.data.environment, self.newest_checkpoint()?, Arc::clone(&self.archive)))
     }
 
     /// Starts receiving the checkpoint described by a donor's manifest.

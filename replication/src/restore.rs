@@ -190,14 +190,34 @@ pub fn restore(environment: &Environment, request: Request<'_>, interrupt: &Inte
     Ok(Report { restored, checkpoint, revision_steps, replay, point: None, clock_reset, skips_later_writes })
 }
 
-/// Copies the newest base before `target`, and replays the history from there.
+/// Restores from the newest intact base before `target`.
 fn restore_until(
     environment: &Environment,
     request: Request<'_>,
     target: Target,
     interrupt: &Interrupt,
 ) -> Result<Report, Error> {
-    let history = History::read(environment, request.source)?;
+    let mut history = History::read(environment, request.source)?;
+    loop {
+        match replay_history(environment, &request, &history, target, interrupt) {
+            Err(Error::Failed(fault)) if history.reroute(&fault, target) => history.damage.push(fault),
+            Err(error) => return Err(error),
+            Ok(mut report) => {
+                report.point.iter_mut().for_each(|point| point.damage.append(&mut history.damage));
+                return Ok(report);
+            }
+        }
+    }
+}
+
+/// Copies the newest base before `target`, and replays the history from there.
+fn replay_history(
+    environment: &Environment,
+    request: &Request<'_>,
+    history: &History,
+    target: Target,
+    interrupt: &Interrupt,
+) -> Result<Report, Error> {
     let (base, pieces) = history.route(target)?;
     let (source, checkpoint) = (history.open(environment, base)?, base.mark.instance);
     let revision_steps = request.revision_steps.map_or(1, NonZeroU32::get);
@@ -205,7 +225,7 @@ fn restore_until(
     let instance = advance(history.highest, revision_steps)?;
     let (mut point, mut clock_reset) = (PointReport::default(), None);
     let mut rewrite = |engine: &Arc<Engine>| {
-        point = Replay::new(engine, checkpoint, target, interrupt).run(&pieces)?;
+        point = Replay::new(engine, checkpoint, target, interrupt).run(pieces)?;
         let mut time_ms = point.last.map_or(base.mark.time_ms, |last| last.time_ms);
         if let Some(reset) = request.clock_reset {
             clock_reset = Some(reset.apply(engine, instance, time_ms, environment.clock.now_ms(), interrupt)?);
@@ -218,7 +238,7 @@ fn restore_until(
     let options = RestoreOptions { log_file_len, is_on_demand: false };
     let lineage = Lineage::NewCluster { instance, rewrite: Some(&mut rewrite) };
     let restored = source.restore(request.target, options, lineage, interrupt)?;
-    let point = Some(PointReport { damage: history.damage, ..point });
+    let point = Some(point);
     Ok(Report { restored, checkpoint, revision_steps, replay: None, point, clock_reset, skips_later_writes: false })
 }
 

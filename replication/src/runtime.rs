@@ -570,6 +570,7 @@ impl Replica {
             let time_ms = self.shared.settled_ms.load(Ordering::Acquire);
             last.to = Mark { instance: own.executed, time_ms, digest: None };
         }
+        ranges.retain(|range| !range.is_blank());
         ranges
     }
 

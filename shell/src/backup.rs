@@ -122,7 +122,7 @@ fn back_up(repository: &Repository, arguments: &BackupArguments) -> Result<ExitC
         report::warn(&format!("{fault}; older backups may share the damage, but the new backup is complete"));
     }
     for fault in &added.left_out {
-        report::warn(&format!("the server's {fault}; the history in the new backup has a gap there"));
+        report::warn(&format!("on the server, {fault}; the history in the new backup has a gap there"));
     }
     let mut text = format!(
         "backed up {} to {} in {:.1} s: fetched {} of {}, all checksums verified\n",
@@ -132,7 +132,7 @@ fn back_up(repository: &Repository, arguments: &BackupArguments) -> Result<ExitC
         bytes(added.fetched_bytes),
         bytes(added.bytes)
     );
-    let pruned = arguments.keep.map(|keep| repository.prune(keep)).transpose();
+    let pruned = arguments.keep.map(|keep| repository.prune(keep, &added.damage)).transpose();
     for pruned in pruned.iter().flatten() {
         text.extend(pruned.removed.iter().map(|folder| format!("removed {}\n", folder.display())));
         pruned.spared.iter().for_each(|(folder, why)| report::warn(&format!("keeping {}: {why}", folder.display())));

@@ -36,7 +36,11 @@ pub fn run(arguments: &VerifyArguments) -> Result<ExitCode, VerifyError> {
     let found = verify_with_progress(&environment, selected.folder(), &progress::follow(&bar)).map_err(failed)?;
     drop(bar);
     // In a repository, the ranges are those of all backups together, as a restore sees them.
-    let ranges = History::read(&environment, &arguments.folder).map(|it| it.ranges()).unwrap_or_default();
+    let mut ranges = Vec::new();
+    if let Ok(mut history) = History::read(&environment, &arguments.folder) {
+        history.exclude(&environment, &found.damage);
+        ranges.extend(history.ranges().into_iter().filter(|range| !range.is_blank()));
+    }
     let written = crate::report::output(&summary(selected.folder(), &found, &ranges, started.elapsed()));
     if found.is_clean() {
         return Ok(written);

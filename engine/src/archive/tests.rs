@@ -83,7 +83,7 @@ impl Replica {
     fn back_up(&self, to: &Environment) -> Result<Added, Fault> {
         let (repository, mut source) = (Repository::open(to, Path::new("/backups"))?, self.engine.outgoing_backup()?);
         let added = repository.add(&source.manifest().clone(), &mut source, &|_, _| ())?;
-        repository.prune(NonZeroUsize::MIN)?;
+        repository.prune(NonZeroUsize::MIN, &[])?;
         Ok(added)
     }
 

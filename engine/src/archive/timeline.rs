@@ -42,6 +42,11 @@ pub struct Extent {
 }
 
 impl Extent {
+    /// Returns whether this is only the state of a new database before its first write.
+    pub fn is_blank(&self) -> bool {
+        self.from.instance == Instance::ZERO && self.to.time_ms == 0
+    }
+
     /// Returns the earliest time at which the state is known. A new database has none before its first write.
     pub fn start_ms(&self) -> u64 {
         if self.from.time_ms == 0 { self.first_ms } else { self.from.time_ms }

@@ -1,13 +1,19 @@
 //! The server's side of a remote backup: a pinned checkpoint, and the archive's history before it.
 
-use crate::archive::{PinnedArchive, Span};
+use crate::archive::{Archive, PinnedArchive, Span};
 use crate::checkpoint::{BLOCK_LEN, PinnedCheckpoint};
+use crate::directory::{Directory, place};
 use crate::env::Environment;
 use crate::error::Fault;
 use crate::files;
 use crate::key::SegmentId;
 use crate::manifest::Manifest;
-use std::path::PathBuf;
+use crate::segment::{Place, check_segment_file};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// Starts the answer for a part that is corrupt. A description follows.
+pub(super) const DAMAGED: &[u8] = b"DAMAGED ";
 
 /// A base or a span of the archive.
 enum Part {
@@ -29,17 +35,30 @@ pub struct Outgoing {
     checkpoint: PinnedCheckpoint,
     parts: Vec<Part>,
     opened: Opened,
-    _archive: PinnedArchive,
+    archive: Arc<Archive>,
+    left_out: Vec<Fault>,
+    _pin: PinnedArchive,
 }
 
 impl Outgoing {
-    pub(crate) fn new(environment: &Environment, checkpoint: PinnedCheckpoint, archive: PinnedArchive) -> Outgoing {
+    pub(crate) fn new(environment: &Environment, checkpoint: PinnedCheckpoint, archive: Arc<Archive>) -> Outgoing {
+        let (environment, _pin) = (environment.clone(), archive.pin());
+        let parts = Self::parts(&archive, &checkpoint);
+        Outgoing { environment, checkpoint, parts, opened: Opened::Checkpoint, archive, left_out: Vec::new(), _pin }
+    }
+
+    fn parts(archive: &Archive, checkpoint: &PinnedCheckpoint) -> Vec<Part> {
         let mut parts = Vec::new();
-        for (base, spans) in archive.timeline.before(checkpoint.manifest().instance) {
+        for (base, spans) in archive.timeline().before(checkpoint.manifest().instance) {
             parts.push(Part::Base(base.folder.clone()));
             parts.extend(spans.into_iter().cloned().map(Part::Span));
         }
-        Outgoing { environment: environment.clone(), checkpoint, parts, opened: Opened::Checkpoint, _archive: archive }
+        parts
+    }
+
+    /// Returns the corruption that [`Outgoing::open`] has found in the archive.
+    pub fn left_out(&self) -> &[Fault] {
+        &self.left_out
     }
 
     /// Returns the checkpoint's manifest.
@@ -56,24 +75,45 @@ impl Outgoing {
         self.parts.iter().map(line).collect::<String>().into_bytes()
     }
 
-    /// Makes later reads refer to the part with this index in the list. Returns the manifest file of a base, and
-    /// nothing for a span.
+    /// Verifies the part with this index in the list, and makes later reads refer to it. Returns the manifest file of a
+    /// base, and nothing for a span. For a corrupt part it returns `DAMAGED`, a space and a description; the part is
+    /// then set aside, which changes the list.
     ///
     /// # Errors
-    /// Fails if there is no such part, on corruption, or on an IO error.
+    /// Fails if there is no such part, or on an IO error.
     pub fn open(&mut self, index: usize) -> Result<Vec<u8>, Fault> {
-        match self.parts.get(index).ok_or_else(|| Fault::Refused(format!("the archive has no part {index}")))? {
-            Part::Base(folder) => {
-                let base = PinnedCheckpoint::of_base(&self.environment, folder)?;
-                let manifest = base.manifest().encode();
-                self.opened = Opened::Base(Box::new(base));
-                Ok(manifest)
-            }
+        let disk = self.environment.disk.as_ref();
+        let part = self.parts.get(index).ok_or_else(|| Fault::Refused(format!("the archive has no part {index}")))?;
+        let (path, opened) = match part {
+            Part::Base(folder) => (folder, self.open_base(folder)),
             Part::Span(span) => {
-                self.opened = Opened::Span(span.clone());
-                Ok(Vec::new())
+                let verified = Span::open(disk, &span.path).and_then(|span| span.verify(disk));
+                (&span.path, verified.map(|_| (Opened::Span(span.clone()), Vec::new())))
             }
+        };
+        let answer;
+        (self.opened, answer) = match opened {
+            Ok(opened) => opened,
+            Err(fault) => {
+                let fault = self.archive.set_aside(path, fault)?;
+                let answer = [DAMAGED, fault.without_advice().as_bytes()].concat();
+                self.left_out.push(fault);
+                self.parts = Self::parts(&self.archive, &self.checkpoint);
+                (Opened::Checkpoint, answer)
+            }
+        };
+        Ok(answer)
+    }
+
+    fn open_base(&self, folder: &Path) -> Result<(Opened, Vec<u8>), Fault> {
+        let base = PinnedCheckpoint::of_base(&self.environment, folder)?;
+        let place = place(&self.environment, &Directory::at(folder), &base.manifest().shape);
+        for (id, cut) in base.manifest().files() {
+            let path = folder.join(Place::segment_name(id, cut.generation));
+            check_segment_file(&place, id, &cut, &path, &mut |_| Ok(()))?;
         }
+        let manifest = base.manifest().encode();
+        Ok((Opened::Base(Box::new(base)), manifest))
     }
 
     /// Like [`PinnedCheckpoint::hashes`], for the checkpoint or the opened base.

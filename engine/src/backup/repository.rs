@@ -46,7 +46,7 @@ pub struct Added {
     pub fetched_bytes: u64,
     /// Corruption found in earlier backups. The new one does not depend on the damaged bytes.
     pub damage: Vec<Fault>,
-    /// Corrupt spans of the source's archive, which leave gaps in the new backup's history.
+    /// Corrupt parts of the source's archive, which leave gaps in the new backup's history.
     pub left_out: Vec<Fault>,
 }
 
@@ -170,11 +170,12 @@ impl Repository {
     }
 
     /// Removes all but the newest `keep` backups. A backup stays if it is being read, holds foreign files, or does not
-    /// provably belong to the cluster of the newest one; the last kind does not count towards `keep`.
+    /// provably belong to the cluster of the newest one; the last kind does not count towards `keep`. Nor
+    /// does a backup that holds a file named in `damage`.
     ///
     /// # Errors
     /// Fails on an IO error. The next call finishes an interrupted removal.
-    pub fn prune(&self, keep: std::num::NonZeroUsize) -> Result<Pruned, Fault> {
+    pub fn prune(&self, keep: std::num::NonZeroUsize, damage: &[Fault]) -> Result<Pruned, Fault> {
         let (disk, root, mut pruned) = (self.disk(), &self.root, Pruned::default());
         let (mut shape, mut kept) = (None, 0);
         for folder in names::backups(disk, root)?.iter().rev().map(|backup| backup.path(root)) {
@@ -184,7 +185,8 @@ impl Repository {
                     Some("it belongs to another cluster".into())
                 }
                 Ok(_) if kept < keep.get() => {
-                    kept += 1;
+                    let is_here = |it: &Fault| matches!(it, Fault::Corrupt { path, .. } if path.starts_with(&folder));
+                    kept += usize::from(!damage.iter().any(is_here));
                     continue;
                 }
                 Ok(_) => self.retire(&folder)?,

@@ -138,24 +138,47 @@ impl History {
         archive::ranges(&self.bases, &self.pieces)
     }
 
-    /// Returns the newest base that `target` includes, and the pieces after it, which reach the target.
-    pub(super) fn route(&self, target: Target) -> Result<(&Base, Vec<&Piece>), Fault> {
+    /// Leaves out the bases and spans in which `damage` was found. Backups share files, so other copies of such a span
+    /// are read, and stay only if they are intact.
+    pub fn exclude(&mut self, environment: &Environment, damage: &[Fault]) {
+        let files = || damage.iter().filter_map(damaged_file);
+        self.bases.retain(|base| !files().any(|file| is_needed_by(base, file)));
+        self.pieces.retain(|piece| match piece {
+            Piece::Span(span) if files().any(|file| file.file_name() == span.path.file_name()) => {
+                span.verify(environment.disk.as_ref()).is_ok()
+            }
+            _ => true,
+        });
+    }
+
+    /// Leaves out the base in which `fault` was found. Returns whether there is one, and others still reach `target`.
+    pub(super) fn reroute(&mut self, fault: &Fault, target: Target) -> bool {
+        let count = self.bases.len();
+        self.bases.retain(|base| !damaged_file(fault).is_some_and(|file| is_needed_by(base, file)));
+        self.bases.len() < count && self.route(target).is_ok()
+    }
+
+    /// Returns the newest base that `target` includes, and all pieces, some of which lead from there to the target.
+    pub(super) fn route(&self, target: Target) -> Result<(&Base, &[Piece]), Fault> {
         let ranges = self.ranges();
         let range =
             ranges.iter().rfind(|range| target.is_in(range)).ok_or_else(|| self.unreachable(target, &ranges))?;
         let is_usable = |base: &&Base| base.mark.instance <= range.to.instance && target.includes_all(base.mark);
         let Some(base) = self.bases.iter().rfind(is_usable) else { unreachable!("a range starts at a base") };
-        Ok((base, archive::chain(base.mark.instance, &self.pieces)))
+        Ok((base, &self.pieces))
     }
 
     fn unreachable(&self, target: Target, ranges: &[Extent]) -> Fault {
-        let place = match ranges.iter().filter(|range| target.includes_all(range.to)).count() {
+        let passed = ranges.iter().filter(|range| target.includes_all(range.to)).count();
+        let place = match passed {
             0 => "before the retained history",
             passed if passed == ranges.len() => "after the end of the history",
             _ => "in a gap of the history",
         };
-        let mut text =
-            format!("{target} is {place}; try another replica or backup. {} can restore", self.source.display());
+        let latest = ranges.last().filter(|_| passed == ranges.len());
+        let latest = latest.map(|last| format!(", or --until {} for the latest state here", last.to.revision()));
+        let (latest, source) = (latest.unwrap_or_default(), self.source.display());
+        let mut text = format!("that point is {place}; try another replica or backup{latest}. {source} can restore");
         text.extend(ranges.iter().map(|range| format!("\n  {}", format_range(range))));
         text.extend(self.damage.iter().map(|fault| format!("\nbut {}", fault.without_advice())));
         Fault::Refused(text)
@@ -171,4 +194,16 @@ impl History {
             _ => RestoreSource::open(environment, &base.folder),
         }
     }
+}
+
+fn damaged_file(fault: &Fault) -> Option<&Path> {
+    match fault {
+        Fault::Corrupt { path, .. } => Some(path),
+        _ => None,
+    }
+}
+
+/// Returns whether a base is unusable without this file. Index images are optional.
+fn is_needed_by(base: &Base, file: &Path) -> bool {
+    file.parent() == Some(&base.folder) && file.extension().is_none_or(|extension| extension != "idx")
 }

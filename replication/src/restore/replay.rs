@@ -44,6 +44,20 @@ pub struct PointReport {
     pub damage: Vec<Fault>,
 }
 
+/// Why the replay of a piece ended.
+enum Stop {
+    Target,
+    End,
+    Damage(Fault),
+}
+
+impl Stop {
+    /// Classifies a failure to read a piece.
+    fn at(fault: Fault) -> Result<Stop, Fault> {
+        if matches!(fault, Fault::Corrupt { .. }) { Ok(Stop::Damage(fault)) } else { Err(fault) }
+    }
+}
+
 /// A replay in progress.
 pub(super) struct Replay<'a> {
     engine: &'a Arc<Engine>,
@@ -52,6 +66,8 @@ pub(super) struct Replay<'a> {
     interrupt: &'a Interrupt,
     /// The last instance that is fully executed.
     instance: Instance,
+    /// No batch that is still to be executed has an earlier ordered time.
+    next_ms: u64,
     batches: usize,
     report: PointReport,
 }
@@ -60,45 +76,72 @@ impl<'a> Replay<'a> {
     /// Starts on an engine that holds the state after `instance`.
     pub(super) fn new(engine: &'a Arc<Engine>, instance: Instance, target: Target, interrupt: &'a Interrupt) -> Self {
         let (executor, report) = (OnEngine::new(engine), PointReport::default());
-        Replay { engine, executor, target, interrupt, instance, batches: 0, report }
+        Replay { engine, executor, target, interrupt, instance, next_ms: 0, batches: 0, report }
     }
 
-    /// Replays a chain of pieces up to the target.
-    pub(super) fn run(mut self, pieces: &[&Piece]) -> Result<PointReport, Fault> {
-        for &piece in pieces {
+    /// Replays up to the target. `pieces` are in the order of their first instances, and may overlap. Corruption is an
+    /// error only if it may hide a command that the target includes, and no other piece has that command.
+    pub(super) fn run(mut self, pieces: &[Piece]) -> Result<PointReport, Fault> {
+        // The corrupt pieces, each with its last instance.
+        let mut damage = Vec::new();
+        for piece in pieces {
             let extent = piece.as_ref();
-            self.check(extent.from)?;
-            if self.replay(piece)?.is_break() {
-                break;
+            if !(extent.from.instance..extent.to.instance).contains(&self.instance) {
+                continue;
             }
-            self.instance = extent.to.instance;
-            self.check(extent.to)?;
+            self.check(extent.from)?;
+            self.next_ms = self.next_ms.max(extent.first_ms);
+            match self.replay(piece)? {
+                Stop::Target => break,
+                Stop::Damage(fault) => damage.push((extent.to.instance, fault)),
+                Stop::End => {
+                    self.instance = extent.to.instance;
+                    self.check(extent.to)?;
+                }
+            }
         }
-        Ok(self.report)
+        let is_complete = self.report.next.is_some() || !self.target.includes(self.instance.next(), 0, self.next_ms);
+        if let Some((_, fault)) = damage.iter().find(|(last, _)| !is_complete && *last > self.instance) {
+            return Err(Fault::Refused(format!(
+                "{}; try another replica or backup, or --until {} for the last state before the damage",
+                fault.without_advice(),
+                self.instance.revision(u16::MAX)
+            )));
+        }
+        Ok(PointReport { damage: damage.into_iter().map(|(_, fault)| fault).collect(), ..self.report })
     }
 
-    fn replay(&mut self, piece: &Piece) -> Result<ControlFlow<()>, Fault> {
+    fn replay(&mut self, piece: &Piece) -> Result<Stop, Fault> {
         match piece {
             Piece::Span(span) => {
                 let mut reader = span.read(self.engine.environment().disk.as_ref())?;
-                while let Some(batch) = reader.next_batch()? {
+                loop {
+                    let batch = match reader.next_batch() {
+                        Ok(Some(batch)) => batch,
+                        Ok(None) => break,
+                        Err(fault) => return Stop::at(fault),
+                    };
                     if self.execute(&batch, |what| reader.damaged(what))?.is_break() {
-                        return Ok(ControlFlow::Break(()));
+                        return Ok(Stop::Target);
                     }
                 }
             }
             Piece::Wal { files, deliveries, .. } => {
                 let mut reader = BodyReader::new(files);
                 for delivery in &deliveries[deliveries.partition_point(|it| it.instance <= self.instance)..] {
-                    let Some(batch) = delivery.read(files, &mut reader)? else { continue };
+                    let batch = match delivery.read(files, &mut reader) {
+                        Ok(Some(batch)) => batch,
+                        Ok(None) => continue,
+                        Err(fault) => return Stop::at(fault),
+                    };
                     let undecodable = |what| Fault::Refused(format!("instance {} in the WAL: {what}", batch.instance));
                     if self.execute(&batch, undecodable)?.is_break() {
-                        return Ok(ControlFlow::Break(()));
+                        return Ok(Stop::Target);
                     }
                 }
             }
         }
-        Ok(ControlFlow::Continue(()))
+        Ok(Stop::End)
     }
 
     /// Executes the commands of a batch that the target includes, unless an earlier piece had the batch too (O3).

@@ -8,7 +8,7 @@ use super::output::write_error_text;
 use super::pipeline::Pipeline;
 use crate::config::backup_dir;
 use crate::context::ServerContext;
-use crate::history::{Event, Kind};
+use crate::history::{Event, History, Kind};
 use crate::proxy::stall::{CHECK_INTERVAL, StallErrors};
 use crate::resp::Frame;
 use crate::statement::Literal;
@@ -154,7 +154,8 @@ fn run_backup(
         tracing::info!(%client, folder = %shown, instance, keys, bytes, ms, "backup finished");
         let detail = format!("finished in {ms} ms: {keys} keys, {bytes} bytes, instance {instance}, in {shown}");
         server.history.record(Event::new(Kind::Backup, detail));
-        Ok(Frame::Array(vec![
+        let gaps = record_gaps(&server.history, &info.left_out);
+        let mut reply = vec![
             Frame::bulk("instance"),
             Frame::Integer(instance as i64),
             Frame::bulk("keys"),
@@ -163,8 +164,20 @@ fn run_backup(
             Frame::Integer(bytes as i64),
             Frame::bulk("folder"),
             path_frame(&folder),
-        ]))
+        ];
+        if !gaps.is_empty() {
+            reply.extend([Frame::bulk("warning"), Frame::bulk(gaps.join("; "))]);
+        }
+        Ok(Frame::Array(reply))
     })
+}
+
+/// Records an event for each corrupt part of the archive that a backup met, and returns their descriptions.
+pub(super) fn record_gaps(history: &History, left_out: &[Fault]) -> Vec<String> {
+    let describe = |fault: &Fault| format!("the restorable history has a gap: {}", fault.without_advice());
+    let gaps: Vec<String> = left_out.iter().map(describe).collect();
+    gaps.iter().for_each(|gap| history.record(Event::new(Kind::Backup, gap)));
+    gaps
 }
 
 /// Takes a checkpoint, holds it, and answers with its folder.

@@ -6,7 +6,7 @@
 //!
 //! The client names files only by number. Each request runs on a blocking thread and holds about 1 MiB.
 
-use super::admin::{client_name, take_checkpoint};
+use super::admin::{client_name, record_gaps, take_checkpoint};
 use super::lease::{Absent, Lease};
 use super::operation::{Operation, OperationResult, run_blocking};
 use super::pipeline::Pipeline;
@@ -69,6 +69,7 @@ impl Transfer {
 impl Drop for Transfer {
     fn drop(&mut self) {
         let (history, client, sent_bytes) = (&self.history, &self.client, self.sent_bytes);
+        record_gaps(history, self.source.left_out());
         match &self.outcome {
             Outcome::Abandoned => report_failure(history, client, &"the client gave up, disconnected or timed out"),
             Outcome::Failed(error) => report_failure(history, client, error),

@@ -6,6 +6,7 @@
 use super::fetch::{FETCH_STEP, Fetch, Fetched, Previous, Source, steps};
 use super::{Added, remove_files};
 use crate::archive::{Span, Timeline};
+use crate::backup::outgoing::DAMAGED;
 use crate::backup::source::check_manifest;
 use crate::directory::{Directory, names::is_checkpoint_file};
 use crate::env::{Disk, Environment, Open};
@@ -16,6 +17,9 @@ use crate::manifest::Manifest;
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
+
+/// The most corrupt parts that one run gets past. The source sets each aside, so the next run gets further.
+const MAX_LEFT_OUT: usize = 1000;
 
 pub(super) struct HistoryFetch<'a> {
     pub(super) environment: &'a Environment,
@@ -34,13 +38,25 @@ impl HistoryFetch<'_> {
 
     /// Leaves the archive verified and durable, except for its own name, and accounts for it in `added`.
     pub(super) fn run<S: Source>(&self, source: &mut S, added: &mut Added) -> Result<(), S::Error> {
+        let bytes = added.bytes;
+        for _ in 0..MAX_LEFT_OUT {
+            added.bytes = bytes;
+            // A backup of the current state matters more than its history.
+            let Some(damage) = self.fetch_list(source, added)? else { return Ok(()) };
+            added.left_out.push(damage);
+        }
+        Err(Fault::Refused("the server keeps finding corruption in its archive; back up another replica".into()).into())
+    }
+
+    /// Fetches the parts that the source lists. Stops at one that the source finds corrupt, which changes its list.
+    fn fetch_list<S: Source>(&self, source: &mut S, added: &mut Added) -> Result<Option<Fault>, S::Error> {
         let (disk, archive) = (self.disk(), Directory::at(self.partial).archive());
         let list = String::from_utf8_lossy(&source.list()?).into_owned();
         let parts = list.lines().map(parse).collect::<Result<Vec<_>, _>>()?;
         let wanted: BTreeSet<&str> = parts.iter().map(|(name, _)| *name).collect();
         remove_archive(disk, self.partial, |name| !wanted.contains(name))?;
         if parts.is_empty() {
-            return Ok(());
+            return Ok(None);
         }
         disk.create_folder(&archive).map_err(Fault::io("creating", &archive))?;
         let total = parts.iter().filter_map(|(_, len)| *len).fold(0, u64::saturating_add);
@@ -48,15 +64,19 @@ impl HistoryFetch<'_> {
         for (index, (name, len)) in parts.into_iter().enumerate() {
             let path = archive.join(name);
             let Some(len) = len else {
-                self.base(&path, &source.open(index)?, source, added)?;
+                match open(source, index)? {
+                    Ok(manifest) => self.base(&path, &manifest, source, added)?,
+                    Err(damage) => return Ok(Some(damage)),
+                }
                 continue;
             };
             if !self.reuse_span(&path, name, added)? {
-                source.open(index)?;
+                if let Err(damage) = open(source, index)? {
+                    return Ok(Some(damage));
+                }
                 self.fetch_span(&path, len, source, &|at| (self.progress)(done + at, total))?;
                 added.fetched_bytes += len;
                 if let Err(fault) = self.check_span(&path, name) {
-                    // A backup of the current state matters more than its history.
                     files::remove_tree(disk, &path)?;
                     let Fault::Corrupt { offset, what, .. } = fault else { return Err(fault.into()) };
                     added.left_out.push(Fault::corrupt(&Path::new("archive").join(name), offset, what));
@@ -65,7 +85,8 @@ impl HistoryFetch<'_> {
             (done, added.bytes) = (done + len, added.bytes + len);
             (self.progress)(done, total);
         }
-        Ok(disk.sync_folder(&archive).map_err(Fault::sync(&archive))?)
+        disk.sync_folder(&archive).map_err(Fault::sync(&archive))?;
+        Ok(None)
     }
 
     fn base<S: Source>(
@@ -153,6 +174,15 @@ impl HistoryFetch<'_> {
         // After a failed sync the file may look intact without being so.
         Ok(file.sync_data().map_err(Fault::sync(path)).inspect_err(|_| drop(disk.remove_file(path)))?)
     }
+}
+
+/// Opens a part of the source's archive. Returns its answer, or the corruption that it reports.
+fn open<S: Source>(source: &mut S, index: usize) -> Result<Result<Vec<u8>, Fault>, S::Error> {
+    let answer = source.open(index)?;
+    Ok(match answer.strip_prefix(DAMAGED) {
+        Some(what) => Err(Fault::Refused(String::from_utf8_lossy(what).replace(char::is_control, " "))),
+        None => Ok(answer),
+    })
 }
 
 /// Parses a line of the source's list: the name of a base, or the name and the length of a span.

@@ -30,6 +30,7 @@ pub(super) fn info(replica: &Replica) -> Fields {
 
 /// Returns the column names, and one row per range.
 pub(super) fn rows(replica: &Replica) -> Vec<Vec<String>> {
+    replica.engine().archive().ensure_read();
     let ranges = replica.restorable_ranges();
     std::iter::once(COLUMNS.map(String::from)).chain(ranges.iter().map(cells)).map(Vec::from).collect()
 }

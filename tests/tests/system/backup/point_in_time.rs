@@ -5,7 +5,7 @@ use skink_tests::server::{Ended, run, verify};
 use skink_tests::wire::pipeline;
 use skink_tests::{Server, Watchdog};
 use std::fs;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
@@ -174,4 +174,147 @@ fn damaged_history_is_an_error_with_its_position() {
     assert_damaged_at(300);
     fs::remove_file(&span).unwrap();
     assert_refused(&backup, "--before", flush, "in a gap of the history");
+}
+
+fn corrupt(file: &Path, offset: u64) {
+    fs::OpenOptions::new().write(true).open(file).unwrap().write_all_at(b"damage", offset).unwrap();
+}
+
+/// Writes a span per round. Returns the last revision, a later time and the state of each round.
+fn rounds(server: &Server, state: &mut State, names: &[&str]) -> Vec<(u64, String, State)> {
+    let round = |name: &&str| {
+        load(&mut server.wire(), state, 0..5, name);
+        server.wire().say(&format!("SET round {name}"));
+        state.insert("round".into(), (*name).into());
+        let point = (revision(server, "round"), now(), state.clone());
+        server.wire().say("CHECKPOINT");
+        point
+    };
+    names.iter().map(round).collect()
+}
+
+fn show(server: &Server, topic: &str) -> String {
+    run(["shell", "--connect", server.address(), "-c", &format!("SHOW {topic}")]).text
+}
+
+fn segment_files(folder: &Path) -> impl Iterator<Item = PathBuf> {
+    let paths = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+    paths.filter(|path| path.extension().is_some_and(|it| it == "seg"))
+}
+
+#[test]
+fn restore_gets_past_damage_that_it_does_not_need() {
+    let folder = tempfile::tempdir().unwrap();
+    let (server, mut state) = (start(folder.path()), State::new());
+    let points = rounds(&server, &mut state, &["a", "b", "c"]);
+    let (first, second) = (backup(&server, folder.path(), "first"), backup(&server, folder.path(), "second"));
+    corrupt(&spans(&first)[1], 280);
+    let (revision, time, early) = &points[0];
+    for point in [&revision.to_string(), time] {
+        assert!(assert_restores(&first, "--until", point, early).contains("did not need it"));
+    }
+    assert_refused(&first, "--until", points[1].0, "for the last state before the damage");
+    assert_eq!(verify(&first).text.matches("restorable").count(), 2, "{}", verify(&first).text);
+    assert_restores(folder.path(), "--until", points[1].0, &points[1].2);
+
+    // The replay starts at an older base instead.
+    segment_files(&second).for_each(|file| corrupt(&file, fs::metadata(&file).unwrap().len() / 2));
+    assert!(assert_restores(&second, "--until", last_revision(&second), &state).contains("damaged"));
+}
+
+fn last_revision(backup: &Path) -> u64 {
+    let name = spans(backup).pop().unwrap().file_stem().unwrap().to_str().unwrap().to_owned();
+    name[17..].parse::<u64>().unwrap() << 16 | 0xffff
+}
+
+#[test]
+fn archive_heals_after_a_backup_finds_a_corrupt_span() {
+    for is_remote in [false, true] {
+        let folder = tempfile::tempdir().unwrap();
+        let (mut server, mut state) = (start(folder.path()), State::new());
+        let back_up = |server: &Server, name: &str| match is_remote {
+            true => run(["backup", "--from", server.address(), "--to", text(&folder.path().join(name))]),
+            false => run(["shell", "--connect", server.address(), "-c", &format!("BACKUP TO '{name}'")]),
+        };
+        let early = rounds(&server, &mut state, &["a", "b", "c"]).remove(0);
+        corrupt(&spans(server.data())[1], 280);
+        let ended = back_up(&server, "first");
+        assert!(ended.code == Some(0) && ended.text.contains("has a gap"), "{}", ended.text);
+        assert_eq!(server.info("restorable_ranges"), 2);
+
+        let late = rounds(&server, &mut state, &["d", "e"]).remove(0);
+        assert!(show(&server, "HISTORY").contains("has a gap"));
+        let ranges = show(&server, "RESTORABLE");
+        server.kill9();
+        server.restart();
+        assert_eq!(show(&server, "RESTORABLE").lines().count(), ranges.lines().count());
+        let ended = back_up(&server, "second");
+        assert!(ended.code == Some(0) && !ended.text.contains("warning"), "{}", ended.text);
+        for (revision, _, state) in [early, late] {
+            assert_restores(&folder.path().join("second"), "--until", revision, &state);
+        }
+    }
+}
+
+#[test]
+fn backups_survive_a_corrupt_base_and_a_missing_span() {
+    for is_remote in [false, true] {
+        let folder = tempfile::tempdir().unwrap();
+        let (server, mut state, to) = (start(folder.path()), State::new(), folder.path().join("remote"));
+        let back_up = |name: &str| match is_remote {
+            true => {
+                let ended = run(["backup", "--from", server.address(), "--to", text(&to)]);
+                assert_eq!(ended.code, Some(0), "{}", ended.text);
+                to.clone()
+            }
+            false => backup(&server, folder.path(), name),
+        };
+        rounds(&server, &mut state, &["a"]);
+        corrupt(&server.data().join("archive/0000000000000000/MANIFEST"), 20);
+        back_up("first");
+        let (revision, _, state) = rounds(&server, &mut state, &["b", "c"]).remove(0);
+        let second = back_up("second");
+        assert_restores(&second, "--until", revision, &state);
+
+        // After a compaction, only the base has these files.
+        server.wire().call(&[b"STATEMENT", b"COMPACT"]);
+        let bases = fs::read_dir(server.data().join("archive")).unwrap().map(|entry| entry.unwrap().path());
+        let base = bases.filter(|path| path.is_dir() && path.extension().is_none()).min().unwrap();
+        let own = segment_files(&base).find(|file| fs::metadata(file).unwrap().nlink() == 1).unwrap();
+        corrupt(&own, 4096);
+        back_up("third");
+        rounds(&server, &mut State::new(), &["d"]);
+        fs::remove_file(spans(server.data()).pop().unwrap()).unwrap();
+        assert!(verify(&back_up("fourth")).is_clean);
+        rounds(&server, &mut State::new(), &["e"]);
+        assert_eq!(show(&server, "HISTORY").matches("has a gap").count(), 3);
+    }
+}
+
+#[test]
+fn damaged_backup_does_not_count_as_kept() {
+    let folder = tempfile::tempdir().unwrap();
+    let (server, mut state, to) = (start(folder.path()), State::new(), folder.path().join("remote"));
+    let back_up = || run(["backup", "--from", server.address(), "--to", text(&to), "--keep", "2"]).text;
+    for name in ["a", "b"] {
+        rounds(&server, &mut state, &[name]);
+        back_up();
+    }
+    let backups = fs::read_dir(&to).unwrap().map(|entry| entry.unwrap().path());
+    corrupt(&spans(&backups.filter(|path| path.is_dir()).max().unwrap()).pop().unwrap(), 280);
+    let report = back_up();
+    assert!(report.contains("damaged") && !report.contains("removed"), "{report}");
+}
+
+#[test]
+fn ranges_and_errors_name_only_real_points() {
+    let folder = tempfile::tempdir().unwrap();
+    let (server, mut state) = (start(folder.path()), State::new());
+    server.wait_for_info("archive_bases", |bases| bases == 1);
+    assert!(!run(["status", "--connect", server.address()]).text.contains("1970"));
+    rounds(&server, &mut state, &["a"]);
+    let backup = backup(&server, folder.path(), "backup");
+    assert_refused(&backup, "--before", 1, "that point is before");
+    let advice = format!("--until {} for the latest state", last_revision(&backup));
+    assert_refused(&backup, "--before", "2999-01-01T00:00:00Z", &advice);
 }

@@ -30,7 +30,7 @@ use crate::error::Fault;
 use crate::files;
 use crate::manifest::Manifest;
 use fetch::{Fetch, Previous};
-use history::HistoryFetch;
+use history::{HistoryFetch, KeptHistory};
 use names::{BackupName, MARKER, PARTIAL, PRUNED};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -169,25 +169,29 @@ impl Repository {
         Ok(None)
     }
 
-    /// Removes all but the newest `keep` backups. A backup stays if it is being read, holds foreign files, or does not
-    /// provably belong to the cluster of the newest one; the last kind does not count towards `keep`. Nor
-    /// does a backup that holds a file named in `damage`.
+    /// Removes all but the newest `keep` backups. A backup stays if it is being read, holds foreign files, fills a gap
+    /// in the history of those that stay, or does not provably belong to the cluster of the newest one. The last kind
+    /// does not count towards `keep`, nor does a backup with a file that `damage` names.
     ///
     /// # Errors
     /// Fails on an IO error. The next call finishes an interrupted removal.
     pub fn prune(&self, keep: std::num::NonZeroUsize, damage: &[Fault]) -> Result<Pruned, Fault> {
         let (disk, root, mut pruned) = (self.disk(), &self.root, Pruned::default());
-        let (mut shape, mut kept) = (None, 0);
+        let (mut shape, mut kept, mut history) = (None, 0, KeptHistory::default());
         for folder in names::backups(disk, root)?.iter().rev().map(|backup| backup.path(root)) {
             let reason = match Manifest::read(disk, &folder) {
                 Err(fault) => Some(format!("{}; remove it by hand", fault.without_advice())),
                 Ok(manifest) if *shape.get_or_insert(manifest.shape) != manifest.shape => {
                     Some("it belongs to another cluster".into())
                 }
-                Ok(_) if kept < keep.get() => {
+                Ok(manifest) if kept < keep.get() => {
+                    history.add(disk, &folder, &manifest);
                     let is_here = |it: &Fault| matches!(it, Fault::Corrupt { path, .. } if path.starts_with(&folder));
                     kept += usize::from(!damage.iter().any(is_here));
                     continue;
+                }
+                Ok(manifest) if history.fill_gap(disk, &folder, &manifest) => {
+                    Some("it fills a gap in the history of the newer backups".into())
                 }
                 Ok(_) => self.retire(&folder)?,
             };

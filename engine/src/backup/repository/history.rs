@@ -5,7 +5,7 @@
 
 use super::fetch::{FETCH_STEP, Fetch, Fetched, Previous, Source, steps};
 use super::{Added, remove_files};
-use crate::archive::{Span, Timeline};
+use crate::archive::{Base, Span, Timeline};
 use crate::backup::outgoing::DAMAGED;
 use crate::backup::source::check_manifest;
 use crate::directory::{Directory, names::is_checkpoint_file};
@@ -14,6 +14,7 @@ use crate::error::Fault;
 use crate::files;
 use crate::key::SegmentId;
 use crate::manifest::Manifest;
+use crate::position::Instance;
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -173,6 +174,45 @@ impl HistoryFetch<'_> {
         }
         // After a failed sync the file may look intact without being so.
         Ok(file.sync_data().map_err(Fault::sync(path)).inspect_err(|_| drop(disk.remove_file(path)))?)
+    }
+}
+
+/// The history of the backups that stay when a repository is pruned.
+#[derive(Default)]
+pub(super) struct KeptHistory {
+    timeline: Timeline,
+    /// The oldest state of the backups that stay in any case. Earlier history has expired.
+    first: Option<Instance>,
+}
+
+impl KeptHistory {
+    /// Adds a backup that stays in any case.
+    pub(super) fn add(&mut self, disk: &dyn Disk, backup: &Path, manifest: &Manifest) {
+        self.timeline = self.with(disk, backup, manifest);
+        self.first = self.timeline.bases.first().map(|base| base.mark.instance);
+    }
+
+    /// Adds an older backup if that makes more of the unexpired history restorable. Returns whether it did.
+    pub(super) fn fill_gap(&mut self, disk: &dyn Disk, backup: &Path, manifest: &Manifest) -> bool {
+        let Some(first) = self.first else { return false };
+        let instances = |timeline: &Timeline| -> u64 {
+            let ranges = timeline.ranges().into_iter();
+            ranges.map(|range| range.to.instance.get().saturating_sub(range.from.instance.max(first).get())).sum()
+        };
+        let merged = self.with(disk, backup, manifest);
+        let is_more = instances(&merged) > instances(&self.timeline);
+        if is_more {
+            self.timeline = merged;
+        }
+        is_more
+    }
+
+    fn with(&self, disk: &dyn Disk, backup: &Path, manifest: &Manifest) -> Timeline {
+        // An unreadable archive restores nothing.
+        let (mut timeline, _) = Timeline::read(disk, &Directory::at(backup).archive()).unwrap_or_default();
+        timeline.bases.push(Base::of(backup.to_path_buf(), manifest));
+        timeline.merge(self.timeline.clone());
+        timeline
     }
 }
 

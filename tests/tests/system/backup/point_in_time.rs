@@ -318,3 +318,17 @@ fn ranges_and_errors_name_only_real_points() {
     let advice = format!("--until {} for the latest state", last_revision(&backup));
     assert_refused(&backup, "--before", "2999-01-01T00:00:00Z", &advice);
 }
+
+#[test]
+fn backup_that_fills_a_gap_is_kept() {
+    let folder = tempfile::tempdir().unwrap();
+    let (server, mut state, to) = (start(folder.path()), State::new(), folder.path().join("remote"));
+    let back_up = || run(["backup", "--from", server.address(), "--to", text(&to), "--keep", "1"]).text;
+    let (revision, _, early) = rounds(&server, &mut state, &["a", "b"]).remove(1);
+    back_up();
+    corrupt(&spans(server.data())[1], 280);
+    backup(&server, folder.path(), "local");
+    assert!(back_up().contains("fills a gap"));
+    assert!(back_up().contains("removed"));
+    assert_restores(&to, "--until", revision, &early);
+}

@@ -9,8 +9,8 @@ use std::path::Path;
 pub(super) const SET_ASIDE: &str = ".damaged";
 
 impl Archive {
-    /// Handles a failure to read the base or span at `part`. If the part is corrupt, missing or unreadable, takes it out
-    /// of the timeline, makes sure that the history continues at the newest checkpoint, and returns the fault.
+    /// Handles a failure to read the base or span at `part`. If the part is corrupt, missing or unreadable, takes it
+    /// out of the timeline, makes sure that the history continues at the newest checkpoint, and returns the fault.
     ///
     /// # Errors
     /// Fails with `fault` if that is not the part's fault.

@@ -1,7 +1,59 @@
 //! Runs external programs. A test that needs one is marked `#[ignore]`, and fails if the program is missing.
 
+use std::fs::File;
 use std::io::Write;
+use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
+
+/// The client libraries that the tests install, as `pip` and `npm` name them.
+const PYTHON_LIBRARIES: &[&str] = &["redis==8.2.1"];
+const NODE_LIBRARIES: &[&str] = &["ioredis@6.2.0", "redis@6.4.0"];
+
+/// Returns a `python3` command without arguments, whose `import redis` finds the pinned, current redis-py. The first
+/// call installs it below cargo's target directory.
+///
+/// # Panics
+/// Panics if the installation fails.
+pub fn python_with_redis_py() -> Command {
+    let python = python_with("pip");
+    let install = ["-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--target"];
+    let mut command = Command::new(python);
+    command.env("PYTHONPATH", installed(python, &install, PYTHON_LIBRARIES)).env("PYTHONDONTWRITEBYTECODE", "1");
+    command
+}
+
+/// Returns a `node` command without arguments, whose `require` finds the pinned `ioredis` and `redis` (node-redis). The
+/// first call installs them below cargo's target directory.
+///
+/// # Panics
+/// Panics if the installation fails.
+pub fn node_with_redis_clients() -> Command {
+    let install = ["install", "--no-package-lock", "--no-audit", "--no-fund", "--ignore-scripts", "--prefix"];
+    let mut command = Command::new("node");
+    command.env("NODE_PATH", installed("npm", &install, NODE_LIBRARIES).join("node_modules"));
+    command
+}
+
+/// Returns a folder with `packages`. Unless an earlier run has done so, runs `program arguments FOLDER packages`.
+fn installed(program: &str, arguments: &[&str], packages: &[&str]) -> PathBuf {
+    let test = std::env::current_exe().expect("the path of this test");
+    // The path is target/PROFILE/deps/TEST.
+    let root = test.ancestors().nth(3).map(|target| target.join("libraries")).expect("a target directory");
+    std::fs::create_dir_all(&root).expect("the target directory is writable");
+    // Concurrent tests wait for one installation.
+    let lock = File::create(root.join("lock")).expect("the target directory is writable");
+    lock.lock().expect("the file can be locked");
+    let folder = root.join(packages.join("+"));
+    if !folder.exists() {
+        // Rename when complete, so that an interrupted installation is never used.
+        let partial = root.join("partial");
+        let _ = std::fs::remove_dir_all(&partial);
+        std::fs::create_dir(&partial).expect("the target directory is writable");
+        run(program, &[arguments, &[partial.to_str().expect("the path is UTF-8")], packages].concat(), "");
+        std::fs::rename(partial, &folder).expect("the folder can be renamed");
+    }
+    folder
+}
 
 /// Returns a Python that has `package`, from the `PATH` or the system.
 ///

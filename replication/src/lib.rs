@@ -7,6 +7,7 @@
 //! A standalone server is a cluster of one, so a write takes the same path with one replica as with several. This crate
 //! knows nothing about clients or their protocols.
 
+pub mod address;
 pub mod alarm;
 pub mod archiver;
 pub mod batch;

@@ -33,6 +33,7 @@ pub use crate::peers::clocks::MAX_LEAD_MS;
 pub use crate::peers::message;
 pub use cycle::Step;
 
+use crate::address::Advertised;
 use crate::alarm::AlarmSet;
 use crate::batch::{LocalBatch, Refusal, WriteError};
 use crate::checkpoint::Checkpoints;
@@ -355,6 +356,19 @@ impl Node {
         self.core.cx.peers.users.differing(self.core.configuration().members(), users)
     }
 
+    /// Sets the addresses at which clients reach this replica. Call this before any session opens.
+    pub(crate) fn set_addresses(&mut self, addresses: Advertised) {
+        self.core.cx.peers.addresses.insert(self.core.cx.id, addresses);
+    }
+
+    /// Sends this replica's addresses to a peer that has just connected.
+    pub(crate) fn advertise_to(&mut self, peer: ReplicaId) {
+        let cx = &mut self.core.cx;
+        if let Some(own) = cx.peers.addresses.get(&cx.id).cloned() {
+            cx.send(peer, PeerMessage::Addresses(own));
+        }
+    }
+
     // ---- messages ----
 
     /// Handles a message from a peer. An undecodable or invalid message ends the session.
@@ -384,7 +398,7 @@ impl Node {
         let is_accepted = match &message {
             PeerMessage::Order(_) | PeerMessage::Summary(_) | PeerMessage::Diverged(_) => true,
             // These are sent only once, perhaps before the sender is known as a member here.
-            PeerMessage::Alarms(_) | PeerMessage::Users(_) => true,
+            PeerMessage::Alarms(_) | PeerMessage::Users(_) | PeerMessage::Addresses(_) => true,
             PeerMessage::Transfer(_) if core.cx.peers.is_ahead(peer) => true,
             PeerMessage::Digest(_) if checkpoints.digests.has_cut_with(peer) => true,
             // A non-member is joining or leaving. If it stays, it repeats its request.
@@ -405,6 +419,7 @@ impl Node {
             PeerMessage::Diverged(instance) => self.isolate(peer, instance),
             PeerMessage::Alarms(alarms) => core.cx.peers.alarms.on_report(peer, alarms),
             PeerMessage::Users(users) => core.cx.peers.users.on_report(peer, users),
+            PeerMessage::Addresses(addresses) => drop(core.cx.peers.addresses.insert(peer, addresses)),
             PeerMessage::Propose(headers) => core.ordering.enqueue(&mut core.cx, headers),
             PeerMessage::Payload { id, bytes } => {
                 // A batch can appear twice in the Paxos log, and the second entry needs the payload too.
@@ -635,7 +650,11 @@ fn needs_whole_wal(message: &PeerMessage) -> bool {
         // Paxos messages are held together with their session.
         PeerMessage::Order(_) => false,
         PeerMessage::Payload { .. } | PeerMessage::Status(..) | PeerMessage::Digest(_) => false,
-        PeerMessage::Summary(_) | PeerMessage::Diverged(_) | PeerMessage::Alarms(_) | PeerMessage::Users(_) => false,
+        PeerMessage::Summary(_)
+        | PeerMessage::Diverged(_)
+        | PeerMessage::Alarms(_)
+        | PeerMessage::Users(_)
+        | PeerMessage::Addresses(_) => false,
         PeerMessage::Handoff(Handoff::Pinned { instance, fast_forward: Some(record), .. }) => {
             record.instance != *instance
         }

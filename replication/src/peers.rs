@@ -1,4 +1,4 @@
-//! What this replica knows about its peers: sessions, reported statuses, clocks, alarms and users.
+//! What this replica knows about its peers: sessions, reported statuses, clocks, alarms, users and addresses.
 
 pub(crate) mod alarms;
 pub(crate) mod clocks;
@@ -6,6 +6,7 @@ pub mod message;
 pub(crate) mod statuses;
 pub(crate) mod users;
 
+use crate::address::Advertised;
 use crate::paxos::{ReplicaId, SessionNumber};
 use crate::wire::WireVersion;
 use alarms::PeerAlarms;
@@ -39,6 +40,8 @@ pub(crate) struct Peers {
     pub(crate) clocks: Clocks,
     pub(crate) alarms: PeerAlarms,
     pub(crate) users: PeerUsers,
+    /// The addresses that this replica and its peers have advertised. They outlast a session.
+    pub(crate) addresses: BTreeMap<ReplicaId, Advertised>,
 }
 
 impl Peers {

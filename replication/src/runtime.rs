@@ -324,6 +324,9 @@ impl Replica {
         }
         let node_options = cluster::node_options(&options, engine.format().log_file_len);
         let mut node = Node::start(Arc::clone(&engine), opened, &membership, node_options)?;
+        if let Some(addresses) = options.advertised.clone() {
+            node.set_addresses(addresses);
+        }
         node.set_read_ahead(ReadAhead::new(Arc::clone(engine.log_files())));
         let wakes = waker.clone();
         // If the wake-up fails, the next tick picks up the result.

@@ -1,9 +1,11 @@
 //! The status of a cluster's replicas as seen by one of them, for operators, `INFO` and tests.
 
+use crate::address::Advertised;
 use crate::alarm::Alarm;
 use crate::paxos::ReplicaId;
 use serde::{Deserialize, Serialize};
 use skink_engine::position::Instance;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::time::{Duration, Instant};
 
@@ -126,6 +128,8 @@ pub struct ClusterStatus {
     pub replicas: Vec<ReplicaStatus>,
     /// The alarms that the other members have reported.
     pub peer_alarms: Vec<(ReplicaId, Alarm)>,
+    /// The addresses that replicas last advertised. A peer has none until it has connected to the reporting process.
+    pub addresses: BTreeMap<ReplicaId, Advertised>,
 }
 
 impl ClusterStatus {
@@ -212,6 +216,7 @@ mod tests {
             start: Instance::ZERO,
             replicas,
             peer_alarms: Vec::new(),
+            addresses: Default::default(),
         };
         let mut told = PublishedStatus::now(status.clone());
         assert_eq!(told.current(), status);

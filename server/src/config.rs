@@ -1,10 +1,12 @@
 //! Configuration of a server.
 
+mod advertised;
 pub(crate) mod backup_dir;
 
 use crate::net::peer_tls::PeerCertificate;
 use crate::net::tls::Certificate;
 use skink_engine::engine::EngineOptions;
+use skink_replication::address::Endpoint;
 use skink_replication::runtime::ReplicaOptions;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -37,6 +39,17 @@ impl UserFile {
     }
 }
 
+/// The settings of the Sentinel port, which has the same users and TLS as the client port.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SentinelConfig {
+    /// The address to listen on.
+    pub listen: SocketAddr,
+    /// The master's name, which clients ask for: visible ASCII without commas.
+    pub name: String,
+    /// The address at which clients reach this port; by default derived from `listen`.
+    pub advertise: Option<Endpoint>,
+}
+
 /// The settings that a server starts with.
 #[derive(Debug, Clone)]
 pub struct ServerConfig {
@@ -46,9 +59,13 @@ pub struct ServerConfig {
     pub backup_dir: Option<PathBuf>,
     /// The address to listen on for clients.
     pub listen: SocketAddr,
+    /// The address at which clients reach this server, which sentinels name; by default derived from `listen`.
+    pub advertise: Option<Endpoint>,
+    /// Enables the Sentinel port. A replica that is cut off from its cluster then closes its client connections.
+    pub sentinel: Option<SentinelConfig>,
     /// Engine options, used when creating a data directory.
     pub engine: EngineOptions,
-    /// Replica options; their `engine` field is overridden by the one above.
+    /// Replica options; the server overrides their `engine` and `advertised` fields.
     pub replica: ReplicaOptions,
     /// Number of threads that serve connections; 0 derives it from the CPU count.
     pub io_threads: usize,
@@ -77,6 +94,8 @@ impl ServerConfig {
             data,
             backup_dir: None,
             listen,
+            advertise: None,
+            sentinel: None,
             engine: EngineOptions::default(),
             replica: ReplicaOptions::default(),
             io_threads: 0,

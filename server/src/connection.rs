@@ -18,6 +18,7 @@ mod backup;
 mod calls;
 mod dispatch;
 mod export;
+mod hello;
 mod input;
 mod introspection;
 mod lease;
@@ -26,13 +27,17 @@ mod output;
 mod pipeline;
 mod router;
 mod script;
+mod sentinel;
 mod session;
 mod transaction;
 mod watch;
 
+pub(crate) use sentinel::SentinelConnection;
+
 use crate::activity::clients::{Client, Usage};
 use crate::activity::counters::ThreadCounters;
 use crate::context::ServerContext;
+use crate::net::Port;
 use crate::net::admission::Slot;
 use crate::net::socket::Socket;
 use crate::proxy::Proxy;
@@ -73,8 +78,8 @@ enum State {
     Open,
     /// No more requests start, and the connection closes after the last reply.
     Closing,
-    /// Like `Closing`, but because of invalid input. The client may still be sending.
-    Rejected,
+    /// Like `Closing`, but the client may still be sending: its input was invalid, or it was dismissed.
+    Lingering,
 }
 
 /// A client's connection.
@@ -97,7 +102,7 @@ pub(crate) struct Connection {
 impl Connection {
     /// Creates a connection for a registered client.
     pub(crate) fn new(context: Rc<ThreadContext>, socket: Socket, slot: Rc<Slot>, client: Arc<Client>) -> Connection {
-        let auth = Auth::new(Arc::clone(&context.server), slot, socket.client, Arc::clone(&client));
+        let auth = Auth::new(Arc::clone(&context.server), Port::Data, slot, socket.client, Arc::clone(&client));
         Connection {
             socket,
             state: State::Open,
@@ -123,7 +128,7 @@ impl Connection {
             self.publish_usage();
             if self.state != State::Open && self.pipeline.is_finished() && !self.socket.needs_flush() {
                 return match self.state {
-                    State::Rejected => self.socket.linger().await,
+                    State::Lingering => self.socket.linger().await,
                     _ => self.socket.close().await,
                 };
             }
@@ -201,7 +206,7 @@ impl Connection {
                 Ok(None) => return false,
                 Err(error) => {
                     self.pipeline.error(error);
-                    self.state = State::Rejected;
+                    self.state = State::Lingering;
                     return false;
                 }
             }
@@ -254,9 +259,13 @@ impl Connection {
     }
 
     fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if self.client.take_dismissal() && !self.works_without_quorum() {
+            self.state = State::Lingering;
+            return Poll::Ready(Ok(()));
+        }
         if !self.input.reserve(self.retained_bytes()) {
             self.pipeline.error(OUT_OF_REQUEST_MEMORY);
-            self.state = State::Rejected;
+            self.state = State::Lingering;
             return Poll::Ready(Ok(()));
         }
         match ready!(self.input.poll_read(cx, &mut self.socket))? {
@@ -265,6 +274,11 @@ impl Connection {
             len => self.context.counters.input_bytes.add(len as u64),
         }
         Poll::Ready(Ok(()))
+    }
+
+    /// Returns whether the client is a stale reader, or is copying a snapshot.
+    fn works_without_quorum(&self) -> bool {
+        self.session.stale_reads() || self.export.is_held() || self.backup.is_held()
     }
 
     /// Returns the bytes that earlier requests left in memory, to be charged with the input. `None` exempts an

@@ -10,6 +10,7 @@ use crate::log_limiter::LogLimiter;
 use crate::net::admission::Admission;
 use crate::net::peer_tls::PeerTlsFiles;
 use crate::net::tls::{NotAfter, Tls};
+use crate::sentinel::Sentinel;
 use parking_lot::Mutex;
 use skink_replication::runtime::Replica;
 use std::path::Path;
@@ -38,6 +39,8 @@ pub struct ServerContext {
     pub room_for_connections: usize,
     /// The open client connections.
     pub clients: Arc<Clients>,
+    /// The Sentinel port, if it is enabled.
+    pub(crate) sentinel: Option<Arc<Sentinel>>,
     /// Statistics of client requests.
     pub counters: Counters,
     /// The latest slow requests.
@@ -66,6 +69,16 @@ impl ServerContext {
     /// Records in the history what has happened to the replica since the last call.
     pub fn update_history(&self) {
         self.monitor.lock().poll(&self.replica, &self.history);
+    }
+
+    /// Returns whether Sentinel is enabled and clients must use another replica.
+    pub fn sends_clients_elsewhere(&self) -> bool {
+        self.sentinel.as_ref().is_some_and(|sentinel| sentinel.is_cut_off(&self.replica))
+    }
+
+    /// Returns the connection limit of each port.
+    pub(crate) fn admissions(&self) -> impl Iterator<Item = &Arc<Admission>> {
+        std::iter::once(&self.admission).chain(self.sentinel.iter().map(|sentinel| &sentinel.admission))
     }
 
     /// Returns the maximum size of a value, in bytes.

@@ -4,10 +4,11 @@
 //!
 //! | Module | Purpose |
 //! | --- | --- |
-//! | `server` | Startup, shutdown, the acceptor and the IO threads |
+//! | `server` | Startup, shutdown, the listeners and the IO threads |
 //! | `connection` | One client: decodes and dispatches its requests, and writes the replies in order |
 //! | `observability` | `INFO`, `SHOW`, alarms, metrics, health checks and the web console |
 //! | `context` | State shared by all threads |
+//! | `sentinel` | The master that the Sentinel port names, its replies and its events |
 //! | `proxy`, `auth`, `config` | Batching of commands and reads; access control; settings |
 //! | `history` | The event history |
 //! | `activity` | What clients do: open connections, request counters and the slow log |
@@ -28,11 +29,12 @@ mod observability;
 mod proxy;
 pub mod redis;
 pub mod resp;
+mod sentinel;
 mod server;
 pub mod statement;
 
 pub use auth::file::UserFileError;
-pub use config::{LogControl, ServerConfig, UserFile};
+pub use config::{LogControl, SentinelConfig, ServerConfig, UserFile};
 pub use net::peer_tls::PeerCertificate;
 pub use net::tls::{Certificate, CertificateError};
 pub use server::limits::{check_offline_memory, reserve_descriptors};

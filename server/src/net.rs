@@ -9,3 +9,10 @@ pub(crate) mod tls;
 
 /// The listen backlog; the system may cap it.
 pub(crate) const BACKLOG: i32 = 1024;
+
+/// The two ports that clients connect to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Port {
+    Data,
+    Sentinel,
+}

@@ -2,6 +2,7 @@
 
 mod io_thread;
 pub(crate) mod limits;
+mod listener;
 
 use crate::activity::counters::Counters;
 use crate::activity::slow_log::SlowLog;
@@ -11,25 +12,23 @@ use crate::config::ServerConfig;
 use crate::context::ServerContext;
 use crate::history::{Event, History, Kind, Monitor};
 use crate::log_limiter::LogLimiter;
-use crate::net::BACKLOG;
-use crate::net::admission::{Admission, Slot};
+use crate::net::admission::Admission;
 use crate::net::bootstrap_listener::BootstrapListener;
-use crate::net::origin::Origin;
 use crate::net::peer_tls::PeerTlsFiles;
 use crate::net::tls::{CertificateError, Tls};
 use crate::observability::http::HttpServer;
+use crate::sentinel::Sentinel;
 use limits::{check_server_memory, room_for_connections};
+use listener::Listener;
 use skink_engine::directory::Directory;
 use skink_engine::env::Environment;
 use skink_engine::error::Fault;
 use skink_replication::runtime::Replica;
-use socket2::{SockRef, TcpKeepalive};
-use std::io::{self, Write};
-use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 use thiserror::Error;
 use tokio::sync::mpsc;
 
@@ -38,8 +37,6 @@ use tokio::sync::mpsc;
 const MAX_RANGE_READS: usize = 4;
 /// Maximum number of exports, and of cursors. Each may keep one replaced file of every segment on disk.
 const MAX_EXPORTS: usize = 4;
-/// Idle time before TCP keepalive probes start.
-const KEEPALIVE_IDLE: Duration = Duration::from_secs(300);
 
 /// Why a server could not be started.
 #[derive(Debug, Error)]
@@ -48,8 +45,10 @@ pub enum StartError {
     #[error(transparent)]
     Data(#[from] Fault),
     /// The address cannot be listened on.
-    #[error("cannot listen on {address}: {source}; {}", hint(.source))]
+    #[error("cannot listen on {address}: {source}; {}", hint(.source, .flag))]
     Listen {
+        /// The flag that sets the address.
+        flag: &'static str,
         /// The address.
         address: SocketAddr,
         /// The underlying error.
@@ -79,21 +78,19 @@ pub enum StartError {
     Thread(io::Error),
 }
 
-fn hint(error: &io::Error) -> &'static str {
+fn hint(error: &io::Error, flag: &str) -> String {
     match error.kind() {
-        io::ErrorKind::AddrInUse => "another process listens there: stop it, or choose another --listen address",
-        io::ErrorKind::PermissionDenied => "ports below 1024 need privileges: choose a higher one",
-        io::ErrorKind::AddrNotAvailable => "this machine does not have that address",
-        _ => "choose another --listen address",
+        io::ErrorKind::AddrInUse => format!("another process listens there: stop it, or choose another {flag} address"),
+        io::ErrorKind::PermissionDenied => "ports below 1024 need privileges: choose a higher one".into(),
+        io::ErrorKind::AddrNotAvailable => "this machine does not have that address".into(),
+        _ => format!("choose another {flag} address"),
     }
 }
 
 /// A running server.
 pub struct RunningServer {
-    address: SocketAddr,
-    listener: Arc<TcpListener>,
+    listeners: Vec<Arc<Listener>>,
     context: Arc<ServerContext>,
-    must_stop: Arc<AtomicBool>,
     threads: Vec<JoinHandle<()>>,
     http: Option<HttpServer>,
 }
@@ -149,20 +146,23 @@ pub fn start_reporting(config: ServerConfig, on_waiting: fn()) -> Result<Running
     let tls = config.certificate.clone().map(|files| Tls::open(files, config.client_ca.clone()));
     let tls = tls.transpose().map_err(Box::new)?;
     let peer_tls = config.peer_certificate.clone().map(PeerTlsFiles::open).transpose().map_err(Box::new)?.map(Arc::new);
-    if !config.listen.ip().is_loopback() && !access.requires_login() {
-        return Err(StartError::NotLoopback(config.listen));
-    }
-    let listen_error = |source| StartError::Listen { address: config.listen, source };
-    let listener = TcpListener::bind(config.listen).map_err(listen_error)?;
-    // Raise the backlog from the standard library's 128.
-    rustix::net::listen(&listener, BACKLOG).map_err(|error| listen_error(error.into()))?;
-    let address = listener.local_addr().map_err(listen_error)?;
+    let listen = |flag, address: SocketAddr| {
+        if !address.ip().is_loopback() && !access.requires_login() {
+            return Err(StartError::NotLoopback(address));
+        }
+        Listener::bind(address).map_err(|source| StartError::Listen { flag, address, source })
+    };
+    let listener = listen("--listen", config.listen)?;
+    let sentinel_listener = config.sentinel.as_ref().map(|it| listen("--sentinel-listen", it.listen)).transpose()?;
+    let (address, sentinel_address) = (listener.address, sentinel_listener.as_ref().map(|it| it.address));
+    let listeners: Vec<_> = std::iter::once(&listener).chain(&sentinel_listener).cloned().collect();
     let http = config
         .metrics_listen
         .map(|address| HttpServer::open(address).map_err(|source| StartError::Metrics { address, source }));
     let http = http.transpose()?;
     let mut replica_options = config.replica.clone();
     replica_options.engine = config.engine;
+    replica_options.advertised = Some(config.advertised(address, sentinel_address));
     if let (Some(cluster), Some(peer_tls)) = (&mut replica_options.cluster, &peer_tls) {
         cluster.tls = Some(Arc::clone(peer_tls) as _);
     }
@@ -171,13 +171,13 @@ pub fn start_reporting(config: ServerConfig, on_waiting: fn()) -> Result<Running
     let format = Directory::at(&config.data).read_format(&environment);
     room_for_connections(&config, format.map_or(config.engine.segments, |format| format.shape.segments).into())?;
     let may_wait = Replica::waits_for_others(&environment, &config.data, &replica_options);
-    let bootstrap_listener =
-        may_wait.then(|| BootstrapListener::open(&listener)).transpose().map_err(StartError::Thread)?;
+    let bootstrap_listeners = listeners.iter().filter(|_| may_wait).map(|it| BootstrapListener::open(&it.socket));
+    let bootstrap_listeners = bootstrap_listeners.collect::<io::Result<Vec<_>>>().map_err(StartError::Thread)?;
     if may_wait {
         on_waiting();
     }
     let replica = Replica::start(environment, &config.data, replica_options);
-    bootstrap_listener.into_iter().for_each(BootstrapListener::close);
+    bootstrap_listeners.into_iter().for_each(BootstrapListener::close);
     let replica = Arc::new(replica?);
     // A replica that has just joined a cluster has that cluster's number of segments.
     let room_for_connections = room_for_connections(&config, replica.engine().segment_count())?;
@@ -191,7 +191,12 @@ pub fn start_reporting(config: ServerConfig, on_waiting: fn()) -> Result<Running
     }
     let config = ServerConfig { max_connections, ..config };
     let io_threads = config.effective_io_threads();
-    let admission = Admission::new(max_connections, config.users.is_some());
+    let admission = || Admission::new(max_connections, config.users.is_some());
+    let sentinel = config.sentinel.as_ref().zip(sentinel_address).map(|(settings, address)| {
+        tracing::info!(%address, name = settings.name, "Sentinel port open");
+        Arc::new(Sentinel::new(settings.name.clone(), address, admission()))
+    });
+    let admission = admission();
     let history = History::open(replica.engine().directory().history());
     let (version, process) = (env!("CARGO_PKG_VERSION"), std::process::id());
     history.record(Event::new(Kind::Server, format_args!("started: version {version}, process {process}")));
@@ -205,6 +210,7 @@ pub fn start_reporting(config: ServerConfig, on_waiting: fn()) -> Result<Running
         monitor: Monitor::new(&replica).into(),
         room_for_connections,
         clients: Arc::default(),
+        sentinel,
         counters: Counters::new(io_threads),
         slow_log: SlowLog::default(),
         warning_limiter: LogLimiter::default(),
@@ -218,7 +224,6 @@ pub fn start_reporting(config: ServerConfig, on_waiting: fn()) -> Result<Running
         saving: Arc::default(),
     });
     http.iter().for_each(|http| http.attach(&context));
-    let must_stop = Arc::new(AtomicBool::new(false));
     let mut threads = Vec::new();
     let mut senders = Vec::new();
     for number in 0..io_threads {
@@ -230,64 +235,17 @@ pub fn start_reporting(config: ServerConfig, on_waiting: fn()) -> Result<Running
         let builder = std::thread::Builder::new().name(format!("skink-io-{number}"));
         threads.push(builder.spawn(run).map_err(StartError::Thread)?);
     }
-    let listener = Arc::new(listener);
-    let acceptor = {
-        let (listener, context, must_stop) = (Arc::clone(&listener), Arc::clone(&context), Arc::clone(&must_stop));
-        move || accept(&listener, &context, &must_stop, &senders)
-    };
-    let builder = std::thread::Builder::new().name("skink-accept".into());
-    // The acceptor is not joined: it ends with the process, or when it is woken after a stop.
-    builder.spawn(acceptor).map_err(StartError::Thread)?;
-    Ok(RunningServer { address, listener, context, must_stop, threads, http })
-}
-
-fn accept(
-    listener: &TcpListener,
-    context: &ServerContext,
-    must_stop: &AtomicBool,
-    senders: &[mpsc::UnboundedSender<(TcpStream, Slot)>],
-) {
-    let mut next = 0;
-    loop {
-        let accepted = listener.accept();
-        if must_stop.load(Ordering::Acquire) {
-            return;
-        }
-        match accepted {
-            Ok((mut socket, peer)) => {
-                let Some(slot) = context.admission.admit(Origin::of(peer.ip())) else {
-                    let _ = socket.write_all(b"-ERR max number of clients reached\r\n");
-                    continue;
-                };
-                if let Err(error) = prepare(&socket) {
-                    tracing::debug!(%error, %peer, "cannot set up an accepted connection");
-                    continue;
-                }
-                let _ = senders[next % senders.len()].send((socket, slot));
-                next += 1;
-            }
-            Err(error) => {
-                // Usually too many open files; back off so that other connections can close.
-                tracing::warn!(%error, "cannot accept a connection");
-                std::thread::sleep(std::time::Duration::from_millis(50));
-            }
-        }
+    if let Some((listener, sentinel)) = sentinel_listener.zip(context.sentinel.clone()) {
+        listener.start(Arc::clone(&sentinel.admission), Some(sentinel), senders.clone()).map_err(StartError::Thread)?;
     }
-}
-
-/// Sets socket options. TCP keepalive detects clients whose machine has vanished, which frees their slots.
-fn prepare(socket: &TcpStream) -> io::Result<()> {
-    socket.set_nodelay(true)?;
-    socket.set_nonblocking(true)?;
-    SockRef::from(socket).set_tcp_keepalive(
-        &TcpKeepalive::new().with_time(KEEPALIVE_IDLE).with_interval(KEEPALIVE_IDLE / 4).with_retries(3),
-    )
+    listener.start(Arc::clone(&context.admission), None, senders).map_err(StartError::Thread)?;
+    Ok(RunningServer { listeners, context, threads, http })
 }
 
 impl RunningServer {
     /// Returns the address that the server listens on for clients.
     pub fn address(&self) -> SocketAddr {
-        self.address
+        self.context.address
     }
 
     /// Returns a shutdown handle, which can be sent to other threads.
@@ -311,12 +269,7 @@ impl RunningServer {
     /// Returns the fault that stopped the server, if any.
     pub fn wait(self) -> Result<(), Fault> {
         let result = self.context.replica.wait();
-        self.must_stop.store(true, Ordering::Release);
-        // Wake the acceptor so that it lets the IO threads end. Connecting is only the fallback, because the machine
-        // may have lost the address.
-        if SockRef::from(self.listener.as_ref()).shutdown(Shutdown::Read).is_err() {
-            let _ = TcpStream::connect(self.address);
-        }
+        self.listeners.iter().for_each(|listener| listener.close());
         for thread in self.threads {
             if thread.join().is_err() {
                 tracing::error!("an IO thread panicked");

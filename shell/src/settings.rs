@@ -11,6 +11,7 @@ mod address;
 mod check;
 mod file;
 mod members;
+mod sentinel;
 mod value;
 
 #[cfg(test)]
@@ -22,6 +23,7 @@ pub use members::NewMember;
 
 use clap::{Args, ValueEnum};
 use members::Members;
+use sentinel::SentinelName;
 use serde::Deserialize;
 use std::path::{Path, PathBuf};
 use value::{Bounded, ListenAddress, Retention};
@@ -43,6 +45,20 @@ pub struct Settings {
     /// Address to listen on for clients; port 0 picks a free port [default: 127.0.0.1:7379]
     #[arg(long, value_name = "ADDRESS:PORT")]
     pub listen: Option<ListenAddress>,
+    /// Address at which clients reach this server, which sentinels give them [default: --listen; if that is a wildcard,
+    /// with this replica's host in --cluster]
+    #[arg(long, value_name = "HOST:PORT")]
+    pub advertise: Option<PeerAddress>,
+    /// Address to listen on for Redis Sentinel clients, which fail over to another replica [default: none]
+    #[arg(long, value_name = "ADDRESS:PORT")]
+    pub sentinel_listen: Option<ListenAddress>,
+    /// Master name that Sentinel clients ask for; the same on all replicas [default: skink]
+    #[arg(long, value_name = "NAME")]
+    pub sentinel_name: Option<SentinelName>,
+    /// Address at which clients reach the Sentinel port [default: --sentinel-listen; if that is a wildcard, with the
+    /// host of --advertise]
+    #[arg(long, value_name = "HOST:PORT")]
+    pub sentinel_advertise: Option<PeerAddress>,
     /// File of users and their permissions, in Redis's ACL format; this or --password-file is required unless --listen
     /// is a loopback address
     #[arg(long, value_name = "FILE")]
@@ -236,6 +252,10 @@ impl Settings {
             data,
             backup_dir,
             listen,
+            advertise,
+            sentinel_listen,
+            sentinel_name,
+            sentinel_advertise,
             acl_file,
             password_file,
             tls_cert,
@@ -263,6 +283,10 @@ impl Settings {
             data: data.or(other.data),
             backup_dir: backup_dir.or(other.backup_dir),
             listen: listen.or(other.listen),
+            advertise: advertise.or(other.advertise),
+            sentinel_listen: sentinel_listen.or(other.sentinel_listen),
+            sentinel_name: sentinel_name.or(other.sentinel_name),
+            sentinel_advertise: sentinel_advertise.or(other.sentinel_advertise),
             acl_file: acl_file.or(other.acl_file),
             password_file: password_file.or(other.password_file),
             tls_cert: tls_cert.or(other.tls_cert),

@@ -27,6 +27,7 @@ const STALL_THRESHOLD: Duration = Duration::from_millis(600);
 
 const CLIENT_PORT: u16 = 7379;
 const PEER_PORT: u16 = 7380;
+const SENTINEL_PORT: u16 = 27379;
 
 /// A cluster's addresses: replica N is at `127.A.B.N`, and the forwarder from N to M is at `127.A.B.NM`.
 #[derive(Debug, Clone, Copy)]
@@ -56,6 +57,11 @@ impl Addresses {
     /// Returns a replica's client address.
     pub fn client(self, replica: usize) -> String {
         format!("{}:{CLIENT_PORT}", self.host(replica))
+    }
+
+    /// Returns the address of a replica's Sentinel port, in a cluster that was started with sentinels.
+    pub fn sentinel(self, replica: usize) -> String {
+        format!("{}:{SENTINEL_PORT}", self.host(replica))
     }
 
     /// Returns a replica's peer address.
@@ -130,6 +136,30 @@ impl Cluster {
         Cluster::begin(addresses, Some(network), None, [options; 3], |folder, replica| {
             folder.join(format!("data-{replica}"))
         })
+    }
+
+    /// Starts a new cluster in which every replica has a Sentinel port, at [`Addresses::sentinel`].
+    ///
+    /// # Panics
+    /// Panics if a replica does not start.
+    pub fn start_with_sentinels(options: &[&str]) -> Cluster {
+        Cluster::begin_with_sentinels(Addresses::free(), None, options)
+    }
+
+    /// Like [`Cluster::start_with_sentinels`], on a network that can be partitioned.
+    ///
+    /// # Panics
+    /// Panics if a replica does not start.
+    pub fn start_with_sentinels_and_network(options: &[&str]) -> Cluster {
+        let addresses = Addresses::free();
+        Cluster::begin_with_sentinels(addresses, Some(Network::new(addresses)), options)
+    }
+
+    fn begin_with_sentinels(addresses: Addresses, network: Option<Network>, options: &[&str]) -> Cluster {
+        let sentinels = REPLICAS.map(|replica| addresses.sentinel(replica));
+        let options = sentinels.each_ref().map(|address| [options, &["--sentinel-listen", address]].concat());
+        let data = |folder: &Path, replica| folder.join(format!("data-{replica}"));
+        Cluster::begin(addresses, network, None, options.each_ref().map(Vec::as_slice), data)
     }
 
     /// Starts a new cluster with mutual TLS between its replicas, on a network that can be partitioned. The client

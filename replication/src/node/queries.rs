@@ -78,6 +78,7 @@ impl Node {
             start: configuration.start(),
             replicas: configuration.members().iter().chain(self.is_removed().then_some(&own)).map(of).collect(),
             peer_alarms: self.core.cx.peers.alarms.of(configuration.members()),
+            addresses: self.core.cx.peers.addresses.clone(),
         }
     }
 

@@ -15,6 +15,7 @@
 pub mod handoff;
 
 use super::users::UsersFingerprint;
+use crate::address::Advertised;
 use crate::alarm::AlarmSet;
 use crate::encoding::extend;
 use crate::header::{BatchId, Header};
@@ -63,6 +64,8 @@ pub enum PeerMessage {
     Alarms(AlarmSet),
     /// The fingerprint of the sender's users, whenever it changes.
     Users(UsersFingerprint),
+    /// The addresses at which clients reach the sender, once in each session.
+    Addresses(Advertised),
     /// The digest of the sender's state at an instance (S3).
     Digest(StateDigest),
     /// A message of a checkpoint transfer to a replica that is too far behind.
@@ -160,6 +163,7 @@ mod kind {
     pub const DIVERGED: u8 = 17;
     pub const ALARMS: u8 = 18;
     pub const USERS: u8 = 19;
+    pub const ADDRESSES: u8 = 20;
 }
 
 #[derive(Serialize, Deserialize)]
@@ -189,6 +193,7 @@ impl PeerMessage {
             PeerMessage::Status(status, time_ms) => (extend(head(kind::STATUS), &(status, time_ms)), none),
             PeerMessage::Alarms(alarms) => (extend(head(kind::ALARMS), alarms), none),
             PeerMessage::Users(users) => (extend(head(kind::USERS), users), none),
+            PeerMessage::Addresses(addresses) => (extend(head(kind::ADDRESSES), addresses), none),
             PeerMessage::Digest(digest) => (extend(head(kind::DIGEST), digest), none),
             PeerMessage::Transfer(Transfer::Begin { manifest }) => (head(kind::TRANSFER_BEGIN), manifest.clone()),
             PeerMessage::Transfer(Transfer::Chunk { instance, segment, offset, bytes }) => {
@@ -250,6 +255,10 @@ impl PeerMessage {
             }
             kind::ALARMS => PeerMessage::Alarms(whole(&rest)?),
             kind::USERS => PeerMessage::Users(whole(&rest)?),
+            kind::ADDRESSES => match whole::<Advertised>(&rest)? {
+                addresses if addresses.is_valid() => PeerMessage::Addresses(addresses),
+                _ => return Err(PeerMessageError("an advertised host is invalid".into())),
+            },
             kind::DIGEST => PeerMessage::Digest(whole(&rest)?),
             kind::TRANSFER_BEGIN => PeerMessage::Transfer(Transfer::Begin { manifest: rest }),
             kind::TRANSFER_CHUNK => {

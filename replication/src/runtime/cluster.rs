@@ -280,11 +280,14 @@ impl Runner {
                 tracing::info!(%peer, %version, "connected");
                 self.sessions.insert(peer, (session, version));
                 self.node.connected(peer, session, incarnation, version);
+                self.node.advertise_to(peer);
             }
             TransportEvent::Disconnected { peer, session } => {
                 tracing::info!(%peer, "disconnected");
                 self.sessions.remove(&peer);
                 self.node.disconnected(peer, session);
+                // Clients of a dead leader are about to ask for another replica.
+                self.status_due = Instant::now();
             }
             TransportEvent::Received { peer, channel: Channel::Heartbeat, body, .. } => {
                 if let Some((_, version)) = self.sessions.get(&peer) {

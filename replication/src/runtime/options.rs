@@ -1,5 +1,6 @@
 //! Replica and cluster settings.
 
+use crate::address::Advertised;
 use crate::parallelizer::Kind;
 use crate::paxos::ReplicaId;
 use crate::recovery::RecoveryMode;
@@ -37,6 +38,8 @@ pub struct ReplicaOptions {
     pub scrub_bytes_per_second: u64,
     /// The cluster settings; `None` for a standalone server.
     pub cluster: Option<ClusterOptions>,
+    /// The addresses at which clients reach this replica; `None` if it serves none over the network.
+    pub advertised: Option<Advertised>,
 }
 
 /// The settings of a cluster member.
@@ -70,6 +73,7 @@ impl Default for ReplicaOptions {
             recovery_rate: Some(200 << 20),
             scrub_bytes_per_second: 4 << 20,
             cluster: None,
+            advertised: None,
         }
     }
 }

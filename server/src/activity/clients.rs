@@ -62,7 +62,9 @@ pub(crate) struct Client {
     /// Contended only while the connection is being listed.
     details: Mutex<Details>,
     is_killed: AtomicBool,
-    kill_signal: Notify,
+    is_dismissed: AtomicBool,
+    /// Wakes the connection's task.
+    signal: Notify,
 }
 
 fn label(text: &[u8]) -> Bytes {
@@ -109,16 +111,30 @@ impl Client {
     /// already submitted may still execute.
     pub(crate) fn kill(&self) {
         self.is_killed.store(true, Ordering::Relaxed);
-        self.kill_signal.notify_one();
+        self.signal.notify_one();
     }
 
     pub(crate) fn is_killed(&self) -> bool {
         self.is_killed.load(Ordering::Relaxed)
     }
 
-    /// Completes after [`Client::kill`]. Only the connection's task may wait for this.
+    /// Asks the connection to close once it has answered the requests that it has received.
+    pub(crate) fn dismiss(&self) {
+        self.is_dismissed.store(true, Ordering::Relaxed);
+        self.signal.notify_one();
+    }
+
+    /// Returns whether [`Client::dismiss`] was called since the last time.
+    pub(crate) fn take_dismissal(&self) -> bool {
+        self.is_dismissed.load(Ordering::Relaxed) && self.is_dismissed.swap(false, Ordering::Relaxed)
+    }
+
+    /// Completes after [`Client::kill`], and wakes the task after [`Client::dismiss`]. Only the connection's task may
+    /// wait for this.
     pub(crate) async fn killed(&self) {
-        self.kill_signal.notified().await;
+        while !self.is_killed() {
+            self.signal.notified().await;
+        }
     }
 
     /// Returns the line of `CLIENT LIST`. Client libraries need the fields that are always 0 here.
@@ -215,7 +231,8 @@ impl Clients {
             connected_at: now,
             details: Mutex::new(Details { user: None, name, library_name, library_version, usage }),
             is_killed: AtomicBool::new(false),
-            kill_signal: Notify::new(),
+            is_dismissed: AtomicBool::new(false),
+            signal: Notify::new(),
         });
         self.open.lock().insert(client.id, Arc::clone(&client));
         Registration { clients: Arc::clone(self), client }
@@ -230,6 +247,11 @@ impl Clients {
         let mut clients = self.all();
         clients.retain(|client| client.matches(filter) && !(filter.skips_caller && client.id == caller.id));
         clients
+    }
+
+    /// Calls [`Client::dismiss`] for every connection.
+    pub(crate) fn dismiss_all(&self) {
+        self.all().iter().for_each(|client| client.dismiss());
     }
 
     pub(crate) fn idle_timeout_seconds(&self) -> u64 {

@@ -87,6 +87,8 @@ impl<'a> Needs<'a> {
             R::ExportBegin | R::ExportNext(_) | R::Backup(_) | R::Hold(_) | R::SlowLogGet(_) => {
                 needs.and_read_all_keys()
             }
+            // Sentinel clients check the role of the master, and the reply is constant.
+            R::Role => Needs::default(),
             R::Ping(_)
             | R::Echo(_)
             | R::Hello(_)
@@ -124,7 +126,6 @@ impl<'a> Needs<'a> {
             | R::ChangeMembers(_)
             | R::BackgroundSave
             | R::LastSave
-            | R::Role
             | R::Wait { .. }
             | R::Time
             | R::SlowLogLen

@@ -8,6 +8,7 @@ use crate::auth::needs::Needs;
 use crate::auth::user::{User, Users};
 use crate::context::ServerContext;
 use crate::history::Actor;
+use crate::net::Port;
 use crate::net::admission::Slot;
 use crate::redis::{CommandSpec, Credentials, Flags};
 use crate::resp::{Frame, RequestLimits};
@@ -25,6 +26,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum bytes of unread replies for an unauthenticated client.
 const MAX_UNAUTHENTICATED_OUTPUT: usize = 4 << 10;
 
+pub(super) const NO_AUTH: &str = "NOAUTH Authentication required.";
 const NO_PASSWORD: &str = "ERR AUTH <password> called without any password configured for the default user. \
                            Are you sure your configuration is correct?";
 
@@ -57,6 +59,7 @@ impl State {
 /// Decides what a client may do.
 pub(super) struct Auth {
     server: Arc<ServerContext>,
+    port: Port,
     slot: Rc<Slot>,
     address: Option<IpAddr>,
     client: Arc<Client>,
@@ -71,13 +74,14 @@ pub(super) struct Auth {
 impl Auth {
     pub(super) fn new(
         server: Arc<ServerContext>,
+        port: Port,
         slot: Rc<Slot>,
         address: Option<IpAddr>,
         client: Arc<Client>,
     ) -> Auth {
         let users = server.access.subscribe();
         let state = State::initial(&server.access.users(), &slot);
-        Auth { state, server, slot, address, client, users, wakeup: None, delay: None }
+        Auth { state, server, port, slot, address, client, users, wakeup: None, delay: None }
     }
 
     /// Returns the connection's user, or `None` if it has not authenticated.
@@ -100,7 +104,7 @@ impl Auth {
     /// Checks that the client has authenticated, if this command requires it. The error is the reply.
     pub(super) fn require_login(&self, spec: &CommandSpec) -> Result<(), &'static str> {
         let is_allowed = self.is_authenticated() || spec.flags.has(Flags::NO_AUTH);
-        if is_allowed { Ok(()) } else { Err("NOAUTH Authentication required.") }
+        if is_allowed { Ok(()) } else { Err(NO_AUTH) }
     }
 
     /// Checks the user's permissions after [`Auth::require_login`]. The needs are worked out only for a restricted
@@ -151,6 +155,7 @@ impl Auth {
     pub(super) fn request_limits(&self) -> RequestLimits {
         match self.state {
             State::Unauthenticated { .. } | State::Revoked => RequestLimits::UNAUTHENTICATED,
+            State::Authenticated(_) if self.port == Port::Sentinel => RequestLimits::SENTINEL,
             // A command must fit in one batch.
             State::Authenticated(_) => {
                 RequestLimits::new(self.server.max_value_len(), self.server.replica.max_batch_len())

@@ -7,9 +7,10 @@ use super::output::refusal_text;
 use super::router::Router;
 use super::script::{self, Script};
 use super::session::{Database, Session};
-use super::{Connection, acl, admin, audit, backup, export, introspection};
+use super::{Connection, acl, admin, audit, backup, export, hello, introspection};
 use crate::auth::denials::Denial;
 use crate::auth::needs::Needs;
+use crate::net::Port;
 use crate::observability::{info, reconfigure};
 use crate::redis::{
     self, ClientFilter, CommandSpec, ConnectionRequest, Flags, Hello, Request, RequestError, StatementReply, catalog,
@@ -21,10 +22,6 @@ use skink_engine::command::{Access, Command};
 use skink_replication::batch::WriteError;
 use std::fmt::Display;
 use std::time::{SystemTime, UNIX_EPOCH};
-
-const HELLO_NEEDS_AUTH: &str = "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO \
-    AUTH <user> <pass> option can be used to authenticate the client and select the RESP protocol version at the same \
-    time";
 
 impl Connection {
     /// Handles a decoded request. Every request passes through here exactly once, even if it is queued or deferred.
@@ -145,6 +142,7 @@ impl Connection {
             pipeline: &mut self.pipeline,
             watches: &self.watches,
             auth: &self.auth,
+            client: &self.client,
             wants_stale,
         }
     }
@@ -345,15 +343,8 @@ impl Connection {
     }
 
     fn hello(&mut self, hello: Hello) {
-        let reply = hello.auth.map_or(Frame::OK, |credentials| self.auth.authenticate(&credentials, &mut self.input));
-        if reply != Frame::OK {
-            return self.pipeline.frame(&reply);
-        }
-        if let Some(error) = hello.error {
-            return self.pipeline.error(error);
-        }
-        if !self.auth.is_authenticated() {
-            return self.pipeline.error(HELLO_NEEDS_AUTH);
+        if let Err(error) = hello::check(&hello, &mut self.auth, &mut self.input) {
+            return self.pipeline.frame(&error);
         }
         if let Some(name) = hello.name {
             self.session.set_name(&name);
@@ -367,23 +358,7 @@ impl Connection {
             return self.pipeline.defer(Request::Connection(ConnectionRequest::Hello(hello)));
         }
         self.pipeline.output_mut().set_version(version);
-        self.pipeline.reply(|writer| {
-            writer.map(7);
-            writer.bulk(b"server");
-            writer.bulk(b"redis");
-            writer.bulk(b"version");
-            writer.bulk(info::REDIS_VERSION.as_bytes());
-            writer.bulk(b"proto");
-            writer.integer(version.number());
-            writer.bulk(b"id");
-            writer.integer(self.session.id() as i64);
-            writer.bulk(b"mode");
-            writer.bulk(b"standalone");
-            writer.bulk(b"role");
-            writer.bulk(info::REDIS_ROLE.as_bytes());
-            writer.bulk(b"modules");
-            writer.array(0);
-        });
+        self.pipeline.frame(&hello::reply(Port::Data, version, self.session.id()));
     }
 
     /// Handles `STATEMENT`.

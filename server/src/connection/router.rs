@@ -11,7 +11,9 @@ use super::output::refusal_text;
 use super::pipeline::{Freshness, Pipeline};
 use super::watch::{self, Watches};
 use super::{ThreadContext, audit, operation};
+use crate::activity::clients::Client;
 use crate::redis::{Request, Shape};
+use crate::sentinel::cut_off_refusal;
 use skink_engine::command::{Access, Command, CommandError, Footprint, MAX_KEYS_PER_COMMAND};
 use skink_replication::alarm::Alarm;
 use skink_replication::runtime::Replica;
@@ -27,6 +29,7 @@ pub(super) struct Router<'a> {
     pub(super) pipeline: &'a mut Pipeline,
     pub(super) watches: &'a Watches,
     pub(super) auth: &'a Auth,
+    pub(super) client: &'a Client,
     /// Whether the client asked for a stale read.
     pub(super) wants_stale: bool,
 }
@@ -43,6 +46,11 @@ impl Router<'_> {
         }
         let access = if command.is_read_only() { Access::Read } else { Access::Write };
         self.pipeline.calls_mut().note_access(access);
+        if self.context.server.sends_clients_elsewhere() && !(access == Access::Read && self.may_read_stale()) {
+            // Client libraries ask the sentinels again only when their connection ends.
+            self.client.dismiss();
+            return self.pipeline.error(refusal_text(&cut_off_refusal()));
+        }
         if access == Access::Read { self.read(command, shape) } else { self.write(command, shape) }
     }
 

@@ -40,6 +40,8 @@ pub(crate) struct Socket {
     stream: Stream,
     /// The client's IP address.
     pub(crate) client: Option<IpAddr>,
+    /// The address at which the client reached this machine.
+    pub(crate) local: Option<IpAddr>,
     /// Whether sent data is still buffered and needs a flush.
     needs_flush: bool,
 }
@@ -56,10 +58,10 @@ impl Socket {
     ) -> io::Result<Socket> {
         let client = socket.peer_addr().ok().map(|address| address.ip().to_canonical());
         // A local client that connects by host name has the machine's own address, not a loopback one.
-        let own = socket.local_addr().ok().map(|address| address.ip().to_canonical());
-        let is_local = client.is_some_and(|client| client.is_loopback() || Some(client) == own);
+        let local = socket.local_addr().ok().map(|address| address.ip().to_canonical());
+        let is_local = client.is_some_and(|client| client.is_loopback() || Some(client) == local);
         let socket = TcpStream::from_std(socket)?;
-        let mut plain = Socket { stream: Stream::Plain(socket), client, needs_flush: false };
+        let mut plain = Socket { stream: Stream::Plain(socket), client, local, needs_flush: false };
         let (Some(tls), Stream::Plain(socket)) = (tls, &plain.stream) else { return Ok(plain) };
         let mut first = [0];
         let begins = socket.peek(&mut first);
@@ -73,7 +75,7 @@ impl Socket {
             let Stream::Plain(socket) = plain.stream else { unreachable!("it is not encrypted yet") };
             let handshake = TlsAcceptor::from(tls.get()).accept(socket);
             let stream = tokio::time::timeout(HANDSHAKE_TIME, handshake).await??;
-            return Ok(Socket { stream: Stream::Encrypted(Box::new(stream)), client, needs_flush: false });
+            return Ok(Socket { stream: Stream::Encrypted(Box::new(stream)), client, local, needs_flush: false });
         }
         if may_be_plain {
             return Ok(plain);

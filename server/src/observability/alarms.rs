@@ -1,7 +1,6 @@
 //! The alarms that the server detects itself (connection limit, users, certificates), and the rows of `SHOW ALARMS`.
 
 use crate::context::ServerContext;
-use crate::net::admission::ConnectionCounts;
 use crate::net::tls::NotAfter;
 use skink_replication::alarm::{Alarm, Alarms};
 use skink_replication::paxos::ReplicaId;
@@ -20,7 +19,11 @@ pub(crate) async fn watch(server: Arc<ServerContext>) {
     let mut turned_away = 0;
     loop {
         let limit = server.admission.limit();
-        let ConnectionCounts { open, refused, evicted } = server.admission.counts();
+        let (mut open, mut refused, mut evicted) = (0, 0, 0);
+        for counts in server.admissions().map(|admission| admission.counts()) {
+            // Each port has the whole limit.
+            (open, refused, evicted) = (open.max(counts.open), refused + counts.refused, evicted + counts.evicted);
+        }
         // The counters reveal a burst that came and went between two checks.
         let is_at_limit = open >= limit || refused + evicted > turned_away;
         turned_away = refused + evicted;

@@ -4,6 +4,7 @@ mod recovery;
 mod replication;
 mod requests;
 mod restorable;
+pub(crate) mod sentinel;
 
 pub(crate) use replication::{REDIS_ROLE, role};
 
@@ -257,6 +258,14 @@ pub(super) fn settings(server: &ServerContext) -> Vec<(&'static str, String)> {
         ("workers", config.replica.workers.to_string()),
     ];
     all.extend(reconfigure::settings(server));
+    let status = server.replica.status();
+    let (advertised, sentinel) = (status.addresses.get(&status.own), server.sentinel.as_ref());
+    all.extend([
+        ("advertise", advertised.map(|it| it.client.to_string()).unwrap_or_default()),
+        ("sentinel_advertise", advertised.and_then(|it| Some(it.sentinel.as_ref()?.to_string())).unwrap_or_default()),
+        ("sentinel_listen", sentinel.map(|it| it.address.to_string()).unwrap_or_default()),
+        ("sentinel_name", sentinel.map(|it| it.name.clone()).unwrap_or_default()),
+    ]);
     if let Kind::Bitmap { bits } = config.replica.parallelizer {
         all.push(("bitmap_bits", bits.to_string()));
     }

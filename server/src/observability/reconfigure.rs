@@ -36,7 +36,7 @@ static SETTINGS: [Setting; 5] = [
         prepare: |server, value| {
             let limit = integer(value, 1..=server.room_for_connections.try_into().unwrap_or(i64::MAX))
                 .map_err(|error| format!("{error}; the maximum depends on the open file limit"))?;
-            Ok(Box::new(move |server| server.admission.set_limit(limit as usize)))
+            Ok(Box::new(move |server| server.admissions().for_each(|port| port.set_limit(limit as usize))))
         },
     },
     Setting {

@@ -69,6 +69,11 @@ impl Proxy {
     pub(super) fn fail_if_stalled(&self) {
         let Some(duration) = self.replica.keeps_clients_waiting() else { return };
         let StallErrors { uncertain, refused } = StallErrors::of(duration);
+        self.fail_all(&uncertain, &refused);
+    }
+
+    /// Fails all pending requests: with `uncertain` if the replica has them, and otherwise with `refused`.
+    pub fn fail_all(&self, uncertain: &WriteError, refused: &Refusal) {
         let state = &mut *self.state.borrow_mut();
         for InFlight { owners, bytes, .. } in std::mem::take(&mut state.in_flight).into_values() {
             state.bytes -= bytes;
@@ -83,7 +88,7 @@ impl Proxy {
             state.bytes -= pending.bytes;
             pending.owner.fill(pending.position, Delivery::Reply(Err(refused.clone().into()), None));
         }
-        state.bytes -= state.reads.refuse(&refused);
+        state.bytes -= state.reads.refuse(refused);
     }
 }
 

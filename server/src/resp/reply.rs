@@ -13,6 +13,7 @@
 //! | double | as a bulk string | `,1.5\r\n` |
 //! | map of N pairs | `*2N\r\n`, then keys and values in turn | `%N\r\n`, then the same |
 //! | set of N | `*N\r\n`, then the elements | `~N\r\n`, then the same |
+//! | push of N | `*N\r\n`, then the elements | `>N\r\n`, then the same |
 
 mod frame;
 
@@ -128,6 +129,14 @@ impl<'a> ReplyWriter<'a> {
         match self.version {
             ProtocolVersion::Resp2 => self.len_header(b'*', len),
             ProtocolVersion::Resp3 => self.len_header(b'~', len),
+        }
+    }
+
+    /// Starts a message for a subscriber; `len` replies must follow.
+    pub fn push(&mut self, len: usize) {
+        match self.version {
+            ProtocolVersion::Resp2 => self.len_header(b'*', len),
+            ProtocolVersion::Resp3 => self.len_header(b'>', len),
         }
     }
 

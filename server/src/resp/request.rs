@@ -53,6 +53,9 @@ impl RequestLimits {
     pub const UNAUTHENTICATED: RequestLimits =
         RequestLimits { max_arguments: 10, max_bulk_len: 16 << 10, max_request_len: 64 << 10 };
 
+    /// For authenticated clients of the Sentinel port, where no request carries data.
+    pub const SENTINEL: RequestLimits = RequestLimits { max_arguments: 256, ..RequestLimits::UNAUTHENTICATED };
+
     /// Returns limits for requests of up to `max_request_len` bytes. Arguments may slightly exceed `max_value_len`, so
     /// that an oversized value gets a command error instead of closing the connection.
     pub fn new(max_value_len: usize, max_request_len: usize) -> RequestLimits {

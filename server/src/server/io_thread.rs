@@ -1,12 +1,14 @@
 //! IO threads: each runs its connections and its proxy on an event loop of its own.
 
+use super::listener::Accepted;
 use crate::activity::clients::Client;
-use crate::connection::{Connection, ThreadContext};
+use crate::connection::{Connection, SentinelConnection, ThreadContext};
 use crate::context::ServerContext;
 use crate::net::admission::Slot;
 use crate::net::socket::Socket;
 use crate::observability::alarms;
 use crate::proxy::Proxy;
+use crate::sentinel::{Sentinel, cut_off_refusal, cut_off_uncertainty};
 use std::io::ErrorKind;
 use std::net::TcpStream;
 use std::rc::Rc;
@@ -21,7 +23,7 @@ const SHUTDOWN_FLUSH_TIME: Duration = Duration::from_millis(50);
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs one IO thread until no more connections can come and the proxy's work is done.
-pub fn run(proxy: u32, server: Arc<ServerContext>, mut sockets: mpsc::UnboundedReceiver<(TcpStream, Slot)>) {
+pub fn run(proxy: u32, server: Arc<ServerContext>, mut sockets: mpsc::UnboundedReceiver<Accepted>) {
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_io().enable_time().build() {
         Ok(runtime) => runtime,
         Err(error) => {
@@ -35,15 +37,22 @@ pub fn run(proxy: u32, server: Arc<ServerContext>, mut sockets: mpsc::UnboundedR
         if proxy == 1 {
             tokio::task::spawn_local(alarms::watch(Arc::clone(&server)));
             tokio::task::spawn_local(Arc::clone(&server.clients).close_idle());
+            if let Some(sentinel) = server.sentinel.clone() {
+                let server = Arc::clone(&server);
+                tokio::task::spawn_local(async move { sentinel.watch(&server.replica, &server.clients).await });
+            }
         }
         let proxies = server.config.effective_io_threads();
         let counters = server.counters.of_thread(proxy as usize - 1);
         let (proxy, outcomes) = Proxy::new(proxy, proxies, Arc::clone(&server.replica), Arc::clone(&counters));
         tokio::task::spawn_local(Rc::clone(&proxy).run(outcomes));
+        if let Some(sentinel) = server.sentinel.clone() {
+            tokio::task::spawn_local(fail_requests_when_cut_off(sentinel, Rc::clone(&proxy)));
+        }
         let context = Rc::new(ThreadContext::new(server, proxy, counters));
-        while let Some((socket, slot)) = sockets.recv().await {
-            context.counters.connections.add(1);
-            let listed = context.server.clients.register(&socket);
+        while let Some(Accepted { socket, slot, sentinel }) = sockets.recv().await {
+            context.counters.connections.add(u64::from(sentinel.is_none()));
+            let listed = sentinel.as_ref().map_or(&context.server.clients, |it| &it.clients).register(&socket);
             let context = Rc::clone(&context);
             tokio::task::spawn_local(async move {
                 let slot = Rc::new(slot);
@@ -51,7 +60,7 @@ pub fn run(proxy: u32, server: Arc<ServerContext>, mut sockets: mpsc::UnboundedR
                     biased;
                     () = slot.evicted() => {}
                     () = listed.client().killed() => {}
-                    () = serve(context, socket, Rc::clone(&slot), Arc::clone(listed.client())) => {}
+                    () = serve(context, sentinel, socket, Rc::clone(&slot), Arc::clone(listed.client())) => {}
                 }
             });
         }
@@ -62,10 +71,27 @@ pub fn run(proxy: u32, server: Arc<ServerContext>, mut sockets: mpsc::UnboundedR
     runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
 }
 
+/// Answers requests in flight as soon as the replica is cut off, so that their clients need not wait for a timeout.
+async fn fail_requests_when_cut_off(sentinel: Arc<Sentinel>, proxy: Rc<Proxy>) {
+    loop {
+        sentinel.next_outage().await;
+        proxy.fail_all(&cut_off_uncertainty(), &cut_off_refusal());
+    }
+}
+
 /// Serves one client, from the TLS handshake to the end of its connection.
-async fn serve(context: Rc<ThreadContext>, socket: TcpStream, slot: Rc<Slot>, client: Arc<Client>) {
+async fn serve(
+    context: Rc<ThreadContext>,
+    sentinel: Option<Arc<Sentinel>>,
+    socket: TcpStream,
+    slot: Rc<Slot>,
+    client: Arc<Client>,
+) {
     match Socket::open(socket, context.server.tls.as_ref(), context.server.access.requires_login()).await {
-        Ok(socket) => Connection::new(context, socket, slot, client).run().await,
+        Ok(socket) => match sentinel {
+            Some(sentinel) => SentinelConnection::new(&context, sentinel, socket, slot, client).run().await,
+            None => Connection::new(context, socket, slot, client).run().await,
+        },
         // A port probe, such as a TCP health check.
         Err(error) if error.kind() == ErrorKind::UnexpectedEof => {}
         Err(error) if context.server.warning_limiter.may_log() => {

@@ -51,25 +51,32 @@ fn raise_limit() -> Option<u64> {
 fn reserved_descriptors(config: &ServerConfig, segments: usize) -> u64 {
     let cluster = if config.replica.cluster.is_some() { CLUSTER_DESCRIPTORS } else { 0 };
     let io_threads = DESCRIPTORS_PER_IO_THREAD * config.effective_io_threads() as u64;
-    BASE_DESCRIPTORS + cluster + io_threads + (segments + http::MAX_CONNECTIONS + admission::MAX_CLOSING) as u64
+    let closing = ports(config) * admission::MAX_CLOSING as u64;
+    BASE_DESCRIPTORS + cluster + io_threads + closing + (segments + http::MAX_CONNECTIONS) as u64
 }
 
-/// Raises the open file limit as far as allowed, and returns how many client connections fit.
+/// The number of ports that clients connect to. Each has the whole connection limit.
+fn ports(config: &ServerConfig) -> u64 {
+    1 + u64::from(config.sentinel.is_some())
+}
+
+/// Raises the open file limit as far as allowed, and returns how many client connections fit on each port.
 ///
 /// # Errors
 /// The limit is too low for the server's own files.
 pub(crate) fn room_for_connections(config: &ServerConfig, segments: usize) -> Result<usize, Fault> {
     let (limit, reserved) = (raise_limit().unwrap_or(u64::MAX), reserved_descriptors(config, segments));
-    if limit < reserved + MIN_CONNECTIONS {
+    let ports = ports(config);
+    if limit < reserved + ports * MIN_CONNECTIONS {
         return Err(Fault::Refused(format!(
             "the open file limit (RLIMIT_NOFILE) is {limit}. With {segments} segments the server needs at least {}, and {} to serve {} \
              clients: raise it with ulimit -n, or LimitNOFILE in a systemd unit",
-            reserved + MIN_CONNECTIONS,
-            reserved + config.max_connections as u64,
+            reserved + ports * MIN_CONNECTIONS,
+            reserved + ports * config.max_connections as u64,
             config.max_connections
         )));
     }
-    Ok(usize::try_from(limit - reserved).unwrap_or(usize::MAX))
+    Ok(usize::try_from((limit - reserved) / ports).unwrap_or(usize::MAX))
 }
 
 /// Checks the memory limits for a server.

@@ -1,6 +1,7 @@
 //! Peer addresses: an IP address or host name, and a port.
 
 use serde::Deserialize;
+use skink_replication::address::Endpoint;
 use std::fmt;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
@@ -55,6 +56,15 @@ impl PeerAddress {
     /// Returns whether the host is a wildcard address, which is valid for listening but not for connecting.
     pub fn is_unspecified(&self) -> bool {
         matches!(self.host, Host::Ip(ip) if ip.is_unspecified())
+    }
+
+    /// Returns the host, without brackets, and the port.
+    pub fn endpoint(&self) -> Endpoint {
+        let host = match &self.host {
+            Host::Ip(ip) => ip.to_string(),
+            Host::Name(name) => name.clone(),
+        };
+        Endpoint { host, port: self.port }
     }
 
     /// Resolves the address, taking the first result if there are several.

@@ -6,12 +6,13 @@ use super::value::ListenAddress;
 use super::{ClusterSettings, LogLevel, Parallelizer, Recovery, Settings};
 use crate::client::DEFAULT_ADDRESS;
 use crate::secret;
+use skink_replication::address::Endpoint;
 use skink_replication::parallelizer::{DEFAULT_BITMAP_BITS, Kind};
 use skink_replication::paxos::ReplicaId;
 use skink_replication::recovery::RecoveryMode;
 use skink_replication::runtime::ClusterOptions;
 use skink_replication::wire::WireVersions;
-use skink_server::{Certificate, PeerCertificate, ServerConfig, UserFile};
+use skink_server::{Certificate, PeerCertificate, SentinelConfig, ServerConfig, UserFile};
 use std::fmt;
 use std::io;
 use std::net::SocketAddr;
@@ -108,6 +109,15 @@ pub enum SettingsError {
     /// The first flag was given without the second, which names a certificate.
     #[error("{0} needs {1}")]
     NoCertificate(&'static str, &'static str),
+    /// A setting of the Sentinel port was given, but the port is not enabled.
+    #[error("{0} needs --sentinel-listen")]
+    NoSentinel(&'static str),
+    /// The Sentinel port would be one that the server already uses.
+    #[error("the server already listens on {0} for clients or other replicas: give --sentinel-listen another port")]
+    SentinelPortInUse(SocketAddr),
+    /// An advertised address is a wildcard.
+    #[error("{0} {1} is a wildcard address: give the host name or IP address at which clients reach this machine")]
+    AdvertisedWildcard(&'static str, PeerAddress),
     /// Two files define the users.
     #[error("--acl-file and --password-file cannot be combined: define the user `default` in the ACL file instead")]
     TwoUserFiles,
@@ -127,6 +137,8 @@ pub enum Warning {
     },
     /// Passwords and data cross the network unencrypted.
     PlainText(SocketAddr),
+    /// Remote Sentinel clients would be sent to this loopback address.
+    AdvertisesLoopback(String),
     /// The replica's own host name resolves to a loopback address, as it often does on its own machine.
     ListensOnLoopback {
         /// The resolved listen address.
@@ -150,6 +162,11 @@ impl fmt::Display for Warning {
                 f,
                 "remote connections to {listen} are unencrypted, including their passwords: pass --tls-cert unless \
                  you trust the network"
+            ),
+            Warning::AdvertisesLoopback(address) => write!(
+                f,
+                "the Sentinel port accepts remote clients, but sends them to {address}, which only this machine can \
+                 reach: check --listen and --advertise"
             ),
             Warning::ListensOnLoopback { listen, name } => write!(
                 f,
@@ -243,11 +260,32 @@ pub(super) fn check(settings: Settings) -> Result<Checked, SettingsError> {
         return Err(SettingsError::NoCertificate("--tls-client-ca", "--tls-cert"));
     }
     config.peer_certificate = peer_certificate(&settings.cluster)?;
-    if !listen.ip().is_loopback() && config.users.is_none() {
-        return Err(SettingsError::NoPassword(listen));
+    config.advertise = advertised("--advertise", settings.advertise.as_ref())?;
+    config.sentinel = match settings.sentinel_listen {
+        Some(listen) => Some(SentinelConfig {
+            listen: listen.get(),
+            name: settings.sentinel_name.unwrap_or_default().get(),
+            advertise: advertised("--sentinel-advertise", settings.sentinel_advertise.as_ref())?,
+        }),
+        None if settings.sentinel_name.is_some() => return Err(SettingsError::NoSentinel("--sentinel-name")),
+        None if settings.sentinel_advertise.is_some() => return Err(SettingsError::NoSentinel("--sentinel-advertise")),
+        None => None,
+    };
+    let sentinel_listen = config.sentinel.as_ref().map(|sentinel| sentinel.listen);
+    for remote in std::iter::once(listen).chain(sentinel_listen).filter(|address| !address.ip().is_loopback()) {
+        if config.users.is_none() {
+            return Err(SettingsError::NoPassword(remote));
+        }
+        if config.certificate.is_none() {
+            warnings.push(Warning::PlainText(remote));
+        }
     }
-    if !listen.ip().is_loopback() && config.certificate.is_none() {
-        warnings.push(Warning::PlainText(listen));
+    if sentinel_listen.is_some_and(|address| !address.ip().is_loopback()) {
+        let loopback = match &settings.advertise {
+            Some(address) => address.is_loopback().then(|| address.to_string()),
+            None => listen.ip().is_loopback().then(|| listen.to_string()),
+        };
+        warnings.extend(loopback.map(Warning::AdvertisesLoopback));
     }
     let certificates = config.certificate.iter().chain(config.peer_certificate.as_ref().map(|files| &files.own));
     for path in config.users.iter().map(UserFile::path).chain(certificates.map(|certificate| certificate.key.as_path()))
@@ -257,6 +295,10 @@ pub(super) fn check(settings: Settings) -> Result<Checked, SettingsError> {
         }
     }
     config.replica.cluster = cluster(settings.cluster, listen, &mut warnings)?;
+    let mut taken = std::iter::once(listen).chain(config.replica.cluster.as_ref().map(|cluster| cluster.listen));
+    if let Some(address) = sentinel_listen.filter(|sentinel| taken.any(|other| overlap(*sentinel, other))) {
+        return Err(SettingsError::SentinelPortInUse(address));
+    }
     let login = match &config.users {
         Some(UserFile::Acl(_)) => Some("--acl-file"),
         Some(UserFile::Passwords(_)) => Some("--password-file"),
@@ -269,6 +311,18 @@ pub(super) fn check(settings: Settings) -> Result<Checked, SettingsError> {
         return Err(SettingsError::LoginWithoutPeerCertificate(flag));
     }
     Ok(Checked { config, log: settings.log, warnings })
+}
+
+fn advertised(flag: &'static str, address: Option<&PeerAddress>) -> Result<Option<Endpoint>, SettingsError> {
+    match address {
+        Some(address) if address.is_unspecified() => Err(SettingsError::AdvertisedWildcard(flag, address.clone())),
+        address => Ok(address.map(PeerAddress::endpoint)),
+    }
+}
+
+/// Returns whether two listen addresses exclude each other.
+fn overlap(a: SocketAddr, b: SocketAddr) -> bool {
+    a.port() == b.port() && a.port() != 0 && (a.ip() == b.ip() || a.ip().is_unspecified() || b.ip().is_unspecified())
 }
 
 fn peer_certificate(settings: &ClusterSettings) -> Result<Option<PeerCertificate>, SettingsError> {
@@ -316,7 +370,7 @@ fn cluster(
         address: listen_address.to_string(),
         source,
     })?;
-    if clients.port() == listen.port() && (listen.ip() == clients.ip() || listen.ip().is_unspecified()) {
+    if overlap(clients, listen) {
         return Err(SettingsError::SamePort { own, address: clients });
     }
     if settings.peer_cert.is_none() {

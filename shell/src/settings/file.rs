@@ -152,6 +152,10 @@ mod tests {
 data = "d"
 backup_dir = "b"
 listen = "localhost:7000"
+advertise = "a:7379"
+sentinel_listen = "0.0.0.0:27379"
+sentinel_name = "orders"
+sentinel_advertise = "a:27379"
 acl_file = "a"
 password_file = "p"
 tls_cert = "c"
@@ -213,6 +217,8 @@ request_timeout_ms = 250
         let flags = "x --data d --backup-dir b --listen 127.0.0.1:7000 --acl-file a --password-file p --tls-cert c --tls-key k --metrics-listen 0.0.0.0:9379 --segments 16 --log-file-mb 8 --max-value-mb 1 \
                      --checkpoint-log-mb 32 --recovery-rate-mb 50 --checkpoint-seconds 9 --parallelizer graph --bitmap-bits 5000 --workers 3 --pin-workers --recovery on-demand --io-threads 2 --log debug --replica 2 \
                      --peer-listen 0.0.0.0:7380 --peer-cert r --peer-key s --peer-ca t --tls-client-ca a \
+                     --advertise a:7379 --sentinel-listen 0.0.0.0:27379 --sentinel-name orders \
+                     --sentinel-advertise a:27379 \
                      --request-timeout-ms 250 --cluster 1=a:7380,2=b:7380";
         let flags = crate::settings::tests::flags(flags);
         assert_eq!(read_text(ALL), Ok(flags));

@@ -2,6 +2,7 @@
 
 use super::handoff::{sample_of_changes, samples as handoffs};
 use super::{PeerMessage, StateDigest, Transfer, UsersFingerprint};
+use crate::address::{Advertised, Endpoint};
 use crate::alarm::Alarm;
 use crate::golden;
 use crate::header::{BatchId, Content, Header};
@@ -72,7 +73,21 @@ fn samples() -> Vec<PeerMessage> {
     samples.push(PeerMessage::Diverged(at));
     samples.push(PeerMessage::Alarms([Alarm::Corruption, Alarm::ClockAhead].into_iter().collect()));
     samples.push(PeerMessage::Users(UsersFingerprint([1, 2, 3, 4, 5, 6, 7, 8])));
+    samples.push(addresses("db.example"));
     samples
+}
+
+fn addresses(host: &str) -> PeerMessage {
+    let [client, sentinel] = [7379, 27379].map(|port| Endpoint { host: host.into(), port });
+    PeerMessage::Addresses(Advertised { client, sentinel: Some(sentinel) })
+}
+
+#[test]
+fn rejects_hosts_that_would_corrupt_replies() {
+    let version = WireVersion::NEWEST;
+    for host in ["", "a b", "a\r\nb", "a,b", &"a".repeat(254)] {
+        assert!(PeerMessage::decode(&bytes_of(&addresses(host), version).into(), version).is_err(), "{host}");
+    }
 }
 
 fn bytes_of(message: &PeerMessage, version: WireVersion) -> Vec<u8> {

@@ -150,6 +150,7 @@ mod tests {
             start: Instance::ZERO,
             replicas,
             peer_alarms: Vec::new(),
+            addresses: Default::default(),
         }
     }
 

@@ -1,0 +1,137 @@
+//! The state behind the Sentinel port, through which unchanged Redis clients find a working replica.
+//!
+//! ```text
+//! replica status --> Topology --> replies to SENTINEL and INFO
+//!                       |
+//!                       '--> Sentinel::watch --> events for subscribers
+//!                                            '-> cut off: the clients of the data port are dismissed
+//! ```
+//!
+//! Sentinels neither vote nor talk to each other: each reports what its own replica knows.
+
+pub(crate) mod reply;
+pub(crate) mod request;
+pub(crate) mod subscriptions;
+pub(crate) mod topology;
+
+use crate::activity::clients::Clients;
+use crate::net::admission::Admission;
+use skink_replication::address::Endpoint;
+use skink_replication::batch::{Refusal, WriteError};
+use skink_replication::runtime::Replica;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::sync::{Notify, broadcast};
+use topology::Topology;
+
+/// Interval at which the replica's status is checked for changes. It equals the replica's tick.
+const CHECK_INTERVAL: Duration = Duration::from_millis(10);
+/// Events that a connection may fall behind by before it is closed.
+const MAX_PENDING_EVENTS: usize = 64;
+const CUT_OFF: &str = "this replica is cut off from the cluster";
+
+/// A message for subscribers.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Event {
+    pub(crate) channel: &'static str,
+    pub(crate) message: Arc<str>,
+}
+
+/// What all connections of the Sentinel port share.
+pub(crate) struct Sentinel {
+    /// The name that clients ask for.
+    pub(crate) name: String,
+    /// The address that the port listens on.
+    pub(crate) address: SocketAddr,
+    /// The port's own connection limit, so that subscribers take no slots from data clients.
+    pub(crate) admission: Arc<Admission>,
+    /// The port's connections, which have no idle timeout.
+    pub(crate) clients: Arc<Clients>,
+    events: broadcast::Sender<Event>,
+    /// Whether the replica was cut off at the last check.
+    was_cut_off: AtomicBool,
+    outage: Notify,
+}
+
+impl Sentinel {
+    pub(crate) fn new(name: String, address: SocketAddr, admission: Arc<Admission>) -> Sentinel {
+        Sentinel {
+            name,
+            address,
+            admission,
+            clients: Arc::default(),
+            events: broadcast::Sender::new(MAX_PENDING_EVENTS),
+            was_cut_off: AtomicBool::new(false),
+            outage: Notify::new(),
+        }
+    }
+
+    /// Returns a receiver of all later events.
+    pub(crate) fn events(&self) -> broadcast::Receiver<Event> {
+        self.events.subscribe()
+    }
+
+    /// Returns whether clients must use another replica. While the replica works, this costs one atomic load.
+    pub(crate) fn is_cut_off(&self, replica: &Replica) -> bool {
+        self.was_cut_off.load(Ordering::Relaxed) && Topology::of(replica).is_cut_off()
+    }
+
+    /// Completes when the replica is next cut off.
+    pub(crate) async fn next_outage(&self) {
+        self.outage.notified().await;
+    }
+
+    /// Publishes changes of the master, and dismisses `data_clients` when the replica is cut off. Runs until the event
+    /// loop ends.
+    pub(crate) async fn watch(&self, replica: &Replica, data_clients: &Clients) {
+        let mut announced: Option<Endpoint> = None;
+        loop {
+            let topology = Topology::of(replica);
+            let is_cut_off = topology.is_cut_off();
+            if self.was_cut_off.swap(is_cut_off, Ordering::Relaxed) != is_cut_off {
+                if let Some(Endpoint { host, port }) = &announced {
+                    let channel = if is_cut_off { "+sdown" } else { "-sdown" };
+                    self.publish(channel, format!("master {} {host} {port}", self.name));
+                }
+                if is_cut_off {
+                    tracing::warn!("{CUT_OFF}: closing client connections, so that clients use another replica");
+                    self.outage.notify_waiters();
+                    data_clients.dismiss_all();
+                }
+            }
+            // Clients reconnect on every switch, so the stand-in of an election is not announced.
+            if let Some(new) = topology.master().filter(|_| !topology.is_electing())
+                && announced.as_ref() != Some(new)
+                && let Some(old) = announced.replace(new.clone())
+            {
+                self.announce_switch(&old, new);
+            }
+            tokio::time::sleep(CHECK_INTERVAL).await;
+        }
+    }
+
+    fn announce_switch(&self, old: &Endpoint, new: &Endpoint) {
+        tracing::info!(%old, %new, "Sentinel master switched");
+        let [from, to] = [old, new].map(|Endpoint { host, port }| format!("{host} {port}"));
+        self.publish("+switch-master", format!("{} {from} {to}", self.name));
+        // Redis Sentinel reports the demotion too. It is the only event of a switch that node-redis subscribes to.
+        self.publish("+slave", format!("slave {old} {from} @ {} {to}", self.name));
+    }
+
+    fn publish(&self, channel: &'static str, message: String) {
+        // This fails only if there are no connections.
+        let _ = self.events.send(Event { channel, message: message.into() });
+    }
+}
+
+/// Returns the error for a request that a replica does not execute because it is cut off.
+pub(crate) fn cut_off_refusal() -> Refusal {
+    Refusal::NoMajority(format!("{CUT_OFF}; the request was not executed: use another replica"))
+}
+
+/// Returns the error for a write that was in flight when the replica was cut off.
+pub(crate) fn cut_off_uncertainty() -> WriteError {
+    WriteError::Uncertain(CUT_OFF.into())
+}

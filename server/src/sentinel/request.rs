@@ -1,0 +1,97 @@
+//! Parses the requests of the Sentinel port. Those that the data port also has go through its command table.
+
+use super::subscriptions::Kind;
+use crate::redis::{self, ConnectionRequest, Request, RequestError, quote};
+use crate::resp::Arguments;
+use bytes::Bytes;
+
+/// The commands that are parsed as on the data port.
+const SHARED: [&str; 8] = ["auth", "client", "hello", "info", "ping", "quit", "reset", "role"];
+/// The subcommands with which Redis Sentinel is reconfigured.
+const RECONFIGURING: [&str; 7] = ["config", "failover", "flushconfig", "monitor", "remove", "reset", "set"];
+
+/// A request to the Sentinel port.
+pub(crate) enum SentinelRequest {
+    Shared(ConnectionRequest),
+    Query(Query),
+    Subscribe(Kind, Vec<Bytes>),
+    /// Without names, ends all subscriptions of the kind.
+    Unsubscribe(Kind, Vec<Bytes>),
+}
+
+/// A subcommand of `SENTINEL`.
+pub(crate) enum Query {
+    Masters,
+    MyId,
+    Help,
+    /// A question about the master with this name.
+    About(Topic, Bytes),
+}
+
+/// What a client asks about a master.
+#[derive(Clone, Copy)]
+pub(crate) enum Topic {
+    Address,
+    Master,
+    Replicas,
+    Sentinels,
+    Quorum,
+}
+
+/// Returns the error for a command that the Sentinel port does not have.
+pub(crate) fn unknown(command: &str) -> String {
+    format!("ERR unknown command '{command}': this is the Sentinel port, which only names the master's address")
+}
+
+/// Parses a request. The error is the reply.
+pub(crate) fn parse(arguments: Arguments) -> Result<SentinelRequest, String> {
+    let command = arguments.first().map_or_else(String::new, |name| quote(name));
+    let rest = arguments.get(1..).unwrap_or_default();
+    match command.to_ascii_lowercase().as_str() {
+        "sentinel" => query(rest).map(SentinelRequest::Query),
+        name @ ("subscribe" | "psubscribe") if rest.is_empty() => Err(wrong_arity(name)),
+        "subscribe" => Ok(SentinelRequest::Subscribe(Kind::Channel, rest.to_vec())),
+        "psubscribe" => Ok(SentinelRequest::Subscribe(Kind::Pattern, rest.to_vec())),
+        "unsubscribe" => Ok(SentinelRequest::Unsubscribe(Kind::Channel, rest.to_vec())),
+        "punsubscribe" => Ok(SentinelRequest::Unsubscribe(Kind::Pattern, rest.to_vec())),
+        name if SHARED.contains(&name) => match redis::parse(arguments).map_err(|error| error.to_string())? {
+            Request::Connection(request) => Ok(SentinelRequest::Shared(request)),
+            Request::Execute { .. } => Err(unknown(&command)),
+        },
+        _ => Err(unknown(&command)),
+    }
+}
+
+fn query(arguments: &[Bytes]) -> Result<Query, String> {
+    let (subcommand, rest) = arguments.split_first().ok_or_else(|| wrong_arity("sentinel"))?;
+    let subcommand = quote(subcommand);
+    let name = subcommand.to_ascii_lowercase();
+    let plain = |query| rest.is_empty().then_some(query);
+    let about = |topic| match rest {
+        [master] => Some(Query::About(topic, master.clone())),
+        _ => None,
+    };
+    let query = match name.as_str() {
+        "masters" => plain(Query::Masters),
+        "myid" => plain(Query::MyId),
+        "help" => plain(Query::Help),
+        "get-master-addr-by-name" => about(Topic::Address),
+        "master" => about(Topic::Master),
+        "replicas" | "slaves" => about(Topic::Replicas),
+        "sentinels" => about(Topic::Sentinels),
+        "ckquorum" => about(Topic::Quorum),
+        name if RECONFIGURING.contains(&name) => {
+            return Err(format!(
+                "ERR SENTINEL {} is not supported: the replicas elect their leader themselves, and are configured with \
+                 the options of skink serve",
+                name.to_ascii_uppercase()
+            ));
+        }
+        _ => return Err(RequestError::UnknownSubcommand { subcommand, command: "SENTINEL".into() }.to_string()),
+    };
+    query.ok_or_else(|| wrong_arity(&format!("sentinel|{name}")))
+}
+
+fn wrong_arity(command: &str) -> String {
+    format!("ERR wrong number of arguments for '{command}' command")
+}

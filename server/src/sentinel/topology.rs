@@ -1,0 +1,155 @@
+//! Decides from a replica's view of the cluster which replica to name as the master.
+
+use skink_replication::address::Endpoint;
+use skink_replication::runtime::Replica;
+use skink_replication::status::{ClusterStatus, Condition, ReplicaStatus, Role};
+
+/// The cluster as this replica sees it at one moment.
+pub(crate) struct Topology {
+    status: ClusterStatus,
+    /// The replica's thread has hung for longer than clients should wait.
+    is_hung: bool,
+}
+
+impl Topology {
+    pub(crate) fn of(replica: &Replica) -> Topology {
+        Topology { status: replica.status(), is_hung: replica.keeps_clients_waiting().is_some() }
+    }
+
+    /// Returns the client address of the replica to name as the master, or `None` without a quorum.
+    ///
+    /// That is the leader, whose clients save a network hop. Every replica accepts writes, so while the leader cannot
+    /// serve or an election runs, another one stands in. All sentinels prefer the same one.
+    pub(crate) fn master(&self) -> Option<&Endpoint> {
+        if !self.has_quorum() {
+            return None;
+        }
+        let ClusterStatus { replicas, leader, addresses, .. } = &self.status;
+        let candidates = replicas.iter().filter_map(|replica| {
+            let accepts_writes = match replica.condition {
+                Condition::Serving | Condition::CatchingUp => true,
+                Condition::DiskFull => false,
+                _ => return None,
+            };
+            let (id, is_current) = (replica.replica, replica.condition == Condition::Serving);
+            Some(((accepts_writes, *leader == Some(id), is_current, id), &addresses.get(&id)?.client))
+        });
+        candidates.max_by_key(|(rank, _)| *rank).map(|(_, address)| address)
+    }
+
+    /// Returns whether no leader is reachable, so that the master is about to change.
+    pub(crate) fn is_electing(&self) -> bool {
+        !self.status.replicas.iter().any(|it| Some(it.replica) == self.status.leader && is_reachable(it))
+    }
+
+    /// Returns whether this replica has been unable to commit for so long that its clients must use another one.
+    pub(crate) fn is_cut_off(&self) -> bool {
+        self.is_hung
+            || self.status.own().is_some_and(|own| match own.condition {
+                Condition::NoMajority | Condition::Removed => true,
+                // This condition hides the lack of a quorum.
+                Condition::DiskFull => self.voters() < self.quorum(),
+                _ => false,
+            })
+    }
+
+    pub(crate) fn has_quorum(&self) -> bool {
+        self.voters() >= self.quorum() && !self.is_cut_off()
+    }
+
+    /// Returns the number of reachable members that can vote, including this one.
+    pub(crate) fn voters(&self) -> usize {
+        self.members().filter(|member| is_reachable(member) && member.role != Role::Silent).count()
+    }
+
+    /// Returns the number of members in a quorum.
+    pub(crate) fn quorum(&self) -> usize {
+        self.members().count() / 2 + 1
+    }
+
+    /// Returns the number of the cluster's configuration.
+    pub(crate) fn configuration(&self) -> u32 {
+        self.status.configuration
+    }
+
+    /// Returns the advertised address of this replica's Sentinel port.
+    pub(crate) fn own_sentinel(&self) -> Option<&Endpoint> {
+        self.status.addresses.get(&self.status.own)?.sentinel.as_ref()
+    }
+
+    /// Returns the Sentinel addresses that the other members have advertised, and whether each is reachable.
+    pub(crate) fn other_sentinels(&self) -> impl Iterator<Item = (&Endpoint, bool)> {
+        self.members().filter(|member| member.replica != self.status.own).filter_map(|member| {
+            Some((self.status.addresses.get(&member.replica)?.sentinel.as_ref()?, is_reachable(member)))
+        })
+    }
+
+    fn members(&self) -> impl Iterator<Item = &ReplicaStatus> {
+        self.status.replicas.iter().filter(|replica| replica.condition != Condition::Removed)
+    }
+}
+
+fn is_reachable(replica: &ReplicaStatus) -> bool {
+    replica.condition != Condition::Unreachable
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{ClusterStatus, Condition, Endpoint, ReplicaStatus, Role, Topology};
+    use skink_engine::position::Instance;
+    use skink_replication::address::Advertised;
+    use skink_replication::paxos::ReplicaId;
+
+    /// The view of replica 1. Each replica's port is its number.
+    fn topology(leader: u8, conditions: [Condition; 3]) -> Topology {
+        let ids = [1, 2, 3].map(|number| ReplicaId::new(number).unwrap());
+        let zero = Instance::ZERO;
+        let replicas = ids.into_iter().zip(conditions).map(|(replica, condition)| ReplicaStatus {
+            replica,
+            role: Role::Follower,
+            condition,
+            decided: zero,
+            executed: zero,
+            durable: zero,
+            checkpoint: zero,
+        });
+        let advertised = |port| Advertised { client: Endpoint { host: "host".into(), port }, sentinel: None };
+        let status = ClusterStatus {
+            own: ids[0],
+            leader: ReplicaId::new(leader),
+            configuration: 1,
+            start: zero,
+            replicas: replicas.collect(),
+            peer_alarms: Vec::new(),
+            addresses: ids.into_iter().map(|id| (id, advertised(id.get().into()))).collect(),
+        };
+        Topology { status, is_hung: false }
+    }
+
+    #[test]
+    fn master_is_the_leader_or_the_best_stand_in() {
+        use Condition::{CatchingUp, DiskFull, NoMajority, Removed, Serving, Stopped, Unreachable};
+        // The leader and the conditions; then the master, whether an election runs, and whether clients must leave.
+        let cases = [
+            (2, [Serving, Serving, Serving], (Some(2), false, false)),
+            (2, [Serving, CatchingUp, Serving], (Some(2), false, false)),
+            (2, [Serving, Unreachable, Serving], (Some(3), true, false)),
+            (0, [Serving, Unreachable, CatchingUp], (Some(1), true, false)),
+            (1, [Stopped, Serving, Serving], (Some(3), false, false)),
+            (3, [Serving, Serving, DiskFull], (Some(2), false, false)),
+            (1, [DiskFull, DiskFull, DiskFull], (Some(1), false, false)),
+            (1, [Serving, Unreachable, Unreachable], (None, false, false)),
+            (1, [NoMajority, Unreachable, Unreachable], (None, false, true)),
+            (0, [DiskFull, Unreachable, Unreachable], (None, true, true)),
+            (2, [NoMajority, Unreachable, Serving], (None, true, true)),
+            (2, [Removed, Serving, Serving], (None, false, true)),
+        ];
+        for (leader, conditions, expected) in cases {
+            let topology = topology(leader, conditions);
+            let found = (topology.master().map(|it| it.port), topology.is_electing(), topology.is_cut_off());
+            assert_eq!(found, expected, "leader {leader}, {conditions:?}");
+        }
+        let hung = Topology { is_hung: true, ..topology(1, [Serving; 3]) };
+        assert!(hung.master().is_none() && hung.is_cut_off());
+    }
+}

@@ -15,7 +15,7 @@ mod weight;
 
 pub use pattern::{Matcher, Pattern};
 pub use range::{Order, Range, RangeQuery};
-pub use reply::{CommandError, Damage, Entry, Reply, TimeToLive, Versioned};
+pub use reply::{CommandError, Damage, Description, Entry, Reply, TimeToLive, Versioned};
 pub use shared::{bytes as shared_bytes, share};
 
 use crate::position::Revision;
@@ -38,6 +38,7 @@ pub const MAX_REWRITTEN_LEN: usize = 256 << 20;
 /// [`Command::DeleteRange`] deletes, on its own or in one transaction.
 pub const MAX_RANGE_LIMIT: u32 = 65_536;
 /// The most keys that [`Command::DeleteRange`] examines, including those that have expired or do not match its pattern.
+/// Also about the most expired keys that [`Command::RandomKey`] passes over.
 pub const MAX_EXAMINED_KEYS: usize = 1 << 20;
 
 /// A condition for a write, checked against the key's current version.
@@ -47,6 +48,8 @@ pub enum Condition {
     ValueIs(#[serde(deserialize_with = "shared::bytes")] Bytes),
     /// The key exists and was last written by this revision.
     RevisionIs(Revision),
+    /// The key does not exist, or has another value.
+    ValueIsNot(#[serde(deserialize_with = "shared::bytes")] Bytes),
 }
 
 /// Whether a put requires the key to exist or to be absent.
@@ -86,6 +89,8 @@ pub enum ExpiryRule {
     IfLater,
     /// Only if the new expiry is earlier (`LT`).
     IfEarlier,
+    /// Only if the key has an expiry and the new one is earlier (`XX LT`).
+    IfSomeAndEarlier,
 }
 
 /// The reply to a write whose mode or condition is not met.
@@ -286,6 +291,37 @@ pub enum Command {
     /// Deletes the keys that a [`Command::ReadRange`] without a cap would return: [`Reply::RangeDeleted`]. Fails
     /// without effect beyond [`MAX_RANGE_LIMIT`] or [`MAX_EXAMINED_KEYS`].
     DeleteRange(RangeQuery),
+    /// Moves a value and its expiry to another key. Replies with [`Reply::Integer`] 1, or 0 if the destination is the
+    /// source or may not be replaced. Fails with [`CommandError::NoSuchKey`] if the source does not exist.
+    Rename {
+        /// The key to delete.
+        source: Bytes,
+        /// The key to write.
+        destination: Bytes,
+        /// Whether to overwrite an existing destination.
+        replace: bool,
+    },
+    /// Like [`Command::Rename`], but keeps the source, and replies with 0 if it does not exist.
+    Copy {
+        /// The key to read.
+        source: Bytes,
+        /// The key to write.
+        destination: Bytes,
+        /// Whether to overwrite an existing destination.
+        replace: bool,
+    },
+    /// Describes a key without returning its value: [`Reply::Described`] or [`Reply::Missing`].
+    Describe {
+        /// The key.
+        key: Bytes,
+    },
+    /// Picks a key, as a scan that ends with its first result: [`Reply::Scanned`] with one key, or with none and the
+    /// cursor 0 if no key exists. No key and another cursor mean that it gave up after [`MAX_EXAMINED_KEYS`] expired
+    /// keys. Like any scan it may differ between replicas, so it never fails.
+    RandomKey {
+        /// A random number that decides the choice.
+        seed: u64,
+    },
 }
 
 /// How a command touches a key.
@@ -319,6 +355,8 @@ impl Command {
             | Command::ReadRange(_)
             | Command::CountRange(_)
             | Command::Scan { .. }
+            | Command::Describe { .. }
+            | Command::RandomKey { .. }
             | Command::Count => true,
             Command::Put(_)
             | Command::PutMany { .. }
@@ -330,6 +368,8 @@ impl Command {
             | Command::Increment { .. }
             | Command::SetExpiry { .. }
             | Command::Flush
+            | Command::Rename { .. }
+            | Command::Copy { .. }
             | Command::Sweep { .. } => false,
             Command::Transaction(transaction) => transaction.commands.iter().all(Command::is_read_only),
         }
@@ -394,10 +434,19 @@ impl Command {
             | Command::Append { key, .. }
             | Command::Increment { key, .. }
             | Command::SetExpiry { key, .. } => visit(key, Access::Write),
+            Command::Rename { source, destination, .. } => {
+                visit(source, Access::Write);
+                visit(destination, Access::Write);
+            }
+            Command::Copy { source, destination, .. } => {
+                visit(source, Access::Read);
+                visit(destination, Access::Write);
+            }
             Command::DeleteMany { keys } | Command::Sweep { keys } => {
                 keys.iter().for_each(|key| visit(key, Access::Write));
             }
             Command::Read { key }
+            | Command::Describe { key }
             | Command::Length { key }
             | Command::TimeToLive { key }
             | Command::ReadPart { key, .. } => visit(key, Access::Read),
@@ -408,6 +457,7 @@ impl Command {
             | Command::CountRange(_)
             | Command::DeleteRange(_)
             | Command::Scan { .. }
+            | Command::RandomKey { .. }
             | Command::Count
             | Command::Flush => {
                 return Footprint::Everything;

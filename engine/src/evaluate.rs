@@ -10,6 +10,7 @@
 
 mod blind;
 mod delete_range;
+mod keys;
 mod local_read;
 mod read;
 mod transaction;
@@ -88,6 +89,12 @@ pub trait View {
     ///
     /// A full scan, from cursor 0 back to 0, visits every key that exists throughout the scan.
     fn scan(&self, cursor: u64, limit: usize, visit: &mut dyn FnMut(&[u8], Stored<'_>)) -> Result<u64, Self::Error>;
+
+    /// Maps a random number to a random cursor for [`View::scan`]. If this can be nonzero, the cursors of a scan must
+    /// ascend.
+    fn random_cursor(&self, _seed: u64) -> u64 {
+        0
+    }
 
     /// Returns the number of keys, including expired keys that have not been swept.
     fn count(&self) -> Result<u64, Self::Error>;
@@ -281,6 +288,10 @@ impl<'v, V: View> Evaluation<'v, V> {
                 Outcome::read(Reply::Integer(count))
             }
             Command::Scan { cursor, limit, pattern } => self.scan(*cursor, *limit, pattern.as_ref())?,
+            Command::Rename { source, destination, replace } => keys::rename(self, source, destination, *replace)?,
+            Command::Copy { source, destination, replace } => keys::copy(self, source, destination, *replace)?,
+            Command::Describe { key } => keys::describe(self, key)?,
+            Command::RandomKey { seed } => keys::random_key(self, *seed)?,
             Command::Count => Outcome::read(Reply::Integer(i64::try_from(self.view.count()?).unwrap_or(i64::MAX))),
             Command::Flush => {
                 Outcome { reply: Reply::Written(self.context.revision), effects: smallvec![Effect::Flush] }

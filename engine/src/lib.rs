@@ -36,4 +36,4 @@ pub mod wal;
 mod writeback;
 
 pub use backup::repository;
-pub use segment::{SegmentCut, Totals};
+pub use segment::{SegmentCut, Totals, record_len};

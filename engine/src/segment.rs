@@ -43,7 +43,8 @@ pub(crate) use file::SegmentFile;
 pub(crate) use image::Image;
 pub(crate) use install::Place;
 pub(crate) use installed::{Installed, PREFETCH_MAX};
-pub(crate) use record::{Content, Kind, Record, record_len};
+pub use record::record_len;
+pub(crate) use record::{Content, Kind, Record};
 pub(crate) use refresh::{NextImage, is_image_due, refresh_at};
 
 use crate::command::Access;

@@ -84,6 +84,14 @@ fn commands() -> Vec<Command> {
     let descending = RangeQuery { order: Order::Descending, ..range(Bound::Unbounded, Bound::Unbounded, None) };
     commands.push(Command::DeleteRange(RangeQuery { with_values: false, ..descending.clone() }));
     commands.push(Command::ReadRange(descending));
+    commands.extend([
+        Command::Delete { key: key(), condition: Some(Condition::ValueIsNot("old".into())) },
+        Command::SetExpiry { key: key(), expiry: Expiry::InMs(500), rule: ExpiryRule::IfSomeAndEarlier },
+        Command::Rename { source: key(), destination: "to".into(), replace: true },
+        Command::Copy { source: key(), destination: "to".into(), replace: false },
+        Command::Describe { key: key() },
+        Command::RandomKey { seed: 300 },
+    ]);
     commands
 }
 

@@ -22,6 +22,7 @@ mod hello;
 mod input;
 mod introspection;
 mod lease;
+mod local;
 mod operation;
 mod output;
 mod pipeline;

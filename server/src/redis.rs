@@ -11,6 +11,7 @@
 //! are defined next to their parsers, in one file per command family.
 
 pub mod catalog;
+pub(crate) mod names;
 pub mod syntax;
 pub mod table;
 
@@ -30,7 +31,9 @@ mod expiry;
 mod key_specs;
 mod keys;
 mod membership;
+mod objects;
 mod records;
+mod rename;
 mod strings;
 mod transactions;
 mod values;
@@ -48,7 +51,7 @@ pub use request::{
     BackupRequest, ClientAttribute, CommandFilter, CommandQuery, ConnectionRequest, Credentials, FileRange, Hello,
     Password, Request, StatementReply,
 };
-pub use shape::Shape;
+pub use shape::{Property, Shape};
 pub use table::{CommandSpec, Flags, find};
 pub use transactions::transaction;
 

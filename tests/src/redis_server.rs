@@ -31,12 +31,20 @@ impl RedisServer {
     /// # Panics
     /// Panics if Redis does not start.
     pub fn start_with(arguments: &[&str]) -> RedisServer {
+        RedisServer::start_program("redis-server", arguments)
+    }
+
+    /// Starts another program with the same options, such as `valkey-server`.
+    ///
+    /// # Panics
+    /// Panics if it does not start.
+    pub fn start_program(program: &str, arguments: &[&str]) -> RedisServer {
         let folder = tempfile::tempdir().expect("a folder for it");
         // Another process may take the port before Redis binds it, so retry with a new one.
         for _ in 0..10 {
             let free = TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr());
             let address = free.expect("there are free ports");
-            let mut child = Command::new("redis-server")
+            let mut child = Command::new(program)
                 .args(["--bind", "127.0.0.1", "--port", &address.port().to_string(), "--databases", "1"])
                 .args(["--save", "", "--appendonly", "no", "--slowlog-log-slower-than", "-1", "--dir"])
                 .arg(folder.path())
@@ -44,19 +52,19 @@ impl RedisServer {
                 .stdin(Stdio::null())
                 .stdout(Stdio::null())
                 .spawn()
-                .expect("redis-server can be run");
+                .unwrap_or_else(|error| panic!("cannot run {program}: {error}"));
             watchdog::adopt(Pid::from_child(&child));
             let asked = Instant::now();
             while child.try_wait().expect("a child can be watched").is_none() {
                 if Wire::try_connect(&address.to_string()).is_ok() {
                     return RedisServer { child, address: address.to_string(), _folder: folder };
                 }
-                assert!(asked.elapsed() < PATIENCE, "redis-server does not get ready");
+                assert!(asked.elapsed() < PATIENCE, "{program} does not get ready");
                 std::thread::sleep(Duration::from_millis(5));
             }
             watchdog::forget(Pid::from_child(&child));
         }
-        panic!("redis-server does not start");
+        panic!("{program} does not start");
     }
 
     /// Opens a byte-level connection.

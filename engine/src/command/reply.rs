@@ -40,6 +40,17 @@ pub enum TimeToLive {
     },
 }
 
+/// What [`Command::Describe`](super::Command::Describe) reports about a key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Description {
+    /// The key's length, in bytes.
+    pub key_len: usize,
+    /// The value's length, in bytes.
+    pub value_len: usize,
+    /// Whether the value is a decimal 64-bit integer.
+    pub is_integer: bool,
+}
+
 /// The reply to a command. Every replica computes the same reply to the same command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Reply {
@@ -66,6 +77,8 @@ pub enum Reply {
     Integer(i64),
     /// A key's remaining lifetime.
     TimeToLive(TimeToLive),
+    /// The properties of a key.
+    Described(Description),
     /// One page of a range read, in key order.
     Entries {
         /// The entries.
@@ -139,6 +152,9 @@ pub enum CommandError {
     /// UPDATE of a key that does not exist.
     #[error("the key does not exist; use CREATE to add it")]
     KeyMissing,
+    /// The source of a rename does not exist.
+    #[error("no such key")]
+    NoSuchKey,
     /// The condition on value or revision did not hold.
     #[error("the condition does not hold{}", match .revision { Some(revision) => format!("; the key's revision is {}", revision.get()), None => "; the key does not exist".to_string() })]
     ConditionFailed {
@@ -183,8 +199,8 @@ pub enum CommandError {
     },
     /// A transaction would rewrite too many bytes of existing or zero-padded values.
     #[error(
-        "the transaction would write more than {max} bytes, as APPEND, SETRANGE and EXPIRE each rewrite the whole \
-         value; it had no effect: split it into smaller transactions"
+        "the transaction would write more than {max} bytes, as commands such as APPEND, EXPIRE and COPY each rewrite \
+         the whole value; it had no effect: split it into smaller transactions"
     )]
     TooMuchRewritten {
         /// The limit.

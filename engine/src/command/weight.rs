@@ -12,7 +12,7 @@ impl Command {
     pub fn size(&self) -> usize {
         let keys_len = |keys: &[Bytes]| keys.iter().map(|key| key.len() + 12).sum::<usize>();
         let condition_len = |condition: &Option<Condition>| match condition {
-            Some(Condition::ValueIs(value)) => value.len() + 16,
+            Some(Condition::ValueIs(value) | Condition::ValueIsNot(value)) => value.len() + 16,
             Some(Condition::RevisionIs(_)) => 16,
             None => 0,
         };
@@ -24,6 +24,7 @@ impl Command {
             Command::Increment { key, .. }
             | Command::SetExpiry { key, .. }
             | Command::Read { key }
+            | Command::Describe { key }
             | Command::Length { key }
             | Command::TimeToLive { key }
             | Command::ReadPart { key, .. } => key.len(),
@@ -33,7 +34,10 @@ impl Command {
             | Command::Exists { keys } => keys_len(keys),
             Command::ReadRange(query) | Command::CountRange(query) | Command::DeleteRange(query) => query.size(),
             Command::Scan { pattern, .. } => pattern.as_ref().map_or(0, Pattern::len),
-            Command::Count | Command::Flush => 0,
+            Command::Count | Command::Flush | Command::RandomKey { .. } => 0,
+            Command::Rename { source, destination, .. } | Command::Copy { source, destination, .. } => {
+                source.len() + destination.len()
+            }
             Command::Transaction(transaction) => {
                 transaction.preconditions.iter().map(|precondition| precondition.key.len() + 24).sum::<usize>()
                     + transaction.commands.iter().map(Command::size).sum::<usize>()
@@ -58,6 +62,7 @@ impl Command {
     pub fn rewritten_key(&self) -> Option<&Bytes> {
         match self {
             Command::WritePart { key, .. } | Command::Append { key, .. } | Command::SetExpiry { key, .. } => Some(key),
+            Command::Rename { source, .. } | Command::Copy { source, .. } => Some(source),
             _ => None,
         }
     }
@@ -76,15 +81,24 @@ impl Command {
 
     /// Returns whether the command iterates over keys that it does not list. Returns `false` for a transaction.
     pub fn is_over_ranges(&self) -> bool {
-        matches!(self, Command::ReadRange(_) | Command::CountRange(_) | Command::DeleteRange(_) | Command::Scan { .. })
+        matches!(
+            self,
+            Command::ReadRange(_)
+                | Command::CountRange(_)
+                | Command::DeleteRange(_)
+                | Command::Scan { .. }
+                | Command::RandomKey { .. }
+        )
     }
 
-    /// Returns an upper bound on the bytes by which the command can grow a value.
-    pub fn growth(&self) -> u64 {
+    /// Returns an upper bound on the bytes by which the command can grow a value. `len_of` returns a key's current
+    /// value length.
+    pub fn growth(&self, len_of: &impl Fn(&[u8]) -> usize) -> u64 {
         match self {
+            Command::Rename { source, .. } | Command::Copy { source, .. } => len_of(source) as u64,
             Command::WritePart { offset, bytes, .. } => offset.saturating_add(bytes.len() as u64),
             Command::Transaction(transaction) => {
-                transaction.commands.iter().map(Command::growth).fold(0, u64::saturating_add)
+                transaction.commands.iter().map(|command| command.growth(len_of)).fold(0, u64::saturating_add)
             }
             command if command.is_read_only() => 0,
             command => command.size() as u64,
@@ -131,17 +145,19 @@ mod tests {
         let put = Put::new(PutMode::Upsert, "k", vec![1; 1000]);
         assert!(answered(&Command::Put(put.clone())).is_empty());
         let swap = Command::Put(Put { return_previous: true, ..put });
-        assert!((1000..1100).contains(&swap.growth()));
+        assert!((1000..1100).contains(&swap.growth(&|_| 0)));
         let long = Command::WritePart { key: "k".into(), offset: 1 << 20, bytes: "x".into() };
-        assert_eq!(long.growth(), (1 << 20) + 1);
+        assert_eq!(long.growth(&|_| 0), (1 << 20) + 1);
         assert_eq!([0, 1 << 21].map(|len| long.rewritten_len(&|_| len)), [1 << 20, 1 << 21]);
         assert_eq!(swap.rewritten_len(&|_| 5), 0);
+        let copy = Command::Copy { source: "long".into(), destination: "k".into(), replace: true };
+        assert_eq!([copy.growth(&<[u8]>::len), copy.rewritten_len(&<[u8]>::len)], [4, 4]);
         let endless = Command::WritePart { key: "k".into(), offset: u64::MAX, bytes: "x".into() };
         let commands = vec![many, swap, long, endless];
         let all = Command::Transaction(Transaction { preconditions: vec![], commands, all_or_nothing: true });
         assert_eq!(answered(&all), ["a", "b", "a", "k"]);
-        assert_eq!(all.growth(), u64::MAX);
-        assert_eq!(Command::Read { key: "k".into() }.growth(), 0);
+        assert_eq!(all.growth(&|_| 0), u64::MAX);
+        assert_eq!(Command::Read { key: "k".into() }.growth(&|_| 0), 0);
     }
     #[test]
     fn reply_size_reflects_contents() {

@@ -82,6 +82,10 @@ impl<V: View> View for ObservedView<'_, V> {
         self.view.scan(cursor, limit, &mut |key, stored| visit(key, self.show(stored)))
     }
 
+    fn random_cursor(&self, seed: u64) -> u64 {
+        self.view.random_cursor(seed)
+    }
+
     fn count(&self) -> Result<u64, V::Error> {
         self.view.count()
     }

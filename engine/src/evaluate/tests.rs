@@ -3,6 +3,7 @@
 mod against_model;
 mod delete_range;
 mod expiry;
+mod keys;
 mod partial;
 mod transaction;
 

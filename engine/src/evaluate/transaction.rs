@@ -54,7 +54,7 @@ pub(super) fn evaluate<V: View>(transaction: &Transaction, view: &V, context: Co
                 replies.push(reply);
             }
         }
-        if let (Some(_), [Effect::Put { value, .. }]) = (command.rewritten_key(), &outcome.effects[..]) {
+        if let (Some(_), [Effect::Put { value, .. }, ..]) = (command.rewritten_key(), &outcome.effects[..]) {
             rewritten += value.len();
             let max = MAX_REWRITTEN_LEN.max(context.max_value_len);
             if rewritten > max {
@@ -233,6 +233,10 @@ impl<V: View> View for Overlay<'_, V> {
                 }
             }
         })
+    }
+
+    fn random_cursor(&self, seed: u64) -> u64 {
+        self.base.random_cursor(seed)
     }
 
     fn count(&self) -> Result<u64, V::Error> {

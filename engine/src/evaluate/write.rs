@@ -163,6 +163,7 @@ impl<V: View> Evaluation<'_, V> {
             ExpiryRule::IfNone => stored.expires_at_ms == 0,
             ExpiryRule::IfSome => stored.expires_at_ms != 0,
             ExpiryRule::IfLater => new_rank > rank(stored.expires_at_ms),
+            ExpiryRule::IfSomeAndEarlier => new_rank < stored.expires_at_ms,
             ExpiryRule::IfEarlier => new_rank < rank(stored.expires_at_ms),
         };
         let effect = match new {
@@ -204,6 +205,7 @@ enum ExpiresAt {
 fn unmet_condition(condition: Option<&Condition>, stored: Option<&Stored<'_>>) -> Option<CommandError> {
     let holds = match (condition, stored) {
         (None, _) => true,
+        (Some(Condition::ValueIsNot(value)), _) => stored.is_none_or(|stored| stored.value != value),
         (Some(_), None) => false,
         (Some(Condition::ValueIs(value)), Some(stored)) => stored.value == value,
         (Some(Condition::RevisionIs(revision)), Some(stored)) => stored.revision == *revision,
@@ -212,7 +214,7 @@ fn unmet_condition(condition: Option<&Condition>, stored: Option<&Stored<'_>>) -
 }
 
 /// Parses a decimal 64-bit integer as Redis does: an optional minus, no plus, no spaces and no leading zeros.
-fn parse_integer(text: &[u8]) -> Option<i64> {
+pub(super) fn parse_integer(text: &[u8]) -> Option<i64> {
     // `i64::MIN` has 20 characters. Reject longer values early, since they may be megabytes long.
     if text.len() > 20 {
         return None;

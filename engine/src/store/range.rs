@@ -237,6 +237,10 @@ impl View for PinnedCut {
         })
     }
 
+    fn random_cursor(&self, seed: u64) -> u64 {
+        view::random_cursor(seed, self.segment_count())
+    }
+
     fn count(&self) -> Result<u64, Fault> {
         Ok(self.segments.iter().map(|cut| cut.totals.live_records).sum())
     }

@@ -88,9 +88,18 @@ impl View for Locked<'_> {
         })
     }
 
+    fn random_cursor(&self, seed: u64) -> u64 {
+        random_cursor(seed, self.segments)
+    }
+
     fn count(&self) -> Result<u64, Fault> {
         Ok(self.all().iter().map(|guard| guard.installed().cut().totals.live_records).sum())
     }
+}
+
+/// Maps a random number to a cursor of [`scan`].
+pub(super) fn random_cursor(seed: u64, segments: u16) -> u64 {
+    seed % (u64::from(segments) << 32)
 }
 
 /// Scans the segments in order, each in digest order. A cursor holds the segment number (high 32 bits) and a digest

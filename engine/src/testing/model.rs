@@ -11,8 +11,8 @@ mod write;
 pub use matching::matches;
 
 use crate::command::{
-    Command, CommandError, Entry, MAX_EXAMINED_KEYS, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, MAX_RANGE_LIMIT, Order,
-    RangeQuery, Reply, TimeToLive, Transaction, Versioned,
+    Command, CommandError, Description, Entry, MAX_EXAMINED_KEYS, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, MAX_RANGE_LIMIT,
+    Order, RangeQuery, Reply, TimeToLive, Transaction, Versioned,
 };
 use crate::evaluate::Context;
 use bytes::Bytes;
@@ -127,6 +127,21 @@ impl Model {
                     .collect(),
                 cursor: 0,
             },
+            Command::RandomKey { .. } => {
+                self.outcome(&Command::Scan { cursor: 0, limit: 1, pattern: None }, context)?
+            }
+            Command::Rename { source, destination, replace } => {
+                self.get(source, now_ms).ok_or(CommandError::NoSuchKey)?;
+                let is_copied = self.copy(source, destination, *replace, context);
+                Reply::Integer(if is_copied { self.remove_visible(source, now_ms) } else { 0 })
+            }
+            Command::Copy { source, destination, replace } => {
+                Reply::Integer(self.copy(source, destination, *replace, context).into())
+            }
+            Command::Describe { key } => self.get(key, now_ms).map_or(Reply::Missing, |Versioned { value, .. }| {
+                let is_integer = write::integer(value).is_some();
+                Reply::Described(Description { key_len: key.len(), value_len: value.len(), is_integer })
+            }),
             Command::Count => Reply::Integer(self.entries.len() as i64),
             Command::Flush => {
                 self.entries.clear();
@@ -267,7 +282,11 @@ fn named_keys(command: &Command) -> Vec<&Bytes> {
         | Command::Sweep { keys }
         | Command::ReadMany { keys }
         | Command::Exists { keys } => keys.iter().collect(),
+        Command::Rename { source, destination, .. } | Command::Copy { source, destination, .. } => {
+            vec![source, destination]
+        }
         Command::Delete { key, .. }
+        | Command::Describe { key }
         | Command::Read { key }
         | Command::Length { key }
         | Command::TimeToLive { key }
@@ -280,6 +299,7 @@ fn named_keys(command: &Command) -> Vec<&Bytes> {
         | Command::CountRange(_)
         | Command::DeleteRange(_)
         | Command::Scan { .. }
+        | Command::RandomKey { .. }
         | Command::Count
         | Command::Flush => {
             vec![]

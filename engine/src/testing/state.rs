@@ -102,6 +102,10 @@ impl View for MapState {
         Ok(0)
     }
 
+    fn random_cursor(&self, seed: u64) -> u64 {
+        seed
+    }
+
     fn count(&self) -> Result<u64, Infallible> {
         Ok(self.entries.len() as u64)
     }

@@ -92,6 +92,10 @@ pub fn write() -> impl Strategy<Value = Command> {
             .prop_map(|(entries, only_if_none_exists)| Command::PutMany { entries, only_if_none_exists }),
         2 => (key(), of(condition())).prop_map(|(key, condition)| Command::Delete { key, condition }),
         1 => keys().prop_map(|keys| Command::DeleteMany { keys }),
+        3 => (key(), key(), any::<bool>(), any::<bool>()).prop_map(|(source, destination, replace, keeps)| match keeps {
+            true => Command::Copy { source, destination, replace },
+            false => Command::Rename { source, destination, replace },
+        }),
         2 => (key(), offset, value()).prop_map(|(key, offset, bytes)| Command::WritePart { key, offset, bytes }),
         2 => (key(), value()).prop_map(|(key, bytes)| Command::Append { key, bytes }),
         2 => (key(), integer()).prop_map(|(key, by)| Command::Increment { key, by }),
@@ -116,6 +120,8 @@ pub fn read() -> impl Strategy<Value = Command> {
         1 => (cursor, 0..6_u32, of(pattern()))
             .prop_map(|(cursor, limit, pattern)| Command::Scan { cursor, limit, pattern }),
         2 => Just(Command::Count),
+        1 => key().prop_map(|key| Command::Describe { key }),
+        1 => any::<u64>().prop_map(|seed| Command::RandomKey { seed }),
     ]
 }
 
@@ -177,11 +183,12 @@ pub fn revision() -> impl Strategy<Value = Revision> {
     (0..20_u64).prop_map(Revision::from_raw)
 }
 
-/// Generates a condition, which is rarely met.
+/// Generates a condition, which is rarely met unless it is negative.
 pub fn condition() -> impl Strategy<Value = Condition> {
     prop_oneof![
         (0..5_i64).prop_map(|number| Condition::ValueIs(number.to_string().into())),
         value().prop_map(Condition::ValueIs),
+        (0..5_i64).prop_map(|number| Condition::ValueIsNot(number.to_string().into())),
         revision().prop_map(Condition::RevisionIs),
     ]
 }
@@ -209,6 +216,7 @@ pub fn expiry_rule() -> impl Strategy<Value = ExpiryRule> {
         ExpiryRule::IfSome,
         ExpiryRule::IfLater,
         ExpiryRule::IfEarlier,
+        ExpiryRule::IfSomeAndEarlier,
     ])
 }
 

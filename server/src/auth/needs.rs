@@ -3,6 +3,7 @@
 //! Keys are taken from the engine command that will execute, not from the arguments, so a parser cannot reach a key
 //! that is not checked. No match here has a catch-all arm: a new command or statement needs a decision.
 
+use crate::redis::table::KeyPositions;
 use crate::redis::{CommandSpec, ConnectionRequest, Flags, Request, Shape, table};
 use crate::statement::{ShowTopic, Statement, StatementKind};
 use bytes::Bytes;
@@ -141,7 +142,8 @@ impl<'a> Needs<'a> {
         needs.add_command(command);
         for (_, access) in &mut needs.keys {
             // As in Redis, a write command needs write access even if its options make it a read (`GETEX key`).
-            access.write |= spec.flags.has(Flags::WRITE);
+            // One with a source and a destination only reads the source.
+            access.write |= spec.flags.has(Flags::WRITE) && spec.keys == KeyPositions::FIRST;
             // `TYPE` executes as a query of the expiry, but does not reveal it.
             access.read &= !matches!(shape, Shape::Type);
         }
@@ -237,7 +239,15 @@ impl<'a> Needs<'a> {
             }
             Command::ReadMany { keys } => self.add_keys(keys, KeyAccess::READ),
             Command::Exists { keys } => self.add_keys(keys, KeyAccess::METADATA),
-            Command::Length { key } => self.add_keys([key], KeyAccess::METADATA),
+            Command::Rename { source, destination, .. } => {
+                self.add_keys([source], KeyAccess::READ_WRITE);
+                self.add_keys([destination], KeyAccess::WRITE);
+            }
+            Command::Copy { source, destination, .. } => {
+                self.add_keys([source], KeyAccess::READ);
+                self.add_keys([destination], KeyAccess::WRITE);
+            }
+            Command::Length { key } | Command::Describe { key } => self.add_keys([key], KeyAccess::METADATA),
             Command::ReadRange(query) | Command::CountRange(query) => {
                 self.keys.push((Keys::of_query(query), KeyAccess::READ));
             }
@@ -246,7 +256,7 @@ impl<'a> Needs<'a> {
                 let range = Range::prefix(&pattern.as_ref().map(Pattern::literal_prefix).unwrap_or_default());
                 self.keys.push((Keys::Some(range, pattern.as_ref()), KeyAccess::READ));
             }
-            Command::Count => self.keys.push((Keys::All, KeyAccess::READ)),
+            Command::Count | Command::RandomKey { .. } => self.keys.push((Keys::All, KeyAccess::READ)),
             Command::Flush => self.keys.push((Keys::All, KeyAccess::WRITE)),
             Command::Transaction(transaction) => {
                 self.add_keys(transaction.preconditions.iter().map(|it| &it.key), KeyAccess::METADATA);

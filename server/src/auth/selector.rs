@@ -3,8 +3,7 @@
 use super::denials::Denial;
 use super::key_pattern::KeyPattern;
 use super::needs::{KeyAccess, Keys, Needs};
-use super::redis_names;
-use crate::redis::{self, CATEGORIES, CommandSpec, table};
+use crate::redis::{self, CATEGORIES, CommandSpec, names, table};
 use std::collections::HashSet;
 
 /// The commands and keys that a list of rules allows. The default allows none.
@@ -145,7 +144,7 @@ impl Selector {
 fn named_commands(name: &str) -> Result<Vec<&'static CommandSpec>, String> {
     let shown: String = name.chars().take(64).collect();
     if let Some(category) = name.strip_prefix('@') {
-        return match CATEGORIES.contains(&category) || redis_names::is_module_category(category) {
+        return match CATEGORIES.contains(&category) || names::is_module_category(category) {
             true => Ok(table::with_subcommands().filter(|spec| redis::is_in_category(spec, category)).collect()),
             false => Err(format!("unknown category '{shown}'; ACL CAT lists the categories")),
         };
@@ -153,8 +152,8 @@ fn named_commands(name: &str) -> Result<Vec<&'static CommandSpec>, String> {
     let found: Vec<_> = table::with_subcommands().filter(|spec| spec.is_named_by(name)).collect();
     let container = name.split_once('|').map_or(name, |(container, _)| container);
     match table::lookup(container.as_bytes()) {
-        None if redis_names::is_command(container) => Ok(found),
-        Some(_) if !found.is_empty() || redis_names::is_command(name) => Ok(found),
+        None if names::is_command(container) => Ok(found),
+        Some(_) if !found.is_empty() || names::is_command(name) => Ok(found),
         Some(spec) if spec.subcommands.is_empty() => {
             Err(format!("'{shown}' restricts a command's first argument, which is not supported; name the command"))
         }

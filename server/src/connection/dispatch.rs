@@ -7,7 +7,7 @@ use super::output::refusal_text;
 use super::router::Router;
 use super::script::{self, Script};
 use super::session::{Database, Session};
-use super::{Connection, acl, admin, audit, backup, export, hello, introspection};
+use super::{Connection, acl, admin, audit, backup, export, hello, introspection, local};
 use crate::auth::denials::Denial;
 use crate::auth::needs::Needs;
 use crate::net::Port;
@@ -21,7 +21,6 @@ use bytes::Bytes;
 use skink_engine::command::{Access, Command};
 use skink_replication::batch::WriteError;
 use std::fmt::Display;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 impl Connection {
     /// Handles a decoded request. Every request passes through here exactly once, even if it is queued or deferred.
@@ -187,19 +186,8 @@ impl Connection {
                 pipeline.ok();
                 self.close();
             }
-            R::ClientId => pipeline.reply(|writer| writer.integer(self.session.id() as i64)),
-            R::ClientGetName => {
-                let name = self.session.name();
-                pipeline.reply(|writer| writer.optional_bulk((!name.is_empty()).then_some(name)));
-            }
-            R::ClientSetName(name) => {
-                self.session.set_name(&name);
-                self.client.set_name(&name);
-                pipeline.ok();
-            }
-            R::ClientSetInfo { attribute, value } => {
-                self.client.set_library(attribute, &value);
-                pipeline.ok();
+            R::Time | R::Info(_) | R::ClientId | R::ClientGetName | R::ClientSetName(_) | R::ClientSetInfo { .. } => {
+                pipeline.frame(&local::answer(&request, server, &mut self.session, &self.client));
             }
             R::ClientInfo => {
                 self.publish_usage();
@@ -229,13 +217,18 @@ impl Connection {
             }
 
             R::Multi => self.transaction.begin(pipeline),
+            // Local replies must reflect earlier requests, and only one transaction's may be held in memory.
+            R::Exec if self.transaction.has_local_requests() && !pipeline.is_drained() => {
+                pipeline.defer(Request::Connection(request));
+            }
             R::Exec => {
                 // The user or its rules may have changed since the commands were queued.
                 if let Err(denial) = self.auth.authorize(|| self.transaction.needs()) {
                     self.record_denial(&denial);
                     return self.abort_exec(denial);
                 }
-                if let Some((command, shape)) = self.transaction.exec(&mut self.watches, pipeline) {
+                let answer = |request: &R| local::answer(request, server, &mut self.session, &self.client);
+                if let Some((command, shape)) = self.transaction.exec(&mut self.watches, pipeline, answer) {
                     self.router().execute(command, shape);
                 }
             }
@@ -298,14 +291,8 @@ impl Connection {
                 server.slow_log.clear();
                 pipeline.ok();
             }
-            R::Info(sections) => pipeline.reply(|writer| writer.bulk(info::info(server, &sections).as_bytes())),
             R::LastSave => pipeline.reply(|writer| writer.integer(info::last_save(server) as i64)),
             R::Role => pipeline.frame(&info::role()),
-            R::Time => {
-                let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-                let parts = [now.as_secs().to_string(), now.subsec_micros().to_string()];
-                pipeline.reply(|writer| write_strings(writer, &parts));
-            }
             R::Ping(_) | R::Echo(_) | R::Accepted | R::LatencyLatest | R::LatencyReset => {
                 pipeline.frame(&request.constant_reply().expect("these replies are constant"))
             }

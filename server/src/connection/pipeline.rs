@@ -205,7 +205,7 @@ impl Pipeline {
     /// Sends a command through the proxy and the replicated log, behind the connection's earlier ones.
     pub(super) fn submit(&mut self, command: Command, shape: Shape, access: Access) {
         let bytes = self.estimate_bytes(&command);
-        let growth = command.growth();
+        let growth = command.growth(&|key| self.estimate_value_len(key));
         self.growth.total = self.growth.total.saturating_add(growth);
         self.growth.largest = self.growth.largest.max(growth);
         self.queued_bytes += bytes;
@@ -218,12 +218,18 @@ impl Pipeline {
     /// exceed the first, and depend on how pending writes grow the values.
     fn estimate_bytes(&self, command: &Command) -> usize {
         let engine = self.context.server.replica.engine();
-        let [total, largest] = [self.growth.total, self.growth.largest].map(|it| it.try_into().unwrap_or(usize::MAX));
-        let len_of = |key: &[u8]| engine.value_len(key).max(largest);
-        let rewritten = command.rewritten_len(&len_of).min(MAX_REWRITTEN_LEN as u64) as usize;
+        let total = self.growth.total.try_into().unwrap_or(usize::MAX);
+        let rewritten =
+            command.rewritten_len(&|key| self.estimate_value_len(key)).min(MAX_REWRITTEN_LEN as u64) as usize;
         let mut reply = 0_usize;
         command.answered_keys(&mut |key| reply = reply.saturating_add(engine.value_len(key)).saturating_add(total));
         command.size().saturating_add(rewritten).saturating_add(reply.min(MAX_REPLY_LEN))
+    }
+
+    /// Estimates the length of a key's value after the pending writes.
+    fn estimate_value_len(&self, key: &[u8]) -> usize {
+        let largest = self.growth.largest.try_into().unwrap_or(usize::MAX);
+        self.context.server.replica.engine().value_len(key).max(largest)
     }
 
     /// Queues a read behind the proxy's read barrier. No logged command may be unanswered.

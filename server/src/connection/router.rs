@@ -40,8 +40,8 @@ impl Router<'_> {
             && transaction.commands.iter().filter(|command| command.is_over_ranges()).count() > MAX_RANGE_COMMANDS
         {
             return self.pipeline.error(format_args!(
-                "ERR a transaction has at most {MAX_RANGE_COMMANDS} of SCAN, KEYS, READ WHERE, DELETE WHERE and COUNT; \
-                 nothing was executed"
+                "ERR a transaction has at most {MAX_RANGE_COMMANDS} of SCAN, KEYS, READ WHERE, DELETE WHERE, COUNT \
+                 and RANDOMKEY; nothing was executed"
             ));
         }
         let access = if command.is_read_only() { Access::Read } else { Access::Write };

@@ -1,6 +1,7 @@
 //! The commands queued between `MULTI` and `EXEC`.
 
 use super::input::ENTRY_OVERHEAD;
+use super::local;
 use super::pipeline::Pipeline;
 use super::watch::Watches;
 use crate::auth::needs::Needs;
@@ -16,11 +17,24 @@ const MAX_COMMANDS: usize = 65_535;
 const TOO_LARGE: &str = "ERR the transaction is too large: it must have at most 65535 commands and fit in one log \
     write; use a pipeline without MULTI";
 
-/// A queued request. One without an engine command carries its reply in the shape.
+/// The bytes of replies to a transaction's local requests after which those with long replies fail.
+const MAX_LOCAL_REPLIES_LEN: usize = 1 << 20;
+
+const LOCAL_REPLIES_TOO_LONG: &str =
+    "ERR the replies to INFO and CLIENT GETNAME in this transaction exceed 1 MiB; send them outside MULTI";
+
+/// A queued request.
 struct Queued {
     spec: &'static CommandSpec,
-    command: Option<Command>,
-    shape: Shape,
+    action: Action,
+}
+
+/// What `EXEC` does for a queued request.
+enum Action {
+    Execute(Command, Shape),
+    /// The connection answers the request when it handles `EXEC`.
+    Local(Box<ConnectionRequest>),
+    Reply(Frame),
 }
 
 #[derive(Default)]
@@ -66,10 +80,16 @@ impl Transaction {
     /// Returns the permissions that the queued requests need.
     pub(super) fn needs(&self) -> impl Iterator<Item = Needs<'_>> {
         let commands: &[Queued] = if let State::Queuing { commands, .. } = &self.0 { commands } else { &[] };
-        commands.iter().map(|Queued { spec, command, shape }| match command {
-            Some(command) => Needs::of_command(spec, command, shape),
-            None => Needs::of_spec(spec),
+        commands.iter().map(|Queued { spec, action }| match action {
+            Action::Execute(command, shape) => Needs::of_command(spec, command, shape),
+            Action::Local(_) | Action::Reply(_) => Needs::of_spec(spec),
         })
+    }
+
+    /// Returns whether `EXEC` will have requests for the connection to answer.
+    pub(super) fn has_local_requests(&self) -> bool {
+        let is_local = |queued: &Queued| matches!(queued.action, Action::Local(_));
+        matches!(&self.0, State::Queuing { commands, .. } if commands.iter().any(is_local))
     }
 
     /// Handles `MULTI`.
@@ -103,20 +123,22 @@ impl Transaction {
         request: Result<Request, RequestError>,
     ) -> Result<(), String> {
         match request {
-            // Redis would execute these two, so the client does not expect its transaction to run without them.
-            Err(error @ RequestError::ExpireXxWithLt) => Err(error.to_string()),
+            // Redis would execute this command, so the client does not expect its transaction to run without it.
             Ok(Request::Execute { command, shape }) => match oversized_value(&command, server.max_value_len()) {
                 Some(error) => Err(format!("ERR {error}")),
-                None => self.push(server, command.size(), Queued { spec, command: Some(command), shape }),
+                None => self.push(server, command.size(), Queued { spec, action: Action::Execute(command, shape) }),
             },
             Ok(Request::Connection(ConnectionRequest::Unwatch)) => self.queue_reply(server, spec, Frame::OK),
             Ok(Request::Connection(request)) => {
+                if let Some(len) = local::arguments_len(&request) {
+                    return self.push(server, len, Queued { spec, action: Action::Local(Box::new(request)) });
+                }
                 let reply = request.constant_reply().ok_or("ERR Command not allowed inside a transaction")?;
                 self.queue_reply(server, spec, reply)
             }
             Err(error) => {
                 let text = error.to_string();
-                self.push(server, text.len(), Queued { spec, command: None, shape: Shape::Answer(Frame::error(text)) })
+                self.push(server, text.len(), Queued { spec, action: Action::Reply(Frame::error(text)) })
             }
         }
     }
@@ -129,7 +151,7 @@ impl Transaction {
         reply: Frame,
     ) -> Result<(), String> {
         let len = if let Frame::Bulk(text) = &reply { text.len() } else { 0 };
-        self.push(server, len, Queued { spec, command: None, shape: Shape::Answer(reply) })
+        self.push(server, len, Queued { spec, action: Action::Reply(reply) })
     }
 
     fn push(&mut self, server: &ServerContext, len: usize, queued: Queued) -> Result<(), String> {
@@ -145,8 +167,13 @@ impl Transaction {
         }
     }
 
-    /// Handles `EXEC`: either replies, or returns the command to execute.
-    pub(super) fn exec(&mut self, watches: &mut Watches, pipeline: &mut Pipeline) -> Option<(Command, Shape)> {
+    /// Handles `EXEC`: either replies, or returns the command to execute. `answer` executes a local request.
+    pub(super) fn exec(
+        &mut self,
+        watches: &mut Watches,
+        pipeline: &mut Pipeline,
+        answer: impl FnMut(&ConnectionRequest) -> Frame,
+    ) -> Option<(Command, Shape)> {
         if !self.is_open() {
             pipeline.error("ERR EXEC without MULTI");
             return None;
@@ -155,8 +182,7 @@ impl Transaction {
         match std::mem::take(&mut self.0) {
             State::Queuing { commands, .. } if !has_failed_watch => {
                 if !commands.is_empty() || !watched.is_empty() {
-                    let commands = commands.into_iter().map(|queued| (queued.command, queued.shape)).collect();
-                    return Some(redis::transaction(commands, watched, false));
+                    return Some(redis::transaction(resolve(commands, answer), watched, false));
                 }
                 pipeline.reply(|writer| writer.array(0));
             }
@@ -166,4 +192,24 @@ impl Transaction {
         }
         None
     }
+}
+
+/// Answers the local requests, and returns the entries for [`redis::transaction`].
+fn resolve(
+    commands: Vec<Queued>,
+    mut answer: impl FnMut(&ConnectionRequest) -> Frame,
+) -> Vec<(Option<Command>, Shape)> {
+    let mut replies_len = 0;
+    let entries = commands.into_iter().map(|queued| match queued.action {
+        Action::Execute(command, shape) => (Some(command), shape),
+        Action::Reply(reply) => (None, Shape::Answer(reply)),
+        Action::Local(request) => {
+            let may_be_long = matches!(*request, ConnectionRequest::Info(_) | ConnectionRequest::ClientGetName);
+            let has_room = !may_be_long || replies_len < MAX_LOCAL_REPLIES_LEN;
+            let reply = if has_room { answer(&request) } else { Frame::error(LOCAL_REPLIES_TOO_LONG) };
+            replies_len += if let Frame::Bulk(text) = &reply { text.len() } else { 0 };
+            (None, Shape::Answer(reply))
+        }
+    });
+    entries.collect()
 }

@@ -3,7 +3,7 @@
 use super::{CommandSpec, RequestError};
 use crate::resp::{Arguments, parse_integer};
 use bytes::Bytes;
-use skink_engine::command::Expiry;
+use skink_engine::command::{Condition, Expiry};
 
 /// The arguments after the command name. The request's arity has already been checked.
 pub(super) struct ArgumentReader {
@@ -95,6 +95,14 @@ pub(super) fn integer(argument: &[u8]) -> Result<i64, RequestError> {
 /// Returns whether an argument equals `keyword`, ignoring case.
 pub(super) fn is_keyword(argument: &[u8], keyword: &str) -> bool {
     argument.eq_ignore_ascii_case(keyword.as_bytes())
+}
+
+/// Returns the constructor of the condition that `IFEQ` or `IFNE` stands for.
+pub(super) fn value_condition(option: &[u8]) -> Option<fn(Bytes) -> Condition> {
+    match is_keyword(option, "IFEQ") {
+        true => Some(Condition::ValueIs),
+        false => is_keyword(option, "IFNE").then_some(Condition::ValueIsNot),
+    }
 }
 
 /// Maximum relative expiry in milliseconds. Adding it to any time up to the year 2248 does not overflow. Larger values

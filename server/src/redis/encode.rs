@@ -1,10 +1,11 @@
 //! Encodes an engine reply as RESP, according to its shape.
 
-use super::Shape;
+use super::{Property, Shape};
 use crate::resp::{ProtocolVersion, ReplyWriter};
 use crate::statement::Literal;
 use bytes::{Bytes, BytesMut};
-use skink_engine::command::{CommandError, Reply, TimeToLive, Versioned};
+use skink_engine::command::{CommandError, Description, MAX_EXAMINED_KEYS, Reply, TimeToLive, Versioned};
+use skink_engine::record_len;
 use std::fmt::Debug;
 
 /// The start of the error for a range that does not fit in one reply.
@@ -48,6 +49,12 @@ fn write_reply(reply: &Reply, shape: &Shape, writer: &mut ReplyWriter<'_>) {
         (Shape::ExpireTimeMs, Reply::TimeToLive(time)) => writer.integer(time_left(time, |at_ms, _| at_ms)),
         (Shape::Type, Reply::TimeToLive(TimeToLive::Missing)) => writer.simple("none"),
         (Shape::Type, Reply::TimeToLive(_)) => writer.simple("string"),
+        (Shape::Property(_), Reply::Missing) => writer.null(),
+        (Shape::Property(property), Reply::Described(description)) => write_property(*property, description, writer),
+        (Shape::RandomKey, Reply::Scanned { keys, cursor: 0 }) => writer.optional_bulk(keys.first().map(Bytes::as_ref)),
+        (Shape::RandomKey, Reply::Scanned { .. }) => writer.error(format_args!(
+            "ERR all of the {MAX_EXAMINED_KEYS} keys examined have expired; try again when they have been removed"
+        )),
         (Shape::Scan | Shape::ScanOfNone, Reply::Scanned { keys, cursor }) => {
             let keys = if *shape == Shape::Scan { keys.as_slice() } else { &[] };
             writer.array(2);
@@ -134,6 +141,25 @@ fn write_group(replies: &[Reply], shape: &Shape, writer: &mut ReplyWriter<'_>) {
     }
 }
 
+fn write_property(property: Property, description: &Description, writer: &mut ReplyWriter<'_>) {
+    /// The longest value that Redis embeds in its object header.
+    const MAX_EMBEDDED_LEN: usize = 44;
+    match property {
+        Property::Encoding if description.is_integer => writer.bulk(b"int"),
+        Property::Encoding if description.value_len <= MAX_EMBEDDED_LEN => writer.bulk(b"embstr"),
+        Property::Encoding => writer.bulk(b"raw"),
+        Property::References => writer.integer(1),
+        Property::IdleTime => writer.integer(0),
+        // Tools recognize the start of Redis's error.
+        Property::Frequency => {
+            writer.error(
+                "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Skink never evicts keys.",
+            );
+        }
+        Property::Size => writer.integer(to_integer(record_len(description.key_len, description.value_len))),
+    }
+}
+
 fn write_row(key: &Bytes, version: &Versioned, writer: &mut ReplyWriter<'_>) {
     writer.array(4);
     writer.bulk(key);
@@ -153,6 +179,7 @@ fn code(error: &CommandError) -> &'static str {
         CommandError::ConditionFailed { .. } => "CONDITIONFAILED",
         CommandError::ReplyLost => "UNCERTAIN",
         CommandError::NotAnInteger
+        | CommandError::NoSuchKey
         | CommandError::IntegerOverflow
         | CommandError::KeyTooLong { .. }
         | CommandError::ValueTooLong { .. }

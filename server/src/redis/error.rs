@@ -1,5 +1,6 @@
 //! Errors in parsing a request into a command.
 
+use super::names;
 use crate::resp::Arguments;
 use skink_replication::paxos::ReplicaId;
 use thiserror::Error;
@@ -22,6 +23,17 @@ pub enum RequestError {
         subcommand: String,
         /// The command's name, in upper case.
         command: String,
+    },
+    /// A command or subcommand that Redis has and Skink lacks. Libraries detect that by the start of Redis's error.
+    #[error(
+        "ERR unknown {kind} '{name}': Skink does not support this Redis {kind}; see COMMAND LIST, or the command \
+         reference in docs/reference/commands.md"
+    )]
+    Unsupported {
+        /// `command` or `subcommand`.
+        kind: &'static str,
+        /// The name that was sent.
+        name: String,
     },
     /// Too few arguments, too many, or not in pairs.
     #[error("ERR wrong number of arguments for '{0}' command")]
@@ -59,13 +71,13 @@ pub enum RequestError {
     /// `SELECT 0` in a transaction, after a failed `SELECT`.
     #[error("ERR this connection selected a database other than 0: send SELECT 0 outside a transaction")]
     SelectInTransaction,
-    /// `SELECT` of a database other than 0.
+    /// `SELECT` or `COPY` with a database other than 0.
     #[error("ERR DB index is out of range")]
     NoSuchDatabase,
     /// `CLUSTER`; Redis Cluster is not supported.
     #[error("ERR This instance has cluster support disabled")]
     NoRedisCluster,
-    /// `SELECT` with a number outside the 32-bit range.
+    /// A database number outside the 32-bit range.
     #[error("ERR value is out of range, value must between -2147483648 and 2147483647")]
     DatabaseOutOfRange,
     /// A wrong argument count, for subcommands where Redis uses this wording.
@@ -82,9 +94,12 @@ pub enum RequestError {
     /// `EXPIRE` with `GT` and `LT`.
     #[error("ERR GT and LT options at the same time are not compatible")]
     ExpireGtWithLt,
-    /// `EXPIRE` with `XX` and `LT`, a combination that the engine does not support.
-    #[error("ERR XX and LT options at the same time are not supported")]
-    ExpireXxWithLt,
+    /// `DELEX` with an unknown condition.
+    #[error("ERR Invalid condition. Use IFEQ or IFNE")]
+    InvalidCondition,
+    /// `COPY` of a key to itself.
+    #[error("ERR source and destination objects are the same")]
+    SameKey,
     /// `DELETE` of several keys with a condition.
     #[error("ERR a condition needs exactly one key; delete keys that are named IFVALUE or IFREVISION with DEL")]
     ConditionOnManyKeys,
@@ -146,6 +161,10 @@ const MAX_QUOTED_LEN: usize = 128;
 
 impl RequestError {
     pub(super) fn unknown_command(arguments: &Arguments) -> RequestError {
+        let name = arguments.first().map_or_else(String::new, |name| quote(name));
+        if !name.contains('|') && names::is_built_in(&name.to_ascii_lowercase()) {
+            return RequestError::Unsupported { kind: "command", name };
+        }
         let mut quoted = String::new();
         for argument in arguments.iter().skip(1) {
             if quoted.len() >= MAX_QUOTED_LEN {
@@ -155,8 +174,15 @@ impl RequestError {
             quoted.push_str(&start_of(argument, MAX_QUOTED_LEN.saturating_sub(quoted.len() - 1)));
             quoted.push_str("' ");
         }
-        let name = arguments.first().map_or_else(String::new, |name| quote(name));
         RequestError::UnknownCommand { name, arguments: quoted }
+    }
+
+    pub(super) fn unknown_subcommand(command: &str, name: &[u8]) -> RequestError {
+        let name = quote(name);
+        match names::is_built_in(&format!("{command}|{}", name.to_ascii_lowercase())) {
+            true => RequestError::Unsupported { kind: "subcommand", name },
+            false => RequestError::UnknownSubcommand { subcommand: name, command: command.to_ascii_uppercase() },
+        }
     }
 }
 

@@ -36,7 +36,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         |reader| time_to_live(reader, Shape::ExpireTimeMs),
     ),
     CommandSpec::new(
-        "expire key seconds [NX|XX|GT|LT]",
+        "expire key seconds [NX|XX] [GT|LT]",
         -3,
         WRITE,
         KEY,
@@ -45,7 +45,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         |reader| expire(reader, TimeForm::InSeconds),
     ),
     CommandSpec::new(
-        "pexpire key milliseconds [NX|XX|GT|LT]",
+        "pexpire key milliseconds [NX|XX] [GT|LT]",
         -3,
         WRITE,
         KEY,
@@ -54,7 +54,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         |reader| expire(reader, TimeForm::InMs),
     ),
     CommandSpec::new(
-        "expireat key unix-time-seconds [NX|XX|GT|LT]",
+        "expireat key unix-time-seconds [NX|XX] [GT|LT]",
         -3,
         WRITE,
         KEY,
@@ -63,7 +63,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         |reader| expire(reader, TimeForm::AtSeconds),
     ),
     CommandSpec::new(
-        "pexpireat key unix-time-milliseconds [NX|XX|GT|LT]",
+        "pexpireat key unix-time-milliseconds [NX|XX] [GT|LT]",
         -3,
         WRITE,
         KEY,
@@ -102,7 +102,7 @@ fn expire(mut reader: ArgumentReader, form: TimeForm) -> Result<Request, Request
         (_, _, true, true) => return Err(RequestError::ExpireGtWithLt),
         // GT never sets an expiry on a key that has none, so XX is redundant.
         (_, _, true, _) => ExpiryRule::IfLater,
-        (_, true, _, true) => return Err(RequestError::ExpireXxWithLt),
+        (_, true, _, true) => ExpiryRule::IfSomeAndEarlier,
         (_, _, _, true) => ExpiryRule::IfEarlier,
         (_, true, ..) => ExpiryRule::IfSome,
         (false, false, false, false) => ExpiryRule::Always,

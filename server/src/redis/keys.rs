@@ -1,11 +1,12 @@
 //! Generic key commands such as `DEL`, `EXISTS`, `SCAN` and `FLUSHALL`.
 
-use super::arguments::{ArgumentReader, is_keyword};
+use super::arguments::{ArgumentReader, is_keyword, value_condition};
 use super::table::{CommandSpec, Flags, KeyPositions};
 use super::{Request, RequestError, Shape};
 use crate::resp::parse_integer;
 use bytes::Bytes;
 use skink_engine::command::{Command, Condition, MAX_RANGE_LIMIT, Pattern, Range, RangeQuery};
+use std::hash::{BuildHasher, RandomState};
 
 const READ: Flags = Flags::READ_ONLY;
 const FAST_READ: Flags = READ.and(Flags::FAST);
@@ -24,13 +25,22 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         del,
     ),
     CommandSpec::new(
-        "delex key [IFEQ current]",
+        "delex key [IFEQ current|IFNE current]",
         -2,
         Flags::WRITE.and(Flags::FAST),
         KeyPositions::FIRST,
         "string",
-        "Deletes a key, optionally only if it has the IFEQ value.",
-        delete_if,
+        "Deletes a key, optionally only if it has, or does not have, a value.",
+        delex,
+    ),
+    CommandSpec::new(
+        "delifeq key current",
+        3,
+        Flags::WRITE.and(Flags::FAST),
+        KeyPositions::FIRST,
+        "string",
+        "Deletes a key if it has a value; same as DELEX with IFEQ.",
+        delifeq,
     ),
     CommandSpec::new(
         "exists key [key ...]",
@@ -60,6 +70,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         scan,
     ),
     CommandSpec::new("keys pattern", 2, READ, NONE, "generic", "Returns the keys that match a pattern.", keys),
+    CommandSpec::new("randomkey", 1, READ, NONE, "generic", "Returns a random key.", random_key),
     CommandSpec::new(
         "type key",
         2,
@@ -86,16 +97,26 @@ fn del(reader: ArgumentReader) -> Result<Request, RequestError> {
     Ok(Request::execute(delete(reader.all()), Shape::Integer))
 }
 
-/// Parses `DELEX key [IFEQ value]`, introduced in Redis 8.4.
-fn delete_if(mut reader: ArgumentReader) -> Result<Request, RequestError> {
+fn delex(mut reader: ArgumentReader) -> Result<Request, RequestError> {
     let key = reader.required()?;
-    let condition = match reader.next() {
-        None => None,
-        Some(option) if is_keyword(&option, "IFEQ") => Some(Condition::ValueIs(reader.required()?)),
-        Some(_) => return Err(RequestError::Syntax),
+    let condition = match (reader.next(), reader.next(), reader.next()) {
+        (None, ..) => None,
+        (Some(option), Some(value), None) => {
+            Some(value_condition(&option).ok_or(RequestError::InvalidCondition)?(value))
+        }
+        _ => return Err(reader.wrong_arity()),
     };
-    reader.end()?;
     Ok(Request::execute(Command::Delete { key, condition }, Shape::Deleted))
+}
+
+fn delifeq(mut reader: ArgumentReader) -> Result<Request, RequestError> {
+    let (key, condition) = (reader.required()?, Some(Condition::ValueIs(reader.required()?)));
+    Ok(Request::execute(Command::Delete { key, condition }, Shape::Deleted))
+}
+
+fn random_key(_: ArgumentReader) -> Result<Request, RequestError> {
+    // Execution is deterministic, so the command carries its randomness.
+    Ok(Request::execute(Command::RandomKey { seed: RandomState::new().hash_one(()) }, Shape::RandomKey))
 }
 
 /// Builds a delete command, using the single-key form where possible.

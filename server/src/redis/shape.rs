@@ -30,6 +30,10 @@ pub enum Shape {
     ExpireTimeMs,
     /// For a time-to-live reply: the status `string`, or `none` if the key is missing.
     Type,
+    /// A property of a key, or nil if the key is missing.
+    Property(Property),
+    /// The key of a scan, or nil if there is none. An error if the scan gave up.
+    RandomKey,
     /// The next cursor as a string, and an array of keys.
     Scan,
     /// As [`Shape::Scan`], but without the keys (`SCAN … TYPE` of a type that no key has).
@@ -57,6 +61,21 @@ pub enum Shape {
     Answer(Frame),
     /// An array of the replies of a transaction's commands, each with its shape; nil if it was aborted.
     Transaction(Vec<Shape>),
+}
+
+/// What `OBJECT` or `MEMORY` reports about a key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Property {
+    /// The string `int`, `embstr` or `raw`.
+    Encoding,
+    /// Always 1.
+    References,
+    /// Always 0.
+    IdleTime,
+    /// Always an error.
+    Frequency,
+    /// The bytes of its record.
+    Size,
 }
 
 impl Shape {

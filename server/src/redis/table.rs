@@ -5,8 +5,8 @@
 
 use super::arguments::ArgumentReader;
 use super::{
-    Request, RequestError, acl, administration, backup, connection, error, expiry, keys, membership, records, strings,
-    transactions, values,
+    Request, RequestError, acl, administration, backup, connection, expiry, keys, membership, objects, records, rename,
+    strings, transactions, values,
 };
 use crate::resp::Arguments;
 use std::sync::LazyLock;
@@ -210,10 +210,7 @@ pub fn find(arguments: &Arguments) -> Result<&'static CommandSpec, RequestError>
     spec.check_arity(arguments.len())?;
     match arguments.get(1) {
         Some(name) if !spec.subcommands.is_empty() => {
-            let subcommand = spec.subcommand(name).ok_or_else(|| RequestError::UnknownSubcommand {
-                subcommand: error::quote(name),
-                command: spec.name.to_ascii_uppercase(),
-            })?;
+            let subcommand = spec.subcommand(name).ok_or_else(|| RequestError::unknown_subcommand(spec.name, name))?;
             subcommand.check_arity(arguments.len())?;
             Ok(subcommand)
         }
@@ -245,10 +242,12 @@ pub fn with_subcommands() -> impl Iterator<Item = &'static CommandSpec> {
     all().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands))
 }
 
-static FAMILIES: [&[CommandSpec]; 11] = [
+static FAMILIES: [&[CommandSpec]; 13] = [
     values::COMMANDS,
     strings::COMMANDS,
     keys::COMMANDS,
+    rename::COMMANDS,
+    objects::COMMANDS,
     expiry::COMMANDS,
     records::COMMANDS,
     transactions::COMMANDS,

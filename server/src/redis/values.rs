@@ -1,10 +1,10 @@
 //! Whole values: `GET`, `SET` and their variants.
 
-use super::arguments::{ArgumentReader, TimeForm, is_keyword};
+use super::arguments::{ArgumentReader, TimeForm, is_keyword, value_condition};
 use super::table::{CommandSpec, Flags, KeyPositions};
 use super::{Request, RequestError, Shape};
 use bytes::Bytes;
-use skink_engine::command::{Command, Condition, Expiry, ExpiryRule, Put, PutMode, Transaction, Unmet};
+use skink_engine::command::{Command, Expiry, ExpiryRule, Put, PutMode, Transaction, Unmet};
 
 const READ: Flags = Flags::READ_ONLY.and(Flags::FAST);
 const WRITE: Flags = Flags::WRITE.and(Flags::DENY_OOM);
@@ -13,13 +13,13 @@ const FAST_WRITE: Flags = WRITE.and(Flags::FAST);
 pub(super) static COMMANDS: &[CommandSpec] = &[
     CommandSpec::new("get key", 2, READ, KeyPositions::FIRST, "string", "Returns the value of a key.", get),
     CommandSpec::new(
-        "set key value [NX|XX|IFEQ current] [GET] \
+        "set key value [NX|XX|IFEQ current|IFNE current] [GET] \
          [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|KEEPTTL]",
         -3,
         WRITE,
         KeyPositions::FIRST,
         "string",
-        "Sets the value of a key, optionally only if it exists or does not exist.",
+        "Sets the value of a key, optionally only if a condition holds.",
         set,
     ),
     CommandSpec::new(
@@ -119,9 +119,8 @@ fn set(mut reader: ArgumentReader) -> Result<Request, RequestError> {
             put.mode = PutMode::Create;
         } else if is_keyword(&option, "XX") && put.mode != PutMode::Create && !has_condition {
             put.mode = PutMode::Update;
-        } else if is_keyword(&option, "IFEQ") && !has_mode && !has_condition {
-            // Introduced in Redis 8.4.
-            put.condition = Some(Condition::ValueIs(reader.required()?));
+        } else if let Some(condition) = value_condition(&option).filter(|_| !has_mode && !has_condition) {
+            put.condition = Some(condition(reader.required()?));
         } else if is_keyword(&option, "GET") {
             put.return_previous = true;
         } else if is_keyword(&option, "KEEPTTL") {

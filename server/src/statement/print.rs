@@ -39,7 +39,7 @@ fn command_text(command: &Command) -> Option<String> {
         Command::DeleteRange(query) => format!("DELETE WHERE {}", selection(query)?),
         Command::Count => "COUNT".to_string(),
         Command::CountRange(query) => format!("COUNT WHERE {}", conditions(query)?),
-        Command::Delete { key, condition } => format!("DELETE {}{}", Literal(key), condition_text(condition.as_ref())),
+        Command::Delete { key, condition } => format!("DELETE {}{}", Literal(key), condition_text(condition.as_ref())?),
         Command::DeleteMany { keys } if keys.len() > 1 => format!("DELETE {}", list(keys)),
         Command::Increment { key, by: 1 } => format!("INCREMENT {}", Literal(key)),
         Command::Increment { key, by } => format!("INCREMENT {} BY {by}", Literal(key)),
@@ -75,7 +75,7 @@ fn put_text(put: &Put) -> Option<String> {
         Expiry::InMs(in_ms) if in_ms > 0 => format!(" EXPIRE {}", duration(in_ms)),
         _ => return None,
     };
-    let condition = condition_text(put.condition.as_ref());
+    let condition = condition_text(put.condition.as_ref())?;
     Some(format!("{keyword} {} = {}{expiry}{condition}", Literal(&put.key), Literal(&put.value)))
 }
 
@@ -88,12 +88,13 @@ fn duration(in_ms: i64) -> String {
     }
 }
 
-fn condition_text(condition: Option<&Condition>) -> String {
-    match condition {
+fn condition_text(condition: Option<&Condition>) -> Option<String> {
+    Some(match condition {
         None => String::new(),
         Some(Condition::ValueIs(value)) => format!(" IF VALUE = {}", Literal(value)),
         Some(Condition::RevisionIs(revision)) => format!(" IF REVISION = {revision}"),
-    }
+        Some(Condition::ValueIsNot(_)) => return None,
+    })
 }
 
 /// Formats a query's conditions, order and limit.

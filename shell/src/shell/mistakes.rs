@@ -36,7 +36,9 @@ pub fn sql_hint(text: &[u8]) -> Option<&'static str> {
     let words: Vec<&str> = spaced.split_ascii_whitespace().map(|word| word.trim_end_matches(';')).collect();
     let is_valid = match words.as_slice() {
         ["SELECT", "0"] => true,
-        ["SET", _, "=", option, ..] => ["NX", "XX", "GET", "EX", "PX", "EXAT", "PXAT", "KEEPTTL"].contains(option),
+        ["SET", _, "=", option, ..] => {
+            ["NX", "XX", "IFEQ", "IFNE", "GET", "EX", "PX", "EXAT", "PXAT", "KEEPTTL"].contains(option)
+        }
         _ => false,
     };
     // Spaces inside a quoted key would shift the words.

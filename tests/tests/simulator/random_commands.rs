@@ -52,7 +52,8 @@ impl RandomCommands<'_> {
     }
 
     fn read(&mut self) -> Command {
-        match self.random.below(10) {
+        match self.random.below(11) {
+            10 => Command::Describe { key: self.key() },
             0..5 => Command::Read { key: self.key() },
             5..7 => Command::ReadMany { keys: self.keys() },
             7 => Command::Exists { keys: self.keys() },
@@ -71,7 +72,8 @@ impl RandomCommands<'_> {
 
     fn wide_read(&mut self) -> Command {
         let query = self.query(2 * KEYS);
-        match self.random.below(4) {
+        match self.random.below(5) {
+            4 => Command::RandomKey { seed: self.random.below(u64::MAX) },
             0 => Command::Count,
             1 => Command::CountRange(query),
             _ => Command::ReadRange(query),
@@ -83,12 +85,20 @@ impl RandomCommands<'_> {
         match self.random.below(6) {
             0 => Some(Condition::ValueIs(version.value.clone())),
             1 => Some(Condition::RevisionIs(version.revision)),
+            2 => Some(Condition::ValueIsNot(version.value.clone())),
             _ => None,
         }
     }
 
     fn write(&mut self) -> Command {
         let (key, value) = (self.key(), self.value());
+        if self.random.percent(15) {
+            let (source, destination, replace) = (key, self.key(), self.random.percent(70));
+            return match self.random.percent(50) {
+                true => Command::Rename { source, destination, replace },
+                false => Command::Copy { source, destination, replace },
+            };
+        }
         match self.random.below(16) {
             0..4 => Command::Put(Put { expiry: self.expiry(), ..Put::new(PutMode::Upsert, key, value) }),
             4..7 => {
@@ -110,8 +120,14 @@ impl RandomCommands<'_> {
             12 => Command::Append { key, bytes: value },
             13 => Command::Increment { key, by: 3 },
             _ => {
-                let rules = [ExpiryRule::Always, ExpiryRule::IfNone, ExpiryRule::IfSome, ExpiryRule::IfLater];
-                let rule = rules[self.random.below(4) as usize];
+                let rules = [
+                    ExpiryRule::Always,
+                    ExpiryRule::IfNone,
+                    ExpiryRule::IfSome,
+                    ExpiryRule::IfLater,
+                    ExpiryRule::IfSomeAndEarlier,
+                ];
+                let rule = rules[self.random.below(5) as usize];
                 Command::SetExpiry { key, expiry: Expiry::InMs(self.random.between(1, 300) as i64 - 20), rule }
             }
         }

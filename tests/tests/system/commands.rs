@@ -3,6 +3,7 @@
 
 mod catalog;
 mod expiry;
+mod keys;
 mod order;
 mod statements;
 mod transactions;

@@ -1,4 +1,4 @@
-//! The model's single-key writes.
+//! The model's writes of values.
 
 use super::Model;
 use crate::command::{CommandError, Condition, Expiry, ExpiryRule, Put, PutMode, Reply, Unmet, Versioned};
@@ -84,6 +84,7 @@ impl Model {
             ExpiryRule::IfNone => before.expires_at_ms == 0,
             ExpiryRule::IfSome => before.expires_at_ms != 0,
             ExpiryRule::IfLater => new > lateness(before.expires_at_ms),
+            ExpiryRule::IfSomeAndEarlier => before.expires_at_ms != 0 && new < lateness(before.expires_at_ms),
             ExpiryRule::IfEarlier => new < lateness(before.expires_at_ms),
         };
         let never_to_never = after == Some(0) && before.expires_at_ms == 0;
@@ -97,6 +98,16 @@ impl Model {
             }
         }
         Ok(Reply::Integer(1))
+    }
+
+    /// Copies a value and its expiry. Returns whether it did.
+    pub(super) fn copy(&mut self, source: &[u8], destination: &[u8], replace: bool, context: Context) -> bool {
+        let Some(version) = self.get(source, context.now_ms).cloned() else { return false };
+        if source == destination || !replace && self.get(destination, context.now_ms).is_some() {
+            return false;
+        }
+        self.set(destination, &version.value, version.expires_at_ms, context);
+        true
     }
 
     /// Returns the key's value, or an empty one if the key is not visible at `now_ms`.
@@ -131,6 +142,7 @@ impl Model {
         let holds = match condition {
             None => true,
             Some(Condition::ValueIs(value)) => before.is_some_and(|before| before.value == value),
+            Some(Condition::ValueIsNot(value)) => before.map(|before| &before.value) != Some(value),
             Some(Condition::RevisionIs(revision)) => before.is_some_and(|before| before.revision == *revision),
         };
         if holds {
@@ -173,7 +185,7 @@ fn expires_at(expiry: Expiry, before: Option<&Versioned>, context: Context) -> R
 }
 
 /// Parses a decimal 64-bit integer: an optional minus and digits without leading zeros. Rejects `-0`.
-fn integer(text: &[u8]) -> Option<i64> {
+pub(super) fn integer(text: &[u8]) -> Option<i64> {
     let digits = text.strip_prefix(b"-").unwrap_or(text);
     let well_formed = match digits {
         b"0" => digits.len() == text.len(),

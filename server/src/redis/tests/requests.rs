@@ -327,7 +327,6 @@ fn errors_have_redis_texts() {
         ("EXPIRE k 1 WHAT", "ERR Unsupported option WHAT"),
         ("EXPIRE k 1 NX GT", "ERR NX and XX, GT or LT options at the same time are not compatible"),
         ("EXPIRE k 1 GT LT", "ERR GT and LT options at the same time are not compatible"),
-        ("EXPIRE k 1 LT XX", "ERR XX and LT options at the same time are not supported"),
         ("FLUSHALL WHAT", syntax),
         ("FLUSHALL SYNC ASYNC", syntax),
         ("CREATE k v NX", syntax),

@@ -38,6 +38,11 @@ const SHARED: &[(Needs, &str)] = &[
     (NoKey, "ACL WHOAMI, ACL USERS, ACL LIST, ACL GETUSER x, ACL CAT, ACL LOG, ACL LOAD, ACL GENPASS, ACL HELP"),
     (NoKey, "ACL DRYRUN admin PING, ACL SETUSER x, ACL DELUSER x, ACL SAVE"),
     (Either, "EXISTS rw:2 KEY, TOUCH KEY, TYPE KEY, STRLEN KEY, WATCH rw:2 KEY"),
+    (NoKey, "OBJECT HELP, MEMORY HELP"),
+    (Either, "OBJECT ENCODING KEY, OBJECT REFCOUNT KEY, OBJECT IDLETIME KEY, OBJECT FREQ KEY, MEMORY USAGE KEY"),
+    (Read, "COPY KEY rw:2 REPLACE"),
+    (Write, "COPY rw:2 KEY REPLACE, RENAME rw:2 KEY, RENAMENX rw:2 KEY"),
+    (Both, "RENAME KEY rw:2, RENAMENX KEY rw:2"),
     (Read, "GET KEY, MGET rw:2 KEY, GETRANGE KEY 0 -1, SUBSTR KEY 0 -1"),
     (Read, "TTL KEY, PTTL KEY, EXPIRETIME KEY, PEXPIRETIME KEY"),
     (Write, "SET KEY 1, SET KEY 1 NX, SETNX KEY 1, SETEX KEY 99 1, PSETEX KEY 99000 1, APPEND KEY 1, SETRANGE KEY 0 1"),
@@ -47,6 +52,7 @@ const SHARED: &[(Needs, &str)] = &[
     (Both, "INCR KEY, DECR KEY, INCRBY KEY 0, DECRBY KEY 0"),
     (ReadRange, "KEYS KEY*, SCAN 0 MATCH KEY* COUNT 1000"),
     (ReadAll, "KEYS *, KEYS *:1, KEYS r*, SCAN 0 COUNT 1000, SCAN 0 MATCH rw:* MATCH *, DBSIZE, SLOWLOG GET"),
+    (ReadAll, "RANDOMKEY"),
     (WriteAll, "FLUSHALL, FLUSHDB"),
 ];
 
@@ -61,6 +67,7 @@ const OWN: &[(Needs, &str)] = &[
     (Read, "READ KEY, READ rw:2 KEY"),
     (Write, "CREATE KEY 1, UPDATE KEY 1, DELETE KEY, DELEX KEY"),
     (Both, "SET KEY 1 IFEQ 2, DELEX KEY IFEQ 2, UPDATE KEY 1 IFVALUE 2, DELETE KEY IFREVISION 2"),
+    (Both, "SET KEY 1 IFNE 2, DELEX KEY IFNE 2, DELIFEQ KEY 2"),
     (ReadAll, "EXPORT BEGIN, EXPORT NEXT, CHECKPOINT HOLD 1"),
     (ReadAll, "BACKUP BEGIN, BACKUP HASH 0 0 1, BACKUP READ 0 0 1, BACKUP ARCHIVE, BACKUP OPEN 0, BACKUP END"),
 ];
@@ -173,10 +180,11 @@ fn is_denied(reply: &str) -> bool {
 /// Sends a request as every user and with every key, on a new connection each time. Checks that it is denied exactly
 /// if its needs are not met, and that `limited` neither sees nor changes the secret key.
 fn walk(server: &Server, admin: &mut Wire, needs: Needs, in_transaction: bool, words: &[&str]) {
-    let keys = if words.concat().replace("KEYS", "").contains("KEY") { &KEYS[..] } else { &KEYS[..1] };
+    let keys = if words[1..].concat().replace("KEYS", "").contains("KEY") { &KEYS[..] } else { &KEYS[..1] };
     for user in ["powerless", "limited", "reader", "writer"] {
         if user == "limited" {
-            assert_eq!(admin.insist_on("SET secret:1 classified"), "+OK\\r\\n");
+            // `reader` may have copied the secret to `rw:2`.
+            assert_eq!(admin.insist_on("MSET secret:1 classified rw:2 1"), "+OK\\r\\n");
         }
         for key in keys {
             let mut wire = login(server.wire(), user);

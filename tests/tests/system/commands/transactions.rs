@@ -9,7 +9,7 @@ fn queueing_error_aborts_transaction() {
     let _watchdog = Watchdog::minutes(5, "queueing_error_aborts_transaction");
     let (server, long) = (Server::start(&[]), format!("SET l {}", "v".repeat((16 << 20) + 1)));
     for mut connection in [server.connect(), server.connect_resp3()] {
-        for mistake in ["SET k", "NONSENSE", "GET", "INFO x", "EXPIRE k 5 XX LT", &long] {
+        for mistake in ["SET k", "NONSENSE", "GET", "SAVE", "HSET h f v", &long] {
             check(&mut connection, &[("MULTI", "+OK"), ("SET k v", "+QUEUED")]);
             assert!(say(&mut connection, mistake).starts_with("-ERR "), "{mistake:.20}");
             check(
@@ -61,6 +61,32 @@ fn argument_errors_are_reported_by_exec() {
 }
 
 #[test]
+fn requests_without_keys_are_answered_by_exec() {
+    let _watchdog = Watchdog::minutes(5, "requests_without_keys_are_answered_by_exec");
+    let server = Server::start(&[]);
+    for mut connection in [server.connect(), server.connect_resp3()] {
+        let dialogue =
+            [("MULTI", "+OK"), ("CLIENT SETNAME ann", "+QUEUED"), ("DISCARD", "+OK"), ("CLIENT GETNAME", "nil")];
+        check(&mut connection, &dialogue);
+        let mut pipe = redis::pipe();
+        pipe.atomic().cmd("TIME").cmd("CLIENT").arg(&["SETNAME", "bob"]).ignore().cmd("CLIENT").arg("GETNAME");
+        pipe.cmd("CLIENT").arg(&["SETINFO", "LIB-NAME", "x"]).ignore().set("k", "v").ignore().get("k");
+        pipe.cmd("INFO").arg("server");
+        let before: (u64, u64) = redis::cmd("TIME").query(&mut connection).unwrap();
+        let (time, name, value, info): ((u64, u64), String, String, String) = pipe.query(&mut connection).unwrap();
+        assert!((before.0..before.0 + 300).contains(&time.0) && time.1 < 1_000_000, "{time:?}");
+        assert!(name == "bob" && value == "v" && info.starts_with("# Server"), "{name} {value} {info}");
+    }
+    // Earlier writes are still pending at EXEC, and long replies are limited.
+    let mut wire = server.wire();
+    assert_eq!(wire.call(&[b"CLIENT", b"SETNAME", &vec![b'x'; 1 << 20]]), b"+OK\r\n");
+    wire.send(&pipeline(&["SET k w", "MULTI", "CLIENT GETNAME", "INFO", "GET k", "EXEC", "PING"]));
+    let replies: Vec<Vec<u8>> = (0..7).map(|_| wire.reply()).collect();
+    assert!(replies[5].ends_with(b"exceed 1 MiB; send them outside MULTI\r\n$1\r\nw\r\n"));
+    assert_eq!(replies[6], b"+PONG\r\n");
+}
+
+#[test]
 fn runtime_error_does_not_abort_transaction() {
     let _watchdog = Watchdog::minutes(5, "runtime_error_does_not_abort_transaction");
     let server = Server::start(&[]);
@@ -95,6 +121,10 @@ fn changed_watched_key_aborts_transaction() {
         "MSET a b k d",
         "GETDEL l",
         "SETRANGE k 0 x",
+        "RENAME k m",
+        "COPY m l REPLACE",
+        "RENAME m k",
+        "DELIFEQ l 1",
         "PEXPIRE l 1",
     ];
     for change in changes {
@@ -110,7 +140,7 @@ fn changed_watched_key_aborts_transaction() {
         assert!(change.starts_with("PEXPIRE") || say(&mut other, "GET l") == l, "{change}");
     }
     // Commands that change no watched key do not abort the transaction, and EXEC clears the watch.
-    let others = ["GET k", "SET m 1", "SET k new NX", "DEL none", "EXPIRE none 100"];
+    let others = ["GET k", "SET m 1", "SET k new NX", "DEL none", "EXPIRE none 100", "COPY k m REPLACE", "RENAME k k"];
     for other_command in others {
         check(&mut other, &[("MSET k 1 l 1", "+OK")]);
         check(&mut one, &begin);

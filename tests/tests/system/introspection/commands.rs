@@ -65,7 +65,10 @@ fn redis_cli_shows_the_syntax() {
     let server = Server::start(&[]);
     for version in ["-2", "-3"] {
         let help = tools::run("redis-cli", &[version, "-p", server.port()], "help set\nhelp mset\n");
-        assert!(help.contains("key value [NX|XX|IFEQ current] [GET] [EX seconds|PX milliseconds|"), "{help}");
+        assert!(
+            help.contains("key value [NX|XX|IFEQ current|IFNE current] [GET] [EX seconds|PX milliseconds|"),
+            "{help}"
+        );
         assert!(help.contains("key value [key value ...]"), "{help}");
     }
 }

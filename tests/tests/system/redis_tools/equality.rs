@@ -4,7 +4,7 @@
 //!
 //! | commands | difference | handling in this test |
 //! | --- | --- | --- |
-//! | `COMMAND` `CONFIG GET` `INFO` `ROLE` `TIME` `LASTSAVE` `CLIENT ID`, `HELP` subcommands | they describe the server | sent only with invalid arguments |
+//! | `COMMAND` `CONFIG GET` `INFO` `ROLE` `LASTSAVE` `CLIENT ID`, `HELP` subcommands | they describe the server | sent only with invalid arguments |
 //! | `SLOWLOG` | which commands are slow | limited to 0 entries |
 //! | `HELLO` | server version and connection ID | masked |
 //! | `TTL` `PTTL` `EXPIRETIME` `PEXPIRETIME` | the second server is queried later | compared within 5 s |
@@ -12,7 +12,7 @@
 //! | `DBSIZE` | when expired keys are removed | sent after an `EXISTS` of all keys, which removes them |
 //! | `SETRANGE` `APPEND` | the maximum value size and the error text | [`is_deliberate`] |
 //! | `GETEX` | an invalid time is an error even if the key is missing | [`is_deliberate`] |
-//! | `EXPIRE` and variants | `XX` with `LT` is refused | not sent |
+//! | `RANDOMKEY` `TIME` `OBJECT` `MEMORY USAGE` | chance, the clock, and how keys are stored | [`is_alike`] |
 //! | `WATCH` | a key that was created and deleted again counts as unchanged | keys are created first |
 //! | `HELLO` `CLIENT` `CONFIG` `COMMAND` `SLOWLOG` `WAIT` `BGSAVE` in `MULTI` | cannot be queued | not sent in `MULTI` |
 //! | `SELECT` | an error persists until `SELECT 0` | no other databases; a failure is followed by `SELECT 0`, and never sent in `MULTI` |
@@ -67,7 +67,17 @@ impl Pair {
             _ if redis.starts_with(b"+QUEUED") => self.queued.iter_mut().for_each(|queued| queued.push(name.clone())),
             _ => {}
         }
-        (!is_same(&about, &redis, &skink)).then_some((redis, skink))
+        let is_alike = |(name, (redis, skink)): (&String, (&Vec<u8>, &Vec<u8>))| {
+            is_alike(name, &lines(redis), &lines(skink)) || is_same(std::slice::from_ref(name), redis, skink)
+        };
+        let is_right = match (name.as_str(), elements(&redis), elements(&skink)) {
+            ("exec", Some(redis), Some(skink)) => {
+                [redis.len(), skink.len()] == [about.len(); 2]
+                    && about.iter().zip(redis.iter().zip(&skink)).all(is_alike)
+            }
+            _ => is_alike((&name, (&redis, &skink))),
+        };
+        (!is_right).then_some((redis, skink))
     }
 
     fn say(&mut self, line: &str) {
@@ -107,6 +117,45 @@ fn is_same(names: &[String], redis: &[u8], skink: &[u8]) -> bool {
         && redis.iter().zip(&skink).all(|(redis, skink)| {
             redis == skink || is_deliberate(names, redis, skink) || is_clock && is_near(redis, skink)
         })
+}
+
+/// Returns whether two replies that may differ have the same properties. Each ends with an empty line.
+fn is_alike(name: &str, redis: &[String], skink: &[String]) -> bool {
+    let number = |line: &str| line.trim_start_matches(':').parse::<u64>().ok();
+    match (name, redis, skink) {
+        ("randomkey", [_, _, _], [_, key, _]) => random::keys().iter().any(|it| it.escape_ascii().to_string() == *key),
+        ("time", [_, _, theirs, _, _, _], [_, _, seconds, _, micros, _]) => {
+            number(theirs).zip(number(seconds)).is_some_and(|(theirs, ours)| theirs.abs_diff(ours) < 60)
+                && number(micros).is_some_and(|micros| micros < 1_000_000)
+        }
+        // Redis keeps a value `raw` once it has been modified.
+        ("object", [_, theirs, _], [_, ours, _]) => theirs == "raw" && ["int", "embstr"].contains(&ours.as_str()),
+        ("object", [theirs, _], [ours, _]) if ours.contains("LFU") => {
+            theirs.split('.').next() == ours.split('.').next()
+        }
+        ("object", [theirs, _], [ours, _]) => number(theirs).is_some() && number(ours).is_some_and(|ours| ours <= 1),
+        ("memory", [theirs, _], [ours, _]) => number(theirs).is_some() && number(ours).is_some_and(|ours| ours > 0),
+        _ => false,
+    }
+}
+
+/// Splits an array into its encoded elements.
+fn elements(reply: &[u8]) -> Option<Vec<Vec<u8>>> {
+    /// Returns the length of the first line, and the number in it.
+    fn head(reply: &[u8]) -> (usize, Option<usize>) {
+        let end = reply.windows(2).position(|pair| pair == b"\r\n").unwrap();
+        (end + 2, String::from_utf8_lossy(&reply[1..end]).parse().ok())
+    }
+    fn len(reply: &[u8]) -> usize {
+        match (reply[0], head(reply)) {
+            (b'$', (head, Some(bytes))) => head + bytes + 2,
+            (b'*', (head, Some(count))) => (0..count).fold(head, |at, _| at + len(&reply[at..])),
+            (_, (head, _)) => head,
+        }
+    }
+    let (b'*', (head, Some(count))) = (reply[0], head(reply)) else { return None };
+    let mut rest = &reply[head..];
+    (0..count).map(|_| rest.split_off(..len(rest)).map(<[u8]>::to_vec)).collect()
 }
 
 fn lines(reply: &[u8]) -> Vec<String> {
@@ -221,16 +270,69 @@ fn replies_match_redis_byte_for_byte() {
     }
 }
 
+/// Compares random sequences of `forms`, in which `K` stands for a key and `V` for a value.
+fn compare_conditions(test: &'static str, program: &str, forms: &[&str]) {
+    let _watchdog = Watchdog::minutes(5, test);
+    let mut random = StdRng::seed_from_u64(seed(test));
+    let (redis, skink) = (RedisServer::start_program(program, &[]), Server::start(&[]));
+    let mut pair = Pair::new(&redis, &skink);
+    let common =
+        ["SET K V", "SET K V EXAT 33177117420", "SET K V IFEQ V", "SET K V GET ifeq V", "SET K V IFEQ V KEEPTTL"];
+    let common = [&common[..], &["SET K V IFEQ V PXAT 1", "SET K V XX IFEQ V", "SET K V IFEQ", "SET K V IFEQ V EX 0"]];
+    let forms = [&common.concat(), forms].concat();
+    for version in ["2", "3"] {
+        // The replies name different servers.
+        for wire in [&mut pair.redis, &mut pair.skink] {
+            wire.say(&format!("HELLO {version}"));
+        }
+        for _ in 0..100 {
+            let is_transaction = random.random_bool(0.3);
+            if is_transaction {
+                pair.say("MULTI");
+            }
+            for _ in 0..3 {
+                let words = forms[random.random_range(0..forms.len())].split(' ').map(|word| match word {
+                    "K" => ["k", "l"][random.random_range(0..2)],
+                    "V" => ["", "1", "01"][random.random_range(0..3)],
+                    word => word,
+                });
+                pair.say(&words.collect::<Vec<_>>().join(" "));
+            }
+            if is_transaction {
+                pair.say("EXEC");
+            }
+            ["MGET k l", "EXPIRETIME k", "EXPIRETIME l"].into_iter().for_each(|line| pair.say(line));
+        }
+    }
+}
+
+#[test]
+#[ignore = "needs valkey-server"]
+fn conditions_match_valkey() {
+    let forms =
+        ["DELIFEQ K V", "DELIFEQ K V", "DELIFEQ K", "DELIFEQ K V V", "SET K V IFEQ V NX", "SET K V IFEQ V IFEQ V"];
+    compare_conditions("conditions_match_valkey", "valkey-server", &forms);
+}
+
+#[test]
+#[ignore = "needs Redis 8.4 or newer as redis8-server"]
+fn conditions_match_redis_8() {
+    let sets = ["SET K V IFNE V", "SET K V ifne V GET", "SET K V IFNE V IFEQ V", "SET K V NX IFNE V", "SET K V IFNE"];
+    let deletes = ["DELEX K", "DELEX K IFEQ V", "DELEX K ifne V", "DELEX K IFEQ", "DELEX K IFEQ V V"];
+    compare_conditions("conditions_match_redis_8", "redis8-server", &[sets, deletes].concat());
+}
+
 #[test]
 fn every_shared_command_is_compared() {
     let _watchdog = Watchdog::minutes(5, "every_shared_command_is_compared");
     let server = Server::start(&[]);
     let all: Vec<String> = redis::cmd("COMMAND").arg("LIST").query(&mut server.connect()).unwrap();
-    // Skip Skink's own commands, those that describe the server, and QUIT.
+    // Skip Skink's own commands, those that describe the server, QUIT, and those that Redis 7.0 lacks.
     let left_out = ["create", "read", "update", "delete", "statement", "checkpoint", "replica", "delex", "cluster"];
     let left_out = [
         &left_out[..],
-        &["acl", "backup", "compact", "export", "readonly", "readwrite", "info", "time", "lastsave", "role", "quit"],
+        &["delifeq"],
+        &["acl", "backup", "compact", "export", "readonly", "readwrite", "info", "lastsave", "role", "quit"],
     ]
     .concat();
     let compared: BTreeSet<&str> = random::names().collect();

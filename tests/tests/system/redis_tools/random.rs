@@ -115,6 +115,12 @@ const COMMANDS: &[(&str, &str)] = &[
     ("type", "k"),
     ("scan", "cC"),
     ("keys", "p"),
+    ("rename", "kk"),
+    ("renamenx", "kk"),
+    ("copy", "kkY"),
+    ("randomkey", ""),
+    ("object", "jk"),
+    ("memory", "mkZ"),
     ("dbsize", ""),
     ("flushall", "F"),
     ("flushdb", "F"),
@@ -137,6 +143,7 @@ const COMMANDS: &[(&str, &str)] = &[
     ("unwatch", ""),
     ("ping", "V"),
     ("echo", "v"),
+    ("time", ""),
     ("hello", "hH"),
     ("auth", "vV"),
     ("select", "s"),
@@ -182,10 +189,24 @@ fn argument(random: &mut StdRng, letter: char) -> Words {
         'U' => return some(random, 3, |random| one(random, &[b"", b"word", b"two words", b"\r\n", &[b'x'; 100]])),
         'S' => return some(random, 4, set_option),
         'G' => return some(random, 3, getex_option),
-        'E' => {
-            // XX with LT is refused.
-            let first: &[u8] = if random.random() { b"XX" } else { b"lt" };
-            return some(random, 4, |random| one(random, &[b"NX", first, b"GT", b"gt", b"x", b""]));
+        'E' => return some(random, 4, |random| one(random, &[b"NX", b"XX", b"xx", b"GT", b"LT", b"lt", b"x", b""])),
+        'j' => return one(random, &[b"ENCODING", b"encoding", b"REFCOUNT", b"IDLETIME", b"FREQ", b"x"]),
+        'm' => return one(random, &[b"USAGE", b"usage", b"x"]),
+        'Y' => &[
+            &[],
+            &[],
+            &[b"REPLACE"],
+            &[b"replace", b"DB", b"0", b"REPLACE"],
+            &[b"db", b"0"],
+            &[b"DB", b"1"],
+            &[b"DB", b"-1"],
+            &[b"DB", b"4294967296"],
+            &[b"DB", b"x"],
+            &[b"DB"],
+            &[b"x"],
+        ],
+        'Z' => {
+            &[&[], &[], &[b"SAMPLES", b"0"], &[b"samples", b"-1"], &[b"SAMPLES", b"x"], &[b"SAMPLES"], &[b"x", b"1"]]
         }
         'C' => &[
             &[b"COUNT", b"1000"],

@@ -36,6 +36,10 @@ pub struct ReplicaRow {
     pub checkpoint: u64,
     /// Number of decided instances that it has not executed yet.
     pub lag: u64,
+    /// The client address that it advertises, if known.
+    pub address: Option<String>,
+    /// The advertised address of its Sentinel port, if it is known to have one.
+    pub sentinel: Option<String>,
 }
 
 impl ReplicaRow {
@@ -107,6 +111,7 @@ fn rows(reply: &Reply) -> Result<Vec<ReplicaRow>, ReplicasError> {
         let text = |at: usize| cells.get(at).cloned().ok_or(ReplicasError::Garbled("cell for each column"));
         let number =
             |at: usize| text(at)?.parse().map_err(|_| ReplicasError::Garbled("valid number in a numeric column"));
+        let optional = |name| cells.get(column(name).ok()?).filter(|text| !text.is_empty()).cloned();
         Ok(ReplicaRow {
             replica: number(replica)?,
             role: text(role)?,
@@ -116,6 +121,8 @@ fn rows(reply: &Reply) -> Result<Vec<ReplicaRow>, ReplicasError> {
             durable: number(durable)?,
             checkpoint: number(checkpoint)?,
             lag: number(lag)?,
+            address: optional("address"),
+            sentinel: optional("sentinel"),
         })
     };
     rows.map(row).collect()
@@ -147,6 +154,8 @@ pub(crate) mod tests {
             durable: decided,
             checkpoint: 0,
             lag: 0,
+            address: None,
+            sentinel: None,
         }
     }
 

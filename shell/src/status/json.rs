@@ -34,6 +34,8 @@ fn replica(row: &ReplicaRow, snapshot: &Snapshot, servers: &[Server]) -> Value {
         "state": row.state,
         "reachable": !row.is_unreachable(),
         "client_address": address,
+        "advertised_address": row.address,
+        "sentinel_address": row.sentinel,
         "peer_address": identified().find_map(|(_, identity)| identity.peer_addresses.get(&row.replica)),
         "version": identity.map(|identity| &identity.version),
         "decided": json_integer(row.decided),

@@ -31,9 +31,17 @@ fn cells(row: &ReplicaRow) -> [String; 8] {
     ]
 }
 
-/// Formats a table of the replicas, followed by recoveries, alarms and a summary line.
+/// Formats a table of the replicas, followed by addresses, recoveries, alarms and a summary line.
 pub(super) fn table(snapshot: &Snapshot) -> String {
     let mut text = table::table(COLUMNS, snapshot.replicas.iter().map(cells));
+    // Only sentinels hand out the advertised addresses.
+    if snapshot.replicas.iter().any(|row| row.sentinel.is_some()) {
+        for ReplicaRow { replica, address, sentinel, .. } in &snapshot.replicas {
+            let Some(address) = address else { continue };
+            let sentinel = sentinel.as_ref().map_or("no Sentinel port".into(), |it| format!("Sentinel at {it}"));
+            let _ = writeln!(text, "replica {replica}: clients at {address}, {sentinel}");
+        }
+    }
     for (address, recovery) in &snapshot.recoveries {
         let _ = writeln!(text, "{address} is {}", recovery.progress().join("\n    "));
     }

@@ -29,6 +29,7 @@ mod pauses;
 mod point_in_time;
 mod recovery;
 mod restored;
+mod sentinel;
 mod stalls;
 mod tls;
 

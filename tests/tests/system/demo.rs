@@ -128,6 +128,9 @@ fn kept_cluster_serves_restarts_killed_replicas_and_cleans_up() {
     let words: Vec<&str> = line.split([' ', ',']).filter(|word| !word.is_empty()).collect();
     let ["replica", "2", address, "process", process, console] = words[..] else { panic!("{line}") };
     assert_eq!(Wire::connect(address).insist_on("SET k v"), "+OK\\r\\n");
+    let line = lines.find(|line| line.starts_with("  sentinels")).unwrap();
+    let sentinel = line.split([' ', ',']).find(|word| word.contains(':')).unwrap();
+    assert!(Wire::connect(sentinel).say("ROLE").contains("sentinel"));
     kill_process(Pid::from_raw(process.parse().unwrap()).unwrap(), Signal::KILL).unwrap();
     assert!(lines.any(|line| line.contains("restarted as process")));
     let console = console.trim_start_matches("http://").trim_end_matches('/');

@@ -15,5 +15,6 @@ mod introspection;
 mod pace;
 mod packaging;
 mod redis_tools;
+mod sentinel;
 mod shell;
 mod status;

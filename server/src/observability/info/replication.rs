@@ -10,7 +10,8 @@ use skink_replication::status::{ClusterStatus, Condition, ReplicaStatus};
 use std::path::PathBuf;
 
 /// Columns of `SHOW REPLICAS`; `skink status` reads them by these names.
-const COLUMNS: [&str; 8] = ["replica", "role", "state", "decided", "executed", "durable", "checkpoint", "lag"];
+const COLUMNS: [&str; 10] =
+    ["replica", "role", "state", "decided", "executed", "durable", "checkpoint", "lag", "address", "sentinel"];
 
 /// The role reported to Redis clients. Every replica accepts writes, so clients looking for a master must accept any.
 pub(crate) const REDIS_ROLE: &str = "master";
@@ -81,6 +82,7 @@ pub(super) fn members(status: &ClusterStatus) -> Vec<String> {
 /// Returns the rows of `SHOW REPLICAS`. The first row holds the column names.
 pub(super) fn rows(status: &ClusterStatus) -> Vec<Vec<String>> {
     let row = |replica: &ReplicaStatus| {
+        let advertised = status.addresses.get(&replica.replica);
         vec![
             replica.replica.to_string(),
             replica.role.to_string(),
@@ -90,6 +92,8 @@ pub(super) fn rows(status: &ClusterStatus) -> Vec<Vec<String>> {
             replica.durable.to_string(),
             replica.checkpoint.to_string(),
             status.lag(replica).to_string(),
+            advertised.map(|it| it.client.to_string()).unwrap_or_default(),
+            advertised.and_then(|it| it.sentinel.as_ref()).map(ToString::to_string).unwrap_or_default(),
         ]
     };
     std::iter::once(COLUMNS.map(String::from).to_vec()).chain(status.replicas.iter().map(row)).collect()
@@ -202,13 +206,13 @@ mod tests {
     #[test]
     fn rows_show_progress_of_each_replica() {
         let rows = rows(&cluster(2));
-        assert_eq!(rows[0], ["replica", "role", "state", "decided", "executed", "durable", "checkpoint", "lag"]);
-        assert_eq!(rows[1], ["1", "leader", "serving", "102", "100", "103", "50", "2"]);
-        assert_eq!(rows[2], ["2", "follower", "catching up", "42", "40", "43", "20", "62"]);
+        assert_eq!(rows[0][..8], ["replica", "role", "state", "decided", "executed", "durable", "checkpoint", "lag"]);
+        assert_eq!(rows[1][..8], ["1", "leader", "serving", "102", "100", "103", "50", "2"]);
+        assert_eq!(rows[2][..8], ["2", "follower", "catching up", "42", "40", "43", "20", "62"]);
         let mut saving = cluster(2);
         saving.replicas[0].durable = saving.replicas[0].checkpoint;
         assert_eq!(super::rows(&saving)[1][..3], ["1", "leader", "saving"]);
-        assert_eq!(rows[3], ["3", "searching", "unreachable", "12", "10", "13", "5", "92"]);
+        assert_eq!(rows[3][..8], ["3", "searching", "unreachable", "12", "10", "13", "5", "92"]);
     }
 
     #[test]

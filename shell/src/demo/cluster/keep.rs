@@ -13,6 +13,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Restarts the stopped cluster, says how to use it, and returns after a signal.
 pub fn keep(members: &mut Members, signal: &AtomicUsize) -> Result<(), DemoError> {
+    let sentinels = members.enable_sentinels();
     (0..MEMBERS).try_for_each(|member| members.start_again(member))?;
     let (addresses, consoles) = (members.addresses(), members.consoles());
     let port = addresses[0].rsplit(':').next().unwrap_or_default();
@@ -21,6 +22,7 @@ pub fn keep(members: &mut Members, signal: &AtomicUsize) -> Result<(), DemoError
         let process = members.process(member).unwrap_or_default();
         step(&format!("replica {}", member + 1), &format!("{}, process {process}, {console}", addresses[member]));
     }
+    step("sentinels", &format!("{}, master name skink", sentinels.join(",")));
     say(&format!("\n  skink shell --connect {}", addresses.join(",")));
     say(&format!("  redis-cli -p {port}\n  redis-benchmark -p {port} -t set,get -r 1000000 -l"));
     say(&format!("\nKill a replica and watch its console: it is restarted after {} s.", DOWNTIME.as_secs()));

@@ -32,6 +32,8 @@ struct Member {
     address: String,
     /// The address of the console and the metrics.
     console: String,
+    /// The address of the Sentinel port.
+    sentinel: String,
     arguments: Vec<String>,
     /// `None` while the replica is down.
     server: Option<Server>,
@@ -43,9 +45,10 @@ impl Members {
     /// # Errors
     /// Fails if a replica does not start.
     pub fn start(folder: &Path, options: &[String]) -> Result<Members, DemoError> {
-        let ports = free_ports(3 * MEMBERS)?;
+        let ports = free_ports(4 * MEMBERS)?;
         let (clients, others) = ports.split_at(MEMBERS);
-        let (peers, consoles) = others.split_at(MEMBERS);
+        let (peers, others) = others.split_at(MEMBERS);
+        let (consoles, sentinels) = others.split_at(MEMBERS);
         let cluster: Vec<String> =
             peers.iter().enumerate().map(|(member, port)| format!("{}=127.0.0.1:{port}", member + 1)).collect();
         let cluster = cluster.join(",");
@@ -53,6 +56,7 @@ impl Members {
             let number = (member + 1).to_string();
             let address = format!("127.0.0.1:{port}");
             let console = format!("127.0.0.1:{}", consoles[member]);
+            let sentinel = format!("127.0.0.1:{}", sentinels[member]);
             let timeout = REQUEST_TIMEOUT_MS.to_string();
             let arguments = [
                 ["--listen", &address],
@@ -63,7 +67,7 @@ impl Members {
             ];
             let arguments = arguments.concat().into_iter().map(str::to_string).chain(options.iter().cloned()).collect();
             let place = Place::new(folder, &format!("replica-{number}"));
-            Member { place, address, console, arguments, server: None }
+            Member { place, address, console, sentinel, arguments, server: None }
         };
         let mut members = Members { members: clients.iter().enumerate().map(member).collect() };
         // Bootstrap needs every replica, so launch them all before waiting for any.
@@ -79,6 +83,14 @@ impl Members {
     /// Returns the client address of each replica.
     pub fn addresses(&self) -> Vec<String> {
         self.members.iter().map(|member| member.address.clone()).collect()
+    }
+
+    /// Gives each replica a Sentinel port from its next start on, and returns their addresses.
+    pub fn enable_sentinels(&mut self) -> Vec<String> {
+        for member in &mut self.members {
+            member.arguments.extend(["--sentinel-listen".to_string(), member.sentinel.clone()]);
+        }
+        self.members.iter().map(|member| member.sentinel.clone()).collect()
     }
 
     /// Returns the URL of each replica's console.

@@ -239,6 +239,10 @@ impl Connection {
                 pipeline.ok();
             }
             R::Watch(_) if self.transaction.is_open() => pipeline.error("ERR WATCH inside MULTI is not allowed"),
+            R::Watch(keys) if server.sends_clients_elsewhere() => {
+                self.watches.refuse(&keys);
+                self.router().send_elsewhere();
+            }
             R::Watch(keys) => self.watches.watch(&self.context, pipeline, &keys),
             R::Unwatch => {
                 self.watches.clear();

@@ -47,11 +47,16 @@ impl Router<'_> {
         let access = if command.is_read_only() { Access::Read } else { Access::Write };
         self.pipeline.calls_mut().note_access(access);
         if self.context.server.sends_clients_elsewhere() && !(access == Access::Read && self.may_read_stale()) {
-            // Client libraries ask the sentinels again only when their connection ends.
-            self.client.dismiss();
-            return self.pipeline.error(refusal_text(&cut_off_refusal()));
+            return self.send_elsewhere();
         }
         if access == Access::Read { self.read(command, shape) } else { self.write(command, shape) }
+    }
+
+    /// Refuses a request because the replica is cut off, and ends the connection: only then do client libraries ask the
+    /// sentinels again.
+    pub(super) fn send_elsewhere(&mut self) {
+        self.client.dismiss();
+        self.pipeline.error(refusal_text(&cut_off_refusal()));
     }
 
     fn write(&mut self, command: Command, shape: Shape) {

@@ -37,7 +37,8 @@ pub fn run(proxy: u32, server: Arc<ServerContext>, mut sockets: mpsc::UnboundedR
         if proxy == 1 {
             tokio::task::spawn_local(alarms::watch(Arc::clone(&server)));
             tokio::task::spawn_local(Arc::clone(&server.clients).close_idle());
-            if let Some(sentinel) = server.sentinel.clone() {
+            // A standalone server is always the master.
+            if let Some(sentinel) = server.sentinel.clone().filter(|_| server.replica.is_clustered()) {
                 let server = Arc::clone(&server);
                 tokio::task::spawn_local(async move { sentinel.watch(&server.replica, &server.clients).await });
             }

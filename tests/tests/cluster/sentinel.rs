@@ -160,6 +160,9 @@ fn cut_off_leader_names_no_master_and_sends_clients_elsewhere() {
     assert!(admin.call(&[b"STATEMENT", b"SHOW REPLICAS"]).starts_with(b"*4\r\n"));
     assert!(admin.say("SET b 1").starts_with("-CLUSTERDOWN "));
     assert_eq!(admin.rest(), b"");
+    let mut watcher = cluster.wire(old);
+    assert!(watcher.say("WATCH k").starts_with("-CLUSTERDOWN "));
+    assert_eq!(watcher.rest(), b"");
 
     cluster.network().heal();
     master_of(&cluster, &REPLICAS);

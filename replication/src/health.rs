@@ -1,5 +1,5 @@
-//! Health and leader eligibility: a replica defers to its peers while it is recovering, its disk is full or its state
-//! is corrupt.
+//! Health and leader eligibility: a replica defers to its peers while it is recovering, its disk is full, its state is
+//! corrupt or it is shutting down.
 
 pub(crate) mod takeover;
 
@@ -40,6 +40,8 @@ pub(crate) struct Health {
     corruption: Option<(Fault, u64)>,
     /// The earliest tick at which the replica may stop because of that corruption.
     stays_until: u64,
+    /// Whether a graceful shutdown has begun.
+    is_stopping: bool,
 }
 
 impl Health {
@@ -90,6 +92,20 @@ impl Health {
         self.doubtful_until = now + STALL_DOUBT_TICKS;
     }
 
+    /// Records that a graceful shutdown has begun.
+    pub(crate) fn begin_shutdown(&mut self) {
+        self.is_stopping = true;
+    }
+
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.is_stopping
+    }
+
+    /// Returns whether this replica is shutting down, and a peer could lead instead.
+    pub(crate) fn has_successor(&self, core: &Core) -> bool {
+        self.is_stopping && core.statuses().serving(core.cx.id, core.configuration()) > 0
+    }
+
     /// Returns this replica's role in elections. A recovering replica does not campaign (R3) while a peer serves; it
     /// only counts toward the quorum. It does campaign if no leader emerges for long, because the peers cannot reach
     /// each other.
@@ -101,6 +117,7 @@ impl Health {
         let another_serves = || core.statuses().serving(core.cx.id, core.configuration()) > 0;
         // Without the start of its configuration, the replica could not order anything.
         let abstains = core.lacks_initial_state()
+            || self.has_successor(core)
             // Sessions that ended during a stall say nothing about which peers serve now.
             || core.cx.now < self.doubtful_until
             || others_may_lead && (needs_checkpoint(core, recovery) || recovery.is_recovering() && another_serves());

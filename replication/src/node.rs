@@ -239,7 +239,7 @@ impl Node {
 
     fn status_message(&self) -> PeerMessage {
         let cx = &self.core.cx;
-        PeerMessage::Status(self.own_status(), cx.peers.clocks.machine_ms(cx.clock()))
+        PeerMessage::Status(self.reported_status(), cx.peers.clocks.machine_ms(cx.clock()))
     }
 
     /// Records that the process has resumed after a long stall, such as a suspension or a VM migration. The peers may
@@ -620,6 +620,16 @@ impl Node {
     }
 
     // ---- shutdown ----
+
+    /// Begins a graceful shutdown by telling the peers, one of which takes over if this replica leads. The replica
+    /// still votes and serves requests.
+    pub fn begin_shutdown(&mut self) {
+        self.health.begin_shutdown();
+        self.core.ordering.paxos.set_candidacy(self.health.candidacy(&self.core, &self.recovery));
+        let status = self.status_message();
+        self.core.cx.broadcast(Channel::Control, &status);
+        self.core.cx.wake();
+    }
 
     /// Seals the WAL for a graceful shutdown. Otherwise, corruption of the last write before the next start would be
     /// mistaken for a torn write.

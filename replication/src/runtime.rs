@@ -20,6 +20,7 @@ mod cluster;
 mod corruption;
 mod disk_space;
 mod expiry_guard;
+mod handover;
 mod health;
 mod job;
 mod joining;
@@ -58,6 +59,7 @@ use clock::AgreedClock;
 use corruption::Corruption;
 use disk_space::DiskSpaceCheck;
 use expiry_guard::ExpiryGuard;
+use handover::Handover;
 use job::{Queue, SHUTTING_DOWN};
 use joining::Joined;
 use log_preparation::LogPreparation;
@@ -158,6 +160,7 @@ pub(crate) struct Shared {
     expiry_guard: ExpiryGuard,
     room: Mutex<DiskSpaceCheck>,
     pulse: Pulse,
+    handover: Handover,
     clock: Arc<AgreedClock>,
     turns: Option<Arc<TimeSlices>>,
 }
@@ -188,6 +191,7 @@ impl Shared {
             expiry_guard: ExpiryGuard::new(node.ordered_time()),
             room: Mutex::default(),
             pulse: Pulse::default(),
+            handover: Handover::default(),
             clock,
             turns: node.time_slices(),
         }
@@ -377,6 +381,7 @@ impl Replica {
                 tracing::error!(%fault, "replica thread exiting");
             }
             shared.has_stopped.store(true, Ordering::Release);
+            shared.handover.finish();
             result
         })?;
         Ok(Replica { shared, thread: Mutex::new(Some(thread)), standalone })
@@ -547,7 +552,7 @@ impl Replica {
                 own.durable = own.durable.max(own.executed);
             }
             own.decided = own.decided.max(own.executed);
-            if self.shared.queue.lock().is_closed {
+            if self.is_stopping() {
                 own.condition = Condition::Stopped;
             }
         }
@@ -582,7 +587,25 @@ impl Replica {
         self.shared.engine.directory().root().to_path_buf()
     }
 
-    /// Requests a graceful shutdown, which executes the submitted batches and takes a final checkpoint.
+    /// Begins a graceful shutdown: tells the peers, and hands over the leadership. The replica serves requests until
+    /// [`Replica::stop`] is called.
+    pub fn begin_shutdown(&self) {
+        self.shared.handover.begin();
+        let _ = self.shared.push(Job::BeginShutdown);
+    }
+
+    /// Blocks until [`Replica::begin_shutdown`] has been called and another replica leads, none can, or a second has
+    /// passed. Also returns when the replica has stopped.
+    pub fn wait_for_handover(&self) {
+        self.shared.handover.wait();
+    }
+
+    /// Returns whether the replica is shutting down or has stopped.
+    pub fn is_stopping(&self) -> bool {
+        self.shared.handover.has_begun() || self.shared.queue.lock().is_closed
+    }
+
+    /// Stops the replica gracefully: refuses new requests, executes the submitted batches and takes a final checkpoint.
     pub fn stop(&self) {
         let _ = self.shared.push(Job::Stop);
     }

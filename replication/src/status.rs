@@ -1,5 +1,7 @@
 //! The status of a cluster's replicas as seen by one of them, for operators, `INFO` and tests.
 
+mod stop_safety;
+
 use crate::address::Advertised;
 use crate::alarm::Alarm;
 use crate::paxos::ReplicaId;
@@ -54,7 +56,7 @@ pub enum Condition {
     NoMajority,
     /// Has no session with the reporting replica.
     Unreachable,
-    /// Is shutting down and accepts no more requests.
+    /// Is shutting down. It still votes, but clients should use another replica.
     Stopped,
     /// Has been removed from the cluster.
     Removed,
@@ -130,6 +132,8 @@ pub struct ClusterStatus {
     pub peer_alarms: Vec<(ReplicaId, Alarm)>,
     /// The addresses that replicas last advertised. A peer has none until it has connected to the reporting process.
     pub addresses: BTreeMap<ReplicaId, Advertised>,
+    /// The other members that have not reported for half a second.
+    pub overdue: Vec<ReplicaId>,
 }
 
 impl ClusterStatus {
@@ -217,6 +221,7 @@ mod tests {
             replicas,
             peer_alarms: Vec::new(),
             addresses: Default::default(),
+            overdue: Vec::new(),
         };
         let mut told = PublishedStatus::now(status.clone());
         assert_eq!(told.current(), status);

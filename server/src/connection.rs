@@ -17,6 +17,7 @@ mod auth;
 mod backup;
 mod calls;
 mod dispatch;
+pub(crate) mod drain;
 mod export;
 mod hello;
 mod input;
@@ -43,8 +44,10 @@ use crate::net::admission::Slot;
 use crate::net::socket::Socket;
 use crate::proxy::Proxy;
 use auth::Auth;
+use drain::{Drain, Stage};
 use input::{Input, InputBudget, OUT_OF_REQUEST_MEMORY};
 use lease::Lease;
+use operation::OperationResult;
 use output::{MAX_OUTPUT, OutputBudget};
 use pipeline::Pipeline;
 use script::Script;
@@ -63,6 +66,7 @@ const MAX_BURST: usize = 128;
 pub(crate) struct ThreadContext {
     pub(crate) server: Arc<ServerContext>,
     pub(crate) counters: Arc<ThreadCounters>,
+    pub(crate) drain: Drain,
     proxy: Rc<Proxy>,
     input_budget: Rc<InputBudget>,
     output_budget: Rc<OutputBudget>,
@@ -70,7 +74,8 @@ pub(crate) struct ThreadContext {
 
 impl ThreadContext {
     pub(crate) fn new(server: Arc<ServerContext>, proxy: Rc<Proxy>, counters: Arc<ThreadCounters>) -> ThreadContext {
-        ThreadContext { server, counters, proxy, input_budget: Rc::default(), output_budget: Rc::default() }
+        let (drain, input_budget, output_budget) = Default::default();
+        ThreadContext { server, counters, drain, proxy, input_budget, output_budget }
     }
 }
 
@@ -81,6 +86,8 @@ enum State {
     Closing,
     /// Like `Closing`, but the client may still be sending: its input was invalid, or it was dismissed.
     Lingering,
+    /// The server is shutting down. No more requests are taken from the input, but those taken run to their end.
+    Draining,
 }
 
 /// A client's connection.
@@ -124,11 +131,16 @@ impl Connection {
     /// Serves the client until either side closes the connection.
     pub(crate) async fn run(mut self) {
         loop {
+            if self.state == State::Open && self.context.drain.stage() >= Stage::Answering {
+                self.state = State::Draining;
+            }
             self.pipeline.collect_replies();
             let has_more = self.start_burst();
             self.publish_usage();
-            if self.state != State::Open && self.pipeline.is_finished() && !self.socket.needs_flush() {
+            if self.state != State::Open && self.is_answered() {
+                self.context.drain.mark_answered();
                 return match self.state {
+                    _ if self.context.drain.stage() != Stage::Serving => self.socket.close_after_delivery().await,
                     State::Lingering => self.socket.linger().await,
                     _ => self.socket.close().await,
                 };
@@ -143,6 +155,16 @@ impl Connection {
                 return;
             }
         }
+    }
+
+    /// Returns whether every request that will run has been answered, and its reply written to the socket.
+    fn is_answered(&self) -> bool {
+        let has_more = self.runs_requests() && (self.pipeline.has_deferred() || !self.script.is_finished());
+        !has_more && self.pipeline.is_finished() && !self.socket.needs_flush()
+    }
+
+    fn runs_requests(&self) -> bool {
+        matches!(self.state, State::Open | State::Draining)
     }
 
     /// Starts a limited number of requests, so that replies are sent in between. Returns whether it hit the limit.
@@ -186,7 +208,7 @@ impl Connection {
     }
 
     fn can_start(&self) -> bool {
-        self.state == State::Open
+        self.runs_requests()
             && !self.client.is_killed()
             && self.pipeline.can_accept()
             && self.auth.allows_requests(self.pipeline.output().len())
@@ -201,6 +223,8 @@ impl Connection {
             self.execute(request);
         } else if let Some((command, shape)) = self.script.pop() {
             self.router().execute(command, shape);
+        } else if self.state == State::Draining {
+            return false;
         } else {
             match self.input.next_request() {
                 Ok(Some(arguments)) => self.dispatch(arguments),
@@ -223,8 +247,17 @@ impl Connection {
         }
         self.export.poll_timeout(cx);
         self.backup.poll_timeout(cx);
-        let mut progressed = false;
-        if let Poll::Ready(finished) = self.pipeline.poll(cx) {
+        let stage = self.context.drain.stage();
+        let mut progressed = self.state == State::Open && stage >= Stage::Answering;
+        if self.state != State::Open && stage != Stage::Serving {
+            // A client may not read its replies before it has sent its whole pipeline.
+            let _ = self.socket.poll_discard(cx);
+        }
+        let mut polled = self.pipeline.poll(cx);
+        if polled.is_pending() && stage == Stage::Ending && self.pipeline.abandon_operation() {
+            polled = Poll::Ready(Some(OperationResult::Close));
+        }
+        if let Poll::Ready(finished) = polled {
             if let Some(result) = finished {
                 let reply_start = self.pipeline.output().len();
                 self.pipeline.calls_mut().forget_time();
@@ -256,7 +289,18 @@ impl Connection {
             return Poll::Pending;
         }
         // Process buffered requests before reading again, or an end of stream would discard them.
-        if was_blocked { Poll::Ready(Ok(())) } else { self.poll_read(cx) }
+        if was_blocked {
+            return Poll::Ready(Ok(()));
+        }
+        if self.state == State::Draining {
+            return Poll::Pending;
+        }
+        let read = self.poll_read(cx);
+        if read.is_pending() && stage == Stage::Finishing && self.input.buffered() == 0 && self.is_answered() {
+            self.state = State::Draining;
+            return Poll::Ready(Ok(()));
+        }
+        read
     }
 
     fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -291,8 +335,17 @@ impl Connection {
 
     /// Closes the connection after its last reply.
     fn close(&mut self) {
-        if self.state == State::Open {
+        if self.runs_requests() {
             self.state = State::Closing;
         }
+    }
+
+    /// Handles an operation that cannot finish because the replica has stopped.
+    fn interrupt(&mut self) {
+        if self.context.drain.stage() == Stage::Serving {
+            // After a fault, the outcome may be unknown.
+            return self.close();
+        }
+        self.pipeline.output_mut().writer().error("ERR the server is shutting down; the request was interrupted");
     }
 }

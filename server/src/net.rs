@@ -4,6 +4,7 @@ pub(crate) mod admission;
 pub(crate) mod bootstrap_listener;
 pub(crate) mod origin;
 pub(crate) mod peer_tls;
+mod send_queue;
 pub(crate) mod socket;
 pub(crate) mod tls;
 

@@ -16,6 +16,7 @@ pub(crate) mod topology;
 
 use crate::activity::clients::Clients;
 use crate::net::admission::Admission;
+use parking_lot::Mutex;
 use skink_replication::address::Endpoint;
 use skink_replication::batch::{Refusal, WriteError};
 use skink_replication::runtime::Replica;
@@ -50,6 +51,8 @@ pub(crate) struct Sentinel {
     /// The port's connections, which have no idle timeout.
     pub(crate) clients: Arc<Clients>,
     events: broadcast::Sender<Event>,
+    /// The master that subscribers know.
+    announced: Mutex<Option<Endpoint>>,
     /// Whether the replica was cut off at the last check.
     was_cut_off: AtomicBool,
     outage: Notify,
@@ -63,6 +66,7 @@ impl Sentinel {
             admission,
             clients: Arc::default(),
             events: broadcast::Sender::new(MAX_PENDING_EVENTS),
+            announced: Mutex::default(),
             was_cut_off: AtomicBool::new(false),
             outage: Notify::new(),
         }
@@ -86,12 +90,11 @@ impl Sentinel {
     /// Publishes changes of the master, and dismisses `data_clients` when the replica is cut off. Runs until the event
     /// loop ends.
     pub(crate) async fn watch(&self, replica: &Replica, data_clients: &Clients) {
-        let mut announced: Option<Endpoint> = None;
         loop {
             let topology = Topology::of(replica);
             let is_cut_off = topology.is_cut_off();
             if self.was_cut_off.swap(is_cut_off, Ordering::Relaxed) != is_cut_off {
-                if let Some(Endpoint { host, port }) = &announced {
+                if let Some(Endpoint { host, port }) = &*self.announced.lock() {
                     let channel = if is_cut_off { "+sdown" } else { "-sdown" };
                     self.publish(channel, format!("master {} {host} {port}", self.name));
                 }
@@ -102,13 +105,21 @@ impl Sentinel {
                 }
             }
             // Clients reconnect on every switch, so the stand-in of an election is not announced.
-            if let Some(new) = topology.master().filter(|_| !topology.is_electing())
-                && announced.as_ref() != Some(new)
-                && let Some(old) = announced.replace(new.clone())
-            {
-                self.announce_switch(&old, new);
+            if !topology.is_electing() {
+                self.announce_master(&topology);
             }
             tokio::time::sleep(CHECK_INTERVAL).await;
+        }
+    }
+
+    /// Publishes a switch if the master has changed.
+    pub(crate) fn announce_master(&self, topology: &Topology) {
+        let mut announced = self.announced.lock();
+        if let Some(new) = topology.master()
+            && announced.as_ref() != Some(new)
+            && let Some(old) = announced.replace(new.clone())
+        {
+            self.announce_switch(&old, new);
         }
     }
 

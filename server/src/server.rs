@@ -1,4 +1,8 @@
 //! Starting and stopping a server.
+//!
+//! ```text
+//! shutdown: hand over leadership -> announce the switch -> stop accepting -> drain -> stop the replica, checkpoint
+//! ```
 
 mod io_thread;
 pub(crate) mod limits;
@@ -18,6 +22,8 @@ use crate::net::peer_tls::PeerTlsFiles;
 use crate::net::tls::{CertificateError, Tls};
 use crate::observability::http::HttpServer;
 use crate::sentinel::Sentinel;
+use crate::sentinel::topology::Topology;
+use io_thread::ShutdownSignals;
 use limits::{check_server_memory, room_for_connections};
 use listener::Listener;
 use skink_engine::directory::Directory;
@@ -28,15 +34,17 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::thread::JoinHandle;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use thiserror::Error;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 
 /// Maximum number of concurrent range reads. Each uses a thread, builds a reply of up to tens of megabytes, and may
 /// keep one file of every segment mapped.
 const MAX_RANGE_READS: usize = 4;
 /// Maximum number of exports, and of cursors. Each may keep one replaced file of every segment on disk.
 const MAX_EXPORTS: usize = 4;
+/// How long a shutdown waits for the IO threads to drain. They give up sooner, unless one is blocked on the disk.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why a server could not be started.
 #[derive(Debug, Error)]
@@ -92,6 +100,9 @@ pub struct RunningServer {
     listeners: Vec<Arc<Listener>>,
     context: Arc<ServerContext>,
     threads: Vec<JoinHandle<()>>,
+    /// The other ends of the IO threads' [`ShutdownSignals`].
+    drained: std::sync::mpsc::Receiver<()>,
+    replica_stopped: watch::Sender<()>,
     http: Option<HttpServer>,
 }
 
@@ -102,9 +113,10 @@ pub struct Stopper {
 }
 
 impl Stopper {
-    /// Starts a graceful shutdown: submitted commands are executed and answered, and a final checkpoint is taken.
+    /// Starts a graceful shutdown, which [`RunningServer::wait`] carries out: another replica takes the lead, every
+    /// request that has started is answered, and a final checkpoint is taken.
     pub fn stop(&self) {
-        self.replica.stop();
+        self.replica.begin_shutdown();
     }
 }
 
@@ -226,12 +238,14 @@ pub fn start_reporting(config: ServerConfig, on_waiting: fn()) -> Result<Running
     http.iter().for_each(|http| http.attach(&context));
     let mut threads = Vec::new();
     let mut senders = Vec::new();
+    let ((drained_sender, drained), replica_stopped) = (std::sync::mpsc::channel(), watch::Sender::new(()));
     for number in 0..io_threads {
         let (sender, receiver) = mpsc::unbounded_channel();
         senders.push(sender);
         let context = Arc::clone(&context);
+        let signals = ShutdownSignals { drained: drained_sender.clone(), replica_stopped: replica_stopped.subscribe() };
         // Proxy 0 is the replica itself.
-        let run = move || io_thread::run(number as u32 + 1, context, receiver);
+        let run = move || io_thread::run(number as u32 + 1, context, receiver, signals);
         let builder = std::thread::Builder::new().name(format!("skink-io-{number}"));
         threads.push(builder.spawn(run).map_err(StartError::Thread)?);
     }
@@ -239,7 +253,7 @@ pub fn start_reporting(config: ServerConfig, on_waiting: fn()) -> Result<Running
         listener.start(Arc::clone(&sentinel.admission), Some(sentinel), senders.clone()).map_err(StartError::Thread)?;
     }
     listener.start(Arc::clone(&context.admission), None, senders).map_err(StartError::Thread)?;
-    Ok(RunningServer { listeners, context, threads, http })
+    Ok(RunningServer { listeners, context, threads, drained, replica_stopped, http })
 }
 
 impl RunningServer {
@@ -268,8 +282,15 @@ impl RunningServer {
     /// # Errors
     /// Returns the fault that stopped the server, if any.
     pub fn wait(self) -> Result<(), Fault> {
-        let result = self.context.replica.wait();
+        let ServerContext { replica, sentinel, .. } = self.context.as_ref();
+        replica.wait_for_handover();
+        sentinel.iter().for_each(|sentinel| sentinel.announce_master(&Topology::of(replica)));
+        // The IO threads begin to drain when no more connections can come.
         self.listeners.iter().for_each(|listener| listener.close());
+        let _ = self.drained.recv_timeout(DRAIN_TIMEOUT);
+        replica.stop();
+        let result = replica.wait();
+        drop(self.replica_stopped);
         for thread in self.threads {
             if thread.join().is_err() {
                 tracing::error!("an IO thread panicked");

@@ -129,6 +129,9 @@ pub struct StatusArguments {
     /// Print the status as a JSON object; with --watch, one per line.
     #[arg(long)]
     pub json: bool,
+    /// Print only whether it is safe to stop one more replica, and exit with 0 only if it is.
+    #[arg(long, conflicts_with_all = ["json", "watch"])]
+    pub safe_to_stop: bool,
     /// Refresh the status until Ctrl-C.
     #[arg(long)]
     pub watch: bool,

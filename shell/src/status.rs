@@ -12,12 +12,14 @@
 //! | 2 | invalid command line |
 //! | 3 | no server answers |
 //!
-//! With `--watch`, the last poll determines the exit code.
+//! With `--watch`, the last poll determines the exit code. With `--safe-to-stop`, 0 and 1 tell whether it is safe to
+//! stop one more replica.
 
 mod alarms;
 mod identity;
 mod json;
 mod restorable;
+mod stop_safety;
 mod view;
 
 use crate::cli::StatusArguments;
@@ -123,6 +125,8 @@ struct Snapshot {
     recoveries: Vec<(String, Recovery)>,
     /// The ranges that the server at `address` could be restored to.
     restorable: Vec<RestorableRow>,
+    /// Whether it is safe to stop one more replica, or why not.
+    stop_safety: Result<(), String>,
 }
 
 impl Snapshot {
@@ -159,6 +163,9 @@ pub fn run(arguments: &StatusArguments) -> Result<ExitCode, StatusError> {
         print(&text).map(|()| code)
     } else {
         match servers.snapshot() {
+            Ok(Snapshot { stop_safety, .. }) if arguments.safe_to_stop => {
+                print(&stop_safety::line(&stop_safety)).map(|()| ExitCode::from(u8::from(stop_safety.is_err())))
+            }
             Ok(snapshot) => print(&view::table(&snapshot)).map(|()| snapshot.exit_code()),
             Err(error) => {
                 report::print(&error);
@@ -261,6 +268,7 @@ impl Servers {
 
     fn complete_snapshot(&mut self, address: String, mut client: Client, report: Report) -> Snapshot {
         let Report { replicas, alarms } = report;
+        let stop_safety = stop_safety::ask(&mut client);
         let restorable = restorable::ask(&mut client);
         let own = recovery::ask(&mut client);
         if own.is_ok() {
@@ -282,6 +290,7 @@ impl Servers {
             replicas,
             alarms,
             restorable,
+            stop_safety,
             recoveries: reported.into_iter().filter_map(in_progress).collect(),
         }
     }

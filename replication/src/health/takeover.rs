@@ -1,4 +1,5 @@
-//! Prefers a fully connected leader: a follower that reaches all members takes over from a leader that does not.
+//! Leader changes without an election. One follower takes over at once from a leader that is shutting down, and a
+//! follower that reaches all members takes over from a leader that does not:
 //!
 //! ```text
 //! leader --x-- member: no quorum              follower        follower
@@ -38,6 +39,10 @@ pub(crate) struct Takeover {
 
 impl Takeover {
     pub(crate) fn tick(&mut self, core: &mut Core, recovery: &Recovery, health: &Health) {
+        if is_successor(core) && could_lead(core, recovery, health) {
+            tracing::info!("the leader is shutting down; taking over");
+            return core.ordering.paxos.campaign();
+        }
         let (now, ballot, cut_off) = (core.cx.now, core.paxos().promise(), cut_off_member(core));
         let wait = (TIMEOUT + core.ordering.members_before() * STAGGER_TICKS) << self.tries;
         if cut_off.is_some() {
@@ -67,6 +72,15 @@ fn other_members(core: &Core) -> impl Iterator<Item = ReplicaId> {
     core.configuration().members().iter().copied().filter(|member| *member != core.cx.id)
 }
 
+/// Returns whether the leader is shutting down and this replica has the highest id of those that serve. If the
+/// members' views differ so that none takes over, an ordinary election follows, because that leader abstains.
+fn is_successor(core: &Core) -> bool {
+    let statuses = core.statuses();
+    core.ordering.leader().is_some_and(|leader| statuses.recent_condition(leader) == Some(Condition::Stopped))
+        && !other_members(core).any(|member| member > core.cx.id && statuses.serves_now(member))
+        && core.ordering.reaches_majority(&core.cx.peers)
+}
+
 /// Returns a member that is cut off from the leader. Ignores members that have not switched to this configuration,
 /// as no leader would help them.
 fn cut_off_member(core: &Core) -> Option<ReplicaId> {
@@ -81,13 +95,19 @@ fn cut_off_member(core: &Core) -> Option<ReplicaId> {
     })
 }
 
-/// Returns whether this replica follows an active leader and is better connected. A member that is not heard from
-/// may be cut off from this replica alone, and would then cause another takeover.
+/// Returns whether this replica could lead and reaches all members. A member that is not heard from may be cut off from
+/// this replica alone, and would then cause another takeover.
 fn could_lead_all(core: &Core, recovery: &Recovery, health: &Health) -> bool {
-    matches!(core.paxos().leadership(), Leadership::Follows(_))
-        && core.paxos().accepts()
+    could_lead(core, recovery, health)
         && other_members(core)
             .all(|member| core.statuses().recent_condition(member).is_some() && core.statuses().has_vote(member))
+}
+
+/// Returns whether this replica follows an active leader and is fit to replace it.
+fn could_lead(core: &Core, recovery: &Recovery, health: &Health) -> bool {
+    matches!(core.paxos().leadership(), Leadership::Follows(_))
+        && core.paxos().accepts()
+        && !health.is_stopping()
         && recovery.is_up_to_date(core)
         && health.candidacy(core, recovery) == Candidacy::Stands
         && health.corruption().is_none()

@@ -4,10 +4,10 @@ use super::Node;
 use crate::batch::WriteError;
 use crate::parallelizer::executor::ParallelExecutor;
 use crate::parallelizer::pool::TimeSlices;
-use crate::paxos::{Configuration, MembershipChange, ReplicaId};
+use crate::paxos::{Configuration, Leadership, MembershipChange, ReplicaId};
 use crate::peers::clocks::OrderedTime;
 use crate::recovery::{Fallback, HandoffReport, OutOfOrderCounts, TransferReport};
-use crate::status::{ClusterStatus, ReplicaStatus};
+use crate::status::{ClusterStatus, Condition, ReplicaStatus};
 use skink_engine::error::Fault;
 use skink_engine::position::{Instance, LogPosition};
 use std::sync::Arc;
@@ -67,10 +67,26 @@ impl Node {
         self.recovery.status(&self.core, &self.checkpoints)
     }
 
+    /// Like `own_status`, but a shutdown hides any other condition.
+    pub(super) fn reported_status(&self) -> ReplicaStatus {
+        let status = self.own_status();
+        if self.health.is_stopping() { ReplicaStatus { condition: Condition::Stopped, ..status } } else { status }
+    }
+
+    /// Returns whether a shutdown has begun and needs no further leader change: a peer leads, or none could.
+    pub fn has_handed_over(&self) -> bool {
+        let paxos = self.core.paxos();
+        let leads = matches!(paxos.leadership(), Leadership::Leads | Leadership::Prepares);
+        // A candidate may need this replica's promise and payloads until it has synchronized its followers.
+        self.health.is_stopping() && (!leads && paxos.accepts() || !self.health.has_successor(&self.core))
+    }
+
     /// Returns the status of all replicas, as far as this one knows it.
     pub fn status(&self) -> ClusterStatus {
         let (own, configuration) = (self.core.cx.id, self.configuration());
-        let of = |member: &ReplicaId| if *member == own { self.own_status() } else { self.core.statuses().of(*member) };
+        let statuses = self.core.statuses();
+        let of = |member: &ReplicaId| if *member == own { self.reported_status() } else { statuses.of(*member) };
+        let is_overdue = |member: &ReplicaId| *member != own && statuses.recent_condition(*member).is_none();
         ClusterStatus {
             own,
             leader: self.core.ordering.leader(),
@@ -79,6 +95,7 @@ impl Node {
             replicas: configuration.members().iter().chain(self.is_removed().then_some(&own)).map(of).collect(),
             peer_alarms: self.core.cx.peers.alarms.of(configuration.members()),
             addresses: self.core.cx.peers.addresses.clone(),
+            overdue: configuration.members().iter().copied().filter(is_overdue).collect(),
         }
     }
 

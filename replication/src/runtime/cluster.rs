@@ -176,6 +176,9 @@ impl Runner {
         self.cycle()?;
         self.publish();
         self.publish_recovery();
+        if self.node.has_handed_over() {
+            self.shared.handover.finish();
+        }
         Ok(())
     }
 
@@ -319,6 +322,7 @@ impl Runner {
             Job::CheckpointDone(info) => self.node.checkpoint_done(info.as_ref()),
             Job::IncomingChecked(checked) => self.node.incoming_checked(checked)?,
             Job::ChangeMembers(change, reply) => self.change_members(change, reply),
+            Job::BeginShutdown => self.node.begin_shutdown(),
             Job::Stop => {
                 self.is_stopping.get_or_insert_with(Instant::now);
                 self.shared.statistics.is_ready.store(false, Ordering::Relaxed);

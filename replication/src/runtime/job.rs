@@ -31,6 +31,7 @@ pub(crate) enum Job {
     /// A read or a background task found corruption.
     Damaged(Fault),
     ChangeMembers(MembershipChange, ChangeReply),
+    BeginShutdown,
     Stop,
 }
 
@@ -47,6 +48,7 @@ impl Job {
             | Job::IncomingChecked(_)
             | Job::Sweep(_)
             | Job::Damaged(_)
+            | Job::BeginShutdown
             | Job::Stop => {}
         }
     }

@@ -466,7 +466,7 @@ impl Connection {
             }
             OperationResult::Watch(result) => self.watches.finish(pipeline, result),
             OperationResult::Refused(refusal) => pipeline.error(refusal_text(&refusal)),
-            OperationResult::Close => self.close(),
+            OperationResult::Close => self.interrupt(),
         }
     }
 }

@@ -169,6 +169,10 @@ impl Pipeline {
         self.deferred = Some(request);
     }
 
+    pub(super) fn has_deferred(&self) -> bool {
+        self.deferred.is_some()
+    }
+
     pub(super) fn take_deferred(&mut self) -> Option<Request> {
         self.deferred.take()
     }
@@ -176,6 +180,11 @@ impl Pipeline {
     /// Starts an operation. Its reply precedes those of all queued requests, so the queue is normally empty.
     pub(super) fn start(&mut self, operation: Operation) {
         self.operation = Some(operation);
+    }
+
+    /// Drops the running operation, whose reply the caller must write. Returns whether there was one.
+    pub(super) fn abandon_operation(&mut self) -> bool {
+        self.operation.take().is_some()
     }
 
     /// Writes a reply, or queues it behind earlier unanswered requests.

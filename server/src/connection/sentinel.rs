@@ -3,6 +3,7 @@
 //! Clients log in as on the data port, and then need no permission: nothing here reads or changes data.
 
 use super::auth::{Auth, NO_AUTH};
+use super::drain::{Drain, Stage};
 use super::input::Input;
 use super::{State, ThreadContext, hello};
 use crate::activity::clients::Client;
@@ -68,13 +69,15 @@ impl SentinelConnection {
         }
     }
 
-    /// Serves the client until either side closes the connection.
-    pub(crate) async fn run(mut self) {
+    /// Serves the client until either side closes the connection. A shutdown closes it after the pending events.
+    pub(crate) async fn run(mut self, drain: &Drain) {
         let mut events = self.sentinel.events();
         loop {
             while self.can_start() && self.answer_next() {}
             if self.state != State::Open && self.output.is_empty() && !self.socket.needs_flush() {
+                drain.mark_answered();
                 return match self.state {
+                    _ if drain.stage() != Stage::Serving => self.socket.close_after_delivery().await,
                     State::Lingering => self.socket.linger().await,
                     _ => self.socket.close().await,
                 };
@@ -86,6 +89,7 @@ impl SentinelConnection {
                     let Some(event) = event.ok().filter(|_| self.output.len() < MAX_SUBSCRIBER_OUTPUT) else { return };
                     self.subscriptions.deliver(&event, &mut ReplyWriter::new(&mut self.output, self.version));
                 }
+                () = drain.begun(), if self.state == State::Open => self.state = State::Draining,
                 result = std::future::poll_fn(|cx| self.poll_socket(cx)) => {
                     if result.is_err() {
                         return;

@@ -8,12 +8,16 @@
 //!
 //! A server that requires client certificates makes no exception for this machine.
 
+use super::send_queue;
 use super::tls::Tls;
 use bytes::{Buf, BytesMut};
+use std::future::poll_fn;
 use std::io;
+use std::mem::MaybeUninit;
 use std::net::IpAddr;
+use std::os::fd::AsFd;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::TcpStream;
@@ -27,6 +31,8 @@ const HANDSHAKE_TIME: Duration = Duration::from_secs(10);
 /// Limits on the bytes and the time spent discarding input after a rejected request.
 const LINGER_LEN: u64 = 1 << 30;
 const LINGER_TIME: Duration = Duration::from_secs(2);
+/// Silence after which a client that has received every reply is taken to be idle.
+const QUIET_TIME: Duration = Duration::from_millis(50);
 const NEEDS_TLS: &[u8] = b"-ERR this server requires TLS for remote clients\r\n";
 const NEEDS_CERTIFICATE: &[u8] = b"-ERR this server requires TLS with a client certificate\r\n";
 
@@ -118,6 +124,44 @@ impl Socket {
         if let Stream::Encrypted(stream) = &mut self.stream {
             // The connection closes even if this fails.
             let _ = tokio::time::timeout(LINGER_TIME, stream.shutdown()).await;
+        }
+    }
+
+    /// Discards all available input. Returns `Ready` once no more can arrive.
+    pub(crate) fn poll_discard(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        while ready!(self.poll_discard_some(context)) {}
+        Poll::Ready(())
+    }
+
+    /// Discards one read's worth of input. Returns whether more can arrive.
+    fn poll_discard_some(&mut self, context: &mut Context<'_>) -> Poll<bool> {
+        let mut room = [MaybeUninit::uninit(); 16 << 10];
+        let mut dropped = ReadBuf::uninit(&mut room);
+        Pin::new(self).poll_read(context, &mut dropped).map(|result| result.is_ok() && !dropped.filled().is_empty())
+    }
+
+    /// Ends the output, and returns when closing can lose none of it: the client has closed its side, or has received
+    /// everything and is silent. Input to a closed socket causes a reset, which discards the replies still in transit.
+    /// The caller must limit the time.
+    pub(crate) async fn close_after_delivery(&mut self) {
+        // A TLS close notification may have to wait for a client that reads only after it has sent everything.
+        let shutdown = poll_fn(|context| {
+            let _ = self.poll_discard(context);
+            Pin::new(&mut *self).poll_shutdown(context)
+        });
+        if shutdown.await.is_err() {
+            return;
+        }
+        loop {
+            let was_delivered = send_queue::is_empty(match &self.stream {
+                Stream::Plain(stream) => stream.as_fd(),
+                Stream::Encrypted(stream) => stream.get_ref().0.as_fd(),
+            });
+            match tokio::time::timeout(QUIET_TIME, poll_fn(|context| self.poll_discard_some(context))).await {
+                Ok(false) => return,
+                Err(_) if was_delivered => return,
+                Ok(true) | Err(_) => {}
+            }
         }
     }
 

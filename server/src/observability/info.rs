@@ -37,7 +37,7 @@ type Fields = Vec<(&'static str, String)>;
 /// Returns whether this replica is serving requests.
 pub(crate) fn is_ready(server: &ServerContext) -> bool {
     let is_ready = server.replica.statistics().is_ready.load(Ordering::Relaxed);
-    is_ready && server.replica.stalled_for() < STALL_THRESHOLD && !is_corrupt(server)
+    is_ready && !server.replica.is_stopping() && server.replica.stalled_for() < STALL_THRESHOLD && !is_corrupt(server)
 }
 
 /// Whether some reads fail here because stored data is corrupt.
@@ -128,7 +128,10 @@ fn sections(server: &ServerContext) -> Vec<(&'static str, Fields)> {
                 ("checkpoint_stall_us", count(&statistics.checkpoint_stall_us)),
             ],
         ),
-        ("Replication", replication::info(&status)),
+        (
+            "Replication",
+            [replication::info(&status), replication::stop_safety(&status, replica.alarms().active())].concat(),
+        ),
         (
             "CPU",
             vec![

@@ -37,9 +37,10 @@ impl Topology {
         candidates.max_by_key(|(rank, _)| *rank).map(|(_, address)| address)
     }
 
-    /// Returns whether no leader is reachable, so that the master is about to change.
+    /// Returns whether the leader is unreachable or shutting down, so that the master is about to change.
     pub(crate) fn is_electing(&self) -> bool {
-        !self.status.replicas.iter().any(|it| Some(it.replica) == self.status.leader && is_reachable(it))
+        let stays = |it: &ReplicaStatus| is_reachable(it) && it.condition != Condition::Stopped;
+        !self.status.replicas.iter().any(|it| Some(it.replica) == self.status.leader && stays(it))
     }
 
     /// Returns whether this replica has been unable to commit for so long that its clients must use another one.
@@ -121,6 +122,7 @@ mod tests {
             start: zero,
             replicas: replicas.collect(),
             peer_alarms: Vec::new(),
+            overdue: Vec::new(),
             addresses: ids.into_iter().map(|id| (id, advertised(id.get().into()))).collect(),
         };
         Topology { status, is_hung: false }
@@ -135,7 +137,7 @@ mod tests {
             (2, [Serving, CatchingUp, Serving], (Some(2), false, false)),
             (2, [Serving, Unreachable, Serving], (Some(3), true, false)),
             (0, [Serving, Unreachable, CatchingUp], (Some(1), true, false)),
-            (1, [Stopped, Serving, Serving], (Some(3), false, false)),
+            (1, [Stopped, Serving, Serving], (Some(3), true, false)),
             (3, [Serving, Serving, DiskFull], (Some(2), false, false)),
             (1, [DiskFull, DiskFull, DiskFull], (Some(1), false, false)),
             (1, [Serving, Unreachable, Unreachable], (None, false, false)),

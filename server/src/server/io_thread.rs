@@ -2,6 +2,7 @@
 
 use super::listener::Accepted;
 use crate::activity::clients::Client;
+use crate::connection::drain::Stage;
 use crate::connection::{Connection, SentinelConnection, ThreadContext};
 use crate::context::ServerContext;
 use crate::net::admission::Slot;
@@ -14,16 +15,33 @@ use std::net::TcpStream;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 
-/// Time for the last replies to be written when the server stops.
-const SHUTDOWN_FLUSH_TIME: Duration = Duration::from_millis(50);
+/// Time at shutdown for busy connections to become idle.
+const FINISHING_TIME: Duration = Duration::from_millis(500);
+/// Time after that for the requests already started, before the replica is told to stop.
+const ANSWERING_TIME: Duration = Duration::from_millis(2500);
+/// Time for clients to receive their last replies after the replica has stopped.
+const ENDING_TIME: Duration = Duration::from_secs(2);
 
 /// How long shutdown waits for blocking tasks. A backup can take many minutes, and its client is gone by then.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Runs one IO thread until no more connections can come and the proxy's work is done.
-pub fn run(proxy: u32, server: Arc<ServerContext>, mut sockets: mpsc::UnboundedReceiver<Accepted>) {
+/// An IO thread's part in a shutdown. Neither channel carries a value: closing it is the signal.
+pub struct ShutdownSignals {
+    /// Dropped when the thread's connections no longer need the replica.
+    pub drained: std::sync::mpsc::Sender<()>,
+    /// Closes when the replica has stopped.
+    pub replica_stopped: watch::Receiver<()>,
+}
+
+/// Runs one IO thread. When `sockets` closes, it drains its connections and ends.
+pub fn run(
+    proxy: u32,
+    server: Arc<ServerContext>,
+    mut sockets: mpsc::UnboundedReceiver<Accepted>,
+    signals: ShutdownSignals,
+) {
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_io().enable_time().build() {
         Ok(runtime) => runtime,
         Err(error) => {
@@ -56,17 +74,24 @@ pub fn run(proxy: u32, server: Arc<ServerContext>, mut sockets: mpsc::UnboundedR
             let listed = sentinel.as_ref().map_or(&context.server.clients, |it| &it.clients).register(&socket);
             let context = Rc::clone(&context);
             tokio::task::spawn_local(async move {
-                let slot = Rc::new(slot);
+                let (slot, _member) = (Rc::new(slot), context.drain.join().await);
                 tokio::select! {
                     biased;
                     () = slot.evicted() => {}
                     () = listed.client().killed() => {}
-                    () = serve(context, sentinel, socket, Rc::clone(&slot), Arc::clone(listed.client())) => {}
+                    () = serve(Rc::clone(&context), sentinel, socket, Rc::clone(&slot), Arc::clone(listed.client())) => {}
                 }
             });
         }
-        // The server is stopping; give in-flight replies time to be sent.
-        tokio::time::sleep(SHUTDOWN_FLUSH_TIME).await;
+        let ShutdownSignals { drained, mut replica_stopped } = signals;
+        context.drain.run_stage(Stage::Finishing, FINISHING_TIME).await;
+        context.drain.run_stage(Stage::Answering, ANSWERING_TIME).await;
+        drop(drained);
+        let _ = replica_stopped.changed().await;
+        let clients = context.drain.run_stage(Stage::Ending, ENDING_TIME).await;
+        if clients > 0 {
+            tracing::warn!(clients, "closing connections whose clients may not have read all replies");
+        }
     });
     drop(local);
     runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
@@ -88,9 +113,16 @@ async fn serve(
     slot: Rc<Slot>,
     client: Arc<Client>,
 ) {
-    match Socket::open(socket, context.server.tls.as_ref(), context.server.access.requires_login()).await {
+    let opened = tokio::select! {
+        biased;
+        opened = Socket::open(socket, context.server.tls.as_ref(), context.server.access.requires_login()) => opened,
+        () = context.drain.begun() => return,
+    };
+    match opened {
         Ok(socket) => match sentinel {
-            Some(sentinel) => SentinelConnection::new(&context, sentinel, socket, slot, client).run().await,
+            Some(sentinel) => {
+                SentinelConnection::new(&context, sentinel, socket, slot, client).run(&context.drain).await
+            }
             None => Connection::new(context, socket, slot, client).run().await,
         },
         // A port probe, such as a TCP health check.

@@ -14,6 +14,8 @@ pub(super) fn line(snapshot: Option<&Snapshot>, error: Option<String>, servers: 
     let replicas = snapshot.iter().flat_map(|it| it.replicas.iter().map(|row| replica(row, it, servers)));
     let document = json!({
         "healthy": snapshot.is_some_and(Snapshot::is_healthy),
+        "safe_to_stop": snapshot.is_some_and(|snapshot| snapshot.stop_safety.is_ok()),
+        "unsafe_to_stop_reason": snapshot.map_or(error.as_ref(), |snapshot| snapshot.stop_safety.as_ref().err()),
         "source": snapshot.map(|snapshot| &snapshot.address),
         "error": error,
         "replicas": replicas.collect::<Value>(),
@@ -90,6 +92,7 @@ mod tests {
             replicas: vec![replica(1, "leader", "serving", (1 << 53) - 1), replica(2, "follower", "saving", 1 << 53)],
             alarms: vec![alarm],
             restorable: Vec::new(),
+            stop_safety: Ok(()),
             recoveries: vec![("b:1".into(), recovery(&[("state", "catching up"), ("left_batches", "3")]).unwrap())],
         };
         let identity = Ok(Identity { replica: 2, version: "9".into(), peer_addresses: [].into() });

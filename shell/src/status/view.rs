@@ -1,8 +1,8 @@
 //! Formats the status as a table, or as machine-readable lines.
 
-use super::Snapshot;
 use super::alarms::AlarmRow;
 use super::restorable::RestorableRow;
+use super::{Snapshot, stop_safety};
 use crate::replicas::ReplicaRow;
 use crate::table::{self, Column};
 use std::fmt::Write;
@@ -31,7 +31,8 @@ fn cells(row: &ReplicaRow) -> [String; 8] {
     ]
 }
 
-/// Formats a table of the replicas, followed by addresses, recoveries, alarms and a summary line.
+/// Formats a table of the replicas, followed by addresses, recoveries, alarms, whether one may be stopped, and a summary
+/// line.
 pub(super) fn table(snapshot: &Snapshot) -> String {
     let mut text = table::table(COLUMNS, snapshot.replicas.iter().map(cells));
     // Only sentinels hand out the advertised addresses.
@@ -52,6 +53,7 @@ pub(super) fn table(snapshot: &Snapshot) -> String {
     for AlarmRow { replica, name, detail, action } in &snapshot.alarms {
         let _ = writeln!(text, "alarm {name} on replica {replica}: {detail}\n    to fix it, {action}");
     }
+    text.push_str(&stop_safety::line(&snapshot.stop_safety));
     let _ = writeln!(text, "{}", summary(snapshot));
     text
 }
@@ -99,6 +101,7 @@ mod tests {
             alarms: Vec::new(),
             recoveries: Vec::new(),
             restorable: Vec::new(),
+            stop_safety: Err("replica 3 is catching up (lag 334)".into()),
         }
     }
 
@@ -112,6 +115,7 @@ mod tests {
 │       2 ┆ leader   ┆    1234 ┆     1234 ┆    1234 ┆          0 ┆   0 ┆ serving     │
 │       3 ┆ follower ┆    1200 ┆      900 ┆    1200 ┆          0 ┆ 334 ┆ catching up │
 └─────────┴──────────┴─────────┴──────────┴─────────┴────────────┴─────┴─────────────┘
+not safe to stop a replica: replica 3 is catching up (lag 334)
 2 of 3 replicas are serving, according to 127.0.0.1:7379
 ";
         assert_eq!(table(&snapshot()), expected);

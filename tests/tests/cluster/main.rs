@@ -28,6 +28,7 @@ mod partitions;
 mod pauses;
 mod point_in_time;
 mod recovery;
+mod restarts;
 mod restored;
 mod sentinel;
 mod stalls;

@@ -74,7 +74,7 @@ fn stalled_replica_refuses_clients_while_others_serve() {
     cluster.finish();
 }
 
-/// Closed connections trigger an immediate election. Otherwise the peers would wait for the election timeout.
+/// The peers must not wait for a replica that only has its final checkpoint left to write.
 #[test]
 #[ignore = "needs root and mkfs.ext4 to mount and freeze a file system"]
 fn shutdown_disconnects_peers_before_final_checkpoint() {
@@ -87,7 +87,8 @@ fn shutdown_disconnects_peers_before_final_checkpoint() {
         STALLED => disk.path("data"),
         _ => folder.join(format!("data-{replica}")),
     });
-    cluster.make_leader(STALLED);
+    // A leader would need its disk to promise to its successor.
+    cluster.make_leader(others(STALLED)[0]);
     assert_eq!(cluster.wire(STALLED).say("SET k v"), "+OK\\r\\n");
     // Wait until the WAL is sealed and the pauses can cause no more elections, so that only the checkpoint needs the
     // disk.
@@ -103,9 +104,7 @@ fn shutdown_disconnects_peers_before_final_checkpoint() {
     let is_gone = || std::net::TcpStream::connect(cluster.addresses().peer(STALLED)).is_err();
     let has_left = (0..40).inspect(|_| std::thread::sleep(Duration::from_millis(700))).any(|_| is_gone());
     let is_at_work = cluster.server_mut(STALLED).is_alive();
-    let state = cluster.info(STALLED, "replica_state");
     assert!(disk.stall(false));
-    assert_eq!(state.as_deref(), Some("stopped"));
     assert!(has_left && is_at_work, "{}", cluster.server(STALLED).log());
     assert!(cluster.server_mut(STALLED).wait_for_end().success());
 }
@@ -127,4 +126,5 @@ fn shutdown_does_not_wait_for_backup() {
     let has_ended = (0..600).inspect(|_| std::thread::sleep(Duration::from_millis(100))).any(|_| has_ended());
     assert!(disk.stall(false));
     assert!(has_ended && server.wait_for_end().success(), "{}", server.log());
+    assert_eq!(wire.reply(), b"-ERR the server is shutting down; the request was interrupted\r\n");
 }

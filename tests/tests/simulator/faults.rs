@@ -243,7 +243,7 @@ impl World {
             }
             // Corruption would prevent lost synced writes from ever being injected.
             92..96 if !self.plan.loses_syncs && self.may_lose_disk(a) && !self.may_soon_be_two() => self.flip_bit(a),
-            96.. => self.stop(a)?,
+            96.. => self.begin_shutdown(a),
             _ => {}
         }
         Ok(())

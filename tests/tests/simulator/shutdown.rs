@@ -1,4 +1,5 @@
-//! Graceful shutdown: at any stage of recovery, the replica takes a final checkpoint and answers its clients.
+//! Graceful shutdown: at any stage of recovery, the replica hands over its leadership, takes a final checkpoint
+//! and answers its clients.
 
 use crate::faults::End;
 use crate::plan::MS;
@@ -6,10 +7,23 @@ use crate::process::{Job, Phase};
 use crate::world::{Next, World};
 
 impl World {
+    /// Begins a shutdown between two cycles. The replica stops at once, during the handover, or long after it.
+    pub fn begin_shutdown(&mut self, at: usize) {
+        let life = self.machines[at].life;
+        let Some(process) = self.machines[at].process.as_mut().filter(|it| it.phase == Phase::Ready) else { return };
+        process.node.begin_shutdown();
+        self.note(|| format!("{at} begins to shut down"));
+        self.wake(at);
+        let longest = if self.random.percent(50) { 20 * MS } else { 300 * MS };
+        let delay = self.random.below(longest);
+        self.plan_in(delay, Next::Stop { at, life });
+    }
+
     /// Stops a replica between two cycles. A disk fault may still interrupt the shutdown.
     pub fn stop(&mut self, at: usize) -> Result<(), String> {
         let life = self.machines[at].life;
         let Some(process) = self.machines[at].process.as_mut().filter(|it| it.phase == Phase::Ready) else {
+            self.plan_in(MS / 10, Next::Stop { at, life });
             return Ok(());
         };
         if let Err(fault) = process.node.seal_wal() {

@@ -35,6 +35,7 @@ pub enum Next {
     Arrive { from: usize, to: usize, channel: Channel },
     Stray { from: usize, to: usize, session: u64, bytes: Bytes },
     Start(usize),
+    Stop { at: usize, life: u64 },
     Room(usize),
     Client(usize),
     Look { at: usize, life: u64 },
@@ -219,7 +220,9 @@ impl World {
                 self.part(at);
                 Ok(())
             }
+            Next::Stop { at, life } if self.is_alive(at, life) => self.stop(at),
             Next::Look { .. }
+            | Next::Stop { .. }
             | Next::Part { .. }
             | Next::Tick { .. }
             | Next::Wake { .. }

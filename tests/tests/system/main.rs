@@ -17,4 +17,5 @@ mod packaging;
 mod redis_tools;
 mod sentinel;
 mod shell;
+mod shutdown;
 mod status;

@@ -113,3 +113,35 @@ fn leadership_settles_when_takeover_does_not_help() {
     assert!((2..=6).contains(&ballots(&mut cluster, leader, 2500)));
     assert_eq!(ballots(&mut cluster, leader, 4000), 0);
 }
+
+#[test]
+fn stopping_leader_hands_over_without_an_election() {
+    for members in [3, 5] {
+        let (mut cluster, _) = cluster(members);
+        let all: Vec<u8> = (1..=members).collect();
+        cluster.check_equal(&all);
+        cluster.run(150);
+        let old = cluster.leader().unwrap();
+        let answers: Vec<_> = all.iter().map(|number| cluster.write(*number, "in flight")).collect();
+        cluster.node(old).begin_shutdown();
+        assert!(!cluster.node(old).has_handed_over());
+        // An election would take at least ten ticks.
+        cluster.run(4);
+        let successor = if old == members { members - 1 } else { members };
+        assert_eq!(cluster.leader(), Some(successor));
+        assert!(cluster.node(old).has_handed_over());
+        assert!(answers.iter().all(|answer| matches!(*answer.lock(), Some(Ok(_)))));
+        assert_eq!(ballots(&mut cluster, old, 200), 0);
+        cluster.put(old, "it still serves");
+    }
+}
+
+#[test]
+fn leader_stays_if_all_replicas_are_stopping() {
+    let (mut cluster, _) = cluster(3);
+    cluster.check_equal(&[1, 2, 3]);
+    let leader = cluster.leader().unwrap();
+    (1..=3).for_each(|number| cluster.node(number).begin_shutdown());
+    assert_eq!(ballots(&mut cluster, leader, 100), 0);
+    assert!((1..=3).all(|number| cluster.node(number).has_handed_over()));
+}

@@ -5,6 +5,7 @@
 use super::Fields;
 use crate::net::peer_tls::PeerCertificate;
 use crate::resp::Frame;
+use skink_replication::alarm::AlarmSet;
 use skink_replication::runtime::ClusterOptions;
 use skink_replication::status::{ClusterStatus, Condition, ReplicaStatus};
 use std::path::PathBuf;
@@ -64,6 +65,15 @@ pub(super) fn info(status: &ClusterStatus) -> Fields {
         ]);
     }
     fields
+}
+
+/// The fields of that section that tell whether another replica may be stopped.
+pub(super) fn stop_safety(status: &ClusterStatus, own_alarms: AlarmSet) -> Fields {
+    let checked = status.check_safe_to_stop(own_alarms);
+    vec![
+        ("safe_to_stop", u8::from(checked.is_ok()).to_string()),
+        ("unsafe_to_stop_reason", checked.err().unwrap_or_default()),
+    ]
 }
 
 /// Returns one `INFO` line per replica, like the `slaveN` lines of Redis.
@@ -155,6 +165,7 @@ mod tests {
             replicas,
             peer_alarms: Vec::new(),
             addresses: Default::default(),
+            overdue: Vec::new(),
         }
     }
 

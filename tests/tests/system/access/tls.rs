@@ -113,6 +113,14 @@ fn long_pipelines_survive_tls() {
 }
 
 #[test]
+fn shutdown_delivers_every_reply_over_tls() {
+    let _watchdog = Watchdog::minutes(5, "shutdown_delivers_every_reply_over_tls");
+    let (mut server, folder) = start();
+    let stream = connect(&server, folder.path());
+    crate::shutdown::assert_late_reader_gets_every_reply(&mut server, stream, &[b"AUTH", PASSWORD.as_bytes()]);
+}
+
+#[test]
 fn incomplete_handshakes_do_not_block_clients() {
     let _watchdog = Watchdog::minutes(5, "incomplete_handshakes_do_not_block_clients");
     let (server, folder) = start();

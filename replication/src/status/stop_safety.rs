@@ -1,0 +1,135 @@
+//! Whether the cluster can do without one more replica: whichever is stopped, a majority must remain in good order.
+
+use super::{ClusterStatus, Condition, ReplicaStatus};
+use crate::alarm::{Alarm, AlarmSet};
+
+/// The alarms with which a replica may be unable to vote, or may stop by itself.
+const DISABLING_ALARMS: [Alarm; 4] = [Alarm::Corruption, Alarm::Divergence, Alarm::LowDisk, Alarm::NoQuorum];
+
+impl ClusterStatus {
+    /// Checks that stopping any one replica would not interrupt the service. `own_alarms` are those of the reporting
+    /// replica.
+    ///
+    /// # Errors
+    /// The reasons why it could, as one line.
+    pub fn check_safe_to_stop(&self, own_alarms: AlarmSet) -> Result<(), String> {
+        if self.own().is_some_and(|own| own.condition == Condition::Removed) {
+            return Err(format!("replica {} is no longer a member; ask another one", self.own));
+        }
+        let members = self.replicas.len();
+        let majority = members / 2 + 1;
+        let problem = |it: &ReplicaStatus| Some(format!("replica {} {}", it.replica, self.problem(it, own_alarms)?));
+        let problems: Vec<String> = self.replicas.iter().filter_map(problem).collect();
+        if members == 1 {
+            Err("there is only one replica".into())
+        } else if members == majority {
+            Err(format!("a cluster of {members} needs all of its replicas"))
+        } else if members - problems.len() <= majority {
+            Err(problems.join("; "))
+        } else if self.leader.is_none() {
+            Err("no leader is known".into())
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Describes why the cluster cannot rely on a replica, if it cannot.
+    fn problem(&self, replica: &ReplicaStatus, own_alarms: AlarmSet) -> Option<String> {
+        let is_active = |alarm: &Alarm| match replica.replica == self.own {
+            true => own_alarms.contains(*alarm),
+            false => self.peer_alarms.contains(&(replica.replica, *alarm)),
+        };
+        Some(match replica.condition {
+            Condition::Unreachable => "is unreachable".into(),
+            Condition::Stopped => "is shutting down".into(),
+            Condition::Removed => "is no longer a member".into(),
+            Condition::Stalled => "is stalled".into(),
+            Condition::DiskFull => "has a full disk".into(),
+            Condition::NoMajority => "cannot reach a majority or the leader".into(),
+            Condition::Installing => "is waiting for the state from another replica".into(),
+            Condition::CatchingUp => format!("is catching up (lag {})", self.lag(replica)),
+            Condition::Serving if self.overdue.contains(&replica.replica) => "is not responding".into(),
+            Condition::Serving if replica.is_saving() => "has not saved the state that it received yet".into(),
+            Condition::Serving => format!("has the alarm {}", DISABLING_ALARMS.into_iter().find(is_active)?),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::alarm::{Alarm, AlarmSet, Alarms};
+    use crate::paxos::ReplicaId;
+    use crate::status::Condition::{self, CatchingUp, DiskFull, Removed, Serving, Stopped, Unreachable};
+    use crate::status::{ClusterStatus, ReplicaStatus, Role};
+    use skink_engine::position::Instance;
+
+    fn id(number: u8) -> ReplicaId {
+        ReplicaId::new(number).unwrap()
+    }
+
+    fn cluster(conditions: &[Condition]) -> ClusterStatus {
+        let at = Instance::new(9).unwrap();
+        let replica = |(number, condition): (u8, &Condition)| ReplicaStatus {
+            replica: id(number),
+            role: Role::Follower,
+            condition: *condition,
+            decided: at,
+            executed: if *condition == CatchingUp { Instance::new(2).unwrap() } else { at },
+            durable: at,
+            checkpoint: Instance::ZERO,
+        };
+        ClusterStatus {
+            own: id(1),
+            leader: Some(id(1)),
+            configuration: 1,
+            start: Instance::ZERO,
+            replicas: (1..).zip(conditions).map(replica).collect(),
+            peer_alarms: Vec::new(),
+            addresses: Default::default(),
+            overdue: Vec::new(),
+        }
+    }
+
+    fn reason(status: &ClusterStatus) -> String {
+        status.check_safe_to_stop(AlarmSet::default()).err().unwrap_or_default()
+    }
+
+    #[test]
+    fn a_majority_must_remain() {
+        let cases: [(&[Condition], &str); 9] = [
+            (&[Serving], "there is only one replica"),
+            (&[Serving; 2], "a cluster of 2 needs all of its replicas"),
+            (&[Serving; 3], ""),
+            (&[Stopped, Serving, Serving], "replica 1 is shutting down"),
+            (&[Serving, Serving, CatchingUp], "replica 3 is catching up (lag 7)"),
+            (&[Serving, Serving, Serving, DiskFull], "replica 4 has a full disk"),
+            (&[Serving, Serving, Serving, Serving, Unreachable], ""),
+            (
+                &[Serving, Stopped, Serving, Serving, Unreachable],
+                "replica 2 is shutting down; replica 5 is unreachable",
+            ),
+            (&[Removed, Serving, Serving, Serving, Serving], "replica 1 is no longer a member; ask another one"),
+        ];
+        for (conditions, expected) in cases {
+            assert_eq!(reason(&cluster(conditions)), expected, "{conditions:?}");
+        }
+    }
+
+    #[test]
+    fn serving_replica_may_be_unreliable() {
+        let with = |change: fn(&mut ClusterStatus)| {
+            let mut status = cluster(&[Serving; 3]);
+            change(&mut status);
+            reason(&status)
+        };
+        assert_eq!(with(|it| it.overdue.push(id(2))), "replica 2 is not responding");
+        assert_eq!(with(|it| it.peer_alarms.push((id(3), Alarm::LowDisk))), "replica 3 has the alarm low_disk");
+        assert_eq!(with(|it| it.peer_alarms.push((id(3), Alarm::CertificateExpiring))), "");
+        assert_eq!(with(|it| it.leader = None), "no leader is known");
+        assert!(with(|it| it.replicas[1].durable = Instance::ZERO).starts_with("replica 2 has not saved"));
+        let alarms = Alarms::default();
+        alarms.update(Alarm::Corruption, Some("a bad record".to_string()));
+        let checked = cluster(&[Serving; 3]).check_safe_to_stop(alarms.active());
+        assert_eq!(checked.unwrap_err(), "replica 1 has the alarm corruption");
+    }
+}

@@ -6,13 +6,16 @@
 mod contender;
 mod endpoint;
 mod ports;
+mod sentinels;
 
 pub use contender::{Contender, System};
 pub use endpoint::Endpoint;
+pub use sentinels::MASTER_NAME;
 
 use crate::Result;
 use crate::load::{self, Control, Load, LoadError, Outcome, Wait};
 use crate::workload::Workload;
+use sentinels::Sentinels;
 use std::fs::{self, File};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -33,10 +36,11 @@ pub struct Cluster {
     contender: Contender,
     workload: Arc<Workload>,
     servers: Vec<Server>,
+    sentinels: Sentinels,
     /// The number of version ranges handed out.
     version_ranges: u64,
     // Declared last, so that the processes exit before their data is removed.
-    _folder: TempDir,
+    folder: TempDir,
 }
 
 #[derive(Debug)]
@@ -65,24 +69,29 @@ impl Cluster {
     pub fn start(contender: Contender, workload: Arc<Workload>, folder: TempDir) -> Result<Self> {
         let ports = ports::free_ports(2 * contender.replicas)?;
         let (client_ports, peer_ports) = ports.split_at(contender.replicas);
+        let sentinels = Sentinels::new(&contender)?;
         let server = |(index, port): (usize, &u16)| {
             let data = folder.path().join(format!("replica-{}", index + 1));
             let endpoint = Endpoint { system: contender.system, address: (Ipv4Addr::LOCALHOST, *port).into() };
-            Server {
-                arguments: contender.arguments(index, client_ports, peer_ports, &data),
-                endpoint,
-                data,
-                process: None,
-            }
+            let mut arguments = contender.arguments(index, client_ports, peer_ports, &data);
+            arguments.extend(sentinels.server_arguments(index));
+            Server { arguments, endpoint, data, process: None }
         };
         let servers = client_ports.iter().enumerate().map(server).collect();
-        let mut cluster = Self { contender, workload, servers, version_ranges: 0, _folder: folder };
+        let mut cluster = Self { contender, workload, servers, sentinels, version_ranges: 0, folder };
         for server in 0..cluster.servers.len() {
             cluster.restart(server)?;
         }
         cluster.wait_until_ready()?;
         cluster.run(&Load::fill(cluster.endpoint(0).address).over(cluster.addresses(None)))?;
+        let primary = cluster.endpoint(0).address;
+        cluster.sentinels.start(&cluster.contender, primary, cluster.folder.path())?;
         Ok(cluster)
+    }
+
+    /// Returns the addresses of the sentinels, if the contender has any.
+    pub fn sentinels(&self) -> &[SocketAddr] {
+        self.sentinels.addresses()
     }
 
     /// Returns the contender.

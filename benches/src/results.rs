@@ -17,7 +17,7 @@ use std::time::Duration;
 pub struct Measurement {
     /// The name by which templates refer to the value.
     pub metric: String,
-    /// `ms`, `ns`, `/s`, `MB`, `%`, or `x` for a ratio.
+    /// `ms`, `ns`, `/s`, `MB`, `%`, `writes`, or `x` for a ratio.
     pub unit: &'static str,
     /// The value.
     pub value: f64,
@@ -62,8 +62,11 @@ impl Series {
 
     /// Formats the median with its unit.
     pub fn median_text(&self) -> String {
-        let (divisor, suffix) = self.scale();
-        format!("{}{suffix}", round(self.median() / divisor))
+        self.number(self.median()) + &self.scale().1
+    }
+
+    fn number(&self, value: f64) -> String {
+        if self.unit == "writes" { format!("{value:.0}") } else { round(value / self.scale().0) }
     }
 
     fn scale(&self) -> (f64, String) {
@@ -72,6 +75,7 @@ impl Series {
             "/s" => (1e3, "k/s".to_owned()),
             "x" => (1.0, "×".to_owned()),
             "%" => (1.0, "%".to_owned()),
+            "writes" => (1.0, String::new()),
             unit => (1.0, format!(" {unit}")),
         }
     }
@@ -80,8 +84,7 @@ impl Series {
 /// Shows the median, and the range unless it is a single value.
 impl fmt::Display for Series {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let bound =
-            |pick: fn(f64, f64) -> f64| round(self.values.iter().copied().fold(f64::NAN, pick) / self.scale().0);
+        let bound = |pick: fn(f64, f64) -> f64| self.number(self.values.iter().copied().fold(f64::NAN, pick));
         let (min, max) = (bound(f64::min), bound(f64::max));
         f.write_str(&self.median_text())?;
         if min == max { Ok(()) } else { write!(f, " ({min}–{max})") }
@@ -184,6 +187,7 @@ mod tests {
         assert_eq!(shown("ms", &[1500.0, 900.0, 12_340.0]), "1.5 s (0.90–12)");
         assert_eq!(shown("/s", &[120_000.0, 140_000.0]), "130k/s (120–140)");
         assert_eq!(shown("ms", &[0.0, 0.0]), "0 ms");
+        assert_eq!(shown("writes", &[0.0, 3.0, 17.0]), "3 (0–17)");
         assert_eq!(shown("x", &[9.99]), "10×");
     }
 

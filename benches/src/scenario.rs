@@ -1,6 +1,7 @@
-//! Experiments on a running cluster. Each leaves the cluster ready for the next.
+//! Experiments on a running cluster. Unless it takes ownership of the cluster, each leaves it ready for the next.
 
 pub mod recovery;
+pub mod sentinel;
 
 use crate::Result;
 use crate::cluster::Cluster;

@@ -111,6 +111,8 @@ pub enum Section {
     Cluster,
     /// Failover and restart times.
     Failures,
+    /// Outage and lost writes of Sentinel clients when the primary is killed.
+    Sentinel,
 }
 
 impl Section {
@@ -134,6 +136,7 @@ impl Section {
                 run.failures(single.map(|(name, system)| contender(name, system, 1)));
                 run.failures(replicated.map(|(name, system)| contender(name, system, 3)));
             }
+            Self::Sentinel => run.sentinel(),
         }
         let mut results = run.results;
         results.set_fact("machine", machine::describe());
@@ -203,13 +206,9 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Starts the contenders that are installed, and measures them in rounds.
-    fn on_clusters(
-        &mut self,
-        contenders: impl IntoIterator<Item = Contender>,
-        measure: impl FnMut(&mut Cluster) -> Result<Vec<Measurement>>,
-    ) {
-        let mut clusters = Vec::new();
+    /// Returns the contenders that are installed, with their names, and records their versions.
+    fn installed(&mut self, contenders: impl IntoIterator<Item = Contender>) -> Vec<(String, Contender)> {
+        let mut installed = Vec::new();
         for contender in contenders {
             let name = contender.name.clone();
             if contender.system != System::Skink {
@@ -219,6 +218,19 @@ impl<'a> Run<'a> {
                 };
                 self.results.set_fact(&format!("{}-version", name.split('-').next().unwrap_or_default()), version);
             }
+            installed.push((name, contender));
+        }
+        installed
+    }
+
+    /// Starts the contenders that are installed, and measures them in rounds.
+    fn on_clusters(
+        &mut self,
+        contenders: impl IntoIterator<Item = Contender>,
+        measure: impl FnMut(&mut Cluster) -> Result<Vec<Measurement>>,
+    ) {
+        let mut clusters = Vec::new();
+        for (name, contender) in self.installed(contenders) {
             eprintln!("  loading {name}");
             match self.settings.start(contender) {
                 Ok(cluster) => clusters.push((name, cluster)),
@@ -244,6 +256,17 @@ impl<'a> Run<'a> {
                 measurements.push(scenario::failover(cluster, settings.window())?);
             }
             Ok(measurements)
+        });
+    }
+
+    fn sentinel(&mut self) {
+        let settings = self.settings;
+        let systems = [("skink", System::Skink), ("valkey", System::Valkey)];
+        let contenders =
+            self.installed(systems.map(|(name, system)| settings.contender(name, system, 3).with_sentinels()));
+        // Each round gets a new cluster, because Valkey's sentinels delay a failover that closely follows another.
+        self.rounds(contenders, |contender| {
+            scenario::sentinel::kill_primary(settings.start(contender.clone())?, settings.window())
         });
     }
 

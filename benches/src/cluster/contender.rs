@@ -31,17 +31,24 @@ pub struct Contender {
     pub replicas: usize,
     /// Additional arguments for every server, separated by spaces.
     pub options: String,
+    /// The number of sentinels: none, or one per replica.
+    pub sentinels: usize,
 }
 
 impl Contender {
     /// Creates a contender without additional arguments.
     pub fn new(name: &str, system: System, program: impl Into<PathBuf>, replicas: usize) -> Self {
-        Self { name: name.to_owned(), system, program: program.into(), replicas, options: String::new() }
+        Self { name: name.to_owned(), system, program: program.into(), replicas, options: String::new(), sentinels: 0 }
     }
 
     /// Sets the additional arguments.
     pub fn options(self, options: impl Into<String>) -> Self {
         Self { options: options.into(), ..self }
+    }
+
+    /// Adds a sentinel per replica: a port of each Skink replica, or a process beside each Valkey server.
+    pub fn with_sentinels(self) -> Self {
+        Self { sentinels: self.replicas, ..self }
     }
 
     /// Returns the program's version, or `None` if the contender cannot run on this machine.

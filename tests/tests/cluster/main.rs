@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "tests: a failure is a panic")]
 
 mod amplification;
+mod applications;
 mod client;
 mod commands;
 mod configuration;

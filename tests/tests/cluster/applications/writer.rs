@@ -1,0 +1,110 @@
+//! A client process that appends the numbers 0, 1, 2, ... to a key of its own, and prints those that were acknowledged.
+//! The key's value is therefore a record of which writes were executed, and how often.
+
+use serde_json::Value;
+use skink_tests::cluster::PATIENCE;
+use skink_tests::{Wire, tools, watchdog};
+use std::io::{BufRead, BufReader};
+use std::process::{Child, Command, Stdio};
+use std::sync::mpsc::{Receiver, channel};
+use std::time::Instant;
+
+const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/applications");
+/// The number of new writes that show that a writer works.
+const NEW_WRITES: u64 = 10;
+
+#[derive(Debug, Clone, Copy)]
+pub enum Library {
+    RedisPy,
+    Ioredis,
+    NodeRedis,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub enum Settings {
+    /// Those of the guide's example, which never resend a command.
+    Guide,
+    /// Those of an application that sets only the sentinels and the name.
+    Defaults,
+}
+
+/// Returns a command that runs a Python script of this folder, which can import the guide's examples.
+pub fn python(script: &str) -> Command {
+    let mut command = tools::python_with_redis_py();
+    let libraries = command.get_envs().find(|(name, _)| *name == "PYTHONPATH").and_then(|(_, path)| path).unwrap();
+    let path = std::env::join_paths([libraries, super::EXAMPLES.as_ref()]).unwrap();
+    command.env("PYTHONPATH", path).arg(format!("{SCRIPTS}/{script}")).stdin(Stdio::null());
+    command
+}
+
+fn node(library: &str) -> Command {
+    let mut command = tools::node_with_redis_clients();
+    command.arg(format!("{SCRIPTS}/writer.js")).arg(library).stdin(Stdio::null());
+    command
+}
+
+/// A running writer, which is killed on drop.
+pub struct Writer {
+    process: Child,
+    key: String,
+    settings: Settings,
+    output: Receiver<u64>,
+    acknowledged: Vec<u64>,
+}
+
+impl Writer {
+    /// Starts a writer. `writer.py` describes `site`.
+    pub fn start(library: Library, settings: Settings, site: &Value) -> Writer {
+        let mut command = match library {
+            Library::RedisPy => python("writer.py"),
+            Library::Ioredis => node("ioredis"),
+            Library::NodeRedis => node("node-redis"),
+        };
+        let name = format!("{settings:?}").to_lowercase();
+        let key = format!("app:{library:?}:{name}:{:08x}", rand::random::<u32>());
+        let mut process = command.args([&name, &key, &site.to_string()]).stdout(Stdio::piped()).spawn().unwrap();
+        watchdog::adopt(rustix::process::Pid::from_child(&process));
+        let (lines, (sender, output)) = (BufReader::new(process.stdout.take().unwrap()).lines(), channel());
+        std::thread::spawn(move || lines.map_while(Result::ok).try_for_each(|line| sender.send(line.parse().unwrap())));
+        Writer { process, key, settings, output, acknowledged: Vec::new() }
+    }
+
+    /// Returns the numbers that were appended, in order.
+    fn executed(&self, wire: &mut Wire) -> Vec<u64> {
+        let reply = String::from_utf8(wire.insist(&[b"GET", self.key.as_bytes()])).unwrap();
+        // Skip the bulk string's header.
+        reply.split_whitespace().skip(1).map(|number| number.parse().unwrap()).collect()
+    }
+
+    /// Waits for the acknowledgement of several writes that have not been executed yet.
+    pub fn wait_for_new_writes(&mut self, wire: &mut Wire) {
+        let (latest, deadline) = (self.executed(wire).into_iter().max(), Instant::now() + PATIENCE);
+        let mut new = 0;
+        while new < NEW_WRITES {
+            let number = self.output.recv_timeout(deadline.saturating_duration_since(Instant::now()));
+            let number = number.unwrap_or_else(|error| panic!("{} does not write: {error}", self.key));
+            self.acknowledged.push(number);
+            new += u64::from(Some(number) > latest);
+        }
+    }
+
+    /// Checks that every acknowledged write was executed, and with the guide's settings that none was executed twice.
+    pub fn stop_and_check(mut self, wire: &mut Wire) {
+        self.process.kill().unwrap();
+        self.acknowledged.extend(self.output.iter());
+        let mut executed = self.executed(wire);
+        executed.sort_unstable();
+        let lost: Vec<_> = self.acknowledged.iter().filter(|number| executed.binary_search(number).is_err()).collect();
+        assert!(lost.is_empty(), "{} lost {lost:?}", self.key);
+        let has_repeats = executed.windows(2).any(|pair| pair[0] == pair[1]);
+        assert!(self.settings == Settings::Defaults || !has_repeats, "{} resent a write: {executed:?}", self.key);
+    }
+}
+
+impl Drop for Writer {
+    fn drop(&mut self) {
+        watchdog::forget(rustix::process::Pid::from_child(&self.process));
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}

@@ -6,17 +6,25 @@
 //! Payloads hold the postcard encoding of these types, so variants and fields are part of the format
 //! (`docs/reference/formats.md`). Add new variants only at the end.
 
+mod bits;
+mod float;
 mod nesting;
 mod pattern;
 mod range;
 mod reply;
 mod shared;
+mod subsequence;
 mod weight;
+pub(crate) mod work;
 
+pub use bits::{BitCommand, BitOperator, BitRange, BitUnit, Field, FieldAction, FieldEncoding, Overflow};
+pub use float::Float;
 pub use pattern::{Matcher, Pattern};
 pub use range::{Order, Range, RangeQuery};
 pub use reply::{CommandError, Damage, Description, Entry, Reply, TimeToLive, Versioned};
 pub use shared::{bytes as shared_bytes, share};
+pub use subsequence::{Match, SubsequenceOutput, SubsequenceQuery};
+pub use work::MAX_WORK;
 
 use crate::position::Revision;
 use bytes::Bytes;
@@ -322,6 +330,18 @@ pub enum Command {
         /// A random number that decides the choice.
         seed: u64,
     },
+    /// Adds to a value that is a decimal number; a missing key counts as 0. Replies with the new value:
+    /// [`Reply::Bytes`].
+    IncrementFloat {
+        /// The key.
+        key: Bytes,
+        /// The amount to add.
+        by: Float,
+    },
+    /// Reads or writes the bits of values.
+    Bits(BitCommand),
+    /// Finds the longest common subsequence of two values.
+    Subsequence(SubsequenceQuery),
 }
 
 /// How a command touches a key.
@@ -357,7 +377,9 @@ impl Command {
             | Command::Scan { .. }
             | Command::Describe { .. }
             | Command::RandomKey { .. }
+            | Command::Subsequence(_)
             | Command::Count => true,
+            Command::Bits(command) => command.written_key().is_none(),
             Command::Put(_)
             | Command::PutMany { .. }
             | Command::Delete { .. }
@@ -366,6 +388,7 @@ impl Command {
             | Command::WritePart { .. }
             | Command::Append { .. }
             | Command::Increment { .. }
+            | Command::IncrementFloat { .. }
             | Command::SetExpiry { .. }
             | Command::Flush
             | Command::Rename { .. }
@@ -433,6 +456,7 @@ impl Command {
             | Command::WritePart { key, .. }
             | Command::Append { key, .. }
             | Command::Increment { key, .. }
+            | Command::IncrementFloat { key, .. }
             | Command::SetExpiry { key, .. } => visit(key, Access::Write),
             Command::Rename { source, destination, .. } => {
                 visit(source, Access::Write);
@@ -453,6 +477,8 @@ impl Command {
             Command::ReadMany { keys } | Command::Exists { keys } => {
                 keys.iter().for_each(|key| visit(key, Access::Read));
             }
+            Command::Bits(command) => command.footprint(visit),
+            Command::Subsequence(query) => query.keys.iter().for_each(|key| visit(key, Access::Read)),
             Command::ReadRange(_)
             | Command::CountRange(_)
             | Command::DeleteRange(_)

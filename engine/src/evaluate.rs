@@ -8,11 +8,15 @@
 //! view unchanged between evaluating a command and applying its effects. Because all effects are known up front, the
 //! caller can handle storage faults before applying any, which makes each command atomic.
 
+mod bit_fields;
+mod bits;
 mod blind;
+mod budget;
 mod delete_range;
 mod keys;
 mod local_read;
 mod read;
+mod subsequence;
 mod transaction;
 mod write;
 
@@ -28,6 +32,7 @@ use crate::command::{
     Versioned,
 };
 use crate::position::Revision;
+use budget::Budget;
 use bytes::Bytes;
 use read::part_of;
 use smallvec::{SmallVec, smallvec};
@@ -171,15 +176,20 @@ pub fn evaluate<V: View>(command: &Command, view: &V, context: Context) -> Resul
     }
     match command {
         Command::Transaction(transaction) => transaction::evaluate(transaction, view, context),
-        single => evaluate_single(single, view, context),
+        single => evaluate_single(single, view, context, &Budget::new(context)),
     }
 }
 
 /// Evaluates a command that is not a transaction, on its own or inside one.
 ///
 /// This is separate from [`evaluate`] so that the transaction's overlay view type is not instantiated recursively.
-fn evaluate_single<V: View>(command: &Command, view: &V, context: Context) -> Result<Outcome, V::Error> {
-    Evaluation { view, context }.command(command)
+fn evaluate_single<V: View>(
+    command: &Command,
+    view: &V,
+    context: Context,
+    budget: &Budget,
+) -> Result<Outcome, V::Error> {
+    Evaluation { view, context, budget }.command(command)
 }
 
 /// Checks the limits on keys and values. They apply to every command before it is evaluated.
@@ -213,12 +223,18 @@ pub fn oversized_value(command: &Command, max: usize) -> Option<CommandError> {
 struct Evaluation<'v, V> {
     view: &'v V,
     context: Context,
+    budget: &'v Budget,
 }
 
 impl<'v, V: View> Evaluation<'v, V> {
     /// Returns the key's version, if it exists and has not expired.
     fn visible(&self, key: &[u8]) -> Result<Option<Stored<'v>>, V::Error> {
         Ok(self.view.stored(key)?.filter(|stored| stored.is_visible_at(self.context.now_ms)))
+    }
+
+    /// Returns the key's value, which is empty if the key is missing or has expired.
+    fn value(&self, key: &[u8]) -> Result<&'v [u8], V::Error> {
+        Ok(self.visible(key)?.map_or(&[][..], |stored| stored.value))
     }
 
     fn command(&self, command: &Command) -> Result<Outcome, V::Error> {
@@ -267,12 +283,14 @@ impl<'v, V: View> Evaluation<'v, V> {
                 }
             })),
             Command::ReadPart { key, start, end } => {
-                let value = self.visible(key)?.map_or(&[][..], |stored| stored.value);
-                Outcome::read(Reply::Bytes(Bytes::copy_from_slice(part_of(value, *start, *end))))
+                Outcome::read(Reply::Bytes(Bytes::copy_from_slice(part_of(self.value(key)?, *start, *end))))
             }
             Command::WritePart { key, offset, bytes } => self.write_part(key, *offset, bytes)?,
             Command::Append { key, bytes } => self.append(key, bytes)?,
             Command::Increment { key, by } => self.increment(key, *by)?,
+            Command::IncrementFloat { key, by } => self.increment_float(key, *by)?,
+            Command::Bits(command) => bits::evaluate(self, command)?,
+            Command::Subsequence(query) => subsequence::evaluate(self, query)?,
             Command::SetExpiry { key, expiry, rule } => self.set_expiry(key, *expiry, *rule)?,
             Command::ReadRange(query) => {
                 let (entries, next) = self.read_range(query)?;

@@ -6,8 +6,9 @@
 
 use bytes::Bytes;
 use skink_engine::command::{
-    Command, Condition, Expiry, ExpiryRule, Order, Pattern, Precondition, Put, PutMode, Range, RangeQuery, Transaction,
-    Unmet,
+    BitCommand, BitOperator, BitRange, BitUnit, Command, Condition, Expiry, ExpiryRule, Field, FieldAction,
+    FieldEncoding, Float, Order, Overflow, Pattern, Precondition, Put, PutMode, Range, RangeQuery, SubsequenceOutput,
+    SubsequenceQuery, Transaction, Unmet,
 };
 use skink_engine::key::KeyHash;
 use skink_engine::position::Revision;
@@ -92,7 +93,30 @@ fn commands() -> Vec<Command> {
         Command::Describe { key: key() },
         Command::RandomKey { seed: 300 },
     ]);
+    commands.extend(computing_commands());
     commands
+}
+
+fn computing_commands() -> impl Iterator<Item = Command> {
+    let key = || Bytes::from_static(b"key");
+    let actions = [
+        FieldAction::Get,
+        FieldAction::Set(-1, Overflow::Wrap),
+        FieldAction::Increment(1, Overflow::Saturate),
+        FieldAction::Increment(2, Overflow::Fail),
+    ];
+    let fields = actions.map(|action| Field { encoding: FieldEncoding::new(true, 9).unwrap(), offset: 300, action });
+    let bits = [
+        BitCommand::Fields { key: key(), fields: fields.to_vec() },
+        BitCommand::Count { key: key(), range: BitRange::ALL },
+        BitCommand::Find { key: key(), bit: true, range: BitRange { start: 1, end: Some(-2), unit: BitUnit::Bit } },
+    ];
+    let combinations = [BitOperator::And, BitOperator::Or, BitOperator::Xor, BitOperator::Not]
+        .map(|operator| BitCommand::Combine { operator, destination: key(), sources: vec!["a".into()] });
+    let subsequences = [SubsequenceOutput::Bytes, SubsequenceOutput::Length, SubsequenceOutput::Matches { min_len: 4 }]
+        .map(|output| Command::Subsequence(SubsequenceQuery { keys: ["a".into(), "b".into()], output }));
+    let increment = Command::IncrementFloat { key: key(), by: Float::new(0.1) };
+    bits.into_iter().chain(combinations).map(Command::Bits).chain(subsequences).chain([increment])
 }
 
 fn encode(commands: &[Command]) -> (Content, Bytes) {

@@ -146,10 +146,12 @@ impl Connection {
                 };
             }
             let was_blocked = !self.can_start();
-            if self.pipeline.output().len() >= MAX_OUTPUT {
-                // Yield between chunks of large replies. Other connections may free reply memory that this one needs.
+            if self.pipeline.output().len() >= MAX_OUTPUT || self.pipeline.is_turn_over() {
+                // Yield between chunks of large replies, and between expensive reads. Other connections may free reply
+                // memory that this one needs.
                 self.pipeline.output_mut().note_if_full();
                 tokio::task::yield_now().await;
+                self.pipeline.begin_turn();
             }
             if std::future::poll_fn(|cx| self.poll_events(cx, has_more, was_blocked)).await.is_err() {
                 return;
@@ -170,7 +172,8 @@ impl Connection {
     /// Starts a limited number of requests, so that replies are sent in between. Returns whether it hit the limit.
     fn start_burst(&mut self) -> bool {
         let (mut started, end) = (0, self.pipeline.output().len() + MAX_OUTPUT);
-        while started < MAX_BURST && self.pipeline.output().len() < end && self.can_start() {
+        let is_over = |pipeline: &Pipeline| pipeline.output().len() >= end || pipeline.is_turn_over();
+        while started < MAX_BURST && !is_over(&self.pipeline) && self.can_start() {
             let reply_start = self.pipeline.output().len();
             if !self.start_next() {
                 break;
@@ -182,7 +185,7 @@ impl Connection {
         if started > 0 {
             self.context.proxy.record_activity(self.session.id(), self.pipeline.has_logged_commands());
         }
-        started == MAX_BURST || self.pipeline.output().len() >= end
+        started == MAX_BURST || is_over(&self.pipeline)
     }
 
     /// Updates the statistics after a request has started or advanced, and written any reply at `reply_start`.

@@ -25,6 +25,7 @@ mod shape;
 mod acl;
 mod administration;
 mod backup;
+mod bitmaps;
 mod clients;
 mod connection;
 mod expiry;

@@ -1,5 +1,6 @@
 //! Replies to commands, and command errors.
 
+use super::Match;
 use crate::position::Revision;
 use bytes::Bytes;
 use thiserror::Error;
@@ -71,10 +72,19 @@ pub enum Reply {
     Value(Versioned),
     /// Values of several keys.
     Values(Vec<Option<Versioned>>),
-    /// Raw bytes (part of a value).
+    /// Raw bytes, taken or computed from values.
     Bytes(Bytes),
     /// A count, a sum, a length, or a boolean as 1 or 0.
     Integer(i64),
+    /// The results of bit fields, with `None` for a write that overflowed and failed.
+    Integers(Vec<Option<i64>>),
+    /// The positions of a common subsequence.
+    Matches {
+        /// Its parts, the last one first.
+        matches: Vec<Match>,
+        /// Its length in bytes, including the parts that are too short to be listed.
+        len: usize,
+    },
     /// A key's remaining lifetime.
     TimeToLive(TimeToLive),
     /// The properties of a key.
@@ -167,6 +177,21 @@ pub enum CommandError {
     /// The sum overflows a 64-bit integer.
     #[error("increment or decrement would overflow")]
     IntegerOverflow,
+    /// The value is not a decimal number in the range of a double.
+    #[error("value is not a valid float")]
+    NotAFloat,
+    /// The sum of two floats is not finite.
+    #[error("increment would produce NaN or Infinity")]
+    FloatOverflow,
+    /// A command, or those of one transaction together, would compute for too long.
+    #[error(
+        "the command or transaction needs more than {max} units of work, so it had no effect; use shorter values or \
+         ranges, or fewer keys, fields or commands at a time"
+    )]
+    TooMuchWork {
+        /// The limit.
+        max: u64,
+    },
     /// A key is too long.
     #[error("the key has {len} bytes; at most {max} are allowed")]
     KeyTooLong {

@@ -1,6 +1,6 @@
 //! Size estimates for commands and replies. Servers use them to bound the data in flight.
 
-use super::{Command, Condition, Entry, Pattern, Reply, Versioned};
+use super::{BitCommand, Command, Condition, Entry, Field, Float, Pattern, Reply, Versioned};
 use bytes::Bytes;
 
 impl Command {
@@ -22,6 +22,7 @@ impl Command {
             Command::PutMany { entries, .. } => entries.iter().map(|(key, value)| key.len() + value.len() + 16).sum(),
             Command::Append { key, bytes } | Command::WritePart { key, bytes, .. } => key.len() + bytes.len(),
             Command::Increment { key, .. }
+            | Command::IncrementFloat { key, .. }
             | Command::SetExpiry { key, .. }
             | Command::Read { key }
             | Command::Describe { key }
@@ -38,6 +39,8 @@ impl Command {
             Command::Rename { source, destination, .. } | Command::Copy { source, destination, .. } => {
                 source.len() + destination.len()
             }
+            Command::Bits(command) => command.size(),
+            Command::Subsequence(query) => keys_len(&query.keys),
             Command::Transaction(transaction) => {
                 transaction.preconditions.iter().map(|precondition| precondition.key.len() + 24).sum::<usize>()
                     + transaction.commands.iter().map(Command::size).sum::<usize>()
@@ -63,6 +66,7 @@ impl Command {
         match self {
             Command::WritePart { key, .. } | Command::Append { key, .. } | Command::SetExpiry { key, .. } => Some(key),
             Command::Rename { source, .. } | Command::Copy { source, .. } => Some(source),
+            Command::Bits(command) => command.written_key(),
             _ => None,
         }
     }
@@ -75,6 +79,7 @@ impl Command {
                 transaction.commands.iter().map(|command| command.rewritten_len(len_of)).fold(0, u64::saturating_add)
             }
             Command::WritePart { key, offset, .. } => (len_of(key) as u64).max(*offset),
+            Command::Bits(command) => command.written_len(len_of),
             _ => self.rewritten_key().map_or(0, |key| len_of(key) as u64),
         }
     }
@@ -97,6 +102,9 @@ impl Command {
         match self {
             Command::Rename { source, .. } | Command::Copy { source, .. } => len_of(source) as u64,
             Command::WritePart { offset, bytes, .. } => offset.saturating_add(bytes.len() as u64),
+            Command::Bits(BitCommand::Fields { fields, .. }) => Field::written_len(fields),
+            Command::Bits(command) => command.written_len(len_of),
+            Command::IncrementFloat { .. } => Float::MAX_SHOWN_LEN as u64,
             Command::Transaction(transaction) => {
                 transaction.commands.iter().map(|command| command.growth(len_of)).fold(0, u64::saturating_add)
             }
@@ -114,6 +122,8 @@ impl Reply {
             Reply::Value(version) => version.value.len(),
             Reply::Values(versions) => size_of_val(versions.as_slice()) + versions.iter().map(value_len).sum::<usize>(),
             Reply::Bytes(bytes) => bytes.len(),
+            Reply::Integers(numbers) => size_of_val(numbers.as_slice()),
+            Reply::Matches { matches, .. } => size_of_val(matches.as_slice()),
             Reply::Entries { entries, next } => {
                 let entry_len = |entry: &Entry| size_of::<Entry>() + entry.key.len() + entry.version.value.len();
                 entries.iter().map(entry_len).sum::<usize>() + next.as_ref().map_or(0, Bytes::len)

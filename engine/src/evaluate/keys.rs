@@ -53,7 +53,7 @@ pub(super) fn describe<V: View>(evaluation: &Evaluation<'_, V>, key: &Bytes) -> 
 
 /// Scans from a random cursor, wrapping around once, and picks the visible key with the lowest seeded hash.
 pub(super) fn random_key<V: View>(evaluation: &Evaluation<'_, V>, seed: u64) -> Result<Outcome, V::Error> {
-    let Evaluation { view, context } = evaluation;
+    let Evaluation { view, context, .. } = evaluation;
     let start = view.random_cursor(seed);
     let (mut cursor, mut has_wrapped, mut examined) = (start, start == 0, 0);
     let mut best: Option<(KeyHash, Bytes)> = None;

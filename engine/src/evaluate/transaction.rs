@@ -1,6 +1,8 @@
 //! Transactions: commands are evaluated in sequence on an overlay that holds the earlier commands' writes.
 
-use super::{Context, Effect, Effects, Evaluation, Outcome, Stored, View, Walk, evaluate_single, oversized_value};
+use super::{
+    Budget, Context, Effect, Effects, Evaluation, Outcome, Stored, View, Walk, evaluate_single, oversized_value,
+};
 use crate::command::{Command, CommandError, MAX_RANGE_LIMIT, MAX_REWRITTEN_LEN, Order, Range, Reply, Transaction};
 use crate::position::Revision;
 use bytes::Bytes;
@@ -10,8 +12,9 @@ use std::ops::Bound;
 
 /// Evaluates a transaction and returns its combined effects, or none if it is aborted.
 pub(super) fn evaluate<V: View>(transaction: &Transaction, view: &V, context: Context) -> Result<Outcome, V::Error> {
+    let budget = &Budget::new(context);
     for precondition in &transaction.preconditions {
-        let revision = Evaluation { view, context }.visible(&precondition.key)?.map(|stored| stored.revision);
+        let revision = Evaluation { view, context, budget }.visible(&precondition.key)?.map(|stored| stored.revision);
         if revision != precondition.revision {
             return Ok(Outcome::read(Reply::Aborted));
         }
@@ -22,8 +25,12 @@ pub(super) fn evaluate<V: View>(transaction: &Transaction, view: &V, context: Co
     for (index, command) in transaction.commands.iter().enumerate() {
         let outcome = match oversized_value(command, context.max_value_len) {
             Some(error) => Outcome::fail(error),
-            None => evaluate_single(command, &overlay, context)?,
+            None => evaluate_single(command, &overlay, context, budget)?,
         };
+        // The limit is the transaction's, so it cancels all commands in both modes.
+        if let Reply::Failed(CommandError::TooMuchWork { .. }) = outcome.reply {
+            return Ok(outcome);
+        }
         let error = match (command, &outcome.reply) {
             _ if !transaction.all_or_nothing => None,
             (_, Reply::Failed(error)) => Some(error.clone()),

@@ -1,7 +1,7 @@
 //! Evaluates the write commands that list their keys.
 
 use super::{Effect, Effects, Evaluation, Outcome, Stored, View};
-use crate::command::{CommandError, Condition, Expiry, ExpiryRule, Put, PutMode, Reply, Unmet};
+use crate::command::{CommandError, Condition, Expiry, ExpiryRule, Float, Put, PutMode, Reply, Unmet};
 use bytes::Bytes;
 use smallvec::smallvec;
 
@@ -120,6 +120,21 @@ impl<V: View> Evaluation<'_, V> {
         let value = sum.to_string().into_bytes();
         let outcome = self.changed_value(key, stored, value.len() as u64, || value);
         Ok(if outcome.reply.is_failure() { outcome } else { Outcome { reply: Reply::Integer(sum), ..outcome } })
+    }
+
+    pub(super) fn increment_float(&self, key: &Bytes, by: Float) -> Result<Outcome, V::Error> {
+        let stored = self.visible(key)?;
+        let text = stored.map_or(&b"0"[..], |stored| stored.value);
+        if let Err(error) = self.budget.spend(text.len().min(Float::MAX_TEXT_LEN) as u64) {
+            return Ok(Outcome::fail(error));
+        }
+        let sum = match Float::parse(text).map(|present| present.get() + by.get()) {
+            None => return Ok(Outcome::fail(CommandError::NotAFloat)),
+            Some(sum) if !sum.is_finite() => return Ok(Outcome::fail(CommandError::FloatOverflow)),
+            Some(sum) => Bytes::from(Float::new(sum).to_string()),
+        };
+        let outcome = self.changed_value(key, stored, sum.len() as u64, || sum.to_vec());
+        Ok(if outcome.reply.is_failure() { outcome } else { Outcome { reply: Reply::Bytes(sum), ..outcome } })
     }
 
     /// Writes a value of `len` bytes derived from the current one, keeping the key's expiry.

@@ -5,14 +5,15 @@
 //! the same map. Expired keys stay in the map, hidden, until they are overwritten or swept; only [`Command::Count`]
 //! reveals them.
 
+mod computed;
 mod matching;
 mod write;
 
 pub use matching::matches;
 
 use crate::command::{
-    Command, CommandError, Description, Entry, MAX_EXAMINED_KEYS, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, MAX_RANGE_LIMIT,
-    Order, RangeQuery, Reply, TimeToLive, Transaction, Versioned,
+    BitCommand, Command, CommandError, Description, Entry, MAX_EXAMINED_KEYS, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND,
+    MAX_RANGE_LIMIT, Order, RangeQuery, Reply, TimeToLive, Transaction, Versioned,
 };
 use crate::evaluate::Context;
 use bytes::Bytes;
@@ -115,6 +116,9 @@ impl Model {
                 self.replace(key, value, context)?
             }
             Command::Increment { key, by } => self.increment(key, *by, context)?,
+            Command::IncrementFloat { key, by } => self.increment_float(key, by.get(), context)?,
+            Command::Bits(command) => self.bits(command, context)?,
+            Command::Subsequence(query) => self.subsequence(query, now_ms),
             Command::SetExpiry { key, expiry, rule } => self.set_expiry(key, *expiry, *rule, context)?,
             Command::ReadRange(query) => self.read_range(query, now_ms),
             Command::CountRange(query) => Reply::Integer(self.selected(query, now_ms).count() as i64),
@@ -294,7 +298,15 @@ fn named_keys(command: &Command) -> Vec<&Bytes> {
         | Command::WritePart { key, .. }
         | Command::Append { key, .. }
         | Command::Increment { key, .. }
+        | Command::IncrementFloat { key, .. }
+        | Command::Bits(
+            BitCommand::Fields { key, .. } | BitCommand::Count { key, .. } | BitCommand::Find { key, .. },
+        )
         | Command::SetExpiry { key, .. } => vec![key],
+        Command::Bits(BitCommand::Combine { destination, sources, .. }) => {
+            sources.iter().chain([destination]).collect()
+        }
+        Command::Subsequence(query) => query.keys.iter().collect(),
         Command::ReadRange(_)
         | Command::CountRange(_)
         | Command::DeleteRange(_)

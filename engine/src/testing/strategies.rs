@@ -3,6 +3,8 @@
 //! The key space is small, so that commands conflict. Other inputs are concentrated at boundaries: revisions in use,
 //! times near the current one, values at the length limit, extreme integers, and text that is almost a number.
 
+mod computed;
+
 use crate::command::{
     Command, Condition, Expiry, ExpiryRule, MAX_KEY_LEN, Order, Pattern, Precondition, Put, PutMode, Range, RangeQuery,
     Transaction, Unmet,
@@ -75,6 +77,8 @@ pub fn single_command() -> impl Strategy<Value = Command> {
     prop_oneof![
         12 => write(),
         8 => read(),
+        3 => computed::write(),
+        3 => computed::read(),
         1 => prop_oneof![
             8 => keys().prop_map(|keys| Command::Sweep { keys }),
             8 => range_query().prop_map(Command::DeleteRange),
@@ -158,8 +162,22 @@ pub fn keys() -> impl Strategy<Value = Vec<Bytes>> {
 
 /// Generates a value: an integer, a malformed integer, a few random bytes, or bytes near the length limit.
 pub fn value() -> impl Strategy<Value = Bytes> {
-    let not_quite =
-        select(vec!["", "-", "-0", "+1", "007", " 1", "1 ", "9223372036854775808", "-9223372036854775809", "abc"]);
+    let not_quite = select(vec![
+        "",
+        "-",
+        "-0",
+        "+1",
+        "007",
+        " 1",
+        "1 ",
+        "9223372036854775808",
+        "-9223372036854775809",
+        "abc",
+        "1e2",
+        "1e999",
+        "-inf",
+        "nan",
+    ]);
     prop_oneof![
         3 => integer().prop_map(|number| Bytes::from(number.to_string())),
         2 => not_quite.prop_map(|text| Bytes::from_static(text.as_bytes())),

@@ -3,11 +3,10 @@
 //! Keys are taken from the engine command that will execute, not from the arguments, so a parser cannot reach a key
 //! that is not checked. No match here has a catch-all arm: a new command or statement needs a decision.
 
-use crate::redis::table::KeyPositions;
 use crate::redis::{CommandSpec, ConnectionRequest, Flags, Request, Shape, table};
 use crate::statement::{ShowTopic, Statement, StatementKind};
 use bytes::Bytes;
-use skink_engine::command::{Command, Pattern, Range, RangeQuery};
+use skink_engine::command::{BitCommand, Command, Pattern, Range, RangeQuery};
 use smallvec::SmallVec;
 
 /// The commands that are equivalent to `READ WHERE`.
@@ -141,9 +140,8 @@ impl<'a> Needs<'a> {
         let mut needs = Needs::of_spec(spec);
         needs.add_command(command);
         for (_, access) in &mut needs.keys {
-            // As in Redis, a write command needs write access even if its options make it a read (`GETEX key`).
-            // One with a source and a destination only reads the source.
-            access.write |= spec.flags.has(Flags::WRITE) && spec.keys == KeyPositions::FIRST;
+            // As in Redis, `GETEX key` needs write access although it executes as a read.
+            access.write |= spec.flags.has(Flags::WRITE) && matches!(command, Command::Read { .. });
             // `TYPE` executes as a query of the expiry, but does not reveal it.
             access.read &= !matches!(shape, Shape::Type);
         }
@@ -228,7 +226,17 @@ impl<'a> Needs<'a> {
         match command {
             Command::Put(put) => self.add_keys([&put.key], write(put.return_previous || put.condition.is_some())),
             Command::Delete { key, condition } => self.add_keys([key], write(condition.is_some())),
-            Command::Increment { key, .. } => self.add_keys([key], KeyAccess::READ_WRITE),
+            Command::Increment { key, .. } | Command::IncrementFloat { key, .. } => {
+                self.add_keys([key], KeyAccess::READ_WRITE);
+            }
+            Command::Bits(BitCommand::Combine { destination, sources, .. }) => {
+                self.add_keys([destination], KeyAccess::WRITE);
+                self.add_keys(sources, KeyAccess::READ);
+            }
+            Command::Bits(command) => {
+                self.add_keys(command.read_keys(), KeyAccess { read: true, write: command.written_key().is_some() });
+            }
+            Command::Subsequence(query) => self.add_keys(&query.keys, KeyAccess::READ),
             Command::PutMany { entries, .. } => self.add_keys(entries.iter().map(|(key, _)| key), KeyAccess::WRITE),
             Command::DeleteMany { keys } | Command::Sweep { keys } => self.add_keys(keys, KeyAccess::WRITE),
             Command::WritePart { key, .. } | Command::Append { key, .. } | Command::SetExpiry { key, .. } => {

@@ -23,6 +23,8 @@ use std::task::{Context, Poll};
 
 /// Number of unanswered requests at which the server stops reading from a connection.
 const MAX_QUEUE_LEN: usize = 2048;
+/// The [work](Command::work) of local reads after which a connection yields to the others: a few milliseconds.
+const MAX_TURN_WORK: u64 = 16 << 20;
 
 /// An unanswered request.
 enum Entry {
@@ -72,6 +74,8 @@ pub(super) struct Pipeline {
     /// Total bytes of the entries in `queue`.
     queued_bytes: usize,
     growth: Growth,
+    /// The work of local reads since the connection last yielded because of it.
+    work: u64,
     /// While an operation runs, no request starts and no queued request is answered.
     operation: Option<Operation>,
     /// The next request, if it must wait until `queue` is empty.
@@ -88,6 +92,7 @@ impl Pipeline {
             logged: 0,
             queued_bytes: 0,
             growth: Growth::default(),
+            work: 0,
             operation: None,
             deferred: None,
             output: Output::new(Rc::clone(&context.output_budget)),
@@ -164,6 +169,16 @@ impl Pipeline {
         self.operation.is_none() && self.output.has_room()
     }
 
+    /// Returns whether local reads have done so much work that other connections should run first.
+    pub(super) fn is_turn_over(&self) -> bool {
+        self.work >= MAX_TURN_WORK
+    }
+
+    /// Records that other connections have had their turn.
+    pub(super) fn begin_turn(&mut self) {
+        self.work = 0;
+    }
+
     /// Keeps `request`, and so blocks later ones, until the queue is empty.
     pub(super) fn defer(&mut self, request: Request) {
         self.deferred = Some(request);
@@ -223,16 +238,16 @@ impl Pipeline {
         self.context.proxy.submit(command, access == Access::Write, bytes, &self.mailbox);
     }
 
-    /// Estimates the bytes of a command, of what it makes each replica write, and of its reply. The last two can far
-    /// exceed the first, and depend on how pending writes grow the values.
+    /// Estimates the bytes of a command, of what it makes each replica examine and write, and of its reply. These can
+    /// far exceed the command's own, and depend on how pending writes grow the values.
     fn estimate_bytes(&self, command: &Command) -> usize {
         let engine = self.context.server.replica.engine();
         let total = self.growth.total.try_into().unwrap_or(usize::MAX);
-        let rewritten =
-            command.rewritten_len(&|key| self.estimate_value_len(key)).min(MAX_REWRITTEN_LEN as u64) as usize;
+        let len_of = |key: &[u8]| self.estimate_value_len(key);
+        let rewritten = command.rewritten_len(&len_of).min(MAX_REWRITTEN_LEN as u64) as usize;
         let mut reply = 0_usize;
         command.answered_keys(&mut |key| reply = reply.saturating_add(engine.value_len(key)).saturating_add(total));
-        command.size().saturating_add(rewritten).saturating_add(reply.min(MAX_REPLY_LEN))
+        command.size() + rewritten + command.work(&len_of) as usize + reply.min(MAX_REPLY_LEN)
     }
 
     /// Estimates the length of a key's value after the pending writes.
@@ -268,6 +283,7 @@ impl Pipeline {
     fn read_local(&mut self, command: &Command, shape: &Shape, freshness: Freshness) -> LocalRead {
         let (replica, output) = (&self.context.server.replica, &mut self.output);
         let (engine, start, is_stale) = (replica.engine(), output.len(), freshness == Freshness::Stale);
+        self.work += command.work(&|key| engine.value_len(key));
         let result =
             read_at_current_time(replica, is_stale, self.mailbox.settled_ms(), |time| match (command, shape) {
                 // GET copies the value from the segment straight into the output.
@@ -305,7 +321,7 @@ impl Pipeline {
     pub(super) fn collect_replies(&mut self) {
         let end = self.output.len() + MAX_OUTPUT;
         self.calls.forget_time();
-        while self.output.len() < end && self.can_answer() && self.answer_oldest() {}
+        while self.output.len() < end && !self.is_turn_over() && self.can_answer() && self.answer_oldest() {}
         if self.is_drained() {
             self.growth = Growth::default();
         }

@@ -285,7 +285,8 @@ impl Proxy {
                 (Ok(ReadView::Now), Some(replica)) => {
                     // In a cluster, only stale reads are served without consulting other replicas.
                     let is_stale = allows_stale && replica.is_clustered();
-                    reply_memory::execute(&inline, &ready, &held, |command, settled_ms| {
+                    let work_of = |command: &Command| command.work(&|key| replica.engine().value_len(key));
+                    reply_memory::execute(&inline, &ready, &held, work_of, |command, settled_ms| {
                         read_at_current_time(&replica, is_stale, settled_ms, |time| {
                             replica.engine().read_local(command, time)
                         })

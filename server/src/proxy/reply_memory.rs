@@ -17,7 +17,7 @@ use smallvec::SmallVec;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
-/// Maximum bytes of replies produced in one callback, during which the replica is blocked.
+/// Maximum bytes of replies, plus units of work, in one callback, during which the replica is blocked.
 const MAX_CALLBACK_BYTES: usize = 16 << 20;
 /// Replies up to this many bytes are not charged, because their number per connection is bounded.
 const SHORT_REPLY: usize = 1 << 10;
@@ -87,11 +87,12 @@ pub(super) type UnitReplies = (usize, Vec<(Result<Option<Reply>, Fault>, Charge)
 
 /// Executes the ready reads that fit the memory budget. After skipping a read it skips the rest of that connection,
 /// whose results would otherwise be older than an earlier reply. `thread` counts the bytes of all connections of the IO
-/// thread.
+/// thread. `work_of` estimates a read's [work](Command::work).
 pub(super) fn execute(
     units: &[InlineReads],
     ready: &ReadyReads,
     thread: &Arc<AtomicUsize>,
+    work_of: impl Fn(&Command) -> u64,
     mut execute: impl FnMut(&Command, u64) -> Result<Option<Reply>, Fault>,
 ) -> Vec<UnitReplies> {
     let passing: &mut dyn Iterator<Item = usize> = match ready {
@@ -113,7 +114,7 @@ pub(super) fn execute(
             }
             let reply = execute(command, account.settled_ms.load(Ordering::Relaxed));
             let bytes = if let Ok(Some(reply)) = &reply { reply.size() } else { 0 };
-            made += bytes;
+            made += bytes + work_of(command) as usize;
             replies.push((reply, Charge::new(account, thread, bytes)));
         }
         if !replies.is_empty() {
@@ -143,7 +144,7 @@ mod tests {
 
     /// Executes the reads with replies of 1 MiB each.
     fn execute(units: &[InlineReads], thread: &Arc<AtomicUsize>) -> Vec<UnitReplies> {
-        super::execute(units, &ReadyReads::Rest, thread, |_, _| Ok(Some(Reply::Bytes(vec![0; LEN].into()))))
+        super::execute(units, &ReadyReads::Rest, thread, |_| 0, |_, _| Ok(Some(Reply::Bytes(vec![0; LEN].into()))))
     }
 
     #[test]
@@ -185,6 +186,13 @@ mod tests {
         assert!(is_kept(&deliver(&Arc::default())));
         drop(waiting);
         assert_eq!(thread.load(Ordering::Relaxed), 0);
+    }
+
+    #[test]
+    fn callback_stops_after_expensive_reads() {
+        let (units, work_of) = ([unit(&Arc::default(), 0..100)], |_: &Command| MAX_CALLBACK_BYTES as u64 / 2);
+        let turn = super::execute(&units, &ReadyReads::Rest, &Arc::default(), work_of, |_, _| Ok(Some(Reply::Done)));
+        assert_eq!(turn[0].1.len(), 2);
     }
 
     #[test]

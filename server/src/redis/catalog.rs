@@ -97,7 +97,8 @@ fn docs(spec: &'static CommandSpec) -> (Frame, Frame) {
         (Frame::bulk("group"), Frame::bulk(spec.group)),
     ];
     if !spec.syntax.is_empty() {
-        entries.push((Frame::bulk("arguments"), syntax::describe(&syntax::parse(spec.syntax))));
+        let arguments = syntax::describe(&syntax::parse(spec.syntax), &mut key_specs::indexes(spec));
+        entries.push((Frame::bulk("arguments"), arguments));
     }
     if !spec.subcommands.is_empty() {
         entries.push((Frame::bulk("subcommands"), Frame::Map(spec.subcommands.iter().map(docs).collect())));

@@ -65,7 +65,7 @@ pub fn is_in_category(spec: &CommandSpec, category: &str) -> bool {
         "fast" => is_fast,
         "slow" => !is_fast,
         "keyspace" => spec.group == "generic",
-        "string" => spec.group == "string",
+        "string" | "bitmap" => spec.group == category,
         "connection" => matches!(spec.group, "connection" | "cluster"),
         "transaction" => spec.group == "transactions",
         _ => false,

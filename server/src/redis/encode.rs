@@ -4,7 +4,7 @@ use super::{Property, Shape};
 use crate::resp::{ProtocolVersion, ReplyWriter};
 use crate::statement::Literal;
 use bytes::{Bytes, BytesMut};
-use skink_engine::command::{CommandError, Description, MAX_EXAMINED_KEYS, Reply, TimeToLive, Versioned};
+use skink_engine::command::{CommandError, Description, MAX_EXAMINED_KEYS, Match, Reply, TimeToLive, Versioned};
 use skink_engine::record_len;
 use std::fmt::Debug;
 
@@ -41,6 +41,18 @@ fn write_reply(reply: &Reply, shape: &Shape, writer: &mut ReplyWriter<'_>) {
         (Shape::Bytes, Reply::Bytes(bytes)) => writer.bulk(bytes),
         (Shape::Integer | Shape::Deleted, Reply::Integer(number)) => writer.integer(*number),
         (Shape::Integer | Shape::Deleted, Reply::RangeDeleted { count, .. }) => writer.integer((*count).into()),
+        (Shape::Integer, Reply::Integers(numbers)) if numbers.len() == 1 => write_integers(numbers, writer),
+        (Shape::Integers, Reply::Integers(numbers)) => {
+            writer.array(numbers.len());
+            write_integers(numbers, writer);
+        }
+        (Shape::Matches { with_lens }, Reply::Matches { matches, len }) => {
+            write_matches(matches, *len, *with_lens, writer);
+        }
+        (Shape::ErrorUnlessMissing { if_missing, .. }, Reply::TimeToLive(TimeToLive::Missing)) => {
+            writer.integer(*if_missing);
+        }
+        (Shape::ErrorUnlessMissing { error, .. }, Reply::TimeToLive(_)) => writer.error(error),
         (Shape::TtlSeconds, Reply::TimeToLive(time)) => writer.integer(time_left(time, |_, in_ms| rounded(in_ms))),
         (Shape::TtlMs, Reply::TimeToLive(time)) => writer.integer(time_left(time, |_, in_ms| in_ms)),
         (Shape::ExpireTimeSeconds, Reply::TimeToLive(time)) => {
@@ -160,6 +172,34 @@ fn write_property(property: Property, description: &Description, writer: &mut Re
     }
 }
 
+fn write_integers(numbers: &[Option<i64>], writer: &mut ReplyWriter<'_>) {
+    for number in numbers {
+        match number {
+            Some(number) => writer.integer(*number),
+            None => writer.null(),
+        }
+    }
+}
+
+fn write_matches(matches: &[Match], len: usize, with_lens: bool, writer: &mut ReplyWriter<'_>) {
+    writer.map(2);
+    writer.bulk(b"matches");
+    writer.array(matches.len());
+    for Match { starts, len } in matches {
+        writer.array(2 + usize::from(with_lens));
+        for start in starts {
+            writer.array(2);
+            writer.integer(*start as i64);
+            writer.integer((start + len - 1) as i64);
+        }
+        if with_lens {
+            writer.integer(*len as i64);
+        }
+    }
+    writer.bulk(b"len");
+    writer.integer(len as i64);
+}
+
 fn write_row(key: &Bytes, version: &Versioned, writer: &mut ReplyWriter<'_>) {
     writer.array(4);
     writer.bulk(key);
@@ -181,6 +221,9 @@ fn code(error: &CommandError) -> &'static str {
         CommandError::NotAnInteger
         | CommandError::NoSuchKey
         | CommandError::IntegerOverflow
+        | CommandError::NotAFloat
+        | CommandError::FloatOverflow
+        | CommandError::TooMuchWork { .. }
         | CommandError::KeyTooLong { .. }
         | CommandError::ValueTooLong { .. }
         | CommandError::TooManyKeys { .. }

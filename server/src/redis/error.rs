@@ -59,6 +59,33 @@ pub enum RequestError {
     /// `SETRANGE` with a negative offset.
     #[error("ERR offset is out of range")]
     OffsetOutOfRange,
+    /// `INCRBYFLOAT` with an amount that is not a decimal number.
+    #[error("ERR value is not a valid float")]
+    NotAFloat,
+    /// `LCS` with `LEN` and `IDX`.
+    #[error("ERR If you want both the length and indexes, please just use IDX.")]
+    LengthWithMatches,
+    /// A bit offset that is not a number from 0 to 2^32 - 1.
+    #[error("ERR bit offset is not an integer or out of range")]
+    BitOffset,
+    /// `SETBIT` with a bit other than 0 and 1.
+    #[error("ERR bit is not an integer or out of range")]
+    BitValue,
+    /// `BITPOS` with a number other than 0 and 1.
+    #[error("ERR The bit argument must be 1 or 0.")]
+    BitToFind,
+    /// `BITFIELD` with an invalid type.
+    #[error("ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 is.")]
+    FieldEncoding,
+    /// `BITFIELD` with an unknown mode after `OVERFLOW`.
+    #[error("ERR Invalid OVERFLOW type specified")]
+    OverflowMode,
+    /// `BITFIELD_RO` with a write.
+    #[error("ERR BITFIELD_RO only supports the GET subcommand")]
+    ReadOnlyFields,
+    /// `BITOP NOT` with several sources.
+    #[error("ERR BITOP NOT must be called with a single source key.")]
+    NotOfManyKeys,
     /// `SCAN` with a non-numeric cursor.
     #[error("ERR invalid cursor")]
     InvalidCursor,

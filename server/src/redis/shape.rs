@@ -1,5 +1,6 @@
 //! Reply shapes: how the reply to a command is encoded.
 
+use super::RequestError;
 use crate::resp::Frame;
 use bytes::Bytes;
 
@@ -14,10 +15,25 @@ pub enum Shape {
     Value,
     /// An array of values, with nil for missing keys.
     Values,
-    /// Part of a value.
+    /// Bytes taken or computed from values.
     Bytes,
     /// A number.
     Integer,
+    /// An array of numbers, with nil for a bit field that overflowed.
+    Integers,
+    /// A map of a common subsequence's `matches` and its `len`. A match is an array of its first and last offset in
+    /// each value.
+    Matches {
+        /// Whether each match ends with its length.
+        with_lens: bool,
+    },
+    /// For a time-to-live reply: an error if the key exists, and otherwise a number.
+    ErrorUnlessMissing {
+        /// The error.
+        error: Box<RequestError>,
+        /// The number.
+        if_missing: i64,
+    },
     /// The number of keys deleted; 0 if a condition was not met.
     Deleted,
     /// Time to live in seconds, rounded as in Redis; -1 if there is no expiry, -2 if the key is missing.

@@ -1,9 +1,9 @@
-//! Commands on numeric values and substrings, such as `INCR`, `APPEND` and `GETRANGE`.
+//! Commands on numeric values and substrings, such as `INCR`, `APPEND`, `GETRANGE` and `LCS`.
 
-use super::arguments::ArgumentReader;
+use super::arguments::{ArgumentReader, is_keyword};
 use super::table::{CommandSpec, Flags, KeyPositions};
 use super::{Request, RequestError, Shape};
-use skink_engine::command::Command;
+use skink_engine::command::{Command, Float, SubsequenceOutput, SubsequenceQuery};
 
 const READ: Flags = Flags::READ_ONLY;
 const WRITE: Flags = Flags::WRITE.and(Flags::DENY_OOM);
@@ -17,6 +17,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
     }),
     CommandSpec::new("incrby key increment", 3, FAST_WRITE, KEY, "string", "Adds to a number.", incrby),
     CommandSpec::new("decrby key decrement", 3, FAST_WRITE, KEY, "string", "Subtracts from a number.", decrby),
+    CommandSpec::new("incrbyfloat key float", 3, FAST_WRITE, KEY, "string", "Adds to a decimal number.", incrbyfloat),
     CommandSpec::new("append key value", 3, FAST_WRITE, KEY, "string", "Appends to a value.", append),
     CommandSpec::new(
         "strlen key",
@@ -38,6 +39,15 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         getrange,
     ),
     CommandSpec::new("setrange key offset value", 4, WRITE, KEY, "string", "Overwrites part of a value.", setrange),
+    CommandSpec::new(
+        "lcs key1 key2 [LEN] [IDX] [MINMATCHLEN length] [WITHMATCHLEN]",
+        -3,
+        READ,
+        KeyPositions { first: 1, last: 2, step: 1 },
+        "string",
+        "Returns the longest common subsequence of two values.",
+        lcs,
+    ),
 ];
 
 fn increment(mut reader: ArgumentReader, by: i64) -> Result<Request, RequestError> {
@@ -54,6 +64,12 @@ fn decrby(mut reader: ArgumentReader) -> Result<Request, RequestError> {
     let key = reader.required()?;
     let by = reader.integer()?.checked_neg().ok_or(RequestError::DecrementOverflow)?;
     Ok(Request::execute(Command::Increment { key, by }, Shape::Integer))
+}
+
+fn incrbyfloat(mut reader: ArgumentReader) -> Result<Request, RequestError> {
+    let key = reader.required()?;
+    let by = Float::parse(&reader.required()?).ok_or(RequestError::NotAFloat)?;
+    Ok(Request::execute(Command::IncrementFloat { key, by }, Shape::Bytes))
 }
 
 fn append(mut reader: ArgumentReader) -> Result<Request, RequestError> {
@@ -76,4 +92,25 @@ fn setrange(mut reader: ArgumentReader) -> Result<Request, RequestError> {
     let offset = u64::try_from(reader.integer()?).map_err(|_| RequestError::OffsetOutOfRange)?;
     let bytes = reader.required()?;
     Ok(Request::execute(Command::WritePart { key, offset, bytes }, Shape::Integer))
+}
+
+fn lcs(mut reader: ArgumentReader) -> Result<Request, RequestError> {
+    let keys = [reader.required()?, reader.required()?];
+    let (mut wants_len, mut wants_matches, mut with_lens, mut min_len) = (false, false, false, 0);
+    while let Some(option) = reader.next() {
+        match &option[..] {
+            option if is_keyword(option, "LEN") => wants_len = true,
+            option if is_keyword(option, "IDX") => wants_matches = true,
+            option if is_keyword(option, "WITHMATCHLEN") => with_lens = true,
+            option if is_keyword(option, "MINMATCHLEN") => min_len = u64::try_from(reader.integer()?).unwrap_or(0),
+            _ => return Err(RequestError::Syntax),
+        }
+    }
+    let (output, shape) = match (wants_len, wants_matches) {
+        (true, true) => return Err(RequestError::LengthWithMatches),
+        (true, false) => (SubsequenceOutput::Length, Shape::Integer),
+        (false, true) => (SubsequenceOutput::Matches { min_len }, Shape::Matches { with_lens }),
+        (false, false) => (SubsequenceOutput::Bytes, Shape::Bytes),
+    };
+    Ok(Request::execute(Command::Subsequence(SubsequenceQuery { keys, output }), shape))
 }

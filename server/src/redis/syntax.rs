@@ -68,32 +68,35 @@ impl Argument {
             Content::Sequence(_) => "block",
             Content::Alternatives(_) => "oneof",
             Content::Value(name @ ("key" | "pattern")) => name,
+            Content::Value("destination" | "destkey" | "key1" | "key2" | "newkey" | "source") => "key",
+            Content::Value("float") => "double",
             Content::Value("unix-time-seconds" | "unix-time-milliseconds") => "unix-time",
             Content::Value(
-                "bits" | "count" | "cursor" | "decrement" | "end" | "id" | "increment" | "index" | "milliseconds"
-                | "number" | "offset" | "replicas" | "revision" | "seconds" | "start",
+                "bit" | "bits" | "count" | "cursor" | "decrement" | "end" | "id" | "increment" | "index" | "length"
+                | "milliseconds" | "number" | "offset" | "replicas" | "revision" | "seconds" | "start",
             ) => "integer",
             Content::Value(_) => "string",
         }
     }
 
-    fn describe(&self) -> Frame {
+    fn describe(&self, key_specs: &mut dyn Iterator<Item = i64>) -> Frame {
         let mut fields = vec![("name", Frame::bulk(self.name())), ("type", Frame::bulk(self.kind()))];
-        fields.extend((self.kind() == "key").then_some(("key_spec_index", Frame::Integer(0))));
+        let key_spec = if self.kind() == "key" { key_specs.next() } else { None };
+        fields.extend(key_spec.map(|index| ("key_spec_index", Frame::Integer(index))));
         fields.extend(self.keyword.map(|keyword| ("token", Frame::bulk(keyword))));
         let flags = [(self.is_optional, "optional"), (self.is_repeated, "multiple")];
         let flags: Vec<_> = flags.into_iter().filter(|(is_set, _)| *is_set).map(|(_, it)| Frame::simple(it)).collect();
         fields.extend((!flags.is_empty()).then_some(("flags", Frame::Set(flags))));
         if let Content::Sequence(parts) | Content::Alternatives(parts) = &self.content {
-            fields.push(("arguments", describe(parts)));
+            fields.push(("arguments", describe(parts, key_specs)));
         }
         Frame::Map(fields.into_iter().map(|(name, value)| (Frame::bulk(name), value)).collect())
     }
 }
 
-/// Returns the arguments in the format of `COMMAND DOCS`.
-pub(super) fn describe(arguments: &[Argument]) -> Frame {
-    Frame::Array(arguments.iter().map(Argument::describe).collect())
+/// Returns the arguments in the format of `COMMAND DOCS`. `key_specs` yields each key's specification index.
+pub(super) fn describe(arguments: &[Argument], key_specs: &mut dyn Iterator<Item = i64>) -> Frame {
+    Frame::Array(arguments.iter().map(|argument| argument.describe(key_specs)).collect())
 }
 
 /// Parses the syntax of a command in the table.

@@ -5,8 +5,8 @@
 
 use super::arguments::ArgumentReader;
 use super::{
-    Request, RequestError, acl, administration, backup, connection, expiry, keys, membership, objects, records, rename,
-    strings, transactions, values,
+    Request, RequestError, acl, administration, backup, bitmaps, connection, expiry, keys, membership, objects,
+    records, rename, strings, transactions, values,
 };
 use crate::resp::Arguments;
 use std::sync::LazyLock;
@@ -242,9 +242,10 @@ pub fn with_subcommands() -> impl Iterator<Item = &'static CommandSpec> {
     all().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands))
 }
 
-static FAMILIES: [&[CommandSpec]; 13] = [
+static FAMILIES: [&[CommandSpec]; 14] = [
     values::COMMANDS,
     strings::COMMANDS,
+    bitmaps::COMMANDS,
     keys::COMMANDS,
     rename::COMMANDS,
     objects::COMMANDS,

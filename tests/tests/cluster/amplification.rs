@@ -34,7 +34,9 @@ fn amplifying_commands_get_their_own_batches() {
     let replica = cluster.follower();
     let mut wire = cluster.wire(replica);
     let batches = || cluster.info(replica, "ordered_batches").unwrap().parse::<u64>().unwrap();
-    for command in ["SETRANGE long 1000000 x", "APPEND long x", "EXPIRE long 1000"] {
+    for command in
+        ["SETRANGE long 1000000 x", "APPEND long x", "EXPIRE long 1000", "SETBIT long 0 1", "BITOP OR copy long"]
+    {
         let before = batches();
         wire.send(&pipeline(&[command]).repeat(10));
         (0..10).for_each(|_| assert_eq!(wire.reply()[0], b':'));

@@ -1,5 +1,6 @@
 //! Runs simulations and collects their results.
 
+use crate::computing_commands::Kinds;
 use crate::injected_bugs::InjectedBug;
 use crate::plan::Plan;
 use crate::world::World;
@@ -36,6 +37,8 @@ pub struct Done {
     /// Commands that point-in-time restores replayed.
     pub restored_commands: u64,
     pub recoveries: Recoveries,
+    /// The kinds of commands that were executed as a write or as part of one.
+    pub computing_commands: Kinds,
     /// See [`crate::trace_hash`].
     pub trace_hash: u64,
 }
@@ -101,6 +104,7 @@ pub fn run_plan(plan: Plan) -> Result<Done, String> {
             sync_losses: world.sync_losses,
             stops: world.stops,
             doubts: world.clients.doubts,
+            computing_commands: Kinds::of(world.reference.steps().iter().flat_map(|step| &step.writes).map(|it| &it.0)),
             trace_hash: world.trace_hash(),
             recoveries: world.machines.iter().fold(Recoveries::default(), |sum, it| sum.plus(it.recoveries)),
         };

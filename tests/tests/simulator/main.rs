@@ -20,6 +20,7 @@ mod campaign;
 mod checkers;
 mod clients;
 mod clock;
+mod computing_commands;
 mod disk_log;
 mod faults;
 mod health;
@@ -184,6 +185,21 @@ fn whole_replicas_uphold_invariants() {
         assert!(speedy.out_of_order_reads > 0 && speedy.out_of_order_commands > 0 && speedy.handoffs == 0);
         assert!(on_demand.out_of_order_reads > 0);
         assert!(handoff.out_of_order_reads > 0 && handoff.handoffs > 0);
+    }
+}
+
+#[test]
+#[ignore = "slow: simulates seeds for each recovery mode"]
+fn computing_commands_occur_under_every_recovery_mode() {
+    for mode in RecoveryMode::ALL {
+        let plans = (1..).map(|seed| Plan::of_seed(seed, Rules::default(), None));
+        let plans = plans.filter(|plan| plan.members > 1 && (0..plan.members).all(|at| plan.recovery(at) == mode));
+        let mut seen = computing_commands::Kinds::default();
+        let is_covered = plans.take(5).any(|plan| {
+            seen = seen.union(run_or_panic(plan.seed, Rules::default(), None).computing_commands);
+            seen.is_complete()
+        });
+        assert!(is_covered, "{mode:?}: {seen:?}");
     }
 }
 

@@ -2,6 +2,7 @@
 //! history; instead the model checks their replies, the resulting states, and the log positions that can explain each
 //! read.
 
+use crate::computing_commands;
 use crate::random::Random;
 use bytes::Bytes;
 use skink_engine::command::{
@@ -52,6 +53,10 @@ impl RandomCommands<'_> {
     }
 
     fn read(&mut self) -> Command {
+        if self.random.percent(25) {
+            let keys = [self.key(), self.key()];
+            return computing_commands::read(self.random, keys);
+        }
         match self.random.below(11) {
             10 => Command::Describe { key: self.key() },
             0..5 => Command::Read { key: self.key() },
@@ -98,6 +103,10 @@ impl RandomCommands<'_> {
                 true => Command::Rename { source, destination, replace },
                 false => Command::Copy { source, destination, replace },
             };
+        }
+        if self.random.percent(20) {
+            let sources = self.keys();
+            return computing_commands::write(self.random, key, sources);
         }
         match self.random.below(16) {
             0..4 => Command::Put(Put { expiry: self.expiry(), ..Put::new(PutMode::Upsert, key, value) }),

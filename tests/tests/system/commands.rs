@@ -1,6 +1,7 @@
 //! Tests every command through a real client library, in RESP2 and RESP3, and the ordering guarantees within and
 //! between connections.
 
+mod bits;
 mod catalog;
 mod expiry;
 mod keys;

@@ -5,3 +5,4 @@ mod cli;
 mod equality;
 mod libraries;
 mod random;
+mod random_bits;

@@ -55,7 +55,7 @@ fn command_describes_commands() {
         (Frame::bulk("summary"), Frame::bulk("Returns the value of a key.")),
         (Frame::bulk("since"), Frame::bulk("0.1.0")),
         (Frame::bulk("group"), Frame::bulk("string")),
-        (Frame::bulk("arguments"), syntax::describe(&syntax::parse("key"))),
+        (Frame::bulk("arguments"), syntax::describe(&syntax::parse("key"), &mut (0..1))),
     ]);
     assert_eq!(catalog::reply(&CommandQuery::Docs(names)), Frame::Map(vec![(Frame::bulk("get"), docs)]));
     for query in [CommandQuery::All, CommandQuery::Info(vec![])] {

@@ -51,6 +51,18 @@ const VALUES: &[(&str, &str)] = &[
     ("SETRANGE t 8 xy", ":10"),
     ("GET t", "\"abcdef\\x00\\x00xy\""),
     ("SETRANGE none 5 ", ":0"),
+    ("INCRBYFLOAT float 1.5e3", "\"1500\""),
+    ("INCRBYFLOAT float -0.25", "\"1499.75\""),
+    ("MSET left replicated right duplicates", "+OK"),
+    ("LCS left right", "\"plicate\""),
+    ("LCS left right LEN", ":7"),
+    ("SETBIT bits 9 1", ":0"),
+    ("GETBIT bits 9", ":1"),
+    ("BITPOS bits 1", ":9"),
+    ("BITOP NOT bits bits", ":2"),
+    ("BITCOUNT bits 4 -1 BIT", ":11"),
+    ("BITFIELD bits INCRBY u8 0 2 OVERFLOW FAIL INCRBY u8 #1 100", "[:1 nil]"),
+    ("BITFIELD_RO bits GET i8 8", "[:-65]"),
 ];
 
 const KEYS: &[(&str, &str)] = &[
@@ -219,6 +231,9 @@ const SERVER: &[(&str, &str)] = &[
     ("COMMAND GETKEYS PING x", "-ERR The command has no key arguments"),
     ("COMMAND GETKEYS NONSENSE x", "-ERR Invalid command specified"),
     ("COMMAND GETKEYSANDFLAGS GET a", "[[\"a\" [+RO +access]]]"),
+    ("COMMAND GETKEYSANDFLAGS BITOP OR a b", "[[\"a\" [+RW +access +update]] [\"b\" [+RO +access]]]"),
+    ("COMMAND GETKEYSANDFLAGS BITFIELD a GET u8 0", "[[\"a\" [+RO +access]]]"),
+    ("COMMAND GETKEYS LCS a b LEN", "[\"a\" \"b\"]"),
     ("COMMAND LIST FILTERBY PATTERN CLIENT|?I*", "[\"client|list\" \"client|kill\"]"),
     ("COMMAND LIST FILTERBY ACLCAT transaction", "[\"multi\" \"exec\" \"discard\" \"watch\" \"unwatch\"]"),
     ("COMMAND LIST FILTERBY MODULE x", "[]"),

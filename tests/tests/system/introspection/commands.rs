@@ -7,8 +7,9 @@ use std::fmt::Write;
 const REFERENCE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/commands.md");
 const BEGIN: &str = "<!-- generated from the command table: begin -->\n";
 const END: &str = "<!-- generated from the command table: end -->\n";
-const GROUPS: [(&str, &[&str]); 5] = [
+const GROUPS: [(&str, &[&str]); 6] = [
     ("Values", &["string"]),
+    ("Bits", &["bitmap"]),
     ("Keys", &["generic"]),
     ("Transaction control", &["transactions"]),
     ("Connections", &["connection"]),

@@ -11,6 +11,7 @@
 //! | `SCAN` `KEYS` | order and cursors | compared with sorted lines; not sent in `MULTI` |
 //! | `DBSIZE` | when expired keys are removed | sent after an `EXISTS` of all keys, which removes them |
 //! | `SETRANGE` `APPEND` | the maximum value size and the error text | [`is_deliberate`] |
+//! | `INCRBYFLOAT` | precision | compared with a tolerance; followed by a `SET` of the key |
 //! | `GETEX` | an invalid time is an error even if the key is missing | [`is_deliberate`] |
 //! | `RANDOMKEY` `TIME` `OBJECT` `MEMORY USAGE` | chance, the clock, and how keys are stored | [`is_alike`] |
 //! | `WATCH` | a key that was created and deleted again counts as unchanged | keys are created first |
@@ -112,6 +113,9 @@ fn is_same(names: &[String], redis: &[u8], skink: &[u8]) -> bool {
         redis.sort();
         skink.sort();
     }
+    if has(&["incrbyfloat"]) {
+        align_floats(&redis, &mut skink);
+    }
     let is_clock = has(&["ttl", "pttl", "expiretime", "pexpiretime"]);
     redis.len() == skink.len()
         && redis.iter().zip(&skink).all(|(redis, skink)| {
@@ -174,6 +178,19 @@ fn mask(lines: &mut [String]) {
     }
 }
 
+/// Replaces each bulk string of Skink's that is nearly the same number as Redis's with the latter. Redis rounds to 17
+/// decimals.
+fn align_floats(redis: &[String], skink: &mut [String]) {
+    for at in 1..redis.len().min(skink.len()) {
+        let is_plain = skink[at - 1] == format!("${}", skink[at].len()) && !skink[at].contains(['e', 'E']);
+        if let (true, Ok(one), Ok(other)) = (is_plain, redis[at].parse::<f64>(), skink[at].parse::<f64>())
+            && (one - other).abs() <= 1e-14 * one.abs().max(1.0)
+        {
+            skink[at - 1..=at].clone_from_slice(&redis[at - 1..=at]);
+        }
+    }
+}
+
 fn is_deliberate(names: &[String], redis: &str, skink: &str) -> bool {
     let has = |name: &str| names.iter().any(|other| other == name);
     let is_too_long = redis == "-ERR string exceeds maximum allowed size (proto-max-bulk-len)"
@@ -217,7 +234,9 @@ fn compare(version: &str, redis: &RedisServer, skink: &Server, random: &mut StdR
         if name == "dbsize" {
             batch.push(exists());
         }
+        let float_key = words.get(1).filter(|_| name == "incrbyfloat").cloned();
         batch.push(words);
+        batch.extend(float_key.map(|key| vec![b"SET".to_vec(), key, b"10.1".to_vec(), b"KEEPTTL".to_vec()]));
         if is_wrong_select {
             batch.push(vec![b"SELECT".to_vec(), b"0".to_vec()]);
         }
@@ -267,6 +286,31 @@ fn replies_match_redis_byte_for_byte() {
     let (redis, skink) = (RedisServer::start(), Server::start(&["--io-threads", "2"]));
     for version in ["2", "3"] {
         compare(version, &redis, &skink, &mut random);
+    }
+}
+
+/// These commands have so many cases that they need a run of their own, on keys that mostly exist.
+#[test]
+#[ignore = "needs redis-server"]
+fn computing_commands_match_redis() {
+    let test = "computing_commands_match_redis";
+    let _watchdog = Watchdog::minutes(5, test);
+    let mut random = StdRng::seed_from_u64(seed(test));
+    let (redis, skink) = (RedisServer::start(), Server::start(&[]));
+    let mut pair = Pair::new(&redis, &skink);
+    for version in ["2", "3"] {
+        pair.say(&format!("HELLO {version}"));
+        pair.say("FLUSHALL");
+        pair.say("BITFIELD grown OVERFLOW FAIL SET u2 100 9");
+        pair.say("GET grown");
+        ["10.5", "0.1", "-5e3", "2.0e2", "1e17"].iter().for_each(|by| pair.say(&format!("INCRBYFLOAT sum {by}")));
+        let is_wanted = |words: &Words| name(words).contains("bit") || ["lcs", "get", "set"].contains(&&*name(words));
+        let commands: Vec<Words> =
+            std::iter::repeat_with(|| random::command(&mut random)).filter(is_wanted).take(COMMANDS).collect();
+        for words in commands {
+            let replies = pair.differs(&words).map(|(redis, skink)| (lines(&redis), lines(&skink)));
+            assert_eq!(replies, None, "RESP{version}: {}", shown(&words));
+        }
     }
 }
 

@@ -1,5 +1,6 @@
 //! Generates random commands shared with Redis, with valid and invalid arguments.
 
+use super::random_bits;
 use rand::RngExt;
 use rand::rngs::StdRng;
 
@@ -108,6 +109,15 @@ const COMMANDS: &[(&str, &str)] = &[
     ("getrange", "kii"),
     ("substr", "kii"),
     ("setrange", "kov"),
+    ("incrbyfloat", "k7"),
+    ("lcs", "kk6"),
+    ("getbit", "k0"),
+    ("setbit", "k01"),
+    ("bitcount", "k2"),
+    ("bitpos", "k12"),
+    ("bitfield", "k3"),
+    ("bitfield_ro", "k4"),
+    ("bitop", "5kkK"),
     ("del", "kK"),
     ("unlink", "kK"),
     ("exists", "kK"),
@@ -163,6 +173,7 @@ const COMMANDS: &[(&str, &str)] = &[
 fn argument(random: &mut StdRng, letter: char) -> Words {
     let one = |random: &mut StdRng, words: &[&[u8]]| vec![pick(random, words).to_vec()];
     let words: &[&[&[u8]]] = match letter {
+        '0'..='7' => return random_bits::argument(random, letter),
         'k' => return one(random, &KEYS),
         'v' => return one(random, &VALUES),
         'i' => return one(random, &INTEGERS),

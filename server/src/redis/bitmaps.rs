@@ -1,0 +1,204 @@
+//! Commands on the bits of values, such as `SETBIT`, `BITCOUNT` and `BITFIELD`.
+
+use super::arguments::{ArgumentReader, is_keyword};
+use super::table::{CommandSpec, Flags, KeyPositions};
+use super::{Request, RequestError, Shape};
+use crate::resp::parse_integer;
+use bytes::Bytes;
+use skink_engine::command::{
+    BitCommand, BitOperator, BitRange, BitUnit, Command, Field, FieldAction, FieldEncoding, Overflow,
+};
+
+const READ: Flags = Flags::READ_ONLY;
+const FAST_READ: Flags = READ.and(Flags::FAST);
+const WRITE: Flags = Flags::WRITE.and(Flags::DENY_OOM);
+const KEY: KeyPositions = KeyPositions::FIRST;
+
+pub(super) static COMMANDS: &[CommandSpec] = &[
+    CommandSpec::new("getbit key offset", 3, FAST_READ, KEY, "bitmap", "Returns a bit of a value.", getbit),
+    CommandSpec::new("setbit key offset bit", 4, WRITE, KEY, "bitmap", "Sets a bit and returns the old one.", setbit),
+    CommandSpec::new(
+        "bitcount key [start end [BYTE|BIT]]",
+        -2,
+        READ,
+        KEY,
+        "bitmap",
+        "Counts the bits that are 1.",
+        bitcount,
+    ),
+    CommandSpec::new(
+        "bitpos key bit [start [end [BYTE|BIT]]]",
+        -3,
+        READ,
+        KEY,
+        "bitmap",
+        "Returns the offset of the first 0 or 1.",
+        bitpos,
+    ),
+    CommandSpec::new(
+        "bitfield key [<GET encoding offset|SET encoding offset number|INCRBY encoding offset increment|\
+         OVERFLOW <WRAP|SAT|FAIL>> ...]",
+        -2,
+        WRITE,
+        KEY,
+        "bitmap",
+        "Reads and writes integers of any width at bit offsets.",
+        bitfield,
+    ),
+    CommandSpec::new(
+        "bitfield_ro key [GET encoding offset ...]",
+        -2,
+        FAST_READ,
+        KEY,
+        "bitmap",
+        "Reads integers of any width at bit offsets.",
+        bitfield,
+    ),
+    CommandSpec::new(
+        "bitop <AND|OR|XOR|NOT> destkey key [key ...]",
+        -4,
+        WRITE,
+        KeyPositions { first: 2, last: -1, step: 1 },
+        "bitmap",
+        "Combines values bit by bit and stores the result.",
+        bitop,
+    ),
+];
+
+fn execute(command: BitCommand, shape: Shape) -> Result<Request, RequestError> {
+    Ok(Request::execute(Command::Bits(command), shape))
+}
+
+/// Returns the meaning of a keyword, ignoring case.
+fn keyword<T: Copy>(argument: &[u8], meanings: &[(&str, T)]) -> Option<T> {
+    meanings.iter().find_map(|(name, meaning)| is_keyword(argument, name).then_some(*meaning))
+}
+
+/// Parses a number of steps of `width` bits as a bit offset. Like Redis, this allows 2^32 bits.
+fn offset(steps: &[u8], width: u32) -> Result<u32, RequestError> {
+    parse_integer(steps).and_then(|steps| u32::try_from(steps).ok()?.checked_mul(width)).ok_or(RequestError::BitOffset)
+}
+
+fn getbit(mut reader: ArgumentReader) -> Result<Request, RequestError> {
+    let (key, offset) = (reader.required()?, offset(&reader.required()?, 1)?);
+    one_bit(key, offset, FieldAction::Get)
+}
+
+fn setbit(mut reader: ArgumentReader) -> Result<Request, RequestError> {
+    let (key, offset) = (reader.required()?, offset(&reader.required()?, 1)?);
+    let bit = keyword(&reader.required()?, &[("0", 0), ("1", 1)]).ok_or(RequestError::BitValue)?;
+    one_bit(key, offset, FieldAction::Set(bit, Overflow::Wrap))
+}
+
+fn one_bit(key: Bytes, offset: u32, action: FieldAction) -> Result<Request, RequestError> {
+    let fields = vec![Field { encoding: FieldEncoding::BIT, offset, action }];
+    execute(BitCommand::Fields { key, fields }, Shape::Integer)
+}
+
+fn bitcount(mut reader: ArgumentReader) -> Result<Request, RequestError> {
+    let key = reader.required()?;
+    match count_range(reader) {
+        Ok(range) => execute(BitCommand::Count { key, range }, Shape::Integer),
+        Err(error) => Ok(error_unless_missing(key, error, 0)),
+    }
+}
+
+fn count_range(mut reader: ArgumentReader) -> Result<BitRange, RequestError> {
+    match reader.len() {
+        0 => Ok(BitRange::ALL),
+        2 | 3 => {
+            let range = BitRange { start: reader.integer()?, end: Some(reader.integer()?), unit: BitUnit::Byte };
+            // Redis answers 0 before it looks at the unit.
+            if range.is_inverted_from_end() { Ok(range) } else { Ok(BitRange { unit: unit(reader.peek(0))?, ..range }) }
+        }
+        _ => Err(RequestError::Syntax),
+    }
+}
+
+fn bitpos(mut reader: ArgumentReader) -> Result<Request, RequestError> {
+    let key = reader.required()?;
+    let bit = match reader.integer()? {
+        0 => false,
+        1 => true,
+        _ => return Err(RequestError::BitToFind),
+    };
+    match find_range(reader) {
+        Ok(range) => execute(BitCommand::Find { key, bit, range }, Shape::Integer),
+        Err(error) => Ok(error_unless_missing(key, error, -i64::from(bit))),
+    }
+}
+
+fn find_range(mut reader: ArgumentReader) -> Result<BitRange, RequestError> {
+    match reader.len() {
+        0 => Ok(BitRange::ALL),
+        1 => Ok(BitRange { start: reader.integer()?, ..BitRange::ALL }),
+        // Redis checks the unit before the end.
+        2 | 3 => Ok(BitRange { start: reader.integer()?, unit: unit(reader.peek(1))?, end: Some(reader.integer()?) }),
+        _ => Err(RequestError::Syntax),
+    }
+}
+
+fn unit(argument: Option<&Bytes>) -> Result<BitUnit, RequestError> {
+    let Some(argument) = argument else { return Ok(BitUnit::Byte) };
+    keyword(argument, &[("BYTE", BitUnit::Byte), ("BIT", BitUnit::Bit)]).ok_or(RequestError::Syntax)
+}
+
+/// Returns the request for an invalid range, which Redis checks only if the key exists.
+fn error_unless_missing(key: Bytes, error: RequestError, if_missing: i64) -> Request {
+    Request::execute(Command::TimeToLive { key }, Shape::ErrorUnlessMissing { error: Box::new(error), if_missing })
+}
+
+fn bitfield(mut reader: ArgumentReader) -> Result<Request, RequestError> {
+    let key = reader.required()?;
+    let (mut fields, mut overflow) = (Vec::new(), Overflow::Wrap);
+    while let Some(operation) = reader.next() {
+        if is_keyword(&operation, "OVERFLOW") {
+            let modes = [("WRAP", Overflow::Wrap), ("SAT", Overflow::Saturate), ("FAIL", Overflow::Fail)];
+            overflow = keyword(&reader.required()?, &modes).ok_or(RequestError::OverflowMode)?;
+        } else {
+            fields.push(field(&operation, overflow, &mut reader)?);
+        }
+    }
+    if reader.spec().flags.has(READ) && fields.iter().any(|field| field.action != FieldAction::Get) {
+        return Err(RequestError::ReadOnlyFields);
+    }
+    execute(BitCommand::Fields { key, fields }, Shape::Integers)
+}
+
+/// Parses the arguments of `GET`, `SET` or `INCRBY` in `BITFIELD`.
+fn field(operation: &[u8], overflow: Overflow, reader: &mut ArgumentReader) -> Result<Field, RequestError> {
+    let count = keyword(operation, &[("GET", 2), ("SET", 3), ("INCRBY", 3)]);
+    if count.is_none_or(|count| reader.len() < count) {
+        return Err(RequestError::Syntax);
+    }
+    let encoding = encoding(&reader.required()?).ok_or(RequestError::FieldEncoding)?;
+    let offset = match &reader.required()?[..] {
+        [b'#', index @ ..] => offset(index, encoding.width())?,
+        bits => offset(bits, 1)?,
+    };
+    let action = if is_keyword(operation, "GET") {
+        FieldAction::Get
+    } else if is_keyword(operation, "SET") {
+        FieldAction::Set(reader.integer()?, overflow)
+    } else {
+        FieldAction::Increment(reader.integer()?, overflow)
+    };
+    Ok(Field { encoding, offset, action })
+}
+
+/// Parses a type such as `i16` or `u8`.
+fn encoding(argument: &[u8]) -> Option<FieldEncoding> {
+    let [sign @ (b'i' | b'u'), width @ ..] = argument else { return None };
+    FieldEncoding::new(*sign == b'i', parse_integer(width)?.try_into().ok()?)
+}
+
+fn bitop(mut reader: ArgumentReader) -> Result<Request, RequestError> {
+    let operators =
+        [("AND", BitOperator::And), ("OR", BitOperator::Or), ("XOR", BitOperator::Xor), ("NOT", BitOperator::Not)];
+    let operator = keyword(&reader.required()?, &operators).ok_or(RequestError::Syntax)?;
+    let (destination, sources) = (reader.required()?, reader.all());
+    if operator == BitOperator::Not && sources.len() != 1 {
+        return Err(RequestError::NotOfManyKeys);
+    }
+    execute(BitCommand::Combine { operator, destination, sources }, Shape::Integer)
+}

@@ -12,9 +12,9 @@ pub struct Float(u64);
 
 impl Float {
     /// The longest text that can be a number, in bytes, as in Redis.
-    pub const MAX_TEXT_LEN: usize = 5119;
+    const MAX_TEXT_LEN: usize = 5119;
     /// The longest text that a number is formatted as, in bytes: a sign, a zero, a point and 324 decimals.
-    pub const MAX_SHOWN_LEN: usize = 327;
+    pub(super) const MAX_SHOWN_LEN: usize = 327;
 
     /// Wraps a number.
     pub fn new(number: f64) -> Float {

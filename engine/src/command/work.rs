@@ -4,7 +4,8 @@
 //!
 //! | Command | Units |
 //! | --- | --- |
-//! | Counting, finding or combining bits; adding to a float | 1 per byte of the range, operands or number |
+//! | Counting, finding or combining bits | 1 per byte of the range or the operands |
+//! | Adding to a float | 32,768 if the stored number has 24 bytes or more |
 //! | Bit fields | 256 per field |
 //! | Longest common subsequence | The product of the lengths, each taken as at least 256 |
 
@@ -17,6 +18,12 @@ pub const MAX_WORK: u64 = 1 << 28;
 /// Returns the work of accessing this many bit fields.
 pub(crate) fn of_fields(count: usize) -> u64 {
     256 * count as u64
+}
+
+/// Returns the work of parsing a stored float of this many bytes. Rounding many digits with a large exponent can take
+/// tens of microseconds; shorter numbers are bounded by the number of commands.
+pub(crate) fn of_float(len: usize) -> u64 {
+    if len < 24 { 0 } else { 1 << 15 }
 }
 
 /// Returns the work of comparing values of these lengths. The minimum covers the table with a row for each of the 256

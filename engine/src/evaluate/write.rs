@@ -1,7 +1,7 @@
 //! Evaluates the write commands that list their keys.
 
 use super::{Effect, Effects, Evaluation, Outcome, Stored, View};
-use crate::command::{CommandError, Condition, Expiry, ExpiryRule, Float, Put, PutMode, Reply, Unmet};
+use crate::command::{CommandError, Condition, Expiry, ExpiryRule, Float, Put, PutMode, Reply, Unmet, work};
 use bytes::Bytes;
 use smallvec::smallvec;
 
@@ -125,7 +125,7 @@ impl<V: View> Evaluation<'_, V> {
     pub(super) fn increment_float(&self, key: &Bytes, by: Float) -> Result<Outcome, V::Error> {
         let stored = self.visible(key)?;
         let text = stored.map_or(&b"0"[..], |stored| stored.value);
-        if let Err(error) = self.budget.spend(text.len().min(Float::MAX_TEXT_LEN) as u64) {
+        if let Err(error) = self.budget.spend(work::of_float(text.len())) {
             return Ok(Outcome::fail(error));
         }
         let sum = match Float::parse(text).map(|present| present.get() + by.get()) {

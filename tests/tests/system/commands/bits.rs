@@ -1,6 +1,7 @@
 //! What the bit commands, `INCRBYFLOAT` and `LCS` do beyond their ordinary replies: expiry, `WATCH` and limits.
 
 use super::check;
+use skink_tests::wire::pipeline;
 use skink_tests::{Server, Watchdog};
 
 fn run(test: &'static str, dialogue: &[(&str, &str)]) {
@@ -53,6 +54,22 @@ fn commands_beyond_a_limit_change_nothing() {
     run("commands_beyond_a_limit_change_nothing", &dialogue);
 }
 
+#[test]
+fn transaction_parses_a_limited_number_of_long_floats() {
+    let _watchdog = Watchdog::minutes(5, "transaction_parses_a_limited_number_of_long_floats");
+    let server = Server::start(&[]);
+    let mut wire = server.wire();
+    for (line, expected) in [("INCRBYFLOAT short 0.1", "*8194"), ("INCRBYFLOAT long 1e30", "-ERR the command or")] {
+        wire.say("MULTI");
+        for _ in 0..34 {
+            wire.send(&pipeline(&[line; 241]));
+            (0..241).for_each(|_| assert_eq!(wire.reply(), b"+QUEUED\r\n"));
+        }
+        let reply = wire.say("EXEC");
+        assert!(reply.starts_with(expected), "{reply:.100}");
+    }
+}
+
 /// The server pauses such a pipeline for other clients, and must resume it without further input.
 #[test]
 fn pipeline_of_expensive_reads_is_answered() {
@@ -60,6 +77,6 @@ fn pipeline_of_expensive_reads_is_answered() {
     let server = Server::start(&[]);
     let mut wire = server.wire();
     assert_eq!(wire.say("SETBIT k 39999 1"), ":0\\r\\n");
-    wire.send(&skink_tests::wire::pipeline(&["LCS k k LEN"; 10]));
+    wire.send(&pipeline(&["LCS k k LEN"; 10]));
     (0..10).for_each(|_| assert_eq!(wire.reply(), b":5000\r\n"));
 }

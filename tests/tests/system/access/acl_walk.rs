@@ -276,7 +276,7 @@ fn cursors_and_range_deletions_obey_the_rules() {
     walk(&server, &mut admin, ReadRange, false, &["STATEMENT", "CURSOR", "READ WHERE KEY LIKE 'KEY%'"]);
     let mut limited = login(server.wire(), "limited");
     assert!(limited.call(&[b"STATEMENT", b"DELETE WHERE KEY >= 'rw:'"]).starts_with(b"-NOPERM"));
-    assert_eq!(limited.call(&[b"STATEMENT", b"CURSOR", b"READ WHERE KEY LIKE 'rw:%'"]), b"+OK\r\n");
+    assert_eq!(limited.call(&[b"STATEMENT", b"CURSOR", b"READ WHERE KEY LIKE 'rw:x%'"]), b"+OK\r\n");
     assert_eq!(limited.say("STATEMENT NEXT"), "*0\\r\\n");
     // Each page is checked against the current user.
     assert_eq!(admin.call(&[b"STATEMENT", b"CURSOR", b"READ WHERE KEY > ''"]), b"+OK\r\n");

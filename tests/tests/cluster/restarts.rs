@@ -71,7 +71,12 @@ fn rolling_restart_executes_exactly_the_acknowledged_writes() {
     let _watchdog = Watchdog::minutes(5, "rolling_restart_executes_exactly_the_acknowledged_writes");
     let mut cluster = Cluster::start(&[SMALL, PATIENT].concat());
     let (acknowledged, is_done) = (&AtomicU64::new(0), &AtomicBool::new(false));
-    let clients: [(&[&str], usize); 3] = [(&["INCR n"], 1), (&["INCR n"], 100), (&["MULTI", "INCR n", "EXEC"], 10)];
+    let clients: [(&[&str], usize); 4] = [
+        (&["INCR n"], 1),
+        (&["DBSIZE", "GET n", "INCR n"], 10),
+        (&["INCR n"], 100),
+        (&["MULTI", "INCR n", "EXEC"], 10),
+    ];
     std::thread::scope(|scope| {
         let _finish = Finish(is_done);
         for (replica, (request, window)) in REPLICAS.into_iter().flat_map(|it| clients.map(|client| (it, client))) {

@@ -123,8 +123,17 @@ impl Context {
     /// Sends the fingerprint of this replica's users to the peers that do not have it yet.
     pub(crate) fn report_users(&mut self, users: UsersFingerprint) {
         for peer in self.peers.connected().collect::<Vec<_>>() {
-            if self.peers.users.must_send(peer, users) {
+            if self.peers.users.must_send(peer, &users) {
                 self.send(peer, PeerMessage::Users(users));
+            }
+        }
+    }
+
+    /// Tells the peers that do not know yet which members this replica has not heard from recently.
+    pub(crate) fn report_overdue(&mut self, members: &Vec<ReplicaId>) {
+        for peer in self.peers.connected().collect::<Vec<_>>() {
+            if self.peers.overdue.must_send(peer, members) {
+                self.send(peer, PeerMessage::Overdue(members.clone()));
             }
         }
     }

@@ -353,7 +353,14 @@ impl Node {
     /// Reports this replica's users to the peers, and returns the connected members that have reported other users.
     pub(crate) fn compare_users(&mut self, users: UsersFingerprint) -> Vec<ReplicaId> {
         self.core.cx.report_users(users);
-        self.core.cx.peers.users.differing(self.core.configuration().members(), users)
+        let differs = |peer: &ReplicaId| self.core.cx.peers.users.of(*peer).is_some_and(|theirs| *theirs != users);
+        self.core.configuration().members().iter().copied().filter(differs).collect()
+    }
+
+    /// Tells the peers which members this replica has not heard from recently.
+    pub(crate) fn report_overdue(&mut self) {
+        let members = self.overdue_members();
+        self.core.cx.report_overdue(&members);
     }
 
     /// Sets the addresses at which clients reach this replica. Call this before any session opens.
@@ -398,7 +405,9 @@ impl Node {
         let is_accepted = match &message {
             PeerMessage::Order(_) | PeerMessage::Summary(_) | PeerMessage::Diverged(_) => true,
             // These are sent only once, perhaps before the sender is known as a member here.
-            PeerMessage::Alarms(_) | PeerMessage::Users(_) | PeerMessage::Addresses(_) => true,
+            PeerMessage::Alarms(_) | PeerMessage::Users(_) | PeerMessage::Addresses(_) | PeerMessage::Overdue(_) => {
+                true
+            }
             PeerMessage::Transfer(_) if core.cx.peers.is_ahead(peer) => true,
             PeerMessage::Digest(_) if checkpoints.digests.has_cut_with(peer) => true,
             // A non-member is joining or leaving. If it stays, it repeats its request.
@@ -419,6 +428,7 @@ impl Node {
             PeerMessage::Diverged(instance) => self.isolate(peer, instance),
             PeerMessage::Alarms(alarms) => core.cx.peers.alarms.on_report(peer, alarms),
             PeerMessage::Users(users) => core.cx.peers.users.on_report(peer, users),
+            PeerMessage::Overdue(members) => core.cx.peers.overdue.on_report(peer, members),
             PeerMessage::Addresses(addresses) => drop(core.cx.peers.addresses.insert(peer, addresses)),
             PeerMessage::Propose(headers) => core.ordering.enqueue(&mut core.cx, headers),
             PeerMessage::Payload { id, bytes } => {
@@ -664,7 +674,8 @@ fn needs_whole_wal(message: &PeerMessage) -> bool {
         | PeerMessage::Diverged(_)
         | PeerMessage::Alarms(_)
         | PeerMessage::Users(_)
-        | PeerMessage::Addresses(_) => false,
+        | PeerMessage::Addresses(_)
+        | PeerMessage::Overdue(_) => false,
         PeerMessage::Handoff(Handoff::Pinned { instance, fast_forward: Some(record), .. }) => {
             record.instance != *instance
         }

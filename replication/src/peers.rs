@@ -3,6 +3,7 @@
 pub(crate) mod alarms;
 pub(crate) mod clocks;
 pub mod message;
+mod reports;
 pub(crate) mod statuses;
 pub(crate) mod users;
 
@@ -11,10 +12,11 @@ use crate::paxos::{ReplicaId, SessionNumber};
 use crate::wire::WireVersion;
 use alarms::PeerAlarms;
 use clocks::Clocks;
+use reports::Reports;
 use statuses::PeerStatuses;
 use std::collections::BTreeMap;
 use std::time::Duration;
-use users::PeerUsers;
+use users::UsersFingerprint;
 
 /// An open session with a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,7 +41,9 @@ pub(crate) struct Peers {
     pub(crate) statuses: PeerStatuses,
     pub(crate) clocks: Clocks,
     pub(crate) alarms: PeerAlarms,
-    pub(crate) users: PeerUsers,
+    pub(crate) users: Reports<UsersFingerprint>,
+    /// The members that each replica has not heard from recently.
+    pub(crate) overdue: Reports<Vec<ReplicaId>>,
     /// The addresses that this replica and its peers have advertised. They outlast a session.
     pub(crate) addresses: BTreeMap<ReplicaId, Advertised>,
 }
@@ -49,6 +53,7 @@ impl Peers {
         self.sessions.insert(peer, session);
         self.alarms.on_connect(peer);
         self.users.forget(peer);
+        self.overdue.forget(peer);
     }
 
     pub(crate) fn close(&mut self, peer: ReplicaId) {
@@ -56,6 +61,7 @@ impl Peers {
         self.statuses.lost(peer);
         self.alarms.on_disconnect(peer);
         self.users.forget(peer);
+        self.overdue.forget(peer);
     }
 
     /// Discards what a diverged peer has reported. It describes another history, so it must not make this replica

@@ -134,6 +134,8 @@ pub struct ClusterStatus {
     pub addresses: BTreeMap<ReplicaId, Advertised>,
     /// The other members that have not reported for half a second.
     pub overdue: Vec<ReplicaId>,
+    /// Pairs of another member and a member that is overdue for it.
+    pub peer_overdue: Vec<(ReplicaId, ReplicaId)>,
 }
 
 impl ClusterStatus {
@@ -222,6 +224,7 @@ mod tests {
             peer_alarms: Vec::new(),
             addresses: Default::default(),
             overdue: Vec::new(),
+            peer_overdue: Vec::new(),
         };
         let mut told = PublishedStatus::now(status.clone());
         assert_eq!(told.current(), status);

@@ -86,7 +86,10 @@ impl Node {
         let (own, configuration) = (self.core.cx.id, self.configuration());
         let statuses = self.core.statuses();
         let of = |member: &ReplicaId| if *member == own { self.reported_status() } else { statuses.of(*member) };
-        let is_overdue = |member: &ReplicaId| *member != own && statuses.recent_condition(*member).is_none();
+        let broken_links = |from: &ReplicaId| {
+            let from = *from;
+            self.core.cx.peers.overdue.of(from).into_iter().flatten().map(move |to| (from, *to))
+        };
         ClusterStatus {
             own,
             leader: self.core.ordering.leader(),
@@ -95,8 +98,16 @@ impl Node {
             replicas: configuration.members().iter().chain(self.is_removed().then_some(&own)).map(of).collect(),
             peer_alarms: self.core.cx.peers.alarms.of(configuration.members()),
             addresses: self.core.cx.peers.addresses.clone(),
-            overdue: configuration.members().iter().copied().filter(is_overdue).collect(),
+            overdue: self.overdue_members(),
+            peer_overdue: configuration.members().iter().flat_map(broken_links).collect(),
         }
+    }
+
+    /// Returns the other members that have not reported recently.
+    pub(super) fn overdue_members(&self) -> Vec<ReplicaId> {
+        let is_overdue =
+            |it: &ReplicaId| *it != self.core.cx.id && self.core.statuses().recent_condition(*it).is_none();
+        self.configuration().members().iter().copied().filter(is_overdue).collect()
     }
 
     // ---- availability ----

@@ -20,7 +20,7 @@ use crate::alarm::AlarmSet;
 use crate::encoding::extend;
 use crate::header::{BatchId, Header};
 use crate::metadata::LogSummary;
-use crate::paxos::{Envelope, MembershipChange, Request};
+use crate::paxos::{Envelope, MembershipChange, ReplicaId, Request};
 use crate::status::ReplicaStatus;
 use crate::wire::WireVersion;
 use bytes::Bytes;
@@ -66,6 +66,8 @@ pub enum PeerMessage {
     Users(UsersFingerprint),
     /// The addresses at which clients reach the sender, once in each session.
     Addresses(Advertised),
+    /// The members that the sender has not heard from recently, whenever they change.
+    Overdue(Vec<ReplicaId>),
     /// The digest of the sender's state at an instance (S3).
     Digest(StateDigest),
     /// A message of a checkpoint transfer to a replica that is too far behind.
@@ -164,6 +166,7 @@ mod kind {
     pub const ALARMS: u8 = 18;
     pub const USERS: u8 = 19;
     pub const ADDRESSES: u8 = 20;
+    pub const OVERDUE: u8 = 21;
 }
 
 #[derive(Serialize, Deserialize)]
@@ -194,6 +197,7 @@ impl PeerMessage {
             PeerMessage::Alarms(alarms) => (extend(head(kind::ALARMS), alarms), none),
             PeerMessage::Users(users) => (extend(head(kind::USERS), users), none),
             PeerMessage::Addresses(addresses) => (extend(head(kind::ADDRESSES), addresses), none),
+            PeerMessage::Overdue(members) => (extend(head(kind::OVERDUE), members), none),
             PeerMessage::Digest(digest) => (extend(head(kind::DIGEST), digest), none),
             PeerMessage::Transfer(Transfer::Begin { manifest }) => (head(kind::TRANSFER_BEGIN), manifest.clone()),
             PeerMessage::Transfer(Transfer::Chunk { instance, segment, offset, bytes }) => {
@@ -259,6 +263,9 @@ impl PeerMessage {
                 addresses if addresses.is_valid() => PeerMessage::Addresses(addresses),
                 _ => return Err(PeerMessageError("an advertised host is invalid".into())),
             },
+            // Replica ids are single bytes.
+            kind::OVERDUE if rest.len() > 256 => return Err(PeerMessageError("too many overdue members".into())),
+            kind::OVERDUE => PeerMessage::Overdue(whole(&rest)?),
             kind::DIGEST => PeerMessage::Digest(whole(&rest)?),
             kind::TRANSFER_BEGIN => PeerMessage::Transfer(Transfer::Begin { manifest: rest }),
             kind::TRANSFER_CHUNK => {

@@ -24,6 +24,7 @@ pub(super) fn check(shared: &Shared, node: &mut Node) {
     }
     alarms.update(Alarm::UsersDiffer, differing_users(shared, node));
     node.report_alarms(alarms.active());
+    node.report_overdue();
 }
 
 fn differing_users(shared: &Shared, node: &mut Node) -> Option<String> {

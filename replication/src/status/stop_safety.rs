@@ -2,6 +2,7 @@
 
 use super::{ClusterStatus, Condition, ReplicaStatus};
 use crate::alarm::{Alarm, AlarmSet};
+use crate::paxos::ReplicaId;
 
 /// The alarms with which a replica may be unable to vote, or may stop by itself.
 const DISABLING_ALARMS: [Alarm; 4] = [Alarm::Corruption, Alarm::Divergence, Alarm::LowDisk, Alarm::NoQuorum];
@@ -18,13 +19,24 @@ impl ClusterStatus {
         }
         let members = self.replicas.len();
         let majority = members / 2 + 1;
-        let problem = |it: &ReplicaStatus| Some(format!("replica {} {}", it.replica, self.problem(it, own_alarms)?));
-        let problems: Vec<String> = self.replicas.iter().filter_map(problem).collect();
+        let (mut reliable, mut problems) = (Vec::new(), Vec::new());
+        for replica in &self.replicas {
+            // The replicas that remain must reach each other, so only one end of a broken link counts.
+            let is_cut = |other: &&ReplicaId| {
+                [(replica.replica, **other), (**other, replica.replica)].iter().any(|it| self.peer_overdue.contains(it))
+            };
+            let broken_link =
+                || reliable.iter().find(is_cut).map(|other| format!("has no contact with replica {other}"));
+            match self.problem(replica, own_alarms).or_else(broken_link) {
+                Some(problem) => problems.push(format!("replica {} {problem}", replica.replica)),
+                None => reliable.push(replica.replica),
+            }
+        }
         if members == 1 {
             Err("there is only one replica".into())
         } else if members == majority {
             Err(format!("a cluster of {members} needs all of its replicas"))
-        } else if members - problems.len() <= majority {
+        } else if reliable.len() <= majority {
             Err(problems.join("; "))
         } else if self.leader.is_none() {
             Err("no leader is known".into())
@@ -87,6 +99,7 @@ mod tests {
             peer_alarms: Vec::new(),
             addresses: Default::default(),
             overdue: Vec::new(),
+            peer_overdue: Vec::new(),
         }
     }
 
@@ -125,6 +138,7 @@ mod tests {
         assert_eq!(with(|it| it.overdue.push(id(2))), "replica 2 is not responding");
         assert_eq!(with(|it| it.peer_alarms.push((id(3), Alarm::LowDisk))), "replica 3 has the alarm low_disk");
         assert_eq!(with(|it| it.peer_alarms.push((id(3), Alarm::CertificateExpiring))), "");
+        assert_eq!(with(|it| it.peer_overdue.push((id(2), id(3)))), "replica 3 has no contact with replica 2");
         assert_eq!(with(|it| it.leader = None), "no leader is known");
         assert!(with(|it| it.replicas[1].durable = Instance::ZERO).starts_with("replica 2 has not saved"));
         let alarms = Alarms::default();

@@ -123,6 +123,7 @@ mod tests {
             replicas: replicas.collect(),
             peer_alarms: Vec::new(),
             overdue: Vec::new(),
+            peer_overdue: Vec::new(),
             addresses: ids.into_iter().map(|id| (id, advertised(id.get().into()))).collect(),
         };
         Topology { status, is_hung: false }

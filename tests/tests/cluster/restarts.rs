@@ -197,3 +197,18 @@ fn status_tells_whether_another_replica_may_stop() {
     cluster.restart(away);
     says(&cluster, 0, "safe to stop one replica\n");
 }
+
+#[test]
+fn broken_link_between_followers_makes_a_stop_unsafe() {
+    let _watchdog = Watchdog::minutes(5, "broken_link_between_followers_makes_a_stop_unsafe");
+    let cluster = Cluster::start_with_network(SMALL);
+    let leader = cluster.leader();
+    let asked = || safe_to_stop(&cluster, leader);
+    wait_until("all to serve", || asked().code == Some(0), || asked().text);
+    let followers = others(leader);
+    cluster.network().cut(followers[0], followers[1]);
+    cluster.network().cut(followers[1], followers[0]);
+    wait_until("the link to be reported", || asked().text.contains("has no contact with"), || asked().text);
+    cluster.network().heal();
+    wait_until("the link to work", || asked().code == Some(0), || asked().text);
+}

@@ -74,6 +74,7 @@ fn samples() -> Vec<PeerMessage> {
     samples.push(PeerMessage::Alarms([Alarm::Corruption, Alarm::ClockAhead].into_iter().collect()));
     samples.push(PeerMessage::Users(UsersFingerprint([1, 2, 3, 4, 5, 6, 7, 8])));
     samples.push(addresses("db.example"));
+    samples.push(PeerMessage::Overdue(vec![crate::paxos::ReplicaId::new(3).unwrap()]));
     samples
 }
 

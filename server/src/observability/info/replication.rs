@@ -166,6 +166,7 @@ mod tests {
             peer_alarms: Vec::new(),
             addresses: Default::default(),
             overdue: Vec::new(),
+            peer_overdue: Vec::new(),
         }
     }
 

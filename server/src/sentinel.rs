@@ -40,6 +40,14 @@ pub(crate) struct Event {
     pub(crate) message: Arc<str>,
 }
 
+/// What subscribers have been told.
+#[derive(Default)]
+struct Announced {
+    master: Option<Endpoint>,
+    /// Former masters whose demotion is not published yet, because they still answer their clients.
+    former: Vec<Endpoint>,
+}
+
 /// What all connections of the Sentinel port share.
 pub(crate) struct Sentinel {
     /// The name that clients ask for.
@@ -51,10 +59,11 @@ pub(crate) struct Sentinel {
     /// The port's connections, which have no idle timeout.
     pub(crate) clients: Arc<Clients>,
     events: broadcast::Sender<Event>,
-    /// The master that subscribers know.
-    announced: Mutex<Option<Endpoint>>,
+    announced: Mutex<Announced>,
     /// Whether the replica was cut off at the last check.
     was_cut_off: AtomicBool,
+    /// Whether, at the last check, the disk was full and another replica accepted writes.
+    was_full_alone: AtomicBool,
     outage: Notify,
 }
 
@@ -68,6 +77,7 @@ impl Sentinel {
             events: broadcast::Sender::new(MAX_PENDING_EVENTS),
             announced: Mutex::default(),
             was_cut_off: AtomicBool::new(false),
+            was_full_alone: AtomicBool::new(false),
             outage: Notify::new(),
         }
     }
@@ -82,6 +92,11 @@ impl Sentinel {
         self.was_cut_off.load(Ordering::Relaxed) && Topology::of(replica).is_cut_off()
     }
 
+    /// Returns whether this replica's disk is full while the master accepts writes.
+    pub(crate) fn is_full_alone(&self) -> bool {
+        self.was_full_alone.load(Ordering::Relaxed)
+    }
+
     /// Completes when the replica is next cut off.
     pub(crate) async fn next_outage(&self) {
         self.outage.notified().await;
@@ -92,9 +107,10 @@ impl Sentinel {
     pub(crate) async fn watch(&self, replica: &Replica, data_clients: &Clients) {
         loop {
             let topology = Topology::of(replica);
+            self.was_full_alone.store(topology.is_full_alone(), Ordering::Relaxed);
             let is_cut_off = topology.is_cut_off();
             if self.was_cut_off.swap(is_cut_off, Ordering::Relaxed) != is_cut_off {
-                if let Some(Endpoint { host, port }) = &*self.announced.lock() {
+                if let Some(Endpoint { host, port }) = &self.announced.lock().master {
                     let channel = if is_cut_off { "+sdown" } else { "-sdown" };
                     self.publish(channel, format!("master {} {host} {port}", self.name));
                 }
@@ -112,23 +128,24 @@ impl Sentinel {
         }
     }
 
-    /// Publishes a switch if the master has changed.
+    /// Publishes a switch if the master has changed, and the demotion of former masters that have failed.
     pub(crate) fn announce_master(&self, topology: &Topology) {
-        let mut announced = self.announced.lock();
-        if let Some(new) = topology.master()
-            && announced.as_ref() != Some(new)
-            && let Some(old) = announced.replace(new.clone())
+        let Some(new) = topology.master() else { return };
+        let words = |Endpoint { host, port }: &Endpoint| format!("{host} {port}");
+        let Announced { master, former } = &mut *self.announced.lock();
+        if master.as_ref() != Some(new)
+            && let Some(old) = master.replace(new.clone())
         {
-            self.announce_switch(&old, new);
+            tracing::info!(%old, %new, "Sentinel master switched");
+            self.publish("+switch-master", format!("{} {} {}", self.name, words(&old), words(new)));
+            former.retain(|it| it != new);
+            former.push(old);
         }
-    }
-
-    fn announce_switch(&self, old: &Endpoint, new: &Endpoint) {
-        tracing::info!(%old, %new, "Sentinel master switched");
-        let [from, to] = [old, new].map(|Endpoint { host, port }| format!("{host} {port}"));
-        self.publish("+switch-master", format!("{} {from} {to}", self.name));
-        // Redis Sentinel reports the demotion too. It is the only event of a switch that node-redis subscribes to.
-        self.publish("+slave", format!("slave {old} {from} @ {} {to}", self.name));
+        // This is the only event of a switch that node-redis subscribes to. It then drops its connection with the
+        // requests in flight, so the event waits until the former master would not answer those anyway.
+        for old in former.extract_if(.., |old| !topology.answers_clients(old)) {
+            self.publish("+slave", format!("slave {old} {} @ {} {}", words(&old), self.name, words(new)));
+        }
     }
 
     fn publish(&self, channel: &'static str, message: String) {

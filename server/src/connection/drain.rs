@@ -6,7 +6,7 @@
 //!             soon as it is idle        input is discarded         running operations fail
 //! ```
 //!
-//! A request is either started and then answered, or never started. `Finishing` lets a pipeline that is under way
+//! A request is either started and then answered, or never started. `Finishing` lets a pipeline that has begun
 //! complete, because client libraries report a partly answered pipeline as one error.
 
 use std::cell::{Cell, RefCell};
@@ -36,6 +36,7 @@ pub(crate) struct Drain {
     /// Number of tasks, including those that only wait for their last replies to be delivered.
     open: Cell<usize>,
     changed: Notify,
+    stage_changed: Notify,
 }
 
 /// Keeps a connection's task registered.
@@ -69,6 +70,13 @@ impl Drain {
         poll_fn(|_| if self.stage() == Stage::Serving { Poll::Pending } else { Poll::Ready(()) }).await;
     }
 
+    /// Completes when the replica has stopped, which is after the connections of all IO threads were answered.
+    pub(super) async fn ending(&self) {
+        while self.stage() != Stage::Ending {
+            self.stage_changed.notified().await;
+        }
+    }
+
     /// Records that the calling task has written its last reply.
     pub(super) fn mark_answered(&self) {
         self.release(task::id());
@@ -83,6 +91,7 @@ impl Drain {
     /// last stage, has closed. Returns the number of connections that have not.
     pub(crate) async fn run_stage(&self, stage: Stage, timeout: Duration) -> usize {
         self.stage.set(stage);
+        self.stage_changed.notify_waiters();
         self.working.borrow().values().for_each(Waker::wake_by_ref);
         let left = || if stage == Stage::Ending { self.open.get() } else { self.working.borrow().len() };
         let finished = async {

@@ -49,6 +49,10 @@ impl Router<'_> {
         if self.context.server.sends_clients_elsewhere() && !(access == Access::Read && self.may_read_stale()) {
             return self.send_elsewhere();
         }
+        // The request gets its usual reply, but the end of the connection makes the client ask the sentinels again.
+        if self.context.server.sentinel.as_ref().is_some_and(|sentinel| sentinel.is_full_alone()) {
+            self.client.dismiss();
+        }
         if access == Access::Read { self.read(command, shape) } else { self.write(command, shape) }
     }
 

@@ -69,13 +69,16 @@ impl SentinelConnection {
         }
     }
 
-    /// Serves the client until either side closes the connection. A shutdown closes it after the pending events.
+    /// Serves the client until either side closes the connection.
+    ///
+    /// A shutdown closes it last. node-redis reacts to that by dropping its data connection, with any requests in
+    /// flight.
     pub(crate) async fn run(mut self, drain: &Drain) {
         let mut events = self.sentinel.events();
+        drain.mark_answered();
         loop {
             while self.can_start() && self.answer_next() {}
             if self.state != State::Open && self.output.is_empty() && !self.socket.needs_flush() {
-                drain.mark_answered();
                 return match self.state {
                     _ if drain.stage() != Stage::Serving => self.socket.close_after_delivery().await,
                     State::Lingering => self.socket.linger().await,
@@ -89,7 +92,7 @@ impl SentinelConnection {
                     let Some(event) = event.ok().filter(|_| self.output.len() < MAX_SUBSCRIBER_OUTPUT) else { return };
                     self.subscriptions.deliver(&event, &mut ReplyWriter::new(&mut self.output, self.version));
                 }
-                () = drain.begun(), if self.state == State::Open => self.state = State::Draining,
+                () = drain.ending(), if self.state == State::Open => self.state = State::Draining,
                 result = std::future::poll_fn(|cx| self.poll_socket(cx)) => {
                     if result.is_err() {
                         return;

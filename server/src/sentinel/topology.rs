@@ -1,6 +1,7 @@
 //! Decides from a replica's view of the cluster which replica to name as the master.
 
 use skink_replication::address::Endpoint;
+use skink_replication::alarm::Alarm;
 use skink_replication::runtime::Replica;
 use skink_replication::status::{ClusterStatus, Condition, ReplicaStatus, Role};
 
@@ -13,7 +14,18 @@ pub(crate) struct Topology {
 
 impl Topology {
     pub(crate) fn of(replica: &Replica) -> Topology {
-        Topology { status: replica.status(), is_hung: replica.keeps_clients_waiting().is_some() }
+        let mut status = replica.status();
+        // A replica refuses writes before its disk is completely full. To clients, that is the same.
+        for it in status.replicas.iter_mut().filter(|it| it.condition == Condition::Serving) {
+            let refuses_writes = match it.replica == status.own {
+                true => replica.alarms().active().contains(Alarm::LowDisk),
+                false => status.peer_alarms.contains(&(it.replica, Alarm::LowDisk)),
+            };
+            if refuses_writes {
+                it.condition = Condition::DiskFull;
+            }
+        }
+        Topology { status, is_hung: replica.keeps_clients_waiting().is_some() }
     }
 
     /// Returns the client address of the replica to name as the master, or `None` without a quorum.
@@ -52,6 +64,25 @@ impl Topology {
                 Condition::DiskFull => self.voters() < self.quorum(),
                 _ => false,
             })
+    }
+
+    /// Returns whether this replica's disk is full while the master accepts writes.
+    pub(crate) fn is_full_alone(&self) -> bool {
+        let is_full = |replica: &ReplicaStatus| replica.condition == Condition::DiskFull;
+        self.status.own().is_some_and(is_full)
+            && self.master().and_then(|master| self.replica_at(master)).is_some_and(|master| !is_full(master))
+    }
+
+    /// Returns whether the replica with this client address answers the requests that it has taken.
+    pub(crate) fn answers_clients(&self, address: &Endpoint) -> bool {
+        self.replica_at(address).is_some_and(|it| {
+            matches!(it.condition, Condition::Serving | Condition::CatchingUp | Condition::Stopped)
+                && !self.status.overdue.contains(&it.replica)
+        })
+    }
+
+    fn replica_at(&self, address: &Endpoint) -> Option<&ReplicaStatus> {
+        self.members().find(|member| self.status.addresses.get(&member.replica).is_some_and(|it| it.client == *address))
     }
 
     pub(crate) fn has_quorum(&self) -> bool {

@@ -175,3 +175,27 @@ fn replica_with_earliest_full_wal_refuses_reads() {
     wait_until("reads at all", || REPLICAS.into_iter().all(|replica| serves(&read(replica))), || read(FULL));
     cluster.finish();
 }
+
+#[test]
+#[ignore = "needs root to mount a file system"]
+fn full_replica_sends_sentinel_clients_elsewhere() {
+    let _watchdog = Watchdog::minutes(5, "full_replica_sends_sentinel_clients_elsewhere");
+    let disk = SmallDisk::mount(DISK_MB);
+    let options = [&options()[..], &["--sentinel-listen", "127.0.0.1:0"]].concat();
+    let cluster = Cluster::start_on(&options, |folder, replica| match replica {
+        FULL => disk.path("data"),
+        _ => folder.join(format!("data-{replica}")),
+    });
+    let mut wire = cluster.wire(FULL);
+    wire.insist_on("SET k v");
+    disk.put("ballast", usize::MAX);
+    let request = skink_tests::wire::request(&[b"SET", b"k", &[b'v'; 20_000]]);
+    let wire = std::cell::RefCell::new(wire);
+    let is_closed = || {
+        let wire = &mut *wire.borrow_mut();
+        wire.try_send(&request).and_then(|()| wire.try_reply()).is_err()
+    };
+    wait_until("the connection to be closed", is_closed, || cluster.server(FULL).log());
+    assert!(cluster.info(FULL, "replica_state").is_some(), "the replica must still answer administrators");
+    cluster.wire(others(FULL)[0]).insist_on("SET k w");
+}

@@ -212,3 +212,24 @@ fn broken_link_between_followers_makes_a_stop_unsafe() {
     cluster.network().heal();
     wait_until("the link to work", || asked().code == Some(0), || asked().text);
 }
+
+#[test]
+fn sentinel_port_is_quiet_until_requests_in_flight_are_answered() {
+    let _watchdog = Watchdog::minutes(5, "sentinel_port_is_quiet_until_requests_in_flight_are_answered");
+    let mut cluster = Cluster::start_with_sentinels(&[SMALL, PATIENT].concat());
+    wait_until("all to serve", || safe_to_stop(&cluster, 1).code == Some(0), String::new);
+    let old = cluster.leader();
+    let mut subscriber = Wire::connect(&cluster.addresses().sentinel(old));
+    subscriber.say("SUBSCRIBE +slave");
+    let mut client = cluster.wire(old);
+    // The second request waits for its timeout, because there are not that many replicas.
+    client.send(&pipeline(&["PING", "WAIT 9 1500"]));
+    client.reply();
+    cluster.server(old).ask_to_stop();
+    // Either an event or the end of this connection makes node-redis drop its data connection.
+    let _ = subscriber.try_reply();
+    client.stream().set_nonblocking(true).unwrap();
+    assert_eq!(client.try_reply().unwrap(), b":1\r\n");
+    drop((client, subscriber));
+    assert!(cluster.server_mut(old).wait_for_end().success());
+}

@@ -2,7 +2,7 @@
 //!
 //! | Placeholder | Replaced by |
 //! | --- | --- |
-//! | `{{fact NAME}}` | A fact about the run. If sections differ in it, all its values. |
+//! | `{{fact NAME [SECTION...]}}` | A fact about these sections, or about all. If they differ in it, all its values. |
 //! | `{{cells SECTION METRIC CONTENDER...}}` | One table cell per contender, with the median and the range. `-` is an empty cell. |
 //! | `{{ranked SECTION METRIC CONTENDER...}}` | The same, with the best median in bold. |
 //! | `{{warnings SECTION...}}` | A warning for each section that had failures or ran on a busy host. |
@@ -31,8 +31,12 @@ pub(super) fn render(template: &str, sections: &Sections) -> Result<String> {
 fn expand(placeholder: &str, sections: &Sections) -> Result<String> {
     let section = |name: &str| sections.get(name).ok_or_else(|| format!("unknown section {name}"));
     match placeholder.split_whitespace().collect::<Vec<_>>()[..] {
-        ["fact", name] => {
-            let values: BTreeSet<&str> = sections.values().filter_map(|results| results.fact(name)).collect();
+        ["fact", name, ref names @ ..] => {
+            let selected: Vec<&Results> = match names {
+                [] => sections.values().collect(),
+                names => names.iter().copied().map(section).collect::<std::result::Result<_, _>>()?,
+            };
+            let values: BTreeSet<&str> = selected.iter().filter_map(|results| results.fact(name)).collect();
             Ok(if values.is_empty() { format!("({MISSING})") } else { Vec::from_iter(values).join(" and ") })
         }
         [kind @ ("cells" | "ranked"), name, metric, ref contenders @ ..] => {
@@ -102,6 +106,7 @@ mod tests {
 
     #[test]
     fn mixed_commits_and_failures_are_disclosed() {
+        assert_eq!(render("{{fact commit cluster}}", &sections()).unwrap(), "def");
         let text = render("{{fact commit}}.{{warnings server cluster}}", &sections()).unwrap();
         assert_eq!(text, "abc and def.\n\n**Warning:** in the cluster section, measurements failed for etcd.");
     }

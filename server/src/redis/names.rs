@@ -3,6 +3,9 @@
 //! A request for such a command gets an error that says so, and an ACL rule with such a name has no effect. Any other
 //! unknown name in a rule is an error, because ignoring a mistyped `-flushall` would leave the command allowed.
 
+use std::collections::HashSet;
+use std::sync::LazyLock;
+
 /// Redis's commands, and the subcommands of those that Skink also has.
 const COMMANDS: &str = "\
     acl acl|cat acl|deluser acl|dryrun acl|genpass acl|getuser acl|help acl|list acl|load acl|log acl|save acl|setuser \
@@ -45,9 +48,10 @@ const MODULE_PREFIXES: [&str; 8] = ["bf", "cf", "cms", "ft", "json", "tdigest", 
 
 /// Returns whether Redis comes with a command of this lower-case name.
 pub(super) fn is_built_in(name: &str) -> bool {
+    static NAMES: LazyLock<HashSet<&str>> = LazyLock::new(|| COMMANDS.split(' ').collect());
     match name.split_once('.') {
         Some((prefix, _)) => MODULE_PREFIXES.contains(&prefix),
-        None => COMMANDS.split(' ').any(|known| known == name),
+        None => NAMES.contains(name),
     }
 }
 

@@ -1,4 +1,5 @@
-//! A cluster's certificate authority (CA). All keys are ECDSA P-256, which is fast and which every TLS client supports.
+//! A cluster's certificate authority (CA). Replicas get Ed25519 keys. All others are ECDSA P-256, which every TLS
+//! client supports.
 
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use rcgen::{BasicConstraints, CertificateParams, DnType, Error, IsCa, Issuer, KeyPair, KeyUsagePurpose};
@@ -70,7 +71,11 @@ impl Authority {
         parameters.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         parameters.extended_key_usages = usages;
         parameters.use_authority_key_identifier_extension = true;
-        let key = KeyPair::generate()?;
+        let key = match subject {
+            // A restarted replica completes several handshakes before its first answer, and Ed25519 makes them faster.
+            Subject::Replica(_) => KeyPair::generate_for(&rcgen::PKCS_ED25519)?,
+            Subject::Server(_) | Subject::Client(_) => KeyPair::generate()?,
+        };
         Ok(parameters.signed_by(&key, &self.issuer)?.pem() + &key.serialize_pem())
     }
 }

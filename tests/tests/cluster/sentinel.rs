@@ -150,11 +150,11 @@ fn cut_off_leader_names_no_master_and_sends_clients_elsewhere() {
     assert_eq!(stale.say("GET k"), "$1\\r\\nv\\r\\n");
     assert!(subscriber.reply().starts_with(b"*3\r\n$7\r\nmessage\r\n$6\r\n+sdown\r\n"));
 
-    let mut asker = sentinel(&cluster, old);
-    assert_eq!(asker.say("SENTINEL get-master-addr-by-name skink"), "*-1\\r\\n");
-    assert_eq!(asker.say("SENTINEL masters"), "*0\\r\\n");
-    assert!(asker.say("SENTINEL master skink").starts_with("-NOQUORUM "));
-    assert!(asker.say("SENTINEL ckquorum skink").starts_with("-NOQUORUM "));
+    let mut client = sentinel(&cluster, old);
+    assert_eq!(client.say("SENTINEL get-master-addr-by-name skink"), "*-1\\r\\n");
+    assert_eq!(client.say("SENTINEL masters"), "*0\\r\\n");
+    assert!(client.say("SENTINEL master skink").starts_with("-NOQUORUM "));
+    assert!(client.say("SENTINEL ckquorum skink").starts_with("-NOQUORUM "));
     let mut admin = cluster.wire(old);
     assert!(admin.say("INFO replication").contains("replica_state:no majority"));
     assert!(admin.call(&[b"STATEMENT", b"SHOW REPLICAS"]).starts_with(b"*4\r\n"));

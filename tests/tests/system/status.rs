@@ -205,10 +205,11 @@ fn status_shows_recovering_replica() {
     let _watchdog = Watchdog::minutes(5, "status_shows_recovering_replica");
     let mut cluster = Cluster::start(&[]);
     assert_eq!(cluster.wire(1).say("SET key value"), "+OK\\r\\n");
+    cluster.checkpoint(1);
     (1..=3).for_each(|replica| cluster.kill9(replica));
     // Without its peers, the replica cannot learn what it missed.
     cluster.restart(1);
     let ended = run(["status", "--connect", cluster.server(1).address()]);
     assert!(ended.text.contains("connecting") && ended.text.contains("handoff"), "{}", ended.text);
-    assert_eq!(cluster.info(1, "recovery_keys_installed").as_deref(), Some("0"));
+    assert_eq!(cluster.info(1, "recovery_keys").as_deref(), Some("1"));
 }

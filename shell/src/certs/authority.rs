@@ -1,5 +1,4 @@
-//! A cluster's certificate authority (CA). Replicas get Ed25519 keys. All others are ECDSA P-256, which every TLS
-//! client supports.
+//! A cluster's certificate authority (CA). All keys are ECDSA P-256, which is fast and which every TLS client supports.
 
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use rcgen::{BasicConstraints, CertificateParams, DnType, Error, IsCa, Issuer, KeyPair, KeyUsagePurpose};
@@ -32,7 +31,7 @@ pub(super) struct Authority {
 impl Authority {
     /// Creates a CA with a new key.
     pub(super) fn create() -> Result<Authority, Error> {
-        let key = KeyPair::generate()?;
+        let key = new_key()?;
         let parameters = authority_parameters(&key);
         Ok(Authority { certificate: parameters.self_signed(&key)?.pem(), issuer: Issuer::new(parameters, key) })
     }
@@ -71,16 +70,18 @@ impl Authority {
         parameters.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         parameters.extended_key_usages = usages;
         parameters.use_authority_key_identifier_extension = true;
-        let key = match subject {
-            // A restarted replica completes several handshakes before its first answer, and Ed25519 makes them faster.
-            Subject::Replica(_) => KeyPair::generate_for(&rcgen::PKCS_ED25519)?,
-            Subject::Server(_) | Subject::Client(_) => KeyPair::generate()?,
-        };
+        let key = new_key()?;
         Ok(parameters.signed_by(&key, &self.issuer)?.pem() + &key.serialize_pem())
     }
 }
 
 /// The CA's name is derived from its key. It thus differs between clusters, and signing needs no certificate parser.
+/// Generates a P-256 key. The library's default is P-384, whose slow handshakes delay a restarted replica's first
+/// answer.
+fn new_key() -> Result<KeyPair, Error> {
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+}
+
 fn authority_parameters(key: &KeyPair) -> CertificateParams {
     let id: String = key.public_key_raw().iter().rev().take(8).map(|byte| format!("{byte:02x}")).collect();
     let mut parameters = named_and_dated(CertificateParams::default(), format!("Skink CA {id}"), CA_DAYS);

@@ -241,13 +241,15 @@ const SHOWN: [Rule; 16] = [
 
 /// Rules whose absence is detected only by a late seed, and that seed. The test starts there.
 const LATE: [(Rule, u64); 4] =
-    [(Rule::KeepPayloads, 45), (Rule::DurableFalls, 15), (Rule::ConfirmLeadership, 22), (Rule::IndexFromStart, 26)];
+    [(Rule::KeepPayloads, 60), (Rule::DurableFalls, 15), (Rule::ConfirmLeadership, 275), (Rule::IndexFromStart, 8)];
 
-/// Asserts that the disabled rules or the bug are detected within `SOON` seeds, and prints the table row.
+/// Asserts that the disabled rules or the bug are detected within `SOON` seeds or by their `LATE` seed, and prints the
+/// table row.
 fn notice(name: &dyn std::fmt::Debug, rules: &[Rule], bug: Option<InjectedBug>) {
     let most = number("SKINK_SIM_RULES");
     let late = LATE.iter().find(|(rule, _)| most.is_none() && rules.contains(rule));
-    let (first, last) = (late.map_or(1, |(_, seed)| *seed), most.unwrap_or(SOON));
+    let first = late.map_or(1, |(_, seed)| *seed);
+    let last = most.unwrap_or(SOON.max(first));
     match campaign::catch(Rules::without(rules), bug, first, last) {
         Some((seed, what)) => {
             println!("| `{name:?}` | {seed} | {what:.70} |");

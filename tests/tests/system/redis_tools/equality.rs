@@ -127,7 +127,8 @@ fn is_same(names: &[String], redis: &[u8], skink: &[u8]) -> bool {
 fn is_alike(name: &str, redis: &[String], skink: &[String]) -> bool {
     let number = |line: &str| line.trim_start_matches(':').parse::<u64>().ok();
     match (name, redis, skink) {
-        ("randomkey", [_, _, _], [_, key, _]) => random::keys().iter().any(|it| it.escape_ascii().to_string() == *key),
+        // Both found a key. It need not be one of `random::keys`: a misplaced value can become a key.
+        ("randomkey", [theirs, _, _, ..], [ours, _, _, ..]) => theirs.starts_with('$') && ours.starts_with('$'),
         ("time", [_, _, theirs, _, _, _], [_, _, seconds, _, micros, _]) => {
             number(theirs).zip(number(seconds)).is_some_and(|(theirs, ours)| theirs.abs_diff(ours) < 60)
                 && number(micros).is_some_and(|micros| micros < 1_000_000)

@@ -155,6 +155,7 @@ fn elements(reply: &[u8]) -> Option<Vec<Vec<u8>>> {
         match (reply[0], head(reply)) {
             (b'$', (head, Some(bytes))) => head + bytes + 2,
             (b'*', (head, Some(count))) => (0..count).fold(head, |at, _| at + len(&reply[at..])),
+            (b'%', (head, Some(count))) => (0..2 * count).fold(head, |at, _| at + len(&reply[at..])),
             (_, (head, _)) => head,
         }
     }

@@ -12,14 +12,15 @@ pub use contender::{Contender, System};
 pub use endpoint::Endpoint;
 pub use sentinels::MASTER_NAME;
 
-use crate::Result;
-use crate::load::{self, Control, Load, LoadError, Outcome, Wait};
+use crate::load::{self, Control, Load, LoadError, Outcome, Wait, Writes};
+use crate::machine::{self, Memory};
 use crate::workload::Workload;
+use crate::{Result, disk};
 use sentinels::Sentinels;
 use std::fs::{self, File};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -29,6 +30,9 @@ use tempfile::TempDir;
 pub const TIMEOUT: Duration = Duration::from_secs(90);
 /// Number of clients that send transactions to etcd instead of pipelines. More would only queue.
 const ETCD_TRANSACTION_CLIENTS: usize = 16;
+/// The most keys, and the most bytes of values, in one `MSET` or `DEL`.
+const BULK_KEYS: usize = 1000;
+const BULK_BYTES: usize = 100 << 10;
 
 /// The servers of a contender. Dropping the cluster kills them and removes their data.
 #[derive(Debug)]
@@ -67,6 +71,15 @@ impl Drop for Process {
 impl Cluster {
     /// Starts all servers in `folder`, and writes every key of the workload.
     pub fn start(contender: Contender, workload: Arc<Workload>, folder: TempDir) -> Result<Self> {
+        let mut cluster = Self::start_empty(contender, workload, folder)?;
+        cluster.run(&Load::fill(cluster.endpoint(0).address).over(cluster.addresses(None)))?;
+        let primary = cluster.endpoint(0).address;
+        cluster.sentinels.start(&cluster.contender, primary, cluster.folder.path())?;
+        Ok(cluster)
+    }
+
+    /// Starts all servers in `folder`, without data or Valkey's sentinels.
+    pub fn start_empty(contender: Contender, workload: Arc<Workload>, folder: TempDir) -> Result<Self> {
         let ports = ports::free_ports(2 * contender.replicas)?;
         let (client_ports, peer_ports) = ports.split_at(contender.replicas);
         let sentinels = Sentinels::new(&contender)?;
@@ -83,10 +96,31 @@ impl Cluster {
             cluster.restart(server)?;
         }
         cluster.wait_until_ready()?;
-        cluster.run(&Load::fill(cluster.endpoint(0).address).over(cluster.addresses(None)))?;
-        let primary = cluster.endpoint(0).address;
-        cluster.sentinels.start(&cluster.contender, primary, cluster.folder.path())?;
         Ok(cluster)
+    }
+
+    /// Returns a load that writes or deletes every key once, many in each request.
+    pub fn bulk(&self, writes: Writes) -> Load {
+        let keys = (BULK_BYTES / self.workload.value_bytes()).clamp(1, BULK_KEYS);
+        Load { writes, ..Load::fill(self.endpoint(0).address).over(self.addresses(None)).pipeline(keys) }
+    }
+
+    /// Writes every key with `MSET`. If that takes longer than `limit`, the workload shrinks to the keys written.
+    pub fn fill(&mut self, limit: Option<Duration>) -> Result<Outcome> {
+        let outcome = self.run(&Load { duration: limit, ..self.bulk(Writes::MultiSet) })?;
+        self.workload = Arc::new(self.workload.first(outcome.requests));
+        Ok(outcome)
+    }
+
+    /// Returns the bytes allocated to the largest data directory.
+    pub fn disk_bytes(&self) -> u64 {
+        self.servers.iter().map(|server| disk::allocated_bytes(&server.data)).max().unwrap_or(0)
+    }
+
+    /// Returns the memory of a server. Fails if it is down.
+    pub fn memory(&self, server: usize) -> Result<Memory> {
+        let process = self.servers[server].process.as_ref();
+        Ok(process.and_then(|Process(child)| Memory::of(child.id())).ok_or("the server is down")?)
     }
 
     /// Returns the addresses of the sentinels, if the contender has any.
@@ -132,7 +166,8 @@ impl Cluster {
         Ok(run(&self.contender, load, &self.workload, &Control::default())?)
     }
 
-    /// Runs `action` under `load`, and stops the load when the action ends.
+    /// Runs `action` under `load`, and stops the load when the action ends. If the load ends first, the action sees
+    /// its control stopped.
     pub fn under_load<T>(
         &mut self,
         load: &Load,
@@ -140,7 +175,11 @@ impl Cluster {
     ) -> Result<(Outcome, T)> {
         let (contender, workload, control) = (self.contender.clone(), self.workload(), Control::default());
         let (outcome, result) = thread::scope(|scope| {
-            let running = scope.spawn(|| run(&contender, load, &workload, &control));
+            let running = scope.spawn(|| {
+                let outcome = run(&contender, load, &workload, &control);
+                control.stop();
+                outcome
+            });
             let result = action(self, &control);
             control.stop();
             (running.join().expect("the load generator panicked"), result)
@@ -171,6 +210,21 @@ impl Cluster {
         self.servers[server].process = None;
     }
 
+    /// Stops a server with SIGTERM, and waits until it has exited.
+    pub fn stop(&mut self, server: usize) -> Result<()> {
+        let Process(child) = &mut self.servers[server].process.take().ok_or("the server is down")?;
+        machine::output("sh", &["-c", &format!("kill {}", child.id())]).ok_or("cannot send SIGTERM")?;
+        wait_for("a server to stop", || Ok(child.try_wait()?.is_some()))
+    }
+
+    /// Stops a server, drops its files from the page cache, starts it, and waits until the cluster is ready.
+    pub fn restart_cold(&mut self, server: usize) -> Result<()> {
+        self.stop(server)?;
+        disk::evict(&self.servers[server].data)?;
+        self.restart(server)?;
+        self.wait_until_ready()
+    }
+
     /// Removes the data of a server that is down.
     pub fn erase(&mut self, server: usize) -> Result<()> {
         Ok(fs::remove_dir_all(&self.servers[server].data)?)
@@ -181,7 +235,7 @@ impl Cluster {
         let Server { arguments, data, process, .. } = &mut self.servers[server];
         fs::create_dir_all(&data)?;
         let log = File::options().create(true).append(true).open(data.with_extension("log"))?;
-        let mut command = Command::new(&self.contender.program);
+        let mut command = self.contender.command();
         command.args(arguments).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         let start = Instant::now();
         let child = command.spawn().map_err(|error| format!("{}: {error}", self.contender.program.display()))?;
@@ -209,17 +263,23 @@ impl Cluster {
     /// Like [`wait_for`], but fails with a server's log as soon as that server exits.
     pub fn wait_for(&mut self, event: &str, mut condition: impl FnMut(&Self) -> bool) -> Result<()> {
         wait_for(event, || {
-            for Server { data, process, .. } in &mut self.servers {
-                if let Some(Process(child)) = process
-                    && let Some(status) = child.try_wait()?
-                {
-                    let log = fs::read(data.with_extension("log"))?;
-                    let tail = String::from_utf8_lossy(&log[log.len().saturating_sub(2000)..]);
-                    return Err(format!("a server exited ({status}); its log ends with:\n{tail}").into());
-                }
-            }
+            self.check_running()?;
             Ok(condition(self))
         })
+    }
+
+    /// Fails with a server's log if that server has exited without being killed or stopped here.
+    pub fn check_running(&mut self) -> Result<()> {
+        for Server { data, process, .. } in &mut self.servers {
+            if let Some(Process(child)) = process
+                && let Some(status) = child.try_wait()?
+            {
+                let log = fs::read(data.with_extension("log"))?;
+                let tail = String::from_utf8_lossy(&log[log.len().saturating_sub(2000)..]);
+                return Err(format!("a server exited with {status}; its log ends with:\n{tail}").into());
+            }
+        }
+        Ok(())
     }
 }
 
@@ -229,7 +289,7 @@ pub fn wait_for(event: &str, mut condition: impl FnMut() -> Result<bool>) -> Res
     let start = Instant::now();
     while !condition()? {
         if start.elapsed() > TIMEOUT {
-            return Err(format!("timed out waiting for {event}").into());
+            return Err(format!("timed out after {TIMEOUT:?} waiting for {event}").into());
         }
         thread::sleep((start.elapsed() / 50).max(Duration::from_millis(1)));
     }

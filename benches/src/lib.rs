@@ -4,14 +4,17 @@
 //! | --- | --- |
 //! | [`report`] | Runs the suite and writes the measurement pages |
 //! | [`suite`] | The sections of the suite: which scenarios run on which contenders |
-//! | [`scenario`] | Experiments on servers: throughput, failover, restart and recovery |
+//! | [`scenario`] | Experiments on servers: throughput, lasting load, failover, restart and recovery |
 //! | [`parallelizers`], [`embedded`] | Experiments within this process |
 //! | [`cluster`] | Starts, kills and queries server processes |
+//! | [`cgroup`], [`disk`] | The memory limit of servers; the space and page cache that their files take |
 //! | [`load`], [`workload`], [`histogram`] | The load generator, its keys and values, and its latencies |
 //! | [`resp`], `etcd` | Clients for the Redis protocol and for etcd (feature `etcd`) |
 //! | [`results`], [`machine`] | Measured values, and the machine that they come from |
 
+pub mod cgroup;
 pub mod cluster;
+pub mod disk;
 pub mod embedded;
 #[cfg(feature = "etcd")]
 pub mod etcd;

@@ -69,6 +69,17 @@ pub enum Keys {
     Halves(f64),
 }
 
+/// The requests that the writes of a batch become.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Writes {
+    /// One `SET` per key.
+    Set,
+    /// One `MSET` per batch. Each key counts as a request, and [`Wait`] has no effect.
+    MultiSet,
+    /// One `DEL` per batch, otherwise like `MultiSet`.
+    Delete,
+}
+
 /// Whether a write counts when the server answers it, or when Redis confirms (`WAIT 1`) that a replica has it too.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Wait {
@@ -101,6 +112,8 @@ pub struct Load {
     pub pipeline: usize,
     /// Share of requests that read, 0 to 1; the others write.
     pub read_share: f64,
+    /// The requests that write.
+    pub writes: Writes,
     /// The distribution of the keys.
     pub keys: Keys,
     /// Ends the run after this many requests.
@@ -129,6 +142,7 @@ impl Load {
             connections: 1,
             pipeline: 1,
             read_share: 0.0,
+            writes: Writes::Set,
             keys: Keys::Uniform,
             count: None,
             duration: None,
@@ -255,7 +269,7 @@ pub struct Outcome {
     pub elapsed: Duration,
     /// Requests that were answered.
     pub requests: u64,
-    /// Reads among them that found no value.
+    /// Reads and deletions among them that found no value.
     pub missing: u64,
     /// Latency of every answered request.
     pub latencies: Latencies,

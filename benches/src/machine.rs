@@ -1,4 +1,4 @@
-//! Describes the machine, and reads its CPU usage from the kernel.
+//! Describes the machine, and reads its CPU usage and the memory of processes from the kernel.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -6,16 +6,38 @@ use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
+/// Reads a field of a file in `/proc`.
+fn field(path: &str, name: &str) -> Option<String> {
+    let text = fs::read_to_string(path).ok()?;
+    text.lines().find_map(|line| Some(line.strip_prefix(name)?.split_once(':')?.1.trim().to_owned()))
+}
+
+fn bytes_field(path: &str, name: &str) -> Option<u64> {
+    Some(field(path, name)?.trim_end_matches(" kB").parse::<u64>().ok()? << 10)
+}
+
+/// The memory of a process, in bytes.
+#[derive(Debug, Clone, Copy)]
+pub struct Memory {
+    /// The heap and stacks, which the kernel cannot drop.
+    pub anonymous: u64,
+    /// That, and the mapped pages of files.
+    pub resident: u64,
+}
+
+impl Memory {
+    /// Returns the memory of a running process.
+    pub fn of(process: u32) -> Option<Self> {
+        let field = |name| bytes_field(&format!("/proc/{process}/status"), name);
+        Some(Self { anonymous: field("RssAnon")?, resident: field("VmRSS")? })
+    }
+}
+
 /// Describes the processor, the memory and the kernel.
 pub fn describe() -> String {
-    let field = |path: &str, name: &str| {
-        let text = fs::read_to_string(path).ok()?;
-        text.lines().find_map(|line| Some(line.strip_prefix(name)?.split_once(':')?.1.trim().to_owned()))
-    };
     let cores = thread::available_parallelism().map_or(1, usize::from);
     let model = field("/proc/cpuinfo", "model name").unwrap_or_else(|| std::env::consts::ARCH.to_owned());
-    let kib = field("/proc/meminfo", "MemTotal").and_then(|text| text.trim_end_matches(" kB").parse::<f64>().ok());
-    let gib = kib.unwrap_or_default() / f64::from(1 << 20);
+    let gib = bytes_field("/proc/meminfo", "MemTotal").unwrap_or_default() as f64 / f64::from(1 << 30);
     let kernel = output("uname", &["-r"]).unwrap_or_default();
     format!("{cores} cores ({model}), {gib:.0} GiB of memory, Linux {}", kernel.split('-').next().unwrap_or_default())
 }

@@ -12,12 +12,15 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
+/// Units whose values are shown as plain whole numbers.
+const COUNTS: [&str; 3] = ["writes", "errors", "kills"];
+
 /// One measured value.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Measurement {
     /// The name by which templates refer to the value.
     pub metric: String,
-    /// `ms`, `ns`, `/s`, `MB`, `%`, `writes`, or `x` for a ratio.
+    /// `ms`, `ns`, `/s`, `MB`, `bytes`, `%`, `million`, `writes`, `errors`, `kills`, or `x` for a ratio.
     pub unit: &'static str,
     /// The value.
     pub value: f64,
@@ -32,6 +35,11 @@ impl Measurement {
     /// Creates a measurement in milliseconds.
     pub fn time(metric: impl Into<String>, time: Duration) -> Self {
         Self::new(metric, "ms", time.as_secs_f64() * 1e3)
+    }
+
+    /// Creates a measurement in megabytes.
+    pub fn megabytes(metric: impl Into<String>, bytes: u64) -> Self {
+        Self::new(metric, "MB", bytes as f64 / 1e6)
     }
 }
 
@@ -65,8 +73,13 @@ impl Series {
         self.number(self.median()) + &self.scale().1
     }
 
+    /// Formats all values in the order of measurement, with their unit.
+    pub fn list_text(&self) -> String {
+        self.values.iter().map(|value| self.number(*value)).collect::<Vec<_>>().join(", ") + &self.scale().1
+    }
+
     fn number(&self, value: f64) -> String {
-        if self.unit == "writes" { format!("{value:.0}") } else { round(value / self.scale().0) }
+        if COUNTS.contains(&self.unit.as_str()) { format!("{value:.0}") } else { round(value / self.scale().0) }
     }
 
     fn scale(&self) -> (f64, String) {
@@ -75,7 +88,7 @@ impl Series {
             "/s" => (1e3, "k/s".to_owned()),
             "x" => (1.0, "×".to_owned()),
             "%" => (1.0, "%".to_owned()),
-            "writes" => (1.0, String::new()),
+            unit if COUNTS.contains(&unit) => (1.0, String::new()),
             unit => (1.0, format!(" {unit}")),
         }
     }
@@ -116,11 +129,19 @@ impl Results {
         self.facts.get(name).map(String::as_str)
     }
 
-    /// Prints a contender's error, and adds its name to the fact `failures`.
+    /// Prints a contender's error, and adds its name and the error's first clause to the fact `failures`.
     pub fn add_failure(&mut self, contender: &str, error: &dyn fmt::Display) {
         eprintln!("{contender} failed: {error}");
         let earlier = self.fact("failures").map_or("measurements failed for ".to_owned(), |text| format!("{text}, "));
-        self.set_fact("failures", earlier + contender);
+        let error = error.to_string();
+        let reason = error.split([';', '\t', '\r', '\n']).next().unwrap_or_default();
+        self.set_fact("failures", format!("{earlier}{contender} ({reason})"));
+        self.set_fact(&format!("{contender}-failure"), reason);
+    }
+
+    /// Returns whether a measurement of this contender failed.
+    pub fn has_failed(&self, contender: &str) -> bool {
+        self.facts.contains_key(&format!("{contender}-failure"))
     }
 
     /// Appends a value to its series.

@@ -1,7 +1,10 @@
-//! Experiments on a running cluster. Unless it takes ownership of the cluster, each leaves it ready for the next.
+//! Experiments on a running cluster. Unless it takes ownership of the cluster, each leaves it ready for the next,
+//! except those in [`restarts`] and [`sustained`].
 
 pub mod recovery;
+pub mod restarts;
 pub mod sentinel;
+pub mod sustained;
 
 use crate::Result;
 use crate::cluster::Cluster;
@@ -28,15 +31,17 @@ pub struct Traffic {
     read_share: f64,
 }
 
+/// Reads, one at a time per client.
+pub const GETS: Traffic = Traffic { name: "get", clients: CLIENTS, pipeline: 1, read_share: 1.0 };
+/// Writes, one at a time per client.
+pub const SETS: Traffic = Traffic { name: "set", clients: CLIENTS, pipeline: 1, read_share: 0.0 };
+/// The same from as many clients as redis-benchmark has by default.
+pub const SETS_50: Traffic = Traffic { clients: 50, ..SETS };
 /// Writes in pipelines, or for etcd in transactions.
 pub const PIPELINED: Traffic = Traffic { name: "pipeline", clients: CLIENTS, pipeline: 50, read_share: 0.0 };
 /// All kinds of traffic. The pipelined load is last, because it leaves the most background work.
-pub const TRAFFIC: [Traffic; 4] = [
-    Traffic { name: "set-1", clients: 1, pipeline: 1, read_share: 0.0 },
-    Traffic { name: "get", clients: CLIENTS, pipeline: 1, read_share: 1.0 },
-    Traffic { name: "set", clients: CLIENTS, pipeline: 1, read_share: 0.0 },
-    PIPELINED,
-];
+pub const TRAFFIC: [Traffic; 4] =
+    [Traffic { name: "set-1", clients: 1, pipeline: 1, read_share: 0.0 }, GETS, SETS, PIPELINED];
 
 /// Measures throughput and latency for one window of each kind of traffic.
 pub fn throughput(cluster: &mut Cluster, traffic: &[Traffic], window: Duration) -> Result<Vec<Measurement>> {
@@ -60,6 +65,13 @@ pub fn throughput(cluster: &mut Cluster, traffic: &[Traffic], window: Duration) 
         ]);
     }
     Ok(measurements)
+}
+
+/// Starts a server that is down, and returns the time until it answers a read of this key number with a valid value.
+pub fn first_reply(cluster: &mut Cluster, server: usize, number: u64) -> Result<Duration> {
+    let (workload, endpoint, start) = (cluster.workload(), cluster.endpoint(server), cluster.restart(server)?);
+    cluster.wait_for("the first reply", |_| endpoint.read(&workload, number).is_ok_and(|found| found.is_some()))?;
+    Ok(start.elapsed())
 }
 
 /// Kills the leader under load, and measures the longest time in which no client gets a write acknowledged.

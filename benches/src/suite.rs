@@ -3,12 +3,14 @@
 //! Contenders take turns within each round, because a machine's speed drifts. A contender that fails is left out of the
 //! remaining rounds, and the others continue.
 
+mod scale;
+
 use crate::cluster::{Cluster, Contender, System};
 use crate::embedded::engine::ENGINES;
 use crate::machine::{self, CpuTime};
 use crate::results::{Measurement, Results};
 use crate::scenario::recovery::{self, Outage, Sample};
-use crate::scenario::{self, PIPELINED, TRAFFIC};
+use crate::scenario::{self, PIPELINED, SETS_50, TRAFFIC, Traffic};
 use crate::workload::Workload;
 use crate::{Result, parallelizers};
 use clap::{Args, ValueEnum, value_parser};
@@ -41,6 +43,9 @@ pub struct Settings {
     /// Duration of one throughput measurement, in milliseconds.
     #[arg(long, default_value_t = 1500, default_value_if("quick", "true", "100"), value_parser = value_parser!(u64).range(10..))]
     window_ms: u64,
+    /// Factor for the keys and durations of the sections sustained, restarts, larger-than-memory and many-keys.
+    #[arg(long, default_value_t = 1.0, default_value_if("quick", "true", "0.01"), value_parser = parse_scale)]
+    scale: f64,
     /// Directory for temporary data, on the disk under test.
     #[arg(long, value_name = "DIR", default_value = "target/bench-data")]
     data: PathBuf,
@@ -56,6 +61,10 @@ pub struct Settings {
     /// The etcd binary. It is used only if this program was built with the `etcd` feature.
     #[arg(long, value_name = "PROGRAM", default_value = "etcd")]
     etcd: PathBuf,
+}
+
+fn parse_scale(text: &str) -> std::result::Result<f64, &'static str> {
+    text.parse().ok().filter(|scale| (0.001..=10.0).contains(scale)).ok_or("expected a number from 0.001 to 10")
 }
 
 impl Settings {
@@ -107,12 +116,22 @@ pub enum Section {
     Parallelizers,
     /// Throughput and latency of one server.
     Server,
+    /// Throughput of one server with values of 100 bytes.
+    SmallValues,
     /// Throughput and latency of three replicas.
     Cluster,
     /// Failover and restart times.
     Failures,
     /// Outage and lost writes of Sentinel clients when the primary is killed.
     Sentinel,
+    /// Rate and disk use under minutes of overwrites, and disk use after deleting all keys.
+    Sustained,
+    /// Restart times of a server that is killed again and again under load.
+    Restarts,
+    /// Throughput with four times as much data as memory.
+    LargerThanMemory,
+    /// Memory, disk use and restart time with 50 million small keys.
+    ManyKeys,
 }
 
 impl Section {
@@ -128,8 +147,9 @@ impl Section {
         match self {
             Self::Recovery => run.recovery(),
             Self::Parallelizers => run.parallelizers(),
-            Self::Server => run.throughput(1, contender("kvrocks", System::Kvrocks, 1)),
-            Self::Cluster => run.throughput(3, contender("etcd", System::Etcd, 3)),
+            Self::Server => run.throughput(contender("kvrocks", System::Kvrocks, 1), VALUE_BYTES, &TRAFFIC),
+            Self::SmallValues => run.throughput(contender("kvrocks", System::Kvrocks, 1), 100, &[SETS_50]),
+            Self::Cluster => run.throughput(contender("etcd", System::Etcd, 3), VALUE_BYTES, &TRAFFIC),
             Self::Failures => {
                 let single = [("skink-1", System::Skink), ("valkey-1", System::Valkey), ("kvrocks-1", System::Kvrocks)];
                 let replicated = [("skink-3", System::Skink), ("valkey-3", System::Valkey), ("etcd-3", System::Etcd)];
@@ -137,6 +157,10 @@ impl Section {
                 run.failures(replicated.map(|(name, system)| contender(name, system, 3)));
             }
             Self::Sentinel => run.sentinel(),
+            Self::Sustained => run.sustained(),
+            Self::Restarts => run.restarts(),
+            Self::LargerThanMemory => run.larger_than_memory(),
+            Self::ManyKeys => run.many_keys(),
         }
         let mut results = run.results;
         results.set_fact("machine", machine::describe());
@@ -160,7 +184,7 @@ pub fn compare(settings: &Settings, baseline: PathBuf) -> Results {
     let mut run = Run::new(settings);
     let builds =
         [Contender::new("baseline", System::Skink, baseline, 3), settings.contender("skink", System::Skink, 3)];
-    run.on_clusters(builds, |cluster| {
+    run.on_clusters(builds, VALUE_BYTES, |cluster| {
         let restart = scenario::restart(cluster, settings.outage())?;
         Ok([restart, scenario::throughput(cluster, &TRAFFIC, settings.window())?].concat())
     });
@@ -227,12 +251,14 @@ impl<'a> Run<'a> {
     fn on_clusters(
         &mut self,
         contenders: impl IntoIterator<Item = Contender>,
+        value_bytes: usize,
         measure: impl FnMut(&mut Cluster) -> Result<Vec<Measurement>>,
     ) {
+        let workload = Arc::new(Workload::new(self.settings.keys, value_bytes, 1));
         let mut clusters = Vec::new();
         for (name, contender) in self.installed(contenders) {
             eprintln!("  loading {name}");
-            match self.settings.start(contender) {
+            match self.settings.folder().and_then(|folder| Cluster::start(contender, Arc::clone(&workload), folder)) {
                 Ok(cluster) => clusters.push((name, cluster)),
                 Err(error) => self.results.add_failure(&name, &error),
             }
@@ -240,17 +266,18 @@ impl<'a> Run<'a> {
         self.rounds(clusters, measure);
     }
 
-    fn throughput(&mut self, replicas: usize, third: Contender) {
-        let settings = self.settings;
+    /// Compares Skink and Valkey with a third system, all with its number of replicas.
+    fn throughput(&mut self, third: Contender, value_bytes: usize, traffic: &[Traffic]) {
+        let (settings, replicas) = (self.settings, third.replicas);
         // A rewrite of the append-only file would dominate a short window.
         let valkey = settings.contender("valkey", System::Valkey, replicas).options("--auto-aof-rewrite-percentage 0");
         let contenders = [settings.contender("skink", System::Skink, replicas), valkey, third];
-        self.on_clusters(contenders, |cluster| scenario::throughput(cluster, &TRAFFIC, settings.window()));
+        self.on_clusters(contenders, value_bytes, |cluster| scenario::throughput(cluster, traffic, settings.window()));
     }
 
     fn failures(&mut self, contenders: [Contender; 3]) {
         let settings = self.settings;
-        self.on_clusters(contenders, |cluster| {
+        self.on_clusters(contenders, VALUE_BYTES, |cluster| {
             let mut measurements = scenario::restart(cluster, settings.outage())?;
             if cluster.contender().has_elections() {
                 measurements.push(scenario::failover(cluster, settings.window())?);
@@ -278,7 +305,9 @@ impl<'a> Run<'a> {
         });
         let server =
             |name| settings.contender(name, System::Skink, 1).options(format!("--workers 2 --parallelizer {name}"));
-        self.on_clusters(names.map(server), |cluster| scenario::throughput(cluster, &[PIPELINED], settings.window()));
+        self.on_clusters(names.map(server), VALUE_BYTES, |cluster| {
+            scenario::throughput(cluster, &[PIPELINED], settings.window())
+        });
     }
 
     /// Measures each mode with dependency probabilities of 0% and 5% (`MODE-0`, `MODE-5`), and with 5% and an empty disk

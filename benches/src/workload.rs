@@ -8,7 +8,7 @@
 //! | --- | --- | --- |
 //! | 0 | 8 | number of the key, little endian |
 //! | 8 | 8 | version: which write of the key this is, chosen by the writer |
-//! | 16 | rest | random bytes, a window of the pool whose start derives from number and version |
+//! | 16 | rest | a window of the pool, random by default, whose start derives from number and version |
 
 use std::ops::Range;
 
@@ -19,6 +19,8 @@ pub const VALUE_HEADER_BYTES: usize = 16;
 /// Size of the pool of random bytes that values are cut from. It is several times the window of fast compressors, but
 /// fits in a core's L2 cache, so that making a value costs only a copy.
 const POOL_BYTES: usize = 1 << 20;
+/// Size of a pool in which even the values of a batch of a megabyte rarely overlap.
+const LARGE_POOL_BYTES: usize = 16 << 20;
 
 /// SplitMix64, which is random enough to pick keys and far cheaper than a request.
 #[derive(Debug, Clone)]
@@ -56,8 +58,13 @@ fn scramble(mut x: u64) -> u64 {
     x ^ (x >> 31)
 }
 
+fn random_bytes(seed: u64, bytes: usize) -> Vec<u8> {
+    let mut random = Random::new(seed ^ 0x706f_6f6c);
+    (0..bytes.div_ceil(8)).flat_map(|_| random.next_u64().to_le_bytes()).take(bytes).collect()
+}
+
 /// Keys and values of one run.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Workload {
     keys: u64,
     value_bytes: usize,
@@ -73,9 +80,25 @@ impl Workload {
     pub fn new(keys: u64, value_bytes: usize, seed: u64) -> Self {
         assert!(keys > 0, "a workload has at least one key");
         assert!(value_bytes >= VALUE_HEADER_BYTES, "values hold a header of {VALUE_HEADER_BYTES} bytes");
-        let mut random = Random::new(seed ^ 0x706f_6f6c);
-        let pool = (0..(POOL_BYTES + value_bytes).div_ceil(8)).flat_map(|_| random.next_u64().to_le_bytes()).collect();
-        Self { keys, value_bytes, seed, pool }
+        Self { keys, value_bytes, seed, pool: random_bytes(seed, POOL_BYTES + value_bytes) }
+    }
+
+    /// Cuts the values from a larger pool, so that large batches do not compress either.
+    pub fn with_large_pool(self) -> Self {
+        let bytes = (self.live_bytes() as usize).clamp(POOL_BYTES, LARGE_POOL_BYTES);
+        Self { pool: random_bytes(self.seed, bytes + self.value_bytes), ..self }
+    }
+
+    /// Cuts the values from repetitive JSON.
+    pub fn with_compressible_values(self) -> Self {
+        let record = |id| format!(r#"{{"id":{id},"status":"active","plan":"standard","tags":["a","b"]}},"#);
+        let records: String = (0..10).map(record).collect();
+        Self { pool: records.repeat(self.pool.len().div_ceil(records.len())).into_bytes(), ..self }
+    }
+
+    /// Returns the same workload with only its first `keys` keys, and at least one.
+    pub fn first(&self, keys: u64) -> Self {
+        Self { keys: keys.clamp(1, self.keys), ..self.clone() }
     }
 
     /// Returns the number of keys, which are numbered `0..keys`.
@@ -104,7 +127,7 @@ impl Workload {
     }
 
     fn body(&self, number: u64, version: u64) -> &[u8] {
-        let start = scramble(number.rotate_left(32) ^ version) as usize % POOL_BYTES;
+        let start = scramble(number.rotate_left(32) ^ version) as usize % (self.pool.len() - self.value_bytes);
         &self.pool[start..start + self.value_bytes - VALUE_HEADER_BYTES]
     }
 

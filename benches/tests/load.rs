@@ -4,7 +4,7 @@
     reason = "a test may panic; clippy exempts only functions marked as tests, not their helpers"
 )]
 
-use skink_benches::load::{Control, Load, LoadError, OnError, Wait, run, run_until};
+use skink_benches::load::{Control, Load, LoadError, OnError, Wait, Writes, run, run_until};
 use skink_benches::workload::Workload;
 use std::collections::HashMap;
 use std::io::{BufRead, BufReader, Write};
@@ -72,6 +72,13 @@ fn serve(stream: TcpStream, store: Store, behaviour: Behaviour) {
                 store.insert(key.clone(), value.clone());
                 b"+OK\r\n".to_vec()
             }
+            (_, [name, pairs @ ..]) if name == b"MSET" && !pairs.is_empty() => {
+                store.extend(pairs.chunks(2).map(|pair| (pair[0].clone(), pair[1].clone())));
+                b"+OK\r\n".to_vec()
+            }
+            (_, [name, keys @ ..]) if name == b"DEL" && !keys.is_empty() => {
+                format!(":{}\r\n", keys.iter().filter_map(|key| store.remove(key)).count()).into_bytes()
+            }
             (_, [name, key]) if name == b"GET" => {
                 let value = match behaviour {
                     Behaviour::WrongValues => store.iter().find(|(other, _)| *other != key).map(|(_, value)| value),
@@ -119,6 +126,23 @@ fn fill_writes_every_key_once() {
     for number in 0..1_003 {
         assert_eq!(workload.check_value(number, &store[&workload.key(number)[..]]), Some(0));
     }
+}
+
+#[test]
+fn bulk_requests_count_their_keys() {
+    let (address, store) = server(Behaviour::Correct);
+    let workload = Workload::new(1_003, 200, 5).with_compressible_values();
+    let bulk = |writes| Load { writes, ..Load::fill(address) };
+    assert_eq!(run(&bulk(Writes::MultiSet).count(900), &workload).unwrap().requests, 900);
+    // A load that ends early has written exactly the first keys.
+    let written = workload.first(900);
+    assert_eq!(store.lock().unwrap().len(), 900);
+    for number in 0..written.keys() {
+        assert_eq!(written.check_value(number, &store.lock().unwrap()[&written.key(number)[..]]), Some(0));
+    }
+    let outcome = run(&bulk(Writes::Delete), &workload).unwrap();
+    assert_eq!((outcome.requests, outcome.missing), (1_003, 103));
+    assert!(store.lock().unwrap().is_empty());
 }
 
 #[test]

@@ -4,6 +4,7 @@
 
 use crate::machine;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 /// A database server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,12 +34,15 @@ pub struct Contender {
     pub options: String,
     /// The number of sentinels: none, or one per replica.
     pub sentinels: usize,
+    /// The `cgroup.procs` file of a cgroup that the servers join.
+    pub cgroup: Option<PathBuf>,
 }
 
 impl Contender {
     /// Creates a contender without additional arguments.
     pub fn new(name: &str, system: System, program: impl Into<PathBuf>, replicas: usize) -> Self {
-        Self { name: name.to_owned(), system, program: program.into(), replicas, options: String::new(), sentinels: 0 }
+        let (name, program) = (name.to_owned(), program.into());
+        Self { name, system, program, replicas, options: String::new(), sentinels: 0, cgroup: None }
     }
 
     /// Sets the additional arguments.
@@ -64,6 +68,15 @@ impl Contender {
     /// Returns whether the replicas elect a leader, and all accept requests.
     pub fn has_elections(&self) -> bool {
         self.replicas > 1 && self.system != System::Valkey
+    }
+
+    /// Returns the command that starts a server, without arguments.
+    pub(super) fn command(&self) -> Command {
+        let Some(cgroup) = &self.cgroup else { return Command::new(&self.program) };
+        // The process joins before it becomes the server, so that all of the server's memory counts.
+        let mut command = Command::new("sh");
+        command.args(["-c", r#"echo $$ > "$0" && exec "$@""#]).arg(cgroup).arg(&self.program);
+        command
     }
 
     /// Returns the arguments of the server with this index.

@@ -14,7 +14,12 @@ const WAIT_REQUEST: &[u8] = b"*3\r\n$4\r\nWAIT\r\n$1\r\n1\r\n$5\r\n10000\r\n";
 /// The expected reply to a request.
 #[derive(Debug, Clone, Copy)]
 enum Expected {
-    Written,
+    Written {
+        keys: u64,
+    },
+    Deleted {
+        keys: u64,
+    },
     /// A write that counts only once the following WAIT is answered.
     WrittenLocally,
     /// The number of replicas that have the writes before it.
@@ -31,7 +36,7 @@ enum Expected {
 pub(super) struct Progress {
     /// Answered requests. A write that is followed by WAIT counts when WAIT is answered.
     pub replies: u64,
-    /// Reads among them that found no value.
+    /// Reads and deletions among them that found no value.
     pub missing: u64,
     /// The server closed the connection.
     pub closed: bool,
@@ -51,6 +56,7 @@ pub(super) struct Connection {
     batch_sent: Instant,
     set_prefix: Vec<u8>,
     get_prefix: Vec<u8>,
+    key_prefix: Vec<u8>,
     value_prefix: Vec<u8>,
 }
 
@@ -71,6 +77,7 @@ impl Connection {
             batch_sent: Instant::now(),
             set_prefix: format!("*3\r\n$3\r\nSET\r\n${KEY_BYTES}\r\n").into_bytes(),
             get_prefix: format!("*2\r\n$3\r\nGET\r\n${KEY_BYTES}\r\n").into_bytes(),
+            key_prefix: format!("${KEY_BYTES}\r\n").into_bytes(),
             value_prefix,
         })
     }
@@ -81,12 +88,9 @@ impl Connection {
 
     pub fn append_set(&mut self, workload: &Workload, number: u64, version: u64, wait: Wait) {
         self.out.extend_from_slice(&self.set_prefix);
-        self.out.extend_from_slice(&workload.key(number));
-        self.out.extend_from_slice(&self.value_prefix);
-        workload.append_value(number, version, &mut self.out);
-        self.out.extend_from_slice(b"\r\n");
+        self.append_pair(workload, number, version);
         if wait == Wait::Never {
-            self.expected.push_back(Expected::Written);
+            self.expected.push_back(Expected::Written { keys: 1 });
             return;
         }
         self.expected.push_back(Expected::WrittenLocally);
@@ -94,6 +98,32 @@ impl Connection {
         if wait == Wait::AfterEach {
             self.append_wait();
         }
+    }
+
+    fn append_pair(&mut self, workload: &Workload, number: u64, version: u64) {
+        self.out.extend_from_slice(&workload.key(number));
+        self.out.extend_from_slice(&self.value_prefix);
+        workload.append_value(number, version, &mut self.out);
+        self.out.extend_from_slice(b"\r\n");
+    }
+
+    /// Appends one MSET of these key numbers and versions.
+    pub fn append_multi_set(&mut self, workload: &Workload, writes: &[(u64, u64)]) {
+        resp::append_length(&mut self.out, b'*', 1 + 2 * writes.len());
+        self.out.extend_from_slice(b"$4\r\nMSET\r\n");
+        for (number, version) in writes {
+            self.out.extend_from_slice(&self.key_prefix);
+            self.append_pair(workload, *number, *version);
+        }
+        self.expected.push_back(Expected::Written { keys: writes.len() as u64 });
+    }
+
+    /// Appends one DEL of the keys of these writes.
+    pub fn append_delete(&mut self, workload: &Workload, writes: &[(u64, u64)]) {
+        let keys: Vec<_> = writes.iter().map(|(number, _)| workload.key(*number)).collect();
+        let arguments: Vec<&[u8]> = [&b"DEL"[..]].into_iter().chain(keys.iter().map(|key| &key[..])).collect();
+        resp::append_request(&mut self.out, &arguments);
+        self.expected.push_back(Expected::Deleted { keys: keys.len() as u64 });
     }
 
     /// Appends a WAIT, so that the preceding writes count once a replica has them. Does nothing if there are none.
@@ -181,7 +211,11 @@ fn take_replies(
     while let Some((reply, length)) = resp::parse_reply(&input[consumed..])? {
         consumed += length;
         progress.replies += match (expected.pop_front(), reply) {
-            (Some(Expected::Written), Reply::Simple(_)) => 1,
+            (Some(Expected::Written { keys }), Reply::Simple(_)) => keys,
+            (Some(Expected::Deleted { keys }), Reply::Integer(found)) => {
+                progress.missing += keys.saturating_sub(found.unsigned_abs());
+                keys
+            }
             (Some(Expected::WrittenLocally), Reply::Simple(_)) => 0,
             (Some(Expected::Replicated { .. }), Reply::Integer(0)) => {
                 return Err(LoadError::Refused("WAIT: no replica has the write".to_owned()));

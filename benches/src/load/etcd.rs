@@ -49,7 +49,7 @@ enum Batch {
     Read(u64),
 }
 
-/// Runs `load` until it ends or `control` stops it. `Wait` and `Keys::Halves` have no effect.
+/// Runs `load` until it ends or `control` stops it. `Wait`, `Writes` and `Keys::Halves` have no effect.
 pub fn run_until(load: &Load, workload: &Workload, control: &Control) -> Result<Outcome, LoadError> {
     load.check()?;
     let runtime = Builder::new_current_thread().enable_all().build()?;

@@ -7,7 +7,7 @@
 //! ```
 
 use super::connection::Connection;
-use super::{Control, Keys, Load, LoadError, OnError, Outcome, Wait};
+use super::{Control, Keys, Load, LoadError, OnError, Outcome, Wait, Writes};
 use crate::workload::{Picker, Random, Workload};
 use rustix::buffer::spare_capacity;
 use rustix::event::Timespec;
@@ -276,6 +276,7 @@ impl<'a> Worker<'a> {
             }
         };
         let Some(connection) = &mut self.clients[slot].connection else { return Ok(false) };
+        let mut grouped = Vec::new();
         for _ in 0..self.load.pipeline {
             if self.remaining == Some(0) {
                 break;
@@ -292,10 +293,18 @@ impl<'a> Worker<'a> {
                 || (self.load.read_share > 0.0 && self.random.unit() < self.load.read_share);
             if reads {
                 connection.append_get(self.workload, number);
-            } else {
-                connection.append_set(self.workload, number, self.next_version, self.load.wait);
-                self.next_version += self.version_step;
+                continue;
             }
+            match self.load.writes {
+                Writes::Set => connection.append_set(self.workload, number, self.next_version, self.load.wait),
+                Writes::MultiSet | Writes::Delete => grouped.push((number, self.next_version)),
+            }
+            self.next_version += self.version_step;
+        }
+        match self.load.writes {
+            Writes::MultiSet if !grouped.is_empty() => connection.append_multi_set(self.workload, &grouped),
+            Writes::Delete if !grouped.is_empty() => connection.append_delete(self.workload, &grouped),
+            _ => {}
         }
         if self.load.wait == Wait::AfterBatch {
             connection.append_wait();

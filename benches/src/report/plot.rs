@@ -150,6 +150,36 @@ pub(super) fn timeline(results: &Results) -> String {
     plot.finish()
 }
 
+/// Plots the rate and the disk use in each second of sustained overwrites.
+pub(super) fn sustained(results: &Results) -> String {
+    let labels = ["Skink, 3 replicas", "Skink, 1 server", "Valkey, 1 server", "Kvrocks, 1 server"];
+    let rows = ["skink-3", "skink-1", "valkey-1", "kvrocks-1"].map(|contender| {
+        let values = |metric| results.get(contender, metric).map_or(&[][..], Series::values);
+        ["duration", "timeline-rate", "timeline-disk"].map(values)
+    });
+    let max = |column: usize| rows.iter().flat_map(|row| row[column]).copied().fold(0.0, f64::max);
+    let (top_rate, top_disk) = (max(1).max(1.0), max(2).max(1.0));
+    let rate = format!("writes per second (0 to {:.0}k)", top_rate / 1e3);
+    let disk = format!("disk use over live data (0 to {top_disk:.1}×)");
+    let axis = Axis { label: "seconds", max: max(0) / 1e3, length: 600.0 };
+    let mut plot = Plot::new("Overwrites at full speed", &[(LIGHT_BLUE, &rate), (BLACK, &disk)], &labels, 90.0, axis);
+    for (row, [duration, rates, disk]) in rows.into_iter().enumerate() {
+        plot.rectangle(LEFT, plot.y(row, 0.0), 600.0, 1.0, GREY);
+        let Some(duration) = duration.first() else {
+            plot.text(LEFT + 8.0, plot.y(row, 0.5) + 4.0, "", "not measured");
+            continue;
+        };
+        let x = |sample: usize| plot.x(duration / 1e3 * sample as f64 / rates.len() as f64);
+        let point = |sample, share: f64| format!("{:.1},{:.1} ", x(sample), plot.y(row, 0.85 * share));
+        let steps = rates.iter().enumerate().flat_map(|(at, rate)| [at, at + 1].map(|at| point(at, rate / top_rate)));
+        let area = point(0, 0.0) + &steps.collect::<String>() + &point(rates.len(), 0.0);
+        let line: String = disk.iter().enumerate().map(|(at, ratio)| point(at + 1, ratio / top_disk)).collect();
+        plot.svg += &format!("<polygon points='{area}' fill='{LIGHT_BLUE}'/>\n");
+        plot.svg += &format!("<polyline points='{line}' fill='none' stroke='{BLACK}' stroke-width='1.5'/>\n");
+    }
+    plot.finish()
+}
+
 /// Plots the write throughput of all systems.
 pub(super) fn throughput(server: &Results, cluster: &Results) -> String {
     let rows = [

@@ -5,6 +5,7 @@
 //! | `{{fact NAME [SECTION...]}}` | A fact about these sections, or about all. If they differ in it, all its values. |
 //! | `{{cells SECTION METRIC CONTENDER...}}` | One table cell per contender, with the median and the range. `-` is an empty cell. |
 //! | `{{ranked SECTION METRIC CONTENDER...}}` | The same, with the best median in bold. |
+//! | `{{lists SECTION METRIC CONTENDER...}}` | One table cell per contender, with all values in order. |
 //! | `{{warnings SECTION...}}` | A warning for each section that had failures or ran on a busy host. |
 
 use super::Sections;
@@ -39,7 +40,7 @@ fn expand(placeholder: &str, sections: &Sections) -> Result<String> {
             let values: BTreeSet<&str> = selected.iter().filter_map(|results| results.fact(name)).collect();
             Ok(if values.is_empty() { format!("({MISSING})") } else { Vec::from_iter(values).join(" and ") })
         }
-        [kind @ ("cells" | "ranked"), name, metric, ref contenders @ ..] => {
+        [kind @ ("cells" | "ranked" | "lists"), name, metric, ref contenders @ ..] => {
             let results = section(name)?;
             let row: Vec<Option<&Series>> = contenders.iter().map(|contender| results.get(contender, metric)).collect();
             let is_complete = results.fact("commit").is_some() && results.fact("failures").is_none();
@@ -47,21 +48,24 @@ fn expand(placeholder: &str, sections: &Sections) -> Result<String> {
             if is_complete && row.iter().all(Option::is_none) {
                 return Err(format!("no results for {{{{{placeholder}}}}}").into());
             }
-            Ok(cells(contenders, &row, kind == "ranked"))
+            Ok(cells(results, contenders, &row, kind))
         }
         ["warnings", ref names @ ..] => names.iter().map(|name| Ok(warnings(name, section(name)?))).collect(),
         _ => Err(format!("invalid placeholder {{{{{placeholder}}}}}").into()),
     }
 }
 
-fn cells(contenders: &[&str], row: &[Option<&Series>], is_ranked: bool) -> String {
+fn cells(results: &Results, contenders: &[&str], row: &[Option<&Series>], kind: &str) -> String {
     let measured = || row.iter().flatten();
-    let best =
-        measured().max_by(|a, b| a.score().total_cmp(&b.score())).filter(|_| is_ranked && measured().count() > 1);
+    let best = measured()
+        .max_by(|a, b| a.score().total_cmp(&b.score()))
+        .filter(|_| kind == "ranked" && measured().count() > 1);
     let cell = |(contender, series): (&&str, &Option<&Series>)| match series {
         // Medians that look the same are tied.
         Some(series) if best.is_some_and(|best| best.median_text() == series.median_text()) => format!("**{series}**"),
+        Some(series) if kind == "lists" => series.list_text(),
         Some(series) => series.to_string(),
+        None if results.has_failed(contender) => "failed".to_owned(),
         None if *contender == "-" => String::new(),
         None => MISSING.to_owned(),
     };
@@ -109,6 +113,16 @@ mod tests {
         assert_eq!(render("{{fact commit cluster}}", &sections()).unwrap(), "def");
         let text = render("{{fact commit}}.{{warnings server cluster}}", &sections()).unwrap();
         assert_eq!(text, "abc and def.\n\n**Warning:** in the cluster section, measurements failed for etcd.");
+    }
+
+    #[test]
+    fn failed_contender_keeps_its_figures_and_has_a_stated_gap() {
+        let mut results = Results::decode("commit\tabc\nskink\tget\tms\t3 1 20\npeer\tload\tms\t5\n").unwrap();
+        results.add_failure("peer", &"a server exited; its log ends with:\nsome\tlines");
+        let sections = [("big".to_owned(), Results::decode(&results.encode()).unwrap())].into();
+        let text = render("{{cells big load peer}} / {{lists big get skink peer other}}{{warnings big}}", &sections);
+        let warning = "**Warning:** in the big section, measurements failed for peer (a server exited).";
+        assert_eq!(text.unwrap(), format!("5.0 ms / 3.0, 1.0, 20 ms | failed | not measured\n\n{warning}"));
     }
 
     #[test]

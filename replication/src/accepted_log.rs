@@ -223,5 +223,5 @@ pub(crate) fn fast_forward_target(
 ) -> Result<Option<Instance>, Fault> {
     let folder = directory.catalog();
     let fast_forward = FastForward::load(&Catalog::read_only(environment, &folder)?, checkpoint);
-    Ok(fast_forward.map_err(|what| Fault::corrupt(&folder, 0, what))?.map(|fast_forward| fast_forward.instance))
+    Ok(fast_forward.map_err(|what| Fault::corrupt(&folder, 0, what))?.map(|(fast_forward, _)| fast_forward.instance))
 }

@@ -113,12 +113,13 @@ impl Node {
         let path = Manifest::path(&Manifest::folder(&cx.engine.directory().checkpoints(), checkpoint));
         let fast_forward = FastForward::load(&catalog, checkpoint).map_err(|what| Fault::corrupt(&path, 0, what))?;
         let (progress, encoded) = match &fast_forward {
-            Some(fast_forward) => (fast_forward.progress(), &fast_forward.ordering),
+            Some((fast_forward, _)) => (fast_forward.progress(), &fast_forward.ordering),
             None => (Progress::at(manifest), &manifest.ordering),
         };
         let metadata = OrderingMetadata::decode(encoded).map_err(Fault::Refused)?;
         let is_restored = metadata.is_none() && progress.instance > Instance::ZERO;
-        let start = StartPoint { progress: &progress, metadata, is_fast_forward: fast_forward.is_some() };
+        let log_position = fast_forward.as_ref().map(|(_, log_position)| *log_position);
+        let start = StartPoint { progress: &progress, metadata, log_position };
         let ordering = Ordering::open(&cx, opened, &catalog, membership, start)?;
         let mut core = Core::new(cx, ordering, progress);
         if fast_forward.is_some() {
@@ -398,7 +399,7 @@ impl Node {
 
     fn route(&mut self, peer: ReplicaId, message: PeerMessage) -> Result<(), Fault> {
         self.core.cx.wake();
-        if needs_whole_wal(&message) {
+        if self.needs_whole_wal(peer, &message) {
             self.scan_wal()?;
         }
         let Node { core, checkpoints, recovery, members, .. } = self;
@@ -458,6 +459,26 @@ impl Node {
             PeerMessage::ChangeRefused { configuration, why } => members.on_refused(core, configuration, why),
         }
         Ok(())
+    }
+
+    /// Returns whether a message can be handled only after a deferred WAL scan is complete.
+    fn needs_whole_wal(&self, peer: ReplicaId, message: &PeerMessage) -> bool {
+        match message {
+            // Paxos messages are held together with their session.
+            PeerMessage::Order(_) => false,
+            PeerMessage::Payload { .. } | PeerMessage::Status(..) | PeerMessage::Digest(_) => false,
+            PeerMessage::Summary(_)
+            | PeerMessage::Diverged(_)
+            | PeerMessage::Alarms(_)
+            | PeerMessage::Users(_)
+            | PeerMessage::Addresses(_)
+            | PeerMessage::Overdue(_) => false,
+            // Only a cut that leads to a fast-forward makes the scan unnecessary.
+            PeerMessage::Handoff(Handoff::Pinned { instance, fast_forward: Some(record), .. }) => {
+                record.instance != *instance || *instance <= self.core.executed() || !self.recovery.phase().awaits(peer)
+            }
+            _ => true,
+        }
     }
 
     fn on_peer_status(&mut self, peer: ReplicaId, status: ReplicaStatus, time_ms: u64) {
@@ -661,24 +682,5 @@ impl Node {
         requests::fail_all(&mut self.core, &mut self.reads, &mut self.recovery, &Refusal::ShuttingDown, cause);
         self.checkpoints.refuse(cause);
         self.members.answer(&mut self.core.cx, Err(WriteError::Uncertain(cause.into())));
-    }
-}
-
-/// Returns whether a message can be handled only after a deferred WAL scan is complete.
-fn needs_whole_wal(message: &PeerMessage) -> bool {
-    match message {
-        // Paxos messages are held together with their session.
-        PeerMessage::Order(_) => false,
-        PeerMessage::Payload { .. } | PeerMessage::Status(..) | PeerMessage::Digest(_) => false,
-        PeerMessage::Summary(_)
-        | PeerMessage::Diverged(_)
-        | PeerMessage::Alarms(_)
-        | PeerMessage::Users(_)
-        | PeerMessage::Addresses(_)
-        | PeerMessage::Overdue(_) => false,
-        PeerMessage::Handoff(Handoff::Pinned { instance, fast_forward: Some(record), .. }) => {
-            record.instance != *instance
-        }
-        _ => true,
     }
 }

@@ -95,7 +95,7 @@ impl Recovery {
 
     pub(crate) fn proposal_gate(&self, core: &Core) -> ProposalGate {
         match self.phase {
-            Phase::SeekingDonor(_) => ProposalGate::Closed,
+            _ if self.phase.is_seeking_donor() => ProposalGate::Closed,
             _ if self.may_ask_across_gap(core) => ProposalGate::OpenUnlessLogGap,
             _ => ProposalGate::Open,
         }

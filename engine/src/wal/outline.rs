@@ -64,18 +64,22 @@ pub struct Outline {
 impl Outline {
     /// Loads the recorded writes that end after `from`, skipping unusable data.
     pub(crate) fn read(disk: &dyn Disk, folder: &Path, from: LogPosition) -> Outline {
-        let mut outline = Outline::default();
         let names = names(disk, folder);
-        for (number, (process, _, name)) in names.iter().enumerate() {
-            outline.next_process = process + 1;
-            // If the same process has a later file starting at or before `from`, this file has nothing after `from`.
-            let is_over = |(of, first, _): &(u64, u64, String)| of == process && *first <= from.get();
-            if names.get(number + 1).is_some_and(is_over) {
-                outline.last = None;
-                continue;
+        let next_process = names.last().map_or(0, |(process, ..)| process + 1);
+        let mut newest_first = Vec::new();
+        for (process, _, name) in names.iter().rev() {
+            let noted = NotedFile::read(disk, &folder.join(name), &mut |_, end| end <= from);
+            // Older files, of any process, hold no completed write after this file's first one.
+            let reaches_back = noted.as_ref().and_then(NotedFile::first_start).is_some_and(|start| start <= from);
+            newest_first.push((*process, noted));
+            if reaches_back {
+                break;
             }
-            match NotedFile::read(disk, &folder.join(name), &mut |_, end| end <= from) {
-                Some(noted) => outline.take_file(noted, *process, disk.boot(), from),
+        }
+        let mut outline = Outline { next_process, ..Outline::default() };
+        for (process, noted) in newest_first.into_iter().rev() {
+            match noted {
+                Some(noted) => outline.take_file(noted, process, disk.boot(), from),
                 None => outline.last = None,
             }
         }
@@ -136,18 +140,27 @@ impl Outline {
     }
 }
 
-/// Returns the start of the last `writes` writes in the newest outline file. The result is an unverified hint.
+/// Returns the start of the last `writes` recorded writes. They span several files if a WAL file or a process had only
+/// just started. The result is an unverified hint.
 pub(super) fn tail_start(disk: &dyn Disk, folder: &Path, writes: usize) -> Option<LogPosition> {
-    let (_, _, name) = names(disk, folder).pop()?;
-    let mut starts = VecDeque::new();
-    NotedFile::read(disk, &folder.join(name), &mut |start, _| {
-        if starts.len() >= writes {
-            starts.pop_front();
-        }
-        starts.push_back(start);
-        true
-    })?;
-    starts.front().copied()
+    let (mut names, mut missing, mut first) = (names(disk, folder), writes, None);
+    while missing > 0
+        && let Some((_, _, name)) = names.pop()
+    {
+        let mut starts = VecDeque::new();
+        NotedFile::read(disk, &folder.join(name), &mut |start, _| {
+            // A write from where a later process resumed never completed.
+            if first.is_none_or(|first| start < first) {
+                starts.push_back(start);
+            }
+            if starts.len() > missing {
+                starts.pop_front();
+            }
+            true
+        });
+        (missing, first) = (missing - starts.len(), starts.front().copied().or(first));
+    }
+    first
 }
 
 /// Returns the process number, first position and name of each file, oldest first.
@@ -206,6 +219,11 @@ impl NotedFile {
         let mut records = vec![0; usize::try_from(len - at).ok()?];
         file.read_exact_at(&mut records, at).ok()?;
         Some(NotedFile { written_in, stepped_over, records: records.into() })
+    }
+
+    /// Returns the start of the file's first write, unverified.
+    fn first_start(&self) -> Option<LogPosition> {
+        self.stepped_over.or_else(|| Record::of(&self.records).map(|record| record.start))
     }
 }
 

@@ -8,11 +8,11 @@ use serde::{Deserialize, Serialize};
 use skink_engine::catalog::Catalog;
 use skink_engine::error::Fault;
 use skink_engine::manifest::ProxyPosition;
-use skink_engine::position::Instance;
+use skink_engine::position::{Instance, LogPosition};
 
 /// The catalog key under which the fast-forward is stored.
 pub(crate) const CATALOG_KEY: &str = "jump";
-const VERSION: u8 = 1;
+const VERSION: u8 = 2;
 
 /// The consensus and execution state at a cut.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,28 +29,33 @@ pub struct FastForward {
 
 impl FastForward {
     /// Loads a data directory's last fast-forward, unless the checkpoint at `checkpoint` already covers it.
+    /// Also returns the WAL position from which a restart continues after it.
     ///
     /// # Errors
     /// Returns a description if the stored record cannot be decoded.
-    pub fn load(catalog: &Catalog, checkpoint: Instance) -> Result<Option<FastForward>, String> {
+    pub fn load(catalog: &Catalog, checkpoint: Instance) -> Result<Option<(FastForward, LogPosition)>, String> {
         let Some(bytes) = catalog.get(CATALOG_KEY) else { return Ok(None) };
-        let fast_forward = match bytes.split_first() {
+        let stored = match bytes.split_first() {
             Some((&VERSION, body)) => postcard::from_bytes(body).map_err(|error| error.to_string()),
+            // Version 1 has no position. The entry outlives its hand-off, so most data directories have one.
+            Some((1, body)) => {
+                postcard::from_bytes(body).map(|it| (it, LogPosition::ZERO)).map_err(|it| it.to_string())
+            }
             Some((version, _)) => Err(format!("unsupported version {version}")),
             None => Err("the record is empty".into()),
         };
-        let fast_forward: FastForward =
-            fast_forward.map_err(|what| format!("cannot decode the fast-forward record: {what}"))?;
-        Ok(Some(fast_forward).filter(|fast_forward| fast_forward.instance > checkpoint))
+        let stored: (FastForward, LogPosition) =
+            stored.map_err(|what| format!("cannot decode the fast-forward record: {what}"))?;
+        Ok(Some(stored).filter(|(fast_forward, _)| fast_forward.instance > checkpoint))
     }
 
-    /// Records this fast-forward durably.
-    pub(crate) fn store(&self, catalog: &Catalog) -> Result<(), Fault> {
-        catalog.put(CATALOG_KEY, &self.encode())
+    /// Records this fast-forward durably. A restart will not need the WAL before `log_position`.
+    pub(crate) fn store(&self, catalog: &Catalog, log_position: LogPosition) -> Result<(), Fault> {
+        catalog.put(CATALOG_KEY, &self.encode(log_position))
     }
 
-    pub(crate) fn encode(&self) -> Vec<u8> {
-        extend(vec![VERSION], self)
+    pub(crate) fn encode(&self, log_position: LogPosition) -> Vec<u8> {
+        extend(vec![VERSION], &(self, log_position))
     }
 
     pub(crate) fn progress(&self) -> Progress {
@@ -68,7 +73,7 @@ impl FastForward {
 
 #[cfg(test)]
 mod tests {
-    use super::{CATALOG_KEY, Catalog, FastForward, Instance};
+    use super::{CATALOG_KEY, Catalog, FastForward, Instance, LogPosition};
     use skink_engine::env::sim::environment;
     use skink_engine::manifest::ProxyPosition;
     use std::path::Path;
@@ -82,17 +87,19 @@ mod tests {
         assert_eq!(load(0), Ok(None));
         let proxies = vec![ProxyPosition { proxy: 1, incarnation: 2, sequence: 3 }];
         let fast_forward = FastForward { instance: at(9), time_ms: 7, proxies, ordering: vec![1, 2] };
-        fast_forward.store(&catalog).unwrap();
+        fast_forward.store(&catalog, LogPosition::new(5)).unwrap();
         assert_eq!(
             catalog.get(CATALOG_KEY).unwrap(),
-            [1, 9, 7, 1, 1, 2, 3, 2, 1, 2],
+            [2, 9, 7, 1, 1, 2, 3, 2, 1, 2, 5],
             "format changes need a new version"
         );
-        assert_eq!(load(8), Ok(Some(fast_forward.clone())));
+        assert_eq!(load(8), Ok(Some((fast_forward.clone(), LogPosition::new(5)))));
         assert_eq!(load(9), Ok(None));
         let progress = fast_forward.progress();
         assert_eq!((progress.instance, progress.time_ms), (at(9), 7));
-        for bytes in [&[][..], &[2], &[1, 0]] {
+        catalog.put(CATALOG_KEY, &[1, 9, 7, 1, 1, 2, 3, 2, 1, 2]).unwrap();
+        assert_eq!(load(8), Ok(Some((fast_forward, LogPosition::ZERO))));
+        for bytes in [&[][..], &[3], &[2, 0]] {
             catalog.put(CATALOG_KEY, bytes).unwrap();
             assert!(load(0).is_err(), "{bytes:?}");
         }

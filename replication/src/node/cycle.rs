@@ -117,6 +117,7 @@ impl Node {
         let is_far_behind = learner::is_learner(core, recovery) && core.is_behind() && !recovery.is_up_to_date(core);
         if !(core.ordering.wal.has_work() || is_far_behind)
             || core.paxos().is_standalone()
+            || core.ordering.has_unread_wal()
             || recovery.is_about_to_fast_forward()
         {
             return Ok(());

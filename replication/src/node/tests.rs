@@ -21,6 +21,7 @@ mod handoff_faults;
 mod handoff_many_keys;
 mod incremental_handoff;
 mod internals;
+mod interrupted_handoff;
 mod invalid_messages;
 mod lagging_replica;
 mod learner;

@@ -1,4 +1,5 @@
-//! Rebuilds the replicated log at startup, from the newest checkpoint and the WAL after it.
+//! Rebuilds the replicated log at startup, from the newest checkpoint and the WAL after it. If a hand-off was
+//! interrupted, its fast-forward takes the place of the checkpoint.
 //!
 //! If a hand-off is likely, the scan is *deferred*: only the tail of the WAL is read, because a fast-forward would make
 //! the rest unnecessary.
@@ -16,6 +17,7 @@ use super::Ordering;
 use crate::batch::BatchEncoder;
 use crate::context::Context;
 use crate::metadata::OrderingMetadata;
+use crate::metadata::fast_forward::{CATALOG_KEY, FastForward};
 use crate::options::NodeOptions;
 use crate::ordering::batches::OwnBatches;
 use crate::ordering::divergence::DivergenceDetector;
@@ -69,6 +71,7 @@ impl Origin {
     /// Recovers the Paxos state since the checkpoint and the last cycle number, reading whatever `scan` lacks.
     fn recover(&self, files: &LogFiles, scan: &mut LogScan) -> Result<(DurableState, CycleNumber), Fault> {
         scan.extend_back(files, self.log_position)?;
+        scan.frames.retain(|frame| frame.position >= self.log_position);
         let (recovery, last) = self.replay(files, scan)?;
         let state = recovery.finish(Some(self.checkpoint), files.start()?);
         Ok((state.map_err(|error| wal::damaged(files, self.log_position, error.to_string()))?, last))
@@ -79,7 +82,7 @@ impl Origin {
     fn recover_tail(&self, files: &LogFiles, tail: &LogScan) -> Option<(DurableState, CycleNumber)> {
         let has_others = self.configuration.members().len() > 1 && self.configuration.has_member(self.own);
         let has_start = self.checkpoint.instance >= self.configuration.start();
-        if tail.start == self.log_position || !has_others || !has_start || !self.options.recovery.uses_handoff() {
+        if tail.start <= self.log_position || !has_others || !has_start || !self.options.recovery.uses_handoff() {
             return None;
         }
         let (recovery, last) = self.replay(files, tail).ok()?;
@@ -120,8 +123,10 @@ pub(crate) struct StartPoint<'a> {
     pub(crate) progress: &'a Progress,
     /// `None` in a new cluster and after a restore.
     pub(crate) metadata: Option<OrderingMetadata>,
-    pub(crate) is_fast_forward: bool,
+    /// The WAL position of a fast-forward.
+    pub(crate) log_position: Option<LogPosition>,
 }
+
 impl Ordering {
     /// Recovers the Paxos state, and chooses the incarnation of this run's batch ids (O3).
     pub(crate) fn open(
@@ -132,7 +137,11 @@ impl Ordering {
         start: StartPoint<'_>,
     ) -> Result<Ordering, Fault> {
         let (Opened { manifest, log: mut scan, writer }, engine) = (opened, &cx.engine);
-        let StartPoint { progress, metadata, is_fast_forward } = start;
+        let StartPoint { progress, metadata, log_position } = start;
+        // The last frame holds the promise, so it is never skipped, even if the end of the WAL was damaged.
+        let last_frame = scan.frames.iter().rfind(|frame| frame.kind == FrameKind::Ordering).map(|it| it.position);
+        let log_position = log_position.filter(|at| Some(*at) <= last_frame).unwrap_or_default();
+        let (log_position, tail_start) = (log_position.max(manifest.log_position), scan.start);
         let (own, incarnation) = (membership.own, membership.incarnation);
         let known = metadata.iter().flat_map(|it| &it.incarnations).find(|(replica, _)| *replica == own);
         let is_gone = known.is_some_and(|(_, known)| *known > incarnation);
@@ -154,13 +163,13 @@ impl Ordering {
                 promise: current.map_or(Ballot::NONE, |it| it.promise),
             },
             incarnations: metadata.as_ref().map(|it| it.incarnations.clone()).unwrap_or_default(),
-            log_position: manifest.log_position,
+            log_position,
             options: cx.options.clone(),
         };
         // A state restored from a backup needs a cut first. Without a stored incarnation, the WAL must supply the used
         // ones.
         let is_restored = metadata.is_none() && progress.instance > Instance::ZERO;
-        let may_fast_forward = is_known && !is_fast_forward && !is_restored && catalog.last_incarnation()?.is_some();
+        let may_fast_forward = is_known && !is_restored && catalog.last_incarnation()?.is_some();
         // With no space to store the incarnation, take the normal path, which fails with a helpful error.
         let may_fast_forward = may_fast_forward && !engine.is_disk_full();
         let of_tail = may_fast_forward.then(|| origin.recover_tail(engine.log_files(), &scan)).flatten();
@@ -194,7 +203,7 @@ impl Ordering {
         Ok(Ordering {
             id: own,
             paxos,
-            wal: Wal::new(writer, manifest.log_position, &scan, last),
+            wal: Wal::new(writer, log_position, tail_start, &scan, last),
             payloads: Payloads::default(),
             batches: OwnBatches::new(incarnation_of_batches),
             divergence,
@@ -242,8 +251,19 @@ impl Ordering {
         cx.wake();
     }
 
+    /// Makes a fast-forward durable, with the WAL position from which a restart continues after it.
+    pub(crate) fn store_fast_forward(&mut self, catalog: &Catalog, record: &FastForward) -> Result<(), Fault> {
+        let log_position = self.wal.start_of(self.paxos.needed_by(record.instance));
+        match self.has_unread_wal() {
+            true => self.store_incarnation(catalog, Some((CATALOG_KEY, &record.encode(log_position))))?,
+            false => record.store(catalog, log_position)?,
+        }
+        self.paxos.handle(Event::Cut { log_position });
+        Ok(())
+    }
+
     /// Makes this run's incarnation durable (O3), in one write with an optional catalog entry.
-    pub(crate) fn store_incarnation(&self, catalog: &Catalog, entry: Option<(&str, &[u8])>) -> Result<(), Fault> {
+    fn store_incarnation(&self, catalog: &Catalog, entry: Option<(&str, &[u8])>) -> Result<(), Fault> {
         let Some(incarnation) = self.batches.incarnation() else {
             unreachable!("the WAL scan is deferred only if the incarnation is known")
         };

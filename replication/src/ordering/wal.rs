@@ -19,6 +19,8 @@ pub(crate) struct Wal {
     writes: VecDeque<LogPosition>,
     /// A lower bound on the position of anything written by earlier runs.
     earlier_start: LogPosition,
+    /// The last cycle of earlier runs, and the start of a write shortly before its frame.
+    earlier_last: (CycleNumber, LogPosition),
     /// The last cycle whose frame was appended, in this run or the previous one.
     appended: CycleNumber,
     durable: CycleNumber,
@@ -47,13 +49,20 @@ fn frame_bytes(scan: &LogScan) -> u64 {
 
 impl Wal {
     /// Continues the WAL at the end found at startup. Earlier data that is still needed lies at or after
-    /// `earlier_start`.
-    pub(crate) fn new(writer: LogWriter, earlier_start: LogPosition, scan: &LogScan, last: CycleNumber) -> Wal {
+    /// `earlier_start`, and the frame of cycle `last` at or after `tail_start`.
+    pub(crate) fn new(
+        writer: LogWriter,
+        earlier_start: LogPosition,
+        tail_start: LogPosition,
+        scan: &LogScan,
+        last: CycleNumber,
+    ) -> Wal {
         Wal {
             writer,
             cycles: VecDeque::new(),
             writes: VecDeque::new(),
             earlier_start,
+            earlier_last: (last, tail_start),
             appended: last,
             durable: last,
             refused_payload: false,
@@ -70,7 +79,7 @@ impl Wal {
     /// Takes over the result of a completed scan of earlier runs, whose last cycle is `last`.
     pub(crate) fn resume_after(&mut self, scan: &LogScan, last: CycleNumber) {
         assert!(self.writes.is_empty() && !self.is_blocked(), "nothing may be appended before the WAL is read");
-        (self.appended, self.durable) = (last, last);
+        (self.appended, self.durable, self.earlier_last.0) = (last, last, last);
         self.frame_bytes = frame_bytes(scan);
     }
 
@@ -202,9 +211,11 @@ impl Wal {
     /// Returns the position at which a scan must start to cover everything in `needed`.
     pub(crate) fn start_of(&self, needed: Needed) -> LogPosition {
         // A frame that waits for disk space will follow the last appended one.
-        let frame = match self.cycles.binary_search_by_key(&needed.cycle.min(self.appended), |(cycle, _)| *cycle) {
+        let (cycle, (last, tail_start)) = (needed.cycle.min(self.appended), self.earlier_last);
+        let frame = match self.cycles.binary_search_by_key(&cycle, |(cycle, _)| *cycle) {
             Ok(at) => self.cycles[at].1,
             // The frame is from an earlier run.
+            Err(_) if cycle == last => self.earlier_start.max(tail_start),
             Err(_) => self.earlier_start,
         };
         let payload = needed.payload.map(|position| self.write_of(position));

@@ -37,7 +37,7 @@ use crate::metadata::fast_forward::FastForward;
 use crate::ordering::batches::STATE_REPLACED;
 use crate::paxos::{Delivered, DeliveredContent, ReplicaId, Request, SessionNumber};
 use crate::peers::message::handoff::Handoff;
-use crate::recovery::phase::{Phase, Trigger};
+use crate::recovery::phase::{DonorRequest, Phase, Trigger};
 use active::ActiveHandoff;
 use fast_forward::PendingFastForward;
 use skink_engine::error::Fault;
@@ -59,7 +59,7 @@ impl Recovery {
         let (now, accepts_chunks) = (core.cx.now, self.accepts_chunks(core));
         match &mut self.phase {
             Phase::Replaying | Phase::Live => self.seek_donor_if_behind(core),
-            Phase::SeekingDonor(request) => {
+            Phase::SeekingDonor(request) | Phase::Resuming(request, _) => {
                 if now.saturating_sub(request.since) >= ANSWER_TICKS {
                     let fallback = if request.peer.is_some() { Fallback::Silence } else { Fallback::Refused };
                     self.ask_next_donor(core, fallback);
@@ -170,7 +170,7 @@ impl Recovery {
                     core.cx.send(from, Handoff::Done { instance });
                 }
             }
-            (Handoff::Refused, None) if is_awaited => self.ask_next_donor(core, Fallback::Refused),
+            (Handoff::Refused, _) if is_awaited => self.ask_next_donor(core, Fallback::Refused),
             (Handoff::SmallLag, None) if is_awaited => self.continue_without_donor(core, Fallback::SmallLag),
             (Handoff::Refused, Some(_)) => self.refused_during_handoff(core, from)?,
             (Handoff::Keys { instance, hashes, versions }, Some(handoff)) => {
@@ -230,12 +230,17 @@ impl Recovery {
             {
                 request.trigger
             }
+            Phase::Resuming(request, handoff) if request.peer == Some(from) && instance >= handoff.snapshot_index() => {
+                request.trigger
+            }
             Phase::Handoff(handoff) if handoff.donor().is_none() && instance >= handoff.snapshot_index() => {
                 if handoff.awaits_later_cut(core.cx.now, 2 * ANSWER_TICKS) { Trigger::Gap } else { Trigger::Behind }
             }
             _ => return core.cx.send(from, Handoff::Done { instance }),
         };
-        if let Some(record) = fast_forward.filter(|it| it.instance == instance && trigger != Trigger::Behind) {
+        if let Some(record) =
+            fast_forward.filter(|it| it.instance == instance && is_recent && trigger != Trigger::Behind)
+        {
             let checked_log_end = self.search.reported_log_end(from);
             self.pending_fast_forward = Some(PendingFastForward { donor: from, record: *record, checked_log_end });
             return core.cx.wake();
@@ -293,6 +298,7 @@ impl Recovery {
         tracing::info!(%base, %cut, "hand-off is incomplete; it will resume when a donor connects");
         self.fast_forwarded = cut;
         self.begin_handoff(core, checkpoints, None, base, cut);
+        self.phase.seek_donor(DonorRequest { peer: None, since: core.cx.now, trigger: Trigger::Start });
     }
 
     fn set_snapshot_index(&mut self, core: &mut Core, snapshot_index: Option<Instance>) {
@@ -310,8 +316,8 @@ impl Recovery {
     fn decline(&mut self, core: &mut Core, donor: ReplicaId, instance: Instance, what: &str) {
         tracing::warn!(%donor, %instance, what, "declined the donor's cut");
         core.cx.send(donor, Handoff::Done { instance });
-        // An active hand-off cannot fall back to replay.
-        if !self.phase.is_handoff() {
+        // An active hand-off holds nothing back, and asks again by itself.
+        if !matches!(self.phase, Phase::Handoff(_)) {
             self.continue_without_donor(core, Fallback::Unusable);
         }
     }

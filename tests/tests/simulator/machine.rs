@@ -211,7 +211,7 @@ impl Machine {
     /// Updates the checkers' view after a possible fast-forward to a snapshot index.
     pub fn fast_forwarded(&mut self, engine: &Engine) -> Result<(), Fault> {
         let catalog = Catalog::open(engine.environment(), &engine.directory().catalog())?;
-        if let Ok(Some(fast_forward)) = FastForward::load(&catalog, self.log.checkpoint) {
+        if let Ok(Some((fast_forward, _))) = FastForward::load(&catalog, self.log.checkpoint) {
             self.log.fast_forwarded = fast_forward.instance;
             self.log.fast_forward_promise =
                 fast_forward.metadata().map_or(NO_PROMISE, |it| (it.configuration.id(), it.promise));

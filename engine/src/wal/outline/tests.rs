@@ -3,11 +3,13 @@
 use super::{LogPosition, Outline, encode_head, encode_record};
 use crate::env::sim::{SimDisk, environment};
 use crate::env::{BLOCK, Disk, Environment, Open};
+use crate::testing::watched::watched;
 use crate::wal::{FrameKind, LogFiles, LogOptions, LogScan, LogWriter, scan, scan_with};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 fn files(environment: &Environment) -> Arc<LogFiles> {
     let options = LogOptions { file_len: 64 << 10, spares: 2 };
@@ -190,6 +192,44 @@ fn extended_tail_equals_full_scan() {
     }
 }
 
+/// Kills the process and resumes the WAL.
+fn restart(environment: &Environment, disk: &SimDisk) -> LogWriter {
+    disk.kill();
+    let files = files(environment);
+    let found = scan_with(&files, first(), false, &files.outline()).unwrap();
+    LogWriter::resume(files, &found).unwrap()
+}
+
+#[test]
+fn tail_opens_no_outline_of_earlier_processes() {
+    let (environment, disk, mut writer) = begin();
+    for _ in 0..8 {
+        (0..20).for_each(|number| write(&mut writer, number));
+        writer = restart(&environment, &disk);
+        let opened = Arc::new(AtomicUsize::new(0));
+        let counter = Arc::clone(&opened);
+        let disk = watched(disk.clone(), move |path, _| {
+            counter.fetch_add(usize::from(path.extension().is_some_and(|it| it == "out")), Ordering::Relaxed);
+            Ok(())
+        });
+        assert!(LogScan::of_tail(&files(&Environment { disk, ..environment.clone() }), first(), 3).is_some());
+        // The tail spans at most two files. Each is opened to locate the tail, and to read it.
+        assert!((2..=4).contains(&opened.load(Ordering::Relaxed)), "{opened:?} outline files were opened");
+    }
+}
+
+#[test]
+fn tail_reaches_back_past_processes_that_wrote_no_frame() {
+    let (environment, disk, mut writer) = begin();
+    (0..40).for_each(|number| write(&mut writer, number));
+    for _ in 0..2 {
+        restart(&environment, &disk).reserve(0).unwrap();
+        let tail = LogScan::of_tail(&files(&environment), first(), 5).expect("the whole WAL would be scanned");
+        let numbers: Vec<u8> = tail.frames.iter().filter_map(|frame| frame.body.first().copied()).collect();
+        assert!(numbers.len() < 5 && numbers.ends_with(&[38, 39]), "{numbers:?}");
+    }
+}
+
 #[test]
 fn missing_file_is_reported_when_extending_tail() {
     let (environment, disk, mut writer) = begin();
@@ -208,7 +248,9 @@ fn outline_pointing_past_wal_yields_no_tail() {
     encode_record(start, start.plus(BLOCK as u64), &[], &mut record);
     let file = disk.open(Path::new("/outline/0000000000000000-9.out"), Open::CreateNew).unwrap();
     file.write_all_at(&[&encode_head(0)[..], &record].concat(), 0).unwrap();
-    assert!(LogScan::of_tail(&files(&environment), first(), 3).is_none());
+    assert!(LogScan::of_tail(&files(&environment), first(), 1).is_none());
+    // A longer tail starts at a real write.
+    assert_eq!(LogScan::of_tail(&files(&environment), first(), 3).map(|tail| tail.end), Some(writer.end()));
 }
 
 #[test]

@@ -156,7 +156,7 @@ impl Recovery {
         let has_just_started = core.execution.totals().batches == 0 && !self.speedy.has_executed();
         let lacks_donor = self.phase.handoff().is_some_and(|handoff| handoff.donor().is_none());
         let is_first = has_just_started && self.search.asked.is_none() && (lacks_donor || self.wants_donor(core));
-        if is_first || matches!(self.phase, Phase::SeekingDonor(DonorRequest { peer: None, .. })) {
+        if is_first || self.phase.request().is_some_and(|request| request.peer.is_none()) {
             // No batch from this replica's clients can be in any log yet.
             self.ask_donor(core, peer, Trigger::Start);
         }
@@ -175,7 +175,7 @@ impl Recovery {
     pub(crate) fn asks_donor_instead(&mut self, core: &mut Core, peer: ReplicaId) -> bool {
         let (now, may_ask) = (core.cx.now, self.may_ask_across_gap(core));
         let peer = match &mut self.phase {
-            Phase::SeekingDonor(_) => return true,
+            Phase::SeekingDonor(_) | Phase::Resuming(..) => return true,
             Phase::Handoff(handoff)
                 if self.pending_fast_forward.is_some() || handoff.awaits_later_cut(now, ANSWER_TICKS) =>
             {
@@ -273,7 +273,7 @@ impl Recovery {
             None if !core.execution.is_in_order() => (core.executed(), ahead),
             None => (core.executed(), Instance::ZERO),
         };
-        if !self.phase.is_handoff() {
+        if !matches!(self.phase, Phase::Handoff(_)) {
             if !self.phase.is_seeking_donor() {
                 search.began = now;
                 search.tried.clear();
@@ -289,7 +289,7 @@ impl Recovery {
     /// Moves on after a failed donor request. Each peer is asked once; at startup that includes peers that have not
     /// connected yet. If the trigger was only a large backlog, replay continues instead.
     pub(super) fn ask_next_donor(&mut self, core: &mut Core, fallback: Fallback) {
-        let Phase::SeekingDonor(DonorRequest { trigger, .. }) = self.phase else { return };
+        let Some(DonorRequest { trigger, .. }) = self.phase.request() else { return };
         self.abandon_fast_forward(&mut core.cx);
         let (began, peers) = (self.search.began, &core.cx.peers);
         let others = core.configuration().members().iter().filter(|member| **member != core.cx.id).count();
@@ -304,9 +304,11 @@ impl Recovery {
         }
     }
 
-    /// Falls back to replay, and releases the sessions and proposals that were held back.
+    /// Falls back to replay if the state is complete, and releases the sessions and proposals that were held back.
     pub(super) fn continue_without_donor(&mut self, core: &mut Core, fallback: Fallback) {
-        if self.search.fallback.replace(fallback) != Some(fallback) && fallback != Fallback::SmallLag {
+        if self.phase.is_handoff() {
+            self.search.allow_retry();
+        } else if self.search.fallback.replace(fallback) != Some(fallback) && fallback != Fallback::SmallLag {
             tracing::info!(why = %fallback, "no hand-off donor available; replaying the missed commands");
         }
         self.phase.give_up_search();

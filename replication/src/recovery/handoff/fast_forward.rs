@@ -9,8 +9,8 @@
 //!
 //! The time to the first answer is therefore the same after a second of downtime as after a day, and the peers' logs
 //! need not reach back. The local log up to F no longer counts, although the state at F has not arrived yet; until it
-//! has, a restart resumes the hand-off from any donor. So that decided data survives the permanent loss of the donor, a
-//! fast-forward is allowed only if a quorum of the other members has all of it.
+//! has, a restart resumes the hand-off from any donor, and fast-forwards again. So that decided data survives the
+//! permanent loss of the donor, a fast-forward is allowed only if a quorum of the other members has all of it.
 
 use crate::checkpoint::Checkpoints;
 use crate::context::Context;
@@ -101,15 +101,8 @@ impl Recovery {
 
 /// Stores the fast-forward in the catalog. This precedes the corresponding WAL frame, and a restart that finds only
 /// the record treats the fast-forward as made. The inner error reports a full disk.
-fn store(core: &Core, record: &FastForward) -> Result<Result<(), String>, Fault> {
-    let catalog = core.cx.catalog()?;
-    let stored = match core.ordering.has_unread_wal() {
-        true => core
-            .ordering
-            .store_incarnation(&catalog, Some((crate::metadata::fast_forward::CATALOG_KEY, &record.encode()))),
-        false => record.store(&catalog),
-    };
-    match stored {
+fn store(core: &mut Core, record: &FastForward) -> Result<Result<(), String>, Fault> {
+    match core.ordering.store_fast_forward(&core.cx.catalog()?, record) {
         Err(fault) if fault.is_transient() => Ok(Err(fault.to_string())),
         result => result.map(Ok),
     }

@@ -160,9 +160,8 @@ fn unfinished_handoff_keeps_only_earlier_entries() {
         let before = survivor.set(1, "before");
         survivor.write(frame(0, vec![before], 0));
         let fast_forward = FastForward { instance: at(50), time_ms: 0, proxies: Vec::new(), ordering: Vec::new() };
-        fast_forward
-            .store(&Catalog::open(&survivor.environment, &survivor.engine.directory().catalog()).unwrap())
-            .unwrap();
+        let catalog = Catalog::open(&survivor.environment, &survivor.engine.directory().catalog()).unwrap();
+        fast_forward.store(&catalog, LogPosition::ZERO).unwrap();
         if has_logged_the_fast_forward {
             let after = survivor.set(2, "after");
             survivor.write(OrderingFrame { base: at(50), ..frame(50, vec![after], 50) });

@@ -107,7 +107,8 @@ impl Cluster {
     /// Stores a fast-forward record on the disk of a stopped replica.
     pub(in crate::node::tests) fn put_fast_forward(&mut self, number: u8, fast_forward: &FastForward) {
         let environment = &self.machines[&id(number)].environment;
-        fast_forward.store(&Catalog::open(environment, Path::new("/data/catalog")).unwrap()).unwrap();
+        let catalog = Catalog::open(environment, Path::new("/data/catalog")).unwrap();
+        fast_forward.store(&catalog, LogPosition::ZERO).unwrap();
     }
 
     /// Corrupts the records in a replica's segment files.

@@ -14,7 +14,7 @@
 //! | `activity` | What clients do: open connections, request counters and the slow log |
 //! | `net`, [`redis`] | Sockets, TLS and the connection limit; Redis commands |
 //! | [`resp`], [`statement`] | The wire protocol; the statement language |
-//! | `hot_reload`, `log_limiter` | Utilities |
+//! | `hot_reload`, `log_limiter`, `signal` | Utilities |
 
 mod activity;
 mod auth;
@@ -31,6 +31,7 @@ pub mod redis;
 pub mod resp;
 mod sentinel;
 mod server;
+mod signal;
 pub mod statement;
 
 pub use auth::file::UserFileError;

@@ -2,6 +2,7 @@
 
 use crate::redis::{ClientAttribute, ClientFilter, CommandSpec};
 use crate::resp::ProtocolVersion;
+use crate::signal::Signal;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -10,7 +11,6 @@ use std::os::fd::{AsRawFd, RawFd};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
-use tokio::sync::Notify;
 
 /// Bytes of a client's name or library that are shown. This bounds the reply to `CLIENT LIST`.
 const MAX_LABEL_LEN: usize = 256;
@@ -61,10 +61,9 @@ pub(crate) struct Client {
     connected_at: Instant,
     /// Contended only while the connection is being listed.
     details: Mutex<Details>,
-    is_killed: AtomicBool,
+    /// The connection's task waits for this.
+    killed: Signal,
     is_dismissed: AtomicBool,
-    /// Wakes the connection's task.
-    signal: Notify,
 }
 
 fn label(text: &[u8]) -> Bytes {
@@ -110,18 +109,17 @@ impl Client {
     /// Closes the connection: it starts no more requests, and its unsent replies are dropped. Commands that it has
     /// already submitted may still execute.
     pub(crate) fn kill(&self) {
-        self.is_killed.store(true, Ordering::Relaxed);
-        self.signal.notify_one();
+        self.killed.raise();
     }
 
     pub(crate) fn is_killed(&self) -> bool {
-        self.is_killed.load(Ordering::Relaxed)
+        self.killed.is_raised()
     }
 
     /// Asks the connection to close once it has answered the requests that it has received.
     pub(crate) fn dismiss(&self) {
         self.is_dismissed.store(true, Ordering::Relaxed);
-        self.signal.notify_one();
+        self.killed.wake();
     }
 
     /// Returns whether [`Client::dismiss`] was called since the last time.
@@ -132,9 +130,7 @@ impl Client {
     /// Completes after [`Client::kill`], and wakes the task after [`Client::dismiss`]. Only the connection's task may
     /// wait for this.
     pub(crate) async fn killed(&self) {
-        while !self.is_killed() {
-            self.signal.notified().await;
-        }
+        self.killed.raised().await;
     }
 
     /// Returns the line of `CLIENT LIST`. Client libraries need the fields that are always 0 here.
@@ -230,9 +226,8 @@ impl Clients {
             descriptor: socket.as_raw_fd(),
             connected_at: now,
             details: Mutex::new(Details { user: None, name, library_name, library_version, usage }),
-            is_killed: AtomicBool::new(false),
+            killed: Signal::default(),
             is_dismissed: AtomicBool::new(false),
-            signal: Notify::new(),
         });
         self.open.lock().insert(client.id, Arc::clone(&client));
         Registration { clients: Arc::clone(self), client }

@@ -5,11 +5,11 @@
 //! always are without passwords.
 
 use crate::net::origin::Origin;
+use crate::signal::Signal;
 use parking_lot::{Condvar, Mutex};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::sync::Notify;
 
 /// Evicted connections that their IO threads have not closed yet, at most. They hold descriptors beyond the limit.
 pub(crate) const MAX_CLOSING: usize = 16;
@@ -41,13 +41,13 @@ struct State {
     counts: ConnectionCounts,
     last_id: u64,
     /// Unauthenticated connections by origin and id, with the signal that evicts each.
-    unauthenticated: HashMap<Origin, BTreeMap<u64, Arc<Notify>>>,
+    unauthenticated: HashMap<Origin, BTreeMap<u64, Arc<Signal>>>,
     /// Ids of evicted connections that are still open.
     closing: Vec<u64>,
 }
 
 impl State {
-    fn remove_unauthenticated(&mut self, origin: Origin, id: u64) -> Option<Arc<Notify>> {
+    fn remove_unauthenticated(&mut self, origin: Origin, id: u64) -> Option<Arc<Signal>> {
         let connections = self.unauthenticated.get_mut(&origin)?;
         let signal = connections.remove(&id);
         if connections.is_empty() {
@@ -62,7 +62,7 @@ impl State {
             connections.first_key_value().map(|(id, _)| (connections.len(), *id, *origin))
         });
         let (_, id, origin) = oldest.max_by_key(|(count, id, _)| (*count, std::cmp::Reverse(*id)))?;
-        self.remove_unauthenticated(origin, id)?.notify_one();
+        self.remove_unauthenticated(origin, id)?.raise();
         self.closing.push(id);
         self.counts.open -= 1;
         self.counts.evicted += 1;
@@ -114,7 +114,7 @@ pub(crate) struct Slot {
     admission: Arc<Admission>,
     id: u64,
     origin: Origin,
-    evicted: Arc<Notify>,
+    evicted: Arc<Signal>,
 }
 
 impl Slot {
@@ -135,9 +135,9 @@ impl Slot {
         }
     }
 
-    /// Completes when the connection has been evicted and must be closed.
+    /// Completes when the connection has been evicted and must be closed. Only its task may wait for this.
     pub(crate) async fn evicted(&self) {
-        self.evicted.notified().await;
+        self.evicted.raised().await;
     }
 }
 

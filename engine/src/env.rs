@@ -8,6 +8,7 @@ mod buffer;
 mod limits;
 pub mod map;
 mod mapped;
+mod memory;
 mod owner;
 mod real;
 pub mod sim;

@@ -25,11 +25,14 @@ pub struct Limits {
     pub mappings: u64,
     /// `RLIMIT_FSIZE`, in bytes.
     pub file_len: u64,
+    /// The memory of the machine or the cgroup, in bytes.
+    pub memory: u64,
 }
 
 impl Limits {
     /// No limits beyond those of the hardware.
-    pub const NONE: Limits = Limits { address_space: ADDRESS_SPACE, mappings: u64::MAX, file_len: u64::MAX };
+    pub const NONE: Limits =
+        Limits { address_space: ADDRESS_SPACE, mappings: u64::MAX, file_len: u64::MAX, memory: u64::MAX };
 
     /// The limits of this process, read once.
     pub(super) fn of_process() -> Limits {
@@ -39,6 +42,7 @@ impl Limits {
                 address_space: getrlimit(Resource::As).current.unwrap_or(u64::MAX).min(ADDRESS_SPACE),
                 mappings: mappings.and_then(|text| text.trim().parse().ok()).unwrap_or(u64::MAX),
                 file_len: getrlimit(Resource::Fsize).current.unwrap_or(u64::MAX),
+                memory: super::memory::limit(|path| std::fs::read_to_string(path).ok()),
             }
         });
         *LIMITS
@@ -148,7 +152,7 @@ mod tests {
     use super::{Limits, Reservation};
     use crate::env::is_disk_full;
 
-    const SMALL: Limits = Limits { address_space: 6 << 30, mappings: 5000, file_len: 256 << 20 };
+    const SMALL: Limits = Limits { address_space: 6 << 30, mappings: 5000, file_len: 256 << 20, ..Limits::NONE };
 
     #[test]
     fn refusals_name_the_limit_and_the_value_needed() {

@@ -13,6 +13,10 @@
 //! A file that outgrows its mapping is remapped at another address. Earlier mappings refer to the same pages and are
 //! kept until no reader can hold a slice of them.
 //!
+//! On a page fault the kernel also reads the surrounding pages, often a hundred or more. That warms the cache quickly
+//! if the data fits in memory. If it does not, those pages only evict others, so a file that has outgrown its
+//! [share of the cache](Appender::set_cache_share) is read page by page, except during a [`ReadAround`].
+//!
 //! External truncation of a mapped file is fail-stop: the kernel kills the process with SIGBUS
 //! (`docs/guide/disaster-recovery.md`).
 #![allow(unsafe_code, reason = "mapped memory; each block says why it is sound")]
@@ -20,12 +24,12 @@
 use super::limits::Reservation;
 use super::mapped::MappedFile;
 use super::{BLOCK, DiskFile, Limits};
-use memmap2::{MmapMut, MmapRaw};
+use memmap2::{Advice, MmapMut, MmapRaw};
 use parking_lot::Mutex;
 use std::io;
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicPtr, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicPtr, AtomicU64, Ordering};
 
 /// The memory behind an append map.
 pub(super) enum Backing {
@@ -70,6 +74,10 @@ struct Shared {
     base: AtomicPtr<u8>,
     /// End of the published range. Nothing below it is written while a reader exists.
     shown: AtomicU64,
+    /// Whether the file is longer than its share of the page cache.
+    exceeds_cache: AtomicBool,
+    /// The number of [`ReadAround`] guards. It changes only under the lock of `backings`.
+    scans: AtomicU64,
 }
 
 impl Shared {
@@ -92,6 +100,38 @@ impl Shared {
     /// Returns whether the mapping is backed by a real file.
     fn is_file(&self) -> bool {
         matches!(self.backings.lock().last(), Some(Backing::File { .. }))
+    }
+
+    /// Returns whether a page fault reads only its own page.
+    #[inline]
+    fn is_random(&self) -> bool {
+        self.exceeds_cache.load(Ordering::Relaxed) && self.scans.load(Ordering::Relaxed) == 0
+    }
+
+    /// Changes the number of scans, and tells the kernel how much to read on a page fault.
+    fn advise(&self, more_scans: i64) {
+        let backings = self.backings.lock();
+        self.scans.store(self.scans.load(Ordering::Relaxed).wrapping_add_signed(more_scans), Ordering::Relaxed);
+        if let Some(Backing::File { map, .. }) = backings.last() {
+            // This is only a hint, so failure is harmless.
+            let _ = map.advise(if self.is_random() { Advice::Random } else { Advice::Normal });
+        }
+    }
+
+    fn read_around(self: &Arc<Shared>) -> ReadAround {
+        let shared = self.exceeds_cache.load(Ordering::Relaxed).then(|| Arc::clone(self));
+        ReadAround(shared.inspect(|shared| shared.advise(1)))
+    }
+}
+
+/// While this guard lives, page faults read the surrounding pages too. It is for code that reads most of a file, and
+/// counts as a reader of it.
+#[must_use]
+pub struct ReadAround(Option<Arc<Shared>>);
+
+impl Drop for ReadAround {
+    fn drop(&mut self) {
+        self.0.iter().for_each(|shared| shared.advise(-1));
     }
 }
 
@@ -118,7 +158,13 @@ impl Reader {
     /// Returns a prefetch hint for a range, if all of it is published.
     #[inline]
     pub fn needed(&self, offset: u64, len: u64) -> Option<Needed> {
-        self.get(offset, len as usize).map(|bytes| Needed { address: bytes.as_ptr(), len: bytes.len() })
+        let bytes = self.get(offset, len as usize)?;
+        Some(Needed { address: bytes.as_ptr(), len: bytes.len(), may_be_cold: self.shared.is_random() })
+    }
+
+    /// Prepares for reading most of the file.
+    pub fn read_around(&self) -> ReadAround {
+        self.shared.read_around()
     }
 }
 
@@ -146,6 +192,8 @@ pub struct Appender {
     allocated: u64,
     /// Pages below this offset are prefaulted for writing.
     populated: u64,
+    /// The length up to which the file can expect to stay in the page cache.
+    cache_share: u64,
 }
 
 impl Appender {
@@ -153,8 +201,42 @@ impl Appender {
     pub(super) fn new(backing: Backing, file: Arc<dyn DiskFile>, tail: u64, allocated: u64, capacity: u64) -> Appender {
         let (mapped, base) = (backing.len(), AtomicPtr::new(backing.base()));
         assert!(tail <= allocated && allocated <= mapped, "{tail} <= {allocated} <= {mapped}");
-        let shared = Arc::new(Shared { backings: Mutex::new(vec![backing]), base, shown: AtomicU64::new(0) });
-        Appender { shared, file: Some(file), capacity, mapped, laid: 0, tail, allocated, populated: tail }
+        let shared = Arc::new(Shared {
+            backings: Mutex::new(vec![backing]),
+            base,
+            shown: AtomicU64::new(0),
+            exceeds_cache: AtomicBool::new(false),
+            scans: AtomicU64::new(0),
+        });
+        Appender {
+            shared,
+            file: Some(file),
+            capacity,
+            mapped,
+            laid: 0,
+            tail,
+            allocated,
+            populated: tail,
+            cache_share: u64::MAX,
+        }
+    }
+
+    /// Sets the length, in bytes, up to which the file can expect to stay in the page cache.
+    pub fn set_cache_share(&mut self, len: u64) {
+        self.cache_share = len;
+        self.advise_beyond_share(self.tail);
+    }
+
+    /// Turns read-around off if the data extends to `end` and that is beyond the file's share.
+    fn advise_beyond_share(&self, end: u64) {
+        if end > self.cache_share && !self.shared.exceeds_cache.swap(true, Ordering::Relaxed) {
+            self.shared.advise(0);
+        }
+    }
+
+    /// Prepares for reading most of the file.
+    pub fn read_around(&self) -> ReadAround {
+        self.shared.read_around()
     }
 
     /// Returns the end of the written data.
@@ -191,7 +273,8 @@ impl Appender {
     #[inline]
     pub fn needed(&self, offset: u64, len: u64) -> Needed {
         let len = len.min(self.allocated.saturating_sub(offset)) as usize;
-        Needed { address: self.shared.base().wrapping_add(offset as usize), len }
+        let may_be_cold = self.shared.is_random() && offset < self.tail;
+        Needed { address: self.shared.base().wrapping_add(offset as usize), len, may_be_cold }
     }
 
     /// Publishes all written data to existing readers.
@@ -301,11 +384,13 @@ impl Appender {
         self.mapped = backing.len();
         self.shared.base.store(backing.base(), Ordering::Release);
         self.shared.backings.lock().push(backing);
+        self.shared.advise(0);
         Ok(())
     }
 
     #[cold]
     fn grow(&mut self, end: u64) -> io::Result<()> {
+        self.advise_beyond_share(end);
         if end > self.allocated {
             // Grow ahead by a quarter of the file, so that small databases stay small, and by only a small fraction of
             // the free space, so that all segments together cannot exhaust it.
@@ -403,6 +488,7 @@ impl Appender {
         // identical bytes, and the kernel swaps the pages under a lock that concurrent page faults wait for.
         unsafe { rustix::mm::mmap(self.shared.base().cast(), len as usize, protection, flags, file, 0) }?;
         self.laid = len;
+        self.shared.advise(0);
         Ok(())
     }
 
@@ -431,9 +517,29 @@ const CACHE_LINE: usize = 64;
 pub struct Needed {
     address: *const u8,
     len: usize,
+    /// Whether the range is in a file that is read page by page.
+    may_be_cold: bool,
 }
 
 impl Needed {
+    /// Starts to read the range from the disk, if its pages would otherwise be faulted in one after another.
+    #[inline]
+    pub fn load(self) {
+        // The kernel cuts each request off at the device's read-ahead or request size, which is rarely below this.
+        const STEP: usize = 128 << 10;
+        if !self.may_be_cold {
+            return;
+        }
+        let skipped = self.address.addr() % rustix::param::page_size();
+        let (start, len) = (self.address.wrapping_sub(skipped).cast_mut(), skipped + self.len);
+        for at in (0..len).step_by(STEP) {
+            // SAFETY: a hint: it changes no memory, and fails for an address that is not mapped.
+            let _ = unsafe {
+                rustix::mm::madvise(start.wrapping_add(at).cast(), STEP.min(len - at), rustix::mm::Advice::WillNeed)
+            };
+        }
+    }
+
     /// Prefetches the range, so that its cache lines load in parallel instead of one dependent miss at a time.
     #[inline]
     pub fn ask(self) {
@@ -441,18 +547,15 @@ impl Needed {
     }
 }
 
-/// Whether prefetching is supported on this architecture.
-pub const CAN_ASK: bool = cfg!(target_arch = "x86_64");
-
 /// Prefetches all of these ranges in parallel.
 #[inline]
 pub fn ask_for(needed: &[Needed]) {
     // Touch both ends of each range first: a TLB miss takes as long as a cache miss.
-    for Needed { address, len } in needed {
+    for Needed { address, len, .. } in needed {
         prefetch(*address);
         prefetch(address.wrapping_add(len.saturating_sub(1)));
     }
-    for Needed { address, len } in needed {
+    for Needed { address, len, .. } in needed {
         for at in (CACHE_LINE..*len).step_by(CACHE_LINE) {
             prefetch(address.wrapping_add(at));
         }
@@ -501,7 +604,7 @@ impl PrivateBytes {
     /// Returns a prefetch hint for the cache line at `offset`.
     #[inline]
     pub fn needed(&self, offset: usize) -> Option<Needed> {
-        self.get(offset).map(|byte| Needed { address: byte, len: 1 })
+        self.get(offset).map(|byte| Needed { address: byte, len: 1, may_be_cold: false })
     }
 }
 

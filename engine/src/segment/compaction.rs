@@ -99,6 +99,7 @@ pub(crate) fn compact(
     drop(guard);
 
     // Copy the live records in file order.
+    let _read_around = file.read_around();
     let mut new = Installed::empty(&place, segment.id(), new_generation);
     new.tombstone_horizon = tombstone_horizon;
     new.allocate(live_bytes)?;

@@ -89,6 +89,11 @@ impl Delta {
         (entry.digest, u64::from(entry.newest) * RECORD_ALIGN)
     }
 
+    /// Returns the number of keys added since the last sort.
+    pub fn unsorted(&self) -> usize {
+        self.order.len() - self.sorted_len
+    }
+
     /// Sorts the keys. `key_at` reads the key of the record at an offset.
     pub fn sort<'k, E>(&mut self, mut key_at: impl FnMut(u64) -> Result<&'k [u8], E>) -> Result<(), E> {
         if self.sorted_len == self.order.len() {

@@ -5,8 +5,10 @@
 
 use super::record::{RECORD_ALIGN, RECORD_HEAD_LEN, Record};
 use super::{SegmentCut, Totals};
-use crate::env::map::{Appender, Reader};
+use crate::env::BLOCK;
+use crate::env::map::{Appender, ReadAround, Reader};
 use crate::error::Fault;
+use crate::evaluate::Stored;
 use crate::key::KeyHash;
 use crate::page::PAGE_LEN;
 use std::path::PathBuf;
@@ -14,6 +16,12 @@ use std::sync::Arc;
 
 /// Prefetch distance, in records, when reading keys.
 const KEYS_AHEAD: usize = 8;
+
+/// Returns whether a record is worth one disk request of its own, rather than a page fault for each page.
+#[inline]
+fn is_long(record: &Record<'_>) -> bool {
+    record.head.record_len as usize > 2 * BLOCK
+}
 
 /// A handle for reading a segment file without the segment lock.
 #[derive(Clone)]
@@ -27,6 +35,22 @@ impl SegmentFile {
     #[inline]
     pub(crate) fn record(&self, offset: u64) -> Result<Record<'_>, Fault> {
         Record::read(|at, len| self.reader.get(at, len), offset).map_err(|what| self.damaged(offset, what))
+    }
+
+    /// Verifies a record's value and returns its version, or `None` for a tombstone.
+    #[inline]
+    pub(crate) fn stored<'a>(&self, record: &Record<'a>) -> Result<Option<Stored<'a>>, Fault> {
+        if is_long(record)
+            && let Some(needed) = self.reader.needed(record.offset, record.head.record_len.into())
+        {
+            needed.load();
+        }
+        record.stored().map_err(|what| self.damaged(record.offset, what))
+    }
+
+    /// Prepares for reading most of the file.
+    pub(super) fn read_around(&self) -> ReadAround {
+        self.reader.read_around()
     }
 
     /// Prefetches a record.
@@ -69,10 +93,11 @@ impl SegmentFile {
     /// Verifies all records of a cut and checks that they add up to its totals (S3). Checksums alone cannot detect a
     /// stale record left by a lost write.
     pub(crate) fn scrub(&self, cut: &SegmentCut, seed: u64) -> Result<(), Fault> {
+        let _read_around = self.read_around();
         let (mut offset, mut all, mut replaced) = (PAGE_LEN as u64, Totals::default(), Totals::default());
         while offset < cut.length {
             let record = self.record(offset)?;
-            record.stored().map_err(|what| self.damaged(offset, what))?;
+            self.stored(&record)?;
             let hash = KeyHash::of(record.key, seed);
             all = all.plus(Totals::of(&record.head, hash));
             if let Some(previous) = self.version_at(record, offset)? {
@@ -147,6 +172,25 @@ impl RecordFile {
     pub(super) fn ask(&self, offset: u64, len: u64) {
         if let RecordFile::Appended(file) = self {
             file.appender.needed(offset, len).ask();
+        }
+    }
+
+    /// Starts to read a record from the disk, if it is long and its value is about to be verified.
+    #[inline]
+    pub(super) fn load(&self, record: &Record<'_>) {
+        if is_long(record)
+            && let RecordFile::Appended(file) = self
+        {
+            file.appender.needed(record.offset, record.head.record_len.into()).load();
+        }
+    }
+
+    /// Prepares for reading most of the file.
+    pub(super) fn read_around(&self) -> Option<ReadAround> {
+        match self {
+            RecordFile::Appended(file) => Some(file.appender.read_around()),
+            RecordFile::Followed(file) => Some(file.read_around()),
+            RecordFile::Nothing => None,
         }
     }
 

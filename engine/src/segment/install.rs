@@ -79,6 +79,12 @@ impl Place {
         self.capacity.min(self.environment.disk.limits().file_len) / 4 * 3
     }
 
+    /// Returns the length up to which a segment file can expect to stay in the page cache. Keys are spread evenly, and
+    /// a quarter of the memory is left for the indexes and the heap.
+    fn cache_share(&self) -> u64 {
+        self.environment.disk.limits().memory / 4 * 3 / u64::from(self.segments)
+    }
+
     pub(crate) fn segment_name(segment: SegmentId, generation: Generation) -> String {
         format!("{segment}.{generation}.seg")
     }
@@ -157,6 +163,7 @@ pub(super) fn create_file(place: &Place, id: SegmentId, generation: Generation, 
             result => result?,
         };
         let mut appender = file.map_append(place.capacity, 0)?;
+        appender.set_cache_share(place.cache_share());
         appender.reserve(PAGE_LEN as u64 + len)?;
         let header = place.header_page(id, generation);
         appender.append(PAGE_LEN, |room| room.copy_from_slice(&header));
@@ -172,10 +179,11 @@ pub(super) fn install(place: &Place, id: SegmentId, cut: &SegmentCut) -> Result<
         return Ok(installed);
     }
     let path = place.segment_path(id, cut.generation);
-    let appender = match place.backup_backed.has(id) {
+    let mut appender = match place.backup_backed.has(id) {
         true => backup_backed::borrow(place, id, cut, &path)?,
         false => map(place, cut, &path)?,
     };
+    appender.set_cache_share(place.cache_share());
     let file = AppendFile::new(appender, path);
     check_header(place, id, cut.generation, &file)?;
     installed.file = RecordFile::Appended(file);
@@ -187,6 +195,7 @@ pub(super) fn install(place: &Place, id: SegmentId, cut: &SegmentCut) -> Result<
         (installed.totals, installed.covered_totals) = (totals, totals);
     }
     installed.imaged = installed.covered;
+    let _read_around = installed.file.read_around();
     let mut offset = installed.covered;
     let counts = installed.covered <= MAX_COUNTED || installed.covered == cut.length;
     while offset < cut.length {

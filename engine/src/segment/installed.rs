@@ -258,6 +258,7 @@ impl Installed {
     }
 
     pub(crate) fn stored_of<'a>(&'a self, record: &Record<'a>) -> Result<Option<Stored<'a>>, Fault> {
+        self.file.load(record);
         record.stored().map_err(|what| self.damaged(record.offset, what))
     }
 

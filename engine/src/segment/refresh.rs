@@ -112,6 +112,7 @@ impl NextImage {
             (0..installed.delta.len()).map(|number| installed.delta.sorted(number)).collect();
         drop(guard);
 
+        let _read_around = file.read_around();
         if is_past {
             go_back(&file, cut.length, &mut image, &mut added)?;
         }
@@ -163,6 +164,7 @@ fn read_new_keys(segment: &Segment) -> Result<(), Fault> {
     let Some(file) = guard.installed().share() else { return Ok(()) };
     let offsets: Vec<u64> = guard.installed().delta.offsets().map(|(_, offset)| offset).collect();
     drop(guard);
+    let _read_around = file.read_around();
     file.keys(offsets.iter().copied()).try_for_each(|key| key.map(drop))
 }
 

@@ -15,6 +15,9 @@ const ASKED_AHEAD: usize = 4;
 /// Approximate number of image keys (40 KiB of the image) checked for changes per lock acquisition.
 const SIFTED_PER_LOCK: usize = 4096;
 
+/// Up to this many scattered records are cheaper to read page by page than with their surroundings.
+const FEW_READS: usize = 64;
+
 /// How much of each record a scan reads.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Reading {
@@ -28,6 +31,7 @@ impl Installed {
     /// Sorts the delta by key, as [`Installed::range_offsets`] requires.
     pub(crate) fn sort(&mut self) -> Result<(), Fault> {
         let file = &self.file;
+        let _read_around = (self.delta.unsorted() > FEW_READS).then(|| file.read_around());
         self.delta.sort(|offset| Ok(file.record(offset)?.key))
     }
 
@@ -88,6 +92,7 @@ impl Installed {
         reading: Reading,
         visit: &mut dyn FnMut(KeyHash, &Record<'_>) -> Result<(), Fault>,
     ) -> Result<u64, Fault> {
+        let _read_around = self.file.read_around();
         let ask = |offset, len| self.file.ask(offset, len);
         self.scan_step(digests, limit).visit(reading, ask, |offset| self.record(offset), visit)
     }
@@ -154,6 +159,8 @@ impl ScanStep {
         reading: Reading,
         visit: &mut dyn FnMut(KeyHash, &Record<'_>) -> Result<(), Fault>,
     ) -> Result<u64, Fault> {
+        // The following steps read the rest of the file.
+        let _read_around = file.read_around();
         self.visit(reading, |offset, len| file.ask(offset, len), |offset| file.record(offset), visit)
     }
 

@@ -68,7 +68,7 @@ impl PinnedCut {
         let offsets = self.with(segment.index(), |installed| installed.offsets_with(hash))?;
         for offset in offsets {
             if let Some(record) = file.version_at(file.record(offset)?, length)?
-                && let Some(stored) = record.stored().map_err(|what| file.damaged(record.offset, what))?
+                && let Some(stored) = file.stored(&record)?
             {
                 visit(hash, Version::new(record.key, stored));
             }
@@ -121,7 +121,7 @@ impl PinnedCut {
                 Kind::Tombstone => Found::Removed(record.key),
                 Kind::Put if is_unneeded(revision) => Found::Unread,
                 Kind::Put => {
-                    let stored = record.stored().map_err(|what| file.damaged(offset, what))?;
+                    let stored = file.stored(&record)?;
                     stored.map_or(Found::Removed(record.key), |stored| Found::Version(Version::new(record.key, stored)))
                 }
             };

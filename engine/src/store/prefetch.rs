@@ -3,11 +3,12 @@
 //! With uniformly distributed keys, a command misses the cache three times: on its index slot, on its record, and on
 //! the address translation for them. Within one command each miss depends on the previous one. Misses of different
 //! commands are independent, but the lock operations between commands serialize them. This module therefore prefetches
-//! all index slots first and then all the records they point to, with no lock operation in between.
+//! all index slots first and then all the records they point to, with no lock operation in between. If the state
+//! is larger than memory, the disk reads for those records overlap in the same way.
 
 use super::Store;
 use crate::command::{Access, Command};
-use crate::env::map::{CAN_ASK, Needed, ask_for};
+use crate::env::map::{Needed, ask_for};
 use crate::key::KeyHash;
 use smallvec::SmallVec;
 
@@ -34,7 +35,7 @@ pub(crate) fn prefetch<'c>(store: &Store, commands: impl Iterator<Item = &'c Com
 /// Like [`prefetch`], but takes key hashes.
 pub(crate) fn prefetch_keys(store: &Store, keys: &[(KeyHash, Access)]) {
     // A single key has no other misses to overlap with.
-    if keys.len() < 2 || !CAN_ASK {
+    if keys.len() < 2 {
         return;
     }
     let segment = |key: KeyHash| &store.segments[key.segment(store.place.segments).index()];
@@ -45,6 +46,7 @@ pub(crate) fn prefetch_keys(store: &Store, keys: &[(KeyHash, Access)]) {
     for (key, access) in keys {
         segment(*key).records_of(*key, *access, &mut |record| needed.push(record));
     }
+    needed.iter().for_each(|record| record.load());
     ask_for(&needed);
 }
 

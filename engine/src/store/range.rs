@@ -73,7 +73,7 @@ pub(super) fn merge(
         let (lane, (file, length)) = (&mut lanes[segment], &files[segment]);
         let (Some(file), Some(offset)) = (file, lane.offsets.pop_front()) else { continue };
         if let Some(record) = file.version_at(file.record(offset)?, *length)? {
-            match record.stored().map_err(|what| file.damaged(record.offset, what))?.map(|stored| visit(key, stored)) {
+            match file.stored(&record)?.map(|stored| visit(key, stored)) {
                 Some(Walk::Stop) => return Ok(()),
                 Some(Walk::On) => {}
                 None => passes(segment),
@@ -227,7 +227,7 @@ impl View for PinnedCut {
             let step = self.with(segment, |installed| Ok(installed.scan_step(digest.into()..1 << 32, limit)))?;
             step.read(&file, Reading::Records, &mut |_, record| {
                 if let Some(record) = file.version_at(*record, length)?
-                    && let Some(stored) = record.stored().map_err(|what| file.damaged(record.offset, what))?
+                    && let Some(stored) = file.stored(&record)?
                 {
                     *found += 1;
                     visit(record.key, stored);
@@ -261,7 +261,7 @@ impl PinnedCut {
             None => None,
             Some(offset) => match file.version_at(file.record(offset)?, length)? {
                 None => None,
-                Some(record) => record.stored().map_err(|what| file.damaged(record.offset, what))?,
+                Some(record) => file.stored(&record)?,
             },
         };
         Ok(f(stored.filter(|stored| stored.is_visible_at(self.now_ms))))

@@ -125,3 +125,29 @@ fn readers_and_laid_pages_survive_remapping() {
             && appender.get(last, page.len()).unwrap() == page
     );
 }
+
+/// Returns whether the kernel has read-around turned off for the appender's mapping.
+fn is_random(appender: &Appender) -> bool {
+    let (start, maps) = (appender.get(0, 1).unwrap().as_ptr().addr(), std::fs::read_to_string("/proc/self/smaps"));
+    let maps = maps.unwrap();
+    let mut lines = maps.lines().skip_while(|line| !line.starts_with(&format!("{start:x}-")));
+    lines.find(|line| line.starts_with("VmFlags:")).unwrap().contains(" rr")
+}
+
+#[test]
+fn file_beyond_its_cache_share_is_read_around_only_by_scans() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut appender = appender(folder.path(), 4 << 20);
+    appender.set_cache_share(200_000);
+    append(&mut appender, &vec![1; 100_000]);
+    assert!(!is_random(&appender));
+    append(&mut appender, &vec![2; 200_000]);
+    assert!(is_random(&appender));
+    let (first, second) = (appender.read_around(), appender.reader().read_around());
+    drop(first);
+    assert!(!is_random(&appender));
+    drop(second);
+    assert!(is_random(&appender));
+    append(&mut appender, &vec![3; 2 << 20]);
+    assert!(is_random(&appender), "a new mapping inherits the advice");
+}

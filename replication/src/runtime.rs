@@ -29,6 +29,7 @@ mod members;
 mod options;
 mod probe;
 mod recovery_tracker;
+mod responder;
 mod restored;
 mod sessions;
 mod stall;
@@ -64,6 +65,7 @@ use job::{Queue, SHUTTING_DOWN};
 use joining::Joined;
 use log_preparation::LogPreparation;
 use parking_lot::Mutex;
+use responder::SharedTransport;
 use skink_engine::archive::{Extent, Mark};
 use skink_engine::engine::Engine;
 use skink_engine::engine::PinnedCut;
@@ -346,15 +348,10 @@ impl Replica {
         let (background, background_thread) = background::start(Arc::clone(&shared), membership.configuration.clone())?;
         let log_preparation = LogPreparation::start(Arc::clone(&shared))?;
         let roster = cluster_identity.map(members::Roster::new);
-        let runner = cluster::Runner::new(
-            began,
-            Arc::clone(&shared),
-            node,
-            connector.end()?,
-            roster,
-            background,
-            log_preparation,
-        );
+        let (transport, events) = connector.end()?;
+        let transport = SharedTransport::new(transport, events, roster.is_some())?;
+        let runner =
+            cluster::Runner::new(began, Arc::clone(&shared), node, transport, roster, background, log_preparation);
         if shared.options.cluster.is_some() {
             return Self::spawn(shared, None, move || runner.run(background_thread));
         }

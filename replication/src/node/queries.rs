@@ -4,7 +4,7 @@ use super::Node;
 use crate::batch::WriteError;
 use crate::parallelizer::executor::ParallelExecutor;
 use crate::parallelizer::pool::TimeSlices;
-use crate::paxos::{Configuration, Leadership, MembershipChange, ReplicaId};
+use crate::paxos::{Configuration, Heartbeat, Leadership, MembershipChange, ReplicaId};
 use crate::peers::clocks::OrderedTime;
 use crate::recovery::{Fallback, HandoffReport, OutOfOrderCounts, TransferReport};
 use crate::status::{ClusterStatus, Condition, ReplicaStatus};
@@ -23,6 +23,12 @@ impl Node {
 
     pub(crate) fn leads(&self) -> bool {
         self.core.ordering.leads()
+    }
+
+    /// Returns the reply to heartbeat requests that arrive while the node is busy, or `None` if it gives none.
+    pub(crate) fn heartbeat_reply(&self) -> Option<Heartbeat> {
+        let is_suspended = |peer: &ReplicaId| self.core.ordering.divergence.suspended(*peer).is_some();
+        self.core.paxos().heartbeat_reply().filter(|_| !self.configuration().members().iter().any(is_suspended))
     }
 
     /// Returns whether this replica has been removed from the cluster.

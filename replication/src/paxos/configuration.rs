@@ -78,6 +78,11 @@ impl Ballot {
         Ballot { number, replica: replica.0 }
     }
 
+    /// Returns `replica`'s lowest ballot, which wins no election.
+    pub(super) fn lowest(replica: ReplicaId) -> Ballot {
+        Ballot { number: 0, replica: replica.0 }
+    }
+
     /// Returns the ballot's owner.
     pub fn replica(self) -> Option<ReplicaId> {
         ReplicaId::new(self.replica)

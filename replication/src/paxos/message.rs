@@ -200,6 +200,15 @@ pub struct Heartbeat {
     pub sign: Sign,
 }
 
+impl Heartbeat {
+    /// Returns the same heartbeat for another round.
+    pub(crate) fn in_round(mut self, other: u32) -> Heartbeat {
+        let (Sign::Request { round } | Sign::Reply { round, .. }) = &mut self.sign;
+        *round = other;
+        self
+    }
+}
+
 /// The body of a heartbeat.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Sign {

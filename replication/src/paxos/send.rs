@@ -1,8 +1,8 @@
 //! The outbound path from OmniPaxos to sessions: the send gate and the end of a cycle.
 
-use super::configuration::ReplicaId;
+use super::configuration::{Ballot, ReplicaId};
 use super::durability::CycleNumber;
-use super::event::Effect;
+use super::event::{Effect, Leadership};
 use super::message::{Envelope, Heartbeat, Message, Sign};
 use super::object::{Outgoing, from_object};
 use super::protocol::Protocol;
@@ -21,11 +21,7 @@ impl Protocol {
             return;
         }
         let needs = self.log.lock().present_cycle();
-        // Rule 13: a replica that cannot write cannot lead, and must not appear able to.
-        let is_stalled =
-            self.liveness.is_stalled(&self.options.ticks) && self.options.rules.hold(Rule::SilentWhenStalled);
-        let is_in_vain = self.cannot_win_election();
-        let is_silent = is_stalled || self.candidacy == Candidacy::Silent || is_in_vain;
+        let (is_in_vain, is_silent) = (self.cannot_win_election(), self.withholds_heartbeats());
         for message in outgoing {
             let outgoing = from_object(message, &self.configuration);
             if let Some((_, Outgoing::Sign(Sign::Request { round }))) = outgoing {
@@ -45,6 +41,30 @@ impl Protocol {
                 Some((_, Outgoing::Sign(_))) | None => {}
             }
         }
+    }
+
+    fn withholds_heartbeats(&self) -> bool {
+        // Rule 13: a replica that cannot write cannot lead, and must not appear able to.
+        let is_stalled =
+            self.liveness.is_stalled(&self.options.ticks) && self.options.rules.hold(Rule::SilentWhenStalled);
+        is_stalled || self.candidacy == Candidacy::Silent || self.cannot_win_election()
+    }
+
+    /// Returns a heartbeat reply, for any round, that keeps the current leader in place. A follower cannot tell whether
+    /// that leader is still alive, so it counts towards its quorum but does not object to an election.
+    pub(crate) fn heartbeat_reply(&self) -> Option<Heartbeat> {
+        let leader = self.role.promise;
+        let sign = match self.leadership() {
+            _ if self.is_silent() || self.withholds_heartbeats() => return None,
+            Leadership::Unknown => return None,
+            Leadership::Leads | Leadership::Prepares => {
+                Sign::Reply { round: 0, ballot: leader, leader, is_happy: true }
+            }
+            Leadership::Follows(_) => {
+                Sign::Reply { round: 0, ballot: Ballot::lowest(self.own), leader, is_happy: false }
+            }
+        };
+        Some(Heartbeat { configuration: self.configuration.id(), sign })
     }
 
     pub(super) fn send_after(&mut self, peer: ReplicaId, message: Message, needs: CycleNumber) {

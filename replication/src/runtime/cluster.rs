@@ -13,6 +13,7 @@ use super::joining::transport_fault;
 use super::log_preparation::LogPreparation;
 use super::members::Roster;
 use super::recovery_tracker::RecoveryTracker;
+use super::responder::SharedTransport;
 use super::{Job, ReplicaOptions, Shared, health};
 use crate::batch::Refusal;
 use crate::node::{Node, Output, ReadyReads, Step};
@@ -22,7 +23,7 @@ use crate::options::{
 };
 use crate::paxos::{self, Leadership, ReplicaId, SessionNumber, Ticks};
 use crate::status::PublishedStatus;
-use crate::transport::{Channel, Transport, TransportEvent};
+use crate::transport::{Channel, TransportEvent};
 use crate::wire::WireVersion;
 use bytes::Bytes;
 use skink_engine::error::Fault;
@@ -39,7 +40,7 @@ pub(super) const TAIL_WRITES: usize = 64;
 /// Ticks processed together on an idle standalone server.
 const IDLE_TICKS: u32 = 10;
 /// A pause this long counts as a stall: by then the peers have elected a new leader, or are about to.
-const STALL_THRESHOLD: Duration = Duration::from_millis(500);
+pub(super) const STALL_THRESHOLD: Duration = Duration::from_millis(500);
 /// Replacing a silent leader takes two to three election timeouts. The timeouts allow for a checkpoint delaying a
 /// replica's responses by tens of milliseconds.
 const TICKS: Ticks = Ticks { election: 20, resend: 40, retry: 5, probe: 10, stall: 40 };
@@ -82,7 +83,7 @@ pub(super) fn node_options(options: &ReplicaOptions, log_file_len: u64) -> NodeO
 pub(super) struct Runner {
     pub(super) shared: Arc<Shared>,
     pub(super) node: Node,
-    pub(super) transport: Transport,
+    pub(super) transport: SharedTransport,
     pub(super) background: Handle,
     pub(super) log_preparation: Option<LogPreparation>,
     pub(super) sessions: BTreeMap<ReplicaId, (SessionNumber, WireVersion)>,
@@ -103,7 +104,7 @@ impl Runner {
         began: Instant,
         shared: Arc<Shared>,
         node: Node,
-        (transport, events): (Transport, Vec<TransportEvent>),
+        transport: SharedTransport,
         roster: Option<Roster>,
         background: Handle,
         log_preparation: LogPreparation,
@@ -118,7 +119,7 @@ impl Runner {
             log_preparation: Some(log_preparation),
             sessions: BTreeMap::new(),
             refused: BTreeMap::new(),
-            events,
+            events: Vec::new(),
             next_tick: Instant::now(),
             status_due: Instant::now(),
             is_stopping: None,
@@ -218,7 +219,7 @@ impl Runner {
 
     /// Returns how long the loop may sleep if no event arrives.
     pub(super) fn timeout(&self) -> Duration {
-        let has_work = self.node.has_work() || !self.events.is_empty() || !self.shared.queue.lock().jobs.is_empty();
+        let has_work = self.node.has_work() || !self.shared.queue.lock().jobs.is_empty();
         if has_work || self.is_done() {
             return Duration::ZERO;
         }
@@ -229,7 +230,10 @@ impl Runner {
     /// Waits for events and passes them to the node.
     fn gather(&mut self) -> Result<(), Fault> {
         let timeout = self.timeout();
-        self.transport.poll(timeout, &mut self.events).map_err(transport_fault)?;
+        if let Some(covered) = self.transport.poll(timeout, &mut self.events).map_err(transport_fault)? {
+            // The peers have had their heartbeats until then, so that time does not count as a stall.
+            self.next_tick = self.next_tick.max(covered);
+        }
         self.take_in()
     }
 
@@ -335,7 +339,10 @@ impl Runner {
     fn cycle(&mut self) -> Result<(), Fault> {
         let mut next = Some(Step::Begin);
         while let Some(step) = next {
-            let link_room = |peer| DONATION_BACKLOG.saturating_sub(self.transport.backlog(peer, Channel::Payload));
+            // Rule 13: a replica whose WAL write stalls is silent.
+            self.transport.set_reply(|| self.node.heartbeat_reply().filter(|_| step != Step::Write));
+            let link_room =
+                |peer| DONATION_BACKLOG.saturating_sub(self.transport.lock().backlog(peer, Channel::Payload));
             let write_started = (step == Step::Write).then(Instant::now);
             next = self.node.run(step, &link_room)?;
             if let (Some(started), Some(Step::Vote)) = (write_started, next) {
@@ -365,10 +372,12 @@ impl Runner {
                     if let Some((session, version)) = self.sessions.get(&peer) {
                         let bytes = heartbeat.encode(*version);
                         // A late heartbeat is useless, so a failed send is not retried.
-                        let _ = self.transport.send(peer, *session, Channel::Heartbeat, &bytes, &Bytes::new());
+                        let _ = self.transport.lock().send(peer, *session, Channel::Heartbeat, &bytes, &Bytes::new());
                     }
                 }
-                Output::RestartSession { peer, session, reason } => self.transport.abort_session(peer, session, reason),
+                Output::RestartSession { peer, session, reason } => {
+                    self.transport.lock().abort_session(peer, session, reason)
+                }
                 Output::RefusePeer { peer, known } => {
                     let text = format!(
                         "rejected replica {peer}: stale data directory (current incarnation is {known}); start it \
@@ -378,7 +387,7 @@ impl Runner {
                         tracing::error!("{text}");
                     }
                     if let Some((session, _)) = self.sessions.get(&peer) {
-                        self.transport.refuse_peer(peer, *session, text);
+                        self.transport.lock().refuse_peer(peer, *session, text);
                     }
                 }
                 Output::Forgot { peer } => tracing::error!(
@@ -427,7 +436,7 @@ impl Runner {
                 }
             }
         }
-        self.transport.flush();
+        self.transport.lock().flush();
     }
 
     /// Publishes the progress that readers and statistics must see before any reply is sent.

@@ -115,10 +115,10 @@ impl Runner {
         let Some(roster) = &mut self.roster else { return };
         self.shared.statistics.is_removed.store(self.node.is_removed(), Ordering::Relaxed);
         roster.announcement.configuration = Some(configuration.clone());
-        self.transport.set_discovery(roster.announcement.encode());
+        self.transport.lock().set_discovery(roster.announcement.encode());
         roster.farewell = Some(Instant::now() + FAREWELL);
         // Keep removed members for now, because messages to them are still in flight.
-        let mut addresses = self.transport.peers();
+        let mut addresses = self.transport.lock().peers();
         addresses.extend(self.addresses());
         let own = self.shared.options.cluster.as_ref().map(|cluster| cluster.own);
         for (member, _) in self.addresses().iter().filter(|(it, address)| address.is_empty() && Some(**it) != own) {
@@ -127,7 +127,7 @@ impl Runner {
                  {member}=HOST:PORT in --cluster"
             );
         }
-        self.transport.set_peers(addresses);
+        self.transport.lock().set_peers(addresses);
     }
 
     /// Runs the periodic membership work: finished probes, peer list updates and discovery.
@@ -148,14 +148,14 @@ impl Runner {
             let mut addresses = self.later_addresses(&roster);
             addresses.extend(self.addresses());
             addresses.retain(|peer, _| !self.node.is_removed() || awaited.contains(peer));
-            self.transport.set_peers(addresses);
+            self.transport.lock().set_peers(addresses);
             // Keep checking: a removed replica that has just started learns only later whether peers still need it.
             roster.farewell = self.node.is_removed().then(|| now + FAREWELL);
         }
         let incarnations = self.node.known_incarnations();
         if roster.announcement.incarnations != incarnations {
             roster.announcement.incarnations = incarnations;
-            self.transport.set_discovery(roster.announcement.encode());
+            self.transport.lock().set_discovery(roster.announcement.encode());
         }
         if now.saturating_duration_since(roster.asked) >= ASK_STEP {
             let peers = self.node.members_to_query();
@@ -163,7 +163,7 @@ impl Runner {
                 roster.asked = now;
             }
             for peer in peers {
-                self.transport.discover(peer);
+                self.transport.lock().discover(peer);
             }
         }
         self.roster = Some(roster);

@@ -21,15 +21,16 @@ impl Runner {
         };
         // On a slow link, a peer requests a payload again while it is still in transit. Each duplicate would delay the
         // next payload and cause more requests.
-        if wire == Channel::Payload && self.transport.is_sending(peer, wire, body) {
+        let mut transport = self.transport.lock();
+        if wire == Channel::Payload && transport.is_sending(peer, wire, body) {
             return;
         }
-        match (self.transport.send(peer, session, wire, head, body), channel) {
+        match (transport.send(peer, session, wire, head, body), channel) {
             (Sent::Buffered | Sent::NoSession, _) => {}
             // The peer requests any payload that it is missing.
             (Sent::Full, NodeChannel::Payload) => {}
             (Sent::Full, NodeChannel::Control) => {
-                self.transport.abort_session(peer, session, "the send queue is full: the peer reads too slowly");
+                transport.abort_session(peer, session, "the send queue is full: the peer reads too slowly");
             }
             (Sent::TooLong, _) => {
                 tracing::error!(%peer, len = head.len() + body.len(), "a message is too long to be sent")
@@ -47,7 +48,7 @@ impl Runner {
 
     pub(super) fn end_sessions(&mut self, why: &str) {
         for (peer, (session, _)) in &self.sessions {
-            self.transport.refuse_peer(*peer, *session, why.to_owned());
+            self.transport.lock().refuse_peer(*peer, *session, why.to_owned());
         }
     }
 
@@ -55,10 +56,10 @@ impl Runner {
     /// large value crosses a slow link.
     pub(super) fn poll_links(&mut self) {
         for peer in self.sessions.keys() {
-            if self.transport.take_is_busy(*peer, Channel::Payload) {
+            if self.transport.lock().take_is_busy(*peer, Channel::Payload) {
                 self.node.on_link_busy();
             }
-            if self.transport.is_within_long_message(*peer, Channel::Payload) {
+            if self.transport.lock().is_within_long_message(*peer, Channel::Payload) {
                 self.node.on_long_message(*peer);
             }
         }

@@ -1,0 +1,221 @@
+//! The heartbeat responder, which answers heartbeats while the replica thread waits for disk reads.
+//!
+//! When the state is not in memory, one batch can cause thousands of page faults, and a local read holds its segments'
+//! locks during its own. Neither can be interrupted. An election would not help, because the next leader executes the
+//! same commands on an equally cold cache.
+//!
+//! The responder acts only while page faults keep completing, and never during a WAL write, so a replica whose disk
+//! has stalled still falls silent (rule 13). Heartbeats affect only who leads, not safety.
+
+use super::cluster::STALL_THRESHOLD;
+use crate::paxos::{Heartbeat, ReplicaId, SessionNumber, Sign};
+use crate::thread::spawn;
+use crate::transport::{Channel, Transport, TransportError, TransportEvent};
+use crate::wire::WireVersion;
+use bytes::Bytes;
+use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
+use skink_engine::error::Fault;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+/// How often the responder looks, and for how long the replica thread must have been busy. A reply takes at most two
+/// steps, a third of the election timeout.
+const STEP: Duration = Duration::from_millis(30);
+/// Time without a completed page fault after which the replica thread must be waiting for something else.
+const MAX_READ: Duration = Duration::from_secs(1);
+/// The longest turn that is covered. Other threads' reads can continue while the replica thread is stuck on a write.
+const MAX_TURN: Duration = Duration::from_secs(10);
+/// Bytes of messages kept for the replica thread, above which the responder stops.
+const MAX_BUFFERED: usize = 32 << 20;
+
+/// The transport, which the replica thread shares with the responder.
+pub(super) struct SharedTransport {
+    state: Arc<Mutex<State>>,
+    /// The thread exits when the sender is dropped.
+    responder: Option<(mpsc::Sender<()>, JoinHandle<()>)>,
+}
+
+struct State {
+    transport: Transport,
+    peers: BTreeMap<ReplicaId, Peer>,
+    /// The reply to give, or `None` to stay silent.
+    reply: Option<Heartbeat>,
+    turn: Turn,
+    /// What the responder has received during this turn.
+    events: Vec<TransportEvent>,
+}
+
+/// An open session.
+struct Peer {
+    session: SessionNumber,
+    version: WireVersion,
+    /// The round of the last request, until the responder has answered it. The replica thread may have taken it and
+    /// then blocked. If both answer, the peer ignores the second reply.
+    round: Option<u32>,
+}
+
+/// The replica thread's work since its last poll.
+struct Turn {
+    began: Instant,
+    /// When the responder last acted in its place.
+    covered: Option<Instant>,
+}
+
+impl Turn {
+    /// Returns whether the responder should act, if a page fault last completed at `last_read`.
+    fn needs_cover(&self, now: Instant, last_read: Instant) -> bool {
+        let since = |then| now.saturating_duration_since(then);
+        // After a gap, the peers may have moved on, and the replica thread must notice the stall.
+        (STEP..MAX_TURN).contains(&since(self.began))
+            && since(self.covered.unwrap_or(self.began)) < STALL_THRESHOLD
+            && since(last_read) < MAX_READ
+    }
+}
+
+impl SharedTransport {
+    /// Wraps a transport that has produced `events` so far. The responder runs only if there can be peers.
+    pub(super) fn new(transport: Transport, events: Vec<TransportEvent>, has_peers: bool) -> Result<Self, Fault> {
+        let (mut peers, turn) = (BTreeMap::new(), Turn { began: Instant::now(), covered: None });
+        note(&mut peers, &events);
+        let state = Arc::new(Mutex::new(State { transport, peers, reply: None, turn, events }));
+        let (shared, (sender, stop)) = (Arc::clone(&state), mpsc::channel());
+        let thread = has_peers.then(|| spawn("skink-heartbeat", move || run(&shared, &stop))).transpose()?;
+        Ok(SharedTransport { state, responder: thread.map(|thread| (sender, thread)) })
+    }
+
+    /// Locks the transport. Do not touch the engine while holding the guard.
+    pub(super) fn lock(&self) -> MappedMutexGuard<'_, Transport> {
+        MutexGuard::map(self.state.lock(), |state| &mut state.transport)
+    }
+
+    /// Sets the reply that the responder gives from now on; `None` silences it.
+    pub(super) fn set_reply(&self, reply: impl FnOnce() -> Option<Heartbeat>) {
+        if self.responder.is_some() {
+            self.state.lock().reply = reply();
+        }
+    }
+
+    /// Like [`Transport::poll`], including what the responder has received. Begins a new turn, and returns when the
+    /// responder last acted in the previous one.
+    pub(super) fn poll(
+        &self,
+        timeout: Duration,
+        events: &mut Vec<TransportEvent>,
+    ) -> Result<Option<Instant>, TransportError> {
+        let mut state = self.state.lock();
+        state.poll(timeout)?;
+        events.append(&mut state.events);
+        Ok(std::mem::replace(&mut state.turn, Turn { began: Instant::now(), covered: None }).covered)
+    }
+}
+
+impl Drop for SharedTransport {
+    fn drop(&mut self) {
+        if let Some((sender, thread)) = self.responder.take() {
+            drop(sender);
+            // A panic has already been printed, and cost only heartbeats.
+            let _ = thread.join();
+        }
+    }
+}
+
+impl State {
+    fn poll(&mut self, timeout: Duration) -> Result<(), TransportError> {
+        let known = self.events.len();
+        self.transport.poll(if known == 0 { timeout } else { Duration::ZERO }, &mut self.events)?;
+        note(&mut self.peers, &self.events[known..]);
+        Ok(())
+    }
+
+    fn buffered(&self) -> usize {
+        let len = |event: &TransportEvent| match event {
+            TransportEvent::Received { body, .. } => body.len(),
+            _ => 0,
+        };
+        self.events.iter().map(len).sum()
+    }
+
+    /// Answers the pending requests, if the replica thread needs that. Polling also sends the keepalives.
+    fn respond(&mut self, now: Instant, last_read: Instant) {
+        let Some(reply) = self.reply.filter(|_| self.turn.needs_cover(now, last_read)) else { return };
+        // The replica thread reports a failure at its next poll.
+        if self.buffered() > MAX_BUFFERED || self.poll(Duration::ZERO).is_err() {
+            return;
+        }
+        for (id, peer) in &mut self.peers {
+            if let Some(round) = peer.round.take() {
+                let bytes = reply.in_round(round).encode(peer.version);
+                let _ = self.transport.send(*id, peer.session, Channel::Heartbeat, &bytes, &Bytes::new());
+            }
+        }
+        self.transport.flush();
+        self.turn.covered = Some(now);
+    }
+}
+
+/// Tracks the sessions and their heartbeat requests.
+fn note(peers: &mut BTreeMap<ReplicaId, Peer>, events: &[TransportEvent]) {
+    for event in events {
+        match event {
+            TransportEvent::Connected { peer, session, version, .. } => {
+                peers.insert(*peer, Peer { session: *session, version: *version, round: None });
+            }
+            TransportEvent::Disconnected { peer, .. } => drop(peers.remove(peer)),
+            TransportEvent::Received { peer, channel: Channel::Heartbeat, body, .. } => {
+                if let Some(peer) = peers.get_mut(peer)
+                    && let Ok(Heartbeat { sign: Sign::Request { round }, .. }) = Heartbeat::decode(body, peer.version)
+                {
+                    peer.round = Some(round);
+                }
+            }
+            _ => {}
+        }
+    }
+}
+
+fn run(state: &Mutex<State>, stop: &mpsc::Receiver<()>) {
+    let (mut faults, mut last_read) = (major_faults(), None);
+    while stop.recv_timeout(STEP) == Err(RecvTimeoutError::Timeout) {
+        let (before, now) = (std::mem::replace(&mut faults, major_faults()), Instant::now());
+        if faults != before {
+            last_read = Some(now);
+        }
+        // The replica thread holds the lock while it waits for events, and then needs no help.
+        if let Some(last_read) = last_read
+            && let Some(mut state) = state.try_lock()
+        {
+            state.respond(now, last_read);
+        }
+    }
+}
+
+/// Returns the number of this process's page faults that have waited for the disk.
+fn major_faults() -> Option<u64> {
+    // Field 12. The second field is the command's name in parentheses, which may contain spaces.
+    std::fs::read_to_string("/proc/self/stat").ok()?.rsplit_once(") ")?.1.split(' ').nth(9)?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Turn;
+    use std::time::{Duration, Instant};
+
+    #[test]
+    fn turn_is_covered_only_while_reads_progress() {
+        let began = Instant::now();
+        let at = |ms| began + Duration::from_millis(ms);
+        let needs_cover = |now, covered: Option<u64>, last_read| {
+            Turn { began, covered: covered.map(at) }.needs_cover(at(now), at(last_read))
+        };
+        assert!(!needs_cover(10, None, 10), "an ordinary turn");
+        assert!(needs_cover(40, None, 0));
+        assert!(needs_cover(9000, Some(8970), 8500));
+        assert!(!needs_cover(2000, Some(1970), 900), "the disk has stopped answering");
+        assert!(!needs_cover(2000, Some(1000), 2000), "the process was paused");
+        assert!(!needs_cover(600, None, 600), "a WAL write has stalled");
+        assert!(!needs_cover(10_000, Some(9970), 10_000), "only other threads make progress");
+    }
+}

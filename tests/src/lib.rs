@@ -7,6 +7,7 @@
 //! certificates  a CA and its certificates, for TLS
 //! forwarder     a network between replicas that can be partitioned, recorded and tampered with
 //! limited       a server under resource limits
+//! cgroup        limits on memory and on disk reads
 //! small_disk    a small file system that can fill up or stall
 //! wire          a client that sends arbitrary bytes and returns the exact bytes of each reply
 //! watchdog      kills a test that hangs, and its servers
@@ -17,6 +18,7 @@
 pub mod binary;
 pub mod browser;
 pub mod certificates;
+pub mod cgroup;
 pub mod cluster;
 pub mod forwarder;
 pub mod limited;

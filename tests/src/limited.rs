@@ -1,5 +1,6 @@
 //! The real binary under resource limits.
 
+use crate::cgroup::Cgroup;
 use crate::{Wire, binary, watchdog};
 use rustix::process::Pid;
 use std::io::{BufRead, BufReader};
@@ -8,14 +9,22 @@ use std::process::{Child, Command, Stdio};
 
 /// Returns a command that runs `skink` under `ulimit` with the arguments in `limit`.
 pub fn command(limit: &str) -> Command {
+    after(&format!("ulimit {limit}"))
+}
+
+/// Returns a command that runs `skink` in a shell that has run `setup`.
+fn after(setup: &str) -> Command {
     let mut command = Command::new("sh");
-    command.args(["-c", &format!("ulimit {limit} && exec \"$0\" \"$@\"")]).arg(binary::skink());
+    command.args(["-c", &format!("{setup} && exec \"$0\" \"$@\"")]).arg(binary::skink());
     command
 }
 
 /// Returns a command that runs `skink serve` under a limit, on `folder/data`.
 pub fn serve(folder: &Path, limit: &str, options: &[&str]) -> Command {
-    let mut command = command(limit);
+    serving(command(limit), folder, options)
+}
+
+fn serving(mut command: Command, folder: &Path, options: &[&str]) -> Command {
     command.args(["serve", "--listen", "127.0.0.1:0", "--data"]).arg(folder.join("data")).args(options);
     command
 }
@@ -33,9 +42,22 @@ impl LimitedServer {
     /// # Panics
     /// Panics if the server does not start.
     pub fn start(folder: &Path, limit: &str, options: &[&str]) -> LimitedServer {
+        LimitedServer::spawn(serve(folder, limit, options), folder)
+    }
+
+    /// Like [`LimitedServer::start`], in a control group.
+    ///
+    /// # Panics
+    /// Panics if the server does not start.
+    pub fn start_in(cgroup: &Cgroup, folder: &Path, options: &[&str]) -> LimitedServer {
+        let command = after(&format!("echo $$ > '{}'", cgroup.processes().display()));
+        LimitedServer::spawn(serving(command, folder, options), folder)
+    }
+
+    fn spawn(mut command: Command, folder: &Path) -> LimitedServer {
         let log = folder.join("log");
         let stderr = std::fs::File::create(&log).expect("a file for the log");
-        let mut child = serve(folder, limit, options).stdout(Stdio::piped()).stderr(stderr).spawn().expect("sh runs");
+        let mut child = command.stdout(Stdio::piped()).stderr(stderr).spawn().expect("sh runs");
         watchdog::adopt(Pid::from_child(&child));
         let mut line = String::new();
         BufReader::new(child.stdout.take().expect("stdout is a pipe")).read_line(&mut line).expect("it prints text");

@@ -32,6 +32,7 @@ mod recovery;
 mod restarts;
 mod restored;
 mod sentinel;
+mod slow_reads;
 mod stalls;
 mod tls;
 

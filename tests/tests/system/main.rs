@@ -12,6 +12,7 @@ mod faults;
 mod history;
 mod hostile;
 mod introspection;
+mod larger_than_memory;
 mod pace;
 mod packaging;
 mod redis_tools;

@@ -1,0 +1,71 @@
+//! A cold page cache on a slow disk: commands wait for seconds, and the leader stays.
+
+use crate::SMALL;
+use rustix::fs::{Advice, fadvise};
+use skink_tests::cgroup::Cgroup;
+use skink_tests::cluster::REPLICAS;
+use skink_tests::wire::request;
+use skink_tests::{Cluster, Watchdog};
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+/// Reading all values takes three seconds, which is fifteen election timeouts.
+const KEYS: usize = 3000;
+const VALUE_LEN: usize = 8000;
+const BYTES_PER_SECOND: u64 = 8_000_000;
+
+/// Restarts the cluster with its segment files out of the page cache, and each replica in its group.
+fn restart_cold(cluster: &mut Cluster, groups: &[Cgroup]) {
+    cluster.assert_states_equal();
+    for replica in REPLICAS {
+        cluster.server_mut(replica).stop();
+    }
+    cluster.restart_all();
+    for (replica, group) in REPLICAS.into_iter().zip(groups) {
+        cluster.wait_for_info(replica, "replica_state", |state| state == "serving");
+        for entry in std::fs::read_dir(cluster.server(replica).data().join("segments")).unwrap() {
+            fadvise(std::fs::File::open(entry.unwrap().path()).unwrap(), 0, None, Advice::DontNeed).unwrap();
+        }
+        std::fs::write(group.processes(), cluster.server(replica).pid().to_string()).unwrap();
+    }
+}
+
+#[test]
+#[ignore = "needs root to slow down disk reads with a cgroup"]
+fn reads_that_wait_for_the_disk_cause_no_election() {
+    let _watchdog = Watchdog::minutes(5, "reads_that_wait_for_the_disk_cause_no_election");
+    // The default temporary directory may be in memory.
+    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let groups = REPLICAS.map(|_| Cgroup::with_slow_reads(folder.path(), BYTES_PER_SECOND));
+    let Some(groups) = groups.into_iter().collect::<Option<Vec<_>>>() else {
+        return eprintln!("skipped: no usable IO controller");
+    };
+    let options = [SMALL, &["--request-timeout-ms", "30000"]].concat();
+    let mut cluster = Cluster::start_on(&options, |_: &Path, replica| folder.path().join(format!("data-{replica}")));
+    let keys: Vec<Vec<u8>> = (0..KEYS).map(|number| format!("key/{number}").into_bytes()).collect();
+    let mut wire = cluster.wire(cluster.leader());
+    keys.iter().for_each(|key| assert_eq!(wire.insist(&[b"SET", key, &[b'v'; VALUE_LEN]]), b"+OK\r\n"));
+
+    // `EXISTS` holds the leader's segment locks, for which writes wait. `DEL` makes every replica's own thread wait.
+    for command in [b"EXISTS".as_slice(), b"DEL"] {
+        restart_cold(&mut cluster, &groups);
+        let leader = cluster.leader();
+        let elections = || REPLICAS.map(|replica| cluster.info(replica, "leader_changes"));
+        let (before, began) = (elections(), Instant::now());
+        let (mut slow, mut writer) = (cluster.wire(leader), cluster.wire(leader % REPLICAS.len() + 1));
+        slow.send(&request(&[vec![command], keys.iter().map(Vec::as_slice).collect()].concat()));
+        std::thread::scope(|scope| {
+            let reply = scope.spawn(|| slow.reply());
+            while !reply.is_finished() {
+                assert_eq!(writer.say("SET other v"), "+OK\\r\\n");
+                std::thread::sleep(Duration::from_millis(20));
+            }
+            assert_eq!(reply.join().unwrap(), format!(":{KEYS}\r\n").as_bytes());
+        });
+        assert!(began.elapsed() > Duration::from_secs(1), "the reads were not throttled");
+        // A leader that believes it has stalled resigns within this time.
+        std::thread::sleep(Duration::from_secs(1));
+        assert_eq!(elections(), before, "{}", command.escape_ascii());
+    }
+    cluster.finish();
+}

@@ -23,7 +23,7 @@ use crate::manifest::Manifest;
 use crate::position::Instance;
 use crate::segment::{Place, SegmentCut, backup_backed_len};
 use crate::store::Store;
-use crate::writeback::DiskCache;
+use crate::writeback::Writeback;
 use source::{copy_image, copy_to_new};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -47,7 +47,7 @@ pub(crate) struct Backups {
     data: Arc<OpenDirectory>,
     store: Arc<Store>,
     space: Arc<DiskSpace>,
-    disk_cache: Arc<DiskCache>,
+    writeback: Arc<Writeback>,
     checkpoints: Arc<Checkpoints>,
     archive: Arc<Archive>,
 }
@@ -57,11 +57,11 @@ impl Backups {
         data: Arc<OpenDirectory>,
         store: Arc<Store>,
         space: Arc<DiskSpace>,
-        disk_cache: Arc<DiskCache>,
+        writeback: Arc<Writeback>,
         checkpoints: Arc<Checkpoints>,
         archive: Arc<Archive>,
     ) -> Backups {
-        Backups { data, store, space, disk_cache, checkpoints, archive }
+        Backups { data, store, space, writeback, checkpoints, archive }
     }
 
     /// Copies the newest checkpoint into a new folder, verifying every record. The manifest is written last, so an

@@ -19,15 +19,16 @@ pub(crate) use retention::Retention;
 pub(crate) use write::BackgroundWork;
 pub use write::{CheckpointInfo, Cut};
 
+use crate::debt::{Debt, Tolerance};
 use crate::directory::OpenDirectory;
 use crate::disk_space::DiskSpace;
 use crate::error::Fault;
-use crate::files::{self, Job, NO_JOB};
+use crate::files;
 use crate::key::{Generation, SegmentId};
 use crate::position::Instance;
 use crate::segment::SegmentCut;
 use crate::store::Store;
-use crate::writeback::{WalLoad, Writeback};
+use crate::writeback::Writeback;
 use holds::Release;
 use images::Images;
 use parking_lot::Mutex;
@@ -35,17 +36,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-
-/// The number of checkpoints retained when disk space allows.
-const KEPT: usize = 2;
-/// Segment file size, as a percentage of live data, above which a checkpoint is taken to free replaced files.
-const SPACE_PERCENT: u64 = 225;
-/// The percentage above which only one checkpoint is retained. The second value applies under heavy client load, when
-/// compaction tolerates more dead data.
-const KEEP_PERCENT: u64 = 190;
-const KEEP_PERCENT_SHARED: u64 = 215;
-/// Disk usage below this many bytes never triggers a checkpoint or reduces retention.
-const SPACE_FLOOR: u64 = 128 << 20;
 
 /// Disk usage of the state, excluding the WAL.
 #[derive(Debug, Clone, Copy, Default)]
@@ -61,6 +51,7 @@ pub(crate) struct Checkpoints {
     data: Arc<OpenDirectory>,
     store: Arc<Store>,
     space: Arc<DiskSpace>,
+    debt: Arc<Debt>,
     writeback: Arc<Writeback>,
     images: Images,
     /// The checkpoint lock. Held while a checkpoint is written or installed.
@@ -75,13 +66,14 @@ impl Checkpoints {
         data: Arc<OpenDirectory>,
         store: Arc<Store>,
         space: Arc<DiskSpace>,
+        debt: Arc<Debt>,
         writeback: Arc<Writeback>,
         retention: Retention,
     ) -> Checkpoints {
         let images = Images::new(Arc::clone(&data), Arc::clone(&store), Arc::clone(&space));
         let last_checkpoint = AtomicU64::new(retention.newest().map_or(0, |newest| newest.instance.get()));
         let (writing, retention) = (Mutex::default(), Mutex::new(retention));
-        Checkpoints { data, store, space, writeback, images, writing, retention, last_checkpoint }
+        Checkpoints { data, store, space, debt, writeback, images, writing, retention, last_checkpoint }
     }
 
     pub(crate) fn images(&self) -> &Images {
@@ -109,7 +101,7 @@ impl Checkpoints {
     }
 
     /// Non-blocking version of [`Checkpoints::newest_checkpoint`]. Returns `None` while a checkpoint is being committed
-    /// and old files are being removed, which can take seconds.
+    /// or an old file is being removed.
     ///
     /// # Errors
     /// Those of [`Checkpoints::newest_checkpoint`].
@@ -190,9 +182,8 @@ impl Checkpoints {
 
     /// Applies checkpoint retention. The newest checkpoint is already durable, so a full disk or a permission error is
     /// only logged, and the next checkpoint finishes the cleanup.
-    fn apply_retention(&self, retention: &mut Retention, replaced: u64, between: Job<'_>) -> Result<(), Fault> {
-        let keep = if self.is_short_of_space(retention) { 1 } else { KEPT };
-        match self.remove_old(retention, keep, replaced, between) {
+    fn apply_retention(&self, replaced: u64, between: &mut dyn FnMut() -> Result<(), Fault>) -> Result<(), Fault> {
+        match self.remove_old(replaced, between) {
             Err(fault) if fault.is_transient() || fault.is_permission_denied() => {
                 tracing::warn!(%fault, "failed to remove some obsolete files after the checkpoint");
                 Ok(())
@@ -201,24 +192,30 @@ impl Checkpoints {
         }
     }
 
-    /// Retains the newest `keep` checkpoints and removes what they do not need: older checkpoints, the first `replaced`
-    /// garbage files, and old WAL files. This takes seconds when the WAL is busy, so `between` is called after each
-    /// segment file.
-    fn remove_old(&self, retention: &mut Retention, keep: usize, replaced: u64, between: Job<'_>) -> Result<(), Fault> {
+    /// Retains the newest checkpoints and removes what they do not need: older checkpoints, the first `replaced`
+    /// garbage files, and old WAL files. This can take seconds, so `between` is called after each segment file, without
+    /// the retention lock.
+    fn remove_old(&self, replaced: u64, between: &mut dyn FnMut() -> Result<(), Fault>) -> Result<(), Fault> {
         let disk = self.data.disk();
-        retention.remove_retired(between)?;
-        retention.retire_all_but(keep)?;
-        retention.remove_retired(between)?;
+        // On a full disk, retiring a checkpoint may need the space of those that were retired earlier.
+        while self.remove_one()? {
+            between()?;
+        }
+        // The older checkpoint is only a fallback, and is not worth much space.
+        let affordable = (self.store.live_bytes() / 4).max(Tolerance::IDLE.replaced);
+        let keep = if self.space.is_disk_full() || self.bytes_of_older_checkpoint() > affordable { 1 } else { 2 };
+        self.retention.lock().retire_all_but(keep)?;
+        while self.remove_one()? {
+            between()?;
+        }
         self.store.layout().remove_flushed(disk)?;
         // Files replaced before the cut can be unlinked, because retained checkpoints have their own hard links.
         for path in self.store.layout().take_garbage(replaced) {
             files::remove_incrementally(disk, &path)?;
             between()?;
         }
-        if let Some(oldest) = retention.retained().iter().map(|checkpoint| checkpoint.log_position).min() {
-            self.data.log_files.drop_below(oldest)?;
-        }
-        Ok(())
+        let oldest = self.retention.lock().retained().iter().map(|checkpoint| checkpoint.log_position).min();
+        oldest.map_or(Ok(()), |oldest| self.data.log_files.drop_below(oldest))
     }
 
     /// Removes checkpoints older than the newest one and returns whether there were any. Leaves the WAL intact, because
@@ -231,7 +228,7 @@ impl Checkpoints {
             if !retention.has_removable() {
                 retention.retire_all_but(1)?;
             }
-            retention.remove_retired(NO_JOB)?;
+            retention.remove_retired()?;
         }
         Ok(has_older)
     }
@@ -255,7 +252,7 @@ impl Checkpoints {
 
     /// Removes retired checkpoints that have no readers.
     pub(crate) fn remove_retired_checkpoints(&self) -> Result<(), Fault> {
-        self.retention.lock().remove_retired(NO_JOB)
+        self.retention.lock().remove_retired()
     }
 
     #[cfg(test)]
@@ -293,34 +290,23 @@ impl Checkpoints {
     /// Returns whether files replaced by compaction take so much space, relative to the live data, that a checkpoint
     /// should be taken to free them.
     pub(crate) fn wants_space(&self) -> bool {
-        let (total, replaced) = self.space_estimate(&self.retention.lock());
-        let live = self.store.live_bytes();
+        let replaced = self.replaced_bytes();
         if self.space.is_disk_full() {
             return replaced > 0 || self.data.log_files.has_old();
         }
-        // A checkpoint syncs every changed file. With a lower threshold, checkpoints would starve compaction.
-        replaced > live / 2 && total > (live / 100).saturating_mul(SPACE_PERCENT).max(SPACE_FLOOR)
+        replaced > self.store.live_bytes() / 2 + self.debt.tolerance().replaced
     }
 
-    /// Returns whether space is too short to retain a second checkpoint.
-    fn is_short_of_space(&self, retention: &Retention) -> bool {
-        let (total, _) = self.space_estimate(retention);
-        let percent = if self.writeback.wal_load() == WalLoad::InDemand { KEEP_PERCENT_SHARED } else { KEEP_PERCENT };
-        self.space.is_disk_full() || total > (self.store.live_bytes() / 100).saturating_mul(percent).max(SPACE_FLOOR)
-    }
-
-    /// Estimates, without IO, the total bytes of segment files and the part that belongs to replaced generations.
-    fn space_estimate(&self, retention: &Retention) -> (u64, u64) {
-        let present: u64 = self.store.segments().iter().map(|segment| segment.cut().length).sum();
+    /// Returns the bytes of replaced segment files that a new checkpoint could free. Performs no IO.
+    fn replaced_bytes(&self) -> u64 {
         let mut replaced: hashbrown::HashMap<PathBuf, u64, std::hash::RandomState> = self.store.layout().garbage();
-        for checkpoint in retention.retained() {
+        for checkpoint in self.retention.lock().retained() {
             for (segment, cut) in self.store.segments().iter().zip(checkpoint.segments.iter()) {
                 if cut.length > 0 && cut.generation != segment.cut().generation {
                     replaced.insert(self.store.place().segment_path(segment.id(), cut.generation), cut.length);
                 }
             }
         }
-        let replaced = replaced.values().sum();
-        (present + replaced, replaced)
+        replaced.values().sum()
     }
 }

@@ -14,7 +14,6 @@
 
 use crate::directory::OpenDirectory;
 use crate::error::Fault;
-use crate::files;
 use crate::store::Store;
 use std::io::ErrorKind;
 use std::sync::Arc;
@@ -71,7 +70,7 @@ impl DiskSpace {
             let source = std::io::Error::new(kind, what);
             return Err(Fault::Full { action: "accepting writes in", path: self.data.directory.segments(), source });
         }
-        let len = self.store.segments().iter().map(|segment| segment.cut().length).sum();
+        let len = self.store.file_bytes();
         limits.check_growth(len).map_err(Fault::io("accepting writes in", self.data.directory.root()))?;
         self.check_free(bytes + self.min_free_for_writes(), "accepting writes in")
     }
@@ -166,15 +165,11 @@ impl DiskSpace {
         self.space_wanted.fetch_max(bytes, Ordering::Relaxed);
     }
 
-    /// Removes a spare file if space is short or the file is surplus. Returns whether it removed one.
+    /// Removes a spare WAL file if space is short or the file is surplus. Returns whether it removed one.
     pub(crate) fn release_spare(&self, is_short: bool) -> Result<bool, Fault> {
         if !is_short && self.check_disk_space_for_log_file().is_ok() {
             return self.data.log_files.remove_surplus();
         }
-        let spare = self.store.place().spares.lock().pop();
-        match spare {
-            Some(spare) => files::remove_incrementally(self.data.disk(), &spare).map(|()| true),
-            None => self.data.log_files.remove_spare(),
-        }
+        self.data.log_files.remove_spare()
     }
 }

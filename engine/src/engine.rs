@@ -5,7 +5,7 @@
 //! ```
 //!
 //! The engine starts no threads. The caller runs [`Engine::execute`] on any number of threads, [`Engine::cut`] when no
-//! command is in flight, and [`Engine::checkpoint`], [`Engine::maintain`] and [`WriteBehind::step`] on a single
+//! command is in flight, and [`Engine::checkpoint`] and [`Engine::maintain`] on a single
 //! background thread. A replica that is far behind fetches a donor's checkpoint: the donor calls
 //! [`Engine::newest_checkpoint`], and the receiver calls [`Engine::begin_incoming`] and [`Engine::install`].
 //!
@@ -19,7 +19,8 @@
 //! | `directory` | the lock on the data directory, its format and the WAL files |
 //! | `store` | segments, pins, pending cuts and replaced files |
 //! | `disk_space` | the reserves of free space, and a transfer's request for more |
-//! | `writeback` | the backlog of dirty data and the estimate of the WAL's load |
+//! | `debt` | how far background work has fallen behind |
+//! | `writeback` | the IO budget of background work |
 //! | `checkpoint` | retained, held and retired checkpoints; index images |
 //! | `transfer` | the checkpoint that is being received |
 //! | `archive` | the history that is kept for point-in-time restore |
@@ -45,11 +46,11 @@ pub(crate) mod tests;
 
 pub use crate::backup::{BackupInfo, Outgoing};
 pub use crate::checkpoint::{CheckpointInfo, Cut, MAX_HOLD, PinnedCheckpoint, SpaceReport};
+pub use crate::debt::Gauges;
 pub use crate::directory::create::{EngineOptions, Identity};
 pub use crate::maintenance::{Compaction, CompactionStatus};
 pub use crate::store::{Among, Found, PinnedCut, Version};
 pub use crate::transfer::{CheckedIncoming, Incoming};
-pub use crate::writeback::{DiskLoad, WriteBehindStatus};
 pub use open::Opened;
 pub use restore::{Interrupt, Lineage, RestoreError, RestoreInfo, RestoreOptions, RestoreSource, Rewrite};
 
@@ -57,6 +58,7 @@ use crate::archive::Archive;
 use crate::backup::Backups;
 use crate::checkpoint::Checkpoints;
 use crate::command::{Access, Command, Reply};
+use crate::debt::Debt;
 use crate::directory::{self, Directory, Format, OpenDirectory};
 use crate::disk_space::DiskSpace;
 use crate::env::Environment;
@@ -70,7 +72,7 @@ use crate::segment::SegmentCut;
 use crate::store::{self, Store};
 use crate::transfer::Receiver;
 use crate::wal::LogFiles;
-use crate::writeback::{Pacer, Writeback};
+use crate::writeback::Writeback;
 use bytes::Bytes;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -82,6 +84,7 @@ pub struct Engine {
     data: Arc<OpenDirectory>,
     store: Arc<Store>,
     space: Arc<DiskSpace>,
+    debt: Arc<Debt>,
     writeback: Arc<Writeback>,
     checkpoints: Arc<Checkpoints>,
     receiver: Receiver,
@@ -183,8 +186,8 @@ impl Engine {
     }
 
     /// Like [`Engine::pin`], for a long-lived pin that serves the whole state to a recovering replica. While it exists,
-    /// the engine compacts less, since that would free nothing, and allows more dirty bytes. Do not use it for client
-    /// reads, which may keep some cut pinned at all times.
+    /// the engine compacts less, since that would free nothing. Do not use it for client reads, which
+    /// may keep some cut pinned at all times.
     pub fn pin_lasting(self: &Arc<Self>, instance: Instance, now_ms: u64) -> PinnedCut {
         self.store.pin_lasting(instance, now_ms)
     }
@@ -338,21 +341,37 @@ impl Engine {
         self.checkpoints.wants_space()
     }
 
-    // Writeback
+    // Storage debt
 
     /// Returns the number of dirty segment bytes. The WAL makes their contents recoverable.
     pub fn unwritten_bytes(&self) -> u64 {
         self.store.unwritten_bytes()
     }
 
-    /// Stops treating large WAL writes as a burst for the next second. Used during replay, whose load is sustained.
-    pub fn expect_lasting_load(&self) {
-        self.writeback.expect_lasting_load();
+    /// Returns the bytes of records that commands and hand-offs have written since startup, uncompressed.
+    pub fn written_bytes(&self) -> u64 {
+        self.store.written_bytes()
     }
 
-    /// Disables the writeback throttle for all later checkpoints. Used at shutdown.
-    pub fn disable_writeback_throttle(&self) {
-        self.writeback.disable_throttle();
+    /// Measures how far background work has fallen behind. Takes no segment lock and performs no IO.
+    pub fn measure_debt(&self) -> Gauges {
+        self.debt.measure()
+    }
+
+    /// Returns the result of the last measurement, by [`Engine::measure_debt`] or by background work.
+    pub fn debt(&self) -> Gauges {
+        self.debt.gauges()
+    }
+
+    /// Forgives the current debt, because it comes from a recovery and not from writers. It is repaid gradually.
+    pub fn forgive_debt(&self) {
+        self.debt.forgive();
+    }
+
+    /// Scales the targets and allowances of the debt, whose unit is 32 MiB by default.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn set_debt_unit(&self, bytes: u64) {
+        self.debt.set_unit(bytes);
     }
 
     // Checkpoints
@@ -426,8 +445,8 @@ impl Engine {
         self.checkpoints.newest_checkpoint()
     }
 
-    /// Non-blocking version of [`Engine::newest_checkpoint`]. Returns `None` while a checkpoint is being committed and
-    /// old files are being removed, which can take seconds.
+    /// Non-blocking version of [`Engine::newest_checkpoint`]. Returns `None` while a checkpoint is being committed or
+    /// an old file is being removed.
     pub fn newest_checkpoint_at_once(&self) -> Result<Option<PinnedCheckpoint>, Fault> {
         self.checkpoints.newest_checkpoint_at_once()
     }
@@ -473,15 +492,17 @@ impl Engine {
 
     // Maintenance
 
-    /// Performs one unit of background work and returns whether there was any. `pause` is called with the number of
-    /// bytes copied, so that the caller can throttle.
-    pub fn maintain(&self, pause: &dyn Fn(u64)) -> Result<bool, Fault> {
-        self.maintain_with(DiskLoad::Idle, pause)
+    /// Performs one unit of background work, within the IO budget, and returns whether there was any. A compaction
+    /// calls `progress` with the number of bytes processed.
+    pub fn maintain(&self, progress: &dyn Fn(u64)) -> Result<bool, Fault> {
+        self.maintenance.maintain(progress)
     }
 
-    /// Like [`Engine::maintain`], but takes the disk's load into account.
-    pub fn maintain_with(&self, disk_load: DiskLoad, pause: &dyn Fn(u64)) -> Result<bool, Fault> {
-        self.maintenance.maintain_with(disk_load, pause)
+    /// Charges a step of the caller's own background work to the IO budget, and lets write-behind keep up. A fault is
+    /// fatal.
+    pub fn pace(&self) -> Result<(), Fault> {
+        self.writeback.pause();
+        self.writeback.write_behind(crate::maintenance::WRITE_BEHIND_STEPS).map(drop)
     }
 
     /// Asks [maintenance](Engine::maintain) to compact every segment file that holds dead bytes now.
@@ -509,21 +530,6 @@ impl Engine {
     /// Performs one step of removing obsolete files and returns whether work remains. Call it from a background thread.
     pub fn remove_obsolete_file(&self) -> Result<bool, Fault> {
         self.maintenance.remove_obsolete_file()
-    }
-}
-
-/// Drives write-behind. Use it on the thread that runs [maintenance](Engine::maintain).
-pub struct WriteBehind(Pacer);
-
-impl WriteBehind {
-    /// Creates the driver for `engine`.
-    pub fn new(engine: &Engine) -> WriteBehind {
-        WriteBehind(Pacer::new(&engine.writeback))
-    }
-
-    /// Writes back some dirty data, unless writeback is paused for the WAL and nothing is overdue. A fault is fatal.
-    pub fn step(&mut self, engine: &Engine) -> Result<WriteBehindStatus, Fault> {
-        self.0.step(&engine.writeback)
     }
 }
 

@@ -67,9 +67,6 @@ pub(crate) fn each_at_once<T: Sync>(
 /// A fallible IO task.
 pub(crate) type Job<'j> = &'j (dyn Fn() -> Result<(), Fault> + Sync);
 
-/// A job that does nothing.
-pub(crate) const NO_JOB: Job<'static> = &|| Ok(());
-
 /// Runs independent jobs with [`each_at_once`].
 pub(crate) fn all_at_once(disk: &dyn Disk, jobs: &[Job<'_>]) -> Result<(), Fault> {
     each_at_once(disk, jobs, |job| job())
@@ -166,7 +163,12 @@ pub(crate) fn write_atomically_with(
 /// # Errors
 /// Fails on an IO error.
 pub fn remove_folder(disk: &dyn Disk, folder: &Path) -> Result<(), Fault> {
-    remove_folder_with(disk, folder, NO_JOB)
+    let names = match disk.list(folder) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        result => result.map_err(Fault::io("listing", folder))?,
+    };
+    names.iter().try_for_each(|name| remove_incrementally(disk, &folder.join(name)))?;
+    disk.remove_folder(folder).map_err(Fault::io("removing", folder))
 }
 
 /// Removes a file, or a folder with everything below it, if it exists. Links are not followed.
@@ -182,19 +184,6 @@ pub(crate) fn remove_tree(disk: &dyn Disk, path: &Path) -> Result<(), Fault> {
         Err(error) => Err(error),
     }
     .map_err(Fault::io("removing", path))
-}
-
-/// Like [`remove_folder`], but calls `between` after each file.
-pub(crate) fn remove_folder_with(disk: &dyn Disk, folder: &Path, between: Job<'_>) -> Result<(), Fault> {
-    let names = match disk.list(folder) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        result => result.map_err(Fault::io("listing", folder))?,
-    };
-    for name in names {
-        remove_incrementally(disk, &folder.join(name))?;
-        between()?;
-    }
-    disk.remove_folder(folder).map_err(Fault::io("removing", folder))
 }
 
 /// An open file and its path at the time it was opened.

@@ -10,6 +10,7 @@ mod backup;
 pub mod catalog;
 mod checkpoint;
 pub mod command;
+mod debt;
 pub mod directory;
 mod disk_space;
 pub mod engine;

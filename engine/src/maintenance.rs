@@ -1,5 +1,5 @@
-//! Background maintenance, one step at a time: compaction, index images, the search for expired keys, and reclaiming
-//! disk space.
+//! Background maintenance, one step at a time: write-behind, compaction, index images, the search for expired keys,
+//! and reclaiming disk space.
 
 mod obsolete_files;
 mod requests;
@@ -10,35 +10,46 @@ pub use requests::{Compaction, CompactionStatus};
 use crate::archive::Archive;
 use crate::backup::Backups;
 use crate::checkpoint::{BackgroundWork, Checkpoints};
+use crate::debt::{Debt, Tolerance};
 use crate::directory::OpenDirectory;
 use crate::disk_space::DiskSpace;
 use crate::error::Fault;
-use crate::segment::{Kind, Reading, SegmentCut};
+use crate::segment::{Installed, Kind, Reading, SegmentCut};
 use crate::store::{self, Store};
-use crate::writeback::DiskLoad;
+use crate::writeback::{MIN_STEP, Writeback};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use requests::Requests;
+use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The dead fraction of a segment file, in eighths, that triggers compaction. `DEAD_EIGHTHS_DEFERRED` applies while the
-/// disk is in use, and during a long-lived pin or catch-up, when compaction frees nothing. `DEAD_EIGHTHS_FULL` applies
-/// on a full disk and to a file near its maximum length.
-const DEAD_EIGHTHS: u64 = 4;
-const DEAD_EIGHTHS_DEFERRED: u64 = 6;
-const DEAD_EIGHTHS_FULL: u64 = 1;
-/// The threshold for the file with the most dead bytes, once the total across all files is too high.
-const DEAD_EIGHTHS_IN_TURN: u64 = 2;
+/// Steps of write-behind before each unit of other work, and for each step of a compaction.
+pub(crate) const WRITE_BEHIND_STEPS: usize = 16;
+const WRITE_BEHIND_STEPS_IN_COMPACTION: usize = 1;
 
 /// The longest time that maintenance skips a corrupt segment. On a full disk the segment cannot grow to end the pause.
 const DAMAGE_PAUSE: Duration = Duration::from_secs(300);
+
+/// The components that maintenance works on.
+pub(crate) struct Components {
+    pub(crate) data: Arc<OpenDirectory>,
+    pub(crate) store: Arc<Store>,
+    pub(crate) space: Arc<DiskSpace>,
+    pub(crate) debt: Arc<Debt>,
+    pub(crate) writeback: Arc<Writeback>,
+    pub(crate) checkpoints: Arc<Checkpoints>,
+    pub(crate) archive: Arc<Archive>,
+    pub(crate) backups: Arc<Backups>,
+}
 
 /// Chooses and performs the next unit of background work.
 pub(crate) struct Maintenance {
     data: Arc<OpenDirectory>,
     store: Arc<Store>,
     space: Arc<DiskSpace>,
+    debt: Arc<Debt>,
+    writeback: Arc<Writeback>,
     checkpoints: Arc<Checkpoints>,
     archive: Arc<Archive>,
     backups: Arc<Backups>,
@@ -58,40 +69,47 @@ struct Progress {
 }
 
 impl Maintenance {
-    pub(crate) fn new(
-        data: Arc<OpenDirectory>,
-        store: Arc<Store>,
-        space: Arc<DiskSpace>,
-        checkpoints: Arc<Checkpoints>,
-        archive: Arc<Archive>,
-        backups: Arc<Backups>,
-        obsolete_files: ObsoleteFiles,
-    ) -> Maintenance {
-        let (progress, obsolete_files) = (Mutex::default(), Mutex::new(obsolete_files));
+    pub(crate) fn new(components: Components, obsolete_files: ObsoleteFiles) -> Maintenance {
+        let Components { data, store, space, debt, writeback, checkpoints, archive, backups } = components;
+        let (progress, requests, obsolete_files) = (Mutex::default(), Requests::default(), Mutex::new(obsolete_files));
         Maintenance {
             data,
             store,
             space,
+            debt,
+            writeback,
             checkpoints,
             archive,
             backups,
             progress,
-            requests: Requests::default(),
+            requests,
             obsolete_files,
         }
     }
 
-    /// Performs one unit of background work and returns whether there was any. `pause` is called with the number of
-    /// bytes copied, so that the caller can throttle.
+    /// Performs one unit of background work, within the IO budget, and returns whether there was any. A compaction
+    /// calls `progress` with the number of bytes processed.
     ///
     /// # Errors
     /// On a full disk, retry later. After corruption, the segment is skipped for five minutes or until it has grown by
     /// a quarter, by when the corrupt record may be dead; a segment still to be copied from a backup is not skipped.
     /// Any other fault is fatal.
-    pub(crate) fn maintain_with(&self, disk_load: DiskLoad, pause: &dyn Fn(u64)) -> Result<bool, Fault> {
+    pub(crate) fn maintain(&self, progress: &dyn Fn(u64)) -> Result<bool, Fault> {
+        self.writeback.begin_work();
+        self.debt.measure();
+        let has_written = self.writeback.write_behind(WRITE_BEHIND_STEPS)?;
+        let has_worked = self.work(progress).inspect_err(|_| self.debt.forgive_dead())?;
+        if has_worked {
+            self.writeback.pause();
+        }
+        Ok(has_written || has_worked)
+    }
+
+    fn work(&self, progress: &dyn Fn(u64)) -> Result<bool, Fault> {
         self.store.drop_retired();
         // Finish an on-demand restore before compacting: its checkpoint needs each segment's current file.
         if self.backups.restore_next_segment()? {
+            self.debt.forgive();
             return Ok(true);
         }
         self.store.layout().remove_flushed(self.data.disk())?;
@@ -103,7 +121,7 @@ impl Maintenance {
         if self.reclaim_disk_space(is_full)? {
             return Ok(true);
         }
-        if self.serve_request(pause)? {
+        if self.serve_request(progress)? {
             return Ok(true);
         }
         let (start, damaged) = {
@@ -116,29 +134,28 @@ impl Maintenance {
             });
             (progress.next_segment, progress.damaged.iter().map(|(index, ..)| *index).collect::<Vec<_>>())
         };
-        let deadest = self.next_compaction(disk_load, &damaged);
+        let tolerance = self.debt.tolerance();
+        let deadest = self.next_compaction(tolerance, &damaged);
+        if deadest.is_none() {
+            self.debt.forgive_dead();
+        }
         for step in 0..self.store.segments().len() {
             let index = (start + step) % self.store.segments().len();
             let segment = &self.store.segments()[index];
             let Some(guard) = segment.lock_installed().filter(|_| !damaged.contains(&index)) else { continue };
             let installed = guard.installed();
-            let may_compact = !self.store.is_adopting();
-            let is_deferred = self.store.has_lasting_pin() || !is_full && disk_load == DiskLoad::Overloaded;
-            let eighths = match is_deferred {
-                _ if installed.is_nearly_full() => DEAD_EIGHTHS_FULL,
-                true => DEAD_EIGHTHS_DEFERRED,
-                false if is_full => DEAD_EIGHTHS_FULL,
-                false if disk_load == DiskLoad::Idle => DEAD_EIGHTHS,
-                false => DEAD_EIGHTHS_DEFERRED,
+            let (dead, live) = (installed.dead_bytes(), installed.cut().totals.live_bytes);
+            let tolerated = if is_full || installed.is_nearly_full() {
+                live / 7
+            } else if self.store.has_lasting_pin() {
+                // The pin keeps the old file, so compaction frees only what was written since.
+                3 * live
+            } else {
+                tolerance.dead_in_file(live)
             };
-            let is_next = deadest == Some(index) && installed.wants_compaction(DEAD_EIGHTHS_IN_TURN);
-            let slows_range_reads = segment.slows_range_reads() && installed.dead_bytes() > 0;
-            let has_time = matches!(disk_load, DiskLoad::Idle | DiskLoad::Shared);
-            let is_early = !is_deferred && (is_next || has_time && (guard.is_rewritten() || slows_range_reads));
-            let wants = is_early || installed.wants_compaction(eighths);
-            let compaction = may_compact && wants;
-            // A compaction that runs out of space has only starved other writers. Images, too, can wait on a full disk.
-            let compaction = compaction && self.space.has_room_to_compact(installed.cut().totals.live_bytes);
+            let slows_range_reads = segment.slows_range_reads() && dead > 0 && !self.store.has_lasting_pin();
+            let wants = installed.length() > tolerance.min_file && dead > tolerated;
+            let compaction = deadest == Some(index) || (wants || slows_range_reads) && self.may_compact(live);
             let (image, imaged, can_wait) =
                 (installed.wants_image() && !is_full, installed.imaged(), installed.can_wait_for_image());
             drop(guard);
@@ -149,7 +166,7 @@ impl Maintenance {
             }
             self.progress.lock().next_segment = index + 1;
             let done = if compaction {
-                self.compact_segment(index, pause)
+                self.compact_segment(index, progress)
             } else {
                 self.checkpoints.images().refresh(index, awaited.as_ref())
             };
@@ -169,7 +186,7 @@ impl Maintenance {
     }
 
     /// Performs one step of the oldest request, and returns whether there was one to perform.
-    fn serve_request(&self, pause: &dyn Fn(u64)) -> Result<bool, Fault> {
+    fn serve_request(&self, progress: &dyn Fn(u64)) -> Result<bool, Fault> {
         let Some((request, (index, generation))) = self.requests.next() else { return Ok(false) };
         let cut = || self.store.segments()[index].cut();
         let step = || {
@@ -184,7 +201,7 @@ impl Maintenance {
                     return Ok(());
                 }
                 drop(self.store.lock_segment(index)?);
-                self.compact_segment(index, pause)?;
+                self.compact_segment(index, progress)?;
             }
             match cut().generation == generation {
                 true => request.fail("this replica is recovering; try again afterwards"),
@@ -195,30 +212,42 @@ impl Maintenance {
         step().map(|()| true).inspect_err(|fault: &Fault| request.fail(fault))
     }
 
-    fn compact_segment(&self, index: usize, pause: &dyn Fn(u64)) -> Result<(), Fault> {
-        self.checkpoints.images().prepare_for_compaction(index)?;
-        self.store.compact_segment(index, &|generation| self.checkpoints.references(index, generation), pause)
+    /// Returns whether a file with `live` live bytes may be compacted now. A hand-off needs the tombstones, and a
+    /// compaction that runs out of space has only starved other writers.
+    fn may_compact(&self, live: u64) -> bool {
+        !self.store.is_adopting() && self.space.has_room_to_compact(live)
     }
 
-    /// Returns the segment with the most dead bytes, if a compaction is due.
-    ///
-    /// Keys are spread evenly, so all files would become half dead at the same moment and every replica would copy its
-    /// whole state at once. To stagger compactions, the total dead bytes are held at the level that results when `n`
-    /// files reach that point one after another: `(n + 1) / 2n` of the live bytes. Under client load the limit rises,
-    /// up to the live size, so that compaction takes less disk bandwidth from clients.
-    fn next_compaction(&self, disk_load: DiskLoad, damaged: &[usize]) -> Option<usize> {
-        let cuts = self.store.segment_cuts();
-        let dead = |cut: &SegmentCut| cut.length.saturating_sub(cut.totals.live_bytes);
-        let live = cuts.iter().map(|cut| cut.totals.live_bytes).sum::<u64>();
-        let in_turn = (live + live / cuts.len() as u64) / 2;
-        let allowed = match disk_load {
-            DiskLoad::Idle => in_turn,
-            DiskLoad::Shared => in_turn.midpoint(live),
-            DiskLoad::Busy | DiskLoad::Overloaded => live,
+    fn compact_segment(&self, index: usize, progress: &dyn Fn(u64)) -> Result<(), Fault> {
+        self.checkpoints.images().prepare_for_compaction(index)?;
+        let unpaced = Cell::new(0);
+        let step = |output: &mut Installed, bytes| {
+            progress(bytes);
+            unpaced.set(unpaced.get() + bytes);
+            if unpaced.get() >= MIN_STEP {
+                unpaced.set(0);
+                self.writeback.write_output(output)?;
+                self.writeback.pause();
+                self.writeback.write_behind(WRITE_BEHIND_STEPS_IN_COMPACTION)?;
+            }
+            Ok(())
         };
-        let sound = || (0..cuts.len()).filter(|index| !damaged.contains(index));
-        let is_due = sound().map(|index| dead(&cuts[index])).sum::<u64>() > allowed;
-        sound().max_by_key(|index| dead(&cuts[*index])).filter(|_| is_due)
+        self.store.compact_segment(index, &|generation| self.checkpoints.references(index, generation), &step)
+    }
+
+    /// Returns the segment with the most dead bytes, if all files together hold too many and it can be compacted.
+    fn next_compaction(&self, tolerance: Tolerance, damaged: &[usize]) -> Option<usize> {
+        let (cuts, segments) = (self.store.segment_cuts(), self.store.segments());
+        let sound = || (0..cuts.len()).filter(|index| segments[*index].is_installed() && !damaged.contains(index));
+        let dead: u64 = sound().map(|index| cuts[index].dead_bytes()).sum();
+        if dead <= tolerance.dead_in_all(self.store.live_bytes(), cuts.len()) || self.store.has_lasting_pin() {
+            return None;
+        }
+        // A large file may have the most dead bytes and yet be too expensive to copy.
+        let is_worthwhile = |cut: &SegmentCut| cut.length > tolerance.min_file && cut.dead_bytes() > cut.length / 4;
+        let deadest =
+            sound().filter(|index| is_worthwhile(&cuts[*index])).max_by_key(|index| cuts[*index].dead_bytes());
+        deadest.filter(|index| self.may_compact(cuts[*index].totals.live_bytes))
     }
 
     /// Reclaims dispensable files if the disk is full or a donor's checkpoint does not fit. Returns whether it removed
@@ -296,26 +325,33 @@ impl Maintenance {
     /// # Errors
     /// Fails on an IO error.
     pub(crate) fn remove_obsolete_file(&self) -> Result<bool, Fault> {
-        Ok(self.checkpoints.remove_one()?
-            || self.obsolete_files.lock().remove_one(&self.data.environment, &self.data.directory)?)
+        self.writeback.begin_work();
+        let has_more = self.checkpoints.remove_one()?
+            || self.obsolete_files.lock().remove_one(&self.data.environment, &self.data.directory)?;
+        if has_more {
+            self.writeback.pause();
+        }
+        Ok(has_more)
     }
 }
 
 impl BackgroundWork for Maintenance {
     fn finish_restore(&self) -> Result<(), Fault> {
-        while self.backups.restore_next_segment()? {}
+        while self.backups.restore_next_segment()? {
+            self.debt.forgive();
+        }
         Ok(())
     }
 
-    fn use_pause(&self, disk_load: DiskLoad) -> Result<bool, Fault> {
-        match self.maintain_with(disk_load, &|_| ()) {
-            Err(fault) if fault.is_transient() => Ok(false),
+    fn take_turn(&self) -> Result<(), Fault> {
+        match self.maintain(&|_| ()) {
+            Err(fault) if fault.is_transient() => Ok(()),
             // The checkpoint does not depend on the compaction.
             Err(fault @ Fault::Corrupt { .. }) => {
                 self.progress.lock().unreported = Some(fault);
-                Ok(true)
+                Ok(())
             }
-            result => result,
+            result => result.map(drop),
         }
     }
 }

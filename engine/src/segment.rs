@@ -37,7 +37,7 @@ pub(crate) use backup_backed::{BackupBacked, backup_backed_len};
 pub(crate) use check::{
     check_and_index, check_image_file, check_open_file, check_segment_file, covered_by_image, too_short,
 };
-pub(crate) use compaction::{Replaced, compact};
+pub(crate) use compaction::{CompactionStep, Replaced, compact};
 pub(crate) use file::SegmentFile;
 #[cfg(feature = "testing")]
 pub(crate) use image::Image;
@@ -175,6 +175,8 @@ pub(crate) struct Segment {
     /// Bytes of the current generation below this offset belong to a cut and never change (S1).
     frozen: AtomicU64,
     unwritten: AtomicU64,
+    /// Bytes of records written since startup, by appending or in place.
+    written: AtomicU64,
     /// Number of times range reads have skipped a tombstone of the current generation.
     tombstones_passed: AtomicU64,
     is_installed: AtomicBool,
@@ -197,6 +199,7 @@ impl Segment {
             digest: AtomicU64::default(),
             frozen: AtomicU64::new(cut.length),
             unwritten: AtomicU64::default(),
+            written: AtomicU64::default(),
             tombstones_passed: AtomicU64::default(),
             is_installed: AtomicBool::default(),
             installation_us: AtomicU64::default(),
@@ -246,6 +249,11 @@ impl Segment {
     /// Returns the number of bytes at the end of the file not yet submitted for writeback.
     pub fn unwritten(&self) -> u64 {
         self.unwritten.load(Ordering::Relaxed)
+    }
+
+    /// Returns the bytes of records written since startup, by appending or in place. Compaction does not count.
+    pub fn written(&self) -> u64 {
+        self.written.load(Ordering::Relaxed)
     }
 
     /// Counts a tombstone of `generation` that a range read skipped.
@@ -435,13 +443,10 @@ impl Guard<'_> {
     /// The replaced version is corrupt.
     #[inline]
     pub fn append(&mut self, hash: KeyHash, key: &[u8], content: &Content<'_>) -> Result<(), Fault> {
-        let frozen = self.frozen();
+        let (frozen, len) = (self.frozen(), record_len(key.len(), content.value.map_or(0, <[u8]>::len)));
+        // The lock excludes other writers, so this needs no atomic addition.
+        self.segment.written.store(self.segment.written() + len, Ordering::Relaxed);
         self.installed_mut().append(hash, key, content, frozen)
-    }
-
-    /// Returns whether enough was appended since the last cut to justify a new file. See [`Installed::is_rewritten`].
-    pub fn is_rewritten(&self) -> bool {
-        self.installed().is_rewritten(self.frozen())
     }
 
     /// Returns the file length at the latest cut, including pinned cuts. No cut extends beyond it.

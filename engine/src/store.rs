@@ -134,6 +134,16 @@ impl Store {
         self.segments.iter().map(Segment::unwritten).sum()
     }
 
+    /// Returns the bytes of records that commands and hand-offs have written since startup.
+    pub(crate) fn written_bytes(&self) -> u64 {
+        self.segments.iter().map(Segment::written).sum()
+    }
+
+    /// Returns the total length of the current segment files, in bytes.
+    pub(crate) fn file_bytes(&self) -> u64 {
+        self.segments.iter().map(|segment| segment.cut().length).sum()
+    }
+
     /// Returns the number of segments that an on-demand restore has yet to copy from the backup.
     pub(crate) fn backup_backed_count(&self) -> usize {
         self.place.backup_backed.count()

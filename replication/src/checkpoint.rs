@@ -1,7 +1,7 @@
 //! Checkpoints: markers in the replicated log, and the cuts taken at them.
 //!
 //! ```text
-//! leader: log size or interval reached --> marker --> every replica cuts there --> background checkpoint
+//! leader: enough work done, or time up --> marker --> every replica cuts there --> background checkpoint
 //!                                                            '--> digest, to be compared (`digests.rs`)
 //! ```
 //!
@@ -37,6 +37,8 @@ use std::time::Duration;
 const FRAMES_DUE: u64 = 1;
 const FRAMES_FULL: u64 = 4;
 const FRAMES_UNSAVED: u64 = 6;
+/// The bytes of work that a batch counts for at least. It must be located and scheduled at startup, however small.
+const BATCH_WORK: u64 = 2 << 10;
 /// Intervals between two checkpoints while a member is catching up, because a checkpoint trims the log that it needs.
 const INTERVALS_DEFERRED: u64 = 2;
 const _: () = assert!(INTERVALS_DEFERRED * FRAMES_DUE < FRAMES_FULL, "a postponed checkpoint must not block clients");
@@ -46,6 +48,26 @@ const MARKER_TIMEOUT: u64 = 100;
 /// Entries below a checkpoint that are freed per tick (about 0.1 ms). Freeing tens of thousands at once would stall all
 /// clients for 10 ms.
 const FREED_PER_TICK: usize = 256;
+
+/// How far a replica had got when a checkpoint interval began.
+#[derive(Debug, Clone, Copy)]
+struct IntervalStart {
+    tick: u64,
+    instance: Instance,
+    log_position: LogPosition,
+    /// [`Engine::written_bytes`](skink_engine::engine::Engine::written_bytes).
+    written: u64,
+}
+
+impl IntervalStart {
+    /// Returns the work that a restart would have to repeat, in bytes. The WAL alone understates it, because payloads
+    /// are compressed and a short command can rewrite a long value.
+    fn work_since(&self, core: &Core) -> u64 {
+        let batches = core.executed().get().saturating_sub(self.instance.get());
+        let (logged, written) = (core.ordering.wal.end().since(self.log_position), core.cx.engine.written_bytes());
+        logged.max(written - self.written).max(batches.saturating_mul(BATCH_WORK))
+    }
+}
 
 /// The state of checkpointing.
 pub(crate) struct Checkpoints {
@@ -65,9 +87,7 @@ pub(crate) struct Checkpoints {
     last: Instance,
     /// The last cut that the peers are believed to have taken too. Later state has not been compared (S3).
     last_of_all: Instance,
-    log_position: LogPosition,
-    /// Tick of the last cut.
-    taken: u64,
+    interval: IntervalStart,
     /// Whether this run has taken a cut.
     has_cut: bool,
     /// The first tick since the last cut at which a checkpoint was needed to free space.
@@ -98,8 +118,12 @@ impl Checkpoints {
             has_failed: false,
             last: manifest.instance,
             last_of_all: manifest.instance,
-            log_position: manifest.log_position,
-            taken: 0,
+            interval: IntervalStart {
+                tick: 0,
+                instance: manifest.instance,
+                log_position: manifest.log_position,
+                written: 0,
+            },
             has_cut: false,
             space_wanted: None,
             stall: Duration::ZERO,
@@ -189,12 +213,12 @@ impl Checkpoints {
         }
     }
 
-    /// Returns whether the time, WAL bytes or header bytes since the last cut have reached `times` times the checkpoint
+    /// Returns whether the time, work or header bytes since the last cut have reached `times` times the checkpoint
     /// threshold.
     fn is_interval_over(&self, core: &Core, times: u64) -> bool {
         let (options, wal) = (&core.cx.options, &core.ordering.wal);
-        core.cx.now.saturating_sub(self.taken) / times >= options.ticks(options.checkpoint_interval)
-            || wal.end().since(self.log_position) / times >= options.checkpoint_log_bytes
+        core.cx.now.saturating_sub(self.interval.tick) / times >= options.ticks(options.checkpoint_interval)
+            || self.interval.work_since(core) / times >= options.checkpoint_log_bytes
             || frames_reach(core, times * FRAMES_DUE, wal.frame_bytes())
     }
 
@@ -255,7 +279,12 @@ impl Checkpoints {
     /// it is postponed while a member may need the log, unless the disk is full. The files kept meanwhile are only
     /// those that the retained checkpoints refer to. Call every tick until the checkpoint is taken.
     pub(crate) fn free_space(&mut self, core: &mut Core, gate: ProposalGate) {
-        let is_due = core.statuses().all_serve(core.cx.id, core.configuration()) && !self.is_in_flight();
+        // A member that is down returns by hand-off, if that is enabled, and then needs no log.
+        let is_log_needed = match core.cx.options.recovery.uses_handoff() {
+            true => core.statuses().is_any_catching_up(core.configuration()),
+            false => !core.statuses().all_serve(core.cx.id, core.configuration()),
+        };
+        let is_due = !is_log_needed && !self.is_in_flight();
         let has_waited = is_due && core.cx.now >= *self.space_wanted.get_or_insert(core.cx.now) + MARKER_TIMEOUT;
         if has_waited || is_due && core.ordering.leads() || core.cx.engine.is_disk_full() {
             self.take_soon(core, gate);
@@ -275,9 +304,9 @@ impl Checkpoints {
     /// Takes a local cut if possible, without delaying the next marker, which the peers need to trim their WALs.
     pub(crate) fn cut_between_markers(&mut self, core: &mut Core) {
         if self.may_cut_locally(core) {
-            let (taken, log_position) = (self.taken, self.log_position);
+            let interval = self.interval;
             self.cut_locally(core);
-            (self.taken, self.log_position) = (taken, log_position);
+            self.interval = interval;
         }
     }
 
@@ -320,7 +349,9 @@ impl Checkpoints {
         self.in_flight += 1;
         (self.space_wanted, self.has_cut) = (None, true);
         self.cut_frame_bytes += core.ordering.wal.frame_bytes();
-        (self.last, self.taken, self.log_position) = (instance, core.cx.now, core.ordering.wal.end());
+        let (tick, written) = (core.cx.now, core.cx.engine.written_bytes());
+        self.interval = IntervalStart { tick, instance, log_position: core.ordering.wal.end(), written };
+        self.last = instance;
         core.ordering.wal.forget_frame_bytes();
         let (progress, metadata) = (core.execution.progress(), core.ordering_metadata().encode());
         let cut = core.cx.engine.cut(instance, progress.time_ms, log_position, progress.ids.to_manifest(), metadata);
@@ -413,7 +444,8 @@ impl Checkpoints {
 
     /// Records that a checkpoint from another replica has replaced the state.
     pub(crate) fn installed(&mut self, instance: Instance, log_position: LogPosition) {
-        (self.last, self.last_of_all, self.log_position) = (instance, instance, log_position);
+        (self.last, self.last_of_all) = (instance, instance);
+        self.interval = IntervalStart { instance, log_position, ..self.interval };
         (self.received, self.save_due) = (Instance::ZERO, None);
     }
 }

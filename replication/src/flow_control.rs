@@ -1,21 +1,25 @@
-//! Flow control: the leader orders batches no faster than the members execute them.
+//! Flow control: the leader orders batches no faster than the members execute and store them.
 //!
 //! A quorum suffices to decide, and proxies wait only for their own replica. Without flow control, overload makes the
 //! slowest replica, possibly the leader, fall ever further behind. It then takes no checkpoints, and its WAL and memory
 //! grow for as long as the overload lasts.
 //!
 //! This module affects only timing, not correctness. [`window`] decides which members to wait for, and for how long.
+//! [`throttle`] slows writes down while their background work is behind.
 
+mod throttle;
 mod window;
 
 use crate::checkpoint::Checkpoints;
 use crate::core::Core;
 use crate::options::NodeOptions;
-use crate::ordering::proposals::Ordered;
+use crate::ordering::proposals::{Ordered, is_own_proxy};
+use crate::paxos::ReplicaId;
 use crate::recovery::Recovery;
 use crate::status::Condition;
 use skink_engine::error::Fault;
 use std::time::Duration;
+use throttle::{WriteThrottle, cluster_debt};
 use window::{Stage, Standing, Window};
 
 /// Number of progress reports that a follower sends per window.
@@ -26,12 +30,19 @@ const IDLE_RATIO: u64 = 8;
 /// under overload.
 const GRACE: Duration = Duration::from_secs(30);
 
+/// The throttle holds writes for at most this long in a row, and for at most `1 / HOLD_PART` of the request timeout.
+const MAX_HOLD: Duration = Duration::from_secs(1);
+const HOLD_PART: u32 = 4;
+
 /// A node's flow control state.
 #[derive(Debug, Default)]
 pub(crate) struct FlowControl {
     window: Window,
+    throttle: WriteThrottle,
     /// Whether the last proposal examined since the previous tick was held back.
     is_holding: bool,
+    /// Whether the throttle has held back a proposal since the previous tick.
+    is_throttling: bool,
     /// Ticks since startup in which a proposal was held back.
     held_ticks: u64,
     /// The total cost of the executed batches at the last report to the leader, and the tick of that report.
@@ -66,6 +77,11 @@ impl FlowControl {
         let mut proxies = core.ordering.queue().proxies();
         while let Some(proxy) = proxies.pop_front() {
             let Some(header) = core.ordering.queue().next(proxy).cloned() else { continue };
+            // Checkpoint markers and expiry sweeps reduce the debt.
+            if self.throttle.is_holding() && !is_own_proxy(proxy) {
+                self.is_throttling = true;
+                continue;
+            }
             if self.window.is_shut() {
                 self.note_members(core, recovery, checkpoints);
             }
@@ -87,12 +103,14 @@ impl FlowControl {
     }
 
     pub(crate) fn tick(&mut self, core: &Core, recovery: &Recovery, checkpoints: &Checkpoints) {
+        self.update_throttle(core, checkpoints);
+        let is_throttling = std::mem::take(&mut self.is_throttling);
+        self.held_ticks += u64::from(is_throttling || self.is_holding);
         if !core.ordering.leads() || core.paxos().is_standalone() {
             return self.clear();
         }
         self.note_members(core, recovery, checkpoints);
         let is_holding = std::mem::take(&mut self.is_holding);
-        self.held_ticks += u64::from(is_holding);
         let in_flight = core.paxos().accepted().get().saturating_sub(core.executed().get());
         let is_idle = is_holding && in_flight.saturating_mul(IDLE_RATIO) < core.ordering.queue().waiting() as u64;
         for replica in self.window.tick(is_idle, core.cx.now) {
@@ -101,6 +119,31 @@ impl FlowControl {
                  behind; check its disk and CPU"
             );
         }
+    }
+
+    /// Measures this replica's storage debt and, on the leader, charges the throttle.
+    fn update_throttle(&mut self, core: &Core, checkpoints: &Checkpoints) {
+        let (engine, statuses) = (&core.cx.engine, core.statuses());
+        // What a recovery writes must not slow down the clients, here or on other replicas.
+        let is_recovering = core.is_replaying() || !checkpoints.has_saved_all(core);
+        if is_recovering {
+            engine.forgive_debt();
+        }
+        let own = engine.measure_debt().debt();
+        let debt_of = |replica: &ReplicaId| match statuses.recent_condition(*replica) {
+            _ if *replica == core.cx.id => own,
+            Some(_) => statuses.of(*replica).debt,
+            None => 0,
+        };
+        let debt = match core.ordering.leads() && !is_recovering {
+            true => cluster_debt(
+                core.configuration().members().iter().map(debt_of).collect(),
+                core.configuration().majority(),
+            ),
+            false => 0,
+        };
+        let max_hold = (core.cx.options.request_timeout / HOLD_PART).min(MAX_HOLD);
+        self.throttle.tick(core.cx.elapsed(), engine.written_bytes(), debt, max_hold);
     }
 
     fn note_members(&mut self, core: &Core, recovery: &Recovery, checkpoints: &Checkpoints) {

@@ -24,7 +24,7 @@ pub struct NodeOptions {
     pub order: paxos::Options,
     /// Time between two ticks.
     pub tick: Duration,
-    /// WAL growth, in bytes, after which the leader requests a checkpoint.
+    /// Work, in bytes of WAL or of records written, after which the leader requests a checkpoint.
     pub checkpoint_log_bytes: u64,
     /// Time after which the leader requests a checkpoint if anything was written.
     pub checkpoint_interval: Duration,

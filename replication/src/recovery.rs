@@ -208,6 +208,7 @@ impl Recovery {
             executed: self.settled(core),
             durable: if checkpoints.has_saved_all(core) { paxos.durable() } else { checkpoint },
             checkpoint,
+            debt: core.cx.engine.debt().debt(),
         }
     }
 

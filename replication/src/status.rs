@@ -98,6 +98,8 @@ pub struct ReplicaStatus {
     pub durable: Instance,
     /// Its last durable checkpoint.
     pub checkpoint: Instance,
+    /// Its storage debt in percent. Above 100, the leader throttles writes.
+    pub debt: u16,
 }
 
 impl ReplicaStatus {
@@ -212,6 +214,7 @@ mod tests {
             executed: Instance::ZERO,
             durable: Instance::ZERO,
             checkpoint: Instance::ZERO,
+            debt: 0,
         };
         let own = ReplicaId::FIRST;
         let replicas = vec![replica(1), replica(2)];

@@ -15,9 +15,9 @@ pub struct WireVersion(u8);
 
 impl WireVersion {
     /// The newest supported version.
-    pub const NEWEST: WireVersion = WireVersion(4);
+    pub const NEWEST: WireVersion = WireVersion(5);
     /// The oldest supported version: the previous release's newest, if there is a previous release.
-    pub const OLDEST: WireVersion = WireVersion(4);
+    pub const OLDEST: WireVersion = WireVersion(5);
 
     /// Creates an arbitrary version, for tests. Versions above the newest are encoded like the newest.
     #[cfg(any(test, feature = "testing"))]

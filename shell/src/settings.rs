@@ -87,7 +87,7 @@ pub struct Settings {
     /// Maximum value size in MiB, for a new data directory; at most 63 in a cluster [default: 16]
     #[arg(long, value_name = "N")]
     pub max_value_mb: Option<Bounded<1, 512>>,
-    /// Take a checkpoint after this many MiB of WAL [default: 512]
+    /// Take a checkpoint after this many MiB of writes, in the WAL or uncompressed [default: 256]
     #[arg(long, value_name = "N")]
     pub checkpoint_log_mb: Option<Bounded<1, { u32::MAX }>>,
     /// Send recovering replicas at most this many MiB per second: at least 8, or 0 for no limit [default: 200]

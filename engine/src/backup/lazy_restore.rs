@@ -19,7 +19,6 @@ use crate::files;
 use crate::manifest::Manifest;
 use crate::page;
 use crate::segment::{BackupBacked, Place, check_image_file};
-use crate::writeback::WritebackThrottle;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::io;
@@ -134,11 +133,10 @@ impl Backups {
         let name = Place::segment_name(id, cut.generation);
         let (from, to) = (backup_backed.folder().join(&name), self.store.place().segment_path(id, cut.generation));
         let target = disk.open(&to, Open::ReadWrite).map_err(Fault::io("opening", &to))?;
-        let mut throttle = WritebackThrottle::sharing_disk_with_wal(&self.data, false);
         copy_segment(self.store.place(), id, &cut, &files::open(disk, from)?, |bytes, at| {
             target.write_all_at(bytes, at).map_err(Fault::io("writing", &to))?;
-            throttle.write(|| self.disk_cache.write_back(target.as_ref(), &to, at, bytes.len() as u64))?;
-            throttle.rest();
+            self.writeback.disk_cache().write_back(target.as_ref(), &to, at, bytes.len() as u64)?;
+            self.writeback.pause();
             Ok(())
         })?;
         target.sync_data().map_err(Fault::sync(&to))?;

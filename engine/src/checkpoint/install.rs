@@ -61,7 +61,8 @@ impl Checkpoints {
         drop(no_new_image);
         retention.push(folder, &manifest);
         self.last_checkpoint.store(manifest.instance.get(), Ordering::Release);
-        match self.apply_retention(&mut retention, replaced, files::NO_JOB) {
+        drop(retention);
+        match self.apply_retention(replaced, &mut || Ok(())) {
             // `Refused` would tell the caller that the state is unchanged. The next checkpoint hits the same fault.
             Err(fault @ Fault::Refused(_)) => tracing::error!(%fault, "failed to remove the replaced state's files"),
             result => result?,

@@ -12,7 +12,7 @@ use super::holds::{Holds, MAX_HOLD, Release};
 use crate::directory::OpenDirectory;
 use crate::env::{Disk, DiskFile, Open};
 use crate::error::Fault;
-use crate::files::{self, Job, NO_JOB};
+use crate::files;
 use crate::manifest::Manifest;
 use crate::position::{Instance, LogPosition};
 use crate::segment::SegmentCut;
@@ -301,15 +301,15 @@ impl Retention {
         Ok(true)
     }
 
-    /// Removes all retired checkpoints that have no readers, calling `between` after each file.
-    pub(super) fn remove_retired(&mut self, between: Job<'_>) -> Result<(), Fault> {
+    /// Removes all retired checkpoints that have no readers.
+    pub(super) fn remove_retired(&mut self) -> Result<(), Fault> {
         self.to_remove.clear();
         // Folders gain readers only under the retention lock.
         for folder in std::mem::take(&mut self.retired) {
             if !is_unread(&folder) {
                 self.retired.push(folder);
             } else {
-                files::remove_folder_with(self.data.disk(), &folder.path(), between)?;
+                files::remove_folder(self.data.disk(), &folder.path())?;
             }
         }
         Ok(())
@@ -318,7 +318,7 @@ impl Retention {
     /// Removes the checkpoints that earlier processes retired. Call it only at startup, when they have no readers.
     pub(crate) fn purge_retired(&mut self) -> Result<(), Fault> {
         self.retired_count = 0;
-        self.remove_retired(NO_JOB)
+        self.remove_retired()
     }
 
     /// Holds the newest checkpoint and returns its folder.
@@ -347,7 +347,7 @@ impl Retention {
             files::remove_incrementally(self.data.disk(), &self.data.directory.holds_file())?;
         }
         // Otherwise the folders are removed step by step in the background.
-        if matches!(reason, Release::LowDisk) { self.remove_retired(NO_JOB) } else { Ok(()) }
+        if matches!(reason, Release::LowDisk) { self.remove_retired() } else { Ok(()) }
     }
 }
 

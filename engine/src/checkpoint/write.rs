@@ -9,8 +9,7 @@ use crate::key::{Generation, SegmentId};
 use crate::manifest::{MAX_ORDERING_LEN, Manifest, ProxyPosition};
 use crate::position::{Instance, LogPosition};
 use crate::segment::{Place, SegmentCut};
-use crate::writeback::{DiskLoad, WRITEBACK_STEP, WritebackThrottle};
-use parking_lot::Mutex;
+use crate::writeback::MIN_STEP;
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
@@ -23,6 +22,9 @@ const SYNC_REST: u64 = 128 << 10;
 /// The longest delay before written-back files are synced, even if their group is not full. The longer a file waits,
 /// the more newly appended data its sync must write.
 const SYNC_SOON: Duration = Duration::from_millis(100);
+
+/// Maintenance gets one part in this many of a checkpoint's duration.
+const MAINTENANCE_PART: u32 = 4;
 
 /// A consistent point of the whole state: a length per segment.
 #[derive(Debug, Clone)]
@@ -77,8 +79,33 @@ pub(crate) trait BackgroundWork {
     /// Copies every segment that an on-demand restore still reads from the backup.
     fn finish_restore(&self) -> Result<(), Fault>;
 
-    /// Performs one unit of maintenance while writeback is paused, and returns whether there was any.
-    fn use_pause(&self, disk_load: DiskLoad) -> Result<bool, Fault>;
+    /// Performs one unit of maintenance.
+    fn take_turn(&self) -> Result<(), Fault>;
+}
+
+/// Divides the background thread's time between a checkpoint and maintenance, so that neither starves.
+struct Turns<'c> {
+    checkpoints: &'c Checkpoints,
+    work: &'c dyn BackgroundWork,
+    /// The start of the checkpoint, and the time that maintenance has had since.
+    began: Duration,
+    given: Duration,
+    /// The WAL's write counter at the last turn.
+    wal_writes: u64,
+}
+
+impl Turns<'_> {
+    /// Ends a step of the checkpoint. Maintenance gets no turn without new writes, so it never delays a shutdown.
+    fn end_step(&mut self) -> Result<(), Fault> {
+        let Checkpoints { data, writeback, .. } = self.checkpoints;
+        writeback.pause();
+        let (now, wal_writes) = (data.now(), data.log_files.writes().0);
+        if wal_writes != self.wal_writes && self.given <= now.saturating_sub(self.began) / MAINTENANCE_PART {
+            self.work.take_turn()?;
+            (self.given, self.wal_writes) = (self.given + data.now().saturating_sub(now), wal_writes);
+        }
+        Ok(())
+    }
 }
 
 impl Checkpoints {
@@ -115,6 +142,10 @@ impl Checkpoints {
         is_clean_stop: bool,
         work: &dyn BackgroundWork,
     ) -> Result<CheckpointInfo, Fault> {
+        self.debt.during_checkpoint(|| self.write(cut, is_clean_stop, work))
+    }
+
+    fn write(&self, cut: &Cut, is_clean_stop: bool, work: &dyn BackgroundWork) -> Result<CheckpointInfo, Fault> {
         let started = self.data.now();
         let _one_at_a_time = self.writing.lock();
         if cut.instance < self.last_checkpoint() {
@@ -128,12 +159,11 @@ impl Checkpoints {
         // An on-demand restore must first copy every segment that the cut references.
         work.finish_restore()?;
         let last = self.retention.lock().newest().map(|checkpoint| Arc::clone(&checkpoint.segments));
-        let mut throttle = match is_clean_stop || self.writeback.is_unthrottled() {
-            true => WritebackThrottle::new(&self.data, 0),
-            false => WritebackThrottle::sharing_disk_with_wal(&self.data, self.wants_space()),
-        };
+        self.writeback.begin_work();
+        let wal_writes = self.data.log_files.writes().0;
+        let mut turns = Turns { checkpoints: self, work, began: self.data.now(), given: Duration::ZERO, wal_writes };
         // Segments may be compacted meanwhile; the pending cut keeps their old files alive.
-        let new_bytes = self.sync_segments(cut, last.as_deref(), &mut throttle, work)?;
+        let new_bytes = self.sync_segments(cut, last.as_deref(), &mut turns)?;
         let mut retention = self.retention.lock();
         let manifest = Manifest {
             shape: self.data.format.shape,
@@ -153,8 +183,8 @@ impl Checkpoints {
         retention.push(folder, &manifest);
         self.store.layout().complete_cuts(cut.instance);
         self.last_checkpoint.store(cut.instance.get(), Ordering::Release);
-        let throttle = Mutex::new(throttle);
-        self.apply_retention(&mut retention, cut.replaced, &|| self.writeback.keep_up(&mut throttle.lock()).map(drop))?;
+        drop(retention);
+        self.apply_retention(cut.replaced, &mut || turns.end_step())?;
         Ok(CheckpointInfo::new(&manifest, new_bytes, self.data.now().saturating_sub(started)))
     }
 
@@ -165,19 +195,13 @@ impl Checkpoints {
     }
 
     /// Syncs the changed segment files up to the cut and returns the number of new bytes.
-    fn sync_segments(
-        &self,
-        cut: &Cut,
-        before: Option<&Vec<SegmentCut>>,
-        throttle: &mut WritebackThrottle,
-        work: &dyn BackgroundWork,
-    ) -> Result<u64, Fault> {
+    fn sync_segments(&self, cut: &Cut, before: Option<&Vec<SegmentCut>>, turns: &mut Turns<'_>) -> Result<u64, Fault> {
         let mut new_bytes = 0;
         let mut group = SyncGroup::new(self.data.disk());
         let clock = &self.data.environment.clock;
         let mut synced = clock.elapsed();
         for (number, segment) in cut.segments.iter().enumerate() {
-            throttle.compute(|| self.images.build_for_cut(number, segment))?;
+            self.images.build_for_cut(number, segment)?;
             let old = before.and_then(|before| before.get(number)).copied().unwrap_or_default();
             if segment.length == 0 || (old.generation, old.length) == (segment.generation, segment.length) {
                 continue;
@@ -185,16 +209,17 @@ impl Checkpoints {
             let start = if old.generation == segment.generation { old.length } else { 0 };
             new_bytes += segment.length - start;
             let id = SegmentId(number as u16);
+            self.write_back_image(&self.store.place().image_path(id, segment.generation), turns)?;
             let path = self.store.place().segment_path(id, segment.generation);
             let file = group.open(path.clone(), Open::ReadWrite)?;
             quick_check::extend_segment(&self.store.segments()[number], file.as_ref())
                 .map_err(Fault::io("extending", &path))?;
-            self.write_back(id, segment.generation, file.as_ref(), start, throttle, work)?;
+            self.write_back(id, segment.generation, file.as_ref(), start, turns)?;
             if group.is_full() || clock.elapsed() >= synced + SYNC_SOON {
-                throttle.write(|| group.sync())?;
+                group.sync()?;
                 synced = clock.elapsed();
-                self.writeback.pause_for_wal(throttle, |disk_load| work.use_pause(disk_load))?;
             }
+            turns.end_step()?;
         }
         group.sync()?;
         if new_bytes > 0 {
@@ -202,6 +227,18 @@ impl Checkpoints {
             self.data.disk().sync_folder(&folder).map_err(Fault::sync(&folder))?;
         }
         Ok(new_bytes)
+    }
+
+    /// Writes back a large index image in steps. The sync of all images would otherwise write them at once.
+    fn write_back_image(&self, path: &Path, turns: &mut Turns<'_>) -> Result<(), Fault> {
+        // Most segments have no image outside the previous checkpoint.
+        let len = self.data.disk().metadata(path).map_or(0, |metadata| metadata.len);
+        let Some(Ok(file)) = (len > SYNC_REST).then(|| self.data.disk().open(path, Open::Read)) else { return Ok(()) };
+        for at in (0..len).step_by(MIN_STEP as usize) {
+            self.writeback.disk_cache().write_back(file.as_ref(), path, at, MIN_STEP.min(len - at))?;
+            turns.end_step()?;
+        }
+        Ok(())
     }
 
     /// Writes back a segment file in steps, from `start` to the end of the file. This includes data appended after the
@@ -212,8 +249,7 @@ impl Checkpoints {
         generation: Generation,
         file: &dyn DiskFile,
         start: u64,
-        throttle: &mut WritebackThrottle,
-        work: &dyn BackgroundWork,
+        turns: &mut Turns<'_>,
     ) -> Result<(), Fault> {
         let path = self.store.place().segment_path(id, generation);
         let end = file.len().map_err(Fault::io("reading the length of", &path))?;
@@ -224,7 +260,7 @@ impl Checkpoints {
         };
         let mut at = start;
         while at < end && !is_hole(at) {
-            let len = WRITEBACK_STEP.min(end - at);
+            let len = self.writeback.step_len().min(end - at);
             if let Some(mut guard) = self.store.segments()[id.index()].lock_installed()
                 && guard.installed().generation() == generation
             {
@@ -241,9 +277,9 @@ impl Checkpoints {
                 }
                 installed.begin_writeback(at + len);
             }
-            throttle.write(|| self.writeback.disk_cache().write_back(file, &path, at, len))?;
+            self.writeback.disk_cache().write_back(file, &path, at, len)?;
             at += len;
-            self.writeback.pause_for_wal(throttle, |disk_load| work.use_pause(disk_load))?;
+            turns.end_step()?;
         }
         Ok(())
     }

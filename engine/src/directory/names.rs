@@ -74,7 +74,7 @@ pub(crate) fn is_checkpoint_file(name: &str) -> bool {
     is_file(name, &["seg", "idx"]) || name == manifest::NAME || name == manifest::NEW_NAME
 }
 
-/// Matches a segment file, including a spare kept for reuse and a file moved aside with a random suffix.
+/// Matches a segment file, including a temporary `spare-` copy and a file moved aside with a random suffix.
 fn is_segment(name: &str) -> bool {
     let name = name.strip_prefix("spare-").unwrap_or(name);
     let (name, suffixes) = match name.find(".seg") {
@@ -86,7 +86,7 @@ fn is_segment(name: &str) -> bool {
         && (suffixes.is_empty() || suffixes.strip_prefix('.').is_some_and(|it| it.split('.').all(is_suffix)))
 }
 
-/// Parses the segment and generation from the name of a segment file or a spare.
+/// Parses the segment and generation from the name of a segment file or a temporary copy.
 pub(crate) fn numbers_of_segment(name: &str) -> Option<(usize, Generation)> {
     let (segment, generation) = name.strip_prefix("spare-").unwrap_or(name).strip_suffix(".seg")?.split_once('.')?;
     Some((segment.parse().ok()?, Generation(generation.parse().ok()?)))

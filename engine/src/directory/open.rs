@@ -103,7 +103,6 @@ pub(crate) fn place(environment: &Environment, directory: &Directory, shape: &Sh
         folder: Arc::new(directory.segments()),
         images: Arc::new(directory.images()),
         checkpoint: Arc::default(),
-        spares: Arc::default(),
         backup_backed: Arc::default(),
         seed: shape.seed,
         segments: shape.segments,

@@ -4,11 +4,12 @@ use super::{Engine, EngineOptions};
 use crate::archive::Archive;
 use crate::backup::{Backups, lazy_restore};
 use crate::checkpoint::{Checkpoints, Retention};
+use crate::debt::Debt;
 use crate::directory::OpenDirectory;
 use crate::disk_space::DiskSpace;
 use crate::env::Environment;
 use crate::error::Fault;
-use crate::maintenance::{Maintenance, reconcile_segments};
+use crate::maintenance::{Components, Maintenance, reconcile_segments};
 use crate::manifest::Manifest;
 use crate::segment::{BackupBacked, Place, backup_backed_len};
 use crate::store::Store;
@@ -118,9 +119,16 @@ impl Engine {
 
         let store = Arc::new(Store::new(data.clone(), place, &manifest, highest.next()));
         let space = Arc::new(DiskSpace::new(data.clone(), store.clone()));
-        let writeback = Arc::new(Writeback::new(data.clone(), store.clone(), space.clone()));
-        let checkpoints =
-            Arc::new(Checkpoints::new(data.clone(), store.clone(), space.clone(), writeback.clone(), retention));
+        let debt = Arc::new(Debt::new(data.clone(), store.clone()));
+        let writeback = Arc::new(Writeback::new(data.clone(), store.clone(), debt.clone()));
+        let checkpoints = Arc::new(Checkpoints::new(
+            data.clone(),
+            store.clone(),
+            space.clone(),
+            debt.clone(),
+            writeback.clone(),
+            retention,
+        ));
         let cache = writeback.disk_cache();
         let receiver = Receiver::new(data.clone(), store.clone(), space.clone(), cache.clone(), checkpoints.clone());
         let archive = Arc::new(Archive::new(data.clone(), store.clone(), space.clone(), checkpoints.clone()));
@@ -128,20 +136,23 @@ impl Engine {
             data.clone(),
             store.clone(),
             space.clone(),
-            cache.clone(),
+            writeback.clone(),
             checkpoints.clone(),
             archive.clone(),
         ));
-        let maintenance = Maintenance::new(
-            data.clone(),
-            store.clone(),
-            space.clone(),
-            checkpoints.clone(),
-            archive.clone(),
-            backups.clone(),
-            obsolete_files,
-        );
-        let engine = Engine { data, store, space, writeback, checkpoints, receiver, archive, backups, maintenance };
+        let components = Components {
+            data: data.clone(),
+            store: store.clone(),
+            space: space.clone(),
+            debt: debt.clone(),
+            writeback: writeback.clone(),
+            checkpoints: checkpoints.clone(),
+            archive: archive.clone(),
+            backups: backups.clone(),
+        };
+        let maintenance = Maintenance::new(components, obsolete_files);
+        let engine =
+            Engine { data, store, space, debt, writeback, checkpoints, receiver, archive, backups, maintenance };
         Ok((engine, Opened { manifest, log, writer }))
     }
 }

@@ -270,7 +270,6 @@ impl Engine {
 fn apply(data: OpenDirectory, rewrite: Rewrite<'_>) -> Result<Manifest, Fault> {
     let (engine, opened) = Engine::load(data.place(), data, None, None)?;
     let engine = Arc::new(engine);
-    engine.disable_writeback_throttle();
     let (time_ms, proxies) = rewrite(&engine)?;
     engine.refresh_images(UNINDEXED_TAIL)?;
     let cut = engine.cut(opened.manifest.instance, time_ms, opened.manifest.log_position, proxies, Vec::new());

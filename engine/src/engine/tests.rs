@@ -16,16 +16,15 @@ mod syncs;
 mod threads;
 
 use super::{Engine, EngineOptions, Identity, Version};
-use crate::checkpoint::{BackgroundWork, Checkpoints};
+use crate::checkpoint::Checkpoints;
 use crate::command::{Command, Put, PutMode, Range, RangeQuery, Reply, Transaction};
 use crate::directory::OpenDirectory;
 use crate::env::Environment;
-use crate::error::Fault;
 use crate::evaluate::Context;
 use crate::position::{Instance, Revision};
 use crate::segment::{Place, Segment};
 use crate::store::Store;
-use crate::writeback::{Writeback, WritebackThrottle};
+use crate::writeback::Writeback;
 use bytes::Bytes;
 use std::cell::Cell;
 use std::path::Path;
@@ -45,11 +44,6 @@ pub(crate) fn writeback(engine: &Engine) -> &Writeback {
 
 pub(crate) fn checkpoints(engine: &Engine) -> &Checkpoints {
     &engine.checkpoints
-}
-
-/// Pauses writeback as a checkpoint does.
-pub(crate) fn pause_for_wal(engine: &Engine, throttle: &mut WritebackThrottle) -> Result<(), Fault> {
-    engine.writeback.pause_for_wal(throttle, |disk_load| engine.maintenance.use_pause(disk_load))
 }
 
 /// Opens an engine whose segment files hold at most 1 MiB.

@@ -304,11 +304,6 @@ impl Appender {
         }
     }
 
-    /// Returns whether no reader exists.
-    pub fn is_unread(&mut self) -> bool {
-        Arc::get_mut(&mut self.shared).is_some()
-    }
-
     /// Overwrites `len` previously appended bytes using `fill`. Returns `false` without writing if a reader may access
     /// them.
     ///
@@ -392,10 +387,10 @@ impl Appender {
     fn grow(&mut self, end: u64) -> io::Result<()> {
         self.advise_beyond_share(end);
         if end > self.allocated {
-            // Grow ahead by a quarter of the file, so that small databases stay small, and by only a small fraction of
+            // Grow ahead by an eighth of the file, so that small databases stay small, and by only a small fraction of
             // the free space, so that all segments together cannot exhaust it.
             let room = self.file().free_bytes()? / GROW_PARTS;
-            let ahead = (end / 4).clamp(GROW_MIN, GROW_MAX).min(room);
+            let ahead = (end / 8).clamp(GROW_MIN, GROW_MAX).min(room);
             let capacity = self.capacity;
             let wanted =
                 (end + ahead).next_multiple_of(if ahead < GROW_MIN { BLOCK as u64 } else { GROW_MIN }).min(capacity);

@@ -21,30 +21,15 @@ use smallvec::SmallVec;
 
 /// Index lookups per lock acquisition: about 10 us of work.
 const LOOKUPS_PER_LOCK: usize = 32;
-/// Eighths of a file that must be dead for it to count as rewritten.
-const DEAD_EIGHTHS_REWRITTEN: u64 = 2;
-/// Smaller files are not worth compacting, in bytes.
-const MIN_FILE: u64 = 256 << 10;
+
+/// Called after each step of a compaction with its output so far and the bytes just processed. No lock is held.
+pub(crate) type CompactionStep<'s> = &'s dyn Fn(&mut Installed, u64) -> Result<(), Fault>;
 
 impl Installed {
-    /// Returns whether more than `dead_eighths` eighths of the file are dead and the file is large enough to compact.
-    pub fn wants_compaction(&self, dead_eighths: u64) -> bool {
-        self.length() > MIN_FILE && self.dead_bytes() > self.length() / 8 * dead_eighths
-    }
-
     /// Returns whether the file is close to its maximum length, so that writes would be rejected before half of it is
     /// dead.
     pub fn is_nearly_full(&self) -> bool {
         self.length() > self.place.nearly_full_len()
-    }
-
-    /// Returns whether the bytes appended since the last cut (at length `frozen`) and not yet written back exceed half
-    /// of the live data. Most keys are then rewritten many times between cuts. In a new file all these updates are in
-    /// place; in this file each key is appended once more, and the next checkpoint would also have to include the dead
-    /// versions.
-    pub fn is_rewritten(&self, frozen: u64) -> bool {
-        let since = self.length().saturating_sub(frozen.max(self.given()));
-        frozen > 0 && 2 * since > self.totals.live_bytes && self.wants_compaction(DEAD_EIGHTHS_REWRITTEN)
     }
 
     /// Returns the total size of dead records, in bytes.
@@ -67,18 +52,16 @@ pub(crate) struct Replaced {
 }
 
 impl Replaced {
-    /// Drops the mapping. Unmapping is slow, so call this with no lock held. Returns whether the file has no readers
-    /// left and can be recycled.
-    pub(crate) fn unmap(&mut self) -> bool {
-        self.old.take().is_some_and(|mut old| old.file.is_unread())
+    /// Drops the mapping. Unmapping is slow, so call this with no lock held.
+    pub(crate) fn unmap(&mut self) {
+        self.old = None;
     }
 }
 
 /// Compacts a segment into `new_generation`.
 ///
 /// `layout` is held during the swap so that no cut observes it half done. At that point `keep_old` reports whether a
-/// pinned cut needs the old generation, or returns `None` to cancel the swap. `pause` throttles the copy and receives
-/// the bytes processed since its last call.
+/// pinned cut needs the old generation, or returns `None` to cancel the swap.
 ///
 /// Returns the old generation, or `None` if the swap was cancelled or the generation changed concurrently.
 ///
@@ -89,7 +72,7 @@ pub(crate) fn compact(
     new_generation: Generation,
     layout: &Mutex<()>,
     keep_old: &dyn Fn() -> Option<bool>,
-    pause: &dyn Fn(u64),
+    step: CompactionStep<'_>,
 ) -> Result<Option<Replaced>, Fault> {
     let Some(guard) = segment.lock_installed() else { return Ok(None) };
     let (place, generation, snapshot) =
@@ -127,7 +110,7 @@ pub(crate) fn compact(
         for record in &chunk {
             new.copy(&file, record)?;
         }
-        pause(offset - start);
+        step(&mut new, offset - start)?;
     }
     drop(chunk);
     new.image_of_delta()?;
@@ -166,7 +149,7 @@ pub(crate) fn compact(
         }
         drop(guard);
         new.copy_records(&file, followed, tail)?;
-        pause(tail - followed);
+        step(&mut new, tail - followed)?;
         (followed, rounds) = (tail, rounds + 1);
     }
 }

@@ -212,14 +212,6 @@ impl RecordFile {
         }
     }
 
-    /// Returns whether this index owns the file and no shared handles exist.
-    pub(super) fn is_unread(&mut self) -> bool {
-        match self {
-            RecordFile::Appended(file) => file.appender.is_unread(),
-            RecordFile::Followed(_) | RecordFile::Nothing => false,
-        }
-    }
-
     pub(super) fn damaged(&self, offset: u64, what: &str) -> Option<Fault> {
         match self {
             RecordFile::Appended(file) => Some(file.damaged(offset, what)),

@@ -63,9 +63,6 @@ pub(crate) struct Place {
     pub(crate) checkpoint: Arc<Mutex<Option<PathBuf>>>,
     pub(crate) seed: u64,
     pub(crate) segments: u16,
-    /// Recycled files that no segment, checkpoint or reader needs. Overwriting them is cheaper than freeing their
-    /// blocks and allocating new ones.
-    pub(crate) spares: Arc<Mutex<Vec<PathBuf>>>,
     /// Segments that exist only in the backup being restored.
     pub(crate) backup_backed: Arc<BackupBacked>,
     /// Maximum length of a segment file, in bytes.
@@ -117,44 +114,12 @@ impl Place {
     }
 }
 
-/// Maximum number of recycled files.
-const MAX_SPARES: usize = 8;
-/// Larger files are not recycled: it may be long before a segment needs that much space.
-const MAX_SPARE_LEN: u64 = 64 << 20;
-
-impl Place {
-    /// Keeps a file for recycling if the pool can take it, and returns whether it did. The file must have no readers.
-    pub(crate) fn keep_spare(&self, path: &Path) -> std::io::Result<bool> {
-        let disk = &self.environment.disk;
-        let metadata = disk.metadata(path)?;
-        let mut spares = self.spares.lock();
-        if spares.len() >= MAX_SPARES || metadata.links != 1 || metadata.len > MAX_SPARE_LEN {
-            return Ok(false);
-        }
-        // Keep the extension: it determines how the next startup treats the file.
-        let name = path.file_name().unwrap_or_default().to_string_lossy();
-        let spare = path.with_file_name(format!("spare-{name}"));
-        disk.rename(path, &spare)?;
-        spares.push(spare);
-        Ok(true)
-    }
-}
-
 /// Creates the file of a new generation and reserves `len` bytes for records.
 pub(super) fn create_file(place: &Place, id: SegmentId, generation: Generation, len: u64) -> Result<AppendFile, Fault> {
     let path = place.segment_path(id, generation);
     let disk = &place.environment.disk;
     let attempt = || -> std::io::Result<Appender> {
-        let spare = place.spares.lock().pop();
-        let had_spare = spare.is_some();
-        if let Some(spare) = spare {
-            // The old contents lie beyond the new file's tail and are never read.
-            disk.rename(&spare, &path)?;
-        }
         let file = match disk.open(&path, Open::CreateNew) {
-            Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists && had_spare => {
-                disk.open(&path, Open::ReadWrite)?
-            }
             // Left by an attempt that ran out of disk space or crashed.
             Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => {
                 disk.remove_file(&path)?;

@@ -7,7 +7,7 @@ use crate::files;
 use crate::key::Generation;
 use crate::manifest::Manifest;
 use crate::position::Instance;
-use crate::segment::{Replaced, Segment, SegmentCut, compact};
+use crate::segment::{CompactionStep, Replaced, Segment, SegmentCut, compact};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -40,8 +40,8 @@ impl Store {
     }
 
     /// Like [`Store::pin`], for a long-lived pin that serves the whole state to a recovering replica. While it exists,
-    /// the engine compacts less, since that would free nothing, and allows more dirty bytes. Do not use it for client
-    /// reads, which may keep some cut pinned at all times.
+    /// the engine compacts less, since that would free nothing. Do not use it for client reads, which
+    /// may keep some cut pinned at all times.
     pub(crate) fn pin_lasting(self: &Arc<Self>, instance: Instance, now_ms: u64) -> PinnedCut {
         PinnedCut::new(self, instance, now_ms, true)
     }
@@ -84,18 +84,18 @@ impl Store {
     }
 
     /// Compacts a segment into a new generation. `is_checkpointed` tells whether a retained checkpoint references a
-    /// generation of this segment. `pause` is called with the number of bytes copied.
+    /// generation of this segment.
     pub(crate) fn compact_segment(
         &self,
         index: usize,
         is_checkpointed: &dyn Fn(Generation) -> bool,
-        pause: &dyn Fn(u64),
+        step: CompactionStep<'_>,
     ) -> Result<(), Fault> {
         let segment = &self.segments[index];
         // If a hand-off starts during the compaction, it needs the tombstones that the new file omits.
         let keep_old = || (!self.is_adopting()).then(|| self.pins.need(index, segment.cut().generation));
         let generation = self.new_generation()?;
-        match compact(segment, generation, self.layout.mutex(), &keep_old, pause) {
+        match compact(segment, generation, self.layout.mutex(), &keep_old, step) {
             Ok(Some(old)) => self.dispose_replaced(index, old, is_checkpointed),
             other => {
                 // The partial output is useless and would waste space on a full disk.
@@ -116,8 +116,8 @@ impl Store {
         mut replaced: Replaced,
         is_checkpointed: &dyn Fn(Generation) -> bool,
     ) -> Result<(), Fault> {
-        let (old, is_unread) = (replaced.generation, replaced.unmap());
-        let id = self.segments[index].id();
+        replaced.unmap();
+        let (id, old) = (self.segments[index].id(), replaced.generation);
         let (file, image) = (self.place.segment_path(id, old), self.place.image_path(id, old));
         let no_cut = self.layout.lock();
         let is_pending = self.layout.oldest_cut_of(index, old).is_some();
@@ -130,10 +130,7 @@ impl Store {
             self.layout.add_garbage(file, length, image);
             return freed.map(drop);
         }
-        let is_spare = is_unread && self.place.keep_spare(&file).map_err(Fault::io("keeping", &file))?;
-        if !is_spare {
-            files::remove_incrementally(disk, &file)?;
-        }
+        files::remove_incrementally(disk, &file)?;
         files::remove_incrementally(disk, &image)
     }
 

@@ -65,7 +65,7 @@ pub struct LogOptions {
 
 impl Default for LogOptions {
     fn default() -> Self {
-        LogOptions { file_len: 64 << 20, spares: 8 }
+        LogOptions { file_len: 64 << 20, spares: 1 }
     }
 }
 

@@ -67,12 +67,12 @@ impl DiskCache {
 mod tests {
     use super::MAX_UNFLUSHED;
     use crate::engine::tests::{put, store, writeback};
-    use crate::engine::{Engine, EngineOptions, Identity, Opened, WriteBehind};
+    use crate::engine::{Engine, EngineOptions, Identity, Opened};
     use crate::env::Open;
     use crate::env::sim::{Faults, SimDisk, environment};
     use crate::key::SegmentId;
     use crate::position::{Instance, LogPosition};
-    use crate::writeback::{OVERDUE_STEP, Unwritten};
+    use crate::writeback::MAX_STEP;
     use std::path::Path;
 
     const KEYS: u64 = 200;
@@ -83,7 +83,7 @@ mod tests {
         let identity = Some(Identity { cluster: 1, seed: 1 });
         let options = EngineOptions { segments: 1, log_file_len: 1 << 20, max_value_len: VALUE_LEN as u32, identity };
         let (engine, opened) = Engine::open(environment, Path::new("/data"), options).unwrap();
-        *writeback(&engine).unwritten.lock() = Unwritten::new(1, 0);
+        engine.set_debt_unit(1);
         (1..=keys).for_each(|key| put(&engine, key, &format!("k{key}"), vec![1; VALUE_LEN]));
         (engine, opened, disk)
     }
@@ -95,14 +95,13 @@ mod tests {
 
     fn assert_is_flushed_in_steps(disk: &SimDisk) {
         let (all, most) = (disk.written_back(), disk.most_unflushed());
-        assert!(all > 4 * MAX_UNFLUSHED && most < MAX_UNFLUSHED + OVERDUE_STEP, "{most} of {all} bytes");
+        assert!(all > 4 * MAX_UNFLUSHED && most < MAX_UNFLUSHED + MAX_STEP, "{most} of {all} bytes");
     }
 
     #[test]
     fn write_behind_flushes_in_steps() {
         let (engine, _, disk) = open(KEYS);
-        let mut behind = WriteBehind::new(&engine);
-        while behind.step(&engine).unwrap().again_in.is_some() {}
+        while writeback(&engine).write_behind(1).unwrap() {}
         assert_is_flushed_in_steps(&disk);
     }
 
@@ -157,7 +156,7 @@ mod tests {
     fn failed_flush_is_fatal() {
         let (engine, _, disk) = open(KEYS);
         disk.set_faults(Faults { syncs_until_failure: Some(0), ..Faults::default() });
-        let fault = WriteBehind::new(&engine).step(&engine).unwrap_err();
+        let fault = writeback(&engine).write_behind(100).unwrap_err();
         assert!(!fault.is_transient() && fault.to_string().contains("syncing"), "{fault}");
     }
 }

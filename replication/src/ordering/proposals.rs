@@ -200,6 +200,11 @@ impl Ordering {
     }
 }
 
+/// Returns whether a cluster-wide proxy number is the [`OWN_PROXY`] of some replica.
+pub(crate) fn is_own_proxy(proxy: u32) -> bool {
+    proxy as u16 == OWN_PROXY
+}
+
 fn needs_payload(header: &Header) -> bool {
     matches!(header.content, Content::Commands { .. })
 }

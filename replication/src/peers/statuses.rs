@@ -200,6 +200,7 @@ impl PeerStatuses {
             executed: Instance::ZERO,
             durable: Instance::ZERO,
             checkpoint: Instance::ZERO,
+            debt: 0,
         };
         match self.heard.get(&peer) {
             // This process may have been suspended, or the peer's messages are being lost.

@@ -5,16 +5,13 @@ mod space;
 
 use crate::archiver;
 use crate::paxos::Configuration;
-use crate::recovery::RecoveryState;
 use crate::runtime::{CheckpointReply, Job, Shared};
 use crate::thread::spawn;
 use parking_lot::{Condvar, Mutex};
-use skink_engine::engine::{
-    CheckedIncoming, CheckpointInfo, Cut, Incoming, WriteBehind, WriteBehindStatus, disown_linked_copies,
-};
+use skink_engine::engine::{CheckedIncoming, CheckpointInfo, Cut, Incoming, disown_linked_copies};
 use skink_engine::error::Fault;
 use skink_engine::position::Instance;
-use space::{Maintenance, SpaceWatch};
+use space::SpaceWatch;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
@@ -26,6 +23,8 @@ const STEP: Duration = Duration::from_millis(50);
 const HEAD_START: Duration = Duration::from_millis(100);
 /// Maximum time that a checkpoint waits for the checkpoints of other replicas.
 const MAX_TURNS: Duration = Duration::from_secs(10);
+/// Storage debt, in percent, from which a checkpoint does not wait for them.
+const URGENT_DEBT: u16 = 50;
 /// Assumed checkpoint speed, in live bytes per second, until one checkpoint has been timed.
 const CHECKPOINT_RATE: f64 = 5e8;
 /// Keys visited by one scan for expired keys.
@@ -127,7 +126,6 @@ pub(crate) fn start(
         let closes = Arc::clone(&common);
         let must_stop = Arc::clone(&shared);
         let worker = Worker {
-            write_behind: WriteBehind::new(&shared.engine),
             shared,
             common,
             first_configuration,
@@ -138,7 +136,6 @@ pub(crate) fn start(
             space: SpaceWatch::new(Instant::now()),
             has_more_work: false,
             uninstallable: 0,
-            pause: STEP,
             checkpoint_time: None,
         };
         let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| worker.run())).unwrap_or_else(|_| {
@@ -170,9 +167,6 @@ struct Worker {
     uninstallable: usize,
     /// The last poll found work, so poll again immediately.
     has_more_work: bool,
-    /// Time until the next poll otherwise.
-    pause: Duration,
-    write_behind: WriteBehind,
     /// Duration of the last checkpoint.
     checkpoint_time: Option<Duration>,
 }
@@ -191,7 +185,7 @@ impl Worker {
             let job = {
                 let mut state = self.common.state.lock();
                 if state.jobs.is_empty() && !state.is_closed && !self.has_more_work {
-                    self.common.wake.wait_for(&mut state, self.pause);
+                    self.common.wake.wait_for(&mut state, STEP);
                 }
                 if state.jobs.is_empty() && state.is_closed {
                     break;
@@ -228,7 +222,6 @@ impl Worker {
                     self.abandon(&cut)
                 }
                 Some(BackgroundJob::LastCheckpoint(cut)) => {
-                    engine.disable_writeback_throttle();
                     match engine.refresh_images(LAST_IMAGE_TAIL) {
                         // Index images only speed up the next start, so corruption here is not fatal.
                         Err(fault @ Fault::Corrupt { .. }) => {
@@ -239,9 +232,7 @@ impl Worker {
                     // A full disk is an error here: the operator may rely on the final checkpoint being complete.
                     self.checkpoint(&cut, Vec::new())?;
                 }
-                None if self.shared.must_stop.load(Ordering::Acquire) => {
-                    (self.has_more_work, self.pause) = (false, STEP);
-                }
+                None if self.shared.must_stop.load(Ordering::Acquire) => self.has_more_work = false,
                 None => self.poll_for_work()?,
             }
         }
@@ -271,6 +262,8 @@ impl Worker {
                 return false;
             }
             drop(state);
+            // Maintenance cannot run meanwhile.
+            engine.forgive_debt();
             // Report failures here, because the scrubber skips segments that are not installed.
             if let Err(fault) = engine.install_segment(segment) {
                 self.uninstallable += 1;
@@ -296,7 +289,10 @@ impl Worker {
     fn await_turn(&mut self, turn: u32) -> Result<(), Fault> {
         let end = Instant::now() + time_of_turns(turn, self.checkpoint_time, self.shared.engine.live_bytes());
         loop {
-            let is_urgent = self.shared.must_stop.load(Ordering::Acquire) || self.shared.engine.is_disk_full();
+            let engine = &self.shared.engine;
+            let is_urgent = self.shared.must_stop.load(Ordering::Acquire)
+                || engine.is_disk_full()
+                || engine.debt().debt() >= URGENT_DEBT;
             if is_urgent || Instant::now() >= end {
                 return Ok(());
             }
@@ -306,7 +302,7 @@ impl Worker {
                 return Ok(());
             }
             if !has_worked {
-                self.common.wake.wait_until(&mut state, end.min(Instant::now() + self.pause));
+                self.common.wake.wait_until(&mut state, end.min(Instant::now() + STEP));
             }
         }
     }
@@ -360,12 +356,12 @@ impl Worker {
     /// Archives the batches up to a cut. Only a fault of write-behind, which continues meanwhile, is fatal.
     fn archive(&mut self, cut: &Cut) -> Result<(), Fault> {
         let (engine, mut written) = (&self.shared.engine, Ok(()));
-        let mut write_behind = || {
+        let mut pace = || {
             if written.is_ok() {
-                written = self.write_behind.step(engine).map(drop);
+                written = engine.pace();
             }
         };
-        if let Err(fault) = archiver::archive(engine, &self.first_configuration, cut, &mut write_behind) {
+        if let Err(fault) = archiver::archive(engine, &self.first_configuration, cut, &mut pace) {
             tracing::warn!(%fault, "failed to archive the WAL; the restorable history may have a gap");
         }
         written
@@ -376,22 +372,13 @@ impl Worker {
         let _ = self.shared.push(Job::CheckpointDone(None));
     }
 
-    fn is_up_to_date(&self) -> bool {
-        self.shared.recovery.lock().as_ref().is_some_and(|it| it.state == RecoveryState::UpToDate)
-    }
-
-    /// Writes back some dirty segment data and runs one maintenance step. Returns whether there was a step to run.
-    fn tend(&mut self) -> Result<bool, Fault> {
-        let engine = &Arc::clone(&self.shared.engine);
+    /// Runs one maintenance step. Returns whether there was a step to run.
+    fn tend(&self) -> Result<bool, Fault> {
+        let engine = &self.shared.engine;
         if let Some(fault) = engine.take_damage() {
             self.shared.report_corruption("a segment is damaged", fault);
         }
-        if !self.is_up_to_date() {
-            engine.expect_lasting_load();
-        }
-        let WriteBehindStatus { again_in, disk_load } = self.write_behind.step(engine)?;
-        self.pause = again_in.map_or(STEP, |rest| rest.min(STEP));
-        match engine.maintain_with(disk_load, &|_| ()) {
+        match engine.maintain(&|_| ()) {
             // Keep running: no command has needed the segment, and the quorum may need this replica. During a lazy
             // restore the fault is fatal, because no checkpoint is possible without the whole backup.
             Err(fault @ Fault::Corrupt { .. }) if engine.backup_backed_count() == 0 => {
@@ -415,16 +402,11 @@ impl Worker {
             return Ok(());
         }
         // Run one step only, so that queued jobs keep priority.
-        let has_worked = self.tend()?;
-        let had_worked = std::mem::replace(&mut self.has_more_work, has_worked);
-        let is_disk_full = engine.is_disk_full();
-        if self.space.is_due(Maintenance { had_worked, has_worked, is_disk_full }, Instant::now())
-            && engine.backup_backed_count() == 0
-            && engine.wants_space()
-            && !self.common.wants_checkpoint.swap(true, Ordering::Relaxed)
-        {
+        self.has_more_work = self.tend()?;
+        let wants_space = || engine.backup_backed_count() == 0 && engine.wants_space();
+        if !self.common.wants_checkpoint.load(Ordering::Relaxed) && self.space.check(Instant::now(), wants_space) {
+            self.common.wants_checkpoint.store(true, Ordering::Relaxed);
             self.shared.wake_up();
-            self.space.asked(Instant::now());
         }
         // Sweep even while compaction has work left, which can last for hours.
         allow_full(self.sweep())?;

@@ -17,7 +17,7 @@ use std::time::Duration;
 pub struct ReplicaOptions {
     /// The options for creating a new data directory.
     pub engine: EngineOptions,
-    /// WAL bytes after which a checkpoint is taken.
+    /// Work, in bytes of WAL or of records written, after which a checkpoint is taken.
     pub checkpoint_log_bytes: u64,
     /// Time after which a checkpoint is taken if anything was written.
     pub checkpoint_interval: Duration,
@@ -63,7 +63,7 @@ impl Default for ReplicaOptions {
     fn default() -> Self {
         ReplicaOptions {
             engine: EngineOptions::default(),
-            checkpoint_log_bytes: 512 << 20,
+            checkpoint_log_bytes: 256 << 20,
             checkpoint_interval: Duration::from_secs(300),
             retention: None,
             parallelizer: Kind::Table,

@@ -89,6 +89,7 @@ mod tests {
             executed: if *condition == CatchingUp { Instance::new(2).unwrap() } else { at },
             durable: at,
             checkpoint: Instance::ZERO,
+            debt: 0,
         };
         ClusterStatus {
             own: id(1),

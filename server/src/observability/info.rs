@@ -54,7 +54,7 @@ fn sections(server: &ServerContext) -> Vec<(&'static str, Fields)> {
     let status = replica.status();
     let has_failed = server.saving.load(Ordering::Relaxed);
     let is_loading = replication::is_catching_up(&status);
-    let (keys, expiring) = (engine.key_count(), engine.expiring_count());
+    let (keys, expiring, debt) = (engine.key_count(), engine.expiring_count(), engine.debt());
     let (totals, cpu) = (server.counters.since_reset(), process::cpu_time());
     let mut all = vec![
         (
@@ -156,6 +156,7 @@ fn sections(server: &ServerContext) -> Vec<(&'static str, Fields)> {
                 ("segments_in_backup", engine.backup_backed_count().to_string()),
                 ("live_bytes", engine.live_bytes().to_string()),
                 ("unwritten_bytes", engine.unwritten_bytes().to_string()),
+                ("storage_debt", format!("dirty={},dead={},checkpoint={}", debt.dirty, debt.dead, debt.checkpoint)),
             ],
         ),
         ("Commandstats", Vec::new()),

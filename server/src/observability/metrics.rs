@@ -190,6 +190,8 @@ fn state(page: &mut Page, server: &ServerContext) -> fmt::Result {
         "Dirty segment bytes not yet written back; they are durable in the WAL.",
         engine.unwritten_bytes(),
     )?;
+    let help = "How far background work is behind; writes are throttled above 1.";
+    page.gauge("skink_storage_debt_ratio", help, f64::from(engine.debt().debt()) / 100.0)?;
     page.gauge("skink_segments", "Segments.", engine.segment_count())?;
     page.gauge("skink_segments_installed", "Segments installed since the start.", engine.installed_count())?;
     page.gauge(

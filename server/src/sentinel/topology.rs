@@ -144,6 +144,7 @@ mod tests {
             executed: zero,
             durable: zero,
             checkpoint: zero,
+            debt: 0,
         });
         let advertised = |port| Advertised { client: Endpoint { host: "host".into(), port }, sentinel: None };
         let status = ClusterStatus {

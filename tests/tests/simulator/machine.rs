@@ -133,6 +133,10 @@ impl Machine {
         let tail = [None, Some(2), Some(4), Some(8)][((plan.seed + self.life) % 4) as usize];
         let (engine, opened) = Engine::open_at_tail(self.environment(plan), root(), plan.engine_options(), tail)?;
         engine.archive().set_retention(plan.retention);
+        // With so small a unit, storage falls behind and the leader throttles writes.
+        if plan.seed % 8 == 5 {
+            engine.set_debt_unit(1 << 10);
+        }
         let engine = Arc::new(engine);
         let before = (self.log.promise, self.log.end());
         let facts = OrderingMetadata::decode(&opened.manifest.ordering).ok().flatten();

@@ -78,7 +78,6 @@ fn copy(from: &Path, to: &Path) {
 fn files(folder: &Path, end: &str) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
     let mut files: Vec<PathBuf> = entries.filter(|path| path.to_string_lossy().ends_with(end)).collect();
-    files.retain(|path| end != ".seg" || !path.file_name().unwrap().to_string_lossy().starts_with("spare-"));
     files.sort();
     files
 }

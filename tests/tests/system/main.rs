@@ -19,4 +19,5 @@ mod redis_tools;
 mod sentinel;
 mod shell;
 mod shutdown;
+mod space;
 mod status;

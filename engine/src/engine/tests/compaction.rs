@@ -1,9 +1,10 @@
 //! Compaction scheduling.
 
-use super::{context, get, options, put};
+use super::{context, get, options, put, store};
 use crate::command::{Command, Range as KeyRange, RangeQuery};
-use crate::engine::{CompactionStatus, DiskLoad, Engine, EngineOptions};
-use crate::env::sim::environment;
+use crate::engine::{CompactionStatus, Engine, EngineOptions};
+use crate::env::sim::{SimClock, environment};
+use crate::wal::LogWriter;
 use std::cell::Cell;
 use std::ops::Range;
 use std::path::Path;
@@ -12,14 +13,17 @@ use std::sync::Arc;
 /// An engine whose keys are rewritten round-robin.
 struct Rewritten {
     engine: Arc<Engine>,
+    wal: LogWriter,
+    clock: SimClock,
     keys: u64,
 }
 
 impl Rewritten {
     fn new(segments: u16, keys: u64) -> Rewritten {
         let options = EngineOptions { segments, ..options() };
-        let engine = Engine::open(environment(1, 4 << 20).0, Path::new("/data"), options).unwrap().0;
-        let rewritten = Rewritten { engine: Arc::new(engine), keys };
+        let (environment, _, clock) = environment(1, 4 << 20);
+        let (engine, opened) = Engine::open(environment, Path::new("/data"), options).unwrap();
+        let rewritten = Rewritten { engine: Arc::new(engine), wal: opened.writer, clock, keys };
         rewritten.write(0..keys);
         while rewritten.engine.maintain(&|_| ()).unwrap() {}
         rewritten
@@ -59,34 +63,56 @@ fn evenly_rewritten_segments_compact_staggered() {
 }
 
 #[test]
-fn busier_disk_tolerates_more_dead_data() {
+fn dead_data_is_tolerated_under_load_and_reclaimed_when_idle() {
     let (keys, step) = (3200, 100);
-    let courses =
-        [(DiskLoad::Idle, 157), (DiskLoad::Shared, 179), (DiskLoad::Busy, 201)].map(|(disk_load, percent)| {
-            let (rewritten, mut all) = (Rewritten::new(8, keys), 0);
-            for start in (keys..6 * keys).step_by(step) {
-                rewritten.write(start..start + step as u64);
-                let at_once = rewritten.compacted(|engine| engine.maintain_with(disk_load, &|_| ()).unwrap());
-                let files: u64 = rewritten.engine.segment_cuts().iter().map(|cut| cut.length).sum();
-                let taken = 100 * files / rewritten.engine.live_bytes();
-                assert!(taken < percent && at_once <= 4, "{disk_load:?}: {taken} %, {at_once} at once");
-                all += at_once;
-            }
-            let made_up_for = rewritten.compacted(|engine| engine.maintain(&|_| ()).unwrap());
-            assert_eq!(made_up_for > 0, disk_load != DiskLoad::Idle);
-            all
-        });
-    assert!(courses.is_sorted_by(|more, less| more > less), "{courses:?}");
+    let mut rewritten = Rewritten::new(8, keys);
+    rewritten.wal.seal().unwrap();
+    let mut percents = Vec::new();
+    let percent = |engine: &Engine| 100 * store(engine).file_bytes() / engine.live_bytes();
+    for start in (keys..6 * keys).step_by(step) {
+        rewritten.write(start..start + step as u64);
+        assert!(rewritten.compacted(|engine| engine.maintain(&|_| ()).unwrap()) <= 4);
+        percents.push(percent(&rewritten.engine));
+    }
+    assert!((175..187).contains(percents.iter().max().unwrap()), "{percents:?}");
+    rewritten.clock.advance(10_000);
+    assert!(rewritten.compacted(|engine| engine.maintain(&|_| ()).unwrap()) > 0);
+    assert!(percent(&rewritten.engine) < 158);
 }
 
 #[test]
-fn lagging_disk_compacts_only_mostly_dead_segments() {
-    let maintain = |engine: &Engine| engine.maintain_with(DiskLoad::Overloaded, &|_| ()).unwrap();
+fn dead_data_is_debt_only_if_compaction_can_reclaim_it() {
     let rewritten = Rewritten::new(4, 2000);
-    rewritten.write(2000..7000);
-    assert_eq!(rewritten.compacted(maintain), 0);
-    rewritten.write(7000..9000);
-    assert_eq!(rewritten.compacted(maintain), 4);
+    let engine = &rewritten.engine;
+    engine.set_debt_unit(64 << 10);
+    let debt_after_maintenance = || {
+        while engine.maintain(&|_| ()).unwrap() {}
+        engine.measure_debt().dead
+    };
+    rewritten.write(2000..8000);
+    assert!(engine.measure_debt().dead > 300, "{:?}", engine.debt());
+    assert_eq!(debt_after_maintenance(), 0);
+
+    engine.set_adopting(true);
+    rewritten.write(8000..14_000);
+    assert_eq!(debt_after_maintenance(), 0);
+    assert!(store(engine).file_bytes() > 3 * engine.live_bytes());
+}
+
+#[test]
+fn mass_deletion_shrinks_files_without_debt() {
+    let rewritten = Rewritten::new(16, 16_000);
+    let engine = &rewritten.engine;
+    engine.set_debt_unit(256 << 10);
+    for key in 0..16_000 {
+        let delete = Command::Delete { key: format!("k{key:05}").into(), condition: None };
+        engine.execute(&delete, context(20_000 + key)).unwrap();
+        if key % 1000 == 999 {
+            assert!(engine.measure_debt().dead <= 100, "{:?} after {key} deletions", engine.debt());
+        }
+    }
+    assert_eq!(rewritten.compacted(|engine| engine.maintain(&|_| ()).unwrap()), 16);
+    assert_eq!(store(engine).file_bytes(), 0);
 }
 
 #[test]

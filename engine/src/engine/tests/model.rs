@@ -125,7 +125,7 @@ impl World {
             let generation = self.engine.store.new_generation().unwrap();
             let is_pinned = || Some(!self.pins.is_empty());
             if let Some(old) =
-                compact(segment, generation, self.engine.store.layout().mutex(), &is_pinned, &|_| ()).unwrap()
+                compact(segment, generation, self.engine.store.layout().mutex(), &is_pinned, &|_, _| Ok(())).unwrap()
             {
                 let (store, id) = (&self.engine.store, segment.id());
                 let (file, image) =

@@ -129,7 +129,7 @@ fn obsolete_files_are_removed_lazily_without_name_clashes() {
     while rounds.engine.remove_obsolete_file().unwrap() {}
     let named = rounds.engine.newest_checkpoint().unwrap().manifest().clone();
     let named: Vec<String> = named.files().map(|(id, cut)| format!("{id}.{}.seg", cut.generation)).collect();
-    assert_eq!(rounds.names().into_iter().filter(|name| !name.starts_with("spare-")).collect::<Vec<_>>(), named);
+    assert_eq!(rounds.names(), named);
     let durable = rounds.done;
     rounds.reopen().has_round(durable);
 }

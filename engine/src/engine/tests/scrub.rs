@@ -58,7 +58,7 @@ fn scrub_detects_lost_write() {
         engine.store.new_generation().unwrap(),
         engine.store.layout().mutex(),
         &|| Some(false),
-        &|_| (),
+        &|_, _| Ok(()),
     );
     assert!(matches!(compacted, Err(Fault::Corrupt { path: damaged, .. }) if damaged == path));
 }

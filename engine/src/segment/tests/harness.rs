@@ -45,7 +45,6 @@ pub(super) fn place(environment: &crate::env::Environment, root: &Path) -> Place
         folder: folder("segments"),
         images: folder("images"),
         backup_backed: Arc::default(),
-        spares: Arc::default(),
         checkpoint: Arc::default(),
         seed: SEED,
         segments: 1,
@@ -140,13 +139,14 @@ impl Harness {
         let generation = Generation(self.generations);
         let (mut writes, keys, place, segment) = (writes.into_iter(), &self.keys, &self.place, &self.segment);
         let written = RefCell::new((&mut self.written, &mut writes));
-        let pause = |_| {
+        let step = |_: &mut crate::segment::Installed, _| {
             let (written, writes) = &mut *written.borrow_mut();
             for (key, len) in writes.by_ref().take(3) {
                 written.write(segment, place, &keys[key], len);
             }
+            Ok(())
         };
-        compact(segment, generation, &self.layout, &|| Some(true), &pause).unwrap();
+        compact(segment, generation, &self.layout, &|| Some(true), &step).unwrap();
         self.check_all();
     }
 

@@ -41,7 +41,7 @@ impl State {
     }
 
     fn compact(&self, generation: u32) {
-        compact(&self.segment, Generation(generation), &Mutex::new(()), &|| Some(false), &|_| ()).unwrap();
+        compact(&self.segment, Generation(generation), &Mutex::new(()), &|| Some(false), &|_, _| Ok(())).unwrap();
     }
 
     /// Checks that each key has its last written value and that a fresh install yields the same totals.

@@ -46,7 +46,10 @@ fn scans_are_exact_during_refresh_and_compaction() {
             while !is_done.load(Ordering::Relaxed) {
                 refresh_at(&segment, None).unwrap();
                 generation += 1;
-                if compact(&segment, Generation(generation), &layout, &|| Some(false), &|_| ()).unwrap().is_some() {
+                if compact(&segment, Generation(generation), &layout, &|| Some(false), &|_, _| Ok(()))
+                    .unwrap()
+                    .is_some()
+                {
                     compactions.fetch_add(1, Ordering::Relaxed);
                 }
             }

@@ -11,8 +11,8 @@ use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// The number of spares kept is the number of files started within this period.
-const DEMAND_WINDOW: Duration = Duration::from_secs(60);
+/// No more spares are kept than files were started within this period.
+const DEMAND_WINDOW: Duration = Duration::from_secs(30);
 /// Interval between removals of surplus spares, to limit the impact on other disk users.
 const SURPLUS_STEP: Duration = Duration::from_secs(1);
 
@@ -21,6 +21,8 @@ const SURPLUS_STEP: Duration = Duration::from_secs(1);
 pub(super) struct Demand {
     /// Times at which files were started.
     begun: VecDeque<Duration>,
+    /// The files that the last checkpoint freed. The WAL needs about as many until the next one.
+    freed: usize,
     /// Time of the next check for surplus spares.
     surplus_due: Option<Duration>,
 }
@@ -72,7 +74,7 @@ impl LogFiles {
     fn wanted_spares(&self) -> usize {
         let demand = &mut self.shared.lock().demand;
         demand.forget_old(self.environment.clock.elapsed());
-        demand.begun.len().max(self.options.spares)
+        demand.begun.len().min(demand.freed).max(self.options.spares)
     }
 
     /// Drops the files that end at or below `position`, recycling some and removing the rest.
@@ -83,10 +85,12 @@ impl LogFiles {
         let disk = &self.environment.disk;
         let mut spares = self.spares().map_err(Fault::io("listing", &self.folder))?.len();
         self.remove_gone()?;
-        for first in self.list()? {
-            if first.plus(self.options.file_len) > position {
-                break;
-            }
+        let mut obsolete = self.list()?;
+        obsolete.retain(|first| first.plus(self.options.file_len) <= position);
+        if !obsolete.is_empty() {
+            self.shared.lock().demand.freed = obsolete.len() + 1;
+        }
+        for first in obsolete {
             let path = self.path_of(first);
             if spares < self.wanted_spares() {
                 let number = {

@@ -63,3 +63,21 @@ fn spares_follow_demand_and_shrink_gradually() {
     }
     assert!(!files.remove_surplus().unwrap(), "two are always kept");
 }
+
+#[test]
+fn spares_of_a_past_peak_are_removed_under_load() {
+    let (environment, disk, clock) = environment(1, 1 << 20);
+    disk.create_folder(super::folder()).unwrap();
+    let files = super::files(&environment);
+    let mut writer = LogWriter::create(Arc::clone(&files)).unwrap();
+    for interval in [20].into_iter().chain([4; 60]) {
+        while files.list().unwrap().len() < interval {
+            writer.append(FrameKind::Payload, &[&[7; 20_000]]).unwrap();
+            writer.flush().unwrap();
+        }
+        files.drop_below(writer.end()).unwrap();
+        clock.advance(1000);
+        files.remove_surplus().unwrap();
+    }
+    assert_eq!(disk.list(super::folder()).unwrap().len(), 5);
+}

@@ -170,6 +170,19 @@ fn follower_needing_space_awaits_leader_marker() {
     assert!(cuts_within(&mut cluster, 70), "no marker comes");
 }
 
+#[test]
+fn space_is_freed_while_member_is_down_if_it_returns_by_handoff() {
+    let mut cluster = Cluster::of(3, crate::recovery::RecoveryMode::Handoff);
+    cluster.put(1, "before");
+    let leader = cluster.leader().unwrap();
+    cluster.kill(leader % 3 + 1);
+    cluster.put(leader, "missed");
+    let before = cluster.node(leader).core.cx.engine.last_checkpoint();
+    cluster.node(leader).free_space();
+    cluster.run(20);
+    assert!(cluster.node(leader).core.cx.engine.last_checkpoint() > before);
+}
+
 /// A checkpoint truncates the log, which the absent member needs for its replay.
 #[test]
 fn no_space_checkpoint_while_member_is_down() {

@@ -4,7 +4,8 @@ use super::cluster::{Answer, Cluster, id};
 use super::cycle::{at_rest, vote};
 use crate::batch::BatchOutcome;
 use crate::status::{Condition, ReplicaStatus};
-use skink_engine::position::Instance;
+use skink_engine::engine::Cut;
+use skink_engine::position::{Instance, LogPosition};
 use std::time::Duration;
 
 /// Maximum lag in batches, under either bound.
@@ -188,4 +189,53 @@ fn replaying_leader_does_not_throttle_itself() {
     }
     let node = cluster.node(leader);
     assert_eq!((node.core.is_replaying(), node.flow_control_ticks()), (true, 0));
+}
+
+/// Makes a replica run into storage debt, as if a checkpoint were stuck.
+fn run_into_debt(cluster: &mut Cluster, number: u8) -> Cut {
+    let engine = &cluster.node(number).core.cx.engine;
+    engine.set_debt_unit(1);
+    // Everything that is written while this cut is pending counts.
+    engine.cut(Instance::ZERO, 0, LogPosition::ZERO, Vec::new(), Vec::new())
+}
+
+#[test]
+fn storage_debt_of_quorum_throttles_writes_but_not_checkpoints() {
+    let (mut cluster, leader) = cluster(Bound::Neither);
+    let (one, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    (1..=3).for_each(|number| {
+        let options = &mut cluster.node(number).core.cx.options;
+        (options.checkpoint_log_bytes, options.checkpoint_interval) = (u64::MAX, Duration::from_secs(3600));
+    });
+    // Returns the ticks that the slowest of several writes takes.
+    let longest_wait = |cluster: &mut Cluster| {
+        let waits = (0..60).map(|number| {
+            let answer = cluster.write(leader, &format!("key/{number}"));
+            let ticks = (1..).find(|_| {
+                cluster.run(1);
+                answer.lock().is_some()
+            });
+            assert!(answer.lock().take().unwrap().is_ok());
+            ticks.unwrap()
+        });
+        waits.max().unwrap()
+    };
+    run_into_debt(&mut cluster, one);
+    assert!(longest_wait(&mut cluster) < 5, "a minority cannot stop the cluster");
+
+    let cut = run_into_debt(&mut cluster, other);
+    assert!((50..110).contains(&longest_wait(&mut cluster)), "writes wait, but never until they time out");
+    assert!(cluster.node(leader).flow_control_ticks() > 0);
+
+    cluster.run(2);
+    let held = cluster.write(leader, "held");
+    cluster.node(other).core.cx.engine.abandon(&cut);
+    let before = cluster.node(leader).core.cx.engine.last_checkpoint();
+    cluster.node(leader).checkpoint(Box::new(drop));
+    cluster.run(1);
+    assert!(held.lock().is_none() && cluster.node(leader).core.cx.engine.last_checkpoint() > before);
+
+    cluster.run(20);
+    assert!(longest_wait(&mut cluster) < 5, "the debt is paid");
+    cluster.check_equal(&[1, 2, 3]);
 }

@@ -25,7 +25,7 @@ fn samples() -> Vec<PeerMessage> {
     let status = |role, condition| {
         let (replica, checkpoint) = (ReplicaId::FIRST, Instance::ZERO);
         PeerMessage::Status(
-            ReplicaStatus { replica, role, condition, decided: at, executed: at, durable: at, checkpoint },
+            ReplicaStatus { replica, role, condition, decided: at, executed: at, durable: at, checkpoint, debt: 300 },
             1 << 40,
         )
     };

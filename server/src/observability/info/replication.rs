@@ -148,6 +148,7 @@ mod tests {
             executed: instance(executed),
             durable: instance(executed + 3),
             checkpoint: instance(executed / 2),
+            debt: 0,
         }
     }
 

@@ -17,7 +17,7 @@ fn segment_files(server: &Server) -> BTreeSet<String> {
     let folders = super::checkpoints(server.data()).into_iter().chain([server.data().join("segments")]);
     let names = folders.flat_map(|folder| fs::read_dir(folder).unwrap());
     let names = names.map(|entry| entry.unwrap().file_name().into_string().unwrap());
-    names.filter(|name| name.ends_with(".seg") && !name.starts_with("spare-")).collect()
+    names.filter(|name| name.ends_with(".seg")).collect()
 }
 
 #[test]

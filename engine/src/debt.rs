@@ -1,0 +1,223 @@
+//! Storage debt: how far background work has fallen behind the writers.
+//!
+//! ```text
+//! debt:  0 % ------------------------- 100 % ------------------------------->
+//!        background work pauses less       it never pauses, and the leader
+//!        and less for the WAL              admits fewer and fewer writes
+//! ```
+//!
+//! Three gauges each measure an excess over a target, as a percentage of an allowance. The debt is the highest of them.
+//! See `docs/internals/pacing.md`.
+
+use crate::directory::OpenDirectory;
+use crate::env::map::POPULATE_STEP;
+use crate::store::Store;
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The default unit of all targets and allowances, in bytes.
+const UNIT: u64 = 32 << 20;
+/// An excess that was forgiven is repaid at one byte for every this many written.
+const REPAYMENT: u64 = 8;
+/// The time without a WAL write after which a replica is idle. It is longer than the throttle ever holds writes.
+const IDLE_AFTER: Duration = Duration::from_secs(2);
+
+/// How much reclaimable space is left alone. Reclaiming later copies less, which leaves more bandwidth to clients.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Tolerance {
+    /// Dead bytes in segment files, in eighths of the live bytes.
+    dead_eighths: u64,
+    /// The length in bytes up to which a file is not compacted.
+    pub(crate) min_file: u64,
+    /// Bytes of replaced files, beyond half of the live bytes, that do not justify a checkpoint.
+    pub(crate) replaced: u64,
+}
+
+impl Tolerance {
+    pub(crate) const IDLE: Tolerance = Tolerance { dead_eighths: 4, min_file: 64 << 10, replaced: 32 << 20 };
+    pub(crate) const BUSY: Tolerance = Tolerance { dead_eighths: 6, min_file: 256 << 10, replaced: 512 << 20 };
+
+    /// Returns the dead bytes tolerated in one file with `live` live bytes.
+    pub(crate) fn dead_in_file(self, live: u64) -> u64 {
+        self.dead_in_all(live, 1)
+    }
+
+    /// Returns the dead bytes tolerated in `files` files together.
+    ///
+    /// Keys are spread evenly, so all files would reach their limit at the same moment. This is the total when they
+    /// reach it one after another: `(n + 1) / 2n` of the sum of the limits. Holding it staggers the compactions.
+    pub(crate) fn dead_in_all(self, live: u64, files: usize) -> u64 {
+        (live + live / files as u64) / 8 * self.dead_eighths
+    }
+}
+
+/// The gauges, each in percent of its allowance.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Gauges {
+    /// Segment bytes that wait for writeback.
+    pub dirty: u16,
+    /// Segment bytes that wait for compaction.
+    pub dead: u16,
+    /// Bytes written while a checkpoint is waiting, being written, or removing the files that it replaces.
+    pub checkpoint: u16,
+}
+
+impl Gauges {
+    /// Returns the storage debt in percent. Above 100, writes should be throttled.
+    pub fn debt(self) -> u16 {
+        self.dirty.max(self.dead).max(self.checkpoint)
+    }
+}
+
+/// The level above which a gauge counts. It is the target, unless a higher level was forgiven or the target has fallen.
+/// It then follows the level down, so that writers are throttled only if they make things worse.
+#[derive(Debug, Clone, Copy)]
+struct Baseline(u64);
+
+impl Baseline {
+    /// Takes the next level as it is.
+    const FORGIVEN: Baseline = Baseline(u64::MAX);
+
+    /// Moves the baseline, and returns the excess of `level` in percent of `allowance`.
+    fn measure(&mut self, level: u64, target: u64, allowance: u64, repaid: u64) -> u16 {
+        self.0 = self.0.saturating_sub(repaid).min(level).max(target);
+        u16::try_from(level.saturating_sub(self.0).saturating_mul(100) / allowance.max(1)).unwrap_or(u16::MAX)
+    }
+}
+
+struct State {
+    unit: u64,
+    dirty: Baseline,
+    dead: Baseline,
+    checkpoint: Baseline,
+    is_checkpointing: bool,
+    /// The bytes written to segments and the gauges, as of the last measurement.
+    written: u64,
+    gauges: Gauges,
+    /// The WAL's write counter, and when it was last seen to change.
+    wal_writes: u64,
+    wal_written: Option<Duration>,
+}
+
+/// Measures the storage debt of one data directory.
+pub(crate) struct Debt {
+    data: Arc<OpenDirectory>,
+    store: Arc<Store>,
+    state: Mutex<State>,
+}
+
+impl Debt {
+    pub(crate) fn new(data: Arc<OpenDirectory>, store: Arc<Store>) -> Debt {
+        let state = State {
+            unit: UNIT,
+            dirty: Baseline::FORGIVEN,
+            dead: Baseline::FORGIVEN,
+            checkpoint: Baseline::FORGIVEN,
+            is_checkpointing: false,
+            written: 0,
+            gauges: Gauges::default(),
+            wal_writes: data.log_files.writes().0,
+            wal_written: None,
+        };
+        let debt = Debt { data, store, state: Mutex::new(state) };
+        debt.measure();
+        debt
+    }
+
+    #[cfg(any(test, feature = "testing"))]
+    pub(crate) fn set_unit(&self, bytes: u64) {
+        self.state.lock().unit = bytes;
+        self.forgive();
+        self.measure();
+    }
+
+    /// Returns the dirty bytes that stay in memory, where hot keys are overwritten in place.
+    pub(crate) fn dirty_target(&self) -> u64 {
+        // Each segment is written back in whole steps, so it may keep one.
+        self.state.lock().unit.max(self.store.segments().len() as u64 * POPULATE_STEP)
+    }
+
+    /// Measures the gauges. Takes no segment lock and performs no IO.
+    pub(crate) fn measure(&self) -> Gauges {
+        let (dirty_target, state) = (self.dirty_target(), &mut *self.state.lock());
+        let (store, unit) = (&self.store, state.unit);
+        let (live, files, written) = (store.live_bytes(), store.segments().len(), store.written_bytes());
+        let repaid = written / REPAYMENT - std::mem::replace(&mut state.written, written) / REPAYMENT;
+        if !state.is_checkpointing && store.layout().last_cut().is_none() {
+            state.checkpoint = Baseline::FORGIVEN;
+        }
+        // Compaction reclaims one file at a time, and a checkpoint rewrites index images, so both allowances grow with
+        // the state.
+        let tolerated = Tolerance::BUSY.dead_in_all(live, files);
+        let dead_allowance = (2 * unit).max(live / 8) + Tolerance::BUSY.dead_in_file(live / files as u64);
+        state.gauges = Gauges {
+            dirty: state.dirty.measure(store.unwritten_bytes(), dirty_target, 2 * unit, repaid),
+            dead: state.dead.measure(store.file_bytes(), live + tolerated, dead_allowance, repaid),
+            checkpoint: state.checkpoint.measure(written, 0, (3 * unit).max(live / 8), 0),
+        };
+        state.gauges
+    }
+
+    /// Returns the result of the last measurement.
+    pub(crate) fn gauges(&self) -> Gauges {
+        self.state.lock().gauges
+    }
+
+    /// Forgives the current excess of all gauges. It is repaid gradually by later writes.
+    pub(crate) fn forgive(&self) {
+        let state = &mut *self.state.lock();
+        [state.dirty, state.dead, state.checkpoint] = [Baseline::FORGIVEN; 3];
+    }
+
+    /// Forgives the current dead bytes, because compaction cannot reclaim them and throttling would not help.
+    pub(crate) fn forgive_dead(&self) {
+        self.state.lock().dead = Baseline::FORGIVEN;
+    }
+
+    /// Runs a checkpoint, and counts what is written until it returns.
+    pub(crate) fn during_checkpoint<T>(&self, checkpoint: impl FnOnce() -> T) -> T {
+        self.state.lock().is_checkpointing = true;
+        let result = checkpoint();
+        let state = &mut *self.state.lock();
+        (state.is_checkpointing, state.checkpoint) = (false, Baseline::FORGIVEN);
+        result
+    }
+
+    /// Returns the tolerance for the current load.
+    pub(crate) fn tolerance(&self) -> Tolerance {
+        let (state, now, writes) = (&mut *self.state.lock(), self.data.now(), self.data.log_files.writes().0);
+        if std::mem::replace(&mut state.wal_writes, writes) != writes {
+            state.wal_written = Some(now);
+        }
+        if state.wal_written.is_some_and(|at| now < at + IDLE_AFTER) { Tolerance::BUSY } else { Tolerance::IDLE }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Baseline;
+
+    /// Returns the gauge for each level and target, with an allowance of 100.
+    fn course<const N: usize>(mut baseline: Baseline, repaid: u64, samples: [(u64, u64); N]) -> [u16; N] {
+        samples.map(|(level, target)| baseline.measure(level, target, 100, repaid))
+    }
+
+    #[test]
+    fn gauge_counts_excess_over_target() {
+        assert_eq!(course(Baseline(0), 0, [(40, 50), (80, 50), (400, 50), (60, 50)]), [0, 30, 350, 10]);
+        assert_eq!(course(Baseline(0), 0, [(u64::MAX, 0)]), [u16::MAX]);
+    }
+
+    #[test]
+    fn forgiven_level_counts_only_when_it_grows_or_is_not_repaid() {
+        assert_eq!(course(Baseline::FORGIVEN, 0, [(900, 50), (950, 50), (500, 50), (520, 50)]), [0, 50, 0, 20]);
+        assert_eq!(course(Baseline::FORGIVEN, 10, [(900, 50), (900, 50), (900, 50), (800, 50)]), [0, 10, 20, 0]);
+    }
+
+    /// A mass deletion lowers the target without using any more space.
+    #[test]
+    fn falling_target_causes_no_debt() {
+        assert_eq!(course(Baseline(0), 0, [(900, 1000), (900, 500), (910, 0), (100, 0)]), [0, 0, 10, 0]);
+    }
+}

@@ -38,15 +38,15 @@ impl Tolerance {
     pub(crate) const IDLE: Tolerance = Tolerance { dead_eighths: 4, min_file: 64 << 10, replaced: 32 << 20 };
     pub(crate) const BUSY: Tolerance = Tolerance { dead_eighths: 6, min_file: 256 << 10, replaced: 512 << 20 };
 
-    /// Returns the dead bytes tolerated in one file with `live` live bytes.
+    /// Returns the dead bytes tolerated in one file with `live` live bytes. Only a file with hot keys gets that far.
     pub(crate) fn dead_in_file(self, live: u64) -> u64 {
-        self.dead_in_all(live, 1)
+        3 * (live / 8 * self.dead_eighths)
     }
 
     /// Returns the dead bytes tolerated in `files` files together.
     ///
-    /// Keys are spread evenly, so all files would reach their limit at the same moment. This is the total when they
-    /// reach it one after another: `(n + 1) / 2n` of the sum of the limits. Holding it staggers the compactions.
+    /// Keys are spread evenly, so all files would reach a limit of their own at the same moment. Limiting the total
+    /// staggers the compactions instead, and each file is compacted at about twice the tolerated ratio.
     pub(crate) fn dead_in_all(self, live: u64, files: usize) -> u64 {
         (live + live / files as u64) / 8 * self.dead_eighths
     }

@@ -89,8 +89,8 @@ fn many_small_segments_cause_no_lasting_debt() {
 #[test]
 fn writes_during_pending_checkpoint_are_debt() {
     let mut filled = Filled::new();
-    let cut = filled.engine.cut(Instance::new(KEYS).unwrap(), 0, LogPosition::ZERO, Vec::new(), Vec::new());
     assert_eq!(filled.engine.measure_debt().checkpoint, 0);
+    let cut = filled.engine.cut(Instance::new(KEYS).unwrap(), 0, LogPosition::ZERO, Vec::new(), Vec::new());
     (0..2).for_each(|_| filled.insert());
     assert!(filled.engine.measure_debt().checkpoint > 100);
     filled.engine.checkpoint(&cut, false).unwrap();

@@ -144,7 +144,7 @@ fn replaced_file_keeps_only_checkpointed_data() {
     let (engine, opened) = Engine::open(environment.clone(), root(), options()).unwrap();
     let write = |first: u64, keys: u64| {
         for key in 0..keys {
-            put(&engine, first + key, &format!("k{key}"), vec![(first % 251) as u8; 900]);
+            put(&engine, first + key, &format!("k{key}"), vec![(first % 251) as u8; 900 + 8 * (first / 1000) as usize]);
         }
         while engine.maintain(&|_| ()).unwrap() {}
     };
@@ -155,7 +155,8 @@ fn replaced_file_keeps_only_checkpointed_data() {
 
     write(2000, 400);
     assert_eq!(generations(), named, "a third of the keys are not worth a copy of the rest");
-    write(3000, 800);
+    write(3000, 1200);
+    write(5000, 1200);
     for (number, segment) in cut.segments.iter().enumerate() {
         assert_ne!(generations()[number], segment.generation);
         let name = Place::segment_name(SegmentId(number as u16), segment.generation);

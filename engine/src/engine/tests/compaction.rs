@@ -103,7 +103,7 @@ fn dead_data_is_debt_only_if_compaction_can_reclaim_it() {
 fn mass_deletion_shrinks_files_without_debt() {
     let rewritten = Rewritten::new(16, 16_000);
     let engine = &rewritten.engine;
-    engine.set_debt_unit(256 << 10);
+    engine.set_debt_unit(1 << 20);
     for key in 0..16_000 {
         let delete = Command::Delete { key: format!("k{key:05}").into(), condition: None };
         engine.execute(&delete, context(20_000 + key)).unwrap();

@@ -88,7 +88,9 @@ impl Model {
             replies.push(new.map(|new| if matches!(field.action, FieldAction::Set(..)) { old } else { new } as i64));
         }
         if is_changed {
-            self.replace(key, to_bytes(&bits), context)?;
+            // Only growth is limited: with a tiny limit, an increment can have left a longer value.
+            let expires_at_ms = self.get(key, context.now_ms).map_or(0, |version| version.expires_at_ms);
+            self.set(key, &to_bytes(&bits), expires_at_ms, context);
         }
         Ok(Reply::Integers(replies))
     }

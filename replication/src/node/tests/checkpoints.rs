@@ -175,6 +175,7 @@ fn space_is_freed_while_member_is_down_if_it_returns_by_handoff() {
     let mut cluster = Cluster::of(3, crate::recovery::RecoveryMode::Handoff);
     cluster.put(1, "before");
     let leader = cluster.leader().unwrap();
+    cluster.run(30);
     cluster.kill(leader % 3 + 1);
     cluster.put(leader, "missed");
     let before = cluster.node(leader).core.cx.engine.last_checkpoint();

@@ -212,6 +212,7 @@ fn storage_debt_of_quorum_throttles_writes_but_not_checkpoints() {
         let waits = (0..60).map(|number| {
             let answer = cluster.write(leader, &format!("key/{number}"));
             let ticks = (1..).find(|_| {
+                (1..=3).for_each(|it| cluster.advance_clock(it, 10));
                 cluster.run(1);
                 answer.lock().is_some()
             });

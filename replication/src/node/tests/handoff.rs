@@ -102,6 +102,7 @@ fn survives_disk_and_power_loss_after_two_handoffs() {
         let mut keys = Vec::new();
         for (back, other) in [(1, 2), (2, 1)] {
             let missed: Vec<String> = (0..110).map(|number| format!("{back}/{number}")).collect();
+            (1..=3).for_each(|number| cluster.node(number).core.cx.options.checkpoint_log_bytes = u64::MAX);
             cluster.kill(back);
             let answers: Vec<_> = missed.iter().map(|key| cluster.write(other, key)).collect();
             cluster.until("all are answered", |_| answers.iter().all(|answer| answer.lock().is_some()));
@@ -199,6 +200,7 @@ fn blind_writes_do_not_pull_keys() {
 fn independent_new_commands_execute_during_handoff() {
     let mut cluster = missed(&busy(900));
     slow(&mut cluster);
+    (1..=3).for_each(|number| cluster.node(number).core.cx.options.checkpoint_log_bytes = u64::MAX);
     cluster.until("the hand-off has begun", |cluster| cluster.node(3).handoff().is_some_and(|it| it.versions > 0));
     // Some writes follow an append that is waiting for the old value, in the same batch or a later one.
     let mut answers: Vec<_> = (400..440).map(|number| cluster.execute(1, append(&format!("busy/{number}")))).collect();

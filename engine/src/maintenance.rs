@@ -154,7 +154,8 @@ impl Maintenance {
                 tolerance.dead_in_file(live)
             };
             let slows_range_reads = segment.slows_range_reads() && dead > 0 && !self.store.has_lasting_pin();
-            let wants = installed.length() > tolerance.min_file && dead > tolerated;
+            let wants = installed.length() > tolerance.min_file && dead > tolerated
+                || tolerance == Tolerance::IDLE && installed.is_oversized() && !self.store.has_lasting_pin();
             let compaction = deadest == Some(index) || (wants || slows_range_reads) && self.may_compact(live);
             let (image, imaged, can_wait) =
                 (installed.wants_image() && !is_full, installed.imaged(), installed.can_wait_for_image());

@@ -245,6 +245,11 @@ impl Appender {
         self.tail
     }
 
+    /// Returns the length of the file, including the space allocated beyond the tail.
+    pub fn allocated(&self) -> u64 {
+        self.allocated
+    }
+
     /// Returns the mapped file.
     ///
     /// # Panics

@@ -21,6 +21,8 @@ use smallvec::SmallVec;
 
 /// Index lookups per lock acquisition: about 10 us of work.
 const LOOKUPS_PER_LOCK: usize = 32;
+/// Allocated bytes that a file may leave unused, beyond its own length.
+const UNUSED_BYTES: u64 = 256 << 10;
 
 /// Called after each step of a compaction with its output so far and the bytes just processed. No lock is held.
 pub(crate) type CompactionStep<'s> = &'s dyn Fn(&mut Installed, u64) -> Result<(), Fault>;
@@ -30,6 +32,12 @@ impl Installed {
     /// dead.
     pub fn is_nearly_full(&self) -> bool {
         self.length() > self.place.nearly_full_len()
+    }
+
+    /// Returns whether far more space is allocated than used. A compaction leaves such a file if keys are deleted while
+    /// it runs.
+    pub fn is_oversized(&self) -> bool {
+        matches!(&self.file, RecordFile::Appended(file) if file.appender.allocated() > 2 * self.length() + UNUSED_BYTES)
     }
 
     /// Returns the total size of dead records, in bytes.

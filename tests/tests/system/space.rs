@@ -47,8 +47,8 @@ fn set_all(server: &Server, keys: impl Iterator<Item = u64>, value: &[u8]) {
 fn compressible_writes_cause_checkpoints() {
     let _watchdog = Watchdog::minutes(5, "compressible_writes_cause_checkpoints");
     let server = start("16");
-    // Each round writes 17 MiB. The last two rewrite one key, mostly in place.
-    for (round, distinct) in [(1, u64::MAX), (2, u64::MAX), (3, 1), (4, 1)] {
+    // Each round writes 17 MiB. The last two rewrite a few keys, mostly in place.
+    for (round, distinct) in [(1, u64::MAX), (2, u64::MAX), (3, 16), (4, 16)] {
         let before = server.info("checkpoints");
         set_all(&server, (0..544).map(|number| (1000 * round + number) % distinct), &[b'x'; VALUE_LEN]);
         server.wait_for_info("checkpoints", |checkpoints| checkpoints > before);

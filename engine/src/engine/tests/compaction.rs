@@ -116,6 +116,23 @@ fn mass_deletion_shrinks_files_without_debt() {
 }
 
 #[test]
+fn keys_deleted_during_compaction_leave_no_allocated_space() {
+    let rewritten = Rewritten::new(1, 1000);
+    let (engine, is_deleted) = (&rewritten.engine, Cell::new(false));
+    rewritten.write(1000..2500);
+    let delete_nearly_all = |_| {
+        for key in (1..1000).filter(|_| !is_deleted.get()) {
+            let delete = Command::Delete { key: format!("k{key:05}").into(), condition: None };
+            engine.execute(&delete, context(20_000 + key)).unwrap();
+        }
+        is_deleted.set(true);
+    };
+    while engine.maintain(&delete_nearly_all).unwrap() {}
+    assert!(is_deleted.get() && engine.key_count() == 1);
+    assert!(engine.space().unwrap().files < 256 << 10, "{:?}", engine.space());
+}
+
+#[test]
 fn compaction_finishes_despite_hot_large_value() {
     let rewritten = Rewritten::new(1, 100);
     rewritten.write(100..400);

@@ -3,9 +3,6 @@
 //! Each end of a connection announces the versions that it supports. A session uses the newest common version for
 //! everything that it carries. Each release also supports the previous release's newest version, which allows rolling
 //! upgrades.
-//!
-//! Until the first release, a protocol change raises both the oldest and the newest version, so other builds are
-//! refused.
 
 use std::fmt;
 

@@ -88,7 +88,7 @@ fn info(spec: &'static CommandSpec) -> Frame {
 }
 
 /// The version that introduced all current commands.
-const FIRST_VERSION: &str = "0.1.0";
+const FIRST_VERSION: &str = "0.2.0";
 
 fn docs(spec: &'static CommandSpec) -> (Frame, Frame) {
     let mut entries = vec![

@@ -53,7 +53,7 @@ fn command_describes_commands() {
     assert_eq!(catalog::reply(&CommandQuery::Info(names.clone())), Frame::Array(vec![get, Frame::Null, Frame::Null]));
     let docs = Frame::Map(vec![
         (Frame::bulk("summary"), Frame::bulk("Returns the value of a key.")),
-        (Frame::bulk("since"), Frame::bulk("0.1.0")),
+        (Frame::bulk("since"), Frame::bulk("0.2.0")),
         (Frame::bulk("group"), Frame::bulk("string")),
         (Frame::bulk("arguments"), syntax::describe(&syntax::parse("key"), &mut (0..1))),
     ]);

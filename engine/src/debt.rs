@@ -20,8 +20,10 @@ use std::time::Duration;
 const UNIT: u64 = 32 << 20;
 /// An excess that was forgiven is repaid at one byte for every this many written.
 const REPAYMENT: u64 = 8;
-/// The time without a WAL write after which a replica is idle. It is longer than the throttle ever holds writes.
-const IDLE_AFTER: Duration = Duration::from_secs(2);
+/// A replica is busy while clients write at least this many bytes in this time. A trickle of writes must not keep space
+/// from returning.
+const BUSY_BYTES: u64 = 1 << 20;
+const BUSY_PERIOD: Duration = Duration::from_secs(2);
 
 /// How much reclaimable space is left alone. Reclaiming later copies less, which leaves more bandwidth to clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -95,9 +97,9 @@ struct State {
     /// The bytes written to segments and the gauges, as of the last measurement.
     written: u64,
     gauges: Gauges,
-    /// The WAL's write counter, and when it was last seen to change.
-    wal_writes: u64,
-    wal_written: Option<Duration>,
+    /// The start of the current sample of the load: the time, the bytes written and the WAL's write counter.
+    sample: (Duration, u64, u64),
+    busy_until: Duration,
 }
 
 /// Measures the storage debt of one data directory.
@@ -117,8 +119,8 @@ impl Debt {
             is_checkpointing: false,
             written: 0,
             gauges: Gauges::default(),
-            wal_writes: data.log_files.writes().0,
-            wal_written: None,
+            sample: (data.now(), 0, data.log_files.writes().0),
+            busy_until: Duration::ZERO,
         };
         let debt = Debt { data, store, state: Mutex::new(state) };
         debt.measure();
@@ -186,11 +188,18 @@ impl Debt {
 
     /// Returns the tolerance for the current load.
     pub(crate) fn tolerance(&self) -> Tolerance {
-        let (state, now, writes) = (&mut *self.state.lock(), self.data.now(), self.data.log_files.writes().0);
-        if std::mem::replace(&mut state.wal_writes, writes) != writes {
-            state.wal_written = Some(now);
+        let (now, written, wal_writes) = (self.data.now(), self.store.written_bytes(), self.data.log_files.writes().0);
+        let state = &mut *self.state.lock();
+        let (began, written_before, wal_writes_before) = state.sample;
+        // Without WAL writes, the bytes come from a replay or a restore, and no client needs the disk.
+        let is_busy = written.saturating_sub(written_before) >= BUSY_BYTES && wal_writes != wal_writes_before;
+        if is_busy {
+            state.busy_until = now + BUSY_PERIOD;
         }
-        if state.wal_written.is_some_and(|at| now < at + IDLE_AFTER) { Tolerance::BUSY } else { Tolerance::IDLE }
+        if is_busy || now >= began + BUSY_PERIOD {
+            state.sample = (now, written, wal_writes);
+        }
+        if now < state.busy_until { Tolerance::BUSY } else { Tolerance::IDLE }
     }
 }
 

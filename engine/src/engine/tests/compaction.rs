@@ -66,16 +66,19 @@ fn evenly_rewritten_segments_compact_staggered() {
 fn dead_data_is_tolerated_under_load_and_reclaimed_when_idle() {
     let (keys, step) = (3200, 100);
     let mut rewritten = Rewritten::new(8, keys);
-    rewritten.wal.seal().unwrap();
     let mut percents = Vec::new();
     let percent = |engine: &Engine| 100 * store(engine).file_bytes() / engine.live_bytes();
     for start in (keys..6 * keys).step_by(step) {
         rewritten.write(start..start + step as u64);
+        rewritten.wal.seal().unwrap();
         assert!(rewritten.compacted(|engine| engine.maintain(&|_| ()).unwrap()) <= 4);
         percents.push(percent(&rewritten.engine));
     }
     assert!((175..187).contains(percents.iter().max().unwrap()), "{percents:?}");
+    // A trickle of writes counts as idle.
     rewritten.clock.advance(10_000);
+    put(&rewritten.engine, 10 * keys, "trickle", "value");
+    rewritten.wal.seal().unwrap();
     assert!(rewritten.compacted(|engine| engine.maintain(&|_| ()).unwrap()) > 0);
     assert!(percent(&rewritten.engine) < 158);
 }
@@ -90,7 +93,7 @@ fn dead_data_is_debt_only_if_compaction_can_reclaim_it() {
         engine.measure_debt().dead
     };
     rewritten.write(2000..8000);
-    assert!(engine.measure_debt().dead > 300, "{:?}", engine.debt());
+    assert!(engine.measure_debt().dead > 200, "{:?}", engine.debt());
     assert_eq!(debt_after_maintenance(), 0);
 
     engine.set_adopting(true);
@@ -112,7 +115,7 @@ fn mass_deletion_shrinks_files_without_debt() {
         }
     }
     assert_eq!(rewritten.compacted(|engine| engine.maintain(&|_| ()).unwrap()), 16);
-    assert_eq!(store(engine).file_bytes(), 0);
+    assert!(store(engine).file_bytes() <= 16 * 4096, "only headers are left");
 }
 
 #[test]

@@ -37,9 +37,12 @@ fn value(round: u64) -> Vec<u8> {
 
 impl Rounds {
     fn new() -> Rounds {
-        let (environment, disk, _) = environment(1, 4 << 20);
+        let (environment, disk, clock) = environment(1, 4 << 20);
         let (engine, mut opened) = Engine::open(environment, root(), engine_options()).unwrap();
         opened.writer.seal().unwrap();
+        // Let that WAL write age, so that the engine compacts as it does when idle.
+        clock.advance(10_000);
+        engine.maintain(&|_| ()).unwrap();
         let mut rounds = Rounds { engine: Arc::new(engine), disk, log_position: opened.writer.end(), done: 0 };
         rounds.write();
         rounds.checkpoint();

@@ -4,7 +4,6 @@ use super::cluster::{Answer, Cluster, id};
 use super::cycle::{at_rest, vote};
 use crate::batch::BatchOutcome;
 use crate::status::{Condition, ReplicaStatus};
-use skink_engine::engine::Cut;
 use skink_engine::position::{Instance, LogPosition};
 use std::time::Duration;
 
@@ -192,11 +191,11 @@ fn replaying_leader_does_not_throttle_itself() {
 }
 
 /// Makes a replica run into storage debt, as if a checkpoint were stuck.
-fn run_into_debt(cluster: &mut Cluster, number: u8) -> Cut {
+fn run_into_debt(cluster: &mut Cluster, number: u8) {
     let engine = &cluster.node(number).core.cx.engine;
     engine.set_debt_unit(1);
     // Everything that is written while this cut is pending counts.
-    engine.cut(Instance::ZERO, 0, LogPosition::ZERO, Vec::new(), Vec::new())
+    engine.cut(Instance::ZERO, 0, LogPosition::ZERO, Vec::new(), Vec::new());
 }
 
 #[test]
@@ -209,8 +208,8 @@ fn storage_debt_of_quorum_throttles_writes_but_not_checkpoints() {
     });
     // Returns the ticks that the slowest of several writes takes.
     let longest_wait = |cluster: &mut Cluster| {
-        let waits = (0..60).map(|number| {
-            let answer = cluster.write(leader, &format!("key/{number}"));
+        let waits = (0..60).map(|_| {
+            let answer = cluster.write(leader, "key");
             let ticks = (1..).find(|_| {
                 (1..=3).for_each(|it| cluster.advance_clock(it, 10));
                 cluster.run(1);
@@ -224,19 +223,19 @@ fn storage_debt_of_quorum_throttles_writes_but_not_checkpoints() {
     run_into_debt(&mut cluster, one);
     assert!(longest_wait(&mut cluster) < 5, "a minority cannot stop the cluster");
 
-    let cut = run_into_debt(&mut cluster, other);
+    run_into_debt(&mut cluster, other);
     assert!((50..110).contains(&longest_wait(&mut cluster)), "writes wait, but never until they time out");
     assert!(cluster.node(leader).flow_control_ticks() > 0);
 
     cluster.run(2);
     let held = cluster.write(leader, "held");
-    cluster.node(other).core.cx.engine.abandon(&cut);
     let before = cluster.node(leader).core.cx.engine.last_checkpoint();
     cluster.node(leader).checkpoint(Box::new(drop));
     cluster.run(1);
     assert!(held.lock().is_none() && cluster.node(leader).core.cx.engine.last_checkpoint() > before);
 
+    [one, other].into_iter().for_each(|number| cluster.node(number).core.cx.engine.set_debt_unit(32 << 20));
     cluster.run(20);
-    assert!(longest_wait(&mut cluster) < 5, "the debt is paid");
+    assert!(held.lock().is_some() && longest_wait(&mut cluster) < 5, "the throttle ends with the debt");
     cluster.check_equal(&[1, 2, 3]);
 }

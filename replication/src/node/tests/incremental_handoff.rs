@@ -58,7 +58,7 @@ fn unchanged_keys_are_not_listed() {
 fn deletions_apply_after_tombstones_are_collected() {
     let mut cluster = missed();
     // Vary the length, or the values would be updated in place.
-    for len in [908, 916] {
+    for len in [908, 916, 924] {
         execute(&mut cluster, put(keys(100..1000), len));
     }
     cluster.check_equal(&[1, 2]);

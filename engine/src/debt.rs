@@ -149,14 +149,16 @@ impl Debt {
         if !state.is_checkpointing && store.layout().last_cut().is_none() {
             state.checkpoint = Baseline::FORGIVEN;
         }
-        // Compaction reclaims one file at a time, and a checkpoint rewrites index images, so both allowances grow with
-        // the state.
-        let tolerated = Tolerance::BUSY.dead_in_all(live, files);
-        let dead_allowance = (2 * unit).max(live / 8) + Tolerance::BUSY.dead_in_file(live / files as u64);
+        // Some steps, such as building an image or scrubbing, take as long as reading a whole segment. Writers must not
+        // be throttled for that, so the allowances grow with the state.
+        let (segment, tolerated) = (live / files as u64, Tolerance::BUSY.dead_in_all(live, files));
+        let dirty_allowance = 2 * unit + segment.min(16 * unit);
+        let dead_allowance = (2 * unit).max(live / 8) + Tolerance::BUSY.dead_in_file(segment);
+        let checkpoint_allowance = (3 * unit).max(live / 8) + segment;
         state.gauges = Gauges {
-            dirty: state.dirty.measure(store.unwritten_bytes(), dirty_target, 2 * unit, repaid),
+            dirty: state.dirty.measure(store.unwritten_bytes(), dirty_target, dirty_allowance, repaid),
             dead: state.dead.measure(store.file_bytes(), live + tolerated, dead_allowance, repaid),
-            checkpoint: state.checkpoint.measure(written, 0, (3 * unit).max(live / 8), 0),
+            checkpoint: state.checkpoint.measure(written, 0, checkpoint_allowance, 0),
         };
         state.gauges
     }

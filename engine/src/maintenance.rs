@@ -24,9 +24,8 @@ use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Steps of write-behind before each unit of other work, and for each step of a compaction.
+/// Steps of write-behind before each unit of other work.
 pub(crate) const WRITE_BEHIND_STEPS: usize = 16;
-const WRITE_BEHIND_STEPS_IN_COMPACTION: usize = 1;
 
 /// The longest time that maintenance skips a corrupt segment. On a full disk the segment cannot grow to end the pause.
 const DAMAGE_PAUSE: Duration = Duration::from_secs(300);
@@ -226,10 +225,10 @@ impl Maintenance {
             progress(bytes);
             unpaced.set(unpaced.get() + bytes);
             if unpaced.get() >= MIN_STEP {
-                unpaced.set(0);
+                let steps = unpaced.take() / MIN_STEP;
                 self.writeback.write_output(output)?;
                 self.writeback.pause();
-                self.writeback.write_behind(WRITE_BEHIND_STEPS_IN_COMPACTION)?;
+                self.writeback.write_behind(steps as usize)?;
             }
             Ok(())
         };

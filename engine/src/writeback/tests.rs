@@ -71,7 +71,7 @@ fn dirty_bytes_are_debt_until_written() {
     let mut filled = Filled::new();
     (0..3).for_each(|_| filled.insert());
     let gauges = filled.engine.measure_debt();
-    assert!(gauges.dirty > 400 && gauges.debt() == gauges.dirty, "{gauges:?}");
+    assert!(gauges.dirty > 70 && gauges.debt() == gauges.dirty, "{gauges:?}");
     while filled.engine.maintain(&|_| ()).unwrap() {}
     assert_eq!(filled.engine.measure_debt().debt(), 0);
 }
@@ -92,7 +92,7 @@ fn writes_during_pending_checkpoint_are_debt() {
     assert_eq!(filled.engine.measure_debt().checkpoint, 0);
     let cut = filled.engine.cut(Instance::new(KEYS).unwrap(), 0, LogPosition::ZERO, Vec::new(), Vec::new());
     (0..2).for_each(|_| filled.insert());
-    assert!(filled.engine.measure_debt().checkpoint > 100);
+    assert!(filled.engine.measure_debt().checkpoint > 40);
     filled.engine.checkpoint(&cut, false).unwrap();
     filled.insert();
     assert_eq!(filled.engine.measure_debt().checkpoint, 0);

@@ -92,13 +92,19 @@ impl Run<'_> {
     pub(super) fn restarts(&mut self) {
         let (rest, time) = (self.seconds(10), self.stated_seconds("interval", 3));
         let workload = Workload::new(self.keys(KEYS), VALUE_BYTES, 1).with_compressible_values();
-        self.each_once(self.replicated_and_standalone(), workload, |cluster, figures| {
-            cluster.fill(None)?;
-            let (rest, kills) = if cluster.contender().replicas > 1 { (rest, 7) } else { (time, 3) };
-            thread::sleep(rest);
-            figures.extend(restarts::interrupt(cluster, kills, time)?);
-            Ok(())
-        });
+        // At the default rate, a hand-off ends before the next kill, and nothing would be interrupted.
+        let replicated = self.settings.contender("skink-3", System::Skink, 3).options("--recovery-rate-mb 8");
+        self.each_once(
+            [replicated].into_iter().chain(self.standalone()).collect::<Vec<_>>(),
+            workload,
+            |cluster, figures| {
+                cluster.fill(None)?;
+                let (rest, kills) = if cluster.contender().replicas > 1 { (rest, 7) } else { (time, 3) };
+                thread::sleep(rest);
+                figures.extend(restarts::interrupt(cluster, kills, time)?);
+                Ok(())
+            },
+        );
     }
 
     pub(super) fn larger_than_memory(&mut self) {

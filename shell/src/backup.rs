@@ -114,7 +114,10 @@ fn back_up(repository: &Repository, arguments: &BackupArguments) -> Result<ExitC
     let connector = Connector::new(&arguments.from, &arguments.access)?;
     let Some((last, others)) = connector.servers().split_last() else { unreachable!("a list has a server") };
     let from_other = others.iter().find_map(|server| {
-        let warn = |error: &BackupError| report::warn(&format!("trying the next server after {}: {error}", server.0));
+        let warn = |error: &BackupError| {
+            let cause = if let BackupError::Interrupted(cause) = error { cause.to_string() } else { error.to_string() };
+            report::warn(&format!("trying the next server after {}: {cause}", server.0));
+        };
         fetch(repository, server).inspect_err(warn).ok()
     });
     let (added, keys) = from_other.map_or_else(|| fetch(repository, last), Ok)?;

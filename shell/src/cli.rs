@@ -269,6 +269,12 @@ pub struct ImportArguments {
     /// Format of the input [default: detected from its first line]
     #[arg(long)]
     pub format: Option<Format>,
+    /// Take the keys from this CSV column, and ignore unknown columns [default: key]
+    #[arg(long, value_name = "NAME")]
+    pub key_column: Option<String>,
+    /// Take the values from this CSV column, and ignore unknown columns [default: value]
+    #[arg(long, value_name = "NAME")]
+    pub value_column: Option<String>,
     /// What to do with keys that already exist.
     #[arg(long, value_name = "ACTION", default_value = "fail")]
     pub existing: Existing,

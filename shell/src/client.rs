@@ -1,4 +1,4 @@
-//! A blocking RESP client: one connection to one server, with timeouts.
+//! A blocking RESP client: one connection to one server, with timeouts and detection of a hung server.
 //!
 //! After a connection error the client knows neither the framing state nor whether the server executed the request, so
 //! it never reuses the connection. Error replies from the server are ordinary [`Reply`] values.
@@ -9,6 +9,7 @@ mod decode;
 mod error;
 mod reply;
 mod servers;
+mod socket;
 mod stream;
 
 pub use access::{Access, AccessArguments, AccessError};
@@ -19,9 +20,10 @@ pub use reply::Reply;
 pub use servers::ServerList;
 
 use decode::{Decoder, ReplyLimits};
-use std::io::{BufRead, BufReader, ErrorKind, Write};
-use std::net::{TcpStream, ToSocketAddrs};
-use std::time::Duration;
+use socket::{Probe, Socket};
+use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
+use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
+use std::time::{Duration, Instant};
 use stream::Stream;
 
 /// The default listen address of a server.
@@ -37,13 +39,15 @@ const MAX_PUSHES: usize = 10_000;
 pub struct Timeouts {
     /// Timeout for establishing the TCP connection.
     pub connect: Duration,
-    /// Timeout for each socket read or write.
+    /// Timeout for each socket read or write, even if the server answers `PING` on a second connection.
     pub silence: Duration,
 }
 
 impl Default for Timeouts {
     fn default() -> Timeouts {
-        Timeouts { connect: Duration::from_secs(5), silence: Duration::from_secs(60) }
+        // A checkpoint, or the first page of an export, can take minutes. The wait still needs a limit: a connection
+        // can be lost without notice, and a load balancer can send the `PING` to another server.
+        Timeouts { connect: Duration::from_secs(5), silence: Duration::from_secs(600) }
     }
 }
 
@@ -51,7 +55,6 @@ impl Default for Timeouts {
 #[derive(Debug)]
 pub struct Client {
     address: String,
-    timeouts: Timeouts,
     stream: BufReader<Stream>,
     broken: bool,
 }
@@ -70,20 +73,23 @@ impl Client {
     /// # Errors
     /// Also fails if the server rejects the password or its certificate is not trusted.
     pub fn connect_as(access: &Access, address: &str, timeouts: Timeouts) -> Result<Client, ClientError> {
-        let stream = open(address, timeouts.connect)?;
+        let (tcp, peer) = open(address, timeouts.connect)?;
         let unusable = |source| ClientError::Unreachable { address: address.to_string(), source };
-        stream.set_nodelay(true).map_err(unusable)?;
-        stream.set_read_timeout(Some(timeouts.silence)).map_err(unusable)?;
-        stream.set_write_timeout(Some(timeouts.silence)).map_err(unusable)?;
-        let stream = Stream::open(stream, address, access.encryption.as_ref()).map_err(|what| match what.kind() {
+        let socket = Socket::new(tcp, timeouts.silence, Some(ping_probe(access, address, peer))).map_err(unusable)?;
+        let stream = Stream::open(socket, address, access.encryption.as_ref()).map_err(|what| match what.kind() {
+            ErrorKind::TimedOut => ClientError::NoGreeting { address: address.to_string() },
             ErrorKind::ConnectionRefused => {
                 ClientError::Refused { address: address.to_string(), text: what.to_string() }
             }
             _ => ClientError::Handshake { address: address.to_string(), what },
         })?;
         let stream = BufReader::with_capacity(64 << 10, stream);
-        let mut client = Client { address: address.to_string(), timeouts, stream, broken: false };
-        match client.request(&access.hello_request())? {
+        let mut client = Client { address: address.to_string(), stream, broken: false };
+        let greeting = client.request(&access.hello_request()).map_err(|error| match error {
+            ClientError::Silent { address, .. } | ClientError::Hung { address } => ClientError::NoGreeting { address },
+            error => error,
+        });
+        match greeting? {
             Reply::Error(text)
                 if !access.has_password() && (text.starts_with("NOAUTH ") || text.starts_with("WRONGPASS ")) =>
             {
@@ -140,21 +146,19 @@ impl Client {
     /// # Errors
     /// Fails if the socket rejects them.
     pub fn set_timeouts(&mut self, timeouts: Timeouts) -> Result<(), ClientError> {
-        self.timeouts = timeouts;
-        let (socket, silence) = (self.stream.get_ref().socket(), Some(timeouts.silence));
-        socket.set_read_timeout(silence).and_then(|()| socket.set_write_timeout(silence)).map_err(|it| self.lost(it))
+        self.stream.get_mut().socket_mut().set_silence(timeouts.silence).map_err(|source| self.lost(source))
     }
 
     /// Returns whether the connection is known to have ended, without waiting. Call it only between requests.
     pub fn is_closed(&mut self) -> bool {
-        if self.broken || self.stream.get_ref().socket().set_nonblocking(true).is_err() {
+        if self.broken || self.stream.get_mut().socket_mut().set_nonblocking(true).is_err() {
             return true;
         }
         let is_open = match self.stream.fill_buf() {
             Ok(unread) => !unread.is_empty(),
             Err(error) => error.kind() == ErrorKind::WouldBlock,
         };
-        self.broken = !is_open || self.stream.get_ref().socket().set_nonblocking(false).is_err();
+        self.broken = !is_open || self.stream.get_mut().socket_mut().set_nonblocking(false).is_err();
         self.broken
     }
 
@@ -168,7 +172,7 @@ impl Client {
 
     /// Reads the error reply, if any, that the server sent before closing the connection in the middle of a request.
     fn final_error(&mut self) -> Option<Reply> {
-        self.stream.get_ref().socket().set_nonblocking(true).ok()?;
+        self.stream.get_mut().socket_mut().set_nonblocking(true).ok()?;
         let reply = Decoder::new(&mut self.stream, ReplyLimits::default()).reply().ok()?;
         matches!(reply, Reply::Error(_)).then_some(reply)
     }
@@ -188,11 +192,10 @@ impl Client {
 
     /// Classifies a send or receive error.
     fn lost(&self, source: std::io::Error) -> ClientError {
-        let address = self.address.clone();
+        let (address, socket) = (self.address.clone(), self.stream.get_ref().socket());
         match source.kind() {
-            ErrorKind::WouldBlock | ErrorKind::TimedOut => {
-                ClientError::Silent { address, seconds: self.timeouts.silence.as_secs() }
-            }
+            _ if socket.is_hung() => ClientError::Hung { address },
+            ErrorKind::TimedOut => ClientError::Silent { address, seconds: socket.silence().as_secs() },
             ErrorKind::UnexpectedEof
             | ErrorKind::ConnectionReset
             | ErrorKind::ConnectionAborted
@@ -205,13 +208,29 @@ impl Client {
     }
 }
 
+/// Returns a probe that sends `PING` to `peer` on a new connection. Any answer counts, so it does not authenticate.
+fn ping_probe(access: &Access, address: &str, peer: SocketAddr) -> Probe {
+    let (encryption, address) = (access.encryption.clone(), address.to_string());
+    Box::new(move |timeout| {
+        let started = Instant::now();
+        let Ok(tcp) = TcpStream::connect_timeout(&peer, timeout) else { return false };
+        let answer = Socket::new(tcp, timeout.saturating_sub(started.elapsed()), None).and_then(|socket| {
+            let mut stream = Stream::open(socket, &address, encryption.as_ref())?;
+            stream.write_all(&encode(&[b"PING"]))?;
+            stream.read_exact(&mut [0])
+        });
+        // A refusal in place of the TLS handshake is an answer too, and so is a TLS alert.
+        matches!(answer.map_err(|it| it.kind()), Ok(()) | Err(ErrorKind::ConnectionRefused | ErrorKind::InvalidData))
+    })
+}
+
 /// Resolves `address` and connects to the first result that accepts the connection.
-fn open(address: &str, timeout: Duration) -> Result<TcpStream, ClientError> {
+fn open(address: &str, timeout: Duration) -> Result<(TcpStream, SocketAddr), ClientError> {
     let unknown = |source| ClientError::UnknownHost { address: address.to_string(), source };
     let mut failure = std::io::Error::new(ErrorKind::NotFound, "the host name resolves to no address");
     for candidate in address.to_socket_addrs().map_err(unknown)? {
         match TcpStream::connect_timeout(&candidate, timeout) {
-            Ok(stream) => return Ok(stream),
+            Ok(stream) => return Ok((stream, candidate)),
             Err(source) => failure = source,
         }
     }

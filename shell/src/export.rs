@@ -11,11 +11,7 @@ use output::Output;
 use std::io::{self, BufWriter, ErrorKind, IsTerminal, Write};
 use std::path::Path;
 use std::process::ExitCode;
-use std::time::Duration;
 use thiserror::Error;
-
-/// The first page takes long on a large database, because the server loads and sorts every segment for it.
-const REPLY_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Why an export failed.
 #[derive(Debug, Error)]
@@ -65,8 +61,7 @@ fn export(arguments: &ExportArguments) -> Result<(), ExportError> {
     let name = path.map_or_else(|| "stdout".into(), |path| path.display().to_string());
     let unwritable = |source| ExportError::Output { name: name.clone(), source };
 
-    let timeouts = Timeouts { silence: REPLY_TIMEOUT, ..Timeouts::default() };
-    let mut client = arguments.connection.connector()?.connect(timeouts).map_err(ExportError::Connect)?;
+    let mut client = arguments.connection.connector()?.connect(Timeouts::default()).map_err(ExportError::Connect)?;
     let output = Output::open(path).map_err(unwritable)?;
     let Reply::Integer(total) = request(&mut client, &[b"EXPORT", b"BEGIN"])? else {
         return Err(ExportError::Unexpected);

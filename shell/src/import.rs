@@ -100,14 +100,17 @@ pub fn run(arguments: &ImportArguments) -> Result<ExitCode, ImportError> {
     let unreadable = |error: io::Error| rejected(Cause::Input(error.into()));
 
     let input = Input::open(path).map_err(unreadable)?;
-    let client = arguments.connection.connector()?.connect(Timeouts::default())?;
-    let mut target = Target::new(client).map_err(|error| rejected(error.into()))?;
+    let connector = arguments.connection.connector()?;
+    let client = connector.connect(Timeouts::default())?;
+    let mut target = Target::new(connector, client).map_err(|error| rejected(error.into()))?;
     let options = ReadOptions {
         format: arguments.format,
         max_value_len: target.max_value_len(),
         ignores_checksums: arguments.ignore_checksums,
+        key_column: arguments.key_column.clone(),
+        value_column: arguments.value_column.clone(),
     };
-    let mut reader = Reader::new(input.first_pass(), options);
+    let mut reader = Reader::new(input.first_pass(), options.clone());
     check(&mut reader, input.size(), &mut target, arguments.existing).map_err(rejected)?;
     let size = reader.offset();
     let mut reader = Reader::new(input.second_pass(size).map_err(unreadable)?, options);

@@ -62,7 +62,8 @@ impl Cluster {
     /// Fetches the status of all replicas, from the next server if the connection fails.
     fn replicas(&mut self) -> Result<Vec<ReplicaRow>, ReplicasError> {
         match replicas::ask(&mut self.client) {
-            Err(ReplicasError::Client(_)) if self.connector.servers().len() > 1 => {
+            Err(ReplicasError::Client(error)) if self.connector.servers().len() > 1 => {
+                error.warn_if_unresponsive();
                 self.client = self.connector.fail_over(self.client.address(), Timeouts::default())?;
                 replicas::ask(&mut self.client)
             }

@@ -6,6 +6,7 @@
 //!
 //! Non-interactive input stops at the first error, because later commands may depend on the one that failed.
 
+mod block;
 mod complete;
 mod connection;
 mod cursor;

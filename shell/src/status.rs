@@ -162,7 +162,7 @@ pub fn run(arguments: &StatusArguments) -> Result<ExitCode, StatusError> {
         let (text, code) = servers.poll(Layout::Json);
         print(&text).map(|()| code)
     } else {
-        match servers.snapshot() {
+        match servers.snapshot(ClientError::warn_if_unresponsive) {
             Ok(Snapshot { stop_safety, .. }) if arguments.safe_to_stop => {
                 print(&stop_safety::line(&stop_safety)).map(|()| ExitCode::from(u8::from(stop_safety.is_err())))
             }
@@ -223,7 +223,8 @@ struct Servers {
 impl Servers {
     /// Returns the current status or the error as text, and the exit code.
     fn poll(&mut self, layout: Layout) -> (String, ExitCode) {
-        let polled = self.snapshot();
+        // A warning would disturb a repainted table, and JSON has the error of each server.
+        let polled = self.snapshot(|_| {});
         let text = match (layout, &polled) {
             (Layout::Json, _) => {
                 let servers = identity::ask_all(&self.connector, TIMEOUTS);
@@ -236,7 +237,7 @@ impl Servers {
         (text, polled.map_or_else(|error| error.exit_code(), |snapshot| snapshot.exit_code()))
     }
 
-    fn snapshot(&mut self) -> Result<Snapshot, NoAnswer> {
+    fn snapshot(&mut self, on_skip: fn(&ClientError)) -> Result<Snapshot, NoAnswer> {
         // Reuse the last connection. If that fails, reconnect and try the addresses in order.
         if let Some((address, mut client)) = self.connected.take()
             && let Ok(report) = Report::ask(&mut client)
@@ -246,18 +247,16 @@ impl Servers {
         }
         let (mut errors, mut answers) = (Vec::new(), Vec::new());
         for (address, access) in self.connector.servers() {
-            let mut client = match Client::connect_as(access, address, TIMEOUTS) {
-                Ok(client) => client,
-                Err(error) => {
-                    errors.push(error.into());
-                    continue;
-                }
-            };
-            match Report::ask(&mut client) {
-                Ok(report) if report.is_any_serving() => {
+            let client = Client::connect_as(access, address, TIMEOUTS).map_err(ReplicasError::from);
+            let answer = client.and_then(|mut client| Ok((Report::ask(&mut client)?, client)));
+            if let Err(ReplicasError::Client(error)) = &answer {
+                on_skip(error);
+            }
+            match answer {
+                Ok((report, client)) if report.is_any_serving() => {
                     return Ok(self.complete_snapshot(address.clone(), client, report));
                 }
-                Ok(report) => answers.push((address.clone(), client, report)),
+                Ok((report, client)) => answers.push((address.clone(), client, report)),
                 Err(error) => errors.push(error),
             }
         }

@@ -6,10 +6,6 @@ use skink_engine::key::SegmentId;
 use skink_engine::manifest::Manifest;
 use skink_engine::repository::{BLOCK_LEN, Source};
 use std::ops::Range;
-use std::time::Duration;
-
-/// The first reply waits for a checkpoint, which is throttled on a busy server.
-const REPLY_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// A checkpoint that a server keeps pinned for this connection.
 pub(super) struct Remote(Client);
@@ -20,9 +16,7 @@ impl Remote {
         // The kernel accepts connections for a server that hangs, so limit the login like the connection itself.
         let login = Timeouts { silence: Timeouts::default().connect, ..Timeouts::default() };
         let mut client = Client::connect_as(access, address, login).map_err(BackupError::Connect)?;
-        client
-            .set_timeouts(Timeouts { silence: REPLY_TIMEOUT, ..Timeouts::default() })
-            .map_err(BackupError::Connect)?;
+        client.set_timeouts(Timeouts::default()).map_err(BackupError::Connect)?;
         let manifest = bytes_of(client.request(&[b"BACKUP", b"BEGIN"]).map_err(BackupError::Interrupted)?)?;
         let manifest = Manifest::decode(&manifest).map_err(BackupError::Unexpected)?;
         Ok((Remote(client), manifest))

@@ -1,6 +1,6 @@
 //! Connects to the first server of a list that answers.
 
-use super::{Access, AccessArguments, AccessError, Client, ClientError, DEFAULT_ADDRESS, ServerList, Timeouts};
+use super::{Access, AccessArguments, AccessError, Client, ClientError, DEFAULT_ADDRESS, Reply, ServerList, Timeouts};
 use clap::Args;
 
 /// The options with which the client subcommands reach a server.
@@ -49,20 +49,20 @@ impl Connector {
         self.0.iter_mut().for_each(|(_, access)| access.log_in(user, password));
     }
 
-    /// Connects to the first server that accepts this client.
+    /// Connects to the first server that accepts this client, with a warning for each hung one before it.
     ///
     /// # Errors
     /// Fails with the error of each server if none does.
     pub fn connect(&self, timeouts: Timeouts) -> Result<Client, ClientError> {
-        self.connect_from(0, timeouts)
+        self.connect_from(0, timeouts, ClientError::warn_if_unresponsive)
     }
 
-    /// Like [`Connector::connect`], but starts with the server at `address`.
+    /// Like [`Connector::connect`], but starts with the server at `address`, and prints nothing.
     ///
     /// # Errors
     /// Fails with the error of each server if none accepts this client.
     pub fn reconnect(&self, address: &str, timeouts: Timeouts) -> Result<Client, ClientError> {
-        self.connect_from(self.position(address), timeouts)
+        self.connect_from(self.position(address), timeouts, |_| {})
     }
 
     /// Like [`Connector::connect`], but starts after the server at `failed`, which is tried last.
@@ -70,14 +70,30 @@ impl Connector {
     /// # Errors
     /// Fails with the error of each server if none accepts this client.
     pub fn fail_over(&self, failed: &str, timeouts: Timeouts) -> Result<Client, ClientError> {
-        self.connect_from(self.position(failed) + 1, timeouts)
+        self.connect_from(self.position(failed) + 1, timeouts, ClientError::warn_if_unresponsive)
+    }
+
+    /// Sends a request that changes nothing. If `client` fails, it is replaced with a connection to the next server,
+    /// where the request is repeated.
+    ///
+    /// # Errors
+    /// Fails if no server answers.
+    pub fn read(&self, client: &mut Client, arguments: &[&[u8]]) -> Result<Reply, ClientError> {
+        for _ in 1..self.0.len() {
+            match client.request(arguments) {
+                Err(error) => error.warn_if_unresponsive(),
+                reply => return reply,
+            }
+            *client = self.fail_over(client.address(), Timeouts::default())?;
+        }
+        client.request(arguments)
     }
 
     fn position(&self, address: &str) -> usize {
         self.0.iter().position(|(other, _)| other == address).unwrap_or(0)
     }
 
-    fn connect_from(&self, first: usize, timeouts: Timeouts) -> Result<Client, ClientError> {
+    fn connect_from(&self, first: usize, timeouts: Timeouts, on_skip: fn(&ClientError)) -> Result<Client, ClientError> {
         if let [(address, access)] = self.0.as_slice() {
             return Client::connect_as(access, address, timeouts);
         }
@@ -86,7 +102,10 @@ impl Connector {
         let mut errors = Vec::new();
         for (address, access) in self.0.iter().cycle().skip(first).take(self.0.len()) {
             match Client::connect_as(access, address, impatient) {
-                Ok(mut client) => return client.set_timeouts(timeouts).map(|()| client),
+                Ok(mut client) => {
+                    errors.iter().for_each(on_skip);
+                    return client.set_timeouts(timeouts).map(|()| client);
+                }
                 Err(error) => errors.push(error),
             }
         }

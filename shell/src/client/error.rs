@@ -52,6 +52,21 @@ pub enum ClientError {
         /// The handshake error.
         what: io::Error,
     },
+    /// The TLS handshake or the login timed out, so no request was sent.
+    #[error("{address} accepts connections but does not answer; it may be hung, or still starting")]
+    NoGreeting {
+        /// The server's address.
+        address: String,
+    },
+    /// The server answers neither the request nor `PING` on a second connection.
+    #[error(
+        "{address} is hung or unreachable: it does not answer PING on a second connection; an unanswered request may \
+         or may not have taken effect"
+    )]
+    Hung {
+        /// The server's address.
+        address: String,
+    },
     /// The request timed out.
     #[error("no reply from {address} within {seconds} s; the request may or may not have taken effect")]
     Silent {
@@ -85,6 +100,15 @@ pub enum ClientError {
     /// Each of several servers failed.
     #[error("cannot connect to any server{}", indented(.0))]
     NoServer(Vec<ClientError>),
+}
+
+impl ClientError {
+    /// Warns that the server is skipped, if it kept the user waiting. One that is simply down needs no explanation.
+    pub fn warn_if_unresponsive(&self) {
+        if let Self::NoGreeting { address } | Self::Hung { address } | Self::Silent { address, .. } = self {
+            crate::report::warn(&format!("skipping {address}, which does not answer and may be hung"));
+        }
+    }
 }
 
 fn indented(errors: &[ClientError]) -> String {

@@ -1,8 +1,8 @@
 //! A client's connection, over plain TCP or TLS.
 
+use super::socket::Socket;
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use std::io::{self, BufRead, BufReader, Read, Write};
-use std::net::TcpStream;
 use std::sync::Arc;
 
 /// Longest plain-text refusal that is read in place of a TLS handshake, in bytes.
@@ -11,8 +11,8 @@ const MAX_REFUSAL_LEN: u64 = 256;
 /// A connection to a server.
 #[derive(Debug)]
 pub(super) enum Stream {
-    Plain(TcpStream),
-    Encrypted(Box<StreamOwned<ClientConnection, TcpStream>>),
+    Plain(Socket),
+    Encrypted(Box<StreamOwned<ClientConnection, Socket>>),
 }
 
 impl Stream {
@@ -20,7 +20,7 @@ impl Stream {
     ///
     /// # Errors
     /// Fails if the server does not speak TLS or is not trusted. `ConnectionRefused` carries the server's refusal text.
-    pub(super) fn open(mut socket: TcpStream, address: &str, config: Option<&Arc<ClientConfig>>) -> io::Result<Stream> {
+    pub(super) fn open(mut socket: Socket, address: &str, config: Option<&Arc<ClientConfig>>) -> io::Result<Stream> {
         let Some(config) = config else { return Ok(Stream::Plain(socket)) };
         let name = super::access::name_of(address)?;
         let mut connection = ClientConnection::new(Arc::clone(config), name).map_err(io::Error::other)?;
@@ -38,10 +38,17 @@ impl Stream {
         Ok(Stream::Encrypted(Box::new(StreamOwned::new(connection, socket))))
     }
 
-    pub(super) fn socket(&self) -> &TcpStream {
+    pub(super) fn socket(&self) -> &Socket {
         match self {
             Stream::Plain(socket) => socket,
             Stream::Encrypted(stream) => &stream.sock,
+        }
+    }
+
+    pub(super) fn socket_mut(&mut self) -> &mut Socket {
+        match self {
+            Stream::Plain(socket) => socket,
+            Stream::Encrypted(stream) => &mut stream.sock,
         }
     }
 }

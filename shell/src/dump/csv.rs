@@ -7,50 +7,83 @@ use super::lines::{Lines, ReadError};
 use super::row::{FIELDS, Row};
 use std::io::{self, BufRead, Write};
 
-/// The columns of a file, as indexes into [`FIELDS`].
-pub struct Columns(Vec<usize>);
+/// The most fields in a row, which is as many as a spreadsheet has columns.
+const MAX_COLUMNS: usize = 16_384;
+
+/// The columns of a file.
+pub struct Columns {
+    count: usize,
+    /// The column of each of [`FIELDS`], counted from 0.
+    positions: [Option<usize>; FIELDS.len()],
+}
 
 impl Columns {
-    /// Parses the header, which starts on the current line.
-    pub fn parse<R: BufRead>(lines: &mut Lines<R>) -> Result<Columns, ReadError> {
-        let names = match split(lines) {
-            Err(ReadError::Invalid { .. }) => Vec::new(),
-            names => names?,
-        };
-        let columns: Vec<usize> = names.iter().filter_map(|name| FIELDS.iter().position(|it| it == name)).collect();
-        let is_unique = columns.iter().enumerate().all(|(at, column)| !columns[..at].contains(column));
-        if columns.len() == names.len() && is_unique && columns.contains(&0) && columns.contains(&1) {
-            return Ok(Columns(columns));
+    /// Parses the header, which starts on the current line. `chosen` has the names of the key and value columns, if
+    /// the user gave them. Without either, an unknown column is an error, because it may be a misspelled expiry.
+    pub fn parse<R: BufRead>(lines: &mut Lines<R>, chosen: [Option<&str>; 2]) -> Result<Columns, ReadError> {
+        if std::str::from_utf8(lines.line()).is_err() || lines.line().contains(&0) {
+            return Err(lines.invalid("the input is not UTF-8 text; decompress it, or convert it with iconv"));
         }
-        Err(lines.invalid(
-            "expected a CSV header with the columns `key` and `value`, and optionally `expires_at_ms`, `base64` and \
-             `checksum`; or one JSON object per line",
-        ))
+        let names: Vec<String> = split(lines)?.iter().map(|name| String::from_utf8_lossy(name).into()).collect();
+        let invalid = |what: String| Err(lines.invalid(format!("the CSV header {what}; its columns are {names:?}")));
+        let mut positions = [None; FIELDS.len()];
+        for (index, field) in FIELDS.into_iter().enumerate() {
+            let name = match chosen.get(index) {
+                Some(name) => name.unwrap_or(field),
+                None if chosen.contains(&Some(field)) => continue,
+                None => field,
+            };
+            let mut found = (0..names.len()).filter(|at| names[*at] == name);
+            positions[index] = found.next();
+            if found.next().is_some() {
+                return invalid(format!("repeats the column `{name}`; rename one"));
+            }
+            if positions[index].is_none() && index < chosen.len() {
+                return invalid(match names.len() {
+                    1 => "has only one column; separate the fields with commas".into(),
+                    _ => format!("has no column `{name}`; choose one with --{field}-column, or add a header line"),
+                });
+            }
+        }
+        match names.iter().find(|name| chosen == [None, None] && !FIELDS.contains(&name.as_str())) {
+            Some(name) => invalid(format!("has the unknown column `{name}`; to ignore it, pass --key-column key")),
+            None => Ok(Columns { count: names.len(), positions }),
+        }
     }
 
     /// Returns whether there is a `checksum` column.
     pub fn has_checksum(&self) -> bool {
-        self.0.iter().any(|column| FIELDS[*column] == "checksum")
+        let [.., checksum] = self.positions;
+        checksum.is_some()
     }
 
     /// Parses the row that starts on the current line.
     pub fn parse_row<R: BufRead>(&self, lines: &mut Lines<R>) -> Result<Row, ReadError> {
         let found = split(lines)?;
-        if found.len() != self.0.len() {
-            let hint = if lines.line().ends_with(b"\n") { "" } else { "; the input may be truncated" };
-            return Err(lines.invalid(format!("expected {} fields, but found {}{hint}", self.0.len(), found.len())));
+        if found.len() != self.count {
+            let hint = match lines.line().ends_with(b"\n") {
+                _ if found.len() > self.count => "; enclose a field that contains a comma in quotes",
+                true => "",
+                false => "; the input may be truncated",
+            };
+            return Err(lines.invalid(format!("expected {} fields, but found {}{hint}", self.count, found.len())));
         }
         let mut fields = <[String; FIELDS.len()]>::default();
-        self.0.iter().zip(found).for_each(|(column, field)| fields[*column] = field);
+        for (field, position) in fields.iter_mut().zip(self.positions) {
+            let Some(at) = position else { continue };
+            let advice = "convert other encodings with iconv, and put binary data in Base64";
+            let not_text = |_| lines.invalid(format!("field {} is not UTF-8; {advice}", at + 1));
+            field.push_str(std::str::from_utf8(&found[at]).map_err(not_text)?);
+        }
         let [key, value, expires_at_ms, base64, checksum] = fields;
         Ok(Row { key, value, expires_at_ms, base64, checksum })
     }
 }
 
 /// Splits the row that starts on the current line into its fields.
-fn split<R: BufRead>(lines: &mut Lines<R>) -> Result<Vec<String>, ReadError> {
+fn split<R: BufRead>(lines: &mut Lines<R>) -> Result<Vec<Vec<u8>>, ReadError> {
     let (mut fields, mut at) = (Vec::new(), 0);
-    while fields.len() < FIELDS.len() {
+    while fields.len() < MAX_COLUMNS {
         let (number, rest) = (fields.len() + 1, &lines.line()[at..]);
         let mut field = Vec::new();
         if rest.starts_with(b"\"") {
@@ -60,13 +93,12 @@ fn split<R: BufRead>(lines: &mut Lines<R>) -> Result<Vec<String>, ReadError> {
             field.extend_from_slice(&rest[..len]);
             at += len;
         }
-        let not_text = |_| lines.invalid(format!("field {number} is not UTF-8; binary data must be in Base64"));
-        fields.push(String::from_utf8(field).map_err(not_text)?);
+        fields.push(field);
         match &lines.line()[at..] {
             [b',', ..] => at += 1,
             b"" | b"\n" | b"\r\n" => return Ok(fields),
             _ => {
-                let advice = "enclose the whole field in quotes, and double the quotes inside it";
+                let advice = "separate fields with commas, quote the whole field, and double the quotes inside it";
                 return Err(lines.invalid(format!("field {number} has a stray quote or carriage return; {advice}")));
             }
         }

@@ -9,6 +9,9 @@ use std::io::{self, Write};
 /// JSON readers that use doubles round integers above this one, so those are written as strings.
 const MAX_EXACT_INTEGER: u64 = (1 << 53) - 1;
 
+const SHAPE: &str =
+    r#"each line must be one object with strings, such as {"key":"k","value":"v"}; `jq -c` can convert other JSON"#;
+
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Object {
@@ -46,16 +49,16 @@ fn expiry<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error
     deserializer.deserialize_any(Expiry)
 }
 
-/// Returns whether the line starts like a JSON object.
-pub fn is_object(line: &[u8]) -> bool {
-    line.trim_ascii_start().starts_with(b"{")
+/// Returns whether the line starts like a JSON object or array.
+pub fn is_json(line: &[u8]) -> bool {
+    matches!(line.trim_ascii_start(), [b'{' | b'[', ..])
 }
 
 /// Parses a line. The error says what is wrong, and in which column.
 pub fn parse(line: &[u8]) -> Result<Row, String> {
     // Serde would also accept an array of the fields.
-    if !is_object(line) {
-        return Err(r#"expected a JSON object, such as {"key":"k","value":"v"}"#.into());
+    if !line.trim_ascii_start().starts_with(b"{") {
+        return Err(format!("expected a JSON object; {SHAPE}"));
     }
     let Object { key, value, expires_at_ms, base64, checksum } =
         serde_json::from_slice(line.trim_ascii_end()).map_err(|error| describe(&error))?;
@@ -64,12 +67,12 @@ pub fn parse(line: &[u8]) -> Result<Row, String> {
 
 fn describe(error: &serde_json::Error) -> String {
     if error.is_eof() {
-        return "the line ends inside a JSON object; the input is truncated, or the object spans several lines".into();
+        return format!("the line ends inside a JSON object, which is truncated or spans several lines; {SHAPE}");
     }
     // The parser sees one line at a time, so its line number is meaningless.
     let (text, column) = (error.to_string(), error.column());
     let what = text.strip_suffix(&format!(" at line {} column {column}", error.line())).unwrap_or(&text);
-    format!("column {column}: {what}")
+    format!("column {column}: {what}; {SHAPE}")
 }
 
 /// Writes a row and its line ending.

@@ -12,10 +12,15 @@ const MAX_EXPANSION: u64 = 6;
 /// Bytes allowed in a row besides its key and value.
 const ROW_OVERHEAD: u64 = 4096;
 
+/// September 2001. Times in seconds, and times to live of up to 31 years, are below this.
+const MIN_EXPIRY_MS: u64 = 1_000_000_000_000;
+/// The year 33658. Times since 2001 in microseconds or nanoseconds are above this.
+const MAX_EXPIRY_MS: u64 = 1000 * MIN_EXPIRY_MS;
+
 const IF_EDITED: &str = "if you edited it on purpose, pass --ignore-checksums";
 
 /// How to read a file.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub struct ReadOptions {
     /// The format; `None` detects it from the first line.
     pub format: Option<Format>,
@@ -23,6 +28,10 @@ pub struct ReadOptions {
     pub max_value_len: usize,
     /// Whether to accept rows whatever their checksums say.
     pub ignores_checksums: bool,
+    /// The CSV column of the keys, instead of `key`. Naming either column permits unknown ones.
+    pub key_column: Option<String>,
+    /// The CSV column of the values, instead of `value`.
+    pub value_column: Option<String>,
 }
 
 enum Syntax {
@@ -70,6 +79,10 @@ impl<R: BufRead> Reader<R> {
             let record = is_record.then(|| row.decode(self.options.max_value_len)).transpose();
             let record = record.map_err(|what| self.lines.invalid(what))?;
             self.state = self.check(record.as_ref(), &stated).map_err(|what| self.lines.invalid(what))?;
+            // A verified checksum shows that an export wrote the row, so its unit is right.
+            if let (State::Plain, Some(Record { expires_at_ms: Some(at_ms), .. })) = (self.state, &record) {
+                check_expiry_unit(*at_ms, !stated.is_empty()).map_err(|what| self.lines.invalid(what))?;
+            }
             if record.is_some() {
                 return Ok(record);
             }
@@ -96,10 +109,14 @@ impl<R: BufRead> Reader<R> {
     fn read_row(&mut self) -> Result<Option<Row>, ReadError> {
         while self.lines.start_row()? {
             if self.syntax.is_none() {
-                let is_json = self.options.format.map_or(json::is_object(self.lines.line()), |it| it == Format::Jsonl);
+                let is_json = self.options.format.map_or(json::is_json(self.lines.line()), |it| it == Format::Jsonl);
+                let chosen = [self.options.key_column.as_deref(), self.options.value_column.as_deref()];
                 if !is_json {
-                    self.syntax = Some(Syntax::Csv(Columns::parse(&mut self.lines)?));
+                    self.syntax = Some(Syntax::Csv(Columns::parse(&mut self.lines, chosen)?));
                     continue;
+                }
+                if chosen != [None, None] {
+                    return Err(self.lines.invalid("--key-column and --value-column need CSV, but the input is JSON"));
                 }
             }
             return match self.syntax.get_or_insert(Syntax::Json) {
@@ -128,4 +145,18 @@ impl<R: BufRead> Reader<R> {
         };
         Err(format!("{what}; {IF_EDITED}"))
     }
+}
+
+/// Rejects an expiry that is plainly not in milliseconds. A row of an edited export may expire arbitrarily late,
+/// because a key can.
+fn check_expiry_unit(at_ms: u64, is_exported: bool) -> Result<(), String> {
+    let unit = match at_ms {
+        ..MIN_EXPIRY_MS => "seconds or a relative TTL",
+        MAX_EXPIRY_MS.. if !is_exported => "microseconds or nanoseconds",
+        _ => return Ok(()),
+    };
+    Err(format!(
+        "`expires_at_ms` is {at_ms}, which looks like {unit}; convert it to milliseconds since 1970 (13 digits), or \
+         leave it empty for no expiry"
+    ))
 }

@@ -5,7 +5,8 @@ use proptest::prelude::{Strategy, any, prop, prop_assert_eq, prop_oneof, proptes
 use std::io::{BufRead, BufReader};
 
 const FORMATS: [Format; 2] = [Format::Jsonl, Format::Csv];
-const OPTIONS: ReadOptions = ReadOptions { format: None, max_value_len: 100, ignores_checksums: false };
+const OPTIONS: ReadOptions =
+    ReadOptions { format: None, max_value_len: 100, ignores_checksums: false, key_column: None, value_column: None };
 
 fn record(key: &[u8], value: &[u8], expires_at_ms: Option<u64>) -> Record {
     Record { key: key.into(), value: value.into(), expires_at_ms }
@@ -113,9 +114,13 @@ fn files_from_other_tools_are_read() {
 #[test]
 fn errors_give_position_and_reason() {
     let long = format!("key,value\na,{}\n", "x".repeat(101));
-    let cases: [(&[u8], &str); 12] = [
-        (b"a,1\n", "line 1 (byte 0): expected a CSV header"),
-        (b"key,value,key\n", "line 1 (byte 0): expected a CSV header"),
+    let cases: [(&[u8], &str); 16] = [
+        (b"a,1\n", "line 1 (byte 0): the CSV header has no column `key`; choose one with --key-column"),
+        (b"key,value,key\n", "line 1 (byte 0): the CSV header repeats the column `key`"),
+        (b"key,value,ttl\n", "line 1 (byte 0): the CSV header has the unknown column `ttl`"),
+        (b"key;value\n", "line 1 (byte 0): the CSV header has only one column"),
+        (b"\xff\xfek\0", "line 1 (byte 0): the input is not UTF-8"),
+        (b"[\n", "line 1 (byte 0): expected a JSON object"),
         (b"key,value\na,\"1\n2\"\nb\n", "line 4 (byte 18): expected 2 fields, but found 1"),
         (b"key,value\na,\"1\nb,2\n", "line 2 (byte 10): a quoted field does not end"),
         (b"key,value\na,\"1\"2\n", "line 2 (byte 10): field 2 has a stray quote"),

@@ -1,7 +1,7 @@
-//! The server that an import writes to.
+//! The server that an import writes to. Reads move to the next server after a failure; writes are never resent.
 
 use crate::cli::Existing;
-use crate::client::{Client, ClientError, Reply};
+use crate::client::{Client, ClientError, Connector, Reply};
 use crate::dump::Record;
 use skink_engine::command::DEFAULT_MAX_VALUE_LEN;
 use std::time::Instant;
@@ -39,6 +39,7 @@ pub enum TargetError {
 
 /// A connection, and what the import needs to know about its server.
 pub struct Target {
+    connector: Connector,
     client: Client,
     max_value_len: usize,
     /// The server's clock in milliseconds since the Unix epoch, and when it was read. The local clock may be wrong.
@@ -47,8 +48,8 @@ pub struct Target {
 
 impl Target {
     /// Asks the server for its time and its limit on values. A user who may not ask gets the default limit.
-    pub fn new(mut client: Client) -> Result<Target, TargetError> {
-        let reply = client.request(&[b"CONFIG", b"GET", b"proto-max-bulk-len"])?;
+    pub fn new(connector: Connector, mut client: Client) -> Result<Target, TargetError> {
+        let reply = connector.read(&mut client, &[b"CONFIG", b"GET", b"proto-max-bulk-len"])?;
         let limit = match &reply {
             Reply::Map(settings) => settings.first().and_then(|it| number(&it.1)),
             // Writing keys must not require an administrative permission.
@@ -56,9 +57,9 @@ impl Target {
             _ => None,
         };
         let max_value_len = limit.ok_or_else(|| refused("CONFIG GET", reply))? as usize;
-        let reply = client.request(&[b"TIME"])?;
+        let reply = connector.read(&mut client, &[b"TIME"])?;
         let now_ms = time_ms(&reply).ok_or_else(|| refused("TIME", reply))?;
-        Ok(Target { client, max_value_len, clock: (now_ms, Instant::now()) })
+        Ok(Target { connector, client, max_value_len, clock: (now_ms, Instant::now()) })
     }
 
     /// Returns the longest value that the server accepts, in bytes.
@@ -89,7 +90,7 @@ impl Target {
     fn any_exists(&mut self, records: &[(u64, Record)]) -> Result<bool, TargetError> {
         let mut request: Vec<&[u8]> = vec![b"EXISTS"];
         request.extend(records.iter().map(|(_, record)| record.key.as_slice()));
-        match self.client.request(&request)? {
+        match self.connector.read(&mut self.client, &request)? {
             Reply::Integer(count) => Ok(count > 0),
             reply => Err(refused("EXISTS", reply)),
         }

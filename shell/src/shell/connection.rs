@@ -31,6 +31,8 @@ pub struct Connection {
     address: String,
     /// `None` after a failure, until the next request reconnects.
     client: Option<Client>,
+    /// Whether that server failed its last request, so that the others are tried first.
+    has_failed: bool,
     transaction: Transaction,
     /// Cancels requests in an interactive session.
     interrupt: Option<Interrupt>,
@@ -48,6 +50,7 @@ impl Connection {
             connector,
             address: client.address().to_string(),
             client: Some(client),
+            has_failed: false,
             transaction: Transaction::default(),
             interrupt: None,
         })
@@ -113,18 +116,21 @@ impl Connection {
 
     fn send_to_any(&mut self, arguments: &[&[u8]], resend: Resend) -> Result<Reply, ShellError> {
         let mut others = if self.transaction.is_active() { 0 } else { self.connector.servers().len() - 1 };
-        let mut has_failed = false;
         loop {
             let client = match self.client.take() {
                 Some(client) => client,
-                None => self.reconnect(has_failed)?,
+                None => self.reconnect()?,
             };
-            match self.send(client, arguments) {
+            let result = self.send(client, arguments);
+            self.has_failed = matches!(result, Err(ShellError::Client(_)));
+            match result {
                 Ok(Reply::Error(text)) if others > 0 && text.starts_with("CLUSTERDOWN ") => self.client = None,
-                Err(ShellError::Client(_)) if others > 0 && resend == Resend::Harmless => {}
+                Err(ShellError::Client(error)) if others > 0 && resend == Resend::Harmless => {
+                    error.warn_if_unresponsive()
+                }
                 result => return result,
             }
-            (others, has_failed) = (others - 1, true);
+            (others, self.has_failed) = (others - 1, true);
         }
     }
 
@@ -145,9 +151,9 @@ impl Connection {
         Ok(reply)
     }
 
-    /// Connects to the same server again, or tries it last if it `has_failed` during this request.
-    fn reconnect(&mut self, has_failed: bool) -> Result<Client, ShellError> {
-        let (connector, address) = (self.connector.clone(), self.address.clone());
+    /// Connects to the same server again, or tries it last if it has failed.
+    fn reconnect(&mut self) -> Result<Client, ShellError> {
+        let (connector, address, has_failed) = (self.connector.clone(), self.address.clone(), self.has_failed);
         let connect = move || match has_failed {
             true => connector.fail_over(&address, Timeouts::default()),
             false => connector.reconnect(&address, Timeouts::default()),

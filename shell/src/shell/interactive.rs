@@ -4,6 +4,7 @@
 //! it runs before it is complete, and it stops at its first error.
 
 use super::ShellError;
+use super::block::Block;
 use super::helper::LineHelper;
 use super::history::HistoryFile;
 use super::interrupt::Interrupt;
@@ -49,9 +50,14 @@ pub fn run(
     let mut terminal = Terminal { editor: editor(history)?, file, unread: None, server, can_page: mode.is_some() };
     loop {
         terminal.server = session.connection().server();
-        let entry = match terminal.read_entry(session.connection().is_in_transaction())? {
+        let entry = match terminal.read_entry(session)? {
             Input::Text(entry) => entry,
-            Input::Interrupted => continue,
+            Input::Interrupted => {
+                if std::mem::take(session.block()).is_open() {
+                    report::warn("the transaction was discarded");
+                }
+                continue;
+            }
             Input::End => return Ok(Outcome::Done),
             Input::Unfinished => {
                 report::warn("the input ended inside a statement or comment, which was not run");
@@ -132,9 +138,14 @@ impl Terminal {
         }
     }
 
-    fn read_entry(&mut self, is_in_transaction: bool) -> Result<Input, ShellError> {
+    fn read_entry(&mut self, session: &mut Session) -> Result<Input, ShellError> {
         let (mut entry, mut splitter) = (String::new(), Splitter::default());
-        let mut prompt = if is_in_transaction { "multi> " } else { "skink> " };
+        let is_in_multi = session.connection().is_in_transaction();
+        let mut prompt = match session.block() {
+            Block::Closed if is_in_multi => "multi> ",
+            Block::Closed => "skink> ",
+            Block::Open { .. } | Block::Failed => "begin> ",
+        };
         loop {
             let line = match self.read_line(prompt, &entry)? {
                 Input::Text(line) => line + "\n",
@@ -146,8 +157,9 @@ impl Terminal {
             while splitter.next_unit().is_some() {}
             prompt = match splitter.pending() {
                 None => break,
+                // No statement is valid here, and waiting for its `;` would swallow `EXEC`.
+                Some(Pending::Statement) if is_in_multi => break,
                 Some(Pending::Statement | Pending::Command) => "  ...> ",
-                Some(Pending::Transaction) => "begin> ",
                 Some(Pending::Quote) => "quote> ",
                 Some(Pending::Comment) => "   /*> ",
             };
@@ -170,7 +182,12 @@ impl Terminal {
                 false => session.refuse("not confirmed, so the command was not run", origin),
             };
             match outcome {
-                Ok(Outcome::Done) => continue,
+                Ok(Outcome::Done) => {
+                    if session.block().is_open() && matches!(unit, Unit::Statement(_)) && units.peek().is_none() {
+                        writeln!(out, "QUEUED").and_then(|()| out.flush()).map_err(ShellError::Output)?;
+                    }
+                    continue;
+                }
                 Ok(Outcome::Failed) => {}
                 Ok(Outcome::Quit) => return Ok(Outcome::Quit),
                 Err(error @ ShellError::Output(_)) => return Err(error),
@@ -180,6 +197,12 @@ impl Terminal {
             // The rest of the entry may depend on the unit that failed.
             if let Some((_, line)) = units.peek() {
                 report::warn(&format!("the rest of the input, from line {line}, was not run"));
+            }
+            session.block().fail();
+            for (unit, _) in units {
+                if let Unit::Statement(text) = unit {
+                    session.block().skip(&text);
+                }
             }
             return Ok(Outcome::Failed);
         }

@@ -121,12 +121,17 @@ pub fn destructive_effect(unit: &Unit) -> Option<&'static str> {
     }
 }
 
-/// Parses statements of any size; only the server knows its limits.
+/// Returns limits that accept statements of any size; only the server knows its own.
+pub fn no_limits() -> Limits {
+    Limits { max_text_len: usize::MAX, max_value_len: usize::MAX, ..Limits::default() }
+}
+
+/// Parses statements of any size.
 ///
 /// # Errors
 /// Returns the first syntax error.
 pub fn parse_all(text: &[u8]) -> Result<Vec<Statement>, StatementError> {
-    parse_script(text, Limits { max_text_len: usize::MAX, max_value_len: usize::MAX, ..Limits::default() })
+    parse_script(text, no_limits())
 }
 
 fn effect_of_statements(text: &[u8]) -> Option<&'static str> {

@@ -1,5 +1,6 @@
 //! A shell session: runs input units and prints their results and errors.
 
+use super::block::{self, Block, Step};
 use super::connection::{Connection, Resend};
 use super::dot::{self, DotCommand};
 use super::mistakes::{self, parse_all};
@@ -20,6 +21,12 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// Maximum depth of files that `.read` each other.
 const MAX_READ_DEPTH: usize = 16;
+
+const COMMAND_IN_BLOCK: &str = "SYNTAX only statements are allowed between BEGIN and COMMIT, so the transaction has \
+    failed\nhint: end it with ROLLBACK; then use statements such as UPSERT 'key' = 'value'; or MULTI for commands";
+const STATEMENT_IN_MULTI: &str = "ERR only Redis commands are allowed between MULTI and EXEC, so the transaction has \
+    failed\nhint: end it with DISCARD, then use commands such as SET key value, or BEGIN; for statements";
+const UNFINISHED_BLOCK: &str = "SYNTAX BEGIN has no COMMIT or ROLLBACK after it; the transaction was not executed";
 
 /// The position of a unit in its input.
 #[derive(Debug, Clone)]
@@ -71,6 +78,7 @@ pub enum Outcome {
 pub struct Session {
     connection: Connection,
     settings: Settings,
+    block: Block,
     /// Number of `.read` commands in progress.
     read_depth: usize,
     /// The last statement or command, if `.watch` may repeat it.
@@ -80,12 +88,17 @@ pub struct Session {
 impl Session {
     /// Starts a session on `connection`.
     pub fn new(connection: Connection, settings: Settings) -> Session {
-        Session { connection, settings, read_depth: 0, watchable: None }
+        Session { connection, settings, block: Block::Closed, read_depth: 0, watchable: None }
     }
 
     /// Returns the session's connection.
     pub fn connection(&mut self) -> &mut Connection {
         &mut self.connection
+    }
+
+    /// Returns the state of the session's `BEGIN` block.
+    pub fn block(&mut self) -> &mut Block {
+        &mut self.block
     }
 
     /// Returns whether the user wants long results in a pager.
@@ -97,6 +110,7 @@ impl Session {
     pub fn end(&self) -> Outcome {
         match self.connection.is_in_transaction() {
             true => failed("ERR MULTI without EXEC; the transaction was not executed"),
+            false if self.block.is_open() => failed(UNFINISHED_BLOCK),
             false => Outcome::Done,
         }
     }
@@ -108,7 +122,16 @@ impl Session {
     pub fn run(&mut self, unit: &Unit, origin: Origin, out: &mut dyn Write) -> Result<Outcome, ShellError> {
         let started = Instant::now();
         let outcome = match unit {
-            Unit::Statement(text) => self.statement(text, &origin, out)?,
+            Unit::Statement(_) if self.connection.is_in_transaction() => {
+                return self.refuse(STATEMENT_IN_MULTI, origin);
+            }
+            Unit::Statement(text) => match self.block.add(text) {
+                None => self.statement(text, &origin, out)?,
+                Some(Step::Complete(text)) => self.statement(&text, &origin, out)?,
+                Some(Step::Queued) => return Ok(Outcome::Done),
+                Some(Step::Invalid(error)) => origin.failed(&format!("SYNTAX {}", explain(error, text, &origin))),
+                Some(Step::Refused(error)) => origin.failed(&error),
+            },
             Unit::Command(line) if let Some(hint) = mistakes::sql_hint(line) => {
                 return self.refuse(&format!("SYNTAX this looks like SQL, and was not run\nhint: {hint}"), origin);
             }
@@ -119,6 +142,10 @@ impl Session {
                 }
                 Ok(words) if is_quit(&words) => Outcome::Quit,
                 Ok(words) if let Some(help) = help_request(&words) => return self.dot(Ok(help), origin, out),
+                Ok(_) if self.block.is_open() => {
+                    let misspelled = statement_syntax_error(line, origin.line);
+                    return self.refuse(misspelled.as_deref().unwrap_or(COMMAND_IN_BLOCK), origin);
+                }
                 Ok(words) => self.command(&words, line, &origin, out)?,
             },
             Unit::Dot(line) => return self.dot(dot::parse(line), origin, out),
@@ -134,12 +161,13 @@ impl Session {
         Ok(outcome)
     }
 
-    /// Prints why a unit is not sent. As with a command that the server rejects, an open `MULTI` then fails as a whole.
+    /// Prints why a unit is not sent. An open `MULTI` or `BEGIN` then fails as a whole.
     ///
     /// # Errors
     /// Fails if the connection does.
     pub fn refuse(&mut self, reason: &str, origin: Origin) -> Result<Outcome, ShellError> {
         let outcome = origin.failed(reason);
+        self.block.fail();
         if self.connection.is_in_transaction() {
             // The server aborts the transaction because of the missing argument.
             self.connection.request(&[b"GET"], Resend::Never)?;
@@ -205,6 +233,9 @@ impl Session {
         match command {
             Err(problem) => return self.refuse(&problem, origin),
             Ok(DotCommand::Quit) => return Ok(Outcome::Quit),
+            Ok(DotCommand::Read(_) | DotCommand::Watch(..)) if self.block.is_open() => {
+                return self.refuse(".read and .watch are not allowed between BEGIN and COMMIT", origin);
+            }
             Ok(DotCommand::Read(path)) => return self.read(&path, origin, out),
             Ok(DotCommand::Help(topic)) => match help::text(topic.as_deref()) {
                 Ok(text) => out.write_all(text.as_bytes()).map_err(ShellError::Output)?,
@@ -231,7 +262,11 @@ impl Session {
         self.read_depth += 1;
         let outcome = script::run(self, &mut file, Source::File(path), out);
         self.read_depth -= 1;
-        outcome
+        // A block ends with its file, which may be truncated.
+        match (std::mem::take(&mut self.block).is_open(), outcome?) {
+            (true, Outcome::Done | Outcome::Quit) => Ok(failed(&format!("{}: {UNFINISHED_BLOCK}", path.display()))),
+            (_, outcome) => Ok(outcome),
+        }
     }
 
     /// Repeats `text`, or the previous request, until it fails or the user presses Ctrl-C.
@@ -247,11 +282,12 @@ impl Session {
         let unit = match (splitter.finish(), splitter.finish()) {
             (None, _) => self.watchable.clone(),
             (unit, None) => unit.filter(|unit| match unit {
-                Unit::Statement(text) => parse_all(text).iter().flatten().all(is_read),
+                Unit::Statement(text) => !block::opens(text) && parse_all(text).iter().flatten().all(is_read),
                 Unit::Command(line) => words(line).is_ok_and(|words| is_watchable(&words, line)),
                 Unit::Dot(_) | Unit::UnclosedComment => false,
             }),
-            _ => None,
+            // A transaction is one request.
+            _ => matches!(parse_all(text).as_deref(), Ok([it]) if is_read(it)).then(|| Unit::Statement(text.to_vec())),
         };
         let Some(unit) = unit.filter(|_| !self.connection.is_in_transaction()) else {
             return self.refuse(".watch repeats one read, outside MULTI; for example: .watch 2 SHOW REPLICAS", origin);

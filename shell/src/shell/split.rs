@@ -3,14 +3,13 @@
 //! | starts with | unit | ends at |
 //! | --- | --- | --- |
 //! | a statement keyword | a statement | `;` outside quotes and comments |
-//! | `BEGIN` | a whole transaction | the `;` of its `COMMIT` or `ROLLBACK` |
 //! | `.` | a dot command | the end of the line |
 //! | any other word | a Redis command | the end of the line, or a `;` followed by whitespace |
 //!
 //! ```text
 //! Between --word--> Word --keyword--> Statement <--> Quoted, DoubleQuoted
 //!    ^               \----other-----> Command   <--> CommandQuoted
-//!    +-------- end of the unit, or of a statement in a transaction --------+
+//!    +-------------------------- end of the unit --------------------------+
 //! ```
 //!
 //! `--`, `#` and `//` comments end with their line, and `/* */` comments nest. They are replaced with spaces, so the
@@ -43,7 +42,7 @@ const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 /// A piece of input that runs as a whole.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Unit {
-    /// A statement, or a transaction.
+    /// A statement.
     Statement(Vec<u8>),
     /// A Redis command.
     Command(Vec<u8>),
@@ -58,8 +57,6 @@ pub enum Unit {
 pub enum Pending {
     /// A statement, or the first word of a unit.
     Statement,
-    /// A transaction, between two of its statements.
-    Transaction,
     /// The line of a Redis command or dot command.
     Command,
     /// A string in a statement.
@@ -80,7 +77,6 @@ pub struct Splitter {
     comment: Option<Comment>,
     /// Offset of the current unit, once its first byte has been seen.
     start: Option<usize>,
-    transaction: Transaction,
     /// Number of line ends before `at`.
     line_ends: usize,
     /// Number of line ends before the current unit or comment.
@@ -89,7 +85,7 @@ pub struct Splitter {
 
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 enum Place {
-    /// Before a unit, or before a statement of a transaction.
+    /// Before a unit.
     #[default]
     Between,
     /// In the first word, which starts at this offset.
@@ -109,15 +105,6 @@ enum Place {
 enum Comment {
     Line,
     Block { depth: usize },
-}
-
-#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-enum Transaction {
-    #[default]
-    None,
-    Begun,
-    /// In the final `COMMIT` or `ROLLBACK`.
-    Ending,
 }
 
 impl Splitter {
@@ -140,7 +127,7 @@ impl Splitter {
     pub fn pending(&self) -> Option<Pending> {
         Some(match self.place {
             _ if self.comment.is_some() => Pending::Comment,
-            Place::Between => return self.start.map(|_| Pending::Transaction),
+            Place::Between => return None,
             Place::Word(_) | Place::Statement => Pending::Statement,
             Place::Quoted | Place::DoubleQuoted => Pending::Quote,
             Place::Command | Place::CommandQuoted { .. } | Place::Dot => Pending::Command,
@@ -240,7 +227,7 @@ impl Splitter {
     /// Scans one byte outside comments, and returns the unit that it ends.
     fn scan(&mut self, byte: u8) -> Option<Unit> {
         if self.place == Place::Between && byte != b';' && !byte.is_ascii_whitespace() {
-            self.start.get_or_insert(self.at);
+            self.start = Some(self.at);
             self.place = self.first_place(byte);
         }
         let previous = self.previous;
@@ -248,10 +235,7 @@ impl Splitter {
         match (self.place, byte) {
             (Place::Statement, b'\'') => self.place = Place::Quoted,
             (Place::Statement, b'"') => self.place = Place::DoubleQuoted,
-            (Place::Statement, b';') => match self.transaction {
-                Transaction::Begun => self.place = Place::Between,
-                Transaction::None | Transaction::Ending => return self.take().map(Unit::Statement),
-            },
+            (Place::Statement, b';') => return self.take().map(Unit::Statement),
             (Place::Quoted, b'\'') | (Place::DoubleQuoted, b'"' | b'\r' | b'\n') => self.place = Place::Statement,
             (Place::Command | Place::CommandQuoted { .. }, b'\r' | b'\n') => return self.take().map(command),
             (Place::Command, byte) if byte.is_ascii_whitespace() && previous == b';' => {
@@ -271,11 +255,10 @@ impl Splitter {
         None
     }
 
-    /// Returns the initial state for a unit, or a statement in a transaction, that starts with `byte`.
+    /// Returns the initial state for a unit that starts with `byte`.
     fn first_place(&self, byte: u8) -> Place {
         match byte {
             b'A'..=b'Z' | b'a'..=b'z' => Place::Word(self.at),
-            _ if self.transaction != Transaction::None => Place::Statement,
             b'.' => Place::Dot,
             _ => Place::Command,
         }
@@ -284,14 +267,8 @@ impl Splitter {
     /// Determines the kind of a unit from its first word.
     fn classify(&mut self, start: usize) {
         let word = self.text.get(start..self.at).unwrap_or_default().to_ascii_uppercase();
-        self.place = Place::Statement;
-        match (self.transaction, word.as_slice()) {
-            // SQL's START, END and ABORT are syntax errors. They still delimit a block, so that no part of it runs.
-            (Transaction::None, b"BEGIN" | b"START") => self.transaction = Transaction::Begun,
-            (Transaction::None, word) if !is_statement_keyword(word) => self.place = Place::Command,
-            (Transaction::Begun, b"COMMIT" | b"ROLLBACK" | b"END" | b"ABORT") => self.transaction = Transaction::Ending,
-            _ => {}
-        }
+        // SQL's START is a syntax error, but it opens a transaction like BEGIN.
+        self.place = if is_statement_keyword(&word) || word == b"START" { Place::Statement } else { Place::Command };
     }
 
     /// Removes the current unit from the buffer and returns its text.
@@ -299,7 +276,7 @@ impl Splitter {
         let start = self.start.take()?;
         let unit = self.text.get(start..self.at).unwrap_or_default().trim_ascii().to_vec();
         self.text.drain(..self.at);
-        (self.at, self.place, self.transaction) = (0, Place::Between, Transaction::None);
+        (self.at, self.place) = (0, Place::Between);
         Some(unit)
     }
 }
@@ -373,16 +350,6 @@ mod tests {
     }
 
     #[test]
-    fn transaction_is_one_unit() {
-        let text = "BEGIN; CREATE 'a' = 'COMMIT;'; -- COMMIT;\n delete 'b'; commit;COUNT;";
-        let begun = "BEGIN; CREATE 'a' = 'COMMIT;';           \n delete 'b'; commit;";
-        assert_eq!(units(text), [statement(begun), statement("COUNT;")]);
-        assert_eq!(units("BEGIN; GET a\n.quit; ROLLBACK"), [statement("BEGIN; GET a\n.quit; ROLLBACK")]);
-        assert_eq!(units("BEGIN; READ 'a';"), [statement("BEGIN; READ 'a';")]);
-        assert_eq!(units("COMMIT; COUNT"), [statement("COMMIT;"), statement("COUNT")]);
-    }
-
-    #[test]
     fn commands_end_at_end_of_line() {
         let cases = [
             ("GET k\nPING", vec![command("GET k"), command("PING")]),
@@ -427,9 +394,7 @@ mod tests {
     #[test]
     fn incomplete_unit_is_buffered() {
         let mut splitter = Splitter::default();
-        for (text, inside) in
-            [("READ", true), (" 'a'", true), ("; ", false), ("BEGIN; COUNT;", true), ("COMMIT;", false)]
-        {
+        for (text, inside) in [("READ", true), (" 'a'", true), ("; ", false), ("BEGIN;", false)] {
             splitter.push(text.as_bytes());
             while splitter.next_unit().is_some() {}
             assert_eq!(splitter.pending().is_some(), inside, "{text}");

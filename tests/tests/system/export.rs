@@ -141,7 +141,7 @@ fn existing_keys_change_only_on_request() {
     let server = Server::start(&[]);
     query::<()>(&server, "MSET b old c old");
     query::<()>(&server, "EXPIRE b 10000");
-    let input = "key,value,expires_at_ms\na,new,\nc,new,1000\nb,new,\n";
+    let input = "key,value,expires_at_ms\na,new,\nc,new,1500000000000\nb,new,\n";
     let values = || query::<Vec<Option<String>>>(&server, "MGET a b c").into_iter().flatten().collect::<Vec<_>>();
 
     assert!(fail(&server, &["import"], input).contains("line 4: the key \"b\" already exists"));
@@ -155,6 +155,42 @@ fn existing_keys_change_only_on_request() {
 
     assert!(fail(&server, &["import"], "key,value\nd,1\nd,2\n").contains("skipped 1 key, first on line 3"));
     assert_eq!(query::<String>(&server, "GET d"), "1");
+}
+
+#[test]
+fn expiry_in_wrong_unit_is_refused() {
+    let _watchdog = Watchdog::minutes(5, "expiry_in_wrong_unit_is_refused");
+    let server = Server::start(&[]);
+    for (expiry, unit) in [
+        (3600_u64, "relative TTL"),
+        (1_900_000_000, "like seconds"),
+        (1_900_000_000_000_000, "microseconds"),
+        (1_900_000_000_000_000_000, "nanoseconds"),
+    ] {
+        let json = format!(r#"{{"key":"b","value":"1","expires_at_ms":{expiry}}}"#);
+        for input in [format!("key,value,expires_at_ms\na,1,\nb,1,{expiry}\n"), json] {
+            assert!(fail(&server, &["import"], &input).contains(unit), "{input}");
+        }
+    }
+    assert_eq!(query::<usize>(&server, "DBSIZE"), 0);
+    query::<()>(&server, "SET far v PXAT 1900000000000000");
+    let (export, edited) = (succeed(&server, &["export"], "").out, ["import", "--ignore-checksums"]);
+    succeed(&server, &edited, &export.replace("far", "renamed"));
+    assert!(fail(&server, &edited, &export.replace("1900000000000000", "1900000000")).contains("like seconds"));
+}
+
+#[test]
+fn columns_are_picked_from_wider_csv() {
+    let _watchdog = Watchdog::minutes(5, "columns_are_picked_from_wider_csv");
+    let server = Server::start(&[]);
+    let input = "key,x,x,Part No,expires_at_ms,checksum,value\n1,2,3,p7,9000000000000,\"a,b\",4\n";
+    let picking = ["import", "--key-column", "Part No", "--value-column", "checksum"];
+    assert!(fail(&server, &["import"], input).contains("unknown column `x`"));
+    assert!(fail(&server, &["import", "--value-column", "y"], input).contains("no column `y`"));
+    assert!(fail(&server, &picking, r#"{"key":"a","value":"1"}"#).contains("need CSV"));
+    succeed(&server, &picking, input);
+    assert_eq!(query::<String>(&server, "GET p7"), "a,b");
+    assert_eq!(query::<u64>(&server, "PEXPIRETIME p7"), 9_000_000_000_000);
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! `skink shell` with input from `-c` or a pipe, and with a private server or a remote one.
 
 mod connect;
+mod hung;
 mod input;
 mod output;
 mod ranges;

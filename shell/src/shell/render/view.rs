@@ -40,7 +40,7 @@ impl Grid {
 pub fn views(statements: &[Statement], reply: &Reply) -> Vec<View> {
     match (statements, reply) {
         ([Statement::Command { kind: StatementKind::Transaction(kinds), .. }], Reply::Array(replies))
-            if kinds.len() == replies.len() =>
+            if kinds.len() == replies.len() && !kinds.is_empty() =>
         {
             kinds.iter().zip(replies).map(|(kind, reply)| view(Some(kind), reply)).collect()
         }

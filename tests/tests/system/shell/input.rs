@@ -104,3 +104,21 @@ fn doubtful_range_deletion_does_not_run() {
     assert_eq!(piped(&connect, "DELETE WHERE KEY >= 'a' AND KEY < 'b';").code, Some(0));
     assert_eq!(server.wire().say("DBSIZE"), ":2\\r\\n");
 }
+
+#[test]
+fn errors_in_transactions_name_their_line() {
+    let _watchdog = Watchdog::minutes(5, "errors_in_transactions_name_their_line");
+    let server = Server::start(&[]);
+    for (script, expected) in [
+        ("BEGIN;\nUPSERT 'a' = '1';\nSET b 1\nCOMMIT;", "line 3: SYNTAX only statements are allowed"),
+        ("BEGIN;\nUPSERT 'a' = '1';\nSHOW STATUS;\nCOMMIT;", "line 3: SYNTAX only statements that"),
+        ("MULTI\nSET a 1\nBEGIN;\nEXEC", "line 3: ERR only Redis commands"),
+        ("BEGIN;\nUPSERT 'a' = '1';", "SYNTAX BEGIN has no COMMIT"),
+        ("BEGIN;\nUPSERT 'a' = '1';\n.quit\nCOMMIT;", "SYNTAX BEGIN has no COMMIT"),
+    ] {
+        let Said { code, err, .. } = piped(&["--connect", server.address()], script);
+        assert!(code == Some(1) && err.starts_with(expected), "{script}: {err}");
+    }
+    assert_eq!(server.wire().say("DBSIZE"), ":0\\r\\n");
+    assert_ne!(done(&["--connect", server.address(), "-c", "BEGIN; COMMIT;"]), "");
+}

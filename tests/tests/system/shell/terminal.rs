@@ -33,13 +33,17 @@ impl Terminal {
 
     /// Like [`Terminal::open`], but with colors unless `environment` turns them off.
     fn open_with(server: &Server, home: &Path, flags: &[&str], environment: &[(&str, &str)]) -> Terminal {
+        Terminal::connect(server.address(), home, flags, environment)
+    }
+
+    fn connect(servers: &str, home: &Path, flags: &[&str], environment: &[(&str, &str)]) -> Terminal {
         let master = posix_openpt(OFlag::O_RDWR | OFlag::O_NOCTTY | OFlag::O_CLOEXEC).unwrap();
         grantpt(&master).and_then(|()| unlockpt(&master)).unwrap();
         let path = ptsname_r(&master).unwrap();
         let device =
             || File::options().read(true).write(true).custom_flags(OFlag::O_NOCTTY.bits()).open(&path).unwrap();
         let mut command = Command::new(binary::skink());
-        command.args(["shell", "--connect", server.address()]).args(flags);
+        command.args(["shell", "--connect", servers]).args(flags);
         command.env("TERM", "xterm").env("XDG_DATA_HOME", home).env_remove("SKINK_NO_HISTORY");
         command.env_remove("NO_COLOR").envs(environment.iter().copied());
         let shell = command.stdin(device()).stdout(device()).stderr(device()).spawn().unwrap();
@@ -100,7 +104,7 @@ impl Drop for Terminal {
 }
 
 /// Pauses the server, and waits until the signal has taken effect.
-fn pause(server: &Server) {
+pub(super) fn pause(server: &Server) {
     server.pause();
     while !fs::read_to_string(format!("/proc/{}/status", server.pid())).unwrap().contains("State:\tT") {
         std::thread::sleep(Duration::from_millis(5));
@@ -142,6 +146,48 @@ fn prompt_shows_state_and_mistakes_are_harmless() {
     terminal.send("DELETE 'a'\r", "...> ").send("\x03", "skink> ").send("DELETE 'a'\r", "...> ");
     assert_eq!(terminal.end("\x04"), Some(1));
     assert_eq!(server.wire().say("EXISTS a"), ":1\\r\\n");
+}
+
+#[test]
+fn every_line_of_a_transaction_is_answered() {
+    let _watchdog = Watchdog::minutes(5, "every_line_of_a_transaction_is_answered");
+    let (server, home) = (Server::start(&[]), tempdir().unwrap());
+    let mut terminal = Terminal::open(&server, home.path(), &[]);
+    for (line, answer) in [
+        ("SET a 1\r", "only statements are allowed"),
+        ("SET a it's\r", "quotes"),
+        ("READ a;\r", "single quotes"),
+        ("READ 'a'\rCOMMIT;\r", "SYNTAX"),
+        ("BEGIN;\r", "do not nest"),
+        (".watch PING\r", "not allowed"),
+    ] {
+        terminal.send("BEGIN;\r", "begin> ").send(line, answer).send("", "begin> ");
+        terminal.send("UPSERT 'a' = '1';\r", "has failed").send("COMMIT;\r", "nothing was run").send("", "skink> ");
+    }
+    for line in ["BEGIN;\r", "UPSERT 'a' = '1'\r", "COMMIT\r"] {
+        terminal.send("MULTI\rSET a 1\r", "QUEUED").send(line, "only Redis commands").send("EXEC\r", "EXECABORT");
+    }
+    // The part of a line that is skipped after an error still starts or ends a transaction.
+    terminal.send("GET; BEGIN;\rUPSERT 'a' = '1';\rCOMMIT;\r", "nothing was run");
+    terminal.send("BEGIN; READ a; COMMIT;\rDBSIZE\r", "(integer) 0");
+    terminal.send("BEGIN; UPSERT 'a' = '1';\r", "begin> ").send("\x03", "discarded").send("", "skink> ");
+    terminal.send("BEGIN;\r", "QUEUED").send("UPSERT 'b' = '1';\r", "QUEUED").send(".help get\r", "(Redis command)");
+    terminal.send("COMMIT;\rDBSIZE\r", "(integer) 1");
+    assert_eq!(terminal.send("BEGIN;\r.quit\r", "not executed").end(""), Some(1));
+}
+
+#[test]
+#[ignore = "waits until a server counts as hung"]
+fn shell_leaves_hung_server_without_resending_write() {
+    let _watchdog = Watchdog::minutes(5, "shell_leaves_hung_server_without_resending_write");
+    let ([first, second, third], home) = ([(); 3].map(|()| Server::start(&[])), tempdir().unwrap());
+    let list = [&first, &second, &third].map(Server::address).join(",");
+    let mut terminal = Terminal::connect(&list, home.path(), &[], &[("NO_COLOR", "1")]);
+    pause(&first);
+    terminal.send("GET n\r", "may be hung").send("", "(nil)");
+    pause(&second);
+    terminal.send("INCR n\r", "is hung").send("", "may or may not have taken effect");
+    terminal.send("GET n\r", &format!("connected to {}", third.address())).send("", "(nil)");
 }
 
 #[test]

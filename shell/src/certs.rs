@@ -59,8 +59,8 @@ pub struct CertsArguments {
 pub enum CertsError {
     /// A file would be overwritten.
     #[error(
-        "{path} already exists, and nothing was written. To renew a certificate, write it to a new directory: \
-         skink certs --ca {ca} --out NEW-DIR ..."
+        "{path} already exists, and nothing was written. To add certificates, name only the new ones with --replica, \
+         --host or --client. To renew one, write it to a new directory: skink certs --ca {ca} --out NEW-DIR ..."
     )]
     Exists {
         /// The file.

@@ -30,6 +30,7 @@ fn certs_creates_private_files_and_never_overwrites() {
     }
     let again = certs(&out, &["--replica", "3,4"]);
     assert!(again.code == Some(1) && again.text.contains("replica-3.pem already exists"), "{again:?}");
+    assert!(again.text.contains("name only the new ones"), "{again:?}");
     assert_eq!(files(&out), first);
 
     assert_eq!(certs(&out, &["--replica", "4,4", "--host", "a.example,*.b.example,[::1]"]).code, Some(0));

@@ -50,7 +50,8 @@ impl Addresses {
         any.into_iter().find(is_free).expect("some of the loopback addresses are free")
     }
 
-    fn host(self, last: usize) -> String {
+    /// Returns the IP address that ends in `last`. Replica N's ends in N.
+    pub fn host(self, last: usize) -> String {
         format!("127.{}.{}.{last}", self.net.0, self.net.1)
     }
 

@@ -9,6 +9,7 @@ mod commands;
 mod configuration;
 mod counter;
 mod damage;
+mod deployment;
 mod disaster;
 mod disks;
 mod divergence;

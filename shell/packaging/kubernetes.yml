@@ -1,0 +1,149 @@
+# A cluster of three replicas, for Kubernetes 1.31 or newer. Set the image and create the two Secrets first, as
+# docs/guide/kubernetes.md describes.
+
+# Gives each pod a stable name.
+apiVersion: v1
+kind: Service
+metadata:
+  name: skink-peers
+spec:
+  clusterIP: None
+  # A replica becomes ready only after it has reached its peers.
+  publishNotReadyAddresses: true
+  selector:
+    app.kubernetes.io/name: skink
+  ports:
+    - {name: peer, port: 7380}
+    - {name: sentinel, port: 27379}
+    - {name: metrics, port: 9379}
+---
+# For clients without Sentinel support.
+apiVersion: v1
+kind: Service
+metadata:
+  name: skink
+spec:
+  selector:
+    app.kubernetes.io/name: skink
+  ports:
+    - {name: client, port: 7379}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: skink
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: skink
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: skink
+spec:
+  serviceName: skink-peers
+  replicas: 3
+  # A pod's ordinal is its replica number, and those start at 1.
+  ordinals:
+    start: 1
+  # The default would wait for the first pod to be ready, which needs the others.
+  podManagementPolicy: Parallel
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: skink
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/name: skink
+    spec:
+      automountServiceAccountToken: false
+      # Service links would add SKINK_* variables, the prefix of the server's settings.
+      enableServiceLinks: false
+      # A stop takes a checkpoint; killing it loses nothing.
+      terminationGracePeriodSeconds: 600
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 7379
+        runAsGroup: 7379
+        fsGroup: 7379
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels:
+                  app.kubernetes.io/name: skink
+      containers:
+        - name: skink
+          image: registry.example/skink:VERSION
+          args:
+            - serve
+            # A subdirectory, so that BACKUP TO can write next to it on the same volume.
+            - --data=/var/lib/skink/data
+            - --listen=0.0.0.0:7379
+            - --sentinel-listen=0.0.0.0:27379
+            - --metrics-listen=0.0.0.0:9379
+            - --peer-listen=0.0.0.0:7380
+            - --peer-cert=/etc/skink/tls/replica.pem
+            - --replica=$(POD_INDEX)
+            - --cluster=1=skink-1.$(DOMAIN):7380,2=skink-2.$(DOMAIN):7380,3=skink-3.$(DOMAIN):7380
+          env:
+            - name: POD_INDEX
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.labels['apps.kubernetes.io/pod-index']
+            - name: NAMESPACE
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.namespace
+            - name: DOMAIN
+              value: skink-peers.$(NAMESPACE).svc
+            # A variable, so that tools started by `kubectl exec` log in too.
+            - name: SKINK_PASSWORD_FILE
+              value: /etc/skink/password/password
+          ports:
+            - {name: client, containerPort: 7379}
+            - {name: peer, containerPort: 7380}
+            - {name: sentinel, containerPort: 27379}
+            - {name: metrics, containerPort: 9379}
+          # Rollouts and the disruption budget rely on this probe. Never use /serving here: it succeeds before a
+          # rebuilt replica holds the data.
+          readinessProbe:
+            httpGet: {path: /ready, port: metrics}
+            periodSeconds: 2
+            timeoutSeconds: 2
+            failureThreshold: 1
+          # Succeeds while a replica waits for its peers or recovers, so no startup probe is needed.
+          livenessProbe:
+            httpGet: {path: /live, port: metrics}
+            periodSeconds: 10
+            timeoutSeconds: 5
+            failureThreshold: 6
+          resources:
+            requests: {cpu: "1", memory: 2Gi}
+            limits: {memory: 2Gi}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities:
+              drop: [ALL]
+          volumeMounts:
+            - {name: data, mountPath: /var/lib/skink}
+            - {name: tls, mountPath: /etc/skink/tls, readOnly: true}
+            - {name: password, mountPath: /etc/skink/password, readOnly: true}
+      volumes:
+        - name: tls
+          secret: {secretName: skink-tls, defaultMode: 0440}
+        - name: password
+          secret: {secretName: skink-password, defaultMode: 0440}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests: {storage: 20Gi}

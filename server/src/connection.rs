@@ -101,6 +101,8 @@ pub(crate) struct Connection {
     auth: Auth,
     session: Session,
     transaction: Transaction,
+    /// What the running `EXEC` changes if it commits. No later request starts before that is known.
+    uncommitted: Option<local::Changes>,
     watches: Watches,
     script: Script,
     export: Lease<export::Snapshot>,
@@ -119,6 +121,7 @@ impl Connection {
             auth,
             session: Session::new(client.id()),
             transaction: Transaction::default(),
+            uncommitted: None,
             watches: Watches::default(),
             script: Script::default(),
             export: Lease::default(),
@@ -214,11 +217,17 @@ impl Connection {
         self.runs_requests()
             && !self.client.is_killed()
             && self.pipeline.can_accept()
+            && (self.uncommitted.is_none() || self.pipeline.is_drained())
             && self.auth.allows_requests(self.pipeline.output().len())
     }
 
     /// Starts the next complete request. Returns `false` if there is none.
     fn start_next(&mut self) -> bool {
+        if let Some(changes) = self.uncommitted.take_if(|_| !self.pipeline.has_deferred())
+            && self.pipeline.has_answered_with_array()
+        {
+            changes.apply(&mut self.session, &self.client, &mut self.auth, &mut self.input);
+        }
         if !self.auth.follow_users() {
             return false;
         }

@@ -196,7 +196,8 @@ impl<'a> Needs<'a> {
             StatementKind::ReadWhere => READ_WHERE,
             StatementKind::Count if *command == Command::Count => &["dbsize"],
             StatementKind::Count => &["scan"],
-            StatementKind::Delete if command.is_over_ranges() => &["scan", "del"],
+            // One such statement can empty a database, so it is as dangerous as `FLUSHDB`.
+            StatementKind::Delete if command.is_over_ranges() => &["scan", "del", "flushdb"],
             StatementKind::Delete => &["del"],
             StatementKind::Increment => &["incrby"],
             StatementKind::Transaction(kinds) => {

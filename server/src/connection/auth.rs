@@ -41,6 +41,10 @@ enum State {
 }
 
 impl State {
+    fn of_user(users: &Users, user: &User) -> State {
+        users.enabled(user.name().as_bytes()).cloned().map_or(State::Revoked, State::Authenticated)
+    }
+
     /// Returns the state of a new connection, and exposes its slot to eviction until it has a user.
     fn initial(users: &Users, slot: &Slot) -> State {
         match users.anonymous() {
@@ -124,8 +128,7 @@ impl Auth {
             let users = Arc::clone(&self.users.borrow_and_update());
             self.wakeup = None;
             if let State::Authenticated(user) = &self.state {
-                self.state =
-                    users.enabled(user.name().as_bytes()).cloned().map_or(State::Revoked, State::Authenticated);
+                self.state = State::of_user(&users, user);
             }
         }
         !matches!(self.state, State::Revoked)
@@ -166,18 +169,35 @@ impl Auth {
     /// Checks credentials and returns the reply. Success raises the limits of `input`. A failed attempt does not revoke
     /// an earlier authentication.
     pub(super) fn authenticate(&mut self, credentials: &Credentials, input: &mut Input) -> Frame {
+        match self.verify(credentials) {
+            Ok(user) => self.log_in(&user, input),
+            Err(reply) => return reply,
+        }
+        Frame::OK
+    }
+
+    /// Returns the user that the credentials prove, without switching to it. The error is the reply.
+    pub(super) fn verify(&mut self, credentials: &Credentials) -> Result<Arc<User>, Frame> {
         if credentials.user.is_none() && !self.server.access.requires_login() && self.is_authenticated() {
-            return Frame::error(NO_PASSWORD);
+            return Err(Frame::error(NO_PASSWORD));
+        }
+        // A transaction could otherwise make thousands of guesses for the price of one delay.
+        if self.is_delayed() {
+            return Err(Frame::error("ERR too many wrong passwords; send AUTH outside MULTI"));
         }
         let Login { user, delay } =
             self.server.access.login(credentials, self.address, self.slot.origin(), || self.client.describe());
         self.delay = (!delay.is_zero()).then(|| Box::pin(tokio::time::sleep(delay)));
-        let Some(user) = user else { return Frame::error(Denial::Login.to_string()) };
-        if !matches!(std::mem::replace(&mut self.state, State::Authenticated(user)), State::Authenticated(_)) {
+        user.ok_or_else(|| Frame::error(Denial::Login.to_string()))
+    }
+
+    /// Switches to a verified user, with the rules that it has now.
+    pub(super) fn log_in(&mut self, user: &User, input: &mut Input) {
+        let state = State::of_user(&self.server.access.users(), user);
+        if !matches!(std::mem::replace(&mut self.state, state), State::Authenticated(_)) {
             self.slot.mark_authenticated();
             input.set_limits(self.request_limits());
         }
-        Frame::OK
     }
 
     /// Restores the state and the input limits of a new connection.

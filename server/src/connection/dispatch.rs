@@ -62,7 +62,7 @@ impl Connection {
         match request {
             Ok(Request::Connection(ConnectionRequest::Exec)) => return self.abort_exec(denial),
             Ok(Request::Connection(ConnectionRequest::Watch(keys))) => self.watches.refuse(keys),
-            Ok(Request::Connection(ConnectionRequest::Select(..=-1 | 1..))) => self.session.select(Database::Invalid),
+            Ok(Request::Connection(ConnectionRequest::Select(..=-1 | 1..))) => self.select_failed(),
             _ => {}
         }
         self.reject(denial);
@@ -79,9 +79,14 @@ impl Connection {
     fn parse(&mut self, spec: &'static CommandSpec, arguments: Arguments) -> Result<Request, RequestError> {
         let request = spec.parse(arguments);
         if request.is_err() && spec.name == "select" {
-            self.session.select(Database::Invalid);
+            self.select_failed();
         }
         request
+    }
+
+    /// Keeps the commands after a failed `SELECT` from running in the wrong database.
+    fn select_failed(&mut self) {
+        if self.transaction.is_open() { self.transaction.abort() } else { self.session.select(Database::Invalid) }
     }
 
     /// Replies with an error and aborts any open transaction.
@@ -109,14 +114,10 @@ impl Connection {
         let server = &self.context.server;
         let result = match request {
             Ok(Request::Connection(ConnectionRequest::Select(database))) if database != 0 => {
-                return self.select(database);
+                return self.reject(RequestError::NoSuchDatabase);
             }
             Ok(Request::Connection(ConnectionRequest::Select(_))) if self.session.database() == Database::Invalid => {
                 return self.reject(RequestError::SelectInTransaction);
-            }
-            // Only an authenticated client can be inside MULTI, and a failed AUTH does not change that.
-            Ok(Request::Connection(ConnectionRequest::Auth(credentials))) => {
-                self.transaction.queue_reply(server, spec, self.auth.authenticate(&credentials, &mut self.input))
             }
             request => self.transaction.queue(server, spec, request),
         };
@@ -174,7 +175,6 @@ impl Connection {
                 pipeline.defer(Request::Connection(request));
             }
 
-            R::Auth(credentials) => pipeline.frame(&self.auth.authenticate(&credentials, &mut self.input)),
             R::Acl(request) => {
                 let caller = self.auth.user().expect("ACL requires a login");
                 pipeline.frame(&acl::reply(server, caller, request));
@@ -186,8 +186,16 @@ impl Connection {
                 pipeline.ok();
                 self.close();
             }
-            R::Time | R::Info(_) | R::ClientId | R::ClientGetName | R::ClientSetName(_) | R::ClientSetInfo { .. } => {
-                pipeline.frame(&local::answer(&request, server, &mut self.session, &self.client));
+            R::Auth(_)
+            | R::Time
+            | R::Info(_)
+            | R::ClientId
+            | R::ClientGetName
+            | R::ClientSetName(_)
+            | R::ClientSetInfo { .. } => {
+                let mut changes = local::Changes::default();
+                pipeline.frame(&local::answer(&request, server, &self.session, &mut self.auth, &mut changes));
+                changes.apply(&mut self.session, &self.client, &mut self.auth, &mut self.input);
             }
             R::ClientInfo => {
                 self.publish_usage();
@@ -227,7 +235,15 @@ impl Connection {
                     self.record_denial(&denial);
                     return self.abort_exec(denial);
                 }
-                let answer = |request: &R| local::answer(request, server, &mut self.session, &self.client);
+                let answer = |request: &R| {
+                    local::answer(
+                        request,
+                        server,
+                        &self.session,
+                        &mut self.auth,
+                        self.uncommitted.get_or_insert_default(),
+                    )
+                };
                 if let Some((command, shape)) = self.transaction.exec(&mut self.watches, pipeline, answer) {
                     self.router().execute(command, shape);
                 }

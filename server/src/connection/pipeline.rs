@@ -82,6 +82,7 @@ pub(super) struct Pipeline {
     deferred: Option<Request>,
     output: Output,
     calls: Calls,
+    has_answered_with_array: bool,
 }
 
 impl Pipeline {
@@ -95,6 +96,7 @@ impl Pipeline {
             work: 0,
             operation: None,
             deferred: None,
+            has_answered_with_array: false,
             output: Output::new(Rc::clone(&context.output_budget)),
             calls: Calls::new(Rc::clone(&context), client),
             context,
@@ -123,8 +125,14 @@ impl Pipeline {
         lookups.add_to(&self.context.counters);
         // An operation still owes the reply of the request that started it.
         if self.operation.is_none() {
+            self.has_answered_with_array = matches!(reply, [b'*', b'0'..=b'9', ..]);
             self.calls.finish(reply);
         }
+    }
+
+    /// Returns whether the latest reply is an array, which is how `EXEC` tells the client that it has committed.
+    pub(super) fn has_answered_with_array(&self) -> bool {
+        self.has_answered_with_array
     }
 
     pub(super) fn output(&self) -> &Output {

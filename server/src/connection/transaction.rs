@@ -144,12 +144,7 @@ impl Transaction {
     }
 
     /// Like [`Transaction::queue`], for a request whose reply is already known.
-    pub(super) fn queue_reply(
-        &mut self,
-        server: &ServerContext,
-        spec: &'static CommandSpec,
-        reply: Frame,
-    ) -> Result<(), String> {
+    fn queue_reply(&mut self, server: &ServerContext, spec: &'static CommandSpec, reply: Frame) -> Result<(), String> {
         let len = if let Frame::Bulk(text) = &reply { text.len() } else { 0 };
         self.push(server, len, Queued { spec, action: Action::Reply(reply) })
     }

@@ -255,3 +255,47 @@ fn clients_are_listed_and_killed_by_user() {
     );
     assert_eq!(app.rest(), b"");
 }
+
+#[test]
+fn range_delete_is_as_dangerous_as_a_flush() {
+    let _watchdog = Watchdog::minutes(5, "range_delete_is_as_dangerous_as_a_flush");
+    let folder = tempfile::tempdir().unwrap();
+    let server = start(folder.path(), "user app on >app ~* +@all -@dangerous\n");
+    let mut wire = login(server.wire(), "app");
+    check(&mut wire, &[("SET a 1", OK)]);
+    for text in ["DELETE WHERE KEY LIKE '%'", "BEGIN; DELETE WHERE KEY >= 'a'; COMMIT"] {
+        assert!(wire.call(&[b"STATEMENT", text.as_bytes()]).starts_with(b"-NOPERM"), "{text}");
+    }
+    check(&mut wire, &[("DEL a", ":1")]);
+}
+
+#[test]
+fn transaction_changes_the_connection_only_if_it_commits() {
+    let _watchdog = Watchdog::minutes(5, "transaction_changes_the_connection_only_if_it_commits");
+    let folder = tempfile::tempdir().unwrap();
+    let server = start(folder.path(), &format!("{ADMIN}user ann on >ann ~* +@all\n"));
+    let mut wire = login(server.wire(), "ann");
+    let queue =
+        [("MULTI", OK), ("AUTH admin admin", "+QUEUED"), ("CLIENT SETNAME new", "+QUEUED"), ("SET a 1", "+QUEUED")];
+    let unchanged = [("ACL WHOAMI", "ann"), ("CLIENT GETNAME", "$-1"), ("EXISTS a", ":0")];
+    let cases: [(&[_], &[_]); 4] = [
+        (&[], &[("DISCARD", OK)]),
+        (&[], &[("SELECT 99", ""), ("DISCARD", OK)]),
+        (&[], &[("NOTHING", "-ERR"), ("EXEC", "-EXECABORT")]),
+        (&[("WATCH b", OK), ("SET b 1", OK)], &[("EXEC", "*-1")]),
+    ];
+    for (before, end) in cases {
+        check(&mut wire, &[before, &queue, end, &unchanged].concat());
+    }
+    check(&mut wire, &queue);
+    // A request in the same pipeline must already see the changes.
+    wire.send(b"EXEC\r\nACL WHOAMI\r\nCLIENT GETNAME\r\nQUIT\r\n");
+    assert_eq!(wire.rest(), b"*3\r\n+OK\r\n+OK\r\n+OK\r\n$5\r\nadmin\r\n$3\r\nnew\r\n+OK\r\n");
+
+    let mut guesser = login(server.wire(), "ann");
+    check(&mut guesser, &[&[("MULTI", OK)][..], &[("AUTH admin wrong", "+QUEUED"); 100]].concat());
+    check(
+        &mut guesser,
+        &[("AUTH admin admin", "+QUEUED"), ("EXEC", "too many wrong passwords"), ("ACL WHOAMI", "ann")],
+    );
+}

@@ -22,7 +22,7 @@ pub enum Alarm {
     /// The state differs from another replica's, and no majority agrees with either.
     Divergence = 1,
     /// Writes are refused, or wait, for lack of disk space.
-    LowDisk = 2,
+    DiskFull = 2,
     /// A majority of the replicas, or its leader, is unreachable.
     NoQuorum = 3,
     /// The ordered time is far ahead of the clocks of a majority.
@@ -37,14 +37,20 @@ pub enum Alarm {
     UsersDiffer = 8,
     /// The ACL file or password file cannot be reloaded, so changes to it are not in force.
     UsersInvalid = 9,
+    /// Disk space is running out.
+    LowDisk = 10,
+    /// So many replicas have new disks that the others can never form a quorum.
+    MajorityLost = 11,
+    /// All replicas are reachable, and none has the complete state.
+    StateLost = 12,
 }
 
 impl Alarm {
     /// Every alarm.
-    pub const ALL: [Alarm; 10] = [
+    pub const ALL: [Alarm; 13] = [
         Alarm::Corruption,
         Alarm::Divergence,
-        Alarm::LowDisk,
+        Alarm::DiskFull,
         Alarm::NoQuorum,
         Alarm::ClockAhead,
         Alarm::ConnectionLimit,
@@ -52,6 +58,9 @@ impl Alarm {
         Alarm::CertificateExpired,
         Alarm::UsersDiffer,
         Alarm::UsersInvalid,
+        Alarm::LowDisk,
+        Alarm::MajorityLost,
+        Alarm::StateLost,
     ];
 
     /// The name used in logs, metrics and `skink status`.
@@ -59,7 +68,7 @@ impl Alarm {
         match self {
             Alarm::Corruption => "corruption",
             Alarm::Divergence => "divergence",
-            Alarm::LowDisk => "low_disk",
+            Alarm::DiskFull => "disk_full",
             Alarm::NoQuorum => "no_quorum",
             Alarm::ClockAhead => "clock_ahead",
             Alarm::ConnectionLimit => "connection_limit",
@@ -67,6 +76,9 @@ impl Alarm {
             Alarm::CertificateExpired => "certificate_expired",
             Alarm::UsersDiffer => "users_differ",
             Alarm::UsersInvalid => "users_invalid",
+            Alarm::LowDisk => "low_disk",
+            Alarm::MajorityLost => "majority_lost",
+            Alarm::StateLost => "state_lost",
         }
     }
 
@@ -75,7 +87,7 @@ impl Alarm {
         match self {
             Alarm::Corruption => "stored data is corrupt",
             Alarm::Divergence => "the state or log differs from another replica's",
-            Alarm::LowDisk => "disk space is too low to accept writes",
+            Alarm::DiskFull => "disk space is too low to accept writes",
             Alarm::NoQuorum => "quorum is lost: a majority of the replicas, or its leader, is unreachable",
             Alarm::ClockAhead => "the ordered time is far ahead of the clock, so writes that set an expiry are refused",
             Alarm::ConnectionLimit => "the client connection limit is reached",
@@ -83,6 +95,9 @@ impl Alarm {
             Alarm::CertificateExpired => "the TLS certificate has expired",
             Alarm::UsersDiffer => "the users or their passwords differ from another replica's",
             Alarm::UsersInvalid => "the ACL file or password file is invalid, so the previous users stay in force",
+            Alarm::LowDisk => "disk space is running out",
+            Alarm::MajorityLost => "too many replicas have new, empty disks, so the cluster cannot form a quorum",
+            Alarm::StateLost => "no replica has the complete state, so none can recover from another",
         }
     }
 
@@ -96,7 +111,7 @@ impl Alarm {
                 "start all replicas, so that a majority can stop the one that differs; if none stops, run `skink verify` on \
                  each data directory, and start the wrong replica with an empty one"
             }
-            Alarm::LowDisk => "free disk space or delete keys; no restart is needed",
+            Alarm::DiskFull | Alarm::LowDisk => "free disk space or delete keys; no restart is needed",
             Alarm::NoQuorum => "start the missing replicas, or repair the network",
             Alarm::ClockAhead => {
                 "correct the clocks if they are behind; otherwise wait until they catch up, or stop the servers and repair \
@@ -110,6 +125,12 @@ impl Alarm {
             }
             Alarm::UsersDiffer => "give every replica the same --acl-file or --password-file",
             Alarm::UsersInvalid => "correct the file; no restart is needed",
+            Alarm::MajorityLost => {
+                "erase no other disk, and follow \"Lost majority\" in the disaster recovery guide (disaster-recovery.md)"
+            }
+            Alarm::StateLost => {
+                "erase no other disk, and follow \"Lost state\" in the disaster recovery guide (disaster-recovery.md)"
+            }
         }
     }
 
@@ -117,7 +138,7 @@ impl Alarm {
     /// would flood the log.
     fn hold_time(self) -> Duration {
         match self {
-            Alarm::LowDisk | Alarm::ClockAhead | Alarm::ConnectionLimit => Duration::from_secs(1),
+            Alarm::DiskFull | Alarm::LowDisk | Alarm::ClockAhead | Alarm::ConnectionLimit => Duration::from_secs(1),
             _ => Duration::ZERO,
         }
     }

@@ -1,13 +1,18 @@
 //! Health and leader eligibility: a replica defers to its peers while it is recovering, its disk is full, its state is
 //! corrupt or it is shutting down.
 
+mod readiness;
+mod state_loss;
 pub(crate) mod takeover;
 
+use crate::checkpoint::Checkpoints;
 use crate::core::Core;
 use crate::paxos::Candidacy;
 use crate::recovery::Recovery;
 use crate::status::Condition;
+use readiness::Readiness;
 use skink_engine::error::Fault;
+use state_loss::StateLoss;
 
 /// Ticks of a full disk after which a peer should lead, and ticks without space on the peers after which this replica
 /// may lead again.
@@ -42,17 +47,33 @@ pub(crate) struct Health {
     stays_until: u64,
     /// Whether a graceful shutdown has begun.
     is_stopping: bool,
+    readiness: Readiness,
+    state_loss: StateLoss,
 }
 
 impl Health {
     /// Tracks whether recovery is complete, and whether the disk is full.
-    pub(crate) fn tick(&mut self, core: &mut Core, recovery: &mut Recovery) {
+    pub(crate) fn tick(&mut self, core: &mut Core, recovery: &mut Recovery, checkpoints: &Checkpoints) {
+        self.readiness = self.readiness.next(core, recovery, checkpoints);
+        self.state_loss.tick(core, recovery);
         if recovery.is_up_to_date(core) && core.cx.now >= self.doubtful_until {
             recovery.caught_up();
         }
         let abstains = recovery.is_recovering() || needs_checkpoint(core, recovery);
         self.leaderless_recovering = if abstains { count_leaderless(core, self.leaderless_recovering) } else { 0 };
         self.watch_disk_space(core);
+    }
+
+    /// Returns whether the cluster can rely on this replica; see [`readiness`].
+    pub(crate) fn is_ready(&self, core: &Core, recovery: &Recovery, checkpoints: &Checkpoints) -> bool {
+        self.readiness.next(core, recovery, checkpoints) == Readiness::Ready
+            && self.readiness == Readiness::Ready
+            && !self.is_stopping
+    }
+
+    /// Returns whether all members are reachable and none has the state.
+    pub(crate) fn is_state_lost(&self) -> bool {
+        self.state_loss.is_detected()
     }
 
     /// Tracks whether the disk is full. If a quorum of peers has space, this replica lets them lead; otherwise it keeps

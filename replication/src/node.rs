@@ -191,7 +191,7 @@ impl Node {
         core.cx.now += 1;
         // Expire requests first, because the next step clears the disk-full state in order to retry.
         requests::expire(core, reads, recovery);
-        health.tick(core, recovery);
+        health.tick(core, recovery, checkpoints);
         core.retry_increment_incarnation()?;
         health.stop_if_corrupt(core)?;
         core.ordering.paxos.set_candidacy(health.candidacy(core, recovery));
@@ -430,7 +430,7 @@ impl Node {
             PeerMessage::Alarms(alarms) => core.cx.peers.alarms.on_report(peer, alarms),
             PeerMessage::Users(users) => core.cx.peers.users.on_report(peer, users),
             PeerMessage::Overdue(members) => core.cx.peers.overdue.on_report(peer, members),
-            PeerMessage::Addresses(addresses) => drop(core.cx.peers.addresses.insert(peer, addresses)),
+            PeerMessage::Addresses(addresses) => core.cx.peers.on_addresses(core.cx.id, peer, addresses),
             PeerMessage::Propose(headers) => core.ordering.enqueue(&mut core.cx, headers),
             PeerMessage::Payload { id, bytes } => {
                 // A batch can appear twice in the Paxos log, and the second entry needs the payload too.

@@ -123,6 +123,11 @@ impl Recovery {
         !self.phase.is_handoff() && !self.download.is_receiving() && !core.needs_backup()
     }
 
+    /// Returns whether a donor is sending its state.
+    pub(crate) fn is_receiving_state(&self) -> bool {
+        self.download.is_receiving() || self.phase.handoff().is_some_and(|handoff| handoff.donor().is_some())
+    }
+
     /// Returns whether the state is about to be replaced. That happens only directly after a WAL write, before anything
     /// else is appended.
     pub(crate) fn needs_written_wal(&self) -> bool {
@@ -220,7 +225,7 @@ impl Recovery {
 
     /// Returns whether requests are accepted and answered as soon as their keys are available: a quorum is reachable,
     /// and this replica need not replay everything first.
-    pub(crate) fn is_ready(&self, core: &Core) -> bool {
+    pub(crate) fn is_serving(&self, core: &Core) -> bool {
         let answers = match self.condition(core) {
             Condition::Serving => true,
             Condition::CatchingUp => {

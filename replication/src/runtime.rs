@@ -111,6 +111,8 @@ pub struct Statistics {
     /// The longest time since startup that a request waited during replay, in milliseconds.
     pub longest_wait_ms: AtomicU64,
     /// Whether the replica accepts and answers requests, even if it is not up to date.
+    pub is_serving: AtomicBool,
+    /// [`Node::is_ready`](crate::node::Node::is_ready).
     pub is_ready: AtomicBool,
     /// Whether the replica has been removed from the cluster, so its state no longer advances.
     pub is_removed: AtomicBool,

@@ -84,6 +84,11 @@ impl History {
         events.into_values().rev().take(limit).collect()
     }
 
+    /// Returns when the latest event of a kind happened, in milliseconds since 1970.
+    pub(crate) fn latest_time_ms(&self, kind: Kind) -> Option<u64> {
+        self.state.lock().events.latest_time_ms(kind)
+    }
+
     /// Waits until the stored events have been read. Returns `false` on a timeout.
     pub(crate) async fn loaded(&self) -> bool {
         let began = Instant::now();

@@ -34,7 +34,7 @@ tests:
       - {series: 'up{job="skink",instance="b"}', values: 0x20}
       - {series: 'skink_leader{job="skink",instance="a"}', values: 0x20}
       - {series: 'skink_leader{job="skink-2",instance="x"}', values: 1x20}
-      - {series: 'skink_ready{job="skink",instance="a"}', values: 0x20}
+      - {series: 'skink_serving{job="skink",instance="a"}', values: 0x20}
       - {series: 'skink_reaches{job="skink",instance="a",replica="2"}', values: 0x20}
       - {series: 'skink_alarm{job="skink",instance="a",name="no_quorum"}', values: 1x20}
       - {series: 'skink_commands_refused_total{job="skink",instance="a"}', values: 0+10x20}
@@ -45,7 +45,7 @@ tests:
           - {labels: '{alertname="SkinkReplicaDown"}', value: 1}
           - {labels: '{alertname="SkinkNoLeader"}', value: 1}
           - {labels: '{alertname="SkinkNoQuorum"}', value: 1}
-          - {labels: '{alertname="SkinkNotReady"}', value: 1}
+          - {labels: '{alertname="SkinkNotServing"}', value: 1}
           - {labels: '{alertname="SkinkPeerUnreachable"}', value: 1}
           - {labels: '{alertname="SkinkCommandsRefused"}', value: 1}
     alert_rule_test:
@@ -64,6 +64,9 @@ tests:
       - {series: 'skink_alarm{name="divergence"}', values: 1x5}
       - {series: 'skink_alarm{name="clock_ahead"}', values: 1x5}
       - {series: 'skink_alarm{name="low_disk"}', values: 1x5}
+      - {series: 'skink_alarm{name="disk_full"}', values: 1x5}
+      - {series: 'skink_alarm{name="majority_lost"}', values: 1x5}
+      - {series: 'skink_alarm{name="state_lost"}', values: 1x5}
       - {series: 'skink_alarm{name="connection_limit"}', values: 1x5}
       - {series: 'skink_alarm{name="users_differ"}', values: 1x5}
       - {series: 'skink_alarm{name="users_invalid"}', values: 1x5}
@@ -73,7 +76,8 @@ tests:
       - expr: *firing
         eval_time: 5m
         exp_samples:
-          - {labels: '{alertname="SkinkDataAtRisk"}', value: 2}
+          - {labels: '{alertname="SkinkDataAtRisk"}', value: 4}
+          - {labels: '{alertname="SkinkDiskLow"}', value: 1}
           - {labels: '{alertname="SkinkClockAhead"}', value: 1}
           - {labels: '{alertname="SkinkDiskFull"}', value: 1}
           - {labels: '{alertname="SkinkConnectionsExhausted"}', value: 1}
@@ -108,3 +112,15 @@ tests:
           - {labels: '{alertname="SkinkRestarting"}', value: 1}
           - {labels: '{alertname="SkinkSlowWrites"}', value: 1}
           - {labels: '{alertname="SkinkSlowWalSyncs"}', value: 1}
+
+  - name: a backup from any replica counts
+    interval: 1h
+    input_series:
+      - {series: 'skink_last_backup_timestamp_seconds{job="skink",instance="a"}', values: 0x30}
+      - {series: 'skink_last_backup_timestamp_seconds{job="skink",instance="b"}', values: 0x10 36000x5 0x15}
+      - {series: 'skink_last_backup_timestamp_seconds{job="skink-2",instance="x"}', values: 0 3600x30}
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 30h
+        exp_samples:
+          - {labels: '{alertname="SkinkBackupOld",job="skink-2"}', value: 1}

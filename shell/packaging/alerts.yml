@@ -24,8 +24,8 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot reach a quorum or the leader."
           description: Run skink status. Start the missing replicas or repair the network.
-      - alert: SkinkNotReady
-        expr: skink_ready == 0
+      - alert: SkinkNotServing
+        expr: skink_serving == 0
         for: 5m
         labels: {severity: critical}
         annotations:
@@ -39,7 +39,7 @@ groups:
           summary: "{{ $labels.instance }} cannot reach replica {{ $labels.replica }}."
           description: Start that replica or repair the network.
       - alert: SkinkReplicaLagging
-        expr: skink_lag_batches > 1000 or skink_up_to_date == 0
+        expr: skink_lag_batches > 1000 or skink_up_to_date == 0 or skink_ready == 0
         for: 15m
         labels: {severity: warning}
         annotations:
@@ -55,7 +55,9 @@ groups:
   - name: skink-data
     rules:
       - alert: SkinkDataAtRisk
-        expr: skink_alarm{name="corruption"} == 1 or skink_alarm{name="divergence"} == 1
+        expr: >-
+          skink_alarm{name="corruption"} == 1 or skink_alarm{name="divergence"} == 1
+          or skink_alarm{name="majority_lost"} == 1 or skink_alarm{name="state_lost"} == 1
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} reports {{ $labels.name }}."
@@ -68,11 +70,18 @@ groups:
           summary: "The ordered time on {{ $labels.instance }} is ahead of the clocks, so keys expire at wrong times."
           description: See "Wrong clock" in disaster-recovery.md.
       - alert: SkinkDiskFull
-        expr: skink_alarm{name="low_disk"} == 1
+        expr: skink_alarm{name="disk_full"} == 1
         labels: {severity: critical}
         annotations:
           summary: "Writes on {{ $labels.instance }} are refused or waiting for lack of disk space."
           description: See "Full disk" in disaster-recovery.md.
+      - alert: SkinkDiskLow
+        expr: skink_alarm{name="low_disk"} == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} will soon refuse writes for lack of disk space."
+          description: Enlarge the disk or delete data.
       - alert: SkinkDiskFilling
         expr: skink_disk_free_bytes < 2 * 1024^3 or predict_linear(skink_disk_free_bytes[6h], 24 * 3600) < 0
         for: 30m
@@ -80,6 +89,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has less than 2 GiB free, or will fill its disk within a day."
           description: Enlarge the disk or delete data.
+      # The range covers a replica that has been stopped or rebuilt since it made the backup.
+      - alert: SkinkBackupOld
+        expr: time() - max by (job) (max_over_time(skink_last_backup_timestamp_seconds[26h])) > 26 * 3600
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "No backup of {{ $labels.job }} has finished in the last 26 hours."
+          description: Check the backup job, and see backup.md.
 
   - name: skink-clients
     rules:

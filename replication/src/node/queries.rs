@@ -120,8 +120,24 @@ impl Node {
 
     /// Returns whether requests are accepted and answered as soon as their keys are available: a quorum is reachable,
     /// and this replica need not replay everything first.
+    pub fn is_serving(&self) -> bool {
+        self.recovery.is_serving(&self.core)
+    }
+
+    /// Returns whether this replica votes, has caught up since it started, and has saved all state that it received. A
+    /// replica may lose its disk while all others are ready.
     pub fn is_ready(&self) -> bool {
-        self.recovery.is_ready(&self.core)
+        self.health.is_ready(&self.core, &self.recovery, &self.checkpoints) && !self.is_state_disputed()
+    }
+
+    /// Returns whether so many members have new disks that the others can never form a quorum.
+    pub fn is_majority_lost(&self) -> bool {
+        self.core.statuses().is_voteless(self.core.cx.now) && !self.is_removed()
+    }
+
+    /// Returns whether all members are reachable and none has the state.
+    pub fn is_state_lost(&self) -> bool {
+        self.health.is_state_lost()
     }
 
     /// Returns whether this is a standalone replica whose state, from now on, includes every acknowledged write.

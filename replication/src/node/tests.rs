@@ -31,6 +31,7 @@ mod membership_during_recovery;
 mod out_of_order;
 mod overwrites;
 mod parallel;
+mod readiness;
 mod reads;
 mod redundant_transfers;
 mod removals;

@@ -29,7 +29,7 @@ pub(crate) struct PeerStatuses {
     alone_since: Option<u64>,
     /// The tick since which a quorum is reachable but no leader is, although a peer has reported that it serves.
     leaderless_since: Option<u64>,
-    /// The tick since which all members are reachable but too few can vote.
+    /// The tick since which too many members are known to have no vote.
     voteless_since: Option<u64>,
     /// Whether a leader has reported the decided index since a quorum became reachable.
     has_met_leader: bool,
@@ -66,15 +66,15 @@ impl PeerStatuses {
         // If no peer is serving either, this replica is as good as any, and a recovering peer should let it lead.
         let are_others_serving = self.leaderless_since.is_some() || self.serving(own, configuration) > 0;
         let is_leaderless = reach.has_quorum && !reach.has_leader && are_others_serving;
-        let members = configuration.members();
-        let voters = members.iter().filter(|it| if **it == own { reach.is_voter } else { self.has_vote(**it) }).count();
-        let is_voteless =
-            voters < configuration.majority() && members.iter().all(|it| *it == own || self.has_reported(*it));
+        // An unreachable member may return with its disk.
+        let may_vote =
+            |it: ReplicaId| if it == own { reach.is_voter } else { self.has_vote(it) || !self.has_reported(it) };
+        let is_voteless = configuration.members().iter().filter(|it| may_vote(**it)).count() < configuration.majority();
         let has_quorum_again = self.is_alone(now) && reach.has_quorum;
         self.alone_since = (!reach.has_quorum).then(|| self.alone_since.unwrap_or(now));
         self.has_met_leader = (reach.knows_decided || self.has_met_leader) && !self.is_alone(now);
         self.leaderless_since = is_leaderless.then(|| self.leaderless_since.unwrap_or(now));
-        self.note_votes(now, is_voteless);
+        self.voteless_since = is_voteless.then(|| self.voteless_since.unwrap_or(now));
         has_quorum_again
     }
 
@@ -124,20 +124,6 @@ impl PeerStatuses {
         if self.decode_error.get(&peer) != Some(error) {
             tracing::error!(%peer, %error, "invalid message from peer; restarting the session");
             self.decode_error.insert(peer, error.clone());
-        }
-    }
-
-    /// Records whether all members are reachable but too few can vote, which does not resolve by itself. Logs that
-    /// once.
-    fn note_votes(&mut self, now: u64, is_voteless: bool) {
-        if !is_voteless {
-            self.voteless_since = None;
-        } else if now.saturating_sub(*self.voteless_since.get_or_insert(now)) == VOTERLESS_TICKS {
-            tracing::error!(
-                "too many of the replicas have lost their disks: the cluster can no longer commit. Stop a replica that \
-                 still has its disk and create a new cluster from it with \
-                 `skink restore DIR --data NEW --force-new-cluster`"
-            );
         }
     }
 

@@ -329,7 +329,7 @@ impl Runner {
             Job::BeginShutdown => self.node.begin_shutdown(),
             Job::Stop => {
                 self.is_stopping.get_or_insert_with(Instant::now);
-                self.shared.statistics.is_ready.store(false, Ordering::Relaxed);
+                self.shared.statistics.is_serving.store(false, Ordering::Relaxed);
                 self.shared.queue.lock().is_closed = true;
             }
         }
@@ -484,8 +484,9 @@ impl Runner {
         if now >= self.status_due {
             self.status_due = now + STATUS_STEP;
             health::check(&self.shared, &mut self.node);
-            let is_ready = self.is_stopping.is_none() && self.node.is_ready();
-            self.shared.statistics.is_ready.store(is_ready, Ordering::Relaxed);
+            let (statistics, is_running) = (&self.shared.statistics, self.is_stopping.is_none());
+            statistics.is_serving.store(is_running && self.node.is_serving(), Ordering::Relaxed);
+            statistics.is_ready.store(is_running && self.node.is_ready(), Ordering::Relaxed);
             *self.shared.cluster_status.lock() = PublishedStatus::now(self.node.status());
         }
     }

@@ -9,12 +9,15 @@ use crate::status::Condition;
 pub(super) fn check(shared: &Shared, node: &mut Node) {
     let alarms = &shared.alarms;
     let summary = |alarm: Alarm, holds: bool| alarms.update(alarm, holds.then(|| alarm.summary().to_string()));
-    summary(Alarm::NoQuorum, node.lacks_quorum());
+    summary(Alarm::MajorityLost, node.is_majority_lost());
+    summary(Alarm::StateLost, node.is_state_lost());
+    // Its advice would mislead in those two cases.
+    summary(Alarm::NoQuorum, node.lacks_quorum() && !node.is_majority_lost() && !node.is_state_lost());
     if node.lacks_quorum() {
         shared.expiry_guard.require_confirmation();
     }
     summary(Alarm::Divergence, node.is_state_disputed());
-    alarms.update(Alarm::LowDisk, low_disk(shared, node));
+    alarms.update(Alarm::DiskFull, full_disk(shared, node));
     shared.expiry_guard.check(shared.clock.machine_ms(), alarms).ok();
     // The node also finds corruption itself, while it serves a peer. Only a single server clears it: see `Corruption`.
     if let Some(fault) = node.corruption().filter(|_| shared.options.cluster.is_some())
@@ -33,7 +36,7 @@ fn differing_users(shared: &Shared, node: &mut Node) -> Option<String> {
     (!peers.is_empty()).then(|| format!("the users or their passwords differ from those of {}", peers.join(" and ")))
 }
 
-fn low_disk(shared: &Shared, node: &Node) -> Option<String> {
+fn full_disk(shared: &Shared, node: &Node) -> Option<String> {
     if let Some(fault) = node.execution_blocked_by() {
         return Some(format!("accepted writes are waiting: {fault}"));
     }

@@ -5,7 +5,8 @@ use crate::alarm::{Alarm, AlarmSet};
 use crate::paxos::ReplicaId;
 
 /// The alarms with which a replica may be unable to vote, or may stop by itself.
-const DISABLING_ALARMS: [Alarm; 4] = [Alarm::Corruption, Alarm::Divergence, Alarm::LowDisk, Alarm::NoQuorum];
+const DISABLING_ALARMS: [Alarm; 5] =
+    [Alarm::Corruption, Alarm::Divergence, Alarm::DiskFull, Alarm::NoQuorum, Alarm::StateLost];
 
 impl ClusterStatus {
     /// Checks that stopping any one replica would not interrupt the service. `own_alarms` are those of the reporting
@@ -137,7 +138,7 @@ mod tests {
             reason(&status)
         };
         assert_eq!(with(|it| it.overdue.push(id(2))), "replica 2 is not responding");
-        assert_eq!(with(|it| it.peer_alarms.push((id(3), Alarm::LowDisk))), "replica 3 has the alarm low_disk");
+        assert_eq!(with(|it| it.peer_alarms.push((id(3), Alarm::DiskFull))), "replica 3 has the alarm disk_full");
         assert_eq!(with(|it| it.peer_alarms.push((id(3), Alarm::CertificateExpiring))), "");
         assert_eq!(with(|it| it.peer_overdue.push((id(2), id(3)))), "replica 3 has no contact with replica 2");
         assert_eq!(with(|it| it.leader = None), "no leader is known");

@@ -153,7 +153,7 @@ fn run_backup(
         let ms = started.elapsed().as_millis() as u64;
         tracing::info!(%client, folder = %shown, instance, keys, bytes, ms, "backup finished");
         let detail = format!("finished in {ms} ms: {keys} keys, {bytes} bytes, instance {instance}, in {shown}");
-        server.history.record(Event::new(Kind::Backup, detail));
+        server.history.record(Event::new(Kind::BackupFinished, detail));
         let gaps = record_gaps(&server.history, &info.left_out);
         let mut reply = vec![
             Frame::bulk("instance"),

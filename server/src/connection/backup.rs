@@ -82,7 +82,7 @@ impl Drop for Transfer {
                     "finished in {ms} ms: {keys} keys, {bytes} bytes, instance {instance}, sent {sent_bytes} bytes to \
                      {client}"
                 );
-                history.record(Event::new(Kind::Backup, detail));
+                history.record(Event::new(Kind::BackupFinished, detail));
             }
         }
     }

@@ -25,6 +25,7 @@ pub(crate) enum Kind {
     Election,
     Membership,
     Checkpoint,
+    /// A backup failed, or left something out.
     Backup,
     Alarm,
     /// A client sent an administrative command.
@@ -33,6 +34,7 @@ pub(crate) enum Kind {
     Flush,
     /// A client deleted a range of keys.
     Delete,
+    BackupFinished,
 }
 
 impl Kind {
@@ -43,7 +45,7 @@ impl Kind {
             Kind::Election => "election",
             Kind::Membership => "membership",
             Kind::Checkpoint => "checkpoint",
-            Kind::Backup => "backup",
+            Kind::Backup | Kind::BackupFinished => "backup",
             Kind::Alarm => "alarm",
             Kind::Command => "command",
             Kind::Flush => "flush",
@@ -144,6 +146,10 @@ impl Events {
         let recent = std::mem::take(self).newest_of_each_kind(usize::MAX);
         stored.into_iter().for_each(|(number, event)| self.insert(number, event));
         recent.into_values().for_each(|event| self.insert(self.next_number, event));
+    }
+
+    pub(super) fn latest_time_ms(&self, kind: Kind) -> Option<u64> {
+        self.by_kind.get(&kind)?.back().map(|(_, event)| event.time_ms)
     }
 
     pub(super) fn newest_of_each_kind(&self, limit: usize) -> Numbered {

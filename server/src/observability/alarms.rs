@@ -1,4 +1,5 @@
-//! The alarms that the server detects itself (connection limit, users, certificates), and the rows of `SHOW ALARMS`.
+//! The alarms that the server detects itself (connection limit, users, certificates, low disk space), and the rows of
+//! `SHOW ALARMS`.
 
 use crate::context::ServerContext;
 use crate::net::tls::NotAfter;
@@ -39,9 +40,20 @@ pub(crate) async fn watch(server: Arc<ServerContext>) {
         alarms.update(Alarm::UsersInvalid, server.access.file_error());
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         check_certificate(alarms, server.certificate_expiry(), now);
+        alarms.update(Alarm::LowDisk, low_disk(&server));
         server.update_history();
         tokio::time::sleep(CHECK_INTERVAL).await;
     }
+}
+
+/// Warns if writing another fifth of the disk would get writes refused. A large disk may be shared with other data, so
+/// the margin is limited to the size of the live data, or 1 GiB if that is more.
+fn low_disk(server: &ServerContext) -> Option<String> {
+    let (engine, disk) = (server.replica.engine(), rustix::fs::statvfs(&server.config.data).ok()?);
+    let [free, capacity] = [disk.f_bavail, disk.f_blocks].map(|blocks| blocks.saturating_mul(disk.f_frsize));
+    let margin = (capacity / 5).min(engine.live_bytes().max(1 << 30));
+    let detail = || format!("{}: {} of {} MiB are free", Alarm::LowDisk.summary(), free >> 20, capacity >> 20);
+    (!engine.has_room_for(margin)).then(detail)
 }
 
 fn check_certificate(alarms: &Alarms, expiry: Option<(NotAfter, &Path)>, now: Duration) {

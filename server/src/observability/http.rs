@@ -3,7 +3,8 @@
 //! | path | answers |
 //! | --- | --- |
 //! | `/metrics` | 200 with [`metrics`]; 503 before the replica has started |
-//! | `/ready` | 200 while this replica serves requests, otherwise 503 |
+//! | `/ready` | 200 while the cluster can rely on this replica's vote and its copy of the state, otherwise 503 |
+//! | `/serving` | 200 while this replica answers clients, otherwise 503 |
 //! | `/live` | 200 while the process is running |
 //! | others | the [`console`], which needs a login where clients do |
 //!
@@ -22,6 +23,7 @@ use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use skink_replication::alarm::Alarm;
+use skink_replication::status::Condition;
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::io;
@@ -149,20 +151,16 @@ async fn converse(stream: impl AsyncRead + AsyncWrite + Unpin, visitor: Visitor,
 
 async fn answer(request: &Request<Incoming>, visitor: Visitor, server: Option<&Arc<ServerContext>>) -> Response<Bytes> {
     let (method, path) = (request.method(), request.uri().path());
+    // HAProxy's checks send OPTIONS unless told otherwise.
+    let is_check = method == Method::OPTIONS && matches!(path, "/live" | "/ready" | "/serving");
     let (status, text) = match (path, server) {
-        _ if method != Method::GET && method != Method::HEAD => {
+        _ if method != Method::GET && method != Method::HEAD && !is_check => {
             (StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD are supported\n".to_string())
         }
         ("/live", _) => (StatusCode::OK, "alive\n".to_string()),
         (_, None) => (StatusCode::SERVICE_UNAVAILABLE, "the replica has not started yet; see its log\n".to_string()),
-        ("/ready", Some(server)) if info::is_ready(server) => (StatusCode::OK, "ready\n".to_string()),
-        ("/ready", Some(server)) if info::is_corrupt(server) => {
-            (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {}\n", Alarm::Corruption.summary()))
-        }
-        ("/ready", Some(server)) => {
-            let state = server.replica.status().own().map(|own| own.state()).unwrap_or_default();
-            (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {state}\n"))
-        }
+        ("/ready", Some(server)) => probe(server, "ready", info::is_ready(server)),
+        ("/serving", Some(server)) => probe(server, "serving", info::is_serving(server)),
         ("/metrics", Some(server)) => match metrics::text(server) {
             Ok(text) => (StatusCode::OK, text),
             Err(_) => (StatusCode::INTERNAL_SERVER_ERROR, "the metrics cannot be encoded\n".to_string()),
@@ -170,11 +168,26 @@ async fn answer(request: &Request<Incoming>, visitor: Visitor, server: Option<&A
         (_, Some(server)) if let Some(resource) = Resource::at(path) => {
             return console::answer(server, visitor, request.headers(), resource).await;
         }
-        _ => (StatusCode::NOT_FOUND, "not found; use /, /metrics, /ready or /live\n".to_string()),
+        _ => (StatusCode::NOT_FOUND, "not found; use /, /metrics, /ready, /serving or /live\n".to_string()),
     };
     let mut response = Response::new(Bytes::from(text));
     *response.status_mut() = status;
     let kind = "text/plain; version=0.0.4; charset=utf-8";
     response.headers_mut().insert(CONTENT_TYPE, hyper::header::HeaderValue::from_static(kind));
     response
+}
+
+/// Answers a probe of whether the replica is `what`, with the reason if it is not.
+fn probe(server: &ServerContext, what: &str, holds: bool) -> (StatusCode, String) {
+    if holds {
+        return (StatusCode::OK, format!("{what}\n"));
+    }
+    let (active, status) = (server.replica.alarms().active(), server.replica.status());
+    let causes = [Alarm::Corruption, Alarm::Divergence, Alarm::StateLost, Alarm::MajorityLost];
+    let reason = match (causes.into_iter().find(|alarm| active.contains(*alarm)), status.own()) {
+        (Some(alarm), _) => alarm.summary().to_string(),
+        (None, Some(own)) if own.condition != Condition::Serving || own.is_saving() => own.state(),
+        (None, _) => Condition::CatchingUp.to_string(),
+    };
+    (StatusCode::SERVICE_UNAVAILABLE, format!("not {what}: {reason}\n"))
 }

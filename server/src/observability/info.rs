@@ -29,20 +29,26 @@ pub(crate) const REDIS_VERSION: &str = "7.0.0";
 /// The version of Skink.
 pub(crate) const SKINK_VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// A replica that stalls for this long is reported as not ready.
+/// A replica that stalls for this long is neither serving nor ready.
 const STALL_THRESHOLD: Duration = Duration::from_secs(1);
 
 type Fields = Vec<(&'static str, String)>;
 
-/// Returns whether this replica is serving requests.
-pub(crate) fn is_ready(server: &ServerContext) -> bool {
-    let is_ready = server.replica.statistics().is_ready.load(Ordering::Relaxed);
-    is_ready && !server.replica.is_stopping() && server.replica.stalled_for() < STALL_THRESHOLD && !is_corrupt(server)
+/// Returns whether this replica answers clients now, even if it is still recovering.
+pub(crate) fn is_serving(server: &ServerContext) -> bool {
+    server.replica.statistics().is_serving.load(Ordering::Relaxed) && is_working(server)
 }
 
-/// Whether some reads fail here because stored data is corrupt.
-pub(crate) fn is_corrupt(server: &ServerContext) -> bool {
-    server.replica.alarms().active().contains(Alarm::Corruption)
+/// Returns whether the cluster can rely on this replica's vote and its copy of the state.
+pub(crate) fn is_ready(server: &ServerContext) -> bool {
+    server.replica.statistics().is_ready.load(Ordering::Relaxed) && is_working(server)
+}
+
+fn is_working(server: &ServerContext) -> bool {
+    let replica = &server.replica;
+    !replica.is_stopping()
+        && replica.stalled_for() < STALL_THRESHOLD
+        && !replica.alarms().active().contains(Alarm::Corruption)
 }
 
 /// The sections of INFO.
@@ -86,6 +92,7 @@ fn sections(server: &ServerContext) -> Vec<(&'static str, Fields)> {
                 // A recovering replica serves or queues requests, so clients need not wait for loading to end.
                 ("loading", "0".to_string()),
                 ("async_loading", u8::from(is_loading).to_string()),
+                ("serving", u8::from(is_serving(server)).to_string()),
                 ("ready", u8::from(is_ready(server)).to_string()),
                 ("rdb_bgsave_in_progress", u8::from(Arc::strong_count(&server.saving) > 1).to_string()),
                 ("rdb_last_bgsave_status", if has_failed { "err" } else { "ok" }.to_string()),

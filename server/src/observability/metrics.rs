@@ -1,6 +1,7 @@
 //! Prometheus metrics. The values live with their owners, and a collector reads them on each scrape.
 
 use crate::context::ServerContext;
+use crate::history::Kind;
 use crate::observability::{info, process};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{
@@ -90,13 +91,17 @@ fn health(page: &mut Page, server: &ServerContext) -> fmt::Result {
         let help = "When the first certificate for clients or peers expires, in seconds since 1970.";
         page.gauge("skink_certificate_expiry_timestamp_seconds", help, not_after.unix_duration().as_secs())?;
     }
+    let help = "When the last backup from this replica finished, in seconds since 1970; 0 before the first.";
+    let finished_ms = server.history.latest_time_ms(Kind::BackupFinished).unwrap_or(0);
+    page.gauge("skink_last_backup_timestamp_seconds", help, finished_ms / 1000)?;
     let dropped = server.config.log_lines_dropped.load(Ordering::Relaxed);
     page.counter("skink_log_lines_dropped", "Log lines dropped because stderr was blocked or closed.", dropped)
 }
 
 fn clients(page: &mut Page, server: &ServerContext) -> fmt::Result {
-    let ready = u32::from(info::is_ready(server));
-    page.gauge("skink_ready", "1 while this replica serves requests.", ready)?;
+    page.gauge("skink_serving", "1 while this replica answers clients.", u32::from(info::is_serving(server)))?;
+    let help = "1 while this replica votes, has caught up since it started, and has saved all state that it received.";
+    page.gauge("skink_ready", help, u32::from(info::is_ready(server)))?;
     let connections = server.admission.counts();
     page.gauge("skink_clients", "Open client connections.", connections.open)?;
     page.gauge("skink_max_clients", "Maximum client connections.", server.admission.limit())?;

@@ -18,8 +18,8 @@ impl Topology {
         // A replica refuses writes before its disk is completely full. To clients, that is the same.
         for it in status.replicas.iter_mut().filter(|it| it.condition == Condition::Serving) {
             let refuses_writes = match it.replica == status.own {
-                true => replica.alarms().active().contains(Alarm::LowDisk),
-                false => status.peer_alarms.contains(&(it.replica, Alarm::LowDisk)),
+                true => replica.alarms().active().contains(Alarm::DiskFull),
+                false => status.peer_alarms.contains(&(it.replica, Alarm::DiskFull)),
             };
             if refuses_writes {
                 it.condition = Condition::DiskFull;
@@ -146,7 +146,8 @@ mod tests {
             checkpoint: zero,
             debt: 0,
         });
-        let advertised = |port| Advertised { client: Endpoint { host: "host".into(), port }, sentinel: None };
+        let advertised =
+            |port| Advertised { client: Endpoint { host: "host".into(), port }, sentinel: None, terms: None };
         let status = ClusterStatus {
             own: ids[0],
             leader: ReplicaId::new(leader),

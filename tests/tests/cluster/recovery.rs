@@ -53,7 +53,7 @@ fn run(test: &'static str, mode: &'static str) {
     assert_eq!(is_handed, mode == "handoff", "{}", row(&cluster, late, "fallback"));
     wait_until(
         "it to say that it is ready",
-        || cluster.info(late, "ready").as_deref() == Some("1"),
+        || cluster.info(late, "serving").as_deref() == Some("1"),
         || cluster.server(late).log(),
     );
     let missed: u64 = row(&cluster, late, "old_batches").parse().unwrap();

@@ -7,7 +7,6 @@ use skink_engine::env::Disk;
 use skink_engine::env::sim::Faults;
 use skink_engine::error::Fault;
 use skink_engine::wal::{MAX_FRAME_OVERHEAD, damaged};
-use skink_replication::status::Condition;
 use std::path::PathBuf;
 
 /// How a process ends.
@@ -140,12 +139,9 @@ impl World {
         own.id() == self.reference.configuration().id() || machines.filter(has_vote).count() >= own.majority()
     }
 
-    /// Returns whether `skink status` would show all members as serving. Only then may an operator rely on every disk.
+    /// Returns whether all members are ready. Only then may an operator rely on every disk.
     pub fn have_saved_all(&self) -> bool {
-        let serves = |process: &crate::process::Process| {
-            process.node.status().own().is_some_and(|own| own.condition == Condition::Serving && !own.is_saving())
-        };
-        self.members().iter().all(|member| self.machines[*member].process.as_ref().is_some_and(serves))
+        self.members().iter().all(|member| self.machines[*member].process.as_ref().is_some_and(|it| it.node.is_ready()))
     }
 
     /// Replaces a machine's disk with an empty one.

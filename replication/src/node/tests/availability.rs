@@ -42,7 +42,7 @@ fn empty_replica_does_not_count_towards_quorum() {
     cluster.kill(leader);
     cluster.start_empty(lost, left);
     cluster.run(150);
-    assert_eq!((condition(&mut cluster, left), cluster.node(left).is_ready()), (Condition::NoMajority, false));
+    assert_eq!((condition(&mut cluster, left), cluster.node(left).is_serving()), (Condition::NoMajority, false));
     assert!(matches!(refused_write(&mut cluster, left), WriteError::Uncertain(why) if why.contains("no majority")));
     let refusal = refused_write(&mut cluster, left);
     assert!(matches!(refusal, WriteError::Refused(Refusal::NoMajority(_))), "{refusal:?}");
@@ -60,7 +60,7 @@ fn reports_unreachable_leader_despite_quorum() {
     cluster.kill(away);
     cluster.apart = Some((leader.min(apart), leader.max(apart)));
     cluster.run(150);
-    assert_eq!((cluster.leader(), cluster.node(apart).is_ready()), (Some(leader), false));
+    assert_eq!((cluster.leader(), cluster.node(apart).is_serving()), (Some(leader), false));
     assert!(matches!(refused_write(&mut cluster, apart), WriteError::Uncertain(_)));
     let refusal = refused_write(&mut cluster, apart);
     assert!(
@@ -74,7 +74,7 @@ fn reports_unreachable_leader_despite_quorum() {
     assert_eq!(logged.count(&["WARN", "the newest checkpoint lacks acknowledged writes"]), 1);
     cluster.apart = None;
     takes_writes_again(&mut cluster, apart);
-    cluster.until("it is ready", |cluster| cluster.node(apart).is_ready());
+    cluster.until("it serves", |cluster| cluster.node(apart).is_serving());
 }
 
 #[test]
@@ -124,7 +124,7 @@ fn missed_a_change(prepare: impl Fn(&Cluster, u8)) -> (Cluster, u8, u8) {
 #[test]
 fn missed_membership_change_blocks_serving_and_next_change() {
     let (mut cluster, leader, away) = missed_a_change(|_, _| ());
-    assert_eq!((condition(&mut cluster, away), cluster.node(away).is_ready()), (Condition::CatchingUp, false));
+    assert_eq!((condition(&mut cluster, away), cluster.node(away).is_serving()), (Condition::CatchingUp, false));
     let added = cluster.begin_change(leader, add(5));
     cluster.until("it has switched configuration", |cluster| {
         assert_eq!(cluster.node(leader).configuration().id(), 2, "two of four are no majority");

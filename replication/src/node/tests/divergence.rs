@@ -93,7 +93,7 @@ fn two_replicas_that_differ_form_no_quorum() {
     cluster.run(1200);
     assert!(writes.iter().all(|write| matches!(*write.lock(), Some(Err(_)))));
     assert!(cluster.node(roles.witness).is_state_disputed() && cluster.node(roles.absent).is_state_disputed());
-    assert!(!cluster.node(roles.witness).is_ready() && !cluster.node(roles.absent).is_ready());
+    assert!(!cluster.node(roles.witness).is_serving() && !cluster.node(roles.absent).is_serving());
 
     cluster.faults.insert(id(roles.witness), None);
     cluster.start(roles.rolled_back);
@@ -139,7 +139,7 @@ fn majority_of_a_later_configuration_stops_a_rolled_back_replica() {
     cluster.connects_one_sided = true;
     cluster.until("the rolled-back replica stops", |cluster| !cluster.runs(1));
     cluster.run(150);
-    assert!(!cluster.node(2).is_ready());
+    assert!(!cluster.node(2).is_serving());
     cluster.check_equal(&[3, 4]);
 }
 
@@ -153,7 +153,7 @@ fn checkpoint_of_a_later_configuration_does_not_erase_conflicting_writes() {
         cluster.run(400);
         assert!(cluster.node(1).is_state_disputed() && cluster.node(3).is_state_disputed());
         assert!(cluster.node(1).core.cx.engine.revision_of(b"stale/0").is_some());
-        assert!(cluster.node(1).is_ready() && !cluster.node(3).is_ready());
+        assert!(cluster.node(1).is_serving() && !cluster.node(3).is_serving());
     }
 }
 

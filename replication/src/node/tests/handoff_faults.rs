@@ -62,14 +62,14 @@ fn wide_sweep_does_not_block_its_keys() {
 }
 
 #[test]
-fn not_ready_while_blocked_on_whole_state() {
+fn not_serving_while_blocked_on_whole_state() {
     let mut cluster = begun();
-    cluster.until("it is ready", |cluster| cluster.node(3).is_ready());
+    cluster.until("it serves", |cluster| cluster.node(3).is_serving());
     cluster.execute(1, Command::Flush);
     cluster.run(5);
-    assert!(!report(&mut cluster, 3).is_done && !cluster.node(3).is_ready());
+    assert!(!report(&mut cluster, 3).is_done && !cluster.node(3).is_serving());
     cluster.check_equal(&[1, 2, 3]);
-    cluster.until("it is ready again", |cluster| cluster.node(3).is_ready());
+    cluster.until("it serves again", |cluster| cluster.node(3).is_serving());
 }
 
 #[test]

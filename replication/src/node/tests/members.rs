@@ -382,7 +382,8 @@ fn empty_replica_gets_handoff_after_membership_change() {
             (1..=3).for_each(|number| cluster.node(number).core.cx.options.handoff.part = 1);
         }
         cluster.start_empty(4, 1);
-        cluster.until("it takes requests", |cluster| cluster.node(4).handoff().is_some() && cluster.node(4).is_ready());
+        cluster
+            .until("it takes requests", |cluster| cluster.node(4).handoff().is_some() && cluster.node(4).is_serving());
         cluster.put(4, "own");
         if stops_in_the_middle {
             assert!(cluster.node(4).handoff().is_some_and(|report| !report.is_done));

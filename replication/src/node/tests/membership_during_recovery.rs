@@ -58,7 +58,7 @@ fn membership_change_during_handoff_needs_no_checkpoint() {
     assert_eq!(cluster.change(1, add(4)), Ok(()));
     give(&mut cluster, 1);
     cluster.start_empty(4, 1);
-    cluster.until("it takes requests", |cluster| cluster.node(4).handoff().is_some() && cluster.node(4).is_ready());
+    cluster.until("it takes requests", |cluster| cluster.node(4).handoff().is_some() && cluster.node(4).is_serving());
     let error = cluster.change(4, add(5)).unwrap_err();
     assert!(error.contains("use another replica"), "it would not hear of it in time: {error}");
     assert_eq!(cluster.change(1, add(5)), Ok(()));

@@ -79,7 +79,7 @@ fn speedy_empty_replica_answers_before_replay_ends() {
     write(&mut cluster, &busy(500));
     (1..=2).for_each(|number| cluster.node(number).core.cx.options.handoff.per_tick = 1);
     cluster.start_empty(3, 1);
-    cluster.until("it takes requests", |cluster| cluster.node(3).is_ready());
+    cluster.until("it takes requests", |cluster| cluster.node(3).is_serving());
     cluster.put(3, "of the new disk");
     assert!(cluster.node(3).lag() > 300, "{}", cluster.node(3).lag());
     cluster.power_cut(3);

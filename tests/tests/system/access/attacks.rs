@@ -91,7 +91,7 @@ fn unauthenticated_sockets_cannot_lock_out_an_administrator() {
     wait_until("the metrics address", || monitoring::metrics_address(&server.log()).is_some(), || server.log());
     let address = monitoring::metrics_address(&server.log()).unwrap();
     let mut sockets = flood(&address, b"");
-    assert_eq!(monitoring::get(&address, "GET", "/ready").0, "HTTP/1.1 200 OK");
+    assert_eq!(monitoring::get(&address, "GET", "/serving").0, "HTTP/1.1 200 OK");
     sockets[80].set_read_timeout(Some(Duration::from_millis(100))).unwrap();
     assert_eq!(sockets[80].read(&mut [0]).unwrap(), 0);
 }

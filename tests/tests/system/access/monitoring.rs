@@ -58,13 +58,17 @@ fn serves_metrics_and_health() {
         assert_eq!(status, "HTTP/1.1 200 OK");
         samples(&text).into_iter().find(|(found, _)| found == name).unwrap_or_else(|| panic!("no {name} in {text}")).1
     };
-    assert_eq!(["skink_ready", "skink_keys", "skink_commands_total"].map(value), [1.0, 10.0, 10.0]);
+    wait_until("readiness", || value("skink_ready") == 1.0, || server.log());
+    assert_eq!(["skink_serving", "skink_keys", "skink_commands_total"].map(value), [1.0, 10.0, 10.0]);
     assert_eq!(["skink_command_seconds_count", "skink_command_seconds_bucket{le=\"+Inf\"}"].map(value), [10.0, 10.0]);
     assert!(value("skink_command_seconds_sum") > 0.0 && value("skink_disk_free_bytes") > 0.0);
     assert_eq!(["skink_write_seconds_count", "skink_read_seconds_count"].map(value), [10.0, 0.0]);
     assert!(value("skink_wal_sync_seconds_count") >= 10.0 && value("skink_wal_sync_seconds_sum") > 0.0);
     assert!(value("process_open_fds") > 3.0 && value("process_cpu_seconds_total") >= 0.0);
     assert_eq!(get(&address, "GET", "/ready"), ("HTTP/1.1 200 OK".to_string(), "ready\n".to_string()));
+    for path in ["/ready", "/serving", "/live"] {
+        assert_eq!(["GET", "HEAD", "OPTIONS"].map(|method| get(&address, method, path).0), ["HTTP/1.1 200 OK"; 3]);
+    }
     assert_eq!(get(&address, "HEAD", "/live"), ("HTTP/1.1 200 OK".to_string(), String::new()));
     assert_eq!(get(&address, "GET", "/nothing").0, "HTTP/1.1 404 Not Found");
     assert_eq!(get(&address, "POST", "/metrics").0, "HTTP/1.1 405 Method Not Allowed");
@@ -93,7 +97,7 @@ fn bootstrapping_replica_is_live_but_not_ready() {
     wait_until("the address of metrics", || metrics_address(&read()).is_some(), read);
     let address = metrics_address(&read()).unwrap();
     assert_eq!(get(&address, "GET", "/live").0, "HTTP/1.1 200 OK");
-    assert_eq!(["/ready", "/metrics"].map(|path| get(&address, "GET", path).0), [UNAVAILABLE; 2]);
+    assert_eq!(["/ready", "/serving", "/metrics"].map(|path| get(&address, "GET", path).0), [UNAVAILABLE; 3]);
     drop(child.stdin.take());
     child.wait().unwrap();
 }

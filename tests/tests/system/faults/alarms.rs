@@ -65,15 +65,19 @@ fn corruption_alarm_clears_after_repair() {
 #[ignore = "needs root to mount a file system"]
 fn low_disk_space_raises_alarm() {
     let _watchdog = Watchdog::minutes(3, "low_disk_space_raises_alarm");
-    let disk = SmallDisk::mount(40);
+    let disk = SmallDisk::mount(200);
     let server = single(&disk.path("data"));
     server.wait_for_status(&[], 0, &[]);
     let metrics = server.http("/metrics");
     let free: usize =
         metrics.lines().find_map(|line| line.strip_prefix("skink_disk_free_bytes ")?.parse().ok()).unwrap();
-    disk.put("filler", free - (3 << 20));
+    disk.put("filler", free - (35 << 20));
     server.wait_for_status(&[], 1, &["alarm low_disk on replica 1", "free disk space"]);
-    server.wait_for_alarm("low_disk", true);
+    assert!(server.http("/metrics").contains("skink_writes_refused_for_disk_space 0"));
+    disk.put("more", 32 << 20);
+    server.wait_for_alarm("disk_full", true);
+    disk.remove("more");
+    server.wait_for_alarm("disk_full", false);
     disk.remove("filler");
     server.wait_for_alarm("low_disk", false);
     server.wait_for_status(&[], 0, &[]);
@@ -128,4 +132,49 @@ fn status_reports_connection_limit() {
     drop(leaked);
     server.wait_for_alarm("connection_limit", false);
     wait_until("a free slot", || server.wire().say("PING") == "+PONG\\r\\n", || server.log());
+}
+
+#[test]
+#[ignore = "waits for the alarm's timeout"]
+fn two_new_disks_raise_an_alarm_that_names_the_guide() {
+    let _watchdog = Watchdog::minutes(3, "two_new_disks_raise_an_alarm_that_names_the_guide");
+    let (folder, addresses) = (tempfile::tempdir().unwrap(), Addresses::free());
+    let start = |replica: usize, disk: &str| {
+        Process::spawn(&folder.path().join(format!("{disk}-{replica}")), &addresses.client(replica), |command| {
+            command.args(["--replica", &replica.to_string(), "--cluster", &addresses.members(replica, false)])
+        })
+    };
+    let [first, second, third] = REPLICAS.map(|replica| start(replica, "old"));
+    first.wait_for_status(&[], 0, &[]);
+    assert_eq!(first.wire().insist_on("SET a 1"), "+OK\\r\\n");
+    drop((second, third));
+    let new = [2, 3].map(|replica| start(replica, "new"));
+    for server in [&first, &new[0]] {
+        server.wait_for_status(&[], 1, &["alarm majority_lost on replica 1", "Lost majority"]);
+    }
+    assert!(first.http("/metrics").contains("skink_alarm{name=\"no_quorum\"} 0"));
+    assert!(new[1].http("/ready").starts_with("HTTP/1.1 503"));
+}
+
+#[test]
+fn time_of_the_last_backup_survives_a_restart() {
+    let _watchdog = Watchdog::minutes(3, "time_of_the_last_backup_survives_a_restart");
+    let folder = tempfile::tempdir().unwrap();
+    let data = folder.path().join("data");
+    let last_backup = |server: &Process| -> Option<u64> {
+        let metrics = server.http("/metrics");
+        metrics.lines().find_map(|line| line.strip_prefix("skink_last_backup_timestamp_seconds ")?.parse().ok())
+    };
+    let mut server = single(&data);
+    let mut wire = server.wire();
+    assert!(wire.say("BACKUP BEGIN").starts_with('$') && wire.say("RESET").starts_with('+'));
+    assert_eq!(last_backup(&server), Some(0), "an abandoned backup does not count");
+    assert!(wire.say("BACKUP BEGIN").starts_with('$') && wire.say("BACKUP END").starts_with('+'));
+    let finished = last_backup(&server).unwrap();
+    assert!(SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs() - finished < 180);
+    server.signal(Signal::TERM);
+    assert!(server.wait_for_exit().success());
+    let server = single(&data);
+    server.wait_for_status(&[], 0, &[]);
+    wait_until("the stored time", || last_backup(&server) == Some(finished), || server.log());
 }

@@ -25,6 +25,7 @@ use crate::segment::{Place, SegmentCut, backup_backed_len};
 use crate::store::Store;
 use crate::writeback::Writeback;
 use source::{copy_image, copy_to_new};
+use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -139,6 +140,7 @@ impl Backups {
         let history = archive.timeline.before(manifest.instance);
         let len = |(base, spans): &(&Base, Vec<&Span>)| base.len + spans.iter().map(|span| span.len).sum::<u64>();
         self.check_disk_space_for_backup(folder, &manifest.segments, history.iter().map(len).sum())?;
+        let mut images = BTreeSet::new();
         for (id, cut) in manifest.files() {
             let name = Place::segment_name(id, cut.generation);
             copy_to_new(self.store.place(), id, &cut, &source.open(&name)?, &claim.next(&name)?)?;
@@ -147,12 +149,12 @@ impl Backups {
             if let Ok(source) = source.open(&image) {
                 match copy_image(self.store.place(), id, &cut, &source, &claim.next(&image)?) {
                     Err(fault @ Fault::Corrupt { .. }) => tracing::warn!(%fault, "backup skips a corrupt index image"),
-                    result => result?,
+                    result => result.map(|()| images.extend(manifest.images.get(&id)))?,
                 }
             }
         }
         let left_out = self.copy_history(manifest.instance, claim)?;
-        claim.finish(manifest.encode())?;
+        claim.finish(encode_manifest(self.data.disk(), folder, &Manifest { images, ..manifest.clone() })?)?;
         Directory::at(folder).sync_names_above(&self.data.environment)?;
         Ok(BackupInfo { instance: manifest.instance, live_records: manifest.live_records(), bytes, left_out })
     }
@@ -201,6 +203,17 @@ impl Backups {
         }
         files::write_atomically(self.data.disk(), &Manifest::path(folder), &source.manifest().encode())
     }
+}
+
+/// Encodes the manifest that completes the backup in `folder`. It lists the archive, whose history may have gaps: nothing
+/// else would show that a copy has lost a part.
+fn encode_manifest(disk: &dyn Disk, folder: &Path, manifest: &Manifest) -> Result<Vec<u8>, Fault> {
+    let archive = Directory::at(folder).archive();
+    let parts = match disk.list(&archive) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
+        result => result.map_err(Fault::io("listing", &archive))?,
+    };
+    Ok(manifest.encode_with_parts(&parts))
 }
 
 fn exists(folder: &Path) -> Fault {

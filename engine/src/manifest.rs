@@ -20,6 +20,8 @@ pub(crate) const NAME: &str = "MANIFEST";
 pub(crate) const NEW_NAME: &str = "MANIFEST.new";
 /// The maximum manifest size, in bytes. It is enough for 65,536 segments and as many proxies.
 const MAX_LEN: u64 = 16 << 20;
+/// The most parts of its archive that a backup's manifest lists. At 38 bytes each, they fill under half of [`MAX_LEN`].
+const MAX_PARTS: usize = 200_000;
 /// The only format version that is written and read.
 pub(crate) const VERSION: u32 = 3;
 
@@ -106,6 +108,23 @@ impl Manifest {
         page::encode_version(MAGIC, VERSION, self)
     }
 
+    /// Encodes the manifest file of a backup whose archive has the bases and spans named `parts`. The names follow the
+    /// fields, where the checksum covers them and [`Manifest::decode`] ignores them.
+    pub(crate) fn encode_with_parts(&self, parts: &[String]) -> Vec<u8> {
+        match parts.rchunks(MAX_PARTS).next() {
+            Some(newest) => page::encode_version(MAGIC, VERSION, &(self, newest)),
+            None => self.encode(),
+        }
+    }
+
+    /// Returns the names that [`Manifest::encode_with_parts`] put in a folder's manifest, if it is intact and has any.
+    pub(crate) fn read_parts(disk: &dyn Disk, folder: &Path) -> Result<Vec<String>, Fault> {
+        let path = Manifest::path(folder);
+        let bytes = disk.read(&path, MAX_LEN).map_err(Fault::io("reading", &path))?;
+        let decoded = page::decode_version::<(Manifest, Vec<String>)>(MAGIC, VERSION, &bytes);
+        Ok(decoded.map(|((_, parts), _)| parts).unwrap_or_default())
+    }
+
     /// Reads a checkpoint's manifest.
     ///
     /// # Errors
@@ -183,6 +202,20 @@ mod tests {
             segments: vec![SegmentCut::default(); usize::from(segments)],
             ordering,
             images: [crate::key::SegmentId(1)].into(),
+        }
+    }
+
+    #[test]
+    fn list_of_parts_is_optional_and_follows_the_fields() {
+        let (manifest, folder) = (manifest(2, Vec::new()), tempfile::tempdir().unwrap());
+        let (disk, folder) = (crate::env::Environment::real().disk, folder.path());
+        let body = |file: Vec<u8>| file[16..file.len() - 4].to_vec();
+        for (parts, tail) in [(vec![], &b""[..]), (vec!["ab".to_string()], &b"\x01\x02ab"[..])] {
+            let file = manifest.encode_with_parts(&parts);
+            std::fs::write(Manifest::path(folder), &file).unwrap();
+            assert_eq!(body(file), [body(manifest.encode()), tail.to_vec()].concat());
+            assert_eq!(Manifest::read(disk.as_ref(), folder).unwrap(), manifest);
+            assert_eq!(Manifest::read_parts(disk.as_ref(), folder).unwrap(), parts);
         }
     }
 

@@ -1,11 +1,11 @@
 //! Verifies every checksum in a data directory or a backup, without relying on any index.
 
-use crate::archive::Timeline;
+use crate::archive::{Span, Timeline};
 use crate::backup::lazy_restore::lazy_restore_of;
 use crate::catalog::Catalog;
 use crate::checkpoint::held_instances;
 use crate::directory::{Directory, Format, Stage, names, place};
-use crate::env::Environment;
+use crate::env::{Disk, Environment};
 use crate::error::Fault;
 use crate::manifest::Manifest;
 use crate::position::Instance;
@@ -90,6 +90,7 @@ fn look(environment: &Environment, root: &Path, progress: &dyn Fn(u64, u64)) -> 
     if disk.metadata(&Manifest::path(root)).is_ok() {
         if let Some(manifest) = verify_checkpoint(environment, root, None, &mut report, progress)? {
             report.live_records = manifest.live_records();
+            verify_complete(disk, root, &manifest, &mut report)?;
         }
         verify_archive(environment, &Directory::at(root).archive(), &mut report)?;
         return Ok(report);
@@ -100,6 +101,11 @@ fn look(environment: &Environment, root: &Path, progress: &dyn Fn(u64, u64)) -> 
         Err(fault @ Fault::Corrupt { .. }) => {
             report.damage.push(fault);
             return Ok(report);
+        }
+        Err(Fault::Refused(what)) if disk.metadata(&root.join("FORMAT")).is_err() => {
+            return Err(Fault::Refused(format!(
+                "{what} or a complete backup: it has no FORMAT, MANIFEST or SKINK-BACKUPS file"
+            )));
         }
         Err(fault) => return Err(fault),
     };
@@ -188,6 +194,26 @@ fn verify_checkpoint(
     Ok(Some(manifest))
 }
 
+/// Checks that a backup or a base has the files that its readers can do without: index images and the archive's parts.
+fn verify_complete(
+    disk: &dyn Disk,
+    folder: &Path,
+    manifest: &Manifest,
+    report: &mut VerifyReport,
+) -> Result<(), Fault> {
+    let images = manifest.files().filter(|(id, _)| manifest.images.contains(id));
+    let images = images.map(|(id, cut)| folder.join(Place::image_name(id, cut.generation)));
+    let archive = Directory::at(folder).archive();
+    let parts = Manifest::read_parts(disk, folder)?.into_iter().filter_map(|name| {
+        let base = Manifest::instance_of_name(&name).map(|_| Manifest::path(&archive.join(&name)));
+        base.or_else(|| Span::instances_of_name(&name).map(|_| archive.join(&name)))
+    });
+    for path in images.chain(parts) {
+        note(readable(disk.metadata(&path).map(drop).map_err(Fault::io("inspecting", &path)), &path), report)?;
+    }
+    Ok(())
+}
+
 /// Verifies the bases and spans of an archive, if there is one.
 fn verify_archive(environment: &Environment, folder: &Path, report: &mut VerifyReport) -> Result<(), Fault> {
     let disk = environment.disk.as_ref();
@@ -195,7 +221,9 @@ fn verify_archive(environment: &Environment, folder: &Path, report: &mut VerifyR
     report.damage.extend(damage);
     for base in &timeline.bases {
         let mut own = VerifyReport::default();
-        verify_checkpoint(environment, &base.folder, None, &mut own, &|_, _| ())?;
+        if let Some(manifest) = verify_checkpoint(environment, &base.folder, None, &mut own, &|_, _| ())? {
+            verify_complete(disk, &base.folder, &manifest, &mut own)?;
+        }
         report.segment_files += own.segment_files;
         report.segment_bytes += own.segment_bytes;
         report.damage.extend(own.damage);

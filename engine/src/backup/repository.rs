@@ -23,6 +23,7 @@ pub use fetch::Source;
 pub use readers::{Selected, select, select_all};
 pub(crate) use readers::{mark_in_use, unmark_in_use};
 
+use super::encode_manifest;
 use super::source::check_manifest;
 use crate::directory::{Directory, names::is_checkpoint_file};
 use crate::env::{Disk, Environment};
@@ -151,7 +152,7 @@ impl Repository {
 
         // The data files' directory entries must be durable before the manifest's.
         disk.sync_folder(&partial).map_err(Fault::sync(&partial))?;
-        files::write_atomically(disk, &Manifest::path(&partial), &manifest.encode())?;
+        files::write_atomically(disk, &Manifest::path(&partial), &encode_manifest(disk, &partial, &manifest)?)?;
         disk.rename(&partial, &added.folder).map_err(Fault::io("renaming", &partial))?;
         disk.sync_folder(&self.root).map_err(Fault::sync(&self.root))?;
         Ok(added)

@@ -1,6 +1,6 @@
 //! Point-in-time restore of a single server, from its data directory and from backups.
 
-use super::{SMALL, State, assert_holds, load, rotate, text};
+use super::{SMALL, State, assert_holds, copy_folder, hold, load, rotate, text};
 use skink_tests::server::{Ended, run, verify};
 use skink_tests::wire::pipeline;
 use skink_tests::{Server, Watchdog};
@@ -331,4 +331,44 @@ fn backup_that_fills_a_gap_is_kept() {
     assert!(back_up().contains("fills a gap"));
     assert!(back_up().contains("removed"));
     assert_restores(&to, "--until", revision, &early);
+}
+
+/// Returns all files and folders below `folder`.
+fn tree(folder: &Path) -> Vec<PathBuf> {
+    let paths = fs::read_dir(folder).into_iter().flatten().map(|entry| entry.unwrap().path());
+    paths.flat_map(|path| tree(&path).into_iter().chain([path])).collect()
+}
+
+#[test]
+fn verify_names_any_missing_file_of_a_backup() {
+    let _watchdog = Watchdog::minutes(5, "verify_names_any_missing_file_of_a_backup");
+    let folder = tempfile::tempdir().unwrap();
+    let [data, remote, copy, aside] = ["data", "remote", "copy", "aside"].map(|name| folder.path().join(name));
+    // Retention starts on existing data, so that the base has files. They are large enough for index images.
+    let mut server = Server::on(&data, &["--segments", "1", "--log-file-mb", "2", "--max-value-mb", "1"]);
+    for key in 0..8 {
+        assert_eq!(server.wire().call(&[b"SET", &[key], &vec![key; 500_000]]), b"+OK\r\n");
+    }
+    server.stop();
+    let server = Server::on(&data, &["--retention", "1h", "--backup-dir", text(folder.path())]);
+    rounds(&server, &mut State::new(), &["a", "b", "c"]);
+    let local = backup(&server, folder.path(), "local");
+    assert_eq!(run(["backup", "--from", server.address(), "--to", text(&remote)]).code, Some(0));
+    copy_folder(&hold(&server, 600), &copy);
+
+    for (backup, least) in [(&local, [2, 1, 3]), (&remote, [2, 2, 3]), (&copy, [1, 1, 0])] {
+        let paths = tree(backup);
+        for (suffix, least) in [".seg", ".idx", ".wal"].into_iter().zip(least) {
+            assert!(paths.iter().filter(|path| text(path).ends_with(suffix)).count() >= least, "{suffix}: {paths:?}");
+        }
+        // Removing a whole backup from a repository is allowed.
+        for path in paths.iter().filter(|path| path.is_file() || path.parent() != Some(&remote)) {
+            fs::rename(path, &aside).unwrap();
+            let ended = run(["verify", text(backup)]);
+            let name = path.file_name().unwrap().to_str().unwrap();
+            assert!(ended.code == Some(1) && ended.text.contains(name), "{path:?}: {}", ended.text);
+            fs::rename(&aside, path).unwrap();
+        }
+        assert!(verify(backup).is_clean);
+    }
 }

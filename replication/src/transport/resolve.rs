@@ -3,21 +3,25 @@
 //! Numeric addresses are parsed immediately. Host names go to the system resolver, which can block for many seconds
 //! while a name server is down. That must not end a session, so each lookup runs on a short-lived thread, with at most
 //! one lookup per name at a time.
+//!
+//! While lookups fail or hang, the last answer stands in. If it is outdated, the handshake rejects whoever answers.
 
 use super::Waker;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::time::{Duration, Instant};
 
 /// How long a result is cached.
 const KEPT: Duration = Duration::from_secs(1);
+/// How long a lookup may run before the last answer stands in. The transport's next poll notices.
+const PATIENCE: Duration = Duration::from_millis(500);
 
 type Addresses = Result<Vec<SocketAddr>, String>;
 
 #[derive(Debug)]
 enum Lookup {
-    Running,
+    Running(Instant),
     Done(Addresses, Instant),
 }
 
@@ -37,6 +41,10 @@ impl RoundRobin {
 #[derive(Debug)]
 pub(super) struct Resolver {
     lookups: BTreeMap<String, Lookup>,
+    /// The last successful answer for each name.
+    answers: BTreeMap<String, Vec<SocketAddr>>,
+    /// The names whose failure has been logged since their last answer.
+    failing: BTreeSet<String>,
     done: Receiver<(String, Addresses)>,
     sender: Sender<(String, Addresses)>,
     waker: Waker,
@@ -46,7 +54,7 @@ impl Resolver {
     /// Creates a resolver that wakes `waker` when a lookup completes.
     pub(super) fn new(waker: Waker) -> Resolver {
         let (sender, done) = mpsc::channel();
-        Resolver { lookups: BTreeMap::new(), done, sender, waker }
+        Resolver { lookups: BTreeMap::new(), answers: BTreeMap::new(), failing: BTreeSet::new(), done, sender, waker }
     }
 
     /// Caches a fake result for a name, for one minute.
@@ -60,14 +68,33 @@ impl Resolver {
         if let Ok(address) = text.parse() {
             return Some(Ok(vec![address]));
         }
+        let result = self.query(text, now);
+        let Some(last) = self.answers.get(text) else { return result };
+        let error = match (&result, self.lookups.get(text)) {
+            (Some(Err(error)), _) => error.as_str(),
+            (None, Some(Lookup::Running(since))) if now >= *since + PATIENCE => "the name server does not answer",
+            _ => return result,
+        };
+        if self.failing.insert(text.to_owned()) {
+            tracing::warn!(addresses = ?last, "using the last known addresses of {text}: {error}");
+        }
+        Some(Ok(last.clone()))
+    }
+
+    /// Returns the system resolver's recent result for a name. Without one, starts a lookup unless one is running.
+    fn query(&mut self, text: &str, now: Instant) -> Option<Addresses> {
         for (text, addresses) in self.done.try_iter() {
+            if let Ok(addresses) = &addresses {
+                self.answers.insert(text.clone(), addresses.clone());
+                self.failing.remove(&text);
+            }
             self.lookups.insert(text, Lookup::Done(addresses, now));
         }
         self.lookups
             .retain(|_, lookup| !matches!(lookup, Lookup::Done(_, at) if now.saturating_duration_since(*at) >= KEPT));
         match self.lookups.get(text) {
             Some(Lookup::Done(addresses, _)) => return Some(addresses.clone()),
-            Some(Lookup::Running) => return None,
+            Some(Lookup::Running(_)) => return None,
             None => {}
         }
         let (name, sender, waker) = (text.to_owned(), self.sender.clone(), self.waker.clone());
@@ -83,7 +110,7 @@ impl Resolver {
         };
         match std::thread::Builder::new().name("skink-resolve".into()).spawn(run) {
             Ok(_) => {
-                self.lookups.insert(text.to_owned(), Lookup::Running);
+                self.lookups.insert(text.to_owned(), Lookup::Running(now));
                 None
             }
             Err(error) => Some(Err(format!("cannot start a thread to look up its name: {error}"))),
@@ -93,11 +120,28 @@ impl Resolver {
 
 #[cfg(test)]
 mod tests {
-    use super::{KEPT, Resolver};
+    use super::{KEPT, Lookup, PATIENCE, Resolver};
     use crate::transport::Waker;
     use mio::{Events, Poll, Token};
     use std::sync::Arc;
     use std::time::{Duration, Instant};
+
+    #[test]
+    fn last_answer_stands_in_while_lookups_fail_or_hang() {
+        let poll = Poll::new().unwrap();
+        let mut resolver = Resolver::new(Waker(Arc::new(mio::Waker::new(poll.registry(), Token(0)).unwrap())));
+        let now = Instant::now();
+        for address in ["127.0.0.1:7", "127.0.0.2:7"] {
+            let answer = Ok(vec![address.parse().unwrap()]);
+            for result in [answer.clone(), Err("no such name".into())] {
+                resolver.sender.send(("peer".into(), result)).unwrap();
+                assert_eq!(resolver.lookup("peer", now), Some(answer.clone()));
+            }
+            resolver.lookups.insert("peer".into(), Lookup::Running(now));
+            assert_eq!(resolver.lookup("peer", now), None, "a new answer is preferred");
+            assert_eq!(resolver.lookup("peer", now + PATIENCE), Some(answer));
+        }
+    }
 
     #[test]
     fn parses_numeric_addresses_and_resolves_names_asynchronously() {

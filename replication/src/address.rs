@@ -3,6 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
+use std::net::IpAddr;
 
 /// Maximum length of a host name, in bytes.
 const MAX_HOST_LEN: usize = 253;
@@ -14,6 +15,12 @@ pub struct Endpoint {
     pub host: String,
     /// The TCP port.
     pub port: u16,
+}
+
+impl Endpoint {
+    fn is_loopback(&self) -> bool {
+        self.host == "localhost" || self.host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
+    }
 }
 
 impl fmt::Display for Endpoint {
@@ -30,9 +37,46 @@ pub struct Advertised {
     pub client: Endpoint,
     /// Its Sentinel port, if it has one.
     pub sentinel: Option<Endpoint>,
+    /// What it expects of clients. Unknown for a peer whose wire version does not carry this.
+    #[serde(skip)]
+    pub terms: Option<ClientTerms>,
+}
+
+/// The settings that a client's own must match, and that must therefore be equal on all replicas.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClientTerms {
+    /// The master name, if there is a Sentinel port.
+    pub master_name: Option<String>,
+    /// Whether the ports offer TLS.
+    pub has_tls: bool,
+    /// Whether clients need a certificate.
+    pub verifies_clients: bool,
 }
 
 impl Advertised {
+    /// Returns advice for each setting that keeps clients from failing over between this replica and `peer`.
+    pub(crate) fn conflicts(&self, peer: &Advertised) -> impl Iterator<Item = &'static str> {
+        let terms = self.terms.as_ref().zip(peer.terms.as_ref());
+        let names = terms.and_then(|(a, b)| a.master_name.as_ref().zip(b.master_name.as_ref()));
+        // Only sentinels hand out the addresses.
+        let sentinels = self.sentinel.as_ref().zip(peer.sentinel.as_ref());
+        let clients = sentinels.map(|_| (&self.client, &peer.client));
+        let clash = |(a, b): (&Endpoint, &Endpoint)| a == b || a.is_loopback() != b.is_loopback();
+        [
+            (self.sentinel.is_some() != peer.sentinel.is_some(), "set --sentinel-listen on both"),
+            (names.is_some_and(|(a, b)| a != b), "give both the same --sentinel-name"),
+            (terms.is_some_and(|(a, b)| a.has_tls != b.has_tls), "set --tls-cert on both"),
+            (terms.is_some_and(|(a, b)| a.verifies_clients != b.verifies_clients), "set --tls-client-ca on both"),
+            (clients.is_some_and(clash), "give each its own reachable address with --listen or --advertise"),
+            (
+                sentinels.is_some_and(clash),
+                "give each its own reachable address with --sentinel-listen or --sentinel-advertise",
+            ),
+        ]
+        .into_iter()
+        .filter_map(|(is_conflict, advice)| is_conflict.then_some(advice))
+    }
+
     /// Returns whether the hosts are safe to quote in replies, whose fields are separated by spaces, commas or lines.
     pub(crate) fn is_valid(&self) -> bool {
         std::iter::once(&self.client).chain(&self.sentinel).all(|Endpoint { host, .. }| {

@@ -64,6 +64,16 @@ impl Peers {
         self.overdue.forget(peer);
     }
 
+    /// Records what a peer advertises. If that is new, warns of settings that conflict with those of replica `own`.
+    pub(crate) fn on_addresses(&mut self, own: ReplicaId, peer: ReplicaId, theirs: Advertised) {
+        if self.addresses.get(&peer) != Some(&theirs) {
+            for advice in self.addresses.get(&own).into_iter().flat_map(|ours| ours.conflicts(&theirs)) {
+                tracing::warn!("clients may be unable to fail over between this replica and replica {peer}: {advice}");
+            }
+            self.addresses.insert(peer, theirs);
+        }
+    }
+
     /// Discards what a diverged peer has reported. It describes another history, so it must not make this replica
     /// believe that it is behind.
     pub(crate) fn forget_reports(&mut self, peer: ReplicaId) {

@@ -12,9 +12,11 @@ pub struct WireVersion(u8);
 
 impl WireVersion {
     /// The newest supported version.
-    pub const NEWEST: WireVersion = WireVersion(5);
+    pub const NEWEST: WireVersion = WireVersion(6);
     /// The oldest supported version: the previous release's newest, if there is a previous release.
     pub const OLDEST: WireVersion = WireVersion(5);
+    /// The first version in which advertised addresses come with the terms for clients.
+    pub(crate) const CLIENT_TERMS: WireVersion = WireVersion(6);
 
     /// Creates an arbitrary version, for tests. Versions above the newest are encoded like the newest.
     #[cfg(any(test, feature = "testing"))]

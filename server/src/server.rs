@@ -174,7 +174,11 @@ pub fn start_reporting(config: ServerConfig, on_waiting: fn()) -> Result<Running
     let http = http.transpose()?;
     let mut replica_options = config.replica.clone();
     replica_options.engine = config.engine;
-    replica_options.advertised = Some(config.advertised(address, sentinel_address));
+    let advertised = config.advertised(address, sentinel_address);
+    if let (Some(tls), Some(sentinel)) = (&tls, &advertised.sentinel) {
+        [&advertised.client, sentinel].into_iter().for_each(|address| tls.warn_unless_valid_for(address));
+    }
+    replica_options.advertised = Some(advertised);
     if let (Some(cluster), Some(peer_tls)) = (&mut replica_options.cluster, &peer_tls) {
         cluster.tls = Some(Arc::clone(peer_tls) as _);
     }

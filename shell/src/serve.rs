@@ -28,7 +28,7 @@ use std::process::{Command, ExitCode};
 use std::sync::Arc;
 use thiserror::Error;
 
-/// Exit code for invalid settings, the same as clap uses.
+/// Exit code for invalid settings, the same as clap uses. It tells a supervisor that a restart will not help.
 const EXIT_USAGE: u8 = 2;
 /// Exit code for a fatal fault.
 const EXIT_FAULT: u8 = 3;
@@ -77,7 +77,7 @@ pub fn run(arguments: ServeArguments, variables: &Variables) -> ExitCode {
         Err(error) => {
             let notes = variables.summary().into_iter().chain(variables.warnings.clone());
             log.push_final(notes.fold(report::error_text(&error), |text, note| format!("{text}  note: {note}\n")));
-            Ok(ExitCode::from(EXIT_USAGE))
+            Ok(if error.may_be_temporary() { ExitCode::FAILURE } else { ExitCode::from(EXIT_USAGE) })
         }
     };
     let code = code.unwrap_or_else(|error| {

@@ -196,6 +196,9 @@ impl PeerMessage {
             PeerMessage::Status(status, time_ms) => (extend(head(kind::STATUS), &(status, time_ms)), none),
             PeerMessage::Alarms(alarms) => (extend(head(kind::ALARMS), alarms), none),
             PeerMessage::Users(users) => (extend(head(kind::USERS), users), none),
+            PeerMessage::Addresses(addresses) if version >= WireVersion::CLIENT_TERMS => {
+                (extend(head(kind::ADDRESSES), &(addresses, &addresses.terms)), none)
+            }
             PeerMessage::Addresses(addresses) => (extend(head(kind::ADDRESSES), addresses), none),
             PeerMessage::Overdue(members) => (extend(head(kind::OVERDUE), members), none),
             PeerMessage::Digest(digest) => (extend(head(kind::DIGEST), digest), none),
@@ -259,10 +262,14 @@ impl PeerMessage {
             }
             kind::ALARMS => PeerMessage::Alarms(whole(&rest)?),
             kind::USERS => PeerMessage::Users(whole(&rest)?),
-            kind::ADDRESSES => match whole::<Advertised>(&rest)? {
-                addresses if addresses.is_valid() => PeerMessage::Addresses(addresses),
-                _ => return Err(PeerMessageError("an advertised host is invalid".into())),
-            },
+            kind::ADDRESSES => {
+                let (addresses, terms): (Advertised, _) =
+                    if version >= WireVersion::CLIENT_TERMS { whole(&rest)? } else { (whole(&rest)?, None) };
+                if !addresses.is_valid() {
+                    return Err(PeerMessageError("an advertised host is invalid".into()));
+                }
+                PeerMessage::Addresses(Advertised { terms, ..addresses })
+            }
             // Replica ids are single bytes.
             kind::OVERDUE if rest.len() > 256 => return Err(PeerMessageError("too many overdue members".into())),
             kind::OVERDUE => PeerMessage::Overdue(whole(&rest)?),

@@ -1,7 +1,7 @@
 //! The addresses that a server advertises to Sentinel clients, and their defaults.
 
 use super::ServerConfig;
-use skink_replication::address::{Advertised, Endpoint};
+use skink_replication::address::{Advertised, ClientTerms, Endpoint};
 use std::net::SocketAddr;
 
 impl ServerConfig {
@@ -15,7 +15,12 @@ impl ServerConfig {
             let host = self.advertise.as_ref().map(|address| address.host.as_str()).or(peer_host);
             config.advertise.clone().unwrap_or_else(|| reachable(listen, host))
         });
-        Advertised { client, sentinel }
+        let terms = ClientTerms {
+            master_name: self.sentinel.as_ref().map(|config| config.name.clone()),
+            has_tls: self.certificate.is_some(),
+            verifies_clients: self.client_ca.is_some(),
+        };
+        Advertised { client, sentinel, terms: Some(terms) }
     }
 }
 

@@ -1,13 +1,16 @@
 //! TLS for client connections. The certificate can be renewed without a restart.
 
 use crate::hot_reload::HotReloaded;
+use skink_replication::address::Endpoint;
 use skink_replication::transport::{PeerTlsError, cryptography};
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use thiserror::Error;
+use tokio_rustls::rustls::client::verify_server_name;
 use tokio_rustls::rustls::pki_types::pem::{self, PemObject};
-use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use tokio_rustls::rustls::server::WebPkiClientVerifier;
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use tokio_rustls::rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use tokio_rustls::rustls::{self, RootCertStore, ServerConfig};
 use x509_cert::certificate::{CertificateInner, Raw};
 use x509_cert::der::Decode;
@@ -71,6 +74,7 @@ pub enum CertificateError {
 #[derive(Debug)]
 struct Loaded {
     config: Arc<ServerConfig>,
+    chain: Vec<CertificateDer<'static>>,
     not_after: Option<NotAfter>,
 }
 
@@ -101,6 +105,21 @@ impl Tls {
     /// The earliest expiry in the certificate chain, if it could be parsed.
     pub(crate) fn not_after(&self) -> Option<NotAfter> {
         self.loaded.get().not_after
+    }
+
+    /// Logs a warning if a client that a sentinel sends to `address` would reject the certificate.
+    pub(crate) fn warn_unless_valid_for(&self, address: &Endpoint) {
+        let (loaded, host) = (self.loaded.get(), address.host.as_str());
+        // A wildcard stands for the address that the client already uses.
+        if !host.parse().is_ok_and(|ip: IpAddr| ip.is_unspecified())
+            && let Some(Ok(certificate)) = loaded.chain.first().map(ParsedCertificate::try_from)
+            && !ServerName::try_from(host).is_ok_and(|name| verify_server_name(&certificate, &name).is_ok())
+        {
+            tracing::warn!(
+                "sentinels send clients to {address}, but the TLS certificate is not valid for {host}: add that host \
+                 to the certificate, or advertise another"
+            );
+        }
     }
 
     /// Reads the files again, and logs the outcome.
@@ -164,10 +183,10 @@ fn read(paths: &[PathBuf]) -> Result<Loaded, CertificateError> {
     };
     let config = ServerConfig::builder_with_provider(cryptography())
         .with_safe_default_protocol_versions()
-        .and_then(|builder| builder.with_client_cert_verifier(clients).with_single_cert(certificates, private));
+        .and_then(|builder| builder.with_client_cert_verifier(clients).with_single_cert(certificates.clone(), private));
     let files = || Certificate { chain: chain.clone(), key: key.clone() };
     let config = config.map_err(|source| CertificateError::Unusable { files: files(), source })?;
-    Ok(Loaded { config: Arc::new(config), not_after })
+    Ok(Loaded { config: Arc::new(config), chain: certificates, not_after })
 }
 
 #[cfg(test)]

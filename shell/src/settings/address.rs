@@ -58,6 +58,16 @@ impl PeerAddress {
         matches!(self.host, Host::Ip(ip) if ip.is_unspecified())
     }
 
+    /// Returns whether a direct connection to this address can arrive at `listen`, without resolving names.
+    pub fn may_lead_to(&self, listen: SocketAddr) -> bool {
+        let is_host = match (&self.host, listen.ip()) {
+            (Host::Ip(ip), any) if any.is_unspecified() => ip.is_ipv4() || any.is_ipv6(),
+            (Host::Ip(ip), bound) => *ip == bound,
+            (Host::Name(_), bound) => bound.is_unspecified() || bound.is_loopback() == self.is_loopback(),
+        };
+        is_host && self.port == listen.port()
+    }
+
     /// Returns the host, without brackets, and the port.
     pub fn endpoint(&self) -> Endpoint {
         let host = match &self.host {

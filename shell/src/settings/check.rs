@@ -118,9 +118,19 @@ pub enum SettingsError {
     /// An advertised address is a wildcard.
     #[error("{0} {1} is a wildcard address: give the host name or IP address at which clients reach this machine")]
     AdvertisedWildcard(&'static str, PeerAddress),
+    /// Clients would be sent to a port that speaks another protocol.
+    #[error("{0} is given in both {1} and {2}: the client, Sentinel and peer ports each need their own address")]
+    AdvertisedTwice(PeerAddress, &'static str, &'static str),
     /// Two files define the users.
     #[error("--acl-file and --password-file cannot be combined: define the user `default` in the ACL file instead")]
     TwoUserFiles,
+}
+
+impl SettingsError {
+    /// Returns whether the same settings may work later, once a name resolves or a file system is mounted.
+    pub fn may_be_temporary(&self) -> bool {
+        matches!(self, SettingsError::Unresolved { .. } | SettingsError::File(FileError::Unreadable { .. }))
+    }
 }
 
 /// A setting that is allowed but probably unintended.
@@ -139,6 +149,15 @@ pub enum Warning {
     PlainText(SocketAddr),
     /// Remote Sentinel clients would be sent to this loopback address.
     AdvertisesLoopback(String),
+    /// Others are given an address that leads to its port only through NAT or a proxy.
+    ListensElsewhere {
+        /// The flag that gives the address.
+        flag: &'static str,
+        /// The address.
+        address: PeerAddress,
+        /// Where the port listens.
+        listen: SocketAddr,
+    },
     /// The replica's own host name resolves to a loopback address, as it often does on its own machine.
     ListensOnLoopback {
         /// The resolved listen address.
@@ -167,6 +186,11 @@ impl fmt::Display for Warning {
                 f,
                 "the Sentinel port accepts remote clients, but sends them to {address}, which only this machine can \
                  reach: check --listen and --advertise"
+            ),
+            Warning::ListensElsewhere { flag, address, listen } => write!(
+                f,
+                "{flag} gives this server's address as {address}, but it listens on {listen}: correct one of them, \
+                 unless connections are forwarded"
             ),
             Warning::ListensOnLoopback { listen, name } => write!(
                 f,
@@ -287,6 +311,21 @@ pub(super) fn check(settings: Settings) -> Result<Checked, SettingsError> {
         };
         warnings.extend(loopback.map(Warning::AdvertisesLoopback));
     }
+    if let Some(address) = settings.advertise.as_ref().filter(|_| settings.advertise == settings.sentinel_advertise) {
+        return Err(SettingsError::AdvertisedTwice(address.clone(), "--advertise", "--sentinel-advertise"));
+    }
+    for (flag, address, listen) in [
+        ("--advertise", settings.advertise, Some(listen)),
+        ("--sentinel-advertise", settings.sentinel_advertise, sentinel_listen),
+    ] {
+        let Some((address, listen)) = address.zip(listen) else { continue };
+        if settings.cluster.members.iter().flat_map(|it| it.addresses().values()).any(|peer| *peer == address) {
+            return Err(SettingsError::AdvertisedTwice(address, flag, "--cluster"));
+        }
+        if !address.may_lead_to(listen) {
+            warnings.push(Warning::ListensElsewhere { flag, address, listen });
+        }
+    }
     let certificates = config.certificate.iter().chain(config.peer_certificate.as_ref().map(|files| &files.own));
     for path in config.users.iter().map(UserFile::path).chain(certificates.map(|certificate| certificate.key.as_path()))
     {
@@ -381,6 +420,8 @@ fn cluster(
     }
     if listen.ip().is_loopback() && members.values().any(|address| !address.is_loopback()) {
         warnings.push(Warning::ListensOnLoopback { listen, name: listen_address.to_string() });
+    } else if !own_address.may_lead_to(listen) {
+        warnings.push(Warning::ListensElsewhere { flag: "--cluster", address: own_address.clone(), listen });
     }
     let request_timeout = settings.request_timeout_ms.map(|ms| Duration::from_millis(u64::from(ms.get())));
     Ok(Some(ClusterOptions {

@@ -128,6 +128,29 @@ fn client_and_peer_ports_must_differ() {
 fn unresolvable_peer_listen_is_rejected() {
     let line = format!("--replica 1 --cluster {LOCAL} --peer-listen nobody.invalid:7401");
     assert!(error(&line).contains("give an IP address of this machine with --peer-listen"), "{}", error(&line));
+    assert!(checked(&line).unwrap_err().may_be_temporary());
+}
+
+#[test]
+fn addresses_that_miss_their_port_are_reported() {
+    let cluster = format!("--replica 1 --cluster {LOCAL} --peer-cert c --password-file p --tls-cert c");
+    for (flags, is_reported) in [
+        ("--advertise db:7379", true),
+        ("--advertise localhost:7379", false),
+        ("--listen 10.0.0.1:1 --advertise 10.0.0.2:1", true),
+        ("--listen 10.0.0.1:1 --advertise db:1", false),
+        ("--listen 0.0.0.0:1 --advertise db:2", true),
+        ("--listen 0.0.0.0:1 --advertise [fd00::1]:1", true),
+        ("--listen [::]:1 --advertise 10.0.0.1:1", false),
+        ("--sentinel-listen 127.0.0.1:1 --sentinel-advertise db:1", true),
+        ("--peer-listen 0.0.0.0:7400", true),
+        ("--peer-listen 0.0.0.0:7401", false),
+    ] {
+        let warnings = warnings(&format!("{cluster} {flags}")).concat();
+        assert_eq!(warnings.contains("but it listens on"), is_reported, "{flags}: {warnings}");
+    }
+    assert!(error(&format!("{cluster} --advertise 127.0.0.1:7401")).contains("both --advertise and --cluster"));
+    assert!(error("--advertise a:1 --sentinel-listen 127.0.0.1:1 --sentinel-advertise a:1").contains("in both"));
 }
 
 #[test]

@@ -4,7 +4,7 @@ use crate::SMALL;
 use redis::sentinel::{SentinelClient, SentinelServerType};
 use skink_tests::cluster::{PATIENCE, REPLICAS, others, wait_until};
 use skink_tests::wire::{pipeline, request};
-use skink_tests::{Cluster, Watchdog, Wire};
+use skink_tests::{Certificates, Cluster, Watchdog, Wire};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
@@ -169,4 +169,26 @@ fn cut_off_leader_names_no_master_and_sends_clients_elsewhere() {
     assert_eq!(cluster.wire(old).insist_on("EXISTS b"), ":0\\r\\n");
     counter.add(10);
     cluster.finish();
+}
+
+#[test]
+fn settings_that_break_failover_are_reported_at_start() {
+    let _watchdog = Watchdog::minutes(5, "settings_that_break_failover_are_reported_at_start");
+    let certificate = Certificates::create();
+    let port = ["--sentinel-listen", "127.0.0.1:0"];
+    let odd = ["--sentinel-name", "odd", "--advertise", "db.example:1", "--tls-cert", &certificate.path("server.pem")];
+    let cluster = Cluster::start_each([&[SMALL, &port].concat(), &[SMALL, &port, &odd].concat(), SMALL]);
+    let log = |replica| cluster.server(replica).log();
+    for (replica, warning) in [
+        (1, "replica 2: give both the same --sentinel-name"),
+        (1, "replica 2: set --tls-cert on both"),
+        (1, "replica 2: give each its own reachable address with --listen"),
+        (1, "replica 3: set --sentinel-listen on both"),
+        (2, "certificate is not valid for db.example"),
+        (3, "replica 1: set --sentinel-listen on both"),
+    ] {
+        wait_until(warning, || log(replica).contains(warning), || log(replica));
+    }
+    assert_eq!(log(1).matches("unable to fail over").count(), 4, "{}", log(1));
+    assert_eq!(log(2).matches("is not valid for").count(), 1, "{}", log(2));
 }

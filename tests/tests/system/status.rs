@@ -183,9 +183,8 @@ fn invalid_settings_exit_with_code_2() {
     std::fs::write(&file, "data = \"d\"\n\nlisen = \"127.0.0.1:0\"\n").unwrap();
     let (file, data) = (file.to_str().unwrap(), data.to_str().unwrap());
     let serve = ["serve", "--data", data];
-    let cases: [(&[&str], &str); 7] = [
+    let cases: [(&[&str], &str); 6] = [
         (&["--config", file], "in line 3: unknown field `lisen`"),
-        (&["--config", "/nowhere/at/all"], "cannot read the configuration file"),
         (&["--replica", "1"], "--replica needs --cluster"),
         (&["--replica", "1", "--cluster", "1=localhost:1,2=localhost:1"], "replicas 1 and 2 both have the address"),
         (&["--replica", "3", "--cluster", "1=localhost:1,2=localhost:2"], "replica 3 is not in the cluster"),
@@ -198,6 +197,26 @@ fn invalid_settings_exit_with_code_2() {
         assert!(ended.text.contains(expected), "{arguments:?}: {}", ended.text);
     }
     assert!(!std::path::Path::new(data).exists());
+}
+
+#[test]
+fn failures_that_a_restart_may_fix_exit_with_code_1() {
+    let _watchdog = Watchdog::minutes(5, "failures_that_a_restart_may_fix_exit_with_code_1");
+    let folder = tempfile::tempdir().unwrap();
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let taken = listener.local_addr().unwrap();
+    for (flags, expected) in [
+        ("--replica 1 --cluster 1=a.invalid:1,2=b.invalid:1 --peer-cert c", "cannot resolve"),
+        ("--config /nowhere/at/all", "cannot read the configuration file"),
+        ("--tls-cert /nowhere/at/all", "/nowhere/at/all"),
+        ("--password-file /nowhere/at/all", "/nowhere/at/all"),
+        (&format!("--sentinel-listen {taken}"), "in use"),
+        (&format!("--replica 1 --cluster 1={taken},2=127.0.0.1:1"), "in use"),
+    ] {
+        let serve = ["serve", "--listen", "127.0.0.1:0", "--data", folder.path().to_str().unwrap()];
+        let ended = run(serve.into_iter().chain(flags.split(' ')));
+        assert!(ended.code == Some(1) && ended.text.contains(expected), "{flags}: {ended:?}");
+    }
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use super::handoff::{sample_of_changes, samples as handoffs};
 use super::{PeerMessage, StateDigest, Transfer, UsersFingerprint};
-use crate::address::{Advertised, Endpoint};
+use crate::address::{Advertised, ClientTerms, Endpoint};
 use crate::alarm::Alarm;
 use crate::golden;
 use crate::header::{BatchId, Content, Header};
@@ -80,7 +80,17 @@ fn samples() -> Vec<PeerMessage> {
 
 fn addresses(host: &str) -> PeerMessage {
     let [client, sentinel] = [7379, 27379].map(|port| Endpoint { host: host.into(), port });
-    PeerMessage::Addresses(Advertised { client, sentinel: Some(sentinel) })
+    let terms = Some(ClientTerms { master_name: Some("skink".into()), has_tls: true, verifies_clients: false });
+    PeerMessage::Addresses(Advertised { client, sentinel: Some(sentinel), terms })
+}
+
+#[test]
+fn addresses_have_no_terms_in_version_5() {
+    let version = WireVersion::new(5);
+    let bytes = bytes_of(&addresses("a"), version);
+    assert_eq!(bytes, b"\x05\x14\x01a\xd3\x39\x01\x01a\xf3\xd5\x01");
+    let decoded = PeerMessage::decode(&bytes.into(), version);
+    assert!(matches!(decoded, Ok(PeerMessage::Addresses(Advertised { terms: None, .. }))));
 }
 
 #[test]

@@ -8,7 +8,7 @@ use crate::results::Measurement;
 use crate::workload::Random;
 use skink_engine::command::{Access, Command, Put, PutMode, Reply};
 use skink_engine::error::Fault;
-use skink_engine::key::KeyHash;
+use skink_engine::key::{Key, KeyHash};
 use skink_engine::position::{Instance, Revision};
 use skink_replication::batch::LocalCommand;
 use skink_replication::executor::Executor;
@@ -52,7 +52,7 @@ fn batches(count: u64, hot_percent: u64) -> Vec<Batch> {
     (0..count).map(|_| (0..BATCH).map(|_| key().to_be_bytes()).collect()).collect()
 }
 
-fn hash(key: &[u8]) -> KeyHash {
+fn hash(key: Key<'_>) -> KeyHash {
     KeyHash::of(key, 1)
 }
 

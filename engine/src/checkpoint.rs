@@ -302,7 +302,7 @@ impl Checkpoints {
         let mut replaced: hashbrown::HashMap<PathBuf, u64, std::hash::RandomState> = self.store.layout().garbage();
         for checkpoint in self.retention.lock().retained() {
             for (segment, cut) in self.store.segments().iter().zip(checkpoint.segments.iter()) {
-                if cut.length > 0 && cut.generation != segment.cut().generation {
+                if cut.length > 0 && cut.generation != segment.generation() {
                     replaced.insert(self.store.place().segment_path(segment.id(), cut.generation), cut.length);
                 }
             }

@@ -26,6 +26,7 @@ pub use shared::{bytes as shared_bytes, share};
 pub use subsequence::{Match, SubsequenceOutput, SubsequenceQuery};
 pub use work::MAX_WORK;
 
+use crate::key::{Key, Space};
 use crate::position::Revision;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -448,7 +449,11 @@ impl Command {
     }
 
     /// Calls `visit` with every key that the command references and the kind of access.
-    pub fn footprint<'a>(&'a self, visit: &mut dyn FnMut(&'a Bytes, Access)) -> Footprint {
+    pub fn footprint<'a>(&'a self, visit: &mut dyn FnMut(Key<'a>, Access)) -> Footprint {
+        self.names(&mut |name, access| visit(Key::new(Space::DEFAULT, name), access))
+    }
+
+    fn names<'a>(&'a self, visit: &mut dyn FnMut(&'a Bytes, Access)) -> Footprint {
         match self {
             Command::Put(put) => visit(&put.key, Access::Write),
             Command::PutMany { entries, .. } => entries.iter().for_each(|(key, _)| visit(key, Access::Write)),
@@ -494,7 +499,7 @@ impl Command {
                 }
                 let mut whole = Footprint::Keys;
                 for command in &transaction.commands {
-                    if command.footprint(visit) == Footprint::Everything {
+                    if command.names(visit) == Footprint::Everything {
                         whole = Footprint::Everything;
                     }
                 }

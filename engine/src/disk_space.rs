@@ -14,6 +14,7 @@
 
 use crate::directory::OpenDirectory;
 use crate::error::Fault;
+use crate::segment::Segment;
 use crate::store::Store;
 use std::io::ErrorKind;
 use std::sync::Arc;
@@ -76,7 +77,7 @@ impl DiskSpace {
     }
 
     fn largest_segment(&self) -> u64 {
-        self.store.segments().iter().map(|segment| segment.cut().totals.live_bytes).max().unwrap_or(0)
+        self.store.segments().iter().map(Segment::live_bytes).max().unwrap_or(0)
     }
 
     /// Free bytes below which writes are refused.

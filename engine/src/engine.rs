@@ -64,7 +64,7 @@ use crate::disk_space::DiskSpace;
 use crate::env::Environment;
 use crate::error::Fault;
 use crate::evaluate::{Context, ReadTime, Stored};
-use crate::key::{KeyHash, SegmentId};
+use crate::key::{Key, KeyBuf, KeyHash, SegmentId, Space};
 use crate::maintenance::Maintenance;
 use crate::manifest::{Manifest, ProxyPosition};
 use crate::position::{Instance, LogPosition, Revision};
@@ -73,7 +73,6 @@ use crate::store::{self, Store};
 use crate::transfer::Receiver;
 use crate::wal::LogFiles;
 use crate::writeback::Writeback;
-use bytes::Bytes;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -125,7 +124,7 @@ impl Engine {
 
     /// Hashes a key with the cluster's seed.
     #[inline]
-    pub fn hash(&self, key: &[u8]) -> KeyHash {
+    pub fn hash(&self, key: Key<'_>) -> KeyHash {
         self.store.hash(key)
     }
 
@@ -153,20 +152,20 @@ impl Engine {
 
     /// Reads one key without copying, passing the version visible at `now_ms` to `f`.
     #[inline]
-    pub fn read<T>(&self, key: &[u8], now_ms: u64, f: impl FnOnce(Option<Stored<'_>>) -> T) -> Result<T, Fault> {
+    pub fn read<T>(&self, key: Key<'_>, now_ms: u64, f: impl FnOnce(Option<Stored<'_>>) -> T) -> Result<T, Fault> {
         self.store.read(key, now_ms, f)
     }
 
     /// Returns the length of a key's value in bytes, even if it has expired, without reading the value. Returns 0 if
     /// the key is absent or its record is corrupt, and the maximum value length if the segment's lock is not available
     /// promptly.
-    pub fn value_len(&self, key: &[u8]) -> usize {
+    pub fn value_len(&self, key: Key<'_>) -> usize {
         self.store.value_len(key)
     }
 
     /// Returns the revision of a key's newest version, even if it is expired or a tombstone. Returns `None` if there is
     /// no version or it cannot be read.
-    pub fn revision_of(&self, key: &[u8]) -> Option<Revision> {
+    pub fn revision_of(&self, key: Key<'_>) -> Option<Revision> {
         self.store.revision_of(key)
     }
 
@@ -229,6 +228,16 @@ impl Engine {
         self.store.expired_count()
     }
 
+    /// Returns the number of keys in a space, including expired keys that have not been swept.
+    pub fn key_count_in(&self, space: Space) -> u64 {
+        self.store.key_count_in(space)
+    }
+
+    /// Returns the number of keys in a space that have an expiry.
+    pub fn expiring_count_in(&self, space: Space) -> u64 {
+        self.store.expiring_count_in(space)
+    }
+
     /// Returns the total size of the live records, in bytes.
     pub fn live_bytes(&self) -> u64 {
         self.store.live_bytes()
@@ -274,12 +283,12 @@ impl Engine {
     }
 
     /// Deletes keys by writing tombstones with the given revision.
-    pub fn disown(&self, keys: &[Bytes], revision: Revision) -> Result<(), Fault> {
+    pub fn disown(&self, keys: &[KeyBuf], revision: Revision) -> Result<(), Fault> {
         self.store.disown(keys, revision)
     }
 
     /// Returns the keys with the given hash that were last written at or before `upto`, including expired keys.
-    pub fn keys_with(&self, hash: KeyHash, upto: Instance) -> Result<Vec<Bytes>, Fault> {
+    pub fn keys_with(&self, hash: KeyHash, upto: Instance) -> Result<Vec<KeyBuf>, Fault> {
         self.store.keys_with(hash, upto)
     }
 
@@ -292,7 +301,7 @@ impl Engine {
         digests: Range<u64>,
         limit: usize,
         upto: Instance,
-        visit: &mut dyn FnMut(KeyHash, Option<&[u8]>),
+        visit: &mut dyn FnMut(KeyHash, Option<Key<'_>>),
     ) -> Result<u64, Fault> {
         self.store.keys_between(segment, digests, limit, upto, visit)
     }
@@ -517,7 +526,7 @@ impl Engine {
 
     /// Scans about `limit` keys for expired ones, starting at `cursor` (0 to begin) and skipping segments without
     /// expiring keys. Returns the expired keys and the next cursor, which is 0 at the end.
-    pub fn expired_keys(&self, cursor: u64, now_ms: u64, limit: usize) -> Result<(Vec<Bytes>, u64), Fault> {
+    pub fn expired_keys(&self, cursor: u64, now_ms: u64, limit: usize) -> Result<(Vec<KeyBuf>, u64), Fault> {
         self.maintenance.expired_keys(cursor, now_ms, limit)
     }
 

@@ -31,6 +31,8 @@ use crate::command::{
     Command, CommandError, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, MAX_REPLY_LEN, Order, Pattern, Range, Reply, TimeToLive,
     Versioned,
 };
+use crate::error::Fault;
+use crate::key::{Key, KeyBuf, Space, ValueType};
 use crate::position::Revision;
 use budget::Budget;
 use bytes::Bytes;
@@ -40,6 +42,8 @@ use smallvec::{SmallVec, smallvec};
 /// A key's current version, borrowed from the state.
 #[derive(Debug, Clone, Copy)]
 pub struct Stored<'a> {
+    /// The value's type.
+    pub value_type: ValueType,
     /// The value.
     pub value: &'a [u8],
     /// The revision of the command that wrote it.
@@ -73,27 +77,31 @@ pub enum Walk {
     Stop,
 }
 
-/// Read access to the state. A view includes expired keys; `evaluate` hides them.
+/// Read access to the state. A view includes expired keys; evaluation hides them. Its errors are storage faults.
 pub trait View {
-    /// A storage fault, as opposed to a command error.
-    type Error;
-
     /// Returns a key's version, even if it has expired.
-    fn stored(&self, key: &[u8]) -> Result<Option<Stored<'_>>, Self::Error>;
+    fn stored(&self, key: Key<'_>) -> Result<Option<Stored<'_>>, Fault>;
 
-    /// Visits the keys of a range in `order`.
+    /// Visits the keys of a range of one space in `order`.
     fn walk(
         &self,
+        space: Space,
         range: &Range,
         order: Order,
         visit: &mut dyn FnMut(&[u8], Stored<'_>) -> Walk,
-    ) -> Result<(), Self::Error>;
+    ) -> Result<(), Fault>;
 
-    /// Visits about `limit` keys from `cursor`, in a stable, implementation-defined order. Returns the next cursor, or
-    /// 0 at the end.
+    /// Visits about `limit` keys of one space from `cursor`, in a stable, implementation-defined order, or fewer if it
+    /// passes many records of other spaces. Returns the next cursor, or 0 at the end.
     ///
     /// A full scan, from cursor 0 back to 0, visits every key that exists throughout the scan.
-    fn scan(&self, cursor: u64, limit: usize, visit: &mut dyn FnMut(&[u8], Stored<'_>)) -> Result<u64, Self::Error>;
+    fn scan(
+        &self,
+        space: Space,
+        cursor: u64,
+        limit: usize,
+        visit: &mut dyn FnMut(&[u8], Stored<'_>),
+    ) -> Result<u64, Fault>;
 
     /// Maps a random number to a random cursor for [`View::scan`]. If this can be nonzero, the cursors of a scan must
     /// ascend.
@@ -101,8 +109,8 @@ pub trait View {
         0
     }
 
-    /// Returns the number of keys, including expired keys that have not been swept.
-    fn count(&self) -> Result<u64, Self::Error>;
+    /// Returns the number of keys in a space, including expired keys that have not been swept.
+    fn count(&self, space: Space) -> Result<u64, Fault>;
 }
 
 /// A change to the state.
@@ -111,7 +119,9 @@ pub enum Effect {
     /// Sets a key's value.
     Put {
         /// The key.
-        key: Bytes,
+        key: KeyBuf,
+        /// The new value's type.
+        value_type: ValueType,
         /// The new value.
         value: Bytes,
         /// The expiry time in milliseconds since the Unix epoch, or 0 for none.
@@ -120,7 +130,7 @@ pub enum Effect {
     /// Deletes an existing key.
     Delete {
         /// The key.
-        key: Bytes,
+        key: KeyBuf,
     },
     /// Deletes all keys. If present, this is always the first effect.
     Flush,
@@ -170,7 +180,7 @@ impl Context {
 ///
 /// # Errors
 /// Fails only on a fault of the view. A command error is returned as [`Reply::Failed`].
-pub fn evaluate<V: View>(command: &Command, view: &V, context: Context) -> Result<Outcome, V::Error> {
+pub fn evaluate<V: View>(command: &Command, view: &V, context: Context) -> Result<Outcome, Fault> {
     if let Some(error) = oversized(command, context) {
         return Ok(Outcome::fail(error));
     }
@@ -183,12 +193,7 @@ pub fn evaluate<V: View>(command: &Command, view: &V, context: Context) -> Resul
 /// Evaluates a command that is not a transaction, on its own or inside one.
 ///
 /// This is separate from [`evaluate`] so that the transaction's overlay view type is not instantiated recursively.
-fn evaluate_single<V: View>(
-    command: &Command,
-    view: &V,
-    context: Context,
-    budget: &Budget,
-) -> Result<Outcome, V::Error> {
+fn evaluate_single<V: View>(command: &Command, view: &V, context: Context, budget: &Budget) -> Result<Outcome, Fault> {
     Evaluation { view, context, budget }.command(command)
 }
 
@@ -196,7 +201,7 @@ fn evaluate_single<V: View>(
 fn oversized(command: &Command, context: Context) -> Option<CommandError> {
     let (mut longest_key, mut keys) = (0, 0);
     command.footprint(&mut |key, _| {
-        longest_key = longest_key.max(key.len());
+        longest_key = longest_key.max(key.name.len());
         keys += 1;
     });
     if longest_key > MAX_KEY_LEN {
@@ -228,16 +233,16 @@ struct Evaluation<'v, V> {
 
 impl<'v, V: View> Evaluation<'v, V> {
     /// Returns the key's version, if it exists and has not expired.
-    fn visible(&self, key: &[u8]) -> Result<Option<Stored<'v>>, V::Error> {
-        Ok(self.view.stored(key)?.filter(|stored| stored.is_visible_at(self.context.now_ms)))
+    fn visible(&self, key: &[u8]) -> Result<Option<Stored<'v>>, Fault> {
+        Ok(self.view.stored(Key::new(Space::DEFAULT, key))?.filter(|stored| stored.is_visible_at(self.context.now_ms)))
     }
 
     /// Returns the key's value, which is empty if the key is missing or has expired.
-    fn value(&self, key: &[u8]) -> Result<&'v [u8], V::Error> {
+    fn value(&self, key: &[u8]) -> Result<&'v [u8], Fault> {
         Ok(self.visible(key)?.map_or(&[][..], |stored| stored.value))
     }
 
-    fn command(&self, command: &Command) -> Result<Outcome, V::Error> {
+    fn command(&self, command: &Command) -> Result<Outcome, Fault> {
         Ok(match command {
             Command::Put(put) => self.put(put)?,
             Command::PutMany { entries, only_if_none_exists } => self.put_many(entries, *only_if_none_exists)?,
@@ -299,7 +304,7 @@ impl<'v, V: View> Evaluation<'v, V> {
             Command::CountRange(query) => {
                 let (mut count, matcher) = (0, query.pattern.as_ref().map(Pattern::matcher));
                 let takes = |key: &[u8]| matcher.as_ref().is_none_or(|matcher| matcher.matches(key));
-                self.view.walk(&query.narrowed(), Order::Ascending, &mut |key, stored| {
+                self.view.walk(Space::DEFAULT, &query.narrowed(), Order::Ascending, &mut |key, stored| {
                     count += i64::from(stored.is_visible_at(self.context.now_ms) && takes(key));
                     Walk::On
                 })?;
@@ -310,7 +315,9 @@ impl<'v, V: View> Evaluation<'v, V> {
             Command::Copy { source, destination, replace } => keys::copy(self, source, destination, *replace)?,
             Command::Describe { key } => keys::describe(self, key)?,
             Command::RandomKey { seed } => keys::random_key(self, *seed)?,
-            Command::Count => Outcome::read(Reply::Integer(i64::try_from(self.view.count()?).unwrap_or(i64::MAX))),
+            Command::Count => {
+                Outcome::read(Reply::Integer(i64::try_from(self.view.count(Space::DEFAULT)?).unwrap_or(i64::MAX)))
+            }
             Command::Flush => {
                 Outcome { reply: Reply::Written(self.context.revision), effects: smallvec![Effect::Flush] }
             }

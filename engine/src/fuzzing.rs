@@ -43,8 +43,10 @@ pub fn page(data: &[u8]) {
 
 /// Fuzzes the manifest decoder with `data` as the body.
 pub fn manifest(data: &[u8]) {
-    if let Ok(manifest) = Manifest::decode(&page_of_version(b"SKINKMAN", crate::manifest::VERSION, data)) {
-        assert_eq!(Manifest::decode(&manifest.encode()), Ok(manifest));
+    for version in [crate::manifest::VERSION_WITHOUT_SPACES, crate::manifest::VERSION] {
+        if let Ok(manifest) = Manifest::decode(&page_of_version(b"SKINKMAN", version, data)) {
+            assert_eq!(Manifest::decode(&manifest.encode()), Ok(manifest));
+        }
     }
 }
 
@@ -52,10 +54,12 @@ pub fn manifest(data: &[u8]) {
 pub fn image(data: &[u8]) {
     let _ = Image::open(PrivateBytes::Owned(data.to_vec()));
     let (header, body) = data.split_at(data.len() / 2);
-    let mut file = page_around(b"SKINKIDX", header);
-    file.resize(file.len().max(PAGE_LEN), 0);
-    file.extend_from_slice(body);
-    let _ = Image::open(PrivateBytes::Owned(file));
+    for version in [1, 2] {
+        let mut file = page_of_version(b"SKINKIDX", version, header);
+        file.resize(file.len().max(PAGE_LEN), 0);
+        file.extend_from_slice(body);
+        let _ = Image::open(PrivateBytes::Owned(file));
+    }
 }
 
 /// Fuzzes the record reader at every aligned offset, then verifies and installs `data` as a segment file.

@@ -1,5 +1,6 @@
-//! Key hashing, which determines a key's segment and digest.
+//! Keys, their spaces and value types, and key hashing, which determines a key's segment and digest.
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -7,15 +8,183 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 /// The version of the hash function and of how its bits are used. Replicas with different versions do not connect.
 pub const HASH_VERSION: u16 = 1;
 
+/// Size of a record's fixed fields, which precede the key's name, in bytes.
+pub(crate) const RECORD_HEAD_LEN: usize = 48;
+/// Alignment of records in a file, in bytes.
+pub(crate) const RECORD_ALIGN: u64 = 8;
+
+/// Returns the bytes that a key and a value of these lengths occupy in a segment file, including padding.
+pub fn record_len(key_len: usize, value_len: usize) -> u64 {
+    ((RECORD_HEAD_LEN + key_len + value_len) as u64).next_multiple_of(RECORD_ALIGN)
+}
+
+/// A namespace of keys. Spaces 0 to 15 are the databases; the formats reserve the higher numbers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
+#[serde(try_from = "u8")]
+pub struct Space(u8);
+
+impl Space {
+    /// Database 0.
+    pub const DEFAULT: Space = Space(0);
+    /// The number of databases.
+    pub const DATABASE_COUNT: u8 = 16;
+    /// The number of spaces.
+    pub(crate) const COUNT: usize = Space::DATABASE_COUNT as usize;
+
+    /// Returns the database with this number, if there is one.
+    pub fn database(number: i64) -> Option<Space> {
+        u8::try_from(number).ok().filter(|number| *number < Space::DATABASE_COUNT).map(Space)
+    }
+
+    /// Returns all databases in ascending order.
+    pub fn databases() -> impl Iterator<Item = Space> {
+        (0..Space::DATABASE_COUNT).map(Space)
+    }
+
+    /// Returns the number.
+    #[inline]
+    pub fn get(self) -> u8 {
+        self.0
+    }
+
+    /// Returns the number as a slice index.
+    #[inline]
+    pub(crate) fn index(self) -> usize {
+        usize::from(self.0)
+    }
+}
+
+impl TryFrom<u8> for Space {
+    type Error = &'static str;
+
+    #[inline]
+    fn try_from(number: u8) -> Result<Space, Self::Error> {
+        if usize::from(number) < Space::COUNT { Ok(Space(number)) } else { Err("unknown key space") }
+    }
+}
+
+impl fmt::Display for Space {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+/// A name in a space, which identifies a record. Keys sort by space, then by name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Key<'a> {
+    /// The space.
+    pub space: Space,
+    /// The name within the space.
+    pub name: &'a [u8],
+}
+
+impl<'a> Key<'a> {
+    /// Creates a key.
+    #[inline]
+    pub fn new(space: Space, name: &'a [u8]) -> Key<'a> {
+        Key { space, name }
+    }
+
+    /// Returns an owned copy.
+    pub fn to_buf(self) -> KeyBuf {
+        KeyBuf::new(self.space, Bytes::copy_from_slice(self.name))
+    }
+}
+
+/// An owned [`Key`].
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct KeyBuf {
+    /// The space.
+    pub space: Space,
+    /// The name within the space.
+    pub name: Bytes,
+}
+
+impl KeyBuf {
+    /// Creates a key.
+    #[inline]
+    pub fn new(space: Space, name: impl Into<Bytes>) -> KeyBuf {
+        KeyBuf { space, name: name.into() }
+    }
+
+    /// Borrows the key.
+    #[inline]
+    pub fn as_key(&self) -> Key<'_> {
+        Key::new(self.space, &self.name)
+    }
+}
+
+/// Names a key of database 0. Product code must state the space.
+#[cfg(any(test, feature = "testing"))]
+impl<'a, T: AsRef<[u8]> + ?Sized> From<&'a T> for Key<'a> {
+    fn from(name: &'a T) -> Key<'a> {
+        Key::new(Space::DEFAULT, name.as_ref())
+    }
+}
+
+/// Names a key of database 0. Product code must state the space.
+#[cfg(any(test, feature = "testing"))]
+impl<T: AsRef<[u8]>> From<T> for KeyBuf {
+    fn from(name: T) -> KeyBuf {
+        Key::from(&name).to_buf()
+    }
+}
+
+/// The type of a key's value. Records and hand-off messages hold its number.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum ValueType {
+    /// A byte string.
+    String = 0,
+    /// A sequence of strings.
+    List = 1,
+    /// A set of strings.
+    Set = 2,
+    /// A set of strings that are ordered by score.
+    SortedSet = 3,
+    /// A map from fields to strings.
+    Hash = 4,
+    /// An append-only log of entries.
+    Stream = 5,
+}
+
+impl ValueType {
+    /// Returns the type with this number, if there is one.
+    #[inline]
+    pub fn from_number(number: u8) -> Option<ValueType> {
+        Some(match number {
+            0 => ValueType::String,
+            1 => ValueType::List,
+            2 => ValueType::Set,
+            3 => ValueType::SortedSet,
+            4 => ValueType::Hash,
+            5 => ValueType::Stream,
+            _ => return None,
+        })
+    }
+
+    /// Returns the name that `TYPE` replies with.
+    pub fn name(self) -> &'static str {
+        match self {
+            ValueType::String => "string",
+            ValueType::List => "list",
+            ValueType::Set => "set",
+            ValueType::SortedSet => "zset",
+            ValueType::Hash => "hash",
+            ValueType::Stream => "stream",
+        }
+    }
+}
+
 /// A key's 64-bit hash under the cluster's seed: the high bits choose the segment, the low 32 are the digest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct KeyHash(u64);
 
 impl KeyHash {
-    /// Hashes a key.
+    /// Hashes a key. Each space derives its own seed from `seed`, and space 0 uses it unchanged.
     #[inline]
-    pub fn of(key: &[u8], seed: u64) -> KeyHash {
-        KeyHash(xxh3_64_with_seed(key, seed))
+    pub fn of(key: Key<'_>, seed: u64) -> KeyHash {
+        // Seeds must differ in many bits: a short name can cancel a small difference.
+        KeyHash(xxh3_64_with_seed(key.name, seed ^ u64::from(key.space.0).wrapping_mul(0x9e37_79b9_7f4a_7c15)))
     }
 
     /// Wraps a raw hash value.
@@ -78,13 +247,27 @@ impl fmt::Display for Generation {
 
 #[cfg(test)]
 mod tests {
-    use super::KeyHash;
+    use super::{Key, KeyHash, Space};
+    use std::collections::BTreeSet;
+
+    #[test]
+    fn unknown_space_is_rejected() {
+        assert_eq!(postcard::from_bytes(&[15]).ok(), Space::databases().last());
+        assert!(postcard::from_bytes::<Space>(&[16]).is_err());
+        assert_eq!([-1, 0, 16, 256].map(Space::database), [None, Some(Space::DEFAULT), None, None]);
+    }
+
+    #[test]
+    fn short_names_do_not_collide_across_spaces() {
+        let hashes = |space| (0..4096_u16).map(move |it| KeyHash::of(Key::new(space, &it.to_be_bytes()), 7));
+        assert_eq!(Space::databases().flat_map(hashes).collect::<BTreeSet<_>>().len(), 16 * 4096);
+    }
 
     #[test]
     fn keys_spread_over_all_segments() {
         let mut counts = [0_u32; 256];
         for number in 0..256_000_u64 {
-            counts[KeyHash::of(&number.to_le_bytes(), 7).segment(256).index()] += 1;
+            counts[KeyHash::of(Key::from(&number.to_le_bytes()), 7).segment(256).index()] += 1;
         }
         assert!(counts.iter().all(|&count| (800..1200).contains(&count)));
     }
@@ -92,6 +275,6 @@ mod tests {
     #[test]
     fn hash_version_1_is_stable() {
         // Segment files and batch headers depend on these values, so changing them requires a new HASH_VERSION.
-        assert_eq!(KeyHash::of(b"skink", 42).get(), 13_170_814_088_427_125_140);
+        assert_eq!(KeyHash::of("skink".into(), 42).get(), 13_170_814_088_427_125_140);
     }
 }

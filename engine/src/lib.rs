@@ -37,4 +37,4 @@ pub mod wal;
 mod writeback;
 
 pub use backup::repository;
-pub use segment::{SegmentCut, Totals, record_len};
+pub use segment::{SegmentCut, SpaceCount, SpaceCounts, Totals};

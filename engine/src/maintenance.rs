@@ -14,10 +14,10 @@ use crate::debt::{Debt, Tolerance};
 use crate::directory::OpenDirectory;
 use crate::disk_space::DiskSpace;
 use crate::error::Fault;
-use crate::segment::{Installed, Kind, Reading, SegmentCut};
+use crate::key::KeyBuf;
+use crate::segment::{Installed, Kind, Reading, Segment, SegmentCut};
 use crate::store::{self, Store};
 use crate::writeback::{MIN_STEP, Writeback};
-use bytes::Bytes;
 use parking_lot::Mutex;
 use requests::Requests;
 use std::cell::Cell;
@@ -237,17 +237,17 @@ impl Maintenance {
 
     /// Returns the segment with the most dead bytes, if all files together hold too many and it can be compacted.
     fn next_compaction(&self, tolerance: Tolerance, damaged: &[usize]) -> Option<usize> {
-        let (cuts, segments) = (self.store.segment_cuts(), self.store.segments());
-        let sound = || (0..cuts.len()).filter(|index| segments[*index].is_installed() && !damaged.contains(index));
-        let dead: u64 = sound().map(|index| cuts[index].dead_bytes()).sum();
-        if dead <= tolerance.dead_in_all(self.store.live_bytes(), cuts.len()) || self.store.has_lasting_pin() {
+        let segments = self.store.segments();
+        let sound = || (0..segments.len()).filter(|index| segments[*index].is_installed() && !damaged.contains(index));
+        let dead: u64 = sound().map(|index| segments[index].dead_bytes()).sum();
+        if dead <= tolerance.dead_in_all(self.store.live_bytes(), segments.len()) || self.store.has_lasting_pin() {
             return None;
         }
         // A large file may have the most dead bytes and yet be too expensive to copy.
-        let is_worthwhile = |cut: &SegmentCut| cut.length > tolerance.min_file && cut.dead_bytes() > cut.length / 4;
+        let is_worthwhile = |it: &Segment| it.length() > tolerance.min_file && it.dead_bytes() > it.length() / 4;
         let deadest =
-            sound().filter(|index| is_worthwhile(&cuts[*index])).max_by_key(|index| cuts[*index].dead_bytes());
-        deadest.filter(|index| self.may_compact(cuts[*index].totals.live_bytes))
+            sound().filter(|index| is_worthwhile(&segments[*index])).max_by_key(|index| segments[*index].dead_bytes());
+        deadest.filter(|index| self.may_compact(segments[*index].live_bytes()))
     }
 
     /// Reclaims dispensable files if the disk is full or a donor's checkpoint does not fit. Returns whether it removed
@@ -277,11 +277,11 @@ impl Maintenance {
     ///
     /// # Errors
     /// Fails on an IO error.
-    pub(crate) fn expired_keys(&self, cursor: u64, now_ms: u64, limit: usize) -> Result<(Vec<Bytes>, u64), Fault> {
+    pub(crate) fn expired_keys(&self, cursor: u64, now_ms: u64, limit: usize) -> Result<(Vec<KeyBuf>, u64), Fault> {
         let mut keys = Vec::new();
         let mut look = |index: usize, digest: u32, limit, found: &mut usize| {
             let segment = &self.store.segments()[index];
-            if segment.cut().totals.expiring_records == 0 {
+            if segment.expiring_records() == 0 {
                 return Ok(1 << 32);
             }
             let guard = self.store.lock_segment(index)?;
@@ -294,7 +294,7 @@ impl Maintenance {
                     && record.head.expires_at_ms != 0
                     && record.head.expires_at_ms <= now_ms
                 {
-                    keys.push(Bytes::copy_from_slice(record.key));
+                    keys.push(record.key.to_buf());
                 }
                 Ok(())
             })

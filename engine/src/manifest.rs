@@ -8,7 +8,7 @@ use crate::error::Fault;
 use crate::key::SegmentId;
 use crate::page;
 use crate::position::{Instance, LogPosition};
-use crate::segment::SegmentCut;
+use crate::segment::{SegmentCut, SpaceCounts};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fmt;
@@ -20,8 +20,10 @@ pub(crate) const NAME: &str = "MANIFEST";
 pub(crate) const NEW_NAME: &str = "MANIFEST.new";
 /// The maximum manifest size, in bytes. It is enough for 65,536 segments and as many proxies.
 const MAX_LEN: u64 = 16 << 20;
-/// The only format version that is written and read.
-pub(crate) const VERSION: u32 = 3;
+/// The format version that is written: a [`Manifest`], then each segment's counts per space.
+pub(crate) const VERSION: u32 = 4;
+/// The other version that is read. It has no counts per space, and all its keys are in space 0.
+pub(crate) const VERSION_WITHOUT_SPACES: u32 = 3;
 
 /// The maximum size of the consensus state stored with a checkpoint, in bytes.
 pub const MAX_ORDERING_LEN: usize = 1 << 20;
@@ -103,7 +105,8 @@ impl Manifest {
 
     /// Encodes the manifest file.
     pub fn encode(&self) -> Vec<u8> {
-        page::encode_version(MAGIC, VERSION, self)
+        let spaces: Vec<&SpaceCounts> = self.segments.iter().map(|cut| &cut.totals.spaces).collect();
+        page::encode_version(MAGIC, VERSION, &(self, spaces))
     }
 
     /// Reads a checkpoint's manifest.
@@ -117,8 +120,10 @@ impl Manifest {
             std::io::ErrorKind::NotFound => Fault::corrupt(&path, 0, "the file is missing"),
             _ => Fault::io("reading", &path)(error),
         })?;
-        Manifest::decode(&bytes)
-            .map_err(|what| Fault::undecodable(&path, page::version_of(MAGIC, &bytes), VERSION, what))
+        Manifest::decode(&bytes).map_err(|what| {
+            let found = page::version_of(MAGIC, &bytes).filter(|found| *found != VERSION_WITHOUT_SPACES);
+            Fault::undecodable(&path, found, VERSION, what)
+        })
     }
 
     /// Decodes a manifest file.
@@ -126,16 +131,23 @@ impl Manifest {
     /// # Errors
     /// Returns a description of the problem if the file is invalid.
     pub fn decode(bytes: &[u8]) -> Result<Manifest, String> {
-        let (manifest, padding): (Manifest, _) = page::decode_version(MAGIC, VERSION, bytes)?;
+        let ((mut manifest, spaces), padding) = if page::version_of(MAGIC, bytes) == Some(VERSION_WITHOUT_SPACES) {
+            let (manifest, padding) = page::decode_version::<Manifest>(MAGIC, VERSION_WITHOUT_SPACES, bytes)?;
+            let spaces: Vec<SpaceCounts> = manifest.segments.iter().map(|cut| cut.totals.in_default_space()).collect();
+            ((manifest, spaces), padding)
+        } else {
+            page::decode_version(MAGIC, VERSION, bytes)?
+        };
         if padding.iter().any(|&byte| byte != 0) {
             return Err("its padding is not zero".into());
         }
-        if manifest.segments.len() != usize::from(manifest.shape.segments) {
+        if manifest.segments.len() != usize::from(manifest.shape.segments) || spaces.len() != manifest.segments.len() {
             return Err("its list of segments does not match its segment count".into());
         }
         if manifest.ordering.len() > MAX_ORDERING_LEN {
             return Err(format!("its consensus state has {} bytes, more than the limit", manifest.ordering.len()));
         }
+        manifest.segments.iter_mut().zip(spaces).for_each(|(cut, spaces)| cut.totals.spaces = spaces);
         Ok(manifest)
     }
 

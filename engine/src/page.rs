@@ -50,7 +50,14 @@ pub fn encode_version<T: Serialize>(magic: &[u8; 8], version: u32, fields: &T) -
 /// # Panics
 /// Panics if the fields do not fit in a page.
 pub fn encode_page<T: Serialize>(magic: &[u8; 8], fields: &T) -> Vec<u8> {
-    let mut bytes = encode(magic, fields);
+    pad(encode(magic, fields))
+}
+
+/// Pads an encoded header to [`PAGE_LEN`].
+///
+/// # Panics
+/// Panics if it is longer.
+pub fn pad(mut bytes: Vec<u8>) -> Vec<u8> {
     assert!(bytes.len() <= PAGE_LEN, "a header must fit in a page");
     bytes.resize(PAGE_LEN, 0);
     bytes

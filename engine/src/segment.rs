@@ -20,6 +20,7 @@ mod install;
 mod installed;
 mod record;
 mod refresh;
+mod totals;
 mod walk;
 mod zone_map;
 
@@ -29,7 +30,7 @@ mod tests;
 
 /// Returns a version's contribution to its segment's digest.
 #[cfg(test)]
-pub(crate) fn content_digest(key: &[u8], content: &Content<'_>, key_hash: u64) -> u64 {
+pub(crate) fn content_digest(key: Key<'_>, content: &Content<'_>, key_hash: u64) -> u64 {
     record::Head::new(key, content, 0).content_digest(key_hash)
 }
 
@@ -43,14 +44,14 @@ pub(crate) use file::SegmentFile;
 pub(crate) use image::Image;
 pub(crate) use install::Place;
 pub(crate) use installed::{Installed, PREFETCH_MAX};
-pub use record::record_len;
 pub(crate) use record::{Content, Kind, Record};
 pub(crate) use refresh::{NextImage, is_image_due, refresh_at};
+pub use totals::{SpaceCount, SpaceCounts, Totals};
 
 use crate::command::Access;
 use crate::env::map::Needed;
 use crate::error::Fault;
-use crate::key::{Generation, KeyHash, SegmentId};
+use crate::key::{Generation, Key, KeyHash, SegmentId, Space, record_len};
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -61,60 +62,6 @@ use std::time::Duration;
 /// nothing else. `FEW_TOMBSTONES` skips are always tolerated.
 const BYTES_FOR_A_TOMBSTONE: u64 = 4;
 const FEW_TOMBSTONES: u64 = 16 << 10;
-
-/// Totals over a segment's live records (S3).
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Totals {
-    /// Number of keys, excluding tombstones.
-    pub live_records: u64,
-    /// Size of their records in bytes, including padding.
-    pub live_bytes: u64,
-    /// Number of keys with an expiry time.
-    pub expiring_records: u64,
-    /// Order-independent sum of the live records' content hashes; equal on all replicas.
-    pub digest: u64,
-}
-
-impl fmt::Display for Totals {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Totals { live_records, live_bytes, expiring_records, digest } = self;
-        write!(f, "{live_records} live records ({live_bytes} bytes, {expiring_records} expiring, digest {digest:016x})")
-    }
-}
-
-impl Totals {
-    /// Returns the contribution of one version.
-    #[inline]
-    fn of(head: &record::Head, hash: KeyHash) -> Totals {
-        match head.kind {
-            Kind::Tombstone => Totals::default(),
-            Kind::Put => Totals {
-                live_records: 1,
-                live_bytes: head.record_len.into(),
-                expiring_records: u64::from(head.expires_at_ms != 0),
-                digest: head.content_digest(hash.get()),
-            },
-        }
-    }
-
-    fn plus(self, other: Totals) -> Totals {
-        Totals {
-            live_records: self.live_records + other.live_records,
-            live_bytes: self.live_bytes + other.live_bytes,
-            expiring_records: self.expiring_records + other.expiring_records,
-            digest: self.digest.wrapping_add(other.digest),
-        }
-    }
-
-    /// Subtracts the old version and adds the new one.
-    #[inline]
-    fn replace(&mut self, old: &Totals, new: &Totals) {
-        self.live_records = self.live_records - old.live_records + new.live_records;
-        self.live_bytes = self.live_bytes - old.live_bytes + new.live_bytes;
-        self.expiring_records = self.expiring_records - old.expiring_records + new.expiring_records;
-        self.digest = self.digest.wrapping_sub(old.digest).wrapping_add(new.digest);
-    }
-}
 
 /// One segment's part of a cut: a file generation, a length, and the totals at that length.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -172,6 +119,8 @@ pub(crate) struct Segment {
     live_bytes: AtomicU64,
     expiring_records: AtomicU64,
     digest: AtomicU64,
+    /// The bits of a [`SpaceCount`] per space. A write publishes only that of its own space.
+    spaces: [AtomicU64; Space::COUNT],
     /// Bytes of the current generation below this offset belong to a cut and never change (S1).
     frozen: AtomicU64,
     unwritten: AtomicU64,
@@ -197,6 +146,7 @@ impl Segment {
             live_bytes: AtomicU64::default(),
             expiring_records: AtomicU64::default(),
             digest: AtomicU64::default(),
+            spaces: Default::default(),
             frozen: AtomicU64::new(cut.length),
             unwritten: AtomicU64::default(),
             written: AtomicU64::default(),
@@ -212,11 +162,19 @@ impl Segment {
 
     fn publish(&self, cut: &SegmentCut) {
         self.generation.store(cut.generation.0, Ordering::Release);
-        self.length.store(cut.length, Ordering::Release);
-        self.live_records.store(cut.totals.live_records, Ordering::Release);
-        self.live_bytes.store(cut.totals.live_bytes, Ordering::Release);
-        self.expiring_records.store(cut.totals.expiring_records, Ordering::Release);
-        self.digest.store(cut.totals.digest, Ordering::Release);
+        for (bits, count) in self.spaces.iter().zip(cut.totals.spaces.0) {
+            bits.store(count.to_bits(), Ordering::Release);
+        }
+        self.publish_sums(cut.length, &cut.totals);
+    }
+
+    #[inline]
+    fn publish_sums(&self, length: u64, totals: &Totals) {
+        self.length.store(length, Ordering::Release);
+        self.live_records.store(totals.live_records, Ordering::Release);
+        self.live_bytes.store(totals.live_bytes, Ordering::Release);
+        self.expiring_records.store(totals.expiring_records, Ordering::Release);
+        self.digest.store(totals.digest, Ordering::Release);
     }
 
     /// Returns the segment's id.
@@ -224,16 +182,54 @@ impl Segment {
         self.id
     }
 
+    /// Returns the generation of the file.
+    pub fn generation(&self) -> Generation {
+        Generation(self.generation.load(Ordering::Acquire))
+    }
+
+    /// Returns the file length in bytes.
+    pub fn length(&self) -> u64 {
+        self.length.load(Ordering::Acquire)
+    }
+
+    /// Returns the number of keys.
+    pub fn live_records(&self) -> u64 {
+        self.live_records.load(Ordering::Acquire)
+    }
+
+    /// Returns the size of the live records in bytes.
+    pub fn live_bytes(&self) -> u64 {
+        self.live_bytes.load(Ordering::Acquire)
+    }
+
+    /// Returns the number of keys with an expiry time.
+    pub fn expiring_records(&self) -> u64 {
+        self.expiring_records.load(Ordering::Acquire)
+    }
+
+    /// Returns the bytes of overwritten records and tombstones.
+    pub fn dead_bytes(&self) -> u64 {
+        self.length().saturating_sub(crate::page::PAGE_LEN as u64 + self.live_bytes())
+    }
+
+    /// Returns the count of one space.
+    pub fn count(&self, space: Space) -> SpaceCount {
+        SpaceCount::from_bits(self.spaces[space.index()].load(Ordering::Acquire))
+    }
+
     /// Returns the current position. Its fields are mutually consistent only while no command is in flight.
     pub fn cut(&self) -> SegmentCut {
         SegmentCut {
-            generation: Generation(self.generation.load(Ordering::Acquire)),
-            length: self.length.load(Ordering::Acquire),
+            generation: self.generation(),
+            length: self.length(),
             totals: Totals {
-                live_records: self.live_records.load(Ordering::Acquire),
-                live_bytes: self.live_bytes.load(Ordering::Acquire),
-                expiring_records: self.expiring_records.load(Ordering::Acquire),
+                live_records: self.live_records(),
+                live_bytes: self.live_bytes(),
+                expiring_records: self.expiring_records(),
                 digest: self.digest.load(Ordering::Acquire),
+                spaces: SpaceCounts(
+                    self.spaces.each_ref().map(|bits| SpaceCount::from_bits(bits.load(Ordering::Acquire))),
+                ),
             },
         }
     }
@@ -442,11 +438,14 @@ impl Guard<'_> {
     /// # Errors
     /// The replaced version is corrupt.
     #[inline]
-    pub fn append(&mut self, hash: KeyHash, key: &[u8], content: &Content<'_>) -> Result<(), Fault> {
-        let (frozen, len) = (self.frozen(), record_len(key.len(), content.value.map_or(0, <[u8]>::len)));
+    pub fn append(&mut self, hash: KeyHash, key: Key<'_>, content: &Content<'_>) -> Result<(), Fault> {
+        let (frozen, len) = (self.frozen(), record_len(key.name.len(), content.value.map_or(0, <[u8]>::len)));
         // The lock excludes other writers, so this needs no atomic addition.
         self.segment.written.store(self.segment.written() + len, Ordering::Relaxed);
-        self.installed_mut().append(hash, key, content, frozen)
+        let (segment, installed) = (self.segment, self.installed_mut());
+        installed.append(hash, key, content, frozen)?;
+        segment.spaces[key.space.index()].store(installed.count(key.space).to_bits(), Ordering::Release);
+        Ok(())
     }
 
     /// Returns the file length at the latest cut, including pinned cuts. No cut extends beyond it.
@@ -466,6 +465,7 @@ impl Guard<'_> {
     /// Swaps in a new generation, or a new index for the current one. With `keep_old`, the old one stays readable for
     /// pinned cuts; otherwise it is returned, and the caller should drop it with no lock held.
     pub fn replace(&mut self, new: Installed, keep_old: bool) -> Option<Installed> {
+        self.segment.publish(&new.cut());
         let old = std::mem::replace(self.installed_mut(), new);
         if self.installed().generation() != old.generation() {
             // No cut refers to the new generation yet.
@@ -485,7 +485,7 @@ impl Drop for Guard<'_> {
     fn drop(&mut self) {
         if self.is_changed {
             let installed = self.installed();
-            self.segment.publish(&installed.cut());
+            self.segment.publish_sums(installed.length(), &installed.totals);
             self.segment.unwritten.store(installed.length() - installed.given(), Ordering::Relaxed);
         }
     }

@@ -19,7 +19,7 @@ pub(crate) use view::scan;
 
 use crate::directory::OpenDirectory;
 use crate::error::Fault;
-use crate::key::{Generation, KeyHash, SegmentId};
+use crate::key::{Generation, Key, KeyHash, SegmentId, Space};
 use crate::manifest::Manifest;
 use crate::segment::{Guard, Place, Segment, SegmentCut, backup_backed_len};
 use layout::Layout;
@@ -86,7 +86,7 @@ impl Store {
 
     /// Hashes a key with the cluster's seed.
     #[inline]
-    pub(crate) fn hash(&self, key: &[u8]) -> KeyHash {
+    pub(crate) fn hash(&self, key: Key<'_>) -> KeyHash {
         KeyHash::of(key, self.place.seed)
     }
 
@@ -102,26 +102,32 @@ impl Store {
 
     /// Returns the number of keys, including expired keys that have not been swept.
     pub(crate) fn key_count(&self) -> u64 {
-        self.segments.iter().map(|segment| segment.cut().totals.live_records).sum()
+        self.segments.iter().map(Segment::live_records).sum()
     }
 
     /// Like [`Store::key_count`], but counts installed segments only.
     pub(crate) fn installed_key_count(&self) -> u64 {
-        self.segments
-            .iter()
-            .filter(|segment| segment.is_installed())
-            .map(|segment| segment.cut().totals.live_records)
-            .sum()
+        self.segments.iter().filter(|segment| segment.is_installed()).map(Segment::live_records).sum()
     }
 
     /// Returns the number of keys that have an expiry.
     pub(crate) fn expiring_count(&self) -> u64 {
-        self.segments.iter().map(|segment| segment.cut().totals.expiring_records).sum()
+        self.segments.iter().map(Segment::expiring_records).sum()
+    }
+
+    /// Returns the number of keys in a space, including expired keys that have not been swept.
+    pub(crate) fn key_count_in(&self, space: Space) -> u64 {
+        self.segments.iter().map(|segment| u64::from(segment.count(space).keys)).sum()
+    }
+
+    /// Returns the number of keys in a space that have an expiry.
+    pub(crate) fn expiring_count_in(&self, space: Space) -> u64 {
+        self.segments.iter().map(|segment| u64::from(segment.count(space).expiring)).sum()
     }
 
     /// Returns the total size of the live records, in bytes.
     pub(crate) fn live_bytes(&self) -> u64 {
-        self.segments.iter().map(|segment| segment.cut().totals.live_bytes).sum()
+        self.segments.iter().map(Segment::live_bytes).sum()
     }
 
     /// Returns the current generation, length and totals of each segment.
@@ -141,7 +147,7 @@ impl Store {
 
     /// Returns the total length of the current segment files, in bytes.
     pub(crate) fn file_bytes(&self) -> u64 {
-        self.segments.iter().map(|segment| segment.cut().length).sum()
+        self.segments.iter().map(Segment::length).sum()
     }
 
     /// Returns the number of segments that an on-demand restore has yet to copy from the backup.

@@ -8,10 +8,11 @@
 
 use bytes::Bytes;
 use skink_engine::command::{Command, Condition, Expiry, ExpiryRule, Put, PutMode, Range, RangeQuery, Reply};
-use skink_engine::engine::{Engine, EngineOptions};
+use skink_engine::engine::{Engine, EngineOptions, Version};
 use skink_engine::env::sim::{SimClock, SimDisk};
 use skink_engine::env::{Disk, Environment, Open};
 use skink_engine::evaluate::Context;
+use skink_engine::key::{Key, Space, ValueType};
 use skink_engine::manifest::{Manifest, ProxyPosition};
 use skink_engine::position::{Instance, LogPosition};
 use skink_engine::verify::verify;
@@ -23,7 +24,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 const BLOCK: usize = 4096;
-const DIRECTORY: &str = "version-3/directory";
+const DIRECTORY: &str = "version-4/directory";
+/// Written by 0.2.0, with the same keys in database 0 and no others.
+const DIRECTORY_WITHOUT_SPACES: &str = "version-3/directory";
 const LOG: &str = "version-1/log";
 const TIME_MS: u64 = 1_700_000_000_000;
 const OPTIONS: EngineOptions =
@@ -187,6 +190,11 @@ const ORDERING: &[u8] = b"what the order keeps";
 fn make_directory(environment: &Environment) -> Vec<(Bytes, Bytes, u64, u64)> {
     let (engine, opened) = Engine::open(environment.clone(), root(), OPTIONS).unwrap();
     let next = execute(&engine, &before_images(), 1);
+    for (database, value_type, expires_at_ms) in [(1, ValueType::Hash, 0), (15, ValueType::Stream, 2 * TIME_MS)] {
+        let (key, revision) =
+            (Key::new(Space::database(database).unwrap(), b"a"), Instance::new(1).unwrap().revision(4));
+        engine.adopt(&Version { key, value_type, value: b"typed", revision, expires_at_ms }).unwrap();
+    }
     engine.refresh_images(0).unwrap();
     let next = execute(&engine, &after_images(), next);
     let instance = Instance::new(next - 1).unwrap();
@@ -221,28 +229,34 @@ fn older_manifest_version_is_refused() {
         *crc = crc32fast::hash(checked).to_le_bytes();
         disk.open(&path, Open::ReadWrite).unwrap().write_all_at(&bytes, 0).unwrap();
         let refusal = Engine::open(environment, root(), OPTIONS).err().unwrap().to_string();
-        let expected = format!("older version of skink: it has format version {version}, this program reads version 3");
+        let expected = format!("older version of skink: it has format version {version}, this program reads version 4");
         assert!(refusal.contains(&expected), "{refusal}");
     }
 }
 
 #[test]
 fn directory_fixture_is_readable() {
+    check_directory(DIRECTORY, 67);
+    check_directory(DIRECTORY_WITHOUT_SPACES, 65);
+}
+
+fn check_directory(name: &str, keys: u64) {
     let (environment, _) = environment();
     let expected = make_directory(&environment);
     let (environment, disk) = self::environment();
-    put_fixtures(&disk, DIRECTORY);
+    put_fixtures(&disk, name);
     disk.create_folder(&root().join("segments")).unwrap();
     let report = verify(&environment, root()).unwrap();
     assert!(report.is_clean(), "{:?}", report.damage);
-    assert_eq!((report.segment_files, report.live_records), (2, 65));
+    assert_eq!((report.segment_files, report.live_records), (2, keys));
 
     let (engine, opened) = Engine::open(environment, root(), EngineOptions::default()).unwrap();
     assert_eq!(engine.format().shape.segments, OPTIONS.segments, "the directory overrides the options");
     assert_eq!(opened.manifest.proxies, PROXIES);
     assert_eq!(opened.manifest.ordering, ORDERING);
     assert!(opened.manifest.is_clean_stop && opened.log.frames.is_empty() && opened.log.torn == 0);
-    assert_eq!(opened.manifest.live_records(), 65);
+    assert_eq!(opened.manifest.live_records(), keys);
+    assert_eq!((engine.key_count_in(Space::DEFAULT), engine.expiring_count_in(Space::DEFAULT)), (65, 3));
     let found = entries(&engine);
     assert_eq!(found, expected);
     let version = |key: &str| found.iter().find(|entry| entry.0 == key.as_bytes()).unwrap().clone();
@@ -252,7 +266,7 @@ fn directory_fixture_is_readable() {
     assert!(!found.iter().any(|entry| entry.0 == "deleted" || entry.0 == "key:00"));
     // Without the images, the records alone yield the same state.
     let (environment, disk) = self::environment();
-    put_fixtures(&disk, DIRECTORY);
+    put_fixtures(&disk, name);
     disk.create_folder(&root().join("segments")).unwrap();
     for path in disk.paths().iter().filter(|path| path.extension().is_some_and(|extension| extension == "idx")) {
         disk.remove_file(path).unwrap();
@@ -263,12 +277,16 @@ fn directory_fixture_is_readable() {
 
 #[test]
 fn fixture_images_are_valid() {
-    let images =
-        read_fixtures(DIRECTORY).into_keys().filter(|path| path.extension().is_some_and(|found| found == "idx"));
+    check_images(DIRECTORY);
+    check_images(DIRECTORY_WITHOUT_SPACES);
+}
+
+fn check_images(name: &str) {
+    let images = read_fixtures(name).into_keys().filter(|path| path.extension().is_some_and(|found| found == "idx"));
     assert_eq!(images.count(), 2);
     // A corrupt image only costs time, so a format change would not fail the test above. Verify the images explicitly.
     let (environment, disk) = environment();
-    put_fixtures(&disk, DIRECTORY);
+    put_fixtures(&disk, name);
     let folder = Manifest::folder(&root().join("checkpoints"), Instance::new(72).unwrap());
     let report = verify(&environment, &folder).unwrap();
     assert!(report.is_clean(), "{:?}", report.damage);

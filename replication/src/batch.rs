@@ -10,7 +10,7 @@ use crate::header::{Content, Digests, Header};
 use bytes::Bytes;
 use compression::Compression;
 use skink_engine::command::{self, Command, Reply};
-use skink_engine::key::KeyHash;
+use skink_engine::key::{Key, KeyHash};
 use skink_engine::position::Revision;
 use thiserror::Error;
 
@@ -73,7 +73,7 @@ impl BatchEncoder {
     ///
     /// # Panics
     /// If there are more than [`MAX_COMMANDS`].
-    pub fn encode(&mut self, commands: &[LocalCommand], hash: impl Fn(&[u8]) -> KeyHash) -> (Content, Bytes) {
+    pub fn encode(&mut self, commands: &[LocalCommand], hash: impl Fn(Key<'_>) -> KeyHash) -> (Content, Bytes) {
         let ordered = || commands.iter().filter(|local| local.is_ordered).map(|local| &local.command);
         let count = ordered().count();
         assert!(count <= MAX_COMMANDS && ordered().all(Command::is_flat), "a logged batch must be decodable");

@@ -7,7 +7,7 @@ pub use keys::{KeyDigests, Touch};
 use keys::Parts;
 use serde::{Deserialize, Serialize, Serializer};
 use skink_engine::command::{Command, Footprint};
-use skink_engine::key::KeyHash;
+use skink_engine::key::{Key, KeyHash};
 
 /// A batch's identity: its proxy, the proxy's incarnation and a sequence number (O3).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -65,7 +65,7 @@ impl TryFrom<EncodedDigests<'_>> for Digests {
 
 impl Digests {
     /// Computes the digests of a batch's commands.
-    pub fn of<'c>(commands: impl Iterator<Item = &'c Command>, hash: impl Fn(&[u8]) -> KeyHash) -> Digests {
+    pub fn of<'c>(commands: impl Iterator<Item = &'c Command>, hash: impl Fn(Key<'_>) -> KeyHash) -> Digests {
         let mut touches = Vec::new();
         for command in commands {
             let is_blind = command.is_blind();
@@ -138,7 +138,7 @@ impl Header {
 mod tests {
     use super::{Digests, KeyDigests, Touch};
     use skink_engine::command::{Command, Put, PutMode};
-    use skink_engine::key::KeyHash;
+    use skink_engine::key::{Key, KeyHash};
 
     #[test]
     fn million_updates_need_under_5_mb_of_headers() {
@@ -151,7 +151,7 @@ mod tests {
 
     #[test]
     fn digests_cover_keys_or_everything() {
-        let hash = |key: &[u8]| KeyHash::of(key, 1);
+        let hash = |key: Key<'_>| KeyHash::of(key, 1);
         let commands = [
             Command::Read { key: "a".into() },
             Command::Put(Put::new(PutMode::Upsert, "a", "1")),

@@ -190,7 +190,7 @@ mod tests {
         execute(vec![put("a")]);
         execute(vec![Command::Flush]);
         let found = DependencyLogReport::read(&environment, &root).unwrap();
-        let digest = |key: &str| replica.engine().hash(key.as_bytes()).digest();
+        let digest = |key: &str| replica.engine().hash(key.as_bytes().into()).digest();
         let mut both = vec![digest("a"), digest("b")];
         both.sort_unstable();
         let touched: Vec<&Touched> = found.batches.iter().map(|batch| &batch.touched).collect();

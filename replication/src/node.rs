@@ -69,6 +69,7 @@ use bytes::Bytes;
 use skink_engine::command::Command;
 use skink_engine::engine::{CheckedIncoming, CheckpointInfo, Cut, Engine, Opened};
 use skink_engine::error::Fault;
+use skink_engine::key::KeyBuf;
 use skink_engine::manifest::Manifest;
 use skink_engine::position::Instance;
 use std::sync::Arc;
@@ -527,7 +528,7 @@ impl Node {
     }
 
     /// Proposes the deletion of expired keys. Does nothing unless this replica leads.
-    pub fn sweep(&mut self, keys: Vec<Bytes>) {
+    pub fn sweep(&mut self, keys: Vec<KeyBuf>) {
         let core = &mut self.core;
         // With a full disk or without a quorum, the same keys would be proposed again and again.
         let (count, bytes) = core.ordering.batches.unawaited();
@@ -535,7 +536,7 @@ impl Node {
         // During replay, keys that have expired in the old state are removed by the sweeps among the old commands.
         if core.ordering.leads() && core.refusal().is_none() && has_room && !core.is_replaying() {
             // One command per key, so that executing one out of order does not depend on the other keys.
-            let commands = keys.into_iter().map(|key| Command::Sweep { keys: vec![key] }).collect();
+            let commands = keys.into_iter().map(|key| Command::Sweep { keys: vec![key.name] }).collect();
             let batch = core.ordering.own_batch(&core.cx, commands);
             self.propose(OWN_PROXY, batch, None);
         }

@@ -1,8 +1,7 @@
 //! The wire version of the replication protocol: one number covers the handshake, heartbeats and all messages.
 //!
 //! Each end of a connection announces the versions that it supports. A session uses the newest common version for
-//! everything that it carries. Each release also supports the previous release's newest version, which allows rolling
-//! upgrades.
+//! everything that it carries. A rolling upgrade needs a version that both releases support.
 
 use std::fmt;
 
@@ -12,9 +11,9 @@ pub struct WireVersion(u8);
 
 impl WireVersion {
     /// The newest supported version.
-    pub const NEWEST: WireVersion = WireVersion(5);
-    /// The oldest supported version: the previous release's newest, if there is a previous release.
-    pub const OLDEST: WireVersion = WireVersion(5);
+    pub const NEWEST: WireVersion = WireVersion(6);
+    /// The oldest supported version.
+    pub const OLDEST: WireVersion = WireVersion(6);
 
     /// Creates an arbitrary version, for tests. Versions above the newest are encoded like the newest.
     #[cfg(any(test, feature = "testing"))]

@@ -5,6 +5,7 @@ use skink_engine::command::{Command, Put, PutMode};
 use skink_engine::engine::Engine;
 use skink_engine::env::Environment;
 use skink_engine::evaluate::Context;
+use skink_engine::key::{Key, Space};
 use skink_engine::position::Revision;
 use skink_replication::batch::{BatchEncoder, BatchOutcome, LocalBatch, LocalCommand};
 use skink_replication::runtime::{Replica, ReplicaOptions};
@@ -101,7 +102,9 @@ impl Embedded for Skink {
 
     fn get(&self, key: &[u8], value: &mut Vec<u8>) -> Result<bool, EngineError> {
         value.clear();
-        let found = self.engine().read(key, 0, |stored| stored.map(|stored| value.extend_from_slice(stored.value)));
+        let found = self.engine().read(Key::new(Space::DEFAULT, key), 0, |stored| {
+            stored.map(|stored| value.extend_from_slice(stored.value))
+        });
         found.map(|found| found.is_some()).map_err(EngineError::of(NAME))
     }
 

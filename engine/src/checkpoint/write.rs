@@ -255,7 +255,7 @@ impl Checkpoints {
         let end = file.len().map_err(Fault::io("reading the length of", &path))?;
         // If the segment is compacted meanwhile, the tail of this file is deallocated.
         let is_hole = |at| {
-            self.store.segments()[id.index()].cut().generation != generation
+            self.store.segments()[id.index()].generation() != generation
                 && self.data.disk().metadata(&path).is_ok_and(|metadata| metadata.allocated <= at)
         };
         let mut at = start;

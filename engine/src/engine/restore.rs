@@ -16,7 +16,7 @@ use crate::directory::create::{check_log_file_len, complete, fitting_log_file_le
 use crate::directory::{Directory, OpenDirectory, Stage, names};
 use crate::env::Environment;
 use crate::error::Fault;
-use crate::key::KeyHash;
+use crate::key::{Key, KeyHash, Space};
 use crate::manifest::{Manifest, ProxyPosition};
 use crate::position::Instance;
 use crate::segment::backup_backed_len;
@@ -281,7 +281,7 @@ fn apply(data: OpenDirectory, rewrite: Rewrite<'_>) -> Result<Manifest, Fault> {
 /// instance.
 fn cluster_number(manifest: &Manifest) -> u64 {
     let parts = [manifest.shape.cluster, manifest.instance.get(), manifest.digest()].map(u64::to_le_bytes);
-    KeyHash::of(parts.as_flattened(), manifest.shape.seed).get()
+    KeyHash::of(Key::new(Space::DEFAULT, parts.as_flattened()), manifest.shape.seed).get()
 }
 
 /// Locks the target, creating it if necessary, and erases what a killed restore left in it.

@@ -21,6 +21,7 @@ use crate::command::{Command, Put, PutMode, Range, RangeQuery, Reply, Transactio
 use crate::directory::OpenDirectory;
 use crate::env::Environment;
 use crate::evaluate::Context;
+use crate::key::ValueType;
 use crate::position::{Instance, Revision};
 use crate::segment::{Place, Segment};
 use crate::store::Store;
@@ -63,7 +64,7 @@ pub(crate) fn put(engine: &Engine, number: u64, key: &str, value: impl Into<Byte
 }
 
 pub(crate) fn get(engine: &Engine, key: &str) -> Option<Vec<u8>> {
-    engine.read(key.as_bytes(), 1_000, |stored| stored.map(|stored| stored.value.to_vec())).unwrap()
+    engine.read(key.as_bytes().into(), 1_000, |stored| stored.map(|stored| stored.value.to_vec())).unwrap()
 }
 
 fn keys(reply: Reply) -> Vec<String> {
@@ -80,7 +81,7 @@ fn overwrite_preserves_newer_out_of_order_write() {
     let entries = vec![("a".into(), "old".into()), ("b".into(), "old".into())];
     engine.execute(&Command::PutMany { entries, only_if_none_exists: false }, context(3)).unwrap();
     assert_eq!([get(&engine, "a"), get(&engine, "b")], [Some(b"new".to_vec()), Some(b"old".to_vec())]);
-    let revisions = ["a", "b", "c"].map(|key| engine.revision_of(key.as_bytes()));
+    let revisions = ["a", "b", "c"].map(|key| engine.revision_of(key.as_bytes().into()));
     assert_eq!(revisions, [Some(context(5).revision), Some(context(3).revision), None]);
 }
 
@@ -169,7 +170,7 @@ fn compaction_keeps_live_data_and_pinned_versions() {
     let Reply::Entries { entries, .. } = pinned.read(&query).unwrap() else { panic!() };
     assert_eq!(entries.len(), 1000);
     assert!(entries.iter().all(|entry| entry.version.value == vec![1; 1000]));
-    assert_eq!(pinned.read_key(b"k0001", |stored| stored.unwrap().value[0]).unwrap(), 1);
+    assert_eq!(pinned.read_key(b"k0001".into(), |stored| stored.unwrap().value[0]).unwrap(), 1);
     assert_eq!(keys(engine.execute(&query, context(20_000)).unwrap()).len(), 500);
     drop(pinned);
 }
@@ -221,7 +222,15 @@ fn deletes_during_handoff_survive_running_compaction() {
     for number in 0..1000 {
         let key = format!("k{number:04}");
         let revision = Instance::new(3000).unwrap().revision(0);
-        engine.adopt(&Version { key: key.as_bytes(), value: b"old", revision, expires_at_ms: 0 }).unwrap();
+        engine
+            .adopt(&Version {
+                key: key.as_bytes().into(),
+                value_type: ValueType::String,
+                value: b"old",
+                revision,
+                expires_at_ms: 0,
+            })
+            .unwrap();
         assert_eq!(get(&engine, &key), None, "{key}");
     }
 }
@@ -315,7 +324,7 @@ fn scan_visits_keys_once_and_flush_clears_all() {
     assert_eq!((engine.key_count(), get(&engine, "k1")), (0, None));
     put(&engine, 7001, "k1", "new");
     assert_eq!(get(&engine, "k1"), Some(b"new".to_vec()));
-    let revision = engine.read(b"k1", 0, |stored| stored.unwrap().revision).unwrap();
+    let revision = engine.read(b"k1".into(), 0, |stored| stored.unwrap().revision).unwrap();
     assert!(revision > Revision::ZERO);
 }
 

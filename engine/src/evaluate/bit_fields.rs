@@ -3,6 +3,7 @@
 
 use super::{Budget, Context, Effect, Effects, Outcome, Stored};
 use crate::command::{CommandError, Field, FieldAction, FieldEncoding, Overflow, Reply, work};
+use crate::key::{KeyBuf, Space, ValueType};
 use bytes::Bytes;
 use smallvec::smallvec;
 use std::borrow::Cow;
@@ -28,7 +29,12 @@ pub(super) fn evaluate(
     let expires_at_ms = stored.map_or(0, |stored| stored.expires_at_ms);
     let effects = match value {
         Cow::Borrowed(_) => Effects::new(),
-        Cow::Owned(value) => smallvec![Effect::Put { key: key.clone(), value: value.into(), expires_at_ms }],
+        Cow::Owned(value) => smallvec![Effect::Put {
+            key: KeyBuf::new(Space::DEFAULT, key.clone()),
+            value_type: ValueType::String,
+            value: value.into(),
+            expires_at_ms
+        }],
     };
     Ok(Outcome { reply, effects })
 }

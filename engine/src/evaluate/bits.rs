@@ -2,9 +2,11 @@
 
 use super::{Budget, Effect, Evaluation, Outcome, View, bit_fields};
 use crate::command::{BitCommand, BitOperator, BitRange, BitUnit, CommandError, Reply};
+use crate::error::Fault;
+use crate::key::{KeyBuf, Space, ValueType};
 use bytes::Bytes;
 
-pub(super) fn evaluate<V: View>(evaluation: &Evaluation<'_, V>, command: &BitCommand) -> Result<Outcome, V::Error> {
+pub(super) fn evaluate<V: View>(evaluation: &Evaluation<'_, V>, command: &BitCommand) -> Result<Outcome, Fault> {
     let budget = evaluation.budget;
     let integer = |number| Outcome::read(Reply::Integer(number));
     let result = match command {
@@ -86,7 +88,7 @@ fn combine<V: View>(
     operator: BitOperator,
     destination: &Bytes,
     sources: &[Bytes],
-) -> Result<Outcome, V::Error> {
+) -> Result<Outcome, Fault> {
     let mut operands = Vec::with_capacity(sources.len());
     for key in sources {
         // Looking a value up verifies its checksum, so stop at the first one too many.
@@ -99,8 +101,13 @@ fn combine<V: View>(
     let (key, value) = (destination.clone(), combined(operator, &operands));
     let reply = Reply::Integer(value.len() as i64);
     let effect = match value.is_empty() {
-        true => evaluation.visible(destination)?.map(|_| Effect::Delete { key }),
-        false => Some(Effect::Put { key, value: value.into(), expires_at_ms: 0 }),
+        true => evaluation.visible(destination)?.map(|_| Effect::Delete { key: KeyBuf::new(Space::DEFAULT, key) }),
+        false => Some(Effect::Put {
+            key: KeyBuf::new(Space::DEFAULT, key),
+            value_type: ValueType::String,
+            value: value.into(),
+            expires_at_ms: 0,
+        }),
     };
     Ok(Outcome { reply, effects: effect.into_iter().collect() })
 }

@@ -6,6 +6,8 @@
 
 use super::{Context, Stored, View, Walk, evaluate};
 use crate::command::{Command, Order, Range, Reply};
+use crate::error::Fault;
+use crate::key::{Key, Space};
 use crate::position::Revision;
 use std::cell::Cell;
 
@@ -40,7 +42,7 @@ pub(crate) fn read_local<V: View>(
     view: &V,
     time: ReadTime,
     max_value_len: usize,
-) -> Result<Option<Reply>, V::Error> {
+) -> Result<Option<Reply>, Fault> {
     let watched = ObservedView { view, time, has_doubt: Cell::new(false) };
     let outcome =
         evaluate(command, &watched, Context { revision: Revision::ZERO, now_ms: time.now_ms, max_value_len })?;
@@ -63,30 +65,35 @@ impl<V> ObservedView<'_, V> {
 }
 
 impl<V: View> View for ObservedView<'_, V> {
-    type Error = V::Error;
-
-    fn stored(&self, key: &[u8]) -> Result<Option<Stored<'_>>, V::Error> {
+    fn stored(&self, key: Key<'_>) -> Result<Option<Stored<'_>>, Fault> {
         Ok(self.view.stored(key)?.map(|stored| self.show(stored)))
     }
 
     fn walk(
         &self,
+        space: Space,
         range: &Range,
         order: Order,
         visit: &mut dyn FnMut(&[u8], Stored<'_>) -> Walk,
-    ) -> Result<(), V::Error> {
-        self.view.walk(range, order, &mut |key, stored| visit(key, self.show(stored)))
+    ) -> Result<(), Fault> {
+        self.view.walk(space, range, order, &mut |key, stored| visit(key, self.show(stored)))
     }
 
-    fn scan(&self, cursor: u64, limit: usize, visit: &mut dyn FnMut(&[u8], Stored<'_>)) -> Result<u64, V::Error> {
-        self.view.scan(cursor, limit, &mut |key, stored| visit(key, self.show(stored)))
+    fn scan(
+        &self,
+        space: Space,
+        cursor: u64,
+        limit: usize,
+        visit: &mut dyn FnMut(&[u8], Stored<'_>),
+    ) -> Result<u64, Fault> {
+        self.view.scan(space, cursor, limit, &mut |key, stored| visit(key, self.show(stored)))
     }
 
     fn random_cursor(&self, seed: u64) -> u64 {
         self.view.random_cursor(seed)
     }
 
-    fn count(&self) -> Result<u64, V::Error> {
-        self.view.count()
+    fn count(&self, space: Space) -> Result<u64, Fault> {
+        self.view.count(space)
     }
 }

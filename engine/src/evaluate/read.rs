@@ -2,13 +2,15 @@
 
 use super::{Evaluation, Outcome, View, Walk};
 use crate::command::{Entry, Pattern, RangeQuery, Reply, Versioned};
+use crate::error::Fault;
+use crate::key::Space;
 use bytes::Bytes;
 
 /// A range read stops after this many bytes of keys and values, which bounds the size of its reply.
 const MAX_RANGE_REPLY_BYTES: usize = 32 << 20;
 
 impl<V: View> Evaluation<'_, V> {
-    pub(super) fn read_range(&self, query: &RangeQuery) -> Result<(Vec<Entry>, Option<Bytes>), V::Error> {
+    pub(super) fn read_range(&self, query: &RangeQuery) -> Result<(Vec<Entry>, Option<Bytes>), Fault> {
         let limit = query.effective_limit();
         let (mut entries, mut bytes, mut next) = (Vec::new(), 0_usize, None);
         if limit == 0 {
@@ -16,7 +18,7 @@ impl<V: View> Evaluation<'_, V> {
         }
         let matcher = query.pattern.as_ref().map(Pattern::matcher);
         let takes = |key: &[u8]| matcher.as_ref().is_none_or(|matcher| matcher.matches(key));
-        self.view.walk(&query.narrowed(), query.order, &mut |key, stored| {
+        self.view.walk(Space::DEFAULT, &query.narrowed(), query.order, &mut |key, stored| {
             if !stored.is_visible_at(self.context.now_ms) || !takes(key) {
                 return Walk::On;
             }
@@ -37,11 +39,11 @@ impl<V: View> Evaluation<'_, V> {
         Ok((entries, next))
     }
 
-    pub(super) fn scan(&self, cursor: u64, limit: u32, pattern: Option<&Pattern>) -> Result<Outcome, V::Error> {
+    pub(super) fn scan(&self, cursor: u64, limit: u32, pattern: Option<&Pattern>) -> Result<Outcome, Fault> {
         let mut keys = Vec::new();
         let limit = limit.clamp(1, crate::command::MAX_RANGE_LIMIT) as usize;
         let matcher = pattern.map(Pattern::matcher);
-        let cursor = self.view.scan(cursor, limit, &mut |key, stored| {
+        let cursor = self.view.scan(Space::DEFAULT, cursor, limit, &mut |key, stored| {
             if stored.is_visible_at(self.context.now_ms) && matcher.as_ref().is_none_or(|matcher| matcher.matches(key))
             {
                 keys.push(Bytes::copy_from_slice(key));

@@ -6,8 +6,9 @@
 
 use super::{Evaluation, Outcome, View};
 use crate::command::{Match, Reply, SubsequenceOutput, SubsequenceQuery, work};
+use crate::error::Fault;
 
-pub(super) fn evaluate<V: View>(evaluation: &Evaluation<'_, V>, query: &SubsequenceQuery) -> Result<Outcome, V::Error> {
+pub(super) fn evaluate<V: View>(evaluation: &Evaluation<'_, V>, query: &SubsequenceQuery) -> Result<Outcome, Fault> {
     let (first, second) = (evaluation.value(&query.keys[0])?, evaluation.value(&query.keys[1])?);
     if let Err(error) = evaluation.budget.spend(work::of_subsequence([first.len(), second.len()])) {
         return Ok(Outcome::fail(error));

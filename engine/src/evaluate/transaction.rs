@@ -4,6 +4,8 @@ use super::{
     Budget, Context, Effect, Effects, Evaluation, Outcome, Stored, View, Walk, evaluate_single, oversized_value,
 };
 use crate::command::{Command, CommandError, MAX_RANGE_LIMIT, MAX_REWRITTEN_LEN, Order, Range, Reply, Transaction};
+use crate::error::Fault;
+use crate::key::{Key, KeyBuf, Space, ValueType};
 use crate::position::Revision;
 use bytes::Bytes;
 use smallvec::smallvec;
@@ -11,7 +13,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 /// Evaluates a transaction and returns its combined effects, or none if it is aborted.
-pub(super) fn evaluate<V: View>(transaction: &Transaction, view: &V, context: Context) -> Result<Outcome, V::Error> {
+pub(super) fn evaluate<V: View>(transaction: &Transaction, view: &V, context: Context) -> Result<Outcome, Fault> {
     let budget = &Budget::new(context);
     for precondition in &transaction.preconditions {
         let revision = Evaluation { view, context, budget }.visible(&precondition.key)?.map(|stored| stored.revision);
@@ -101,16 +103,16 @@ impl<'v, V: View> Overlay<'v, V> {
         Overlay { base, revision, flushed: false, changes: BTreeMap::new(), added: 0 }
     }
 
-    fn apply(&mut self, effects: Effects) -> Result<(), V::Error> {
+    fn apply(&mut self, effects: Effects) -> Result<(), Fault> {
         for effect in effects {
             match effect {
-                Effect::Put { key, value, expires_at_ms } => {
-                    self.recount(&key, true)?;
-                    self.changes.insert(key, Change::Put { value, expires_at_ms });
+                Effect::Put { key, value, expires_at_ms, .. } => {
+                    self.recount(key.as_key(), true)?;
+                    self.changes.insert(key.name, Change::Put { value, expires_at_ms });
                 }
                 Effect::Delete { key } => {
-                    self.recount(&key, false)?;
-                    self.changes.insert(key, Change::Delete);
+                    self.recount(key.as_key(), false)?;
+                    self.changes.insert(key.name, Change::Delete);
                 }
                 Effect::Flush => {
                     self.flushed = true;
@@ -122,23 +124,28 @@ impl<'v, V: View> Overlay<'v, V> {
         Ok(())
     }
 
-    fn recount(&mut self, key: &[u8], will_exist: bool) -> Result<(), V::Error> {
+    fn recount(&mut self, key: Key<'_>, will_exist: bool) -> Result<(), Fault> {
         let exists = self.stored(key)?.is_some();
         self.added += i64::from(will_exist) - i64::from(exists);
         Ok(())
     }
 
     /// Returns one effect per key, in key order. A key that was created and deleted again has none.
-    fn into_effects(self) -> Result<Effects, V::Error> {
+    fn into_effects(self) -> Result<Effects, Fault> {
         let mut effects: Effects = if self.flushed { smallvec![Effect::Flush] } else { smallvec![] };
         for (key, change) in self.changes {
             match change {
-                Change::Put { value, expires_at_ms } => effects.push(Effect::Put { key, value, expires_at_ms }),
+                Change::Put { value, expires_at_ms } => effects.push(Effect::Put {
+                    key: KeyBuf::new(Space::DEFAULT, key),
+                    value_type: ValueType::String,
+                    value,
+                    expires_at_ms,
+                }),
                 // After a flush there is nothing to delete. Without one, the key may exist only in this transaction.
                 Change::Delete if self.flushed => {}
                 Change::Delete => {
-                    if self.base.stored(&key)?.is_some() {
-                        effects.push(Effect::Delete { key });
+                    if self.base.stored(Key::new(Space::DEFAULT, &key))?.is_some() {
+                        effects.push(Effect::Delete { key: KeyBuf::new(Space::DEFAULT, key) });
                     }
                 }
             }
@@ -148,19 +155,20 @@ impl<'v, V: View> Overlay<'v, V> {
 
     fn shown<'c>(&self, change: &'c Change) -> Option<Stored<'c>> {
         match change {
-            Change::Put { value, expires_at_ms } => {
-                Some(Stored { value, revision: self.revision, expires_at_ms: *expires_at_ms })
-            }
+            Change::Put { value, expires_at_ms } => Some(Stored {
+                value_type: ValueType::String,
+                value,
+                revision: self.revision,
+                expires_at_ms: *expires_at_ms,
+            }),
             Change::Delete => None,
         }
     }
 }
 
 impl<V: View> View for Overlay<'_, V> {
-    type Error = V::Error;
-
-    fn stored(&self, key: &[u8]) -> Result<Option<Stored<'_>>, V::Error> {
-        match self.changes.get(key) {
+    fn stored(&self, key: Key<'_>) -> Result<Option<Stored<'_>>, Fault> {
+        match self.changes.get(key.name) {
             Some(change) => Ok(self.shown(change)),
             None if self.flushed => Ok(None),
             None => self.base.stored(key),
@@ -169,10 +177,11 @@ impl<V: View> View for Overlay<'_, V> {
 
     fn walk(
         &self,
+        space: Space,
         range: &Range,
         order: Order,
         visit: &mut dyn FnMut(&[u8], Stored<'_>) -> Walk,
-    ) -> Result<(), V::Error> {
+    ) -> Result<(), Fault> {
         let bounds = (range.start.as_ref(), range.end.as_ref());
         // `BTreeMap::range` panics if the start is after the end.
         let empty = match bounds {
@@ -188,7 +197,7 @@ impl<V: View> View for Overlay<'_, V> {
         let mut changes = order.arrange(self.changes.range::<Bytes, _>(bounds)).peekable();
         let mut stopped = false;
         if !self.flushed {
-            self.base.walk(range, order, &mut |key, stored| {
+            self.base.walk(space, range, order, &mut |key, stored| {
                 while let Some((changed, change)) = changes.next_if(|(changed, _)| order.compare(changed, key).is_lt())
                 {
                     if let Some(stored) = self.shown(change)
@@ -217,13 +226,19 @@ impl<V: View> View for Overlay<'_, V> {
         Ok(())
     }
 
-    fn scan(&self, cursor: u64, limit: usize, visit: &mut dyn FnMut(&[u8], Stored<'_>)) -> Result<u64, V::Error> {
+    fn scan(
+        &self,
+        space: Space,
+        cursor: u64,
+        limit: usize,
+        visit: &mut dyn FnMut(&[u8], Stored<'_>),
+    ) -> Result<u64, Fault> {
         // Keys created by the transaction are returned in the first step. Overwritten keys are returned at their
         // position in the base, so that a scan begun before the transaction still sees them.
         if cursor == 0 {
             for (key, change) in &self.changes {
                 if let Some(stored) = self.shown(change)
-                    && (self.flushed || self.base.stored(key)?.is_none())
+                    && (self.flushed || self.base.stored(Key::new(space, key))?.is_none())
                 {
                     visit(key, stored);
                 }
@@ -232,7 +247,7 @@ impl<V: View> View for Overlay<'_, V> {
         if self.flushed {
             return Ok(0);
         }
-        self.base.scan(cursor, limit, &mut |key, stored| match self.changes.get(key) {
+        self.base.scan(space, cursor, limit, &mut |key, stored| match self.changes.get(key) {
             None => visit(key, stored),
             Some(change) => {
                 if let Some(stored) = self.shown(change) {
@@ -246,8 +261,8 @@ impl<V: View> View for Overlay<'_, V> {
         self.base.random_cursor(seed)
     }
 
-    fn count(&self) -> Result<u64, V::Error> {
-        let base = if self.flushed { 0 } else { self.base.count()? };
+    fn count(&self, space: Space) -> Result<u64, Fault> {
+        let base = if self.flushed { 0 } else { self.base.count(space)? };
         Ok(base.saturating_add_signed(self.added))
     }
 }

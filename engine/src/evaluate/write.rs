@@ -2,14 +2,21 @@
 
 use super::{Effect, Effects, Evaluation, Outcome, Stored, View};
 use crate::command::{CommandError, Condition, Expiry, ExpiryRule, Float, Put, PutMode, Reply, Unmet, work};
+use crate::error::Fault;
+use crate::key::{Key, KeyBuf, Space, ValueType};
 use bytes::Bytes;
 use smallvec::smallvec;
 
 impl<V: View> Evaluation<'_, V> {
-    pub(super) fn put(&self, put: &Put) -> Result<Outcome, V::Error> {
+    pub(super) fn put(&self, put: &Put) -> Result<Outcome, Fault> {
         if put.is_blind() && put.expiry == Expiry::Never {
             // Skip the lookup: the current version is irrelevant, and verifying it would cost as much as the write.
-            let effect = Effect::Put { key: put.key.clone(), value: put.value.clone(), expires_at_ms: 0 };
+            let effect = Effect::Put {
+                key: KeyBuf::new(Space::DEFAULT, put.key.clone()),
+                value_type: ValueType::String,
+                value: put.value.clone(),
+                expires_at_ms: 0,
+            };
             return Ok(Outcome { reply: Reply::Written(self.context.revision), effects: smallvec![effect] });
         }
         let stored = self.visible(&put.key)?;
@@ -31,16 +38,24 @@ impl<V: View> Evaluation<'_, V> {
             Err(error) => Outcome::fail(error),
             Ok(ExpiresAt::Passed) => Outcome {
                 reply,
-                effects: stored.map(|_| Effect::Delete { key: put.key.clone() }).into_iter().collect(),
+                effects: stored
+                    .map(|_| Effect::Delete { key: KeyBuf::new(Space::DEFAULT, put.key.clone()) })
+                    .into_iter()
+                    .collect(),
             },
             Ok(ExpiresAt::At(expires_at_ms)) => Outcome {
                 reply,
-                effects: smallvec![Effect::Put { key: put.key.clone(), value: put.value.clone(), expires_at_ms }],
+                effects: smallvec![Effect::Put {
+                    key: KeyBuf::new(Space::DEFAULT, put.key.clone()),
+                    value_type: ValueType::String,
+                    value: put.value.clone(),
+                    expires_at_ms
+                }],
             },
         })
     }
 
-    pub(super) fn put_many(&self, entries: &[(Bytes, Bytes)], only_if_none_exists: bool) -> Result<Outcome, V::Error> {
+    pub(super) fn put_many(&self, entries: &[(Bytes, Bytes)], only_if_none_exists: bool) -> Result<Outcome, Fault> {
         if only_if_none_exists {
             for (key, _) in entries {
                 if self.visible(key)?.is_some() {
@@ -52,36 +67,46 @@ impl<V: View> Evaluation<'_, V> {
         let mut seen = hashbrown::HashSet::with_capacity_and_hasher(entries.len(), std::hash::RandomState::new());
         for (key, value) in entries.iter().rev() {
             if seen.insert(key) {
-                effects.push(Effect::Put { key: key.clone(), value: value.clone(), expires_at_ms: 0 });
+                effects.push(Effect::Put {
+                    key: KeyBuf::new(Space::DEFAULT, key.clone()),
+                    value_type: ValueType::String,
+                    value: value.clone(),
+                    expires_at_ms: 0,
+                });
             }
         }
         effects.reverse();
         Ok(Outcome { reply: Reply::Integer(1), effects })
     }
 
-    pub(super) fn delete(&self, key: &Bytes, condition: Option<&Condition>) -> Result<Outcome, V::Error> {
+    pub(super) fn delete(&self, key: &Bytes, condition: Option<&Condition>) -> Result<Outcome, Fault> {
         let stored = self.visible(key)?;
         Ok(match unmet_condition(condition, stored.as_ref()) {
             Some(error) => Outcome::fail(error),
             None => Outcome {
                 reply: Reply::Integer(i64::from(stored.is_some())),
-                effects: stored.map(|_| Effect::Delete { key: key.clone() }).into_iter().collect(),
+                effects: stored
+                    .map(|_| Effect::Delete { key: KeyBuf::new(Space::DEFAULT, key.clone()) })
+                    .into_iter()
+                    .collect(),
             },
         })
     }
 
-    pub(super) fn delete_many(&self, keys: &[Bytes], which: impl Fn(&Stored<'_>) -> bool) -> Result<Outcome, V::Error> {
+    pub(super) fn delete_many(&self, keys: &[Bytes], which: impl Fn(&Stored<'_>) -> bool) -> Result<Outcome, Fault> {
         let mut effects = Effects::new();
         let mut seen = hashbrown::HashSet::with_hasher(std::hash::RandomState::new());
         for key in keys {
-            if self.view.stored(key)?.is_some_and(|stored| which(&stored)) && (keys.len() == 1 || seen.insert(key)) {
-                effects.push(Effect::Delete { key: key.clone() });
+            if self.view.stored(Key::new(Space::DEFAULT, key))?.is_some_and(|stored| which(&stored))
+                && (keys.len() == 1 || seen.insert(key))
+            {
+                effects.push(Effect::Delete { key: KeyBuf::new(Space::DEFAULT, key.clone()) });
             }
         }
         Ok(Outcome { reply: Reply::Integer(effects.len() as i64), effects })
     }
 
-    pub(super) fn write_part(&self, key: &Bytes, offset: u64, bytes: &Bytes) -> Result<Outcome, V::Error> {
+    pub(super) fn write_part(&self, key: &Bytes, offset: u64, bytes: &Bytes) -> Result<Outcome, Fault> {
         let stored = self.visible(key)?;
         let present = stored.map_or(&[][..], |stored| stored.value);
         if bytes.is_empty() {
@@ -98,14 +123,14 @@ impl<V: View> Evaluation<'_, V> {
         }))
     }
 
-    pub(super) fn append(&self, key: &Bytes, bytes: &Bytes) -> Result<Outcome, V::Error> {
+    pub(super) fn append(&self, key: &Bytes, bytes: &Bytes) -> Result<Outcome, Fault> {
         let stored = self.visible(key)?;
         let present = stored.map_or(&[][..], |stored| stored.value);
         let len = present.len() as u64 + bytes.len() as u64;
         Ok(self.changed_value(key, stored, len, || [present, bytes].concat()))
     }
 
-    pub(super) fn increment(&self, key: &Bytes, by: i64) -> Result<Outcome, V::Error> {
+    pub(super) fn increment(&self, key: &Bytes, by: i64) -> Result<Outcome, Fault> {
         let stored = self.visible(key)?;
         let present = match stored {
             None => 0,
@@ -122,7 +147,7 @@ impl<V: View> Evaluation<'_, V> {
         Ok(if outcome.reply.is_failure() { outcome } else { Outcome { reply: Reply::Integer(sum), ..outcome } })
     }
 
-    pub(super) fn increment_float(&self, key: &Bytes, by: Float) -> Result<Outcome, V::Error> {
+    pub(super) fn increment_float(&self, key: &Bytes, by: Float) -> Result<Outcome, Fault> {
         let stored = self.visible(key)?;
         let text = stored.map_or(&b"0"[..], |stored| stored.value);
         if let Err(error) = self.budget.spend(work::of_float(text.len())) {
@@ -152,14 +177,15 @@ impl<V: View> Evaluation<'_, V> {
         Outcome {
             reply: Reply::Integer(len as i64),
             effects: smallvec![Effect::Put {
-                key: key.clone(),
+                key: KeyBuf::new(Space::DEFAULT, key.clone()),
+                value_type: ValueType::String,
                 value: value().into(),
                 expires_at_ms: stored.map_or(0, |stored| stored.expires_at_ms),
             }],
         }
     }
 
-    pub(super) fn set_expiry(&self, key: &Bytes, expiry: Expiry, rule: ExpiryRule) -> Result<Outcome, V::Error> {
+    pub(super) fn set_expiry(&self, key: &Bytes, expiry: Expiry, rule: ExpiryRule) -> Result<Outcome, Fault> {
         let Some(stored) = self.visible(key)? else {
             return Ok(Outcome::read(Reply::Integer(0)));
         };
@@ -183,11 +209,14 @@ impl<V: View> Evaluation<'_, V> {
         };
         let effect = match new {
             _ if !applies => None,
-            ExpiresAt::Passed => Some(Effect::Delete { key: key.clone() }),
+            ExpiresAt::Passed => Some(Effect::Delete { key: KeyBuf::new(Space::DEFAULT, key.clone()) }),
             ExpiresAt::At(0) if stored.expires_at_ms == 0 => None,
-            ExpiresAt::At(expires_at_ms) => {
-                Some(Effect::Put { key: key.clone(), value: Bytes::copy_from_slice(stored.value), expires_at_ms })
-            }
+            ExpiresAt::At(expires_at_ms) => Some(Effect::Put {
+                key: KeyBuf::new(Space::DEFAULT, key.clone()),
+                value_type: ValueType::String,
+                value: Bytes::copy_from_slice(stored.value),
+                expires_at_ms,
+            }),
         };
         Ok(Outcome { reply: Reply::Integer(i64::from(effect.is_some())), effects: effect.into_iter().collect() })
     }

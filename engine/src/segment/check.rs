@@ -5,10 +5,11 @@
 
 use super::image::Image;
 use super::install::{Place, SEGMENT_MAGIC, SegmentFileHeader, open_image};
+use super::totals::Contribution;
 use super::{Record, SegmentCut, Totals};
 use crate::env::{DiskFile, Open};
 use crate::error::Fault;
-use crate::key::{Generation, KeyHash, SegmentId};
+use crate::key::{Generation, KeyBuf, KeyHash, RECORD_HEAD_LEN, SegmentId};
 use crate::page::{self, PAGE_LEN};
 use hashbrown::HashMap;
 use std::hash::RandomState;
@@ -96,15 +97,15 @@ pub(crate) fn check_and_index(
     file: (&Path, Arc<dyn DiskFile>),
 ) -> Result<Vec<u8>, Fault> {
     let newest = newest_versions(place, id, cut, file, &mut |_| Ok(()))?;
-    let mut keys: Vec<(Vec<u8>, u64)> = newest.into_iter().map(|(key, (offset, _))| (key, offset)).collect();
+    let mut keys: Vec<(KeyBuf, u64)> = newest.into_iter().map(|(key, (offset, _))| (key, offset)).collect();
     keys.sort_unstable();
     let entries: Vec<(u32, u64)> =
-        keys.into_iter().map(|(key, offset)| (KeyHash::of(&key, place.seed).digest(), offset)).collect();
+        keys.into_iter().map(|(key, offset)| (KeyHash::of(key.as_key(), place.seed).digest(), offset)).collect();
     Ok(Image::build(&entries).encode(id, cut.generation, place.seed, cut.length, cut.totals))
 }
 
 /// Maps each key to the offset of its newest version and that version's contribution to the totals.
-type Newest = HashMap<Vec<u8>, (u64, Totals), RandomState>;
+type Newest = HashMap<KeyBuf, (u64, Contribution), RandomState>;
 
 fn newest_versions(
     place: &Place,
@@ -120,11 +121,11 @@ fn newest_versions(
     let mut window = Window { file, path, end: cut.length, start: 0, bytes: Vec::new() };
     window.load(0, PAGE_LEN as u64, checked)?;
     check_header(place, id, cut.generation, &window)?;
-    let mut newest = Newest::default();
+    let (mut newest, mut totals) = (Newest::default(), Totals::default());
     let mut offset = PAGE_LEN as u64;
     while offset < cut.length {
         let damaged = |what: &str| Fault::corrupt(path, offset, what);
-        window.load(offset, super::record::RECORD_HEAD_LEN as u64, checked)?;
+        window.load(offset, RECORD_HEAD_LEN as u64, checked)?;
         let claimed = Record::claimed_len(|offset, len| window.get(offset, len), offset).map_err(damaged)?;
         window.load(offset, claimed.into(), checked)?;
         let record = Record::read(|offset, len| window.get(offset, len), offset).map_err(damaged)?;
@@ -138,15 +139,15 @@ fn newest_versions(
         if hash.segment(place.segments) != id {
             return Err(damaged("record key belongs to another segment"));
         }
-        let known = newest.entry_ref(record.key).or_default();
+        let known = newest.entry(record.key.to_buf()).or_default();
         if record.head.previous != known.0 {
             return Err(damaged("record does not point to its key's previous version"));
         }
-        let adds = Totals::of(&record.head, hash);
+        let adds = Contribution::of(&record.head, hash);
+        totals.replace(record.key.space, known.1, adds);
         *known = (offset, adds);
         offset = record.end();
     }
-    let totals = newest.values().fold(Totals::default(), |sum, (_, adds)| sum.plus(*adds));
     if offset != cut.length || totals != cut.totals {
         let what = format!("S3: records up to offset {offset} add up to {totals}, but the checkpoint has {cut}");
         return Err(Fault::corrupt(path, cut.length, what));

@@ -3,7 +3,7 @@
 //! Point reads use a hash table of digests. Key order is computed lazily: keys added since the last sort are sorted and
 //! merged on demand, so writes do not pay for it. The delta takes about 25 bytes per key.
 
-use super::record::RECORD_ALIGN;
+use crate::key::{Key, RECORD_ALIGN};
 use hashbrown::HashTable;
 
 /// Index of a key in the delta.
@@ -95,7 +95,7 @@ impl Delta {
     }
 
     /// Sorts the keys. `key_at` reads the key of the record at an offset.
-    pub fn sort<'k, E>(&mut self, mut key_at: impl FnMut(u64) -> Result<&'k [u8], E>) -> Result<(), E> {
+    pub fn sort<'k, E>(&mut self, mut key_at: impl FnMut(u64) -> Result<Key<'k>, E>) -> Result<(), E> {
         if self.sorted_len == self.order.len() {
             return Ok(());
         }

@@ -3,13 +3,14 @@
 //! Under the lock, all reads go through [`RecordFile`]. A caller that needs records for longer takes a [`SegmentFile`],
 //! which can read everything written up to that point. While such a handle exists, none of that data is overwritten.
 
-use super::record::{RECORD_ALIGN, RECORD_HEAD_LEN, Record};
+use super::record::Record;
+use super::totals::Contribution;
 use super::{SegmentCut, Totals};
 use crate::env::BLOCK;
 use crate::env::map::{Appender, ReadAround, Reader};
 use crate::error::Fault;
 use crate::evaluate::Stored;
-use crate::key::KeyHash;
+use crate::key::{Key, KeyHash, RECORD_ALIGN, RECORD_HEAD_LEN};
 use crate::page::PAGE_LEN;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -65,7 +66,7 @@ impl SegmentFile {
     pub(super) fn keys(
         &self,
         offsets: impl Iterator<Item = u64> + Clone,
-    ) -> impl Iterator<Item = Result<&[u8], Fault>> {
+    ) -> impl Iterator<Item = Result<Key<'_>, Fault>> {
         let mut ahead = offsets.clone().skip(KEYS_AHEAD);
         offsets.map(move |offset| {
             if let Some(later) = ahead.next() {
@@ -94,18 +95,16 @@ impl SegmentFile {
     /// stale record left by a lost write.
     pub(crate) fn scrub(&self, cut: &SegmentCut, seed: u64) -> Result<(), Fault> {
         let _read_around = self.read_around();
-        let (mut offset, mut all, mut replaced) = (PAGE_LEN as u64, Totals::default(), Totals::default());
+        let (mut offset, mut totals) = (PAGE_LEN as u64, Totals::default());
         while offset < cut.length {
             let record = self.record(offset)?;
             self.stored(&record)?;
             let hash = KeyHash::of(record.key, seed);
-            all = all.plus(Totals::of(&record.head, hash));
-            if let Some(previous) = self.version_at(record, offset)? {
-                replaced = replaced.plus(Totals::of(&previous.head, hash));
-            }
+            let old = self.version_at(record, offset)?.map(|previous| Contribution::of(&previous.head, hash));
+            totals.replace(record.key.space, old.unwrap_or_default(), Contribution::of(&record.head, hash));
             offset = record.end();
         }
-        if all != replaced.plus(cut.totals) {
+        if totals != cut.totals {
             return Err(self.damaged(cut.length, &format!("S3: records do not add up to {}", cut.totals)));
         }
         Ok(())

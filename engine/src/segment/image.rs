@@ -2,7 +2,7 @@
 //!
 //! | part | bytes | |
 //! | --- | --- | --- |
-//! | header page | 4096 | [`ImageHeader`] |
+//! | header page | 4096 | [`ImageHeader`], then the counts per space |
 //! | buckets | 64 each | 12 tags of a byte, 4 zeros, 12 offsets of 4 bytes, 0 for free |
 //! | sorted | 4 each | slot numbers (bucket * 12 + place) in key order |
 //!
@@ -12,13 +12,14 @@
 //! only one slot. The file is mapped copy-on-write: an update stores the key's newest offset directly in its slot, and
 //! only pages with updated slots use private memory.
 
-use super::record::RECORD_ALIGN;
 use crate::env::map::{Needed, PrivateBytes};
-use crate::key::{Generation, SegmentId};
+use crate::key::{Generation, RECORD_ALIGN, SegmentId};
 use crate::page::{self, PAGE_LEN};
 use serde::{Deserialize, Serialize};
 
 const MAGIC: &[u8; 8] = b"SKINKIDX";
+/// Version 1 is also read. Its header has no counts per space, and all its keys are in space 0.
+const VERSION: u32 = 2;
 const BUCKET: usize = 64;
 const PLACES: usize = 12;
 const OFFSETS: usize = 16;
@@ -53,6 +54,24 @@ pub struct ImageHeader {
     home_buckets: u32,
     entries: u32,
     body_crc: u32,
+}
+
+impl ImageHeader {
+    fn encode(&self) -> Vec<u8> {
+        page::pad(page::encode_version(MAGIC, VERSION, &(self, self.totals.spaces)))
+    }
+
+    fn decode(bytes: &[u8]) -> Result<ImageHeader, String> {
+        let (mut header, spaces) = if page::version_of(MAGIC, bytes) == Some(1) {
+            let (header, _) = page::decode_version::<ImageHeader>(MAGIC, 1, bytes)?;
+            let spaces = header.totals.in_default_space();
+            (header, spaces)
+        } else {
+            page::decode_version(MAGIC, VERSION, bytes)?.0
+        };
+        header.totals.spaces = spaces;
+        Ok(header)
+    }
 }
 
 /// A key's slot in an image.
@@ -333,7 +352,7 @@ impl Image {
             entries: self.entries as u32,
             body_crc: crc32fast::hash(body),
         };
-        let mut bytes = page::encode_page(MAGIC, &header);
+        let mut bytes = header.encode();
         bytes.extend_from_slice(body);
         bytes
     }
@@ -343,8 +362,8 @@ impl Image {
     /// # Errors
     /// The header is invalid.
     pub fn with_totals(mut bytes: Vec<u8>, totals: super::Totals) -> Result<Vec<u8>, String> {
-        let header: ImageHeader = page::decode(MAGIC, &bytes)?;
-        bytes[..PAGE_LEN].copy_from_slice(&page::encode_page(MAGIC, &ImageHeader { totals, ..header }));
+        let header = ImageHeader::decode(&bytes)?;
+        bytes[..PAGE_LEN].copy_from_slice(&ImageHeader { totals, ..header }.encode());
         Ok(bytes)
     }
 
@@ -353,7 +372,7 @@ impl Image {
     /// # Errors
     /// A description of the corruption.
     pub fn open(bytes: PrivateBytes) -> Result<(ImageHeader, Image), String> {
-        let header: ImageHeader = page::decode(MAGIC, &bytes)?;
+        let header = ImageHeader::decode(&bytes)?;
         let image = Image {
             start: PAGE_LEN,
             home_buckets: header.home_buckets as usize,

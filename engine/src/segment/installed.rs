@@ -13,6 +13,7 @@ use super::delta::{Delta, DeltaSlot};
 use super::file::{AppendFile, RecordFile, SegmentFile};
 use super::image::{Image, Slot};
 use super::record::{Content, Head, Kind, Record};
+use super::totals::{Contribution, SpaceCount};
 use super::zone_map::ZoneMap;
 use super::{SegmentCut, Totals, install};
 use crate::command::Access;
@@ -20,7 +21,7 @@ use crate::env::map::{Appender, Needed};
 use crate::env::{DiskFile, Open};
 use crate::error::Fault;
 use crate::evaluate::Stored;
-use crate::key::{Generation, KeyHash, SegmentId};
+use crate::key::{Generation, Key, KeyHash, SegmentId, Space};
 use crate::position::Revision;
 use std::convert::Infallible;
 use std::path::PathBuf;
@@ -118,6 +119,12 @@ impl Installed {
         SegmentCut { generation: self.generation, length: self.length(), totals: self.totals }
     }
 
+    /// Returns the count of one space.
+    #[inline]
+    pub fn count(&self, space: Space) -> SpaceCount {
+        self.totals.spaces.of(space)
+    }
+
     /// Returns the tombstone GC horizon: the newest deletion whose tombstone was dropped since the segment was
     /// installed.
     pub fn tombstone_horizon(&self) -> Revision {
@@ -131,7 +138,7 @@ impl Installed {
 
     /// Hashes a key with the cluster's seed.
     #[inline]
-    pub fn hash(&self, key: &[u8]) -> KeyHash {
+    pub fn hash(&self, key: Key<'_>) -> KeyHash {
         KeyHash::of(key, self.place.seed)
     }
 
@@ -173,7 +180,7 @@ impl Installed {
 
     /// Finds a key's newest record. Candidates at or above the offset `whole_from` are prefetched in full.
     #[inline]
-    fn find(&self, hash: KeyHash, key: &[u8], whole_from: u64) -> Result<Option<(Found, Record<'_>)>, Fault> {
+    fn find(&self, hash: KeyHash, key: Key<'_>, whole_from: u64) -> Result<Option<(Found, Record<'_>)>, Fault> {
         let file = &self.file;
         if !file.is_there() {
             return Ok(None);
@@ -215,7 +222,7 @@ impl Installed {
 
     /// Returns a key's newest record, which may be a tombstone.
     #[inline]
-    pub fn newest(&self, hash: KeyHash, key: &[u8]) -> Result<Option<Record<'_>>, Fault> {
+    pub fn newest(&self, hash: KeyHash, key: Key<'_>) -> Result<Option<Record<'_>>, Fault> {
         Ok(self.find(hash, key, u64::MAX)?.map(|(_, record)| record))
     }
 
@@ -238,7 +245,7 @@ impl Installed {
 
     /// Returns a key's current version.
     #[inline]
-    pub fn stored(&self, hash: KeyHash, key: &[u8]) -> Result<Option<Stored<'_>>, Fault> {
+    pub fn stored(&self, hash: KeyHash, key: Key<'_>) -> Result<Option<Stored<'_>>, Fault> {
         self.stored_unless(hash, key, |_| false)
     }
 
@@ -247,7 +254,7 @@ impl Installed {
     pub(crate) fn stored_unless(
         &self,
         hash: KeyHash,
-        key: &[u8],
+        key: Key<'_>,
         is_checked: impl FnOnce(&Record<'_>) -> bool,
     ) -> Result<Option<Stored<'_>>, Fault> {
         match self.find(hash, key, 0)? {
@@ -299,7 +306,7 @@ impl Installed {
     ///
     /// # Errors
     /// The replaced version is corrupt.
-    pub fn append(&mut self, hash: KeyHash, key: &[u8], content: &Content<'_>, frozen: u64) -> Result<(), Fault> {
+    pub fn append(&mut self, hash: KeyHash, key: Key<'_>, content: &Content<'_>, frozen: u64) -> Result<(), Fault> {
         self.write(hash, key, Head::new(key, content, 0), content.value.unwrap_or_default(), frozen)
     }
 
@@ -307,7 +314,7 @@ impl Installed {
     pub(super) fn write(
         &mut self,
         hash: KeyHash,
-        key: &[u8],
+        key: Key<'_>,
         head: Head,
         value: &[u8],
         frozen: u64,
@@ -322,25 +329,25 @@ impl Installed {
             && (old.kind, old.record_len) == (head.kind, head.record_len)
         {
             let head = Head { previous: old.previous, ..head };
-            if self.appender().overwrite(*offset, head.record_len as usize, |room| head.write(key, value, room)) {
+            if self.appender().overwrite(*offset, head.record_len as usize, |room| head.write(key.name, value, room)) {
                 self.zone_map.note(*offset, head.revision.instance());
-                self.count_overwritten(*offset, &Totals::of(old, hash), &Totals::of(&head, hash));
+                self.count_overwritten(*offset, key.space, Contribution::of(old, hash), Contribution::of(&head, hash));
                 return Ok(());
             }
         }
         let head = Head { previous: previous.map_or(0, |(_, offset, _)| offset), ..head };
-        let offset = self.appender().append(head.record_len as usize, |room| head.write(key, value, room));
+        let offset = self.appender().append(head.record_len as usize, |room| head.write(key.name, value, room));
         self.zone_map.note(offset, head.revision.instance());
         self.point_to(hash, previous.map(|(found, _, old)| (found, old)), &head, offset);
         Ok(())
     }
 
-    fn count_overwritten(&mut self, offset: u64, old: &Totals, new: &Totals) {
-        self.totals.replace(old, new);
+    fn count_overwritten(&mut self, offset: u64, space: Space, old: Contribution, new: Contribution) {
+        self.totals.replace(space, old, new);
         if offset < self.covered {
             // A checkpoint's image covers only data below a cut.
             assert_eq!(self.image_at, ImageAt::Images, "S1: what a checkpoint's image covers is not overwritten");
-            self.covered_totals.replace(old, new);
+            self.covered_totals.replace(space, old, new);
             self.is_image_stale = true;
         }
     }
@@ -379,8 +386,8 @@ impl Installed {
     }
 
     fn point_to(&mut self, hash: KeyHash, previous: Option<(Found, Head)>, head: &Head, offset: u64) {
-        let old = previous.map_or_else(Totals::default, |(_, old)| Totals::of(&old, hash));
-        self.totals.replace(&old, &Totals::of(head, hash));
+        let old = previous.map_or_else(Contribution::default, |(_, old)| Contribution::of(&old, hash));
+        self.totals.replace(head.space, old, Contribution::of(head, hash));
         self.set_newest(hash, previous.map(|(found, _)| found), offset);
     }
 

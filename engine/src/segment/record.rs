@@ -6,11 +6,12 @@
 //! | 4 | 4 | record_len | whole record with padding to 8 bytes |
 //! | 8 | 8 | previous | offset of this key's previous version in the file, 0 for none |
 //! | 16 | 1 | kind | 1 put, 2 tombstone |
-//! | 17 | 1 | flags | 0 |
+//! | 17 | 1 | type | a [`ValueType`]; 0 for a tombstone |
 //! | 18 | 2 | key_len | |
 //! | 20 | 4 | value_len | |
 //! | 24 | 4 | value_crc | CRC-32 over the value |
-//! | 28 | 4 | reserved | 0 |
+//! | 28 | 1 | space | |
+//! | 29 | 3 | reserved | 0 |
 //! | 32 | 8 | revision | of the command that wrote the record |
 //! | 40 | 8 | expires_at_ms | 0 for never |
 //! | 48 | | key, value, zeros | |
@@ -21,15 +22,11 @@
 
 use crate::command::MAX_KEY_LEN;
 use crate::evaluate::Stored;
+use crate::key::{Key, RECORD_ALIGN, RECORD_HEAD_LEN, Space, ValueType, record_len};
 use crate::position::Revision;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Size of the fixed fields before the key, in bytes.
-pub const RECORD_HEAD_LEN: usize = 48;
-/// Alignment of records in a file, in bytes.
-pub const RECORD_ALIGN: u64 = 8;
-
-/// The type of a record.
+/// Whether a record holds a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     /// The key has the record's value.
@@ -43,6 +40,10 @@ pub enum Kind {
 pub struct Head {
     /// Put or tombstone.
     pub kind: Kind,
+    /// The value's type.
+    pub value_type: ValueType,
+    /// The key's space.
+    pub space: Space,
     /// Total length in bytes, including padding.
     pub record_len: u32,
     /// Offset of the previous version; 0 for none.
@@ -59,11 +60,6 @@ pub struct Head {
     pub expires_at_ms: u64,
 }
 
-/// Returns the length of a record in bytes, including padding.
-pub fn record_len(key_len: usize, value_len: usize) -> u64 {
-    ((RECORD_HEAD_LEN + key_len + value_len) as u64).next_multiple_of(RECORD_ALIGN)
-}
-
 fn u32_at(bytes: &[u8; RECORD_HEAD_LEN], at: usize) -> u32 {
     u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]])
 }
@@ -74,7 +70,8 @@ fn u64_at(bytes: &[u8; RECORD_HEAD_LEN], at: usize) -> u64 {
 
 impl Head {
     /// Builds the head for a new version and computes its value checksum.
-    pub fn new(key: &[u8], content: &Content<'_>, previous: u64) -> Head {
+    pub fn new(key: Key<'_>, content: &Content<'_>, previous: u64) -> Head {
+        let Key { space, name: key } = key;
         let (kind, value, expires_at_ms) = match content.value {
             Some(value) => (Kind::Put, value, content.expires_at_ms),
             None => (Kind::Tombstone, &[][..], 0),
@@ -82,6 +79,8 @@ impl Head {
         assert!(key.len() <= MAX_KEY_LEN && u32::try_from(value.len() + RECORD_HEAD_LEN + key.len() + 8).is_ok());
         Head {
             kind,
+            value_type: content.value_type,
+            space,
             record_len: record_len(key.len(), value.len()) as u32,
             previous,
             key_len: key.len() as u16,
@@ -101,6 +100,8 @@ impl Head {
         };
         let head = Head {
             kind,
+            value_type: ValueType::from_number(bytes[17])?,
+            space: Space::try_from(bytes[28]).ok()?,
             record_len: u32_at(bytes, 4),
             previous: u64_at(bytes, 8),
             key_len: u16::from_le_bytes([bytes[18], bytes[19]]),
@@ -125,11 +126,11 @@ impl Head {
             Kind::Put => 1,
             Kind::Tombstone => 2,
         };
-        head[17] = 0;
+        head[17] = self.value_type as u8;
         head[18..20].copy_from_slice(&self.key_len.to_le_bytes());
         head[20..24].copy_from_slice(&self.value_len.to_le_bytes());
         head[24..28].copy_from_slice(&self.value_crc.to_le_bytes());
-        head[28..32].fill(0);
+        head[28..32].copy_from_slice(&u32::from(self.space.get()).to_le_bytes());
         head[32..40].copy_from_slice(&self.revision.get().to_le_bytes());
         head[40..48].copy_from_slice(&self.expires_at_ms.to_le_bytes());
         let crc = head_crc(&head[4..], key);
@@ -150,7 +151,8 @@ impl Head {
             return 0;
         }
         let mut content = [0; 32];
-        content[..8].copy_from_slice(&key_hash.to_le_bytes());
+        // The key hash covers the space.
+        content[..8].copy_from_slice(&(key_hash ^ self.value_type as u64).to_le_bytes());
         content[8..16].copy_from_slice(&self.revision.get().to_le_bytes());
         content[16..24].copy_from_slice(&self.expires_at_ms.to_le_bytes());
         content[24..28].copy_from_slice(&self.value_crc.to_le_bytes());
@@ -184,10 +186,19 @@ fn head_crc(fields: &[u8], key: &[u8]) -> u32 {
 pub struct Content<'a> {
     /// The value, `None` for a tombstone.
     pub value: Option<&'a [u8]>,
+    /// The value's type.
+    pub value_type: ValueType,
     /// Revision of the writing command.
     pub revision: Revision,
     /// Expiry time in Unix milliseconds; 0 for never.
     pub expires_at_ms: u64,
+}
+
+impl Content<'_> {
+    /// Returns the contents of a tombstone.
+    pub fn tombstone(revision: Revision) -> Self {
+        Content { value: None, value_type: ValueType::String, revision, expires_at_ms: 0 }
+    }
 }
 
 /// A record whose head and key have been verified, but not yet its value.
@@ -198,7 +209,7 @@ pub struct Record<'a> {
     /// Offset in the segment file.
     pub offset: u64,
     /// The key.
-    pub key: &'a [u8],
+    pub key: Key<'a>,
     unchecked_value: &'a [u8],
 }
 
@@ -217,7 +228,7 @@ impl<'a> Record<'a> {
             return Err("checksum mismatch in record header or key");
         }
         let unchecked_value = &whole[value_offset..value_offset + head.value_len as usize];
-        Ok(Record { head, offset, key, unchecked_value })
+        Ok(Record { head, offset, key: Key::new(head.space, key), unchecked_value })
     }
 
     /// Returns the record length stored in the head at `offset`, for callers that must load the record before verifying
@@ -268,8 +279,8 @@ impl<'a> Record<'a> {
     /// Like [`Record::stored`], but skips the checksum; for callers that have just verified it.
     #[inline]
     pub fn stored_unverified(&self) -> Option<Stored<'a>> {
-        let Head { kind, revision, expires_at_ms, .. } = self.head;
-        (kind == Kind::Put).then_some(Stored { value: self.unchecked_value, revision, expires_at_ms })
+        let Head { kind, value_type, revision, expires_at_ms, .. } = self.head;
+        (kind == Kind::Put).then_some(Stored { value_type, value: self.unchecked_value, revision, expires_at_ms })
     }
 
     /// Returns the offset of the next record.
@@ -280,13 +291,14 @@ impl<'a> Record<'a> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Content, Head, Kind, Record};
+    use super::{Content, Head, Key, Kind, Record, Space, ValueType};
     use crate::position::Revision;
     use proptest::prelude::*;
 
     fn written(key: &[u8], value: Option<&[u8]>, previous: u64) -> Vec<u8> {
-        let content = Content { value, revision: Revision::from_raw(77), expires_at_ms: 5 };
-        let head = Head::new(key, &content, previous);
+        let content =
+            Content { value, value_type: ValueType::String, revision: Revision::from_raw(77), expires_at_ms: 5 };
+        let head = Head::new(key.into(), &content, previous);
         let mut room = vec![0xee; head.record_len as usize];
         head.write(key, value.unwrap_or_default(), &mut room);
         room
@@ -316,12 +328,29 @@ mod tests {
         assert_eq!(read(&written(b"k", None, 0)).unwrap().head.kind, Kind::Tombstone);
     }
 
+    #[test]
+    fn space_and_type_round_trip_unless_unknown() {
+        let key = Key::new(Space::database(15).unwrap(), b"key");
+        let content =
+            Content { value: Some(b""), value_type: ValueType::Stream, revision: Revision::ZERO, expires_at_ms: 0 };
+        let (head, mut bytes) = (Head::new(key, &content, 0), [0; 56]);
+        head.write(key.name, b"", &mut bytes);
+        assert_eq!((bytes[17], bytes[28]), (5, 15));
+        assert_eq!(read(&bytes).map(|record| (record.key, record.head)), Ok((key, head)));
+        assert_ne!(head.content_digest(1), Head { value_type: ValueType::String, ..head }.content_digest(1));
+        for at in [17, 28] {
+            let mut unknown = bytes;
+            unknown[at] += 1;
+            assert_eq!(read(&unknown).err(), Some("invalid record header"));
+        }
+    }
+
     proptest! {
         #[test]
         fn record_round_trips(key in proptest::collection::vec(any::<u8>(), 0..200), value in proptest::collection::vec(any::<u8>(), 0..300)) {
             let bytes = written(&key, Some(&value), 16);
             let record = read(&bytes).unwrap();
-            prop_assert_eq!(record.key, &key[..]);
+            prop_assert_eq!(record.key.name, &key[..]);
             prop_assert_eq!(record.value().unwrap(), &value[..]);
             prop_assert_eq!(record.end(), bytes.len() as u64);
         }

@@ -10,7 +10,8 @@ mod harness;
 mod overwriting;
 mod threads;
 
-use harness::{Harness, Key, keys};
+use crate::key::KeyBuf;
+use harness::{Harness, keys};
 use proptest::collection::vec;
 use proptest::prelude::{Just, Strategy, any, prop_oneof};
 use proptest::proptest;
@@ -47,7 +48,7 @@ fn op(keys: usize) -> impl Strategy<Value = Op> {
     ]
 }
 
-fn run(keys: Vec<Key>, ops: Vec<Op>) {
+fn run(keys: Vec<KeyBuf>, ops: Vec<Op>) {
     let mut harness = Harness::new(keys);
     for op in ops {
         match op {

@@ -2,10 +2,10 @@
 
 use super::file::SegmentFile;
 use super::installed::Installed;
-use super::record::{RECORD_HEAD_LEN, Record};
+use super::record::Record;
 use crate::command::{Order, Range};
 use crate::error::Fault;
-use crate::key::KeyHash;
+use crate::key::{KeyHash, RECORD_HEAD_LEN, Space};
 use crate::position::Instance;
 use std::ops::{self, Bound};
 
@@ -35,17 +35,26 @@ impl Installed {
         self.delta.sort(|offset| Ok(file.record(offset)?.key))
     }
 
-    /// Returns, in `order`, up to `limit` offsets of the newest records in the range, including tombstones. Call
-    /// [`Installed::sort`] first.
-    pub(crate) fn range_offsets(&self, range: &Range, order: Order, limit: usize) -> Result<Vec<u64>, Fault> {
+    /// Returns, in `order`, up to `limit` offsets of the newest records in a range of one space, including tombstones.
+    /// Call [`Installed::sort`] first.
+    pub(crate) fn range_offsets(
+        &self,
+        space: Space,
+        range: &Range,
+        order: Order,
+        limit: usize,
+    ) -> Result<Vec<u64>, Fault> {
         let keyed = |offset: u64| Ok::<_, Fault>((offset, self.record(offset)?.key));
         // Finds the end of the range at which the walk begins.
         let is_below = |offset: u64| -> Result<bool, Fault> {
-            Ok(match (order, &range.start, &range.end) {
-                (Order::Ascending, Bound::Unbounded, _) => false,
-                (Order::Descending, _, Bound::Unbounded) => true,
-                (Order::Ascending, ..) => !range.starts_at_or_before(keyed(offset)?.1),
-                (Order::Descending, ..) => range.ends_at_or_after(keyed(offset)?.1),
+            if order == Order::Ascending && space == Space::DEFAULT && range.start == Bound::Unbounded {
+                return Ok(false);
+            }
+            let key = self.record(offset)?.key;
+            Ok(match order {
+                _ if key.space != space => key.space < space,
+                Order::Ascending => !range.starts_at_or_before(key.name),
+                Order::Descending => range.ends_at_or_after(key.name),
             })
         };
         let positions =
@@ -58,11 +67,13 @@ impl Installed {
         let mut offsets = Vec::new();
         while offsets.len() < limit {
             let is_image_next = match (from_image, from_delta) {
-                (Some((_, image)), Some((_, delta))) => order.compare(image, delta).is_lt(),
+                (Some((_, image)), Some((_, delta))) => (image < delta) == (order == Order::Ascending),
                 (image, _) => image.is_some(),
             };
             let next = if is_image_next { from_image } else { from_delta };
-            let Some((offset, _)) = next.filter(|(_, key)| range.contains(key)) else { break };
+            let Some((offset, _)) = next.filter(|(_, key)| key.space == space && range.contains(key.name)) else {
+                break;
+            };
             offsets.push(offset);
             if is_image_next {
                 from_image = image.next().transpose()?;

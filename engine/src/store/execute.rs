@@ -5,9 +5,9 @@ use super::view::Locked;
 use crate::command::{Command, Footprint, Reply};
 use crate::error::Fault;
 use crate::evaluate::{Context, Effect, Effects, ReadTime, Stored, evaluate, read_local};
-use crate::key::SegmentId;
+use crate::key::{Key, SegmentId, Space, record_len};
 use crate::position::{Instance, Revision};
-use crate::segment::{Content, Installed, record_len};
+use crate::segment::{Content, Installed};
 use smallvec::SmallVec;
 use std::cell::RefCell;
 use std::sync::atomic::Ordering;
@@ -23,7 +23,7 @@ impl Store {
     /// engine again.
     pub(crate) fn execute(&self, command: &Command, context: Context) -> Result<Reply, Fault> {
         if matches!(command, Command::Count) {
-            return Ok(Reply::Integer(i64::try_from(self.key_count()).unwrap_or(i64::MAX)));
+            return Ok(Reply::Integer(i64::try_from(self.key_count_in(Space::DEFAULT)).unwrap_or(i64::MAX)));
         }
         let mut locked = self.lock_for(command)?;
         let mut outcome = evaluate(command, &locked, context)?;
@@ -67,7 +67,12 @@ impl Store {
     /// # Errors
     /// Fails on corruption or an IO error.
     #[inline]
-    pub(crate) fn read<T>(&self, key: &[u8], now_ms: u64, f: impl FnOnce(Option<Stored<'_>>) -> T) -> Result<T, Fault> {
+    pub(crate) fn read<T>(
+        &self,
+        key: Key<'_>,
+        now_ms: u64,
+        f: impl FnOnce(Option<Stored<'_>>) -> T,
+    ) -> Result<T, Fault> {
         let hash = self.hash(key);
         let guard = self.lock_segment(hash.segment(self.place.segments).index())?;
         let stored = guard.installed().stored(hash, key)?;
@@ -77,7 +82,7 @@ impl Store {
     /// Returns the length of a key's value in bytes, even if it has expired, without reading the value. Returns 0 if
     /// the key is absent or its record is corrupt, and the maximum value length if the segment's lock is not available
     /// promptly.
-    pub(crate) fn value_len(&self, key: &[u8]) -> usize {
+    pub(crate) fn value_len(&self, key: Key<'_>) -> usize {
         let hash = self.hash(key);
         let segment = &self.segments[hash.segment(self.place.segments).index()];
         let Ok(guard) = segment.lock_soon(&self.place) else { return 0 };
@@ -87,7 +92,7 @@ impl Store {
 
     /// Returns the revision of a key's newest version, even if it is expired or a tombstone. Returns `None` if there is
     /// no version or it cannot be read.
-    pub(crate) fn revision_of(&self, key: &[u8]) -> Option<Revision> {
+    pub(crate) fn revision_of(&self, key: Key<'_>) -> Option<Revision> {
         let hash = self.hash(key);
         let guard = self.lock_segment(hash.segment(self.place.segments).index()).ok()?;
         Some(guard.installed().newest(hash, key).ok()??.head.revision)
@@ -144,7 +149,7 @@ impl Store {
                 rest = after;
             }
             [one @ (Effect::Put { key, .. } | Effect::Delete { key })] => {
-                let hash = locked.hash(key);
+                let hash = locked.hash(key.as_key());
                 locked.guard_mut(hash).installed_mut().reserve(effect_len(one))?;
             }
             many => {
@@ -156,14 +161,15 @@ impl Store {
         }
         for effect in rest {
             let (key, content) = match effect {
-                Effect::Put { key, value, expires_at_ms } => {
-                    (key, Content { value: Some(value), revision, expires_at_ms: *expires_at_ms })
-                }
-                Effect::Delete { key } => (key, Content { value: None, revision, expires_at_ms: 0 }),
+                Effect::Put { key, value_type, value, expires_at_ms } => (
+                    key,
+                    Content { value: Some(value), value_type: *value_type, revision, expires_at_ms: *expires_at_ms },
+                ),
+                Effect::Delete { key } => (key, Content::tombstone(revision)),
                 Effect::Flush => unreachable!("a flush comes first"),
             };
-            let hash = locked.hash(key);
-            locked.guard_mut(hash).append(hash, key, &content)?;
+            let hash = locked.hash(key.as_key());
+            locked.guard_mut(hash).append(hash, key.as_key(), &content)?;
         }
         Ok(())
     }
@@ -221,8 +227,9 @@ fn without_older(effects: Effects, locked: &Locked<'_>, revision: Revision) -> R
     let mut left = Effects::new();
     for effect in effects {
         if let Effect::Put { key, .. } = &effect {
-            let hash = locked.hash(key);
-            if locked.guard(hash).installed().newest(hash, key)?.is_some_and(|it| it.head.revision > revision) {
+            let hash = locked.hash(key.as_key());
+            if locked.guard(hash).installed().newest(hash, key.as_key())?.is_some_and(|it| it.head.revision > revision)
+            {
                 continue;
             }
         }
@@ -233,8 +240,8 @@ fn without_older(effects: Effects, locked: &Locked<'_>, revision: Revision) -> R
 
 fn effect_len(effect: &Effect) -> u64 {
     match effect {
-        Effect::Put { key, value, .. } => record_len(key.len(), value.len()),
-        Effect::Delete { key } => record_len(key.len(), 0),
+        Effect::Put { key, value, .. } => record_len(key.name.len(), value.len()),
+        Effect::Delete { key } => record_len(key.name.len(), 0),
         Effect::Flush => 0,
     }
 }
@@ -245,7 +252,7 @@ fn room_for(locked: &Locked<'_>, effects: &[Effect]) -> Vec<u64> {
     let mut sums = vec![0_u64; locked.guards.len()];
     for effect in effects {
         let (Effect::Put { key, .. } | Effect::Delete { key }) = effect else { continue };
-        let id = locked.guard(locked.hash(key)).id();
+        let id = locked.guard(locked.hash(key.as_key())).id();
         if let Ok(position) = locked.guards.binary_search_by_key(&id, |guard| guard.id()) {
             sums[position] += effect_len(effect);
         }

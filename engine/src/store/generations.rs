@@ -31,7 +31,7 @@ impl Store {
     /// Returns the segment's part of the oldest pending cut that references its current file. That cut cannot use an
     /// image that extends beyond it.
     pub(crate) fn awaited_cut(&self, index: usize) -> Option<SegmentCut> {
-        self.layout.oldest_cut_of(index, self.segments[index].cut().generation)
+        self.layout.oldest_cut_of(index, self.segments[index].generation())
     }
 
     /// Pins the current state, which is at the given instance and time. No command may be in flight.
@@ -93,7 +93,7 @@ impl Store {
     ) -> Result<(), Fault> {
         let segment = &self.segments[index];
         // If a hand-off starts during the compaction, it needs the tombstones that the new file omits.
-        let keep_old = || (!self.is_adopting()).then(|| self.pins.need(index, segment.cut().generation));
+        let keep_old = || (!self.is_adopting()).then(|| self.pins.need(index, segment.generation()));
         let generation = self.new_generation()?;
         match compact(segment, generation, self.layout.mutex(), &keep_old, step) {
             Ok(Some(old)) => self.dispose_replaced(index, old, is_checkpointed),

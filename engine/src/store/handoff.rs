@@ -8,10 +8,9 @@ use super::Store;
 use super::range::PinnedCut;
 use crate::error::Fault;
 use crate::evaluate::Stored;
-use crate::key::{KeyHash, SegmentId};
+use crate::key::{Key, KeyBuf, KeyHash, SegmentId, ValueType, record_len};
 use crate::position::{Instance, Revision};
-use crate::segment::{Content, Kind, PREFETCH_MAX, Reading, Record, record_len};
-use bytes::Bytes;
+use crate::segment::{Content, Kind, PREFETCH_MAX, Reading, Record};
 use std::ops::Range;
 use std::sync::atomic::Ordering;
 
@@ -19,7 +18,9 @@ use std::sync::atomic::Ordering;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Version<'a> {
     /// The key.
-    pub key: &'a [u8],
+    pub key: Key<'a>,
+    /// The value's type.
+    pub value_type: ValueType,
     /// The value.
     pub value: &'a [u8],
     /// The revision of the command that wrote it.
@@ -29,8 +30,9 @@ pub struct Version<'a> {
 }
 
 impl<'a> Version<'a> {
-    fn new(key: &'a [u8], stored: Stored<'a>) -> Version<'a> {
-        Version { key, value: stored.value, revision: stored.revision, expires_at_ms: stored.expires_at_ms }
+    fn new(key: Key<'a>, stored: Stored<'a>) -> Version<'a> {
+        let Stored { value_type, value, revision, expires_at_ms } = stored;
+        Version { key, value_type, value, revision, expires_at_ms }
     }
 }
 
@@ -38,7 +40,7 @@ impl<'a> Version<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Found<'a> {
     /// The given key was deleted.
-    Removed(&'a [u8]),
+    Removed(Key<'a>),
     /// The key has a version that the caller does not need, so it was not read.
     Unread,
     /// The key's version, which may have expired.
@@ -167,9 +169,13 @@ impl Store {
         if newest.is_some_and(|it| it.head.revision >= version.revision) {
             return Ok(());
         }
-        guard.installed_mut().reserve(record_len(version.key.len(), version.value.len()))?;
-        let content =
-            Content { value: Some(version.value), revision: version.revision, expires_at_ms: version.expires_at_ms };
+        guard.installed_mut().reserve(record_len(version.key.name.len(), version.value.len()))?;
+        let content = Content {
+            value: Some(version.value),
+            value_type: version.value_type,
+            revision: version.revision,
+            expires_at_ms: version.expires_at_ms,
+        };
         guard.append(hash, version.key, &content)
     }
 
@@ -177,12 +183,12 @@ impl Store {
     ///
     /// # Errors
     /// On a full disk, the remaining keys are not deleted. Also fails on corruption or an IO error.
-    pub(crate) fn disown(&self, keys: &[Bytes], revision: Revision) -> Result<(), Fault> {
-        for key in keys {
+    pub(crate) fn disown(&self, keys: &[KeyBuf], revision: Revision) -> Result<(), Fault> {
+        for key in keys.iter().map(KeyBuf::as_key) {
             let hash = self.hash(key);
             let mut guard = self.lock_segment(hash.segment(self.place.segments).index())?;
-            guard.installed_mut().reserve(record_len(key.len(), 0))?;
-            guard.append(hash, key, &Content { value: None, revision, expires_at_ms: 0 })?;
+            guard.installed_mut().reserve(record_len(key.name.len(), 0))?;
+            guard.append(hash, key, &Content::tombstone(revision))?;
         }
         Ok(())
     }
@@ -191,14 +197,14 @@ impl Store {
     ///
     /// # Errors
     /// Fails on corruption or an IO error.
-    pub(crate) fn keys_with(&self, hash: KeyHash, upto: Instance) -> Result<Vec<Bytes>, Fault> {
+    pub(crate) fn keys_with(&self, hash: KeyHash, upto: Instance) -> Result<Vec<KeyBuf>, Fault> {
         let guard = self.lock_segment(hash.segment(self.place.segments).index())?;
         let installed = guard.installed();
         let mut keys = Vec::new();
         for offset in installed.offsets_with(hash)? {
             let record = installed.record(offset)?;
             if is_live(&record, upto) {
-                keys.push(Bytes::copy_from_slice(record.key));
+                keys.push(record.key.to_buf());
             }
         }
         Ok(keys)
@@ -216,7 +222,7 @@ impl Store {
         digests: Range<u64>,
         limit: usize,
         upto: Instance,
-        visit: &mut dyn FnMut(KeyHash, Option<&[u8]>),
+        visit: &mut dyn FnMut(KeyHash, Option<Key<'_>>),
     ) -> Result<u64, Fault> {
         let guard = self.lock_segment(segment.index())?;
         let found = &mut |hash, record: &Record<'_>| {

@@ -5,7 +5,7 @@ use super::view;
 use crate::command::{Command, Order, Range, Reply};
 use crate::error::Fault;
 use crate::evaluate::{Context, ReadTime, Stored, View, Walk, evaluate, read_local};
-use crate::key::{KeyHash, SegmentId};
+use crate::key::{Key, KeyHash, SegmentId, Space};
 use crate::position::Instance;
 use crate::segment::{Reading, SegmentCut, SegmentFile, Totals};
 use bytes::Bytes;
@@ -64,7 +64,7 @@ pub(super) fn merge(
         if let Some(file) = file {
             lane.fill(segment, chunk, range.clone())?;
             if let Some(&offset) = lane.offsets.front() {
-                heads.push(Head { key: file.record(offset)?.key, segment, order });
+                heads.push(Head { key: file.record(offset)?.key.name, segment, order });
             }
         }
         lanes.push(lane);
@@ -83,7 +83,7 @@ pub(super) fn merge(
             lane.fill(segment, chunk, range.after(Bytes::copy_from_slice(key), order))?;
         }
         if let Some(&offset) = lane.offsets.front() {
-            heads.push(Head { key: file.record(offset)?.key, segment, order });
+            heads.push(Head { key: file.record(offset)?.key.name, segment, order });
         }
     }
     Ok(())
@@ -159,6 +159,16 @@ impl PinnedCut {
         self.now_ms
     }
 
+    /// Returns the number of keys in a space, including expired keys that have not been swept.
+    pub fn key_count_in(&self, space: Space) -> u64 {
+        self.segments.iter().map(|cut| u64::from(cut.totals.spaces.of(space).keys)).sum()
+    }
+
+    /// Returns the number of keys in a space that have an expiry.
+    pub fn expiring_count_in(&self, space: Space) -> u64 {
+        self.segments.iter().map(|cut| u64::from(cut.totals.spaces.of(space).expiring)).sum()
+    }
+
     pub(super) fn store(&self) -> &Store {
         &self.store
     }
@@ -202,35 +212,50 @@ impl PinnedCut {
 }
 
 impl View for PinnedCut {
-    type Error = Fault;
-
-    fn stored(&self, _key: &[u8]) -> Result<Option<Stored<'_>>, Fault> {
+    fn stored(&self, _key: Key<'_>) -> Result<Option<Stored<'_>>, Fault> {
         unreachable!("single-key commands execute on the live state")
     }
 
-    fn walk(&self, range: &Range, order: Order, visit: &mut dyn FnMut(&[u8], Stored<'_>) -> Walk) -> Result<(), Fault> {
+    fn walk(
+        &self,
+        space: Space,
+        range: &Range,
+        order: Order,
+        visit: &mut dyn FnMut(&[u8], Stored<'_>) -> Walk,
+    ) -> Result<(), Fault> {
         let files = (0..self.segments.len()).map(|segment| self.file(segment)).collect::<Result<Vec<_>, _>>()?;
         let chunk = |segment: usize, range: &Range, limit| {
             self.with(segment, |installed| {
                 installed.sort()?;
-                installed.range_offsets(range, order, limit)
+                installed.range_offsets(space, range, order, limit)
             })
         };
         let passes = |segment: usize| self.store.segments[segment].pass_tombstone(self.segments[segment].generation);
         merge(&files, &chunk, &passes, range, order, visit)
     }
 
-    fn scan(&self, cursor: u64, limit: usize, visit: &mut dyn FnMut(&[u8], Stored<'_>)) -> Result<u64, Fault> {
-        view::scan(cursor, limit, self.segments.len(), |segment, digest, limit, found| {
+    fn scan(
+        &self,
+        space: Space,
+        cursor: u64,
+        limit: usize,
+        visit: &mut dyn FnMut(&[u8], Stored<'_>),
+    ) -> Result<u64, Fault> {
+        view::scan_space(cursor, limit, self.segments.len(), |segment, digest, limit, found, passed| {
+            if self.segments[segment].totals.spaces.of(space).keys == 0 {
+                return Ok(1 << 32);
+            }
             let (file, length) = self.file(segment)?;
             let Some(file) = file else { return Ok(1 << 32) };
             let step = self.with(segment, |installed| Ok(installed.scan_step(digest.into()..1 << 32, limit)))?;
             step.read(&file, Reading::Records, &mut |_, record| {
-                if let Some(record) = file.version_at(*record, length)?
+                if record.key.space != space {
+                    *passed += 1;
+                } else if let Some(record) = file.version_at(*record, length)?
                     && let Some(stored) = file.stored(&record)?
                 {
                     *found += 1;
-                    visit(record.key, stored);
+                    visit(record.key.name, stored);
                 }
                 Ok(())
             })
@@ -241,8 +266,8 @@ impl View for PinnedCut {
         view::random_cursor(seed, self.segment_count())
     }
 
-    fn count(&self) -> Result<u64, Fault> {
-        Ok(self.segments.iter().map(|cut| cut.totals.live_records).sum())
+    fn count(&self, space: Space) -> Result<u64, Fault> {
+        Ok(self.key_count_in(space))
     }
 }
 
@@ -251,7 +276,7 @@ impl PinnedCut {
     ///
     /// # Errors
     /// Fails on corruption or an IO error.
-    pub fn read_key<T>(&self, key: &[u8], f: impl FnOnce(Option<Stored<'_>>) -> T) -> Result<T, Fault> {
+    pub fn read_key<T>(&self, key: Key<'_>, f: impl FnOnce(Option<Stored<'_>>) -> T) -> Result<T, Fault> {
         let hash = KeyHash::of(key, self.store.place.seed);
         let segment = hash.segment(self.store.place.segments).index();
         let (file, length) = self.file(segment)?;

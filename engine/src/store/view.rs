@@ -4,7 +4,7 @@ use super::range::merge;
 use crate::command::{Order, Range};
 use crate::error::Fault;
 use crate::evaluate::{Stored, View, Walk};
-use crate::key::{KeyHash, SegmentId};
+use crate::key::{Key, KeyHash, SegmentId, Space};
 use crate::segment::Guard;
 use smallvec::SmallVec;
 use std::cell::RefCell;
@@ -12,6 +12,10 @@ use std::collections::BTreeSet;
 
 /// A command verifies a value of at least this many bytes only once, however often it references the key.
 const LONG_VALUE: u32 = 4 << 10;
+/// A scan passes about this many records of other spaces for each key that it may visit, and `MAX_PASSED` at most.
+/// With the default limit of 10, a million such records take a hundred calls.
+const PASSED_PER_KEY: usize = 1 << 10;
+const MAX_PASSED: usize = 64 << 10;
 
 /// Locked segments. They are locked in ascending order to prevent deadlock.
 pub(super) struct Locked<'s> {
@@ -23,12 +27,12 @@ pub(super) struct Locked<'s> {
 }
 
 impl<'s> Locked<'s> {
-    pub(super) fn hash(&self, key: &[u8]) -> KeyHash {
+    pub(super) fn hash(&self, key: Key<'_>) -> KeyHash {
         KeyHash::of(key, self.seed)
     }
 
     fn position(&self, id: SegmentId) -> usize {
-        if self.guards.len() == 1 {
+        if matches!(&self.guards[..], [only] if only.id() == id) {
             return 0;
         }
         match self.guards.binary_search_by_key(&id, Guard::id) {
@@ -53,9 +57,7 @@ impl<'s> Locked<'s> {
 }
 
 impl View for Locked<'_> {
-    type Error = Fault;
-
-    fn stored(&self, key: &[u8]) -> Result<Option<Stored<'_>>, Fault> {
+    fn stored(&self, key: Key<'_>) -> Result<Option<Stored<'_>>, Fault> {
         let hash = self.hash(key);
         let guard = self.guard(hash);
         // Recording the value before verifying it is safe: a failed check aborts the command.
@@ -64,24 +66,42 @@ impl View for Locked<'_> {
         })
     }
 
-    fn walk(&self, range: &Range, order: Order, visit: &mut dyn FnMut(&[u8], Stored<'_>) -> Walk) -> Result<(), Fault> {
+    fn walk(
+        &self,
+        space: Space,
+        range: &Range,
+        order: Order,
+        visit: &mut dyn FnMut(&[u8], Stored<'_>) -> Walk,
+    ) -> Result<(), Fault> {
         let guards = self.all();
         let files: Vec<_> = guards.iter().map(|guard| (guard.installed().share(), u64::MAX)).collect();
-        let chunk =
-            |segment: usize, range: &Range, limit| guards[segment].installed().range_offsets(range, order, limit);
+        let chunk = |segment: usize, range: &Range, limit| {
+            guards[segment].installed().range_offsets(space, range, order, limit)
+        };
         let passes =
             |segment: usize| guards[segment].segment().pass_tombstone(guards[segment].installed().generation());
         merge(&files, &chunk, &passes, range, order, visit)
     }
 
-    fn scan(&self, cursor: u64, limit: usize, visit: &mut dyn FnMut(&[u8], Stored<'_>)) -> Result<u64, Fault> {
+    fn scan(
+        &self,
+        space: Space,
+        cursor: u64,
+        limit: usize,
+        visit: &mut dyn FnMut(&[u8], Stored<'_>),
+    ) -> Result<u64, Fault> {
         let guards = self.all();
-        scan(cursor, limit, guards.len(), |segment, digest, limit, found| {
+        scan_space(cursor, limit, guards.len(), |segment, digest, limit, found, passed| {
             let installed = guards[segment].installed();
+            if installed.count(space).keys == 0 {
+                return Ok(1 << 32);
+            }
             installed.scan(digest, limit, &mut |record| {
-                if let Some(stored) = installed.stored_of(record)? {
+                if record.key.space != space {
+                    *passed += 1;
+                } else if let Some(stored) = installed.stored_of(record)? {
                     *found += 1;
-                    visit(record.key, stored);
+                    visit(record.key.name, stored);
                 }
                 Ok(())
             })
@@ -92,14 +112,34 @@ impl View for Locked<'_> {
         random_cursor(seed, self.segments)
     }
 
-    fn count(&self) -> Result<u64, Fault> {
-        Ok(self.all().iter().map(|guard| guard.installed().cut().totals.live_records).sum())
+    fn count(&self, space: Space) -> Result<u64, Fault> {
+        Ok(self.all().iter().map(|guard| u64::from(guard.installed().count(space).keys)).sum())
     }
 }
 
 /// Maps a random number to a cursor of [`scan`].
 pub(super) fn random_cursor(seed: u64, segments: u16) -> u64 {
     seed % (u64::from(segments) << 32)
+}
+
+/// Like [`scan`], for the keys of one space. `step` counts the keys that it finds, and in its last argument the records
+/// of other spaces that it passes.
+pub(super) fn scan_space(
+    cursor: u64,
+    limit: usize,
+    segments: usize,
+    mut step: impl FnMut(usize, u32, usize, &mut usize, &mut usize) -> Result<u64, Fault>,
+) -> Result<u64, Fault> {
+    let (mut passed, max_passed) = (0, limit.saturating_mul(PASSED_PER_KEY).min(MAX_PASSED));
+    scan(cursor, limit, segments, |segment, digest, left, found| {
+        // A step has a fixed cost, so it includes the other records to be expected among the remaining keys.
+        let others = left.saturating_mul(passed / (*found + 1)).min(max_passed - passed);
+        let covered = step(segment, digest, left.saturating_add(others), found, &mut passed)?;
+        if passed >= max_passed {
+            *found = limit;
+        }
+        Ok(covered)
+    })
 }
 
 /// Scans the segments in order, each in digest order. A cursor holds the segment number (high 32 bits) and a digest
@@ -121,3 +161,6 @@ pub(crate) fn scan(
     }
     Ok(if segment < segments { (segment as u64) << 32 | u64::from(digest) } else { 0 })
 }
+
+#[cfg(test)]
+mod tests;

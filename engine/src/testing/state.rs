@@ -1,10 +1,11 @@
 //! An in-memory state: the simplest [`View`] that effects can be applied to.
 
 use crate::command::{Command, Order, Pattern, Range, Reply, Versioned};
+use crate::error::Fault;
 use crate::evaluate::{Context, Effect, Outcome, Stored, View, Walk, evaluate};
+use crate::key::{Key, Space, ValueType};
 use bytes::Bytes;
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Keys and their versions in a map.
@@ -28,7 +29,7 @@ impl MapState {
     pub fn evaluate(&self, command: &Command, context: Context) -> Outcome {
         match evaluate(command, self, context) {
             Ok(outcome) => outcome,
-            Err(never) => match never {},
+            Err(fault) => unreachable!("a map has no faults: {fault}"),
         }
     }
 
@@ -38,11 +39,11 @@ impl MapState {
     /// Panics if the effect deletes a key that does not exist, which `evaluate` must never produce.
     pub fn apply(&mut self, effect: Effect, context: Context) {
         match effect {
-            Effect::Put { key, value, expires_at_ms } => {
-                self.entries.insert(key.to_vec(), Versioned { value, revision: context.revision, expires_at_ms });
+            Effect::Put { key, value, expires_at_ms, .. } => {
+                self.entries.insert(key.name.to_vec(), Versioned { value, revision: context.revision, expires_at_ms });
             }
             Effect::Delete { key } => {
-                assert!(self.entries.remove(key.as_ref()).is_some(), "deleted a key that does not exist: {key:?}");
+                assert!(self.entries.remove(key.name.as_ref()).is_some(), "deleted a key that does not exist: {key:?}");
             }
             Effect::Flush => self.entries.clear(),
         }
@@ -59,22 +60,26 @@ impl MapState {
 }
 
 fn stored(version: &Versioned) -> Stored<'_> {
-    Stored { value: &version.value, revision: version.revision, expires_at_ms: version.expires_at_ms }
+    Stored {
+        value_type: ValueType::String,
+        value: &version.value,
+        revision: version.revision,
+        expires_at_ms: version.expires_at_ms,
+    }
 }
 
 impl View for MapState {
-    type Error = Infallible;
-
-    fn stored(&self, key: &[u8]) -> Result<Option<Stored<'_>>, Infallible> {
-        Ok(self.entries.get(key).map(stored))
+    fn stored(&self, key: Key<'_>) -> Result<Option<Stored<'_>>, Fault> {
+        Ok(self.entries.get(key.name).map(stored))
     }
 
     fn walk(
         &self,
+        _: Space,
         range: &Range,
         order: Order,
         visit: &mut dyn FnMut(&[u8], Stored<'_>) -> Walk,
-    ) -> Result<(), Infallible> {
+    ) -> Result<(), Fault> {
         for (key, version) in order.arrange(self.entries.iter()).filter(|(key, _)| range.contains(key)) {
             if visit(key, stored(version)) == Walk::Stop {
                 break;
@@ -85,7 +90,13 @@ impl View for MapState {
 
     /// Scans in hash order; a cursor is the hash of the next key. Inserts and deletes do not change this order, as the
     /// scan guarantee requires.
-    fn scan(&self, cursor: u64, limit: usize, visit: &mut dyn FnMut(&[u8], Stored<'_>)) -> Result<u64, Infallible> {
+    fn scan(
+        &self,
+        _: Space,
+        cursor: u64,
+        limit: usize,
+        visit: &mut dyn FnMut(&[u8], Stored<'_>),
+    ) -> Result<u64, Fault> {
         let mut hashed: Vec<(u64, &Vec<u8>, &Versioned)> =
             self.entries.iter().map(|(key, version)| (xxh3_64(key), key, version)).collect();
         hashed.sort_by_key(|(hash, ..)| *hash);
@@ -106,7 +117,7 @@ impl View for MapState {
         seed
     }
 
-    fn count(&self) -> Result<u64, Infallible> {
+    fn count(&self, _: Space) -> Result<u64, Fault> {
         Ok(self.entries.len() as u64)
     }
 }

@@ -209,7 +209,7 @@ impl Replica {
         assert!(found == expected_entries, "found {found:?}\nexpected {expected_entries:?}");
         assert_eq!(self.engine.key_count(), expected.len() as u64, "S3");
         for (key, version) in expected {
-            let stored = self.engine.read(key, 0, |stored| stored.map(|stored| stored.to_versioned()))?;
+            let stored = self.engine.read(key.into(), 0, |stored| stored.map(|stored| stored.to_versioned()))?;
             assert_eq!(stored.as_ref(), Some(version));
         }
         let mut fault = None;

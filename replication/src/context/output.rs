@@ -5,7 +5,7 @@ use crate::paxos::{Configuration, Heartbeat, Leadership, ReplicaId, SessionNumbe
 use bytes::Bytes;
 use skink_engine::command::{Command, Footprint, Reply};
 use skink_engine::engine::{CheckedIncoming, CheckpointInfo, Cut, Incoming};
-use skink_engine::key::KeyHash;
+use skink_engine::key::{Key, KeyHash, Space};
 use skink_engine::position::Instance;
 use smallvec::SmallVec;
 use std::sync::Arc;
@@ -80,8 +80,19 @@ pub type ReadCallback = Arc<dyn Fn(ReadyReads, Result<ReadView, Refusal>) + Send
 pub struct ReadKey {
     /// The engine's hash of the key.
     pub hash: KeyHash,
-    /// The key.
-    pub key: Bytes,
+    space: Space,
+    /// Inline, so that a read of a short key does not allocate.
+    name: SmallVec<[u8; 48]>,
+}
+
+impl ReadKey {
+    pub(crate) fn new(hash: KeyHash, key: Key<'_>) -> ReadKey {
+        ReadKey { hash, space: key.space, name: SmallVec::from_slice(key.name) }
+    }
+
+    pub(crate) fn key(&self) -> Key<'_> {
+        Key::new(self.space, &self.name)
+    }
 }
 
 /// The read set of a read.
@@ -95,17 +106,17 @@ pub enum ReadSet {
 
 impl ReadSet {
     /// Returns the keys that a command accesses.
-    pub fn of(command: &Command, hash: impl Fn(&[u8]) -> KeyHash) -> ReadSet {
-        let mut keys: SmallVec<[&Bytes; 1]> = SmallVec::new();
+    pub fn of(command: &Command, hash: impl Fn(Key<'_>) -> KeyHash) -> ReadSet {
+        let mut keys: SmallVec<[Key<'_>; 1]> = SmallVec::new();
         match command.footprint(&mut |key, _| keys.push(key)) {
-            Footprint::Keys => ReadSet::keys(keys.into_iter().cloned(), hash),
+            Footprint::Keys => ReadSet::keys(keys, hash),
             Footprint::Everything => ReadSet::Everything,
         }
     }
 
     /// Builds a read set from keys, removing duplicates.
-    pub fn keys(keys: impl IntoIterator<Item = Bytes>, hash: impl Fn(&[u8]) -> KeyHash) -> ReadSet {
-        let mut keys: SmallVec<[ReadKey; 1]> = keys.into_iter().map(|key| ReadKey { hash: hash(&key), key }).collect();
+    pub fn keys<'k>(keys: impl IntoIterator<Item = Key<'k>>, hash: impl Fn(Key<'_>) -> KeyHash) -> ReadSet {
+        let mut keys: SmallVec<[ReadKey; 1]> = keys.into_iter().map(|key| ReadKey::new(hash(key), key)).collect();
         keys.sort_unstable();
         keys.dedup();
         ReadSet::Keys(keys)

@@ -9,7 +9,6 @@
 use crate::paxos::ReplicaId;
 use crate::peers::message::handoff::{Chunk, Removals, VersionsWriter};
 use crate::thread::spawn;
-use bytes::Bytes;
 use skink_engine::engine::{Among, Found, PinnedCut};
 use skink_engine::error::Fault;
 use skink_engine::key::SegmentId;
@@ -80,8 +79,8 @@ impl ChunkQuery {
                     Found::Version(version) => versions.add(&version),
                     Found::Unread if among == Among::All => part.kept.push(hash.get()),
                     Found::Removed(key) if among != Among::All && !is_unneeded(revision) => {
-                        removed_len += key.len();
-                        removed.push(Bytes::copy_from_slice(key));
+                        removed_len += key.name.len();
+                        removed.push(key.to_buf());
                     }
                     Found::Unread | Found::Removed(_) => {}
                 }

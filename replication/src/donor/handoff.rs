@@ -341,7 +341,7 @@ impl HandoffDonor {
             answer.as_ref().filter(|it| it.part.to > u64::from(it.part.from))
         {
             let look = (source.core.cx.options.handoff.part / KEYS_PER_CHUNK).max(size_of::<u64>());
-            let removed: usize = removals.iter().flat_map(|removals| &removals.removed).map(|key| key.len()).sum();
+            let removed: usize = removals.iter().flat_map(|removals| &removals.removed).map(|key| key.name.len()).sum();
             source.throttle.charge(part.versions.len() + removed + examined * look);
         }
         // The peer may have disconnected, or received another cut, while the chunk was read.

@@ -8,7 +8,7 @@ use crate::header::Header;
 use crate::ordering::Ordering;
 use skink_engine::command::{Command, Footprint, Reply};
 use skink_engine::error::Fault;
-use skink_engine::key::KeyHash;
+use skink_engine::key::{Key, KeyHash};
 use skink_engine::position::{Instance, LogPosition};
 use skink_engine::wal::BodyReader;
 use smallvec::SmallVec;
@@ -31,7 +31,7 @@ pub(crate) enum LocalReads {
 }
 
 impl LocalReads {
-    pub(crate) fn of(commands: &[LocalCommand], hash: impl Fn(&[u8]) -> KeyHash) -> LocalReads {
+    pub(crate) fn of(commands: &[LocalCommand], hash: impl Fn(Key<'_>) -> KeyHash) -> LocalReads {
         if commands.iter().all(|local| local.is_ordered) {
             return LocalReads::None;
         }
@@ -76,7 +76,7 @@ impl Loaded {
         Ok(commands.map(|commands| (Loaded::new(commands, |key| cx.engine.hash(key)), is_own)))
     }
 
-    pub(crate) fn new(commands: Vec<LocalCommand>, hash: impl Fn(&[u8]) -> KeyHash) -> Loaded {
+    pub(crate) fn new(commands: Vec<LocalCommand>, hash: impl Fn(Key<'_>) -> KeyHash) -> Loaded {
         let mut touches: Vec<_> = commands.iter().map(|local| keys_of_command(&local.command, &hash)).collect();
         let mut accessors = Vec::with_capacity(touches.len());
         for (keys, number) in touches.iter_mut().zip(0..) {
@@ -134,7 +134,7 @@ impl Loaded {
 }
 
 /// Returns the keys of a command, or `None` if it accesses all keys.
-pub(crate) fn keys_of_command(command: &Command, hash: &impl Fn(&[u8]) -> KeyHash) -> Option<SmallVec<[KeyHash; 1]>> {
+pub(crate) fn keys_of_command(command: &Command, hash: &impl Fn(Key<'_>) -> KeyHash) -> Option<SmallVec<[KeyHash; 1]>> {
     let mut keys = SmallVec::new();
     let footprint = command.footprint(&mut |key, _| keys.push(hash(key)));
     (footprint == Footprint::Keys).then_some(keys)

@@ -152,7 +152,7 @@ pub mod simulated {
     use crate::parallelizer::{BatchNumber, Footprints, Kind, Parallelizer, Unit, build};
     use skink_engine::command::Reply;
     use skink_engine::error::Fault;
-    use skink_engine::key::KeyHash;
+    use skink_engine::key::{Key, KeyHash};
     use std::collections::VecDeque;
 
     struct Slot {
@@ -174,7 +174,7 @@ pub mod simulated {
         busy: Vec<Option<(Unit, usize)>>,
     }
 
-    impl<E: Executor + Send, H: Fn(&[u8]) -> KeyHash + Send> Simulated<E, H> {
+    impl<E: Executor + Send, H: Fn(Key<'_>) -> KeyHash + Send> Simulated<E, H> {
         /// Creates `workers` simulated workers with a parallelizer of the given kind.
         pub fn new(kind: Kind, workers: usize, seed: u64, executor: E, hash: H) -> Simulated<E, H> {
             let busy = (0..workers).map(|_| None).collect();
@@ -227,7 +227,7 @@ pub mod simulated {
         }
     }
 
-    impl<E: Executor + Send, H: Fn(&[u8]) -> KeyHash + Send> ParallelExecutor for Simulated<E, H> {
+    impl<E: Executor + Send, H: Fn(Key<'_>) -> KeyHash + Send> ParallelExecutor for Simulated<E, H> {
         fn breadth(&self) -> usize {
             self.workers
         }

@@ -2,7 +2,7 @@
 
 use super::table::Waits;
 use skink_engine::command::{Access, Command, Footprint};
-use skink_engine::key::KeyHash;
+use skink_engine::key::{Key, KeyHash};
 
 /// One key access by a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -28,7 +28,7 @@ pub struct Footprints {
 
 impl Footprints {
     /// Computes the read/write sets of `commands`.
-    pub fn of<'c>(commands: impl IntoIterator<Item = &'c Command>, hash: impl Fn(&[u8]) -> KeyHash) -> Footprints {
+    pub fn of<'c>(commands: impl IntoIterator<Item = &'c Command>, hash: impl Fn(Key<'_>) -> KeyHash) -> Footprints {
         let mut footprints = Footprints::default();
         commands.into_iter().for_each(|command| footprints.push(command, &hash));
         footprints
@@ -44,7 +44,7 @@ impl Footprints {
     }
 
     /// Adds a command.
-    pub fn push(&mut self, command: &Command, hash: impl Fn(&[u8]) -> KeyHash) {
+    pub fn push(&mut self, command: &Command, hash: impl Fn(Key<'_>) -> KeyHash) {
         let begin = self.touches.len();
         let touches = &mut self.touches;
         let footprint =
@@ -127,11 +127,11 @@ impl Footprints {
 mod tests {
     use super::{Footprints, Touch};
     use skink_engine::command::{Access, Command, Put, PutMode, Transaction};
-    use skink_engine::key::KeyHash;
+    use skink_engine::key::{Key, KeyHash};
 
     #[test]
     fn each_digest_appears_once_with_strongest_access() {
-        let hash = |key: &[u8]| KeyHash::of(key, 3);
+        let hash = |key: Key<'_>| KeyHash::of(key, 3);
         let read = |key: &'static str| Command::Read { key: key.into() };
         let write = |key: &'static str| Command::Put(Put::new(PutMode::Upsert, key, "1"));
         let transaction =

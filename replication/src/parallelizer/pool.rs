@@ -29,7 +29,7 @@ use crate::executor::{self, Executor, ReplyBudget, execute_in_order};
 use crate::parallelizer::{Finder, Footprints, Kind, build};
 use skink_engine::command::Reply;
 use skink_engine::error::Fault;
-use skink_engine::key::KeyHash;
+use skink_engine::key::{Key, KeyHash};
 use skink_engine::position::Instance;
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
@@ -263,7 +263,7 @@ impl Pool {
     ///
     /// # Panics
     /// If the batch's instance is not after the previous batch's.
-    pub fn submit(&mut self, work: Work, hash: impl Fn(&[u8]) -> KeyHash) {
+    pub fn submit(&mut self, work: Work, hash: impl Fn(Key<'_>) -> KeyHash) {
         if self.in_work_queue > 0 || self.has_failed || self.is_worth_workers() {
             return self.hand_over(Batch::new(work, Vec::new()), hash);
         }
@@ -279,7 +279,7 @@ impl Pool {
         }
     }
 
-    fn hand_over(&mut self, batch: Batch, hash: impl Fn(&[u8]) -> KeyHash) {
+    fn hand_over(&mut self, batch: Batch, hash: impl Fn(Key<'_>) -> KeyHash) {
         self.footprints.clear();
         batch.work.commands.iter().for_each(|local| self.footprints.push(&local.command, &hash));
         if let Some(finder) = &mut self.finder {

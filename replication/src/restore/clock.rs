@@ -3,7 +3,6 @@
 //! Keys that had expired by the old ordered time are deleted first, or they would become visible again. The result
 //! depends on this machine's clock only with [`DeadlineShift::KeepTimeToLive`].
 
-use bytes::Bytes;
 use skink_engine::engine::{Among, Engine, Found, Interrupt, Version};
 use skink_engine::error::Fault;
 use skink_engine::key::SegmentId;
@@ -96,21 +95,26 @@ impl ClockReset {
                 let mut visit = |_, _, found: Found<'_>| match found {
                     Found::Version(Version { expires_at_ms: 0, .. }) | Found::Removed(_) | Found::Unread => {}
                     Found::Version(version) if version.expires_at_ms <= time_ms => {
-                        expired.push(Bytes::copy_from_slice(version.key));
+                        expired.push(version.key.to_buf());
                     }
                     Found::Version(version) => {
                         let deadline_ms = shift(version.expires_at_ms, shift_ms);
                         report.count(deadline_ms, now_ms);
                         if shift_ms != 0 {
-                            shifted.push((version.key.to_vec(), version.value.to_vec(), deadline_ms));
+                            shifted.push((
+                                version.key.to_buf(),
+                                version.value_type,
+                                version.value.to_vec(),
+                                deadline_ms,
+                            ));
                         }
                     }
                 };
                 from = before.versions(SegmentId(number as u16), digest, Among::All, CHUNK, &|_| false, &mut visit)?;
                 report.dropped += expired.len() as u64;
                 engine.disown(&expired, revision)?;
-                for (key, value, expires_at_ms) in shifted {
-                    engine.adopt(&Version { key: &key, value: &value, revision, expires_at_ms })?;
+                for (key, value_type, value, expires_at_ms) in shifted {
+                    engine.adopt(&Version { key: key.as_key(), value_type, value: &value, revision, expires_at_ms })?;
                 }
             }
             drop(before);

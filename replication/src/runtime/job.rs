@@ -4,9 +4,9 @@ use crate::batch::{LocalBatch, Refusal};
 use crate::context::output::{BatchReply, CheckpointReply};
 use crate::node::{ChangeReply, ReadBatch, ReadyReads};
 use crate::paxos::MembershipChange;
-use bytes::Bytes;
 use skink_engine::engine::{CheckedIncoming, CheckpointInfo, PinnedCut};
 use skink_engine::error::Fault;
+use skink_engine::key::KeyBuf;
 
 /// The error for a checkpoint request to a replica that is shutting down.
 pub(super) const SHUTTING_DOWN: &str = "the server is shutting down";
@@ -27,7 +27,7 @@ pub(crate) enum Job {
     Current(ReadBatch),
     /// A checkpoint received from another replica has been verified.
     IncomingChecked(Result<Box<CheckedIncoming>, Fault>),
-    Sweep(Vec<Bytes>),
+    Sweep(Vec<KeyBuf>),
     /// A read or a background task found corruption.
     Damaged(Fault),
     ChangeMembers(MembershipChange, ChangeReply),

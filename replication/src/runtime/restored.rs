@@ -8,7 +8,7 @@ use crate::inspect::{DependencyLogReport, newest_checkpoint};
 use skink_engine::directory::{Directory, Stage};
 use skink_engine::env::Environment;
 use skink_engine::error::Fault;
-use skink_engine::key::KeyHash;
+use skink_engine::key::{Key, KeyHash, Space};
 use skink_engine::position::Instance;
 use std::path::Path;
 
@@ -47,7 +47,7 @@ pub(super) fn restored_in(environment: &Environment, root: &Path) -> Result<Rest
     let state = extend(Vec::new(), &(manifest.digest(), manifest.time_ms, &manifest.proxies));
     Ok(Restored {
         instance: manifest.instance,
-        digest: KeyHash::of(&state, shape.seed).get(),
+        digest: KeyHash::of(Key::new(Space::DEFAULT, &state), shape.seed).get(),
         wish: Wish {
             cluster: shape.cluster,
             seed: shape.seed,

@@ -14,6 +14,7 @@ use crate::redis::{Request, Shape};
 use crate::resp::{Frame, ReplyWriter};
 use bytes::{Bytes, BytesMut};
 use skink_engine::command::{Access, Command, MAX_KEY_LEN, MAX_REPLY_LEN, MAX_REWRITTEN_LEN};
+use skink_engine::key::{Key, Space};
 use skink_engine::position::Instance;
 use std::collections::VecDeque;
 use std::fmt::Display;
@@ -246,14 +247,16 @@ impl Pipeline {
         let len_of = |key: &[u8]| self.estimate_value_len(key);
         let rewritten = command.rewritten_len(&len_of).min(MAX_REWRITTEN_LEN as u64) as usize;
         let mut reply = 0_usize;
-        command.answered_keys(&mut |key| reply = reply.saturating_add(engine.value_len(key)).saturating_add(total));
+        command.answered_keys(&mut |key| {
+            reply = reply.saturating_add(engine.value_len(Key::new(Space::DEFAULT, key))).saturating_add(total)
+        });
         command.size() + rewritten + command.work(&len_of) as usize + reply.min(MAX_REPLY_LEN)
     }
 
     /// Estimates the length of a key's value after the pending writes.
     fn estimate_value_len(&self, key: &[u8]) -> usize {
         let largest = self.growth.largest.try_into().unwrap_or(usize::MAX);
-        self.context.server.replica.engine().value_len(key).max(largest)
+        self.context.server.replica.engine().value_len(Key::new(Space::DEFAULT, key)).max(largest)
     }
 
     /// Queues a read behind the proxy's read barrier. No logged command may be unanswered.
@@ -283,12 +286,12 @@ impl Pipeline {
     fn read_local(&mut self, command: &Command, shape: &Shape, freshness: Freshness) -> LocalRead {
         let (replica, output) = (&self.context.server.replica, &mut self.output);
         let (engine, start, is_stale) = (replica.engine(), output.len(), freshness == Freshness::Stale);
-        self.work += command.work(&|key| engine.value_len(key));
+        self.work += command.work(&|key| engine.value_len(Key::new(Space::DEFAULT, key)));
         let result =
             read_at_current_time(replica, is_stale, self.mailbox.settled_ms(), |time| match (command, shape) {
                 // GET copies the value from the segment straight into the output.
                 (Command::Read { key }, Shape::Value) if key.len() <= MAX_KEY_LEN => {
-                    engine.read(key, time.settled_ms, |stored| {
+                    engine.read(Key::new(Space::DEFAULT, key), time.settled_ms, |stored| {
                         if stored.is_some_and(|stored| time.doubts(&stored)) {
                             return None;
                         }

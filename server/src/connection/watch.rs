@@ -15,6 +15,7 @@ use crate::redis::{ConnectionRequest, Request, Shape};
 use bytes::Bytes;
 use skink_engine::command::{Command, CommandError, Footprint, MAX_KEY_LEN, Precondition, Reply, Transaction};
 use skink_engine::error::Fault;
+use skink_engine::key::{Key, Space};
 use skink_engine::position::Revision;
 use skink_replication::node::ReadSet;
 use skink_replication::runtime::Replica;
@@ -135,8 +136,8 @@ impl Watches {
             return None;
         }
         let mut guard = AbsenceGuard { preconditions: Vec::new(), covers_all_keys: true };
-        let footprint = command.footprint(&mut |key, _| match self.absent.contains(key) {
-            true => guard.preconditions.push(Precondition { key: key.clone(), revision: None }),
+        let footprint = command.footprint(&mut |key, _| match self.absent.contains(key.name) {
+            true => guard.preconditions.push(Precondition { key: key.to_buf().name, revision: None }),
             false => guard.covers_all_keys = false,
         });
         (footprint == Footprint::Keys && !guard.preconditions.is_empty()).then_some(guard)
@@ -161,7 +162,8 @@ fn read_revisions(context: &Rc<ThreadContext>, keys: Vec<Bytes>) -> Operation {
         let (replica, mailbox) = (&context.server.replica, Mailbox::default());
         loop {
             // The keys need not come from one snapshot, because EXEC checks them again.
-            let read_set = ReadSet::keys(keys.iter().cloned(), |key| replica.engine().hash(key));
+            let read_set =
+                ReadSet::keys(keys.iter().map(|key| Key::new(Space::DEFAULT, key)), |key| replica.engine().hash(key));
             let read = {
                 let (replica, keys, settled_ms) = (Arc::clone(replica), keys.clone(), mailbox.settled_ms());
                 move || revisions(&replica, &keys, settled_ms).transpose()
@@ -188,7 +190,7 @@ fn read_revisions(context: &Rc<ThreadContext>, keys: Vec<Bytes>) -> Operation {
 fn revisions(replica: &Replica, keys: &[Bytes], settled_ms: u64) -> Result<Option<Vec<Precondition>>, Fault> {
     read_at_current_time(replica, false, settled_ms, |time| {
         let read = |key: &Bytes| {
-            replica.engine().read(key, time.settled_ms, |stored| {
+            replica.engine().read(Key::new(Space::DEFAULT, key), time.settled_ms, |stored| {
                 let is_certain = settled_ms > 0 || !stored.is_some_and(|stored| time.doubts(&stored));
                 is_certain.then(|| Precondition { key: key.clone(), revision: stored.map(|stored| stored.revision) })
             })

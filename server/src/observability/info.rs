@@ -356,7 +356,7 @@ pub(crate) fn explain(server: &ServerContext, command: &Command, reads_stale: bo
         lines.push(format!(
             "{} {}: segment {}, digest {:08x}",
             if access == Access::Write { "write" } else { "read" },
-            crate::statement::Literal(key),
+            crate::statement::Literal(key.name),
             segment.0,
             hash.digest()
         ));

@@ -5,7 +5,7 @@ use crate::resp::{ProtocolVersion, ReplyWriter};
 use crate::statement::Literal;
 use bytes::{Bytes, BytesMut};
 use skink_engine::command::{CommandError, Description, MAX_EXAMINED_KEYS, Match, Reply, TimeToLive, Versioned};
-use skink_engine::record_len;
+use skink_engine::key::record_len;
 use std::fmt::Debug;
 
 /// The start of the error for a range that does not fit in one reply.

@@ -12,7 +12,7 @@ use skink_engine::env::sim::SimDisk;
 use skink_engine::env::sim::lost_syncs::DurableSnapshot;
 use skink_engine::env::{Disk, Environment};
 use skink_engine::error::Fault;
-use skink_engine::key::KeyHash;
+use skink_engine::key::{Key, KeyHash};
 use skink_engine::position::Instance;
 use skink_engine::wal::{self, FrameKind, LogScan};
 use skink_replication::node::{FastForward, Membership, Node, OrderingMetadata};
@@ -167,7 +167,7 @@ impl Machine {
             let seed = plan.seed.wrapping_mul(31).wrapping_add(self.life);
             let confuses = plan.bug == Some(InjectedBug::NothingConflicts);
             let seen = Cell::new(0_u64);
-            let hash = move |key: &[u8]| {
+            let hash = move |key: Key<'_>| {
                 seen.set(seen.get() + 1);
                 if confuses { KeyHash::from_raw(seen.get()) } else { hashes.hash(key) }
             };

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use skink_engine::command::Command;
 use skink_engine::engine::{CheckedIncoming, CheckpointInfo, Cut, Engine, Incoming};
 use skink_engine::error::Fault;
+use skink_engine::key::KeyBuf;
 use skink_engine::position::Instance;
 use skink_replication::batch::{BatchEncoder, LocalCommand};
 use skink_replication::node::Node;
@@ -37,7 +38,7 @@ pub enum Input {
     },
     CheckpointDone(Option<CheckpointInfo>),
     IncomingChecked(Result<Box<CheckedIncoming>, Fault>),
-    Sweep(Vec<Bytes>),
+    Sweep(Vec<KeyBuf>),
     Change(MembershipChange),
     /// A peer reported its configuration.
     Discovered {

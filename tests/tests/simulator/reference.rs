@@ -189,7 +189,7 @@ impl Reference {
             let mut written = Vec::new();
             let footprint = command.footprint(&mut |key, access| {
                 if access == Access::Write {
-                    written.push(key.clone());
+                    written.push(key.to_buf().name);
                 }
             });
             written.sort_unstable();

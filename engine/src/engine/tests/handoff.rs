@@ -164,8 +164,8 @@ impl Donor {
                 assert!(seen.insert(hash), "each key is visited once");
                 digests.push(u64::from(hash.digest()));
                 match found {
-                    Found::Version(version) => state.insert(version.key.to_vec(), revision.instance().get()),
-                    Found::Removed(key) => state.remove(key),
+                    Found::Version(version) => state.insert(version.key.name.to_vec(), revision.instance().get()),
+                    Found::Removed(key) => state.remove(key.name),
                     Found::Unread => None,
                 };
             });

@@ -187,7 +187,7 @@ fn rewriting_image_totals_does_not_block_commands() {
     let disk = watched(disk, move |path, touch| {
         let is_image = path.starts_with("/data/images") && touch == Touch::Open(Open::CreateNew);
         if let Some(engine) = there.get().and_then(Weak::upgrade).filter(|_| is_image) {
-            assert!(engine.store.segments()[0].slot_of(engine.hash(b"k7")).is_some(), "the segment is locked");
+            assert!(engine.store.segments()[0].slot_of(engine.hash(b"k7".into())).is_some(), "the segment is locked");
             counted.fetch_add(1, Ordering::Relaxed);
         }
         Ok(())
@@ -217,8 +217,13 @@ fn refresh_merges_new_keys_in_order() {
         let installed = guard.installed();
         assert_eq!(installed.index_len(), (expected.len(), 0));
         let offsets = installed
-            .range_offsets(&crate::command::Range::all(), crate::command::Order::Ascending, usize::MAX)
+            .range_offsets(
+                crate::key::Space::DEFAULT,
+                &crate::command::Range::all(),
+                crate::command::Order::Ascending,
+                usize::MAX,
+            )
             .unwrap();
-        assert_eq!(offsets.iter().map(|at| installed.record(*at).unwrap().key).collect::<Vec<_>>(), expected);
+        assert_eq!(offsets.iter().map(|at| installed.record(*at).unwrap().key.name).collect::<Vec<_>>(), expected);
     }
 }

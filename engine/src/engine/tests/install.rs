@@ -285,7 +285,7 @@ fn empty_replica_installs_checkpoint() {
 /// Returns a key that hashes to `segment`.
 fn key_of(engine: &Engine, segment: usize) -> String {
     let mut keys = (0..).map(|number| format!("key {number}"));
-    keys.find(|key| engine.hash(key.as_bytes()).segment(SEGMENTS).index() == segment).unwrap()
+    keys.find(|key| engine.hash(key.as_bytes().into()).segment(SEGMENTS).index() == segment).unwrap()
 }
 
 #[test]
@@ -359,7 +359,7 @@ fn pinned_cut_reads_state_before_install() {
         for pinned in pins {
             check(&before, 0, |command| pinned.read(command).unwrap());
             for (key, version) in before.entries() {
-                let found = pinned.read_key(key, |stored| stored.map(|stored| stored.to_versioned())).unwrap();
+                let found = pinned.read_key(key.into(), |stored| stored.map(|stored| stored.to_versioned())).unwrap();
                 assert_eq!(found.as_ref(), Some(version));
             }
         }

@@ -6,8 +6,9 @@ use crate::engine::{Engine, EngineOptions, PinnedCut};
 use crate::env::Environment;
 use crate::env::sim::{SimDisk, environment};
 use crate::evaluate::Context;
+use crate::key::{ValueType, record_len};
 use crate::position::{Instance, LogPosition};
-use crate::segment::{Content, Totals, compact, content_digest, record_len};
+use crate::segment::{Content, Totals, compact, content_digest};
 use crate::testing::model::{Model, agree};
 use crate::testing::state::scan_all;
 use crate::testing::strategies::{MAX_VALUE_LEN, Step, history};
@@ -151,9 +152,10 @@ impl World {
     fn totals(&self, model: &Model) -> Vec<Totals> {
         let mut all = vec![Totals::default(); 3];
         for (key, version) in model.entries() {
-            let hash = self.engine.hash(key);
+            let hash = self.engine.hash(key.into());
             let content = Content {
                 value: Some(&version.value),
+                value_type: ValueType::String,
                 revision: version.revision,
                 expires_at_ms: version.expires_at_ms,
             };
@@ -161,7 +163,8 @@ impl World {
             totals.live_records += 1;
             totals.live_bytes += record_len(key.len(), version.value.len());
             totals.expiring_records += u64::from(version.expires_at_ms != 0);
-            totals.digest = totals.digest.wrapping_add(content_digest(key, &content, hash.get()));
+            totals.digest = totals.digest.wrapping_add(content_digest(key.into(), &content, hash.get()));
+            totals.spaces = totals.in_default_space();
         }
         all
     }
@@ -196,7 +199,7 @@ impl World {
         for (pin, model, now_ms) in &self.pins {
             check(model, *now_ms, |command| pin.read(command).unwrap());
             for (key, _) in self.model.entries().iter().chain(model.entries()) {
-                let found = pin.read_key(key, |stored| stored.map(|stored| stored.to_versioned())).unwrap();
+                let found = pin.read_key(key.into(), |stored| stored.map(|stored| stored.to_versioned())).unwrap();
                 assert_eq!(found.as_ref(), model.get(key, *now_ms), "{key:?} at {:?}", pin.instance());
             }
         }

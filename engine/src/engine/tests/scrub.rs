@@ -71,7 +71,7 @@ fn maintenance_reports_corruption_once_and_continues() {
         Engine::open(environment, Path::new("/data"), EngineOptions { segments: 2, ..options() }).unwrap();
     let lease = Put { expiry: Expiry::InMs(5), ..Put::new(PutMode::Upsert, "damaged", "value") };
     engine.execute(&Command::Put(lease), context(1)).unwrap();
-    let index = engine.hash(b"damaged").segment(2).index();
+    let index = engine.hash(b"damaged".into()).segment(2).index();
     let cut = engine.segment_cuts()[index];
     let path = engine.store.place().segment_path(SegmentId(index as u16), cut.generation);
     // Corrupt the record's head, just after the file's first page.

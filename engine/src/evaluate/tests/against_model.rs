@@ -131,7 +131,7 @@ fn check_outcome(command: &Command, state: &MapState, context: Context) {
     let mut written = BTreeSet::new();
     let footprint = command.footprint(&mut |key, access| {
         if access == Access::Write {
-            written.insert(key);
+            written.insert(key.to_buf());
         }
     });
     let mut seen = BTreeSet::new();
@@ -147,7 +147,7 @@ fn check_outcome(command: &Command, state: &MapState, context: Context) {
                 assert!(seen.insert(key) && written.contains(key), "one effect for a key, in the footprint");
             }
             Effect::Delete { key } => {
-                assert!(state.entries().contains_key(key.as_ref()), "deletes a key that does not exist");
+                assert!(state.entries().contains_key(key.name.as_ref()), "deletes a key that does not exist");
                 let is_covered = written.contains(key) || footprint == Footprint::Everything;
                 assert!(seen.insert(key) && is_covered, "one effect for a key, in the footprint");
             }

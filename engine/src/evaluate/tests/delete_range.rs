@@ -5,10 +5,11 @@ use crate::command::{
     Command, CommandError, MAX_EXAMINED_KEYS, MAX_RANGE_LIMIT, Order, Pattern, Put, PutMode, Range, RangeQuery, Reply,
     Transaction,
 };
+use crate::error::Fault;
 use crate::evaluate::{Stored, View, Walk, evaluate};
+use crate::key::{Key, Space, ValueType};
 use crate::position::Revision;
 use crate::testing::model::Model;
-use std::convert::Infallible;
 
 fn delete(limit: u32) -> Command {
     Command::DeleteRange(RangeQuery::new(Range::all(), limit))
@@ -40,23 +41,27 @@ fn too_many_matches_delete_nothing() {
 struct Keys(usize);
 
 impl View for Keys {
-    type Error = Infallible;
-
-    fn stored(&self, _: &[u8]) -> Result<Option<Stored<'_>>, Infallible> {
+    fn stored(&self, _: Key<'_>) -> Result<Option<Stored<'_>>, Fault> {
         Ok(None)
     }
 
-    fn walk(&self, _: &Range, _: Order, visit: &mut dyn FnMut(&[u8], Stored<'_>) -> Walk) -> Result<(), Infallible> {
-        let stored = Stored { value: b"", revision: Revision::ZERO, expires_at_ms: 0 };
+    fn walk(
+        &self,
+        _: Space,
+        _: &Range,
+        _: Order,
+        visit: &mut dyn FnMut(&[u8], Stored<'_>) -> Walk,
+    ) -> Result<(), Fault> {
+        let stored = Stored { value_type: ValueType::String, value: b"", revision: Revision::ZERO, expires_at_ms: 0 };
         let _ = (0..self.0).find(|number| visit(&number.to_be_bytes(), stored) == Walk::Stop);
         Ok(())
     }
 
-    fn scan(&self, _: u64, _: usize, _: &mut dyn FnMut(&[u8], Stored<'_>)) -> Result<u64, Infallible> {
+    fn scan(&self, _: Space, _: u64, _: usize, _: &mut dyn FnMut(&[u8], Stored<'_>)) -> Result<u64, Fault> {
         Ok(0)
     }
 
-    fn count(&self) -> Result<u64, Infallible> {
+    fn count(&self, _: Space) -> Result<u64, Fault> {
         Ok(self.0 as u64)
     }
 }

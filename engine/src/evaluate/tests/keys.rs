@@ -4,12 +4,13 @@ use super::{Session, put};
 use crate::command::{
     Command, CommandError, Expiry, MAX_EXAMINED_KEYS, MAX_REWRITTEN_LEN, Order, Put, PutMode, Range, Reply, Transaction,
 };
+use crate::error::Fault;
 use crate::evaluate::{Stored, View, Walk, evaluate};
+use crate::key::{Key, Space, ValueType};
 use crate::position::Revision;
 use bytes::Bytes;
 use std::cell::Cell;
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 
 fn transaction(commands: Vec<Command>) -> Command {
     Command::Transaction(Transaction { preconditions: Vec::new(), commands, all_or_nothing: true })
@@ -76,23 +77,32 @@ fn random_key_reaches_every_key() {
 struct Expired(Cell<usize>);
 
 impl View for Expired {
-    type Error = Infallible;
-
-    fn stored(&self, _: &[u8]) -> Result<Option<Stored<'_>>, Infallible> {
+    fn stored(&self, _: Key<'_>) -> Result<Option<Stored<'_>>, Fault> {
         Ok(None)
     }
 
-    fn walk(&self, _: &Range, _: Order, _: &mut dyn FnMut(&[u8], Stored<'_>) -> Walk) -> Result<(), Infallible> {
+    fn walk(&self, _: Space, _: &Range, _: Order, _: &mut dyn FnMut(&[u8], Stored<'_>) -> Walk) -> Result<(), Fault> {
         unreachable!("a random key needs no key order")
     }
 
-    fn scan(&self, cursor: u64, limit: usize, visit: &mut dyn FnMut(&[u8], Stored<'_>)) -> Result<u64, Infallible> {
+    fn scan(
+        &self,
+        _: Space,
+        cursor: u64,
+        limit: usize,
+        visit: &mut dyn FnMut(&[u8], Stored<'_>),
+    ) -> Result<u64, Fault> {
         self.0.set(self.0.get() + limit);
-        (0..limit).for_each(|_| visit(b"old", Stored { value: b"", revision: Revision::ZERO, expires_at_ms: 1 }));
+        (0..limit).for_each(|_| {
+            visit(
+                b"old",
+                Stored { value_type: ValueType::String, value: b"", revision: Revision::ZERO, expires_at_ms: 1 },
+            )
+        });
         Ok(cursor + 1)
     }
 
-    fn count(&self) -> Result<u64, Infallible> {
+    fn count(&self, _: Space) -> Result<u64, Fault> {
         Ok(u64::MAX)
     }
 }
@@ -100,7 +110,7 @@ impl View for Expired {
 #[test]
 fn random_key_gives_up_without_cancelling_transaction() {
     let (view, commands) = (Expired(Cell::new(0)), picks(1).chain([put("k", "v", Expiry::Never)]));
-    let Ok(outcome) = evaluate(&transaction(commands.collect()), &view, Session::new().context);
+    let outcome = evaluate(&transaction(commands.collect()), &view, Session::new().context).unwrap();
     let replies = vec![Reply::Scanned { keys: Vec::new(), cursor: 1 }, Reply::Written(Revision::ZERO)];
     assert_eq!((outcome.reply, outcome.effects.len()), (Reply::Transaction(replies), 1));
     assert_eq!(view.0.get(), MAX_EXAMINED_KEYS);

@@ -6,6 +6,7 @@ use crate::command::{
     Range, RangeQuery, Reply, Transaction, Versioned,
 };
 use crate::evaluate::{Effect, Outcome};
+use crate::key::ValueType;
 use crate::position::Revision;
 use crate::testing::state::scan_all;
 
@@ -97,8 +98,12 @@ fn effects_are_one_per_key_and_sorted() {
         delete("z"),
         put("z", "3", Expiry::Never),
     ]);
-    let put_effect =
-        |key: &'static str, value: &'static str| Effect::Put { key: key.into(), value: value.into(), expires_at_ms: 0 };
+    let put_effect = |key: &'static str, value: &'static str| Effect::Put {
+        key: key.into(),
+        value_type: ValueType::String,
+        value: value.into(),
+        expires_at_ms: 0,
+    };
     let expected = vec![put_effect("a", "2"), Effect::Delete { key: "y".into() }, put_effect("z", "3")];
     assert_eq!(effects(&session, &several), expected);
 
@@ -113,7 +118,7 @@ fn put_many_has_one_effect_per_key() {
     let entries = vec![("a".into(), "1".into()), ("b".into(), "2".into()), ("a".into(), "3".into())];
     let effects = effects(&session, &Command::PutMany { entries, only_if_none_exists: false });
     let value_of_a = effects.iter().find_map(|effect| match effect {
-        Effect::Put { key, value, .. } if key == "a" => Some(value.clone()),
+        Effect::Put { key, value, .. } if key.name == "a" => Some(value.clone()),
         _ => None,
     });
     assert_eq!((effects.len(), value_of_a), (2, Some("3".into())));

@@ -1,21 +1,26 @@
 //! Digest collisions: found by brute force for segment tests, and synthesized for image tests.
 
-use super::harness::{Key, SEED};
-use crate::key::KeyHash;
+use super::harness::{SEED, place, space};
+use crate::env::sim::environment;
+use crate::key::{Key, KeyBuf, KeyHash, SegmentId};
+use crate::position::Revision;
 use crate::segment::image::Image;
+use crate::segment::{Content, Segment, SegmentCut};
 use std::convert::Infallible;
+use std::path::Path;
 use std::sync::OnceLock;
 
-/// Returns keys whose digests collide in pairs.
-pub(super) fn keys(count: usize) -> Vec<Key> {
-    static FOUND: OnceLock<Vec<Key>> = OnceLock::new();
+/// Returns keys whose digests collide in pairs, within a space or across two.
+pub(super) fn keys(count: usize) -> Vec<KeyBuf> {
+    static FOUND: OnceLock<Vec<KeyBuf>> = OnceLock::new();
     let found = FOUND.get_or_init(|| {
         // A million keys contain about 116 colliding pairs.
-        let mut digests: Vec<(u32, u32)> =
-            (0..1_000_000_u32).map(|number| (KeyHash::of(&number.to_le_bytes(), SEED).digest(), number)).collect();
+        let mut digests: Vec<(u32, u32)> = (0..1_000_000_u32)
+            .map(|number| (KeyHash::of(Key::new(space(number as usize), &number.to_le_bytes()), SEED).digest(), number))
+            .collect();
         digests.sort_unstable();
         let pairs = digests.windows(2).filter(|pair| pair[0].0 == pair[1].0);
-        pairs.flatten().map(|(_, number)| number.to_le_bytes().to_vec()).collect()
+        pairs.flatten().map(|(_, number)| KeyBuf::new(space(*number as usize), number.to_le_bytes().to_vec())).collect()
     });
     assert!(found.len() >= count, "only {} keys collide", found.len());
     found[..count].to_vec()
@@ -71,10 +76,25 @@ fn image_finds_keys_clustered_at_end() {
 /// Models a segment of which the first twentieth has arrived in a hand-off.
 #[test]
 fn clustered_low_digests_keep_lookups_short() {
-    let digest = |number: u32| KeyHash::of(&number.to_le_bytes(), SEED).digest() / 20;
+    let digest = |number: u32| KeyHash::of(Key::from(&number.to_le_bytes()), SEED).digest() / 20;
     let entries: Vec<(u32, u64)> = (1..=20_000).map(|number| (digest(number), u64::from(number) * 8)).collect();
     let image = Image::build(&entries);
     let looked_at: usize = (1..=100).map(|number| image.offsets_between(digest(number), 1 << 32, 1).0.len()).sum();
     assert!(looked_at < 100 * 1000, "{looked_at} keys in 100 lookups");
     assert!(entries.iter().all(|&(digest, offset)| all(image.find(digest, |other| Ok(other == offset))).is_some()));
+}
+
+#[test]
+fn space_distinguishes_equal_names_with_equal_hashes() {
+    let place = place(&environment(1, 4 << 20).0, Path::new("/"));
+    let (segment, hash) = (Segment::waiting(SegmentId(0), SegmentCut::default()), KeyHash::from_raw(7));
+    let (keys, tombstone) = ([0, 1, 2].map(|it| Key::new(space(it), b"name")), Content::tombstone(Revision::ZERO));
+    let mut guard = segment.lock(&place).unwrap();
+    guard.installed_mut().reserve(1000).unwrap();
+    for key in keys {
+        guard.append(hash, key, &Content { value: Some(&[key.space.get()]), ..tombstone }).unwrap();
+    }
+    guard.append(hash, keys[1], &tombstone).unwrap();
+    let values = keys.map(|key| guard.installed().stored(hash, key).unwrap().map(|it| it.value[0]));
+    assert_eq!(values, [Some(0), None, Some(15)]);
 }

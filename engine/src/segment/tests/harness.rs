@@ -3,11 +3,11 @@
 use crate::command::{Order, Range};
 use crate::env::sim::{SimDisk, environment};
 use crate::env::{Disk, Open};
-use crate::key::{Generation, KeyHash, SegmentId};
+use crate::key::{Generation, Key, KeyBuf, KeyHash, SegmentId, Space, ValueType, record_len};
 use crate::position::{Instance, Revision};
 use crate::segment::installed::ImageAt;
 use crate::segment::record::Head;
-use crate::segment::{Content, Place, Segment, SegmentCut, Totals, compact, record_len, refresh_at};
+use crate::segment::{Content, Place, Segment, SegmentCut, Totals, compact, refresh_at};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::cell::RefCell;
@@ -18,19 +18,28 @@ use std::sync::Arc;
 
 pub(super) const SEED: u64 = 42;
 
-pub(super) type Key = Vec<u8>;
-
 /// A key's value and revision in the model.
 type Version = (Vec<u8>, Revision);
-type State = BTreeMap<Key, Version>;
+type State = BTreeMap<KeyBuf, Version>;
 
-/// Returns keys of several lengths, including the empty key.
-pub(super) fn keys(count: usize) -> Vec<Key> {
+/// Returns keys of several lengths, including the empty one. Each name occurs in three spaces.
+pub(super) fn keys(count: usize) -> Vec<KeyBuf> {
     let key = |number: usize| match number {
         0 => Vec::new(),
         _ => [format!("{number:x}").repeat(number % 4), number.to_string()].concat().into_bytes(),
     };
-    (0..count).map(key).collect()
+    (0..count).map(|number| KeyBuf::new(space(number), key(number / 3))).collect()
+}
+
+/// Cycles through three spaces.
+pub(super) fn space(number: usize) -> Space {
+    Space::database([0, 1, 15][number % 3]).unwrap()
+}
+
+/// Derives the type and the expiry from the revision, so that overwrites change both.
+fn content(value: &[u8], revision: Revision) -> Content<'_> {
+    let value_type = ValueType::from_number((revision.instance().get() % 6) as u8).unwrap();
+    Content { value: Some(value), value_type, revision, expires_at_ms: revision.get() % 3 }
 }
 
 /// Creates the directories and settings for a single segment under `root`.
@@ -53,11 +62,11 @@ pub(super) fn place(environment: &crate::env::Environment, root: &Path) -> Place
 }
 
 /// Writes one version, as the engine does.
-pub(super) fn append(segment: &Segment, place: &Place, key: &[u8], value: Option<&[u8]>, revision: Revision) {
+pub(super) fn append(segment: &Segment, place: &Place, key: Key<'_>, value: Option<&[u8]>, revision: Revision) {
     let mut guard = segment.lock(place).unwrap();
     let installed = guard.installed_mut();
-    installed.reserve(record_len(key.len(), value.map_or(0, <[u8]>::len))).unwrap();
-    let content = Content { value, revision, expires_at_ms: revision.get() % 3 };
+    installed.reserve(record_len(key.name.len(), value.map_or(0, <[u8]>::len))).unwrap();
+    let content = value.map_or(Content::tombstone(revision), |value| content(value, revision));
     let hash = installed.hash(key);
     guard.append(hash, key, &content).unwrap();
 }
@@ -80,14 +89,14 @@ struct Written {
 
 impl Written {
     /// Writes a value of length `value_len`, or a tombstone if it is `None`.
-    fn write(&mut self, segment: &Segment, place: &Place, key: &[u8], value_len: Option<usize>) {
+    fn write(&mut self, segment: &Segment, place: &Place, key: Key<'_>, value_len: Option<usize>) {
         self.writes += 1;
         let revision = Instance::new(self.writes).unwrap().revision(7);
         let value = value_len.map(|len| vec![self.writes as u8; len]);
         append(segment, place, key, value.as_deref(), revision);
         match value {
-            Some(value) => self.state.insert(key.to_vec(), (value, revision)),
-            None => self.state.remove(key),
+            Some(value) => self.state.insert(key.to_buf(), (value, revision)),
+            None => self.state.remove(&key.to_buf()),
         };
     }
 }
@@ -97,14 +106,14 @@ pub(super) struct Harness {
     place: Place,
     segment: Segment,
     layout: Mutex<()>,
-    keys: Vec<Key>,
+    keys: Vec<KeyBuf>,
     written: Written,
     generations: u32,
     kept: Vec<Kept>,
 }
 
 impl Harness {
-    pub(super) fn new(keys: Vec<Key>) -> Harness {
+    pub(super) fn new(keys: Vec<KeyBuf>) -> Harness {
         let (environment, disk, _) = environment(1, 4 << 20);
         let place = place(&environment, Path::new("/"));
         let segment = Segment::waiting(SegmentId(0), SegmentCut::default());
@@ -113,7 +122,7 @@ impl Harness {
     }
 
     pub(super) fn write(&mut self, key: usize, value_len: Option<usize>) {
-        self.written.write(&self.segment, &self.place, &self.keys[key], value_len);
+        self.written.write(&self.segment, &self.place, self.keys[key].as_key(), value_len);
     }
 
     pub(super) fn refresh(&mut self) {
@@ -142,7 +151,7 @@ impl Harness {
         let step = |_: &mut crate::segment::Installed, _| {
             let (written, writes) = &mut *written.borrow_mut();
             for (key, len) in writes.by_ref().take(3) {
-                written.write(segment, place, &keys[key], len);
+                written.write(segment, place, keys[key].as_key(), len);
             }
             Ok(())
         };
@@ -194,21 +203,24 @@ impl Harness {
     pub(super) fn check_all(&mut self) {
         self.check_totals();
         self.check_keys();
-        self.check_range(0, usize::MAX, usize::MAX);
+        (0..3).for_each(|space| self.check_range(space, usize::MAX, usize::MAX));
         self.check_scan(7);
         self.check_cuts();
     }
 
     /// Checks the segment's totals against the model (S3).
     pub(super) fn check_totals(&self) {
-        let totals = self.written.state.iter().fold(Totals::default(), |sum, (key, (value, revision))| {
-            let content = Content { value: Some(value), revision: *revision, expires_at_ms: revision.get() % 3 };
+        let totals = self.written.state.iter().fold(Totals::default(), |mut sum, (key, (value, revision))| {
+            let (key, content) = (key.as_key(), content(value, *revision));
+            sum.spaces.0[key.space.index()].keys += 1;
+            sum.spaces.0[key.space.index()].expiring += u32::from(content.expires_at_ms != 0);
             let digest = Head::new(key, &content, 0).content_digest(KeyHash::of(key, SEED).get());
             Totals {
                 live_records: sum.live_records + 1,
-                live_bytes: sum.live_bytes + record_len(key.len(), value.len()),
+                live_bytes: sum.live_bytes + record_len(key.name.len(), value.len()),
                 expiring_records: sum.expiring_records + u64::from(!revision.get().is_multiple_of(3)),
                 digest: sum.digest.wrapping_add(digest),
+                spaces: sum.spaces,
             }
         });
         assert_eq!(self.segment.cut().totals, totals, "S3");
@@ -218,37 +230,44 @@ impl Harness {
         let guard = self.segment.lock(&self.place).unwrap();
         let installed = guard.installed();
         for key in &self.keys {
-            let stored = installed.stored(installed.hash(key), key).unwrap();
+            let stored = installed.stored(installed.hash(key.as_key()), key.as_key()).unwrap();
+            assert!(stored.is_none_or(|it| it.value_type == content(it.value, it.revision).value_type));
             let found = stored.map(|stored| (stored.value.to_vec(), stored.revision));
             assert_eq!(found.as_ref(), self.written.state.get(key), "{key:?}");
         }
     }
 
     pub(super) fn check_range(&mut self, start: usize, end: usize, limit: usize) {
+        let space = space(start);
         let bound = |number: usize| match (self.keys.get(number / 2 % (self.keys.len() + 1)), number % 2) {
             (None, _) => Bound::Unbounded,
-            (Some(key), 0) => Bound::Included(Bytes::from(key.clone())),
-            (Some(key), _) => Bound::Excluded(Bytes::from(key.clone())),
+            (Some(key), 0) => Bound::Included(key.name.clone()),
+            (Some(key), _) => Bound::Excluded(key.name.clone()),
         };
         let range = if end == usize::MAX { Range::all() } else { Range { start: bound(start), end: bound(end) } };
         let mut guard = self.segment.lock(&self.place).unwrap();
         let installed = guard.installed_mut();
         installed.sort().unwrap();
-        let mut descending = installed.range_offsets(&range, Order::Descending, usize::MAX).unwrap();
+        let mut descending = installed.range_offsets(space, &range, Order::Descending, usize::MAX).unwrap();
         descending.reverse();
-        assert_eq!(descending, installed.range_offsets(&range, Order::Ascending, usize::MAX).unwrap());
+        assert_eq!(descending, installed.range_offsets(space, &range, Order::Ascending, usize::MAX).unwrap());
         // Page through the range, `limit` keys at a time.
         let (mut found, mut rest) = (Vec::new(), range.clone());
         loop {
-            let offsets = installed.range_offsets(&rest, Order::Ascending, limit).unwrap();
+            let offsets = installed.range_offsets(space, &rest, Order::Ascending, limit).unwrap();
             let records: Vec<_> = offsets.iter().map(|&offset| installed.record(offset).unwrap()).collect();
             let Some(last) = records.last() else { break };
-            rest.start = Bound::Excluded(Bytes::copy_from_slice(last.key));
+            rest.start = Bound::Excluded(Bytes::copy_from_slice(last.key.name));
             assert!(records.iter().is_sorted_by_key(|record| record.key) && records.len() <= limit);
             found.extend(records.iter().filter(|record| record.stored().unwrap().is_some()).map(|record| record.key));
         }
-        let expected: Vec<&[u8]> =
-            self.written.state.keys().map(Vec::as_slice).filter(|key| range.contains(key)).collect();
+        let expected: Vec<Key<'_>> = self
+            .written
+            .state
+            .keys()
+            .map(KeyBuf::as_key)
+            .filter(|key| key.space == space && range.contains(key.name))
+            .collect();
         if limit > 0 {
             assert_eq!(found, expected, "{range:?} in steps of {limit}");
         } else {
@@ -264,7 +283,7 @@ impl Harness {
             let covered = installed
                 .scan(digest, limit, &mut |record| {
                     if installed.stored_of(record)?.is_some() {
-                        found.push(record.key.to_vec());
+                        found.push(record.key.to_buf());
                     }
                     Ok(())
                 })
@@ -286,10 +305,11 @@ impl Harness {
             let Some(installed) = guard.generation_mut(kept.cut.generation) else { continue };
             let Some(file) = installed.share() else { continue };
             for key in &self.keys {
-                let newest = installed.newest(installed.hash(key), key).unwrap();
+                let newest = installed.newest(installed.hash(key.as_key()), key.as_key()).unwrap();
                 let version = newest
                     .and_then(|record| file.version_at(file.record(record.offset).unwrap(), kept.cut.length).unwrap());
                 let stored = version.and_then(|record| record.stored().unwrap());
+                assert!(stored.is_none_or(|it| it.value_type == content(it.value, it.revision).value_type));
                 let found = stored.map(|stored| (stored.value.to_vec(), stored.revision));
                 assert_eq!(found.as_ref(), kept.state.get(key), "{key:?} at {:?}", kept.cut);
             }

@@ -3,7 +3,7 @@
 use super::harness::{append, place};
 use crate::env::sim::{SimDisk, environment};
 use crate::env::{Disk, Open};
-use crate::key::{Generation, SegmentId};
+use crate::key::{Generation, Key, SegmentId};
 use crate::position::Instance;
 use crate::segment::{Place, Segment, SegmentCut, compact, refresh_at};
 use parking_lot::Mutex;
@@ -35,7 +35,13 @@ impl State {
         for key in 0..KEYS {
             self.writes += 1;
             let revision = Instance::new(self.writes).unwrap().revision(0);
-            append(&self.segment, &self.place, &key.to_be_bytes(), Some(&vec![self.writes as u8; len]), revision);
+            append(
+                &self.segment,
+                &self.place,
+                Key::from(&key.to_be_bytes()),
+                Some(&vec![self.writes as u8; len]),
+                revision,
+            );
         }
         self.segment.cut().length.saturating_sub(before)
     }
@@ -52,7 +58,11 @@ impl State {
             let guard = segment.lock(&self.place).unwrap();
             for key in 0..KEYS {
                 let key_bytes = key.to_be_bytes();
-                let stored = guard.installed().stored(guard.installed().hash(&key_bytes), &key_bytes).unwrap().unwrap();
+                let stored = guard
+                    .installed()
+                    .stored(guard.installed().hash(Key::from(&key_bytes)), Key::from(&key_bytes))
+                    .unwrap()
+                    .unwrap();
                 assert_eq!(stored.value[0], (self.writes - KEYS + key + 1) as u8);
                 assert_eq!(stored.revision, Instance::new(self.writes - KEYS + key + 1).unwrap().revision(0));
             }

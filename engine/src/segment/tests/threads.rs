@@ -2,7 +2,7 @@
 
 use super::harness::{append, place};
 use crate::env::Environment;
-use crate::key::{Generation, SegmentId};
+use crate::key::{Generation, Key, SegmentId};
 use crate::position::Instance;
 use crate::segment::{Segment, SegmentCut, compact, refresh_at};
 use parking_lot::Mutex;
@@ -31,7 +31,7 @@ fn scans_are_exact_during_refresh_and_compaction() {
         let revision = Instance::new(round * KEYS + number + 1).unwrap().revision(0);
         let is_deleted = goes(number) && round % 2 == 1;
         let value = [round as u8; 100];
-        append(&segment, &place, &key(number), (!is_deleted).then_some(&value[..]), revision);
+        append(&segment, &place, Key::from(&key(number)), (!is_deleted).then_some(&value[..]), revision);
     };
     (0..KEYS).for_each(|number| write(number, 0));
     std::thread::scope(|scope| {
@@ -60,7 +60,7 @@ fn scans_are_exact_during_refresh_and_compaction() {
             while let Ok(digest) = u32::try_from(from) {
                 let guard = segment.lock(&place).unwrap();
                 let mut visit = |record: &crate::segment::Record<'_>| {
-                    let number: u64 = std::str::from_utf8(&record.key[3..]).unwrap().parse().unwrap();
+                    let number: u64 = std::str::from_utf8(&record.key.name[3..]).unwrap().parse().unwrap();
                     seen += u64::from(!goes(number));
                     Ok(())
                 };
@@ -73,7 +73,7 @@ fn scans_are_exact_during_refresh_and_compaction() {
     let guard = segment.lock(&place).unwrap();
     let installed = guard.installed();
     for number in 0..KEYS {
-        let stored = installed.stored(installed.hash(&key(number)), &key(number)).unwrap();
+        let stored = installed.stored(installed.hash(Key::from(&key(number))), Key::from(&key(number))).unwrap();
         let expected = (!goes(number)).then_some((ROUNDS - 1) as u8);
         assert_eq!(stored.map(|stored| stored.value[0]), expected);
     }

@@ -26,7 +26,7 @@ fn rebooted(commands: usize) -> Cluster {
     let mut cluster = Cluster::new(3);
     [1, 2, 3].into_iter().for_each(|number| cluster.node(number).core.cx.options.checkpoint_log_bytes = 8 << 20);
     let engine = Arc::clone(&cluster.node(1).core.cx.engine);
-    let segment = |key: &str| engine.hash(key.as_bytes()).segment(2);
+    let segment = |key: &str| engine.hash(key.as_bytes().into()).segment(2);
     let keys = (0..).map(|number| format!("key/{number}")).filter(|key| segment(key) == segment("one"));
     write(&mut cluster, &keys.take(commands).collect::<Vec<_>>());
     (0..2).for_each(|_| cluster.put(3, "one"));

@@ -237,7 +237,8 @@ fn handoff_applies_deletions_and_recreations() {
     cluster.check_equal(&[1, 2, 3]);
     assert!(report(&mut cluster, 3).is_done);
     let engine = std::sync::Arc::clone(&cluster.node(3).core.cx.engine);
-    let is_there = |number: usize| engine.read(format!("busy/{number}").as_bytes(), 0, |it| it.is_some()).unwrap();
+    let is_there =
+        |number: usize| engine.read(format!("busy/{number}").as_bytes().into(), 0, |it| it.is_some()).unwrap();
     let there: Vec<usize> = (0..500).filter(|number| is_there(*number)).collect();
     let expected: Vec<usize> = (0..10).chain([100]).chain(300..500).collect();
     assert_eq!(there, expected);

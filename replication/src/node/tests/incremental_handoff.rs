@@ -65,7 +65,8 @@ fn deletions_apply_after_tombstones_are_collected() {
     for number in [1, 2] {
         let (engine, executed) = (Arc::clone(&cluster.node(number).core.cx.engine), cluster.node(number).executed());
         while engine.maintain(&|_| ()).unwrap() {}
-        let tombstone_horizon = engine.pin(executed, 0).tombstone_horizon(engine.hash(b"key/0").segment(2)).unwrap();
+        let tombstone_horizon =
+            engine.pin(executed, 0).tombstone_horizon(engine.hash(b"key/0".into()).segment(2)).unwrap();
         assert!(tombstone_horizon.get() > 1000, "test precondition");
     }
     rejoin(&mut cluster);
@@ -94,7 +95,8 @@ fn donor_sending_invalid_deletions_is_dropped() {
         cluster.heal();
         cluster.until("it has a donor", |cluster| cluster.node(3).handoff().is_some());
         let (before, engine) = (report(&mut cluster, 3), Arc::clone(&cluster.node(3).core.cx.engine));
-        let key = keys(100..200).into_iter().find(|key| engine.hash(key.as_bytes()).segment(2).0 == segment).unwrap();
+        let key =
+            keys(100..200).into_iter().find(|key| engine.hash(key.as_bytes().into()).segment(2).0 == segment).unwrap();
         let changes = changes_removing(before.instance, 0, vec![key.into(); times]);
         cluster.node(3).inject(before.donor, changes).unwrap();
         assert_eq!(report(&mut cluster, 3).segments.0, 0);

@@ -8,6 +8,7 @@ use crate::node::message::PeerMessage;
 use crate::peers::message::handoff::{Handoff, VersionsWriter};
 use crate::wire::WireVersion;
 use skink_engine::engine::Version;
+use skink_engine::key::ValueType;
 
 #[test]
 fn invalid_message_ends_session_and_logs_once() {
@@ -50,8 +51,14 @@ fn unsolicited_donor_data_is_rejected() {
         let instance = before.instance;
         let revision = if is_later { instance.next() } else { instance }.revision(0);
         let mut versions = VersionsWriter::default();
-        versions.add(&Version { key: given.as_bytes(), value: b"forged", revision, expires_at_ms: 0 });
-        let hashes = vec![cluster.node(3).core.cx.engine.hash(asked.as_bytes()).get()];
+        versions.add(&Version {
+            key: given.into(),
+            value_type: ValueType::String,
+            value: b"forged",
+            revision,
+            expires_at_ms: 0,
+        });
+        let hashes = vec![cluster.node(3).core.cx.engine.hash(asked.as_bytes().into()).get()];
         let message = PeerMessage::Handoff(Handoff::Keys { instance, hashes, versions: versions.finish() });
         cluster.say(before.donor.get(), 3, |version| {
             let (head, body) = message.encode(WireVersion::NEWEST);
@@ -60,7 +67,9 @@ fn unsolicited_donor_data_is_rejected() {
         cluster.run(1);
         assert_eq!(logged.count(&["ERROR", "donor sent unexpected data"]), 1, "{:?}", logged.lines());
         let engine = &cluster.node(3).core.cx.engine;
-        assert!(!engine.read(given.as_bytes(), 0, |stored| stored.is_some_and(|it| it.value == b"forged")).unwrap());
+        assert!(
+            !engine.read(given.as_bytes().into(), 0, |stored| stored.is_some_and(|it| it.value == b"forged")).unwrap()
+        );
         cluster.check_equal(&[1, 2, 3]);
     }
 }

@@ -57,7 +57,13 @@ fn catch_up(cluster: &mut Cluster) {
 }
 
 fn value(cluster: &mut Cluster, key: &str) -> Option<Bytes> {
-    cluster.node(3).core.cx.engine.read(key.as_bytes(), 0, |it| it.map(|it| Bytes::copy_from_slice(it.value))).unwrap()
+    cluster
+        .node(3)
+        .core
+        .cx
+        .engine
+        .read(key.as_bytes().into(), 0, |it| it.map(|it| Bytes::copy_from_slice(it.value)))
+        .unwrap()
 }
 
 /// Reads a key as a client of replica 3.
@@ -68,7 +74,8 @@ fn read(cluster: &mut Cluster, key: &str) -> Option<Bytes> {
     let sees = Arc::clone(&seen);
     let tell = Arc::new(move |passes, _| {
         if passes != ReadyReads::Some(Vec::new()) {
-            *sees.lock() = engine.read(key.as_bytes(), 0, |it| it.map(|it| Bytes::copy_from_slice(it.value))).ok();
+            *sees.lock() =
+                engine.read(key.as_bytes().into(), 0, |it| it.map(|it| Bytes::copy_from_slice(it.value))).ok();
         }
     });
     cluster.node(3).when_current(ReadBatch { read_sets: touches, allows_stale: false, callback: tell });
@@ -116,7 +123,7 @@ fn non_blind_commands_are_ordered_with_overwrites() {
     // An old overwrite must not resurrect a deleted key.
     assert_eq!(read(&mut cluster, "key/3").unwrap(), "593");
     reply(&mut cluster, Command::Delete { key: "key/3".into(), condition: None });
-    let (digest, all) = (KeyHash::of(b"key/3", 8).digest(), cluster.node(3).core.execution.delivered());
+    let (digest, all) = (KeyHash::of(b"key/3".into(), 8).digest(), cluster.node(3).core.execution.delivered());
     assert_eq!(cluster.node(3).recovery.speedy.dependency_log().chain(digest, all).count(), 0);
     assert!(cluster.node(3).lag() > OLD as u64 / 2);
     catch_up(&mut cluster);
@@ -146,7 +153,7 @@ fn read_skips_colliding_or_failed_overwrite() {
     let twins = (0_u32..).map(|number| number.to_string());
     let [one, other] = twins
         .into_iter()
-        .find_map(|key| Some([seen.insert(KeyHash::of(key.as_bytes(), 8).digest(), key.clone())?, key]))
+        .find_map(|key| Some([seen.insert(KeyHash::of(key.as_bytes().into(), 8).digest(), key.clone())?, key]))
         .unwrap();
     let last = [set(&one, "one"), set(&other, "other"), set("key/1", "long".repeat(1000))];
     let mut cluster = back(RecoveryMode::Speedy, overwrites(0..OLD).chain(last));

@@ -136,7 +136,8 @@ fn duplicate_batch_executes_once() {
     assert_eq!(cluster.node(leader).executed(), before.next().next());
     cluster.check_equal(&[1, 2, 3]);
     for number in 1..=3 {
-        let count = cluster.node(number).core.cx.engine.read(b"counter", 0, |stored| stored.unwrap().value.to_vec());
+        let count =
+            cluster.node(number).core.cx.engine.read(b"counter".into(), 0, |stored| stored.unwrap().value.to_vec());
         assert_eq!(count.unwrap(), b"1", "O3 at replica {number}");
     }
 }

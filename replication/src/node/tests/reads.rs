@@ -125,7 +125,7 @@ fn whole_state_read_sees_consistent_prefix() {
     missed(&mut cluster, &keys);
     cluster.until("it takes part", |cluster| cluster.node(3).status().leader.is_some());
     let engine = Arc::clone(&cluster.node(3).core.cx.engine);
-    let is_there = move |key: &str| engine.read(key.as_bytes(), 0, |stored| stored.is_some()).unwrap();
+    let is_there = move |key: &str| engine.read(key.as_bytes().into(), 0, |stored| stored.is_some()).unwrap();
     let seen: Arc<Mutex<Option<(bool, bool)>>> = Arc::default();
     let seen_when_told = Arc::clone(&seen);
     let tell = Arc::new(move |passes, _: Result<ReadView, _>| {
@@ -164,7 +164,7 @@ fn earlier_read_does_not_see_later_reads_dependencies() {
     let (burst, out_of_order_lag) = (node.core.cx.options.burst, node.core.cx.options.out_of_order_lag);
     (node.core.cx.options.burst, node.core.cx.options.out_of_order_lag) = (0, usize::MAX);
     let engine = Arc::clone(&node.core.cx.engine);
-    let revision = move |key: &str| engine.read(key.as_bytes(), 0, |it| it.map(|it| it.revision)).unwrap();
+    let revision = move |key: &str| engine.read(key.as_bytes().into(), 0, |it| it.map(|it| it.revision)).unwrap();
     let seen: Arc<Mutex<Vec<_>>> = Arc::default();
     let both = cluster.touches_all(&["x", "y"]);
     let read = |cluster: &mut Cluster, touches: ReadSet| {
@@ -348,7 +348,7 @@ impl Overtaken {
         let engine = Arc::clone(&self.cluster.node(3).core.cx.engine);
         let tell = Arc::new(move |passes, result: Result<ReadView, _>| {
             if passes != ReadyReads::Some(Vec::new()) {
-                let is_there = engine.read(b"later", 0, |stored| stored.is_some()).unwrap();
+                let is_there = engine.read(b"later".into(), 0, |stored| stored.is_some()).unwrap();
                 *told.lock() = Some((result.ok(), is_there));
             }
         });

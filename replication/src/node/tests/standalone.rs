@@ -70,8 +70,9 @@ fn executes_each_once(reads_ahead: bool) {
     cluster.until("all are answered", |_| answers.iter().all(|answer| answer.lock().is_some()));
     let lens = |cluster: &mut Cluster| {
         let engine = Arc::clone(&cluster.node(1).core.cx.engine);
-        let len =
-            |key| engine.read(format!("key/{key}").as_bytes(), 0, |it| it.map_or(0, |it| it.value.len())).unwrap();
+        let len = |key| {
+            engine.read(format!("key/{key}").as_bytes().into(), 0, |it| it.map_or(0, |it| it.value.len())).unwrap()
+        };
         (0..KEYS).map(len).collect::<Vec<_>>()
     };
     let before = lens(&mut cluster);
@@ -94,7 +95,11 @@ fn executes_each_once(reads_ahead: bool) {
     let engine = Arc::clone(&cluster.node(1).core.cx.engine);
     for key in 0..KEYS {
         let is_last = |value: &[u8]| value.ends_with(b"xyy");
-        assert!(engine.read(format!("key/{key}").as_bytes(), 0, |it| it.is_some_and(|it| is_last(it.value))).unwrap());
+        assert!(
+            engine
+                .read(format!("key/{key}").as_bytes().into(), 0, |it| it.is_some_and(|it| is_last(it.value)))
+                .unwrap()
+        );
     }
 }
 

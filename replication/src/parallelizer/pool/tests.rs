@@ -10,7 +10,7 @@ use rand::{RngExt, SeedableRng};
 use rustix::thread::{CpuSet, sched_getaffinity};
 use skink_engine::command::{Command, Put, PutMode, Reply, Transaction};
 use skink_engine::error::Fault;
-use skink_engine::key::KeyHash;
+use skink_engine::key::{Key, KeyHash};
 use skink_engine::position::{Instance, Revision};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -99,7 +99,7 @@ fn work(instance: u64, commands: Vec<LocalCommand>) -> Work {
     Work { instance: Instance::new(instance).unwrap(), time_ms: 0, commands, is_awaited: true }
 }
 
-fn hash(key: &[u8]) -> KeyHash {
+fn hash(key: Key<'_>) -> KeyHash {
     KeyHash::of(key, 1)
 }
 

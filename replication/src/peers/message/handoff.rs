@@ -4,6 +4,8 @@
 //!
 //! | bytes | field |
 //! | --- | --- |
+//! | 1 | space of the key |
+//! | 1 | type of the value |
 //! | 2 | length of the key |
 //! | 4 | length of the value |
 //! | 8 | revision |
@@ -16,12 +18,13 @@ use crate::metadata::fast_forward::FastForward;
 use bytes::{Buf, Bytes};
 use serde::{Deserialize, Serialize};
 use skink_engine::engine::Version;
+use skink_engine::key::{Key, KeyBuf, Space, ValueType};
 use skink_engine::position::{Instance, Revision};
 
 /// Bytes of versions at which the donor stops answering a key request. The receiver then requests the remaining keys.
 pub(crate) const MAX_ANSWERS: usize = 1 << 20;
 /// Bytes that precede a version's key.
-const HEAD_LEN: usize = 22;
+const HEAD_LEN: usize = 24;
 
 /// A hand-off message. Each response identifies its request, so a request whose response is lost can be repeated.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -167,7 +170,7 @@ pub struct Chunk {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Removals {
     /// Keys that were removed after the base.
-    pub(crate) removed: Vec<Bytes>,
+    pub(crate) removed: Vec<KeyBuf>,
     /// The approximate number of keys in the chunk's range, whether changed or not.
     pub(crate) keys: u64,
 }
@@ -186,12 +189,13 @@ impl VersionsWriter {
     }
 
     pub(crate) fn add(&mut self, version: &Version<'_>) {
-        let (key_len, value_len) = (version.key.len() as u16, version.value.len() as u32);
+        let (key_len, value_len) = (version.key.name.len() as u16, version.value.len() as u32);
+        self.0.extend_from_slice(&[version.key.space.get(), version.value_type as u8]);
         self.0.extend_from_slice(&key_len.to_le_bytes());
         self.0.extend_from_slice(&value_len.to_le_bytes());
         self.0.extend_from_slice(&version.revision.get().to_le_bytes());
         self.0.extend_from_slice(&version.expires_at_ms.to_le_bytes());
-        self.0.extend_from_slice(version.key);
+        self.0.extend_from_slice(version.key.name);
         self.0.extend_from_slice(version.value);
     }
 
@@ -206,7 +210,7 @@ impl VersionsWriter {
 }
 
 impl Versions {
-    /// Decodes the versions one by one. Yields a final `None` if the encoding is truncated.
+    /// Decodes the versions one by one. Yields a final `None` if the encoding is truncated or invalid.
     pub(crate) fn iter(&self) -> impl Iterator<Item = Option<Version<'_>>> {
         let mut rest: &[u8] = &self.0;
         std::iter::from_fn(move || {
@@ -228,12 +232,13 @@ impl Versions {
 
 fn take<'b>(rest: &mut &'b [u8]) -> Option<Version<'b>> {
     let (mut head, after) = rest.split_at_checked(HEAD_LEN)?;
+    let (space, value_type) = (Space::try_from(head.get_u8()).ok()?, ValueType::from_number(head.get_u8())?);
     let (key_len, value_len) = (usize::from(head.get_u16_le()), head.get_u32_le() as usize);
     let (revision, expires_at_ms) = (Revision::from_raw(head.get_u64_le()), head.get_u64_le());
     let (key, after) = after.split_at_checked(key_len)?;
     let (value, after) = after.split_at_checked(value_len)?;
     *rest = after;
-    Some(Version { key, value, revision, expires_at_ms })
+    Some(Version { key: Key::new(space, key), value_type, value, revision, expires_at_ms })
 }
 
 /// Returns sample messages for the golden files.
@@ -242,8 +247,20 @@ pub(crate) fn samples() -> Vec<Handoff> {
     use skink_engine::manifest::ProxyPosition;
     let [instance, earlier] = [70_000, 300].map(|number| Instance::new(number).unwrap_or_default());
     let mut versions = VersionsWriter::default();
-    versions.add(&Version { key: b"key", value: b"value", revision: Revision::from_raw(1 << 20), expires_at_ms: 300 });
-    versions.add(&Version { key: b"k", value: b"", revision: Revision::from_raw(7), expires_at_ms: 0 });
+    versions.add(&Version {
+        key: b"key".into(),
+        value_type: ValueType::String,
+        value: b"value",
+        revision: Revision::from_raw(1 << 20),
+        expires_at_ms: 300,
+    });
+    versions.add(&Version {
+        key: Key::new(Space::database(15).unwrap(), b"k"),
+        value_type: ValueType::Hash,
+        value: b"",
+        revision: Revision::from_raw(7),
+        expires_at_ms: 0,
+    });
     let versions = versions.finish();
     let proxies = vec![ProxyPosition { proxy: 65_537, incarnation: 3, sequence: 300 }];
     let fast_forward = FastForward { instance, time_ms: 1 << 40, proxies, ordering: vec![2, 3] };
@@ -271,32 +288,44 @@ pub(crate) fn samples() -> Vec<Handoff> {
 #[cfg(test)]
 pub(crate) fn sample_of_changes() -> Handoff {
     let mut versions = VersionsWriter::default();
-    versions.add(&Version { key: b"key", value: b"value", revision: Revision::from_raw(1 << 20), expires_at_ms: 300 });
+    versions.add(&Version {
+        key: b"key".into(),
+        value_type: ValueType::String,
+        value: b"value",
+        revision: Revision::from_raw(1 << 20),
+        expires_at_ms: 300,
+    });
     let (instance, versions) = (Instance::new(70_000).unwrap_or_default(), versions.finish());
     let part = Chunk { segment: 255, from: 0, to: 1 << 32, kept: Vec::new(), left_out: vec![5], versions };
-    Handoff::Changes { instance, part, removals: Removals { removed: vec!["gone".into(), Bytes::new()], keys: 300 } }
+    Handoff::Changes {
+        instance,
+        part,
+        removals: Removals { removed: vec!["gone".into(), KeyBuf::new(Space::database(15).unwrap(), "")], keys: 300 },
+    }
 }
 
 /// Returns a chunk that covers a whole segment and only deletes the given keys.
 #[cfg(test)]
-pub(crate) fn changes_removing(instance: Instance, segment: u16, removed: Vec<Bytes>) -> Handoff {
+pub(crate) fn changes_removing(instance: Instance, segment: u16, removed: Vec<KeyBuf>) -> Handoff {
     let part = Chunk { segment, to: 1 << 32, ..Chunk::default() };
     Handoff::Changes { instance, part, removals: Removals { removed, keys: 0 } }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Revision, Version, Versions, VersionsWriter};
+    use super::{Key, Revision, Space, ValueType, Version, Versions, VersionsWriter};
     use bytes::Bytes;
     use proptest::prelude::*;
 
-    type Owned = (Vec<u8>, Vec<u8>, u64, u64);
+    type Owned = (u8, u8, Vec<u8>, Vec<u8>, u64, u64);
 
     fn written(versions: &[Owned]) -> Versions {
         let mut writer = VersionsWriter::default();
-        for (key, value, revision, expires_at_ms) in versions {
+        for (space, value_type, key, value, revision, expires_at_ms) in versions {
             let revision = Revision::from_raw(*revision);
-            writer.add(&Version { key, value, revision, expires_at_ms: *expires_at_ms });
+            let (key, value_type) =
+                (Key::new(Space::try_from(*space).unwrap(), key), ValueType::from_number(*value_type).unwrap());
+            writer.add(&Version { key, value_type, value, revision, expires_at_ms: *expires_at_ms });
         }
         writer.finish()
     }
@@ -304,13 +333,24 @@ mod tests {
     fn read(versions: &Versions) -> Option<Vec<Owned>> {
         versions
             .iter()
-            .map(|it| it.map(|it| (it.key.to_vec(), it.value.to_vec(), it.revision.get(), it.expires_at_ms)))
+            .map(|it| {
+                it.map(|it| {
+                    (
+                        it.key.space.get(),
+                        it.value_type as u8,
+                        it.key.name.to_vec(),
+                        it.value.to_vec(),
+                        it.revision.get(),
+                        it.expires_at_ms,
+                    )
+                })
+            })
             .collect()
     }
 
     proptest! {
         #[test]
-        fn versions_round_trip(versions in proptest::collection::vec((proptest::collection::vec(any::<u8>(), 0..40), proptest::collection::vec(any::<u8>(), 0..300), any::<u64>(), any::<u64>()), 0..5)) {
+        fn versions_round_trip(versions in proptest::collection::vec((0..16_u8, 0..6_u8, proptest::collection::vec(any::<u8>(), 0..40), proptest::collection::vec(any::<u8>(), 0..300), any::<u64>(), any::<u64>()), 0..5)) {
             let bytes = written(&versions);
             prop_assert_eq!(read(&bytes), Some(versions));
             for len in 0..bytes.0.len() {

@@ -9,7 +9,7 @@ use crate::paxos::{CycleNumber, Delivered, DeliveredContent, ReplicaId, StopSign
 use crate::progress::Progress;
 use proptest::prelude::*;
 use skink_engine::command::Access;
-use skink_engine::key::KeyHash;
+use skink_engine::key::{Key, KeyHash};
 use skink_engine::position::Instance;
 use std::sync::Arc;
 
@@ -27,7 +27,7 @@ pub(crate) fn read(digest: u32) -> ReadSet {
 }
 
 fn read_key(digest: u32) -> ReadKey {
-    ReadKey { hash: KeyHash::from_raw(u64::from(digest)), key: digest.to_string().into() }
+    ReadKey::new(KeyHash::from_raw(u64::from(digest)), Key::from(&digest.to_string()))
 }
 
 fn keys(digests: &[u32]) -> Digests {

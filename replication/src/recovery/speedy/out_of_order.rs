@@ -163,7 +163,10 @@ impl<'a> OutOfOrder<'a> {
     /// has been executed out of order.
     fn last_written(&self, key: &ReadKey) -> Instance {
         let is_ahead = self.core.execution.last_out_of_order() > self.core.executed();
-        is_ahead.then(|| self.core.cx.engine.revision_of(&key.key)).flatten().map_or(Instance::ZERO, |it| it.instance())
+        is_ahead
+            .then(|| self.core.cx.engine.revision_of(key.key()))
+            .flatten()
+            .map_or(Instance::ZERO, |it| it.instance())
     }
 
     /// Executes the commands that a read of `key` must see. Returns whether none remain.

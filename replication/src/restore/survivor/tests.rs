@@ -94,7 +94,7 @@ impl Fixture {
         let request = Request { source, target, scope, revision_steps: None, clock_reset: None, options };
         let report = restore(&self.environment, request, &Interrupt::default())?;
         let (engine, _) = Engine::open(self.environment.clone(), target, OPTIONS).unwrap();
-        let value = engine.read(b"key", 0, |stored| stored.map(|stored| stored.value.to_vec())).unwrap();
+        let value = engine.read(b"key".into(), 0, |stored| stored.map(|stored| stored.value.to_vec())).unwrap();
         Ok((report, String::from_utf8(value.unwrap_or_default()).unwrap()))
     }
 

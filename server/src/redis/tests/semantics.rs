@@ -9,10 +9,11 @@ use proptest::prelude::{ProptestConfig, Strategy, proptest};
 use proptest::sample::select;
 use redis_protocol::{resp2, resp3};
 use skink_engine::command::{Command, Order, Range, Reply};
+use skink_engine::error::Fault;
 use skink_engine::evaluate::{Context, Effect, Stored, View, Walk, evaluate};
+use skink_engine::key::{Key, Space, ValueType};
 use skink_engine::position::Revision;
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 
 /// Keys with value, revision and expiry.
 #[derive(Default)]
@@ -23,10 +24,9 @@ struct State {
 }
 
 impl View for State {
-    type Error = Infallible;
-
-    fn stored(&self, key: &[u8]) -> Result<Option<Stored<'_>>, Infallible> {
-        Ok(self.records.get(key).map(|(value, revision, expires_at_ms)| Stored {
+    fn stored(&self, key: Key<'_>) -> Result<Option<Stored<'_>>, Fault> {
+        Ok(self.records.get(key.name).map(|(value, revision, expires_at_ms)| Stored {
+            value_type: ValueType::String,
             value,
             revision: *revision,
             expires_at_ms: *expires_at_ms,
@@ -35,12 +35,14 @@ impl View for State {
 
     fn walk(
         &self,
+        _: Space,
         range: &Range,
         order: Order,
         visit: &mut dyn FnMut(&[u8], Stored<'_>) -> Walk,
-    ) -> Result<(), Infallible> {
+    ) -> Result<(), Fault> {
         for (key, (value, revision, expires_at_ms)) in order.arrange(self.records.iter()) {
-            let stored = Stored { value, revision: *revision, expires_at_ms: *expires_at_ms };
+            let stored =
+                Stored { value_type: ValueType::String, value, revision: *revision, expires_at_ms: *expires_at_ms };
             if range.contains(key) && visit(key, stored) == Walk::Stop {
                 break;
             }
@@ -48,15 +50,15 @@ impl View for State {
         Ok(())
     }
 
-    fn scan(&self, _: u64, _: usize, visit: &mut dyn FnMut(&[u8], Stored<'_>)) -> Result<u64, Infallible> {
-        self.walk(&Range::all(), Order::Ascending, &mut |key, stored| {
+    fn scan(&self, _: Space, _: u64, _: usize, visit: &mut dyn FnMut(&[u8], Stored<'_>)) -> Result<u64, Fault> {
+        self.walk(Space::DEFAULT, &Range::all(), Order::Ascending, &mut |key, stored| {
             visit(key, stored);
             Walk::On
         })?;
         Ok(0)
     }
 
-    fn count(&self) -> Result<u64, Infallible> {
+    fn count(&self, _: Space) -> Result<u64, Fault> {
         Ok(self.records.len() as u64)
     }
 }
@@ -66,14 +68,14 @@ impl State {
         self.commands += 1;
         let revision = Revision::from_raw(self.commands);
         let context = Context { revision, now_ms: self.now_ms, max_value_len: 1 << 20 };
-        let Ok(outcome) = evaluate(command, self, context);
+        let outcome = evaluate(command, self, context).unwrap();
         for effect in outcome.effects {
             match effect {
-                Effect::Put { key, value, expires_at_ms } => {
-                    self.records.insert(key, (value, revision, expires_at_ms));
+                Effect::Put { key, value, expires_at_ms, .. } => {
+                    self.records.insert(key.name, (value, revision, expires_at_ms));
                 }
                 Effect::Delete { key } => {
-                    self.records.remove(&key);
+                    self.records.remove(&key.name);
                 }
                 Effect::Flush => self.records.clear(),
             }

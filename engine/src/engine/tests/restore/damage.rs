@@ -147,11 +147,11 @@ fn invalid_or_incompatible_backup_is_rejected() {
         refusal("/backups/today")
     };
     let mut bytes = manifest.encode();
-    bytes[8] = 4;
+    bytes[8] = 5;
     let end = bytes.len() - 4;
     let crc = crc32fast::hash(&bytes[..end]);
     bytes[end..].copy_from_slice(&crc.to_le_bytes());
-    assert!(put(&bytes).contains("it has format version 4, this program reads version 3"));
+    assert!(put(&bytes).contains("it has format version 5, this program reads version 4"));
     let mut other = manifest.clone();
     other.shape.hash_version += 1;
     assert!(put(&other.encode()).contains("and hash version 2"));

@@ -227,7 +227,7 @@ fn flush_during_restore_is_preserved() {
         while engine.maintain(&|_| ()).unwrap() {}
         remove_all(&disk, backup());
         assert_has(&engine, &model);
-        assert!(pinned.read_key(b"key 1", |it| it.is_some()).unwrap());
+        assert!(pinned.read_key(b"key 1".into(), |it| it.is_some()).unwrap());
         drop(pinned);
         let cut = engine.cut(instance(71), 1_000, opened.writer.end(), Vec::new(), Vec::new());
         engine.checkpoint(&cut, false).unwrap();

@@ -11,6 +11,7 @@ use skink_engine::command::{Command, Put, PutMode};
 use skink_engine::env::Disk;
 use skink_engine::env::sim::Faults;
 use skink_engine::error::Fault;
+use skink_engine::key::Key;
 use skink_engine::position::LogPosition;
 use skink_engine::wal::{MAX_FRAME_OVERHEAD, damaged};
 use std::path::Path;
@@ -101,7 +102,7 @@ impl Cluster {
     /// Returns the read set of a multi-key read.
     pub(in crate::node::tests) fn touches_all(&mut self, keys: &[impl ToString]) -> ReadSet {
         let engine = &self.node(1).core.cx.engine;
-        ReadSet::keys(keys.iter().map(|key| key.to_string().into()), |key| engine.hash(key))
+        ReadSet::keys(keys.iter().map(Key::from), |key| engine.hash(key))
     }
 
     /// Stores a fast-forward record on the disk of a stopped replica.
@@ -141,7 +142,7 @@ impl Cluster {
     pub(in crate::node::tests) fn has(&mut self, number: u8, keys: &[String]) {
         let node = self.node(number);
         for key in keys {
-            let is_there = node.core.cx.engine.read(key.as_bytes(), 0, |stored| stored.is_some()).unwrap();
+            let is_there = node.core.cx.engine.read(key.as_bytes().into(), 0, |stored| stored.is_some()).unwrap();
             assert!(is_there, "{key} at replica {number}");
         }
     }

@@ -5,12 +5,11 @@ use crate::core::Core;
 use crate::executor::PREFETCH_COUNT;
 use crate::paxos::ReplicaId;
 use crate::peers::message::handoff::{Chunk, Removals, Versions};
-use bytes::Bytes;
 use rustc_hash::{FxHashMap, FxHashSet};
 use skink_engine::command::{Access, MAX_KEY_LEN};
 use skink_engine::engine::{Engine, Version};
 use skink_engine::error::Fault;
-use skink_engine::key::{KeyHash, SegmentId};
+use skink_engine::key::{Key, KeyBuf, KeyHash, SegmentId};
 use skink_engine::position::Instance;
 use smallvec::SmallVec;
 use std::collections::HashSet;
@@ -25,7 +24,7 @@ const MAX_REMOVED: usize = 16 << 10;
 /// The work that remains for a chunk after its versions are applied.
 struct Settled {
     /// Local keys that are not in the cut.
-    gone: Vec<Bytes>,
+    gone: Vec<KeyBuf>,
     /// The digest below which `gone` is complete.
     end: u64,
     /// The number of keys in the cut's chunk below `end`.
@@ -59,10 +58,10 @@ impl ActiveHandoff {
             return Ok(());
         }
         // Delete the local keys with these hashes that the donor does not have.
-        let sent: HashSet<&[u8]> = versions.iter().flatten().map(|version| version.key).collect();
+        let sent: HashSet<Key<'_>> = versions.iter().flatten().map(|version| version.key).collect();
         for hash in &hashes {
             let mut gone = core.cx.engine.keys_with(*hash, instance)?;
-            gone.retain(|key| !sent.contains(key.as_ref()));
+            gone.retain(|key| !sent.contains(&key.as_key()));
             if !self.delete(core, &gone)? {
                 return Ok(());
             }
@@ -108,7 +107,7 @@ impl ActiveHandoff {
         let left_out: FxHashSet<KeyHash> = chunk.left_out.iter().map(|hash| KeyHash::from_raw(*hash)).collect();
         let removed = removals.map_or(&[][..], |removals| &removals.removed);
         if removed.len() > MAX_REMOVED
-            || !removed.iter().map(|key| core.cx.engine.hash(key)).chain(left_out.iter().copied()).all(is_in)
+            || !removed.iter().map(|key| core.cx.engine.hash(key.as_key())).chain(left_out.iter().copied()).all(is_in)
         {
             self.distrust(from);
             return Ok(());
@@ -165,7 +164,7 @@ impl ActiveHandoff {
                 engine.prefetch_keys(&keys);
             }
             let is_valid = |version: &Version<'_>| {
-                let fits = version.key.len() <= MAX_KEY_LEN && version.value.len() <= max_value_len;
+                let fits = version.key.name.len() <= MAX_KEY_LEN && version.value.len() <= max_value_len;
                 fits && version.revision.instance() <= self.snapshot_index && is_expected(engine.hash(version.key))
             };
             let Some(version) = version.filter(is_valid) else {
@@ -192,11 +191,14 @@ impl ActiveHandoff {
     }
 
     /// Returns those of `removed` that exist locally and were not written after the cut.
-    fn still_here(&self, engine: &Engine, removed: &[Bytes]) -> Result<Vec<Bytes>, Fault> {
+    fn still_here(&self, engine: &Engine, removed: &[KeyBuf]) -> Result<Vec<KeyBuf>, Fault> {
         let mut here = Vec::new();
         for key in removed {
             here.extend(
-                engine.keys_with(engine.hash(key), self.snapshot_index)?.into_iter().filter(|other| other == key),
+                engine
+                    .keys_with(engine.hash(key.as_key()), self.snapshot_index)?
+                    .into_iter()
+                    .filter(|other| other == key),
             );
         }
         Ok(here)
@@ -228,7 +230,7 @@ impl ActiveHandoff {
                     match known.get_mut(&hash) {
                         Some(left) if *left > 0 => *left -= 1,
                         Some(_) => drop(doubtful.insert(hash)),
-                        None => gone.push(Bytes::copy_from_slice(key)),
+                        None => gone.push(key.to_buf()),
                     }
                 }
             })?;
@@ -245,7 +247,7 @@ impl ActiveHandoff {
     }
 
     /// Deletes keys that are not in the cut. Returns `false` if the disk is full.
-    fn delete(&self, core: &mut Core, keys: &[Bytes]) -> Result<bool, Fault> {
+    fn delete(&self, core: &mut Core, keys: &[KeyBuf]) -> Result<bool, Fault> {
         core.execution.check_space(core.cx.engine.disown(keys, self.snapshot_index.revision(u16::MAX)))
     }
 }

@@ -1,0 +1,135 @@
+//! A segment's totals: what its live records add up to, in all and per space (S3).
+
+use super::record::{Head, Kind};
+use crate::key::{KeyHash, Space};
+use serde::{Deserialize, Serialize};
+use std::fmt;
+
+/// Totals over a segment's live records (S3).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Totals {
+    /// Number of keys, excluding tombstones.
+    pub live_records: u64,
+    /// Size of their records in bytes, including padding.
+    pub live_bytes: u64,
+    /// Number of keys with an expiry time.
+    pub expiring_records: u64,
+    /// Order-independent sum of the live records' content hashes; equal on all replicas.
+    pub digest: u64,
+    /// The counts per space. Manifests and images encode them after all other fields.
+    #[serde(skip)]
+    pub spaces: SpaceCounts,
+}
+
+impl fmt::Display for Totals {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Totals { live_records, live_bytes, expiring_records, digest, spaces } = self;
+        write!(
+            f,
+            "{live_records} live records ({live_bytes} bytes, {expiring_records} expiring, digest {digest:016x}"
+        )?;
+        if *spaces != self.in_default_space() {
+            for (space, SpaceCount { keys, expiring }) in Vec::from(*spaces) {
+                write!(f, "; space {space}: {keys} records, {expiring} expiring")?;
+            }
+        }
+        write!(f, ")")
+    }
+}
+
+impl Totals {
+    /// Subtracts a key's old version and adds its new one. The sums wrap, because totals from a file may be wrong.
+    #[inline]
+    pub(super) fn replace(&mut self, space: Space, old: Contribution, new: Contribution) {
+        self.live_bytes = self.live_bytes.wrapping_sub(old.bytes.into()).wrapping_add(new.bytes.into());
+        self.digest = self.digest.wrapping_sub(old.digest).wrapping_add(new.digest);
+        let keys = i32::from(new.is_live) - i32::from(old.is_live);
+        let expiring = i32::from(new.expires) - i32::from(old.expires);
+        // Most overwrites change no count.
+        if keys != 0 || expiring != 0 {
+            self.live_records = self.live_records.wrapping_add_signed(keys.into());
+            self.expiring_records = self.expiring_records.wrapping_add_signed(expiring.into());
+            let count = &mut self.spaces.0[space.index()];
+            count.keys = count.keys.wrapping_add_signed(keys);
+            count.expiring = count.expiring.wrapping_add_signed(expiring);
+        }
+    }
+
+    /// Returns the counts per space if all keys are in space 0, as in the format versions that have no such counts.
+    pub(crate) fn in_default_space(&self) -> SpaceCounts {
+        vec![(Space::DEFAULT, SpaceCount { keys: self.live_records as u32, expiring: self.expiring_records as u32 })]
+            .into()
+    }
+}
+
+/// What one version adds to the totals. A tombstone adds the default, which is nothing.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Contribution {
+    digest: u64,
+    bytes: u32,
+    is_live: bool,
+    expires: bool,
+}
+
+impl Contribution {
+    #[inline]
+    pub(super) fn of(head: &Head, hash: KeyHash) -> Contribution {
+        match head.kind {
+            Kind::Tombstone => Contribution::default(),
+            Kind::Put => Contribution {
+                digest: head.content_digest(hash.get()),
+                bytes: head.record_len,
+                is_live: true,
+                expires: head.expires_at_ms != 0,
+            },
+        }
+    }
+}
+
+/// The keys of one space in one segment. Like the offsets in an index, their number fits in 32 bits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct SpaceCount {
+    /// Number of keys, excluding tombstones.
+    pub keys: u32,
+    /// Number of keys with an expiry time.
+    pub expiring: u32,
+}
+
+impl SpaceCount {
+    #[inline]
+    pub(super) fn to_bits(self) -> u64 {
+        u64::from(self.keys) | u64::from(self.expiring) << 32
+    }
+
+    pub(super) fn from_bits(bits: u64) -> SpaceCount {
+        SpaceCount { keys: bits as u32, expiring: (bits >> 32) as u32 }
+    }
+}
+
+/// A count for each space. Only spaces with keys are encoded, so the encoding is independent of how many exist.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(from = "Vec<(Space, SpaceCount)>", into = "Vec<(Space, SpaceCount)>")]
+pub struct SpaceCounts(pub(crate) [SpaceCount; Space::COUNT]);
+
+impl SpaceCounts {
+    /// Returns a space's count.
+    #[inline]
+    pub fn of(&self, space: Space) -> SpaceCount {
+        self.0[space.index()]
+    }
+}
+
+impl From<Vec<(Space, SpaceCount)>> for SpaceCounts {
+    fn from(list: Vec<(Space, SpaceCount)>) -> SpaceCounts {
+        let mut counts = SpaceCounts::default();
+        list.into_iter().for_each(|(space, count)| counts.0[space.index()] = count);
+        counts
+    }
+}
+
+impl From<SpaceCounts> for Vec<(Space, SpaceCount)> {
+    fn from(counts: SpaceCounts) -> Self {
+        let spaces = (0..=u8::MAX).flat_map(Space::try_from);
+        spaces.zip(counts.0).filter(|(_, count)| *count != SpaceCount::default()).collect()
+    }
+}

@@ -37,13 +37,12 @@ pub struct Advertised {
     pub client: Endpoint,
     /// Its Sentinel port, if it has one.
     pub sentinel: Option<Endpoint>,
-    /// What it expects of clients. Unknown for a peer whose wire version does not carry this.
-    #[serde(skip)]
-    pub terms: Option<ClientTerms>,
+    /// What it expects of clients.
+    pub terms: ClientTerms,
 }
 
 /// The settings that a client's own must match, and that must therefore be equal on all replicas.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClientTerms {
     /// The master name, if there is a Sentinel port.
     pub master_name: Option<String>,
@@ -56,8 +55,8 @@ pub struct ClientTerms {
 impl Advertised {
     /// Returns advice for each setting that keeps clients from failing over between this replica and `peer`.
     pub(crate) fn conflicts(&self, peer: &Advertised) -> impl Iterator<Item = &'static str> {
-        let terms = self.terms.as_ref().zip(peer.terms.as_ref());
-        let names = terms.and_then(|(a, b)| a.master_name.as_ref().zip(b.master_name.as_ref()));
+        let (ours, theirs) = (&self.terms, &peer.terms);
+        let names = ours.master_name.as_ref().zip(theirs.master_name.as_ref());
         // Only sentinels hand out the addresses.
         let sentinels = self.sentinel.as_ref().zip(peer.sentinel.as_ref());
         let clients = sentinels.map(|_| (&self.client, &peer.client));
@@ -65,8 +64,8 @@ impl Advertised {
         [
             (self.sentinel.is_some() != peer.sentinel.is_some(), "set --sentinel-listen on both"),
             (names.is_some_and(|(a, b)| a != b), "give both the same --sentinel-name"),
-            (terms.is_some_and(|(a, b)| a.has_tls != b.has_tls), "set --tls-cert on both"),
-            (terms.is_some_and(|(a, b)| a.verifies_clients != b.verifies_clients), "set --tls-client-ca on both"),
+            (ours.has_tls != theirs.has_tls, "set --tls-cert on both"),
+            (ours.verifies_clients != theirs.verifies_clients, "set --tls-client-ca on both"),
             (clients.is_some_and(clash), "give each its own reachable address with --listen or --advertise"),
             (
                 sentinels.is_some_and(clash),

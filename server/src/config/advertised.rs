@@ -20,7 +20,7 @@ impl ServerConfig {
             has_tls: self.certificate.is_some(),
             verifies_clients: self.client_ca.is_some(),
         };
-        Advertised { client, sentinel, terms: Some(terms) }
+        Advertised { client, sentinel, terms }
     }
 }
 

@@ -147,7 +147,7 @@ mod tests {
             debt: 0,
         });
         let advertised =
-            |port| Advertised { client: Endpoint { host: "host".into(), port }, sentinel: None, terms: None };
+            |port| Advertised { client: Endpoint { host: "host".into(), port }, sentinel: None, terms: Default::default() };
         let status = ClusterStatus {
             own: ids[0],
             leader: ReplicaId::new(leader),

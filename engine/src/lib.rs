@@ -16,7 +16,6 @@ mod disk_space;
 pub mod engine;
 pub mod env;
 pub mod error;
-pub mod evaluate;
 mod files;
 #[cfg(feature = "testing")]
 #[doc(hidden)]

@@ -7,11 +7,11 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers too")]
 
 use bytes::Bytes;
+use skink_engine::command::Context;
 use skink_engine::command::{Command, Condition, Expiry, ExpiryRule, Put, PutMode, Range, RangeQuery, Reply};
 use skink_engine::engine::{Engine, EngineOptions, Version};
 use skink_engine::env::sim::{SimClock, SimDisk};
 use skink_engine::env::{Disk, Environment, Open};
-use skink_engine::evaluate::Context;
 use skink_engine::key::{Key, Space, ValueType};
 use skink_engine::manifest::{Manifest, ProxyPosition};
 use skink_engine::position::{Instance, LogPosition};

@@ -66,7 +66,7 @@ use crate::requests;
 use crate::status::ReplicaStatus;
 use crate::wire::WireVersion;
 use bytes::Bytes;
-use skink_engine::command::Command;
+use skink_engine::command::{Command, KeyspaceCommand};
 use skink_engine::engine::{CheckedIncoming, CheckpointInfo, Cut, Engine, Opened};
 use skink_engine::error::Fault;
 use skink_engine::key::KeyBuf;
@@ -536,7 +536,10 @@ impl Node {
         // During replay, keys that have expired in the old state are removed by the sweeps among the old commands.
         if core.ordering.leads() && core.refusal().is_none() && has_room && !core.is_replaying() {
             // One command per key, so that executing one out of order does not depend on the other keys.
-            let commands = keys.into_iter().map(|key| Command::Sweep { keys: vec![key.name] }).collect();
+            let commands = keys
+                .into_iter()
+                .map(|key| Command::new(key.space, KeyspaceCommand::Sweep { keys: vec![key.name] }))
+                .collect();
             let batch = core.ordering.own_batch(&core.cx, commands);
             self.propose(OWN_PROXY, batch, None);
         }

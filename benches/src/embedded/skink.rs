@@ -1,10 +1,10 @@
 //! Skink's engine: mapped append-only segments, and the WAL for durable writes.
 
 use super::engine::{Embedded, EngineError, Options};
+use skink_engine::command::Context;
 use skink_engine::command::{Command, Put, PutMode};
 use skink_engine::engine::Engine;
 use skink_engine::env::Environment;
-use skink_engine::evaluate::Context;
 use skink_engine::key::{Key, Space};
 use skink_engine::position::Revision;
 use skink_replication::batch::{BatchEncoder, BatchOutcome, LocalBatch, LocalCommand};

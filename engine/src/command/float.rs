@@ -1,15 +1,14 @@
-//! Floating-point numbers as commands carry them and as values hold them.
+//! Floating-point numbers as strings hold them.
 //!
 //! Redis computes with C's `long double`, which has 80 bits on x86-64. This module gives the same results with integer
 //! arithmetic, so they do not depend on the platform or a locale (invariant E2).
 
 use rustc_apfloat::ieee::X87DoubleExtended as Extended;
 use rustc_apfloat::{Float as _, Round, Status};
-use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// An x87 80-bit float. Two are equal if their bits are. Any bits can be decoded; invalid patterns act as NaN.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+/// An x87 80-bit float. Two are equal if their bits are.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Float {
     significand: u64,
     sign_and_exponent: u16,
@@ -18,8 +17,6 @@ pub struct Float {
 impl Float {
     /// The longest text that can be a number, in bytes, as in Redis.
     const MAX_TEXT_LEN: usize = 5119;
-    /// The longest text that a number is formatted as, in bytes: a sign and 4,933 digits.
-    pub(super) const MAX_SHOWN_LEN: usize = 4934;
 
     /// Parses a decimal or hexadecimal (`0x1.8p3`) number with an optional sign and exponent, or `inf` or `infinity`,
     /// in either case. Returns `None` for any other text, and for a number that overflows or underflows to zero.
@@ -49,19 +46,24 @@ impl Float {
         finite((finite(self.unpack())? + finite(other.unpack())?).value).map(Float::pack)
     }
 
-    /// Returns the [work](super::work) of parsing this text. Rounding a number near the midpoint of two floats takes
+    /// Returns the [work](super::MAX_WORK) of parsing this text. Rounding a number near the midpoint of two floats takes
     /// time quadratic in its length, and the exponent decides how large a power of ten must be computed.
     pub(super) fn work_to_parse(text: &[u8]) -> u64 {
         if text.len() > Float::MAX_TEXT_LEN {
             return 0;
         }
-        let len = text.len() as u64;
         let exponent = Literal::split(text).and_then(|literal| literal.exponent).unwrap_or(0);
         let exponent = u64::from(exponent.unsigned_abs());
-        3072 + 2 * len.saturating_sub(32) * (len + 512) + 8 * exponent
+        3072 + Float::work_of_digits(text.len()) + 8 * exponent
     }
 
-    /// Returns the [work](super::work) of formatting the number, which is quadratic in its length.
+    /// Returns the part of that work that follows from the text's length in bytes.
+    pub(super) fn work_of_digits(len: usize) -> u64 {
+        let len = len.min(Float::MAX_TEXT_LEN) as u64;
+        2 * len.saturating_sub(32) * (len + 512)
+    }
+
+    /// Returns the [work](super::MAX_WORK) of formatting the number, which is quadratic in its length.
     pub(super) fn work_to_show(self) -> u64 {
         let bits = u64::try_from(self.exponent()).unwrap_or(0);
         512 + bits * (bits + 1024) / 256

@@ -1,13 +1,13 @@
 //! Ranges of keys and queries over them.
 
-use super::{MAX_RANGE_LIMIT, Pattern};
+use super::Pattern;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::cmp::Ordering;
 use std::ops::Bound;
 
 /// The direction in which a range is traversed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Order {
     /// From the smallest key to the largest.
     Ascending,
@@ -126,55 +126,17 @@ impl Range {
 
 /// A selection of keys from a range.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(from = "EncodedQuery", into = "EncodedQuery")]
 pub struct RangeQuery {
     /// The range to read.
     pub range: Range,
     /// If set, only matching keys are returned.
     pub pattern: Option<Pattern>,
-    /// The most entries to return, capped at [`MAX_RANGE_LIMIT`].
+    /// The most entries to return, capped at [`MAX_RANGE_LIMIT`](super::MAX_RANGE_LIMIT).
     pub limit: u32,
     /// Whether to return the values too.
     pub with_values: bool,
     /// The order in which keys are visited, which also decides what the limit keeps.
     pub order: Order,
-}
-
-/// A query in a payload.
-#[derive(Serialize, Deserialize)]
-struct EncodedQuery(Range, Option<Pattern>, u32, Visit);
-
-/// A query's order, and whether it returns values, in one byte.
-#[derive(Serialize, Deserialize)]
-enum Visit {
-    KeysAscending,
-    EntriesAscending,
-    KeysDescending,
-    EntriesDescending,
-}
-
-impl From<RangeQuery> for EncodedQuery {
-    fn from(query: RangeQuery) -> EncodedQuery {
-        let visit = match (query.with_values, query.order) {
-            (false, Order::Ascending) => Visit::KeysAscending,
-            (true, Order::Ascending) => Visit::EntriesAscending,
-            (false, Order::Descending) => Visit::KeysDescending,
-            (true, Order::Descending) => Visit::EntriesDescending,
-        };
-        EncodedQuery(query.range, query.pattern, query.limit, visit)
-    }
-}
-
-impl From<EncodedQuery> for RangeQuery {
-    fn from(EncodedQuery(range, pattern, limit, visit): EncodedQuery) -> RangeQuery {
-        let (with_values, order) = match visit {
-            Visit::KeysAscending => (false, Order::Ascending),
-            Visit::EntriesAscending => (true, Order::Ascending),
-            Visit::KeysDescending => (false, Order::Descending),
-            Visit::EntriesDescending => (true, Order::Descending),
-        };
-        RangeQuery { range, pattern, limit, with_values, order }
-    }
 }
 
 impl RangeQuery {
@@ -189,19 +151,6 @@ impl RangeQuery {
             Some(pattern) => self.range.clone().intersect(Range::prefix(&pattern.literal_prefix())),
             None => self.range.clone(),
         }
-    }
-
-    /// Returns the limit, capped at [`MAX_RANGE_LIMIT`].
-    pub fn effective_limit(&self) -> usize {
-        self.limit.min(MAX_RANGE_LIMIT) as usize
-    }
-
-    pub(super) fn size(&self) -> usize {
-        let bound = |bound: &Bound<Bytes>| match bound {
-            Bound::Included(key) | Bound::Excluded(key) => key.len(),
-            Bound::Unbounded => 0,
-        };
-        bound(&self.range.start) + bound(&self.range.end) + self.pattern.as_ref().map_or(0, Pattern::len)
     }
 }
 

@@ -17,10 +17,10 @@ mod threads;
 
 use super::{Engine, EngineOptions, Identity, Version};
 use crate::checkpoint::Checkpoints;
+use crate::command::Context;
 use crate::command::{Command, Put, PutMode, Range, RangeQuery, Reply, Transaction};
 use crate::directory::OpenDirectory;
 use crate::env::Environment;
-use crate::evaluate::Context;
 use crate::key::ValueType;
 use crate::position::{Instance, Revision};
 use crate::segment::{Place, Segment};

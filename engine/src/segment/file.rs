@@ -6,10 +6,10 @@
 use super::record::Record;
 use super::totals::Contribution;
 use super::{SegmentCut, Totals};
+use crate::command::Stored;
 use crate::env::BLOCK;
 use crate::env::map::{Appender, ReadAround, Reader};
 use crate::error::Fault;
-use crate::evaluate::Stored;
 use crate::key::{Key, KeyHash, RECORD_ALIGN, RECORD_HEAD_LEN};
 use crate::page::PAGE_LEN;
 use std::path::PathBuf;

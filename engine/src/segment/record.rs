@@ -21,7 +21,7 @@
 //! zero.
 
 use crate::command::MAX_KEY_LEN;
-use crate::evaluate::Stored;
+use crate::command::Stored;
 use crate::key::{Key, RECORD_ALIGN, RECORD_HEAD_LEN, Space, ValueType, record_len};
 use crate::position::Revision;
 use xxhash_rust::xxh3::xxh3_64;

@@ -2,10 +2,10 @@
 
 use super::Store;
 use super::view::Locked;
-use crate::command::{Command, Footprint, Reply};
+use crate::command::{Action, Command, DatabaseCommand, Footprint, Keys, KeyspaceCommand, Reply};
+use crate::command::{Context, Effect, Effects, ReadTime, Stored, evaluate, read_local};
 use crate::error::Fault;
-use crate::evaluate::{Context, Effect, Effects, ReadTime, Stored, evaluate, read_local};
-use crate::key::{Key, SegmentId, Space, record_len};
+use crate::key::{Key, SegmentId, record_len};
 use crate::position::{Instance, Revision};
 use crate::segment::{Content, Installed};
 use smallvec::SmallVec;
@@ -22,8 +22,8 @@ impl Store {
     /// On a full disk, retry once space is available. After corruption or an IO error, the caller must not write to the
     /// engine again.
     pub(crate) fn execute(&self, command: &Command, context: Context) -> Result<Reply, Fault> {
-        if matches!(command, Command::Count) {
-            return Ok(Reply::Integer(i64::try_from(self.key_count_in(Space::DEFAULT)).unwrap_or(i64::MAX)));
+        if let Action::Database(DatabaseCommand::Count) = command.action {
+            return Ok(Reply::Integer(i64::try_from(self.key_count_in(command.database)).unwrap_or(i64::MAX)));
         }
         let mut locked = self.lock_for(command)?;
         let mut outcome = evaluate(command, &locked, context)?;
@@ -33,7 +33,7 @@ impl Store {
         if !outcome.effects.is_empty() {
             self.apply(&mut locked, &outcome.effects, context.revision)?;
         }
-        if matches!(command, Command::Sweep { .. }) {
+        if let Action::Keyspace(KeyspaceCommand::Sweep { .. }) = command.action {
             self.expired.fetch_add(outcome.effects.len() as u64, Ordering::Relaxed);
         }
         Ok(outcome.reply)
@@ -125,7 +125,7 @@ impl Store {
                 }
             }
             Footprint::Everything => {
-                let needs_key_order = needs_key_order(command);
+                let needs_key_order = self.needs_key_order(command);
                 for index in 0..self.segments.len() {
                     let mut guard = self.lock_segment(index)?;
                     if needs_key_order {
@@ -136,6 +136,18 @@ impl Store {
             }
         }
         Ok(Locked { guards, seed: self.place.seed, segments: self.place.segments, checked: RefCell::default() })
+    }
+
+    /// Returns whether the command needs keys in sorted order. Sorting reads every key added since the last index image.
+    fn needs_key_order(&self, command: &Command) -> bool {
+        command.descriptions().any(|description| match description.keys {
+            Keys::Range(_) => true,
+            // The counts are stable, because nothing runs beside a write to all keys.
+            Keys::Database => {
+                command.is_transaction() || (1..self.key_count()).contains(&self.key_count_in(command.database))
+            }
+            Keys::Listed(_) | Keys::Entries(_) | Keys::Transfer { .. } | Keys::Scan(_) | Keys::All => false,
+        })
     }
 
     fn apply(&self, locked: &mut Locked<'_>, effects: &Effects, revision: Revision) -> Result<(), Fault> {
@@ -211,14 +223,6 @@ impl Store {
         drop(replaced);
         self.layout.add_flushed(unreferenced);
         Ok(())
-    }
-}
-
-/// Returns whether the command needs keys in sorted order. Sorting reads every key added since the last index image.
-fn needs_key_order(command: &Command) -> bool {
-    match command {
-        Command::Transaction(transaction) => transaction.commands.iter().any(needs_key_order),
-        _ => matches!(command, Command::ReadRange(_) | Command::CountRange(_) | Command::DeleteRange(_)),
     }
 }
 

@@ -6,8 +6,8 @@
 
 use super::Store;
 use super::range::PinnedCut;
+use crate::command::Stored;
 use crate::error::Fault;
-use crate::evaluate::Stored;
 use crate::key::{Key, KeyBuf, KeyHash, SegmentId, ValueType, record_len};
 use crate::position::{Instance, Revision};
 use crate::segment::{Content, Kind, PREFETCH_MAX, Reading, Record};

@@ -52,11 +52,11 @@ pub(crate) fn prefetch_keys(store: &Store, keys: &[(KeyHash, Access)]) {
 
 #[cfg(test)]
 mod tests {
+    use crate::command::Context;
     use crate::command::{Command, Put, PutMode};
     use crate::engine::tests::store;
     use crate::engine::{Engine, EngineOptions};
     use crate::env::sim::environment;
-    use crate::evaluate::Context;
     use crate::position::Instance;
     use std::path::Path;
 

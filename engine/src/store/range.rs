@@ -3,8 +3,8 @@
 use super::Store;
 use super::view;
 use crate::command::{Command, Order, Range, Reply};
+use crate::command::{Context, ReadTime, Stored, View, Walk, evaluate, read_local};
 use crate::error::Fault;
-use crate::evaluate::{Context, ReadTime, Stored, View, Walk, evaluate, read_local};
 use crate::key::{Key, KeyHash, SegmentId, Space};
 use crate::position::Instance;
 use crate::segment::{Reading, SegmentCut, SegmentFile, Totals};

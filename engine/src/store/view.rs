@@ -2,8 +2,8 @@
 
 use super::range::merge;
 use crate::command::{Order, Range};
+use crate::command::{Stored, View, Walk};
 use crate::error::Fault;
-use crate::evaluate::{Stored, View, Walk};
 use crate::key::{Key, KeyHash, SegmentId, Space};
 use crate::segment::Guard;
 use smallvec::SmallVec;

@@ -11,11 +11,11 @@ mod write;
 
 pub use matching::matches;
 
+use crate::command::Context;
 use crate::command::{
     BitCommand, Command, CommandError, Description, Entry, MAX_EXAMINED_KEYS, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND,
     MAX_RANGE_LIMIT, Order, RangeQuery, Reply, TimeToLive, Transaction, Versioned,
 };
-use crate::evaluate::Context;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::ops::Bound;

@@ -1,8 +1,8 @@
 //! An in-memory state: the simplest [`View`] that effects can be applied to.
 
 use crate::command::{Command, Order, Pattern, Range, Reply, Versioned};
+use crate::command::{Context, Effect, Outcome, Stored, View, Walk, evaluate};
 use crate::error::Fault;
-use crate::evaluate::{Context, Effect, Outcome, Stored, View, Walk, evaluate};
 use crate::key::{Key, Space, ValueType};
 use bytes::Bytes;
 use std::collections::BTreeMap;

@@ -5,11 +5,11 @@
 
 mod computed;
 
+use crate::command::Context;
 use crate::command::{
     Command, Condition, Expiry, ExpiryRule, MAX_KEY_LEN, Order, Pattern, Precondition, Put, PutMode, Range, RangeQuery,
     Transaction, Unmet,
 };
-use crate::evaluate::Context;
 use crate::position::Revision;
 use bytes::Bytes;
 use proptest::collection::vec;

@@ -11,10 +11,10 @@
 use crate::batch::LocalCommand;
 use crate::executor::Executor;
 use crate::parallelizer::pool::{Done, Options, Pool, TimeSlices, Work};
-use skink_engine::command::{Command, CommandError, Damage, Reply};
+use skink_engine::command::Context;
+use skink_engine::command::{Command, CommandError, Corruption, Reply};
 use skink_engine::engine::Engine;
 use skink_engine::error::Fault;
-use skink_engine::evaluate::Context;
 use skink_engine::position::Revision;
 use std::sync::Arc;
 
@@ -70,7 +70,7 @@ impl Executor for OnEngine {
         match self.engine.execute(command, Context { revision, now_ms: time_ms, max_value_len: self.max_value_len }) {
             // No state depends on a read, so corruption becomes an error reply, as it does for any other read.
             Err(Fault::Corrupt { path, offset, what }) if command.is_read_only() => {
-                Ok(Reply::Failed(CommandError::Damaged(Box::new(Damage { path, offset, what }))))
+                Ok(Reply::Failed(CommandError::Corrupt(Box::new(Corruption { path, offset, what }))))
             }
             result => result,
         }

@@ -10,7 +10,7 @@ use crate::batch;
 use crate::executor::Executor;
 use crate::parallelizer::executor::OnEngine;
 use skink_engine::archive::{ArchivedBatch, Mark};
-use skink_engine::command::Command;
+use skink_engine::command::{Action, Command, DatabaseCommand};
 use skink_engine::engine::{Engine, Interrupt};
 use skink_engine::error::Fault;
 use skink_engine::position::{Instance, Revision};
@@ -25,7 +25,7 @@ pub struct Landmark {
     pub revision: Revision,
     /// Its ordered time, in milliseconds since 1970.
     pub time_ms: u64,
-    /// Whether it is `FLUSHALL`, or a transaction with one.
+    /// Whether it is `FLUSHALL` or `FLUSHDB`, or a transaction with one.
     pub is_flush: bool,
 }
 
@@ -36,7 +36,7 @@ pub struct PointReport {
     pub commands: u64,
     /// The last of them.
     pub last: Option<Landmark>,
-    /// The last of them that deleted all keys.
+    /// The last of them that emptied a database.
     pub last_flush: Option<Landmark>,
     /// The first command that was left out, if the history has one.
     pub next: Option<Landmark>,
@@ -191,8 +191,8 @@ impl<'a> Replay<'a> {
 }
 
 fn is_flush(command: &Command) -> bool {
-    match command {
-        Command::Transaction(transaction) => transaction.commands.contains(&Command::Flush),
-        command => *command == Command::Flush,
-    }
+    command
+        .parts()
+        .iter()
+        .any(|it| matches!(it.action, Action::Database(DatabaseCommand::Flush | DatabaseCommand::FlushAll)))
 }

@@ -1,8 +1,8 @@
 //! The compatibility fingerprint that replicas compare before opening a session.
 
 use crate::bootstrap::Founding;
-use crate::executor::COMMANDS_VERSION;
 use crate::transport::Agreement;
+use skink_engine::command::COMMANDS_VERSION;
 use skink_engine::key::HASH_VERSION;
 
 /// Returns the fingerprint that both ends of a session must share. It covers everything that could make states diverge,

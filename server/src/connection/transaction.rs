@@ -9,7 +9,7 @@ use crate::context::ServerContext;
 use crate::redis::{self, CommandSpec, ConnectionRequest, Request, RequestError, Shape};
 use crate::resp::Frame;
 use skink_engine::command::Command;
-use skink_engine::evaluate::oversized_value;
+use skink_engine::command::oversized_value;
 
 /// Maximum number of commands in a transaction.
 const MAX_COMMANDS: usize = 65_535;

@@ -10,9 +10,9 @@
 
 use super::reply_memory::{InlineReads, UnitReplies};
 use super::{Delivery, Mailbox, Outcome, Proxy, reply_memory};
+use skink_engine::command::ReadTime;
 use skink_engine::command::{Command, MAX_REPLY_LEN, Reply};
 use skink_engine::error::Fault;
-use skink_engine::evaluate::ReadTime;
 use skink_engine::key::{Key, Space};
 use skink_replication::batch::{Refusal, WriteError};
 use skink_replication::node::{ReadBatch, ReadSet, ReadView, ReadyReads};

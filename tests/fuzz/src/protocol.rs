@@ -1,7 +1,7 @@
 //! Fuzz targets for incremental RESP request decoding and for command parsing.
 
 use bytes::{Bytes, BytesMut};
-use skink_engine::evaluate::Context;
+use skink_engine::command::Context;
 use skink_engine::position::Instance;
 use skink_engine::testing::state::MapState;
 use skink_server::redis::{Request, encode_reply, parse};

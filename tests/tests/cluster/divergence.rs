@@ -1,10 +1,10 @@
 //! Replicas whose state (S3) or log differs from that of the others, although every checksum is right.
 
 use crate::SMALL;
+use skink_engine::command::Context;
 use skink_engine::command::{Command, Put, PutMode};
 use skink_engine::engine::{Engine, EngineOptions};
 use skink_engine::env::Environment;
-use skink_engine::evaluate::Context;
 use skink_tests::cluster::others;
 use skink_tests::wire::request;
 use skink_tests::{Cluster, Server, Watchdog, Wire};

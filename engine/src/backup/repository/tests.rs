@@ -1,13 +1,13 @@
 //! Repositories on a simulated disk, filled from an engine on another one.
 
 use super::{Added, Repository, Source, select};
+use crate::command::Context;
 use crate::command::{Command, Range as KeyRange, RangeQuery};
 use crate::engine::tests::{get, options, put};
 use crate::engine::{Engine, EngineOptions, Identity, PinnedCheckpoint, RestoreOptions};
 use crate::env::sim::{Faults, environment};
 use crate::env::{Disk, Environment};
 use crate::error::Fault;
-use crate::evaluate::Context;
 use crate::key::SegmentId;
 use crate::manifest::Manifest;
 use crate::position::Instance;

@@ -7,6 +7,7 @@ mod refused;
 
 use super::model::{check, instance};
 use super::threads::meanwhile;
+use crate::command::Context;
 use crate::command::{Command, Put, PutMode};
 use crate::engine::{
     CheckedIncoming, CheckpointInfo, Engine, EngineOptions, Identity, Incoming, Opened, PinnedCheckpoint,
@@ -14,7 +15,6 @@ use crate::engine::{
 use crate::env::sim::{SimDisk, environment};
 use crate::env::{Disk, Environment};
 use crate::error::Fault;
-use crate::evaluate::Context;
 use crate::manifest::{Manifest, ProxyPosition};
 use crate::testing::model::{Model, agree};
 use crate::verify::verify;

@@ -1,11 +1,11 @@
 //! Model-based tests: the engine on a simulated disk and the model must produce the same replies and state for random
 //! histories, interleaved with maintenance, checkpoints, crashes and pinned cuts.
 
+use crate::command::Context;
 use crate::command::{Command, Range, RangeQuery, Reply};
 use crate::engine::{Engine, EngineOptions, PinnedCut};
 use crate::env::Environment;
 use crate::env::sim::{SimDisk, environment};
-use crate::evaluate::Context;
 use crate::key::{ValueType, record_len};
 use crate::position::{Instance, LogPosition};
 use crate::segment::{Content, Totals, compact, content_digest};

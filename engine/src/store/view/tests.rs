@@ -2,11 +2,11 @@
 
 use super::{Locked, PASSED_PER_KEY};
 use crate::command::{Command, Order, Range};
+use crate::command::{Context, View, Walk};
 use crate::engine::tests::{options, store};
 use crate::engine::{Among, Engine, Found, Opened, Version};
 use crate::env::Environment;
 use crate::env::sim::environment;
-use crate::evaluate::{Context, View, Walk};
 use crate::key::{Key, SegmentId, Space, ValueType};
 use crate::position::Instance;
 use crate::verify::verify;

@@ -2,11 +2,11 @@
 //! The model does not limit their work.
 
 use super::Model;
+use crate::command::Context;
 use crate::command::{
     BitCommand, BitOperator, BitRange, BitUnit, CommandError, Field, FieldAction, Match, Overflow, Reply,
     SubsequenceOutput, SubsequenceQuery,
 };
-use crate::evaluate::Context;
 use bytes::Bytes;
 
 impl Model {

@@ -1,8 +1,8 @@
 //! The model's writes of values.
 
 use super::Model;
+use crate::command::Context;
 use crate::command::{CommandError, Condition, Expiry, ExpiryRule, Put, PutMode, Reply, Unmet, Versioned};
-use crate::evaluate::Context;
 use bytes::Bytes;
 
 impl Model {

@@ -9,8 +9,8 @@ use crate::paxos::MembershipChange;
 use crate::recovery::RecoveryMode;
 use crate::wire::WireVersion;
 use bytes::Bytes;
+use skink_engine::command::Context;
 use skink_engine::command::{Command, Put, PutMode};
-use skink_engine::evaluate::Context;
 use std::sync::Arc;
 
 /// A cluster with some keys.

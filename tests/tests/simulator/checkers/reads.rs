@@ -7,8 +7,8 @@
 //! earliest valid position leaves the most freedom to later ones.
 
 use crate::reference::Step;
+use skink_engine::command::Context;
 use skink_engine::command::{Command, Reply};
-use skink_engine::evaluate::Context;
 use skink_engine::testing::model::{Model, agree};
 use std::collections::{BTreeMap, BTreeSet};
 

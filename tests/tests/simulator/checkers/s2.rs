@@ -1,10 +1,10 @@
 //! S2: a segment is exactly at its stated instance: it reflects every command up to it, and none after.
 
 use crate::reference::{Reference, version_digest};
+use skink_engine::command::Context;
 use skink_engine::command::{Command, Range, RangeQuery, Reply};
 use skink_engine::engine::Engine;
 use skink_engine::error::Fault;
-use skink_engine::evaluate::Context;
 use skink_engine::position::Instance;
 
 /// Computes the state's digest by reading every key.

@@ -3,11 +3,11 @@
 use super::super::model::{check, instance};
 use super::damage::remove_all;
 use super::{LOG_FILE_LEN, assert_restored, backup, open, target, with_backup};
+use crate::command::Context;
 use crate::command::{Command, Put, PutMode};
 use crate::engine::{Engine, RestoreError, RestoreInfo, RestoreOptions};
 use crate::env::sim::{Faults, SimDisk};
 use crate::env::{Disk, Environment, Open};
-use crate::evaluate::Context;
 use crate::testing::model::Model;
 use crate::testing::strategies::{Step, history};
 use crate::verify::verify;

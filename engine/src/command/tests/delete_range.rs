@@ -5,8 +5,8 @@ use crate::command::{
     Command, CommandError, MAX_EXAMINED_KEYS, MAX_RANGE_LIMIT, Order, Pattern, Put, PutMode, Range, RangeQuery, Reply,
     Transaction,
 };
+use crate::command::{Stored, View, Walk, evaluate};
 use crate::error::Fault;
-use crate::evaluate::{Stored, View, Walk, evaluate};
 use crate::key::{Key, Space, ValueType};
 use crate::position::Revision;
 use crate::testing::model::Model;

@@ -4,8 +4,7 @@
 //! example, renew a lease that a local read has just reported as gone. Only the replicated log can settle this. A local
 //! read therefore returns no result if it sees a key that has expired by the clock but not yet by the log's time.
 
-use super::{Context, Stored, View, Walk, evaluate};
-use crate::command::{Command, Order, Range, Reply};
+use super::{Command, Context, Order, Range, Reply, Stored, View, Walk, evaluate};
 use crate::error::Fault;
 use crate::key::{Key, Space};
 use crate::position::Revision;
@@ -37,9 +36,9 @@ impl ReadTime {
 ///
 /// # Panics
 /// Panics if the command writes.
-pub(crate) fn read_local<V: View>(
+pub(crate) fn read_local(
     command: &Command,
-    view: &V,
+    view: &dyn View,
     time: ReadTime,
     max_value_len: usize,
 ) -> Result<Option<Reply>, Fault> {
@@ -51,20 +50,20 @@ pub(crate) fn read_local<V: View>(
 }
 
 /// A view that records whether any version it returned has an uncertain expiry.
-struct ObservedView<'v, V> {
-    view: &'v V,
+struct ObservedView<'v> {
+    view: &'v dyn View,
     time: ReadTime,
     has_doubt: Cell<bool>,
 }
 
-impl<V> ObservedView<'_, V> {
+impl ObservedView<'_> {
     fn show<'s>(&self, stored: Stored<'s>) -> Stored<'s> {
         self.has_doubt.set(self.has_doubt.get() || self.time.doubts(&stored));
         stored
     }
 }
 
-impl<V: View> View for ObservedView<'_, V> {
+impl View for ObservedView<'_> {
     fn stored(&self, key: Key<'_>) -> Result<Option<Stored<'_>>, Fault> {
         Ok(self.view.stored(key)?.map(|stored| self.show(stored)))
     }

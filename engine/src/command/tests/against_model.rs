@@ -1,7 +1,7 @@
 //! Checks that `evaluate` and the model produce the same replies and state for random command histories.
 
 use crate::command::{Access, Command, Footprint, Pattern, Range, RangeQuery, Reply};
-use crate::evaluate::{Context, Effect, Outcome};
+use crate::command::{Context, Effect, Outcome};
 use crate::testing::model::{self, Model};
 use crate::testing::state::{MapState, scan_all};
 use crate::testing::strategies::{self, Step, history};

@@ -5,7 +5,7 @@ use crate::command::{
     Command, CommandError, Expiry, MAX_RANGE_LIMIT, MAX_REPLY_LEN, MAX_REWRITTEN_LEN, Precondition, Put, PutMode,
     Range, RangeQuery, Reply, Transaction, Versioned,
 };
-use crate::evaluate::{Effect, Outcome};
+use crate::command::{Effect, Outcome};
 use crate::key::ValueType;
 use crate::position::Revision;
 use crate::testing::state::scan_all;

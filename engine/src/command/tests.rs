@@ -8,8 +8,8 @@ mod keys;
 mod partial;
 mod transaction;
 
+use crate::command::Context;
 use crate::command::{Command, Expiry, Put, PutMode, Reply};
-use crate::evaluate::Context;
 use crate::position::Revision;
 use crate::testing::state::MapState;
 use bytes::Bytes;

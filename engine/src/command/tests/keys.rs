@@ -4,8 +4,8 @@ use super::{Session, put};
 use crate::command::{
     Command, CommandError, Expiry, MAX_EXAMINED_KEYS, MAX_REWRITTEN_LEN, Order, Put, PutMode, Range, Reply, Transaction,
 };
+use crate::command::{Stored, View, Walk, evaluate};
 use crate::error::Fault;
-use crate::evaluate::{Stored, View, Walk, evaluate};
 use crate::key::{Key, Space, ValueType};
 use crate::position::Revision;
 use bytes::Bytes;

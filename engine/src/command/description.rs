@@ -1,0 +1,280 @@
+//! What is known about a command before it is evaluated. Locks, key digests, permissions and admission all follow from
+//! its [`Description`], which has no defaults and does not allocate.
+
+use super::{Command, MAX_REPLY_LEN, MAX_WORK, MAX_WRITTEN_LEN, Pattern, RangeQuery};
+use crate::key::{Key, Space};
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+/// The keys, flags and cost of a command other than a transaction.
+#[derive(Debug, Clone, Copy)]
+pub struct Description<'a> {
+    /// The keys that it can reach. Evaluation must not access any other.
+    pub keys: Keys<'a>,
+    /// What it may do with them.
+    pub usage: Usage,
+    /// Whether it gives a key a new expiry. Keeping or removing one does not count.
+    pub(super) sets_expiry: bool,
+    pub(super) cost: Cost,
+}
+
+/// The keys that a command can reach.
+#[derive(Debug, Clone, Copy)]
+pub enum Keys<'a> {
+    /// These keys.
+    Listed(&'a [Bytes]),
+    /// The keys of these key-value pairs.
+    Entries(&'a [(Bytes, Bytes)]),
+    /// Sources, and a destination that is computed from them.
+    Transfer {
+        /// The keys to which the description's usage applies.
+        sources: &'a [Bytes],
+        /// A key with the usage [`Usage::Write`].
+        destination: &'a Bytes,
+        /// The destination's database, or `None` for the command's.
+        database: Option<Space>,
+    },
+    /// The keys that match a query, in key order.
+    Range(&'a RangeQuery),
+    /// The keys that match a pattern, in an order that may differ between replicas.
+    Scan(Option<&'a Pattern>),
+    /// All keys of the database: at once if no other database has keys, and otherwise in key order.
+    Database,
+    /// All keys at once, without visiting them.
+    All,
+}
+
+/// What a command may do with a key, and what its reply may reveal.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Usage {
+    /// Reveals at most the key's existence, type and length.
+    Inspect,
+    /// Reveals its contents.
+    Read,
+    /// Replaces it blindly: neither the effect nor the reply depends on the state.
+    Overwrite,
+    /// Changes it, and reveals no more than [`Usage::Inspect`].
+    Write,
+    /// Changes it and reveals its contents, if only through a condition.
+    Update,
+    /// Like [`Usage::Write`], but can only shrink the state.
+    Delete,
+    /// Like [`Usage::Update`], but can only shrink the state.
+    Take,
+}
+
+/// How a command touches a key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Access {
+    /// The command only reads the key.
+    Read,
+    /// The command may write the key.
+    Write,
+}
+
+/// Which keys a command may touch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Footprint {
+    /// Only the keys passed to the visitor of [`Command::footprint`].
+    Keys,
+    /// Any key. The command conflicts with every write, or with every command if it is itself a write.
+    Everything,
+}
+
+/// How a command's cost depends on the lengths of its keys' values. This only paces admission: the limits are enforced
+/// during evaluation, on what is really produced.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Cost {
+    /// Whether the reply may hold the values.
+    pub(super) returns_values: bool,
+    /// If it writes a value as long as the longest one: the bytes to which it may pad that value.
+    pub(super) rewrites: Option<u64>,
+    /// The units of [work](MAX_WORK) that follow from its arguments.
+    pub(super) work: u64,
+    /// Computes its other work from the lengths of the values.
+    pub(super) work_on_values: Option<fn(&[usize]) -> u64>,
+}
+
+impl Cost {
+    /// The cost follows from the command's own size.
+    pub(super) const SMALL: Cost = Cost { returns_values: false, rewrites: None, work: 0, work_on_values: None };
+    pub(super) const RETURNS: Cost = Cost { returns_values: true, ..Cost::SMALL };
+    pub(super) const REWRITES: Cost = Cost { rewrites: Some(0), ..Cost::SMALL };
+}
+
+/// What a command is expected to cost beyond its own [size](Command::size), up to the limits of evaluation.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Estimate {
+    /// The number of stored values in its reply.
+    pub returned_values: usize,
+    /// Their bytes.
+    pub reply_bytes: usize,
+    /// The value bytes that it writes without carrying them.
+    pub rewritten_bytes: usize,
+    /// The bytes by which it grows values without carrying them.
+    pub growth_bytes: usize,
+    /// Its units of [work](MAX_WORK), which also exceed the bytes of any reply that is computed.
+    pub work: u64,
+}
+
+impl Usage {
+    /// Returns the access that conflicts are detected by.
+    #[inline]
+    pub fn access(self) -> Access {
+        match self {
+            Usage::Inspect | Usage::Read => Access::Read,
+            Usage::Overwrite | Usage::Write | Usage::Update | Usage::Delete | Usage::Take => Access::Write,
+        }
+    }
+
+    /// Returns whether the reply depends on the key's contents.
+    pub fn reveals(self) -> bool {
+        match self {
+            Usage::Read | Usage::Update | Usage::Take => true,
+            Usage::Inspect | Usage::Overwrite | Usage::Write | Usage::Delete => false,
+        }
+    }
+
+    fn may_grow(self) -> bool {
+        match self {
+            Usage::Overwrite | Usage::Write | Usage::Update => true,
+            Usage::Inspect | Usage::Read | Usage::Delete | Usage::Take => false,
+        }
+    }
+}
+
+impl<'a> Keys<'a> {
+    pub(super) fn one(key: &'a Bytes) -> Keys<'a> {
+        Keys::Listed(std::slice::from_ref(key))
+    }
+}
+
+impl<'a> Description<'a> {
+    pub(super) const NOTHING: Description<'a> =
+        Description { keys: Keys::Listed(&[]), usage: Usage::Inspect, sets_expiry: false, cost: Cost::SMALL };
+
+    /// Calls `visit` with each key that a command on `database` names, in the order of the sources and the destination.
+    #[inline]
+    pub fn named_keys(&self, database: Space, mut visit: impl FnMut(Key<'a>, Usage)) -> Footprint {
+        let mut own = |name: &'a Bytes| visit(Key::new(database, name), self.usage);
+        match self.keys {
+            Keys::Listed(names) => names.iter().for_each(own),
+            Keys::Entries(entries) => entries.iter().for_each(|(name, _)| own(name)),
+            Keys::Transfer { sources, destination, database: other } => {
+                sources.iter().for_each(own);
+                visit(Key::new(other.unwrap_or(database), destination), Usage::Write);
+            }
+            Keys::Range(_) | Keys::Scan(_) | Keys::Database | Keys::All => return Footprint::Everything,
+        }
+        Footprint::Keys
+    }
+
+    /// Returns the usage that decides how the command changes the state.
+    #[inline]
+    fn effect(&self) -> Usage {
+        if let Keys::Transfer { .. } = self.keys { Usage::Write } else { self.usage }
+    }
+}
+
+impl Command {
+    /// Returns the description of each of the command's [parts](Command::parts).
+    #[inline]
+    pub fn descriptions(&self) -> impl Iterator<Item = Description<'_>> {
+        self.parts().iter().map(|part| part.action.describe())
+    }
+
+    /// Returns whether the command cannot change the state.
+    pub fn is_read_only(&self) -> bool {
+        self.parts().iter().all(|it| it.action.describe().effect().access() == Access::Read)
+    }
+
+    /// Returns whether the command cannot grow the state. Such commands are accepted on a nearly full disk.
+    pub fn only_deletes(&self) -> bool {
+        !self.parts().iter().any(|it| it.action.describe().effect().may_grow())
+    }
+
+    /// Returns whether the command gives a key a new expiry. Keeping or removing one does not count.
+    pub fn sets_expiry(&self) -> bool {
+        self.parts().iter().any(|it| it.action.describe().sets_expiry)
+    }
+
+    /// Returns whether this is a blind write: neither its effect nor its reply depends on the state. It can execute
+    /// without knowing the current versions of its keys.
+    pub fn is_blind(&self) -> bool {
+        self.preconditions().is_empty()
+            && self.parts().iter().all(|it| it.action.describe().effect() == Usage::Overwrite)
+    }
+
+    /// Returns whether the command reads a range or scans. Returns `false` for a transaction.
+    pub fn is_over_ranges(&self) -> bool {
+        matches!(self.action.describe().keys, Keys::Range(_) | Keys::Scan(_))
+    }
+
+    /// Calls `visit` with every key that the command names and the kind of access.
+    pub fn footprint<'a>(&'a self, visit: &mut impl FnMut(Key<'a>, Access)) -> Footprint {
+        self.preconditions().iter().for_each(|it| visit(it.key.as_key(), Access::Read));
+        let mut whole = Footprint::Keys;
+        for part in self.parts() {
+            let footprint = part.action.describe().named_keys(part.database, |key, usage| visit(key, usage.access()));
+            if footprint == Footprint::Everything {
+                whole = footprint;
+            }
+        }
+        whole
+    }
+
+    /// Returns an upper bound on the command's bytes in the WAL, including its key digests.
+    pub fn size(&self) -> usize {
+        // A digest takes up to 6 bytes. The rest keeps a batch of tiny commands from growing too much when decoded.
+        let mut overhead = 16 * self.parts().len().max(1);
+        self.footprint(&mut |_, _| overhead += 10);
+        let encoded = postcard::serialize_with_flavor(self, postcard::ser_flavors::Size::default());
+        overhead + encoded.expect("every command has an encoding")
+    }
+
+    /// Estimates the command's cost. `len_of` returns the bytes of a key's current value.
+    pub fn estimate(&self, len_of: &impl Fn(Key<'_>) -> usize) -> Estimate {
+        self.estimate_if(len_of, |cost| cost.returns_values || cost.rewrites.is_some())
+    }
+
+    /// Returns [`Estimate::work`], and looks up no lengths that it does not depend on.
+    pub fn work(&self, len_of: &impl Fn(Key<'_>) -> usize) -> u64 {
+        self.estimate_if(len_of, |_| false).work
+    }
+
+    #[inline]
+    fn estimate_if(&self, len_of: &impl Fn(Key<'_>) -> usize, matters: impl Fn(Cost) -> bool) -> Estimate {
+        let mut estimate = Estimate::default();
+        for part in self.parts() {
+            let cost = part.action.describe().cost;
+            if matters(cost) || cost.work > 0 || cost.work_on_values.is_some() {
+                estimate.add(part, len_of);
+            }
+        }
+        estimate
+    }
+}
+
+impl Estimate {
+    fn add(&mut self, part: &Command, len_of: &dyn Fn(Key<'_>) -> usize) {
+        let mut description = part.action.describe();
+        let (cost, mut has_destination) = (description.cost, false);
+        if let Keys::Transfer { sources, .. } = description.keys {
+            (description.keys, has_destination) = (Keys::Listed(sources), true);
+        }
+        let mut lens = smallvec::SmallVec::<[usize; 2]>::new();
+        description.named_keys(part.database, |key, _| lens.push(len_of(key)));
+        let add = |total: &mut usize, more: usize, max| *total = total.saturating_add(more).min(max);
+        if cost.returns_values {
+            self.returned_values += lens.len();
+            add(&mut self.reply_bytes, lens.iter().copied().fold(0, usize::saturating_add), MAX_REPLY_LEN);
+        }
+        if let Some(padded) = cost.rewrites.map(|len| len as usize) {
+            let written = lens.iter().copied().fold(padded, usize::max);
+            add(&mut self.rewritten_bytes, written, MAX_WRITTEN_LEN);
+            add(&mut self.growth_bytes, if has_destination { written } else { padded }, MAX_WRITTEN_LEN);
+        }
+        let work = cost.work.saturating_add(cost.work_on_values.map_or(0, |of| of(&lens)));
+        self.work = self.work.saturating_add(work).min(MAX_WORK);
+    }
+}

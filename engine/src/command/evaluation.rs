@@ -1,0 +1,221 @@
+//! Evaluation: what a family's code reads and writes through. It hides expired keys, checks types, and charges effects,
+//! work and reply bytes to the budget as they are produced.
+
+use super::budget::Budget;
+use super::overlay::Overlay;
+use super::{Action, Command, CommandError, Limit, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, Reply, Stored, View};
+use crate::error::Fault;
+use crate::key::{Key, KeyBuf, Space, ValueType};
+use crate::position::Revision;
+use bytes::Bytes;
+use smallvec::SmallVec;
+
+/// A change to the state.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Effect {
+    /// Sets a key's value.
+    Put {
+        /// The key.
+        key: KeyBuf,
+        /// The value's type.
+        value_type: ValueType,
+        /// The new value.
+        value: Bytes,
+        /// The expiry time in milliseconds since the Unix epoch, or 0 for none.
+        expires_at_ms: u64,
+    },
+    /// Deletes an existing key.
+    Delete {
+        /// The key.
+        key: KeyBuf,
+    },
+    /// Deletes all keys of all databases. If present, this is always the first effect.
+    Flush,
+}
+
+/// A command's effects. Most commands have at most one.
+pub type Effects = SmallVec<[Effect; 1]>;
+
+/// The result of evaluating a command.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Outcome {
+    /// The reply to the client.
+    pub reply: Reply,
+    /// The changes, at most one per key.
+    pub effects: Effects,
+}
+
+impl Outcome {
+    pub(super) fn without_effect(reply: Reply) -> Outcome {
+        Outcome { reply, effects: Effects::new() }
+    }
+}
+
+/// The inputs to evaluation other than the command and the state. They are identical on all replicas.
+#[derive(Debug, Clone, Copy)]
+pub struct Context {
+    /// The command's position in the total order.
+    pub revision: Revision,
+    /// The batch header's time, in milliseconds since the Unix epoch.
+    pub now_ms: u64,
+    /// The longest value allowed, in bytes.
+    pub max_value_len: usize,
+}
+
+/// Evaluates a command. The caller must keep the view unchanged until it has applied the effects.
+///
+/// # Errors
+/// Fails only on a fault of the view. A command error is returned as [`Reply::Failed`].
+pub fn evaluate(command: &Command, view: &dyn View, context: Context) -> Result<Outcome, Fault> {
+    match (command.check_keys(), &command.action) {
+        (Err(error), _) => Ok(Outcome::without_effect(Reply::Failed(error))),
+        (Ok(()), Action::Transaction(transaction)) => transaction.evaluate(view, context),
+        (Ok(()), _) => evaluate_part(command, view, context, &mut Budget::new(context.max_value_len)),
+    }
+}
+
+/// Evaluates a command that is not a transaction, on its own or inside one.
+#[inline]
+pub(super) fn evaluate_part(
+    command: &Command,
+    view: &dyn View,
+    context: Context,
+    budget: &mut Budget,
+) -> Result<Outcome, Fault> {
+    let before = budget.spent(Limit::ReplyBytes);
+    let mut cx = Evaluation { view, database: command.database, context, budget, effects: Effects::new() };
+    let result = command.action.evaluate(&mut cx).and_then(|reply| {
+        // Charge whatever the command has put into its reply without paying for it in advance.
+        let paid = cx.budget.spent(Limit::ReplyBytes) - before;
+        cx.spend(Limit::ReplyBytes, (reply.data_len() as u64).saturating_sub(paid))?;
+        Ok(reply)
+    });
+    match result {
+        Ok(reply) => Ok(Outcome { reply, effects: cx.effects }),
+        Err(Stop::Failed(error)) => Ok(Outcome::without_effect(Reply::Failed(error))),
+        Err(Stop::Fault(fault)) => Err(*fault),
+    }
+}
+
+/// Returns the keys that a [blind](Command::is_blind) command overwrites: all its keys, unless it fails, for example on
+/// an oversized value. Returns `None` if the command is not blind.
+pub fn overwritten_keys(command: &Command, context: Context) -> Option<impl Iterator<Item = KeyBuf> + use<>> {
+    let outcome = command.is_blind().then(|| evaluate(command, &Overlay::new(None, context.revision), context))?;
+    Some(outcome.expect("an empty view has no faults").effects.into_iter().filter_map(|effect| match effect {
+        Effect::Put { key, .. } => Some(key),
+        Effect::Delete { .. } | Effect::Flush => None,
+    }))
+}
+
+impl Command {
+    /// Checks the limits on the keys that the command names.
+    ///
+    /// # Errors
+    /// A key is too long, or there are too many.
+    pub fn check_keys(&self) -> Result<(), CommandError> {
+        let (mut longest, mut count) = (0, 0);
+        self.footprint(&mut |key, _| (longest, count) = (longest.max(key.name.len()), count + 1));
+        if longest > MAX_KEY_LEN {
+            Err(CommandError::KeyTooLong { len: longest, max: MAX_KEY_LEN })
+        } else if count > MAX_KEYS_PER_COMMAND {
+            Err(CommandError::TooManyKeys { max: MAX_KEYS_PER_COMMAND })
+        } else {
+            Ok(())
+        }
+    }
+}
+
+/// Why an evaluation ends early. The effects that it has produced are dropped.
+pub(super) enum Stop {
+    Failed(CommandError),
+    Fault(Box<Fault>),
+}
+
+impl From<CommandError> for Stop {
+    fn from(error: CommandError) -> Stop {
+        Stop::Failed(error)
+    }
+}
+
+impl From<Fault> for Stop {
+    fn from(fault: Fault) -> Stop {
+        Stop::Fault(Box::new(fault))
+    }
+}
+
+pub(super) type Evaluated<T = Reply> = Result<T, Stop>;
+
+/// The evaluation of one command. Its lookups do not see its own effects, and it may change each key only once.
+pub(super) struct Evaluation<'a> {
+    pub(super) view: &'a dyn View,
+    /// The database in which names are looked up and written.
+    pub(super) database: Space,
+    pub(super) context: Context,
+    budget: &'a mut Budget,
+    effects: Effects,
+}
+
+impl<'a> Evaluation<'a> {
+    /// Returns a key's version, whatever its type, unless it has expired.
+    pub(super) fn lookup(&self, name: &[u8]) -> Evaluated<Option<Stored<'a>>> {
+        Ok(self.view.stored(Key::new(self.database, name))?.filter(|it| it.is_visible_at(self.context.now_ms)))
+    }
+
+    /// Like [`Evaluation::lookup`], but fails if the key holds another type.
+    pub(super) fn typed(&self, name: &[u8], value_type: ValueType) -> Evaluated<Option<Stored<'a>>> {
+        Ok(self.lookup(name)?.map(|stored| stored.of_type(value_type)).transpose()?)
+    }
+
+    /// Runs `then` with another database selected.
+    pub(super) fn in_database<T>(&mut self, database: Space, then: impl FnOnce(&mut Self) -> T) -> T {
+        let own = std::mem::replace(&mut self.database, database);
+        let result = then(self);
+        self.database = own;
+        result
+    }
+
+    /// Pays for a resource. Call it before computing or copying.
+    #[inline]
+    pub(super) fn spend(&mut self, limit: Limit, amount: u64) -> Evaluated<()> {
+        Ok(self.budget.spend(limit, amount)?)
+    }
+
+    /// Checks the length of a value, before it is built.
+    #[inline]
+    pub(super) fn check_value_len(&self, len: u64) -> Evaluated<()> {
+        let max = self.context.max_value_len;
+        if len > max as u64 { Err(CommandError::ValueTooLong { len, max }.into()) } else { Ok(()) }
+    }
+
+    #[inline]
+    pub(super) fn put(
+        &mut self,
+        name: &Bytes,
+        value_type: ValueType,
+        value: Bytes,
+        expires_at_ms: u64,
+    ) -> Evaluated<()> {
+        self.check_value_len(value.len() as u64)?;
+        let key = self.pay_for_change(name, value.len())?;
+        self.effects.push(Effect::Put { key, value_type, value, expires_at_ms });
+        Ok(())
+    }
+
+    /// Deletes a key that the view has.
+    pub(super) fn delete(&mut self, name: &Bytes) -> Evaluated<()> {
+        let key = self.pay_for_change(name, 0)?;
+        self.effects.push(Effect::Delete { key });
+        Ok(())
+    }
+
+    pub(super) fn flush_all(&mut self) {
+        self.effects = smallvec::smallvec![Effect::Flush];
+    }
+
+    #[inline]
+    fn pay_for_change(&mut self, name: &Bytes, value_len: usize) -> Evaluated<KeyBuf> {
+        self.spend(Limit::Effects, 1)?;
+        self.spend(Limit::WrittenBytes, (name.len() + value_len) as u64)?;
+        Ok(KeyBuf::new(self.database, name.clone()))
+    }
+}

@@ -1,0 +1,240 @@
+//! Commands on named keys of any type: deleting, expiring, renaming, copying and inspecting them.
+
+use super::description::Cost;
+use super::evaluation::{Evaluated, Evaluation};
+use super::string::parse_integer;
+use super::{Action, CommandError, Condition, Description, Expiry, Keys, Reply, Stored, Unmet, Usage};
+use crate::key::{Key, Space, ValueType, record_len};
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use std::collections::HashSet;
+
+/// A command on keys of any type.
+#[allow(missing_docs, reason = "each variant describes its fields")]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum KeyspaceCommand {
+    /// Deletes keys, and replies with the number deleted.
+    Delete { keys: Vec<Bytes> },
+    /// Deletes a key if a condition holds. Replies with 1 or 0.
+    DeleteIf { key: Bytes, condition: Condition, unmet: Unmet },
+    /// Deletes those of the keys that have expired at the command's time. Replies with the number deleted.
+    Sweep { keys: Vec<Bytes> },
+    /// Counts how many of the keys exist. A repeated key counts each time.
+    Exists { keys: Vec<Bytes> },
+    /// Replies with a key's expiry, -1 if it has none, or -2 if the key does not exist.
+    TimeToLive { key: Bytes, form: TimeForm },
+    /// Changes a key's expiry, and replies with 1 or 0. [`Expiry::Never`] gets 1 only if there was an expiry to remove.
+    SetExpiry { key: Bytes, expiry: Expiry, rule: ExpiryRule },
+    /// Moves a value and its expiry to another key, and fails if the source does not exist. Replies with
+    /// [`Reply::Written`] if it may `replace` the destination, and otherwise with 1 or 0.
+    Rename { source: Bytes, destination: Bytes, replace: bool },
+    /// Copies a value and its expiry to another key, in `database` if that is given. Replies with 1 or 0.
+    Copy { source: Bytes, destination: Bytes, database: Option<Space>, replace: bool },
+    /// Moves a key to another database, unless it exists there. Replies with 1 or 0.
+    Move { key: Bytes, database: Space },
+    /// Replies with a property of a key, or with null if the key does not exist.
+    Inspect { key: Bytes, property: Property },
+}
+
+/// How a number gives a time. Replies are rounded to the nearest second.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TimeForm {
+    /// Seconds from now.
+    InSeconds,
+    /// Milliseconds from now.
+    InMs,
+    /// Seconds since the Unix epoch.
+    AtSeconds,
+    /// Milliseconds since the Unix epoch.
+    AtMs,
+}
+
+/// When [`KeyspaceCommand::SetExpiry`] applies. Mirrors the options of Redis' `EXPIRE`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ExpiryRule {
+    /// Always.
+    Always,
+    /// Only if the key has no expiry (`NX`).
+    IfNone,
+    /// Only if the key has one (`XX`).
+    IfSome,
+    /// Only if the new expiry is later (`GT`). No expiry counts as infinitely late.
+    IfLater,
+    /// Only if the new expiry is earlier (`LT`).
+    IfEarlier,
+    /// Only if the key has an expiry and the new one is earlier (`XX LT`).
+    IfSomeAndEarlier,
+}
+
+/// What `TYPE`, `OBJECT` or `MEMORY` reports about a key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Property {
+    /// The name of its type as a status, which is `none` for a missing key.
+    Type,
+    /// The name of the encoding that Redis would use.
+    Encoding,
+    /// Always 1.
+    References,
+    /// Always 0.
+    IdleTime,
+    /// Always an error.
+    Frequency,
+    /// The bytes of its record.
+    Size,
+}
+
+impl From<KeyspaceCommand> for Action {
+    #[inline]
+    fn from(command: KeyspaceCommand) -> Action {
+        Action::Keyspace(command)
+    }
+}
+
+impl KeyspaceCommand {
+    pub(super) fn describe(&self) -> Description<'_> {
+        let transfer = |source, destination, database| Keys::Transfer {
+            sources: std::slice::from_ref(source),
+            destination,
+            database,
+        };
+        let (keys, usage, cost, sets_expiry) = match self {
+            Self::Delete { keys } | Self::Sweep { keys } => (Keys::Listed(keys), Usage::Delete, Cost::SMALL, false),
+            Self::DeleteIf { key, .. } => (Keys::one(key), Usage::Take, Cost::SMALL, false),
+            Self::Exists { keys } => (Keys::Listed(keys), Usage::Inspect, Cost::SMALL, false),
+            Self::TimeToLive { key, .. } => (Keys::one(key), Usage::Read, Cost::SMALL, false),
+            Self::SetExpiry { key, expiry, .. } => (Keys::one(key), Usage::Write, Cost::REWRITES, expiry.is_time()),
+            Self::Rename { source, destination, .. } => {
+                (transfer(source, destination, None), Usage::Take, Cost::REWRITES, false)
+            }
+            Self::Copy { source, destination, database, .. } => {
+                (transfer(source, destination, *database), Usage::Read, Cost::REWRITES, false)
+            }
+            Self::Move { key, database } => (transfer(key, key, Some(*database)), Usage::Take, Cost::REWRITES, false),
+            Self::Inspect { key, .. } => (Keys::one(key), Usage::Inspect, Cost::SMALL, false),
+        };
+        Description { keys, usage, sets_expiry, cost }
+    }
+
+    pub(super) fn evaluate(&self, cx: &mut Evaluation<'_>) -> Evaluated {
+        let (now_ms, flag) = (cx.context.now_ms, |holds| Reply::Integer(i64::from(holds)));
+        Ok(match self {
+            Self::Delete { keys } => delete(cx, keys, |stored| stored.is_visible_at(now_ms))?,
+            Self::Sweep { keys } => delete(cx, keys, |stored| !stored.is_visible_at(now_ms))?,
+            Self::DeleteIf { key, condition, unmet } => match (condition.check(cx.lookup(key)?)?, unmet) {
+                (None, _) => delete(cx, std::slice::from_ref(key), |stored| stored.is_visible_at(now_ms))?,
+                (Some(_), Unmet::Skip) => flag(false),
+                (Some(error), Unmet::Fail) => return Err(error.into()),
+            },
+            Self::Exists { keys } => {
+                Reply::Integer(keys.iter().map(|key| Ok(i64::from(cx.lookup(key)?.is_some()))).sum::<Evaluated<_>>()?)
+            }
+            Self::TimeToLive { key, form } => Reply::Integer(time_to_live(cx.lookup(key)?, *form, now_ms)),
+            Self::SetExpiry { key, expiry, rule } => {
+                flag(cx.lookup(key)?.map_or(Ok(false), |stored| set_expiry(cx, key, stored, *expiry, *rule))?)
+            }
+            Self::Rename { source, destination, replace } => {
+                cx.lookup(source)?.ok_or(CommandError::Other("no such key".into()))?;
+                let is_moved = source != destination && relocate(cx, source, (cx.database, destination), *replace)?;
+                if *replace { Reply::Written(cx.context.revision) } else { flag(is_moved) }
+            }
+            Self::Copy { source, destination, database, replace } => {
+                flag(copy(cx, source, (database.unwrap_or(cx.database), destination), *replace)?)
+            }
+            Self::Move { key, database } => flag(relocate(cx, key, (*database, key), false)?),
+            Self::Inspect { key, property } => inspect(key, cx.lookup(key)?, *property)?,
+        })
+    }
+}
+
+fn delete(cx: &mut Evaluation<'_>, keys: &[Bytes], which: impl Fn(Stored<'_>) -> bool) -> Evaluated {
+    let (mut seen, mut count) = (HashSet::new(), 0);
+    for key in keys {
+        if cx.view.stored(Key::new(cx.database, key))?.is_some_and(&which) && (keys.len() == 1 || seen.insert(key)) {
+            cx.delete(key)?;
+            count += 1;
+        }
+    }
+    Ok(Reply::Integer(count))
+}
+
+fn time_to_live(stored: Option<Stored<'_>>, form: TimeForm, now_ms: u64) -> i64 {
+    let to_seconds = |ms: u64| ms.saturating_add(500) / 1000;
+    let number = match (stored.map(|stored| stored.expires_at_ms), form) {
+        (None, _) => return -2,
+        (Some(0), _) => return -1,
+        (Some(at_ms), TimeForm::InSeconds) => to_seconds(at_ms - now_ms),
+        (Some(at_ms), TimeForm::InMs) => at_ms - now_ms,
+        (Some(at_ms), TimeForm::AtSeconds) => to_seconds(at_ms),
+        (Some(at_ms), TimeForm::AtMs) => at_ms,
+    };
+    i64::try_from(number).unwrap_or(i64::MAX)
+}
+
+/// Returns whether the key was changed.
+pub(super) fn set_expiry(
+    cx: &mut Evaluation<'_>,
+    key: &Bytes,
+    stored: Stored<'_>,
+    expiry: Expiry,
+    rule: ExpiryRule,
+) -> Evaluated<bool> {
+    let (old, new) = (stored.expires_at_ms, expiry.resolve(cx.context.now_ms, Some(stored))?);
+    // No expiry ranks after every time, and a past time ranks before the expiry of any visible key.
+    let rank = |expires_at_ms: u64| if expires_at_ms == 0 { u64::MAX } else { expires_at_ms };
+    let new_rank = new.map_or(0, rank);
+    let applies = match rule {
+        ExpiryRule::Always => true,
+        ExpiryRule::IfNone => old == 0,
+        ExpiryRule::IfSome => old != 0,
+        ExpiryRule::IfLater => new_rank > rank(old),
+        ExpiryRule::IfSomeAndEarlier => new_rank < old,
+        ExpiryRule::IfEarlier => new_rank < rank(old),
+    };
+    match new {
+        _ if !applies || (old, new) == (0, Some(0)) => return Ok(false),
+        Some(new) => cx.put(key, stored.value_type, Bytes::copy_from_slice(stored.value), new)?,
+        None => cx.delete(key)?,
+    }
+    Ok(true)
+}
+
+/// Returns whether the destination was written.
+fn copy(cx: &mut Evaluation<'_>, source: &Bytes, to: (Space, &Bytes), replace: bool) -> Evaluated<bool> {
+    if (cx.database, source) == to {
+        return Err(CommandError::Other("source and destination objects are the same".into()).into());
+    }
+    let (Some(stored), (database, destination)) = (cx.lookup(source)?, to) else { return Ok(false) };
+    cx.in_database(database, |cx| {
+        let may_write = replace || cx.lookup(destination)?.is_none();
+        if may_write {
+            cx.put(destination, stored.value_type, Bytes::copy_from_slice(stored.value), stored.expires_at_ms)?;
+        }
+        Ok(may_write)
+    })
+}
+
+/// Like [`copy`], but deletes the source.
+fn relocate(cx: &mut Evaluation<'_>, source: &Bytes, to: (Space, &Bytes), replace: bool) -> Evaluated<bool> {
+    if copy(cx, source, to, replace)? { cx.delete(source).map(|()| true) } else { Ok(false) }
+}
+
+fn inspect(key: &[u8], stored: Option<Stored<'_>>, property: Property) -> Result<Reply, CommandError> {
+    /// The longest value that Redis embeds in its object header.
+    const MAX_EMBEDDED_LEN: usize = 44;
+    /// Tools recognize the start of Redis's error.
+    const NO_FREQUENCY: &str =
+        "An LFU maxmemory policy is not selected, access frequency not tracked. Skink never evicts keys.";
+    Ok(match (property, stored) {
+        (Property::Type, _) => Reply::Status(stored.map_or("none", |stored| stored.value_type.name())),
+        (_, None) => Reply::Null,
+        (Property::Encoding, Some(stored)) => Reply::Bytes(match stored.of_type(ValueType::String)?.value {
+            value if parse_integer(value).is_some() => "int".into(),
+            value if value.len() <= MAX_EMBEDDED_LEN => "embstr".into(),
+            _ => "raw".into(),
+        }),
+        (Property::References, _) => Reply::Integer(1),
+        (Property::IdleTime, _) => Reply::Integer(0),
+        (Property::Frequency, _) => return Err(CommandError::Other(NO_FREQUENCY.into())),
+        (Property::Size, Some(stored)) => Reply::Integer(record_len(key.len(), stored.value.len()) as i64),
+    })
+}

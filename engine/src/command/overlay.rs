@@ -1,0 +1,183 @@
+//! A view that layers a transaction's changes over the state.
+
+use super::{Effect, Effects, Order, Range, Stored, View, Walk};
+use crate::error::Fault;
+use crate::key::{Key, KeyBuf, Space, ValueType};
+use crate::position::Revision;
+use bytes::Bytes;
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
+/// The latest change to a key.
+enum Change {
+    Put { value_type: ValueType, value: Bytes, expires_at_ms: u64 },
+    Delete,
+}
+
+/// The changes to one space.
+#[derive(Default)]
+struct Changes {
+    by_name: BTreeMap<Bytes, Change>,
+    /// The net number of keys added. The base is counted only on request, because a transaction on individual keys
+    /// cannot access the rest of it.
+    added: i64,
+}
+
+pub(super) struct Overlay<'a> {
+    /// `None` is the empty state, which a flush leaves.
+    base: Option<&'a dyn View>,
+    revision: Revision,
+    spaces: BTreeMap<Space, Changes>,
+}
+
+impl<'a> Overlay<'a> {
+    pub(super) fn new(base: Option<&'a dyn View>, revision: Revision) -> Self {
+        Overlay { base, revision, spaces: BTreeMap::new() }
+    }
+
+    pub(super) fn apply(&mut self, effects: Effects) -> Result<(), Fault> {
+        for effect in effects {
+            match effect {
+                Effect::Put { key, value_type, value, expires_at_ms } => {
+                    self.change(key, Change::Put { value_type, value, expires_at_ms })?;
+                }
+                Effect::Delete { key } => self.change(key, Change::Delete)?,
+                Effect::Flush => *self = Overlay::new(None, self.revision),
+            }
+        }
+        Ok(())
+    }
+
+    fn change(&mut self, key: KeyBuf, change: Change) -> Result<(), Fault> {
+        let added = i64::from(self.shown(&change).is_some()) - i64::from(self.stored(key.as_key())?.is_some());
+        let changes = self.spaces.entry(key.space).or_default();
+        changes.added += added;
+        changes.by_name.insert(key.name, change);
+        Ok(())
+    }
+
+    /// Returns one effect per key, in key order. A key that was created and deleted again has none.
+    pub(super) fn into_effects(mut self) -> Result<Effects, Fault> {
+        let mut effects = Effects::from_iter(self.base.is_none().then_some(Effect::Flush));
+        for (space, changes) in std::mem::take(&mut self.spaces) {
+            for (name, change) in changes.by_name {
+                let key = KeyBuf::new(space, name);
+                match change {
+                    Change::Put { value_type, value, expires_at_ms } => {
+                        effects.push(Effect::Put { key, value_type, value, expires_at_ms });
+                    }
+                    Change::Delete if self.in_base(key.as_key())?.is_some() => effects.push(Effect::Delete { key }),
+                    Change::Delete => {}
+                }
+            }
+        }
+        Ok(effects)
+    }
+
+    fn changes(&self, space: Space) -> &Changes {
+        static NONE: Changes = Changes { by_name: BTreeMap::new(), added: 0 };
+        self.spaces.get(&space).unwrap_or(&NONE)
+    }
+
+    fn in_base(&self, key: Key<'_>) -> Result<Option<Stored<'a>>, Fault> {
+        self.base.map_or(Ok(None), |base| base.stored(key))
+    }
+
+    fn shown<'c>(&self, change: &'c Change) -> Option<Stored<'c>> {
+        let &Change::Put { value_type, ref value, expires_at_ms } = change else { return None };
+        Some(Stored { value_type, value, revision: self.revision, expires_at_ms })
+    }
+}
+
+impl View for Overlay<'_> {
+    fn stored(&self, key: Key<'_>) -> Result<Option<Stored<'_>>, Fault> {
+        match self.changes(key.space).by_name.get(key.name) {
+            Some(change) => Ok(self.shown(change)),
+            None => self.in_base(key),
+        }
+    }
+
+    fn walk(
+        &self,
+        space: Space,
+        range: &Range,
+        order: Order,
+        visit: &mut dyn FnMut(&[u8], Stored<'_>) -> Walk,
+    ) -> Result<(), Fault> {
+        let bounds = (range.start.as_ref(), range.end.as_ref());
+        // `BTreeMap::range` panics if the start is after the end.
+        let empty = match bounds {
+            (Bound::Included(start), Bound::Included(end)) => start > end,
+            (Bound::Included(start) | Bound::Excluded(start), Bound::Included(end) | Bound::Excluded(end)) => {
+                start >= end
+            }
+            _ => false,
+        };
+        if empty {
+            return Ok(());
+        }
+        let mut changes = order.arrange(self.changes(space).by_name.range::<Bytes, _>(bounds)).peekable();
+        let mut stopped = false;
+        if let Some(base) = self.base {
+            base.walk(space, range, order, &mut |key, stored| {
+                while let Some((changed, change)) = changes.next_if(|(changed, _)| order.compare(changed, key).is_lt())
+                {
+                    if let Some(stored) = self.shown(change)
+                        && visit(changed, stored) == Walk::Stop
+                    {
+                        stopped = true;
+                        return Walk::Stop;
+                    }
+                }
+                let walk = match changes.next_if(|(changed, _)| changed.as_ref() == key) {
+                    None => visit(key, stored),
+                    Some((_, change)) => self.shown(change).map_or(Walk::On, |stored| visit(key, stored)),
+                };
+                stopped = walk == Walk::Stop;
+                walk
+            })?;
+        }
+        for (changed, change) in changes {
+            if stopped {
+                break;
+            }
+            if let Some(stored) = self.shown(change) {
+                stopped = visit(changed, stored) == Walk::Stop;
+            }
+        }
+        Ok(())
+    }
+
+    fn scan(
+        &self,
+        space: Space,
+        cursor: u64,
+        limit: usize,
+        visit: &mut dyn FnMut(&[u8], Stored<'_>),
+    ) -> Result<u64, Fault> {
+        let changes = &self.changes(space).by_name;
+        // Keys created by the transaction are returned in the first step. Overwritten keys are returned at their
+        // position in the base, so that a scan begun before the transaction still sees them.
+        for (name, change) in changes.iter().take_while(|_| cursor == 0) {
+            if let Some(stored) = self.shown(change)
+                && self.in_base(Key::new(space, name))?.is_none()
+            {
+                visit(name, stored);
+            }
+        }
+        let Some(base) = self.base else { return Ok(0) };
+        base.scan(space, cursor, limit, &mut |name, stored| {
+            if let Some(stored) = changes.get(name).map_or(Some(stored), |change| self.shown(change)) {
+                visit(name, stored);
+            }
+        })
+    }
+
+    fn random_cursor(&self, seed: u64) -> u64 {
+        self.base.map_or(0, |base| base.random_cursor(seed))
+    }
+
+    fn count(&self, space: Space) -> Result<u64, Fault> {
+        Ok(self.base.map_or(Ok(0), |base| base.count(space))?.saturating_add_signed(self.changes(space).added))
+    }
+}

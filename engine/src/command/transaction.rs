@@ -1,0 +1,127 @@
+//! Transactions: commands are evaluated in sequence on an overlay that holds the earlier commands' writes.
+
+use super::budget::Budget;
+use super::evaluation::evaluate_part;
+use super::overlay::Overlay;
+use super::{Action, Command, CommandError, Context, Keys, Outcome, Reply, View};
+use crate::error::Fault;
+use crate::key::KeyBuf;
+use crate::position::Revision;
+use serde::{Deserialize, Deserializer, Serialize, de::Error};
+use std::cell::Cell;
+
+/// A requirement on a key that is checked before a transaction starts (`WATCH`).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Precondition {
+    /// The key.
+    pub key: KeyBuf,
+    /// The revision that must have last written the key, or `None` if the key must not exist.
+    pub revision: Option<Revision>,
+}
+
+/// Several commands that execute atomically.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Transaction {
+    /// If any of these fails, the transaction has no effect and the reply is [`Reply::Aborted`].
+    pub preconditions: Vec<Precondition>,
+    /// The commands, in order. A nested transaction fails with [`CommandError::NestedTransaction`].
+    #[serde(deserialize_with = "flat")]
+    pub commands: Vec<Command>,
+    /// Whether a failing command rolls back the transaction ([`Reply::RolledBack`]). Otherwise the other commands still
+    /// take effect, as in Redis.
+    pub all_or_nothing: bool,
+}
+
+impl From<Transaction> for Action {
+    #[inline]
+    fn from(command: Transaction) -> Action {
+        Action::Transaction(command)
+    }
+}
+
+impl Transaction {
+    /// Returns the replies and the combined effects, or no effects if the transaction does not commit.
+    pub(super) fn evaluate(&self, view: &dyn View, context: Context) -> Result<Outcome, Fault> {
+        for Precondition { key, revision } in &self.preconditions {
+            let visible = view.stored(key.as_key())?.filter(|stored| stored.is_visible_at(context.now_ms));
+            if visible.map(|stored| stored.revision) != *revision {
+                return Ok(Outcome::without_effect(Reply::Aborted));
+            }
+        }
+        let mut overlay = Overlay::new(Some(view), context.revision);
+        let mut replies = Vec::with_capacity(self.commands.len());
+        let mut budget = Budget::new(context.max_value_len);
+        let mut scan_budget = budget.clone();
+        for (index, command) in self.commands.iter().enumerate() {
+            // Scan results differ between replicas, so they must not affect whether the transaction commits (E2).
+            if let Keys::Scan(_) = command.action.describe().keys {
+                replies.push(evaluate_part(command, &overlay, context, &mut scan_budget)?.reply);
+                continue;
+            }
+            let Outcome { reply, effects } = evaluate_part(command, &overlay, context, &mut budget)?;
+            let error = match reply {
+                // The limits are the transaction's, so they cancel all commands in both modes.
+                Reply::Failed(CommandError::OverLimit { .. }) => return Ok(Outcome::without_effect(reply)),
+                Reply::Failed(error) if self.all_or_nothing => error,
+                Reply::Entries { entries, is_truncated: true } if self.all_or_nothing => {
+                    CommandError::TooManyRows { count: entries.len() }
+                }
+                reply => {
+                    replies.push(reply);
+                    overlay.apply(effects)?;
+                    continue;
+                }
+            };
+            return Ok(Outcome::without_effect(Reply::RolledBack { index, error }));
+        }
+        Ok(Outcome { reply: Reply::Transaction(replies), effects: overlay.into_effects()? })
+    }
+}
+
+thread_local! {
+    /// Whether a transaction's commands are being decoded.
+    static INSIDE: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Clears `INSIDE` when decoding ends, including by a panic.
+struct Inside;
+
+impl Drop for Inside {
+    fn drop(&mut self) {
+        INSIDE.set(false);
+    }
+}
+
+/// Decodes a transaction's commands, rejecting nested transactions, with which a payload could overflow the stack.
+fn flat<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Command>, D::Error> {
+    if INSIDE.replace(true) {
+        return Err(D::Error::custom("nested transaction"));
+    }
+    let inside = Inside;
+    let commands = Vec::deserialize(deserializer);
+    drop(inside);
+    commands
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::command::{Command, DatabaseCommand, Transaction};
+
+    fn transaction(commands: Vec<Command>) -> Command {
+        Command::from(Transaction { preconditions: Vec::new(), commands, all_or_nothing: true })
+    }
+
+    #[test]
+    fn decoding_rejects_nested_transactions() {
+        let flat = transaction(vec![DatabaseCommand::Count.into(), DatabaseCommand::FlushAll.into()]);
+        for _ in 0..2 {
+            assert_eq!(postcard::from_bytes(&postcard::to_stdvec(&flat).unwrap()), Ok(flat.clone()));
+            let nested = postcard::to_stdvec(&transaction(vec![flat.clone()])).unwrap();
+            assert!(postcard::from_bytes::<Command>(&nested).is_err());
+        }
+        // A million transactions, each nested as the first command of the previous one.
+        let head = postcard::to_stdvec(&transaction(Vec::new())).unwrap();
+        let deep: Vec<u8> = [head[0], head[1], 0, 1].repeat(1_000_000);
+        assert!(postcard::from_bytes::<Command>(&deep).is_err());
+    }
+}

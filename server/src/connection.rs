@@ -4,7 +4,7 @@
 //! socket --> Input --> dispatch --> Router --> Pipeline --> Output --> socket
 //!                        |                      ^    |
 //!                        |                      |    '--> proxy, or the local engine
-//!                        '--> Auth, Session, Transaction, Watches, Script, acl, admin, backup, export
+//!                        '--> Auth, Session, Transaction, Watches, PendingStatements, acl, admin, backup, export
 //! ```
 //!
 //! This file is the event loop. Every request passes through `Connection::dispatch`. To bound memory, the server stops
@@ -28,9 +28,9 @@ mod operation;
 mod output;
 mod pipeline;
 mod router;
-mod script;
 mod sentinel;
 mod session;
+mod statements;
 mod transaction;
 mod watch;
 
@@ -50,8 +50,8 @@ use lease::Lease;
 use operation::OperationResult;
 use output::{MAX_OUTPUT, OutputBudget};
 use pipeline::Pipeline;
-use script::Script;
 use session::Session;
+use statements::PendingStatements;
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -104,7 +104,7 @@ pub(crate) struct Connection {
     /// What the running `EXEC` changes if it commits. No later request starts before that is known.
     uncommitted: Option<local::Changes>,
     watches: Watches,
-    script: Script,
+    statements: PendingStatements,
     export: Lease<export::Snapshot>,
     backup: Lease<backup::Transfer>,
 }
@@ -123,7 +123,7 @@ impl Connection {
             transaction: Transaction::default(),
             uncommitted: None,
             watches: Watches::default(),
-            script: Script::default(),
+            statements: PendingStatements::default(),
             export: Lease::default(),
             backup: Lease::default(),
             client,
@@ -164,7 +164,7 @@ impl Connection {
 
     /// Returns whether every request that will run has been answered, and its reply written to the socket.
     fn is_answered(&self) -> bool {
-        let has_more = self.runs_requests() && (self.pipeline.has_deferred() || !self.script.is_finished());
+        let has_more = self.runs_requests() && (self.pipeline.has_deferred() || !self.statements.is_finished());
         !has_more && self.pipeline.is_finished() && !self.socket.needs_flush()
     }
 
@@ -193,7 +193,7 @@ impl Connection {
 
     /// Updates the statistics after a request has started or advanced, and written any reply at `reply_start`.
     fn end_step(&mut self, reply_start: usize) {
-        self.pipeline.end_step(reply_start, self.script.is_finished());
+        self.pipeline.end_step(reply_start, self.statements.is_finished());
     }
 
     /// Publishes the connection's state for `CLIENT LIST`.
@@ -208,6 +208,7 @@ impl Connection {
             input_bytes: self.input.buffered(),
             output_bytes: self.pipeline.output().len(),
             protocol: self.pipeline.output().version(),
+            database: self.session.database().unwrap_or_default(),
             stale_reads: self.session.stale_reads(),
         };
         self.client.set_usage(usage, self.auth.user().map(|user| user.name()));
@@ -226,14 +227,14 @@ impl Connection {
         if let Some(changes) = self.uncommitted.take_if(|_| !self.pipeline.has_deferred())
             && self.pipeline.has_answered_with_array()
         {
-            changes.apply(&mut self.session, &self.client, &mut self.auth, &mut self.input);
+            self.apply(changes);
         }
         if !self.auth.follow_users() {
             return false;
         }
         if let Some(request) = self.pipeline.take_deferred() {
             self.execute(request);
-        } else if let Some((command, shape)) = self.script.pop() {
+        } else if let Some((command, shape)) = self.statements.pop() {
             self.router().execute(command, shape);
         } else if self.state == State::Draining {
             return false;
@@ -341,7 +342,8 @@ impl Connection {
     /// Returns the bytes that earlier requests left in memory, to be charged with the input. `None` exempts an
     /// unauthenticated client, which has small limits of its own and must not consume the shared budget.
     fn retained_bytes(&self) -> Option<usize> {
-        let bytes = self.session.name().len() + self.transaction.bytes() + self.watches.bytes() + self.script.bytes();
+        let bytes =
+            self.session.name().len() + self.transaction.bytes() + self.watches.bytes() + self.statements.bytes();
         self.auth.is_authenticated().then_some(bytes)
     }
 

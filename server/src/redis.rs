@@ -1,10 +1,10 @@
-//! Redis commands and Skink's extensions: parses arguments into a [`Request`] and encodes the engine's
+//! Redis commands and Skink's extensions: parses arguments into a [`Request`] and presents the engine's
 //! [`Reply`](skink_engine::command::Reply). This module does no IO and keeps no state.
 //!
 //! ```text
 //! arguments -> find (table) -> CommandSpec::parse (a family) -> Request::Execute(command, shape) -> the engine
 //!                                                            \-> Request::Connection(request)   -> the connection
-//! reply of the engine, shape -> encode_reply -> bytes
+//! reply of the engine -> Shape::present -> Frame
 //! ```
 //!
 //! A single table ([`table`]) describes every command and drives lookup, arity checks, `COMMAND` and `HELP`. Its rows
@@ -17,44 +17,28 @@ pub mod table;
 
 mod arguments;
 mod categories;
-mod encode;
+mod commands;
 mod error;
+mod key_specs;
 mod request;
 mod shape;
-
-mod acl;
-mod administration;
-mod backup;
-mod bitmaps;
-mod clients;
-mod connection;
-mod expiry;
-mod key_specs;
-mod keys;
-mod membership;
-mod objects;
-mod records;
-mod rename;
-mod strings;
-mod transactions;
-mod values;
 
 #[cfg(test)]
 mod tests;
 
-pub use acl::AclRequest;
 pub use categories::{CATEGORIES, categories_of, is_in_category};
-pub use clients::ClientFilter;
-pub use encode::{RESULT_TOO_LARGE, encode_reply};
+pub use commands::acl::AclRequest;
+pub use commands::clients::ClientFilter;
+pub use commands::transaction::transaction;
 pub use error::RequestError;
 pub(crate) use error::quote;
+pub use key_specs::KeySpec;
 pub use request::{
     BackupRequest, ClientAttribute, CommandFilter, CommandQuery, ConnectionRequest, Credentials, FileRange, Hello,
     Password, Request, StatementReply,
 };
-pub use shape::{Property, Shape};
+pub use shape::{RESULT_TOO_LARGE, Shape};
 pub use table::{CommandSpec, Flags, find};
-pub use transactions::transaction;
 
 use crate::resp::Arguments;
 

@@ -5,6 +5,7 @@ use crate::resp::ProtocolVersion;
 use crate::signal::Signal;
 use bytes::Bytes;
 use parking_lot::Mutex;
+use skink_engine::key::Space;
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, TcpStream};
 use std::os::fd::{AsRawFd, RawFd};
@@ -31,6 +32,7 @@ pub(crate) struct Usage {
     pub(crate) input_bytes: usize,
     pub(crate) output_bytes: usize,
     pub(crate) protocol: ProtocolVersion,
+    pub(crate) database: Space,
     pub(crate) stale_reads: bool,
 }
 
@@ -145,9 +147,10 @@ impl Client {
         let flags: String = flags.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag)).collect();
         format!(
             "id={id} addr={address} laddr={local_address} fd={descriptor} name={name} age={age} idle={idle} \
-             flags={flags} db=0 sub=0 psub=0 ssub=0 multi={multi} qbuf={input_bytes} qbuf-free=0 argv-mem=0 \
+             flags={flags} db={db} sub=0 psub=0 ssub=0 multi={multi} qbuf={input_bytes} qbuf-free=0 argv-mem=0 \
              multi-mem={queued_bytes} rbs=0 rbp=0 obl=0 oll=0 omem={output_bytes} tot-mem={total} events={events} \
              cmd={command} user={user} redir=-1 resp={protocol} lib-name={library_name} lib-ver={library_version}\n",
+            db = usage.database,
             age = self.connected_at.elapsed().as_secs(),
             idle = usage.active_at.elapsed().as_secs(),
             flags = if flags.is_empty() { "N" } else { &flags },
@@ -216,6 +219,7 @@ impl Clients {
             input_bytes: 0,
             output_bytes: 0,
             protocol: ProtocolVersion::default(),
+            database: Space::DEFAULT,
             stale_reads: false,
         };
         let [name, library_name, library_version] = [const { Bytes::new() }; 3];

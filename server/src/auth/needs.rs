@@ -1,12 +1,11 @@
 //! What a request or statement needs permission for.
 //!
-//! Keys are taken from the engine command that will execute, not from the arguments, so a parser cannot reach a key
-//! that is not checked. No match here has a catch-all arm: a new command or statement needs a decision.
+//! Keys are taken from the description of the command that will execute, not from the arguments, so a parser cannot reach
+//! a key that is not checked. No match here has a catch-all arm: a new request or statement needs a decision.
 
-use crate::redis::{CommandSpec, ConnectionRequest, Flags, Request, Shape, table};
+use crate::redis::{CommandSpec, ConnectionRequest, Flags, Request, table};
 use crate::statement::{ShowTopic, Statement, StatementKind};
-use bytes::Bytes;
-use skink_engine::command::{BitCommand, Command, Pattern, Range, RangeQuery};
+use skink_engine::command::{self, Access, Command, Pattern, Range, RangeQuery, Usage};
 use smallvec::SmallVec;
 
 /// The commands that are equivalent to `READ WHERE`.
@@ -20,14 +19,18 @@ pub(crate) struct KeyAccess {
 }
 
 impl KeyAccess {
-    /// A key's existence or length. As in Redis, either permission grants it.
-    const METADATA: KeyAccess = KeyAccess { read: false, write: false };
     pub(super) const READ: KeyAccess = KeyAccess { read: true, write: false };
-    const WRITE: KeyAccess = KeyAccess { read: false, write: true };
     pub(super) const READ_WRITE: KeyAccess = KeyAccess { read: true, write: true };
 
     pub(super) fn includes(self, other: KeyAccess) -> bool {
         (self.read || !other.read) && (self.write || !other.write)
+    }
+}
+
+/// [`Usage::Inspect`] needs neither in particular: as in Redis, either permission grants it.
+impl From<Usage> for KeyAccess {
+    fn from(usage: Usage) -> KeyAccess {
+        KeyAccess { read: usage.reveals(), write: usage.access() == Access::Write }
     }
 }
 
@@ -75,16 +78,16 @@ impl<'a> Needs<'a> {
         use ConnectionRequest as R;
         let mut needs = Needs::of_spec(spec);
         let request = match request {
-            Request::Execute { command, shape } => return Needs::of_command(spec, command, shape),
+            Request::Execute { command, .. } => return needs.and_keys_of(command),
             Request::Connection(request) => request,
         };
         match request {
             R::Watch(keys) => {
-                needs.add_keys(keys, KeyAccess::METADATA);
+                needs.keys.extend(keys.iter().map(|key| (Keys::One(key), Usage::Inspect.into())));
                 needs
             }
             // These copy all data, or show the arguments of other clients.
-            R::ExportBegin | R::ExportNext(_) | R::Backup(_) | R::Hold(_) | R::SlowLogGet(_) => {
+            R::ExportBegin | R::ExportNext(..) | R::Backup(_) | R::Hold(_) | R::SlowLogGet(_) => {
                 needs.and_read_all_keys()
             }
             // Sentinel clients check the role of the master, and the reply is constant.
@@ -135,19 +138,6 @@ impl<'a> Needs<'a> {
         }
     }
 
-    /// Returns the needs of a Redis command on keys.
-    pub(crate) fn of_command(spec: &CommandSpec, command: &'a Command, shape: &Shape) -> Needs<'a> {
-        let mut needs = Needs::of_spec(spec);
-        needs.add_command(command);
-        for (_, access) in &mut needs.keys {
-            // As in Redis, `GETEX key` needs write access although it executes as a read.
-            access.write |= spec.flags.has(Flags::WRITE) && matches!(command, Command::Read { .. });
-            // `TYPE` executes as a query of the expiry, but does not reveal it.
-            access.read &= !matches!(shape, Shape::Type);
-        }
-        needs
-    }
-
     /// Returns the needs of the commands that are equivalent to a statement. All of them must be met.
     pub(crate) fn of_statement(statement: &'a Statement) -> Vec<Needs<'a>> {
         vec![match statement {
@@ -194,22 +184,19 @@ impl<'a> Needs<'a> {
             StatementKind::Read => &["get"],
             StatementKind::ReadMany => &["mget"],
             StatementKind::ReadWhere => READ_WHERE,
-            StatementKind::Count if *command == Command::Count => &["dbsize"],
+            StatementKind::Count if !command.is_over_ranges() => &["dbsize"],
             StatementKind::Count => &["scan"],
             // One such statement can empty a database, so it is as dangerous as `FLUSHDB`.
             StatementKind::Delete if command.is_over_ranges() => &["scan", "del", "flushdb"],
             StatementKind::Delete => &["del"],
             StatementKind::Increment => &["incrby"],
             StatementKind::Transaction(kinds) => {
-                let Command::Transaction(transaction) = command else { unreachable!("the kind describes the command") };
-                assert_eq!(kinds.len(), transaction.commands.len(), "every command has a kind");
-                let inner = kinds.iter().zip(&transaction.commands).flat_map(|(kind, it)| Needs::of_kind(kind, it));
+                assert_eq!(kinds.len(), command.parts().len(), "every command has a kind");
+                let inner = kinds.iter().zip(command.parts()).flat_map(|(kind, it)| Needs::of_kind(kind, it));
                 return [Needs::commands(&["multi"]), Needs::commands(&["exec"])].into_iter().chain(inner).collect();
             }
         };
-        let mut needs = Needs::commands(names);
-        needs.add_command(command);
-        vec![needs]
+        vec![Needs::commands(names).and_keys_of(command)]
     }
 
     fn and_read_all_keys(mut self) -> Needs<'a> {
@@ -217,60 +204,19 @@ impl<'a> Needs<'a> {
         self
     }
 
-    fn add_keys(&mut self, keys: impl IntoIterator<Item = &'a Bytes>, access: KeyAccess) {
-        self.keys.extend(keys.into_iter().map(|key| (Keys::One(key), access)));
-    }
-
-    fn add_command(&mut self, command: &'a Command) {
-        // A write also reads if its reply depends on the value, as it does with a condition.
-        let write = |read| KeyAccess { read, write: true };
-        match command {
-            Command::Put(put) => self.add_keys([&put.key], write(put.return_previous || put.condition.is_some())),
-            Command::Delete { key, condition } => self.add_keys([key], write(condition.is_some())),
-            Command::Increment { key, .. } | Command::IncrementFloat { key, .. } => {
-                self.add_keys([key], KeyAccess::READ_WRITE);
-            }
-            Command::Bits(BitCommand::Combine { destination, sources, .. }) => {
-                self.add_keys([destination], KeyAccess::WRITE);
-                self.add_keys(sources, KeyAccess::READ);
-            }
-            Command::Bits(command) => {
-                self.add_keys(command.read_keys(), KeyAccess { read: true, write: command.written_key().is_some() });
-            }
-            Command::Subsequence(query) => self.add_keys(&query.keys, KeyAccess::READ),
-            Command::PutMany { entries, .. } => self.add_keys(entries.iter().map(|(key, _)| key), KeyAccess::WRITE),
-            Command::DeleteMany { keys } | Command::Sweep { keys } => self.add_keys(keys, KeyAccess::WRITE),
-            Command::WritePart { key, .. } | Command::Append { key, .. } | Command::SetExpiry { key, .. } => {
-                self.add_keys([key], KeyAccess::WRITE);
-            }
-            Command::Read { key } | Command::ReadPart { key, .. } | Command::TimeToLive { key } => {
-                self.add_keys([key], KeyAccess::READ);
-            }
-            Command::ReadMany { keys } => self.add_keys(keys, KeyAccess::READ),
-            Command::Exists { keys } => self.add_keys(keys, KeyAccess::METADATA),
-            Command::Rename { source, destination, .. } => {
-                self.add_keys([source], KeyAccess::READ_WRITE);
-                self.add_keys([destination], KeyAccess::WRITE);
-            }
-            Command::Copy { source, destination, .. } => {
-                self.add_keys([source], KeyAccess::READ);
-                self.add_keys([destination], KeyAccess::WRITE);
-            }
-            Command::Length { key } | Command::Describe { key } => self.add_keys([key], KeyAccess::METADATA),
-            Command::ReadRange(query) | Command::CountRange(query) => {
-                self.keys.push((Keys::of_query(query), KeyAccess::READ));
-            }
-            Command::DeleteRange(query) => self.keys.push((Keys::of_query(query), KeyAccess::READ_WRITE)),
-            Command::Scan { pattern, .. } => {
-                let range = Range::prefix(&pattern.as_ref().map(Pattern::literal_prefix).unwrap_or_default());
-                self.keys.push((Keys::Some(range, pattern.as_ref()), KeyAccess::READ));
-            }
-            Command::Count | Command::RandomKey { .. } => self.keys.push((Keys::All, KeyAccess::READ)),
-            Command::Flush => self.keys.push((Keys::All, KeyAccess::WRITE)),
-            Command::Transaction(transaction) => {
-                self.add_keys(transaction.preconditions.iter().map(|it| &it.key), KeyAccess::METADATA);
-                transaction.commands.iter().for_each(|command| self.add_command(command));
-            }
+    fn and_keys_of(mut self, command: &'a Command) -> Needs<'a> {
+        for description in command.descriptions() {
+            description.named_keys(command.database, |key, usage| self.keys.push((Keys::One(key.name), usage.into())));
+            let unnamed = match description.keys {
+                command::Keys::Listed(_) | command::Keys::Entries(_) | command::Keys::Transfer { .. } => continue,
+                command::Keys::Range(query) => Keys::of_query(query),
+                command::Keys::Scan(pattern) => {
+                    Keys::Some(Range::prefix(&pattern.map(Pattern::literal_prefix).unwrap_or_default()), pattern)
+                }
+                command::Keys::Database | command::Keys::All => Keys::All,
+            };
+            self.keys.push((unnamed, description.usage.into()));
         }
+        self
     }
 }

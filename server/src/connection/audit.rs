@@ -12,7 +12,8 @@ use crate::proxy::Observer;
 use crate::redis::{AclRequest, CommandSpec, ConnectionRequest, Request};
 use crate::resp::Frame;
 use crate::statement::{ShowTopic, Statement};
-use skink_engine::command::{Command, CommandError, Reply};
+use skink_engine::command::{Action, Command, CommandError, DatabaseCommand, Reply};
+use skink_engine::key::Space;
 use skink_replication::batch::WriteError;
 use skink_replication::paxos::MembershipChange;
 use std::sync::Arc;
@@ -50,14 +51,16 @@ pub(super) fn mass_deletion(
     actor: impl FnOnce() -> Actor,
     command: &Command,
 ) -> Option<Observer> {
-    let (commands, place) = match command {
-        Command::Transaction(it) => (it.commands.as_slice(), " in a transaction"),
-        command => (std::slice::from_ref(command), ""),
-    };
-    let (kind, name, index) = match commands.iter().position(|command| matches!(command, Command::Flush)) {
-        Some(index) => (Kind::Flush, "FLUSHALL", index),
-        None => (Kind::Delete, "DELETE WHERE", commands.iter().position(|it| matches!(it, Command::DeleteRange(_)))?),
-    };
+    let deletions = command.parts().iter().enumerate().filter_map(|(index, part)| match part.action {
+        Action::Database(DatabaseCommand::FlushAll) => Some((Kind::Flush, "FLUSHALL", index, Space::DEFAULT)),
+        Action::Database(DatabaseCommand::Flush) => Some((Kind::Flush, "FLUSHDB", index, part.database)),
+        Action::Database(DatabaseCommand::DeleteRange(_)) => Some((Kind::Delete, "DELETE WHERE", index, part.database)),
+        _ => None,
+    });
+    // The most destructive one sorts first.
+    let (kind, name, index, database) = deletions.min()?;
+    let place = if database == Space::DEFAULT { String::new() } else { format!(" on database {database}") };
+    let place = place + if command.is_transaction() { " in a transaction" } else { "" };
     let (history, actor) = (Arc::clone(history), actor());
     Some(Box::new(move |outcome| {
         let replies = match outcome {

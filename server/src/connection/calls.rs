@@ -13,9 +13,9 @@ use super::ThreadContext;
 use crate::activity::clients::Client;
 use crate::activity::counters::ThreadCounters;
 use crate::activity::slow_log::{self, SlowRequest};
-use crate::redis::{CommandSpec, Shape};
+use crate::redis::CommandSpec;
 use bytes::{Buf, Bytes, BytesMut};
-use skink_engine::command::{Access, Reply, TimeToLive};
+use skink_engine::command::{Access, Reply};
 use skink_replication::metrics::rounded_micros;
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -194,30 +194,12 @@ impl Lookups {
         self.misses += u64::from(!is_hit);
     }
 
-    /// Counts the keys whose value, expiry or type a reply holds.
-    pub(super) fn count_reply(&mut self, reply: &Reply, shape: &Shape) {
-        match (reply, shape) {
-            (Reply::Value(_), _) => self.count(true),
-            (Reply::Missing, Shape::Value | Shape::RowsOf(_)) => self.count(false),
-            (Reply::Values(values), _) => values.iter().for_each(|value| self.count(value.is_some())),
-            (Reply::TimeToLive(time), _) => self.count(!matches!(time, TimeToLive::Missing)),
-            (Reply::Transaction(replies), _) => self.count_group(replies, shape),
-            _ => {}
-        }
-    }
-
-    fn count_group(&mut self, mut replies: &[Reply], shape: &Shape) {
-        match (replies, shape) {
-            (_, Shape::Transaction(shapes)) => {
-                for shape in shapes {
-                    let Some(group) = replies.split_off(..shape.width()) else { return };
-                    self.count_group(group, shape);
-                }
-            }
-            (_, Shape::Pick { index, shape, .. }) => {
-                replies.get(*index).into_iter().for_each(|reply| self.count_reply(reply, shape));
-            }
-            ([reply], _) => self.count_reply(reply, shape),
+    /// Counts the keys whose value a reply holds or lacks.
+    pub(super) fn count_reply(&mut self, reply: &Reply) {
+        match reply {
+            Reply::Value(_) => self.count(true),
+            Reply::Missing => self.count(false),
+            Reply::Array(replies) | Reply::Transaction(replies) => replies.iter().for_each(|it| self.count_reply(it)),
             _ => {}
         }
     }

@@ -5,22 +5,26 @@ use super::input::OUT_OF_REQUEST_MEMORY;
 use super::operation::OperationResult;
 use super::output::refusal_text;
 use super::router::Router;
-use super::script::{self, Script};
-use super::session::{Database, Session};
-use super::{Connection, acl, admin, audit, backup, export, hello, introspection, local};
+use super::session::Session;
+use super::statements::{self, PendingStatements};
+use super::{Connection, admin, audit, backup, export, hello, local, transaction};
 use crate::auth::denials::Denial;
 use crate::auth::needs::Needs;
 use crate::net::Port;
 use crate::observability::{info, reconfigure};
 use crate::redis::{
-    self, ClientFilter, CommandSpec, ConnectionRequest, Flags, Hello, Request, RequestError, StatementReply, catalog,
+    self, ClientFilter, ConnectionRequest, Flags, Hello, Request, RequestError, StatementReply,
 };
 use crate::resp::{Arguments, Frame, ProtocolVersion, ReplyWriter};
 use crate::statement::{ShowTopic, Statement};
 use bytes::Bytes;
-use skink_engine::command::{Access, Command};
+use skink_engine::command::{Access, Action, Command, DatabaseCommand};
+use skink_engine::key::Space;
 use skink_replication::batch::WriteError;
 use std::fmt::Display;
+
+const NO_DATABASE: &str = "ERR this connection's last SELECT failed; reads and writes are rejected until it selects a \
+    database from 0 to 15";
 
 impl Connection {
     /// Handles a decoded request. Every request passes through here exactly once, even if it is queued or deferred.
@@ -31,22 +35,35 @@ impl Connection {
             Ok(spec) => spec,
             Err(error) => return self.reject_unknown(&error),
         };
-        if let Err(error) = self.auth.require_login(spec).and_then(|()| self.session.check_database(spec)) {
+        if let Err(error) = self.auth.require_login(spec) {
             return self.reject(error);
+        }
+        if self.database().is_none() && (spec.flags.has(Flags::READ_ONLY) || spec.flags.has(Flags::WRITE)) {
+            return self.reject(NO_DATABASE);
         }
         self.pipeline.calls_mut().capture(&arguments);
         let is_queued = self.transaction.is_open() && !spec.flags.has(Flags::NOT_QUEUED);
-        if is_queued {
-            // Copy, so that queued arguments do not pin the whole input buffer.
-            arguments.iter_mut().for_each(|argument| *argument = Bytes::copy_from_slice(argument));
+        let queued_lens = is_queued.then(|| transaction::detach(&mut arguments));
+        let mut request = spec.parse(arguments);
+        match &mut request {
+            Ok(Request::Execute { command, .. }) => command.database = self.database().unwrap_or_default(),
+            Err(error) if spec.name == "select" => {
+                self.select_failed();
+                return self.reject(error);
+            }
+            _ => {}
         }
-        let request = self.parse(spec, arguments);
         let needs = || [request.as_ref().map_or(Needs::of_spec(spec), |request| Needs::of_request(spec, request))];
         if let Err(denial) = self.auth.authorize(needs) {
             return self.deny(&request, &denial);
         }
         match request {
-            request if is_queued => self.queue(spec, request),
+            request if let Some(lens) = queued_lens => {
+                match self.transaction.queue(&self.context.server, spec, request, lens) {
+                    Ok(()) => self.pipeline.reply(|writer| writer.simple("QUEUED")),
+                    Err(error) => self.reject(error),
+                }
+            }
             Ok(request) => {
                 audit::command(&self.context.server, || self.auth.actor(), spec, &request);
                 self.execute(request);
@@ -61,8 +78,12 @@ impl Connection {
         self.record_denial(denial);
         match request {
             Ok(Request::Connection(ConnectionRequest::Exec)) => return self.abort_exec(denial),
-            Ok(Request::Connection(ConnectionRequest::Watch(keys))) => self.watches.refuse(keys),
-            Ok(Request::Connection(ConnectionRequest::Select(..=-1 | 1..))) => self.select_failed(),
+            Ok(Request::Connection(ConnectionRequest::Watch(keys))) => {
+                self.watches.refuse(self.session.database(), keys)
+            }
+            Ok(Request::Connection(ConnectionRequest::Select(other))) if Some(*other) != self.database() => {
+                self.select_failed()
+            }
             _ => {}
         }
         self.reject(denial);
@@ -76,17 +97,14 @@ impl Connection {
         self.context.server.access.denials.record(denial, user, self.transaction.is_open(), self.client.describe());
     }
 
-    fn parse(&mut self, spec: &'static CommandSpec, arguments: Arguments) -> Result<Request, RequestError> {
-        let request = spec.parse(arguments);
-        if request.is_err() && spec.name == "select" {
-            self.select_failed();
-        }
-        request
+    /// Returns the database of the next command, or `None` after a failed `SELECT`.
+    fn database(&self) -> Option<Space> {
+        self.transaction.database().or(self.session.database())
     }
 
     /// Keeps the commands after a failed `SELECT` from running in the wrong database.
     fn select_failed(&mut self) {
-        if self.transaction.is_open() { self.transaction.abort() } else { self.session.select(Database::Invalid) }
+        if self.transaction.is_open() { self.transaction.abort() } else { self.session.select(None) }
     }
 
     /// Replies with an error and aborts any open transaction.
@@ -107,24 +125,6 @@ impl Connection {
     fn abort_exec(&mut self, reason: impl Display) {
         self.transaction.discard(&mut self.watches);
         self.pipeline.error(format_args!("EXECABORT Transaction discarded because of: {reason}"));
-    }
-
-    /// Handles a request between `MULTI` and `EXEC`.
-    fn queue(&mut self, spec: &'static CommandSpec, request: Result<Request, RequestError>) {
-        let server = &self.context.server;
-        let result = match request {
-            Ok(Request::Connection(ConnectionRequest::Select(database))) if database != 0 => {
-                return self.reject(RequestError::NoSuchDatabase);
-            }
-            Ok(Request::Connection(ConnectionRequest::Select(_))) if self.session.database() == Database::Invalid => {
-                return self.reject(RequestError::SelectInTransaction);
-            }
-            request => self.transaction.queue(server, spec, request),
-        };
-        match result {
-            Ok(()) => self.pipeline.reply(|writer| writer.simple("QUEUED")),
-            Err(error) => self.reject(error),
-        }
     }
 
     /// Executes a request that has passed all checks. A deferred request comes here a second time.
@@ -169,42 +169,17 @@ impl Connection {
             | R::CursorNext
             | R::CursorClose
             | R::ExportBegin
-            | R::ExportNext(_)
+            | R::ExportNext(..)
                 if !pipeline.is_drained() =>
             {
                 pipeline.defer(Request::Connection(request));
             }
 
-            R::Acl(request) => {
-                let caller = self.auth.user().expect("ACL requires a login");
-                pipeline.frame(&acl::reply(server, caller, request));
-            }
             R::Hello(hello) => self.hello(hello),
-            R::Select(database) => self.select(database),
             R::Reset => self.reset(),
             R::Quit => {
                 pipeline.ok();
                 self.close();
-            }
-            R::Auth(_)
-            | R::Time
-            | R::Info(_)
-            | R::ClientId
-            | R::ClientGetName
-            | R::ClientSetName(_)
-            | R::ClientSetInfo { .. } => {
-                let mut changes = local::Changes::default();
-                pipeline.frame(&local::answer(&request, server, &self.session, &mut self.auth, &mut changes));
-                changes.apply(&mut self.session, &self.client, &mut self.auth, &mut self.input);
-            }
-            R::ClientInfo => {
-                self.publish_usage();
-                self.pipeline.frame(&introspection::describe([&self.client]));
-            }
-            R::ClientList(filter) => {
-                self.publish_usage();
-                self.pipeline
-                    .frame(&introspection::describe(&self.context.server.clients.matching(&filter, &self.client)));
             }
             R::ClientKill(filter) => {
                 if let Some(user) = filter.user.as_ref().filter(|user| server.access.users().get(user).is_none()) {
@@ -235,16 +210,11 @@ impl Connection {
                     self.record_denial(&denial);
                     return self.abort_exec(denial);
                 }
-                let answer = |request: &R| {
-                    local::answer(
-                        request,
-                        server,
-                        &self.session,
-                        &mut self.auth,
-                        self.uncommitted.get_or_insert_default(),
-                    )
-                };
-                if let Some((command, shape)) = self.transaction.exec(&mut self.watches, pipeline, answer) {
+                if let Some((queued, watched)) = self.transaction.exec(&mut self.watches, pipeline) {
+                    let mut changes = None;
+                    let entries = transaction::resolve(queued, |it| self.answer(it, changes.get_or_insert_default()));
+                    let (command, shape) = redis::transaction(entries, watched);
+                    self.uncommitted = changes;
                     self.router().execute(command, shape);
                 }
             }
@@ -256,10 +226,16 @@ impl Connection {
             }
             R::Watch(_) if self.transaction.is_open() => pipeline.error("ERR WATCH inside MULTI is not allowed"),
             R::Watch(keys) if server.sends_clients_elsewhere() => {
-                self.watches.refuse(&keys);
+                self.watches.refuse(self.session.database(), &keys);
                 self.router().send_elsewhere();
             }
-            R::Watch(keys) => self.watches.watch(&self.context, pipeline, &keys),
+            R::Watch(keys) if let Some(database) = self.session.database() => {
+                self.watches.watch(&self.context, pipeline, database, &keys)
+            }
+            R::Watch(keys) => {
+                self.watches.refuse(None, &keys);
+                pipeline.error(NO_DATABASE);
+            }
             R::Unwatch => {
                 self.watches.clear();
                 pipeline.ok();
@@ -280,7 +256,7 @@ impl Connection {
             }
 
             R::ExportBegin => export::begin(&mut self.export, &self.context, pipeline, Selection::Everything),
-            R::ExportNext(after) => export::next(&mut self.export, &self.context, pipeline, after),
+            R::ExportNext(database, after) => export::next(&mut self.export, &self.context, pipeline, database, after),
 
             R::Checkpoint => pipeline.start(admin::checkpoint(&server.replica)),
             R::Hold(timeout) => pipeline.start(admin::hold(server, self.socket.client, timeout)),
@@ -294,9 +270,6 @@ impl Connection {
                 false => pipeline.error("ERR Background save already in progress"),
             },
 
-            R::Command(query) => pipeline.frame(&catalog::reply(&query)),
-            R::Help(spec) => pipeline.frame(&catalog::help(spec)),
-            R::ConfigGet(patterns) => pipeline.frame(&info::config(server, &patterns)),
             R::ConfigSet(pairs) => match reconfigure::set(server, &pairs, self.client.address()) {
                 Ok(()) => pipeline.ok(),
                 Err(error) => pipeline.error(error),
@@ -305,16 +278,37 @@ impl Connection {
                 server.counters.reset();
                 pipeline.ok();
             }
-            R::SlowLogGet(count) => pipeline.frame(&introspection::slow_requests(&server.slow_log, count)),
-            R::SlowLogLen => pipeline.reply(|writer| writer.integer(server.slow_log.len() as i64)),
             R::SlowLogReset => {
                 server.slow_log.clear();
                 pipeline.ok();
             }
-            R::LastSave => pipeline.reply(|writer| writer.integer(info::last_save(server) as i64)),
-            R::Role => pipeline.frame(&info::role()),
-            R::Ping(_) | R::Echo(_) | R::Accepted | R::LatencyLatest | R::LatencyReset => {
-                pipeline.frame(&request.constant_reply().expect("these replies are constant"))
+            R::Auth(_)
+            | R::Acl(_)
+            | R::Select(_)
+            | R::Time
+            | R::Info(_)
+            | R::ClientId
+            | R::ClientGetName
+            | R::ClientSetName(_)
+            | R::ClientSetInfo { .. }
+            | R::ClientInfo
+            | R::ClientList(_)
+            | R::Command(_)
+            | R::Help(_)
+            | R::ConfigGet(_)
+            | R::SlowLogGet(_)
+            | R::SlowLogLen
+            | R::LastSave
+            | R::Role
+            | R::Ping(_)
+            | R::Echo(_)
+            | R::Accepted
+            | R::LatencyLatest
+            | R::LatencyReset => {
+                let mut changes = local::Changes::default();
+                let reply = self.answer(request, &mut changes);
+                self.pipeline.frame(&reply);
+                self.apply(changes);
             }
         }
     }
@@ -330,11 +324,6 @@ impl Connection {
             tracing::info!(client = %self.client.address(), count = clients.len(), "CLIENT KILL closed connections");
         }
         clients.len()
-    }
-
-    fn select(&mut self, database: i32) {
-        self.session.select(if database == 0 { Database::Default } else { Database::Invalid });
-        if database == 0 { self.pipeline.ok() } else { self.reject(RequestError::NoSuchDatabase) }
     }
 
     /// Handles `RESET`: restores the state of a new connection, keeping the client ID.
@@ -370,7 +359,8 @@ impl Connection {
 
     /// Handles `STATEMENT`.
     fn execute_statements(&mut self, text: Bytes, reply: StatementReply) {
-        let statements = match script::parse(&text, self.context.server.max_value_len(), &self.watches) {
+        let Some(database) = self.database() else { return self.pipeline.error(NO_DATABASE) };
+        let statements = match statements::parse(&text, database, self.context.server.max_value_len(), &self.watches) {
             Ok(statements) => statements,
             Err(error) => return self.pipeline.error(error),
         };
@@ -380,9 +370,15 @@ impl Connection {
         }
         let rows = reply == StatementReply::Rows;
         match <[Statement; 1]>::try_from(statements) {
-            Ok([Statement::Command { command: Command::ReadRange(query), is_stale, .. }])
-                if reply == StatementReply::Cursor && self.watches.is_empty() =>
-            {
+            Ok(
+                [
+                    Statement::Command {
+                        command: Command { action: Action::Database(DatabaseCommand::ReadRange(query)), .. },
+                        is_stale,
+                        ..
+                    },
+                ],
+            ) if reply == StatementReply::Cursor && self.watches.is_empty() => {
                 if !self.pipeline.is_drained() {
                     return self.pipeline.defer(Request::Connection(ConnectionRequest::Statement { text, reply }));
                 }
@@ -391,7 +387,7 @@ impl Connection {
                     &mut self.export,
                     &self.context,
                     &mut self.pipeline,
-                    Selection::Cursor { query, is_stale },
+                    Selection::Cursor { database, query, is_stale },
                 );
             }
             _ if reply == StatementReply::Cursor => {
@@ -407,11 +403,14 @@ impl Connection {
                 }
             }
             Err(statements) => {
-                if !self.input.charge(self.retained_bytes().map(|bytes| bytes + script::estimate_bytes(&statements))) {
+                if !self
+                    .input
+                    .charge(self.retained_bytes().map(|bytes| bytes + statements::estimate_bytes(&statements)))
+                {
                     return self.pipeline.error(OUT_OF_REQUEST_MEMORY);
                 }
                 self.pipeline.reply(|writer| writer.array(statements.len()));
-                self.script = Script::new(statements, rows);
+                self.statements = PendingStatements::new(statements, rows);
             }
         }
     }
@@ -419,8 +418,8 @@ impl Connection {
     fn execute_statement(&mut self, statement: Statement, rows: bool) {
         audit::statement(&self.context.server.history, || self.auth.actor(), &statement);
         match statement {
-            Statement::Command { command, kind, is_stale } => {
-                let (shape, mut router) = (script::shape_of(&kind, &command, rows), self.router());
+            Statement::Command { command, is_stale, .. } => {
+                let (shape, mut router) = (statements::shape_of(&command, rows), self.router());
                 router.wants_stale |= is_stale;
                 router.execute(command, shape);
             }

@@ -7,14 +7,14 @@ use super::ThreadContext;
 use super::lease::{Absent, Lease};
 use super::operation::{self, Operation, OperationResult, run_blocking};
 use super::pipeline::Pipeline;
-use crate::proxy::{Mailbox, uses_local_clock};
+use crate::proxy::uses_local_clock;
 use crate::redis::Shape;
 use crate::resp::Frame;
 use bytes::Bytes;
-use skink_engine::command::{Command, Entry, Pattern, Range, RangeQuery, Reply, Versioned};
-use skink_engine::command::{View, Walk};
+use skink_engine::command::{Entry, Pattern, Range, RangeQuery, Reply, View, Walk};
 use skink_engine::engine::PinnedCut;
 use skink_engine::error::Fault;
+use skink_engine::key::Space;
 use std::rc::Rc;
 use std::sync::Arc;
 use tokio::sync::OwnedSemaphorePermit;
@@ -25,7 +25,7 @@ const PAGE_ROWS: u32 = 8192;
 const PAGE_BYTES: usize = 512 << 10;
 
 const NOT_OPEN: &str = "ERR this connection has no export in progress; send EXPORT BEGIN or STATEMENT CURSOR first";
-const ALREADY_OPEN: &str = "ERR this connection has an export in progress; read it to the end, or send RESET";
+const ALREADY_OPEN: &str = "ERR this connection has an export in progress; send EXPORT END or STATEMENT CLOSE";
 const TIMED_OUT: &str = "ERR the export or cursor ended because no page was requested for 10 minutes; start it again";
 
 /// The keys that an export returns.
@@ -33,7 +33,7 @@ pub(super) enum Selection {
     /// All keys, for `EXPORT`.
     Everything,
     /// The result of a `READ WHERE`, whose limit is not capped.
-    Cursor { query: RangeQuery, is_stale: bool },
+    Cursor { database: Space, query: RangeQuery, is_stale: bool },
 }
 
 /// The state that an export reads.
@@ -43,6 +43,8 @@ pub(super) struct Snapshot {
     now_ms: u64,
     /// The limit is the number of rows left, or `u32::MAX` for all.
     query: RangeQuery,
+    /// The database of a cursor. An export names one with each page.
+    database: Option<Space>,
     /// The last key returned.
     position: Option<Bytes>,
     _permit: OwnedSemaphorePermit,
@@ -55,19 +57,17 @@ impl Snapshot {
     }
 
     /// Returns the entries after a key, or none at the end.
-    fn page(&mut self, after: Option<Bytes>) -> Result<Vec<Entry>, Fault> {
+    fn page(&mut self, database: Space, after: Option<Bytes>) -> Result<Vec<Entry>, Fault> {
         let (range, order) = (self.query.narrowed(), self.query.order);
         let range = after.map_or_else(|| range.clone(), |key| range.after(key, order));
         let matcher = self.query.pattern.as_ref().map(Pattern::matcher);
         let max_rows = self.query.limit.min(PAGE_ROWS) as usize;
         let (mut entries, mut bytes) = (Vec::new(), 0);
-        self.cut.walk(&range, order, &mut |key, stored| {
+        self.cut.walk(database, &range, order, &mut |key, stored| {
             let is_selected = stored.is_visible_at(self.now_ms) && matcher.as_ref().is_none_or(|it| it.matches(key));
             if is_selected && entries.len() < max_rows {
-                let value = Bytes::copy_from_slice(stored.value);
-                bytes += key.len() + value.len();
-                let version = Versioned { value, revision: stored.revision, expires_at_ms: stored.expires_at_ms };
-                entries.push(Entry { key: Bytes::copy_from_slice(key), version });
+                bytes += key.len() + stored.value.len();
+                entries.push(Entry { key: Bytes::copy_from_slice(key), version: stored.to_versioned() });
             }
             if entries.len() < max_rows && bytes < PAGE_BYTES { Walk::On } else { Walk::Stop }
         })?;
@@ -105,10 +105,11 @@ pub(super) fn next(
     lease: &mut Lease<Snapshot>,
     context: &Rc<ThreadContext>,
     pipeline: &mut Pipeline,
+    database: Space,
     after: Option<Bytes>,
 ) {
     match lease.take() {
-        Ok(snapshot) => pipeline.start(read_page(Rc::clone(context), snapshot, after)),
+        Ok(snapshot) => pipeline.start(read_page(Rc::clone(context), snapshot, database, after)),
         Err(Absent::Closed) => pipeline.error(NOT_OPEN),
         Err(Absent::TimedOut) => pipeline.error(TIMED_OUT),
     }
@@ -116,22 +117,21 @@ pub(super) fn next(
 
 /// Handles `STATEMENT NEXT`.
 pub(super) fn advance(lease: &mut Lease<Snapshot>, context: &Rc<ThreadContext>, pipeline: &mut Pipeline) {
-    let after = lease.get().and_then(|snapshot| snapshot.position.clone());
-    next(lease, context, pipeline, after);
+    let (database, after) = lease.get().map(|it| (it.database, it.position.clone())).unwrap_or_default();
+    next(lease, context, pipeline, database.unwrap_or_default(), after);
 }
 
-/// Pins a cut that includes every acknowledged write, unless it may be stale. Answers an export with its key count.
+/// Pins a cut that includes every acknowledged write, unless it may be stale. Answers an export with its key counts.
 fn pin(context: Rc<ThreadContext>, selection: Selection, permit: OwnedSemaphorePermit) -> Operation {
     Box::pin(async move {
         let replica = &context.server.replica;
-        let (query, is_stale, shape) = match selection {
-            Selection::Everything => (RangeQuery::new(Range::all(), u32::MAX), false, Shape::Integer),
-            Selection::Cursor { query, is_stale } => (query, is_stale, Shape::Status),
+        let (query, is_stale, database) = match selection {
+            Selection::Everything => (RangeQuery::new(Range::all(), u32::MAX), false, None),
+            Selection::Cursor { database, query, is_stale } => (query, is_stale, Some(database)),
         };
         let is_log_blocked = uses_local_clock(replica, is_stale);
-        // An empty read through the log advances the ordered time, so that the cut excludes keys that have expired.
-        let no_keys = Command::ReadMany { keys: Vec::new() };
-        if !is_log_blocked && let Err(refusal) = context.proxy.read_through_log(no_keys, &Mailbox::default()).await {
+        // Otherwise the cut would include keys that have expired.
+        if !is_log_blocked && let Err(refusal) = context.proxy.advance_time().await {
             return OperationResult::Refused(refusal);
         }
         let cut = match operation::pin(Arc::clone(replica), is_stale).await {
@@ -140,26 +140,31 @@ fn pin(context: Rc<ThreadContext>, selection: Selection, permit: OwnedSemaphoreP
             Err(_) => return OperationResult::Close,
         };
         let now_ms = if is_log_blocked { replica.read_time().now_ms.max(cut.time_ms()) } else { cut.time_ms() };
-        match cut.count() {
-            Ok(keys) => {
-                let snapshot = Box::new(Snapshot { cut, now_ms, query, position: None, _permit: permit });
-                OperationResult::Exported(snapshot, Reply::Integer(keys.try_into().unwrap_or(i64::MAX)), shape)
-            }
-            Err(fault) => OperationResult::LocalRead(Err(fault), shape),
-        }
+        let reply = match database {
+            Some(_) => Reply::Status("OK"),
+            None => Reply::Array(Space::databases().map(|it| Reply::Integer(cut.key_count_in(it) as i64)).collect()),
+        };
+        let snapshot = Box::new(Snapshot { cut, now_ms, query, database, position: None, _permit: permit });
+        OperationResult::Exported(snapshot, reply, Shape::Plain)
     })
 }
 
-/// Reads a page on a blocking thread. An empty page or an error ends the export.
-fn read_page(context: Rc<ThreadContext>, mut snapshot: Box<Snapshot>, after: Option<Bytes>) -> Operation {
+/// Reads a page on a blocking thread. An error ends the export, and an empty page ends a cursor.
+fn read_page(
+    context: Rc<ThreadContext>,
+    mut snapshot: Box<Snapshot>,
+    database: Space,
+    after: Option<Bytes>,
+) -> Operation {
     Box::pin(async move {
         let permit = Arc::clone(&context.server.range_reads).acquire_owned().await;
         let page = run_blocking(move || {
             let _permit = permit;
-            let entries = snapshot.page(after)?;
-            Ok(((!entries.is_empty()).then_some(snapshot), Reply::Entries { entries, next: None }))
+            let entries = snapshot.page(database, after)?;
+            let continues = !entries.is_empty() || snapshot.database.is_none();
+            Ok((continues.then_some(snapshot), Reply::Entries { entries, is_truncated: false }))
         });
-        let shape = Shape::Rows(PAGE_ROWS);
+        let shape = Shape::Rows;
         match page.await {
             Ok(Ok((Some(snapshot), reply))) => OperationResult::Exported(snapshot, reply, shape),
             Ok(last) => OperationResult::LocalRead(last.map(|(_, reply)| reply), shape),

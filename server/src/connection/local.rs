@@ -1,18 +1,16 @@
-//! Requests that involve no keys and are answered at once, so that a transaction may contain them.
+//! Requests that involve no keys, leave the server unchanged and are answered at once, so that a transaction may contain
+//! them.
 //!
-//! Answering such a request does not change the connection. It collects [`Changes`], which a transaction applies only if
-//! it commits.
+//! Answering such a request does not change the connection either. It collects [`Changes`], which a transaction applies
+//! only if it commits.
 
-use super::auth::Auth;
-use super::input::Input;
-use super::session::Session;
-use crate::activity::clients::Client;
+use super::{Connection, acl, introspection};
 use crate::auth::user::User;
-use crate::context::ServerContext;
 use crate::observability::info;
-use crate::redis::{ClientAttribute, ConnectionRequest as R, Credentials};
+use crate::redis::{AclRequest, ClientAttribute, ConnectionRequest as R, catalog};
 use crate::resp::Frame;
 use bytes::Bytes;
+use skink_engine::key::Space;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -20,68 +18,89 @@ use std::time::{SystemTime, UNIX_EPOCH};
 #[derive(Default)]
 pub(super) struct Changes {
     user: Option<Arc<User>>,
+    database: Option<Space>,
     name: Option<Bytes>,
     library: Vec<(ClientAttribute, Bytes)>,
 }
 
-impl Changes {
-    pub(super) fn apply(self, session: &mut Session, client: &Client, auth: &mut Auth, input: &mut Input) {
-        if let Some(user) = self.user {
-            auth.log_in(&user, input);
-        }
-        if let Some(name) = self.name {
-            session.set_name(&name);
-            client.set_name(&name);
-        }
-        self.library.iter().for_each(|(attribute, value)| client.set_library(*attribute, value));
+/// The length of the reply to a local request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ReplyLength {
+    /// No longer than the request, apart from a few bytes.
+    Short,
+    Unbounded,
+}
+
+/// Returns `None` if the request is not local.
+pub(super) fn reply_length(request: &R) -> Option<ReplyLength> {
+    match request {
+        R::Acl(AclRequest::Load | AclRequest::ResetLog) => None,
+        R::Auth(_) | R::Select(_) | R::ClientSetName(_) | R::ClientSetInfo { .. } => Some(ReplyLength::Short),
+        R::Time | R::ClientId | R::LastSave | R::Role | R::SlowLogLen => Some(ReplyLength::Short),
+        R::Info(_) | R::ConfigGet(_) | R::SlowLogGet(_) | R::Command(_) | R::Help(_) => Some(ReplyLength::Unbounded),
+        R::Acl(_) | R::ClientGetName | R::ClientInfo | R::ClientList(_) => Some(ReplyLength::Unbounded),
+        request => request.constant_reply().map(|_| ReplyLength::Short),
     }
 }
 
-/// Returns the bytes of a request's arguments, or `None` if [`answer`] does not handle the request.
-pub(super) fn arguments_len(request: &R) -> Option<usize> {
-    match request {
-        R::Time | R::ClientId | R::ClientGetName => Some(0),
-        R::Auth(Credentials { user, password }) => Some(user.as_ref().map_or(0, Bytes::len) + password.reveal().len()),
-        R::ClientSetName(value) | R::ClientSetInfo { value, .. } => Some(value.len()),
-        R::Info(sections) => Some(sections.iter().map(|section| size_of::<Bytes>() + section.len()).sum()),
-        _ => None,
-    }
-}
-
-/// Answers a request that [`arguments_len`] accepts.
-pub(super) fn answer(
-    request: &R,
-    server: &ServerContext,
-    session: &Session,
-    auth: &mut Auth,
-    changes: &mut Changes,
-) -> Frame {
-    match request {
-        R::Time => {
-            let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-            Frame::Array(vec![Frame::bulk(now.as_secs().to_string()), Frame::bulk(now.subsec_micros().to_string())])
+impl Connection {
+    /// Answers a local request, or any subcommand of `ACL`.
+    pub(super) fn answer(&mut self, request: R, changes: &mut Changes) -> Frame {
+        match request {
+            R::Auth(credentials) => match self.auth.verify(&credentials) {
+                Ok(user) => changes.user = Some(user),
+                Err(reply) => return reply,
+            },
+            R::Select(database) => changes.database = Some(database),
+            R::ClientSetName(name) => changes.name = Some(name),
+            R::ClientSetInfo { attribute, value } => changes.library.push((attribute, value)),
+            query => return self.inspect(query, changes),
         }
-        R::Info(sections) => Frame::bulk(info::info(server, sections)),
-        R::ClientId => Frame::Integer(session.id() as i64),
-        R::ClientGetName => match changes.name.as_deref().unwrap_or(session.name()) {
-            [] => Frame::Null,
-            name => Frame::bulk(Bytes::copy_from_slice(name)),
-        },
-        R::Auth(credentials) => match auth.verify(credentials) {
-            Ok(user) => {
-                changes.user = Some(user);
-                Frame::OK
+        Frame::OK
+    }
+
+    fn inspect(&self, query: R, changes: &Changes) -> Frame {
+        let server = &self.context.server;
+        match query {
+            R::Time => {
+                let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+                Frame::Array(vec![Frame::bulk(now.as_secs().to_string()), Frame::bulk(now.subsec_micros().to_string())])
             }
-            Err(reply) => reply,
-        },
-        R::ClientSetName(name) => {
-            changes.name = Some(name.clone());
-            Frame::OK
+            R::Info(sections) => Frame::bulk(info::info(server, &sections)),
+            R::Acl(request) => acl::reply(server, self.auth.user().expect("ACL requires a login"), request),
+            R::ClientId => Frame::Integer(self.session.id() as i64),
+            R::ClientGetName => match changes.name.as_deref().unwrap_or(self.session.name()) {
+                [] => Frame::Null,
+                name => Frame::bulk(Bytes::copy_from_slice(name)),
+            },
+            R::ClientInfo => {
+                self.publish_usage();
+                introspection::describe([&self.client])
+            }
+            R::ClientList(filter) => {
+                self.publish_usage();
+                introspection::describe(&server.clients.matching(&filter, &self.client))
+            }
+            R::Command(query) => catalog::reply(&query),
+            R::Help(spec) => catalog::help(spec),
+            R::ConfigGet(patterns) => info::config(server, &patterns),
+            R::SlowLogGet(count) => introspection::slow_requests(&server.slow_log, count),
+            R::SlowLogLen => Frame::Integer(server.slow_log.len() as i64),
+            R::LastSave => Frame::Integer(info::last_save(server) as i64),
+            R::Role => info::role(),
+            other => other.constant_reply().expect("the request is local"),
         }
-        R::ClientSetInfo { attribute, value } => {
-            changes.library.push((*attribute, value.clone()));
-            Frame::OK
+    }
+
+    pub(super) fn apply(&mut self, changes: Changes) {
+        if let Some(user) = changes.user {
+            self.auth.log_in(&user, &mut self.input);
         }
-        other => unreachable!("{other:?} is not a local request"),
+        if let Some(name) = changes.name {
+            self.session.set_name(&name);
+            self.client.set_name(&name);
+        }
+        self.session.select(changes.database.or(self.session.database()));
+        changes.library.iter().for_each(|(attribute, value)| self.client.set_library(*attribute, value));
     }
 }

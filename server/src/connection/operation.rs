@@ -12,6 +12,7 @@ use skink_engine::command::ReadTime;
 use skink_engine::command::{Command, Precondition, Reply};
 use skink_engine::engine::PinnedCut;
 use skink_engine::error::Fault;
+use skink_engine::key::Space;
 use skink_replication::batch::Refusal;
 use skink_replication::node::{ReadBatch, ReadSet, ReadView, ReadyReads};
 use skink_replication::runtime::Replica;
@@ -143,10 +144,7 @@ pub(super) fn read_range(context: &Rc<ThreadContext>, command: Command, shape: S
                 Ok((None, _)) => is_settled = true,
                 Err(error) => return OperationResult::Frame(Frame::error(format!("ERR the read failed: {error}"))),
             }
-            // Any read through the log advances the ordered time to the present, and an empty one blocks nothing.
-            if let Err(refusal) =
-                context.proxy.read_through_log(Command::ReadMany { keys: Vec::new() }, &Mailbox::default()).await
-            {
+            if let Err(refusal) = context.proxy.advance_time().await {
                 return OperationResult::Refused(refusal);
             }
         }
@@ -194,9 +192,10 @@ pub(super) fn submit_when_recovered(replica: &Arc<Replica>, command: Command, sh
 }
 
 /// Counts the keys between two batches. Counting segment by segment at other times could observe half of a command.
-pub(super) fn count(replica: &Arc<Replica>, shape: Shape, is_stale: bool) -> Operation {
+pub(super) fn count(replica: &Arc<Replica>, database: Space, shape: Shape, is_stale: bool) -> Operation {
     let counted_replica = Arc::clone(replica);
-    let count = move || Reply::Integer(i64::try_from(counted_replica.engine().key_count()).unwrap_or(i64::MAX));
+    let count =
+        move || Reply::Integer(i64::try_from(counted_replica.engine().key_count_in(database)).unwrap_or(i64::MAX));
     let counted = read_barrier(Arc::clone(replica), ReadSet::Everything, is_stale || replica.is_current(), count);
     Box::pin(async move {
         match counted.await {

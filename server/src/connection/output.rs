@@ -2,7 +2,7 @@
 
 use super::calls::Lookups;
 use crate::net::socket::Socket;
-use crate::redis::{Shape, encode_reply};
+use crate::redis::Shape;
 use crate::resp::{ProtocolVersion, ReplyWriter};
 use bytes::BytesMut;
 use skink_engine::command::{Access, CommandError, Reply};
@@ -102,15 +102,15 @@ impl Output {
         self.buffer.extend_from_slice(reply);
     }
 
-    pub(super) fn encode(&mut self, reply: &Reply, shape: &Shape) {
-        self.lookups.count_reply(reply, shape);
-        encode_reply(reply, shape, self.version, &mut self.buffer);
+    pub(super) fn encode(&mut self, reply: Reply, shape: &Shape) {
+        self.lookups.count_reply(&reply);
+        shape.present(reply).write(&mut self.writer());
     }
 
     /// Writes the reply to a local read, which bypassed the replicated log.
     pub(super) fn write_read(&mut self, replica: &Replica, result: Result<Reply, Fault>, shape: &Shape) {
         let start = self.len();
-        let result = result.map(|reply| self.encode(&reply, shape));
+        let result = result.map(|reply| self.encode(reply, shape));
         self.finish_read(replica, start, result.err());
     }
 
@@ -132,13 +132,13 @@ impl Output {
     ) {
         let reply_lost = if access == Access::Write { REPLY_LOST } else { OUT_OF_REPLY_MEMORY };
         let error = match result {
-            Ok(Reply::Failed(CommandError::Damaged(damage))) => {
-                report_fault(replica, &Fault::corrupt(&damage.path, damage.offset, damage.what))
+            Ok(Reply::Failed(CommandError::Corrupt(found))) => {
+                report_fault(replica, &Fault::corrupt(&found.path, found.offset, found.what))
             }
             Ok(Reply::Failed(CommandError::ReplyLost)) => reply_lost.to_owned(),
             Ok(reply) => {
                 let start = self.len();
-                self.encode(&reply, shape);
+                self.encode(reply, shape);
                 return self.enforce_hard_limit(start, reply_lost);
             }
             Err(error) if access == Access::Write => write_error_text(&error),

@@ -13,8 +13,8 @@ use crate::proxy::{Delivery, MAX_CONNECTION_BYTES, MAX_THREAD_BYTES, Mailbox, re
 use crate::redis::{Request, Shape};
 use crate::resp::{Frame, ReplyWriter};
 use bytes::{Bytes, BytesMut};
-use skink_engine::command::{Access, Command, MAX_KEY_LEN, MAX_REPLY_LEN, MAX_REWRITTEN_LEN};
-use skink_engine::key::{Key, Space};
+use skink_engine::command::{Access, Action, Command, MAX_KEY_LEN, MAX_REPLY_LEN, Reply, StringCommand};
+use skink_engine::key::{Key, ValueType};
 use skink_engine::position::Instance;
 use std::collections::VecDeque;
 use std::fmt::Display;
@@ -58,11 +58,11 @@ enum LocalRead {
 }
 
 /// Bytes by which writes may have grown values since the queue was last empty.
-#[derive(Default)]
+#[derive(Default, Clone, Copy)]
 struct Growth {
-    total: u64,
+    total: usize,
     /// The largest growth by a single write.
-    largest: u64,
+    largest: usize,
 }
 
 /// The requests of a connection, from their start until their replies are sent.
@@ -237,34 +237,20 @@ impl Pipeline {
 
     /// Sends a command through the proxy and the replicated log, behind the connection's earlier ones.
     pub(super) fn submit(&mut self, command: Command, shape: Shape, access: Access) {
-        let bytes = self.estimate_bytes(&command);
-        let growth = command.growth(&|key| self.estimate_value_len(key));
-        self.growth.total = self.growth.total.saturating_add(growth);
-        self.growth.largest = self.growth.largest.max(growth);
+        // What a command makes each replica examine and write, and its reply, can far exceed its own size. That depends
+        // on how pending writes grow the values.
+        let (engine, Growth { total, largest }) = (self.context.server.replica.engine(), self.growth);
+        let (size, estimate) = (command.size(), command.estimate(&|key| engine.value_len(key).max(largest)));
+        let reply = (total - largest).saturating_mul(estimate.returned_values).saturating_add(estimate.reply_bytes);
+        let bytes = size + estimate.rewritten_bytes + estimate.work as usize + reply.min(MAX_REPLY_LEN);
+        if access == Access::Write {
+            let growth = size + estimate.growth_bytes;
+            self.growth = Growth { total: total.saturating_add(growth), largest: largest.max(growth) };
+        }
         self.queued_bytes += bytes;
         self.logged += 1;
         self.queue.push_back(Entry::Logged { shape, bytes, access });
         self.context.proxy.submit(command, access == Access::Write, bytes, &self.mailbox);
-    }
-
-    /// Estimates the bytes of a command, of what it makes each replica examine and write, and of its reply. These can
-    /// far exceed the command's own, and depend on how pending writes grow the values.
-    fn estimate_bytes(&self, command: &Command) -> usize {
-        let engine = self.context.server.replica.engine();
-        let total = self.growth.total.try_into().unwrap_or(usize::MAX);
-        let len_of = |key: &[u8]| self.estimate_value_len(key);
-        let rewritten = command.rewritten_len(&len_of).min(MAX_REWRITTEN_LEN as u64) as usize;
-        let mut reply = 0_usize;
-        command.answered_keys(&mut |key| {
-            reply = reply.saturating_add(engine.value_len(Key::new(Space::DEFAULT, key))).saturating_add(total)
-        });
-        command.size() + rewritten + command.work(&len_of) as usize + reply.min(MAX_REPLY_LEN)
-    }
-
-    /// Estimates the length of a key's value after the pending writes.
-    fn estimate_value_len(&self, key: &[u8]) -> usize {
-        let largest = self.growth.largest.try_into().unwrap_or(usize::MAX);
-        self.context.server.replica.engine().value_len(Key::new(Space::DEFAULT, key)).max(largest)
     }
 
     /// Queues a read behind the proxy's read barrier. No logged command may be unanswered.
@@ -294,21 +280,24 @@ impl Pipeline {
     fn read_local(&mut self, command: &Command, shape: &Shape, freshness: Freshness) -> LocalRead {
         let (replica, output) = (&self.context.server.replica, &mut self.output);
         let (engine, start, is_stale) = (replica.engine(), output.len(), freshness == Freshness::Stale);
-        self.work += command.work(&|key| engine.value_len(Key::new(Space::DEFAULT, key)));
+        self.work += command.work(&|key| engine.value_len(key));
         let result =
-            read_at_current_time(replica, is_stale, self.mailbox.settled_ms(), |time| match (command, shape) {
+            read_at_current_time(replica, is_stale, self.mailbox.settled_ms(), |time| match (&command.action, shape) {
                 // GET copies the value from the segment straight into the output.
-                (Command::Read { key }, Shape::Value) if key.len() <= MAX_KEY_LEN => {
-                    engine.read(Key::new(Space::DEFAULT, key), time.settled_ms, |stored| {
+                (Action::String(StringCommand::Read { key }), Shape::Plain) if key.len() <= MAX_KEY_LEN => {
+                    engine.read(Key::new(command.database, key), time.settled_ms, |stored| {
                         if stored.is_some_and(|stored| time.doubts(&stored)) {
                             return None;
                         }
-                        output.write_value(stored.map(|stored| stored.value));
+                        match stored.map(|stored| stored.of_type(ValueType::String)).transpose() {
+                            Ok(stored) => output.write_value(stored.map(|stored| stored.value)),
+                            Err(error) => output.encode(Reply::Failed(error), shape),
+                        }
                         Some(stored.map(|stored| stored.revision.instance()))
                     })
                 }
                 _ => Ok(engine.read_local(command, time)?.map(|reply| {
-                    output.encode(&reply, shape);
+                    output.encode(reply, shape);
                     None
                 })),
             });

@@ -14,7 +14,7 @@ use super::{ThreadContext, audit, operation};
 use crate::activity::clients::Client;
 use crate::redis::{Request, Shape};
 use crate::sentinel::cut_off_refusal;
-use skink_engine::command::{Access, Command, CommandError, Footprint, MAX_KEYS_PER_COMMAND};
+use skink_engine::command::{Access, Command, DatabaseCommand, Footprint};
 use skink_replication::alarm::Alarm;
 use skink_replication::runtime::Replica;
 use std::rc::Rc;
@@ -36,8 +36,8 @@ pub(super) struct Router<'a> {
 
 impl Router<'_> {
     pub(super) fn execute(&mut self, command: Command, shape: Shape) {
-        if let Command::Transaction(transaction) = &command
-            && transaction.commands.iter().filter(|command| command.is_over_ranges()).count() > MAX_RANGE_COMMANDS
+        if command.is_transaction()
+            && command.parts().iter().filter(|it| it.is_over_ranges()).count() > MAX_RANGE_COMMANDS
         {
             return self.pipeline.error(format_args!(
                 "ERR a transaction has at most {MAX_RANGE_COMMANDS} of SCAN, KEYS, READ WHERE, DELETE WHERE, COUNT \
@@ -91,12 +91,11 @@ impl Router<'_> {
         let replica = &self.context.server.replica;
         let guard = self.watches.absence_guard(&command);
         // `EXEC` has already cleared the watched keys.
-        let has_preconditions = matches!(&command, Command::Transaction(it) if !it.preconditions.is_empty());
+        let has_preconditions = !command.preconditions().is_empty();
         // A removed replica never catches up, so it reports its removal instead of serving stale reads.
         let is_removed = || replica.statistics().is_removed.load(Ordering::Relaxed);
         let is_stale = self.may_read_stale() && !has_preconditions && !is_removed();
-        let is_range = command.is_over_ranges() || command == Command::Count;
-        if guard.is_none() && !is_range && command.footprint(&mut |_, _| ()) != Footprint::Everything {
+        if guard.is_none() && command.footprint(&mut |_, _| ()) != Footprint::Everything {
             return self.read_keys(command, shape, is_stale);
         }
         if !self.pipeline.is_drained() {
@@ -104,8 +103,10 @@ impl Router<'_> {
         }
         let operation = match guard {
             Some(guard) => watch::read_while_absent(self.context, self.pipeline.mailbox(), command, shape, guard),
-            None if command == Command::Count => operation::count(replica, shape, is_stale),
-            None if is_range => operation::read_range(self.context, command, shape, is_stale),
+            None if command.action == DatabaseCommand::Count.into() => {
+                operation::count(replica, command.database, shape, is_stale)
+            }
+            None if command.is_over_ranges() => operation::read_range(self.context, command, shape, is_stale),
             // What remains is a transaction that reads the whole state.
             None if replica.is_current() => return self.pipeline.submit(command, shape, Access::Read),
             None => operation::submit_when_recovered(replica, command, shape),
@@ -153,11 +154,7 @@ fn admit_write(replica: &Replica, command: &Command) -> Result<(), String> {
         return Err(format!("ERR the command takes {size} bytes in the log; at most {max} are allowed"));
     }
     // Reject it here: it would fail on every replica, after replicating a header of several megabytes.
-    let mut keys = 0;
-    command.footprint(&mut |_, _| keys += 1);
-    if keys > MAX_KEYS_PER_COMMAND {
-        return Err(format!("ERR {}", CommandError::TooManyKeys { max: MAX_KEYS_PER_COMMAND }));
-    }
+    command.check_keys().map_err(|error| format!("ERR {error}"))?;
     replica.admit(command.only_deletes()).map_err(|refusal| refusal_text(&refusal))?;
     if command.sets_expiry()
         && let Err(ahead) = replica.admit_expiry()

@@ -1,15 +1,16 @@
 //! The commands queued between `MULTI` and `EXEC`.
 
 use super::input::ENTRY_OVERHEAD;
-use super::local;
+use super::local::{self, ReplyLength};
 use super::pipeline::Pipeline;
 use super::watch::Watches;
 use crate::auth::needs::Needs;
 use crate::context::ServerContext;
-use crate::redis::{self, CommandSpec, ConnectionRequest, Request, RequestError, Shape};
-use crate::resp::Frame;
-use skink_engine::command::Command;
-use skink_engine::command::oversized_value;
+use crate::redis::{CommandSpec, ConnectionRequest, Request, RequestError};
+use crate::resp::{Arguments, Frame, ProtocolVersion, ReplyWriter};
+use bytes::{Bytes, BytesMut};
+use skink_engine::command::{Command, CommandError, Precondition};
+use skink_engine::key::Space;
 
 /// Maximum number of commands in a transaction.
 const MAX_COMMANDS: usize = 65_535;
@@ -19,22 +20,30 @@ const TOO_LARGE: &str = "ERR the transaction is too large: it must have at most 
 
 /// The bytes of replies to a transaction's local requests after which those with long replies fail.
 const MAX_LOCAL_REPLIES_LEN: usize = 1 << 20;
+/// Each counts as at least this long, because even a short one can take much work.
+const MIN_LOCAL_REPLY_LEN: usize = 256;
 
 const LOCAL_REPLIES_TOO_LONG: &str =
-    "ERR the replies to INFO and CLIENT GETNAME in this transaction exceed 1 MiB; send them outside MULTI";
+    "ERR the replies to INFO and other server commands in this transaction exceed 1 MiB; send them outside MULTI";
 
 /// A queued request.
-struct Queued {
+pub(super) struct Queued {
     spec: &'static CommandSpec,
-    action: Action,
+    /// A command on keys or a [local] request, or else the reply that is already known.
+    request: Result<Request, Frame>,
 }
 
-/// What `EXEC` does for a queued request.
-enum Action {
-    Execute(Command, Shape),
-    /// The connection answers the request when it handles `EXEC`.
-    Local(Box<ConnectionRequest>),
-    Reply(Frame),
+/// The bytes of a request's arguments.
+pub(super) struct ArgumentLens {
+    total: usize,
+    longest: usize,
+}
+
+/// Copies arguments that are about to be queued, so that they do not pin the whole input buffer.
+pub(super) fn detach(arguments: &mut Arguments) -> ArgumentLens {
+    arguments.iter_mut().for_each(|argument| *argument = Bytes::copy_from_slice(argument));
+    let lens = || arguments.iter().skip(1).map(Bytes::len);
+    ArgumentLens { total: lens().map(|len| len + size_of::<Bytes>()).sum(), longest: lens().max().unwrap_or(0) }
 }
 
 #[derive(Default)]
@@ -45,6 +54,8 @@ enum State {
         commands: Vec<Queued>,
         /// Total bytes of the commands and replies.
         bytes: usize,
+        /// The database of the last queued `SELECT`.
+        database: Option<Space>,
     },
     /// A command was rejected. Later ones are discarded, and `EXEC` fails.
     Aborted,
@@ -72,7 +83,7 @@ impl Transaction {
     /// Returns the approximate memory used, in bytes.
     pub(super) fn bytes(&self) -> usize {
         match &self.0 {
-            State::Queuing { commands, bytes } => bytes + commands.len() * ENTRY_OVERHEAD,
+            State::Queuing { commands, bytes, .. } => bytes + commands.len() * ENTRY_OVERHEAD,
             State::Closed | State::Aborted => 0,
         }
     }
@@ -80,15 +91,19 @@ impl Transaction {
     /// Returns the permissions that the queued requests need.
     pub(super) fn needs(&self) -> impl Iterator<Item = Needs<'_>> {
         let commands: &[Queued] = if let State::Queuing { commands, .. } = &self.0 { commands } else { &[] };
-        commands.iter().map(|Queued { spec, action }| match action {
-            Action::Execute(command, shape) => Needs::of_command(spec, command, shape),
-            Action::Local(_) | Action::Reply(_) => Needs::of_spec(spec),
+        commands.iter().map(|Queued { spec, request }| {
+            request.as_ref().map_or(Needs::of_spec(spec), |it| Needs::of_request(spec, it))
         })
+    }
+
+    /// Returns the database that a queued `SELECT` has chosen for the commands after it.
+    pub(super) fn database(&self) -> Option<Space> {
+        if let State::Queuing { database, .. } = self.0 { database } else { None }
     }
 
     /// Returns whether `EXEC` will have requests for the connection to answer.
     pub(super) fn has_local_requests(&self) -> bool {
-        let is_local = |queued: &Queued| matches!(queued.action, Action::Local(_));
+        let is_local = |queued: &Queued| matches!(queued.request, Ok(Request::Connection(_)));
         matches!(&self.0, State::Queuing { commands, .. } if commands.iter().any(is_local))
     }
 
@@ -97,7 +112,7 @@ impl Transaction {
         if self.is_open() {
             return pipeline.error("ERR MULTI calls can not be nested");
         }
-        self.0 = State::Queuing { commands: Vec::new(), bytes: 0 };
+        self.0 = State::Queuing { commands: Vec::new(), bytes: 0, database: None };
         pipeline.ok();
     }
 
@@ -121,38 +136,35 @@ impl Transaction {
         server: &ServerContext,
         spec: &'static CommandSpec,
         request: Result<Request, RequestError>,
+        lens: ArgumentLens,
     ) -> Result<(), String> {
-        match request {
+        let (len, request) = match request {
             // Redis would execute this command, so the client does not expect its transaction to run without it.
-            Ok(Request::Execute { command, shape }) => match oversized_value(&command, server.max_value_len()) {
-                Some(error) => Err(format!("ERR {error}")),
-                None => self.push(server, command.size(), Queued { spec, action: Action::Execute(command, shape) }),
-            },
-            Ok(Request::Connection(ConnectionRequest::Unwatch)) => self.queue_reply(server, spec, Frame::OK),
+            Ok(Request::Execute { .. }) if lens.longest > server.max_value_len() => {
+                let error = CommandError::ValueTooLong { len: lens.longest as u64, max: server.max_value_len() };
+                return Err(format!("ERR {error}"));
+            }
+            Ok(Request::Execute { command, shape }) => (command.size(), Ok(Request::Execute { command, shape })),
+            Ok(Request::Connection(ConnectionRequest::Unwatch)) => (0, Err(Frame::OK)),
             Ok(Request::Connection(request)) => {
-                if let Some(len) = local::arguments_len(&request) {
-                    return self.push(server, len, Queued { spec, action: Action::Local(Box::new(request)) });
+                local::reply_length(&request).ok_or("ERR Command not allowed inside a transaction")?;
+                if let (ConnectionRequest::Select(new), State::Queuing { database, .. }) = (&request, &mut self.0) {
+                    *database = Some(*new);
                 }
-                let reply = request.constant_reply().ok_or("ERR Command not allowed inside a transaction")?;
-                self.queue_reply(server, spec, reply)
+                (lens.total, request.constant_reply().map_or(Ok(Request::Connection(request)), Err))
             }
             Err(error) => {
                 let text = error.to_string();
-                self.push(server, text.len(), Queued { spec, action: Action::Reply(Frame::error(text)) })
+                (text.len(), Err(Frame::error(text)))
             }
-        }
-    }
-
-    /// Like [`Transaction::queue`], for a request whose reply is already known.
-    fn queue_reply(&mut self, server: &ServerContext, spec: &'static CommandSpec, reply: Frame) -> Result<(), String> {
-        let len = if let Frame::Bulk(text) = &reply { text.len() } else { 0 };
-        self.push(server, len, Queued { spec, action: Action::Reply(reply) })
+        };
+        self.push(server, len, Queued { spec, request })
     }
 
     fn push(&mut self, server: &ServerContext, len: usize, queued: Queued) -> Result<(), String> {
         let max_len = server.replica.max_batch_len();
         match &mut self.0 {
-            State::Queuing { commands, bytes } if commands.len() < MAX_COMMANDS && *bytes + len <= max_len => {
+            State::Queuing { commands, bytes, .. } if commands.len() < MAX_COMMANDS && *bytes + len <= max_len => {
                 commands.push(queued);
                 *bytes += len;
                 Ok(())
@@ -162,13 +174,12 @@ impl Transaction {
         }
     }
 
-    /// Handles `EXEC`: either replies, or returns the command to execute. `answer` executes a local request.
+    /// Handles `EXEC`: either replies, or returns the requests to [`resolve`] and execute, with their preconditions.
     pub(super) fn exec(
         &mut self,
         watches: &mut Watches,
         pipeline: &mut Pipeline,
-        answer: impl FnMut(&ConnectionRequest) -> Frame,
-    ) -> Option<(Command, Shape)> {
+    ) -> Option<(Vec<Queued>, Vec<Precondition>)> {
         if !self.is_open() {
             pipeline.error("ERR EXEC without MULTI");
             return None;
@@ -177,7 +188,7 @@ impl Transaction {
         match std::mem::take(&mut self.0) {
             State::Queuing { commands, .. } if !has_failed_watch => {
                 if !commands.is_empty() || !watched.is_empty() {
-                    return Some(redis::transaction(resolve(commands, answer), watched, false));
+                    return Some((commands, watched));
                 }
                 pipeline.reply(|writer| writer.array(0));
             }
@@ -189,21 +200,23 @@ impl Transaction {
     }
 }
 
-/// Answers the local requests, and returns the entries for [`redis::transaction`].
-fn resolve(
-    commands: Vec<Queued>,
-    mut answer: impl FnMut(&ConnectionRequest) -> Frame,
-) -> Vec<(Option<Command>, Shape)> {
+/// Answers the local requests, and returns the entries for [`transaction`](crate::redis::transaction).
+pub(super) fn resolve(
+    queued: Vec<Queued>,
+    mut answer: impl FnMut(ConnectionRequest) -> Frame,
+) -> Vec<Result<Command, Frame>> {
     let mut replies_len = 0;
-    let entries = commands.into_iter().map(|queued| match queued.action {
-        Action::Execute(command, shape) => (Some(command), shape),
-        Action::Reply(reply) => (None, Shape::Answer(reply)),
-        Action::Local(request) => {
-            let may_be_long = matches!(*request, ConnectionRequest::Info(_) | ConnectionRequest::ClientGetName);
-            let has_room = !may_be_long || replies_len < MAX_LOCAL_REPLIES_LEN;
-            let reply = if has_room { answer(&request) } else { Frame::error(LOCAL_REPLIES_TOO_LONG) };
-            replies_len += if let Frame::Bulk(text) = &reply { text.len() } else { 0 };
-            (None, Shape::Answer(reply))
+    let entries = queued.into_iter().map(|queued| match queued.request? {
+        Request::Execute { command, .. } => Ok(command),
+        Request::Connection(request) if local::reply_length(&request) == Some(ReplyLength::Short) => {
+            Err(answer(request))
+        }
+        Request::Connection(_) if replies_len >= MAX_LOCAL_REPLIES_LEN => Err(Frame::error(LOCAL_REPLIES_TOO_LONG)),
+        Request::Connection(request) => {
+            let (reply, mut encoded) = (answer(request), BytesMut::new());
+            reply.write(&mut ReplyWriter::new(&mut encoded, ProtocolVersion::default()));
+            replies_len += encoded.len().max(MIN_LOCAL_REPLY_LEN);
+            Err(reply)
         }
     });
     entries.collect()

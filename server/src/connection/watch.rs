@@ -13,9 +13,11 @@ use super::pipeline::Pipeline;
 use crate::proxy::{Mailbox, read_at_current_time};
 use crate::redis::{ConnectionRequest, Request, Shape};
 use bytes::Bytes;
-use skink_engine::command::{Command, CommandError, Footprint, MAX_KEY_LEN, Precondition, Reply, Transaction};
+use skink_engine::command::{
+    Action, Command, CommandError, Footprint, KeyspaceCommand, MAX_KEY_LEN, Precondition, Reply, Transaction,
+};
 use skink_engine::error::Fault;
-use skink_engine::key::{Key, Space};
+use skink_engine::key::{Key, KeyBuf, Space};
 use skink_engine::position::Revision;
 use skink_replication::node::ReadSet;
 use skink_replication::runtime::Replica;
@@ -42,7 +44,7 @@ pub(super) struct Watches {
     /// Total bytes of the keys in `preconditions`.
     key_bytes: usize,
     /// Watched keys that were absent. Cleared once a read finds one of them.
-    absent: HashSet<Bytes>,
+    absent: HashSet<KeyBuf>,
     /// Set if a `WATCH` failed. A client that pipelined the transaction or ignores the error would otherwise write
     /// without the condition that it relies on.
     failure: Option<Failure>,
@@ -77,8 +79,14 @@ impl Watches {
     }
 
     /// Handles `WATCH`. If it starts an operation, pass the result to [`Watches::finish`].
-    pub(super) fn watch(&mut self, context: &Rc<ThreadContext>, pipeline: &mut Pipeline, keys: &[Bytes]) {
-        self.last_hash = hash(keys);
+    pub(super) fn watch(
+        &mut self,
+        context: &Rc<ThreadContext>,
+        pipeline: &mut Pipeline,
+        database: Space,
+        keys: &[Bytes],
+    ) {
+        self.last_hash = hash(Some(database), keys);
         // The keys are kept until EXEC, so their number and length are limited.
         if let Some(longest) = keys.iter().map(Bytes::len).max().filter(|len| *len > MAX_KEY_LEN) {
             let error = CommandError::KeyTooLong { len: longest, max: MAX_KEY_LEN };
@@ -94,11 +102,11 @@ impl Watches {
         }
         let replica = &context.server.replica;
         let before = replica.time_slices().map(|turns| (turns, turns.look()));
-        let found = replica.is_current().then(|| revisions(replica, &keys, 0).transpose()).flatten();
+        let found = replica.is_current().then(|| revisions(replica, database, &keys, 0).transpose()).flatten();
         // Discard partial results of running workers: a later read might see an older state.
         match found.filter(|_| before.is_none_or(|(turns, before)| turns.is_whole(before, None))) {
             Some(found) => self.finish(pipeline, found.map_err(|fault| report_fault(replica, &fault))),
-            None => pipeline.start(read_revisions(context, keys)),
+            None => pipeline.start(read_revisions(context, database, keys)),
         }
     }
 
@@ -107,7 +115,7 @@ impl Watches {
         let this = Failure::One(self.last_hash);
         match result {
             Ok(found) => {
-                self.key_bytes += found.iter().map(|it| it.key.len()).sum::<usize>();
+                self.key_bytes += found.iter().map(|it| it.key.name.len()).sum::<usize>();
                 self.absent.extend(found.iter().filter(|it| it.revision.is_none()).map(|it| it.key.clone()));
                 self.preconditions.extend(found);
                 self.failure.take_if(|failure| *failure == this);
@@ -121,8 +129,8 @@ impl Watches {
     }
 
     /// Records that the user may not watch these keys.
-    pub(super) fn refuse(&mut self, keys: &[Bytes]) {
-        self.fail(Failure::One(hash(keys)));
+    pub(super) fn refuse(&mut self, database: Option<Space>, keys: &[Bytes]) {
+        self.fail(Failure::One(hash(database, keys)));
     }
 
     fn fail(&mut self, this: Failure) {
@@ -136,8 +144,8 @@ impl Watches {
             return None;
         }
         let mut guard = AbsenceGuard { preconditions: Vec::new(), covers_all_keys: true };
-        let footprint = command.footprint(&mut |key, _| match self.absent.contains(key.name) {
-            true => guard.preconditions.push(Precondition { key: key.to_buf().name, revision: None }),
+        let footprint = command.footprint(&mut |key, _| match self.absent.contains(&key.to_buf()) {
+            true => guard.preconditions.push(Precondition { key: key.to_buf(), revision: None }),
             false => guard.covers_all_keys = false,
         });
         (footprint == Footprint::Keys && !guard.preconditions.is_empty()).then_some(guard)
@@ -151,29 +159,30 @@ impl Watches {
     }
 }
 
-fn hash(keys: &[Bytes]) -> u64 {
-    BuildHasherDefault::<DefaultHasher>::default().hash_one(keys)
+fn hash(database: Option<Space>, keys: &[Bytes]) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::default().hash_one((database, keys))
 }
 
 /// Reads the current revisions of `keys` behind a read barrier.
-fn read_revisions(context: &Rc<ThreadContext>, keys: Vec<Bytes>) -> Operation {
+fn read_revisions(context: &Rc<ThreadContext>, database: Space, keys: Vec<Bytes>) -> Operation {
     let context = Rc::clone(context);
     Box::pin(async move {
         let (replica, mailbox) = (&context.server.replica, Mailbox::default());
         loop {
             // The keys need not come from one snapshot, because EXEC checks them again.
             let read_set =
-                ReadSet::keys(keys.iter().map(|key| Key::new(Space::DEFAULT, key)), |key| replica.engine().hash(key));
+                ReadSet::keys(keys.iter().map(|key| Key::new(database, key)), |key| replica.engine().hash(key));
             let read = {
                 let (replica, keys, settled_ms) = (Arc::clone(replica), keys.clone(), mailbox.settled_ms());
-                move || revisions(&replica, &keys, settled_ms).transpose()
+                move || revisions(&replica, database, &keys, settled_ms).transpose()
             };
             let refusal = match read_barrier(Arc::clone(replica), read_set, false, read).await {
                 Ok(Ok(Some(found))) => {
                     return OperationResult::Watch(found.map_err(|fault| report_fault(replica, &fault)));
                 }
                 Ok(Ok(None)) => {
-                    context.proxy.read_through_log(Command::Exists { keys: keys.clone() }, &mailbox).await.err()
+                    let read = Command::new(database, KeyspaceCommand::Exists { keys: keys.clone() });
+                    context.proxy.read_through_log(read, &mailbox).await.err()
                 }
                 Ok(Err(refusal)) => Some(refusal),
                 Err(_) => return OperationResult::Close,
@@ -187,12 +196,18 @@ fn read_revisions(context: &Rc<ThreadContext>, keys: Vec<Bytes>) -> Operation {
 
 /// Returns the current revisions of `keys`, or `None` if a key's expiry is in doubt. A nonzero `settled_ms` is a time
 /// that the replicated log was advanced to for these keys; expiry is then evaluated at that time.
-fn revisions(replica: &Replica, keys: &[Bytes], settled_ms: u64) -> Result<Option<Vec<Precondition>>, Fault> {
+fn revisions(
+    replica: &Replica,
+    database: Space,
+    keys: &[Bytes],
+    settled_ms: u64,
+) -> Result<Option<Vec<Precondition>>, Fault> {
     read_at_current_time(replica, false, settled_ms, |time| {
         let read = |key: &Bytes| {
-            replica.engine().read(Key::new(Space::DEFAULT, key), time.settled_ms, |stored| {
+            replica.engine().read(Key::new(database, key), time.settled_ms, |stored| {
                 let is_certain = settled_ms > 0 || !stored.is_some_and(|stored| time.doubts(&stored));
-                is_certain.then(|| Precondition { key: key.clone(), revision: stored.map(|stored| stored.revision) })
+                let key = KeyBuf::new(database, key.clone());
+                is_certain.then(|| Precondition { key, revision: stored.map(|stored| stored.revision) })
             })
         };
         keys.iter().map(read).collect()
@@ -208,9 +223,9 @@ pub(super) fn read_while_absent(
     AbsenceGuard { preconditions, covers_all_keys }: AbsenceGuard,
 ) -> Operation {
     let (context, mailbox) = (Rc::clone(context), Rc::clone(mailbox));
-    let guarded = Command::Transaction(match command.clone() {
-        Command::Transaction(transaction) => Transaction { preconditions, ..transaction },
-        single => Transaction { preconditions, commands: vec![single], all_or_nothing: false },
+    let guarded = Command::from(match command.action.clone() {
+        Action::Transaction(transaction) => Transaction { preconditions, ..transaction },
+        _ => Transaction { preconditions, commands: vec![command.clone()], all_or_nothing: false },
     });
     Box::pin(async move {
         let replica = &context.server.replica;
@@ -237,9 +252,7 @@ pub(super) fn read_while_absent(
         };
         match reply {
             Ok(Reply::Aborted) => OperationResult::WatchedKeyAppeared(command, shape),
-            Ok(Reply::Transaction(mut replies))
-                if !matches!(command, Command::Transaction(_)) && replies.len() == 1 =>
-            {
+            Ok(Reply::Transaction(mut replies)) if !command.is_transaction() && replies.len() == 1 => {
                 OperationResult::LoggedRead(Ok(replies.remove(0)), shape)
             }
             reply => OperationResult::LoggedRead(reply, shape),

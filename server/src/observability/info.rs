@@ -16,6 +16,8 @@ use crate::resp::Frame;
 use crate::statement::ShowTopic;
 use bytes::Bytes;
 use skink_engine::command::{Access, Command, Footprint, Pattern};
+use skink_engine::engine::Engine;
+use skink_engine::key::Space;
 use skink_replication::alarm::Alarm;
 use skink_replication::parallelizer::Kind;
 use std::fmt::Write;
@@ -51,6 +53,16 @@ fn is_working(server: &ServerContext) -> bool {
         && !replica.alarms().active().contains(Alarm::Corruption)
 }
 
+/// Returns a field for each database that has keys.
+fn keyspace(engine: &Engine) -> Fields {
+    let names = "db0 db1 db2 db3 db4 db5 db6 db7 db8 db9 db10 db11 db12 db13 db14 db15".split(' ');
+    let field = |(name, database)| {
+        let keys = engine.key_count_in(database);
+        (keys > 0).then(|| (name, format!("keys={keys},expires={},avg_ttl=0", engine.expiring_count_in(database))))
+    };
+    names.zip(Space::databases()).filter_map(field).collect()
+}
+
 /// The sections of INFO.
 fn sections(server: &ServerContext) -> Vec<(&'static str, Fields)> {
     let replica = &server.replica;
@@ -60,7 +72,7 @@ fn sections(server: &ServerContext) -> Vec<(&'static str, Fields)> {
     let status = replica.status();
     let has_failed = server.saving.load(Ordering::Relaxed);
     let is_loading = replication::is_catching_up(&status);
-    let (keys, expiring, debt) = (engine.key_count(), engine.expiring_count(), engine.debt());
+    let debt = engine.debt();
     let (totals, cpu) = (server.counters.since_reset(), process::cpu_time());
     let mut all = vec![
         (
@@ -171,11 +183,7 @@ fn sections(server: &ServerContext) -> Vec<(&'static str, Fields)> {
         ("Retention", restorable::info(replica)),
         ("Cluster", vec![("cluster_enabled", "0".to_string())]),
     ];
-    if keys > 0 {
-        all.push(("Keyspace", vec![("db0", format!("keys={keys},expires={expiring},avg_ttl=0"))]));
-    } else {
-        all.push(("Keyspace", Vec::new()));
-    }
+    all.push(("Keyspace", keyspace(engine)));
     all
 }
 
@@ -240,7 +248,7 @@ pub(super) fn settings(server: &ServerContext) -> Vec<(&'static str, String)> {
         ("bind", server.address.ip().to_string()),
         ("checkpoint.interval_seconds", config.replica.checkpoint_interval.as_secs().to_string()),
         ("checkpoint.log_bytes", config.replica.checkpoint_log_bytes.to_string()),
-        ("databases", "1".to_string()),
+        ("databases", Space::DATABASE_COUNT.to_string()),
         ("dir", config.data.display().to_string()),
         ("io_threads", config.effective_io_threads().to_string()),
         ("limits.max_value_bytes", shape.max_value_len.to_string()),

@@ -10,10 +10,10 @@
 
 use super::reply_memory::{InlineReads, UnitReplies};
 use super::{Delivery, Mailbox, Outcome, Proxy, reply_memory};
+use skink_engine::command::KeyspaceCommand;
 use skink_engine::command::ReadTime;
 use skink_engine::command::{Command, MAX_REPLY_LEN, Reply};
 use skink_engine::error::Fault;
-use skink_engine::key::{Key, Space};
 use skink_replication::batch::{Refusal, WriteError};
 use skink_replication::node::{ReadBatch, ReadSet, ReadView, ReadyReads};
 use skink_replication::runtime::Replica;
@@ -194,14 +194,17 @@ impl Proxy {
         self.schedule_reads(mailbox);
     }
 
+    /// Advances the ordered time to the present, with a read through the log that has no keys and so blocks nothing.
+    pub async fn advance_time(&self) -> Result<(), Refusal> {
+        self.read_through_log(KeyspaceCommand::Exists { keys: Vec::new() }.into(), &Mailbox::default()).await.map(drop)
+    }
+
     /// Executes a read through the replicated log, which advances the ordered time to the present. That time is
     /// recorded in `owner`, for which no other read may be issued until this one returns.
     pub async fn read_through_log(&self, command: Command, owner: &Mailbox) -> Result<Reply, Refusal> {
         let now_ms = self.replica.read_time().now_ms;
-        let (mailbox, mut bytes) = (Rc::<Mailbox>::default(), command.size());
-        command.answered_keys(&mut |key| {
-            bytes = bytes.saturating_add(self.replica.engine().value_len(Key::new(Space::DEFAULT, key)))
-        });
+        let estimate = command.estimate(&|key| self.replica.engine().value_len(key));
+        let (mailbox, bytes) = (Rc::<Mailbox>::default(), command.size() + estimate.reply_bytes);
         self.submit(command, false, bytes.min(MAX_REPLY_LEN), &mailbox);
         std::future::poll_fn(|context| mailbox.poll(context)).await;
         let Some(Delivery::Reply(result, _)) = mailbox.take() else { unreachable!("a command gets a reply") };
@@ -288,9 +291,7 @@ impl Proxy {
                 (Ok(ReadView::Now), Some(replica)) => {
                     // In a cluster, only stale reads are served without consulting other replicas.
                     let is_stale = allows_stale && replica.is_clustered();
-                    let work_of = |command: &Command| {
-                        command.work(&|key| replica.engine().value_len(Key::new(Space::DEFAULT, key)))
-                    };
+                    let work_of = |command: &Command| command.work(&|key| replica.engine().value_len(key));
                     reply_memory::execute(&inline, &ready, &held, work_of, |command, settled_ms| {
                         read_at_current_time(&replica, is_stale, settled_ms, |time| {
                             replica.engine().read_local(command, time)

@@ -1,9 +1,12 @@
 //! A sequential reader for command arguments.
 
+use super::error::invalid;
 use super::{CommandSpec, RequestError};
 use crate::resp::{Arguments, parse_integer};
 use bytes::Bytes;
+use skink_engine::command::keyspace::TimeForm;
 use skink_engine::command::{Condition, Expiry};
+use skink_engine::key::Space;
 
 /// The arguments after the command name. The request's arity has already been checked.
 pub(super) struct ArgumentReader {
@@ -15,7 +18,7 @@ impl ArgumentReader {
     /// Creates a reader positioned after the command name and any subcommand name.
     pub(super) fn new(spec: &'static CommandSpec, arguments: Arguments) -> ArgumentReader {
         let mut rest = arguments.into_iter();
-        for _ in spec.name.split('|') {
+        for _ in 0..spec.words {
             rest.next();
         }
         ArgumentReader { spec, rest }
@@ -51,6 +54,13 @@ impl ArgumentReader {
         integer(&self.required()?)
     }
 
+    /// Takes the next argument as the number of a database.
+    pub(super) fn database(&mut self) -> Result<Space, RequestError> {
+        let number = i32::try_from(self.integer()?)
+            .map_err(|_| invalid("value is out of range, value must between -2147483648 and 2147483647"))?;
+        Space::database(number.into()).ok_or(invalid("DB index is out of range"))
+    }
+
     /// Takes the next argument as an expiry, which must be positive.
     pub(super) fn positive_expiry(&mut self, form: TimeForm) -> Result<Expiry, RequestError> {
         let number = self.required()?;
@@ -60,7 +70,7 @@ impl ArgumentReader {
     /// Parses an argument taken earlier as an expiry, which must be positive.
     pub(super) fn positive_expiry_of(&self, form: TimeForm, number: &[u8]) -> Result<Expiry, RequestError> {
         let number = integer(number)?;
-        match form.expiry(number) {
+        match expiry_of(form, number) {
             Some(expiry) if number > 0 => Ok(expiry),
             _ => Err(self.invalid_expire_time()),
         }
@@ -68,7 +78,7 @@ impl ArgumentReader {
 
     /// Returns the "invalid expire time" error for this command.
     pub(super) fn invalid_expire_time(&self) -> RequestError {
-        RequestError::InvalidExpireTime(self.spec.name)
+        invalid(format!("invalid expire time in '{}' command", self.spec.name))
     }
 
     /// Returns the "wrong number of arguments" error for this command.
@@ -97,6 +107,11 @@ pub(super) fn is_keyword(argument: &[u8], keyword: &str) -> bool {
     argument.eq_ignore_ascii_case(keyword.as_bytes())
 }
 
+/// Returns the meaning of a keyword, ignoring case.
+pub(super) fn keyword<T: Copy>(argument: &[u8], meanings: &[(&str, T)]) -> Option<T> {
+    meanings.iter().find_map(|(name, meaning)| is_keyword(argument, name).then_some(*meaning))
+}
+
 /// Returns the constructor of the condition that `IFEQ` or `IFNE` stands for.
 pub(super) fn value_condition(option: &[u8]) -> Option<fn(Bytes) -> Condition> {
     match is_keyword(option, "IFEQ") {
@@ -109,34 +124,18 @@ pub(super) fn value_condition(option: &[u8]) -> Option<fn(Bytes) -> Condition> {
 /// are rejected here, where the error can name the command as Redis does.
 const MAX_IN_MS: i64 = i64::MAX - (1 << 43);
 
-/// The unit and origin of an expiry argument.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum TimeForm {
-    /// Seconds from now.
-    InSeconds,
-    /// Milliseconds from now.
-    InMs,
-    /// Seconds since 1970.
-    AtSeconds,
-    /// Milliseconds since 1970.
-    AtMs,
+/// Returns the form for an option (`EX`, `PX`, `EXAT` or `PXAT`).
+pub(super) fn time_form(option: &[u8]) -> Option<TimeForm> {
+    use TimeForm::{AtMs, AtSeconds, InMs, InSeconds};
+    keyword(option, &[("EX", InSeconds), ("PX", InMs), ("EXAT", AtSeconds), ("PXAT", AtMs)])
 }
 
-impl TimeForm {
-    /// Returns the form for an option (`EX`, `PX`, `EXAT` or `PXAT`).
-    pub(super) fn of_option(option: &[u8]) -> Option<TimeForm> {
-        [("EX", TimeForm::InSeconds), ("PX", TimeForm::InMs), ("EXAT", TimeForm::AtSeconds), ("PXAT", TimeForm::AtMs)]
-            .into_iter()
-            .find_map(|(keyword, form)| is_keyword(option, keyword).then_some(form))
-    }
-
-    /// Converts a number in this form to an expiry. Returns `None` on overflow.
-    pub(super) fn expiry(self, number: i64) -> Option<Expiry> {
-        Some(match self {
-            TimeForm::InSeconds => Expiry::InMs(number.checked_mul(1000).filter(|in_ms| *in_ms <= MAX_IN_MS)?),
-            TimeForm::InMs => Expiry::InMs(Some(number).filter(|in_ms| *in_ms <= MAX_IN_MS)?),
-            TimeForm::AtSeconds => Expiry::AtMs(number.checked_mul(1000)?),
-            TimeForm::AtMs => Expiry::AtMs(number),
-        })
-    }
+/// Converts a number to an expiry. Returns `None` on overflow.
+pub(super) fn expiry_of(form: TimeForm, number: i64) -> Option<Expiry> {
+    Some(match form {
+        TimeForm::InSeconds => Expiry::InMs(number.checked_mul(1000).filter(|in_ms| *in_ms <= MAX_IN_MS)?),
+        TimeForm::InMs => Expiry::InMs(Some(number).filter(|in_ms| *in_ms <= MAX_IN_MS)?),
+        TimeForm::AtSeconds => Expiry::AtMs(number.checked_mul(1000)?),
+        TimeForm::AtMs => Expiry::AtMs(number),
+    })
 }

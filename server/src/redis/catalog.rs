@@ -77,9 +77,9 @@ fn info(spec: &'static CommandSpec) -> Frame {
         Frame::bulk(spec.name),
         Frame::Integer(i64::from(spec.arity)),
         statuses(spec.flags.names().map(str::to_string).collect()),
-        Frame::Integer(spec.keys.first),
-        Frame::Integer(spec.keys.last),
-        Frame::Integer(spec.keys.step),
+        Frame::Integer(spec.keys.first().map_or(0, |keys| keys.first)),
+        Frame::Integer(spec.keys.last().map_or(0, |keys| keys.last)),
+        Frame::Integer(spec.keys.first().map_or(0, |keys| keys.step)),
         statuses(categories_of(spec).map(|category| format!("@{category}")).collect()),
         Frame::Array(Vec::new()),
         key_specs::describe(spec),
@@ -87,7 +87,7 @@ fn info(spec: &'static CommandSpec) -> Frame {
     ])
 }
 
-/// The version that introduced all current commands.
+/// Clients require a version for each command. Skink does not track them, and names its first release.
 const FIRST_VERSION: &str = "0.2.0";
 
 fn docs(spec: &'static CommandSpec) -> (Frame, Frame) {

@@ -1,6 +1,6 @@
 //! ACL categories, such as `@read` and `@dangerous`. A command that Redis also has is in the same ones as there.
 
-use super::table::{CommandSpec, Flags};
+use super::table::{self, CommandSpec, Flags};
 
 /// The categories of Redis 7, in its order. Those of other data types have no commands here.
 pub const CATEGORIES: [&str; 21] = [
@@ -27,34 +27,14 @@ pub const CATEGORIES: [&str; 21] = [
     "scripting",
 ];
 
-/// The commands whose categories do not follow from their flags and group. An entry also applies to subcommands.
-const EXPLICIT: &[(&str, &[&str])] = &[
-    ("client|no-evict", &["admin", "slow", "dangerous", "connection"]),
-    ("cluster", &["slow"]),
-    ("command", &["slow", "connection"]),
-    ("create", &["write", "string", "slow"]),
-    ("dbsize", &["keyspace", "read", "fast"]),
-    ("exec", &["slow", "transaction"]),
-    ("export", &["read", "slow", "dangerous"]),
-    ("flushall", &["keyspace", "write", "slow", "dangerous"]),
-    ("flushdb", &["keyspace", "write", "slow", "dangerous"]),
-    ("info", &["slow", "dangerous"]),
-    ("keys", &["keyspace", "read", "slow", "dangerous"]),
-    ("read", &["read", "string", "fast"]),
-    ("role", &["admin", "fast", "dangerous"]),
-    // Each statement needs the permission of its equivalent command instead.
-    ("statement", &[]),
-    ("update", &["write", "string", "slow"]),
-    ("wait", &["slow", "connection"]),
-];
-
 /// Returns whether the command is in the category with this lower-case name, given without `@`.
 pub fn is_in_category(spec: &CommandSpec, category: &str) -> bool {
     // A command that requires a subcommand never runs itself.
     if !spec.subcommands.is_empty() && spec.arity == -2 {
         return category == "slow";
     }
-    if let Some((_, explicit)) = EXPLICIT.iter().find(|(name, _)| spec.is_named_by(name)) {
+    let parent = || table::lookup(spec.name.split_once('|')?.0.as_bytes());
+    if let Some(explicit) = spec.categories.or_else(|| parent()?.categories) {
         return explicit.contains(&category);
     }
     let is_fast = spec.flags.has(Flags::FAST) && !spec.name.contains('|');

@@ -1,21 +1,38 @@
 //! Which arguments of a command are keys: the key specifications of `COMMAND INFO`, and `COMMAND GETKEYS`.
 
-use super::table::{self, CommandSpec, Flags, KeyPositions};
+use super::table::{self, CommandSpec};
 use super::{Request, RequestError};
 use crate::resp::{Arguments, Frame};
 use bytes::Bytes;
-use skink_engine::command::{Access, Command};
+use skink_engine::command::Access;
 
-/// Splits a command's keys into those that it may write and those that it only reads, in the order of its arguments.
-fn groups(spec: &CommandSpec) -> Vec<(KeyPositions, Access)> {
-    let keys = spec.keys;
-    let (head, tail) = (KeyPositions { last: keys.first, ..keys }, KeyPositions { first: keys.first + 1, ..keys });
-    match spec.name {
-        _ if keys == KeyPositions::NONE => Vec::new(),
-        "copy" => vec![(head, Access::Read), (tail, Access::Write)],
-        "bitop" => vec![(head, Access::Write), (tail, Access::Read)],
-        _ if spec.flags.has(Flags::WRITE) => vec![(keys, Access::Write)],
-        _ => vec![(keys, Access::Read)],
+/// A run of arguments that can be keys, as clients are told. The command name is at position 0. Locks and permissions
+/// follow from the parsed command instead.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct KeySpec {
+    /// The first position.
+    pub first: i64,
+    /// The last one; -1 is the last argument, -2 the one before it.
+    pub last: i64,
+    /// The distance between consecutive keys.
+    pub step: i64,
+    /// The most that the command may do to these keys.
+    pub access: Access,
+}
+
+pub(super) const NONE: &[KeySpec] = &[];
+pub(super) const READS_FIRST: &[KeySpec] = &[KeySpec::reads(1, 1)];
+pub(super) const READS_ALL: &[KeySpec] = &[KeySpec::reads(1, -1)];
+pub(super) const WRITES_FIRST: &[KeySpec] = &[KeySpec::writes(1, 1)];
+pub(super) const WRITES_ALL: &[KeySpec] = &[KeySpec::writes(1, -1)];
+
+impl KeySpec {
+    pub(super) const fn reads(first: i64, last: i64) -> KeySpec {
+        KeySpec { first, last, step: 1, access: Access::Read }
+    }
+
+    pub(super) const fn writes(first: i64, last: i64) -> KeySpec {
+        KeySpec { first, last, step: 1, access: Access::Write }
     }
 }
 
@@ -30,7 +47,7 @@ fn flags(access: Access) -> Frame {
 
 /// Returns the index of the key specification for each key in a command's syntax.
 pub(super) fn indexes(spec: &CommandSpec) -> impl Iterator<Item = i64> {
-    let last = groups(spec).len().saturating_sub(1) as i64;
+    let last = spec.keys.len().saturating_sub(1) as i64;
     (0..last).chain(std::iter::repeat(last))
 }
 
@@ -40,7 +57,7 @@ pub(super) fn describe(spec: &CommandSpec) -> Frame {
         let numbers = numbers.iter().map(|(name, number)| (Frame::bulk(*name), Frame::Integer(*number)));
         Frame::Map(vec![(Frame::bulk("type"), Frame::bulk(kind)), (Frame::bulk("spec"), Frame::Map(numbers.collect()))])
     };
-    let describe = |(KeyPositions { first, last, step }, access)| {
+    let describe = |&KeySpec { first, last, step, access }| {
         let last = if last < 0 { last } else { last - first };
         Frame::Map(vec![
             (Frame::bulk("flags"), flags(access)),
@@ -48,35 +65,34 @@ pub(super) fn describe(spec: &CommandSpec) -> Frame {
             (Frame::bulk("find_keys"), method("range", &[("lastkey", last), ("keystep", step), ("limit", 0)])),
         ])
     };
-    Frame::Array(groups(spec).into_iter().map(describe).collect())
+    Frame::Array(spec.keys.iter().map(describe).collect())
 }
 
 /// Returns the reply to `COMMAND GETKEYS` or `COMMAND GETKEYSANDFLAGS`.
 pub(super) fn keys_of(arguments: &[Bytes], with_flags: bool) -> Frame {
     let all: Arguments = arguments.iter().cloned().collect();
     let spec = match table::find(&all) {
-        Ok(spec) if spec.keys == KeyPositions::NONE => return Frame::error("ERR The command has no key arguments"),
+        Ok(spec) if spec.keys.is_empty() => return Frame::error("ERR The command has no key arguments"),
         Ok(spec) => spec,
         Err(RequestError::WrongArity(_)) => {
             return Frame::error("ERR Invalid number of arguments specified for command");
         }
         Err(_) => return Frame::error("ERR Invalid command specified"),
     };
-    let groups = match spec.parse(all) {
-        // `DELETE` takes either more keys or a condition.
-        Ok(Request::Execute { command: Command::Delete { .. }, .. }) => vec![(KeyPositions::FIRST, Access::Write)],
-        // `BITFIELD` may only read.
-        Ok(Request::Execute { command: Command::Bits(command), .. }) if command.written_key().is_none() => {
-            vec![(spec.keys, Access::Read)]
-        }
-        _ => groups(spec),
-    };
-    let keys = groups.into_iter().flat_map(|(KeyPositions { first, last, step }, access)| {
+    // Only the parsed command knows where its keys end, and whether it writes with these arguments.
+    let (mut count, mut most) = (usize::MAX, Access::Write);
+    if let Ok(Request::Execute { command, .. }) = spec.parse(all) {
+        (count, most) = (0, Access::Read);
+        command.footprint(&mut |_, access| (count, most) = (count + 1, most.max(access)));
+    }
+    let keys = spec.keys.iter().flat_map(|&KeySpec { first, last, step, access }| {
         let last = if last < 0 { arguments.len() as i64 + last } else { last };
         let keys = arguments.iter().take(last as usize + 1).skip(first as usize).step_by(step as usize);
-        keys.map(move |key| (Frame::bulk(key.clone()), access))
+        keys.map(move |key| (Frame::bulk(key.clone()), access.min(most)))
     });
     Frame::Array(
-        keys.map(|(key, access)| if with_flags { Frame::Array(vec![key, flags(access)]) } else { key }).collect(),
+        keys.take(count)
+            .map(|(key, access)| if with_flags { Frame::Array(vec![key, flags(access)]) } else { key })
+            .collect(),
     )
 }

@@ -4,28 +4,22 @@ use super::{AclRequest, ClientFilter, CommandSpec, RequestError, Shape};
 use crate::resp::{Frame, ProtocolVersion};
 use bytes::Bytes;
 use skink_engine::command::Command;
-use skink_engine::key::SegmentId;
+use skink_engine::key::{SegmentId, Space};
 use skink_replication::paxos::MembershipChange;
 use std::fmt;
 
 /// A parsed request.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Request {
-    /// A command on the state, and how its reply is encoded.
+    /// A command on the state.
     Execute {
         /// The command.
         command: Command,
-        /// For [`encode_reply`](super::encode_reply).
+        /// How its reply is presented.
         shape: Shape,
     },
     /// A request about the connection or the server.
     Connection(ConnectionRequest),
-}
-
-impl Request {
-    pub(super) fn execute(command: Command, shape: Shape) -> Request {
-        Request::Execute { command, shape }
-    }
 }
 
 /// A request that the connection handles itself instead of passing it to the engine.
@@ -41,8 +35,8 @@ pub enum ConnectionRequest {
     Auth(Credentials),
     /// `ACL`.
     Acl(AclRequest),
-    /// `SELECT`: only database 0 exists; others are `ERR DB index is out of range`.
-    Select(i32),
+    /// `SELECT`.
+    Select(Space),
     /// `QUIT`: answer with OK and close.
     Quit,
     /// `RESET`: reset the connection, including its protocol version; answer with the status `RESET`.
@@ -103,13 +97,12 @@ pub enum ConnectionRequest {
     },
     /// `STATEMENT NEXT`: the next page of the connection's cursor.
     CursorNext,
-    /// `STATEMENT CLOSE`.
+    /// `STATEMENT CLOSE` or `EXPORT END`.
     CursorClose,
-    /// `EXPORT BEGIN`: pin a cut for this connection, and answer with its number of keys, including expired ones.
+    /// `EXPORT BEGIN`: pin a cut for this connection, and answer with the key count of each database.
     ExportBegin,
-    /// `EXPORT NEXT`: answer with the cut's next [rows](Shape::Rows) after this key, or from the start. An empty array
-    /// ends the export.
-    ExportNext(Option<Bytes>),
+    /// `EXPORT NEXT`: answer with a database's next [rows](Shape::Rows) after this key, or from the start.
+    ExportNext(Space, Option<Bytes>),
     /// `CHECKPOINT` or `SAVE`: take one now, answer with OK when it is durable.
     Checkpoint,
     /// `CHECKPOINT HOLD`: take a checkpoint, keep it for at most this long, and answer with its folder.
@@ -166,7 +159,7 @@ impl ConnectionRequest {
         Some(match self {
             ConnectionRequest::Ping(None) => Frame::simple("PONG"),
             ConnectionRequest::Ping(Some(text)) | ConnectionRequest::Echo(text) => Frame::bulk(text.clone()),
-            ConnectionRequest::Select(0) | ConnectionRequest::Accepted => Frame::OK,
+            ConnectionRequest::Accepted => Frame::OK,
             ConnectionRequest::LatencyLatest => Frame::Array(Vec::new()),
             ConnectionRequest::LatencyReset => Frame::Integer(0),
             _ => return None,

@@ -1,117 +1,90 @@
-//! Reply shapes: how the reply to a command is encoded.
+//! Turns the engine's replies into the values that clients get. Every reply has a plain form; only statements and
+//! transactions ask for another shape.
 
-use super::RequestError;
 use crate::resp::Frame;
+use crate::statement::Literal;
 use bytes::Bytes;
+use skink_engine::command::{Entry, Reply, Versioned};
 
-/// How the engine's reply to a command becomes RESP. Failures are errors whatever the shape.
+/// The start of the error for a range that does not fit in one reply.
+pub const RESULT_TOO_LARGE: &str = "ERR result exceeds the reply limit of 65536 rows or 32 MiB";
+
+/// How a reply is presented. A reply that a shape does not apply to, such as an error, keeps its plain form.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Shape {
-    /// `OK`, or nil if the write's condition was not met.
-    Status,
-    /// 1, or 0 if the write's condition was not met.
-    Flag,
-    /// A value, or nil.
-    Value,
-    /// An array of values, with nil for missing keys.
-    Values,
-    /// Bytes taken or computed from values.
-    Bytes,
-    /// A number.
-    Integer,
-    /// An array of numbers, with nil for a bit field that overflowed.
-    Integers,
-    /// A map of a common subsequence's `matches` and its `len`. A match is an array of its first and last offset in
-    /// each value.
-    Matches {
-        /// Whether each match ends with its length.
-        with_lens: bool,
-    },
-    /// For a time-to-live reply: an error if the key exists, and otherwise a number.
-    ErrorUnlessMissing {
-        /// The error.
-        error: Box<RequestError>,
-        /// The number.
-        if_missing: i64,
-    },
-    /// The number of keys deleted; 0 if a condition was not met.
-    Deleted,
-    /// Time to live in seconds, rounded as in Redis; -1 if there is no expiry, -2 if the key is missing.
-    TtlSeconds,
-    /// Time to live in milliseconds; -1 if there is no expiry, -2 if the key is missing.
-    TtlMs,
-    /// The expiry as Unix time in seconds; -1 if there is none, -2 if the key is missing.
-    ExpireTimeSeconds,
-    /// The expiry as Unix time in milliseconds; -1 if there is none, -2 if the key is missing.
-    ExpireTimeMs,
-    /// For a time-to-live reply: the status `string`, or `none` if the key is missing.
-    Type,
-    /// A property of a key, or nil if the key is missing.
-    Property(Property),
-    /// The key of a scan, or nil if there is none. An error if the scan gave up.
-    RandomKey,
-    /// The next cursor as a string, and an array of keys.
-    Scan,
-    /// As [`Shape::Scan`], but without the keys (`SCAN … TYPE` of a type that no key has).
-    ScanOfNone,
-    /// An array of a range's keys. An error if they do not all fit, since a truncated list would look complete.
-    Keys,
-    /// A range as an array of [key, value], with the requested limit. An error if the result exceeds one reply.
-    Entries(u32),
-    /// A range as an array of [key, value, revision, expiry in milliseconds since 1970 or nil]; otherwise as
-    /// [`Shape::Entries`].
-    Rows(u32),
+    /// As Redis replies.
+    Plain,
+    /// A range as an array of [key, value, revision, expiry in milliseconds since 1970 or nil].
+    Rows,
     /// Like [`Shape::Rows`], for a read of these keys. Missing keys have no row.
     RowsOf(Vec<Bytes>),
-    /// One reply out of the engine commands that implement a Redis command (`GETDEL` is a read and a delete), or the
-    /// first failure among them.
-    Pick {
-        /// The index of the command whose reply is used.
-        index: usize,
-        /// The number of commands.
-        of: usize,
-        /// The shape of that reply.
-        shape: Box<Shape>,
-    },
-    /// A fixed reply, for a transaction entry that is not an engine command.
-    Answer(Frame),
-    /// An array of the replies of a transaction's commands, each with its shape; nil if it was aborted.
+    /// An array with one element for each shape.
     Transaction(Vec<Shape>),
-}
-
-/// What `OBJECT` or `MEMORY` reports about a key.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Property {
-    /// The string `int`, `embstr` or `raw`.
-    Encoding,
-    /// Always 1.
-    References,
-    /// Always 0.
-    IdleTime,
-    /// Always an error.
-    Frequency,
-    /// The bytes of its record.
-    Size,
+    /// In a transaction: a fixed reply, for an entry that is not an engine command.
+    Answer(Frame),
 }
 
 impl Shape {
-    /// Returns the number of engine commands that this shape covers in a transaction.
-    pub(crate) fn width(&self) -> usize {
-        match self {
-            Shape::Pick { of, .. } => *of,
-            Shape::Answer(_) => 0,
-            _ => 1,
+    /// Returns the value to send for a reply.
+    pub fn present(&self, reply: Reply) -> Frame {
+        match (self, reply) {
+            (Shape::Rows, Reply::Entries { entries, is_truncated: false }) => {
+                Frame::Array(entries.into_iter().map(|Entry { key, version }| row(key, version)).collect())
+            }
+            (Shape::RowsOf(keys), Reply::Array(replies)) => rows_of(keys, replies),
+            (Shape::RowsOf(keys), reply @ (Reply::Value(_) | Reply::Missing)) => rows_of(keys, vec![reply]),
+            (Shape::Transaction(shapes), Reply::Transaction(replies)) => {
+                let mut replies = replies.into_iter();
+                let frames = shapes.iter().filter_map(|shape| match shape {
+                    Shape::Answer(frame) => Some(frame.clone()),
+                    shape => replies.next().map(|reply| shape.present(reply)),
+                });
+                Frame::Array(frames.collect())
+            }
+            (_, reply) => plain(reply),
         }
     }
+}
 
-    /// Maps the index of an engine command in a transaction to the client's command number, starting at 1.
-    pub(super) fn command_number(&self, index: usize) -> usize {
-        let Shape::Transaction(shapes) = self else { return index + 1 };
-        let mut end = 0;
-        let before = shapes.iter().take_while(|shape| {
-            end += shape.width();
-            end <= index
-        });
-        before.count() + 1
+fn plain(reply: Reply) -> Frame {
+    match reply {
+        Reply::Null | Reply::Missing => Frame::Null,
+        Reply::Aborted => Frame::NullArray,
+        Reply::Written(_) => Frame::OK,
+        Reply::Status(text) => Frame::simple(text),
+        Reply::Integer(number) => Frame::Integer(number),
+        Reply::RangeDeleted { count, .. } => Frame::Integer(count.into()),
+        Reply::Double(number) => Frame::Double(number),
+        Reply::Bytes(value) | Reply::Value(Versioned { value, .. }) => Frame::Bulk(value),
+        Reply::Array(replies) | Reply::Transaction(replies) => Frame::Array(replies.into_iter().map(plain).collect()),
+        Reply::Set(replies) => Frame::Set(replies.into_iter().map(plain).collect()),
+        Reply::Map(pairs) => Frame::Map(pairs.into_iter().map(|(key, value)| (plain(key), plain(value))).collect()),
+        // A truncated result would be mistaken for a complete one.
+        Reply::Entries { entries, is_truncated: true } => {
+            let (count, last) = (entries.len(), Literal(entries.last().map_or(&[], |entry| &entry.key)));
+            Frame::error(format!(
+                "{RESULT_TOO_LARGE}: use STATEMENT CURSOR, or add LIMIT {count} and continue after the key {last}"
+            ))
+        }
+        Reply::Entries { entries, is_truncated: false } => {
+            let pair = |Entry { key, version }| Frame::Array(vec![Frame::Bulk(key), Frame::Bulk(version.value)]);
+            Frame::Array(entries.into_iter().map(pair).collect())
+        }
+        Reply::Failed(error) => Frame::error(format!("{} {error}", error.code())),
+        Reply::RolledBack { index, error } => {
+            Frame::error(format!("{} transaction rolled back at command {}: {error}", error.code(), index + 1))
+        }
     }
+}
+
+fn rows_of(keys: &[Bytes], replies: Vec<Reply>) -> Frame {
+    let found =
+        |(key, reply): (&Bytes, Reply)| if let Reply::Value(it) = reply { Some(row(key.clone(), it)) } else { None };
+    Frame::Array(keys.iter().zip(replies).filter_map(found).collect())
+}
+
+fn row(key: Bytes, Versioned { value, revision, expires_at_ms }: Versioned) -> Frame {
+    let integer = |number: u64| Frame::Integer(i64::try_from(number).unwrap_or(i64::MAX));
+    let expiry = if expires_at_ms == 0 { Frame::Null } else { integer(expires_at_ms) };
+    Frame::Array(vec![Frame::Bulk(key), Frame::Bulk(value), integer(revision.get()), expiry])
 }

@@ -1,13 +1,12 @@
 //! The command table: each command's metadata, and lookup by name.
 //!
-//! Lookup takes constant time and does not allocate. The upper-cased name, at most 16 bytes, is packed into an integer
-//! and hashed into a table that is built at compile time.
+//! Lookup takes constant time and does not allocate. The first 16 bytes of the upper-cased name are packed into an
+//! integer and hashed into a table that is built at compile time.
 
 use super::arguments::ArgumentReader;
-use super::{
-    Request, RequestError, acl, administration, backup, bitmaps, connection, expiry, keys, membership, objects,
-    records, rename, strings, transactions, values,
-};
+use super::commands::FAMILIES;
+use super::key_specs::KeySpec;
+use super::{Request, RequestError};
 use crate::resp::Arguments;
 use std::sync::LazyLock;
 
@@ -22,7 +21,7 @@ pub struct CommandSpec {
     /// The command's flags.
     pub flags: Flags,
     /// Which arguments are keys.
-    pub keys: KeyPositions,
+    pub keys: &'static [KeySpec],
     /// The Redis command group.
     pub group: &'static str,
     /// A one-line description.
@@ -30,34 +29,17 @@ pub struct CommandSpec {
     /// Its subcommands.
     pub subcommands: &'static [CommandSpec],
     pub(super) parser: Parser,
+    /// The ACL categories of the command and its subcommands, if they do not follow from the flags and the group.
+    pub(super) categories: Option<&'static [&'static str]>,
+    /// The number of arguments that make up the name.
+    pub(super) words: u8,
     /// A hash of the name.
     fingerprint: u64,
 }
 
 /// Parses the arguments after the command and subcommand names.
-pub(super) type Parser = fn(ArgumentReader) -> Result<Request, RequestError>;
-
-/// The positions of a command's key arguments. The command name is at position 0.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct KeyPositions {
-    /// The first one; 0 if there is none.
-    pub first: i64,
-    /// The last one; -1 is the last argument, -2 the one before it.
-    pub last: i64,
-    /// The distance between consecutive keys.
-    pub step: i64,
-}
-
-impl KeyPositions {
-    /// No argument is a key.
-    pub const NONE: KeyPositions = KeyPositions { first: 0, last: 0, step: 0 };
-    /// The first argument.
-    pub const FIRST: KeyPositions = KeyPositions { first: 1, last: 1, step: 1 };
-    /// All arguments.
-    pub const ALL: KeyPositions = KeyPositions { first: 1, last: -1, step: 1 };
-    /// Every other argument.
-    pub const PAIRS: KeyPositions = KeyPositions { first: 1, last: -1, step: 2 };
-}
+pub(super) type Parser = fn(ArgumentReader) -> Parsed;
+pub(super) type Parsed = Result<Request, RequestError>;
 
 /// A set of command flags.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -118,20 +100,34 @@ impl CommandSpec {
         usage: &'static str,
         arity: i32,
         flags: Flags,
-        keys: KeyPositions,
+        keys: &'static [KeySpec],
         group: &'static str,
         summary: &'static str,
         parser: Parser,
     ) -> CommandSpec {
         // The hash is FNV-1a.
-        let (mut len, mut fingerprint) = (0, 0xcbf2_9ce4_8422_2325_u64);
+        let (mut len, mut words, mut fingerprint) = (0, 1, 0xcbf2_9ce4_8422_2325_u64);
         while len < usage.len() && usage.as_bytes()[len] != b' ' {
             fingerprint = (fingerprint ^ usage.as_bytes()[len] as u64).wrapping_mul(0x100_0000_01b3);
+            words += (usage.as_bytes()[len] == b'|') as u8;
             len += 1;
         }
         let (name, syntax) = usage.split_at(len);
         let syntax = syntax.trim_ascii_start();
-        CommandSpec { name, syntax, arity, flags, keys, group, summary, subcommands: &[], parser, fingerprint }
+        CommandSpec {
+            name,
+            syntax,
+            arity,
+            flags,
+            keys,
+            group,
+            summary,
+            subcommands: &[],
+            parser,
+            categories: None,
+            words,
+            fingerprint,
+        }
     }
 
     /// Returns the name as it is typed, followed by the syntax: `CLIENT SETNAME name`.
@@ -149,12 +145,17 @@ impl CommandSpec {
         FINGERPRINTS.partition_point(|other| *other < self.fingerprint)
     }
 
+    /// Sets the ACL categories, given without `@`.
+    pub(super) const fn in_categories(self, categories: &'static [&'static str]) -> CommandSpec {
+        CommandSpec { categories: Some(categories), ..self }
+    }
+
     /// Adds subcommands to the command.
     pub(super) const fn with_subcommands(self, subcommands: &'static [CommandSpec]) -> CommandSpec {
         CommandSpec { subcommands, ..self }
     }
 
-    /// Parses the complete argument list for which [`find`] returned this command.
+    /// Parses the complete argument list for which [`find`] returned this command. A command on keys is in database 0.
     ///
     /// # Errors
     /// The arguments are invalid for this command.
@@ -220,12 +221,14 @@ pub fn find(arguments: &Arguments) -> Result<&'static CommandSpec, RequestError>
 
 /// Looks up a command by name, ignoring case.
 pub fn lookup(name: &[u8]) -> Option<&'static CommandSpec> {
-    let packed = pack(name)?;
+    let packed = pack(name);
+    // Trailing NUL bytes do not change the packed value, so compare the lengths too.
+    let ends_alike =
+        |own: &[u8]| own.len() == name.len() && (own.len() <= PACKED_LEN || own.eq_ignore_ascii_case(name));
     let mut slot = slot_of(packed);
     loop {
         match SLOTS[slot] {
-            // Trailing NUL bytes do not change the packed value, so compare the lengths too.
-            Some((own, spec)) if own == packed => return (spec.name.len() == name.len()).then_some(spec),
+            Some((own, spec)) if own == packed && ends_alike(spec.name.as_bytes()) => return Some(spec),
             Some(_) => slot = (slot + 1) % SLOT_COUNT,
             None => return None,
         }
@@ -242,26 +245,9 @@ pub fn with_subcommands() -> impl Iterator<Item = &'static CommandSpec> {
     all().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands))
 }
 
-static FAMILIES: [&[CommandSpec]; 14] = [
-    values::COMMANDS,
-    strings::COMMANDS,
-    bitmaps::COMMANDS,
-    keys::COMMANDS,
-    rename::COMMANDS,
-    objects::COMMANDS,
-    expiry::COMMANDS,
-    records::COMMANDS,
-    transactions::COMMANDS,
-    connection::COMMANDS,
-    administration::COMMANDS,
-    backup::COMMANDS,
-    membership::COMMANDS,
-    acl::COMMANDS,
-];
-
-const MAX_NAME_LEN: usize = 16;
+const PACKED_LEN: usize = 16;
 /// More than twice the number of commands, which keeps probe sequences short for hits and misses.
-const SLOT_COUNT: usize = 256;
+const SLOT_COUNT: usize = 1024;
 
 type Slot = Option<(u128, &'static CommandSpec)>;
 
@@ -272,10 +258,10 @@ static SLOTS: [Slot; SLOT_COUNT] = {
         let commands = FAMILIES[family];
         let mut index = 0;
         while index < commands.len() {
-            let Some(packed) = pack(commands[index].name.as_bytes()) else { panic!("a command's name is too long") };
+            let packed = pack(commands[index].name.as_bytes());
             let mut slot = slot_of(packed);
-            while let Some((other, _)) = slots[slot] {
-                assert!(other != packed, "duplicate command name");
+            while let Some((_, other)) = slots[slot] {
+                assert!(other.fingerprint != commands[index].fingerprint, "duplicate command name");
                 slot = (slot + 1) % SLOT_COUNT;
             }
             slots[slot] = Some((packed, &commands[index]));
@@ -288,22 +274,19 @@ static SLOTS: [Slot; SLOT_COUNT] = {
     slots
 };
 
-/// Packs an upper-cased name into an integer. Returns `None` if it is empty or too long to be a command.
-const fn pack(name: &[u8]) -> Option<u128> {
-    if name.is_empty() || name.len() > MAX_NAME_LEN {
-        return None;
-    }
-    let mut bytes = [0; MAX_NAME_LEN];
+/// Packs the start of an upper-cased name into an integer.
+const fn pack(name: &[u8]) -> u128 {
+    let mut bytes = [0; PACKED_LEN];
     let mut at = 0;
-    while at < name.len() {
+    while at < name.len() && at < PACKED_LEN {
         bytes[at] = name[at].to_ascii_uppercase();
         at += 1;
     }
-    Some(u128::from_le_bytes(bytes))
+    u128::from_le_bytes(bytes)
 }
 
-/// Fibonacci hashing: the top eight bits of a product with 2^64 over the golden ratio.
+/// Fibonacci hashing: the top bits of a product with 2^64 over the golden ratio.
 const fn slot_of(packed: u128) -> usize {
     let folded = packed as u64 ^ ((packed >> 64) as u64).rotate_left(23);
-    (folded.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 56) as usize
+    (folded.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (64 - SLOT_COUNT.ilog2())) as usize
 }

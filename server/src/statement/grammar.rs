@@ -6,7 +6,8 @@ use super::where_clause;
 use super::{Located, ShowTopic, Statement, StatementKind};
 use bytes::Bytes;
 use skink_engine::command::{
-    Command, Condition, Expiry, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, MAX_RANGE_LIMIT, Put, PutMode, RangeQuery,
+    Command, Condition, DatabaseCommand, Expiry, KeyspaceCommand, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, MAX_RANGE_LIMIT,
+    Put, PutMode, RangeQuery, StringCommand, Unmet,
 };
 use skink_engine::position::Revision;
 use std::ffi::OsStr;
@@ -114,9 +115,9 @@ fn command(tokens: &mut Tokens<'_>) -> Result<Option<Statement>, Failure> {
         return read(tokens).map(Some);
     } else if tokens.keyword("COUNT")? {
         let command = if tokens.keyword("WHERE")? {
-            Command::CountRange(RangeQuery { with_values: false, ..where_clause::conditions(tokens)? })
+            DatabaseCommand::CountRange(RangeQuery { with_values: false, ..where_clause::conditions(tokens)? }).into()
         } else {
-            Command::Count
+            DatabaseCommand::Count.into()
         };
         (command, StatementKind::Count)
     } else if tokens.keyword("UPDATE")? {
@@ -149,20 +150,24 @@ fn put(tokens: &mut Tokens<'_>, mode: PutMode) -> Result<Command, Failure> {
     }
     let unless_given = if mode == PutMode::Create { Expiry::Never } else { Expiry::Keep };
     put.expiry = expiry.unwrap_or(unless_given);
-    Ok(Command::Put(put))
+    Ok(put.into())
 }
 
 fn read(tokens: &mut Tokens<'_>) -> Result<Statement, Failure> {
     let is_stale = tokens.keyword("STALE")?;
     if tokens.keyword("WHERE")? {
         let query = where_clause::selection(tokens, u32::MAX - 1)?;
-        return Ok(Statement::Command { command: Command::ReadRange(query), kind: StatementKind::ReadWhere, is_stale });
+        return Ok(Statement::Command {
+            command: DatabaseCommand::ReadRange(query).into(),
+            kind: StatementKind::ReadWhere,
+            is_stale,
+        });
     }
     let (key, keys) = keys(tokens)?;
     let (command, kind) = if keys.is_empty() {
-        (Command::Read { key }, StatementKind::Read)
+        (StringCommand::Read { key }.into(), StatementKind::Read)
     } else {
-        (Command::ReadMany { keys: [vec![key], keys].concat() }, StatementKind::ReadMany)
+        (StringCommand::ReadMany { keys: [vec![key], keys].concat() }.into(), StatementKind::ReadMany)
     };
     Ok(Statement::Command { command, kind, is_stale })
 }
@@ -170,7 +175,7 @@ fn read(tokens: &mut Tokens<'_>) -> Result<Statement, Failure> {
 fn delete(tokens: &mut Tokens<'_>) -> Result<Command, Failure> {
     if tokens.keyword("WHERE")? {
         let query = where_clause::selection(tokens, MAX_RANGE_LIMIT)?;
-        return Ok(Command::DeleteRange(RangeQuery { with_values: false, ..query }));
+        return Ok(DatabaseCommand::DeleteRange(RangeQuery { with_values: false, ..query }).into());
     }
     let (key, keys) = keys(tokens)?;
     if !keys.is_empty() {
@@ -179,22 +184,24 @@ fn delete(tokens: &mut Tokens<'_>) -> Result<Command, Failure> {
             return Err(Failure::new(offset, "IF requires exactly one key")
                 .hint("delete each key with a condition of its own, between BEGIN and COMMIT"));
         }
-        return Ok(Command::DeleteMany { keys: [vec![key], keys].concat() });
+        return Ok(KeyspaceCommand::Delete { keys: [vec![key], keys].concat() }.into());
     }
-    let condition = if tokens.keyword("IF")? { Some(condition(tokens)?) } else { None };
-    Ok(Command::Delete { key, condition })
+    Ok(match tokens.keyword("IF")? {
+        true => KeyspaceCommand::DeleteIf { key, condition: condition(tokens)?, unmet: Unmet::Fail }.into(),
+        false => KeyspaceCommand::Delete { keys: vec![key] }.into(),
+    })
 }
 
 fn increment(tokens: &mut Tokens<'_>) -> Result<Command, Failure> {
     let key = key(tokens)?;
     if !tokens.keyword("BY")? {
-        return Ok(Command::Increment { key, by: 1 });
+        return Ok(StringCommand::Increment { key, by: 1 }.into());
     }
     let (number, offset) = tokens.number("a number")?;
     let by = number
         .parse()
         .map_err(|_| Failure::new(offset, format!("{} is not a 64-bit integer", shown(number.as_bytes()))))?;
-    Ok(Command::Increment { key, by })
+    Ok(StringCommand::Increment { key, by }.into())
 }
 
 /// Parses the condition after `IF`.

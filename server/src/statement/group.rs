@@ -44,7 +44,7 @@ struct OpenTransaction {
     kinds: Vec<StatementKind>,
 }
 
-/// Turns `BEGIN; ...; COMMIT` into one all-or-nothing [`Command::Transaction`], and leaves other statements as they
+/// Turns `BEGIN; ...; COMMIT` into one all-or-nothing [`Transaction`], and leaves other statements as they
 /// are.
 ///
 /// Rolled-back statements are dropped. The [`Statement::Rollback`] stays, so that it gets a reply.
@@ -75,7 +75,7 @@ pub fn group(statements: Vec<Statement>) -> Result<Vec<Statement>, GroupError> {
                 let transaction =
                     Transaction { preconditions: Vec::new(), commands: begun.commands, all_or_nothing: true };
                 grouped.push(Statement::Command {
-                    command: Command::Transaction(transaction),
+                    command: Command::from(transaction),
                     kind: StatementKind::Transaction(begun.kinds),
                     is_stale: false,
                 });

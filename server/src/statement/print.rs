@@ -2,7 +2,10 @@
 
 use super::{Literal, ShowTopic, Statement};
 use bytes::Bytes;
-use skink_engine::command::{Command, Condition, Expiry, Order, Pattern, Put, PutMode, RangeQuery, Transaction, Unmet};
+use skink_engine::command::{
+    Action, Command, Condition, DatabaseCommand, Expiry, KeyspaceCommand, Order, Pattern, Put, PutMode, RangeQuery,
+    StringCommand, Transaction, Unmet,
+};
 use std::ops::Bound;
 use std::os::unix::ffi::OsStrExt;
 
@@ -31,19 +34,23 @@ impl Statement {
 }
 
 fn command_text(command: &Command) -> Option<String> {
-    Some(match command {
-        Command::Put(put) => put_text(put)?,
-        Command::Read { key } => format!("READ {}", Literal(key)),
-        Command::ReadMany { keys } if keys.len() > 1 => format!("READ {}", list(keys)),
-        Command::ReadRange(query) if query.with_values => format!("READ WHERE {}", selection(query)?),
-        Command::DeleteRange(query) => format!("DELETE WHERE {}", selection(query)?),
-        Command::Count => "COUNT".to_string(),
-        Command::CountRange(query) => format!("COUNT WHERE {}", conditions(query)?),
-        Command::Delete { key, condition } => format!("DELETE {}{}", Literal(key), condition_text(condition.as_ref())?),
-        Command::DeleteMany { keys } if keys.len() > 1 => format!("DELETE {}", list(keys)),
-        Command::Increment { key, by: 1 } => format!("INCREMENT {}", Literal(key)),
-        Command::Increment { key, by } => format!("INCREMENT {} BY {by}", Literal(key)),
-        Command::Transaction(Transaction { preconditions, commands, all_or_nothing: true })
+    Some(match &command.action {
+        Action::String(StringCommand::Put(put)) => put_text(put)?,
+        Action::String(StringCommand::Read { key }) => format!("READ {}", Literal(key)),
+        Action::String(StringCommand::ReadMany { keys }) if keys.len() > 1 => format!("READ {}", list(keys)),
+        Action::Database(DatabaseCommand::ReadRange(query)) if query.with_values => {
+            format!("READ WHERE {}", selection(query)?)
+        }
+        Action::Database(DatabaseCommand::DeleteRange(query)) => format!("DELETE WHERE {}", selection(query)?),
+        Action::Database(DatabaseCommand::Count) => "COUNT".to_string(),
+        Action::Database(DatabaseCommand::CountRange(query)) => format!("COUNT WHERE {}", conditions(query)?),
+        Action::Keyspace(KeyspaceCommand::DeleteIf { key, condition, unmet: Unmet::Fail }) => {
+            format!("DELETE {}{}", Literal(key), condition_text(Some(condition))?)
+        }
+        Action::Keyspace(KeyspaceCommand::Delete { keys }) if !keys.is_empty() => format!("DELETE {}", list(keys)),
+        Action::String(StringCommand::Increment { key, by: 1 }) => format!("INCREMENT {}", Literal(key)),
+        Action::String(StringCommand::Increment { key, by }) => format!("INCREMENT {} BY {by}", Literal(key)),
+        Action::Transaction(Transaction { preconditions, commands, all_or_nothing: true })
             if preconditions.is_empty() =>
         {
             let mut text = "BEGIN; ".to_string();

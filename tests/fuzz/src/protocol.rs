@@ -4,8 +4,8 @@ use bytes::{Bytes, BytesMut};
 use skink_engine::command::Context;
 use skink_engine::position::Instance;
 use skink_engine::testing::state::MapState;
-use skink_server::redis::{Request, encode_reply, parse};
-use skink_server::resp::{Arguments, ProtocolError, ProtocolVersion, RequestDecoder, RequestLimits};
+use skink_server::redis::{Request, parse};
+use skink_server::resp::{ReplyWriter, Arguments, ProtocolError, ProtocolVersion, RequestDecoder, RequestLimits};
 
 const LIMITS: RequestLimits = RequestLimits { max_arguments: 64, max_bulk_len: 4096, max_request_len: 16_384 };
 const MAX_VALUE_LEN: usize = 64 << 10;
@@ -55,7 +55,7 @@ pub fn redis_command(data: &[u8]) {
         let reply = state.execute(&command, context);
         for version in [ProtocolVersion::Resp2, ProtocolVersion::Resp3] {
             let mut out = BytesMut::new();
-            encode_reply(&reply, &shape, version, &mut out);
+            shape.present(reply.clone()).write(&mut ReplyWriter::new(&mut out, version));
             assert!(out.ends_with(b"\r\n"));
         }
     }
@@ -78,7 +78,8 @@ pub fn command_seeds() -> Vec<Vec<u8>> {
         "SCAN 0 MATCH k* COUNT 10 TYPE string",
         "KEYS [a-z]*",
         "GETEX k PERSIST",
-        "COPY k l DB 0 REPLACE",
+        "COPY k l DB 1 REPLACE",
+        "MOVE k 1",
         "DELEX k IFNE v",
         "MEMORY USAGE k SAMPLES 5",
         "HELLO 3 AUTH default x SETNAME c",

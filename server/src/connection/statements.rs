@@ -1,6 +1,6 @@
 //! `STATEMENT`: the statement language over the Redis protocol.
 //!
-//! A request with one statement returns its result; one with several, a *script*, returns an array of results. Results
+//! A request with one statement returns its result; one with several returns an array of results. Results
 //! have the format of the equivalent Redis commands. With `ROWS`, reads return rows of key, value, revision and expiry.
 
 use super::input::ENTRY_OVERHEAD;
@@ -8,28 +8,29 @@ use super::watch::Watches;
 use crate::redis::Shape;
 use crate::statement::{self, Limits, Statement, StatementKind};
 use bytes::Bytes;
-use skink_engine::command::Command;
+use skink_engine::command::{Action, Command, StringCommand};
+use skink_engine::key::Space;
 use std::collections::VecDeque;
 
-/// The statements of a script that have not started yet. They start one by one like separate requests, so that unread
+/// The statements of a request that have not started yet. They start one by one like separate requests, so that unread
 /// replies apply backpressure.
 #[derive(Default)]
-pub(super) struct Script {
+pub(super) struct PendingStatements {
     commands: VecDeque<(Command, Shape)>,
-    /// Approximate bytes of the script; charged until its last statement starts.
+    /// Approximate bytes of the request; charged until its last statement starts.
     bytes: usize,
 }
 
-impl Script {
-    /// Creates a script from the result of [`parse`].
-    pub(super) fn new(statements: Vec<Statement>, rows: bool) -> Script {
+impl PendingStatements {
+    /// Queues the result of [`parse`].
+    pub(super) fn new(statements: Vec<Statement>, rows: bool) -> PendingStatements {
         let bytes = estimate_bytes(&statements);
         let commands = statements.into_iter().filter_map(|statement| {
-            let Statement::Command { command, kind, .. } = statement else { return None };
-            let shape = shape_of(&kind, &command, rows);
+            let Statement::Command { command, .. } = statement else { return None };
+            let shape = shape_of(&command, rows);
             Some((command, shape))
         });
-        Script { commands: commands.collect(), bytes }
+        PendingStatements { commands: commands.collect(), bytes }
     }
 
     pub(super) fn bytes(&self) -> usize {
@@ -43,17 +44,23 @@ impl Script {
     pub(super) fn pop(&mut self) -> Option<(Command, Shape)> {
         let next = self.commands.pop_front()?;
         if self.commands.is_empty() {
-            *self = Script::default();
+            *self = PendingStatements::default();
         }
         Some(next)
     }
 }
 
 /// Parses a request's statements and checks that they may run together. The error is the reply.
-pub(super) fn parse(text: &Bytes, max_value_len: usize, watches: &Watches) -> Result<Vec<Statement>, String> {
-    let statements = statement::parse_script(text, Limits { max_value_len, ..Limits::default() })
+pub(super) fn parse(
+    text: &Bytes,
+    database: Space,
+    max_value_len: usize,
+    watches: &Watches,
+) -> Result<Vec<Statement>, String> {
+    let mut statements = statement::parse_script(text, Limits { max_value_len, ..Limits::default() })
         // The error has a caret line for humans, but a RESP error must be a single line.
         .map_err(|error| format!("SYNTAX {}", one_line(&error.to_string())))?;
+    statements.iter_mut().for_each(|statement| set_database(statement, database));
     let error = if !watches.is_empty() && statements.iter().any(is_writing_transaction) {
         "ERR WATCH applies to EXEC, not to COMMIT; nothing was executed; use IF REVISION, or UNWATCH"
     } else if statements.len() == 1 {
@@ -70,13 +77,12 @@ pub(super) fn parse(text: &Bytes, max_value_len: usize, watches: &Watches) -> Re
     Err(error.into())
 }
 
-/// Estimates the memory of a script. Each key appears in the command and in the reply shape.
+/// Estimates the memory of a request. Each key appears in the command and in the reply shape.
 pub(super) fn estimate_bytes(statements: &[Statement]) -> usize {
     let mut bytes = 0;
     for statement in statements {
         let Statement::Command { command, .. } = statement else { continue };
-        let commands = if let Command::Transaction(transaction) = command { transaction.commands.len() } else { 0 };
-        bytes += command.size() + (1 + commands) * ENTRY_OVERHEAD;
+        bytes += command.size() + (usize::from(command.is_transaction()) + command.parts().len()) * ENTRY_OVERHEAD;
         command.footprint(&mut |_, _| bytes += 2 * size_of::<Bytes>());
     }
     bytes
@@ -92,21 +98,23 @@ fn one_line(text: &str) -> String {
 }
 
 /// Returns the reply shape of a statement.
-pub(super) fn shape_of(kind: &StatementKind, command: &Command, rows: bool) -> Shape {
-    match (kind, command) {
-        (StatementKind::Read, Command::Read { key }) if rows => Shape::RowsOf(vec![key.clone()]),
-        (StatementKind::ReadMany, Command::ReadMany { keys }) if rows => Shape::RowsOf(keys.clone()),
-        (StatementKind::Read, _) => Shape::Value,
-        (StatementKind::ReadMany, _) => Shape::Values,
-        (StatementKind::ReadWhere, command) => {
-            let limit = if let Command::ReadRange(query) = command { query.limit } else { u32::MAX };
-            if rows { Shape::Rows(limit) } else { Shape::Entries(limit) }
+pub(super) fn shape_of(command: &Command, rows: bool) -> Shape {
+    match &command.action {
+        _ if !rows => Shape::Plain,
+        Action::String(StringCommand::Read { key }) => Shape::RowsOf(vec![key.clone()]),
+        Action::String(StringCommand::ReadMany { keys }) => Shape::RowsOf(keys.clone()),
+        Action::Transaction(_) => Shape::Transaction(command.parts().iter().map(|it| shape_of(it, rows)).collect()),
+        _ => Shape::Rows,
+    }
+}
+
+fn set_database(statement: &mut Statement, database: Space) {
+    match statement {
+        Statement::Explain(inner) => set_database(inner, database),
+        Statement::Command { command: Command { action: Action::Transaction(transaction), .. }, .. } => {
+            transaction.commands.iter_mut().for_each(|command| command.database = database);
         }
-        (StatementKind::Create | StatementKind::Update | StatementKind::Upsert, _) => Shape::Status,
-        (StatementKind::Count | StatementKind::Delete | StatementKind::Increment, _) => Shape::Integer,
-        (StatementKind::Transaction(kinds), Command::Transaction(transaction)) => Shape::Transaction(
-            kinds.iter().zip(&transaction.commands).map(|(kind, command)| shape_of(kind, command, rows)).collect(),
-        ),
-        (StatementKind::Transaction(_), _) => Shape::Transaction(Vec::new()),
+        Statement::Command { command, .. } => command.database = database,
+        _ => {}
     }
 }

@@ -1,12 +1,13 @@
 //! Cluster membership commands: `REPLICA ADD` and `REPLICA REMOVE`, which are Skink extensions.
 
-use super::arguments::ArgumentReader;
-use super::table::{CommandSpec, Flags, KeyPositions};
-use super::{ConnectionRequest, Request, RequestError, catalog};
+use crate::redis::arguments::ArgumentReader;
+use crate::redis::error::invalid;
+use crate::redis::key_specs::NONE;
+use crate::redis::table::{CommandSpec, Flags, Parsed};
+use crate::redis::{ConnectionRequest, Request, RequestError, catalog};
 use skink_replication::paxos::{MAX_ADDRESS_LEN, MembershipChange, ReplicaId};
 
 const ADMIN: Flags = Flags::ADMIN.and(Flags::LOADING);
-const NONE: KeyPositions = KeyPositions::NONE;
 const GROUP: &str = "server";
 
 pub(super) static COMMANDS: &[CommandSpec] =
@@ -25,22 +26,27 @@ pub(super) static COMMANDS: &[CommandSpec] =
             ),
         ])];
 
-fn add(mut reader: ArgumentReader) -> Result<Request, RequestError> {
+fn add(mut reader: ArgumentReader) -> Parsed {
     let replica = number(&mut reader)?;
     let address = reader.required()?;
     let address = std::str::from_utf8(&address).ok().filter(|address| is_address(address));
-    let address = address.ok_or(RequestError::ReplicaAddress)?.to_owned();
+    let address =
+        address.ok_or(invalid("the replica address must be HOST:PORT, with a port from 1 to 65535"))?.to_owned();
     Ok(Request::Connection(ConnectionRequest::ChangeMembers(MembershipChange::Add { replica, address })))
 }
 
-fn remove(mut reader: ArgumentReader) -> Result<Request, RequestError> {
+fn remove(mut reader: ArgumentReader) -> Parsed {
     let replica = number(&mut reader)?;
     Ok(Request::Connection(ConnectionRequest::ChangeMembers(MembershipChange::Remove { replica })))
 }
 
 fn number(reader: &mut ArgumentReader) -> Result<ReplicaId, RequestError> {
-    let number = reader.integer().map_err(|_| RequestError::ReplicaNumber)?;
-    u8::try_from(number).ok().and_then(ReplicaId::new).ok_or(RequestError::ReplicaNumber)
+    let number =
+        reader.integer().map_err(|_| invalid(format!("the replica number must be from 1 to {}", ReplicaId::MAX)))?;
+    u8::try_from(number)
+        .ok()
+        .and_then(ReplicaId::new)
+        .ok_or_else(|| invalid(format!("the replica number must be from 1 to {}", ReplicaId::MAX)))
 }
 
 /// Returns whether the text looks like `HOST:PORT`. The host is resolved only when a peer connects to it.

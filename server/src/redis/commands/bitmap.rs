@@ -1,27 +1,32 @@
-//! Commands on the bits of values, such as `SETBIT`, `BITCOUNT` and `BITFIELD`.
+//! Commands on the bits of strings, such as `SETBIT`, `BITCOUNT` and `BITFIELD`.
 
-use super::arguments::{ArgumentReader, is_keyword};
-use super::table::{CommandSpec, Flags, KeyPositions};
-use super::{Request, RequestError, Shape};
+use super::{FAST_READ, READ, WRITE, execute};
+use crate::redis::RequestError;
+use crate::redis::arguments::{ArgumentReader, is_keyword, keyword};
+use crate::redis::error::invalid;
+use crate::redis::key_specs::{KeySpec, READS_FIRST, WRITES_FIRST};
+use crate::redis::table::{CommandSpec, Parsed};
 use crate::resp::parse_integer;
 use bytes::Bytes;
-use skink_engine::command::{
-    BitCommand, BitOperator, BitRange, BitUnit, Command, Field, FieldAction, FieldEncoding, Overflow,
-};
-
-const READ: Flags = Flags::READ_ONLY;
-const FAST_READ: Flags = READ.and(Flags::FAST);
-const WRITE: Flags = Flags::WRITE.and(Flags::DENY_OOM);
-const KEY: KeyPositions = KeyPositions::FIRST;
+use skink_engine::command::BitmapCommand;
+use skink_engine::command::bitmap::{BitOperator, BitRange, BitUnit, Field, FieldAction, FieldEncoding, Overflow};
 
 pub(super) static COMMANDS: &[CommandSpec] = &[
-    CommandSpec::new("getbit key offset", 3, FAST_READ, KEY, "bitmap", "Returns a bit of a value.", getbit),
-    CommandSpec::new("setbit key offset bit", 4, WRITE, KEY, "bitmap", "Sets a bit and returns the old one.", setbit),
+    CommandSpec::new("getbit key offset", 3, FAST_READ, READS_FIRST, "bitmap", "Returns a bit of a value.", getbit),
+    CommandSpec::new(
+        "setbit key offset bit",
+        4,
+        WRITE,
+        WRITES_FIRST,
+        "bitmap",
+        "Sets a bit and returns the old one.",
+        setbit,
+    ),
     CommandSpec::new(
         "bitcount key [start end [BYTE|BIT]]",
         -2,
         READ,
-        KEY,
+        READS_FIRST,
         "bitmap",
         "Counts the bits that are 1.",
         bitcount,
@@ -30,7 +35,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         "bitpos key bit [start [end [BYTE|BIT]]]",
         -3,
         READ,
-        KEY,
+        READS_FIRST,
         "bitmap",
         "Returns the offset of the first 0 or 1.",
         bitpos,
@@ -40,7 +45,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
          OVERFLOW <WRAP|SAT|FAIL>> ...]",
         -2,
         WRITE,
-        KEY,
+        WRITES_FIRST,
         "bitmap",
         "Reads and writes integers of any width at bit offsets.",
         bitfield,
@@ -49,7 +54,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         "bitfield_ro key [GET encoding offset ...]",
         -2,
         FAST_READ,
-        KEY,
+        READS_FIRST,
         "bitmap",
         "Reads integers of any width at bit offsets.",
         bitfield,
@@ -58,48 +63,41 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         "bitop <AND|OR|XOR|NOT> destkey key [key ...]",
         -4,
         WRITE,
-        KeyPositions { first: 2, last: -1, step: 1 },
+        &[KeySpec::writes(2, 2), KeySpec::reads(3, -1)],
         "bitmap",
         "Combines values bit by bit and stores the result.",
         bitop,
     ),
 ];
 
-fn execute(command: BitCommand, shape: Shape) -> Result<Request, RequestError> {
-    Ok(Request::execute(Command::Bits(command), shape))
-}
-
-/// Returns the meaning of a keyword, ignoring case.
-fn keyword<T: Copy>(argument: &[u8], meanings: &[(&str, T)]) -> Option<T> {
-    meanings.iter().find_map(|(name, meaning)| is_keyword(argument, name).then_some(*meaning))
-}
-
 /// Parses a number of steps of `width` bits as a bit offset. Like Redis, this allows 2^32 bits.
 fn offset(steps: &[u8], width: u32) -> Result<u32, RequestError> {
-    parse_integer(steps).and_then(|steps| u32::try_from(steps).ok()?.checked_mul(width)).ok_or(RequestError::BitOffset)
+    parse_integer(steps)
+        .and_then(|steps| u32::try_from(steps).ok()?.checked_mul(width))
+        .ok_or(invalid("bit offset is not an integer or out of range"))
 }
 
-fn getbit(mut reader: ArgumentReader) -> Result<Request, RequestError> {
+fn getbit(mut reader: ArgumentReader) -> Parsed {
     let (key, offset) = (reader.required()?, offset(&reader.required()?, 1)?);
     one_bit(key, offset, FieldAction::Get)
 }
 
-fn setbit(mut reader: ArgumentReader) -> Result<Request, RequestError> {
+fn setbit(mut reader: ArgumentReader) -> Parsed {
     let (key, offset) = (reader.required()?, offset(&reader.required()?, 1)?);
-    let bit = keyword(&reader.required()?, &[("0", 0), ("1", 1)]).ok_or(RequestError::BitValue)?;
+    let bit =
+        keyword(&reader.required()?, &[("0", 0), ("1", 1)]).ok_or(invalid("bit is not an integer or out of range"))?;
     one_bit(key, offset, FieldAction::Set(bit, Overflow::Wrap))
 }
 
-fn one_bit(key: Bytes, offset: u32, action: FieldAction) -> Result<Request, RequestError> {
-    let fields = vec![Field { encoding: FieldEncoding::BIT, offset, action }];
-    execute(BitCommand::Fields { key, fields }, Shape::Integer)
+fn one_bit(key: Bytes, offset: u32, action: FieldAction) -> Parsed {
+    execute(BitmapCommand::Field { key, field: Field { encoding: FieldEncoding::BIT, offset, action } })
 }
 
-fn bitcount(mut reader: ArgumentReader) -> Result<Request, RequestError> {
+fn bitcount(mut reader: ArgumentReader) -> Parsed {
     let key = reader.required()?;
     match count_range(reader) {
-        Ok(range) => execute(BitCommand::Count { key, range }, Shape::Integer),
-        Err(error) => Ok(error_unless_missing(key, error, 0)),
+        Ok(range) => execute(BitmapCommand::Count { key, range }),
+        Err(error) => invalid_range(key, &error, 0),
     }
 }
 
@@ -115,16 +113,16 @@ fn count_range(mut reader: ArgumentReader) -> Result<BitRange, RequestError> {
     }
 }
 
-fn bitpos(mut reader: ArgumentReader) -> Result<Request, RequestError> {
+fn bitpos(mut reader: ArgumentReader) -> Parsed {
     let key = reader.required()?;
     let bit = match reader.integer()? {
         0 => false,
         1 => true,
-        _ => return Err(RequestError::BitToFind),
+        _ => return Err(invalid("The bit argument must be 1 or 0.")),
     };
     match find_range(reader) {
-        Ok(range) => execute(BitCommand::Find { key, bit, range }, Shape::Integer),
-        Err(error) => Ok(error_unless_missing(key, error, -i64::from(bit))),
+        Ok(range) => execute(BitmapCommand::Find { key, bit, range }),
+        Err(error) => invalid_range(key, &error, -i64::from(bit)),
     }
 }
 
@@ -144,25 +142,25 @@ fn unit(argument: Option<&Bytes>) -> Result<BitUnit, RequestError> {
 }
 
 /// Returns the request for an invalid range, which Redis checks only if the key exists.
-fn error_unless_missing(key: Bytes, error: RequestError, if_missing: i64) -> Request {
-    Request::execute(Command::TimeToLive { key }, Shape::ErrorUnlessMissing { error: Box::new(error), if_missing })
+fn invalid_range(key: Bytes, error: &RequestError, if_missing: i64) -> Parsed {
+    execute(BitmapCommand::InvalidRange { key, if_missing, error: error.to_string().trim_start_matches("ERR ").into() })
 }
 
-fn bitfield(mut reader: ArgumentReader) -> Result<Request, RequestError> {
+fn bitfield(mut reader: ArgumentReader) -> Parsed {
     let key = reader.required()?;
     let (mut fields, mut overflow) = (Vec::new(), Overflow::Wrap);
     while let Some(operation) = reader.next() {
         if is_keyword(&operation, "OVERFLOW") {
             let modes = [("WRAP", Overflow::Wrap), ("SAT", Overflow::Saturate), ("FAIL", Overflow::Fail)];
-            overflow = keyword(&reader.required()?, &modes).ok_or(RequestError::OverflowMode)?;
+            overflow = keyword(&reader.required()?, &modes).ok_or(invalid("Invalid OVERFLOW type specified"))?;
         } else {
             fields.push(field(&operation, overflow, &mut reader)?);
         }
     }
     if reader.spec().flags.has(READ) && fields.iter().any(|field| field.action != FieldAction::Get) {
-        return Err(RequestError::ReadOnlyFields);
+        return Err(invalid("BITFIELD_RO only supports the GET subcommand"));
     }
-    execute(BitCommand::Fields { key, fields }, Shape::Integers)
+    execute(BitmapCommand::Fields { key, fields })
 }
 
 /// Parses the arguments of `GET`, `SET` or `INCRBY` in `BITFIELD`.
@@ -171,7 +169,9 @@ fn field(operation: &[u8], overflow: Overflow, reader: &mut ArgumentReader) -> R
     if count.is_none_or(|count| reader.len() < count) {
         return Err(RequestError::Syntax);
     }
-    let encoding = encoding(&reader.required()?).ok_or(RequestError::FieldEncoding)?;
+    let encoding = encoding(&reader.required()?).ok_or(invalid(
+        "Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 is.",
+    ))?;
     let offset = match &reader.required()?[..] {
         [b'#', index @ ..] => offset(index, encoding.width())?,
         bits => offset(bits, 1)?,
@@ -192,13 +192,13 @@ fn encoding(argument: &[u8]) -> Option<FieldEncoding> {
     FieldEncoding::new(*sign == b'i', parse_integer(width)?.try_into().ok()?)
 }
 
-fn bitop(mut reader: ArgumentReader) -> Result<Request, RequestError> {
+fn bitop(mut reader: ArgumentReader) -> Parsed {
     let operators =
         [("AND", BitOperator::And), ("OR", BitOperator::Or), ("XOR", BitOperator::Xor), ("NOT", BitOperator::Not)];
     let operator = keyword(&reader.required()?, &operators).ok_or(RequestError::Syntax)?;
     let (destination, sources) = (reader.required()?, reader.all());
     if operator == BitOperator::Not && sources.len() != 1 {
-        return Err(RequestError::NotOfManyKeys);
+        return Err(invalid("BITOP NOT must be called with a single source key."));
     }
-    execute(BitCommand::Combine { operator, destination, sources }, Shape::Integer)
+    execute(BitmapCommand::Combine { operator, destination, sources })
 }

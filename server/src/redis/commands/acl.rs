@@ -1,10 +1,11 @@
 //! The `ACL` command, which shows the users and reloads their file.
 
-use super::arguments::{ArgumentReader, integer, is_keyword};
-use super::categories::CATEGORIES;
-use super::error::quote;
-use super::table::{CommandSpec, Flags, KeyPositions, Parser};
-use super::{ConnectionRequest, Request, RequestError, catalog};
+use crate::redis::arguments::{ArgumentReader, integer, is_keyword};
+use crate::redis::categories::CATEGORIES;
+use crate::redis::error::{invalid, quote};
+use crate::redis::key_specs::NONE;
+use crate::redis::table::{CommandSpec, Flags, Parsed, Parser};
+use crate::redis::{ConnectionRequest, Request, RequestError, catalog};
 use crate::resp::Arguments;
 use bytes::Bytes;
 
@@ -47,7 +48,7 @@ pub enum AclRequest {
 }
 
 const fn spec(usage: &'static str, arity: i32, flags: Flags, summary: &'static str, parser: Parser) -> CommandSpec {
-    CommandSpec::new(usage, arity, flags, KeyPositions::NONE, "server", summary, parser)
+    CommandSpec::new(usage, arity, flags, NONE, "server", summary, parser)
 }
 
 pub(super) static COMMANDS: &[CommandSpec] =
@@ -72,16 +73,24 @@ pub(super) static COMMANDS: &[CommandSpec] =
             },
         ),
         spec("acl|setuser username [rule ...]", -3, ADMIN, "Fails: edit the ACL file instead.", |_| {
-            Err(RequestError::UsersAreInFile)
+            Err(invalid(
+                "users cannot be changed with commands: edit the --acl-file of every replica; no restart is needed",
+            ))
         }),
         spec("acl|deluser username [username ...]", -3, ADMIN, "Fails: edit the ACL file instead.", |_| {
-            Err(RequestError::UsersAreInFile)
+            Err(invalid(
+                "users cannot be changed with commands: edit the --acl-file of every replica; no restart is needed",
+            ))
         }),
-        spec("acl|save", 2, ADMIN, "Fails: edit the ACL file instead.", |_| Err(RequestError::UsersAreInFile)),
+        spec("acl|save", 2, ADMIN, "Fails: edit the ACL file instead.", |_| {
+            Err(invalid(
+                "users cannot be changed with commands: edit the --acl-file of every replica; no restart is needed",
+            ))
+        }),
         spec("acl|help", 2, ANYONE, "Lists the subcommands.", catalog::help_request),
     ])];
 
-fn request(request: AclRequest) -> Result<Request, RequestError> {
+fn request(request: AclRequest) -> Parsed {
     Ok(Request::Connection(ConnectionRequest::Acl(request)))
 }
 
@@ -91,15 +100,15 @@ fn optional(mut reader: ArgumentReader, subcommand: &'static str) -> Result<Opti
     reader.end().map(|()| argument).map_err(|_| RequestError::SubcommandArity { subcommand, command: "ACL" })
 }
 
-fn categories(reader: ArgumentReader) -> Result<Request, RequestError> {
+fn categories(reader: ArgumentReader) -> Parsed {
     let find = |name: Bytes| {
         let category = CATEGORIES.into_iter().find(|category| is_keyword(&name, category));
-        category.ok_or_else(|| RequestError::UnknownCategory(quote(&name)))
+        category.ok_or_else(|| invalid(format!("Unknown category '{}'", quote(&name))))
     };
     request(AclRequest::Categories(optional(reader, "CAT")?.map(find).transpose()?))
 }
 
-fn log(reader: ArgumentReader) -> Result<Request, RequestError> {
+fn log(reader: ArgumentReader) -> Parsed {
     request(match optional(reader, "LOG")? {
         None => AclRequest::Log(DEFAULT_LOG_ENTRIES),
         Some(option) if is_keyword(&option, "RESET") => AclRequest::ResetLog,
@@ -107,9 +116,11 @@ fn log(reader: ArgumentReader) -> Result<Request, RequestError> {
     })
 }
 
-fn generate_password(reader: ArgumentReader) -> Result<Request, RequestError> {
+fn generate_password(reader: ArgumentReader) -> Parsed {
     match optional(reader, "GENPASS")?.map_or(Ok(DEFAULT_PASSWORD_BITS), |bits| integer(&bits))? {
         bits @ 1..=MAX_PASSWORD_BITS => request(AclRequest::GeneratePassword((bits as usize).div_ceil(4))),
-        _ => Err(RequestError::PasswordBits(MAX_PASSWORD_BITS)),
+        _ => Err(invalid(format!(
+            "ACL GENPASS argument must be the number of bits for the output password, a positive number up to {MAX_PASSWORD_BITS}"
+        ))),
     }
 }

@@ -1,8 +1,10 @@
 //! Server commands such as `INFO`, `CONFIG`, `COMMAND` and `CHECKPOINT`.
 
-use super::arguments::{ArgumentReader, is_keyword};
-use super::table::{CommandSpec, Flags, KeyPositions};
-use super::{CommandFilter, CommandQuery, ConnectionRequest, Request, RequestError, catalog};
+use crate::redis::arguments::{ArgumentReader, is_keyword};
+use crate::redis::error::invalid;
+use crate::redis::key_specs::NONE;
+use crate::redis::table::{CommandSpec, Flags, Parsed};
+use crate::redis::{CommandFilter, CommandQuery, ConnectionRequest, Request, RequestError, catalog};
 use crate::resp::parse_integer;
 use bytes::Bytes;
 
@@ -11,7 +13,6 @@ const ADMIN: Flags = Flags::ADMIN.and(Flags::LOADING);
 const QUERY: Flags = ADMIN.and(Flags::UNAUDITED);
 const READ: Flags = Flags::READ_ONLY;
 const EXPORT: Flags = READ.and(Flags::AUDITED);
-const NONE: KeyPositions = KeyPositions::NONE;
 const GROUP: &str = "server";
 /// Maximum number of command or setting names per request. The reply for one can be 1000 times the size of its name.
 const MAX_NAMES: usize = 512;
@@ -22,6 +23,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
     CommandSpec::new("command", -1, ANY_TIME, NONE, GROUP, "Describes the commands.", |_| {
         Ok(Request::Connection(ConnectionRequest::Command(CommandQuery::All)))
     })
+    .in_categories(&["slow", "connection"])
     .with_subcommands(&[
         CommandSpec::new("command|count", 2, ANY_TIME, NONE, GROUP, "Returns the number of commands.", |_| {
             Ok(Request::Connection(ConnectionRequest::Command(CommandQuery::Count)))
@@ -113,7 +115,8 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         GROUP,
         "Returns server status and statistics.",
         |reader| Ok(Request::Connection(ConnectionRequest::Info(reader.all()))),
-    ),
+    )
+    .in_categories(&["slow", "dangerous"]),
     CommandSpec::new("time", 1, ANY_TIME.and(Flags::FAST), NONE, GROUP, "Returns the server's time.", |_| {
         Ok(Request::Connection(ConnectionRequest::Time))
     }),
@@ -135,20 +138,30 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         }),
         CommandSpec::new("checkpoint|help", 2, ANY_TIME, NONE, GROUP, "Lists the subcommands.", catalog::help_request),
     ]),
-    CommandSpec::new("export", -2, READ, NONE, GROUP, "Reads all keys from one cut.", catalog::help_request)
+    CommandSpec::new("export", -2, READ, NONE, GROUP, "Reads all keys as of one moment.", catalog::help_request)
+        .in_categories(&["read", "slow", "dangerous"])
         .with_subcommands(&[
-            CommandSpec::new("export|begin", 2, EXPORT, NONE, GROUP, "Pins a cut for this connection.", |_| {
-                Ok(Request::Connection(ConnectionRequest::ExportBegin))
-            }),
             CommandSpec::new(
-                "export|next [after]",
-                -2,
+                "export|begin",
+                2,
+                EXPORT,
+                NONE,
+                GROUP,
+                "Takes a snapshot, and counts its keys by database.",
+                |_| Ok(Request::Connection(ConnectionRequest::ExportBegin)),
+            ),
+            CommandSpec::new(
+                "export|next db [after]",
+                -3,
                 READ,
                 NONE,
                 GROUP,
-                "Returns the cut's rows after a key.",
+                "Returns a database's rows after a key.",
                 export_next,
             ),
+            CommandSpec::new("export|end", 2, READ, NONE, GROUP, "Releases the snapshot.", |_| {
+                Ok(Request::Connection(ConnectionRequest::CursorClose))
+            }),
             CommandSpec::new("export|help", 2, ANY_TIME, NONE, GROUP, "Lists the subcommands.", catalog::help_request),
         ]),
     CommandSpec::new("save", 1, ADMIN, NONE, GROUP, "Takes a checkpoint; same as CHECKPOINT.", |_| {
@@ -160,7 +173,8 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
     }),
     CommandSpec::new("role", 1, ANY_TIME.and(Flags::FAST), NONE, GROUP, "Returns the replication role.", |_| {
         Ok(Request::Connection(ConnectionRequest::Role))
-    }),
+    })
+    .in_categories(&["admin", "fast", "dangerous"]),
     CommandSpec::new(
         "cluster subcommand",
         -2,
@@ -168,8 +182,9 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         NONE,
         "cluster",
         "Fails: Redis Cluster is not supported.",
-        |_| Err(RequestError::NoRedisCluster),
-    ),
+        |_| Err(invalid("This instance has cluster support disabled")),
+    )
+    .in_categories(&["slow"]),
     CommandSpec::new(
         "wait replicas milliseconds",
         3,
@@ -178,7 +193,8 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         "generic",
         "Waits until earlier writes are replicated.",
         wait,
-    ),
+    )
+    .in_categories(&["slow", "connection"]),
     CommandSpec::new("slowlog", -2, ADMIN, NONE, GROUP, "The log of slow commands.", catalog::help_request)
         .with_subcommands(&[
             CommandSpec::new(
@@ -211,10 +227,14 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
 ];
 
 fn names(reader: ArgumentReader) -> Result<Vec<Bytes>, RequestError> {
-    if reader.len() > MAX_NAMES { Err(RequestError::TooManyNames(MAX_NAMES)) } else { Ok(reader.all()) }
+    if reader.len() > MAX_NAMES {
+        Err(invalid(format!("at most {MAX_NAMES} names are allowed per request")))
+    } else {
+        Ok(reader.all())
+    }
 }
 
-fn command_list(mut reader: ArgumentReader) -> Result<Request, RequestError> {
+fn command_list(mut reader: ArgumentReader) -> Parsed {
     let filter = match reader.next() {
         None => None,
         Some(option) if is_keyword(&option, "FILTERBY") => Some(match (reader.required()?, reader.required()?) {
@@ -222,7 +242,7 @@ fn command_list(mut reader: ArgumentReader) -> Result<Request, RequestError> {
             (kind, name) if is_keyword(&kind, "ACLCAT") => CommandFilter::Category(name),
             (kind, glob) if is_keyword(&kind, "PATTERN") => match glob.len() {
                 ..=MAX_PATTERN_LEN => CommandFilter::Pattern(glob),
-                _ => return Err(RequestError::PatternTooLong(MAX_PATTERN_LEN)),
+                _ => return Err(invalid(format!("the pattern must have at most {MAX_PATTERN_LEN} bytes"))),
             },
             _ => return Err(RequestError::Syntax),
         }),
@@ -231,54 +251,56 @@ fn command_list(mut reader: ArgumentReader) -> Result<Request, RequestError> {
     reader.end().map(|()| Request::Connection(ConnectionRequest::Command(CommandQuery::List(filter))))
 }
 
-fn command_keys(reader: ArgumentReader, with_flags: bool) -> Result<Request, RequestError> {
+fn command_keys(reader: ArgumentReader, with_flags: bool) -> Parsed {
     Ok(Request::Connection(ConnectionRequest::Command(CommandQuery::Keys { arguments: reader.all(), with_flags })))
 }
 
-fn config_set(reader: ArgumentReader) -> Result<Request, RequestError> {
+fn config_set(reader: ArgumentReader) -> Parsed {
     let words = names(reader)?;
     let (pairs, []) = words.as_chunks::<2>() else { return Err(RequestError::Syntax) };
     let pairs = pairs.iter().map(|[name, value]| (name.clone(), value.clone()));
     Ok(Request::Connection(ConnectionRequest::ConfigSet(pairs.collect())))
 }
 
-fn hold(mut reader: ArgumentReader) -> Result<Request, RequestError> {
+fn hold(mut reader: ArgumentReader) -> Parsed {
     let seconds = u64::try_from(reader.integer()?).ok().filter(|seconds| *seconds > 0);
-    let timeout = std::time::Duration::from_secs(seconds.ok_or(RequestError::HoldTimeout)?);
+    let timeout = std::time::Duration::from_secs(
+        seconds.ok_or(invalid("the timeout of a hold must be a positive number of seconds"))?,
+    );
     Ok(Request::Connection(ConnectionRequest::Hold(timeout)))
 }
 
-fn export_next(mut reader: ArgumentReader) -> Result<Request, RequestError> {
-    let after = reader.next();
-    reader.end().map(|()| Request::Connection(ConnectionRequest::ExportNext(after)))
+fn export_next(mut reader: ArgumentReader) -> Parsed {
+    let (database, after) = (reader.database()?, reader.next());
+    reader.end().map(|()| Request::Connection(ConnectionRequest::ExportNext(database, after)))
 }
 
-fn bgsave(mut reader: ArgumentReader) -> Result<Request, RequestError> {
+fn bgsave(mut reader: ArgumentReader) -> Parsed {
     match reader.next() {
         Some(option) if !is_keyword(&option, "SCHEDULE") => Err(RequestError::Syntax),
         _ => reader.end().map(|()| Request::Connection(ConnectionRequest::BackgroundSave)),
     }
 }
 
-fn wait(mut reader: ArgumentReader) -> Result<Request, RequestError> {
+fn wait(mut reader: ArgumentReader) -> Parsed {
     let replicas = reader.integer()?;
-    let timeout = parse_integer(&reader.required()?).ok_or(RequestError::TimeoutNotAnInteger)?;
-    let timeout_ms = u64::try_from(timeout).map_err(|_| RequestError::NegativeTimeout)?;
+    let timeout = parse_integer(&reader.required()?).ok_or(invalid("timeout is not an integer or out of range"))?;
+    let timeout_ms = u64::try_from(timeout).map_err(|_| invalid("timeout is negative"))?;
     Ok(Request::Connection(ConnectionRequest::Wait { replicas, timeout_ms }))
 }
 
 /// Number of entries that `SLOWLOG GET` returns by default, as in Redis.
 const DEFAULT_SLOW_LOG_ENTRIES: usize = 10;
 
-fn slowlog_get(mut reader: ArgumentReader) -> Result<Request, RequestError> {
+fn slowlog_get(mut reader: ArgumentReader) -> Parsed {
     if reader.len() > 1 {
         return Err(RequestError::SubcommandArity { subcommand: "GET", command: "SLOWLOG" });
     }
     let count = match reader.len() {
         0 => Some(DEFAULT_SLOW_LOG_ENTRIES),
-        _ => match reader.integer().map_err(|_| RequestError::SlowLogCount)? {
+        _ => match reader.integer().map_err(|_| invalid("count should be greater than or equal to -1"))? {
             -1 => None,
-            count => Some(usize::try_from(count).map_err(|_| RequestError::SlowLogCount)?),
+            count => Some(usize::try_from(count).map_err(|_| invalid("count should be greater than or equal to -1"))?),
         },
     };
     Ok(Request::Connection(ConnectionRequest::SlowLogGet(count)))

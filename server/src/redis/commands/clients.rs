@@ -1,8 +1,9 @@
 //! The arguments of `CLIENT LIST` and `CLIENT KILL`.
 
-use super::arguments::{ArgumentReader, is_keyword};
-use super::error::quote;
-use super::{ConnectionRequest, Request, RequestError};
+use crate::redis::arguments::{ArgumentReader, is_keyword};
+use crate::redis::error::{invalid, quote};
+use crate::redis::table::Parsed;
+use crate::redis::{ConnectionRequest, Request, RequestError};
 use crate::resp::parse_integer;
 use bytes::Bytes;
 use std::collections::BTreeSet;
@@ -27,7 +28,7 @@ pub struct ClientFilter {
     pub skips_caller: bool,
 }
 
-pub(super) fn list(mut reader: ArgumentReader) -> Result<Request, RequestError> {
+pub(super) fn list(mut reader: ArgumentReader) -> Parsed {
     let mut filter = ClientFilter::default();
     match reader.next() {
         None => {}
@@ -36,7 +37,7 @@ pub(super) fn list(mut reader: ArgumentReader) -> Result<Request, RequestError> 
         }
         Some(option) if is_keyword(&option, "ID") && reader.len() > 0 => {
             // No connection has the ID 0.
-            let id = |id: Bytes| parse_integer(&id).map(|id| id.max(0) as u64).ok_or(RequestError::InvalidClientId);
+            let id = |id: Bytes| parse_integer(&id).map(|id| id.max(0) as u64).ok_or(invalid("Invalid client ID"));
             filter.ids = Some(reader.all().into_iter().map(id).collect::<Result<_, _>>()?);
         }
         Some(_) => return Err(RequestError::Syntax),
@@ -44,7 +45,7 @@ pub(super) fn list(mut reader: ArgumentReader) -> Result<Request, RequestError> 
     Ok(Request::Connection(ConnectionRequest::ClientList(Box::new(filter))))
 }
 
-pub(super) fn kill(mut reader: ArgumentReader) -> Result<Request, RequestError> {
+pub(super) fn kill(mut reader: ArgumentReader) -> Parsed {
     if reader.len() == 1 {
         return Ok(Request::Connection(ConnectionRequest::ClientKillAddress(reader.required()?)));
     }
@@ -67,10 +68,13 @@ pub(super) fn kill(mut reader: ArgumentReader) -> Result<Request, RequestError> 
 }
 
 fn positive(text: &[u8], name: &'static str) -> Result<u64, RequestError> {
-    parse_integer(text).filter(|number| *number > 0).map(i64::unsigned_abs).ok_or(RequestError::NotPositive(name))
+    parse_integer(text)
+        .filter(|number| *number > 0)
+        .map(i64::unsigned_abs)
+        .ok_or_else(|| invalid(format!("{name} should be greater than 0")))
 }
 
 fn is_other_type(name: &[u8]) -> Result<bool, RequestError> {
     let position = ["normal", "master", "replica", "slave", "pubsub"].iter().position(|known| is_keyword(name, known));
-    position.map(|position| position > 0).ok_or_else(|| RequestError::UnknownClientType(quote(name)))
+    position.map(|position| position > 0).ok_or_else(|| invalid(format!("Unknown client type '{}'", quote(name))))
 }

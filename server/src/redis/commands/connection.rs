@@ -1,10 +1,12 @@
 //! Connection commands such as `HELLO`, `AUTH`, `PING` and `CLIENT`.
 
-use super::arguments::{ArgumentReader, is_keyword};
-use super::error::quote;
-use super::request::{ClientAttribute, Credentials, Hello, Password};
-use super::table::{CommandSpec, Flags, KeyPositions};
-use super::{ConnectionRequest, Request, RequestError, catalog, clients};
+use super::clients;
+use crate::redis::arguments::{ArgumentReader, is_keyword};
+use crate::redis::error::{invalid, quote};
+use crate::redis::key_specs::NONE;
+use crate::redis::request::{ClientAttribute, Credentials, Hello, Password};
+use crate::redis::table::{CommandSpec, Flags, Parsed};
+use crate::redis::{ConnectionRequest, Request, RequestError, catalog};
 use crate::resp::{ProtocolVersion, parse_integer};
 use bytes::Bytes;
 
@@ -12,7 +14,6 @@ const ANY_TIME: Flags = Flags::FAST.and(Flags::LOADING);
 const BEFORE_AUTH: Flags = ANY_TIME.and(Flags::NO_AUTH);
 const BEFORE_AUTH_NOT_QUEUED: Flags = BEFORE_AUTH.and(Flags::NOT_QUEUED);
 const ADMIN: Flags = Flags::ADMIN.and(Flags::LOADING);
-const NONE: KeyPositions = KeyPositions::NONE;
 const GROUP: &str = "connection";
 
 pub(super) static COMMANDS: &[CommandSpec] = &[
@@ -28,7 +29,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         hello,
     ),
     CommandSpec::new("auth [username] password", -2, BEFORE_AUTH, NONE, GROUP, "Authenticates the connection.", auth),
-    CommandSpec::new("select index", 2, ANY_TIME, NONE, GROUP, "Selects the database; only 0 exists.", select),
+    CommandSpec::new("select index", 2, ANY_TIME, NONE, GROUP, "Selects a database, from 0 to 15.", select),
     CommandSpec::new("quit", -1, BEFORE_AUTH_NOT_QUEUED, NONE, GROUP, "Closes the connection.", |_| {
         Ok(Request::Connection(ConnectionRequest::Quit))
     }),
@@ -63,7 +64,8 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
                 GROUP,
                 "Accepted, but has no effect.",
                 accept_switch,
-            ),
+            )
+            .in_categories(&["admin", "slow", "dangerous", "connection"]),
             CommandSpec::new(
                 "client|no-touch <ON|OFF>",
                 3,
@@ -108,24 +110,26 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         ]),
 ];
 
-fn ping(mut reader: ArgumentReader) -> Result<Request, RequestError> {
+fn ping(mut reader: ArgumentReader) -> Parsed {
     let argument = reader.next();
     reader.end().map_err(|_| reader.wrong_arity())?;
     Ok(Request::Connection(ConnectionRequest::Ping(argument)))
 }
 
-fn echo(mut reader: ArgumentReader) -> Result<Request, RequestError> {
+fn echo(mut reader: ArgumentReader) -> Parsed {
     Ok(Request::Connection(ConnectionRequest::Echo(reader.required()?)))
 }
 
-fn hello(mut reader: ArgumentReader) -> Result<Request, RequestError> {
+fn hello(mut reader: ArgumentReader) -> Parsed {
     let mut hello = Hello::default();
     if let Some(version) = reader.next() {
-        hello.version = Some(match parse_integer(&version).ok_or(RequestError::ProtocolVersionNotAnInteger)? {
-            2 => ProtocolVersion::Resp2,
-            3 => ProtocolVersion::Resp3,
-            _ => return Err(RequestError::UnsupportedProtocolVersion),
-        });
+        hello.version = Some(
+            match parse_integer(&version).ok_or(invalid("Protocol version is not an integer or out of range"))? {
+                2 => ProtocolVersion::Resp2,
+                3 => ProtocolVersion::Resp3,
+                _ => return Err(RequestError::UnsupportedProtocolVersion),
+            },
+        );
     }
     match hello_options(&mut reader, &mut hello) {
         Err(error) if hello.auth.is_some() => hello.error = Some(error),
@@ -140,15 +144,18 @@ fn hello_options(reader: &mut ArgumentReader, hello: &mut Hello) -> Result<(), R
             let (user, password) = (reader.required()?, Password::new(reader.required()?));
             hello.auth = Some(Credentials { user: Some(user), password });
         } else if is_keyword(&option, "SETNAME") && reader.len() >= 1 {
-            hello.name = Some(visible(reader.required()?).ok_or(RequestError::InvalidClientName)?);
+            hello.name = Some(
+                visible(reader.required()?)
+                    .ok_or(invalid("Client names cannot contain spaces, newlines or special characters."))?,
+            );
         } else {
-            return Err(RequestError::HelloOption(quote(&option)));
+            return Err(invalid(format!("Syntax error in HELLO option '{}'", quote(&option))));
         }
     }
     Ok(())
 }
 
-fn auth(mut reader: ArgumentReader) -> Result<Request, RequestError> {
+fn auth(mut reader: ArgumentReader) -> Parsed {
     let first = reader.required()?;
     let credentials = match reader.next() {
         None => Credentials { user: None, password: Password::new(first) },
@@ -158,27 +165,27 @@ fn auth(mut reader: ArgumentReader) -> Result<Request, RequestError> {
     Ok(Request::Connection(ConnectionRequest::Auth(credentials)))
 }
 
-fn select(mut reader: ArgumentReader) -> Result<Request, RequestError> {
-    let number = reader.integer()?;
-    let number = i32::try_from(number).map_err(|_| RequestError::DatabaseOutOfRange)?;
-    Ok(Request::Connection(ConnectionRequest::Select(number)))
+fn select(mut reader: ArgumentReader) -> Parsed {
+    Ok(Request::Connection(ConnectionRequest::Select(reader.database()?)))
 }
 
-fn client_setname(mut reader: ArgumentReader) -> Result<Request, RequestError> {
-    let name = visible(reader.required()?).ok_or(RequestError::InvalidClientName)?;
+fn client_setname(mut reader: ArgumentReader) -> Parsed {
+    let name = visible(reader.required()?)
+        .ok_or(invalid("Client names cannot contain spaces, newlines or special characters."))?;
     Ok(Request::Connection(ConnectionRequest::ClientSetName(name)))
 }
 
-fn client_setinfo(mut reader: ArgumentReader) -> Result<Request, RequestError> {
+fn client_setinfo(mut reader: ArgumentReader) -> Parsed {
     let option = reader.required()?;
     let (attribute, name) = if is_keyword(&option, "LIB-NAME") {
         (ClientAttribute::LibraryName, "lib-name")
     } else if is_keyword(&option, "LIB-VER") {
         (ClientAttribute::LibraryVersion, "lib-ver")
     } else {
-        return Err(RequestError::UnknownClientAttribute(quote(&option)));
+        return Err(invalid(format!("Unrecognized option '{}'", quote(&option))));
     };
-    let value = visible(reader.required()?).ok_or(RequestError::InvalidClientAttribute(name))?;
+    let value = visible(reader.required()?)
+        .ok_or_else(|| invalid(format!("{name} cannot contain spaces, newlines or special characters.")))?;
     Ok(Request::Connection(ConnectionRequest::ClientSetInfo { attribute, value }))
 }
 
@@ -187,16 +194,16 @@ fn visible(text: Bytes) -> Option<Bytes> {
     text.iter().all(u8::is_ascii_graphic).then_some(text)
 }
 
-fn accept(_: ArgumentReader) -> Result<Request, RequestError> {
+fn accept(_: ArgumentReader) -> Parsed {
     Ok(Request::Connection(ConnectionRequest::Accepted))
 }
 
-fn accept_switch(mut reader: ArgumentReader) -> Result<Request, RequestError> {
+fn accept_switch(mut reader: ArgumentReader) -> Parsed {
     switch(&mut reader)?;
     accept(reader)
 }
 
-fn client_stale_reads(mut reader: ArgumentReader) -> Result<Request, RequestError> {
+fn client_stale_reads(mut reader: ArgumentReader) -> Parsed {
     Ok(Request::Connection(ConnectionRequest::ClientStaleReads(switch(&mut reader)?)))
 }
 

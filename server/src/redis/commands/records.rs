@@ -3,87 +3,91 @@
 //! Unlike the Redis commands, these report an error if a key unexpectedly exists or is missing, and their writes can be
 //! conditional on the current value or revision.
 
-use super::arguments::{ArgumentReader, TimeForm, is_keyword};
-use super::keys::delete;
-use super::table::{CommandSpec, Flags, KeyPositions};
-use super::{ConnectionRequest, Request, RequestError, Shape, StatementReply};
-use skink_engine::command::{Command, Condition, Expiry, Put, PutMode};
+use super::{CHANGE, FAST_READ, WRITE, execute};
+use crate::redis::arguments::{ArgumentReader, is_keyword, time_form};
+use crate::redis::error::invalid;
+use crate::redis::key_specs::{NONE, READS_ALL, WRITES_ALL, WRITES_FIRST};
+use crate::redis::table::{CommandSpec, Flags, Parsed};
+use crate::redis::{ConnectionRequest, Request, RequestError, StatementReply};
+use skink_engine::command::{Condition, Expiry, KeyspaceCommand, Put, PutMode, StringCommand, Unmet};
 use skink_engine::position::Revision;
-
-const WRITE: Flags = Flags::WRITE.and(Flags::DENY_OOM);
 
 pub(super) static COMMANDS: &[CommandSpec] = &[
     CommandSpec::new(
         "create key value [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds]",
         -3,
         WRITE,
-        KeyPositions::FIRST,
+        WRITES_FIRST,
         "generic",
         "Creates a key; an error if it exists.",
         create,
-    ),
+    )
+    .in_categories(&["write", "string", "slow"]),
     CommandSpec::new(
         "read key [key ...]",
         -2,
-        Flags::READ_ONLY.and(Flags::FAST),
-        KeyPositions::ALL,
+        FAST_READ,
+        READS_ALL,
         "generic",
         "Returns the value of a key, or the values of keys.",
         read,
-    ),
+    )
+    .in_categories(&["read", "string", "fast"]),
     CommandSpec::new(
         "update key value [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds] \
          [IFVALUE current|IFREVISION revision]",
         -3,
         WRITE,
-        KeyPositions::FIRST,
+        WRITES_FIRST,
         "generic",
         "Changes the value of a key; an error if it does not exist or a condition does not hold.",
         update,
-    ),
+    )
+    .in_categories(&["write", "string", "slow"]),
     CommandSpec::new(
         "delete key [key ...] [IFVALUE current|IFREVISION revision]",
         -2,
-        Flags::WRITE,
-        KeyPositions::ALL,
+        CHANGE,
+        WRITES_ALL,
         "generic",
         "Deletes keys, or one key if a condition holds.",
         delete_records,
     ),
     CommandSpec::new(
         "statement <[ROWS|CURSOR] text|NEXT|CLOSE>",
-        -2,
-        // Whether a full disk refuses it depends on the statement.
+        -2, // Whether a full disk refuses it depends on the statement.
         Flags::WRITE,
-        KeyPositions::NONE,
+        NONE,
         "generic",
         "Runs a statement of the shell's language, or pages through its result.",
         statement,
-    ),
+    )
+    // Each statement needs the permission of its equivalent command instead.
+    .in_categories(&[]),
 ];
 
-fn create(mut reader: ArgumentReader) -> Result<Request, RequestError> {
+fn create(mut reader: ArgumentReader) -> Parsed {
     let mut put = Put::new(PutMode::Create, reader.required()?, reader.required()?);
     if let Some(option) = reader.next() {
-        let form = TimeForm::of_option(&option).ok_or(RequestError::Syntax)?;
+        let form = time_form(&option).ok_or(RequestError::Syntax)?;
         put.expiry = reader.positive_expiry(form)?;
     }
     reader.end()?;
-    Ok(Request::execute(Command::Put(put), Shape::Status))
+    execute(put)
 }
 
-fn read(mut reader: ArgumentReader) -> Result<Request, RequestError> {
-    Ok(match reader.len() {
-        1 => Request::execute(Command::Read { key: reader.required()? }, Shape::Value),
-        _ => Request::execute(Command::ReadMany { keys: reader.all() }, Shape::Values),
+fn read(mut reader: ArgumentReader) -> Parsed {
+    execute(match reader.len() {
+        1 => StringCommand::Read { key: reader.required()? },
+        _ => StringCommand::ReadMany { keys: reader.all() },
     })
 }
 
-fn update(mut reader: ArgumentReader) -> Result<Request, RequestError> {
+fn update(mut reader: ArgumentReader) -> Parsed {
     let mut put = Put::new(PutMode::Update, reader.required()?, reader.required()?);
     put.expiry = Expiry::Keep;
     while let Some(option) = reader.next() {
-        if let Some(form) = TimeForm::of_option(&option)
+        if let Some(form) = time_form(&option)
             && put.expiry == Expiry::Keep
         {
             put.expiry = reader.positive_expiry(form)?;
@@ -93,22 +97,27 @@ fn update(mut reader: ArgumentReader) -> Result<Request, RequestError> {
             return Err(RequestError::Syntax);
         }
     }
-    Ok(Request::execute(Command::Put(put), Shape::Status))
+    execute(put)
 }
 
-fn delete_records(mut reader: ArgumentReader) -> Result<Request, RequestError> {
+fn delete_records(mut reader: ArgumentReader) -> Parsed {
     // Mistaking a condition for two keys would delete the key that it was meant to protect. So a later key that is
     // named like a condition is an error, unless it starts a condition on the first key.
     if reader.len() == 3 && reader.peek(1).is_some_and(|option| is_condition(option)) {
         let (key, option) = (reader.required()?, reader.required()?);
-        let condition = Some(condition(&option, &mut reader)?);
-        return Ok(Request::execute(Command::Delete { key, condition }, Shape::Integer));
+        return execute(KeyspaceCommand::DeleteIf {
+            key,
+            condition: condition(&option, &mut reader)?,
+            unmet: Unmet::Fail,
+        });
     }
     let keys = reader.all();
     if keys.iter().skip(1).any(|key| is_condition(key)) {
-        return Err(RequestError::ConditionOnManyKeys);
+        return Err(invalid(
+            "a condition needs exactly one key; delete keys that are named IFVALUE or IFREVISION with DEL",
+        ));
     }
-    Ok(Request::execute(delete(keys), Shape::Integer))
+    execute(KeyspaceCommand::Delete { keys })
 }
 
 fn is_condition(option: &[u8]) -> bool {
@@ -123,7 +132,7 @@ fn condition(option: &[u8], reader: &mut ArgumentReader) -> Result<Condition, Re
     Ok(Condition::RevisionIs(Revision::from_raw(revision)))
 }
 
-fn statement(mut reader: ArgumentReader) -> Result<Request, RequestError> {
+fn statement(mut reader: ArgumentReader) -> Parsed {
     let is_next = |keyword| reader.peek(0).is_some_and(|option| is_keyword(option, keyword));
     let reply = match reader.len() {
         1 if is_next("NEXT") => return Ok(Request::Connection(ConnectionRequest::CursorNext)),

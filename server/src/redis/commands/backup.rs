@@ -1,14 +1,14 @@
 //! `BACKUP`, with which `skink backup` copies a checkpoint, and `COMPACT`.
 
-use super::arguments::ArgumentReader;
-use super::table::{CommandSpec, Flags, KeyPositions};
-use super::{BackupRequest, ConnectionRequest, FileRange, Request, RequestError, catalog};
+use crate::redis::arguments::ArgumentReader;
+use crate::redis::key_specs::NONE;
+use crate::redis::table::{CommandSpec, Flags};
+use crate::redis::{BackupRequest, ConnectionRequest, FileRange, Request, RequestError, catalog};
 use skink_engine::key::SegmentId;
 
 const ADMIN: Flags = Flags::ADMIN.and(Flags::LOADING);
 /// The history records the start of a backup and its outcome, but not each step.
 const STEP: Flags = ADMIN.and(Flags::UNAUDITED);
-const NONE: KeyPositions = KeyPositions::NONE;
 const GROUP: &str = "server";
 
 pub(super) static COMMANDS: &[CommandSpec] = &[

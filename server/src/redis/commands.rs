@@ -1,0 +1,48 @@
+//! The rows of the command table and their parsers, one module per family. A family on keys has the same name as the
+//! engine's module that evaluates it.
+
+mod bitmap;
+mod database;
+mod keyspace;
+mod records;
+mod string;
+pub(super) mod transaction;
+
+// Requests about the connection or the server.
+pub(super) mod acl;
+mod administration;
+mod backup;
+pub(super) mod clients;
+mod connection;
+mod membership;
+
+use super::table::{CommandSpec, Flags, Parsed};
+use super::{Request, Shape};
+use skink_engine::command::Action;
+
+pub(super) static FAMILIES: &[&[CommandSpec]] = &[
+    string::COMMANDS,
+    bitmap::COMMANDS,
+    keyspace::COMMANDS,
+    database::COMMANDS,
+    records::COMMANDS,
+    transaction::COMMANDS,
+    connection::COMMANDS,
+    administration::COMMANDS,
+    backup::COMMANDS,
+    membership::COMMANDS,
+    acl::COMMANDS,
+];
+
+const READ: Flags = Flags::READ_ONLY;
+const FAST_READ: Flags = READ.and(Flags::FAST);
+/// A write that adds no data.
+const CHANGE: Flags = Flags::WRITE;
+const FAST_CHANGE: Flags = CHANGE.and(Flags::FAST);
+const WRITE: Flags = CHANGE.and(Flags::DENY_OOM);
+const FAST_WRITE: Flags = WRITE.and(Flags::FAST);
+
+#[inline]
+fn execute(action: impl Into<Action>) -> Parsed {
+    Ok(Request::Execute { command: action.into().into(), shape: Shape::Plain })
+}

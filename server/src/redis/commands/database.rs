@@ -1,0 +1,105 @@
+//! Commands on whole databases, such as `SCAN`, `KEYS` and `FLUSHDB`.
+
+use super::{CHANGE, FAST_READ, READ, execute};
+use crate::redis::RequestError;
+use crate::redis::arguments::{ArgumentReader, is_keyword};
+use crate::redis::error::invalid;
+use crate::redis::key_specs::NONE;
+use crate::redis::table::{CommandSpec, Parsed};
+use crate::resp::parse_integer;
+use bytes::Bytes;
+use skink_engine::command::{DatabaseCommand, MAX_RANGE_LIMIT, Pattern, Range, RangeQuery};
+use std::hash::{BuildHasher, RandomState};
+
+pub(super) static COMMANDS: &[CommandSpec] = &[
+    CommandSpec::new(
+        "scan cursor [MATCH pattern] [COUNT count] [TYPE type]",
+        -2,
+        READ,
+        NONE,
+        "generic",
+        "Iterates over the keys incrementally.",
+        scan,
+    ),
+    CommandSpec::new("keys pattern", 2, READ, NONE, "generic", "Returns the keys that match a pattern.", keys)
+        .in_categories(&["keyspace", "read", "slow", "dangerous"]),
+    CommandSpec::new("randomkey", 1, READ, NONE, "generic", "Returns a random key.", random_key),
+    CommandSpec::new("dbsize", 1, FAST_READ, NONE, "server", "Returns the number of keys.", dbsize)
+        .in_categories(&["keyspace", "read", "fast"]),
+    CommandSpec::new(
+        "flushall [ASYNC|SYNC]",
+        -1,
+        CHANGE,
+        NONE,
+        "server",
+        "Deletes all keys of all databases.",
+        |reader| flush(reader, DatabaseCommand::FlushAll),
+    )
+    .in_categories(&["keyspace", "write", "slow", "dangerous"]),
+    CommandSpec::new(
+        "flushdb [ASYNC|SYNC]",
+        -1,
+        CHANGE,
+        NONE,
+        "server",
+        "Deletes all keys of the selected database.",
+        |reader| flush(reader, DatabaseCommand::Flush),
+    )
+    .in_categories(&["keyspace", "write", "slow", "dangerous"]),
+];
+
+fn random_key(_: ArgumentReader) -> Parsed {
+    // Execution is deterministic, so the command carries its randomness.
+    execute(DatabaseCommand::RandomKey { seed: RandomState::new().hash_one(()) })
+}
+
+/// Number of keys that `SCAN` examines without `COUNT`, as in Redis.
+const DEFAULT_SCAN_COUNT: u32 = 10;
+
+fn scan(mut reader: ArgumentReader) -> Parsed {
+    let cursor = std::str::from_utf8(&reader.required()?)
+        .ok()
+        .filter(|cursor| cursor.bytes().all(|byte| byte.is_ascii_digit()))
+        .and_then(|cursor| cursor.parse().ok())
+        .ok_or(invalid("invalid cursor"))?;
+    let (mut limit, mut pattern, mut type_name) = (DEFAULT_SCAN_COUNT, None, None);
+    while let Some(option) = reader.next() {
+        let value = reader.required()?;
+        if is_keyword(&option, "MATCH") {
+            pattern = glob(value);
+        } else if is_keyword(&option, "COUNT") {
+            let count = parse_integer(&value).ok_or(RequestError::NotAnInteger)?;
+            if count < 1 {
+                return Err(RequestError::Syntax);
+            }
+            limit = u32::try_from(count).map_or(MAX_RANGE_LIMIT, |count| count.min(MAX_RANGE_LIMIT));
+        } else if is_keyword(&option, "TYPE") {
+            type_name = Some(value);
+        } else {
+            return Err(RequestError::Syntax);
+        }
+    }
+    execute(DatabaseCommand::Scan { cursor, limit, pattern, type_name })
+}
+
+fn keys(mut reader: ArgumentReader) -> Parsed {
+    let pattern = glob(reader.required()?);
+    let query = RangeQuery { pattern, with_values: false, ..RangeQuery::new(Range::all(), u32::MAX) };
+    execute(DatabaseCommand::ListRange(query))
+}
+
+/// Converts a glob to a pattern. Returns `None` for `*`, which is common and needs no matching.
+fn glob(text: Bytes) -> Option<Pattern> {
+    (text != "*").then_some(Pattern::Glob(text))
+}
+
+fn dbsize(_: ArgumentReader) -> Parsed {
+    execute(DatabaseCommand::Count)
+}
+
+fn flush(mut reader: ArgumentReader, command: DatabaseCommand) -> Parsed {
+    match reader.next() {
+        Some(option) if !is_keyword(&option, "ASYNC") && !is_keyword(&option, "SYNC") => Err(RequestError::Syntax),
+        _ => reader.end().and_then(|()| execute(command)),
+    }
+}

@@ -5,14 +5,17 @@ use super::control::AccessControl;
 use super::denials::{Denial, DenialLog};
 use super::file::UserFileError;
 use super::key_pattern::KeyPattern;
-use super::needs::{KeyAccess, Keys};
+use super::needs::{KeyAccess, Keys, Needs};
 use crate::config::{ServerConfig, UserFile};
 use crate::hot_reload::replace;
 use crate::net::origin::Origin;
-use crate::redis::{Credentials, Password};
+use crate::redis::{self, Credentials, Password, Request};
+use crate::resp::Frame;
 use bytes::Bytes;
 use proptest::prelude::*;
-use skink_engine::command::{Pattern, Range, RangeQuery};
+use skink_engine::command::{Context, Pattern, Range, RangeQuery};
+use skink_engine::position::Revision;
+use skink_engine::testing::state::MapState;
 use std::ops::Bound;
 
 /// The SHA-256 hash of `abc`.
@@ -168,4 +171,23 @@ fn denial_log_groups_repetitions_and_is_bounded() {
     assert_eq!((entries.len(), entries[0].id, entries[0].count, entries[1].id), (128, 150, 2, 199));
     assert!(matches!(&entries[0].denial, Denial::Key(key) if key.len() == 128));
     assert_eq!(log.counts().keys, 201);
+}
+
+#[test]
+fn command_is_parsed_authorized_and_evaluated_without_a_server() {
+    let users = acl_file::parse(b"user app on nopass ~a %W~b +@all\n", Exposure::Loopback).unwrap().users;
+    let mut state = MapState::new();
+    let mut call = |line: &'static str| {
+        let arguments = line.split(' ').map(Bytes::from).collect();
+        let spec = redis::find(&arguments).unwrap();
+        let request = spec.parse(arguments).unwrap();
+        users[0].check(&Needs::of_request(spec, &request)).ok()?;
+        let Request::Execute { command, shape } = request else { panic!("{line} has keys") };
+        let context = Context { revision: Revision::from_raw(1), now_ms: 1, max_value_len: 100 };
+        Some(shape.present(state.execute(&command, context)))
+    };
+    assert_eq!(call("SET a 1"), Some(Frame::OK));
+    assert_eq!(call("COPY a b"), Some(Frame::Integer(1)));
+    assert_eq!(["COPY b a REPLACE", "GETDEL b", "MOVE b 1", "FLUSHDB"].map(&mut call), [const { None }; 4]);
+    assert_eq!(call("GETDEL a"), Some(Frame::bulk("1")));
 }

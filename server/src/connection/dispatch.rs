@@ -12,9 +12,7 @@ use crate::auth::denials::Denial;
 use crate::auth::needs::Needs;
 use crate::net::Port;
 use crate::observability::{info, reconfigure};
-use crate::redis::{
-    self, ClientFilter, ConnectionRequest, Flags, Hello, Request, RequestError, StatementReply,
-};
+use crate::redis::{self, ClientFilter, ConnectionRequest, Flags, Hello, Request, RequestError, StatementReply};
 use crate::resp::{Arguments, Frame, ProtocolVersion, ReplyWriter};
 use crate::statement::{ShowTopic, Statement};
 use bytes::Bytes;

@@ -130,7 +130,7 @@ mod tests {
         Delivery, InlineReads, MAX_CALLBACK_BYTES, MAX_CONNECTION_BYTES, MAX_HELD_BYTES, MAX_THREAD_BYTES,
         ReplyAccount, UnitReplies,
     };
-    use skink_engine::command::{Command, Reply};
+    use skink_engine::command::{Command, Reply, StringCommand};
     use skink_replication::node::ReadyReads;
     use std::sync::Arc;
     use std::sync::atomic::{AtomicUsize, Ordering};
@@ -138,7 +138,7 @@ mod tests {
     const LEN: usize = 1 << 20;
 
     fn unit(account: &Arc<ReplyAccount>, positions: std::ops::Range<u64>) -> InlineReads {
-        let read = |position| (Command::Read { key: "k".into() }, position);
+        let read = |position| (Command::from(StringCommand::Read { key: "k".into() }), position);
         InlineReads { commands: positions.map(read).collect(), account: Arc::clone(account) }
     }
 
@@ -191,7 +191,7 @@ mod tests {
     #[test]
     fn callback_stops_after_expensive_reads() {
         let (units, work_of) = ([unit(&Arc::default(), 0..100)], |_: &Command| MAX_CALLBACK_BYTES as u64 / 2);
-        let turn = super::execute(&units, &ReadyReads::Rest, &Arc::default(), work_of, |_, _| Ok(Some(Reply::Done)));
+        let turn = super::execute(&units, &ReadyReads::Rest, &Arc::default(), work_of, |_, _| Ok(Some(Reply::Null)));
         assert_eq!(turn[0].1.len(), 2);
     }
 

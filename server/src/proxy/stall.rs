@@ -95,7 +95,7 @@ impl Proxy {
 #[cfg(test)]
 mod tests {
     use super::super::{Delivery, InFlight, Mailbox, Pending, State};
-    use skink_engine::command::Command;
+    use skink_engine::command::{Command, DatabaseCommand};
     use skink_replication::batch::{LocalCommand, Refusal, WriteError};
     use std::rc::Rc;
     use std::time::{Duration, Instant};
@@ -107,7 +107,7 @@ mod tests {
         let owners = vec![(Rc::clone(&mailbox), mailbox.reserve())];
         state.in_flight.insert(1, InFlight { owners, bytes: 10, payload_bytes: 5, since: at(0), until: at(1) });
         for since in [at(2), at(9)] {
-            let local = LocalCommand { command: Command::Flush, is_ordered: true };
+            let local = LocalCommand { command: Command::from(DatabaseCommand::Flush), is_ordered: true };
             state.pending.push_back(Pending {
                 local,
                 owner: Rc::clone(&mailbox),

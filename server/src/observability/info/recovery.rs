@@ -128,7 +128,7 @@ pub(super) fn waits_for(report: &RecoveryReport, command: &Command) -> Option<St
 #[cfg(test)]
 mod tests {
     use super::{HandoffReport, info, rows, waits_for};
-    use skink_engine::command::{Command, Put, PutMode};
+    use skink_engine::command::{Command, DatabaseCommand, Put, PutMode, StringCommand};
     use skink_engine::position::Instance;
     use skink_replication::paxos::ReplicaId;
     use skink_replication::recovery::{RecoveryMode, RecoveryReport, RecoveryState};
@@ -164,12 +164,15 @@ mod tests {
 
     #[test]
     fn explain_reports_what_command_waits_for() {
-        let (read, put) = (Command::Read { key: "a".into() }, Command::Put(Put::new(PutMode::Upsert, "a", "1")));
+        let (read, put) = (
+            Command::from(StringCommand::Read { key: "a".into() }),
+            Command::from(Put::new(PutMode::Upsert, "a", "1")),
+        );
         let replay = RecoveryReport { handoff: None, ..report() };
         for (report, command, expected) in [
             (report(), &read, "its keys from replica 1"),
             (report(), &put, "nothing that was missed"),
-            (report(), &Command::Flush, "3 of 256 segments"),
+            (report(), &Command::from(DatabaseCommand::Flush), "3 of 256 segments"),
             (replay.clone(), &read, "old commands on its keys"),
             (replay.clone(), &put, "more with its keys than overwrite"),
             (RecoveryReport { mode: RecoveryMode::Classic, ..replay }, &read, "all 300 old batches"),

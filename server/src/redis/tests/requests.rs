@@ -6,10 +6,12 @@ use super::arguments;
 use crate::redis::StatementReply;
 use crate::resp::{Arguments, Frame, ProtocolVersion};
 use bytes::Bytes;
+use skink_engine::command::keyspace::{ExpiryRule, Property, TimeForm};
 use skink_engine::command::{
-    Command, Condition, Expiry, ExpiryRule, MAX_RANGE_LIMIT, Order, Pattern, Put, PutMode, Range, RangeQuery,
-    Transaction, Unmet,
+    Command, Condition, DatabaseCommand, Expiry, KeyspaceCommand, MAX_RANGE_LIMIT, Order, Pattern, Put, PutMode, Range,
+    RangeQuery, StringCommand, Unmet,
 };
+use skink_engine::key::Space;
 use skink_engine::position::Revision;
 use skink_replication::paxos::{MembershipChange, ReplicaId};
 
@@ -22,136 +24,149 @@ fn keys() -> Vec<Bytes> {
 }
 
 fn put() -> Put {
-    Put { unmet: Unmet::Missing, ..Put::new(PutMode::Upsert, "k", "v") }
+    Put { unmet: Unmet::Skip, ..Put::new(PutMode::Upsert, "k", "v") }
 }
 
 fn set_expiry(expiry: Expiry, rule: ExpiryRule) -> Command {
-    Command::SetExpiry { key: key(), expiry, rule }
-}
-
-fn read_then(then: Command) -> Command {
-    let commands = vec![Command::Read { key: key() }, then];
-    Command::Transaction(Transaction { preconditions: vec![], commands, all_or_nothing: false })
+    Command::from(KeyspaceCommand::SetExpiry { key: key(), expiry, rule })
 }
 
 #[test]
 fn parses_data_commands() {
-    let first = || Shape::Pick { index: 0, of: 2, shape: Box::new(Shape::Value) };
-    let create = |expiry| Command::Put(Put { expiry, ..Put::new(PutMode::Create, "k", "v") });
-    let update = |expiry, condition| Command::Put(Put { expiry, condition, ..Put::new(PutMode::Update, "k", "v") });
-    let scan = |cursor, limit, pattern| Command::Scan { cursor, limit, pattern };
+    let getex = |expiry| Command::from(StringCommand::ReadAndExpire { key: key(), expiry });
+    let create = |expiry| Command::from(Put { expiry, ..Put::new(PutMode::Create, "k", "v") });
+    let update = |expiry, condition| Command::from(Put { expiry, condition, ..Put::new(PutMode::Update, "k", "v") });
+    let scan =
+        |cursor, limit, pattern| Command::from(DatabaseCommand::Scan { cursor, limit, pattern, type_name: None });
     let glob = |text: &'static str| Some(Pattern::Glob(text.into()));
     let cases = [
-        ("get k", Command::Read { key: key() }, Shape::Value),
-        ("GeT k", Command::Read { key: key() }, Shape::Value),
-        ("set k v", Command::Put(put()), Shape::Status),
-        ("SET k v NX", Command::Put(Put { mode: PutMode::Create, ..put() }), Shape::Status),
+        ("get k", Command::from(StringCommand::Read { key: key() })),
+        ("GeT k", Command::from(StringCommand::Read { key: key() })),
+        ("set k v", Command::from(put())),
+        ("SET k v NX", Command::from(Put { mode: PutMode::Create, ..put() })),
         (
             "SET k v ex 10 xx get",
-            Command::Put(Put { mode: PutMode::Update, expiry: Expiry::InMs(10_000), return_previous: true, ..put() }),
-            Shape::Value,
+            Command::from(Put { mode: PutMode::Update, expiry: Expiry::InMs(10_000), return_previous: true, ..put() }),
         ),
-        ("SET k v PX 10", Command::Put(Put { expiry: Expiry::InMs(10), ..put() }), Shape::Status),
-        ("SET k v EXAT 10", Command::Put(Put { expiry: Expiry::AtMs(10_000), ..put() }), Shape::Status),
+        ("SET k v PX 10", Command::from(Put { expiry: Expiry::InMs(10), ..put() })),
+        ("SET k v EXAT 10", Command::from(Put { expiry: Expiry::AtMs(10_000), ..put() })),
+        ("SET k v PXAT 10 NX", Command::from(Put { expiry: Expiry::AtMs(10), mode: PutMode::Create, ..put() })),
+        ("SET k v KEEPTTL", Command::from(Put { expiry: Expiry::Keep, ..put() })),
+        ("SET k v KEEPTTL KEEPTTL", Command::from(Put { expiry: Expiry::Keep, ..put() })),
+        ("SET k v EX x EX 10", Command::from(Put { expiry: Expiry::InMs(10_000), ..put() })),
         (
-            "SET k v PXAT 10 NX",
-            Command::Put(Put { expiry: Expiry::AtMs(10), mode: PutMode::Create, ..put() }),
-            Shape::Status,
+            "SETNX k v",
+            Command::from(StringCommand::PutMany {
+                entries: vec![("k".into(), "v".into())],
+                only_if_none_exists: true,
+            }),
         ),
-        ("SET k v KEEPTTL", Command::Put(Put { expiry: Expiry::Keep, ..put() }), Shape::Status),
-        ("SET k v KEEPTTL KEEPTTL", Command::Put(Put { expiry: Expiry::Keep, ..put() }), Shape::Status),
-        ("SET k v EX x EX 10", Command::Put(Put { expiry: Expiry::InMs(10_000), ..put() }), Shape::Status),
-        ("SETNX k v", Command::Put(Put { mode: PutMode::Create, ..put() }), Shape::Flag),
-        ("SETEX k 10 v", Command::Put(Put { expiry: Expiry::InMs(10_000), ..put() }), Shape::Status),
-        ("PSETEX k 10 v", Command::Put(Put { expiry: Expiry::InMs(10), ..put() }), Shape::Status),
-        ("GETSET k v", Command::Put(Put { return_previous: true, ..put() }), Shape::Value),
-        ("GETDEL k", read_then(Command::Delete { key: key(), condition: None }), first()),
-        ("GETEX k", Command::Read { key: key() }, Shape::Value),
-        ("GETEX k PERSIST", read_then(set_expiry(Expiry::Never, ExpiryRule::Always)), first()),
-        ("GETEX k EXAT 2", read_then(set_expiry(Expiry::AtMs(2000), ExpiryRule::Always)), first()),
-        ("GETEX k PX 1 PX 2", read_then(set_expiry(Expiry::InMs(2), ExpiryRule::Always)), first()),
-        ("MGET k l", Command::ReadMany { keys: keys() }, Shape::Values),
+        ("SETEX k 10 v", Command::from(Put { expiry: Expiry::InMs(10_000), ..put() })),
+        ("PSETEX k 10 v", Command::from(Put { expiry: Expiry::InMs(10), ..put() })),
+        ("GETSET k v", Command::from(Put { return_previous: true, ..put() })),
+        ("GETDEL k", Command::from(StringCommand::ReadAndDelete { key: key() })),
+        ("GETEX k", getex(Expiry::Keep)),
+        ("GETEX k PERSIST", getex(Expiry::Never)),
+        ("GETEX k EXAT 2", getex(Expiry::AtMs(2000))),
+        ("GETEX k PX 1 PX 2", getex(Expiry::InMs(2))),
+        ("MGET k l", Command::from(StringCommand::ReadMany { keys: keys() })),
         (
             "MSET k l",
-            Command::PutMany { entries: vec![("k".into(), "l".into())], only_if_none_exists: false },
-            Shape::Status,
+            Command::from(StringCommand::PutMany {
+                entries: vec![("k".into(), "l".into())],
+                only_if_none_exists: false,
+            }),
         ),
         (
             "MSETNX k l",
-            Command::PutMany { entries: vec![("k".into(), "l".into())], only_if_none_exists: true },
-            Shape::Integer,
+            Command::from(StringCommand::PutMany {
+                entries: vec![("k".into(), "l".into())],
+                only_if_none_exists: true,
+            }),
         ),
-        ("INCR k", Command::Increment { key: key(), by: 1 }, Shape::Integer),
-        ("DECR k", Command::Increment { key: key(), by: -1 }, Shape::Integer),
-        ("INCRBY k -7", Command::Increment { key: key(), by: -7 }, Shape::Integer),
-        ("DECRBY k -7", Command::Increment { key: key(), by: 7 }, Shape::Integer),
-        ("APPEND k v", Command::Append { key: key(), bytes: "v".into() }, Shape::Integer),
-        ("STRLEN k", Command::Length { key: key() }, Shape::Integer),
-        ("GETRANGE k 0 -1", Command::ReadPart { key: key(), start: 0, end: -1 }, Shape::Bytes),
-        ("SUBSTR k 0 -1", Command::ReadPart { key: key(), start: 0, end: -1 }, Shape::Bytes),
-        ("SETRANGE k 3 v", Command::WritePart { key: key(), offset: 3, bytes: "v".into() }, Shape::Integer),
-        ("DEL k", Command::Delete { key: key(), condition: None }, Shape::Integer),
-        ("DEL k l", Command::DeleteMany { keys: keys() }, Shape::Integer),
-        ("UNLINK k l", Command::DeleteMany { keys: keys() }, Shape::Integer),
-        ("EXISTS k l", Command::Exists { keys: keys() }, Shape::Integer),
-        ("TOUCH k l", Command::Exists { keys: keys() }, Shape::Integer),
-        ("SCAN 0", scan(0, 10, None), Shape::Scan),
-        ("SCAN 18446744073709551615 count 5 match a*", scan(u64::MAX, 5, glob("a*")), Shape::Scan),
-        ("SCAN 7 MATCH * COUNT 9999999999 TYPE String", scan(7, MAX_RANGE_LIMIT, None), Shape::Scan),
-        ("SCAN 0 TYPE hash", scan(0, 10, None), Shape::ScanOfNone),
+        ("INCR k", Command::from(StringCommand::Increment { key: key(), by: 1 })),
+        ("DECR k", Command::from(StringCommand::Increment { key: key(), by: -1 })),
+        ("INCRBY k -7", Command::from(StringCommand::Increment { key: key(), by: -7 })),
+        ("DECRBY k -7", Command::from(StringCommand::Increment { key: key(), by: 7 })),
+        ("APPEND k v", Command::from(StringCommand::Append { key: key(), bytes: "v".into() })),
+        ("STRLEN k", Command::from(StringCommand::Length { key: key() })),
+        ("GETRANGE k 0 -1", Command::from(StringCommand::ReadPart { key: key(), start: 0, end: -1 })),
+        ("SUBSTR k 0 -1", Command::from(StringCommand::ReadPart { key: key(), start: 0, end: -1 })),
+        ("SETRANGE k 3 v", Command::from(StringCommand::WritePart { key: key(), offset: 3, bytes: "v".into() })),
+        ("DEL k", Command::from(KeyspaceCommand::Delete { keys: vec![key()] })),
+        ("DEL k l", Command::from(KeyspaceCommand::Delete { keys: keys() })),
+        ("UNLINK k l", Command::from(KeyspaceCommand::Delete { keys: keys() })),
+        ("EXISTS k l", Command::from(KeyspaceCommand::Exists { keys: keys() })),
+        ("TOUCH k l", Command::from(KeyspaceCommand::Exists { keys: keys() })),
+        ("SCAN 0", scan(0, 10, None)),
+        ("SCAN 18446744073709551615 count 5 match a*", scan(u64::MAX, 5, glob("a*"))),
+        ("SCAN 7 MATCH * COUNT 9999999999", scan(7, MAX_RANGE_LIMIT, None)),
+        (
+            "SCAN 0 TYPE hash",
+            Command::from(DatabaseCommand::Scan {
+                cursor: 0,
+                limit: 10,
+                pattern: None,
+                type_name: Some("hash".into()),
+            }),
+        ),
         (
             "KEYS a*",
-            Command::ReadRange(RangeQuery {
+            Command::from(DatabaseCommand::ListRange(RangeQuery {
                 range: Range::all(),
                 pattern: glob("a*"),
-                limit: MAX_RANGE_LIMIT,
+                limit: u32::MAX,
                 with_values: false,
                 order: Order::Ascending,
-            }),
-            Shape::Keys,
+            })),
         ),
-        ("TYPE k", Command::TimeToLive { key: key() }, Shape::Type),
-        ("TTL k", Command::TimeToLive { key: key() }, Shape::TtlSeconds),
-        ("PTTL k", Command::TimeToLive { key: key() }, Shape::TtlMs),
-        ("EXPIRETIME k", Command::TimeToLive { key: key() }, Shape::ExpireTimeSeconds),
-        ("PEXPIRETIME k", Command::TimeToLive { key: key() }, Shape::ExpireTimeMs),
-        ("EXPIRE k 10", set_expiry(Expiry::InMs(10_000), ExpiryRule::Always), Shape::Integer),
-        ("EXPIRE k -1 NX", set_expiry(Expiry::InMs(-1000), ExpiryRule::IfNone), Shape::Integer),
-        ("PEXPIRE k 10 xx", set_expiry(Expiry::InMs(10), ExpiryRule::IfSome), Shape::Integer),
-        ("EXPIREAT k 10 GT", set_expiry(Expiry::AtMs(10_000), ExpiryRule::IfLater), Shape::Integer),
-        ("EXPIREAT k 10 XX GT", set_expiry(Expiry::AtMs(10_000), ExpiryRule::IfLater), Shape::Integer),
-        ("PEXPIREAT k 10 LT", set_expiry(Expiry::AtMs(10), ExpiryRule::IfEarlier), Shape::Integer),
-        ("PERSIST k", set_expiry(Expiry::Never, ExpiryRule::Always), Shape::Integer),
-        ("DBSIZE", Command::Count, Shape::Integer),
-        ("FLUSHALL", Command::Flush, Shape::Status),
-        ("FLUSHDB async", Command::Flush, Shape::Status),
-        ("CREATE k v", create(Expiry::Never), Shape::Status),
-        ("CREATE k v PX 5", create(Expiry::InMs(5)), Shape::Status),
-        ("READ k", Command::Read { key: key() }, Shape::Value),
-        ("READ k l", Command::ReadMany { keys: keys() }, Shape::Values),
-        ("UPDATE k v", update(Expiry::Keep, None), Shape::Status),
-        ("UPDATE k v EX 1 IFVALUE w", update(Expiry::InMs(1000), Some(Condition::ValueIs("w".into()))), Shape::Status),
+        ("TYPE k", Command::from(KeyspaceCommand::Inspect { key: key(), property: Property::Type })),
+        ("TTL k", Command::from(KeyspaceCommand::TimeToLive { key: key(), form: TimeForm::InSeconds })),
+        ("PTTL k", Command::from(KeyspaceCommand::TimeToLive { key: key(), form: TimeForm::InMs })),
+        ("EXPIRETIME k", Command::from(KeyspaceCommand::TimeToLive { key: key(), form: TimeForm::AtSeconds })),
+        ("PEXPIRETIME k", Command::from(KeyspaceCommand::TimeToLive { key: key(), form: TimeForm::AtMs })),
+        ("EXPIRE k 10", set_expiry(Expiry::InMs(10_000), ExpiryRule::Always)),
+        ("EXPIRE k -1 NX", set_expiry(Expiry::InMs(-1000), ExpiryRule::IfNone)),
+        ("PEXPIRE k 10 xx", set_expiry(Expiry::InMs(10), ExpiryRule::IfSome)),
+        ("EXPIREAT k 10 GT", set_expiry(Expiry::AtMs(10_000), ExpiryRule::IfLater)),
+        ("EXPIREAT k 10 XX GT", set_expiry(Expiry::AtMs(10_000), ExpiryRule::IfLater)),
+        ("PEXPIREAT k 10 LT", set_expiry(Expiry::AtMs(10), ExpiryRule::IfEarlier)),
+        ("PERSIST k", set_expiry(Expiry::Never, ExpiryRule::Always)),
+        ("DBSIZE", Command::from(DatabaseCommand::Count)),
+        ("FLUSHALL", Command::from(DatabaseCommand::FlushAll)),
+        ("FLUSHDB async", Command::from(DatabaseCommand::Flush)),
+        ("CREATE k v", create(Expiry::Never)),
+        ("CREATE k v PX 5", create(Expiry::InMs(5))),
+        ("READ k", Command::from(StringCommand::Read { key: key() })),
+        ("READ k l", Command::from(StringCommand::ReadMany { keys: keys() })),
+        ("UPDATE k v", update(Expiry::Keep, None)),
+        ("UPDATE k v EX 1 IFVALUE w", update(Expiry::InMs(1000), Some(Condition::ValueIs("w".into())))),
         (
             "UPDATE k v ifrevision 7 EXAT 2",
             update(Expiry::AtMs(2000), Some(Condition::RevisionIs(Revision::from_raw(7)))),
-            Shape::Status,
         ),
-        ("DELETE k", Command::Delete { key: key(), condition: None }, Shape::Integer),
-        ("DELETE k l", Command::DeleteMany { keys: keys() }, Shape::Integer),
-        ("DELETE IFVALUE", Command::Delete { key: "IFVALUE".into(), condition: None }, Shape::Integer),
+        ("DELETE k", Command::from(KeyspaceCommand::Delete { keys: vec![key()] })),
+        ("DELETE k l", Command::from(KeyspaceCommand::Delete { keys: keys() })),
+        ("DELETE IFVALUE", Command::from(KeyspaceCommand::Delete { keys: vec!["IFVALUE".into()] })),
         (
             "DELETE k IFVALUE w",
-            Command::Delete { key: key(), condition: Some(Condition::ValueIs("w".into())) },
-            Shape::Integer,
+            Command::from(KeyspaceCommand::DeleteIf {
+                key: key(),
+                condition: Condition::ValueIs("w".into()),
+                unmet: Unmet::Fail,
+            }),
         ),
         (
             "DELETE k IFREVISION 7",
-            Command::Delete { key: key(), condition: Some(Condition::RevisionIs(Revision::from_raw(7))) },
-            Shape::Integer,
+            Command::from(KeyspaceCommand::DeleteIf {
+                key: key(),
+                condition: Condition::RevisionIs(Revision::from_raw(7)),
+                unmet: Unmet::Fail,
+            }),
         ),
     ];
-    for (line, command, shape) in cases {
-        assert_eq!(parse(arguments(line)), Ok(Request::Execute { command, shape }), "{line}");
+    for (line, command) in cases {
+        assert_eq!(parse(arguments(line)), Ok(Request::Execute { command, shape: Shape::Plain }), "{line}");
     }
 }
 
@@ -184,12 +199,12 @@ fn parses_connection_and_server_commands() {
                 version: Some(ProtocolVersion::Resp3),
                 auth: Some(credentials(Some("ann"))),
                 name: None,
-                error: Some(RequestError::HelloOption("WHAT".into())),
+                error: Some(RequestError::Other("Syntax error in HELLO option 'WHAT'".into())),
             }),
         ),
         ("AUTH secret", C::Auth(credentials(None))),
         ("AUTH ann secret", C::Auth(credentials(Some("ann")))),
-        ("SELECT 0", C::Select(0)),
+        ("SELECT 0", C::Select(Space::DEFAULT)),
         ("QUIT", C::Quit),
         ("RESET", C::Reset),
         ("READONLY", C::Accepted),
@@ -248,7 +263,7 @@ fn parses_connection_and_server_commands() {
         Ok(Request::Connection(request)) => request.constant_reply(),
         other => panic!("{line}: {other:?}"),
     };
-    assert_eq!(answer("SELECT 0"), Some(Frame::OK));
+    assert_eq!(answer("READONLY"), Some(Frame::OK));
     assert_eq!(answer("CLIENT ID"), None);
     for line in ["CLIENT HELP", "command help", "CONFIG HELP", "SLOWLOG HELP", "LATENCY HELP"] {
         assert!(

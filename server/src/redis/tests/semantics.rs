@@ -1,66 +1,23 @@
-//! Runs requests through the engine's command semantics to check that reply shapes match the engine's replies.
+//! Runs requests through parsing, evaluation and encoding, without a server.
 
-use super::super::{Request, encode_reply, parse, table, transaction};
+use super::super::{Flags, Request, find, key_specs, parse, table, transaction};
 use super::arguments;
-use crate::resp::ProtocolVersion;
+use crate::resp::{Frame, ProtocolVersion, ReplyWriter};
 use bytes::{Bytes, BytesMut};
 use proptest::collection::vec;
 use proptest::prelude::{ProptestConfig, Strategy, proptest};
 use proptest::sample::select;
 use redis_protocol::{resp2, resp3};
-use skink_engine::command::{Command, Order, Range, Reply};
-use skink_engine::command::{Context, Effect, Stored, View, Walk, evaluate};
-use skink_engine::error::Fault;
-use skink_engine::key::{Key, Space, ValueType};
+use skink_engine::command::{Command, Context, Reply};
 use skink_engine::position::Revision;
-use std::collections::BTreeMap;
+use skink_engine::testing::state::MapState;
+use std::collections::BTreeSet;
 
-/// Keys with value, revision and expiry.
 #[derive(Default)]
 struct State {
-    records: BTreeMap<Bytes, (Bytes, Revision, u64)>,
+    records: MapState,
     now_ms: u64,
     commands: u64,
-}
-
-impl View for State {
-    fn stored(&self, key: Key<'_>) -> Result<Option<Stored<'_>>, Fault> {
-        Ok(self.records.get(key.name).map(|(value, revision, expires_at_ms)| Stored {
-            value_type: ValueType::String,
-            value,
-            revision: *revision,
-            expires_at_ms: *expires_at_ms,
-        }))
-    }
-
-    fn walk(
-        &self,
-        _: Space,
-        range: &Range,
-        order: Order,
-        visit: &mut dyn FnMut(&[u8], Stored<'_>) -> Walk,
-    ) -> Result<(), Fault> {
-        for (key, (value, revision, expires_at_ms)) in order.arrange(self.records.iter()) {
-            let stored =
-                Stored { value_type: ValueType::String, value, revision: *revision, expires_at_ms: *expires_at_ms };
-            if range.contains(key) && visit(key, stored) == Walk::Stop {
-                break;
-            }
-        }
-        Ok(())
-    }
-
-    fn scan(&self, _: Space, _: u64, _: usize, visit: &mut dyn FnMut(&[u8], Stored<'_>)) -> Result<u64, Fault> {
-        self.walk(Space::DEFAULT, &Range::all(), Order::Ascending, &mut |key, stored| {
-            visit(key, stored);
-            Walk::On
-        })?;
-        Ok(0)
-    }
-
-    fn count(&self, _: Space) -> Result<u64, Fault> {
-        Ok(self.records.len() as u64)
-    }
 }
 
 impl State {
@@ -68,19 +25,7 @@ impl State {
         self.commands += 1;
         let revision = Revision::from_raw(self.commands);
         let context = Context { revision, now_ms: self.now_ms, max_value_len: 1 << 20 };
-        let outcome = evaluate(command, self, context).unwrap();
-        for effect in outcome.effects {
-            match effect {
-                Effect::Put { key, value, expires_at_ms, .. } => {
-                    self.records.insert(key.name, (value, revision, expires_at_ms));
-                }
-                Effect::Delete { key } => {
-                    self.records.remove(&key.name);
-                }
-                Effect::Flush => self.records.clear(),
-            }
-        }
-        outcome.reply
+        self.records.execute(command, context)
     }
 
     /// Returns the reply to a request line.
@@ -88,7 +33,7 @@ impl State {
         let mut out = BytesMut::new();
         match parse(arguments(line)) {
             Ok(Request::Execute { command, shape }) => {
-                encode_reply(&self.execute(&command), &shape, ProtocolVersion::Resp2, &mut out);
+                shape.present(self.execute(&command)).write(&mut ReplyWriter::new(&mut out, ProtocolVersion::Resp2));
             }
             other => panic!("{line}: {other:?}"),
         }
@@ -194,6 +139,11 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 1000, ..ProptestConfig::default() })]
 
     #[test]
+    fn table_agrees_with_the_descriptions(lines in vec(line(), 30)) {
+        lines.iter().for_each(|line| check_table(line));
+    }
+
+    #[test]
     fn every_engine_reply_has_an_encoding(lines in vec(line(), 1..30)) {
         let mut state = State { now_ms: 50_000, ..State::default() };
         let mut queued = Vec::new();
@@ -201,18 +151,30 @@ proptest! {
             // Invalid requests and connection requests are tested elsewhere.
             let Ok(Request::Execute { command, shape }) = parse(arguments(&line)) else { continue };
             check(&state.execute(&command), &shape);
-            queued.push((Some(command), shape));
+            queued.push(Ok(command));
         }
-        let (command, shape) = transaction(queued, vec![], false);
+        let (command, shape) = transaction(queued, vec![]);
         check(&state.execute(&command), &shape);
     }
+}
+
+/// Checks what the command table tells clients against what the parsed command does.
+fn check_table(line: &str) {
+    let Ok(Request::Execute { command, .. }) = parse(arguments(line)) else { return };
+    let flags = find(&arguments(line)).unwrap().flags;
+    assert!(flags.has(Flags::WRITE) || flags.has(Flags::READ_ONLY) && command.is_read_only(), "{line}");
+    let mut named = BTreeSet::new();
+    command.footprint(&mut |key, _| named.extend([Bytes::copy_from_slice(key.name)]));
+    let listed = if let Frame::Array(keys) = key_specs::keys_of(&arguments(line), false) { keys } else { Vec::new() };
+    let listed = listed.into_iter().filter_map(|key| if let Frame::Bulk(key) = key { Some(key) } else { None });
+    assert_eq!(named, listed.collect(), "{line}");
 }
 
 /// Checks that an independent decoder reads exactly one reply from the encoding, in both protocol versions.
 fn check(reply: &Reply, shape: &super::super::Shape) {
     let encode = |version| {
         let mut out = BytesMut::new();
-        encode_reply(reply, shape, version, &mut out);
+        shape.present(reply.clone()).write(&mut ReplyWriter::new(&mut out, version));
         out.freeze()
     };
     let bytes = encode(ProtocolVersion::Resp2);

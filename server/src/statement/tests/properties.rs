@@ -6,7 +6,10 @@ use bytes::Bytes;
 use proptest::collection::vec;
 use proptest::prelude::{Just, Strategy, any, prop_assert, prop_assert_eq, prop_oneof, proptest};
 use proptest::sample::select;
-use skink_engine::command::{Command, Condition, Expiry, Order, Pattern, Put, PutMode, Range, RangeQuery};
+use skink_engine::command::{
+    Command, Condition, DatabaseCommand, Expiry, KeyspaceCommand, Order, Pattern, Put, PutMode, Range, RangeQuery,
+    StringCommand, Unmet,
+};
 use skink_engine::position::Revision;
 use std::ffi::OsStr;
 use std::ops::Bound;
@@ -64,22 +67,22 @@ fn range_query() -> impl Strategy<Value = RangeQuery> {
 fn command() -> impl Strategy<Value = Statement> {
     let statement = |(command, kind)| Statement::Command { command, kind, is_stale: false };
     prop_oneof![
-        4 => put().prop_map(|(put, kind)| (Command::Put(put), kind)),
-        1 => bytes().prop_map(|key| (Command::Read { key }, StatementKind::Read)),
-        1 => vec(bytes(), 2..5).prop_map(|keys| (Command::ReadMany { keys }, StatementKind::ReadMany)),
-        3 => range_query().prop_map(|query| (Command::ReadRange(query), StatementKind::ReadWhere)),
+        4 => put().prop_map(|(put, kind)| (Command::from(put), kind)),
+        1 => bytes().prop_map(|key| (Command::from(StringCommand::Read { key }), StatementKind::Read)),
+        1 => vec(bytes(), 2..5).prop_map(|keys| (Command::from(StringCommand::ReadMany { keys }), StatementKind::ReadMany)),
+        3 => range_query().prop_map(|query| (Command::from(DatabaseCommand::ReadRange(query)), StatementKind::ReadWhere)),
         1 => range_query().prop_map(|query| {
             let query = RangeQuery { limit: 65_536, with_values: false, order: Order::Ascending, ..query };
-            (Command::CountRange(query), StatementKind::Count)
+            (Command::from(DatabaseCommand::CountRange(query)), StatementKind::Count)
         }),
         1 => range_query().prop_map(|query| {
-            (Command::DeleteRange(RangeQuery { with_values: false, ..query }), StatementKind::Delete)
+            (Command::from(DatabaseCommand::DeleteRange(RangeQuery { with_values: false, ..query })), StatementKind::Delete)
         }),
-        1 => Just((Command::Count, StatementKind::Count)),
+        1 => Just((Command::from(DatabaseCommand::Count), StatementKind::Count)),
         2 => (bytes(), condition())
-            .prop_map(|(key, condition)| (Command::Delete { key, condition }, StatementKind::Delete)),
-        1 => vec(bytes(), 2..5).prop_map(|keys| (Command::DeleteMany { keys }, StatementKind::Delete)),
-        1 => (bytes(), any::<i64>()).prop_map(|(key, by)| (Command::Increment { key, by }, StatementKind::Increment)),
+            .prop_map(|(key, condition)| (match condition { Some(condition) => KeyspaceCommand::DeleteIf { key, condition, unmet: Unmet::Fail }.into(), None => KeyspaceCommand::Delete { keys: vec![key] }.into() }, StatementKind::Delete)),
+        1 => vec(bytes(), 2..5).prop_map(|keys| (Command::from(KeyspaceCommand::Delete { keys }), StatementKind::Delete)),
+        1 => (bytes(), any::<i64>()).prop_map(|(key, by)| (Command::from(StringCommand::Increment { key, by }), StatementKind::Increment)),
     ]
     .prop_map(statement)
 }
@@ -174,7 +177,7 @@ const SOUP: &[&str] = &[
 proptest! {
     #[test]
     fn literals_round_trip(key in bytes()) {
-        let expected = Statement::Command { command: Command::Read { key: key.clone() }, kind: StatementKind::Read, is_stale: false };
+        let expected = Statement::Command { command: Command::from(StringCommand::Read { key: key.clone() }), kind: StatementKind::Read, is_stale: false };
         prop_assert_eq!(one(format!("READ {}", Literal(&key))), expected);
     }
 

@@ -6,7 +6,8 @@ use crate::statement::{
 };
 use bytes::Bytes;
 use skink_engine::command::{
-    Command, Condition, Expiry, MAX_RANGE_LIMIT, Order, Pattern, Put, PutMode, Range, RangeQuery, Transaction,
+    Action, Command, Condition, DatabaseCommand, Expiry, KeyspaceCommand, MAX_RANGE_LIMIT, Order, Pattern, Put,
+    PutMode, Range, RangeQuery, StringCommand, Transaction, Unmet,
 };
 use skink_engine::position::Revision;
 use std::ops::Bound;
@@ -22,40 +23,64 @@ fn statements_parse_to_commands() {
     let value_is = |value| Some(Condition::ValueIs(key(value)));
     let revision_42 = Some(Condition::RevisionIs(Revision::from_raw(42)));
     let cases = [
-        ("CREATE 'k' = 'v'", Command::Put(put(PutMode::Create)), StatementKind::Create),
+        ("CREATE 'k' = 'v'", Command::from(put(PutMode::Create)), StatementKind::Create),
         (
             "CREATE 'k' = 'v' EXPIRE 60s",
-            Command::Put(Put { expiry: Expiry::InMs(60_000), ..put(PutMode::Create) }),
+            Command::from(Put { expiry: Expiry::InMs(60_000), ..put(PutMode::Create) }),
             StatementKind::Create,
         ),
-        ("UPDATE 'k' = 'v'", Command::Put(keeping(PutMode::Update)), StatementKind::Update),
+        ("UPDATE 'k' = 'v'", Command::from(keeping(PutMode::Update)), StatementKind::Update),
         (
             "UPDATE 'k' = 'v' EXPIRE NEVER IF VALUE = 'Ann'",
-            Command::Put(Put { condition: value_is("Ann"), ..put(PutMode::Update) }),
+            Command::from(Put { condition: value_is("Ann"), ..put(PutMode::Update) }),
             StatementKind::Update,
         ),
         (
             "update 'k'='v' if revision=42 expire 500MS",
-            Command::Put(Put { condition: revision_42.clone(), expiry: Expiry::InMs(500), ..put(PutMode::Update) }),
+            Command::from(Put { condition: revision_42.clone(), expiry: Expiry::InMs(500), ..put(PutMode::Update) }),
             StatementKind::Update,
         ),
-        ("UPSERT 'k' = 'v'", Command::Put(keeping(PutMode::Upsert)), StatementKind::Upsert),
-        ("READ 'k'", Command::Read { key: key("k") }, StatementKind::Read),
-        ("READ 'a' , 'b'", Command::ReadMany { keys: vec![key("a"), key("b")] }, StatementKind::ReadMany),
-        ("COUNT", Command::Count, StatementKind::Count),
-        ("DELETE 'k'", Command::Delete { key: key("k"), condition: None }, StatementKind::Delete),
-        ("DELETE 'k' IF VALUE = ''", Command::Delete { key: key("k"), condition: value_is("") }, StatementKind::Delete),
+        ("UPSERT 'k' = 'v'", Command::from(keeping(PutMode::Upsert)), StatementKind::Upsert),
+        ("READ 'k'", Command::from(StringCommand::Read { key: key("k") }), StatementKind::Read),
         (
-            "DELETE 'k' IF REVISION = 42",
-            Command::Delete { key: key("k"), condition: revision_42 },
+            "READ 'a' , 'b'",
+            Command::from(StringCommand::ReadMany { keys: vec![key("a"), key("b")] }),
+            StatementKind::ReadMany,
+        ),
+        ("COUNT", Command::from(DatabaseCommand::Count), StatementKind::Count),
+        ("DELETE 'k'", Command::from(KeyspaceCommand::Delete { keys: vec![key("k")] }), StatementKind::Delete),
+        (
+            "DELETE 'k' IF VALUE = ''",
+            Command::from(KeyspaceCommand::DeleteIf {
+                key: key("k"),
+                condition: value_is("").unwrap(),
+                unmet: Unmet::Fail,
+            }),
             StatementKind::Delete,
         ),
-        ("DELETE 'a','b'", Command::DeleteMany { keys: vec![key("a"), key("b")] }, StatementKind::Delete),
-        ("INCREMENT 'k'", Command::Increment { key: key("k"), by: 1 }, StatementKind::Increment),
-        ("INCREMENT 'k' BY -5", Command::Increment { key: key("k"), by: -5 }, StatementKind::Increment),
+        (
+            "DELETE 'k' IF REVISION = 42",
+            Command::from(KeyspaceCommand::DeleteIf {
+                key: key("k"),
+                condition: revision_42.unwrap(),
+                unmet: Unmet::Fail,
+            }),
+            StatementKind::Delete,
+        ),
+        (
+            "DELETE 'a','b'",
+            Command::from(KeyspaceCommand::Delete { keys: vec![key("a"), key("b")] }),
+            StatementKind::Delete,
+        ),
+        ("INCREMENT 'k'", Command::from(StringCommand::Increment { key: key("k"), by: 1 }), StatementKind::Increment),
+        (
+            "INCREMENT 'k' BY -5",
+            Command::from(StringCommand::Increment { key: key("k"), by: -5 }),
+            StatementKind::Increment,
+        ),
         (
             "INCREMENT 'k' BY -9223372036854775808",
-            Command::Increment { key: key("k"), by: i64::MIN },
+            Command::from(StringCommand::Increment { key: key("k"), by: i64::MIN }),
             StatementKind::Increment,
         ),
     ];
@@ -68,7 +93,8 @@ fn statements_parse_to_commands() {
 fn durations_have_units() {
     let cases = [("500ms", 500), ("60s", 60_000), ("5m", 300_000), ("2h", 7_200_000), ("7d", 604_800_000)];
     for (duration, in_ms) in cases {
-        let Statement::Command { command: Command::Put(put), .. } = one(format!("CREATE 'k' = 'v' EXPIRE {duration}"))
+        let Statement::Command { command: Command { action: Action::String(StringCommand::Put(put)), .. }, .. } =
+            one(format!("CREATE 'k' = 'v' EXPIRE {duration}"))
         else {
             panic!("{duration}");
         };
@@ -92,14 +118,17 @@ fn conditions_on_keys_are_intersected() {
     for (text, start, end) in cases {
         let query = RangeQuery::new(Range { start, end }, u32::MAX);
         let expected = Statement::Command {
-            command: Command::ReadRange(query.clone()),
+            command: Command::from(DatabaseCommand::ReadRange(query.clone())),
             kind: StatementKind::ReadWhere,
             is_stale: false,
         };
         assert_eq!(one(format!("READ WHERE {text}")), expected, "{text}");
         let query = RangeQuery { with_values: false, limit: MAX_RANGE_LIMIT, ..query };
-        let expected =
-            Statement::Command { command: Command::CountRange(query), kind: StatementKind::Count, is_stale: false };
+        let expected = Statement::Command {
+            command: Command::from(DatabaseCommand::CountRange(query)),
+            kind: StatementKind::Count,
+            is_stale: false,
+        };
         assert_eq!(one(format!("COUNT WHERE {text}")), expected, "{text}");
     }
     let query = RangeQuery {
@@ -109,8 +138,11 @@ fn conditions_on_keys_are_intersected() {
         with_values: true,
         order: Order::Ascending,
     };
-    let expected =
-        Statement::Command { command: Command::ReadRange(query), kind: StatementKind::ReadWhere, is_stale: false };
+    let expected = Statement::Command {
+        command: Command::from(DatabaseCommand::ReadRange(query)),
+        kind: StatementKind::ReadWhere,
+        is_stale: false,
+    };
     assert_eq!(one("READ WHERE KEY LIKE 'user:%' AND KEY >= 'user:5' LIMIT 10"), expected);
     assert_eq!(one("READ WHERE KEY LIKE 'user:%' AND KEY >= 'user:5' ORDER BY KEY ASC LIMIT 10"), expected);
 }
@@ -139,7 +171,7 @@ fn strings_hold_any_bytes() {
         (b"READ x''", b""),
     ];
     for (text, bytes) in cases {
-        let command = Command::Read { key: Bytes::from_static(bytes) };
+        let command = Command::from(StringCommand::Read { key: Bytes::from_static(bytes) });
         assert_eq!(
             one(text),
             Statement::Command { command, kind: StatementKind::Read, is_stale: false },
@@ -193,9 +225,11 @@ fn semicolons_and_comments_separate() {
 fn begin_to_commit_is_one_command() {
     let script = |text: &str| parse_script(text.as_bytes(), Limits::default()).unwrap();
     let grouped = script("COUNT; BEGIN; READ 'k'; INCREMENT 'k'; COMMIT; BEGIN; COMMIT; CHECKPOINT");
-    let transaction =
-        |commands| Command::Transaction(Transaction { preconditions: vec![], commands, all_or_nothing: true });
-    let commands = vec![Command::Read { key: key("k") }, Command::Increment { key: key("k"), by: 1 }];
+    let transaction = |commands| Command::from(Transaction { preconditions: vec![], commands, all_or_nothing: true });
+    let commands = vec![
+        Command::from(StringCommand::Read { key: key("k") }),
+        Command::from(StringCommand::Increment { key: key("k"), by: 1 }),
+    ];
     let expected = vec![
         one("COUNT"),
         Statement::Command {

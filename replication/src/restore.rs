@@ -18,7 +18,7 @@ mod target;
 
 pub use clock::{ClockReset, ClockResetReport, DeadlineShift};
 pub use history::History;
-pub use replay::{Landmark, PointReport};
+pub use replay::{Flush, Landmark, PointReport};
 pub use survivor::{Loss, LossCause, ReplayReport};
 pub use target::{Target, format_range, format_time};
 

@@ -73,6 +73,7 @@ impl BackupError {
 /// Fails if the backup does. With `--every`, failures are printed and retried instead, except those before the first
 /// backup that waiting does not fix, such as a wrong password or folder.
 pub fn run(arguments: &BackupArguments) -> Result<ExitCode, BackupError> {
+    arguments.from.reject_database()?;
     let open = || Repository::open(&Environment::real(), &arguments.to).map_err(BackupError::from);
     let mut repository = open();
     let Some(period) = arguments.every else { return back_up(&repository?, arguments) };

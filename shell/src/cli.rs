@@ -58,7 +58,7 @@ pub enum Command {
     Backup(BackupArguments),
     /// Create a data directory from a backup or a surviving replica, or as it was at a point in time.
     Restore(RestoreArguments),
-    /// Write all keys, from one consistent state, as JSON lines or CSV.
+    /// Write the keys of all databases, or of the one in the URL, from one consistent state, as JSON lines or CSV.
     Export(ExportArguments),
     /// Load keys from JSON lines or CSV, after checking the whole input.
     Import(ImportArguments),

@@ -17,9 +17,10 @@ pub use connector::{ConnectArguments, Connector};
 pub use decode::DecodeError;
 pub use error::ClientError;
 pub use reply::Reply;
-pub use servers::ServerList;
+pub use servers::{ServerList, parse_database};
 
 use decode::{Decoder, ReplyLimits};
+use skink_engine::key::Space;
 use socket::{Probe, Socket};
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
@@ -68,10 +69,10 @@ impl Client {
         Client::connect_as(&Access::default(), address, timeouts)
     }
 
-    /// Connects like [`Client::connect`], using the password and TLS settings in `access`.
+    /// Connects like [`Client::connect`], using the password, TLS settings and database in `access`.
     ///
     /// # Errors
-    /// Also fails if the server rejects the password or its certificate is not trusted.
+    /// Also fails if the server rejects the password or the database, or its certificate is not trusted.
     pub fn connect_as(access: &Access, address: &str, timeouts: Timeouts) -> Result<Client, ClientError> {
         let (tcp, peer) = open(address, timeouts.connect)?;
         let unusable = |source| ClientError::Unreachable { address: address.to_string(), source };
@@ -85,19 +86,31 @@ impl Client {
         })?;
         let stream = BufReader::with_capacity(64 << 10, stream);
         let mut client = Client { address: address.to_string(), stream, broken: false };
-        let greeting = client.request(&access.hello_request()).map_err(|error| match error {
-            ClientError::Silent { address, .. } | ClientError::Hung { address } => ClientError::NoGreeting { address },
-            error => error,
-        });
-        match greeting? {
+        match client.greet(&access.hello_request())? {
             Reply::Error(text)
                 if !access.has_password() && (text.starts_with("NOAUTH ") || text.starts_with("WRONGPASS ")) =>
             {
                 Err(ClientError::NeedsPassword { address: client.address })
             }
             Reply::Error(text) => Err(ClientError::Refused { address: client.address, text }),
-            _ => Ok(client),
+            // Database 0 must not need the permission for `SELECT`.
+            _ if access.database == Space::DEFAULT => Ok(client),
+            _ => match client.greet(&[b"SELECT", access.database.to_string().as_bytes()])? {
+                Reply::Status(_) => Ok(client),
+                reply => {
+                    let text = format!("cannot select database {}: {reply}", access.database);
+                    Err(ClientError::Refused { address: client.address, text })
+                }
+            },
         }
+    }
+
+    /// Sends a request that sets up the connection.
+    fn greet(&mut self, arguments: &[&[u8]]) -> Result<Reply, ClientError> {
+        self.request(arguments).map_err(|error| match error {
+            ClientError::Silent { address, .. } | ClientError::Hung { address } => ClientError::NoGreeting { address },
+            error => error,
+        })
     }
 
     /// Sends all requests at once, and returns their replies in order. The replies must be small, because none is read

@@ -16,6 +16,7 @@ pub use reader::{ReadOptions, Reader};
 pub use writer::Writer;
 
 use clap::ValueEnum;
+use skink_engine::key::Space;
 
 /// The syntax of a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -30,6 +31,8 @@ pub enum Format {
 /// A key with its value and expiry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Record {
+    /// The database, if one is named.
+    pub database: Option<Space>,
     /// The key.
     pub key: Vec<u8>,
     /// The value.

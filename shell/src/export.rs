@@ -8,6 +8,7 @@ use crate::dump::{Format, Record, Writer};
 use crate::progress::{self, Unit};
 use indicatif::ProgressBar;
 use output::Output;
+use skink_engine::key::Space;
 use std::io::{self, BufWriter, ErrorKind, IsTerminal, Write};
 use std::path::Path;
 use std::process::ExitCode;
@@ -29,7 +30,7 @@ pub enum ExportError {
     #[error("the export failed: {0}")]
     Refused(String),
     /// The server answered with something else than a page.
-    #[error("unexpected reply to EXPORT; check that --connect names a Skink server")]
+    #[error("unexpected reply to EXPORT; check that --connect names a Skink server of this version")]
     Unexpected,
     /// The output cannot be written.
     #[error("cannot write to {name}")]
@@ -63,32 +64,50 @@ fn export(arguments: &ExportArguments) -> Result<(), ExportError> {
 
     let mut client = arguments.connection.connector()?.connect(Timeouts::default()).map_err(ExportError::Connect)?;
     let output = Output::open(path).map_err(unwritable)?;
-    let Reply::Integer(total) = request(&mut client, &[b"EXPORT", b"BEGIN"])? else {
-        return Err(ExportError::Unexpected);
-    };
+    let only = arguments.connection.connect.database();
+    let mut databases = begin(&mut client)?;
+    databases.retain(|(database, count)| *count > 0 && only.is_none_or(|only| only == *database));
+    let total = databases.iter().map(|(_, count)| *count).fold(0, u64::saturating_add);
     let bar = match output.file().is_terminal() {
         true => ProgressBar::hidden(),
-        false => progress::bar("exporting", Unit::Keys, total.try_into().ok()),
+        false => progress::bar("exporting", Unit::Keys, Some(total)),
     };
     let mut writer = Writer::new(BufWriter::with_capacity(256 << 10, output.file()), format).map_err(unwritable)?;
-    let (mut count, mut after) = (0, None);
-    loop {
-        let page = read_page(&mut client, after.as_deref())?;
-        let Some(last) = page.last() else { break };
-        after = Some(last.key.clone());
-        count += page.len() as u64;
-        page.into_iter().try_for_each(|record| writer.add(record)).map_err(unwritable)?;
-        bar.set_position(count);
+    let mut count = 0;
+    for (database, _) in databases {
+        // The rows of a single database do not name it, so that they can be imported into any other.
+        let (named, mut after) = (only.is_none().then_some(database), None);
+        loop {
+            let page = read_page(&mut client, database, after.as_deref())?;
+            let Some(last) = page.last() else { break };
+            after = Some(last.key.clone());
+            count += page.len() as u64;
+            page.into_iter().try_for_each(|it| writer.add(Record { database: named, ..it })).map_err(unwritable)?;
+            bar.set_position(count);
+        }
     }
+    // The cut also ends with its connection, so a failure to release it does not matter.
+    drop(client.request(&[b"EXPORT", b"END"]));
     writer.finish().and_then(|()| output.commit()).map_err(unwritable)?;
     drop(bar);
     let _ = writeln!(io::stderr(), "exported {}", progress::keys(count));
     Ok(())
 }
 
-/// Returns the next records after a key, or none at the end.
-fn read_page(client: &mut Client, after: Option<&[u8]>) -> Result<Vec<Record>, ExportError> {
-    let arguments: Vec<&[u8]> = [b"EXPORT".as_slice(), b"NEXT"].into_iter().chain(after).collect();
+/// Pins a cut. Returns each database with an upper bound on its number of keys.
+fn begin(client: &mut Client) -> Result<Vec<(Space, u64)>, ExportError> {
+    let Reply::Array(counts) = request(client, &[b"EXPORT", b"BEGIN"])? else { return Err(ExportError::Unexpected) };
+    let entry = |(number, count)| match (Space::database(number), count) {
+        (Some(database), Reply::Integer(count @ 0..)) => Ok((database, count.unsigned_abs())),
+        _ => Err(ExportError::Unexpected),
+    };
+    (0..).zip(counts).map(entry).collect()
+}
+
+/// Returns the next records of a database after a key, or none at its end.
+fn read_page(client: &mut Client, database: Space, after: Option<&[u8]>) -> Result<Vec<Record>, ExportError> {
+    let number = database.to_string();
+    let arguments: Vec<&[u8]> = [b"EXPORT", b"NEXT".as_slice(), number.as_bytes()].into_iter().chain(after).collect();
     let Reply::Array(rows) = request(client, &arguments)? else { return Err(ExportError::Unexpected) };
     rows.into_iter().map(|row| record_of(row).ok_or(ExportError::Unexpected)).collect()
 }
@@ -103,7 +122,7 @@ fn record_of(row: Reply) -> Option<Record> {
         Reply::Integer(at_ms @ 1..) => Some(at_ms.unsigned_abs()),
         _ => return None,
     };
-    Some(Record { key, value, expires_at_ms })
+    Some(Record { database: None, key, value, expires_at_ms })
 }
 
 fn request(client: &mut Client, arguments: &[&[u8]]) -> Result<Reply, ExportError> {

@@ -11,6 +11,8 @@ use crate::client::{AccessError, ClientError, Timeouts};
 use crate::dump::{ReadError, ReadOptions, Reader};
 use crate::progress::{self, Unit};
 use input::Input;
+use skink_engine::key::Space;
+use std::collections::BTreeMap;
 use std::io::{self, BufRead, IsTerminal, Write};
 use std::path::Path;
 use std::process::ExitCode;
@@ -105,6 +107,7 @@ pub fn run(arguments: &ImportArguments) -> Result<ExitCode, ImportError> {
     let mut target = Target::new(connector, client).map_err(|error| rejected(error.into()))?;
     let options = ReadOptions {
         format: arguments.format,
+        database: arguments.connection.connect.database(),
         max_value_len: target.max_value_len(),
         ignores_checksums: arguments.ignore_checksums,
         key_column: arguments.key_column.clone(),
@@ -137,10 +140,13 @@ fn check(
     existing: Existing,
 ) -> Result<(), Cause> {
     let bar = progress::bar("checking", Unit::Bytes, size);
-    while let Some(mut batch) = read_batch(reader)? {
-        if existing == Existing::Fail {
-            target.remove_expired(&mut batch);
-            target.check_absent(&batch)?;
+    while let Some(batches) = read_batches(reader)? {
+        for (database, mut batch) in batches {
+            target.select(database)?;
+            if existing == Existing::Fail {
+                target.remove_expired(&mut batch);
+                target.check_absent(&batch)?;
+            }
         }
         bar.set_position(reader.offset());
     }
@@ -160,25 +166,29 @@ fn write(
     loop {
         let line = reader.line();
         let incomplete = |source| ImportError::Incomplete { line, mode, source };
-        let Some(mut batch) = read_batch(reader).map_err(|error| incomplete(error.into()))? else { return Ok(totals) };
-        totals.expired += target.remove_expired(&mut batch);
-        let kept = target.write(&batch, existing).map_err(|error| incomplete(error.into()))?;
-        totals.written += (batch.len() - kept.len()) as u64;
-        totals.kept += kept.len() as u64;
-        totals.first_kept_line = totals.first_kept_line.or(kept.first().copied());
+        let Some(batches) = read_batches(reader).map_err(|error| incomplete(error.into()))? else { return Ok(totals) };
+        for (database, mut batch) in batches {
+            target.select(database).map_err(|error| incomplete(error.into()))?;
+            totals.expired += target.remove_expired(&mut batch);
+            let kept = target.write(&batch, existing).map_err(|error| incomplete(error.into()))?;
+            totals.written += (batch.len() - kept.len()) as u64;
+            totals.kept += kept.len() as u64;
+            totals.first_kept_line = kept.into_iter().chain(totals.first_kept_line).min();
+        }
         bar.set_position(reader.offset());
     }
 }
 
-/// Returns the next records, or `None` at the end.
-fn read_batch(reader: &mut Reader<impl BufRead>) -> Result<Option<Batch>, ReadError> {
-    let (mut batch, mut bytes) = (Batch::new(), 0);
-    while batch.len() < BATCH_RECORDS
+/// Returns the next records by database, or `None` at the end.
+fn read_batches(reader: &mut Reader<impl BufRead>) -> Result<Option<BTreeMap<Space, Batch>>, ReadError> {
+    let (mut batches, mut count, mut bytes) = (BTreeMap::<Space, Batch>::new(), 0, 0);
+    while count < BATCH_RECORDS
         && bytes < BATCH_BYTES
         && let Some(record) = reader.read()?
     {
         bytes += record.key.len() + record.value.len();
-        batch.push((reader.line(), record));
+        count += 1;
+        batches.entry(record.database.unwrap_or_default()).or_default().push((reader.line(), record));
     }
-    Ok((!batch.is_empty()).then_some(batch))
+    Ok((count > 0).then_some(batches))
 }

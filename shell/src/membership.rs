@@ -77,6 +77,7 @@ impl Cluster {
 /// # Errors
 /// Fails if the connection fails or the server refuses the change.
 pub fn run(arguments: &ReplicaArguments) -> Result<ExitCode, ReplicaError> {
+    arguments.connection.connect.reject_database()?;
     let connector = arguments.connection.connector()?;
     let mut cluster = Cluster { client: connector.connect(Timeouts::default())?, connector };
     match &arguments.command {

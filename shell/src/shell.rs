@@ -22,6 +22,7 @@ mod mistakes;
 mod pager;
 mod render;
 mod script;
+mod selection;
 mod session;
 mod split;
 mod syntax;

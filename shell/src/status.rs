@@ -153,6 +153,7 @@ enum Layout {
 /// # Errors
 /// Fails if the output cannot be written. Unhealthy or unreachable replicas are reported through the exit code.
 pub fn run(arguments: &StatusArguments) -> Result<ExitCode, StatusError> {
+    arguments.connection.connect.reject_database()?;
     let mut servers = Servers { connector: arguments.connection.connector()?, connected: None };
     let outcome = if arguments.watch {
         let for_people = if io::stdout().is_terminal() { Layout::Table } else { Layout::Lines };

@@ -13,6 +13,7 @@ use skink_engine::archive::{ArchivedBatch, Mark};
 use skink_engine::command::{Action, Command, DatabaseCommand};
 use skink_engine::engine::{Engine, Interrupt};
 use skink_engine::error::Fault;
+use skink_engine::key::Space;
 use skink_engine::position::{Instance, Revision};
 use skink_engine::wal::BodyReader;
 use std::ops::ControlFlow;
@@ -25,8 +26,17 @@ pub struct Landmark {
     pub revision: Revision,
     /// Its ordered time, in milliseconds since 1970.
     pub time_ms: u64,
-    /// Whether it is `FLUSHALL` or `FLUSHDB`, or a transaction with one.
-    pub is_flush: bool,
+    /// What it emptied, if it is `FLUSHALL` or `FLUSHDB`. For a transaction, the widest of its flushes.
+    pub flush: Option<Flush>,
+}
+
+/// What a command emptied.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Flush {
+    /// One database.
+    Database(Space),
+    /// All databases.
+    All,
 }
 
 /// Where a point-in-time restore stopped.
@@ -157,7 +167,7 @@ impl<'a> Replay<'a> {
         }
         let commands = batch::decode(payload).map_err(|error| undecodable(error.to_string()))?;
         for (index, command) in (0..=u16::MAX).zip(&commands) {
-            let landmark = Landmark { revision: instance.revision(index), time_ms, is_flush: is_flush(command) };
+            let landmark = Landmark { revision: instance.revision(index), time_ms, flush: flush_of(command) };
             if !self.target.includes(instance, index, time_ms) {
                 self.report.next = Some(landmark);
                 return Ok(ControlFlow::Break(()));
@@ -165,7 +175,7 @@ impl<'a> Replay<'a> {
             self.executor.execute(command, landmark.revision, time_ms)?;
             self.report.commands += 1;
             self.report.last = Some(landmark);
-            if landmark.is_flush {
+            if landmark.flush.is_some() {
                 self.report.last_flush = Some(landmark);
             }
         }
@@ -190,9 +200,11 @@ impl<'a> Replay<'a> {
     }
 }
 
-fn is_flush(command: &Command) -> bool {
-    command
-        .parts()
-        .iter()
-        .any(|it| matches!(it.action, Action::Database(DatabaseCommand::Flush | DatabaseCommand::FlushAll)))
+fn flush_of(command: &Command) -> Option<Flush> {
+    let flush = |part: &Command| match part.action {
+        Action::Database(DatabaseCommand::Flush) => Some(Flush::Database(part.database)),
+        Action::Database(DatabaseCommand::FlushAll) => Some(Flush::All),
+        _ => None,
+    };
+    command.parts().iter().filter_map(flush).max()
 }

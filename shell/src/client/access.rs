@@ -8,6 +8,7 @@ use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, Server
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use skink_engine::key::Space;
 use std::fmt::Display;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -34,7 +35,7 @@ pub struct AccessArguments {
     pub tls_key: Option<PathBuf>,
 }
 
-/// An error in loading the password or certificates.
+/// An error in the connection options, or in loading the password or certificates.
 #[derive(Debug, Error)]
 pub enum AccessError {
     /// The password file is unreadable or invalid.
@@ -59,14 +60,18 @@ pub enum AccessError {
     /// TLS was requested without `--tls-ca`, and the system's certificates are unusable.
     #[error("cannot load the system's root certificates ({0}); name the certificates to trust with --tls-ca")]
     SystemRoots(String),
+    /// The URL names a database, but the subcommand cannot be limited to one.
+    #[error("this command applies to all databases; remove /{0} from the URL")]
+    Database(Space),
 }
 
-/// A client's user, password and TLS configuration.
+/// A client's user, password, TLS configuration and database.
 #[derive(Debug, Clone, Default)]
 pub struct Access {
     user: Option<Vec<u8>>,
     password: Option<Arc<secret::Line>>,
     pub(super) encryption: Option<Arc<ClientConfig>>,
+    pub(super) database: Space,
 }
 
 impl Access {
@@ -82,7 +87,8 @@ impl Access {
         };
         let needs_tls = server.needs_tls || arguments.tls_ca.is_some() || arguments.tls_cert.is_some();
         let encryption = needs_tls.then(|| trust(arguments)).transpose()?;
-        Ok(Access { user, password: password.map(Arc::new), encryption: encryption.map(Arc::new) })
+        let database = server.database.unwrap_or_default();
+        Ok(Access { user, password: password.map(Arc::new), encryption: encryption.map(Arc::new), database })
     }
 
     pub(super) fn log_in(&mut self, user: &[u8], password: &[u8]) {

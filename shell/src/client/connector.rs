@@ -2,12 +2,13 @@
 
 use super::{Access, AccessArguments, AccessError, Client, ClientError, DEFAULT_ADDRESS, Reply, ServerList, Timeouts};
 use clap::Args;
+use skink_engine::key::Space;
 
 /// The options with which the client subcommands reach a server.
 #[derive(Debug, Clone, Args)]
 pub struct ConnectArguments {
     /// Servers to try in order, separated by commas: HOST:PORT, or a URL such as `redis://USER:PASSWORD@HOST:PORT`
-    /// (`rediss://` for TLS)
+    /// (`rediss://` for TLS). For shell, export and import, a URL may end with a database number, such as /3
     #[arg(long, global = true, value_name = "SERVERS", default_value = DEFAULT_ADDRESS, hide_env_values = true)]
     pub connect: ServerList,
     /// User, password and TLS options.
@@ -47,6 +48,16 @@ impl Connector {
     /// Makes all later connections authenticate as `user`.
     pub fn log_in(&mut self, user: &[u8], password: &[u8]) {
         self.0.iter_mut().for_each(|(_, access)| access.log_in(user, password));
+    }
+
+    /// Returns the database that new connections select.
+    pub fn database(&self) -> Space {
+        self.0.first().map(|(_, access)| access.database).unwrap_or_default()
+    }
+
+    /// Makes all later connections select `database`.
+    pub fn select(&mut self, database: Space) {
+        self.0.iter_mut().for_each(|(_, access)| access.database = database);
     }
 
     /// Connects to the first server that accepts this client, with a warning for each hung one before it.

@@ -2,9 +2,10 @@
 //!
 //! A mistyped URL can put its password anywhere, so errors never quote the text.
 
-use super::DEFAULT_PORT;
+use super::{AccessError, DEFAULT_PORT};
 use crate::secret::Line;
 use percent_encoding::percent_decode_str;
+use skink_engine::key::Space;
 use std::net::Ipv6Addr;
 use std::str::FromStr;
 use thiserror::Error;
@@ -21,6 +22,8 @@ pub(super) struct Endpoint {
     pub(super) needs_tls: bool,
     pub(super) user: Option<Vec<u8>>,
     pub(super) password: Option<Line>,
+    /// The same for all servers of a list.
+    pub(super) database: Option<Space>,
 }
 
 /// Why the text is not a list of servers.
@@ -38,9 +41,12 @@ pub enum ServerListError {
     /// The text looks like a URL of another kind.
     #[error("a URL must start with redis:// or rediss://")]
     Scheme,
-    /// The URL selects a database other than 0.
-    #[error("Skink has only database 0; remove the URL's path")]
+    /// The path of a URL is not the number of a database.
+    #[error("a URL's path must be a database number from 0 to 15")]
     Database,
+    /// The servers do not agree on the database.
+    #[error("the URLs name different databases; give all of them the same path")]
+    MixedDatabases,
     /// The URL has a query or a fragment.
     #[error("options after ? or # in a URL are not supported")]
     Options,
@@ -58,7 +64,7 @@ impl FromStr for ServerList {
                 _ => groups.push(piece.to_string()),
             }
         }
-        let mut endpoints = Vec::new();
+        let (mut endpoints, mut database) = (Vec::new(), None);
         for group in groups.iter().map(|group| group.trim()) {
             let (access, hosts, default_port) = match split_scheme(group) {
                 Some((needs_tls, rest)) => {
@@ -71,9 +77,14 @@ impl FromStr for ServerList {
                 None => (Endpoint::default(), group, None),
             };
             for host in hosts.split(',') {
-                endpoints.push(Endpoint { address: address(host.trim(), default_port)?, ..access.clone() });
+                let (host, named) = split_database(host.trim())?;
+                if named.is_some_and(|named| *database.get_or_insert(named) != named) {
+                    return Err(ServerListError::MixedDatabases);
+                }
+                endpoints.push(Endpoint { address: address(host, default_port)?, ..access.clone() });
             }
         }
+        endpoints.iter_mut().for_each(|endpoint| endpoint.database = database);
         Ok(ServerList(endpoints))
     }
 }
@@ -89,15 +100,22 @@ fn decoded(text: &str) -> Option<Vec<u8>> {
     (!text.is_empty()).then(|| percent_decode_str(text).collect())
 }
 
-/// Checks `HOST[:PORT][/DATABASE]` without resolving the host, and returns `HOST:PORT`.
+/// Returns the database with this decimal number, if there is one.
+pub fn parse_database(number: impl AsRef<[u8]>) -> Option<Space> {
+    Space::database(std::str::from_utf8(number.as_ref()).ok()?.parse().ok()?)
+}
+
+/// Splits `ADDRESS[/DATABASE]`.
+fn split_database(text: &str) -> Result<(&str, Option<Space>), ServerListError> {
+    match text.split_once('/').unwrap_or((text, "")) {
+        _ if text.contains(['?', '#']) => Err(ServerListError::Options),
+        (address, "") => Ok((address, None)),
+        (address, number) => Ok((address, Some(parse_database(number).ok_or(ServerListError::Database)?))),
+    }
+}
+
+/// Checks `HOST[:PORT]` without resolving the host, and returns `HOST:PORT`.
 fn address(text: &str, default_port: Option<u16>) -> Result<String, ServerListError> {
-    if text.contains(['?', '#']) {
-        return Err(ServerListError::Options);
-    }
-    let (text, database) = text.split_once('/').unwrap_or((text, ""));
-    if !matches!(database, "" | "0") {
-        return Err(ServerListError::Database);
-    }
     let with_port = text.rsplit_once(':').filter(|_| !text.ends_with(']'));
     let host = with_port.map_or(text, |(host, _)| host);
     let is_valid = match host.strip_prefix('[').and_then(|host| host.strip_suffix(']')) {
@@ -118,6 +136,19 @@ impl ServerList {
     /// Returns the list of one server at `HOST:PORT`.
     pub fn of(address: String) -> ServerList {
         ServerList(vec![Endpoint { address, ..Endpoint::default() }])
+    }
+
+    /// Returns the database that a URL of the list names.
+    pub fn database(&self) -> Option<Space> {
+        self.0.first()?.database
+    }
+
+    /// Checks the list for a subcommand that applies to all databases.
+    ///
+    /// # Errors
+    /// Fails if it names a database other than 0.
+    pub fn reject_database(&self) -> Result<(), AccessError> {
+        self.database().filter(|it| *it != Space::DEFAULT).map_or(Ok(()), |it| Err(AccessError::Database(it)))
     }
 }
 
@@ -148,7 +179,7 @@ mod tests {
 
     #[test]
     fn rejects_malformed_lists() {
-        use ServerListError::{Database, Host, NoPort, Options, Port, Scheme};
+        use ServerListError::{Database, Host, MixedDatabases, NoPort, Options, Port, Scheme};
         for (text, error) in [
             ("a:1,b", NoPort),
             ("a:1,", Host),
@@ -159,7 +190,9 @@ mod tests {
             ("redis://user:secret", Port),
             ("http://a", Scheme),
             ("u:p@a:1", Scheme),
-            ("redis://a/1", Database),
+            ("redis://a/16", Database),
+            ("redis://a/1/2", Database),
+            ("redis://a/1,redis://b/0", MixedDatabases),
             ("redis://a?db=1", Options),
         ] {
             assert_eq!(parsed(text), Err(error), "{text}");

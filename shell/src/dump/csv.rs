@@ -75,8 +75,8 @@ impl Columns {
             let not_text = |_| lines.invalid(format!("field {} is not UTF-8; {advice}", at + 1));
             field.push_str(std::str::from_utf8(&found[at]).map_err(not_text)?);
         }
-        let [key, value, expires_at_ms, base64, checksum] = fields;
-        Ok(Row { key, value, expires_at_ms, base64, checksum })
+        let [key, value, expires_at_ms, base64, database, checksum] = fields;
+        Ok(Row { key, value, expires_at_ms, base64, database, checksum })
     }
 }
 
@@ -143,5 +143,5 @@ pub fn write(output: &mut impl Write, row: &Row) -> io::Result<()> {
             write!(output, "{field},")?;
         }
     }
-    writeln!(output, "{},{},{}", row.expires_at_ms, row.base64, row.checksum)
+    writeln!(output, "{},{},{},{}", row.expires_at_ms, row.base64, row.database, row.checksum)
 }

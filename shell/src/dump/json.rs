@@ -20,6 +20,7 @@ struct Object {
     #[serde(default, deserialize_with = "expiry")]
     expires_at_ms: String,
     base64: Option<String>,
+    database: Option<u64>,
     checksum: Option<String>,
 }
 
@@ -60,9 +61,11 @@ pub fn parse(line: &[u8]) -> Result<Row, String> {
     if !line.trim_ascii_start().starts_with(b"{") {
         return Err(format!("expected a JSON object; {SHAPE}"));
     }
-    let Object { key, value, expires_at_ms, base64, checksum } =
+    let Object { key, value, expires_at_ms, base64, database, checksum } =
         serde_json::from_slice(line.trim_ascii_end()).map_err(|error| describe(&error))?;
-    Ok(Row { key, value, expires_at_ms, base64: base64.unwrap_or_default(), checksum: checksum.unwrap_or_default() })
+    let [base64, database, checksum] =
+        [base64, database.map(|it| it.to_string()), checksum].map(Option::unwrap_or_default);
+    Ok(Row { key, value, expires_at_ms, base64, database, checksum })
 }
 
 fn describe(error: &serde_json::Error) -> String {
@@ -88,6 +91,9 @@ pub fn write(output: &mut impl Write, row: &Row) -> io::Result<()> {
     }
     if !row.base64.is_empty() {
         write!(output, r#","base64":"{}""#, row.base64)?;
+    }
+    if !row.database.is_empty() {
+        write!(output, r#","database":{}"#, row.database)?;
     }
     writeln!(output, r#","checksum":"{}"}}"#, row.checksum)
 }

@@ -5,6 +5,7 @@ use super::lines::{Lines, ReadError};
 use super::row::{Checksum, EMPTY, LAST, Row};
 use super::{Format, Record, json};
 use skink_engine::command::MAX_KEY_LEN;
+use skink_engine::key::Space;
 use std::io::BufRead;
 
 /// JSON needs up to six bytes for one (`\u0000`).
@@ -24,6 +25,8 @@ const IF_EDITED: &str = "if you edited it on purpose, pass --ignore-checksums";
 pub struct ReadOptions {
     /// The format; `None` detects it from the first line.
     pub format: Option<Format>,
+    /// The database for rows that name none. If there is one, rows must not name another.
+    pub database: Option<Space>,
     /// The longest value to accept, in bytes.
     pub max_value_len: usize,
     /// Whether to accept rows whatever their checksums say.
@@ -83,9 +86,14 @@ impl<R: BufRead> Reader<R> {
             if let (State::Plain, Some(Record { expires_at_ms: Some(at_ms), .. })) = (self.state, &record) {
                 check_expiry_unit(*at_ms, !stated.is_empty()).map_err(|what| self.lines.invalid(what))?;
             }
-            if record.is_some() {
-                return Ok(record);
-            }
+            let Some(record) = record else { continue };
+            return match (record.database, self.options.database) {
+                (Some(own), Some(only)) if own != only => Err(self.lines.invalid(format!(
+                    "the row is for database {own}, but the URL names database {only}; remove /{only} from the URL, \
+                     or export a single database by naming it in the URL"
+                ))),
+                (own, only) => Ok(Some(Record { database: own.or(only), ..record })),
+            };
         }
         match self.state {
             State::Plain | State::AfterLastRow => Ok(None),

@@ -1,12 +1,13 @@
 //! The fields of a row, which both formats share, and the running checksum.
 
 use super::Record;
+use crate::client::parse_database;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use skink_engine::command::MAX_KEY_LEN;
 
 /// The names of the fields, in the order in which they are written.
-pub const FIELDS: [&str; 5] = ["key", "value", "expires_at_ms", "base64", "checksum"];
+pub const FIELDS: [&str; 6] = ["key", "value", "expires_at_ms", "base64", "database", "checksum"];
 /// Precedes the checksum of the last row.
 pub const LAST: &str = "last:";
 /// The checksum of the only row in an export of no keys. That row is not a record.
@@ -20,6 +21,7 @@ pub struct Row {
     pub expires_at_ms: String,
     /// Which fields are in Base64: `key`, `value` or `both`.
     pub base64: String,
+    pub database: String,
     pub checksum: String,
 }
 
@@ -34,7 +36,8 @@ impl Row {
             (true, true) => "both",
         };
         let expires_at_ms = record.expires_at_ms.map(|at_ms| at_ms.to_string()).unwrap_or_default();
-        Row { key, value, expires_at_ms, base64: base64.into(), checksum: String::new() }
+        let database = record.database.map(|database| database.to_string()).unwrap_or_default();
+        Row { key, value, expires_at_ms, base64: base64.into(), database, checksum: String::new() }
     }
 
     /// Decodes the record, whose value may have up to `max_value_len` bytes. The error says what is wrong.
@@ -53,7 +56,11 @@ impl Row {
             Ok(at_ms @ 1..) => Some(at_ms.unsigned_abs()),
             _ => return Err("`expires_at_ms` must be a positive number of milliseconds since 1970, or empty".into()),
         };
-        Ok(Record { key, value, expires_at_ms })
+        let database = match self.database.as_str() {
+            "" => None,
+            number => Some(parse_database(number).ok_or("`database` must be a number from 0 to 15, or empty")?),
+        };
+        Ok(Record { database, key, value, expires_at_ms })
     }
 }
 
@@ -90,6 +97,7 @@ impl Checksum {
         }
         self.0.update(&record.key);
         self.0.update(&record.value);
+        self.0.update(record.database.map(|database| database.get()).as_slice());
         format!("{:08x}", self.0.clone().finalize())
     }
 }

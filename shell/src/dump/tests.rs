@@ -2,21 +2,28 @@
 
 use super::{Format, ReadError, ReadOptions, Reader, Record, Writer};
 use proptest::prelude::{Strategy, any, prop, prop_assert_eq, prop_oneof, proptest};
+use skink_engine::key::Space;
 use std::io::{BufRead, BufReader};
 
 const FORMATS: [Format; 2] = [Format::Jsonl, Format::Csv];
-const OPTIONS: ReadOptions =
-    ReadOptions { format: None, max_value_len: 100, ignores_checksums: false, key_column: None, value_column: None };
+const OPTIONS: ReadOptions = ReadOptions {
+    format: None,
+    database: None,
+    max_value_len: 100,
+    ignores_checksums: false,
+    key_column: None,
+    value_column: None,
+};
 
 fn record(key: &[u8], value: &[u8], expires_at_ms: Option<u64>) -> Record {
-    Record { key: key.into(), value: value.into(), expires_at_ms }
+    Record { database: None, key: key.into(), value: value.into(), expires_at_ms }
 }
 
 fn samples() -> Vec<Record> {
     vec![
         record(b"a", b"1", None),
         record(b"b", b"say \"hi\",\r\nbye", Some(1_900_000_000_000)),
-        record(b"c", b"\0\xff", Some(i64::MAX as u64)),
+        Record { database: Space::database(15), ..record(b"c", b"\0\xff", Some(i64::MAX as u64)) },
     ]
 }
 
@@ -58,10 +65,11 @@ proptest! {
 fn formats_are_stable() {
     let json = r#"{"key":"a","value":"1","checksum":"8a9bf498"}
 {"key":"b","value":"say \"hi\",\r\nbye","expires_at_ms":1900000000000,"checksum":"a62c37d0"}
-{"key":"c","value":"AP8=","expires_at_ms":"9223372036854775807","base64":"value","checksum":"last:870c034a"}
+{"key":"c","value":"AP8=","expires_at_ms":"9223372036854775807","base64":"value","database":15,"checksum":"last:d4335691"}
 "#;
-    let csv = "key,value,expires_at_ms,base64,checksum\na,1,,,8a9bf498\n\
-               b,\"say \"\"hi\"\",\r\nbye\",1900000000000,,a62c37d0\nc,AP8=,9223372036854775807,value,last:870c034a\n";
+    let csv = "key,value,expires_at_ms,base64,database,checksum\na,1,,,,8a9bf498\n\
+               b,\"say \"\"hi\"\",\r\nbye\",1900000000000,,,a62c37d0\n\
+               c,AP8=,9223372036854775807,value,15,last:d4335691\n";
     assert_eq!(FORMATS.map(|format| String::from_utf8(written(&samples(), format)).unwrap()), [json, csv]);
 }
 
@@ -114,7 +122,8 @@ fn files_from_other_tools_are_read() {
 #[test]
 fn errors_give_position_and_reason() {
     let long = format!("key,value\na,{}\n", "x".repeat(101));
-    let cases: [(&[u8], &str); 16] = [
+    let cases: [(&[u8], &str); 17] = [
+        (b"key,value,database\na,1,16\n", "line 2 (byte 19): `database` must be"),
         (b"a,1\n", "line 1 (byte 0): the CSV header has no column `key`; choose one with --key-column"),
         (b"key,value,key\n", "line 1 (byte 0): the CSV header repeats the column `key`"),
         (b"key,value,ttl\n", "line 1 (byte 0): the CSV header has the unknown column `ttl`"),
@@ -142,5 +151,16 @@ fn endless_row_is_rejected() {
     for (start, byte) in [("{", b' '), ("key,value\na,\"", b'\n')] {
         let endless = BufReader::new(std::io::Read::chain(start.as_bytes(), std::io::repeat(byte)));
         assert!(read(endless, OPTIONS).unwrap_err().to_string().contains("the row exceeds"));
+    }
+}
+
+#[test]
+fn exports_of_version_0_2_0_are_read_into_any_database() {
+    let json = r#"{"key":"a","value":"1","checksum":"last:8a9bf498"}"#;
+    for text in [json, "key,value,expires_at_ms,base64,checksum\na,1,,,last:8a9bf498\n"] {
+        for database in [None, Space::database(3)] {
+            let records = read(text.as_bytes(), ReadOptions { database, ..OPTIONS }).unwrap();
+            assert_eq!(records, [Record { database, ..record(b"a", b"1", None) }]);
+        }
     }
 }

@@ -4,10 +4,11 @@ use crate::cli::Existing;
 use crate::client::{Client, ClientError, Connector, Reply};
 use crate::dump::Record;
 use skink_engine::command::DEFAULT_MAX_VALUE_LEN;
+use skink_engine::key::Space;
 use std::time::Instant;
 use thiserror::Error;
 
-/// Records, each with the line on which it starts.
+/// Records of one database, each with the line on which it starts.
 pub type Batch = Vec<(u64, Record)>;
 
 /// An error from the server.
@@ -65,6 +66,17 @@ impl Target {
     /// Returns the longest value that the server accepts, in bytes.
     pub fn max_value_len(&self) -> usize {
         self.max_value_len
+    }
+
+    /// Selects the database of the following batches, also for a connection to the next server.
+    pub fn select(&mut self, database: Space) -> Result<(), TargetError> {
+        if database != self.connector.database() {
+            match self.connector.read(&mut self.client, &[b"SELECT", database.to_string().as_bytes()])? {
+                Reply::Status(_) => self.connector.select(database),
+                reply => return Err(refused(&format!("SELECT {database}"), reply)),
+            }
+        }
+        Ok(())
     }
 
     /// Removes the records that have expired, and returns their number. Writing one would delete an existing key.

@@ -1,7 +1,7 @@
 //! The point that `--until` and `--before` name, and the part of the report about it.
 
 use crate::cli::RestoreArguments;
-use skink_replication::restore::{Landmark, PointReport, Target, format_time};
+use skink_replication::restore::{Flush, Landmark, PointReport, Target, format_time};
 
 /// Returns the last point to restore, if the command line names one.
 pub(super) fn target(arguments: &RestoreArguments) -> Option<Target> {
@@ -11,7 +11,7 @@ pub(super) fn target(arguments: &RestoreArguments) -> Option<Target> {
 
 pub(super) fn lines(point: &PointReport) -> Vec<(&'static str, String)> {
     let describe = |command: Landmark| {
-        let name = if command.is_flush { "FLUSHALL, " } else { "" };
+        let name = command.flush.map(|flush| name_of(flush) + ", ").unwrap_or_default();
         format!("{name}revision {} at {}", command.revision, format_time(command.time_ms))
     };
     vec![
@@ -24,9 +24,10 @@ pub(super) fn lines(point: &PointReport) -> Vec<(&'static str, String)> {
 pub(super) fn warnings(arguments: &RestoreArguments, point: &PointReport) -> Vec<String> {
     let unused = point.damage.iter().map(|fault| format!("{}; this restore did not need it", fault.without_advice()));
     let mut warnings: Vec<String> = unused.collect();
-    if let Some(Landmark { revision, time_ms, .. }) = point.last_flush {
+    if let Some(Landmark { revision, time_ms, flush: Some(flush) }) = point.last_flush {
         warnings.push(format!(
-            "the restored history includes a FLUSHALL at {}; to undo it, restore with --before {revision}",
+            "the restored history includes a {} at {}; to undo it, restore with --before {revision}",
+            name_of(flush),
             format_time(time_ms)
         ));
     }
@@ -36,4 +37,11 @@ pub(super) fn warnings(arguments: &RestoreArguments, point: &PointReport) -> Vec
         warnings.push(format!("no command has revision {named}; check that this is the revision you meant"));
     }
     warnings
+}
+
+fn name_of(flush: Flush) -> String {
+    match flush {
+        Flush::Database(database) => format!("FLUSHDB on database {database}"),
+        Flush::All => "FLUSHALL".into(),
+    }
 }

@@ -75,11 +75,10 @@ fn in_command(unit: &[Token<'_>], typed: &Token<'_>, keys: KeySource<'_>) -> Opt
     if unit.len() == 1 && !command.subcommands.is_empty() {
         return Some(matching(typed, syntax::subcommands(command.name)));
     }
-    let (position, positions) = (i64::try_from(unit.len()).ok()?, command.keys);
-    let is_key = positions.first > 0
-        && position >= positions.first
-        && (positions.last < 0 || position <= positions.last)
-        && (position - positions.first) % positions.step == 0;
+    let position = i64::try_from(unit.len()).ok()?;
+    let is_key = command.keys.iter().any(|keys| {
+        position >= keys.first && (keys.last < 0 || position <= keys.last) && (position - keys.first) % keys.step == 0
+    });
     if !is_key {
         return None;
     }

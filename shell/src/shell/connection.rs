@@ -5,9 +5,11 @@
 
 use super::ShellError;
 use super::interrupt::Interrupt;
+use super::selection::Selection;
 use super::transaction::{Admission, Transaction};
 use crate::client::{Client, ClientError, Connector, Reply, Timeouts};
 use crate::report;
+use skink_engine::key::Space;
 use std::net::Shutdown;
 use std::time::Duration;
 
@@ -23,9 +25,9 @@ pub enum Resend {
 /// A connection to one of several servers, and the state that the server keeps for it.
 #[derive(Debug)]
 pub struct Connection {
-    /// The servers, with the credentials of the command line.
+    /// The servers, with the credentials and database of the command line.
     configured: Connector,
-    /// The same servers, with the credentials of the last successful `AUTH`.
+    /// The same servers, with the credentials of the last successful `AUTH` and the selected database.
     connector: Connector,
     /// The server that was connected last.
     address: String,
@@ -34,6 +36,7 @@ pub struct Connection {
     /// Whether that server failed its last request, so that the others are tried first.
     has_failed: bool,
     transaction: Transaction,
+    selection: Selection,
     /// Cancels requests in an interactive session.
     interrupt: Option<Interrupt>,
 }
@@ -52,6 +55,7 @@ impl Connection {
             client: Some(client),
             has_failed: false,
             transaction: Transaction::default(),
+            selection: Selection::Settled,
             interrupt: None,
         })
     }
@@ -66,14 +70,25 @@ impl Connection {
         self.transaction.is_open()
     }
 
+    /// Returns the database of the next command, or `None` after a failed `SELECT`.
+    pub fn database(&self) -> Option<Space> {
+        match self.selection {
+            Selection::Settled => Some(self.connector.database()),
+            Selection::Queued(database) => Some(database),
+            Selection::Failed => None,
+        }
+    }
+
     /// Returns the `HOST:PORT` of the server that was connected last.
     pub fn address(&self) -> &str {
         &self.address
     }
 
-    /// Returns the servers with this connection's credentials, and the address of the current one.
+    /// Returns the servers with this connection's credentials and database, and the address of the current one.
     pub fn server(&self) -> (Connector, String) {
-        (self.connector.clone(), self.address.clone())
+        let mut connector = self.connector.clone();
+        connector.select(self.database().unwrap_or(connector.database()));
+        (connector, self.address.clone())
     }
 
     /// Waits between two requests.
@@ -88,7 +103,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Sends a request, unless it belongs to a transaction that was lost with its connection.
+    /// Sends a request, unless it belongs to a transaction that was lost with its connection or follows a failed
+    /// `SELECT`.
     ///
     /// # Errors
     /// Fails if no server can be reached, if the outcome of the request is unknown, or after Ctrl-C.
@@ -98,15 +114,19 @@ impl Connection {
             self.transaction.on_disconnect(b"");
         }
         let name = arguments.first().copied().unwrap_or_default();
-        match self.transaction.admit(name) {
-            Admission::Send => {}
-            Admission::Done => return Ok(Reply::Status("OK".into())),
-            Admission::Refused(why) => return Ok(Reply::Error(why.into())),
+        let was_in_multi = self.transaction.is_open();
+        let result = match (self.transaction.admit(name), self.selection.refusal(name)) {
+            (Admission::Refused(why), _) | (Admission::Send, Some(why)) => return Ok(Reply::Error(why.into())),
+            (Admission::Done, _) => Ok(Reply::Status("OK".into())),
+            (Admission::Send, None) => self.send_to_any(arguments, resend),
+        };
+        if let Some(database) = self.selection.follow(arguments, result.as_ref().ok(), was_in_multi) {
+            self.connector.select(database);
         }
-        let reply = self.send_to_any(arguments, resend).inspect_err(|_| self.transaction.on_disconnect(name))?;
+        let reply = result.inspect_err(|_| self.transaction.on_disconnect(name))?;
         self.transaction.answered(name, &reply);
         if name.eq_ignore_ascii_case(b"RESET") {
-            // RESET clears authentication, so reconnect to authenticate again.
+            // RESET clears the user and the database, so reconnect with those of the command line.
             (self.client, self.connector) = (None, self.configured.clone());
         } else if let Some((user, password)) = credentials(arguments, &reply) {
             self.connector.log_in(user, password);

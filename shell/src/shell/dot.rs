@@ -24,12 +24,14 @@ pub enum DotCommand {
     Timing(bool),
     /// `.pager on|off`
     Pager(bool),
+    /// `.use N`; the server checks the number.
+    Use(String),
     /// `.watch [SECONDS] [TEXT]`; an empty text stands for the previous request.
     Watch(Duration, Vec<u8>),
 }
 
 /// Names that the editor completes.
-pub const DOT_COMMANDS: [&str; 7] = [".help", ".mode", ".pager", ".quit", ".read", ".timing", ".watch"];
+pub const DOT_COMMANDS: [&str; 8] = [".help", ".mode", ".pager", ".quit", ".read", ".timing", ".use", ".watch"];
 
 /// Parses a line that starts with a dot. The error describes the expected input.
 pub fn parse(line: &[u8]) -> Result<DotCommand, String> {
@@ -46,6 +48,8 @@ pub fn parse(line: &[u8]) -> Result<DotCommand, String> {
         [".timing", ..] => Err("expected .timing on or .timing off".to_string()),
         [".pager", state @ ("on" | "off")] => Ok(DotCommand::Pager(*state == "on")),
         [".pager", ..] => Err("expected .pager on or .pager off".to_string()),
+        [".use"] => Err("expected .use N, with a database number from 0 to 15".to_string()),
+        [".use", number @ ..] => Ok(DotCommand::Use(number.join(" "))),
         [".watch", ..] => watch(line.strip_prefix(b".watch").unwrap_or(line).trim_ascii()),
         [".mode", name] if let Some(mode) = mode(name) => Ok(DotCommand::Mode(mode)),
         [".mode", ..] => Err("expected .mode table, vertical, list, csv or json".to_string()),

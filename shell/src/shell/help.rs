@@ -29,6 +29,7 @@ Shell commands:
   .pager on|off                               shows long results in $PAGER, or prints them
   .read FILE                                  runs a script, and stops at its first error
   .timing on|off                              shows or hides the elapsed time
+  .use N                                      switches to database N, from 0 to 15
   .watch [SECONDS] [TEXT]                     repeats TEXT or the last read, until Ctrl-C
   .help [TOPIC]                               explains a statement, a Redis command or a shell command
   .quit                                       exits, as does Ctrl-D

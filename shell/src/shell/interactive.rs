@@ -19,6 +19,7 @@ use rustix::termios::{self, InputModes, LocalModes, OptionalActions, QueueSelect
 use rustyline::error::ReadlineError;
 use rustyline::history::FileHistory;
 use rustyline::{CompletionType, Config, Editor};
+use skink_engine::key::Space;
 use std::io::{self, ErrorKind, Write};
 
 const MAX_HISTORY: usize = 10_000;
@@ -141,10 +142,15 @@ impl Terminal {
     fn read_entry(&mut self, session: &mut Session) -> Result<Input, ShellError> {
         let (mut entry, mut splitter) = (String::new(), Splitter::default());
         let is_in_multi = session.connection().is_in_transaction();
-        let mut prompt = match session.block() {
-            Block::Closed if is_in_multi => "multi> ",
-            Block::Closed => "skink> ",
-            Block::Open { .. } | Block::Failed => "begin> ",
+        let state = match session.block() {
+            Block::Closed if is_in_multi => "multi",
+            Block::Closed => "skink",
+            Block::Open { .. } | Block::Failed => "begin",
+        };
+        let mut prompt: &str = &match session.connection().database() {
+            Some(Space::DEFAULT) => format!("{state}> "),
+            Some(database) => format!("{state}[{database}]> "),
+            None => format!("{state}[?]> "),
         };
         loop {
             let line = match self.read_line(prompt, &entry)? {

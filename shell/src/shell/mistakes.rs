@@ -3,24 +3,27 @@
 
 use super::split::{Unit, is_escape};
 use bytes::Bytes;
-use skink_engine::command::Command;
+use skink_engine::command::{Action, Command, DatabaseCommand};
 use skink_server::resp::split_inline;
 use skink_server::statement::{Limits, Statement, StatementError, is_printable, parse_script};
 
-const READ_HINT: &str =
-    "there are no tables or numbered databases; read keys with READ 'key'; or READ WHERE KEY LIKE 'prefix%';";
+const READ_HINT: &str = "there are no tables; read keys with READ 'key'; or READ WHERE KEY LIKE 'prefix%'; and switch \
+    databases with .use N";
+const USE_HINT: &str =
+    "the databases are numbered 0 to 15; .use N switches to one, and INFO keyspace counts their keys";
 
 /// Hints for SQL, by its first words. `_` stands for any word.
-const SQL_HINTS: [(&[&str], &str); 14] = [
+const SQL_HINTS: [(&[&str], &str); 15] = [
     (&["SELECT COUNT", "COUNT (", "COUNT *"], "count keys with COUNT; or COUNT WHERE KEY LIKE 'prefix%';"),
-    (&["SELECT", "WITH", "USE", "READ *", "READ FROM", "SHOW TABLES", "SHOW DATABASES"], READ_HINT),
+    (&["SELECT", "WITH", "READ *", "READ FROM", "SHOW TABLES"], READ_HINT),
+    (&["USE", "SHOW DATABASES", "CREATE DATABASE"], USE_HINT),
     (&["INSERT", "REPLACE", "UPSERT INTO"], "write a key with CREATE 'key' = 'value'; or UPSERT 'key' = 'value';"),
     (&["UPDATE _ SET"], "there are no tables; change a key with UPDATE 'key' = 'value';"),
     (&["DELETE FROM", "DELETE *"], "there are no tables; delete keys with DELETE 'a', 'b';"),
     (&["DEL FROM _"], "delete keys with DELETE 'a', 'b'; quote 'FROM' if it is a key"),
     (&["DEL WHERE _", "UNLINK WHERE _"], "delete a range with DELETE WHERE KEY ..; quote 'WHERE' if it is a key"),
-    (&["DROP", "TRUNCATE"], "there are no tables; DELETE 'a', 'b'; deletes some keys, and FLUSHALL deletes all"),
-    (&["CREATE TABLE", "CREATE DATABASE", "CREATE INDEX", "ALTER"], "there is no schema; try CREATE 'key' = 'value';"),
+    (&["DROP", "TRUNCATE"], "there are no tables; DELETE 'a', 'b'; deletes keys, and FLUSHDB empties a database"),
+    (&["CREATE TABLE", "CREATE INDEX", "ALTER"], "there is no schema; try CREATE 'key' = 'value';"),
     (&["START", "BEGIN TRANSACTION", "BEGIN WORK"], "a transaction is BEGIN; ...; COMMIT;"),
     (&["SET _ = _"], "write SET key value, or UPSERT 'key' = 'value';"),
     (&["SET NAMES UTF8", "SET NAMES UTF8MB4"], "keys and values are bytes, so there is no character set to choose"),
@@ -35,7 +38,7 @@ pub fn sql_hint(text: &[u8]) -> Option<&'static str> {
     let spaced = start.replacen("COUNT(", "COUNT ( ", 1).replacen('\\', "\\ ", usize::from(start.starts_with('\\')));
     let words: Vec<&str> = spaced.split_ascii_whitespace().map(|word| word.trim_end_matches(';')).collect();
     let is_valid = match words.as_slice() {
-        ["SELECT", "0"] => true,
+        ["SELECT", number] => number.parse::<i64>().is_ok() && !text.ends_with(b";"),
         ["SET", _, "=", option, ..] => {
             ["NX", "XX", "IFEQ", "IFNE", "GET", "EX", "PX", "EXAT", "PXAT", "KEEPTTL"].contains(option)
         }
@@ -135,10 +138,9 @@ pub fn parse_all(text: &[u8]) -> Result<Vec<Statement>, StatementError> {
 }
 
 fn effect_of_statements(text: &[u8]) -> Option<&'static str> {
-    let deletes_range = |command: &Command| matches!(command, Command::DeleteRange(_));
+    let deletes_range = |command: &Command| matches!(command.action, Action::Database(DatabaseCommand::DeleteRange(_)));
     let is_destructive = |statement: &Statement| match statement {
-        Statement::Command { command: Command::Transaction(it), .. } => it.commands.iter().any(deletes_range),
-        Statement::Command { command, .. } => deletes_range(command),
+        Statement::Command { command, .. } => command.parts().iter().any(deletes_range),
         _ => false,
     };
     parse_all(text).ok()?.iter().any(is_destructive).then_some("deletes the keys that match")
@@ -147,8 +149,10 @@ fn effect_of_statements(text: &[u8]) -> Option<&'static str> {
 fn effect_of_command(command: &[u8]) -> Option<&'static str> {
     let words = split_inline(&Bytes::copy_from_slice(command))?;
     let is = |at: usize, name: &str| words.get(at).is_some_and(|word| word.eq_ignore_ascii_case(name.as_bytes()));
-    if is(0, "FLUSHALL") || is(0, "FLUSHDB") {
-        Some("deletes every key")
+    if is(0, "FLUSHALL") {
+        Some("deletes every key in all databases")
+    } else if is(0, "FLUSHDB") {
+        Some("deletes every key in the selected database")
     } else if is(0, "REPLICA") && is(1, "REMOVE") {
         Some("removes a replica from the cluster")
     } else if is(0, "STATEMENT") {
@@ -190,11 +194,11 @@ mod tests {
 
     #[test]
     fn valid_commands_are_not_taken_for_sql() {
-        for text in ["select 1", "SELECT 0 FROM t", "DEL FROM t", "SET a = 1", "count(*);", "\\dt", "SET NAMES utf8"] {
+        for text in ["select 1;", "SELECT 0 FROM t", "DEL FROM t", "SET a = 1", "count(*);", "\\dt", "SET NAMES utf8"] {
             assert!(sql_hint(text.as_bytes()).is_some(), "{text}");
         }
         for text in
-            ["SELECT 0", "DEL from", "DEL 'FROM' t", "SET a =", "SET a = EX 1", "SET 'a = b' c", "SET names x", ""]
+            ["SELECT 1", "DEL from", "DEL 'FROM' t", "SET a =", "SET a = EX 1", "SET 'a = b' c", "SET names x", ""]
         {
             assert_eq!(sql_hint(text.as_bytes()), None, "{text}");
         }

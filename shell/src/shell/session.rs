@@ -233,8 +233,8 @@ impl Session {
         match command {
             Err(problem) => return self.refuse(&problem, origin),
             Ok(DotCommand::Quit) => return Ok(Outcome::Quit),
-            Ok(DotCommand::Read(_) | DotCommand::Watch(..)) if self.block.is_open() => {
-                return self.refuse(".read and .watch are not allowed between BEGIN and COMMIT", origin);
+            Ok(DotCommand::Read(_) | DotCommand::Use(_) | DotCommand::Watch(..)) if self.block.is_open() => {
+                return self.refuse(".read, .use and .watch are not allowed between BEGIN and COMMIT", origin);
             }
             Ok(DotCommand::Read(path)) => return self.read(&path, origin, out),
             Ok(DotCommand::Help(topic)) => match help::text(topic.as_deref()) {
@@ -242,6 +242,13 @@ impl Session {
                 Err(problem) => return Ok(origin.failed(&problem)),
             },
             Ok(DotCommand::Watch(interval, text)) => return self.watch(interval, &text, origin, out),
+            Ok(DotCommand::Use(number)) => {
+                if let Reply::Error(error) =
+                    self.connection.request(&[b"SELECT", number.as_bytes()], Resend::Harmless)?
+                {
+                    return Ok(origin.failed(&format!("{error}\nhint: .use takes a database number from 0 to 15")));
+                }
+            }
             Ok(DotCommand::Pager(pager)) => self.settings.pager = pager,
             Ok(DotCommand::Mode(mode)) => self.settings.mode = mode,
             Ok(DotCommand::Timing(timing)) => self.settings.timing = timing,

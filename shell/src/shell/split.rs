@@ -291,9 +291,10 @@ pub fn is_escape(byte: u8, quote: u8, is_escaped: bool) -> bool {
     byte == b'\\' && (quote == b'\'' || !is_escaped)
 }
 
-/// Builds a command unit, dropping a trailing semicolon.
+/// Builds a command unit, dropping a trailing semicolon unless it tells SQL's `SELECT 1;` from the Redis command.
 fn command(mut text: Vec<u8>) -> Unit {
-    if text.last() == Some(&b';') {
+    let name = text.split(u8::is_ascii_whitespace).next().unwrap_or_default();
+    if text.last() == Some(&b';') && !name.eq_ignore_ascii_case(b"SELECT") {
         text.pop();
     }
     Unit::Command(text.trim_ascii_end().to_vec())

@@ -23,7 +23,8 @@ pub enum Admission {
     Refused(&'static str),
 }
 
-fn is(name: &[u8], names: &[&str]) -> bool {
+/// Returns whether the command `name` is one of `names`, in any case.
+pub fn is(name: &[u8], names: &[&str]) -> bool {
     names.iter().any(|other| name.eq_ignore_ascii_case(other.as_bytes()))
 }
 

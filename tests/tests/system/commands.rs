@@ -3,6 +3,7 @@
 
 mod bits;
 mod catalog;
+mod databases;
 mod expiry;
 mod keys;
 mod order;

@@ -23,7 +23,11 @@ fn start(address: &str, arguments: &[&str]) -> Child {
 }
 
 fn run(server: &Server, arguments: &[&str], input: &str) -> Ended {
-    let mut child = start(server.address(), arguments);
+    run_at(server.address(), arguments, input)
+}
+
+fn run_at(address: &str, arguments: &[&str], input: &str) -> Ended {
+    let mut child = start(address, arguments);
     let mut stdin = child.stdin.take().unwrap();
     let output = std::thread::scope(|scope| {
         scope.spawn(move || drop(stdin.write_all(input.as_bytes())));
@@ -93,6 +97,7 @@ fn export_ignores_later_writes() {
     let _watchdog = Watchdog::minutes(5, "export_ignores_later_writes");
     let server = Server::start(&[]);
     fill(&server, "old");
+    query::<()>(&server, "MOVE key:00000 9");
     let before = succeed(&server, &["export"], "").out;
     assert_eq!(before.lines().count(), MANY);
 
@@ -204,7 +209,7 @@ fn interrupted_export_keeps_the_earlier_file() {
         let mut export = start(&listener.local_addr().unwrap().to_string(), &["export", path.to_str().unwrap()]);
         // Answer HELLO, BEGIN and one NEXT, and wait for the next request.
         let (mut stream, _) = listener.accept().unwrap();
-        for reply in ["%0\r\n", ":2\r\n", "*1\r\n*4\r\n$1\r\nk\r\n$1\r\nv\r\n:1\r\n_\r\n", ""] {
+        for reply in ["%0\r\n", "*1\r\n:2\r\n", "*1\r\n*4\r\n$1\r\nk\r\n$1\r\nv\r\n:1\r\n_\r\n", ""] {
             assert!(stream.read(&mut [0; 1024]).unwrap() > 0);
             stream.write_all(reply.as_bytes()).unwrap();
         }
@@ -226,11 +231,11 @@ fn exports_are_limited_and_released() {
     let _watchdog = Watchdog::minutes(5, "exports_are_limited_and_released");
     let server = Server::start(&[]);
     let mut wires: Vec<_> = (0..4).map(|_| server.wire()).collect();
-    wires.iter_mut().for_each(|wire| assert_eq!(wire.say("EXPORT BEGIN"), ":0\\r\\n"));
+    wires.iter_mut().for_each(|wire| assert!(wire.say("EXPORT BEGIN").starts_with("*16")));
     assert!(fail(&server, &["export"], "").contains("too many exports"));
     wires.pop();
     wires[0].say("RESET");
-    wires[1].say("EXPORT NEXT");
+    wires[1].say("EXPORT END");
     for _ in 0..3 {
         let mut wire = server.wire();
         while wire.say("EXPORT BEGIN").starts_with("-TRYAGAIN") {
@@ -278,5 +283,27 @@ fn cursors_cannot_block_exports() {
     let mut wires: Vec<_> = (0..5).map(|_| server.wire()).collect();
     let replies = wires.iter_mut().map(|wire| wire.call(&[b"STATEMENT", b"CURSOR", b"READ WHERE KEY LIKE 'a%'"]));
     assert_eq!(replies.filter(|reply| reply.starts_with(b"-TRYAGAIN too many cursors")).count(), 1);
-    assert_eq!(server.wire().say("EXPORT BEGIN"), ":0\\r\\n");
+    assert!(server.wire().say("EXPORT BEGIN").starts_with("*16"));
+}
+
+#[test]
+fn databases_are_exported_together_or_one_at_a_time() {
+    let _watchdog = Watchdog::minutes(5, "databases_are_exported_together_or_one_at_a_time");
+    let server = Server::start(&[]);
+    let run_in =
+        |database: u8, tool, input: &str| run_at(&format!("redis://{}/{database}", server.address()), &[tool], input);
+    let values = || [0, 3, 5, 15].map(|database| run_in(database, "shell", "MGET a b").out.replace('\n', ""));
+    succeed(&server, &["import"], "database,key,value\n15,a,p\n,a,q\n3,a,r\n15,b,s\n0,b,t\n");
+    for format in ["jsonl", "csv"] {
+        let all = succeed(&server, &["export", "--format", format], "").out;
+        query::<()>(&server, "FLUSHDB");
+        assert!(fail(&server, &["import"], &all).contains("already exists"));
+        query::<()>(&server, "FLUSHALL");
+        assert!(run_in(0, "import", &all).err.contains("the row is for database 3, but the URL names database 0"));
+        assert_eq!(succeed(&server, &["import"], &all).err, "imported 5 keys\n");
+        assert_eq!(values(), ["qt", "r", "", "ps"]);
+    }
+    assert_eq!(run_in(0, "export", "").err, "exported 2 keys\n");
+    assert_eq!(run_in(5, "import", &run_in(15, "export", "").out).err, "imported 2 keys\n");
+    assert_eq!(values(), ["qt", "r", "ps", "ps"]);
 }

@@ -41,7 +41,7 @@ fn flush_is_recorded_with_its_exact_revision() {
     wire.send(&pipeline(&commands));
     commands.iter().for_each(|_| drop(wire.reply()));
     let [_, _, user, address, revision, detail] = events(&server, "flush").remove(0);
-    assert_eq!([user, address, detail], ["default", "127.0.0.1", "FLUSHALL in a transaction"]);
+    assert_eq!([user, address, detail], ["default", "127.0.0.1", "FLUSHDB in a transaction"]);
     assert_eq!(revision.parse(), Ok(revision_of(&server, "after")));
 
     // An aborted transaction deletes nothing.
@@ -77,7 +77,7 @@ fn administration_is_recorded_without_polling_or_secrets_and_survives_restarts()
     ] {
         wire.say(command);
     }
-    for command in ["SAVE", "EXPORT BEGIN", "EXPORT NEXT secret-key", "REPLICA REMOVE 2"] {
+    for command in ["SAVE", "EXPORT BEGIN", "EXPORT NEXT 0 secret-key", "REPLICA REMOVE 2"] {
         wire.say(command);
     }
     for command in ["CONFIG SET requirepass secret maxclients secret TIMEOUT 90", "CLIENT LIST", "CLIENT KILL ID 99"] {

@@ -132,7 +132,7 @@ fn changed_rules_bind_open_connections_transactions_and_exports() {
     for wire in [&mut keys, &mut commands] {
         check(wire, &[("EXEC", "-EXECABORT Transaction discarded because of: NOPERM"), ("EXISTS a", ":0")]);
     }
-    check(&mut export, &[("EXPORT NEXT", "-NOPERM"), ("GET c", "-NOPERM")]);
+    check(&mut export, &[("EXPORT NEXT 0", "-NOPERM"), ("GET c", "-NOPERM")]);
 }
 
 #[test]
@@ -153,7 +153,7 @@ fn ignored_denials_cause_no_write() {
             ("EXEC", "-EXECABORT"),
             ("EXISTS a", ":0"),
             ("SELECT 1", "-NOPERM"),
-            ("SET a 1", "-ERR there is only database 0"),
+            ("SET a 1", "last SELECT failed"),
         ],
     );
 }

@@ -28,7 +28,7 @@ use Needs::{Both, Either, NoKey, Nothing, Read, ReadAll, ReadRange, Write, Write
 /// Requests that Redis 7.0 also has. `KEY` stands for each of [`KEYS`].
 const SHARED: &[(Needs, &str)] = &[
     (Nothing, "AUTH nobody, HELLO 2, RESET, QUIT"),
-    (NoKey, "PING, ECHO x, SELECT 0, READONLY, READWRITE, MULTI, EXEC, DISCARD, UNWATCH, WAIT 0 1"),
+    (NoKey, "PING, ECHO x, SELECT 0, SELECT 1, READONLY, READWRITE, MULTI, EXEC, DISCARD, UNWATCH, WAIT 0 1"),
     (NoKey, "CLIENT ID, CLIENT GETNAME, CLIENT SETNAME x, CLIENT NO-EVICT off, CLIENT HELP"),
     (NoKey, "COMMAND, COMMAND COUNT, COMMAND LIST, COMMAND INFO get, COMMAND DOCS get, COMMAND HELP"),
     (NoKey, "CONFIG GET databases, CONFIG HELP, INFO, TIME, SAVE, BGSAVE, LASTSAVE"),
@@ -40,9 +40,9 @@ const SHARED: &[(Needs, &str)] = &[
     (Either, "EXISTS rw:2 KEY, TOUCH KEY, TYPE KEY, STRLEN KEY, WATCH rw:2 KEY"),
     (NoKey, "OBJECT HELP, MEMORY HELP"),
     (Either, "OBJECT ENCODING KEY, OBJECT REFCOUNT KEY, OBJECT IDLETIME KEY, OBJECT FREQ KEY, MEMORY USAGE KEY"),
-    (Read, "COPY KEY rw:2 REPLACE"),
-    (Write, "COPY rw:2 KEY REPLACE, RENAME rw:2 KEY, RENAMENX rw:2 KEY"),
-    (Both, "RENAME KEY rw:2, RENAMENX KEY rw:2"),
+    (Read, "COPY KEY rw:2 REPLACE, COPY KEY rw:2 DB 1 REPLACE"),
+    (Write, "COPY rw:2 KEY REPLACE, COPY rw:2 KEY DB 1, RENAME rw:2 KEY, RENAMENX rw:2 KEY"),
+    (Both, "RENAME KEY rw:2, RENAMENX KEY rw:2, MOVE KEY 2"),
     (Read, "GET KEY, MGET rw:2 KEY, GETRANGE KEY 0 -1, SUBSTR KEY 0 -1"),
     (Read, "TTL KEY, PTTL KEY, EXPIRETIME KEY, PEXPIRETIME KEY"),
     (Write, "SET KEY 1, SET KEY 1 NX, SETNX KEY 1, SETEX KEY 99 1, PSETEX KEY 99000 1, APPEND KEY 1, SETRANGE KEY 0 1"),
@@ -67,12 +67,12 @@ const OWN: &[(Needs, &str)] = &[
     (Nothing, "STATEMENT BEGIN;ROLLBACK"),
     (NoKey, "CLIENT SETINFO LIB-NAME x, CLIENT NO-TOUCH off, CLIENT STALE-READS on, CLUSTER INFO"),
     (NoKey, "CHECKPOINT, CHECKPOINT RELEASE, CHECKPOINT HELP, EXPORT HELP, BACKUP HELP, COMPACT"),
-    (NoKey, "REPLICA ADD 4 127.0.0.1:1, REPLICA REMOVE 4, REPLICA HELP"),
+    (NoKey, "EXPORT END, REPLICA ADD 4 127.0.0.1:1, REPLICA REMOVE 4, REPLICA HELP"),
     (Read, "READ KEY, READ rw:2 KEY"),
     (Write, "CREATE KEY 1, UPDATE KEY 1, DELETE KEY, DELEX KEY"),
     (Both, "SET KEY 1 IFEQ 2, DELEX KEY IFEQ 2, UPDATE KEY 1 IFVALUE 2, DELETE KEY IFREVISION 2"),
     (Both, "SET KEY 1 IFNE 2, DELEX KEY IFNE 2, DELIFEQ KEY 2"),
-    (ReadAll, "EXPORT BEGIN, EXPORT NEXT, CHECKPOINT HOLD 1"),
+    (ReadAll, "EXPORT BEGIN, EXPORT NEXT 0, EXPORT NEXT 1, CHECKPOINT HOLD 1"),
     (ReadAll, "BACKUP BEGIN, BACKUP HASH 0 0 1, BACKUP READ 0 0 1, BACKUP ARCHIVE, BACKUP OPEN 0, BACKUP END"),
 ];
 
@@ -281,6 +281,21 @@ fn cursors_and_range_deletions_obey_the_rules() {
     // Each page is checked against the current user.
     assert_eq!(admin.call(&[b"STATEMENT", b"CURSOR", b"READ WHERE KEY > ''"]), b"+OK\r\n");
     assert!(is_denied(&login(admin, "limited").say("STATEMENT NEXT")));
+}
+
+#[test]
+fn key_patterns_apply_in_every_database() {
+    let _watchdog = Watchdog::minutes(5, "key_patterns_apply_in_every_database");
+    let folder = tempfile::tempdir().unwrap();
+    let server = start(folder.path(), USERS);
+    let mut wire = login(server.wire(), "limited");
+    assert_eq!(wire.say("SELECT 7"), "+OK\\r\\n");
+    for (needs, line) in requests(SHARED).chain(requests(OWN)).filter(|(needs, _)| !matches!(needs, Nothing | NoKey)) {
+        for key in KEYS {
+            let line = line.split(' ').map(|word| with_key(word, key)).collect::<Vec<_>>().join(" ");
+            assert_eq!(!is_denied(&wire.say(&line)), needs.are_met("limited", key), "{line}");
+        }
+    }
 }
 
 #[test]

@@ -372,3 +372,37 @@ fn verify_names_any_missing_file_of_a_backup() {
         assert!(verify(backup).is_clean);
     }
 }
+
+#[test]
+fn backups_hold_all_databases_and_flushdb_is_undone() {
+    let _watchdog = Watchdog::minutes(5, "backups_hold_all_databases_and_flushdb_is_undone");
+    let folder = tempfile::tempdir().unwrap();
+    let (server, remote) = (start(folder.path()), folder.path().join("remote"));
+    let mut wire = server.wire();
+    for line in [
+        "SET k a",
+        "SELECT 3",
+        "SET k b",
+        "CHECKPOINT",
+        "COPY k k DB 15",
+        "APPEND k c",
+        "MULTI",
+        "FLUSHDB",
+        "SELECT 0",
+        "SET mark x",
+        "EXEC",
+    ] {
+        assert!(!wire.say(line).starts_with('-'), "{line}");
+    }
+    let flush = revision(&server, "mark");
+    let values = |data: &Path| run(["shell", "--data", text(data), "-c", "GET k\n.use 3\nGET k\n.use 15\nGET k"]).text;
+    assert_eq!(run(["backup", "--from", server.address(), "--to", text(&remote)]).code, Some(0));
+    for source in [remote, backup(&server, folder.path(), "local")] {
+        let [latest, earlier] = ["latest", "earlier"].map(|name| source.with_extension(name));
+        assert_eq!(super::restore(&source, &latest).code, Some(0));
+        let report = restore(&source, &earlier, "--before", flush).text;
+        assert!(report.contains(&format!("FLUSHDB on database 3, revision {flush}")), "{report}");
+        let (latest, earlier) = (values(&latest), values(&earlier));
+        assert!(latest.starts_with("a\n\nb\n") && earlier.starts_with("a\nbc\nb\n"), "{latest:?} {earlier:?}");
+    }
+}

@@ -40,7 +40,7 @@ fn commands_beyond_a_limit_change_nothing() {
         ("SETBIT new 134217728 1", "-ERR the value would have 16777217 bytes..."),
         ("BITFIELD new SET u8 0 1 INCRBY i64 4294967295 1", "-ERR the value would have 536870920 bytes..."),
         ("GETBIT new 4294967295", ":0"),
-        ("INCRBYFLOAT new 1e309", "-ERR value is not a valid float"),
+        ("INCRBYFLOAT new 1e5000", "-ERR value is not a valid float"),
         ("INCRBYFLOAT new inf", "-ERR increment would produce NaN or Infinity"),
         ("SETBIT long 7999999 1", ":0"),
         ("LCS long long", too_much),
@@ -59,7 +59,7 @@ fn transaction_parses_a_limited_number_of_long_floats() {
     let _watchdog = Watchdog::minutes(5, "transaction_parses_a_limited_number_of_long_floats");
     let server = Server::start(&[]);
     let mut wire = server.wire();
-    for (line, expected) in [("INCRBYFLOAT short 0.1", "*8194"), ("INCRBYFLOAT long 1e30", "-ERR the command or")] {
+    for (line, expected) in [("INCRBYFLOAT short 0.1", "*8194"), ("INCRBYFLOAT long 1e4000", "-ERR the command or")] {
         wire.say("MULTI");
         for _ in 0..34 {
             wire.send(&pipeline(&[line; 241]));

@@ -113,7 +113,9 @@ const KEYS: &[(&str, &str)] = &[
     ("RENAME a b", "+OK"),
     ("RANDOMKEY", "\"b\""),
     ("COPY b b", "-ERR source and destination objects are the same"),
-    ("COPY b a DB 1", "-ERR DB index is out of range"),
+    ("COPY b a DB 16", "-ERR DB index is out of range"),
+    ("COPY b a", ":1"),
+    ("MOVE a 1", ":1"),
     ("COPY b a DB 0", ":1"),
     ("EXPIRETIME a", ":33177117420"),
     ("SET b text", "+OK"),
@@ -191,11 +193,11 @@ const SERVER: &[(&str, &str)] = &[
     ("ACL DELUSER ann", "-ERR users cannot be changed with commands..."),
     ("ACL SAVE", "-ERR users cannot be changed with commands..."),
     ("ACL HELP", "[..."),
-    ("SELECT 1", "-ERR DB index is out of range"),
-    ("GET k", "-ERR there is only database 0..."),
+    ("SELECT 16", "-ERR DB index is out of range"),
+    ("GET k", "-ERR this connection's last SELECT failed..."),
     ("SELECT 0", "+OK"),
     ("SELECT orders", "-ERR value is not an integer or out of range"),
-    ("FLUSHDB", "-ERR there is only database 0..."),
+    ("FLUSHDB", "-ERR this connection's last SELECT failed..."),
     ("SELECT 0", "+OK"),
     ("CLUSTER INFO", "-ERR This instance has cluster support disabled"),
     ("READONLY", "+OK"),
@@ -263,13 +265,16 @@ const SERVER: &[(&str, &str)] = &[
     ("BACKUP BEGIN x", "-ERR wrong number of arguments..."),
     ("BACKUP HELP", "[..."),
     ("COMPACT", "[\"bytes_before\" :..."),
-    ("EXPORT NEXT", "-ERR this connection has no export in progress..."),
-    ("EXPORT BEGIN", ":1"),
+    ("EXPORT NEXT 0", "-ERR this connection has no export in progress..."),
+    ("EXPORT BEGIN", "[:1 :0 ..."),
     ("EXPORT BEGIN", "-ERR this connection has an export in progress..."),
-    ("EXPORT NEXT", "[[\"k\" \"v\" :..."),
-    ("EXPORT NEXT k l", "-ERR syntax error"),
-    ("EXPORT NEXT k", "[]"),
-    ("EXPORT NEXT", "-ERR this connection has no export in progress..."),
+    ("EXPORT NEXT 0", "[[\"k\" \"v\" :..."),
+    ("EXPORT NEXT 0 k l", "-ERR syntax error"),
+    ("EXPORT NEXT 0 k", "[]"),
+    ("EXPORT NEXT 15", "[]"),
+    ("EXPORT NEXT 16", "-ERR..."),
+    ("EXPORT END", "+OK"),
+    ("EXPORT NEXT 0", "-ERR this connection has no export in progress..."),
     ("EXPORT HELP", "[..."),
     ("SAVE", "+OK"),
     ("BGSAVE", "+Background saving started"),
@@ -342,10 +347,10 @@ fn maps_and_nulls_follow_protocol_version() {
     let server = Server::start(&[]);
     let mut wire = server.wire();
     assert_eq!(wire.say("GET none"), "$-1\\r\\n");
-    assert_eq!(wire.say("CONFIG GET databases"), "*2\\r\\n$9\\r\\ndatabases\\r\\n$1\\r\\n1\\r\\n");
+    assert_eq!(wire.say("CONFIG GET databases"), "*2\\r\\n$9\\r\\ndatabases\\r\\n$2\\r\\n16\\r\\n");
     assert!(wire.say("HELLO 3").starts_with("%7\\r\\n"));
     assert_eq!(wire.say("GET none"), "_\\r\\n");
-    assert_eq!(wire.say("CONFIG GET databases"), "%1\\r\\n$9\\r\\ndatabases\\r\\n$1\\r\\n1\\r\\n");
+    assert_eq!(wire.say("CONFIG GET databases"), "%1\\r\\n$9\\r\\ndatabases\\r\\n$2\\r\\n16\\r\\n");
     assert!(wire.say("HELLO 4").starts_with("-NOPROTO "));
     assert_eq!(wire.say("GET none"), "_\\r\\n");
     assert!(wire.say("HELLO 2").starts_with("*14\\r\\n"));

@@ -223,15 +223,18 @@ fn optimistic_increments_lose_no_updates() {
     assert_eq!(server.wire().say("GET n"), "$3\\r\\n150\\r\\n");
 }
 
-/// A queued `SELECT 0` would reply `OK` without actually selecting the database.
 #[test]
-fn transaction_cannot_undo_failed_select() {
-    let _watchdog = Watchdog::minutes(5, "transaction_cannot_undo_failed_select");
+fn inspection_commands_reply_as_outside_a_transaction() {
+    let _watchdog = Watchdog::minutes(5, "inspection_commands_reply_as_outside_a_transaction");
     let server = Server::start(&[]);
     let mut wire = server.wire();
-    assert!(wire.say("SELECT 1").starts_with("-ERR"));
-    assert_eq!(wire.say("MULTI"), "+OK\\r\\n");
-    assert!(wire.say("SELECT 0").contains("outside a transaction"));
-    assert!(wire.say("EXEC").starts_with("-EXECABORT"));
-    assert_eq!([wire.say("SELECT 0"), wire.say("SET k v")], ["+OK\\r\\n"; 2]);
+    wire.say("CONFIG SET slowlog-max-len 0");
+    let lines = "COMMAND COUNT, COMMAND INFO get, COMMAND DOCS get, COMMAND GETKEYS GET k, CONFIG GET databases, \
+                 ACL WHOAMI, ACL USERS, ACL CAT, SLOWLOG GET, SLOWLOG LEN, LASTSAVE, ROLE, OBJECT HELP, CLIENT HELP";
+    for line in lines.split(", ") {
+        let [alone, _, _, queued] = [line, "MULTI", line, "EXEC"].map(|line| wire.say(line));
+        assert_eq!(queued, format!("*1\\r\\n{alone}"), "{line}");
+    }
+    let [.., clients] = ["SELECT 2", "MULTI", "CLIENT INFO", "CLIENT LIST", "EXEC"].map(|line| wire.say(line));
+    assert_eq!(clients.matches(" db=2 ").count(), 2, "{clients}");
 }

@@ -93,7 +93,7 @@ fn info_counts_requests_exactly() {
     let input = 2 * requests.len() + pipeline(&["INFO all"]).len();
     let expected = format!(
         "total_net_input_bytes:{input}\r total_net_output_bytes:{received}\r total_commands_processed:25\r \
-         keyspace_hits:8\r keyspace_misses:6\r total_error_replies:6\r errorstat_ERR:count=6\r cmdstat_get:calls=4, \
+         keyspace_hits:6\r keyspace_misses:6\r total_error_replies:6\r errorstat_ERR:count=6\r cmdstat_get:calls=4, \
          cmdstat_keys:calls=2, cmdstat_exec:calls=2,"
     );
     expected.split(' ').for_each(|field| assert!(info.contains(field), "{field} in {info}"));
@@ -105,7 +105,7 @@ fn info_counts_requests_exactly() {
     let info = text(&mut wires[0], "INFO all");
     assert!(info.contains("keyspace_hits:0\r") && !info.contains("cmdstat_get") && !info.contains("errorstat_"));
     let metrics = metrics();
-    for sample in ["keyspace_hits_total 8", "read_seconds_count 8", "write_seconds_count 6"] {
+    for sample in ["keyspace_hits_total 6", "read_seconds_count 8", "write_seconds_count 6"] {
         assert!(metrics.contains(&format!("\nskink_{sample}\n")), "{sample} in {metrics}");
     }
     wires[0].say("SET short v PX 1");

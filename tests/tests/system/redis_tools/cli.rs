@@ -26,7 +26,7 @@ fn redis_cli_shows_resp2_and_resp3_replies() {
         assert_eq!(say("MGET k none n"), "1) \"v\"\n2) (nil)\n3) \"1\"\n");
         assert_eq!(say("INCR k"), "(error) ERR value is not an integer or out of range\n");
         assert_eq!(say("NONSENSE"), "(error) ERR unknown command 'NONSENSE', with args beginning with: \n");
-        let map = if version == "-3" { "1# \"databases\" => \"1\"\n" } else { "1) \"databases\"\n2) \"1\"\n" };
+        let map = if version == "-3" { "1# \"databases\" => \"16\"\n" } else { "1) \"databases\"\n2) \"16\"\n" };
         assert_eq!(say("CONFIG GET databases"), map);
         assert!(say("INFO server").contains("skink_version:"));
         assert!(say("COMMAND DOCS get").contains("Returns the value of a key."));

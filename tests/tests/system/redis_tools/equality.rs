@@ -4,19 +4,18 @@
 //!
 //! | commands | difference | handling in this test |
 //! | --- | --- | --- |
-//! | `COMMAND` `CONFIG GET` `INFO` `ROLE` `LASTSAVE` `CLIENT ID`, `HELP` subcommands | they describe the server | sent only with invalid arguments |
+//! | `COMMAND` `CONFIG GET` `INFO` `ROLE` `LASTSAVE` `CLIENT ID`, `HELP` subcommands | they describe the server | sent only with invalid arguments, or for `databases` |
 //! | `SLOWLOG` | which commands are slow | limited to 0 entries |
 //! | `HELLO` | server version and connection ID | masked |
 //! | `TTL` `PTTL` `EXPIRETIME` `PEXPIRETIME` | the second server is queried later | compared within 5 s |
 //! | `SCAN` `KEYS` | order and cursors | compared with sorted lines; not sent in `MULTI` |
 //! | `DBSIZE` | when expired keys are removed | sent after an `EXISTS` of all keys, which removes them |
 //! | `SETRANGE` `APPEND` | the maximum value size and the error text | [`is_deliberate`] |
-//! | `INCRBYFLOAT` | precision | compared with a tolerance; followed by a `SET` of the key |
 //! | `GETEX` | an invalid time is an error even if the key is missing | [`is_deliberate`] |
 //! | `RANDOMKEY` `TIME` `OBJECT` `MEMORY USAGE` | chance, the clock, and how keys are stored | [`is_alike`] |
 //! | `WATCH` | a key that was created and deleted again counts as unchanged | keys are created first |
-//! | `HELLO` `CLIENT` `CONFIG` `COMMAND` `SLOWLOG` `WAIT` `BGSAVE` in `MULTI` | cannot be queued | not sent in `MULTI` |
-//! | `SELECT` | an error persists until `SELECT 0` | no other databases; a failure is followed by `SELECT 0`, and never sent in `MULTI` |
+//! | `HELLO` `CLIENT NO-EVICT` `SLOWLOG RESET` `WAIT` `BGSAVE` in `MULTI` | cannot be queued | not sent in `MULTI` |
+//! | `SELECT` | an error persists until a valid `SELECT` | a failure is followed by `SELECT 0`, and never sent in `MULTI` |
 //! | `READONLY` `READWRITE` `CLUSTER` | accepted or refused regardless of arguments | not sent |
 //! | errors that echo an argument | unprintable bytes are replaced | sent with text arguments |
 
@@ -86,10 +85,12 @@ impl Pair {
         assert_eq!(self.differs(&words), None, "{line}");
     }
 
-    fn may_send(&self, name: &str) -> bool {
-        let outside_of_transactions =
-            ["hello", "client", "config", "command", "slowlog", "wait", "bgsave", "dbsize", "scan", "keys"];
-        self.queued.is_none() || !outside_of_transactions.contains(&name)
+    fn may_send(&self, words: &Words) -> bool {
+        let is_excluded = match (name(words).as_str(), words.get(1).map(Vec::as_slice)) {
+            ("client", Some(b"NO-EVICT")) | ("slowlog", Some(b"RESET")) => true,
+            (name, _) => ["hello", "wait", "bgsave", "dbsize", "scan", "keys"].contains(&name),
+        };
+        self.queued.is_none() || !is_excluded
     }
 }
 
@@ -112,9 +113,6 @@ fn is_same(names: &[String], redis: &[u8], skink: &[u8]) -> bool {
     if has(&["scan", "keys"]) {
         redis.sort();
         skink.sort();
-    }
-    if has(&["incrbyfloat"]) {
-        align_floats(&redis, &mut skink);
     }
     let is_clock = has(&["ttl", "pttl", "expiretime", "pexpiretime"]);
     redis.len() == skink.len()
@@ -180,19 +178,6 @@ fn mask(lines: &mut [String]) {
     }
 }
 
-/// Replaces each bulk string of Skink's that is nearly the same number as Redis's with the latter. Redis rounds to 17
-/// decimals.
-fn align_floats(redis: &[String], skink: &mut [String]) {
-    for at in 1..redis.len().min(skink.len()) {
-        let is_plain = skink[at - 1] == format!("${}", skink[at].len()) && !skink[at].contains(['e', 'E']);
-        if let (true, Ok(one), Ok(other)) = (is_plain, redis[at].parse::<f64>(), skink[at].parse::<f64>())
-            && (one - other).abs() <= 1e-14 * one.abs().max(1.0)
-        {
-            skink[at - 1..=at].clone_from_slice(&redis[at - 1..=at]);
-        }
-    }
-}
-
 fn is_deliberate(names: &[String], redis: &str, skink: &str) -> bool {
     let has = |name: &str| names.iter().any(|other| other == name);
     let is_too_long = redis == "-ERR string exceeds maximum allowed size (proto-max-bulk-len)"
@@ -209,7 +194,8 @@ fn is_near(redis: &str, skink: &str) -> bool {
     matches!((number(redis), number(skink)), (Some(one), Some(other)) if one > 10_000 && (one - other).abs() < 5000)
 }
 
-fn compare(version: &str, redis: &RedisServer, skink: &Server, random: &mut StdRng) {
+/// Compares random commands with one of `names`.
+fn compare(names: &[&str], version: &str, redis: &RedisServer, skink: &Server, random: &mut StdRng) {
     let mut pairs = [Pair::new(redis, skink), Pair::new(redis, skink)];
     pairs[0].say("CONFIG SET slowlog-max-len 0");
     let mut history = VecDeque::new();
@@ -223,10 +209,10 @@ fn compare(version: &str, redis: &RedisServer, skink: &Server, random: &mut StdR
         }
         let other = usize::from(random.random_bool(0.2));
         let pair = &mut pairs[other];
-        let words = random::command(random);
+        let words = std::iter::repeat_with(|| random::command(random)).find(|it| names.contains(&&*name(it))).unwrap();
         let name = name(&words);
-        let is_wrong_select = name == "select" && words.len() == 2 && words[1] != b"0";
-        if !pair.may_send(&name) || is_wrong_select && pair.queued.is_some() {
+        let is_wrong_select = name == "select" && words.len() == 2 && !random::DATABASES.contains(&&*words[1]);
+        if !pair.may_send(&words) || is_wrong_select && pair.queued.is_some() {
             continue;
         }
         let mut batch = Vec::new();
@@ -236,9 +222,7 @@ fn compare(version: &str, redis: &RedisServer, skink: &Server, random: &mut StdR
         if name == "dbsize" {
             batch.push(exists());
         }
-        let float_key = words.get(1).filter(|_| name == "incrbyfloat").cloned();
         batch.push(words);
-        batch.extend(float_key.map(|key| vec![b"SET".to_vec(), key, b"10.1".to_vec(), b"KEEPTTL".to_vec()]));
         if is_wrong_select {
             batch.push(vec![b"SELECT".to_vec(), b"0".to_vec()]);
         }
@@ -247,7 +231,7 @@ fn compare(version: &str, redis: &RedisServer, skink: &Server, random: &mut StdR
             batch.push(vec![b"HELLO".to_vec(), version.as_bytes().to_vec()]);
         }
         for words in batch {
-            if !pair.may_send(&self::name(&words)) {
+            if !pair.may_send(&words) {
                 continue;
             }
             if history.len() == 20 {
@@ -269,12 +253,15 @@ fn compare(version: &str, redis: &RedisServer, skink: &Server, random: &mut StdR
     let [mut pair, mut other] = pairs;
     pair.say("RESET");
     other.say("RESET");
-    assert_eq!(pair.differs(&exists()), None);
-    pair.say("DBSIZE");
-    for key in random::keys() {
-        for command in ["GET", "PTTL", "TYPE"] {
-            let words = vec![command.as_bytes().to_vec(), key.to_vec()];
-            assert_eq!(pair.differs(&words), None, "{}", shown(&words));
+    for database in random::DATABASES {
+        pair.say(&format!("SELECT {}", database.escape_ascii()));
+        assert_eq!(pair.differs(&exists()), None);
+        pair.say("DBSIZE");
+        for key in random::keys() {
+            for command in ["GET", "PTTL", "TYPE"] {
+                let words = vec![command.as_bytes().to_vec(), key.to_vec()];
+                assert_eq!(pair.differs(&words), None, "{}", shown(&words));
+            }
         }
     }
 }
@@ -287,8 +274,11 @@ fn replies_match_redis_byte_for_byte() {
     let mut random = StdRng::seed_from_u64(seed(test));
     let (redis, skink) = (RedisServer::start(), Server::start(&["--io-threads", "2"]));
     for version in ["2", "3"] {
-        compare(version, &redis, &skink, &mut random);
+        compare(&random::names().collect::<Vec<_>>(), version, &redis, &skink, &mut random);
     }
+    // Among all commands, these meet too rarely.
+    let across_databases = "select move copy flushdb dbsize keys set mget incrbyfloat watch multi exec config";
+    compare(&across_databases.split(' ').collect::<Vec<_>>(), "3", &redis, &skink, &mut random);
 }
 
 /// These commands have so many cases that they need a run of their own, on keys that mostly exist.

@@ -19,7 +19,7 @@ fn redis_crate_works_in_resp2_and_resp3() {
         assert!(connection.incr::<_, _, i64>("k", 1).is_err());
         let settings: HashMap<String, String> =
             redis::cmd("CONFIG").arg("GET").arg("data*").query(&mut connection).unwrap();
-        assert_eq!(settings["databases"], "1");
+        assert_eq!(settings["databases"], "16");
         // Write more keys than one SCAN returns.
         let pairs: Vec<(String, usize)> = (0..500).map(|number| (format!("many:{number}"), number)).collect();
         let () = connection.mset(&pairs).unwrap();

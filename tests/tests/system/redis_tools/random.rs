@@ -7,6 +7,8 @@ use rand::rngs::StdRng;
 /// A command's name and arguments.
 pub type Words = Vec<Vec<u8>>;
 
+/// The databases that the commands use.
+pub const DATABASES: [&[u8]; 3] = [b"0", b"1", b"15"];
 const KEYS: [&[u8]; 8] = [b"k0", b"k1", b"k2", b"k3", b"k4", b"", b"\0", b"a b"];
 const VALUES: [&[u8]; 16] = [
     b"v",
@@ -128,6 +130,7 @@ const COMMANDS: &[(&str, &str)] = &[
     ("rename", "kk"),
     ("renamenx", "kk"),
     ("copy", "kkY"),
+    ("move", "ks"),
     ("randomkey", ""),
     ("object", "jk"),
     ("memory", "mkZ"),
@@ -160,6 +163,7 @@ const COMMANDS: &[(&str, &str)] = &[
     ("reset", ""),
     ("client", "nV"),
     ("config", "gV"),
+    ("config", "D"),
     ("command", "w"),
     ("save", ""),
     ("bgsave", "wv"),
@@ -182,7 +186,8 @@ fn argument(random: &mut StdRng, letter: char) -> Words {
         'c' => return one(random, &[b"0", b"0", b"0", b"x", b"1.0", b"99999999999999999999"]),
         'd' => return one(random, &[b"0", b"-1", b"x", b"1.5", b"9223372036854775808"]),
         'n' => return one(random, &[b"GETNAME", b"getname", b"SETNAME", b"NO-EVICT", b"x", b""]),
-        's' => return one(random, &[b"0", b"x", b"", b"1.5", b"9223372036854775808"]),
+        's' if random.random_bool(0.8) => return one(random, &DATABASES),
+        's' => return one(random, &[b"16", b"-1", b"01", b"4294967296", b"x", b"", b"1.5", b"9223372036854775808"]),
         'g' => return one(random, &[b"GET", b"x"]),
         'w' => return one(random, &[b"x", b""]),
         'l' => return one(random, &[b"GET", b"LEN", b"RESET", b"x"]),
@@ -210,12 +215,15 @@ fn argument(random: &mut StdRng, letter: char) -> Words {
             &[b"replace", b"DB", b"0", b"REPLACE"],
             &[b"db", b"0"],
             &[b"DB", b"1"],
+            &[b"DB", b"15", b"REPLACE"],
+            &[b"DB", b"16"],
             &[b"DB", b"-1"],
             &[b"DB", b"4294967296"],
             &[b"DB", b"x"],
             &[b"DB"],
             &[b"x"],
         ],
+        'D' => &[&[b"GET", b"databases"]],
         'Z' => {
             &[&[], &[], &[b"SAMPLES", b"0"], &[b"samples", b"-1"], &[b"SAMPLES", b"x"], &[b"SAMPLES"], &[b"x", b"1"]]
         }

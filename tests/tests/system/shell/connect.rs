@@ -92,11 +92,50 @@ fn urls_work_in_every_subcommand_and_keep_their_password() {
     for (line, expected_code, expected) in [
         (format!("replica remove 2 --connect {url}"), 1, "TLS handshake with localhost"),
         (format!("shell --connect {plain} --user nobody"), 1, "WRONGPASS"),
-        (format!("shell --connect {plain}/3"), 2, "only database 0"),
+        (format!("shell --connect {plain}/16"), 2, "from 0 to 15"),
+        (format!("status --connect {plain}/3"), 1, "remove /3"),
+        (format!("replica remove 2 --connect {plain}/3"), 1, "remove /3"),
+        (format!("backup --to {}/backups --from {plain}/3", folder.path().display()), 1, "remove /3"),
         (format!("shell {plain}"), 2, "unexpected argument"),
         ("shell --connect redis://default:hunter2".into(), 2, "port"),
     ] {
         let (code, text) = run(&other.cert.pem(), &line);
         assert!(code == expected_code && text.contains(expected), "{line}: {text}");
     }
+}
+
+#[test]
+fn failover_continues_in_the_selected_database() {
+    let _watchdog = Watchdog::minutes(5, "failover_continues_in_the_selected_database");
+    let (mut server, spare) = (Server::start(&[]), Server::start(&[]));
+    let url = format!("redis://{},{}/3", server.address(), spare.address());
+    let cases = [
+        ("", 3),
+        (".use 0", 0),
+        ("select 4", 4),
+        (".use 5\nRESET", 3),
+        ("MULTI\nSELECT 6\nSELECT 7\nEXEC", 7),
+        ("MULTI\nSELECT 8\nDISCARD\nMULTI\nEXEC", 3),
+    ];
+    let shells = cases.map(|(lines, _)| {
+        let mut shell = start(&["--connect", &url]);
+        writeln!(shell.stdin.as_mut().unwrap(), "{lines}\nECHO ready").unwrap();
+        assert!(BufReader::new(shell.stdout.as_mut().unwrap()).lines().any(|line| line.unwrap() == "ready"), "{lines}");
+        shell
+    });
+    server.kill9();
+    let mut wire = spare.wire();
+    for (mut shell, (lines, database)) in shells.into_iter().zip(cases) {
+        writeln!(shell.stdin.take().unwrap(), "CREATE 'k' = 1;").unwrap();
+        assert!(shell.wait().unwrap().success(), "{lines}");
+        wire.say(&format!("SELECT {database}"));
+        assert_eq!(wire.say("DEL k"), ":1\\r\\n", "{lines}");
+    }
+}
+
+#[test]
+fn refused_database_fails_the_connection() {
+    let _watchdog = Watchdog::minutes(5, "refused_database_fails_the_connection");
+    let said = said(&["--connect", &format!("redis://{}/3", failing_server("-NOPERM no\r\n")), "-c", "FLUSHDB"]);
+    assert!(said.code == Some(1) && said.err.contains("cannot select database 3: NOPERM"), "{}", said.err);
 }

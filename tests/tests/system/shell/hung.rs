@@ -33,7 +33,7 @@ fn every_tool_notices_hung_server() {
         ("shell -c COUNT --connect", &[hello, &too_large, "+OK\r\n"], 1, "incomplete"),
         ("status --connect", &[hello], 0, "skipping"),
         ("backup --to backups --from", &[hello], 0, "trying the next server"),
-        ("export --connect", &[hello, ":1\r\n"], 1, "did not finish"),
+        ("export --connect", &[hello, "*1\r\n:1\r\n"], 1, "did not finish"),
         ("import moved --connect", &before_write[..3], 0, "imported 1 key"),
         ("import lost --connect", &before_write, 1, "may or may not"),
         ("replica replace 1 --connect", &[hello], 0, "skipping"),

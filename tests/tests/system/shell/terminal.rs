@@ -330,3 +330,21 @@ fn interrupt_ends_watch_and_stream() {
     fs::write(home.path().join("go"), "\n").unwrap();
     terminal.send("", "the result is incomplete").send("", "skink> ").send("GET n\r", "changed");
 }
+
+#[test]
+fn prompt_and_completion_follow_the_database() {
+    let _watchdog = Watchdog::minutes(5, "prompt_and_completion_follow_the_database");
+    let (server, home) = (Server::start(&[]), tempdir().unwrap());
+    let mut terminal = Terminal::open(&server, home.path(), &[]);
+    terminal.send("SET key:zero 0\r.use 3\r", "skink[3]> ").send("SET key:three 3\r", "OK").send("", "skink[3]> ");
+    terminal.send("GET key:\t", "three").send("\r", "\"3\"");
+    terminal.send("SELECT 1;\r", "hint: ").send("", "skink[3]> ");
+    terminal.send("BEGIN;\r", "begin[3]> ").send(".use 4\r", "not allowed").send("ROLLBACK;\r", "skink[3]> ");
+    terminal.send("WATCH w\rSET w 1\rMULTI\rSELECT 4\r", "multi[4]> ").send("EXEC\r", "skink[3]> ");
+    // A new connection must not forget the failure.
+    terminal.send(".use 16\r", "skink[?]> ");
+    assert_ne!(server.wire().say("CLIENT KILL TYPE normal"), ":0\\r\\n");
+    terminal.send("DEL key:three\r", "was not run").send("SELECT 3\rDBSIZE\r", "(integer) 2");
+    terminal.send("FLUSHALL\r", "in all databases").send("n\rFLUSHDB\r", "in the selected database");
+    terminal.send("y\rDBSIZE\r", "(integer) 0").send("RESET\r", "skink> ").send("DBSIZE\r", "(integer) 1");
+}

@@ -266,7 +266,7 @@ const SERVER: &[(&str, &str)] = &[
     ("BACKUP HELP", "[..."),
     ("COMPACT", "[\"bytes_before\" :..."),
     ("EXPORT NEXT 0", "-ERR this connection has no export in progress..."),
-    ("EXPORT BEGIN", "[:1 :0 ..."),
+    ("EXPORT BEGIN", "[:1 :1 :0 ..."),
     ("EXPORT BEGIN", "-ERR this connection has an export in progress..."),
     ("EXPORT NEXT 0", "[[\"k\" \"v\" :..."),
     ("EXPORT NEXT 0 k l", "-ERR syntax error"),

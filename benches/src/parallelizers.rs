@@ -8,7 +8,7 @@ use crate::results::Measurement;
 use crate::workload::Random;
 use skink_engine::command::{Access, Command, Put, PutMode, Reply};
 use skink_engine::error::Fault;
-use skink_engine::key::{Key, KeyHash};
+use skink_engine::key::{Key, KeyHash, Space};
 use skink_engine::position::{Instance, Revision};
 use skink_replication::batch::LocalCommand;
 use skink_replication::executor::Executor;
@@ -62,7 +62,8 @@ fn simulate(kind: Kind, batches: &[Batch]) -> (f64, f64) {
     let footprints = batches.iter().map(|batch| {
         let mut footprints = Footprints::default();
         for key in batch {
-            footprints.push_keys([Touch { digest: hash(key).digest(), access: Access::Write }]);
+            footprints
+                .push_keys([Touch { digest: hash(Key::new(Space::DEFAULT, key)).digest(), access: Access::Write }]);
         }
         footprints
     });
@@ -102,14 +103,14 @@ impl Executor for BusyExecutor {
     fn execute(&self, _: &Command, _: Revision, _: u64) -> std::result::Result<Reply, Fault> {
         let start = Instant::now();
         while start.elapsed() < COMMAND_TIME {}
-        Ok(Reply::Done)
+        Ok(Reply::Null)
     }
 }
 
 /// Executes the batches in a pool of two threads, and returns the commands per second.
 fn execute(kind: Kind, batches: &[Batch]) -> Result<f64> {
     let command = |key: &[u8; 8]| {
-        let command = Command::Put(Put::new(PutMode::Upsert, key.to_vec(), ""));
+        let command = Command::from(Put::new(PutMode::Upsert, key.to_vec(), ""));
         LocalCommand { command, is_ordered: true }
     };
     let work = batches.iter().zip(1..).filter_map(|(batch, number)| {

@@ -6,7 +6,7 @@
 //!                                 \->  code under test  -> reply, entries   -> equal?
 //! ```
 //!
-//! [`model`] is the readable specification: it mutates a map and is independent of [`evaluate`](mod@crate::evaluate).
+//! [`model`] is the readable specification: it mutates a map and is independent of `evaluate`.
 //! [`state`] applies the effects of `evaluate` to a map. [`model::agree`] compares replies: scans must satisfy their
 //! guarantee, and all other replies must be equal.
 

@@ -7,8 +7,11 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers too")]
 
 use bytes::Bytes;
-use skink_engine::command::Context;
-use skink_engine::command::{Command, Condition, Expiry, ExpiryRule, Put, PutMode, Range, RangeQuery, Reply};
+use skink_engine::command::keyspace::ExpiryRule;
+use skink_engine::command::{
+    Command, Condition, Context, DatabaseCommand, Expiry, KeyspaceCommand, Put, PutMode, Range, RangeQuery, Reply,
+    StringCommand, Unmet,
+};
 use skink_engine::engine::{Engine, EngineOptions, Version};
 use skink_engine::env::sim::{SimClock, SimDisk};
 use skink_engine::env::{Disk, Environment, Open};
@@ -127,7 +130,7 @@ fn put_fixtures(disk: &SimDisk, name: &str) {
 }
 
 fn put(mode: PutMode, key: &str, value: &'static [u8], expiry: Expiry) -> Command {
-    Command::Put(Put { expiry, ..Put::new(mode, Bytes::copy_from_slice(key.as_bytes()), value) })
+    Command::from(Put { expiry, ..Put::new(mode, Bytes::copy_from_slice(key.as_bytes()), value) })
 }
 
 /// Returns the commands executed before the images are built: every record kind, and enough keys to overflow a bucket.
@@ -139,7 +142,11 @@ fn before_images() -> Vec<Command> {
         put(PutMode::Create, "empty value", b"", Expiry::InMs(60_000)),
         put(PutMode::Update, "a", b"second", Expiry::Keep),
         put(PutMode::Create, "deleted", b"for a while", Expiry::Never),
-        Command::Delete { key: "deleted".into(), condition: Some(Condition::ValueIs("for a while".into())) },
+        Command::from(KeyspaceCommand::DeleteIf {
+            key: "deleted".into(),
+            condition: Condition::ValueIs("for a while".into()),
+            unmet: Unmet::Fail,
+        }),
     ];
     commands.extend((0..60).map(|number| put(PutMode::Upsert, &format!("key:{number:02}"), b"v", Expiry::Never)));
     commands
@@ -150,9 +157,13 @@ fn after_images() -> Vec<Command> {
     vec![
         put(PutMode::Upsert, "a", b"third", Expiry::Never),
         put(PutMode::Upsert, "new", &[0, 255, 13, 10], Expiry::Never),
-        Command::Increment { key: "number".into(), by: -7 },
-        Command::SetExpiry { key: "new".into(), expiry: Expiry::InMs(1000), rule: ExpiryRule::Always },
-        Command::DeleteMany { keys: vec!["key:00".into()] },
+        Command::from(StringCommand::Increment { key: "number".into(), by: -7 }),
+        Command::from(KeyspaceCommand::SetExpiry {
+            key: "new".into(),
+            expiry: Expiry::InMs(1000),
+            rule: ExpiryRule::Always,
+        }),
+        Command::from(KeyspaceCommand::Delete { keys: vec!["key:00".into()] }),
     ]
 }
 
@@ -170,10 +181,12 @@ fn execute(engine: &Engine, commands: &[Command], first: u64) -> u64 {
 }
 
 fn entries(engine: &Engine) -> Vec<(Bytes, Bytes, u64, u64)> {
-    let query = Command::ReadRange(RangeQuery::new(Range::all(), u32::MAX));
+    let query = Command::from(DatabaseCommand::ReadRange(RangeQuery::new(Range::all(), u32::MAX)));
     let revision = Instance::new(1).unwrap().revision(0);
     let context = Context { revision, now_ms: TIME_MS, max_value_len: OPTIONS.max_value_len as usize };
-    let Reply::Entries { entries, next: None } = engine.execute(&query, context).unwrap() else { panic!("no entries") };
+    let Reply::Entries { entries, is_truncated: false } = engine.execute(&query, context).unwrap() else {
+        panic!("no entries")
+    };
     let of_entry = |entry: skink_engine::command::Entry| {
         (entry.key, entry.version.value, entry.version.revision.get(), entry.version.expires_at_ms)
     };

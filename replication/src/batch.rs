@@ -228,7 +228,7 @@ impl crate::header::BatchId {
 mod tests {
     use super::{BatchEncoder, LocalCommand, decode};
     use proptest::prelude::*;
-    use skink_engine::command::Command;
+    use skink_engine::command::{Command, DatabaseCommand};
     use skink_engine::key::KeyHash;
     use skink_engine::testing::strategies;
 
@@ -247,7 +247,7 @@ mod tests {
         fn payload_round_trips(commands in commands(0..50), repeat in 1_usize..20) {
             let commands: Vec<Command> = std::iter::repeat_n(commands, repeat).flatten().collect();
             let mut local = ordered(&commands);
-            local.push(LocalCommand { command: Command::Count, is_ordered: false });
+            local.push(LocalCommand { command: Command::from(DatabaseCommand::Count), is_ordered: false });
             let (_, payload) = BatchEncoder::default().encode(&local, |key| KeyHash::of(key, 1));
             prop_assert_eq!(decode(&payload).unwrap(), commands);
         }

@@ -90,7 +90,7 @@ mod tests {
     use super::{Executor, Work, execute_in_order};
     use crate::batch::LocalCommand;
     use parking_lot::Mutex;
-    use skink_engine::command::{Command, Reply};
+    use skink_engine::command::{Command, DatabaseCommand, Reply};
     use skink_engine::error::Fault;
     use skink_engine::position::{Instance, Revision};
 
@@ -99,7 +99,7 @@ mod tests {
     impl Executor for Record {
         fn execute(&self, command: &Command, revision: Revision, _time_ms: u64) -> Result<Reply, Fault> {
             self.0.lock().push((revision.index(), command.is_read_only()));
-            Ok(Reply::Done)
+            Ok(Reply::Null)
         }
     }
 
@@ -111,11 +111,12 @@ mod tests {
                 Ok(if command.is_read_only() {
                     Reply::Bytes(vec![0; super::ReplyBudget::ALL / 4].into())
                 } else {
-                    Reply::Done
+                    Reply::Null
                 })
             }
         }
-        let commands = [vec![Command::Count; 6], vec![Command::Flush]].concat();
+        let commands =
+            [vec![Command::from(DatabaseCommand::Count); 6], vec![Command::from(DatabaseCommand::FlushAll)]].concat();
         let commands: Vec<_> = commands.into_iter().map(|command| LocalCommand { command, is_ordered: true }).collect();
         let mut replies = Vec::new();
         execute_in_order(
@@ -132,10 +133,10 @@ mod tests {
     fn ordered_commands_keep_their_payload_index() {
         let local = |command, is_ordered| LocalCommand { command, is_ordered };
         let commands = [
-            local(Command::Flush, true),
-            local(Command::Count, false),
-            local(Command::Flush, true),
-            local(Command::Flush, true),
+            local(Command::from(DatabaseCommand::FlushAll), true),
+            local(Command::from(DatabaseCommand::Count), false),
+            local(Command::from(DatabaseCommand::FlushAll), true),
+            local(Command::from(DatabaseCommand::FlushAll), true),
         ];
         let record = Record(Mutex::default());
         let work = Work { instance: Instance::ZERO.next(), time_ms: 0, commands: &commands };

@@ -137,7 +137,7 @@ impl Header {
 #[cfg(test)]
 mod tests {
     use super::{Digests, KeyDigests, Touch};
-    use skink_engine::command::{Command, Put, PutMode};
+    use skink_engine::command::{Command, DatabaseCommand, Put, PutMode, StringCommand};
     use skink_engine::key::{Key, KeyHash};
 
     #[test]
@@ -153,16 +153,16 @@ mod tests {
     fn digests_cover_keys_or_everything() {
         let hash = |key: Key<'_>| KeyHash::of(key, 1);
         let commands = [
-            Command::Read { key: "a".into() },
-            Command::Put(Put::new(PutMode::Upsert, "a", "1")),
-            Command::Read { key: "b".into() },
-            Command::Put(Put::new(PutMode::Upsert, "c", "1")),
-            Command::Put(Put::new(PutMode::Create, "d", "1")),
+            Command::from(StringCommand::Read { key: "a".into() }),
+            Command::from(Put::new(PutMode::Upsert, "a", "1")),
+            Command::from(StringCommand::Read { key: "b".into() }),
+            Command::from(Put::new(PutMode::Upsert, "c", "1")),
+            Command::from(Put::new(PutMode::Create, "d", "1")),
         ];
         let expected = [(b"a", Touch::Write), (b"b", Touch::Read), (b"c", Touch::Overwrite), (b"d", Touch::Write)];
-        let expected = expected.map(|(key, touch)| (hash(key).digest(), touch));
+        let expected = expected.map(|(key, touch)| (hash(key.into()).digest(), touch));
         assert_eq!(Digests::of(commands.iter(), hash), Digests::Keys(KeyDigests::new(expected)));
-        let with_flush = [Command::Flush];
+        let with_flush = [Command::from(DatabaseCommand::FlushAll)];
         assert_eq!(Digests::of(commands.iter().chain(&with_flush), hash), Digests::Everything);
     }
 }

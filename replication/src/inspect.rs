@@ -164,7 +164,7 @@ mod tests {
     use super::{DependencyLogReport, Touched};
     use crate::batch::{BatchEncoder, LocalBatch, LocalCommand};
     use crate::runtime::{Replica, ReplicaOptions};
-    use skink_engine::command::{Command, Put, PutMode};
+    use skink_engine::command::{Command, DatabaseCommand, Put, PutMode};
     use skink_engine::env::Environment;
     use std::sync::mpsc;
 
@@ -185,10 +185,10 @@ mod tests {
             replica.submit(batch, Box::new(move |outcome| drop(told.send(outcome))));
             done.recv().unwrap().unwrap();
         };
-        let put = |key: &'static str| Command::Put(Put::new(PutMode::Upsert, key, "value"));
+        let put = |key: &'static str| Command::from(Put::new(PutMode::Upsert, key, "value"));
         execute(vec![put("a"), put("b")]);
         execute(vec![put("a")]);
-        execute(vec![Command::Flush]);
+        execute(vec![Command::from(DatabaseCommand::FlushAll)]);
         let found = DependencyLogReport::read(&environment, &root).unwrap();
         let digest = |key: &str| replica.engine().hash(key.as_bytes().into()).digest();
         let mut both = vec![digest("a"), digest("b")];

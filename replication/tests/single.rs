@@ -11,8 +11,7 @@ use gate::Gate;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use skink_engine::command::Context;
-use skink_engine::command::{Command, Expiry, Put, PutMode, Range, RangeQuery, Reply};
+use skink_engine::command::{Command, Context, DatabaseCommand, Expiry, Put, PutMode, Range, RangeQuery, Reply};
 use skink_engine::engine::{Engine, EngineOptions, RestoreOptions};
 use skink_engine::env::Environment;
 use skink_engine::env::sim::{Faults, SimDisk, environment};
@@ -55,7 +54,7 @@ fn until(what: &str, mut is_so: impl FnMut() -> bool) {
 /// Builds batch `number`, which writes its own key and the count.
 fn batch(replica: &Replica, number: u64) -> LocalBatch {
     let put = |key: String, value: String| LocalCommand {
-        command: Command::Put(Put::new(PutMode::Upsert, key, value)),
+        command: Command::from(Put::new(PutMode::Upsert, key, value)),
         is_ordered: true,
     };
     let value = format!("{number} {}", "x".repeat((number * 37 % 3000) as usize));
@@ -83,7 +82,7 @@ fn submit(replica: &Replica, number: u64, outcomes: &Outcomes) {
 /// Returns the number of batches in the state, after checking that they form a complete prefix.
 fn executed(replica: &Replica) -> u64 {
     let context = Context { revision: Revision::ZERO, now_ms: 0, max_value_len: 10_000 };
-    let all = Command::ReadRange(RangeQuery::new(Range::all(), 100_000));
+    let all = Command::from(DatabaseCommand::ReadRange(RangeQuery::new(Range::all(), 100_000)));
     let Ok(Reply::Entries { entries, .. }) = replica.engine().execute(&all, context) else {
         panic!("cannot read the state")
     };
@@ -319,7 +318,7 @@ fn lazy_restore_with_expiring_keys_survives_full_disk() {
     for number in 0..200 {
         let put = Put::new(PutMode::Upsert, number.to_string(), vec![1; 9000]);
         let context = Context { revision: instance.revision(number), now_ms: 1, max_value_len: 10_000 };
-        engine.execute(&Command::Put(Put { expiry: Expiry::AtMs(i64::MAX >> 2), ..put }), context).unwrap();
+        engine.execute(&Command::from(Put { expiry: Expiry::AtMs(i64::MAX >> 2), ..put }), context).unwrap();
     }
     engine.checkpoint(&engine.cut(instance, 1, opened.writer.end(), Vec::new(), Vec::new()), false).unwrap();
     engine.backup(Path::new("/backup")).unwrap();

@@ -2,7 +2,7 @@
 //! by the current protocol under other version numbers.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers too")]
 
-use skink_engine::command::{Command, Put, PutMode, Reply};
+use skink_engine::command::{Command, DatabaseCommand, Put, PutMode, Reply};
 use skink_engine::engine::EngineOptions;
 use skink_engine::env::Environment;
 use skink_replication::batch::{BatchEncoder, LocalBatch, LocalCommand};
@@ -104,7 +104,7 @@ impl Cluster {
     fn write(&mut self, number: u8) {
         self.written += 1;
         let key = format!("key {}", self.written);
-        self.execute(number, &Command::Put(Put::new(PutMode::Upsert, key, "value")));
+        self.execute(number, &Command::from(Put::new(PutMode::Upsert, key, "value")));
     }
 
     /// Waits until a replica sees all others serving and has caught up.
@@ -149,7 +149,11 @@ impl Cluster {
 
     fn check(&self) {
         for number in 1..=3 {
-            assert_eq!(self.execute(number, &Command::Count), Reply::Integer(self.written as i64), "at {number}");
+            assert_eq!(
+                self.execute(number, &Command::from(DatabaseCommand::Count)),
+                Reply::Integer(self.written as i64),
+                "at {number}"
+            );
         }
     }
 }

@@ -1,8 +1,7 @@
 //! Skink's engine: mapped append-only segments, and the WAL for durable writes.
 
 use super::engine::{Embedded, EngineError, Options};
-use skink_engine::command::Context;
-use skink_engine::command::{Command, Put, PutMode};
+use skink_engine::command::{Command, Context, Put, PutMode};
 use skink_engine::engine::Engine;
 use skink_engine::env::Environment;
 use skink_engine::key::{Key, Space};
@@ -89,13 +88,13 @@ impl Skink {
 
 impl Embedded for Skink {
     fn put(&self, key: &[u8], value: &[u8]) -> Result<(), EngineError> {
-        let command = Command::Put(Put::new(PutMode::Upsert, key.to_vec(), value.to_vec()));
+        let command = Command::from(Put::new(PutMode::Upsert, key.to_vec(), value.to_vec()));
         if self.durable { self.submit(command) } else { self.execute(&command) }
     }
 
     fn put_many(&self, pairs: &[([u8; 8], Vec<u8>)]) -> Result<(), EngineError> {
         for (key, value) in pairs {
-            self.execute(&Command::Put(Put::new(PutMode::Upsert, key.to_vec(), value.clone())))?;
+            self.execute(&Command::from(Put::new(PutMode::Upsert, key.to_vec(), value.clone())))?;
         }
         Ok(())
     }

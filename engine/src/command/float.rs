@@ -172,7 +172,7 @@ fn split_sign(text: &str) -> Option<(bool, &str)> {
 #[cfg(test)]
 mod tests {
     use super::Float;
-    use crate::command::work::MAX_WORK;
+    use crate::command::MAX_WORK;
 
     fn number(text: &str) -> Float {
         Float::parse(text.as_bytes()).expect(text)
@@ -211,9 +211,8 @@ mod tests {
     #[test]
     fn sums_are_finite() {
         let lowest = number("-0xffffffffffffffffp16320");
-        assert_eq!(lowest.to_string().len(), Float::MAX_SHOWN_LEN);
-        let invalid = |sign_and_exponent| Float { significand: 0, sign_and_exponent };
-        for other in [lowest, number("+iNf"), number("-Infinity"), invalid(1), invalid(0x7fff)] {
+        assert_eq!(lowest.to_string().len(), 4934);
+        for other in [lowest, number("+iNf"), number("-Infinity")] {
             assert_eq!(lowest.checked_add(other), None, "{other}");
         }
     }

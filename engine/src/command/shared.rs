@@ -66,16 +66,21 @@ impl<'de> Visitor<'de> for BytesVisitor {
 #[cfg(test)]
 mod tests {
     use super::share;
-    use crate::command::Command;
+    use crate::command::{Action, Command, StringCommand};
     use bytes::Bytes;
 
     #[test]
     fn values_share_payload_only_inside_share() {
-        let command = Command::PutMany { entries: vec![("key".into(), "value".into())], only_if_none_exists: false };
+        let command = Command::from(StringCommand::PutMany {
+            entries: vec![("key".into(), "value".into())],
+            only_if_none_exists: false,
+        });
         let payload = Bytes::from(postcard::to_allocvec(&command).unwrap());
         let decode = |bytes: &[u8]| postcard::from_bytes::<Command>(bytes).unwrap();
-        let is_shared = |decoded: &Command| match decoded {
-            Command::PutMany { entries, .. } => payload.as_ptr_range().contains(&entries[0].1.as_ptr()),
+        let is_shared = |decoded: &Command| match &decoded.action {
+            Action::String(StringCommand::PutMany { entries, .. }) => {
+                payload.as_ptr_range().contains(&entries[0].1.as_ptr())
+            }
             _ => false,
         };
         let shared = share(&payload, || decode(&payload));

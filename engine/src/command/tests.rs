@@ -2,14 +2,17 @@
 
 mod against_model;
 mod computed;
-mod delete_range;
+mod databases;
+mod description;
+mod encoding;
 mod expiry;
 mod keys;
+mod limits;
 mod partial;
 mod transaction;
+mod types;
 
-use crate::command::Context;
-use crate::command::{Command, Expiry, Put, PutMode, Reply};
+use crate::command::{Command, CommandError, Context, Expiry, Limit, Put, PutMode, Reply, StringCommand, Transaction};
 use crate::position::Revision;
 use crate::testing::state::MapState;
 use bytes::Bytes;
@@ -33,26 +36,34 @@ impl Session {
         session
     }
 
-    fn run(&mut self, command: Command) -> Reply {
+    fn run(&mut self, command: impl Into<Command>) -> Reply {
         self.context.revision = Revision::from_raw(self.context.revision.get() + 1);
-        self.state.execute(&command, self.context)
+        self.state.execute(&command.into(), self.context)
     }
 
     /// Returns the key's value, even if it has expired.
     fn value(&self, key: &str) -> Option<&[u8]> {
-        self.state.entries().get(key.as_bytes()).map(|version| version.value.as_ref())
+        self.state.entries().get(&key.into()).map(|version| version.value.as_ref())
     }
 
     /// Returns the key's expiry time, or 0 for none.
     fn expires_at_ms(&self, key: &str) -> Option<u64> {
-        self.state.entries().get(key.as_bytes()).map(|version| version.expires_at_ms)
+        self.state.entries().get(&key.into()).map(|version| version.expires_at_ms)
     }
 }
 
+fn transaction(commands: Vec<Command>) -> Command {
+    Transaction { preconditions: vec![], commands, all_or_nothing: false }.into()
+}
+
+fn over(limit: Limit, max: usize) -> Reply {
+    Reply::Failed(CommandError::OverLimit { limit, max: max as u64 })
+}
+
 fn put(key: &'static str, value: &'static str, expiry: Expiry) -> Command {
-    Command::Put(Put { expiry, ..Put::new(PutMode::Upsert, key, value) })
+    Command::from(Put { expiry, ..Put::new(PutMode::Upsert, key, value) })
 }
 
 fn read(key: &'static str) -> Command {
-    Command::Read { key: Bytes::from_static(key.as_bytes()) }
+    Command::from(StringCommand::Read { key: Bytes::from_static(key.as_bytes()) })
 }

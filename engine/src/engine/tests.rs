@@ -17,14 +17,17 @@ mod threads;
 
 use super::{Engine, EngineOptions, Identity, Version};
 use crate::checkpoint::Checkpoints;
-use crate::command::Context;
-use crate::command::{Command, Put, PutMode, Range, RangeQuery, Reply, Transaction};
+use crate::command::{
+    Command, Context, DatabaseCommand, KeyspaceCommand, Put, PutMode, Range, RangeQuery, Reply, StringCommand,
+    Transaction,
+};
 use crate::directory::OpenDirectory;
 use crate::env::Environment;
-use crate::key::ValueType;
+use crate::key::{Space, ValueType};
 use crate::position::{Instance, Revision};
 use crate::segment::{Place, Segment};
 use crate::store::Store;
+use crate::testing::state::scan_all;
 use crate::writeback::Writeback;
 use bytes::Bytes;
 use std::cell::Cell;
@@ -58,7 +61,7 @@ fn context(number: u64) -> Context {
 }
 
 pub(crate) fn put(engine: &Engine, number: u64, key: &str, value: impl Into<Bytes>) {
-    let command = Command::Put(Put::new(PutMode::Upsert, Bytes::from(key.to_string()), value));
+    let command = Command::from(Put::new(PutMode::Upsert, Bytes::from(key.to_string()), value));
     let reply = engine.execute(&command, context(number)).unwrap();
     assert_eq!(reply, Reply::Written(context(number).revision));
 }
@@ -79,7 +82,7 @@ fn overwrite_preserves_newer_out_of_order_write() {
     engine.note_ahead(Instance::new(5).unwrap());
     put(&engine, 5, "a", "new");
     let entries = vec![("a".into(), "old".into()), ("b".into(), "old".into())];
-    engine.execute(&Command::PutMany { entries, only_if_none_exists: false }, context(3)).unwrap();
+    engine.execute(&Command::from(StringCommand::PutMany { entries, only_if_none_exists: false }), context(3)).unwrap();
     assert_eq!([get(&engine, "a"), get(&engine, "b")], [Some(b"new".to_vec()), Some(b"old".to_vec())]);
     let revisions = ["a", "b", "c"].map(|key| engine.revision_of(key.as_bytes().into()));
     assert_eq!(revisions, [Some(context(5).revision), Some(context(3).revision), None]);
@@ -93,10 +96,10 @@ fn directory_opens_after_flush_exhausts_generations() {
         let (engine, opened) = open();
         engine.store.layout().set_next_generation(u32::MAX - 2);
         for number in [1, 2] {
-            engine.execute(&Command::Flush, context(number)).unwrap();
+            engine.execute(&Command::from(DatabaseCommand::FlushAll), context(number)).unwrap();
         }
         put(&engine, 3, "key", "value");
-        let refusal = engine.execute(&Command::Flush, context(4)).unwrap_err().to_string();
+        let refusal = engine.execute(&Command::from(DatabaseCommand::FlushAll), context(4)).unwrap_err().to_string();
         assert!(refusal.contains("has run out of file generation numbers"), "{refusal}");
         let cut = engine.cut(Instance::new(3).unwrap(), 1_000, opened.writer.end(), Vec::new(), Vec::new());
         engine.checkpoint(&cut, true).unwrap();
@@ -131,7 +134,9 @@ fn checkpoint_restores_state() {
         let value = if number < 1500 { "again".into() } else { format!("value {number}") };
         assert_eq!(get(&engine, key), Some(value.into_bytes()), "{key}");
     }
-    let all = engine.execute(&Command::ReadRange(RangeQuery::new(Range::all(), 10_000)), context(5000)).unwrap();
+    let all = engine
+        .execute(&Command::from(DatabaseCommand::ReadRange(RangeQuery::new(Range::all(), 10_000))), context(5000))
+        .unwrap();
     assert_eq!(keys(all), expected);
     for segment in 0..4 {
         engine.scrub(segment).unwrap();
@@ -156,7 +161,7 @@ fn compaction_keeps_live_data_and_pinned_versions() {
     }
     for number in 0..500 {
         let key = Bytes::from(format!("k{number:04}"));
-        engine.execute(&Command::Delete { key, condition: None }, context(10_000 + number)).unwrap();
+        engine.execute(&Command::from(KeyspaceCommand::Delete { keys: vec![key] }), context(10_000 + number)).unwrap();
     }
     let before = engine.segment_cuts();
     while engine.maintain(&|_| ()).unwrap() {}
@@ -166,7 +171,8 @@ fn compaction_keeps_live_data_and_pinned_versions() {
         assert!(after.generation > before.generation && after.length < before.length / 4);
     }
     assert_eq!((get(&engine, "k0499"), get(&engine, "k0500")), (None, Some(vec![2; 1024])));
-    let query = Command::ReadRange(RangeQuery { limit: 5000, ..RangeQuery::new(Range::all(), 0) });
+    let query =
+        Command::from(DatabaseCommand::ReadRange(RangeQuery { limit: 5000, ..RangeQuery::new(Range::all(), 0) }));
     let Reply::Entries { entries, .. } = pinned.read(&query).unwrap() else { panic!() };
     assert_eq!(entries.len(), 1000);
     assert!(entries.iter().all(|entry| entry.version.value == vec![1; 1000]));
@@ -213,7 +219,9 @@ fn deletes_during_handoff_survive_running_compaction() {
             engine.set_adopting(true);
             for number in 0..1000 {
                 let key = Bytes::from(format!("k{number:04}"));
-                engine.execute(&Command::Delete { key, condition: None }, context(10_000 + number)).unwrap();
+                engine
+                    .execute(&Command::from(KeyspaceCommand::Delete { keys: vec![key] }), context(10_000 + number))
+                    .unwrap();
             }
         }
     };
@@ -259,7 +267,7 @@ fn retired_generations_are_kept_only_while_pinned() {
         let at = overwrite();
         let next = pin(at);
         assert_eq!(kept(), Some(1));
-        let count = pinned.read(&Command::Count).unwrap();
+        let count = pinned.read(&Command::from(DatabaseCommand::Count)).unwrap();
         assert_eq!(count, Reply::Integer(1000));
         drop(std::mem::replace(&mut pinned, next));
         assert_eq!(kept(), Some(0), "generations older than the pinned cut are freed");
@@ -306,21 +314,12 @@ fn scan_visits_keys_once_and_flush_clears_all() {
             while engine.maintain(&|_| ()).unwrap() {}
         }
     }
-    let (mut cursor, mut found) = (0, Vec::new());
-    loop {
-        let command = Command::Scan { cursor, limit: 10, pattern: None };
-        let Reply::Scanned { keys, cursor: next } = engine.execute(&command, context(6000)).unwrap() else { panic!() };
-        found.extend(keys);
-        cursor = next;
-        if cursor == 0 {
-            break;
-        }
-    }
+    let mut found = scan_all(Space::DEFAULT, 10, |command| engine.execute(command, context(6000)).unwrap());
     assert_eq!(found.len(), 5000);
     found.sort();
     found.dedup();
     assert_eq!(found.len(), 5000);
-    engine.execute(&Command::Flush, context(7000)).unwrap();
+    engine.execute(&Command::from(DatabaseCommand::FlushAll), context(7000)).unwrap();
     assert_eq!((engine.key_count(), get(&engine, "k1")), (0, None));
     put(&engine, 7001, "k1", "new");
     assert_eq!(get(&engine, "k1"), Some(b"new".to_vec()));
@@ -337,7 +336,7 @@ fn flushed_files_are_removed_unless_cut_needs_them() {
     fill(1);
     let cut = engine.cut(Instance::new(99).unwrap(), 1_000, opened.writer.end(), Vec::new(), Vec::new());
     for round in 1..=10 {
-        engine.execute(&Command::Flush, context(100 * round)).unwrap();
+        engine.execute(&Command::from(DatabaseCommand::FlushAll), context(100 * round)).unwrap();
         fill(100 * round + 1);
         drop(engine.pin(Instance::new(100 * round + 99).unwrap(), 1_000));
     }
@@ -350,11 +349,11 @@ fn flushed_files_are_removed_unless_cut_needs_them() {
 fn single_key_transaction_locks_only_its_segments() {
     let folder = tempfile::tempdir().unwrap();
     let (engine, _) = Engine::open(Environment::real(), &folder.path().join("data"), options()).unwrap();
-    let write = |key: &'static str| Command::Put(Put::new(PutMode::Upsert, key, "v"));
-    let delete = Command::Delete { key: "a".into(), condition: None };
+    let write = |key: &'static str| Command::from(Put::new(PutMode::Upsert, key, "v"));
+    let delete = Command::from(KeyspaceCommand::Delete { keys: vec!["a".into()] });
     let commands = vec![write("a"), delete, write("b")];
     let transaction = Transaction { preconditions: Vec::new(), commands, all_or_nothing: true };
-    let reply = engine.execute(&Command::Transaction(transaction), context(1)).unwrap();
+    let reply = engine.execute(&Command::from(transaction), context(1)).unwrap();
     assert!(matches!(reply, Reply::Transaction(replies) if replies.len() == 3));
     assert_eq!((get(&engine, "a"), get(&engine, "b"), engine.key_count()), (None, Some(b"v".to_vec()), 1));
 }
@@ -453,15 +452,15 @@ fn write_transaction_locks_only_its_segments() {
     let (engine, _) = Engine::open(Environment::real(), &folder.path().join("data"), options()).unwrap();
     let commands = |count: usize| {
         let mut commands = vec![
-            Command::Increment { key: "n".into(), by: 5 },
-            Command::Delete { key: "n".into(), condition: None },
-            Command::Increment { key: "n".into(), by: 7 },
+            Command::from(StringCommand::Increment { key: "n".into(), by: 5 }),
+            Command::from(KeyspaceCommand::Delete { keys: vec!["n".into()] }),
+            Command::from(StringCommand::Increment { key: "n".into(), by: 7 }),
         ];
-        commands.extend((0..count).map(|_| Command::Count));
+        commands.extend((0..count).map(|_| Command::from(DatabaseCommand::Count)));
         commands
     };
     let transaction = |commands| {
-        Command::Transaction(crate::command::Transaction { preconditions: Vec::new(), commands, all_or_nothing: true })
+        Command::from(crate::command::Transaction { preconditions: Vec::new(), commands, all_or_nothing: true })
     };
     let reply = engine.execute(&transaction(commands(0)), context(1)).unwrap();
     assert_eq!(reply, Reply::Transaction(vec![Reply::Integer(5), Reply::Integer(1), Reply::Integer(7)]));

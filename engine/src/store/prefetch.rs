@@ -52,8 +52,7 @@ pub(crate) fn prefetch_keys(store: &Store, keys: &[(KeyHash, Access)]) {
 
 #[cfg(test)]
 mod tests {
-    use crate::command::Context;
-    use crate::command::{Command, Put, PutMode};
+    use crate::command::{Command, Context, Put, PutMode};
     use crate::engine::tests::store;
     use crate::engine::{Engine, EngineOptions};
     use crate::env::sim::environment;
@@ -67,7 +66,7 @@ mod tests {
             EngineOptions { segments: 4, log_file_len: 1 << 20, max_value_len: 1000, ..EngineOptions::default() };
         let open = || Engine::open(environment.clone(), Path::new("/data"), options).unwrap();
         let puts: Vec<Command> =
-            (0..100).map(|number| Put::new(PutMode::Upsert, format!("k{number}"), "v")).map(Command::Put).collect();
+            (0..100).map(|number| Put::new(PutMode::Upsert, format!("k{number}"), "v")).map(Command::from).collect();
         let last = Instance::new(1).unwrap();
         {
             let (engine, opened) = open();

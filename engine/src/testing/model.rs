@@ -1,29 +1,42 @@
-//! The reference model: the semantics of every command, written as simply as possible.
+//! The reference model: the semantics of every command, written as simply as possible, with one module per family.
 //!
 //! The state is a map that commands change in place. A transaction works on a copy, which is then kept or dropped. The
-//! model has no effect lists and ignores time and memory costs. A real implementation must produce the same replies and
-//! the same map. Expired keys stay in the map, hidden, until they are overwritten or swept; only [`Command::Count`]
-//! reveals them.
+//! model has no effect lists or descriptions, and ignores the limits on time and memory. A real implementation must
+//! produce the same replies and the same map. Expired keys stay in the map, hidden, until they are overwritten or
+//! swept; only counting a database reveals them.
 
-mod computed;
+mod bitmap;
+mod database;
+mod keyspace;
 mod matching;
-mod write;
+mod string;
+mod transaction;
 
 pub use matching::matches;
 
-use crate::command::Context;
+use super::state::{Record, Records, scan_step};
 use crate::command::{
-    BitCommand, Command, CommandError, Description, Entry, MAX_EXAMINED_KEYS, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND,
-    MAX_RANGE_LIMIT, Order, RangeQuery, Reply, TimeToLive, Transaction, Versioned,
+    Action, Command, CommandError, Condition, Context, Expiry, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, Reply,
 };
+use crate::key::{Key, KeyBuf, Space, ValueType};
 use bytes::Bytes;
-use std::collections::BTreeMap;
-use std::ops::Bound;
 
-/// The model's state: a map from key to version.
+type Checked<T = Reply> = Result<T, CommandError>;
+
+/// Scan order is implementation-defined, so the model replies with one of these marks and every key that may appear.
+const SOME_OF: &str = "a scan step with some of";
+const ONE_OF: &str = "one of";
+
+/// The model's state.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Model {
-    entries: BTreeMap<Vec<u8>, Versioned>,
+    entries: Records,
+}
+
+impl From<Records> for Model {
+    fn from(entries: Records) -> Model {
+        Model { entries }
+    }
 }
 
 impl Model {
@@ -32,224 +45,57 @@ impl Model {
         Model::default()
     }
 
-    /// Returns all keys and their versions, including expired ones.
-    pub fn entries(&self) -> &BTreeMap<Vec<u8>, Versioned> {
+    /// Returns all keys and their records, including expired ones.
+    pub fn entries(&self) -> &Records {
         &self.entries
     }
 
     /// Executes a command.
     pub fn execute(&mut self, command: &Command, context: Context) -> Reply {
-        if let Some(error) = refusal(command, context) {
-            return Reply::Failed(error);
-        }
-        match self.outcome(command, context) {
-            Ok(reply) => reply,
-            Err(error) => Reply::Failed(error),
-        }
-    }
-
-    /// Returns the keys visible at `now_ms`, in order.
-    pub fn visible(&self, now_ms: u64) -> impl Iterator<Item = (&[u8], &Versioned)> {
-        self.entries
-            .iter()
-            .filter(move |(_, version)| version.expires_at_ms == 0 || version.expires_at_ms > now_ms)
-            .map(|(key, version)| (key.as_slice(), version))
-    }
-
-    /// Returns the key's version, if it is visible at `now_ms`.
-    pub fn get(&self, key: &[u8], now_ms: u64) -> Option<&Versioned> {
-        let version = self.entries.get(key)?;
-        (version.expires_at_ms == 0 || version.expires_at_ms > now_ms).then_some(version)
-    }
-
-    fn outcome(&mut self, command: &Command, context: Context) -> Result<Reply, CommandError> {
-        let now_ms = context.now_ms;
-        Ok(match command {
-            Command::Put(put) => self.put(put, context)?,
-            Command::PutMany { entries, only_if_none_exists } => {
-                if *only_if_none_exists && entries.iter().any(|(key, _)| self.get(key, now_ms).is_some()) {
-                    return Ok(Reply::Integer(0));
-                }
-                for (key, value) in entries {
-                    self.set(key, value, 0, context);
-                }
-                Reply::Integer(1)
-            }
-            Command::Delete { key, condition } => {
-                self.require(key, condition.as_ref(), context)?;
-                Reply::Integer(self.remove_visible(key, now_ms))
-            }
-            Command::DeleteMany { keys } => {
-                Reply::Integer(keys.iter().map(|key| self.remove_visible(key, now_ms)).sum())
-            }
-            Command::DeleteRange(query) => {
-                Reply::RangeDeleted { count: self.delete_range(query, now_ms)?, revision: context.revision }
-            }
-            Command::Sweep { keys } => Reply::Integer(keys.iter().map(|key| self.remove_expired(key, now_ms)).sum()),
-            Command::Read { key } => match self.get(key, now_ms) {
-                Some(version) => Reply::Value(version.clone()),
-                None => Reply::Missing,
-            },
-            Command::ReadMany { keys } => {
-                let values: Vec<_> = keys.iter().map(|key| self.get(key, now_ms).cloned()).collect();
-                if values.iter().flatten().map(|version| version.value.len()).sum::<usize>() > context.max_reply_len() {
-                    return Err(CommandError::ReplyTooLong { max: context.max_reply_len() });
-                }
-                Reply::Values(values)
-            }
-            Command::Exists { keys } => {
-                Reply::Integer(keys.iter().filter(|key| self.get(key, now_ms).is_some()).count() as i64)
-            }
-            Command::Length { key } => Reply::Integer(self.value(key, now_ms).len() as i64),
-            Command::TimeToLive { key } => Reply::TimeToLive(match self.get(key, now_ms) {
-                None => TimeToLive::Missing,
-                Some(version) if version.expires_at_ms == 0 => TimeToLive::Never,
-                Some(version) => {
-                    TimeToLive::Expires { at_ms: version.expires_at_ms, in_ms: version.expires_at_ms - now_ms }
-                }
-            }),
-            Command::ReadPart { key, start, end } => Reply::Bytes(part(&self.value(key, now_ms), *start, *end)),
-            Command::WritePart { key, offset, bytes } => self.write_part(key, *offset, bytes, context)?,
-            Command::Append { key, bytes } => {
-                let mut value = self.value(key, now_ms);
-                value.extend_from_slice(bytes);
-                self.replace(key, value, context)?
-            }
-            Command::Increment { key, by } => self.increment(key, *by, context)?,
-            Command::IncrementFloat { key, by } => self.increment_float(key, by.get(), context)?,
-            Command::Bits(command) => self.bits(command, context)?,
-            Command::Subsequence(query) => self.subsequence(query, now_ms),
-            Command::SetExpiry { key, expiry, rule } => self.set_expiry(key, *expiry, *rule, context)?,
-            Command::ReadRange(query) => self.read_range(query, now_ms),
-            Command::CountRange(query) => Reply::Integer(self.selected(query, now_ms).count() as i64),
-            // Scan order is implementation-defined, so the model returns every key that may appear. See `agree`.
-            Command::Scan { pattern, .. } => Reply::Scanned {
-                keys: self
-                    .visible(now_ms)
-                    .filter(|(key, _)| pattern.as_ref().is_none_or(|pattern| matches(pattern, key)))
-                    .map(|(key, _)| Bytes::copy_from_slice(key))
-                    .collect(),
-                cursor: 0,
-            },
-            Command::RandomKey { .. } => {
-                self.outcome(&Command::Scan { cursor: 0, limit: 1, pattern: None }, context)?
-            }
-            Command::Rename { source, destination, replace } => {
-                self.get(source, now_ms).ok_or(CommandError::NoSuchKey)?;
-                let is_copied = self.copy(source, destination, *replace, context);
-                Reply::Integer(if is_copied { self.remove_visible(source, now_ms) } else { 0 })
-            }
-            Command::Copy { source, destination, replace } => {
-                Reply::Integer(self.copy(source, destination, *replace, context).into())
-            }
-            Command::Describe { key } => self.get(key, now_ms).map_or(Reply::Missing, |Versioned { value, .. }| {
-                let is_integer = write::integer(value).is_some();
-                Reply::Described(Description { key_len: key.len(), value_len: value.len(), is_integer })
-            }),
-            Command::Count => Reply::Integer(self.entries.len() as i64),
-            Command::Flush => {
-                self.entries.clear();
-                Reply::Written(context.revision)
-            }
-            Command::Transaction(transaction) => self.transaction(transaction, context),
-        })
-    }
-
-    fn selected<'a>(&'a self, query: &'a RangeQuery, now_ms: u64) -> impl Iterator<Item = (&'a [u8], &'a Versioned)> {
-        let starts = |key: &[u8]| match &query.range.start {
-            Bound::Unbounded => true,
-            Bound::Included(start) => key >= start.as_ref(),
-            Bound::Excluded(start) => key > start.as_ref(),
+        let names = names(command);
+        let longest = names.iter().map(|name| name.len()).max().unwrap_or(0);
+        let mut execution = Execution { model: self, database: command.database, context };
+        let result = match &command.action {
+            _ if longest > MAX_KEY_LEN => Err(CommandError::KeyTooLong { len: longest, max: MAX_KEY_LEN }),
+            _ if names.len() > MAX_KEYS_PER_COMMAND => Err(CommandError::TooManyKeys { max: MAX_KEYS_PER_COMMAND }),
+            Action::Transaction(transaction) => self.transaction(transaction, context),
+            Action::Database(command) => execution.database(command),
+            Action::Keyspace(command) => execution.keyspace(command),
+            Action::String(command) => execution.string(command),
+            Action::Bitmap(command) => execution.bitmap(command),
         };
-        let ends = |key: &[u8]| match &query.range.end {
-            Bound::Unbounded => true,
-            Bound::Included(end) => key <= end.as_ref(),
-            Bound::Excluded(end) => key < end.as_ref(),
-        };
-        let mut selected: Vec<_> = self
-            .visible(now_ms)
-            .filter(move |(key, _)| {
-                starts(key) && ends(key) && query.pattern.as_ref().is_none_or(|pattern| matches(pattern, key))
-            })
-            .collect();
-        if query.order == Order::Descending {
-            selected.reverse();
-        }
-        selected.into_iter()
+        result.unwrap_or_else(Reply::Failed)
     }
 
-    fn delete_range(&mut self, query: &RangeQuery, now_ms: u64) -> Result<u32, CommandError> {
-        // The search ends at the limit, at the first key too many, or at the end of the range.
-        let most = query.limit.min(MAX_RANGE_LIMIT + 1) as usize;
-        let keys: Vec<Vec<u8>> = self.selected(query, now_ms).take(most).map(|(key, _)| key.to_vec()).collect();
-        let is_reached =
-            |key: &[u8]| keys.len() < most || keys.last().is_some_and(|last| query.order.compare(key, last).is_le());
-        let range = query.narrowed();
-        if self.entries.keys().filter(|key| range.contains(key) && is_reached(key)).count() > MAX_EXAMINED_KEYS {
-            return Err(CommandError::TooManyExamined { max: MAX_EXAMINED_KEYS });
-        }
-        if keys.len() > MAX_RANGE_LIMIT as usize {
-            return Err(CommandError::TooManyDeleted { max: MAX_RANGE_LIMIT });
-        }
-        Ok(keys.iter().map(|key| self.remove_visible(key, now_ms) as u32).sum())
+    /// Returns the names and records of a database that are visible at `now_ms`, in order. At time 0, all are visible.
+    pub fn visible(&self, database: Space, now_ms: u64) -> impl Iterator<Item = (&Bytes, &Record)> {
+        let own = self.entries.iter().filter(move |(key, record)| key.space == database && is_visible(record, now_ms));
+        own.map(|(key, record)| (&key.name, record))
     }
 
-    fn read_range(&self, query: &RangeQuery, now_ms: u64) -> Reply {
-        let limit = query.limit.min(MAX_RANGE_LIMIT) as usize;
-        let mut entries: Vec<Entry> = self
-            .selected(query, now_ms)
-            .map(|(key, version)| {
-                let mut version = version.clone();
-                if !query.with_values {
-                    version.value = Bytes::new();
-                }
-                Entry { key: Bytes::copy_from_slice(key), version }
-            })
-            .collect();
-        let more = entries.len() > limit;
-        entries.truncate(limit);
-        let next = entries.last().filter(|_| more).map(|entry| entry.key.clone());
-        Reply::Entries { entries, next }
+    /// Returns the key's record, if it is visible at `now_ms`.
+    pub fn get(&self, key: Key<'_>, now_ms: u64) -> Option<&Record> {
+        self.entries.get(&key.to_buf()).filter(|record| is_visible(record, now_ms))
     }
+}
 
-    fn transaction(&mut self, transaction: &Transaction, context: Context) -> Reply {
-        for precondition in &transaction.preconditions {
-            if self.get(&precondition.key, context.now_ms).map(|version| version.revision) != precondition.revision {
-                return Reply::Aborted;
-            }
-        }
-        let mut copy = self.clone();
-        let (mut replies, mut deleted) = (Vec::new(), 0);
-        for (index, command) in transaction.commands.iter().enumerate() {
-            let reply = match command {
-                Command::Transaction(_) => Reply::Failed(CommandError::NestedTransaction),
-                command => copy.execute(command, context),
-            };
-            if let Reply::RangeDeleted { count, .. } = &reply {
-                deleted += count;
-                if deleted > MAX_RANGE_LIMIT {
-                    return Reply::Failed(CommandError::TooManyDeleted { max: MAX_RANGE_LIMIT });
-                }
-            }
-            match reply {
-                Reply::Failed(error) if transaction.all_or_nothing => return Reply::RolledBack { index, error },
-                reply => replies.push(reply),
-            }
-        }
-        if replies.iter().map(Reply::values_len).sum::<usize>() > context.max_reply_len() {
-            return Reply::Failed(CommandError::ReplyTooLong { max: context.max_reply_len() });
-        }
-        *self = copy;
-        Reply::Transaction(replies)
-    }
+fn is_visible(record: &Record, now_ms: u64) -> bool {
+    record.expires_at_ms == 0 || record.expires_at_ms > now_ms
 }
 
 /// Returns whether a reply agrees with the model's.
 ///
-/// Replies must be equal, except that a scan step may return any subset of the keys, in any order, with any cursor.
+/// Replies must be equal, except that a scan step may return any subset of the keys, in any order, with any cursor, and
+/// that a random key may be any key.
 pub fn agree(model: &Reply, reply: &Reply) -> bool {
     match (model, reply) {
-        (Reply::Scanned { keys: all, .. }, Reply::Scanned { keys, .. }) => keys.iter().all(|key| all.contains(key)),
+        (Reply::Array(parts), _) => match &parts[..] {
+            [Reply::Status(SOME_OF), Reply::Set(all)] => {
+                scan_step(reply).is_some_and(|(_, keys)| keys.into_iter().all(|key| all.contains(&Reply::Bytes(key))))
+            }
+            [Reply::Status(ONE_OF), Reply::Set(all)] => all.contains(reply) || all.is_empty() && *reply == Reply::Null,
+            _ => model == reply,
+        },
         (Reply::Transaction(model), Reply::Transaction(replies)) => {
             model.len() == replies.len() && model.iter().zip(replies).all(|(model, reply)| agree(model, reply))
         }
@@ -257,86 +103,101 @@ pub fn agree(model: &Reply, reply: &Reply) -> bool {
     }
 }
 
-/// Checks the limits on keys and values, which apply before a command is evaluated.
-fn refusal(command: &Command, context: Context) -> Option<CommandError> {
-    let keys = named_keys(command);
-    let longest = keys.iter().map(|key| key.len()).max().unwrap_or(0);
-    if longest > MAX_KEY_LEN {
-        return Some(CommandError::KeyTooLong { len: longest, max: MAX_KEY_LEN });
-    }
-    if keys.len() > MAX_KEYS_PER_COMMAND {
-        return Some(CommandError::TooManyKeys { max: MAX_KEYS_PER_COMMAND });
-    }
-    let max = context.max_value_len;
-    let values: Vec<&Bytes> = match command {
-        Command::Put(put) => vec![&put.value],
-        Command::PutMany { entries, .. } => entries.iter().map(|(_, value)| value).collect(),
-        _ => vec![],
-    };
-    let long = values.into_iter().find(|value| value.len() > max)?;
-    Some(CommandError::ValueTooLong { len: long.len() as u64, max })
-}
-
-/// Returns the keys that a command references, including those of a transaction's preconditions and commands.
-fn named_keys(command: &Command) -> Vec<&Bytes> {
-    match command {
-        Command::Put(put) => vec![&put.key],
-        Command::PutMany { entries, .. } => entries.iter().map(|(key, _)| key).collect(),
-        Command::DeleteMany { keys }
-        | Command::Sweep { keys }
-        | Command::ReadMany { keys }
-        | Command::Exists { keys } => keys.iter().collect(),
-        Command::Rename { source, destination, .. } | Command::Copy { source, destination, .. } => {
-            vec![source, destination]
-        }
-        Command::Delete { key, .. }
-        | Command::Describe { key }
-        | Command::Read { key }
-        | Command::Length { key }
-        | Command::TimeToLive { key }
-        | Command::ReadPart { key, .. }
-        | Command::WritePart { key, .. }
-        | Command::Append { key, .. }
-        | Command::Increment { key, .. }
-        | Command::IncrementFloat { key, .. }
-        | Command::Bits(
-            BitCommand::Fields { key, .. } | BitCommand::Count { key, .. } | BitCommand::Find { key, .. },
-        )
-        | Command::SetExpiry { key, .. } => vec![key],
-        Command::Bits(BitCommand::Combine { destination, sources, .. }) => {
-            sources.iter().chain([destination]).collect()
-        }
-        Command::Subsequence(query) => query.keys.iter().collect(),
-        Command::ReadRange(_)
-        | Command::CountRange(_)
-        | Command::DeleteRange(_)
-        | Command::Scan { .. }
-        | Command::RandomKey { .. }
-        | Command::Count
-        | Command::Flush => {
-            vec![]
-        }
-        Command::Transaction(transaction) => {
-            let own = transaction.preconditions.iter().map(|precondition| &precondition.key);
-            own.chain(transaction.commands.iter().flat_map(named_keys)).collect()
-        }
+/// Returns the names of the keys that a command references.
+fn names(command: &Command) -> Vec<&Bytes> {
+    match &command.action {
+        Action::Transaction(transaction) => transaction::names(transaction),
+        Action::Database(_) => vec![],
+        Action::Keyspace(command) => keyspace::names(command),
+        Action::String(command) => string::names(command),
+        Action::Bitmap(command) => bitmap::names(command),
     }
 }
 
-/// Returns bytes `start..=end` of a value. Negative positions count from the end, and the range is clamped.
-fn part(value: &[u8], start: i64, end: i64) -> Bytes {
-    let len = value.len() as i128;
-    let position = |at: i64| if at < 0 { len + i128::from(at) } else { i128::from(at) };
-    // Redis compares two negative positions before clamping them: for "abc", -10 to -20 is empty, while -20 to -10 is
-    // the first byte.
-    if start < 0 && end < 0 && start > end {
-        return Bytes::new();
+fn fail<T>(text: impl Into<String>) -> Checked<T> {
+    Err(CommandError::Other(text.into().into()))
+}
+
+/// The state as one command sees it. A command must fail before its first change.
+struct Execution<'a> {
+    model: &'a mut Model,
+    database: Space,
+    context: Context,
+}
+
+impl Execution<'_> {
+    fn key(&self, name: &Bytes) -> KeyBuf {
+        KeyBuf::new(self.database, name.clone())
     }
-    let (start, end) = (position(start).max(0), position(end).max(0));
-    value
-        .iter()
-        .enumerate()
-        .filter(|(index, _)| (start..=end).contains(&(*index as i128)))
-        .map(|(_, byte)| *byte)
-        .collect()
+
+    /// Returns a visible record of any type.
+    fn get(&self, name: &Bytes) -> Option<Record> {
+        self.model.get(Key::new(self.database, name), self.context.now_ms).cloned()
+    }
+
+    /// Returns a visible record, which must be a string.
+    fn get_string(&self, name: &Bytes) -> Checked<Option<Record>> {
+        match self.get(name) {
+            Some(record) if record.value_type != ValueType::String => Err(CommandError::WrongType),
+            other => Ok(other),
+        }
+    }
+
+    /// Returns a string, which is empty if the key is not visible.
+    fn value(&self, name: &Bytes) -> Checked<Vec<u8>> {
+        Ok(self.get_string(name)?.map_or(Vec::new(), |record| record.value.to_vec()))
+    }
+
+    fn check_len(&self, len: usize) -> Checked<()> {
+        let max = self.context.max_value_len;
+        if len > max { Err(CommandError::ValueTooLong { len: len as u64, max }) } else { Ok(()) }
+    }
+
+    /// Stores a record with the command's revision.
+    fn store(&mut self, key: KeyBuf, record: Record) -> Checked<()> {
+        self.check_len(record.value.len())?;
+        self.model.entries.insert(key, Record { revision: self.context.revision, ..record });
+        Ok(())
+    }
+
+    /// Stores a string with an expiry (0 for none).
+    fn set(&mut self, name: &Bytes, value: &[u8], expires_at_ms: u64) -> Checked<()> {
+        self.store(self.key(name), Record { expires_at_ms, ..Record::new(ValueType::String, value.to_vec()) })
+    }
+
+    /// Stores a string, keeping the expiry. Replies with its length.
+    fn replace(&mut self, name: &Bytes, value: &[u8]) -> Checked {
+        self.set(name, value, self.get(name).map_or(0, |record| record.expires_at_ms))?;
+        Ok(Reply::Integer(value.len() as i64))
+    }
+
+    /// Removes the key if it is visible. Returns the number of keys removed.
+    fn remove_visible(&mut self, name: &Bytes) -> i64 {
+        i64::from(self.get(name).is_some() && self.model.entries.remove(&self.key(name)).is_some())
+    }
+
+    /// Returns the error to report if the condition is not met.
+    fn unmet(&self, name: &Bytes, condition: &Condition) -> Checked<Option<CommandError>> {
+        let revision = self.get(name).map(|record| record.revision);
+        let holds = match condition {
+            Condition::ValueIs(value) => self.get_string(name)?.is_some_and(|record| record.value == value),
+            Condition::ValueIsNot(value) => self.get_string(name)?.is_none_or(|record| record.value != value),
+            Condition::RevisionIs(wanted) => revision == Some(*wanted),
+        };
+        Ok((!holds).then_some(CommandError::ConditionFailed { revision }))
+    }
+
+    /// Resolves an expiry to an absolute time: `Some(0)` for no expiry, `None` if the time has passed.
+    fn expires_at(&self, expiry: Expiry, before: Option<&Record>) -> Checked<Option<u64>> {
+        let at_ms = match expiry {
+            Expiry::Never => return Ok(Some(0)),
+            Expiry::Keep => return Ok(Some(before.map_or(0, |before| before.expires_at_ms))),
+            Expiry::AtMs(at_ms) => i128::from(at_ms),
+            Expiry::InMs(in_ms) => i128::from(self.context.now_ms) + i128::from(in_ms),
+        };
+        if at_ms > i128::from(i64::MAX) {
+            return Err(CommandError::InvalidExpiry);
+        }
+        Ok(if at_ms > i128::from(self.context.now_ms) { u64::try_from(at_ms).ok() } else { None })
+    }
 }

@@ -1,17 +1,55 @@
 //! An in-memory state: the simplest [`View`] that effects can be applied to.
 
-use crate::command::{Command, Order, Pattern, Range, Reply, Versioned};
-use crate::command::{Context, Effect, Outcome, Stored, View, Walk, evaluate};
+use crate::command::{
+    Command, Context, DatabaseCommand, Effect, Order, Outcome, Range, Reply, Stored, Versioned, View, Walk, evaluate,
+};
 use crate::error::Fault;
-use crate::key::{Key, Space, ValueType};
+use crate::key::{Key, KeyBuf, Space, ValueType};
+use crate::position::Revision;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Keys and their versions in a map.
+/// The keys of all databases, with their records.
+pub type Records = BTreeMap<KeyBuf, Record>;
+
+/// An owned [`Stored`].
+#[allow(missing_docs, reason = "the fields are those of `Stored`")]
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Record {
+    pub value_type: ValueType,
+    pub value: Bytes,
+    pub revision: Revision,
+    pub expires_at_ms: u64,
+}
+
+impl Record {
+    /// Creates a record of revision 0 that does not expire.
+    pub fn new(value_type: ValueType, value: impl Into<Bytes>) -> Record {
+        Record { value_type, value: value.into(), revision: Revision::ZERO, expires_at_ms: 0 }
+    }
+
+    /// Returns the record as a reply shows it.
+    pub fn version(&self) -> Versioned {
+        Versioned { value: self.value.clone(), revision: self.revision, expires_at_ms: self.expires_at_ms }
+    }
+
+    fn stored(&self) -> Stored<'_> {
+        let Record { value_type, ref value, revision, expires_at_ms } = *self;
+        Stored { value_type, value, revision, expires_at_ms }
+    }
+}
+
+/// Keys and their records in a map.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct MapState {
-    entries: BTreeMap<Vec<u8>, Versioned>,
+    entries: Records,
+}
+
+impl From<Records> for MapState {
+    fn from(entries: Records) -> MapState {
+        MapState { entries }
+    }
 }
 
 impl MapState {
@@ -21,7 +59,7 @@ impl MapState {
     }
 
     /// Returns all keys and their versions, including expired ones.
-    pub fn entries(&self) -> &BTreeMap<Vec<u8>, Versioned> {
+    pub fn entries(&self) -> &Records {
         &self.entries
     }
 
@@ -39,11 +77,11 @@ impl MapState {
     /// Panics if the effect deletes a key that does not exist, which `evaluate` must never produce.
     pub fn apply(&mut self, effect: Effect, context: Context) {
         match effect {
-            Effect::Put { key, value, expires_at_ms, .. } => {
-                self.entries.insert(key.name.to_vec(), Versioned { value, revision: context.revision, expires_at_ms });
+            Effect::Put { key, value_type, value, expires_at_ms } => {
+                self.entries.insert(key, Record { value_type, value, revision: context.revision, expires_at_ms });
             }
             Effect::Delete { key } => {
-                assert!(self.entries.remove(key.name.as_ref()).is_some(), "deleted a key that does not exist: {key:?}");
+                assert!(self.entries.remove(&key).is_some(), "deleted a key that does not exist: {key:?}");
             }
             Effect::Flush => self.entries.clear(),
         }
@@ -57,31 +95,26 @@ impl MapState {
         }
         outcome.reply
     }
-}
 
-fn stored(version: &Versioned) -> Stored<'_> {
-    Stored {
-        value_type: ValueType::String,
-        value: &version.value,
-        revision: version.revision,
-        expires_at_ms: version.expires_at_ms,
+    fn in_space(&self, space: Space) -> impl DoubleEndedIterator<Item = (&Bytes, &Record)> {
+        self.entries.iter().filter(move |(key, _)| key.space == space).map(|(key, record)| (&key.name, record))
     }
 }
 
 impl View for MapState {
     fn stored(&self, key: Key<'_>) -> Result<Option<Stored<'_>>, Fault> {
-        Ok(self.entries.get(key.name).map(stored))
+        Ok(self.entries.get(&key.to_buf()).map(Record::stored))
     }
 
     fn walk(
         &self,
-        _: Space,
+        space: Space,
         range: &Range,
         order: Order,
         visit: &mut dyn FnMut(&[u8], Stored<'_>) -> Walk,
     ) -> Result<(), Fault> {
-        for (key, version) in order.arrange(self.entries.iter()).filter(|(key, _)| range.contains(key)) {
-            if visit(key, stored(version)) == Walk::Stop {
+        for (key, version) in order.arrange(self.in_space(space)).filter(|(key, _)| range.contains(key)) {
+            if visit(key, version.stored()) == Walk::Stop {
                 break;
             }
         }
@@ -92,13 +125,13 @@ impl View for MapState {
     /// scan guarantee requires.
     fn scan(
         &self,
-        _: Space,
+        space: Space,
         cursor: u64,
         limit: usize,
         visit: &mut dyn FnMut(&[u8], Stored<'_>),
     ) -> Result<u64, Fault> {
-        let mut hashed: Vec<(u64, &Vec<u8>, &Versioned)> =
-            self.entries.iter().map(|(key, version)| (xxh3_64(key), key, version)).collect();
+        let mut hashed: Vec<(u64, &Bytes, &Record)> =
+            self.in_space(space).map(|(key, version)| (xxh3_64(key), key, version)).collect();
         hashed.sort_by_key(|(hash, ..)| *hash);
         let from = hashed.partition_point(|(hash, ..)| *hash < cursor);
         let mut last = None;
@@ -107,7 +140,7 @@ impl View for MapState {
             if visited >= limit && last != Some(hash) {
                 return Ok(*hash);
             }
-            visit(key, stored(version));
+            visit(key, version.stored());
             last = Some(hash);
         }
         Ok(0)
@@ -117,20 +150,31 @@ impl View for MapState {
         seed
     }
 
-    fn count(&self, _: Space) -> Result<u64, Fault> {
-        Ok(self.entries.len() as u64)
+    fn count(&self, space: Space) -> Result<u64, Fault> {
+        Ok(self.in_space(space).count() as u64)
     }
+}
+
+/// Returns the cursor and the keys in the reply to a scan, or `None` for another reply.
+pub fn scan_step(reply: &Reply) -> Option<(u64, Vec<Bytes>)> {
+    let Reply::Array(parts) = reply else { return None };
+    let [Reply::Bytes(cursor), Reply::Array(keys)] = &parts[..] else { return None };
+    let keys = keys.iter().map(|key| if let Reply::Bytes(key) = key { Some(key.clone()) } else { None });
+    Some((std::str::from_utf8(cursor).ok()?.parse().ok()?, keys.collect::<Option<_>>()?))
 }
 
 /// Runs a full scan with `limit` keys per step and returns the keys. `execute` may run other commands as well.
 ///
 /// # Panics
-/// Panics if a step's reply is not [`Reply::Scanned`], or if the scan has not ended after 10,000 steps.
-pub fn scan_all(limit: u32, pattern: Option<Pattern>, mut execute: impl FnMut(&Command) -> Reply) -> Vec<Bytes> {
+/// Panics if a step's reply is not that of a scan, or if the scan has not ended after 10,000 steps.
+pub fn scan_all(database: Space, limit: u32, mut execute: impl FnMut(&Command) -> Reply) -> Vec<Bytes> {
     let (mut all, mut next) = (Vec::new(), 0);
     for _ in 0..10_000 {
-        let reply = execute(&Command::Scan { cursor: next, limit, pattern: pattern.clone() });
-        let Reply::Scanned { keys, cursor } = reply else {
+        let reply = execute(&Command::new(
+            database,
+            DatabaseCommand::Scan { cursor: next, limit, pattern: None, type_name: None },
+        ));
+        let Some((cursor, keys)) = scan_step(&reply) else {
             panic!("expected a scan reply, got {reply:?}");
         };
         all.extend(keys);

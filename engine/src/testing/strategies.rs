@@ -1,22 +1,25 @@
-//! Proptest strategies that generate commands.
+//! Proptest strategies that generate commands, with one module per family.
 //!
 //! The key space is small, so that commands conflict. Other inputs are concentrated at boundaries: revisions in use,
 //! times near the current one, values at the length limit, extreme integers, and text that is almost a number.
 
-mod computed;
+mod bitmap;
+mod database;
+mod keyspace;
+mod string;
+mod transaction;
 
-use crate::command::Context;
-use crate::command::{
-    Command, Condition, Expiry, ExpiryRule, MAX_KEY_LEN, Order, Pattern, Precondition, Put, PutMode, Range, RangeQuery,
-    Transaction, Unmet,
-};
+pub use database::{order, pattern, range};
+
+use super::state::{Record, Records};
+use crate::command::{Action, Command, Condition, Context, Expiry, MAX_KEY_LEN, Unmet};
+use crate::key::{KeyBuf, Space, ValueType};
 use crate::position::Revision;
 use bytes::Bytes;
 use proptest::collection::vec;
-use proptest::option::{of, weighted};
-use proptest::prelude::{Just, Strategy, any, prop_oneof};
+use proptest::prelude::{BoxedStrategy, Just, Strategy, any, prop_oneof};
 use proptest::sample::select;
-use std::ops::{Bound, RangeInclusive};
+use std::ops::RangeInclusive;
 
 /// The value length limit in most histories; the rest use half of it. It is small so that commands reach it.
 pub const MAX_VALUE_LEN: usize = 24;
@@ -49,101 +52,56 @@ pub fn history(len: RangeInclusive<usize>) -> impl Strategy<Value = Vec<Step>> {
     })
 }
 
-/// Generates any command, including transactions.
-pub fn command() -> impl Strategy<Value = Command> {
-    prop_oneof![8 => single_command(), 2 => transaction().prop_map(Command::Transaction)]
+/// Generates a state to start a history from. Some of its records are not strings.
+pub fn records() -> impl Strategy<Value = Records> {
+    let value_type = (0..20_u8).prop_map(|number| ValueType::from_number(number).unwrap_or(ValueType::String));
+    let expires_at_ms = prop_oneof![2 => Just(0), 1 => START_MS - 100..START_MS + 900];
+    let record = (value_type, value(), expires_at_ms)
+        .prop_map(|(value_type, value, expires_at_ms)| Record { expires_at_ms, ..Record::new(value_type, value) });
+    vec((key_in_database(), record), 0..30).prop_map(Records::from_iter)
 }
 
-/// Generates a short transaction. It occasionally contains a nested transaction, which is invalid.
-pub fn transaction() -> impl Strategy<Value = Transaction> {
-    let precondition = (key(), of(revision())).prop_map(|(key, revision)| Precondition { key, revision });
-    let preconditions = prop_oneof![3 => Just(vec![]), 1 => vec(precondition, 1..3)];
-    let nested = Just(Command::Transaction(Transaction {
-        preconditions: vec![],
-        commands: vec![Command::Count],
-        all_or_nothing: false,
-    }));
-    let commands = vec(prop_oneof![30 => single_command(), 1 => nested], 0..8);
-    (preconditions, commands, any::<bool>()).prop_map(|(preconditions, commands, all_or_nothing)| Transaction {
-        preconditions,
-        commands,
-        all_or_nothing,
-    })
+/// Generates any command, including transactions.
+pub fn command() -> BoxedStrategy<Command> {
+    prop_oneof![8 => single_command(), 2 => in_database(transaction::command())].boxed()
 }
 
 /// Generates a command that is not a transaction.
-pub fn single_command() -> impl Strategy<Value = Command> {
+pub fn single_command() -> BoxedStrategy<Command> {
     // Favor writes: the resulting state is compared even without reads.
     prop_oneof![
-        12 => write(),
-        8 => read(),
-        3 => computed::write(),
-        3 => computed::read(),
-        1 => prop_oneof![
-            8 => keys().prop_map(|keys| Command::Sweep { keys }),
-            8 => range_query().prop_map(Command::DeleteRange),
-            1 => Just(Command::Flush),
-        ],
+        9 => in_database(string::write()),
+        3 => in_database(string::read()),
+        6 => in_database(keyspace::write()),
+        2 => in_database(keyspace::read()),
+        2 => in_database(bitmap::write()),
+        2 => in_database(bitmap::read()),
+        1 => in_database(database::write()),
+        4 => in_database(database::read()),
     ]
+    .boxed()
 }
 
-/// Generates a write that lists its keys.
-pub fn write() -> impl Strategy<Value = Command> {
-    let offset = prop_oneof![8 => 0..MAX_VALUE_LEN as u64 + 4, 1 => any::<u64>()];
-    prop_oneof![
-        6 => put().prop_map(Command::Put),
-        1 => (vec((key(), value()), 0..5), any::<bool>())
-            .prop_map(|(entries, only_if_none_exists)| Command::PutMany { entries, only_if_none_exists }),
-        2 => (key(), of(condition())).prop_map(|(key, condition)| Command::Delete { key, condition }),
-        1 => keys().prop_map(|keys| Command::DeleteMany { keys }),
-        3 => (key(), key(), any::<bool>(), any::<bool>()).prop_map(|(source, destination, replace, keeps)| match keeps {
-            true => Command::Copy { source, destination, replace },
-            false => Command::Rename { source, destination, replace },
-        }),
-        2 => (key(), offset, value()).prop_map(|(key, offset, bytes)| Command::WritePart { key, offset, bytes }),
-        2 => (key(), value()).prop_map(|(key, bytes)| Command::Append { key, bytes }),
-        2 => (key(), integer()).prop_map(|(key, by)| Command::Increment { key, by }),
-        4 => (key(), expiry(), expiry_rule())
-            .prop_map(|(key, expiry, rule)| Command::SetExpiry { key, expiry, rule }),
-    ]
+fn in_database(action: impl Strategy<Value: Into<Action>> + 'static) -> BoxedStrategy<Command> {
+    (database(), action).prop_map(|(database, action)| Command::new(database, action)).boxed()
 }
 
-/// Generates a read-only command.
-pub fn read() -> impl Strategy<Value = Command> {
-    let cursor = prop_oneof![Just(0_u64), any::<u64>()];
-    prop_oneof![
-        2 => key().prop_map(|key| Command::Read { key }),
-        1 => keys().prop_map(|keys| Command::ReadMany { keys }),
-        1 => keys().prop_map(|keys| Command::Exists { keys }),
-        1 => key().prop_map(|key| Command::Length { key }),
-        2 => key().prop_map(|key| Command::TimeToLive { key }),
-        2 => (key(), part_position(), part_position())
-            .prop_map(|(key, start, end)| Command::ReadPart { key, start, end }),
-        4 => range_query().prop_map(Command::ReadRange),
-        2 => range_query().prop_map(Command::CountRange),
-        1 => (cursor, 0..6_u32, of(pattern()))
-            .prop_map(|(cursor, limit, pattern)| Command::Scan { cursor, limit, pattern }),
-        2 => Just(Command::Count),
-        1 => key().prop_map(|key| Command::Describe { key }),
-        1 => any::<u64>().prop_map(|seed| Command::RandomKey { seed }),
-    ]
+/// Returns the databases that generated commands use: the first two and the last.
+pub fn databases() -> [Space; 3] {
+    [0, 1, 15].map(|number| Space::database(number).expect("there are 16 databases"))
 }
 
-/// Generates a put with any combination of options.
-pub fn put() -> impl Strategy<Value = Put> {
-    let mode = select(vec![PutMode::Upsert, PutMode::Upsert, PutMode::Create, PutMode::Update]);
-    let unmet = select(vec![Unmet::Missing, Unmet::Fail]);
-    (key(), value(), mode, weighted(0.2, condition()), expiry(), any::<bool>(), unmet).prop_map(
-        |(key, value, mode, condition, expiry, return_previous, unmet)| Put {
-            key,
-            value,
-            mode,
-            condition,
-            expiry,
-            return_previous,
-            unmet,
-        },
-    )
+/// Generates one of the [`databases`]. Most commands use the first, so it is sometimes the only one with keys.
+pub fn database() -> impl Strategy<Value = Space> {
+    select(vec![0, 0, 0, 0, 0, 0, 1, 1, 2]).prop_map(|index: usize| databases()[index])
+}
+
+fn key_in_database() -> impl Strategy<Value = KeyBuf> {
+    (database(), key()).prop_map(|(database, name)| KeyBuf::new(database, name))
+}
+
+fn unmet() -> impl Strategy<Value = Unmet> {
+    select(vec![Unmet::Skip, Unmet::Fail])
 }
 
 /// Generates one of about a dozen keys, or rarely a key at or just above the length limit.
@@ -223,50 +181,4 @@ pub fn expiry() -> impl Strategy<Value = Expiry> {
         1 => select(vec![i64::MIN, -1, 0, i64::MAX]).prop_map(Expiry::InMs),
         1 => select(vec![i64::MIN, -1, 0, i64::MAX]).prop_map(Expiry::AtMs),
     ]
-}
-
-/// Generates a rule for when an expiry applies.
-pub fn expiry_rule() -> impl Strategy<Value = ExpiryRule> {
-    select(vec![
-        ExpiryRule::Always,
-        ExpiryRule::Always,
-        ExpiryRule::IfNone,
-        ExpiryRule::IfSome,
-        ExpiryRule::IfLater,
-        ExpiryRule::IfEarlier,
-        ExpiryRule::IfSomeAndEarlier,
-    ])
-}
-
-/// Generates a range query, including empty and inverted ranges.
-pub fn range_query() -> impl Strategy<Value = RangeQuery> {
-    let limit = prop_oneof![5 => 0..6_u32, 1 => Just(u32::MAX)];
-    (range(), of(pattern()), limit, any::<bool>(), order()).prop_map(|(range, pattern, limit, with_values, order)| {
-        RangeQuery { range, pattern, limit, with_values, order }
-    })
-}
-
-/// Generates either order.
-pub fn order() -> impl Strategy<Value = Order> {
-    prop_oneof![Just(Order::Ascending), Just(Order::Descending)]
-}
-
-/// Generates a range with arbitrary bounds, which may be inverted.
-pub fn range() -> impl Strategy<Value = Range> {
-    (bound(), bound()).prop_map(|(start, end)| Range { start, end })
-}
-
-fn bound() -> impl Strategy<Value = Bound<Bytes>> {
-    prop_oneof![Just(Bound::Unbounded), key().prop_map(Bound::Included), key().prop_map(Bound::Excluded)]
-}
-
-/// Generates a `LIKE` or glob pattern from its special characters and a few literals.
-pub fn pattern() -> impl Strategy<Value = Pattern> {
-    let like = vec(select(b"%_\\aab".to_vec()), 0..6);
-    let glob = vec(select(b"**??\\[]^-aabbc\xff".to_vec()), 0..8);
-    prop_oneof![like.prop_map(|text| Pattern::Like(text.into())), glob.prop_map(|text| Pattern::Glob(text.into())),]
-}
-
-fn part_position() -> impl Strategy<Value = i64> {
-    prop_oneof![8 => -30..30_i64, 1 => any::<i64>()]
 }

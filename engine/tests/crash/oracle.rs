@@ -6,8 +6,7 @@ use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use serde::{Deserialize, Serialize};
-use skink_engine::command::Context;
-use skink_engine::command::{Command, Put, PutMode, Reply};
+use skink_engine::command::{Command, Context, KeyspaceCommand, Put, PutMode, Reply};
 use skink_engine::position::Instance;
 use skink_engine::testing::model::Model;
 use skink_engine::testing::strategies;
@@ -100,12 +99,12 @@ impl Commands {
         if self.bulk_keys > 0 && random.random_bool(0.6) {
             let key = format!("bulk{:03}", random.random_range(0..self.bulk_keys));
             if random.random_bool(0.1) {
-                return Command::Delete { key: key.into(), condition: None };
+                return Command::from(KeyspaceCommand::Delete { keys: vec![key.into()] });
             }
             // Use a fixed length half of the time, to exercise in-place updates.
             let len = if random.random_bool(0.5) { MAX_VALUE_LEN / 2 } else { random.random_range(0..MAX_VALUE_LEN) };
             let value = vec![random.random::<u8>(); len];
-            return Command::Put(Put::new(PutMode::Upsert, key, value));
+            return Command::from(Put::new(PutMode::Upsert, key, value));
         }
         match self.strategy.new_tree(&mut self.runner) {
             Ok(tree) => tree.current(),

@@ -6,14 +6,16 @@ use crate::oracle::{Batch, Header, MAX_VALUE_LEN, Oracle, context};
 use bytes::Bytes;
 use rand::RngExt;
 use rand::rngs::StdRng;
-use skink_engine::command::{Command, Range, RangeQuery, Reply};
+use skink_engine::command::{Command, DatabaseCommand, Entry, Range, RangeQuery, Reply};
 use skink_engine::engine::{Cut, Engine, EngineOptions};
 use skink_engine::env::sim::{Faults, SimDisk, environment};
 use skink_engine::env::{Disk, Environment};
 use skink_engine::error::Fault;
+use skink_engine::key::{Key, Space};
 use skink_engine::position::{Instance, LogPosition};
 use skink_engine::testing::model::agree;
 use skink_engine::testing::state::scan_all;
+use skink_engine::testing::strategies::databases;
 use skink_engine::verify::verify;
 use skink_engine::wal::{BodyReader, FrameKind, LogWriter, MAX_FRAME_OVERHEAD};
 use std::collections::VecDeque;
@@ -199,32 +201,38 @@ impl Replica {
 
     /// Reads everything in every way and compares it with the model.
     pub fn compare(&self, oracle: &Oracle) -> Result<(), Fault> {
+        assert_eq!(self.engine.key_count(), oracle.model.entries().len() as u64, "S3");
+        databases().into_iter().try_for_each(|database| self.compare_database(oracle, database))
+    }
+
+    fn compare_database(&self, oracle: &Oracle, database: Space) -> Result<(), Fault> {
         // At time 0 nothing has expired.
-        let context = context(self.instance, 0, 0);
-        let reply = self.engine.execute(&Command::ReadRange(RangeQuery::new(Range::all(), u32::MAX)), context)?;
-        let Reply::Entries { entries, next: None } = reply else { panic!("{reply:?}") };
-        let expected = oracle.model.entries();
-        let found: Vec<_> = entries.into_iter().map(|entry| (entry.key.to_vec(), entry.version)).collect();
-        let expected_entries: Vec<_> = expected.iter().map(|(key, version)| (key.clone(), version.clone())).collect();
-        assert!(found == expected_entries, "found {found:?}\nexpected {expected_entries:?}");
-        assert_eq!(self.engine.key_count(), expected.len() as u64, "S3");
-        for (key, version) in expected {
-            let stored = self.engine.read(key.into(), 0, |stored| stored.map(|stored| stored.to_versioned()))?;
+        let (context, records) = (context(self.instance, 0, 0), oracle.model.visible(database, 0));
+        let expected: Vec<_> =
+            records.map(|(name, record)| Entry { key: name.clone(), version: record.version() }).collect();
+        let all = Command::new(database, DatabaseCommand::ReadRange(RangeQuery::new(Range::all(), u32::MAX)));
+        assert_eq!(
+            self.engine.execute(&all, context)?,
+            Reply::Entries { entries: expected.clone(), is_truncated: false }
+        );
+        assert_eq!(self.engine.key_count_in(database), expected.len() as u64, "S3");
+        for Entry { key, version } in &expected {
+            let stored = self.engine.read(Key::new(database, key), 0, |stored| stored.map(|it| it.to_versioned()))?;
             assert_eq!(stored.as_ref(), Some(version));
         }
         let mut fault = None;
-        let mut scanned = scan_all(3, None, |command| match self.engine.execute(command, context) {
+        let mut scanned = scan_all(database, 3, |command| match self.engine.execute(command, context) {
             Ok(reply) => reply,
             Err(error) => {
                 fault = Some(error);
-                Reply::Scanned { keys: Vec::new(), cursor: 0 }
+                Reply::Array(vec![Reply::Bytes("0".into()), Reply::Array(Vec::new())])
             }
         });
         if let Some(fault) = fault {
             return Err(fault);
         }
         scanned.sort();
-        let keys: Vec<Bytes> = expected.keys().map(|key| Bytes::copy_from_slice(key)).collect();
+        let keys: Vec<Bytes> = expected.into_iter().map(|entry| entry.key).collect();
         assert_eq!(scanned, keys);
         Ok(())
     }

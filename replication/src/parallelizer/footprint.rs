@@ -126,25 +126,25 @@ impl Footprints {
 #[cfg(test)]
 mod tests {
     use super::{Footprints, Touch};
-    use skink_engine::command::{Access, Command, Put, PutMode, Transaction};
+    use skink_engine::command::{Access, Command, DatabaseCommand, Put, PutMode, StringCommand, Transaction};
     use skink_engine::key::{Key, KeyHash};
 
     #[test]
     fn each_digest_appears_once_with_strongest_access() {
         let hash = |key: Key<'_>| KeyHash::of(key, 3);
-        let read = |key: &'static str| Command::Read { key: key.into() };
-        let write = |key: &'static str| Command::Put(Put::new(PutMode::Upsert, key, "1"));
+        let read = |key: &'static str| Command::from(StringCommand::Read { key: key.into() });
+        let write = |key: &'static str| Command::from(Put::new(PutMode::Upsert, key, "1"));
         let transaction =
-            |commands| Command::Transaction(Transaction { preconditions: Vec::new(), commands, all_or_nothing: true });
+            |commands| Command::from(Transaction { preconditions: Vec::new(), commands, all_or_nothing: true });
         let commands = [
             write("a"),
             transaction(vec![read("a"), read("b"), write("a"), read("a"), read("b")]),
-            Command::Flush,
-            transaction(vec![read("a"), Command::Count]),
+            Command::from(DatabaseCommand::FlushAll),
+            transaction(vec![read("a"), Command::from(DatabaseCommand::Count)]),
             transaction(Vec::new()),
             read("b"),
         ];
-        let touch = |key: &str, access| Touch { digest: hash(key.as_bytes()).digest(), access };
+        let touch = |key: &str, access| Touch { digest: hash(key.into()).digest(), access };
         let mut both = vec![touch("a", Access::Write), touch("b", Access::Read)];
         both.sort_unstable_by(|left, right| right.cmp(left));
         let expected = [

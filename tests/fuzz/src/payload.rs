@@ -1,7 +1,7 @@
 //! Fuzz target for batch payloads, which replicas receive from their peers.
 
 use bytes::Bytes;
-use skink_engine::command::{Command, Put, PutMode, Transaction};
+use skink_engine::command::{Command, DatabaseCommand, Put, PutMode, StringCommand, Transaction};
 use skink_engine::key::KeyHash;
 use skink_replication::batch::{BatchEncoder, LocalCommand, decode};
 
@@ -21,15 +21,20 @@ pub fn payload(data: &[u8]) {
 
 /// Returns seeds for [`payload`].
 pub fn seeds() -> Vec<Vec<u8>> {
-    let put = Command::Put(Put::new(PutMode::Upsert, "key", "value"));
-    let transaction = Command::Transaction(Transaction {
+    let put = Command::from(Put::new(PutMode::Upsert, "key", "value"));
+    let transaction = Command::from(Transaction {
         preconditions: Vec::new(),
-        commands: vec![put.clone(), Command::Count],
+        commands: vec![put.clone(), Command::from(DatabaseCommand::Count)],
         all_or_nothing: true,
     });
     vec![
         encode(std::slice::from_ref(&put)).to_vec(),
-        encode(&[transaction, Command::Increment { key: "n".into(), by: -1 }, Command::Flush]).to_vec(),
+        encode(&[
+            transaction,
+            Command::from(StringCommand::Increment { key: "n".into(), by: -1 }),
+            Command::from(DatabaseCommand::FlushAll),
+        ])
+        .to_vec(),
         encode(&vec![put; 200]).to_vec(),
     ]
 }

@@ -1,8 +1,7 @@
 //! Replicas whose state (S3) or log differs from that of the others, although every checksum is right.
 
 use crate::SMALL;
-use skink_engine::command::Context;
-use skink_engine::command::{Command, Put, PutMode};
+use skink_engine::command::{Command, Context, Put, PutMode};
 use skink_engine::engine::{Engine, EngineOptions};
 use skink_engine::env::Environment;
 use skink_tests::cluster::others;
@@ -17,7 +16,7 @@ fn execute_wrongly(data: &Path) {
     let manifest = opened.manifest;
     let (instance, now_ms) = (manifest.instance.next(), manifest.time_ms);
     let context = Context { revision: instance.revision(0), now_ms, max_value_len: 100 };
-    engine.execute(&Command::Put(Put::new(PutMode::Upsert, "balance", "99")), context).unwrap();
+    engine.execute(&Command::from(Put::new(PutMode::Upsert, "balance", "99")), context).unwrap();
     let cut = engine.cut(instance, now_ms, manifest.log_position, manifest.proxies, manifest.ordering);
     engine.checkpoint(&cut, true).unwrap();
 }

@@ -1,7 +1,7 @@
 //! The batches that carry client commands. Each starts with a unique tag command, which identifies it wherever it
 //! appears, regardless of its batch ID.
 
-use skink_engine::command::{Command, Put, PutMode};
+use skink_engine::command::{Action, Command, Put, PutMode, StringCommand};
 use skink_replication::batch::LocalCommand;
 use std::collections::BTreeMap;
 
@@ -42,13 +42,15 @@ const TAG: &[u8] = b"tag/";
 /// Returns the tag command that identifies a batch.
 fn tag(at: usize, proxy: u16, number: u64) -> LocalCommand {
     let key = format!("tag/{at}/{proxy}");
-    LocalCommand { command: Command::Put(Put::new(PutMode::Upsert, key, number.to_string())), is_ordered: true }
+    LocalCommand { command: Command::from(Put::new(PutMode::Upsert, key, number.to_string())), is_ordered: true }
 }
 
 /// Returns the batch number in the tag of these commands.
 pub fn batch_of(commands: &[Command]) -> Option<u64> {
-    match commands.first() {
-        Some(Command::Put(put)) if put.key.starts_with(TAG) => std::str::from_utf8(&put.value).ok()?.parse().ok(),
+    match &commands.first()?.action {
+        Action::String(StringCommand::Put(put)) if put.key.starts_with(TAG) => {
+            std::str::from_utf8(&put.value).ok()?.parse().ok()
+        }
         _ => None,
     }
 }

@@ -2,10 +2,9 @@
 
 use crate::random::Random;
 use bytes::Bytes;
-use skink_engine::command::{
-    BitCommand, BitOperator, BitRange, BitUnit, Command, Field, FieldAction, FieldEncoding, Float, Overflow,
-    SubsequenceOutput, SubsequenceQuery,
-};
+use skink_engine::command::bitmap::{BitOperator, BitRange, BitUnit, Field, FieldAction, FieldEncoding, Overflow};
+use skink_engine::command::string::SubsequenceOutput;
+use skink_engine::command::{Action, BitmapCommand, Command, StringCommand};
 
 fn pick<T: Copy>(random: &mut Random, from: &[T]) -> T {
     from[random.below(from.len() as u64) as usize]
@@ -13,7 +12,10 @@ fn pick<T: Copy>(random: &mut Random, from: &[T]) -> T {
 
 fn field(random: &mut Random, key: Bytes, action: FieldAction) -> Command {
     let encoding = FieldEncoding::new(random.percent(50), random.between(1, 12) as u8).unwrap();
-    Command::Bits(BitCommand::Fields { key, fields: vec![Field { encoding, offset: random.below(40) as u32, action }] })
+    Command::from(BitmapCommand::Fields {
+        key,
+        fields: vec![Field { encoding, offset: random.below(40) as u32, action }],
+    })
 }
 
 /// Generates a read of the first key or of both.
@@ -22,11 +24,12 @@ pub fn read(random: &mut Random, keys: [Bytes; 2]) -> Command {
     let range = BitRange { start: random.below(8) as i64, end: None, unit: BitUnit::Bit };
     match random.below(4) {
         0 => field(random, key, FieldAction::Get),
-        1 => Command::Bits(BitCommand::Count { key, range }),
-        2 => Command::Bits(BitCommand::Find { key, bit: random.percent(50), range }),
+        1 => Command::from(BitmapCommand::Count { key, range }),
+        2 => Command::from(BitmapCommand::Find { key, bit: random.percent(50), range }),
         _ => {
-            let output = pick(random, &[SubsequenceOutput::Bytes, SubsequenceOutput::Matches { min_len: 0 }]);
-            Command::Subsequence(SubsequenceQuery { keys, output })
+            let output =
+                pick(random, &[SubsequenceOutput::Bytes, SubsequenceOutput::Matches { min_len: 0, with_lens: true }]);
+            Command::from(StringCommand::Subsequence { keys, output })
         }
     }
 }
@@ -36,12 +39,12 @@ pub fn write(random: &mut Random, key: Bytes, sources: Vec<Bytes>) -> Command {
     let (number, overflow) =
         (random.below(9) as i64, pick(random, &[Overflow::Wrap, Overflow::Saturate, Overflow::Fail]));
     match random.below(6) {
-        0 => Command::IncrementFloat { key, by: Float::new(0.1) },
+        0 => Command::from(StringCommand::IncrementFloat { key, by: "0.1".into() }),
         1 => field(random, key, FieldAction::Set(number, overflow)),
         2 => field(random, key, FieldAction::Increment(number, overflow)),
         _ => {
             let operator = pick(random, &[BitOperator::And, BitOperator::Or, BitOperator::Xor, BitOperator::Not]);
-            Command::Bits(BitCommand::Combine { operator, destination: key, sources })
+            Command::from(BitmapCommand::Combine { operator, destination: key, sources })
         }
     }
 }
@@ -53,14 +56,14 @@ pub struct Kinds(u8);
 impl Kinds {
     /// Returns the kinds among the commands, including those inside transactions.
     pub fn of<'a>(commands: impl IntoIterator<Item = &'a Command>) -> Kinds {
-        let kinds = |command: &Command| match command {
-            Command::IncrementFloat { .. } => Kinds(1),
-            Command::Subsequence(_) => Kinds(2),
-            Command::Bits(BitCommand::Fields { .. }) => Kinds(4),
-            Command::Bits(BitCommand::Count { .. }) => Kinds(8),
-            Command::Bits(BitCommand::Find { .. }) => Kinds(16),
-            Command::Bits(BitCommand::Combine { .. }) => Kinds(32),
-            Command::Transaction(transaction) => Kinds::of(&transaction.commands),
+        let kinds = |command: &Command| match &command.action {
+            Action::String(StringCommand::IncrementFloat { .. }) => Kinds(1),
+            Action::String(StringCommand::Subsequence { .. }) => Kinds(2),
+            Action::Bitmap(BitmapCommand::Fields { .. }) => Kinds(4),
+            Action::Bitmap(BitmapCommand::Count { .. }) => Kinds(8),
+            Action::Bitmap(BitmapCommand::Find { .. }) => Kinds(16),
+            Action::Bitmap(BitmapCommand::Combine { .. }) => Kinds(32),
+            Action::Transaction(transaction) => Kinds::of(&transaction.commands),
             _ => Kinds(0),
         };
         commands.into_iter().map(kinds).fold(Kinds(0), Kinds::union)

@@ -5,10 +5,13 @@ use crate::random::Random;
 use crate::random_commands::RandomCommands;
 use bytes::Bytes;
 use skink_engine::command::{
-    Command, CommandError, Precondition, Put, PutMode, Range, RangeQuery, Reply, Transaction, Versioned,
+    Command, CommandError, DatabaseCommand, KeyspaceCommand, Precondition, Put, PutMode, Range, RangeQuery, Reply,
+    StringCommand, Transaction,
 };
+use skink_engine::key::Space;
 use skink_engine::position::Revision;
 use skink_engine::testing::model::Model;
+use skink_engine::testing::strategies::databases;
 use skink_replication::batch::LocalCommand;
 
 /// Number of accounts used by transfers.
@@ -43,7 +46,7 @@ fn ordered(command: Command) -> LocalCommand {
 }
 
 fn put(key: &str, value: Bytes) -> Command {
-    Command::Put(Put::new(PutMode::Upsert, key.to_owned(), value))
+    Command::from(Put::new(PutMode::Upsert, key.to_owned(), value))
 }
 
 fn account(number: usize) -> Bytes {
@@ -66,17 +69,23 @@ pub fn random_request(random: &mut Random, known: &Model, number: u64) -> Reques
         40..46 => on_long_value(random, number),
         46..70 => on_accounts(random, number),
         70 => on_everything(),
-        _ => Request { tracked: None, commands: vec![ordered(RandomCommands { random, known, number }.command())] },
+        _ => Request { tracked: None, commands: vec![ordered(RandomCommands::new(random, known, number).command())] },
     }
 }
 
 /// Like `random_request`, with an occasional flush. Nothing is recorded, because per-object histories cannot explain a
 /// flush.
 pub fn with_flushes(random: &mut Random, known: &Model, number: u64) -> Request {
-    match random.below(150) {
-        0 => Request { tracked: None, commands: vec![ordered(Command::Flush)] },
-        _ => Request { tracked: None, ..random_request(random, known, number) },
-    }
+    let flush = |database| Command::new(database, DatabaseCommand::Flush);
+    let command = match random.below(450) {
+        0 | 1 => DatabaseCommand::FlushAll.into(),
+        2 => flush(Space::DEFAULT),
+        // The last flush finds the other databases empty, so it removes its keys at once.
+        3 => Transaction { preconditions: Vec::new(), commands: databases().map(flush).into(), all_or_nothing: true }
+            .into(),
+        _ => return Request { tracked: None, ..random_request(random, known, number) },
+    };
+    Request { tracked: None, commands: vec![ordered(command)] }
 }
 
 /// Generates a request for a workload of mostly overwrites and reads.
@@ -86,15 +95,17 @@ pub fn mostly_overwriting(random: &mut Random, known: &Model, number: u64) -> Re
         5..25 => {
             let numbers = [0; 2].map(|_| random.below(ACCOUNTS as u64) as usize);
             let entries = numbers.map(|it| (account(it), number.to_string().into())).into();
-            let command = Command::PutMany { entries, only_if_none_exists: false };
+            let command = Command::from(StringCommand::PutMany { entries, only_if_none_exists: false });
             ("accounts".to_owned(), Action::SetBalances(numbers, number as i64), command)
         }
-        25..35 => {
-            ("accounts".to_owned(), Action::GetAll, Command::ReadMany { keys: (0..ACCOUNTS).map(account).collect() })
-        }
+        25..35 => (
+            "accounts".to_owned(),
+            Action::GetAll,
+            Command::from(StringCommand::ReadMany { keys: (0..ACCOUNTS).map(account).collect() }),
+        ),
         35..55 => {
             let object = format!("key/{}", random.below(24));
-            (object.clone(), Action::Get, Command::Read { key: object.into() })
+            (object.clone(), Action::Get, Command::from(StringCommand::Read { key: object.into() }))
         }
         _ => {
             let (object, value) = (format!("key/{}", random.below(24)), Bytes::from(number.to_string()));
@@ -109,15 +120,17 @@ fn on_value(random: &mut Random, number: u64) -> Request {
     let key = Bytes::from(object.clone());
     let value = Bytes::from(format!("v{number}."));
     let (action, commands) = match random.below(100) {
-        0..45 => (Action::Get, vec![ordered(Command::Read { key })]),
+        0..45 => (Action::Get, vec![ordered(Command::from(StringCommand::Read { key }))]),
         45..60 => (Action::Set(value.clone()), vec![ordered(put(&object, value))]),
         60..65 => {
-            let read = LocalCommand { command: Command::Read { key }, is_ordered: false };
+            let read = LocalCommand { command: Command::from(StringCommand::Read { key }), is_ordered: false };
             (Action::SetAndGet(value.clone()), vec![ordered(put(&object, value)), read])
         }
-        65..80 => (Action::Append(value.clone()), vec![ordered(Command::Append { key, bytes: value })]),
-        80..90 => (Action::Add(1), vec![ordered(Command::Increment { key, by: 1 })]),
-        _ => (Action::Delete, vec![ordered(Command::Delete { key, condition: None })]),
+        65..80 => {
+            (Action::Append(value.clone()), vec![ordered(Command::from(StringCommand::Append { key, bytes: value }))])
+        }
+        80..90 => (Action::Add(1), vec![ordered(Command::from(StringCommand::Increment { key, by: 1 }))]),
+        _ => (Action::Delete, vec![ordered(Command::from(KeyspaceCommand::Delete { keys: vec![key] }))]),
     };
     Request { tracked: Some((object, action)), commands }
 }
@@ -125,7 +138,7 @@ fn on_value(random: &mut Random, number: u64) -> Request {
 fn on_long_value(random: &mut Random, number: u64) -> Request {
     let object = format!("long/{}", random.below(6));
     if random.percent(40) {
-        let command = Command::Read { key: Bytes::from(object.clone()) };
+        let command = Command::from(StringCommand::Read { key: Bytes::from(object.clone()) });
         return Request { tracked: Some((object, Action::Get)), commands: vec![ordered(command)] };
     }
     let len = random.between(300, 24 << 10) as usize;
@@ -144,8 +157,8 @@ fn on_accounts(random: &mut Random, number: u64) -> Request {
     let object = "accounts".to_owned();
     if random.percent(40) {
         let commands = vec![ordered(match number % 4 {
-            0 => Command::ReadRange(RangeQuery::new(Range::prefix(b"account/"), 100)),
-            _ => Command::ReadMany { keys: (0..ACCOUNTS).map(account).collect() },
+            0 => Command::from(DatabaseCommand::ReadRange(RangeQuery::new(Range::prefix(b"account/"), 100))),
+            _ => Command::from(StringCommand::ReadMany { keys: (0..ACCOUNTS).map(account).collect() }),
         })];
         return Request { tracked: Some((object, Action::GetAll)), commands };
     }
@@ -153,33 +166,33 @@ fn on_accounts(random: &mut Random, number: u64) -> Request {
     let to = (from + 1 + random.below(ACCOUNTS as u64 - 1) as usize) % ACCOUNTS;
     let amount = random.between(1, 9) as i64;
     let mut commands = vec![
-        Command::Increment { key: account(from), by: -amount },
-        Command::Increment { key: account(to), by: amount },
+        Command::from(StringCommand::Increment { key: account(from), by: -amount }),
+        Command::from(StringCommand::Increment { key: account(to), by: amount }),
     ];
     let action = if random.percent(10) {
         // This key does not exist, so the transaction fails at its last command.
-        commands.push(Command::Put(Put::new(PutMode::Update, "account/none", "")));
+        commands.push(Command::from(Put::new(PutMode::Update, "account/none", "")));
         Action::FailToTransfer
     } else {
         Action::Transfer { from, to, amount }
     };
     let transaction = Transaction { preconditions: Vec::new(), commands, all_or_nothing: true };
-    Request { tracked: Some((object, action)), commands: vec![ordered(Command::Transaction(transaction))] }
+    Request { tracked: Some((object, action)), commands: vec![ordered(Command::from(transaction))] }
 }
 
 /// Generates a transaction that conflicts with every command in flight but has no effect, because its precondition
 /// fails.
 fn on_everything() -> Request {
-    let key = Bytes::from_static(b"account/none");
-    let preconditions = vec![Precondition { key, revision: Some(Revision::ZERO) }];
-    let transaction = Transaction { preconditions, commands: vec![Command::Flush], all_or_nothing: true };
-    Request { tracked: None, commands: vec![ordered(Command::Transaction(transaction))] }
+    let preconditions = vec![Precondition { key: "account/none".into(), revision: Some(Revision::ZERO) }];
+    let transaction =
+        Transaction { preconditions, commands: vec![Command::from(DatabaseCommand::FlushAll)], all_or_nothing: true };
+    Request { tracked: None, commands: vec![ordered(Command::from(transaction))] }
 }
 
 /// Converts the replies to a request into its outcome in the history.
 pub fn outcome_of(action: &Action, replies: &[Reply]) -> Result<Outcome, String> {
     let outcome = match (action, replies) {
-        (Action::Set(_), [Reply::Written(_)]) | (Action::SetBalances(..), [Reply::Integer(1)]) => Some(Outcome::Done),
+        (Action::Set(_) | Action::SetBalances(..), [Reply::Written(_)]) => Some(Outcome::Done),
         (Action::Get, [value]) | (Action::SetAndGet(_), [Reply::Written(_), value]) => {
             value_of(value).map(Outcome::Value)
         }
@@ -195,12 +208,13 @@ pub fn outcome_of(action: &Action, replies: &[Reply]) -> Result<Outcome, String>
             };
             sums.iter().map(integer).collect::<Option<Vec<i64>>>().map(Outcome::Integers)
         }
-        (Action::GetAll, [Reply::Values(values)]) => {
+        (Action::GetAll, [Reply::Array(values)]) => {
             values.iter().map(balance).collect::<Option<Vec<i64>>>().map(Outcome::Integers)
         }
-        (Action::GetAll, [Reply::Entries { entries, next: None }]) => {
+        (Action::GetAll, [Reply::Entries { entries, is_truncated: false }]) => {
             let value = |key: Bytes| entries.iter().find(|entry| entry.key == key).map(|entry| entry.version.clone());
-            let balances = (0..ACCOUNTS).map(|number| balance(&value(account(number))));
+            let balances =
+                (0..ACCOUNTS).map(|number| balance(&value(account(number)).map_or(Reply::Missing, Reply::Value)));
             balances.collect::<Option<Vec<i64>>>().map(Outcome::Integers)
         }
         _ => None,
@@ -216,9 +230,6 @@ fn value_of(reply: &Reply) -> Option<Option<Bytes>> {
     }
 }
 
-fn balance(value: &Option<Versioned>) -> Option<i64> {
-    match value {
-        None => Some(0),
-        Some(version) => std::str::from_utf8(&version.value).ok()?.parse().ok(),
-    }
+fn balance(reply: &Reply) -> Option<i64> {
+    value_of(reply)?.map_or(Some(0), |value| std::str::from_utf8(&value).ok()?.parse().ok())
 }

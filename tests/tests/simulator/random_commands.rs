@@ -1,34 +1,53 @@
 //! Random commands of every kind on a few keys that are created, deleted and expired. They are not recorded in the
 //! history; instead the model checks their replies, the resulting states, and the log positions that can explain each
-//! read.
+//! read. Several databases have keys with the same names.
 
 use crate::computing_commands;
 use crate::random::Random;
 use bytes::Bytes;
+use skink_engine::command::keyspace::{ExpiryRule, Property};
 use skink_engine::command::{
-    Command, Condition, Expiry, ExpiryRule, Order, Precondition, Put, PutMode, Range, RangeQuery, Transaction, Unmet,
+    Command, Condition, DatabaseCommand, Expiry, KeyspaceCommand, Order, Precondition, Put, PutMode, Range, RangeQuery,
+    StringCommand, Transaction, Unmet,
 };
+use skink_engine::key::{KeyBuf, Space};
 use skink_engine::testing::model::Model;
+use skink_engine::testing::strategies::databases;
 
 const PREFIX: &str = "assorted/";
-const KEYS: u64 = 10;
+const KEYS: u64 = 6;
 
 /// A command generator. Conditions are taken from `known`, as if the client had just read those values.
 pub struct RandomCommands<'a> {
-    pub random: &'a mut Random,
-    pub known: &'a Model,
+    random: &'a mut Random,
+    known: &'a Model,
     /// Makes written values unique.
-    pub number: u64,
+    number: u64,
+    /// The database of the command being generated.
+    database: Space,
 }
 
-impl RandomCommands<'_> {
+impl<'a> RandomCommands<'a> {
+    pub fn new(random: &'a mut Random, known: &'a Model, number: u64) -> Self {
+        RandomCommands { random, known, number, database: Space::DEFAULT }
+    }
+
     pub fn command(&mut self) -> Command {
         match self.random.below(100) {
-            0..35 => self.read(),
-            35..40 => self.wide_read(),
-            40..80 => self.write(),
+            0..35 => self.in_any_database(Self::read),
+            35..40 => self.in_any_database(Self::wide_read),
+            40..80 => self.in_any_database(Self::write),
             _ => self.transaction(),
         }
+    }
+
+    fn any_database(&mut self) -> Space {
+        databases()[[0, 0, 1, 1, 2][self.random.below(5) as usize]]
+    }
+
+    fn in_any_database(&mut self, generate: fn(&mut Self) -> Command) -> Command {
+        self.database = self.any_database();
+        Command::new(self.database, generate(self).action)
     }
 
     fn key(&mut self) -> Bytes {
@@ -58,12 +77,12 @@ impl RandomCommands<'_> {
             return computing_commands::read(self.random, keys);
         }
         match self.random.below(11) {
-            10 => Command::Describe { key: self.key() },
-            0..5 => Command::Read { key: self.key() },
-            5..7 => Command::ReadMany { keys: self.keys() },
-            7 => Command::Exists { keys: self.keys() },
-            8 => Command::Length { key: self.key() },
-            _ => Command::ReadPart { key: self.key(), start: 1, end: -1 },
+            10 => Command::from(KeyspaceCommand::Inspect { key: self.key(), property: Property::Size }),
+            0..5 => Command::from(StringCommand::Read { key: self.key() }),
+            5..7 => Command::from(StringCommand::ReadMany { keys: self.keys() }),
+            7 => Command::from(KeyspaceCommand::Exists { keys: self.keys() }),
+            8 => Command::from(StringCommand::Length { key: self.key() }),
+            _ => Command::from(StringCommand::ReadPart { key: self.key(), start: 1, end: -1 }),
         }
     }
 
@@ -78,15 +97,15 @@ impl RandomCommands<'_> {
     fn wide_read(&mut self) -> Command {
         let query = self.query(2 * KEYS);
         match self.random.below(5) {
-            4 => Command::RandomKey { seed: self.random.below(u64::MAX) },
-            0 => Command::Count,
-            1 => Command::CountRange(query),
-            _ => Command::ReadRange(query),
+            4 => Command::from(DatabaseCommand::RandomKey { seed: self.random.below(u64::MAX) }),
+            0 => Command::from(DatabaseCommand::Count),
+            1 => Command::from(DatabaseCommand::CountRange(query)),
+            _ => Command::from(DatabaseCommand::ReadRange(query)),
         }
     }
 
     fn condition(&mut self, key: &Bytes) -> Option<Condition> {
-        let version = self.known.entries().get(&key[..])?;
+        let version = self.known.entries().get(&KeyBuf::new(self.database, key.clone()))?;
         match self.random.below(6) {
             0 => Some(Condition::ValueIs(version.value.clone())),
             1 => Some(Condition::RevisionIs(version.revision)),
@@ -99,35 +118,43 @@ impl RandomCommands<'_> {
         let (key, value) = (self.key(), self.value());
         if self.random.percent(15) {
             let (source, destination, replace) = (key, self.key(), self.random.percent(70));
-            return match self.random.percent(50) {
-                true => Command::Rename { source, destination, replace },
-                false => Command::Copy { source, destination, replace },
-            };
+            let database = self.any_database();
+            return Command::from(match self.random.below(3) {
+                0 => KeyspaceCommand::Rename { source, destination, replace },
+                1 => KeyspaceCommand::Copy { source, destination, database: Some(database), replace },
+                _ => KeyspaceCommand::Move { key: source, database },
+            });
         }
         if self.random.percent(20) {
             let sources = self.keys();
             return computing_commands::write(self.random, key, sources);
         }
         match self.random.below(16) {
-            0..4 => Command::Put(Put { expiry: self.expiry(), ..Put::new(PutMode::Upsert, key, value) }),
+            0..4 => Command::from(Put { expiry: self.expiry(), ..Put::new(PutMode::Upsert, key, value) }),
             4..7 => {
                 let mode = [PutMode::Create, PutMode::Update, PutMode::Upsert][self.random.below(3) as usize];
                 let (condition, expiry) = (self.condition(&key), self.expiry());
-                let unmet = if self.random.percent(50) { Unmet::Missing } else { Unmet::Fail };
+                let unmet = if self.random.percent(50) { Unmet::Skip } else { Unmet::Fail };
                 let return_previous = self.random.percent(30);
-                Command::Put(Put { key, value, mode, condition, expiry, return_previous, unmet })
+                Command::from(Put { key, value, mode, condition, expiry, return_previous, unmet })
             }
-            7 | 8 => Command::PutMany {
+            7 | 8 => Command::from(StringCommand::PutMany {
                 entries: self.keys().into_iter().map(|key| (key, value.clone())).collect(),
                 only_if_none_exists: self.random.percent(40),
+            }),
+            9 => match self.condition(&key) {
+                Some(condition) => Command::from(KeyspaceCommand::DeleteIf { key, condition, unmet: Unmet::Fail }),
+                None => Command::from(StringCommand::ReadAndDelete { key }),
             },
-            9 => Command::Delete { condition: self.condition(&key), key },
             // This is rare, because no other batch can overtake it during a recovery.
-            10 if self.random.percent(20) => Command::DeleteRange(self.query(3)),
-            10 => Command::DeleteMany { keys: self.keys() },
-            11 => Command::WritePart { key, offset: self.random.below(4), bytes: value },
-            12 => Command::Append { key, bytes: value },
-            13 => Command::Increment { key, by: 3 },
+            10 if self.random.percent(20) => Command::from(DatabaseCommand::DeleteRange(self.query(3))),
+            // The keys that the history records are in database 0.
+            10 if self.database != Space::DEFAULT && self.random.percent(15) => Command::from(DatabaseCommand::Flush),
+            10 => Command::from(KeyspaceCommand::Delete { keys: self.keys() }),
+            11 => Command::from(StringCommand::WritePart { key, offset: self.random.below(4), bytes: value }),
+            12 => Command::from(StringCommand::Append { key, bytes: value }),
+            13 => Command::from(StringCommand::Increment { key, by: 3 }),
+            14 if self.random.percent(50) => Command::from(StringCommand::ReadAndExpire { key, expiry: self.expiry() }),
             _ => {
                 let rules = [
                     ExpiryRule::Always,
@@ -137,7 +164,11 @@ impl RandomCommands<'_> {
                     ExpiryRule::IfSomeAndEarlier,
                 ];
                 let rule = rules[self.random.below(5) as usize];
-                Command::SetExpiry { key, expiry: Expiry::InMs(self.random.between(1, 300) as i64 - 20), rule }
+                Command::from(KeyspaceCommand::SetExpiry {
+                    key,
+                    expiry: Expiry::InMs(self.random.between(1, 300) as i64 - 20),
+                    rule,
+                })
             }
         }
     }
@@ -145,16 +176,16 @@ impl RandomCommands<'_> {
     /// Generates a transaction. It may watch keys that it does not write, may read, and may be empty.
     fn transaction(&mut self) -> Command {
         let watch = |this: &mut Self| {
-            let key = this.key();
-            Precondition { revision: this.known.entries().get(&key[..]).map(|version| version.revision), key }
+            let key = KeyBuf::new(this.any_database(), this.key());
+            Precondition { revision: this.known.entries().get(&key).map(|version| version.revision), key }
         };
         let preconditions = (0..self.random.below(3)).map(|_| watch(self)).collect();
         let part = |this: &mut Self| match this.random.below(100) {
-            0..30 => this.read(),
-            30..33 => this.wide_read(),
-            _ => this.write(),
+            0..30 => this.in_any_database(Self::read),
+            30..33 => this.in_any_database(Self::wide_read),
+            _ => this.in_any_database(Self::write),
         };
         let commands = (0..self.random.below(5)).map(|_| part(self)).collect();
-        Command::Transaction(Transaction { preconditions, commands, all_or_nothing: self.random.percent(50) })
+        Command::from(Transaction { preconditions, commands, all_or_nothing: self.random.percent(50) })
     }
 }

@@ -9,6 +9,7 @@ use crate::plan::MAX_VALUE_LEN;
 use bytes::Bytes;
 use skink_engine::command::Context;
 use skink_engine::command::{Access, Command, Footprint, Reply, Versioned};
+use skink_engine::key::{Key, KeyBuf};
 use skink_engine::position::{Instance, Revision};
 use skink_engine::testing::model::Model;
 use skink_replication::batch::{self, LocalCommand};
@@ -53,7 +54,7 @@ pub struct Reference {
 }
 
 /// Returns a key's and version's contribution to the state digest.
-pub fn version_digest(key: &[u8], version: &Versioned) -> u64 {
+pub fn version_digest(key: Key<'_>, version: &Versioned) -> u64 {
     let mut hasher = DefaultHasher::new();
     (key, &version.value[..], version.revision.get(), version.expires_at_ms).hash(&mut hasher);
     hasher.finish()
@@ -189,21 +190,21 @@ impl Reference {
             let mut written = Vec::new();
             let footprint = command.footprint(&mut |key, access| {
                 if access == Access::Write {
-                    written.push(key.to_buf().name);
+                    written.push(key.to_buf());
                 }
             });
             written.sort_unstable();
             written.dedup();
             let sum = |model: &Model| {
                 let mut sum = 0_u64;
-                let mut add = |key: &[u8]| {
-                    let version = model.entries().get(key);
-                    sum = sum.wrapping_add(version.map_or(0, |version| version_digest(key, version)));
+                let add = |key: &KeyBuf| {
+                    let record = model.entries().get(key);
+                    sum = sum.wrapping_add(record.map_or(0, |record| version_digest(key.as_key(), &record.version())));
                 };
                 if footprint == Footprint::Everything {
-                    model.entries().keys().for_each(|key| add(key));
+                    model.entries().keys().for_each(add);
                 } else {
-                    written.iter().for_each(|key| add(key));
+                    written.iter().for_each(add);
                 }
                 sum
             };

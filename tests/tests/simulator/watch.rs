@@ -9,8 +9,7 @@ use crate::operations::ACCOUNTS;
 use crate::plan::MAX_VALUE_LEN;
 use crate::world::World;
 use bytes::Bytes;
-use skink_engine::command::Context;
-use skink_engine::command::{Command, Put, PutMode};
+use skink_engine::command::{Command, Context, Put, PutMode};
 use skink_engine::error::Fault;
 use skink_engine::position::{Instance, Revision};
 use skink_engine::wal::BodyReader;
@@ -29,7 +28,7 @@ impl World {
             let executed = process.node.executed();
             (process.came_with, process.executed) = (executed, executed);
             if self.plan.bug == Some(InjectedBug::StateIsNotEmpty) && executed == Instance::ZERO {
-                let put = Command::Put(Put::new(PutMode::Upsert, "nobody's", "value"));
+                let put = Command::from(Put::new(PutMode::Upsert, "nobody's", "value"));
                 process.engine.execute(&put, FIRST).map_err(|fault| fault.to_string())?;
             }
         }
@@ -245,7 +244,7 @@ impl World {
     fn check_accounts(&self) -> Result<(), String> {
         let balances = (0..ACCOUNTS).map(|account| {
             let key = format!("account/{account}");
-            let version = self.reference.model().entries().get(key.as_bytes());
+            let version = self.reference.model().entries().get(&key.into());
             version.map_or(Some(0), |version| std::str::from_utf8(&version.value).ok()?.parse::<i64>().ok())
         });
         let balances: Option<Vec<i64>> = balances.collect();

@@ -1,8 +1,7 @@
 //! Repositories on a simulated disk, filled from an engine on another one.
 
 use super::{Added, Repository, Source, select};
-use crate::command::Context;
-use crate::command::{Command, Range as KeyRange, RangeQuery};
+use crate::command::{Command, Context, DatabaseCommand, KeyspaceCommand, Range as KeyRange, RangeQuery};
 use crate::engine::tests::{get, options, put};
 use crate::engine::{Engine, EngineOptions, Identity, PinnedCheckpoint, RestoreOptions};
 use crate::env::sim::{Faults, environment};
@@ -183,7 +182,7 @@ fn built_and_shared_images_index_the_records() {
     let mut replica = Replica::new(1);
     replica.write(0..3000, 1, 100);
     let keys = (0..3000).step_by(7).map(|key| format!("key:{key}").into()).collect();
-    replica.execute(&Command::DeleteMany { keys });
+    replica.execute(&Command::from(KeyspaceCommand::Delete { keys }));
     let (environment, disk, _) = environment(1, MAX_FILE_LEN);
     add(&environment, &replica.write(100..200, 2, 108)).unwrap();
     let second = add(&environment, &replica.write(0..30, 3, 100)).unwrap();
@@ -195,7 +194,7 @@ fn built_and_shared_images_index_the_records() {
     let options_of_restore = RestoreOptions { log_file_len: Some(1 << 20), is_on_demand: false };
     Engine::restore(&environment, &second.folder, target, options_of_restore).unwrap();
     let (restored, _) = Engine::open(environment, target, EngineOptions { segments: 1, ..options() }).unwrap();
-    let all = Command::ReadRange(RangeQuery::new(KeyRange::all(), 10_000));
+    let all = Command::from(DatabaseCommand::ReadRange(RangeQuery::new(KeyRange::all(), 10_000)));
     assert_eq!(restored.execute(&all, context(9000)).unwrap(), replica.execute(&all));
     for key in (0..3000).map(|key| format!("key:{key}")) {
         assert_eq!(get(&restored, &key), get(&replica.engine, &key), "{key}");

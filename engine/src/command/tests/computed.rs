@@ -1,36 +1,32 @@
 //! Tests of the commands that compute on values: long inputs against the model, and the limits on work.
 
-use super::Session;
-use crate::command::{
-    BitCommand, BitOperator, BitRange, BitUnit, Command, CommandError, Field, FieldAction, FieldEncoding, MAX_WORK,
-    Overflow, Put, PutMode, Reply, SubsequenceOutput, SubsequenceQuery, Transaction,
-};
+use super::{Session, transaction};
+use crate::command::bitmap::{BitOperator, BitRange, BitUnit, Field, FieldAction, FieldEncoding, Overflow};
+use crate::command::string::SubsequenceOutput;
+use crate::command::{BitmapCommand, Command, CommandError, Limit, MAX_WORK, Put, PutMode, Reply, StringCommand};
+use crate::key::Key;
 use crate::testing::model::Model;
 use proptest::collection::vec;
 use proptest::prelude::{any, prop_assert_eq, proptest};
 
-const TOO_MUCH: Reply = Reply::Failed(CommandError::TooMuchWork { max: MAX_WORK });
+const TOO_MUCH: Reply = Reply::Failed(CommandError::OverLimit { limit: Limit::Work, max: MAX_WORK });
 
 fn set(key: &'static str, value: Vec<u8>) -> Command {
-    Command::Put(Put::new(PutMode::Upsert, key, value))
+    Command::from(Put::new(PutMode::Upsert, key, value))
 }
 
 fn subsequence(first: &'static str, second: &'static str, output: SubsequenceOutput) -> Command {
-    Command::Subsequence(SubsequenceQuery { keys: [first.into(), second.into()], output })
+    Command::from(StringCommand::Subsequence { keys: [first.into(), second.into()], output })
 }
 
 fn fields(key: &'static str, offset: u32, action: FieldAction, count: usize) -> Command {
     let fields = vec![Field { encoding: FieldEncoding::BIT, offset, action }; count];
-    Command::Bits(BitCommand::Fields { key: key.into(), fields })
+    Command::from(BitmapCommand::Fields { key: key.into(), fields })
 }
 
 fn or(source: &'static str, count: usize) -> Command {
     let sources = vec![source.into(); count];
-    Command::Bits(BitCommand::Combine { operator: BitOperator::Or, destination: "result".into(), sources })
-}
-
-fn transaction(commands: Vec<Command>) -> Command {
-    Command::Transaction(Transaction { preconditions: vec![], commands, all_or_nothing: false })
+    Command::from(BitmapCommand::Combine { operator: BitOperator::Or, destination: "result".into(), sources })
 }
 
 fn large_session() -> Session {
@@ -52,7 +48,7 @@ proptest! {
         let (reply, expected) = replies(vec![
             set("a", a),
             set("b", b),
-            subsequence("a", "b", SubsequenceOutput::Matches { min_len: 0 }),
+            subsequence("a", "b", SubsequenceOutput::Matches { min_len: 0, with_lens: true }),
             subsequence("b", "a", SubsequenceOutput::Bytes),
         ]);
         prop_assert_eq!(reply, expected);
@@ -63,8 +59,8 @@ proptest! {
         let range = BitRange { start, end: Some(end), unit: BitUnit::Bit };
         let mut commands = vec![set("k", vec![if bit { 0 } else { 0xff }; 50])];
         commands.extend(offsets.iter().map(|at| fields("k", *at, FieldAction::Set(bit.into(), Overflow::Wrap), 1)));
-        commands.push(Command::Bits(BitCommand::Find { key: "k".into(), bit, range }));
-        commands.push(Command::Bits(BitCommand::Count { key: "k".into(), range }));
+        commands.push(Command::from(BitmapCommand::Find { key: "k".into(), bit, range }));
+        commands.push(Command::from(BitmapCommand::Count { key: "k".into(), range }));
         let (reply, expected) = replies(commands);
         prop_assert_eq!(reply, expected);
     }
@@ -91,9 +87,10 @@ fn transaction_shares_one_limit_and_fails_whole() {
     let mut commands = vec![subsequence("x", "y", SubsequenceOutput::Length); 4095];
     commands.push(set("k", vec![1; 65_537]));
     let with = |last: Command| transaction([commands.clone(), vec![last]].concat());
-    let count = |range| Command::Bits(BitCommand::Count { key: "k".into(), range });
-    let find = Command::Bits(BitCommand::Find { key: "k".into(), bit: true, range: BitRange::ALL });
-    for last in [count(BitRange::ALL), find, or("k", 1), fields("k", 0, FieldAction::Get, 257)] {
+    let count = |range| Command::from(BitmapCommand::Count { key: "k".into(), range });
+    let find = Command::from(BitmapCommand::Find { key: "k".into(), bit: true, range: BitRange::ALL });
+    let float = StringCommand::IncrementFloat { key: "f".into(), by: "1e-4000".into() };
+    for last in [count(BitRange::ALL), find, float.into(), or("k", 1), fields("k", 0, FieldAction::Get, 257)] {
         assert_eq!(session.run(with(last)), TOO_MUCH);
         assert_eq!(session.value("k"), None);
     }
@@ -107,14 +104,17 @@ fn changed_bits_count_as_rewritten() {
     let last_bit = |action| fields("k", (128 << 20) - 1, action, 1);
     let flips = vec![last_bit(FieldAction::Increment(1, Overflow::Wrap)); 17];
     session.run(set("k", vec![0; 16 << 20]));
-    assert!(matches!(session.run(transaction(flips)), Reply::Failed(CommandError::TooMuchRewritten { .. })));
+    assert!(matches!(
+        session.run(transaction(flips)),
+        Reply::Failed(CommandError::OverLimit { limit: Limit::WrittenBytes, .. })
+    ));
     assert!(!session.run(transaction(vec![last_bit(FieldAction::Set(1, Overflow::Wrap)); 1000])).is_failure());
 }
 
 #[test]
 fn estimates_follow_the_values() {
-    let len_of = |key: &[u8]| if key == b"long" { 5000 } else { 0 };
-    let weights = |command: Command| (command.rewritten_len(&len_of), command.work(&len_of));
+    let len_of = |key: Key<'_>| if key.name == b"long" { 5000 } else { 0 };
+    let weights = |command: Command| (command.estimate(&len_of).rewritten_bytes, command.work(&len_of));
     assert_eq!(weights(or("long", 3)), (5000, 15_000));
     assert_eq!(weights(fields("long", 0, FieldAction::Get, 2)), (0, 512));
     assert_eq!(weights(fields("long", 0, FieldAction::Set(1, Overflow::Wrap), 1)), (5000, 256));

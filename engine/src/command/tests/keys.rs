@@ -1,41 +1,45 @@
 //! Tests of the limits on copying, and of the properties of a random key.
 
-use super::{Session, put};
+use super::{Session, over, put};
+use crate::command::database::MAX_EXAMINED_KEYS;
 use crate::command::{
-    Command, CommandError, Expiry, MAX_EXAMINED_KEYS, MAX_REWRITTEN_LEN, Order, Put, PutMode, Range, Reply, Transaction,
+    Command, DatabaseCommand, Expiry, KeyspaceCommand, Limit, MAX_WRITTEN_LEN, Order, Put, PutMode, Range, Reply,
+    Stored, Transaction, View, Walk, evaluate,
 };
-use crate::command::{Stored, View, Walk, evaluate};
 use crate::error::Fault;
 use crate::key::{Key, Space, ValueType};
 use crate::position::Revision;
-use bytes::Bytes;
 use std::cell::Cell;
 use std::collections::BTreeSet;
 
 fn transaction(commands: Vec<Command>) -> Command {
-    Command::Transaction(Transaction { preconditions: Vec::new(), commands, all_or_nothing: true })
+    Command::from(Transaction { preconditions: Vec::new(), commands, all_or_nothing: true })
 }
 
 fn picks(count: u64) -> impl Iterator<Item = Command> {
-    (0..count).map(|number| Command::RandomKey { seed: number.wrapping_mul(0x9e37_79b9_7f4a_7c15) })
-}
-
-fn picked(keys: &[&'static str]) -> Reply {
-    Reply::Scanned { keys: keys.iter().copied().map(Bytes::from).collect(), cursor: 0 }
+    (0..count)
+        .map(|number| Command::from(DatabaseCommand::RandomKey { seed: number.wrapping_mul(0x9e37_79b9_7f4a_7c15) }))
 }
 
 #[test]
 fn renames_and_copies_count_as_rewriting() {
     let mut session = Session::new();
-    session.context.max_value_len = MAX_REWRITTEN_LEN / 16;
-    session.run(Command::Put(Put::new(PutMode::Upsert, "a", vec![0; MAX_REWRITTEN_LEN / 16])));
-    let copy = Command::Copy { source: "a".into(), destination: "b".into(), replace: true };
-    let rename = Command::Rename { source: "b".into(), destination: "c".into(), replace: true };
+    session.context.max_value_len = MAX_WRITTEN_LEN / 16;
+    session.run(Put::new(PutMode::Upsert, "a", vec![0; MAX_WRITTEN_LEN / 16]));
+    let copy = Command::from(KeyspaceCommand::Copy {
+        source: "a".into(),
+        destination: "b".into(),
+        replace: true,
+        database: None,
+    });
+    let rename = Command::from(KeyspaceCommand::Rename { source: "b".into(), destination: "c".into(), replace: true });
     let commands = |count| [copy.clone(), rename.clone()].into_iter().cycle().take(count).collect();
-    let too_much = Reply::Failed(CommandError::TooMuchRewritten { max: MAX_REWRITTEN_LEN });
+    let too_much = over(Limit::WrittenBytes, MAX_WRITTEN_LEN + MAX_WRITTEN_LEN / 16);
     assert_eq!(session.run(transaction(commands(17))), too_much);
     assert_eq!(session.state.entries().len(), 1);
-    assert_eq!(session.run(transaction(commands(16))), Reply::Transaction(vec![Reply::Integer(1); 16]));
+    let reply = session.run(transaction(commands(16)));
+    let each = [Reply::Integer(1), Reply::Written(session.context.revision)];
+    assert_eq!(reply, Reply::Transaction(vec![each; 8].concat()));
 }
 
 #[test]
@@ -43,17 +47,17 @@ fn random_key_finds_the_only_visible_key() {
     let mut session = Session::new();
     for number in 0..100 {
         let put = Put::new(PutMode::Upsert, number.to_string(), "");
-        session.run(Command::Put(Put { expiry: Expiry::InMs(1), ..put }));
+        session.run(Put { expiry: Expiry::InMs(1), ..put });
     }
     session.context.now_ms += 1;
     for pick in picks(50) {
-        assert_eq!(session.run(pick.clone()), picked(&[]));
-        let delete = Command::Delete { key: "k".into(), condition: None };
+        assert_eq!(session.run(pick.clone()), Reply::Null);
+        let delete = Command::from(KeyspaceCommand::Delete { keys: vec!["k".into()] });
         let commands = vec![put("k", "v", Expiry::Never), pick.clone(), delete.clone(), pick.clone()];
         let Reply::Transaction(replies) = session.run(transaction(commands)) else { panic!("it commits") };
-        assert_eq!([&replies[1], &replies[3]], [&picked(&["k"]), &picked(&[])]);
+        assert_eq!([&replies[1], &replies[3]], [&Reply::Bytes("k".into()), &Reply::Null]);
         session.run(put("k", "v", Expiry::Never));
-        assert_eq!(session.run(pick), picked(&["k"]));
+        assert_eq!(session.run(pick), Reply::Bytes("k".into()));
         session.run(delete);
     }
 }
@@ -62,13 +66,12 @@ fn random_key_finds_the_only_visible_key() {
 fn random_key_reaches_every_key() {
     let mut session = Session::new();
     for number in 0..50 {
-        session.run(Command::Put(Put::new(PutMode::Upsert, number.to_string(), "")));
+        session.run(Put::new(PutMode::Upsert, number.to_string(), ""));
     }
     let mut seen = BTreeSet::new();
     for pick in picks(1000) {
-        let Reply::Scanned { keys, cursor: 0 } = session.run(pick) else { panic!("it finds a key") };
-        assert_eq!(keys.len(), 1);
-        seen.extend(keys);
+        let Reply::Bytes(key) = session.run(pick) else { panic!("it finds a key") };
+        seen.insert(key);
     }
     assert_eq!(seen.len(), 50);
 }
@@ -111,7 +114,8 @@ impl View for Expired {
 fn random_key_gives_up_without_cancelling_transaction() {
     let (view, commands) = (Expired(Cell::new(0)), picks(1).chain([put("k", "v", Expiry::Never)]));
     let outcome = evaluate(&transaction(commands.collect()), &view, Session::new().context).unwrap();
-    let replies = vec![Reply::Scanned { keys: Vec::new(), cursor: 1 }, Reply::Written(Revision::ZERO)];
-    assert_eq!((outcome.reply, outcome.effects.len()), (Reply::Transaction(replies), 1));
+    let Reply::Transaction(replies) = outcome.reply else { panic!("it commits") };
+    assert!(matches!(&replies[..], [Reply::Failed(error), Reply::Written(_)] if error.to_string().contains("expired")));
+    assert_eq!(outcome.effects.len(), 1);
     assert_eq!(view.0.get(), MAX_EXAMINED_KEYS);
 }

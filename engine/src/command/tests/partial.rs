@@ -1,7 +1,7 @@
 //! Tests of partial reads and writes, and of integer values.
 
 use super::Session;
-use crate::command::{Command, CommandError, Reply};
+use crate::command::{Command, CommandError, Reply, StringCommand};
 
 #[test]
 fn partial_read_clamps_and_accepts_negative_positions() {
@@ -23,7 +23,7 @@ fn partial_read_clamps_and_accepts_negative_positions() {
     ];
     for (start, end, expected) in cases {
         let mut session = Session::with("k", "Hello World");
-        let part = |key: &'static str| Command::ReadPart { key: key.into(), start, end };
+        let part = |key: &'static str| Command::from(StringCommand::ReadPart { key: key.into(), start, end });
         assert_eq!(session.run(part("k")), Reply::Bytes(expected.into()), "{start}..={end}");
         assert_eq!(session.run(part("missing")), Reply::Bytes("".into()), "{start}..={end}");
     }
@@ -31,7 +31,9 @@ fn partial_read_clamps_and_accepts_negative_positions() {
 
 #[test]
 fn partial_write_pads_with_zeros() {
-    let write = |offset, bytes: &'static str| Command::WritePart { key: "k".into(), offset, bytes: bytes.into() };
+    let write = |offset, bytes: &'static str| {
+        Command::from(StringCommand::WritePart { key: "k".into(), offset, bytes: bytes.into() })
+    };
     let mut session = Session::new();
     assert_eq!(session.run(write(3, "")), Reply::Integer(0));
     assert_eq!(session.value("k"), None, "an empty write does not create the key");
@@ -48,19 +50,19 @@ fn partial_write_pads_with_zeros() {
 
 #[test]
 fn append_creates_key_and_respects_length_limit() {
-    let append = |bytes: &'static str| Command::Append { key: "k".into(), bytes: bytes.into() };
+    let append = |bytes: &'static str| Command::from(StringCommand::Append { key: "k".into(), bytes: bytes.into() });
     let mut session = Session::new();
     assert_eq!(session.run(append("")), Reply::Integer(0));
     assert_eq!(session.value("k"), Some(&b""[..]), "as in Redis, an empty append creates the key");
     assert_eq!(session.run(append("0123456789012345678901234567890123456789")), Reply::Integer(40));
     let refused = session.run(append("0123456789012345678901234"));
     assert_eq!(refused, Reply::Failed(CommandError::ValueTooLong { len: 65, max: 64 }));
-    assert_eq!(session.run(Command::Length { key: "k".into() }), Reply::Integer(40));
+    assert_eq!(session.run(StringCommand::Length { key: "k".into() }), Reply::Integer(40));
 }
 
 #[test]
 fn increment_accepts_only_canonical_integers() {
-    let increment = |by| Command::Increment { key: "k".into(), by };
+    let increment = |by| Command::from(StringCommand::Increment { key: "k".into(), by });
     for (value, sum) in [("0", 1), ("-1", 0), ("41", 42), ("9223372036854775806", i64::MAX)] {
         assert_eq!(Session::with("k", value).run(increment(1)), Reply::Integer(sum), "{value}");
     }
@@ -79,7 +81,7 @@ fn increment_accepts_only_canonical_integers() {
 fn increment_respects_length_limit() {
     let mut session = Session::with("k", "99");
     session.context.max_value_len = 2;
-    let reply = session.run(Command::Increment { key: "k".into(), by: 1 });
+    let reply = session.run(StringCommand::Increment { key: "k".into(), by: 1 });
     assert_eq!(reply, Reply::Failed(CommandError::ValueTooLong { len: 3, max: 2 }));
     assert_eq!(session.value("k"), Some(&b"99"[..]));
 }

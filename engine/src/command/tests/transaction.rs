@@ -1,25 +1,21 @@
 //! Tests of transactions: visibility between their commands, and atomicity.
 
-use super::{Session, put, read};
+use super::{Session, over, put, read, transaction};
 use crate::command::{
-    Command, CommandError, Expiry, MAX_RANGE_LIMIT, MAX_REPLY_LEN, MAX_REWRITTEN_LEN, Precondition, Put, PutMode,
-    Range, RangeQuery, Reply, Transaction, Versioned,
+    Command, CommandError, DatabaseCommand, Effect, Expiry, KeyspaceCommand, Limit, MAX_RANGE_LIMIT, MAX_REPLY_LEN,
+    MAX_WRITTEN_LEN, Outcome, Precondition, Put, PutMode, Range, RangeQuery, Reply, StringCommand, Transaction,
+    Versioned,
 };
-use crate::command::{Effect, Outcome};
-use crate::key::ValueType;
+use crate::key::{Space, ValueType};
 use crate::position::Revision;
 use crate::testing::state::scan_all;
 
-fn transaction(commands: Vec<Command>) -> Command {
-    Command::Transaction(Transaction { preconditions: vec![], commands, all_or_nothing: false })
-}
-
 fn all_or_nothing(commands: Vec<Command>) -> Command {
-    Command::Transaction(Transaction { preconditions: vec![], commands, all_or_nothing: true })
+    Command::from(Transaction { preconditions: vec![], commands, all_or_nothing: true })
 }
 
 fn delete(key: &'static str) -> Command {
-    Command::Delete { key: key.into(), condition: None }
+    Command::from(KeyspaceCommand::Delete { keys: vec![key.into()] })
 }
 
 fn effects(session: &Session, command: &Command) -> Vec<Effect> {
@@ -39,11 +35,11 @@ fn commands_see_earlier_writes() {
     let mut session = Session::with("a", "1");
     let reply = session.run(transaction(vec![
         put("b", "2", Expiry::Never),
-        Command::Increment { key: "b".into(), by: 40 },
+        Command::from(StringCommand::Increment { key: "b".into(), by: 40 }),
         read("b"),
         delete("a"),
         read("a"),
-        Command::ReadRange(RangeQuery::new(Range::all(), 10)),
+        Command::from(DatabaseCommand::ReadRange(RangeQuery::new(Range::all(), 10))),
     ]));
     let revision = Revision::from_raw(2);
     let b = Versioned { value: "42".into(), revision, expires_at_ms: 0 };
@@ -53,7 +49,7 @@ fn commands_see_earlier_writes() {
         Reply::Value(b.clone()),
         Reply::Integer(1),
         Reply::Missing,
-        Reply::Entries { entries: vec![crate::command::Entry { key: "b".into(), version: b }], next: None },
+        Reply::Entries { entries: vec![crate::command::Entry { key: "b".into(), version: b }], is_truncated: false },
     ];
     assert_eq!(replies(reply), expected);
     assert_eq!((session.value("a"), session.value("b")), (None, Some(&b"42"[..])));
@@ -65,23 +61,23 @@ fn count_reflects_uncommitted_writes() {
     session.run(put("expired", "1", Expiry::InMs(1)));
     session.context.now_ms += 10;
     let reply = session.run(transaction(vec![
-        Command::Count,
+        Command::from(DatabaseCommand::Count),
         put("a", "2", Expiry::Never),
-        Command::Count,
+        Command::from(DatabaseCommand::Count),
         put("b", "1", Expiry::Never),
         put("expired", "1", Expiry::Never),
-        Command::Count,
+        Command::from(DatabaseCommand::Count),
         delete("a"),
         delete("a"),
-        Command::Count,
-        Command::Flush,
-        Command::Count,
+        Command::from(DatabaseCommand::Count),
+        Command::from(DatabaseCommand::FlushAll),
+        Command::from(DatabaseCommand::Count),
         put("c", "1", Expiry::Never),
-        Command::Count,
+        Command::from(DatabaseCommand::Count),
     ]));
     let counts: Vec<Reply> = replies(reply).into_iter().filter(|reply| matches!(reply, Reply::Integer(_))).collect();
     assert_eq!(counts, [2, 2, 3, 1, 0, 2, 0, 1].map(Reply::Integer));
-    assert_eq!(session.run(Command::Count), Reply::Integer(1));
+    assert_eq!(session.run(DatabaseCommand::Count), Reply::Integer(1));
 }
 
 #[test]
@@ -107,8 +103,12 @@ fn effects_are_one_per_key_and_sorted() {
     let expected = vec![put_effect("a", "2"), Effect::Delete { key: "y".into() }, put_effect("z", "3")];
     assert_eq!(effects(&session, &several), expected);
 
-    let flushed =
-        transaction(vec![put("a", "1", Expiry::Never), Command::Flush, put("b", "1", Expiry::Never), delete("b")]);
+    let flushed = transaction(vec![
+        put("a", "1", Expiry::Never),
+        Command::from(DatabaseCommand::FlushAll),
+        put("b", "1", Expiry::Never),
+        delete("b"),
+    ]);
     assert_eq!(effects(&session, &flushed), vec![Effect::Flush]);
 }
 
@@ -116,7 +116,7 @@ fn effects_are_one_per_key_and_sorted() {
 fn put_many_has_one_effect_per_key() {
     let session = Session::new();
     let entries = vec![("a".into(), "1".into()), ("b".into(), "2".into()), ("a".into(), "3".into())];
-    let effects = effects(&session, &Command::PutMany { entries, only_if_none_exists: false });
+    let effects = effects(&session, &Command::from(StringCommand::PutMany { entries, only_if_none_exists: false }));
     let value_of_a = effects.iter().find_map(|effect| match effect {
         Effect::Put { key, value, .. } if key.name == "a" => Some(value.clone()),
         _ => None,
@@ -129,7 +129,7 @@ fn failure_rolls_back_only_if_all_or_nothing() {
     let commands = || {
         vec![
             put("a", "1", Expiry::Never),
-            Command::Put(Put::new(PutMode::Create, "k", "2")),
+            Command::from(Put::new(PutMode::Create, "k", "2")),
             put("b", "1", Expiry::Never),
         ]
     };
@@ -147,7 +147,11 @@ fn failure_rolls_back_only_if_all_or_nothing() {
 #[test]
 fn read_only_transaction_has_no_effects() {
     let session = Session::with("k", "v");
-    let reads = transaction(vec![read("k"), Command::Count, Command::Exists { keys: vec!["k".into(), "k".into()] }]);
+    let reads = transaction(vec![
+        read("k"),
+        Command::from(DatabaseCommand::Count),
+        Command::from(KeyspaceCommand::Exists { keys: vec!["k".into(), "k".into()] }),
+    ]);
     assert!(reads.is_read_only());
     let Outcome { reply, effects } = session.state.evaluate(&reads, session.context);
     assert!(effects.is_empty());
@@ -168,9 +172,9 @@ fn nested_transaction_fails_like_any_command() {
 #[test]
 fn failed_precondition_aborts() {
     let mut session = Session::with("k", "v");
-    let written = session.state.entries()[&b"k"[..]].revision;
+    let written = session.state.entries()[&"k".into()].revision;
     let guarded = |revision| {
-        Command::Transaction(Transaction {
+        Command::from(Transaction {
             preconditions: vec![Precondition { key: "k".into(), revision }],
             commands: vec![put("done", "1", Expiry::Never)],
             all_or_nothing: false,
@@ -190,7 +194,7 @@ fn scan_sees_keys_overwritten_in_transaction() {
     let mut session = Session::new();
     let keys = ["a", "b", "c", "d", "e"];
     keys.into_iter().for_each(|key| drop(session.run(put(key, "1", Expiry::Never))));
-    let mut scanned = scan_all(1, None, |scan| {
+    let mut scanned = scan_all(Space::DEFAULT, 1, |scan| {
         let mut commands: Vec<Command> = keys.into_iter().map(|key| put(key, "2", Expiry::Never)).collect();
         commands.push(scan.clone());
         replies(session.run(transaction(commands))).pop().unwrap()
@@ -204,12 +208,12 @@ fn truncated_range_read_rolls_back() {
     let mut session = Session::new();
     let count = MAX_RANGE_LIMIT as usize;
     for number in 0..=count {
-        session.run(Command::Put(Put::new(PutMode::Upsert, format!("row/{number:06}"), "")));
+        session.run(Put::new(PutMode::Upsert, format!("row/{number:06}"), ""));
     }
     let run = |session: &mut Session, limit, all_or_nothing| {
-        let read = Command::ReadRange(RangeQuery::new(Range::all(), limit));
+        let read = Command::from(DatabaseCommand::ReadRange(RangeQuery::new(Range::all(), limit)));
         let commands = vec![put("done", "1", Expiry::Never), read];
-        session.run(Command::Transaction(Transaction { preconditions: vec![], commands, all_or_nothing }))
+        session.run(Transaction { preconditions: vec![], commands, all_or_nothing })
     };
     let error = CommandError::TooManyRows { count };
     assert_eq!(run(&mut session, u32::MAX, true), Reply::RolledBack { index: 1, error });
@@ -220,33 +224,39 @@ fn truncated_range_read_rolls_back() {
 
 #[test]
 fn oversized_reply_cancels_transaction() {
-    let too_long = Reply::Failed(CommandError::ReplyTooLong { max: MAX_REPLY_LEN });
+    let too_long = over(Limit::ReplyBytes, MAX_REPLY_LEN);
     let mut session = Session::new();
     session.context.max_value_len = MAX_REPLY_LEN / 4;
-    session.run(Command::Put(Put::new(PutMode::Upsert, "a", vec![b'x'; MAX_REPLY_LEN / 4])));
-    let reads = |count: usize| Command::ReadMany { keys: vec!["a".into(); count] };
-    assert!(matches!(session.run(reads(4)), Reply::Values(values) if values.len() == 4));
+    session.run(Put::new(PutMode::Upsert, "a", vec![b'x'; MAX_REPLY_LEN / 4]));
+    let reads = |count: usize| Command::from(StringCommand::ReadMany { keys: vec!["a".into(); count] });
+    assert!(matches!(session.run(reads(4)), Reply::Array(values) if values.len() == 4));
     assert_eq!(session.run(reads(5)), too_long);
     assert_eq!(session.run(transaction(vec![put("b", "1", Expiry::Never), reads(3), reads(2)])), too_long);
+    assert_eq!(session.run(transaction(vec![put("b", "1", Expiry::Never), reads(5)])), too_long);
     assert_eq!(session.value("b"), None);
-    let fits = session.run(transaction(vec![put("b", "1", Expiry::Never), reads(5), reads(4)]));
-    assert_eq!(replies(fits)[1], too_long);
+    let fits = session.run(transaction(vec![put("b", "1", Expiry::Never), reads(3), reads(1)]));
+    assert_eq!(replies(fits).len(), 3);
     assert_eq!(session.value("b"), Some(&b"1"[..]));
     // A single value longer than `MAX_REPLY_LEN` can still be read.
     session.context.max_value_len = MAX_REPLY_LEN + 1;
-    session.run(Command::Put(Put::new(PutMode::Upsert, "a", vec![b'x'; MAX_REPLY_LEN + 1])));
-    assert!(matches!(session.run(reads(1)), Reply::Values(_)));
+    session.run(Put::new(PutMode::Upsert, "a", vec![b'x'; MAX_REPLY_LEN + 1]));
+    assert!(matches!(session.run(reads(1)), Reply::Array(_)));
     assert!(session.run(reads(2)).is_failure());
 }
 
 #[test]
 fn excessive_rewriting_cancels_transaction() {
     let mut session = Session::new();
-    let len = MAX_REWRITTEN_LEN / 16;
+    let len = MAX_WRITTEN_LEN / 16;
     session.context.max_value_len = len;
-    let long =
-        |number| Command::WritePart { key: format!("k{number}").into(), offset: len as u64 - 1, bytes: "x".into() };
-    let too_much = Reply::Failed(CommandError::TooMuchRewritten { max: MAX_REWRITTEN_LEN });
+    let long = |number| {
+        Command::from(StringCommand::WritePart {
+            key: format!("k{number}").into(),
+            offset: len as u64 - 1,
+            bytes: "x".into(),
+        })
+    };
+    let too_much = over(Limit::WrittenBytes, MAX_WRITTEN_LEN + len);
     assert_eq!(session.run(transaction((0..17).map(long).collect())), too_much);
     assert_eq!(session.value("k0"), None);
     assert_eq!(replies(session.run(transaction(vec![long(0); 16]))).len(), 16);
@@ -256,9 +266,13 @@ fn excessive_rewriting_cancels_transaction() {
 fn oversized_scans_fail_without_cancelling_transaction() {
     let mut session = Session::new();
     for number in 0..MAX_REPLY_LEN / 8 / 4000 {
-        session.run(Command::Put(Put::new(PutMode::Upsert, format!("{number:04000}"), "")));
+        session.run(Put::new(PutMode::Upsert, format!("{number:04000}"), ""));
     }
-    let mut commands = vec![Command::Scan { cursor: 0, limit: MAX_RANGE_LIMIT, pattern: None }; 10];
+    let mut commands =
+        vec![
+            Command::from(DatabaseCommand::Scan { cursor: 0, limit: MAX_RANGE_LIMIT, pattern: None, type_name: None });
+            10
+        ];
     commands.push(put("done", "1", Expiry::Never));
     let have_failed: Vec<bool> = replies(session.run(transaction(commands))).iter().map(Reply::is_failure).collect();
     assert_eq!(have_failed, [&[false; 8][..], &[true, true, false]].concat());

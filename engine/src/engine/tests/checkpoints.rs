@@ -1,7 +1,7 @@
 //! Checkpoints on a simulated disk, interrupted at every step.
 
 use super::{context, get, put};
-use crate::command::Command;
+use crate::command::{Command, DatabaseCommand};
 use crate::engine::{Engine, EngineOptions, RestoreOptions};
 use crate::env::sim::{Faults, SimDisk, environment};
 use crate::env::{Environment, Open};
@@ -121,7 +121,7 @@ fn pending_cut_keeps_its_files() {
     let (engine, opened) = Engine::open(environment.clone(), root(), options()).unwrap();
     let cut =
         |instance| engine.cut(Instance::new(instance).unwrap(), 1_000, opened.writer.end(), Vec::new(), Vec::new());
-    let flush = |instance| engine.execute(&Command::Flush, context(instance)).unwrap();
+    let flush = |instance| engine.execute(&Command::from(DatabaseCommand::FlushAll), context(instance)).unwrap();
     put(&engine, 1, "a", "1");
     let first = cut(1);
     flush(2);

@@ -1,7 +1,7 @@
 //! Compaction scheduling.
 
 use super::{context, get, options, put, store};
-use crate::command::{Command, Range as KeyRange, RangeQuery};
+use crate::command::{Command, DatabaseCommand, KeyspaceCommand, Range as KeyRange, RangeQuery};
 use crate::engine::{CompactionStatus, Engine, EngineOptions};
 use crate::env::sim::{SimClock, environment};
 use crate::wal::LogWriter;
@@ -108,7 +108,7 @@ fn mass_deletion_shrinks_files_without_debt() {
     let engine = &rewritten.engine;
     engine.set_debt_unit(1 << 20);
     for key in 0..16_000 {
-        let delete = Command::Delete { key: format!("k{key:05}").into(), condition: None };
+        let delete = Command::from(KeyspaceCommand::Delete { keys: vec![format!("k{key:05}").into()] });
         engine.execute(&delete, context(20_000 + key)).unwrap();
         if key % 1000 == 999 {
             assert!(engine.measure_debt().dead <= 100, "{:?} after {key} deletions", engine.debt());
@@ -125,7 +125,7 @@ fn keys_deleted_during_compaction_leave_no_allocated_space() {
     rewritten.write(1000..2500);
     let delete_nearly_all = |_| {
         for key in (1..1000).filter(|_| !is_deleted.get()) {
-            let delete = Command::Delete { key: format!("k{key:05}").into(), condition: None };
+            let delete = Command::from(KeyspaceCommand::Delete { keys: vec![format!("k{key:05}").into()] });
             engine.execute(&delete, context(20_000 + key)).unwrap();
         }
         is_deleted.set(true);
@@ -157,17 +157,17 @@ fn tombstones_slowing_range_reads_are_compacted() {
     for number in 0..1000 {
         let key = format!("job{number}");
         put(&rewritten.engine, 2000 + 2 * number, &key, "v");
-        let delete = Command::Delete { key: key.into(), condition: None };
+        let delete = Command::from(KeyspaceCommand::Delete { keys: vec![key.into()] });
         rewritten.engine.execute(&delete, context(2001 + 2 * number)).unwrap();
     }
-    let first = Command::ReadRange(RangeQuery::new(KeyRange::all(), 1));
+    let first = Command::from(DatabaseCommand::ReadRange(RangeQuery::new(KeyRange::all(), 1)));
     let pinned = rewritten.engine.pin(context(5000).revision.instance(), 1000);
     let poll = |times| {
         (0..times).for_each(|_| drop(rewritten.engine.execute(&first, context(5000)).unwrap()));
         rewritten.compacted(|engine| engine.maintain(&|_| ()).unwrap())
     };
     assert_eq!([poll(100), poll(200), poll(1000)], [0, 1, 0]);
-    rewritten.engine.execute(&Command::Flush, context(5001)).unwrap();
+    rewritten.engine.execute(&Command::from(DatabaseCommand::FlushAll), context(5001)).unwrap();
     (0..100).for_each(|_| drop(pinned.read(&first).unwrap()));
     assert!(!rewritten.engine.maintain(&|_| ()).unwrap(), "tombstones of an old generation do not count");
 }
@@ -184,7 +184,7 @@ fn nearly_full_segment_rejects_writes_allows_deletes() {
     }
     assert!(engine.check_disk_space(false).unwrap_err().to_string().contains("delete keys"));
     engine.check_disk_space(true).unwrap();
-    let delete = crate::command::Command::Delete { key: "k1".into(), condition: None };
+    let delete = Command::from(KeyspaceCommand::Delete { keys: vec!["k1".into()] });
     engine.execute(&delete, super::context(numbers.next().unwrap())).unwrap();
     engine.check_disk_space(false).unwrap();
 }

@@ -1,7 +1,7 @@
 //! Full disks: rejected operations have no effect and leave no files, and background work terminates.
 
 use super::{context, get, put};
-use crate::command::{Command, Put, PutMode, Transaction};
+use crate::command::{Command, DatabaseCommand, KeyspaceCommand, Put, PutMode, Transaction};
 use crate::engine::{Engine, EngineOptions};
 use crate::env::sim::{Faults, SimDisk, environment};
 use crate::env::{Disk, Open};
@@ -27,9 +27,12 @@ fn rejected_flush_has_no_effect() {
     for number in 0..100 {
         put(&engine, number + 1, &format!("k{number}"), "v");
     }
-    let flush = Command::Transaction(Transaction {
+    let flush = Command::from(Transaction {
         preconditions: Vec::new(),
-        commands: vec![Command::Flush, Command::Put(Put::new(PutMode::Upsert, "new", vec![1; 100_000]))],
+        commands: vec![
+            Command::from(DatabaseCommand::FlushAll),
+            Command::from(Put::new(PutMode::Upsert, "new", vec![1; 100_000])),
+        ],
         all_or_nothing: true,
     });
     let paths = disk.paths();
@@ -49,8 +52,11 @@ fn rejected_flush_has_no_effect() {
 #[test]
 fn write_after_flush_allocates_only_its_segment() {
     let (engine, disk) = open(64);
-    let commands = vec![Command::Flush, Command::Put(Put::new(PutMode::Upsert, "new", vec![1; 100_000]))];
-    let flush = Command::Transaction(Transaction { preconditions: Vec::new(), commands, all_or_nothing: true });
+    let commands = vec![
+        Command::from(DatabaseCommand::FlushAll),
+        Command::from(Put::new(PutMode::Upsert, "new", vec![1; 100_000])),
+    ];
+    let flush = Command::from(Transaction { preconditions: Vec::new(), commands, all_or_nothing: true });
     fill(&disk, 200_000);
     assert!(!engine.execute(&flush, context(1)).unwrap().is_failure());
     assert_eq!(disk.list(Path::new("/data/segments")).unwrap().len(), 1);
@@ -163,7 +169,7 @@ fn deletes_free_space_on_full_disk() {
     }
     for key in 0..keys / 2 {
         assert!(engine.check_disk_space(true).is_ok(), "{key} of {keys} are deleted");
-        let delete = Command::DeleteMany { keys: vec![format!("k{key}").into()] };
+        let delete = Command::from(KeyspaceCommand::Delete { keys: vec![format!("k{key}").into()] });
         engine.execute(&delete, context(next())).unwrap();
     }
     let mut checkpoints = 0;

@@ -1,7 +1,7 @@
 //! Reading versions and changes from a pinned cut for a hand-off.
 
 use super::{context, options, put};
-use crate::command::Command;
+use crate::command::{Command, DatabaseCommand, KeyspaceCommand};
 use crate::engine::{Among, Engine, EngineOptions, Found, Opened, PinnedCut};
 use crate::env::Environment;
 use crate::env::sim::environment;
@@ -60,7 +60,7 @@ fn cut_tracks_tombstone_gc_horizon() {
         put(&engine, number, &format!("key:{number}"), vec![1; 1000]);
     }
     let remove = |number: u64| {
-        let command = Command::Delete { key: format!("key:{}", number - 2000).into(), condition: None };
+        let command = Command::from(KeyspaceCommand::Delete { keys: vec![format!("key:{}", number - 2000).into()] });
         engine.execute(&command, context(number)).unwrap();
     };
     (2001..=3500).for_each(remove);
@@ -69,7 +69,7 @@ fn cut_tracks_tombstone_gc_horizon() {
     assert!((3400..=3500).contains(&tombstone_horizon(3500)), "compaction dropped them: {}", tombstone_horizon(3500));
     (3501..=3600).for_each(remove);
     assert!(tombstone_horizon(3600) <= 3500);
-    engine.execute(&Command::Flush, context(3601)).unwrap();
+    engine.execute(&Command::from(DatabaseCommand::FlushAll), context(3601)).unwrap();
     assert_eq!(tombstone_horizon(3601), 3601);
     let cut = engine.cut(Instance::new(3700).unwrap(), 0, opened.writer.end(), Vec::new(), Vec::new());
     engine.checkpoint(&cut, true).unwrap();
@@ -123,7 +123,7 @@ impl Donor {
             match len {
                 Some(len) => put(self.engine(), self.executed(), &key, vec![1; len]),
                 None => {
-                    let command = Command::Delete { key: key.into(), condition: None };
+                    let command = Command::from(KeyspaceCommand::Delete { keys: vec![key.into()] });
                     self.engine().execute(&command, context(self.executed())).unwrap();
                 }
             }

@@ -7,8 +7,7 @@ mod refused;
 
 use super::model::{check, instance};
 use super::threads::meanwhile;
-use crate::command::Context;
-use crate::command::{Command, Put, PutMode};
+use crate::command::{Command, Context, DatabaseCommand, KeyspaceCommand, Put, PutMode};
 use crate::engine::{
     CheckedIncoming, CheckpointInfo, Engine, EngineOptions, Identity, Incoming, Opened, PinnedCheckpoint,
 };
@@ -64,8 +63,8 @@ impl Replica {
         for number in keys {
             let key = format!("key {number}");
             self.execute(&match number % 10 {
-                7 => Command::Delete { key: key.into(), condition: None },
-                _ => Command::Put(Put::new(PutMode::Upsert, key, format!("{value} {number}"))),
+                7 => Command::from(KeyspaceCommand::Delete { keys: vec![key.into()] }),
+                _ => Command::from(Put::new(PutMode::Upsert, key, format!("{value} {number}"))),
             });
         }
     }
@@ -77,7 +76,7 @@ impl Replica {
             for number in 0..60 {
                 // Vary the length to prevent in-place updates.
                 let value = vec![round; 4000 - 16 * usize::from(round)];
-                self.execute(&Command::Put(Put::new(PutMode::Upsert, format!("long {number}"), value)));
+                self.execute(&Command::from(Put::new(PutMode::Upsert, format!("long {number}"), value)));
             }
         }
         while self.engine.maintain(&|_| ()).unwrap() {}
@@ -223,7 +222,7 @@ fn flush_removes_images() {
     replica.write(0..100, "before");
     replica.engine.refresh_images(0).unwrap();
     assert!(!replica.names("images").is_empty());
-    replica.execute(&Command::Flush);
+    replica.execute(&Command::from(DatabaseCommand::FlushAll));
     replica.checkpoint();
     assert_eq!(replica.names("images"), [""; 0]);
 }
@@ -293,7 +292,7 @@ fn donor_generations_do_not_collide_with_local_ones() {
     // Donor and receiver use the same file names, and each has a file for a segment that the other lacks.
     let (mut donor, mut receiver) = (Replica::new(1), Replica::new(2));
     let keys: Vec<String> = (0..3).map(|segment| key_of(&donor.engine, segment)).collect();
-    let put = |key: &str, value: &str| Command::Put(Put::new(PutMode::Upsert, key.to_string(), value.to_string()));
+    let put = |key: &str, value: &str| Command::from(Put::new(PutMode::Upsert, key.to_string(), value.to_string()));
     for key in [&keys[0], &keys[1]] {
         receiver.execute(&put(key, "of the receiver"));
     }
@@ -330,7 +329,7 @@ fn donor_generations_do_not_collide_with_local_ones() {
 #[test]
 fn install_handles_empty_segments_and_files() {
     let mut donor = donor();
-    donor.execute(&Command::Flush);
+    donor.execute(&Command::from(DatabaseCommand::FlushAll));
     // A file that contains only its header.
     donor.engine.store.lock_segment(1).unwrap().installed_mut().reserve(100).unwrap();
     donor.checkpoint();
@@ -358,9 +357,9 @@ fn pinned_cut_reads_state_before_install() {
         receiver.write(0..20, "later");
         for pinned in pins {
             check(&before, 0, |command| pinned.read(command).unwrap());
-            for (key, version) in before.entries() {
-                let found = pinned.read_key(key.into(), |stored| stored.map(|stored| stored.to_versioned())).unwrap();
-                assert_eq!(found.as_ref(), Some(version));
+            for (key, record) in before.entries() {
+                let found = pinned.read_key(key.as_key(), |stored| stored.map(|stored| stored.to_versioned())).unwrap();
+                assert_eq!(found, Some(record.version()));
             }
         }
         receiver.check("the pins are gone");
@@ -419,7 +418,7 @@ fn compaction_runs_concurrently_with_installs() {
         for number in 0..300 {
             done += 1;
             let context = Context { revision: instance(done).revision(0), now_ms: 1_000, max_value_len: 4096 };
-            let command = Command::Put(Put::new(PutMode::Upsert, format!("key {}", number % 50), vec![value; 4000]));
+            let command = Command::from(Put::new(PutMode::Upsert, format!("key {}", number % 50), vec![value; 4000]));
             for engine in engines {
                 engine.execute(&command, context).unwrap();
             }

@@ -1,17 +1,16 @@
 //! Model-based tests: the engine on a simulated disk and the model must produce the same replies and state for random
 //! histories, interleaved with maintenance, checkpoints, crashes and pinned cuts.
 
-use crate::command::Context;
-use crate::command::{Command, Range, RangeQuery, Reply};
+use crate::command::{Command, Context, DatabaseCommand, Entry, Range, RangeQuery, Reply};
 use crate::engine::{Engine, EngineOptions, PinnedCut};
 use crate::env::Environment;
 use crate::env::sim::{SimDisk, environment};
-use crate::key::{ValueType, record_len};
+use crate::key::record_len;
 use crate::position::{Instance, LogPosition};
 use crate::segment::{Content, Totals, compact, content_digest};
 use crate::testing::model::{Model, agree};
-use crate::testing::state::scan_all;
-use crate::testing::strategies::{MAX_VALUE_LEN, Step, history};
+use crate::testing::state::{Record, scan_all};
+use crate::testing::strategies::{MAX_VALUE_LEN, Step, databases, history};
 use crate::verify::verify;
 use crate::wal::LogWriter;
 use proptest::collection::vec;
@@ -152,19 +151,21 @@ impl World {
     fn totals(&self, model: &Model) -> Vec<Totals> {
         let mut all = vec![Totals::default(); 3];
         for (key, version) in model.entries() {
-            let hash = self.engine.hash(key.into());
+            let hash = self.engine.hash(key.as_key());
             let content = Content {
                 value: Some(&version.value),
-                value_type: ValueType::String,
+                value_type: version.value_type,
                 revision: version.revision,
                 expires_at_ms: version.expires_at_ms,
             };
             let totals = &mut all[hash.segment(3).index()];
             totals.live_records += 1;
-            totals.live_bytes += record_len(key.len(), version.value.len());
+            totals.live_bytes += record_len(key.name.len(), version.value.len());
             totals.expiring_records += u64::from(version.expires_at_ms != 0);
-            totals.digest = totals.digest.wrapping_add(content_digest(key.into(), &content, hash.get()));
-            totals.spaces = totals.in_default_space();
+            totals.digest = totals.digest.wrapping_add(content_digest(key.as_key(), &content, hash.get()));
+            let count = &mut totals.spaces.0[key.space.index()];
+            count.keys += 1;
+            count.expiring += u32::from(version.expires_at_ms != 0);
         }
         all
     }
@@ -199,8 +200,13 @@ impl World {
         for (pin, model, now_ms) in &self.pins {
             check(model, *now_ms, |command| pin.read(command).unwrap());
             for (key, _) in self.model.entries().iter().chain(model.entries()) {
-                let found = pin.read_key(key.into(), |stored| stored.map(|stored| stored.to_versioned())).unwrap();
-                assert_eq!(found.as_ref(), model.get(key, *now_ms), "{key:?} at {:?}", pin.instance());
+                let found = pin.read_key(key.as_key(), |stored| stored.map(|stored| stored.to_versioned())).unwrap();
+                assert_eq!(
+                    found,
+                    model.get(key.as_key(), *now_ms).map(Record::version),
+                    "{key:?} at {:?}",
+                    pin.instance()
+                );
             }
         }
     }
@@ -208,14 +214,18 @@ impl World {
 
 /// Checks that ranges, scans and counts match the model at `now_ms`.
 pub(super) fn check(model: &Model, now_ms: u64, mut execute: impl FnMut(&Command) -> Reply) {
-    let reply = execute(&Command::ReadRange(RangeQuery::new(Range::all(), u32::MAX)));
-    let Reply::Entries { entries, next: None } = reply else { panic!("{reply:?}") };
-    let found: Vec<_> = entries.iter().map(|entry| (entry.key.as_ref(), &entry.version)).collect();
-    assert_eq!(found, model.visible(now_ms).collect::<Vec<_>>());
-    let mut scanned = scan_all(2, None, &mut execute);
-    scanned.sort();
-    assert_eq!(scanned, model.visible(now_ms).map(|(key, _)| key).collect::<Vec<_>>());
-    assert_eq!(execute(&Command::Count), Reply::Integer(model.entries().len() as i64));
+    for database in databases() {
+        let reply =
+            execute(&Command::new(database, DatabaseCommand::ReadRange(RangeQuery::new(Range::all(), u32::MAX))));
+        let visible = || model.visible(database, now_ms);
+        let entries = visible().map(|(name, record)| Entry { key: name.clone(), version: record.version() }).collect();
+        assert_eq!(reply, Reply::Entries { entries, is_truncated: false });
+        let mut scanned = scan_all(database, 2, &mut execute);
+        scanned.sort();
+        assert_eq!(scanned, visible().map(|(name, _)| name.clone()).collect::<Vec<_>>());
+        let count = model.visible(database, 0).count() as i64;
+        assert_eq!(execute(&Command::new(database, DatabaseCommand::Count)), Reply::Integer(count));
+    }
 }
 
 proptest! {

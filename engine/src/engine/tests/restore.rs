@@ -7,8 +7,7 @@ mod on_demand;
 
 use super::model::{check, instance};
 use super::{get, options, put};
-use crate::command::Command;
-use crate::command::Context;
+use crate::command::{Command, Context, KeyspaceCommand};
 use crate::engine::{Engine, EngineOptions, RestoreInfo, RestoreOptions};
 use crate::env::sim::{SimDisk, environment};
 use crate::env::{Disk, Environment, Open};
@@ -80,8 +79,8 @@ fn with_backup(seed: u64) -> (Environment, SimDisk, Model) {
             let context = Context { revision: instance(number).revision(0), now_ms: 1_000, max_value_len: 4096 };
             let key = format!("key {key}");
             let command = match key.ends_with('7') {
-                true => Command::Delete { key: key.into(), condition: None },
-                false => Command::Put(crate::command::Put::new(
+                true => Command::from(KeyspaceCommand::Delete { keys: vec![key.into()] }),
+                false => Command::from(crate::command::Put::new(
                     crate::command::PutMode::Upsert,
                     key,
                     format!("{value} {number}"),

@@ -70,7 +70,7 @@ fn maintenance_reports_corruption_once_and_continues() {
     let (engine, _) =
         Engine::open(environment, Path::new("/data"), EngineOptions { segments: 2, ..options() }).unwrap();
     let lease = Put { expiry: Expiry::InMs(5), ..Put::new(PutMode::Upsert, "damaged", "value") };
-    engine.execute(&Command::Put(lease), context(1)).unwrap();
+    engine.execute(&Command::from(lease), context(1)).unwrap();
     let index = engine.hash(b"damaged".into()).segment(2).index();
     let cut = engine.segment_cuts()[index];
     let path = engine.store.place().segment_path(SegmentId(index as u16), cut.generation);

@@ -20,7 +20,7 @@ fn work(environment: &Environment) -> Result<(), Fault> {
     for round in 1..=4 {
         for key in 0..100 {
             let put = Put::new(PutMode::Upsert, format!("key{key}"), vec![1; 500 + 8 * round as usize]);
-            engine.execute(&Command::Put(put), context(round))?;
+            engine.execute(&Command::from(put), context(round))?;
         }
         engine.log_files().prepare(writer.next_file())?;
         writer.append(FrameKind::Payload, &[&[7; 600_000]])?;

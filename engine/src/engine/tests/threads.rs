@@ -1,7 +1,7 @@
 //! Commands, maintenance and pins on several threads.
 
 use super::{context, options, put};
-use crate::command::{Command, Range, RangeQuery, Reply};
+use crate::command::{Command, DatabaseCommand, Range, RangeQuery, Reply};
 use crate::engine::Engine;
 use crate::env::Environment;
 use crate::position::Instance;
@@ -42,7 +42,10 @@ fn flush_and_compaction_do_not_deadlock() {
                 put(&engine, round * 1000 + number + 1, &format!("k{:02}", number % 20), vec![1; 10_000]);
             }
             let context = context(round * 1000 + 999);
-            assert_eq!(engine.execute(&Command::Flush, context).unwrap(), Reply::Written(context.revision));
+            assert_eq!(
+                engine.execute(&Command::from(DatabaseCommand::FlushAll), context).unwrap(),
+                Reply::Written(context.revision)
+            );
         }
     };
     meanwhile(commands, || {
@@ -58,9 +61,9 @@ fn dropping_one_pin_preserves_another() {
     let engine = Arc::new(engine);
     let read = |number: u64| {
         let pinned = engine.pin(Instance::new(number).unwrap(), 1_000);
-        engine.execute(&Command::Flush, context(number)).unwrap();
+        engine.execute(&Command::from(DatabaseCommand::FlushAll), context(number)).unwrap();
         put(&engine, number + 1, "k", "v");
-        let query = Command::ReadRange(RangeQuery::new(Range::all(), 10));
+        let query = Command::from(DatabaseCommand::ReadRange(RangeQuery::new(Range::all(), 10)));
         let Reply::Entries { entries, .. } = pinned.read(&query).unwrap() else { panic!() };
         assert!(entries.len() <= 1);
     };

@@ -1,8 +1,7 @@
 //! Views of a state with several spaces and types.
 
 use super::{Locked, PASSED_PER_KEY};
-use crate::command::{Command, Order, Range};
-use crate::command::{Context, View, Walk};
+use crate::command::{Command, Context, DatabaseCommand, Order, Range, View, Walk};
 use crate::engine::tests::{options, store};
 use crate::engine::{Among, Engine, Found, Opened, Version};
 use crate::env::Environment;
@@ -117,7 +116,12 @@ fn expiry_and_flush_change_counts_but_not_pinned_cut() {
     let counts = || FILLED.map(|(database, ..)| engine.key_count_in(Space::database(database).unwrap()));
     engine.disown(&engine.expired_keys(0, 1, 1 << 20).unwrap().0, at(2).revision(0)).unwrap();
     assert_eq!(counts(), FILLED.map(|(_, count, _)| count / 2));
-    engine.execute(&Command::Flush, Context { revision: at(3).revision(0), now_ms: 1, max_value_len: 1 }).unwrap();
+    engine
+        .execute(
+            &Command::from(DatabaseCommand::FlushAll),
+            Context { revision: at(3).revision(0), now_ms: 1, max_value_len: 1 },
+        )
+        .unwrap();
     assert_eq!(counts(), [0; 4]);
     check_view(&cut);
 }

@@ -84,7 +84,7 @@ fn errors_name_full_disk_and_then_lost_quorum() {
     cluster.leave_free(full, 0);
     let stuck = (0..10_000_u32).find_map(|number| {
         let value: Vec<u8> = (0..1000).map(|_| rand::random()).collect();
-        let answer = cluster.execute(leader, Command::Put(Put::new(PutMode::Upsert, number.to_string(), value)));
+        let answer = cluster.execute(leader, Command::from(Put::new(PutMode::Upsert, number.to_string(), value)));
         cluster.until("a write is answered", |_| answer.lock().is_some());
         answer.lock().take().unwrap().err()
     });

@@ -5,7 +5,7 @@ use super::handoff::{busy, write};
 use crate::batch::{Refusal, WriteError};
 use crate::paxos::Request;
 use parking_lot::Mutex;
-use skink_engine::command::Command;
+use skink_engine::command::{Command, KeyspaceCommand};
 use std::sync::Arc;
 
 /// Once headers fill half a WAL file, no more are ordered until the next cut, so that cut must not need a log entry.
@@ -17,8 +17,10 @@ fn writes_resume_after_slow_checkpoint() {
         cluster.slow_down();
         let leader = cluster.leader().unwrap();
         cluster.node(leader).checkpoint(Box::new(|_| ()));
-        let many = |batch: u32| Command::DeleteMany {
-            keys: (0..200).map(|key| format!("{batch}/{key}").into_bytes().into()).collect(),
+        let many = |batch: u32| {
+            Command::from(KeyspaceCommand::Delete {
+                keys: (0..200).map(|key| format!("{batch}/{key}").into_bytes().into()).collect(),
+            })
         };
         let mut answers = Vec::new();
         for batch in 0..800 {
@@ -45,7 +47,7 @@ fn stuck_checkpoint_reports_overload_not_lost_quorum() {
     let keys = |batch: u32| (0..200).map(|key| format!("{batch}/{key}").into_bytes().into()).collect();
     let mut answers = Vec::new();
     for batch in 0..800 {
-        answers.push(cluster.execute(leader, Command::DeleteMany { keys: keys(batch) }));
+        answers.push(cluster.execute(leader, Command::from(KeyspaceCommand::Delete { keys: keys(batch) })));
         cluster.run(usize::from(batch % 20 == 0));
     }
     cluster.until("all are answered", |_| answers.iter().all(|answer| answer.lock().is_some()));
@@ -112,7 +114,7 @@ fn headers_behind_slow_checkpoints_fit_one_wal_file() {
         cluster.slow_down();
         for batch in 0..file_len / 1200 {
             let keys = (0..200).map(|key| format!("{batch}/{key}").into_bytes().into()).collect();
-            let answer = cluster.execute(leader, Command::DeleteMany { keys });
+            let answer = cluster.execute(leader, Command::from(KeyspaceCommand::Delete { keys }));
             cluster.run(2);
             if answer.lock().is_none() {
                 break;

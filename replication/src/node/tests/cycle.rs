@@ -84,7 +84,7 @@ fn large_backlog_executes_before_short_write() {
     let (mut cluster, leader) = at_rest();
     let follower = leader % 3 + 1;
     let before = cluster.node(follower).executed();
-    let put = |number| Command::Put(Put::new(PutMode::Upsert, format!("{number}"), "v"));
+    let put = |number| Command::from(Put::new(PutMode::Upsert, format!("{number}"), "v"));
     cluster.submit(leader, (0..600).map(|number| LocalCommand { command: put(number), is_ordered: true }).collect());
     vote(&mut cluster, leader);
     cluster.write(leader, "second");

@@ -9,8 +9,7 @@ use crate::paxos::MembershipChange;
 use crate::recovery::RecoveryMode;
 use crate::wire::WireVersion;
 use bytes::Bytes;
-use skink_engine::command::Context;
-use skink_engine::command::{Command, Put, PutMode};
+use skink_engine::command::{Command, Context, Put, PutMode};
 use std::sync::Arc;
 
 /// A cluster with some keys.
@@ -27,7 +26,7 @@ fn spoil(cluster: &mut Cluster, number: u8) {
     let node = cluster.node(number);
     let revision = node.executed().revision(100 + u16::from(number));
     let put = Put::new(PutMode::Upsert, "key/3".to_owned(), format!("of replica {number}"));
-    node.core.cx.engine.execute(&Command::Put(put), Context { revision, now_ms: 1, max_value_len: 1 << 10 }).unwrap();
+    node.core.cx.engine.execute(&Command::from(put), Context { revision, now_ms: 1, max_value_len: 1 << 10 }).unwrap();
 }
 
 /// Writes a key, so that there is new data, and takes a checkpoint.

@@ -10,7 +10,7 @@ use crate::status::Condition;
 use crate::wire::WireVersion;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
-use skink_engine::command::Command;
+use skink_engine::command::{Command, StringCommand};
 use skink_engine::env::Open;
 use skink_engine::manifest::Manifest;
 use skink_engine::position::Instance;
@@ -291,7 +291,7 @@ fn checkpoint_comes_from_one_donor_only() {
                 (format!("long/{key}").into(), value.clone().into())
             };
             let entries = (0..100).map(&mut entry).collect();
-            cluster.execute(1, Command::PutMany { entries, only_if_none_exists: false });
+            cluster.execute(1, Command::from(StringCommand::PutMany { entries, only_if_none_exists: false }));
             cluster.run(2);
         }
         cluster.check_equal(&[1, 2]);

@@ -4,7 +4,7 @@ use super::cluster::{Answer, Cluster, id};
 use super::members::{add, cluster, remove};
 use crate::paxos::MembershipChange;
 use crate::recovery::RecoveryMode;
-use skink_engine::command::Command;
+use skink_engine::command::{Command, StringCommand};
 
 /// Returns the cluster, its leader, and the follower whose execution is waiting for disk space.
 fn with_one_full() -> (Cluster, u8, u8) {
@@ -16,7 +16,7 @@ fn with_one_full() -> (Cluster, u8, u8) {
         if !cluster.node(full).is_full() {
             // These values compress well, so they use little WAL space.
             let entries = (0..50).map(|key| (format!("{number}/{key}").into(), vec![0; 1000].into())).collect();
-            cluster.execute(leader, Command::PutMany { entries, only_if_none_exists: false });
+            cluster.execute(leader, Command::from(StringCommand::PutMany { entries, only_if_none_exists: false }));
             cluster.run(1);
         }
     }

@@ -4,7 +4,7 @@ use super::cluster::{Cluster, id};
 use crate::node::{ReadSet, ReadyReads};
 use crate::recovery::HandoffReport;
 use crate::recovery::RecoveryMode;
-use skink_engine::command::Command;
+use skink_engine::command::{Command, KeyspaceCommand, StringCommand};
 use skink_engine::position::Instance;
 
 /// Builds a cluster in which replica 3 missed a write to each of these keys and has just restarted.
@@ -31,7 +31,7 @@ pub(super) fn busy(count: usize) -> Vec<String> {
 }
 
 fn append(key: &str) -> Command {
-    Command::Append { key: key.to_string().into(), bytes: "more".into() }
+    Command::from(StringCommand::Append { key: key.to_string().into(), bytes: "more".into() })
 }
 
 /// Limits hand-off chunks to one key.
@@ -224,7 +224,7 @@ fn handoff_applies_deletions_and_recreations() {
     write(&mut cluster, &busy(500));
     cluster.check_equal(&[1, 2, 3]);
     cluster.kill(3);
-    let remove = |number: usize| Command::DeleteMany { keys: vec![format!("busy/{number}").into()] };
+    let remove = |number: usize| Command::from(KeyspaceCommand::Delete { keys: vec![format!("busy/{number}").into()] });
     let removed: Vec<_> = (0..300).map(|number| cluster.execute(1, remove(number))).collect();
     cluster.until("all are answered", |_| removed.iter().all(|answer| answer.lock().is_some()));
     write(&mut cluster, &busy(10));
@@ -251,7 +251,8 @@ fn donor_failover_executes_nothing_twice() {
     cluster.until("the hand-off has begun", |cluster| cluster.node(3).handoff().is_some_and(|it| it.versions > 0));
     let first = report(&mut cluster, 3);
     let other = 3 - first.donor.get();
-    let add = |number: usize| Command::Increment { key: format!("count/{}", number % 7).into(), by: 1 };
+    let add =
+        |number: usize| Command::from(StringCommand::Increment { key: format!("count/{}", number % 7).into(), by: 1 });
     let ahead: Vec<_> = (0..20).map(|number| cluster.execute(3, add(number))).collect();
     cluster.until("some are answered", |_| ahead.iter().any(|answer| answer.lock().is_some()));
     // These keys are overwritten before they arrive, and those writes are in the next donor's cut.

@@ -6,7 +6,7 @@ use crate::batch::LocalCommand;
 use crate::node::ReadAhead;
 use crate::node::ReadyReads;
 use crate::paxos::{Barrier, CycleNumber, Delivered, DeliveredContent};
-use skink_engine::command::{Command, Put, PutMode, Transaction};
+use skink_engine::command::{Command, DatabaseCommand, Put, PutMode, StringCommand, Transaction};
 use std::sync::Arc;
 
 /// Returns a cluster with a slow hand-off in progress.
@@ -38,9 +38,9 @@ pub(super) fn serves(cluster: &mut Cluster, written: &str, read: &str) {
 #[test]
 fn multi_key_read_after_write_blocks_nothing() {
     let mut cluster = begun();
-    let put = Command::Put(Put::new(PutMode::Upsert, "new", "new"));
+    let put = Command::from(Put::new(PutMode::Upsert, "new", "new"));
     let keys = ["busy/7", "quiet"].map(Into::into).to_vec();
-    let commands = [(put, true), (Command::ReadMany { keys }, false)];
+    let commands = [(put, true), (Command::from(StringCommand::ReadMany { keys }), false)];
     let batch = commands.map(|(command, is_ordered)| LocalCommand { command, is_ordered }).to_vec();
     let answer = cluster.submit(3, batch);
     serves(&mut cluster, "other", "busy/9");
@@ -65,7 +65,7 @@ fn wide_sweep_does_not_block_its_keys() {
 fn not_serving_while_blocked_on_whole_state() {
     let mut cluster = begun();
     cluster.until("it serves", |cluster| cluster.node(3).is_serving());
-    cluster.execute(1, Command::Flush);
+    cluster.execute(1, Command::from(DatabaseCommand::FlushAll));
     cluster.run(5);
     assert!(!report(&mut cluster, 3).is_done && !cluster.node(3).is_serving());
     cluster.check_equal(&[1, 2, 3]);
@@ -205,10 +205,10 @@ fn full_disk_keeps_handoff_sessions_open() {
 #[test]
 fn hot_key_commands_execute_once_across_donor_failover() {
     let mut cluster = begun();
-    let increment = |key: String| Command::Increment { key: key.into(), by: 1 };
+    let increment = |key: String| Command::from(StringCommand::Increment { key: key.into(), by: 1 });
     let both = |number: usize| {
         let commands = vec![increment("all".into()), increment(format!("busy-count/{number}"))];
-        Command::Transaction(Transaction { preconditions: Vec::new(), commands, all_or_nothing: false })
+        Command::from(Transaction { preconditions: Vec::new(), commands, all_or_nothing: false })
     };
     let is_read = |told: &[(ReadyReads, bool)]| told.iter().any(|(passes, _)| *passes != ReadyReads::Some(Vec::new()));
     let touches = cluster.touches("all");

@@ -3,7 +3,7 @@
 use super::cluster::{Cluster, id};
 use super::handoff::{busy, report, write};
 use crate::recovery::RecoveryMode;
-use skink_engine::command::Command;
+use skink_engine::command::{Command, DatabaseCommand, KeyspaceCommand, StringCommand};
 
 const KEYS: usize = 30_000;
 
@@ -15,7 +15,7 @@ fn key(number: usize) -> String {
 fn back_after(missed: Command) -> Cluster {
     let mut cluster = Cluster::of(3, RecoveryMode::Handoff);
     let entries = (0..KEYS).map(|number| (key(number).into(), "v".into())).collect();
-    let all = cluster.execute(1, Command::PutMany { entries, only_if_none_exists: false });
+    let all = cluster.execute(1, Command::from(StringCommand::PutMany { entries, only_if_none_exists: false }));
     cluster.until("it is answered", |_| all.lock().is_some());
     cluster.check_equal(&[1, 2, 3]);
     cluster.run(600);
@@ -51,7 +51,7 @@ fn most_in_a_cycle(cluster: &mut Cluster, of: impl Fn(&mut Cluster) -> u64) -> u
 
 #[test]
 fn wide_read_pulls_keys_in_bounded_groups() {
-    let mut cluster = back_after(Command::Delete { key: key(0).into(), condition: None });
+    let mut cluster = back_after(Command::from(KeyspaceCommand::Delete { keys: vec![key(0).into()] }));
     let touches = cluster.touches_all(&(0..5000).map(key).collect::<Vec<_>>());
     cluster.ask(3, vec![touches]);
     let most = most_in_a_cycle(&mut cluster, |cluster| report(cluster, 3).pulled_keys);
@@ -62,7 +62,7 @@ fn wide_read_pulls_keys_in_bounded_groups() {
 
 #[test]
 fn missed_flush_deletes_keys_in_bounded_groups() {
-    let mut cluster = back_after(Command::Flush);
+    let mut cluster = back_after(Command::from(DatabaseCommand::FlushAll));
     let most = most_in_a_cycle(&mut cluster, |cluster| cluster.node(3).core.cx.engine.key_count());
     assert!((1000..10_000).contains(&most), "{most}");
     cluster.check_equal(&[1, 2, 3]);

@@ -5,7 +5,7 @@ use super::handoff::{report, write};
 use crate::node::message::PeerMessage;
 use crate::peers::message::handoff::{Handoff, changes_removing};
 use crate::recovery::RecoveryMode;
-use skink_engine::command::{Command, Put, PutMode};
+use skink_engine::command::{Command, KeyspaceCommand, Put, PutMode};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ fn execute(cluster: &mut Cluster, commands: impl Iterator<Item = Command>) {
 }
 
 fn put(keys: Vec<String>, len: usize) -> impl Iterator<Item = Command> {
-    keys.into_iter().map(move |key| Command::Put(Put::new(PutMode::Upsert, key, vec![1_u8; len])))
+    keys.into_iter().map(move |key| Command::from(Put::new(PutMode::Upsert, key, vec![1_u8; len])))
 }
 
 /// Replica 3 has a checkpoint of 1,000 keys, and has missed the deletion of 100 of them and writes to 50 keys.
@@ -30,7 +30,10 @@ fn missed() -> Cluster {
     cluster.node(3).checkpoint(Box::new(|_| ()));
     cluster.run(30);
     cluster.kill(3);
-    execute(&mut cluster, keys(0..100).into_iter().map(|key| Command::DeleteMany { keys: vec![key.into()] }));
+    execute(
+        &mut cluster,
+        keys(0..100).into_iter().map(|key| Command::from(KeyspaceCommand::Delete { keys: vec![key.into()] })),
+    );
     write(&mut cluster, &keys(980..1030));
     cluster.check_equal(&[1, 2]);
     cluster

@@ -4,7 +4,7 @@ use super::cluster::{Answer, Cluster};
 use super::handoff::{busy, report, write};
 use crate::batch::BatchOutcome;
 use crate::recovery::RecoveryMode;
-use skink_engine::command::{Command, Reply};
+use skink_engine::command::{Command, KeyspaceCommand, Reply, StringCommand};
 
 const MISSED: usize = 3000;
 
@@ -27,7 +27,7 @@ fn healed(busy_keys: usize) -> Cluster {
 }
 
 fn append(cluster: &mut Cluster, key: &str) -> Answer<BatchOutcome> {
-    cluster.execute(3, Command::Append { key: key.to_owned().into(), bytes: "+".into() })
+    cluster.execute(3, Command::from(StringCommand::Append { key: key.to_owned().into(), bytes: "+".into() }))
 }
 
 /// Writes at replica 3 until it has caught up, and checks that each reply matches the write's position in the log.
@@ -47,7 +47,7 @@ fn serve(cluster: &mut Cluster) {
 #[test]
 fn handoff_after_partition_loses_no_replies() {
     let mut cluster = healed(usize::MAX);
-    let removed = cluster.execute(3, Command::DeleteMany { keys: vec!["gone".into()] });
+    let removed = cluster.execute(3, Command::from(KeyspaceCommand::Delete { keys: vec!["gone".into()] }));
     cluster.until("it is answered ahead of order", |_| removed.lock().is_some());
     assert!(!cluster.node(3).is_in_order() && cluster.node(3).handoff().is_none());
     cluster.node(3).core.cx.options.handoff.busy_keys = 1000;

@@ -4,7 +4,7 @@ use super::cluster::{Cluster, id};
 use super::handoff::{busy, write};
 use crate::batch::LocalCommand;
 use crate::recovery::RecoveryMode;
-use skink_engine::command::{Command, Expiry, Put, PutMode, Reply};
+use skink_engine::command::{Command, Expiry, KeyspaceCommand, Put, PutMode, Reply};
 
 /// Runs `meanwhile` while replica 3 is down, then restarts it with in-order execution disabled.
 fn back_after(meanwhile: impl FnOnce(&mut Cluster)) -> Cluster {
@@ -33,15 +33,15 @@ fn replies(cluster: &mut Cluster, number: u8, commands: Vec<Command>) -> Vec<Rep
 fn wide_command_is_processed_once() {
     let mut cluster = back_after(|_| ());
     let keys = (0..20_000).map(|number| format!("busy/{number}").into()).collect();
-    assert_eq!(replies(&mut cluster, 3, vec![Command::DeleteMany { keys }]), [Reply::Integer(100)]);
+    assert_eq!(replies(&mut cluster, 3, vec![Command::from(KeyspaceCommand::Delete { keys })]), [Reply::Integer(100)]);
     assert_eq!(cluster.node(3).out_of_order_counts().commands, 101);
 }
 
 #[test]
 fn cycle_loads_fewer_batches_when_they_are_large() {
-    let put = Command::Put(Put::new(PutMode::Upsert, "hot", vec![1; 1000]));
+    let put = Command::from(Put::new(PutMode::Upsert, "hot", vec![1; 1000]));
     let mut cluster = back_after(|cluster| (0..60).for_each(|_| drop(replies(cluster, 1, vec![put.clone(); 1100]))));
-    let answer = cluster.execute(3, Command::Delete { key: "hot".into(), condition: None });
+    let answer = cluster.execute(3, Command::from(KeyspaceCommand::Delete { keys: vec!["hot".into()] }));
     let mut most = 0;
     cluster.until("it is answered", |cluster| {
         for number in [1, 2, 3].repeat(30) {
@@ -56,7 +56,8 @@ fn cycle_loads_fewer_batches_when_they_are_large() {
 
 #[test]
 fn in_order_execution_yields_to_dependency_indexing() {
-    let delete = Command::DeleteMany { keys: (0..2000).map(|number| number.to_string().into()).collect() };
+    let delete =
+        Command::from(KeyspaceCommand::Delete { keys: (0..2000).map(|number| number.to_string().into()).collect() });
     let mut cluster = Cluster::new(3);
     cluster.check_equal(&[1, 2, 3]);
     (1..=3).for_each(|number| cluster.node(number).core.cx.options.checkpoint_log_bytes = u64::MAX);
@@ -79,11 +80,11 @@ fn in_order_execution_yields_to_dependency_indexing() {
 fn key_expired_by_early_command_is_not_read() {
     let mut cluster = back_after(|cluster| {
         let put = Put { expiry: Expiry::InMs(1000), ..Put::new(PutMode::Upsert, "brief", "v") };
-        replies(cluster, 1, vec![Command::Put(put)]);
+        replies(cluster, 1, vec![Command::from(put)]);
         cluster.advance_clock(1, 3000);
         cluster.put(1, "by a clock that is ahead");
     });
-    let delete = Command::Delete { key: "brief".into(), condition: None };
+    let delete = Command::from(KeyspaceCommand::Delete { keys: vec!["brief".into()] });
     assert_eq!(replies(&mut cluster, 3, vec![delete]), [Reply::Integer(0)]);
     let node = cluster.node(3);
     let is_read = |time_ms: u64| {

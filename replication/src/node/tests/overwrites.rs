@@ -6,7 +6,7 @@ use crate::node::{ReadBatch, ReadyReads};
 use crate::recovery::RecoveryMode;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use skink_engine::command::{Command, Put, PutMode, Reply};
+use skink_engine::command::{Command, KeyspaceCommand, Put, PutMode, Reply, StringCommand};
 use skink_engine::key::KeyHash;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -16,11 +16,11 @@ const OLD: usize = 600;
 const KEYS: usize = 10;
 
 fn set(key: &str, value: impl ToString) -> Command {
-    Command::Put(Put::new(PutMode::Upsert, key.to_owned(), value.to_string()))
+    Command::from(Put::new(PutMode::Upsert, key.to_owned(), value.to_string()))
 }
 
 fn increment(key: &str) -> Command {
-    Command::Increment { key: key.to_owned().into(), by: 1 }
+    Command::from(StringCommand::Increment { key: key.to_owned().into(), by: 1 })
 }
 
 /// Generates writes that cycle over a few keys, each storing its command number.
@@ -108,11 +108,11 @@ fn overwrites_skip_old_writes_and_reads_need_last() {
 
 #[test]
 fn non_blind_commands_are_ordered_with_overwrites() {
-    let witness = Command::PutMany {
+    let witness = Command::from(StringCommand::PutMany {
         entries: vec![("key/1".into(), "0".into()), ("witness".into(), "1".into())],
         only_if_none_exists: true,
-    };
-    let gone = Command::Delete { key: "key/1".into(), condition: None };
+    });
+    let gone = Command::from(KeyspaceCommand::Delete { keys: vec!["key/1".into()] });
     let mut cluster =
         back(RecoveryMode::Speedy, overwrites(0..OLD - 50).chain([gone, witness]).chain(overwrites(OLD - 50..OLD)));
     // If this ran before the old commands, it would prevent the witness from being written.
@@ -122,7 +122,7 @@ fn non_blind_commands_are_ordered_with_overwrites() {
     assert_eq!(reply(&mut cluster, increment("key/2")), Reply::Integer(593));
     // An old overwrite must not resurrect a deleted key.
     assert_eq!(read(&mut cluster, "key/3").unwrap(), "593");
-    reply(&mut cluster, Command::Delete { key: "key/3".into(), condition: None });
+    reply(&mut cluster, Command::from(KeyspaceCommand::Delete { keys: vec!["key/3".into()] }));
     let (digest, all) = (KeyHash::of(b"key/3".into(), 8).digest(), cluster.node(3).core.execution.delivered());
     assert_eq!(cluster.node(3).recovery.speedy.dependency_log().chain(digest, all).count(), 0);
     assert!(cluster.node(3).lag() > OLD as u64 / 2);
@@ -132,7 +132,7 @@ fn non_blind_commands_are_ordered_with_overwrites() {
 
 #[test]
 fn multi_key_delete_follows_all_earlier_overwrites() {
-    let both = Command::DeleteMany { keys: vec!["key/3".into(), "other".into()] };
+    let both = Command::from(KeyspaceCommand::Delete { keys: vec!["key/3".into(), "other".into()] });
     let mut cluster = back(RecoveryMode::Speedy, overwrites(0..OLD).chain([both]));
     assert_eq!(read(&mut cluster, "other"), None);
     assert!(cluster.node(3).out_of_order_counts().commands > (OLD / KEYS / 2) as u64);
@@ -142,7 +142,7 @@ fn multi_key_delete_follows_all_earlier_overwrites() {
 #[test]
 fn read_in_overwrite_batch_sees_earlier_writes() {
     let mut cluster = back(RecoveryMode::Speedy, overwrites(0..OLD));
-    let local = LocalCommand { command: Command::Read { key: "key/4".into() }, is_ordered: false };
+    let local = LocalCommand { command: Command::from(StringCommand::Read { key: "key/4".into() }), is_ordered: false };
     let replies = replies(&mut cluster, vec![LocalCommand { command: set("key/5", 1), is_ordered: true }, local]);
     assert!(matches!(&replies[1], Reply::Value(version) if version.value == "594"), "{replies:?}");
 }

@@ -8,8 +8,9 @@ use crate::parallelizer::executor::simulated::Simulated;
 use crate::parallelizer::executor::{OnEngine, ParallelExecutor};
 use crate::parallelizer::pool::{Done, Work};
 use parking_lot::Mutex;
-use skink_engine::command::Command;
+use skink_engine::command::{Command, StringCommand};
 use skink_engine::error::Fault;
+use skink_engine::key::Key;
 use skink_engine::wal::BodyReader;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +20,7 @@ fn give_parallel_executor(cluster: &mut Cluster, number: u8) {
     let node = cluster.node(number);
     let engine = Arc::clone(&node.core.cx.engine);
     let executor = OnEngine::new(&engine);
-    node.set_parallel_executor(Box::new(Simulated::new(Kind::Table, 3, 7, executor, move |key: &[u8]| {
+    node.set_parallel_executor(Box::new(Simulated::new(Kind::Table, 3, 7, executor, move |key: Key<'_>| {
         engine.hash(key)
     })));
 }
@@ -56,7 +57,7 @@ fn workers_replay_fewer_commands_with_clients() {
     let mut cluster = Cluster::new(1);
     cluster.until("it serves", |cluster| cluster.serves(1));
     cluster.node(1).core.cx.options.checkpoint_log_bytes = u64::MAX;
-    let command = Command::Increment { key: "counter".into(), by: 1 };
+    let command = Command::from(StringCommand::Increment { key: "counter".into(), by: 1 });
     let answers: Vec<_> = (0..60)
         .map(|_| cluster.submit(1, vec![LocalCommand { command: command.clone(), is_ordered: true }; 100]))
         .collect();
@@ -129,7 +130,8 @@ fn duplicate_batch_executes_once() {
     cluster.put(1, "first");
     let leader = cluster.leader().unwrap();
     give_parallel_executor(&mut cluster, leader % 3 + 1);
-    let batch = cluster.execute_to_repeat(leader, Command::Increment { key: "counter".into(), by: 1 });
+    let batch =
+        cluster.execute_to_repeat(leader, Command::from(StringCommand::Increment { key: "counter".into(), by: 1 }));
     let before = cluster.node(leader).executed();
     cluster.repeat(leader, batch);
     cluster.put(leader, "last");

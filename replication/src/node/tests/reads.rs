@@ -6,7 +6,7 @@ use crate::node::{ReadBatch, ReadSet, ReadView, ReadyReads};
 use crate::paxos::Request;
 use crate::recovery::RecoveryMode;
 use parking_lot::Mutex;
-use skink_engine::command::{Command, Put, PutMode};
+use skink_engine::command::{Command, Put, PutMode, StringCommand};
 use skink_engine::position::Instance;
 use skink_engine::wal::BodyReader;
 use std::sync::Arc;
@@ -75,8 +75,9 @@ fn keyless_command_does_not_await_old_commands() {
     cluster.node(3).core.cx.options.burst = 0;
     let answers: Vec<_> = busy(400).iter().map(|key| cluster.update(1, key)).collect();
     cluster.until("all are answered", |_| answers.iter().all(|answer| answer.lock().is_some()));
-    let put = LocalCommand { command: Command::Put(Put::new(PutMode::Upsert, "new", "")), is_ordered: true };
-    let nothing = LocalCommand { command: Command::ReadMany { keys: Vec::new() }, is_ordered: false };
+    let put = LocalCommand { command: Command::from(Put::new(PutMode::Upsert, "new", "")), is_ordered: true };
+    let nothing =
+        LocalCommand { command: Command::from(StringCommand::ReadMany { keys: Vec::new() }), is_ordered: false };
     for commands in [vec![put, nothing.clone()], vec![nothing]] {
         let answer = cluster.submit(3, commands);
         cluster.until("it is answered", |_| answer.lock().is_some());
@@ -96,8 +97,11 @@ fn partial_batch_executes_once_after_abandoning_clients() {
     cluster.node(3).core.cx.options.out_of_order_lag = usize::MAX;
     let answers: Vec<_> = busy(20).iter().map(|key| cluster.update(1, key)).collect();
     cluster.until("all are answered", |_| answers.iter().all(|answer| answer.lock().is_some()));
-    let read = LocalCommand { command: Command::Read { key: "other".into() }, is_ordered: false };
-    let count = LocalCommand { command: Command::Increment { key: "count".into(), by: 1 }, is_ordered: true };
+    let read = LocalCommand { command: Command::from(StringCommand::Read { key: "other".into() }), is_ordered: false };
+    let count = LocalCommand {
+        command: Command::from(StringCommand::Increment { key: "count".into(), by: 1 }),
+        is_ordered: true,
+    };
     cluster.submit(3, vec![read, count]);
     cluster.run(5);
     let instance = cluster.node(1).executed();

@@ -7,7 +7,7 @@ use crate::header::{BatchId, Content, Digests, Header, KeyDigests};
 use crate::node::ReadyReads;
 use crate::paxos::{CycleNumber, Delivered, DeliveredContent};
 use crate::recovery::RecoveryMode;
-use skink_engine::command::Command;
+use skink_engine::command::{Command, KeyspaceCommand, StringCommand};
 
 fn away(missed: usize) -> Cluster {
     let mut cluster = Cluster::new(3);
@@ -143,7 +143,7 @@ fn back_slowly(cluster: &mut Cluster) {
     cluster.node(3).core.cx.engine.install_all().unwrap();
 }
 
-fn read(cluster: &mut Cluster, keys: &[impl ToString]) -> Told {
+fn read(cluster: &mut Cluster, keys: &[impl AsRef<[u8]>]) -> Told {
     let touches = cluster.touches_all(keys);
     cluster.ask(3, vec![touches])
 }
@@ -161,7 +161,7 @@ fn execute(cluster: &mut Cluster, command: Command) {
 fn key_of_wide_command_is_read_early() {
     let mut cluster = away(500);
     let entries = (0..300).map(|number| (format!("wide/{number}").into(), "v".into())).collect();
-    execute(&mut cluster, Command::PutMany { entries, only_if_none_exists: false });
+    execute(&mut cluster, Command::from(StringCommand::PutMany { entries, only_if_none_exists: false }));
     let leader = cluster.leader().unwrap();
     cluster.node(leader).sweep(busy(500).into_iter().map(Into::into).collect());
     cluster.run(5);
@@ -179,8 +179,11 @@ fn unservable_early_read_is_not_retried_every_cycle() {
     let mut cluster = away(500);
     let keys: Vec<String> = (0..120).map(|number| format!("deleted/{number}")).collect();
     keys.iter().for_each(|key| drop(cluster.update(1, key)));
-    execute(&mut cluster, Command::DeleteMany { keys: keys.iter().cloned().map(Into::into).collect() });
-    execute(&mut cluster, Command::Increment { key: "last".into(), by: 1 });
+    execute(
+        &mut cluster,
+        Command::from(KeyspaceCommand::Delete { keys: keys.iter().cloned().map(Into::into).collect() }),
+    );
+    execute(&mut cluster, Command::from(StringCommand::Increment { key: "last".into(), by: 1 }));
     back_slowly(&mut cluster);
     let first = read(&mut cluster, &keys[..1]);
     cluster.run(30);

@@ -3,7 +3,7 @@
 use super::cluster::{Cluster, id};
 use super::handoff::{busy, missed, report, slow, write};
 use crate::peers::message::handoff::Handoff;
-use skink_engine::command::{Command, Precondition, Put, PutMode, Transaction};
+use skink_engine::command::{Command, KeyspaceCommand, Precondition, Put, PutMode, StringCommand, Transaction};
 use skink_engine::position::Instance;
 use std::sync::Arc;
 
@@ -18,10 +18,14 @@ fn two_donors_with_different_cuts_give_consistent_state() {
     cluster.until("a donor has a cut", |cluster| cluster.node(3).handoff().is_some());
     let donor = report(&mut cluster, 3).donor.get();
     // These may reach the secondary donor before or after its cut; either way each increment applies once.
-    let add = |number: usize| Command::Increment { key: format!("count/{}", number % 7).into(), by: 1 };
+    let add =
+        |number: usize| Command::from(StringCommand::Increment { key: format!("count/{}", number % 7).into(), by: 1 });
     let added: Vec<_> = (0..60).map(|number| cluster.execute(donor, add(number))).collect();
     let removed: Vec<_> = (0..40)
-        .map(|number| cluster.execute(donor, Command::DeleteMany { keys: vec![format!("busy/{number}").into()] }))
+        .map(|number| {
+            cluster
+                .execute(donor, Command::from(KeyspaceCommand::Delete { keys: vec![format!("busy/{number}").into()] }))
+        })
         .collect();
     cluster.until("a secondary donor sends", has_secondary_donors);
     cluster.until("all is answered", |_| added.iter().chain(&removed).all(|answer| answer.lock().is_some()));
@@ -46,19 +50,19 @@ fn secondary_donor_without_tombstones_sends_nothing() {
     let hash = |key: &str| engine.hash(key.as_bytes().into());
     let last = busy(500).into_iter().max_by_key(|key| hash(key).digest()).unwrap();
     let segment = hash(&last).segment(2);
-    let if_it_is_gone = Command::Transaction(Transaction {
+    let if_it_is_gone = Command::from(Transaction {
         preconditions: vec![Precondition { key: last.clone().into(), revision: None }],
-        commands: vec![Command::Put(Put::new(PutMode::Upsert, "witness", "it was gone"))],
+        commands: vec![Command::from(Put::new(PutMode::Upsert, "witness", "it was gone"))],
         all_or_nothing: true,
     });
     let mut answers = vec![cluster.execute(donor, if_it_is_gone)];
-    answers.push(cluster.execute(donor, Command::DeleteMany { keys: vec![last.clone().into()] }));
+    answers.push(cluster.execute(donor, Command::from(KeyspaceCommand::Delete { keys: vec![last.clone().into()] })));
     // Create enough garbage for the secondary donor to compact the segment.
     let large = (0..).map(|number| format!("large/{number}")).find(|key| hash(key).segment(2) == segment).unwrap();
     for number in 0..400 {
         // Vary the length, or the value would be updated in place.
         let value = vec![1_u8; 900 + 8 * (number % 2)];
-        answers.push(cluster.execute(donor, Command::Put(Put::new(PutMode::Upsert, large.clone(), value))));
+        answers.push(cluster.execute(donor, Command::from(Put::new(PutMode::Upsert, large.clone(), value))));
     }
     cluster.until("all are answered", |_| answers.iter().all(|answer| answer.lock().is_some()));
     cluster.until("the helper has it", |cluster| cluster.node(helper).executed() == cluster.node(donor).executed());

@@ -3,7 +3,7 @@
 use super::cluster::Cluster;
 use crate::node::ReadAhead;
 use crate::node::ReadyReads;
-use skink_engine::command::{Command, Transaction};
+use skink_engine::command::{Command, StringCommand, Transaction};
 use std::sync::Arc;
 
 #[test]
@@ -40,7 +40,7 @@ fn serves_during_replay_then_skips_read_barrier() {
 }
 
 fn append(key: usize, bytes: &'static str) -> Command {
-    Command::Append { key: format!("key/{key}").into(), bytes: bytes.into() }
+    Command::from(StringCommand::Append { key: format!("key/{key}").into(), bytes: bytes.into() })
 }
 
 /// Out-of-order execution may need more old batches than fit in memory.
@@ -64,7 +64,7 @@ fn executes_each_once(reads_ahead: bool) {
         let last = group + 1 + round % 9;
         let commands = if round % 50 == 49 { (group..group + 10).collect() } else { vec![last] };
         let commands = commands.into_iter().map(|key| append(key, "x")).collect();
-        Command::Transaction(Transaction { preconditions: Vec::new(), commands, all_or_nothing: true })
+        Command::from(Transaction { preconditions: Vec::new(), commands, all_or_nothing: true })
     };
     let answers: Vec<_> = (0..400).map(|number| cluster.execute(1, old(number))).collect();
     cluster.until("all are answered", |_| answers.iter().all(|answer| answer.lock().is_some()));

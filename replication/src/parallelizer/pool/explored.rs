@@ -28,7 +28,7 @@ use crate::batch::LocalCommand;
 use crate::executor::Executor;
 use crate::parallelizer::{Finder, Footprints, Kind, build};
 use shuttle::sync::Mutex;
-use skink_engine::command::{Command, Put, PutMode, Reply};
+use skink_engine::command::{Action, Command, DatabaseCommand, Put, PutMode, Reply, StringCommand};
 use skink_engine::error::Fault;
 use skink_engine::key::KeyHash;
 use skink_engine::position::{Instance, Revision};
@@ -51,7 +51,7 @@ struct Map {
 impl Executor for Map {
     fn execute(&self, command: &Command, revision: Revision, _time_ms: u64) -> Result<Reply, Fault> {
         shuttle::thread::yield_now();
-        let Command::Put(put) = command else { return Ok(Reply::Done) };
+        let Action::String(StringCommand::Put(put)) = &command.action else { return Ok(Reply::Null) };
         if &put.value[..] == b"large" && self.is_full.load(Ordering::SeqCst) {
             let source = std::io::Error::from(std::io::ErrorKind::StorageFull);
             return Err(Fault::Full { action: "writing", path: "map".into(), source });
@@ -66,7 +66,7 @@ impl Executor for Map {
 }
 
 fn put(key: &'static str, value: &'static str) -> Command {
-    Command::Put(Put::new(PutMode::Upsert, key, value))
+    Command::from(Put::new(PutMode::Upsert, key, value))
 }
 
 struct Case {
@@ -127,14 +127,14 @@ fn submit_some(case: &mut Case) {
     case.submit(&[put("a", ""), put("b", "")]);
     case.submit(&[put("c", ""), put("a", "large"), put("d", "")]);
     case.submit(&[put("a", "")]);
-    case.submit(&[put("b", ""), Command::Count, put("a", "")]);
+    case.submit(&[put("b", ""), Command::from(DatabaseCommand::Count), put("a", "")]);
 }
 
 /// Returns the replies of executing those batches sequentially.
 fn expected() -> Vec<Vec<Reply>> {
     let at = |instance, index| Reply::Written(Instance::new(instance).unwrap().revision(index));
     let none = || Reply::Written(Revision::ZERO);
-    vec![vec![none(), none()], vec![none(), at(1, 0), none()], vec![at(2, 1)], vec![at(1, 1), Reply::Done, at(3, 0)]]
+    vec![vec![none(), none()], vec![none(), at(1, 0), none()], vec![at(2, 1)], vec![at(1, 1), Reply::Null, at(3, 0)]]
 }
 
 fn check(done: Vec<Done>) {

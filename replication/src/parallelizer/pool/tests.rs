@@ -8,7 +8,9 @@ use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use rustix::thread::{CpuSet, sched_getaffinity};
-use skink_engine::command::{Command, Put, PutMode, Reply, Transaction};
+use skink_engine::command::{
+    Action, Command, DatabaseCommand, KeyspaceCommand, Put, PutMode, Reply, StringCommand, Transaction,
+};
 use skink_engine::error::Fault;
 use skink_engine::key::{Key, KeyHash};
 use skink_engine::position::{Instance, Revision};
@@ -37,21 +39,21 @@ impl Map {
     }
 
     fn single(&self, command: &Command, revision: Revision) -> Reply {
-        match command {
-            Command::Put(put) => {
+        match &command.action {
+            Action::String(StringCommand::Put(put)) => {
                 let previous = self.part(&put.key).lock().insert(put.key.to_vec(), revision);
                 Reply::Written(previous.unwrap_or(Revision::ZERO))
             }
-            Command::Read { key } => {
+            Action::String(StringCommand::Read { key }) => {
                 Reply::Written(self.part(key).lock().get(&key[..]).copied().unwrap_or(Revision::ZERO))
             }
-            Command::Flush => {
+            Action::Database(DatabaseCommand::FlushAll) => {
                 let sum = |part: &Mutex<BTreeMap<Vec<u8>, Revision>>| -> u64 {
                     std::mem::take(&mut *part.lock()).values().map(|revision| revision.get()).sum()
                 };
                 Reply::Integer(self.parts.iter().map(sum).sum::<u64>() as i64)
             }
-            _ => Reply::Done,
+            _ => Reply::Null,
         }
     }
 }
@@ -63,31 +65,37 @@ impl Executor for Map {
             return Err(Fault::Full { action: "writing", path: "map".into(), source });
         }
         self.executed.fetch_add(1, Ordering::SeqCst);
-        Ok(match command {
-            Command::Transaction(transaction) => {
+        Ok(match &command.action {
+            Action::Transaction(transaction) => {
                 Reply::Transaction(transaction.commands.iter().map(|command| self.single(command, revision)).collect())
             }
-            Command::Sweep { keys } if keys.is_empty() => std::panic::resume_unwind(Box::new("a bug".to_owned())),
-            single => self.single(single, revision),
+            Action::Keyspace(KeyspaceCommand::Sweep { keys }) if keys.is_empty() => {
+                std::panic::resume_unwind(Box::new("a bug".to_owned()))
+            }
+            _ => self.single(command, revision),
         })
     }
 }
 
 fn put(key: u32) -> Command {
-    Command::Put(Put::new(PutMode::Upsert, format!("key {key}"), ""))
+    Command::from(Put::new(PutMode::Upsert, format!("key {key}"), ""))
 }
 
 fn single_command(random: &mut StdRng) -> Command {
     let key = if random.random_bool(0.3) { random.random_range(0..4) } else { random.random_range(0..10_000) };
-    if random.random_bool(0.5) { put(key) } else { Command::Read { key: format!("key {key}").into() } }
+    if random.random_bool(0.5) {
+        put(key)
+    } else {
+        Command::from(StringCommand::Read { key: format!("key {key}").into() })
+    }
 }
 
 fn command(random: &mut StdRng) -> LocalCommand {
     let command = match random.random_range(0..100) {
-        0 => Command::Flush,
+        0 => Command::from(DatabaseCommand::FlushAll),
         1..10 => {
             let commands = (0..random.random_range(0..10)).map(|_| single_command(random)).collect();
-            Command::Transaction(Transaction { preconditions: Vec::new(), commands, all_or_nothing: true })
+            Command::from(Transaction { preconditions: Vec::new(), commands, all_or_nothing: true })
         }
         _ => single_command(random),
     };
@@ -168,7 +176,7 @@ fn full_disk_blocks_writes_until_retry() {
         for kind in KINDS {
             let mut bench = start(workers, kind, inline_below_ns);
             bench.map.is_full.store(true, Ordering::SeqCst);
-            let read = || Command::Read { key: "key 9".into() };
+            let read = || Command::from(StringCommand::Read { key: "key 9".into() });
             bench.submit(1, ordered([read(), put(1), put(2)]));
             bench.submit(2, ordered([read(), put(1)]));
             let (done, stalled) = bench.join();
@@ -205,7 +213,7 @@ fn panic_stops_pool_and_keeps_earlier_results() {
     let mut bench = start(2, Kind::Table, 0);
     bench.submit(1, ordered([put(1)]));
     let (mut done, _) = bench.join();
-    bench.submit(2, ordered([put(1), Command::Sweep { keys: Vec::new() }]));
+    bench.submit(2, ordered([put(1), Command::from(KeyspaceCommand::Sweep { keys: Vec::new() })]));
     let fault = bench.pool.join(&mut done).unwrap_err().to_string();
     assert_eq!(fault, "a worker panicked and execution has stopped: a bug; this is a bug, please report it");
     assert_eq!(done.len(), 1);
@@ -231,7 +239,7 @@ impl Executor for Slow {
         std::thread::sleep(Duration::from_micros(100));
         self.reads.fetch_add(1, Ordering::SeqCst);
         self.in_flight.fetch_sub(1, Ordering::SeqCst);
-        Ok(Reply::Done)
+        Ok(Reply::Null)
     }
 }
 
@@ -242,7 +250,7 @@ fn stall_is_reported_only_when_workers_are_idle() {
         let slow = Arc::new(Slow::default());
         let options = Options { workers: 3, parallelizer, inline_below_ns: 0, pin: false };
         let mut pool = Pool::start(&options, Arc::clone(&slow) as Arc<_>).unwrap();
-        let read = |number| Command::Read { key: format!("other {number}").into() };
+        let read = |number| Command::from(StringCommand::Read { key: format!("other {number}").into() });
         pool.submit(work(1, ordered([put(1)])), hash);
         (2..102).for_each(|instance| pool.submit(work(instance, ordered([read(instance)])), hash));
         assert!(pool.join(&mut Vec::new()).unwrap().is_some());
@@ -268,7 +276,7 @@ impl Executor for Processors {
         self.0.lock().insert(std::thread::current().id(), allowed());
         // Take long enough that work is left for another worker.
         std::thread::sleep(Duration::from_micros(200));
-        Ok(Reply::Done)
+        Ok(Reply::Null)
     }
 }
 
@@ -323,8 +331,7 @@ fn faster_slices_get_more_commands() {
 #[test]
 fn unawaited_long_replies_are_dropped() {
     let commands = (0..100).map(put).collect();
-    let long =
-        ordered([Command::Transaction(Transaction { preconditions: Vec::new(), commands, all_or_nothing: true })]);
+    let long = ordered([Command::from(Transaction { preconditions: Vec::new(), commands, all_or_nothing: true })]);
     // Execute on workers, and then inline.
     for workers in [2, 1] {
         let mut bench = start(workers, Kind::Table, 0);

@@ -63,7 +63,7 @@ fn check_target(
             model.execute(command, context);
         }
     }
-    let digests = model.entries().iter().map(|(key, version)| version_digest(key, version));
+    let digests = model.entries().iter().map(|(key, record)| version_digest(key.as_key(), &record.version()));
     let (engine, _) = Engine::open(environment.clone(), &folder, EngineOptions::default())?;
     if s2::digest(&engine)?? != digests.fold(0, u64::wrapping_add) {
         return Err("the state differs from the model's".into());

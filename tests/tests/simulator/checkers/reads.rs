@@ -97,7 +97,7 @@ pub fn check(heard: &Heard, steps: &[Step], first: Context) -> Result<(), String
 #[cfg(test)]
 mod tests {
     use super::{Command, Context, Heard, Model, Read, Reply, Step, check};
-    use skink_engine::command::{Expiry, Put, PutMode};
+    use skink_engine::command::{Expiry, Put, PutMode, StringCommand};
     use skink_engine::position::{Instance, Revision};
 
     const FIRST: Context = Context { revision: Revision::ZERO, now_ms: 0, max_value_len: 100 };
@@ -105,8 +105,9 @@ mod tests {
     /// Checks reads against a log in which batch 1 writes a key that expires at time 20 and batch 2 is empty, at time
     /// 30.
     fn is_right(handed_in: [u64; 2], answered: u64, reads: &[(u64, u64, bool)]) -> bool {
-        let put = Command::Put(Put { expiry: Expiry::AtMs(20), ..Put::new(PutMode::Upsert, "k", "v") });
-        let (revision, get) = (Instance::new(1).unwrap().revision(0), Command::Read { key: "k".into() });
+        let put = Command::from(Put { expiry: Expiry::AtMs(20), ..Put::new(PutMode::Upsert, "k", "v") });
+        let (revision, get) =
+            (Instance::new(1).unwrap().revision(0), Command::from(StringCommand::Read { key: "k".into() }));
         let mut model = Model::default();
         model.execute(&put, Context { revision, ..FIRST });
         let read = |&(invoked, returned, is_there): &(u64, u64, bool)| {

@@ -3,8 +3,7 @@
 use super::super::model::{check, instance};
 use super::damage::remove_all;
 use super::{LOG_FILE_LEN, assert_restored, backup, open, target, with_backup};
-use crate::command::Context;
-use crate::command::{Command, Put, PutMode};
+use crate::command::{Command, Context, DatabaseCommand, Put, PutMode};
 use crate::engine::{Engine, RestoreError, RestoreInfo, RestoreOptions};
 use crate::env::sim::{Faults, SimDisk};
 use crate::env::{Disk, Environment, Open};
@@ -66,7 +65,7 @@ fn checkpoint_copies_remaining_segments() {
     restore(&environment).unwrap();
     let (engine, opened) = Engine::open(environment.clone(), target(), super::options()).unwrap();
     let context = Context { revision: instance(51).revision(0), now_ms: 1_000, max_value_len: 4096 };
-    let command = Command::Put(Put::new(PutMode::Upsert, "new", "value"));
+    let command = Command::from(Put::new(PutMode::Upsert, "new", "value"));
     model.execute(&command, context);
     engine.execute(&command, context).unwrap();
     engine.checkpoint(&engine.cut(instance(51), 1_000, opened.writer.end(), Vec::new(), Vec::new()), false).unwrap();
@@ -217,8 +216,8 @@ fn flush_during_restore_is_preserved() {
             engine.maintain(&|_| ()).unwrap();
         }
         let pinned = engine.pin(instance(50), 1_000);
-        let put = |key: u64| Command::Put(Put::new(PutMode::Upsert, format!("new {key}"), "value"));
-        let commands = std::iter::once(Command::Flush).chain((0..20).map(put));
+        let put = |key: u64| Command::from(Put::new(PutMode::Upsert, format!("new {key}"), "value"));
+        let commands = std::iter::once(Command::from(DatabaseCommand::FlushAll)).chain((0..20).map(put));
         for (number, command) in (51..).zip(commands) {
             let context = Context { revision: instance(number).revision(0), now_ms: 1_000, max_value_len: 4096 };
             model.execute(&command, context);

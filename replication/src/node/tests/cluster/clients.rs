@@ -20,13 +20,13 @@ use std::sync::Arc;
 impl Cluster {
     /// Submits a blind write at a replica.
     pub(in crate::node::tests) fn write(&mut self, number: u8, key: &str) -> Answer<BatchOutcome> {
-        self.execute(number, Command::Put(Put::new(PutMode::Upsert, key.to_owned(), key.to_owned())))
+        self.execute(number, Command::from(Put::new(PutMode::Upsert, key.to_owned(), key.to_owned())))
     }
 
     /// Submits a write that returns the previous value, and so conflicts with all other commands on its key.
     pub(in crate::node::tests) fn update(&mut self, number: u8, key: &str) -> Answer<BatchOutcome> {
         let put = Put { return_previous: true, ..Put::new(PutMode::Upsert, key.to_owned(), key.to_owned()) };
-        self.execute(number, Command::Put(put))
+        self.execute(number, Command::from(put))
     }
 
     /// Submits a command at a replica.
@@ -100,7 +100,7 @@ impl Cluster {
     }
 
     /// Returns the read set of a multi-key read.
-    pub(in crate::node::tests) fn touches_all(&mut self, keys: &[impl ToString]) -> ReadSet {
+    pub(in crate::node::tests) fn touches_all(&mut self, keys: &[impl AsRef<[u8]>]) -> ReadSet {
         let engine = &self.node(1).core.cx.engine;
         ReadSet::keys(keys.iter().map(Key::from), |key| engine.hash(key))
     }

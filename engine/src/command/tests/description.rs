@@ -1,0 +1,150 @@
+//! Checks that what a command's description says is true of its evaluation.
+
+use super::{read, transaction};
+use crate::command::keyspace::Property;
+use crate::command::{
+    Access, Action, Command, Effect, Footprint, KeyspaceCommand, MAX_REPLY_LEN, MAX_WRITTEN_LEN, Order, Outcome, Put,
+    PutMode, Range, Reply, Stored, StringCommand, View, Walk, evaluate,
+};
+use crate::error::Fault;
+use crate::key::{Key, KeyBuf, Space};
+use crate::testing::state::{MapState, Records};
+use crate::testing::strategies::{Step, history, records};
+use proptest::prelude::{ProptestConfig, proptest};
+use std::collections::{BTreeMap, BTreeSet};
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(2 * ProptestConfig::default().cases))]
+
+    #[test]
+    fn descriptions_are_true(records in records(), steps in history(1..=60)) {
+        let mut state = MapState::from(records);
+        for step in &steps {
+            let outcome = check_footprint(step, &state);
+            check_flags(step, &state, &outcome);
+            check_secrecy(step, &state, &outcome.reply);
+            check_size(&step.command);
+            state.execute(&step.command, step.context);
+        }
+    }
+}
+
+/// A view of the named keys, which panics on any other access.
+struct Confined<'a>(&'a MapState, &'a BTreeMap<KeyBuf, Access>);
+
+impl View for Confined<'_> {
+    fn stored(&self, key: Key<'_>) -> Result<Option<Stored<'_>>, Fault> {
+        assert!(self.1.contains_key(&key.to_buf()), "{key:?} is not in the footprint");
+        self.0.stored(key)
+    }
+
+    fn walk(&self, _: Space, _: &Range, _: Order, _: &mut dyn FnMut(&[u8], Stored<'_>) -> Walk) -> Result<(), Fault> {
+        panic!("a walk is not in the footprint")
+    }
+
+    fn scan(&self, _: Space, _: u64, _: usize, _: &mut dyn FnMut(&[u8], Stored<'_>)) -> Result<u64, Fault> {
+        panic!("a scan is not in the footprint")
+    }
+
+    fn count(&self, _: Space) -> Result<u64, Fault> {
+        panic!("a count is not in the footprint")
+    }
+}
+
+fn check_footprint(Step { command, context }: &Step, state: &MapState) -> Outcome {
+    let mut named = BTreeMap::new();
+    let footprint = command.footprint(&mut |key, access| {
+        let strongest = named.entry(key.to_buf()).or_insert(access);
+        *strongest = access.max(*strongest);
+    });
+    let is_unconfined = footprint == Footprint::Everything;
+    let view: &dyn View = if is_unconfined { state } else { &Confined(state, &named) };
+    let (outcome, mut seen) = (evaluate(command, view, *context).unwrap(), BTreeSet::new());
+    let is_written = |key: &KeyBuf| named.get(key) == Some(&Access::Write);
+    for (index, effect) in outcome.effects.iter().enumerate() {
+        match effect {
+            Effect::Flush => assert!(index == 0 && is_unconfined, "a flush is the first effect, on everything"),
+            Effect::Put { key, value, .. } => {
+                assert!(value.len() <= context.max_value_len, "a value of {} bytes", value.len());
+                assert!(seen.insert(key) && is_written(key), "one effect for a key, in the footprint");
+            }
+            Effect::Delete { key } => {
+                assert!(state.entries().contains_key(key), "deletes a key that does not exist");
+                assert!(seen.insert(key) && (is_written(key) || is_unconfined), "one effect, in the footprint");
+            }
+        }
+    }
+    outcome
+}
+
+fn check_flags(Step { command, context }: &Step, state: &MapState, outcome: &Outcome) {
+    if command.is_read_only() || outcome.reply.is_failure() || outcome.reply == Reply::Aborted {
+        assert!(outcome.effects.is_empty(), "{command:?} has effects: {outcome:?}");
+    }
+    if command.is_blind() {
+        assert_eq!(*outcome, MapState::new().evaluate(command, *context), "{command:?} is not blind");
+    }
+    for effect in &outcome.effects {
+        let Effect::Put { expires_at_ms, .. } = *effect else { continue };
+        assert!(!command.only_deletes(), "{command:?} does not only delete");
+        if command.sets_expiry() {
+            assert!(expires_at_ms != 0 || command.is_transaction(), "{command:?} sets no expiry");
+        } else {
+            let is_kept = state.entries().values().any(|record| record.expires_at_ms == expires_at_ms);
+            assert!(expires_at_ms == 0 || is_kept, "{command:?} sets an expiry");
+        }
+    }
+}
+
+/// Changes the bytes of every value that the command may not reveal, and expects the same reply.
+fn check_secrecy(Step { command, context }: &Step, state: &MapState, reply: &Reply) {
+    let mut revealed = BTreeSet::new();
+    for (part, description) in command.parts().iter().zip(command.descriptions()) {
+        // As in Redis, the encoding tells whether a value is an integer.
+        let is_encoding =
+            matches!(part.action, Action::Keyspace(KeyspaceCommand::Inspect { property: Property::Encoding, .. }));
+        let footprint = description.named_keys(part.database, |key, usage| {
+            revealed.extend((usage.reveals() || is_encoding).then_some(key));
+        });
+        if footprint == Footprint::Everything && description.usage.reveals() {
+            revealed.extend(state.entries().keys().map(KeyBuf::as_key).filter(|key| key.space == part.database));
+        }
+    }
+    let mut changed: Records = state.entries().clone();
+    for (_, record) in changed.iter_mut().filter(|(key, _)| !revealed.contains(&key.as_key())) {
+        record.value = record.value.iter().map(|byte| !byte).collect();
+    }
+    assert_eq!(MapState::from(changed).evaluate(command, *context).reply, *reply, "{command:?} reveals a value");
+}
+
+fn check_size(command: &Command) {
+    const MAX_DIGEST_LEN: usize = 6;
+    let mut len = postcard::to_stdvec(command).unwrap().len();
+    command.footprint(&mut |_, _| len += MAX_DIGEST_LEN);
+    assert!(len <= command.size(), "{command:?} takes {len} bytes");
+}
+
+#[test]
+fn estimate_counts_returned_values_and_growth() {
+    let estimate = |command: &Command| {
+        let it = command.estimate(&|key| key.name.len());
+        [it.returned_values, it.reply_bytes, it.rewritten_bytes, it.growth_bytes]
+    };
+    let many = StringCommand::ReadMany { keys: vec!["a".into(), "bb".into(), "a".into()] }.into();
+    assert_eq!(estimate(&many), [3, 4, 0, 0]);
+    assert_eq!(many.estimate(&|_| usize::MAX).reply_bytes, MAX_REPLY_LEN);
+    assert_eq!(estimate(&read("key")), [1, 3, 0, 0]);
+    let put = Put::new(PutMode::Upsert, "k", vec![1; 1000]);
+    assert_eq!(estimate(&put.clone().into()), [0; 4]);
+    let swap = Put { return_previous: true, ..put }.into();
+    assert_eq!(estimate(&swap), [1, 1, 0, 0]);
+    assert!((1000..1100).contains(&swap.size()));
+    let write_at = |offset| Command::from(StringCommand::WritePart { key: "k".into(), offset, bytes: "x".into() });
+    assert_eq!(estimate(&write_at(1 << 20)), [0, 0, 1 << 20, 1 << 20]);
+    assert_eq!(write_at(1 << 20).estimate(&|_| 1 << 21).rewritten_bytes, 1 << 21);
+    let copy =
+        KeyspaceCommand::Copy { source: "long".into(), destination: "longer".into(), database: None, replace: true };
+    assert_eq!(estimate(&copy.into()), [0, 0, 4, 4]);
+    let all = transaction(vec![many, swap, write_at(1 << 20), write_at(u64::MAX)]);
+    assert_eq!(estimate(&all), [4, 5, MAX_WRITTEN_LEN, MAX_WRITTEN_LEN]);
+}

@@ -1,0 +1,201 @@
+//! Ties the encoding of commands to [`COMMANDS_VERSION`].
+//!
+//! Each version has a file in `tests/golden/commands`, with the bytes of one sample per line. A byte that is a tag is
+//! followed by the number of values that decode in its place, so a new variant changes the file even without a sample.
+//! `SKINK_REGENERATE_GOLDEN=1` creates the file of a new version, and never overwrites one.
+
+use crate::command::bitmap::{BitOperator, BitRange, BitUnit, Field, FieldAction, FieldEncoding, Overflow};
+use crate::command::keyspace::{ExpiryRule, Property, TimeForm};
+use crate::command::string::SubsequenceOutput;
+use crate::command::{
+    BitmapCommand, COMMANDS_VERSION, Command, Condition, DatabaseCommand, Expiry, KeyspaceCommand, Order, Pattern,
+    Precondition, Put, PutMode, Range, RangeQuery, StringCommand, Transaction, Unmet,
+};
+use crate::key::{KeyBuf, Space};
+use crate::position::Revision;
+use bytes::Bytes;
+use std::collections::BTreeSet;
+use std::fs;
+use std::ops::Bound;
+use std::path::Path;
+
+/// The number of values that a tag of one byte can have.
+const TAG_VALUES: u8 = 128;
+
+fn key() -> Bytes {
+    "key".into()
+}
+
+fn keys() -> Vec<Bytes> {
+    vec![key(), Bytes::from_static(b"\x00\xff")]
+}
+
+/// Returns every command, and every variant within a command, at least once. Fields of one type have different values.
+pub(super) fn samples() -> Vec<Command> {
+    let other = Space::database(15).unwrap();
+    let preconditions = vec![
+        Precondition { key: key().into(), revision: Some(Revision::from_raw(7)) },
+        Precondition { key: KeyBuf::new(other, key()), revision: None },
+    ];
+    let commands = vec![Command::new(other, DatabaseCommand::Count)];
+    let mut all = vec![Transaction { preconditions, commands, all_or_nothing: true }.into()];
+    all.extend(database().into_iter().map(Command::from));
+    all.extend(keyspace(other).into_iter().map(Command::from));
+    all.extend(string().into_iter().map(Command::from));
+    all.extend(bitmap().into_iter().map(Command::from));
+    all
+}
+
+fn database() -> Vec<DatabaseCommand> {
+    let range = |start, end| RangeQuery::new(Range { start, end }, 300);
+    let names = || RangeQuery { with_values: false, ..RangeQuery::new(Range::all(), 2) };
+    let pattern = Some(Pattern::Glob("k*".into()));
+    vec![
+        DatabaseCommand::ReadRange(range(Bound::Unbounded, Bound::Included(key()))),
+        DatabaseCommand::ListRange(RangeQuery { pattern: Some(Pattern::Like("k%".into())), ..names() }),
+        DatabaseCommand::CountRange(range(Bound::Excluded(key()), Bound::Unbounded)),
+        DatabaseCommand::DeleteRange(RangeQuery { order: Order::Descending, ..names() }),
+        DatabaseCommand::Scan { cursor: 1 << 40, limit: 10, pattern, type_name: Some("hash".into()) },
+        DatabaseCommand::RandomKey { seed: 300 },
+        DatabaseCommand::Count,
+        DatabaseCommand::Flush,
+        DatabaseCommand::FlushAll,
+    ]
+}
+
+fn keyspace(database: Space) -> Vec<KeyspaceCommand> {
+    use ExpiryRule::{Always, IfEarlier, IfLater, IfNone, IfSome, IfSomeAndEarlier};
+    use Property::{Encoding, Frequency, IdleTime, References, Size, Type};
+    let mut all = vec![
+        KeyspaceCommand::Delete { keys: keys() },
+        KeyspaceCommand::DeleteIf { key: key(), condition: Condition::ValueIsNot("old".into()), unmet: Unmet::Skip },
+        KeyspaceCommand::Sweep { keys: keys() },
+        KeyspaceCommand::Exists { keys: keys() },
+        KeyspaceCommand::Rename { source: key(), destination: "to".into(), replace: true },
+        KeyspaceCommand::Copy { source: key(), destination: "to".into(), database: Some(database), replace: false },
+        KeyspaceCommand::Move { key: key(), database },
+    ];
+    let forms = [TimeForm::InSeconds, TimeForm::InMs, TimeForm::AtSeconds, TimeForm::AtMs];
+    all.extend(forms.map(|form| KeyspaceCommand::TimeToLive { key: key(), form }));
+    let rules = [Always, IfNone, IfSome, IfLater, IfEarlier, IfSomeAndEarlier];
+    all.extend(rules.map(|rule| KeyspaceCommand::SetExpiry { key: key(), expiry: Expiry::InMs(500), rule }));
+    let properties = [Type, Encoding, References, IdleTime, Frequency, Size];
+    all.extend(properties.map(|property| KeyspaceCommand::Inspect { key: key(), property }));
+    all
+}
+
+fn string() -> Vec<StringCommand> {
+    let put = |mode, condition, expiry| Put { condition, expiry, ..Put::new(mode, key(), "value") };
+    let subsequence = |output| StringCommand::Subsequence { keys: [key(), "other".into()], output };
+    vec![
+        StringCommand::Put(put(PutMode::Create, None, Expiry::Never)),
+        StringCommand::Put(put(PutMode::Update, Some(Condition::ValueIs("old".into())), Expiry::Keep)),
+        StringCommand::Put(put(
+            PutMode::Upsert,
+            Some(Condition::RevisionIs(Revision::from_raw(70_000))),
+            Expiry::InMs(-1),
+        )),
+        StringCommand::Put(Put {
+            return_previous: true,
+            unmet: Unmet::Skip,
+            ..put(PutMode::Upsert, None, Expiry::Never)
+        }),
+        StringCommand::PutMany { entries: vec![(key(), "value".into())], only_if_none_exists: true },
+        StringCommand::Read { key: key() },
+        StringCommand::ReadMany { keys: keys() },
+        StringCommand::ReadAndDelete { key: key() },
+        StringCommand::ReadAndExpire { key: key(), expiry: Expiry::AtMs(1_700_000_000_000) },
+        StringCommand::Length { key: key() },
+        StringCommand::ReadPart { key: key(), start: 2, end: -1 },
+        StringCommand::WritePart { key: key(), offset: 200, bytes: "part".into() },
+        StringCommand::Append { key: key(), bytes: "more".into() },
+        StringCommand::Increment { key: key(), by: i64::MIN },
+        StringCommand::IncrementFloat { key: key(), by: "0.1".into() },
+        subsequence(SubsequenceOutput::Bytes),
+        subsequence(SubsequenceOutput::Length),
+        subsequence(SubsequenceOutput::Matches { min_len: 4, with_lens: true }),
+    ]
+}
+
+fn bitmap() -> Vec<BitmapCommand> {
+    let field = |action| Field { encoding: FieldEncoding::new(true, 9).unwrap(), offset: 300, action };
+    let writes = [
+        FieldAction::Set(-1, Overflow::Wrap),
+        FieldAction::Increment(1, Overflow::Saturate),
+        FieldAction::Increment(2, Overflow::Fail),
+    ];
+    let mut all = vec![
+        BitmapCommand::Fields { key: key(), fields: writes.map(field).into() },
+        BitmapCommand::Field { key: key(), field: field(FieldAction::Get) },
+        BitmapCommand::Count { key: key(), range: BitRange::ALL },
+        BitmapCommand::Find { key: key(), bit: true, range: BitRange { start: 1, end: Some(-2), unit: BitUnit::Bit } },
+        BitmapCommand::InvalidRange { key: key(), if_missing: -1, error: "text".into() },
+    ];
+    let operators = [BitOperator::And, BitOperator::Or, BitOperator::Xor, BitOperator::Not];
+    all.extend(operators.map(|operator| BitmapCommand::Combine {
+        operator,
+        destination: "to".into(),
+        sources: keys(),
+    }));
+    all
+}
+
+fn encode(command: &Command) -> Vec<u8> {
+    postcard::to_stdvec(command).unwrap()
+}
+
+/// Returns the bytes that may follow the start of an encoding, or none if the next byte is not a tag.
+fn tags_after(start: &[u8]) -> Vec<u8> {
+    let decodes = |tag: &u8| {
+        let result = postcard::from_bytes::<Command>(&[start, &[*tag]].concat());
+        matches!(result, Ok(_) | Err(postcard::Error::DeserializeUnexpectedEnd))
+    };
+    if decodes(&(TAG_VALUES - 1)) { Vec::new() } else { (0..TAG_VALUES).filter(decodes).collect() }
+}
+
+#[test]
+fn encodings_match_commands_version() {
+    let line = |command: &Command| {
+        let bytes = encode(command);
+        assert_eq!(postcard::from_bytes(&bytes).as_ref(), Ok(command));
+        let shown = bytes.iter().enumerate().map(|(at, byte)| match tags_after(&bytes[..at]).len() {
+            0 => format!("{byte:02x}"),
+            count => format!("{byte:02x}/{count}"),
+        });
+        shown.collect::<Vec<_>>().join(" ") + "\n"
+    };
+    let lines: Vec<String> = samples().iter().map(line).collect();
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/golden/commands/{COMMANDS_VERSION}.txt"));
+    if !path.exists() && std::env::var_os("SKINK_REGENERATE_GOLDEN").is_some_and(|value| value == "1") {
+        fs::write(&path, lines.concat()).unwrap();
+    }
+    let golden = fs::read_to_string(path).expect("create the file of a new version with SKINK_REGENERATE_GOLDEN=1");
+    for ((line, expected), command) in lines.iter().zip(golden.split_inclusive('\n')).zip(samples()) {
+        assert_eq!(line, expected, "the encoding has changed at {command:?}; raise COMMANDS_VERSION");
+    }
+    assert_eq!(lines.len(), golden.lines().count(), "the commands have changed; raise COMMANDS_VERSION");
+}
+
+#[test]
+fn every_variant_has_a_sample() {
+    let variants = |command: &Command| {
+        let text = format!("{:?}", command.action);
+        let words = text.split(|it: char| !it.is_alphabetic());
+        let mut names: Vec<String> =
+            words.filter(|word| word.starts_with(char::is_uppercase)).map(String::from).collect();
+        // Two families may have commands of the same name.
+        names.push(names[..2].join("::"));
+        names
+    };
+    let sampled: BTreeSet<String> = samples().iter().flat_map(variants).collect();
+    for bytes in samples().iter().map(encode) {
+        for start in (0..bytes.len()).map(|len| &bytes[..len]) {
+            // The fields after the tag are filled with zeros or ones.
+            let probes =
+                tags_after(start).into_iter().flat_map(|tag| [0, 1].map(|it| [start, &[tag], &[it; 200]].concat()));
+            for command in probes.filter_map(|probe| postcard::from_bytes(&probe).ok()) {
+                assert!(variants(&command).iter().all(|name| sampled.contains(name)), "add a sample like {command:?}");
+            }
+        }
+    }
+}

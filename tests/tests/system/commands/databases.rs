@@ -89,7 +89,8 @@ fn statements_and_cursors_use_the_selected_database() {
     for text in [
         "CREATE 'a' = 'four'; CREATE 'z' = 'four'",
         "BEGIN; CREATE 'b' = 'four'; DELETE WHERE KEY > 'b'; COMMIT",
-        "READ 'a', 'z'; READ STALE 'b'",
+        "READ 'a', 'z'",
+        "READ STALE 'b'",
         "READ WHERE KEY > ''",
     ] {
         let reply = send(&mut one, &[b"STATEMENT", text.as_bytes()]);

@@ -272,7 +272,7 @@ impl Maintenance {
     /// Scans about `limit` keys for expired ones, starting at `cursor` (0 to begin) and skipping segments without
     /// expiring keys. Returns the expired keys and the next cursor, which is 0 at the end.
     ///
-    /// The keys are not deleted here but by a replicated [`Sweep`](crate::command::KeyspaceCommand::Sweep) command (E2). On
+    /// The keys are not deleted here but by a replicated `KeyspaceCommand::Sweep` command (E2). On
     /// corruption the rest of the segment is skipped; see [`Maintenance::take_damage`].
     ///
     /// # Errors

@@ -89,7 +89,7 @@ fn transaction_shares_one_limit_and_fails_whole() {
     let with = |last: Command| transaction([commands.clone(), vec![last]].concat());
     let count = |range| Command::from(BitmapCommand::Count { key: "k".into(), range });
     let find = Command::from(BitmapCommand::Find { key: "k".into(), bit: true, range: BitRange::ALL });
-    let float = StringCommand::IncrementFloat { key: "f".into(), by: "1e-4000".into() };
+    let float = StringCommand::IncrementFloat { key: "f".into(), by: "1".repeat(200).into() };
     for last in [count(BitRange::ALL), find, float.into(), or("k", 1), fields("k", 0, FieldAction::Get, 257)] {
         assert_eq!(session.run(with(last)), TOO_MUCH);
         assert_eq!(session.value("k"), None);

@@ -234,6 +234,7 @@ impl Recovery {
                 core.cx.options.recovery.executes_ahead()
                     && core.statuses().has_met_leader()
                     && !needs_all
+                    && !self.has_lost_donor(core)
                     && !core.cx.peers.is_any_ahead()
             }
             // A standalone replica keeps serving reads, because no peer can have newer data.

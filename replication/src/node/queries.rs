@@ -121,7 +121,7 @@ impl Node {
     /// Returns whether requests are accepted and answered as soon as their keys are available: a quorum is reachable,
     /// and this replica need not replay everything first.
     pub fn is_serving(&self) -> bool {
-        self.recovery.is_serving(&self.core)
+        self.recovery.is_serving(&self.core) && !self.is_state_lost()
     }
 
     /// Returns whether this replica votes, has caught up since it started, and has saved all state that it received. A

@@ -79,6 +79,11 @@ impl Recovery {
         }
     }
 
+    /// Returns whether a hand-off has had no donor for so long that requests for missing keys are likely to time out.
+    pub(super) fn has_lost_donor(&self, core: &Core) -> bool {
+        self.phase.handoff().is_some_and(|handoff| handoff.ticks_without_donor(core.cx.now) >= LOST_TICKS)
+    }
+
     /// Returns whether to request segment chunks: the disk has space, and no checkpoint that is needed anyway will
     /// replace them.
     fn accepts_chunks(&self, core: &Core) -> bool {

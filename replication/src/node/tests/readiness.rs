@@ -87,5 +87,5 @@ fn erasing_the_last_complete_copy_is_reported() {
     cluster.start_empty(1, 2);
     cluster.loses = None;
     cluster.until("all report it", |cluster| (1..=3).all(|number| cluster.node(number).is_state_lost()));
-    assert!((1..=3).all(|number| !cluster.node(number).is_ready()));
+    assert!((1..=3).all(|number| !cluster.node(number).is_ready() && !cluster.node(number).is_serving()));
 }

@@ -37,9 +37,7 @@ fn reads_that_wait_for_the_disk_cause_no_election() {
     // The default temporary directory may be in memory.
     let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let groups = REPLICAS.map(|_| Cgroup::with_slow_reads(folder.path(), BYTES_PER_SECOND));
-    let Some(groups) = groups.into_iter().collect::<Option<Vec<_>>>() else {
-        return eprintln!("skipped: no usable IO controller");
-    };
+    let groups = groups.map(|it| it.expect("this test needs root, the cgroup IO controller and a block device"));
     let options = [SMALL, &["--request-timeout-ms", "30000"]].concat();
     let mut cluster = Cluster::start_on(&options, |_: &Path, replica| folder.path().join(format!("data-{replica}")));
     let keys: Vec<Vec<u8>> = (0..KEYS).map(|number| format!("key/{number}").into_bytes()).collect();

@@ -44,7 +44,7 @@ fn major_faults(server: &LimitedServer) -> u64 {
 #[ignore = "needs root to limit the server's memory with a cgroup"]
 fn state_of_four_times_the_memory_is_served() {
     let _watchdog = Watchdog::minutes(10, "state_of_four_times_the_memory_is_served");
-    let Some(cgroup) = Cgroup::with_memory(MEMORY) else { return eprintln!("skipped: no usable memory controller") };
+    let cgroup = Cgroup::with_memory(MEMORY).expect("this test needs root and the cgroup memory controller");
     // The default temporary directory may be in memory.
     let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let server = LimitedServer::start_in(&cgroup, folder.path(), OPTIONS);

@@ -27,17 +27,16 @@ fn open_flags(folder: &Path) -> Vec<(String, OFlags)> {
 
 #[test]
 fn wal_files_are_opened_with_dsync() {
-    let parent = tempfile::tempdir().unwrap();
+    // The default temporary directory may be in memory, without direct I/O.
+    let parent = tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap();
     let folder = parent.path().canonicalize().unwrap().join("log");
     let environment = Environment::real();
     environment.disk.create_folder(&folder).unwrap();
     let probe = parent.path().join("probe");
     environment.disk.open(&probe, Open::CreateNew).unwrap();
     let direct = OFlags::DIRECT.bits().cast_signed();
-    if fs::OpenOptions::new().write(true).custom_flags(direct).open(&probe).is_err() {
-        // Without direct I/O, each write is followed by a sync, which `env/real.rs` tests.
-        return;
-    }
+    let probed = fs::OpenOptions::new().write(true).custom_flags(direct).open(&probe);
+    probed.expect("this test needs a target directory that supports direct I/O");
     let new_files = || Arc::new(LogFiles::new(&environment, &folder, LogOptions { file_len: FILE_LEN, spares: 2 }, 77));
     let is_durable = |names: &[&str]| {
         let open = open_flags(&folder);

@@ -71,6 +71,31 @@ fn membership_change_during_handoff_needs_no_checkpoint() {
     cluster.is_there(4, &keys);
 }
 
+/// The restart resumes the hand-off at a cut from before the change, which every donor refuses. The WAL is already in
+/// the new configuration, so no peer appears to be ahead.
+#[test]
+fn handoff_resumed_across_change_ends_with_checkpoint() {
+    let mut cluster = Cluster::of(4, RecoveryMode::Handoff);
+    cluster.put(1, "before");
+    cluster.check_equal(&[1, 2, 3, 4]);
+    cluster.kill(4);
+    let keys = super::handoff::busy(500);
+    super::handoff::write(&mut cluster, &keys);
+    cluster.check_equal(&[1, 2, 3]);
+    cluster.run(30);
+    cluster.slow_down();
+    cluster.heal();
+    cluster.until("it is handed over", |cluster| cluster.node(4).handoff().is_some_and(|it| it.is_done));
+    assert_eq!(cluster.change(1, remove(3)), Ok(()));
+    cluster.put(4, "after");
+    cluster.kill(4);
+    cluster.speed_up();
+    cluster.start(4);
+    cluster.check_equal(&[1, 2, 4]);
+    assert!(cluster.node(4).transfer().is_some_and(|it| it.installation.is_some()));
+    cluster.is_there(4, &keys);
+}
+
 /// `skink replica add` waits until the new replica is reported as serving.
 #[test]
 fn status_before_removal_is_discarded() {

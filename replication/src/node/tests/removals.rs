@@ -2,6 +2,7 @@
 
 use super::cluster::{Answer, Cluster, id};
 use super::members::{cluster, remove};
+use crate::batch::WriteError;
 
 /// In a cluster of four, decides a removal that only the leader learns of, and the removed replica too if `goes_over`.
 /// Returns the leader, the removed replica, the two partitioned replicas that missed the change, and the pending
@@ -106,4 +107,58 @@ fn effective_removal_is_not_refused() {
     cluster.heal();
     cluster.until("it is answered", |_| answer.lock().is_some());
     assert_eq!(*answer.lock(), Some(Ok(())));
+}
+
+/// Partitions replica 4 and removes it, then tells it so. It runs no cycle meanwhile.
+fn remove_while_paused(cluster: &mut Cluster) {
+    cluster.cut_off(4);
+    cluster.begin_change(1, remove(4));
+    for number in [1, 2, 3].repeat(20) {
+        cluster.cycle(id(number));
+    }
+    let next = cluster.node(1).configuration().clone();
+    (1..=3).for_each(|peer| _ = cluster.node(4).discovered(id(peer), &next));
+    assert!(cluster.node(4).is_removed(), "test precondition");
+}
+
+/// Returns a cluster of four in which replica 4 has just reconnected, and lacks the others' last checkpoint.
+fn with_lagging_follower() -> Cluster {
+    let (mut cluster, _) = cluster(4);
+    cluster.cut_off(4);
+    cluster.put(1, "missed");
+    cluster.check_equal(&[1, 2, 3]);
+    cluster.run(30);
+    cluster.heal();
+    cluster
+}
+
+#[test]
+fn removed_replica_reports_proposed_write_as_uncertain() {
+    let mut cluster = with_lagging_follower();
+    cluster.check_equal(&[1, 2, 3, 4]);
+    let answer = cluster.write(4, "proposed");
+    for number in [4, 1, 2, 3] {
+        while cluster.cycle(id(number)) {}
+    }
+    remove_while_paused(&mut cluster);
+    cluster.until("it is answered", |_| answer.lock().is_some());
+    let outcome = answer.lock().take().unwrap();
+    assert!(matches!(&outcome, Err(WriteError::Uncertain(cause)) if cause.contains("removed")), "{outcome:?}");
+    cluster.is_there(1, &["proposed".into()]);
+}
+
+/// It no longer knows which part of its WAL the next start would need after that checkpoint.
+#[test]
+fn removed_replica_discards_checkpoint_in_flight() {
+    let mut cluster = with_lagging_follower();
+    cluster.node(1).begin_donation(id(4)).unwrap();
+    while cluster.cycle(id(1)) {}
+    cluster.receive(id(4)).unwrap();
+    assert!(cluster.node(4).transfer().is_some_and(|it| it.bytes.0 == it.bytes.1), "test precondition");
+    let before = cluster.node(4).core.cx.engine.last_checkpoint();
+    remove_while_paused(&mut cluster);
+    cluster.run(10);
+    cluster.kill(4);
+    cluster.start(4);
+    assert_eq!(cluster.node(4).core.cx.engine.last_checkpoint(), before);
 }

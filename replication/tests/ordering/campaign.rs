@@ -60,8 +60,8 @@ pub fn survey(first: u64, count: u64, rules: Rules) -> BTreeMap<String, (u64, u6
 }
 
 /// Finds the first of up to `most` seeds that fails with `rules` disabled. Returns a table row and the seed.
-pub fn catch(rules: &[Rule], first: u64, most: u64) -> (String, Option<u64>) {
-    let caught = (first..first + most).find_map(|seed| Some((seed, one_run(seed, Rules::without(rules)).err()?)));
+pub fn catch(rules: &[Rule], most: u64) -> (String, Option<u64>) {
+    let caught = (1..=most).find_map(|seed| Some((seed, one_run(seed, Rules::without(rules)).err()?)));
     let names: Vec<String> = rules.iter().map(|rule| format!("{rule:?}")).collect();
     let names = names.join(", ");
     match caught {

@@ -15,7 +15,7 @@ impl World {
         let (configuration, options) = (self.configuration(), self.options());
         self.replicas[at].start(configuration, options)?;
         for peer in (0..self.plan.members).filter(|peer| *peer != at) {
-            let delay = self.random.between(1, 10);
+            let delay = self.random.network.between(1, 10);
             self.plan_at(self.now + delay, Next::Connect(at.min(peer), at.max(peer)));
         }
         Ok(())
@@ -25,13 +25,13 @@ impl World {
     pub fn cut(&mut self, a: usize, b: usize) {
         let Some(session) = self.network.session(a, b) else { return };
         for (from, to, bytes) in self.network.cut(a, b) {
-            if self.has_faults && self.random.percent(30) {
-                let delay = self.random.between(5, 300);
+            if self.has_faults && self.random.network.percent(30) {
+                let delay = self.random.network.between(5, 300);
                 self.plan_at(self.now + delay, Next::Late { from, to, bytes });
             }
         }
         for (at, peer) in [(a, b), (b, a)] {
-            let (life, delay) = (self.replicas[at].life, self.random.between(0, 15));
+            let (life, delay) = (self.replicas[at].life, self.random.network.between(0, 15));
             self.plan_at(self.now + delay, Next::Disconnected { at, life, peer, session });
         }
     }
@@ -40,14 +40,14 @@ impl World {
         for peer in 0..self.plan.members {
             self.cut(at, peer);
         }
-        self.replicas[at].crash(&mut self.random)
+        self.replicas[at].crash(&mut self.random.damage)
     }
 
     pub fn crash_for_a_while(&mut self, at: usize) -> Result<(), String> {
         if self.replicas[at].running.is_some() {
             self.crash(at)?;
         }
-        let delay = self.random.between(10, 300);
+        let delay = self.random.damage.between(10, 300);
         self.plan_at(self.now + delay, Next::Start(at));
         Ok(())
     }
@@ -66,28 +66,29 @@ impl World {
     /// the candidate's side of the partition.
     fn split(&mut self, candidate: usize, other: usize) -> Result<(), String> {
         let rest: Vec<usize> = (0..self.plan.members).filter(|rest| ![candidate, other].contains(rest)).collect();
-        let (third, meeting) = (rest[self.random.below(rest.len() as u64) as usize], self.random.between(100, 600));
-        let (soon, later) = (self.random.between(5, 40), self.random.between(40, 600));
+        let (third, meeting) =
+            (rest[self.random.damage.below(rest.len() as u64) as usize], self.random.damage.between(100, 600));
+        let (soon, later) = (self.random.damage.between(5, 40), self.random.damage.between(40, 600));
         for at in rest {
             self.block(other, at, soon + 1);
-            let long = meeting + if at == third { 0 } else { self.random.between(20, 200) };
+            let long = meeting + if at == third { 0 } else { self.random.damage.between(20, 200) };
             self.block(candidate, at, long);
             self.block(at, candidate, long);
             self.plan_in(meeting, Next::Part(third, at));
         }
-        for _ in 0..self.random.between(1, 4) {
+        for _ in 0..self.random.damage.between(1, 4) {
             self.replicas[candidate].running.iter_mut().for_each(|running| running.protocol.campaign());
         }
         self.plan_in(soon, Next::LoseDisk { at: other, apart_from: candidate });
-        if self.random.percent(50) {
-            let at = self.random.below(self.plan.members as u64) as usize;
+        if self.random.damage.percent(50) {
+            let at = self.random.damage.below(self.plan.members as u64) as usize;
             self.plan_in(later, Next::LoseDisk { at, apart_from: at });
         }
         self.event(candidate, Event::Tick)
     }
 
     pub fn part(&mut self, a: usize, b: usize) {
-        let long = if self.has_faults { self.random.between(100, 1200) } else { 0 };
+        let long = if self.has_faults { self.random.damage.between(100, 1200) } else { 0 };
         self.block(a, b, long);
         self.block(b, a, long);
     }
@@ -114,18 +115,18 @@ impl World {
         }
         // The fault rate depends on the seed.
         let calm = [30, 80, 200, 500][(self.plan.seed % 4) as usize];
-        let pause = self.random.between(1, calm);
+        let pause = self.random.faults.between(1, calm);
         self.plan_at(self.now + pause, Next::Fault);
         let members = self.plan.members as u64;
-        let (a, b) = (self.random.below(members) as usize, self.random.below(members) as usize);
-        let long = 1 << self.random.between(3, 10);
-        if self.plan.has_splits && a != b && self.random.percent(pause.min(400) / 8) {
+        let (a, b) = (self.random.faults.below(members) as usize, self.random.faults.below(members) as usize);
+        let long = 1 << self.random.faults.between(3, 10);
+        if self.plan.has_splits && a != b && self.random.faults.percent(pause.min(400) / 8) {
             return self.split(a, b);
         }
-        match self.random.below(100) {
+        match self.random.faults.below(100) {
             0..=24 if a != b => {
                 self.cut(a, b);
-                let delay = self.random.between(1, 200);
+                let delay = self.random.damage.between(1, 200);
                 self.plan_at(self.now + delay, Next::Connect(a.min(b), a.max(b)));
             }
             25..=39 => self.block(a, b, long),
@@ -140,13 +141,13 @@ impl World {
             55..=64 => self.replicas[a].slow_until = self.now + long / 2,
             65..=84 if self.replicas[a].running.is_some() => {
                 self.crash(a)?;
-                let delay = self.random.between(10, 2 * long);
+                let delay = self.random.damage.between(10, 2 * long);
                 self.plan_at(self.now + delay, Next::Start(a));
             }
             85..=86 if self.may_lose_disk(a) => {
                 self.crash(a)?;
                 self.replicas[a].lose_disk();
-                let delay = self.random.between(10, 2 * long);
+                let delay = self.random.damage.between(10, 2 * long);
                 self.plan_at(self.now + delay, Next::Start(a));
             }
             87..=89 => {
@@ -155,7 +156,7 @@ impl World {
                     if self.replicas[at].running.is_some() {
                         self.crash(at)?;
                     }
-                    let delay = self.random.between(10, 100);
+                    let delay = self.random.damage.between(10, 100);
                     self.plan_at(self.now + delay, Next::Start(at));
                 }
             }

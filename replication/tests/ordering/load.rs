@@ -7,11 +7,11 @@ use std::sync::Arc;
 
 impl World {
     pub fn load(&mut self) -> Result<(), String> {
-        let pause = self.random.between(2, 12);
+        let pause = self.random.workload.between(2, 12);
         self.plan_in(pause, Next::Load);
         let members = self.plan.members as u64;
-        let at = self.random.below(members) as usize;
-        if self.random.percent(20) && self.replicas[at].running.is_some() {
+        let at = self.random.workload.below(members) as usize;
+        if self.random.workload.percent(20) && self.replicas[at].running.is_some() {
             let read = self.reads.arrive(self.agreement.len());
             self.event(at, Event::ReadArrived { read })?;
         }
@@ -20,17 +20,17 @@ impl World {
             self.pending.push(self.sequence);
             let id = id(self.sequence);
             for to in 0..self.plan.members {
-                if self.random.percent(75) {
-                    let delay = self.random.between(1, 8);
+                if self.random.network.percent(75) {
+                    let delay = self.random.network.between(1, 8);
                     self.plan_in(delay, Next::Side { from: to, to, message: Side::Payload(id) });
                 }
             }
         }
         if self.takes_checkpoints
-            && self.random.percent(10)
+            && self.random.timing.percent(10)
             && let Some(checkpoint) = self.replicas[at].cut()
         {
-            let (life, delay) = (self.replicas[at].life, self.random.between(1, 40));
+            let (life, delay) = (self.replicas[at].life, self.random.timing.between(1, 40));
             self.plan_in(delay, Next::CheckpointDurable { at, life, checkpoint });
         }
         self.propose(at)
@@ -47,12 +47,12 @@ impl World {
 
     /// Proposes unanswered batches at a replica, as their proxy would.
     fn propose(&mut self, at: usize) -> Result<(), String> {
-        if self.pending.is_empty() || !self.replicas[at].leads() && !self.random.percent(5) {
+        if self.pending.is_empty() || !self.replicas[at].leads() && !self.random.workload.percent(5) {
             return Ok(());
         }
-        for _ in 0..self.random.between(1, 3) {
-            let sequence = self.pending[self.random.below(self.pending.len() as u64) as usize];
-            if self.random.percent(80) {
+        for _ in 0..self.random.workload.between(1, 3) {
+            let sequence = self.pending[self.random.workload.below(self.pending.len() as u64) as usize];
+            if self.random.workload.percent(80) {
                 self.plan_in(1, Next::Side { from: at, to: at, message: Side::Payload(id(sequence)) });
             }
             self.event(at, Event::Proposed { header: header(sequence) })?;

@@ -22,6 +22,7 @@ mod replica;
 mod world;
 
 use campaign::{number, one_run, plan_of_seed};
+use random::{Random, RandomStreams};
 use skink_replication::paxos::{Rule, Rules};
 use std::time::{Duration, Instant};
 use world::World;
@@ -76,20 +77,34 @@ fn same_seed_gives_same_trace() {
     assert!(first == second, "byte for byte");
 }
 
-/// Disabling a rule must cause a failure within this many seeds.
-const SOON: u64 = 1500;
+#[test]
+fn fault_schedule_is_independent_of_other_streams() {
+    let run = |change: fn(&mut RandomStreams)| {
+        let mut world = World::new(plan_of_seed(12, Rules::default())).unwrap();
+        change(&mut world.random);
+        world.trace = Some(String::new());
+        world.run().unwrap();
+        let trace = world.trace.unwrap();
+        let faults: Vec<String> = trace.lines().filter(|line| line.ends_with(" Fault")).map(Into::into).collect();
+        (trace, faults)
+    };
+    let (trace, faults) = run(|_| ());
+    assert!(faults.len() > 3, "too few faults: {faults:?}");
+    let changes: [fn(&mut RandomStreams); 4] = [
+        |random| random.workload = Random::new(0),
+        |random| random.damage = Random::new(0),
+        |random| random.network = Random::new(0),
+        |random| random.timing = Random::new(0),
+    ];
+    for (other_trace, other_faults) in changes.map(run) {
+        assert!(other_trace != trace, "a stream is unused");
+        assert_eq!(other_faults, faults);
+    }
+}
 
-/// Rules whose absence shows only late, each with its last known failing seed, where the search starts.
-const LATE: [(Rule, u64); 8] = [
-    (Rule::RaisePromise, 140),
-    (Rule::ReleaseGap, 154),
-    (Rule::PassStale, 1303),
-    (Rule::PinWhilePreparing, 260),
-    (Rule::OutbidRequest, 152),
-    (Rule::DropStale, 92),
-    (Rule::CheckpointForGone, 46),
-    (Rule::Barrier, 48),
-];
+/// Disabling a rule must cause a failure within this many seeds. Any change to the protocol changes which seeds fail,
+/// so this is many times what the rarest failure needs. A search ends at its first failure.
+const MAX_SEEDS: u64 = 20_000;
 
 /// Rules whose absence another mechanism eventually compensates for.
 const COVERED: [Rule; 7] = [
@@ -115,8 +130,7 @@ fn disabling_any_rule_causes_a_failure() {
     let Some(most) = number("SKINK_SIM_RULES") else {
         let all = rules.filter(|rule| !COVERED.contains(rule)).map(|rule| vec![rule]).chain([pair]);
         let catch = |rules: Vec<Rule>| {
-            let first = LATE.iter().find(|(rule, _)| rules == [*rule]).map_or(1, |(_, seed)| *seed);
-            let (line, caught) = campaign::catch(&rules, first, SOON);
+            let (line, caught) = campaign::catch(&rules, MAX_SEEDS);
             println!("{line}");
             assert!(caught.is_some(), "{line}");
         };
@@ -130,7 +144,7 @@ fn disabling_any_rule_causes_a_failure() {
     let only = std::env::var("SKINK_SIM_RULE").ok();
     for rules in rules.map(|rule| vec![rule]).chain([pair]) {
         if only.as_ref().is_none_or(|only| *only == format!("{:?}", rules[0])) {
-            println!("{}", campaign::catch(&rules, 1, most).0);
+            println!("{}", campaign::catch(&rules, most).0);
         }
     }
 }
@@ -140,9 +154,8 @@ fn disabling_any_rule_causes_a_failure() {
 fn disk_loss_during_partition_requires_void_promise() {
     let mut seeds = (campaign::FIRST_WITH_SPLITS..).filter(|seed| plan_of_seed(*seed, Rules::default()).has_splits);
     let is_caught = |seed: &u64| one_run(*seed, Rules::without(&[Rule::VoidPromise])).is_err();
-    // Start at the first known failing seed.
-    let late = seeds.clone().skip_while(|seed| *seed < 1727);
-    let caught = late.take(SOON as usize).find(is_caught).expect("without the rule, something goes wrong");
+    let caught =
+        seeds.clone().take(MAX_SEEDS as usize).find(is_caught).expect("without the rule, something goes wrong");
     println!("without VoidPromise: seed {caught}");
     for seed in seeds.by_ref().take(50).chain([caught]) {
         run_or_panic(seed);

@@ -1,5 +1,27 @@
 //! The only source of randomness, so that a run is a function of its seed.
 
+/// Independent random streams, so that an additional draw for one purpose does not shift the draws for the others.
+pub struct RandomStreams {
+    /// What clients request.
+    pub workload: Random,
+    /// The fault schedule: times, kinds and targets. No draw may depend on the state of the cluster.
+    pub faults: Random,
+    /// The parts of faults that depend on that state, such as crash points, torn writes and downtimes.
+    pub damage: Random,
+    /// Message delays and losses.
+    pub network: Random,
+    /// The scheduling of threads, disks, clients and checks.
+    pub timing: Random,
+}
+
+impl RandomStreams {
+    pub fn new(seed: u64) -> RandomStreams {
+        let mut seeds = Random::new(seed);
+        let [workload, faults, damage, network, timing] = std::array::from_fn(|_| Random::new(seeds.next()));
+        RandomStreams { workload, faults, damage, network, timing }
+    }
+}
+
 /// xorshift64*.
 pub struct Random(u64);
 

@@ -3,7 +3,7 @@
 use crate::checkers::{agreement::Agreement, promises::check_sent, reads::Reads, streams::Streams};
 use crate::disk::{Checkpoint, replica};
 use crate::network::{Item, Network, decode};
-use crate::random::Random;
+use crate::random::RandomStreams;
 use crate::replica::Replica;
 use skink_engine::position::Instance;
 use skink_replication::header::BatchId;
@@ -99,7 +99,7 @@ pub enum Side {
 
 pub struct World {
     pub plan: Plan,
-    pub random: Random,
+    pub random: RandomStreams,
     pub now: u64,
     count: u64,
     agenda: BinaryHeap<Reverse<(u64, u64)>>,
@@ -126,7 +126,7 @@ impl World {
     pub fn new(plan: Plan) -> Result<World, String> {
         let mut world = World {
             plan,
-            random: Random::new(plan.seed),
+            random: RandomStreams::new(plan.seed),
             now: 0,
             count: 0,
             agenda: BinaryHeap::new(),
@@ -229,7 +229,7 @@ impl World {
                 self.perform(at, effects)
             }
             Next::CheckpointDurable { at, life, checkpoint } if self.replicas[at].life == life => {
-                let drops_log = self.random.percent(70);
+                let drops_log = self.random.timing.percent(70);
                 let effects = self.replicas[at].checkpoint_durable(checkpoint, drops_log);
                 self.perform(at, effects)
             }
@@ -241,7 +241,7 @@ impl World {
             Next::Connect(a, b) => {
                 let are_up = self.replicas[a].running.is_some() && self.replicas[b].running.is_some();
                 if are_up && self.network.session(a, b).is_none() {
-                    let [there, back] = self.network.connect(a, b, self.now, &mut self.random);
+                    let [there, back] = self.network.connect(a, b, self.now, &mut self.random.network);
                     self.plan_at(there, Next::Arrive { from: a, to: b });
                     self.plan_at(back, Next::Arrive { from: b, to: a });
                 }
@@ -283,7 +283,7 @@ impl World {
                 let is_installed = !effects.is_empty();
                 self.perform(to, effects)?;
                 // Also test a crash between an installation's manifest and its WAL frame.
-                if is_installed && self.has_faults && self.random.percent(15) {
+                if is_installed && self.has_faults && self.random.damage.percent(15) {
                     self.crash_for_a_while(to)
                 } else {
                     Ok(())
@@ -294,7 +294,7 @@ impl World {
 
     pub fn event(&mut self, at: usize, event: Event) -> Result<(), String> {
         // A runtime groups events that arrive together into one cycle. A tick always ends the cycle.
-        let gathers = !matches!(event, Event::Tick | Event::Durable { .. }) && self.random.percent(40);
+        let gathers = !matches!(event, Event::Tick | Event::Durable { .. }) && self.random.timing.percent(40);
         let effects = self.replicas[at].event(event, gathers);
         self.perform(at, effects)
     }
@@ -302,7 +302,7 @@ impl World {
     fn perform(&mut self, at: usize, effects: Vec<Effect>) -> Result<(), String> {
         let calm = 1000 + 1000 * (self.plan.seed % 4);
         for effect in effects {
-            if self.has_faults && self.random.below(calm) == 0 {
+            if self.has_faults && self.random.damage.below(calm) == 0 {
                 // Crash between two effects: the earlier ones are performed, and the later ones are not.
                 return self.crash_for_a_while(at);
             }
@@ -315,7 +315,7 @@ impl World {
                     self.streams.sent(at, &envelope, MAX_UNDECIDED as u64)?;
                     let (to, session) = (usize::from(peer.get()) - 1, envelope.session.get());
                     let item = Item::Message(envelope.encode(WireVersion::NEWEST));
-                    let arrival = self.network.send(at, to, session, item, self.now, &mut self.random);
+                    let arrival = self.network.send(at, to, session, item, self.now, &mut self.random.network);
                     if let Some(arrival) = arrival {
                         self.plan_at(arrival, Next::Arrive { from: at, to });
                     }
@@ -367,9 +367,9 @@ impl World {
         let to = usize::from(to) - 1;
         let is_blocked = self.network.link(from, to).blocked_until > self.now;
         let loss = if self.has_faults { 3 } else { 0 };
-        if !is_blocked && !self.random.percent(loss) {
-            let is_late = self.has_faults && self.random.percent(3);
-            let delay = if is_late { self.random.between(10, 300) } else { self.random.between(1, 6) };
+        if !is_blocked && !self.random.network.percent(loss) {
+            let is_late = self.has_faults && self.random.network.percent(3);
+            let delay = if is_late { self.random.network.between(10, 300) } else { self.random.network.between(1, 6) };
             self.plan_in(delay, Next::Side { from, to, message });
         }
     }
@@ -381,7 +381,11 @@ impl World {
         let Some(running) = replica.running.as_mut() else { return };
         if running.writing.is_none() && replica.disk.durable() < until {
             running.writing = Some(until);
-            let duration = if self.random.percent(15) { self.random.between(5, 60) } else { self.random.between(1, 6) };
+            let duration = if self.random.timing.percent(15) {
+                self.random.timing.between(5, 60)
+            } else {
+                self.random.timing.between(1, 6)
+            };
             let done = self.now.max(replica.slow_until) + duration;
             self.plan_at(done, Next::Written { at, life, until });
         }

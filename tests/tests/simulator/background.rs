@@ -19,7 +19,11 @@ impl World {
     /// Schedules the completion of the first queued job.
     fn plan_job(&mut self, at: usize) {
         let life = self.machines[at].life;
-        let usual = if self.random.percent(15) { self.random.between(30, 300) } else { self.random.between(1, 30) };
+        let usual = if self.random.timing.percent(15) {
+            self.random.timing.between(30, 300)
+        } else {
+            self.random.timing.between(1, 30)
+        };
         let duration = (usual * MS).max(self.machines[at].slow_until.saturating_sub(self.now));
         self.plan_in(duration, Next::Background { at, life });
     }
@@ -74,7 +78,7 @@ impl World {
     /// Runs one maintenance step and schedules the next.
     pub fn maintain(&mut self, at: usize) -> Result<(), String> {
         let life = self.machines[at].life;
-        let pause = self.random.between(10 * MS, 60 * MS);
+        let pause = self.random.timing.between(10 * MS, 60 * MS);
         self.plan_in(pause, Next::Maintain { at, life });
         match self.try_maintain(at) {
             Err(fault) if !fault.is_transient() => self.failed(at, &fault),
@@ -83,7 +87,7 @@ impl World {
     }
 
     fn try_maintain(&mut self, at: usize) -> Result<(), Fault> {
-        let chance = self.random.below(100);
+        let chance = self.random.timing.below(100);
         let Some(process) = &mut self.machines[at].process else { return Ok(()) };
         let engine = &process.engine;
         if engine.maintain(&|_| ())? {

@@ -130,16 +130,18 @@ pub fn survey(first: u64, count: u64, rules: Rules) -> BTreeMap<String, (u64, u6
     kinds
 }
 
-/// Returns the first seed that detects the disabled rules or the injected bug, and the failure. Seeds below `first` are
-/// tried last.
+/// Returns the first seed up to `most` that detects the disabled rules or the injected bug, and the failure. If the bug
+/// targets a checker, only a failure of that checker counts.
 ///
 /// # Panics
 /// The run also fails with all rules enabled and no bug injected, so it proves nothing.
-pub fn catch(rules: Rules, bug: Option<InjectedBug>, first: u64, most: u64) -> Option<(u64, String)> {
+pub fn catch(rules: Rules, bug: Option<InjectedBug>, most: u64) -> Option<(u64, String)> {
     // Cache the passing control runs: most bugs are detected by the first seed.
     static SOUND: Mutex<Vec<Plan>> = Mutex::new(Vec::new());
-    let mut plans = (first..=most).chain(1..first).map(|seed| Plan::of_seed(seed, rules, bug));
-    let (plan, what) = plans.find_map(|plan| Some((plan, run_plan(plan).err()?)))?;
+    let mut plans = (1..=most).map(|seed| Plan::of_seed(seed, rules, bug));
+    let checker = bug.and_then(InjectedBug::checker).unwrap_or_default();
+    let (plan, what) =
+        plans.find_map(|plan| Some((plan, run_plan(plan).err().filter(|it| it.starts_with(checker))?)))?;
     let control = plan.control();
     if !SOUND.lock().unwrap().contains(&control) {
         run_plan(control).unwrap_or_else(|what| panic!("{what}\nwith all rules and no bug: {control:?}"));

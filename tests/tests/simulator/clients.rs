@@ -116,11 +116,13 @@ impl World {
             (_, true) => with_flushes,
             _ => random_request,
         };
-        let request = choose(&mut self.random, self.reference.model(), operation);
+        let request = choose(&mut self.random.workload, self.reference.model(), operation);
+        // A stale leader's own clients soon wait for a write, so half of all clients send their reads there.
+        let at = self.stale_leader().filter(|_| number.is_multiple_of(2) && request.read().is_some()).unwrap_or(at);
         let invoked = self.history.stamp();
         self.note(|| format!("client {number} asks {at} as {operation}: {:?}", request.tracked));
         self.queue(at, proxy, operation, &request);
-        let patience = self.random.between(200, 2500) * MS;
+        let patience = self.random.timing.between(200, 2500) * MS;
         self.plan_in(patience, Next::Timeout { operation });
         self.clients.clients[number].waits_for = Some(operation);
         let operation_of = Operation { client: number, request, invoked, at, batch: None };
@@ -156,7 +158,7 @@ impl World {
     fn hand_in_writes(&mut self, at: usize, proxy: u16) {
         let life = self.machines[at].life;
         loop {
-            let most = self.random.between(1, 6) as usize;
+            let most = self.random.timing.between(1, 6) as usize;
             let Some(process) = &mut self.machines[at].process else { return };
             let queue = process.proxy(proxy);
             if queue.writes.is_empty() || queue.in_flight >= MAX_IN_FLIGHT {
@@ -191,7 +193,7 @@ impl World {
                 drop(teller.send(Told::Batch { number, outcome }));
             });
             // The real free-space check is a few milliseconds stale, so let some batches through.
-            if !has_room && !self.random.percent(10) {
+            if !has_room && !self.random.timing.percent(10) {
                 reply(Err(Refusal::DiskFull("the disk is full".into()).into()));
                 continue;
             }
@@ -282,8 +284,11 @@ impl World {
             self.history.add(&object, Call { action, invoked, returned, ending: Ending::Answered(outcome) });
         }
         self.clients.clients[client].waits_for = None;
-        let thinks =
-            if self.random.percent(70) { self.random.between(0, 2 * MS) } else { self.random.between(0, 40 * MS) };
+        let thinks = if self.random.timing.percent(70) {
+            self.random.timing.between(0, 2 * MS)
+        } else {
+            self.random.timing.between(0, 40 * MS)
+        };
         self.plan_in(thinks, Next::Client(client));
         Ok(())
     }
@@ -331,9 +336,9 @@ impl World {
 
     fn goes_elsewhere(&mut self, client: usize) {
         let members = self.machines.len() as u64;
-        self.clients.clients[client].home = self.random.below(members) as usize;
+        self.clients.clients[client].home = self.random.timing.below(members) as usize;
         self.clients.clients[client].waits_for = None;
-        let pause = self.random.between(MS, 50 * MS);
+        let pause = self.random.timing.between(MS, 50 * MS);
         self.plan_in(pause, Next::Client(client));
     }
 

@@ -24,8 +24,8 @@ impl World {
     /// Sometimes arranges a power cut during startup.
     pub fn before_start(&mut self, at: usize) {
         let machine = &mut self.machines[at];
-        if self.has_faults && self.random.percent(10) {
-            let changes_until_power_cut = Some(self.random.below(40));
+        if self.has_faults && self.random.damage.percent(10) {
+            let changes_until_power_cut = Some(self.random.damage.below(40));
             machine.is_faulty = true;
             machine.disk.set_faults(Faults { changes_until_power_cut, ..Faults::default() });
         }
@@ -60,9 +60,9 @@ impl World {
 
     /// Crashes the machine's process, if any, and schedules a restart.
     pub fn crash_for_a_while(&mut self, at: usize) -> Result<(), String> {
-        let end = if self.random.percent(60) { End::PowerCut } else { End::Killed };
+        let end = if self.random.damage.percent(60) { End::PowerCut } else { End::Killed };
         self.crash(at, end)?;
-        let delay = self.random.between(10 * MS, 400 * MS);
+        let delay = self.random.damage.between(10 * MS, 400 * MS);
         self.plan_in(delay, Next::Start(at));
         Ok(())
     }
@@ -77,7 +77,7 @@ impl World {
         for peer in 0..self.machines.len() {
             self.cut(at, peer, 20 * MS);
         }
-        let (torn_after, is_written) = (self.random.below(3), self.random.percent(30));
+        let (torn_after, is_written) = (self.random.damage.below(3), self.random.damage.percent(30));
         let machine = &mut self.machines[at];
         if let Some(process) = &mut machine.process
             && process.phase == Phase::Writing
@@ -155,8 +155,8 @@ impl World {
 
     /// Flips one bit in a segment, an index image, a manifest, the catalog or the WAL.
     fn flip_bit(&mut self, at: usize) {
-        let place = if self.random.percent(40) { self.byte_of_log(at) } else { self.byte_of_state(at) };
-        let (Some((path, offset)), bit) = (place, self.random.below(8) as u8) else { return };
+        let place = if self.random.damage.percent(40) { self.byte_of_log(at) } else { self.byte_of_state(at) };
+        let (Some((path, offset)), bit) = (place, self.random.damage.below(8) as u8) else { return };
         let machine = &mut self.machines[at];
         if machine.disk.flip_bit(&path, offset, bit).is_ok() {
             machine.is_damaged = true;
@@ -169,19 +169,19 @@ impl World {
         let mut paths = disk.paths();
         let parts = ["/segments/", "/checkpoints/", "/images/", "/catalog"];
         paths.retain(|path| parts.iter().any(|part| path.to_string_lossy().contains(part)));
-        let path = paths.get(self.random.below(paths.len().max(1) as u64) as usize)?;
+        let path = paths.get(self.random.damage.below(paths.len().max(1) as u64) as usize)?;
         let len = disk.metadata(path).ok().map(|metadata| metadata.len).filter(|len| *len > 0)?;
-        Some((path.clone(), self.random.below(len)))
+        Some((path.clone(), self.random.damage.below(len)))
     }
 
     /// Picks a byte in the header or body of a payload frame.
     fn byte_of_log(&mut self, at: usize) -> Option<(PathBuf, u64)> {
         let machine = &self.machines[at];
         let positions = machine.log.followed_payloads();
-        let position = positions.get(self.random.below(positions.len().max(1) as u64) as usize)?;
+        let position = positions.get(self.random.damage.below(positions.len().max(1) as u64) as usize)?;
         match damaged(machine.process.as_ref()?.engine.log_files(), *position, "") {
             Fault::Corrupt { path, offset, .. } => {
-                Some((path, offset + self.random.below(MAX_FRAME_OVERHEAD as u64 + 8)))
+                Some((path, offset + self.random.damage.below(MAX_FRAME_OVERHEAD as u64 + 8)))
             }
             _ => None,
         }
@@ -191,25 +191,20 @@ impl World {
         if !self.has_faults {
             return Ok(());
         }
-        let pause = self.random.between(MS, 2 * self.plan.calm_ms * MS);
+        let pause = self.random.faults.between(MS, 2 * self.plan.calm_ms * MS);
         self.plan_in(pause, Next::Fault);
         let members = self.machines.len() as u64;
-        let (a, b) = (self.random.below(members) as usize, self.random.below(members) as usize);
-        let long = MS << self.random.between(3, 10);
-        match self.random.below(100) {
+        let (a, b) = (self.random.faults.below(members) as usize, self.random.faults.below(members) as usize);
+        let long = MS << self.random.faults.between(3, 10);
+        match self.random.faults.below(100) {
             0..14 if a != b => {
-                let pause = self.random.between(MS, 200 * MS);
+                let pause = self.random.damage.between(MS, 200 * MS);
                 self.cut(a, b, pause);
             }
             14..24 => self.block(a, b, long),
             24..28 => (0..self.machines.len()).for_each(|to| self.block(a, to, long)),
             28..32 => (0..self.machines.len()).for_each(|from| self.block(from, a, long)),
-            32..38 => {
-                for other in 0..self.machines.len() {
-                    self.block(a, other, long);
-                    self.block(other, a, long);
-                }
-            }
+            32..38 => self.isolate(a, long),
             38..44 => self.machines[a].slow_until = self.now + long / 2,
             44..50 => self.machines[a].paused_until = self.now + long / 2,
             50..66 if self.machines[a].process.is_some() => self.crash_for_a_while(a)?,
@@ -221,20 +216,20 @@ impl World {
                     if lost == Some(at) {
                         self.replace_disk(at);
                     }
-                    let delay = self.random.between(10 * MS, 100 * MS);
+                    let delay = self.random.damage.between(10 * MS, 100 * MS);
                     self.plan_in(delay, Next::Start(at));
                 }
             }
             70..75 if self.may_lose_disk(a) => {
                 self.crash(a, End::PowerCut)?;
                 self.replace_disk(a);
-                let delay = self.random.between(10 * MS, 2 * long);
+                let delay = self.random.damage.between(10 * MS, 2 * long);
                 self.plan_in(delay, Next::Start(a));
             }
             75..81 => self.disk_fails_soon(a),
             81..86 => self.fill_disk(a, long),
             86..92 => {
-                let ahead = self.random.between(0, 20_000) as i64 - 10_000;
+                let ahead = self.random.damage.between(0, 20_000) as i64 - 10_000;
                 self.machines[a].clock.jump(ahead);
             }
             // Corruption would prevent lost synced writes from ever being injected.
@@ -245,16 +240,46 @@ impl World {
         Ok(())
     }
 
+    /// Partitions a machine from all others for `long` microseconds.
+    fn isolate(&mut self, at: usize, long: u64) {
+        for other in 0..self.machines.len() {
+            self.block(at, other, long);
+            self.block(other, at, long);
+        }
+    }
+
+    /// Partitions the leader for long enough that a successor commits writes. A pause delays its own timeouts.
+    pub fn isolate_leader(&mut self) {
+        const DURATION: u64 = 900 * MS;
+        if !self.has_faults {
+            return;
+        }
+        let leader = self.machines.iter().position(|machine| {
+            let status = machine.process.as_ref().map(|process| process.node.status());
+            status.is_some_and(|status| status.leader == Some(status.own))
+        });
+        let Some(leader) = leader else { return self.plan_in(50 * MS, Next::IsolateLeader) };
+        self.isolate(leader, DURATION);
+        self.machines[leader].paused_until = self.now + self.random.damage.below(DURATION / 2);
+        self.isolated_leader = Some((leader, self.now + DURATION));
+    }
+
+    /// Returns the isolated leader, while it runs and its partition lasts.
+    pub fn stale_leader(&self) -> Option<usize> {
+        let (at, until) = self.isolated_leader?;
+        (self.now < until && self.machines[at].process.is_some()).then_some(at)
+    }
+
     /// Arranges a power cut or a sync failure after a few more disk operations.
     fn disk_fails_soon(&mut self, at: usize) {
         let machine = &mut self.machines[at];
         if machine.process.is_none() || machine.full_until > self.now {
             return;
         }
-        let faults = if self.random.percent(60) {
-            Faults { changes_until_power_cut: Some(self.random.below(200)), ..Faults::default() }
+        let faults = if self.random.damage.percent(60) {
+            Faults { changes_until_power_cut: Some(self.random.damage.below(200)), ..Faults::default() }
         } else {
-            Faults { syncs_until_failure: Some(self.random.below(60)), ..Faults::default() }
+            Faults { syncs_until_failure: Some(self.random.damage.below(60)), ..Faults::default() }
         };
         machine.is_faulty = true;
         machine.disk.set_faults(faults);
@@ -262,7 +287,7 @@ impl World {
 
     /// Makes the disk nearly full for `long` microseconds.
     fn fill_disk(&mut self, at: usize, long: u64) {
-        let room = self.random.below(600 << 10);
+        let room = self.random.damage.below(600 << 10);
         let machine = &mut self.machines[at];
         if machine.process.is_none() || machine.is_faulty || machine.full_until > self.now {
             return;

@@ -13,13 +13,13 @@ impl World {
             return Ok(());
         }
         let Some(at) = self.machines.iter().position(|machine| machine.ignores_syncs_since.is_some()) else {
-            let at = self.random.below(self.machines.len() as u64) as usize;
+            let at = self.random.damage.below(self.machines.len() as u64) as usize;
             let machine = &mut self.machines[at];
             if machine.process.is_some() && !machine.is_damaged {
                 machine.ignores_syncs_since = Some(machine.disk.durable_snapshot());
                 self.note(|| format!("the disk of {at} ignores syncs from now on"));
             }
-            let pause = self.random.between(5 * MS, 900 * MS);
+            let pause = self.random.damage.between(5 * MS, 900 * MS);
             self.plan_in(pause, Next::LoseSyncs);
             return Ok(());
         };
@@ -30,7 +30,7 @@ impl World {
         self.crash(at, End::Forgotten)?;
         self.sync_losses += 1;
         (self.machines[at].has_forgotten, self.machines[at].is_damaged) = (true, true);
-        let delay = self.random.between(10 * MS, 200 * MS);
+        let delay = self.random.damage.between(10 * MS, 200 * MS);
         self.plan_in(delay, Next::Start(at));
         Ok(())
     }

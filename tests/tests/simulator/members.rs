@@ -22,10 +22,10 @@ impl World {
         if !self.has_faults {
             return;
         }
-        let pause = self.random.between(self.plan.change_ms * MS, 6 * self.plan.change_ms * MS);
+        let pause = self.random.faults.between(self.plan.change_ms * MS, 6 * self.plan.change_ms * MS);
         self.plan_in(pause, Next::Change);
         let machines = self.machines.len() as u64;
-        let (at, whose) = (self.random.below(machines) as usize, self.random.below(machines) as usize);
+        let (at, whose) = (self.random.faults.below(machines) as usize, self.random.faults.below(machines) as usize);
         if self.machines.iter().any(|machine| machine.is_damaged) {
             // The corrupted disk will be replaced and a new member starts empty; both at once could lose the quorum.
             return;
@@ -66,7 +66,7 @@ impl World {
 
     /// Acts as the operator: starts, stops and re-provisions machines to match the membership.
     pub fn operate(&mut self) -> Result<(), String> {
-        let pause = self.random.between(20 * MS, 300 * MS);
+        let pause = self.random.timing.between(20 * MS, 300 * MS);
         self.plan_in(pause, Next::Operate);
         let newest = self.reference.configuration().clone();
         let has_gone_over = |machine: &Machine| {
@@ -87,11 +87,11 @@ impl World {
                     self.end(at)?;
                     self.machines[at].seat = Some(newest.id());
                     self.replace_disk(at);
-                    let delay = self.random.between(MS, 300 * MS);
+                    let delay = self.random.timing.between(MS, 300 * MS);
                     self.plan_in(delay, Next::Start(at));
                 }
                 // Leave a removed member running for a while, so that it can learn of its removal.
-                (false, Some(_)) if !self.has_faults || self.random.percent(20) => {
+                (false, Some(_)) if !self.has_faults || self.random.timing.percent(20) => {
                     self.end(at)?;
                     self.machines[at].seat = None;
                 }
@@ -126,7 +126,7 @@ impl World {
     pub fn members_changed(&mut self, at: usize) {
         let life = self.machines[at].life;
         for peer in (0..self.machines.len()).filter(|peer| *peer != at) {
-            let delay = self.random.between(MS, 10 * MS);
+            let delay = self.random.network.between(MS, 10 * MS);
             self.plan_in(delay, Next::Connect(at.min(peer), at.max(peer)));
         }
         self.plan_in(FAREWELL, Next::Part { at, life });

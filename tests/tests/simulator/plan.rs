@@ -37,6 +37,8 @@ pub struct Plan {
     pub spares: usize,
     /// Whether disks may lose synced writes.
     pub loses_syncs: bool,
+    /// Whether the leader is partitioned once, while clients keep reading from it.
+    pub isolates_leader: bool,
     pub clients: usize,
     /// Whether the workload is mostly overwrites and reads.
     pub overwrites: bool,
@@ -80,6 +82,7 @@ impl Plan {
             members,
             spares,
             loses_syncs,
+            isolates_leader: seed % 3 == 1 && members > 1,
             clients: 4 + (seed / 3 % 3) as usize * 3,
             overwrites: seed % 13 < 3 && is_usual,
             flushes: seed % 13 == 5 && is_usual,

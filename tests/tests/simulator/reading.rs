@@ -67,8 +67,8 @@ impl World {
         for operation in told {
             match &result {
                 Err(_) => self.refused(operation),
-                Ok(view) if !matches!(view, ReadView::Now) && self.random.percent(30) => {
-                    let delay = self.random.between(0, 3 * MS);
+                Ok(view) if !matches!(view, ReadView::Now) && self.random.timing.percent(30) => {
+                    let delay = self.random.timing.between(0, 3 * MS);
                     self.plan_in(delay, Next::Read { at, life, operation, view: view.clone() });
                 }
                 Ok(_) => self.read(at, operation)?,

@@ -40,11 +40,11 @@ impl World {
         }
         let life = self.machines[at].life;
         self.note(|| format!("{at} starts, life {life}"));
-        let phase = self.random.below(TICK);
+        let phase = self.random.timing.below(TICK);
         self.plan_in(phase, Next::Tick { at, life });
         self.plan_in(20 * MS, Next::Maintain { at, life });
         for peer in (0..self.machines.len()).filter(|peer| *peer != at) {
-            let delay = self.random.between(MS, 10 * MS);
+            let delay = self.random.network.between(MS, 10 * MS);
             self.plan_in(delay, Next::Connect(at.min(peer), at.max(peer)));
         }
         if self.plan.spares > 0 {
@@ -69,7 +69,7 @@ impl World {
         let Some(process) = &mut self.machines[at].process else { return };
         if process.phase == Phase::Ready && !process.is_wake_planned {
             process.is_wake_planned = true;
-            let delay = self.random.between(5, 150).max(paused_until.saturating_sub(self.now));
+            let delay = self.random.timing.between(5, 150).max(paused_until.saturating_sub(self.now));
             self.plan_in(delay, Next::Wake { at, life });
         }
     }
@@ -121,8 +121,11 @@ impl World {
     }
 
     fn write_duration(&mut self, at: usize) -> u64 {
-        let usual =
-            if self.random.percent(8) { self.random.between(MS, 10 * MS) } else { self.random.between(80, 500) };
+        let usual = if self.random.timing.percent(8) {
+            self.random.timing.between(MS, 10 * MS)
+        } else {
+            self.random.timing.between(80, 500)
+        };
         usual.max(self.machines[at].slow_until.saturating_sub(self.now))
     }
 
@@ -203,7 +206,7 @@ impl World {
         let Some(process) = &mut self.machines[at].process else { return Ok(()) };
         let mut outputs = VecDeque::from(process.node.take_outputs());
         while let Some(output) = outputs.pop_front() {
-            if self.has_faults && self.random.below(40 * self.plan.calm_ms) == 0 {
+            if self.has_faults && self.random.damage.below(40 * self.plan.calm_ms) == 0 {
                 // Earlier outputs have been performed; the remaining ones are lost.
                 drop((output, outputs));
                 return self.crash_for_a_while(at);

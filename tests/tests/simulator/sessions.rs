@@ -19,10 +19,10 @@ impl World {
             return;
         }
         if !self.network.is_passable(a, b, self.now) {
-            let delay = self.random.between(10 * MS, 50 * MS);
+            let delay = self.random.network.between(10 * MS, 50 * MS);
             return self.plan_in(delay, Next::Connect(a, b));
         }
-        let (session, learn) = self.network.connect(a, b, self.now, &mut self.random);
+        let (session, learn) = self.network.connect(a, b, self.now, &mut self.random.network);
         for ((at, peer), when) in [(a, b), (b, a)].into_iter().zip(learn) {
             let life = self.machines[at].life;
             self.plan_in(when - self.now, Next::Connected { at, life, peer, session });
@@ -58,13 +58,13 @@ impl World {
     pub fn cut(&mut self, a: usize, b: usize, pause: u64) {
         let Some(session) = self.network.session(a, b) else { return };
         for (from, to, channel, bytes) in self.network.cut(a, b) {
-            if self.has_faults && channel != Channel::Heartbeat && self.random.percent(20) {
-                let delay = self.random.between(5 * MS, 300 * MS);
+            if self.has_faults && channel != Channel::Heartbeat && self.random.network.percent(20) {
+                let delay = self.random.network.between(5 * MS, 300 * MS);
                 self.plan_in(delay, Next::Stray { from, to, session, bytes });
             }
         }
         for (at, peer) in [(a, b), (b, a)] {
-            let (life, delay) = (self.machines[at].life, self.random.between(0, 15 * MS));
+            let (life, delay) = (self.machines[at].life, self.random.network.between(0, 15 * MS));
             self.plan_in(delay, Next::Ended { at, life, peer, session });
         }
         self.plan_in(pause, Next::Connect(a.min(b), a.max(b)));
@@ -106,10 +106,10 @@ impl World {
             Channel::Payload if self.has_faults => 1,
             _ => 0,
         };
-        if loss > 0 && self.random.percent(loss) {
+        if loss > 0 && self.random.network.percent(loss) {
             return;
         }
-        let sent = self.network.send((at, to), session.get(), channel, bytes, self.now, &mut self.random);
+        let sent = self.network.send((at, to), session.get(), channel, bytes, self.now, &mut self.random.network);
         if let Some(arrival) = sent {
             self.plan_in(arrival - self.now, Next::Arrive { from: at, to, channel });
         }
@@ -133,7 +133,7 @@ impl World {
     }
 
     fn receive(&mut self, from: usize, to: usize, session: u64, channel: Channel, bytes: Bytes) {
-        let overtakes = self.plan.bug == Some(InjectedBug::MessagesAreReordered) && self.random.percent(50);
+        let overtakes = self.plan.bug == Some(InjectedBug::MessagesAreReordered) && self.random.network.percent(50);
         let Some(process) = &mut self.machines[to].process else { return };
         let (peer, session) = (replica(from), SessionNumber::new(session));
         let input = match channel {

@@ -14,8 +14,8 @@ impl World {
         process.node.begin_shutdown();
         self.note(|| format!("{at} begins to shut down"));
         self.wake(at);
-        let longest = if self.random.percent(50) { 20 * MS } else { 300 * MS };
-        let delay = self.random.below(longest);
+        let longest = if self.random.damage.percent(50) { 20 * MS } else { 300 * MS };
+        let delay = self.random.damage.below(longest);
         self.plan_in(delay, Next::Stop { at, life });
     }
 
@@ -40,9 +40,9 @@ impl World {
         }
         if self.machines[at].life == life {
             self.stops += 1;
-            let end = if self.random.percent(50) { End::PowerCut } else { End::Killed };
+            let end = if self.random.damage.percent(50) { End::PowerCut } else { End::Killed };
             self.crash(at, end)?;
-            let delay = self.random.between(10 * MS, 400 * MS);
+            let delay = self.random.damage.between(10 * MS, 400 * MS);
             self.plan_in(delay, Next::Start(at));
         }
         Ok(())

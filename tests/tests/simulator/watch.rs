@@ -33,7 +33,7 @@ impl World {
                 process.engine.execute(&put, FIRST).map_err(|fault| fault.to_string())?;
             }
         }
-        if !self.random.percent(30) {
+        if !self.random.timing.percent(30) {
             return Ok(());
         }
         match self.look_at_every_key(at)? {
@@ -123,7 +123,7 @@ impl World {
         let digests: Vec<u64> = process.engine.segment_cuts().iter().map(|cut| cut.totals.digest).collect();
         self.hash.add((at, &digests));
         self.checkers.states.check(at, executed, digests)?;
-        if self.random.below(150) == 0 { self.look_at_every_key(at) } else { Ok(Ok(())) }
+        if self.random.timing.below(150) == 0 { self.look_at_every_key(at) } else { Ok(Ok(())) }
     }
 
     pub fn look_at_every_key(&mut self, at: usize) -> Result<Result<(), Fault>, String> {

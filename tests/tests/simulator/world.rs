@@ -8,7 +8,7 @@ use crate::history::History;
 use crate::machine::Machine;
 use crate::network::{Channel, Network};
 use crate::plan::{MS, Plan};
-use crate::random::Random;
+use crate::random::RandomStreams;
 use crate::reference::Reference;
 use crate::trace_hash::TraceHash;
 use bytes::Bytes;
@@ -46,6 +46,7 @@ pub enum Next {
     Timeout { operation: u64 },
     Fault,
     LoseSyncs,
+    IsolateLeader,
 }
 
 /// A result that a node delivered through a reply callback.
@@ -65,7 +66,7 @@ pub enum Told {
 
 pub struct World {
     pub plan: Plan,
-    pub random: Random,
+    pub random: RandomStreams,
     /// The virtual time in microseconds.
     pub now: u64,
     clock: WallClock,
@@ -84,6 +85,8 @@ pub struct World {
     pub teller: Sender<Told>,
     told: Receiver<Told>,
     pub has_faults: bool,
+    /// The leader that was partitioned from its peers, and the time at which that partition ends.
+    pub isolated_leader: Option<(usize, u64)>,
     /// Number of Prepare messages sent.
     pub unrest: u64,
     /// The time of the last disk replacement or requested membership change.
@@ -102,7 +105,7 @@ impl World {
         let (teller, told) = channel();
         let mut world = World {
             plan,
-            random: Random::new(plan.seed),
+            random: RandomStreams::new(plan.seed),
             now: 0,
             count: 0,
             agenda: BinaryHeap::new(),
@@ -119,6 +122,7 @@ impl World {
             teller,
             told,
             has_faults: true,
+            isolated_leader: None,
             unrest: 0,
             last_loss: None,
             sync_losses: 0,
@@ -135,6 +139,10 @@ impl World {
         world.plan_in(300 * MS, Next::Fault);
         if plan.loses_syncs {
             world.plan_in(400 * MS, Next::LoseSyncs);
+        }
+        if plan.isolates_leader {
+            let delay = world.random.faults.between(500, 3500) * MS;
+            world.plan_in(delay, Next::IsolateLeader);
         }
         if plan.spares > 0 {
             world.plan_in(300 * MS, Next::Change);
@@ -264,6 +272,10 @@ impl World {
             }
             Next::Operate => self.operate(),
             Next::Fault => self.fault(),
+            Next::IsolateLeader => {
+                self.isolate_leader();
+                Ok(())
+            }
             Next::LoseSyncs => self.lose_syncs(),
         }
     }

@@ -25,8 +25,8 @@ pub fn check(world: &mut World) -> Result<u64, String> {
             let writes = world.reference.steps().iter().flat_map(|step| &step.writes).map(|(_, revision)| *revision);
             let inside = writes.filter(|it| (range.from.revision()..=range.to.revision()).contains(it));
             let revisions: Vec<Revision> = inside.chain([range.to.revision()]).collect();
-            let revision = revisions[world.random.below(revisions.len() as u64) as usize];
-            let time_ms = range.start_ms() + world.random.below(range.to.time_ms - range.start_ms() + 1);
+            let revision = revisions[world.random.workload.below(revisions.len() as u64) as usize];
+            let time_ms = range.start_ms() + world.random.workload.below(range.to.time_ms - range.start_ms() + 1);
             // Several ranges can have the same time, and then the newest one counts.
             let is_only_here = history.ranges().iter().filter(|it| it.to.time_ms >= time_ms).count() == 1;
             let has_time = time_ms > 0 && (time_ms < range.to.time_ms || is_only_here);

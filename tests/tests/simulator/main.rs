@@ -226,8 +226,9 @@ fn fault_schedule_is_independent_of_other_streams() {
     }
 }
 
-/// The rules whose absence this simulator must detect.
-const SHOWN: [Rule; 16] = [
+/// The rules whose absence this simulator must detect. The others show rarely here, if at all, and are left to the
+/// consensus simulator.
+const SHOWN: [Rule; 15] = [
     Rule::MarkGap,
     Rule::OneFrame,
     Rule::GapInSync,
@@ -239,7 +240,6 @@ const SHOWN: [Rule; 16] = [
     Rule::KeepPayloads,
     Rule::DurableBeforeSend,
     Rule::DeliverDurable,
-    Rule::DurableFalls,
     Rule::Barrier,
     Rule::ContinueInstances,
     Rule::ConfirmLeadership,

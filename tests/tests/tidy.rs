@@ -303,10 +303,12 @@ fn architecture_doc_is_complete() {
         }
         // Find thread names where the threads are spawned, ignoring any numeric suffix.
         let is_code = parts.contains(&"src") && LAYERS[..4].contains(&parts[0]) && !path.ends_with("tests.rs");
-        for line in text
-            .lines()
-            .filter(|line| is_code && (line.contains("spawn(\"") || line.replace(".name()", "").contains(".name(")))
-        {
+        for line in text.lines().filter(|line| {
+            is_code
+                && (line.contains("spawn(\"")
+                    || line.contains("ReaderThread::")
+                    || line.replace(".name()", "").contains(".name("))
+        }) {
             let name = line.split('"').nth(1).map(|name| name.split('{').next().unwrap_or(name));
             let is_named = |name: &str| threads_named.iter().any(|thread| thread.trim_end_matches('N') == name);
             if name.is_some_and(|name| !name.is_empty() && !name.contains(char::is_whitespace) && !is_named(name)) {

@@ -8,7 +8,7 @@
 
 use crate::paxos::ReplicaId;
 use crate::peers::message::handoff::{Chunk, Removals, VersionsWriter};
-use crate::thread::spawn;
+use crate::thread::ReaderThread;
 use bytes::Bytes;
 use skink_engine::engine::{Among, Found, PinnedCut};
 use skink_engine::error::Fault;
@@ -16,13 +16,14 @@ use skink_engine::key::SegmentId;
 use skink_engine::position::{Instance, Revision};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, Sender, channel};
-use std::thread::{self, JoinHandle};
+use std::thread;
 
 /// Approximate minimum and maximum number of keys in a chunk.
 const KEYS: std::ops::RangeInclusive<u64> = 16..=512;
 /// Scanning a few thousand index entries for changes is charged as examining this many records.
 const INDEX_SCAN_COST: usize = 16;
+/// Maximum chunks that have been read but not yet taken.
+const MAX_READ: usize = 8;
 
 /// A chunk to read.
 #[derive(Clone)]
@@ -100,34 +101,29 @@ type Read = (ChunkQuery, thread::Result<Result<ChunkResult, Fault>>);
 
 /// Reads chunks for other replicas. Its thread starts with the first chunk and ends when the reader is dropped.
 pub(crate) struct ChunkReader {
-    wake: Arc<dyn Fn() + Send + Sync>,
-    thread: Option<(Sender<ChunkQuery>, Receiver<Read>, JoinHandle<()>)>,
+    thread: ReaderThread<ChunkQuery, Read>,
     in_flight: usize,
 }
 
 impl ChunkReader {
     /// Creates a reader that calls `wake` whenever a chunk is ready.
     pub(crate) fn new(wake: impl Fn() + Send + Sync + 'static) -> ChunkReader {
-        ChunkReader { wake: Arc::new(wake), thread: None, in_flight: 0 }
+        let wake = Arc::new(wake);
+        let thread = ReaderThread::<ChunkQuery, Read>::new("skink-parts", MAX_READ, move |queue, results| {
+            for asked in queue {
+                let part = catch_unwind(AssertUnwindSafe(|| asked.read()));
+                if results.send((asked, part)).is_err() {
+                    return;
+                }
+                wake();
+            }
+        });
+        ChunkReader { thread, in_flight: 0 }
     }
 
     /// Starts reading a chunk. Returns `false` if no thread is available; the caller must then read it itself.
     pub(crate) fn begin(&mut self, asked: &ChunkQuery) -> bool {
-        if self.thread.is_none() {
-            let ((asks, queue), (results, read)) = (channel::<ChunkQuery>(), channel());
-            let wake = Arc::clone(&self.wake);
-            let run = move || {
-                for asked in queue {
-                    let part = catch_unwind(AssertUnwindSafe(|| asked.read()));
-                    if results.send((asked, part)).is_err() {
-                        return;
-                    }
-                    wake();
-                }
-            };
-            self.thread = spawn("skink-parts", run).ok().map(|thread| (asks, read, thread));
-        }
-        let is_begun = self.thread.as_ref().is_some_and(|(asks, ..)| asks.send(asked.clone()).is_ok());
+        let is_begun = self.thread.send(asked.clone());
         self.in_flight += usize::from(is_begun);
         is_begun
     }
@@ -139,18 +135,8 @@ impl ChunkReader {
 
     /// Takes the next finished chunk without blocking. Propagates a panic of the reader thread.
     pub(crate) fn take(&mut self) -> Option<(ChunkQuery, Result<ChunkResult, Fault>)> {
-        let (asked, part) = self.thread.as_ref()?.1.try_recv().ok()?;
+        let (asked, part) = self.thread.results()?.try_recv().ok()?;
         self.in_flight -= 1;
         Some((asked, part.unwrap_or_else(|panic| resume_unwind(panic))))
-    }
-}
-
-impl Drop for ChunkReader {
-    /// Joins the thread, because a cut holds the data directory, which the caller may want to reopen.
-    fn drop(&mut self) {
-        if let Some((asks, read, thread)) = self.thread.take() {
-            drop((asks, read));
-            let _ = thread.join();
-        }
     }
 }

@@ -10,13 +10,13 @@
 
 use crate::header::BatchId;
 use crate::paxos::ReplicaId;
-use crate::thread::spawn;
+use crate::thread::{ReaderThread, wal_reader};
 use bytes::Bytes;
 use rustc_hash::FxHashSet;
 use skink_engine::position::LogPosition;
-use skink_engine::wal::{BodyReader, LogFiles};
+use skink_engine::wal::LogFiles;
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
+use std::sync::mpsc::{Receiver, SyncSender};
 use std::time::Duration;
 
 /// Maximum pending requests. Further requests are dropped, and the peer retries them.
@@ -36,20 +36,19 @@ pub(crate) struct Wanted {
 
 /// A request and its payload; `None` if the read failed.
 type Read = (Wanted, Option<Bytes>);
-type Wake = Arc<dyn Fn() + Send + Sync>;
 
 /// Reads payloads for other replicas. The thread starts on the first request and exits when the reader is dropped.
 pub(crate) struct PayloadReader {
-    files: Arc<LogFiles>,
-    wake: Wake,
-    ends: Option<(Sender<Wanted>, Receiver<Read>)>,
+    thread: ReaderThread<Wanted, Read>,
     in_flight: FxHashSet<Wanted>,
 }
 
 impl PayloadReader {
     /// Creates a reader for the WAL `files`. `wake` is called whenever a result is ready.
-    pub(crate) fn new(files: Arc<LogFiles>, wake: impl Fn() + Send + Sync + 'static) -> PayloadReader {
-        PayloadReader { files, wake: Arc::new(wake), ends: None, in_flight: FxHashSet::default() }
+    pub(crate) fn new(files: Arc<LogFiles>, wake: impl Fn() + Clone + Send + 'static) -> PayloadReader {
+        let thread =
+            ReaderThread::new("skink-payloads", MAX_READ, move |asked, results| run(&files, asked, results, wake));
+        PayloadReader { thread, in_flight: FxHashSet::default() }
     }
 
     /// Requests a payload that is already in the WAL. Returns `false` if no thread is available, in which case the
@@ -58,17 +57,11 @@ impl PayloadReader {
         if self.in_flight.len() >= MAX_WANTED || !self.in_flight.insert(wanted) {
             return true;
         }
-        if self.ends.is_none() {
-            let ((asks, asked), (results, read)) = (channel(), sync_channel(MAX_READ));
-            let (files, wake) = (Arc::clone(&self.files), Arc::clone(&self.wake));
-            self.ends =
-                spawn("skink-payloads", move || run(&files, &asked, &results, &wake)).ok().map(|_| (asks, read));
-        }
-        if self.ends.as_ref().is_none_or(|(asks, _)| asks.send(wanted).is_err()) {
-            self.ends = None;
+        let is_sent = self.thread.send(wanted);
+        if !is_sent {
             self.in_flight.clear();
         }
-        self.ends.is_some()
+        is_sent
     }
 
     /// Returns the number of requests whose results have not been taken.
@@ -78,22 +71,17 @@ impl PayloadReader {
 
     /// Returns the next completed read without blocking.
     pub(crate) fn take(&mut self) -> Option<Read> {
-        let (wanted, bytes) = self.ends.as_ref()?.1.try_recv().ok()?;
+        let (wanted, bytes) = self.thread.results()?.try_recv().ok()?;
         self.in_flight.remove(&wanted);
         Some((wanted, bytes))
     }
 }
 
-fn run(files: &LogFiles, asked: &Receiver<Wanted>, results: &SyncSender<Read>, wake: &Wake) {
+fn run(files: &LogFiles, asked: &Receiver<Wanted>, results: &SyncSender<Read>, wake: impl Fn()) {
     while let Ok(first) = asked.recv() {
-        let mut reader = BodyReader::new(files);
+        let mut read = wal_reader(files);
         for wanted in std::iter::once(first).chain(std::iter::from_fn(|| asked.recv_timeout(LINGER).ok())) {
-            // Retry with a fresh reader, because its buffer may predate the write of this payload.
-            let bytes = reader.read(wanted.position).or_else(|_| {
-                reader = BodyReader::new(files);
-                reader.read(wanted.position)
-            });
-            if results.send((wanted, bytes.ok().map(Bytes::from))).is_err() {
+            if results.send((wanted, read(wanted.position).map(Bytes::from))).is_err() {
                 return;
             }
             wake();
@@ -103,11 +91,12 @@ fn run(files: &LogFiles, asked: &Receiver<Wanted>, results: &SyncSender<Read>, w
 
 #[cfg(test)]
 mod tests {
-    use super::{Arc, BatchId, PayloadReader, ReplicaId, Wanted, channel};
+    use super::{Arc, BatchId, PayloadReader, ReplicaId, Wanted};
     use skink_engine::engine::{Engine, EngineOptions};
     use skink_engine::env::sim::environment;
     use skink_engine::wal::FrameKind;
     use std::path::Path;
+    use std::sync::mpsc::channel;
 
     #[test]
     fn reads_each_request_once_as_wal_grows() {

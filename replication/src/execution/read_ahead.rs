@@ -9,13 +9,12 @@
 
 use crate::batch::{self, LocalCommand};
 use crate::header::Header;
-use crate::thread::spawn;
+use crate::thread::{ReaderThread, wal_reader};
 use skink_engine::position::LogPosition;
-use skink_engine::wal::{BodyReader, LogFiles};
+use skink_engine::wal::LogFiles;
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
-use std::thread::JoinHandle;
+use std::sync::mpsc::{Receiver, SyncSender};
 
 /// Maximum batches requested but not yet taken.
 const MAX_BATCHES: usize = 1024;
@@ -42,17 +41,9 @@ struct Decoded {
     commands: Option<Vec<LocalCommand>>,
 }
 
-/// The reader thread and its channels.
-struct Reader {
-    wanted: Sender<Vec<OldBatch>>,
-    decoded: Receiver<Vec<Decoded>>,
-    thread: JoinHandle<()>,
-}
-
 /// Prefetches batches ahead of execution. The thread runs only while there is something to read.
 pub struct ReadAhead {
-    files: Arc<LogFiles>,
-    reader: Option<Reader>,
+    reader: ReaderThread<Vec<OldBatch>, Vec<Decoded>>,
     /// The highest batch number considered, whether or not it was requested.
     last: u64,
     here: VecDeque<Decoded>,
@@ -65,7 +56,9 @@ pub struct ReadAhead {
 impl ReadAhead {
     /// Creates a prefetcher for the WAL `files`.
     pub fn new(files: Arc<LogFiles>) -> ReadAhead {
-        ReadAhead { files, reader: None, last: 0, here: VecDeque::new(), batches: 0, taken: 0 }
+        let reader =
+            ReaderThread::new("skink-read-ahead", MAX_GROUPS, move |wanted, results| read(&files, wanted, results));
+        ReadAhead { reader, last: 0, here: VecDeque::new(), batches: 0, taken: 0 }
     }
 
     #[cfg(test)]
@@ -80,7 +73,7 @@ impl ReadAhead {
 
     /// Returns whether the reader thread is running.
     pub(crate) fn is_busy(&self) -> bool {
-        self.reader.is_some()
+        self.reader.results().is_some()
     }
 
     /// Returns whether few enough batches are in flight that the caller should request more.
@@ -95,11 +88,8 @@ impl ReadAhead {
             return;
         }
         self.batches += wanted.len();
-        if self.reader.is_none() {
-            self.reader = Reader::start(&self.files);
-        }
         // Without a reader thread, the executing thread reads everything itself.
-        if self.reader.as_ref().is_none_or(|reader| reader.wanted.send(wanted).is_err()) {
+        if !self.reader.send(wanted) {
             self.end();
         }
     }
@@ -117,7 +107,7 @@ impl ReadAhead {
             if !self.here.is_empty() || self.batches == 0 || number > self.last {
                 return None;
             }
-            match self.reader.as_ref()?.decoded.recv() {
+            match self.reader.results()?.recv() {
                 Ok(decoded) => self.here.extend(decoded),
                 Err(_) => self.end(),
             }
@@ -126,44 +116,20 @@ impl ReadAhead {
 
     /// Stops the thread and discards its results. Later requests may start at any number.
     pub(crate) fn end(&mut self) {
-        if let Some(Reader { wanted, decoded, thread }) = self.reader.take() {
-            drop((wanted, decoded));
-            // A panic has already been printed, and the executing thread will hit the same one.
-            let _ = thread.join();
-        }
+        self.reader.stop();
         self.here.clear();
         (self.batches, self.last) = (0, 0);
     }
 }
 
-impl Drop for ReadAhead {
-    fn drop(&mut self) {
-        self.end();
-    }
-}
-
-impl Reader {
-    fn start(files: &Arc<LogFiles>) -> Option<Reader> {
-        let ((wanted, batches), (results, decoded)) = (channel(), sync_channel(MAX_GROUPS));
-        let files = Arc::clone(files);
-        let thread = spawn("skink-read-ahead", move || read(&files, &batches, &results));
-        thread.ok().map(|thread| Reader { wanted, decoded, thread })
-    }
-}
-
 /// Runs until either channel is closed.
 fn read(files: &LogFiles, wanted: &Receiver<Vec<OldBatch>>, results: &SyncSender<Vec<Decoded>>) {
-    let mut reader = BodyReader::new(files);
+    let mut read = wal_reader(files);
     while let Ok(batches) = wanted.recv() {
         let (mut group, mut bytes) = (Vec::with_capacity(GROUP), 0);
         let mut left = batches.len();
         for OldBatch { number, header, position } in batches {
-            let body = reader.read(position).or_else(|_| {
-                // Retry with a fresh reader, because its buffer may predate the write of this payload.
-                reader = BodyReader::new(files);
-                reader.read(position)
-            });
-            let commands = body.ok().and_then(|body| batch::commands(&header, &body.into()).ok());
+            let commands = read(position).and_then(|body| batch::commands(&header, &body.into()).ok());
             let len = commands.iter().flatten().map(|local| local.command.size()).sum::<usize>();
             bytes += len;
             left -= 1;

@@ -9,7 +9,6 @@ mod cell;
 mod list;
 mod printer;
 mod redis;
-mod table;
 mod view;
 
 pub use printer::Printer;

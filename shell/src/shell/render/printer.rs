@@ -2,7 +2,8 @@
 
 use super::cell::{Cell, json_string};
 use super::view::{Grid, View};
-use super::{Mode, list, table};
+use super::{Mode, list};
+use crate::table::Table;
 use std::io::{self, Write};
 
 /// The state of printing one result.
@@ -11,7 +12,7 @@ pub struct Printer {
     mode: Mode,
     in_terminal: bool,
     now_ms: u64,
-    table: table::Table,
+    table: Table,
     /// The number of rows printed, or `None` before the header.
     rows: Option<usize>,
 }
@@ -19,7 +20,7 @@ pub struct Printer {
 impl Printer {
     /// Starts a result. Tables are fitted to `width`, and expiries are relative to `now_ms`.
     pub fn new(mode: Mode, in_terminal: bool, width: Option<usize>, now_ms: u64) -> Printer {
-        Printer { mode, in_terminal, now_ms, table: table::Table::new(width), rows: None }
+        Printer { mode, in_terminal, now_ms, table: Table::new(width), rows: None }
     }
 
     /// Returns the number of rows printed so far.
@@ -51,7 +52,14 @@ impl Printer {
         let before = self.rows;
         self.rows = Some(self.rows() + grid.rows.len());
         match self.mode {
-            Mode::Table => self.table.write(grid, self.now_ms, out),
+            Mode::Table => {
+                let most = self.table.max_cell_chars();
+                let rows = grid
+                    .rows
+                    .iter()
+                    .map(|row| row.iter().map(|cell| (cell.to_text(most, self.now_ms), cell.is_number())).collect());
+                self.table.write(&grid.columns, rows.collect(), out)
+            }
             Mode::Vertical => list::write_vertical(grid, before, self.now_ms, out),
             Mode::Csv => list::write_csv(grid, before, self.in_terminal, out),
             Mode::List => list::write_list(grid, before, self.now_ms, out),
@@ -78,6 +86,7 @@ impl Printer {
 #[cfg(test)]
 mod tests {
     use super::{Cell, Grid, Mode, Printer, View};
+    use unicode_width::UnicodeWidthStr;
 
     #[test]
     fn pages_look_like_one_result() {
@@ -96,5 +105,52 @@ mod tests {
             printer.finish(true, &mut paged).unwrap();
             assert_eq!(String::from_utf8(paged), String::from_utf8(whole));
         }
+    }
+
+    fn shown(value: &[u8], width: Option<usize>) -> String {
+        let columns = ["key", "value", "revision", "expires in"].map(str::to_string).to_vec();
+        let row = vec![
+            Cell::Bytes(b"user:1".to_vec()),
+            Cell::Bytes(value.to_vec()),
+            Cell::Integer(65_536),
+            Cell::Expires(Some(60_000)),
+        ];
+        let mut out = Vec::new();
+        Printer::new(Mode::Table, false, width, 0)
+            .view(&View::Grid(Grid { columns, rows: vec![row], counted: true }), &mut out)
+            .unwrap();
+        String::from_utf8(out).unwrap()
+    }
+
+    #[test]
+    fn table_shows_rows_and_count() {
+        let expected = "\
+┌────────┬───────┬──────────┬────────────┐
+│ key    ┆ value ┆ revision ┆ expires in │
+╞════════╪═══════╪══════════╪════════════╡
+│ user:1 ┆ Ann   ┆    65536 ┆ 1m 0s      │
+└────────┴───────┴──────────┴────────────┘
+(1 row)
+";
+        assert_eq!(shown(b"Ann", None), expected);
+        assert_eq!(shown(b"Ann", Some(80)), expected);
+    }
+
+    #[test]
+    fn long_values_are_truncated_only_in_terminal() {
+        let value = vec![b'x'; 10_000];
+        for line in shown(&value, Some(60)).lines() {
+            assert!(line.width() <= 60, "{line}");
+        }
+        assert!(shown(&value, Some(60)).contains('…'));
+        assert!(shown(&value, None).contains(&"x".repeat(10_000)));
+    }
+
+    #[test]
+    fn empty_result_is_table() {
+        let mut out = Vec::new();
+        let grid = Grid { columns: vec!["key".to_string()], rows: vec![], counted: true };
+        Printer::new(Mode::Table, false, Some(80), 0).view(&View::Grid(grid), &mut out).unwrap();
+        assert!(String::from_utf8(out).unwrap().ends_with("(0 rows)\n"));
     }
 }

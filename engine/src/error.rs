@@ -42,9 +42,19 @@ pub enum Fault {
         /// A description of the corruption.
         what: String,
     },
-    /// The request or the data directory was rejected. The message says what to do.
+    /// The request or the data directory was rejected. The caller shows the message, which tells the operator what to
+    /// do.
     #[error("{0}")]
     Refused(String),
+    /// Another server sent invalid or incomplete data. The caller must discard it, and may try another source.
+    #[error("{0}")]
+    InvalidPeerData(String),
+    /// A newer state has replaced the cut or checkpoint in use. The caller drops it, and may retry on the new state.
+    #[error("{0}")]
+    Superseded(String),
+    /// A thread panicked on a broken invariant. The caller must stop.
+    #[error("{0}")]
+    Bug(String),
     /// The in-memory state cannot make progress, but the state on disk can. The caller must restart from the data
     /// directory.
     #[error("{0}")]

@@ -53,7 +53,7 @@ pub struct CheckedIncoming {
 impl CheckedIncoming {
     /// Removes the files and returns the fault to report for a checkpoint that is no longer needed.
     pub fn discard(self) -> Fault {
-        Fault::Refused(format!("the checkpoint at instance {} is no longer needed", self.manifest.instance))
+        Fault::Superseded(format!("the checkpoint at instance {} is no longer needed", self.manifest.instance))
     }
 
     /// Returns the checkpoint's manifest, with local generations.
@@ -102,8 +102,9 @@ impl Receiver {
     /// Starts receiving the checkpoint described by a donor's manifest.
     ///
     /// # Errors
-    /// Returns [`Fault::Refused`] if the manifest is invalid, has another cluster or shape, or is not newer than the
-    /// last local checkpoint, or if another transfer is in progress. Also fails on lack of space or an IO error.
+    /// Returns [`Fault::InvalidPeerData`] if the manifest is invalid or has another cluster or shape, and
+    /// [`Fault::Superseded`] if it is not newer than the last local checkpoint. Also fails during another transfer, on
+    /// lack of space, or on an IO error.
     pub(crate) fn begin_incoming(&self, manifest: Manifest) -> Result<Incoming, Fault> {
         self.check_incoming(&manifest)?;
         if self.is_receiving.swap(true, Ordering::AcqRel) {
@@ -132,7 +133,7 @@ impl Receiver {
 
     /// Checks that a donor's manifest can be installed here.
     fn check_incoming(&self, manifest: &Manifest) -> Result<(), Fault> {
-        let refuse = |what: String| Err(Fault::Refused(format!("the donor's checkpoint is refused: {what}")));
+        let refuse = |what: String| Err(Fault::InvalidPeerData(format!("the donor's checkpoint is refused: {what}")));
         let (ours, theirs) = (self.data.format.shape, manifest.shape);
         if theirs.cluster != ours.cluster {
             return refuse(format!("it belongs to cluster {:016x}, not {:016x}", theirs.cluster, ours.cluster));
@@ -166,7 +167,7 @@ impl Receiver {
     /// consensus state to store with the checkpoint in place of the donor's.
     ///
     /// # Errors
-    /// Returns [`Fault::Refused`] if a local checkpoint or cut is at least as new. On a full disk, the state is
+    /// Returns [`Fault::Superseded`] if a local checkpoint or cut is at least as new. On a full disk, the state is
     /// unchanged and the checkpoint must be received again. Other IO errors are fatal; a restart finds either the old
     /// or the new state.
     ///
@@ -204,12 +205,12 @@ impl Incoming {
     /// Writes the next chunk of a segment file. `offset` must be the end of that segment's previous chunk.
     ///
     /// # Errors
-    /// Returns [`Fault::Refused`] if the chunk is out of order, too long, or from another file. On a full disk, the
-    /// same chunk can be retried once space is available. Also fails on an IO error.
+    /// Returns [`Fault::InvalidPeerData`] if the chunk is out of order, too long, or from another file. On a full disk,
+    /// the same chunk can be retried once space is available. Also fails on an IO error.
     pub fn write(&mut self, segment: SegmentId, offset: u64, bytes: &[u8]) -> Result<(), Fault> {
         let refuse = |what: &str| {
             let from = format!("{} bytes of segment {segment} at offset {offset}", bytes.len());
-            Err(Fault::Refused(format!("the donor's data is refused: {from}, {what}")))
+            Err(Fault::InvalidPeerData(format!("the donor's data is refused: {from}, {what}")))
         };
         let Some(cut) = self.manifest.segments.get(segment.index()).copied() else {
             return refuse("no such segment");
@@ -281,11 +282,11 @@ impl Incoming {
     /// whole checkpoint, so do not call it on a latency-sensitive thread.
     ///
     /// # Errors
-    /// Returns [`Fault::Refused`] if data is missing or corrupt. Also fails on an IO error.
+    /// Returns [`Fault::InvalidPeerData`] if data is missing or corrupt. Also fails on an IO error.
     pub fn finish(mut self) -> Result<CheckedIncoming, Fault> {
         self.open = None;
         if let Some((segment, missing)) = self.missing() {
-            return Err(Fault::Refused(format!(
+            return Err(Fault::InvalidPeerData(format!(
                 "the donor's checkpoint is not complete: segment {segment} has {} of {} bytes",
                 missing.start, missing.end
             )));
@@ -298,7 +299,7 @@ impl Incoming {
                 self.make(segment, disk, &path).map_err(Fault::io("creating", &path))?;
             }
             check_segment_file(&self.place, segment, &cut, &path, &mut |_| Ok(())).map_err(|fault| match fault {
-                Fault::Corrupt { offset, what, .. } => Fault::Refused(format!(
+                Fault::Corrupt { offset, what, .. } => Fault::InvalidPeerData(format!(
                     "the donor's data is refused: segment {segment} is damaged at offset {offset}: {what}"
                 )),
                 fault => fault,

@@ -334,7 +334,7 @@ impl Ordering {
         };
         let corrupt = |what: String| match position {
             Some(position) => skink_engine::wal::damaged(files, position, what),
-            None => Fault::Refused(format!("invalid payload from another replica: {what}")),
+            None => Fault::InvalidPeerData(format!("invalid payload from another replica: {what}")),
         };
         crate::batch::commands(header, &bytes).map(Some).map_err(corrupt)
     }

@@ -277,7 +277,7 @@ pub struct Replica {
 }
 
 fn broken_invariant() -> Fault {
-    Fault::Refused("a broken invariant stopped the replica; see the message above".into())
+    Fault::Bug("a broken invariant stopped the replica; see the message above".into())
 }
 
 impl Replica {
@@ -617,7 +617,7 @@ impl Replica {
         let Some(thread) = self.thread.lock().take() else { return Ok(()) };
         match thread.join() {
             Ok(result) => result,
-            Err(_) => Err(Fault::Refused("the replica's thread panicked".into())),
+            Err(_) => Err(Fault::Bug("the replica's thread panicked".into())),
         }
     }
 }

@@ -112,8 +112,9 @@ impl Repository {
     /// bytes done and their total, for each part in turn.
     ///
     /// # Errors
-    /// Returns [`Fault::Refused`] if the repository belongs to another cluster, its disk lacks space, or the source
-    /// sends invalid data. Also fails if the source does, or on an IO error. Earlier backups stay usable.
+    /// Returns [`Fault::Refused`] if the repository belongs to another cluster or its disk lacks space, and
+    /// [`Fault::InvalidPeerData`] if the source sends invalid data. Also fails if the source does, or on an IO error.
+    /// Earlier backups stay usable.
     pub fn add<S: Source>(
         &self,
         manifest: &Manifest,

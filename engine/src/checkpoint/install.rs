@@ -23,7 +23,7 @@ impl Checkpoints {
         if instance > last {
             return Ok(());
         }
-        Err(Fault::Refused(format!(
+        Err(Fault::Superseded(format!(
             "the donor's checkpoint is refused: it is at instance {instance}, and the local one is already at {last}"
         )))
     }
@@ -40,7 +40,7 @@ impl Checkpoints {
         if let Some(pending) = self.store.layout().last_cut()
             && pending >= manifest.instance
         {
-            return Err(Fault::Refused(format!(
+            return Err(Fault::Superseded(format!(
                 "the donor's checkpoint at instance {} is refused: the local state is already at {} or later",
                 manifest.instance, pending
             )));

@@ -186,7 +186,7 @@ impl PinnedCut {
                 installed.show();
                 f(installed)
             }
-            None => Err(Fault::Refused(format!(
+            None => Err(Fault::Superseded(format!(
                 "segment {segment} of the pinned cut is gone because a checkpoint was installed; retry the read"
             ))),
         }

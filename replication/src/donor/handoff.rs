@@ -333,8 +333,7 @@ impl HandoffDonor {
         let (peer, instance) = (asked.peer, asked.cut.instance());
         let answer = match answer {
             Ok(answer) => Some(answer),
-            // The state that the cut belongs to has been replaced.
-            Err(Fault::Refused(_)) => None,
+            Err(Fault::Superseded(_)) => None,
             Err(fault) => return self.on_fault(source, peer, fault),
         };
         if let Some(ChunkResult { part, removals, examined }) =
@@ -387,7 +386,7 @@ impl HandoffDonor {
             let Some((answered, versions)) = answers.last_mut().filter(|_| bytes < MAX_ANSWERS) else { break };
             let before = versions.len();
             match donated.cut.versions_with(KeyHash::from_raw(hash), &mut |_, version| versions.add(&version)) {
-                Err(Fault::Refused(_)) => {
+                Err(Fault::Superseded(_)) => {
                     self.cuts.remove(&peer);
                     return Ok(());
                 }

@@ -230,7 +230,7 @@ impl Download {
         match (std::mem::take(&mut self.stage), checked) {
             (Stage::Verifying(offer), Ok(checked)) => self.stage = Stage::Verified(offer, checked),
             // The reason for discarding it has been logged.
-            (Stage::Discarding, Err(Fault::Refused(_))) | (_, Ok(_)) => {}
+            (Stage::Discarding, Err(Fault::InvalidPeerData(_) | Fault::Superseded(_))) | (_, Ok(_)) => {}
             (_, Err(fault)) => return not_taken(fault),
         }
         Ok(())

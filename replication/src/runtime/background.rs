@@ -139,7 +139,7 @@ pub(crate) fn start(
             checkpoint_time: None,
         };
         let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| worker.run())).unwrap_or_else(|_| {
-            Err(Fault::Refused("the background thread panicked on a broken invariant; see the message above".into()))
+            Err(Fault::Bug("the background thread panicked on a broken invariant; see the message above".into()))
         });
         if let Err(fault) = &result {
             tracing::error!(%fault, "background work failed");

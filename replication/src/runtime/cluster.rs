@@ -154,7 +154,7 @@ impl Runner {
         self.shared.end(&result, &self.background);
         let background = background_thread
             .join()
-            .unwrap_or_else(|_| Err(Fault::Refused("the background thread panicked on a broken invariant".into())));
+            .unwrap_or_else(|_| Err(Fault::Bug("the background thread panicked on a broken invariant".into())));
         let log_preparation = self.log_preparation.take().map_or(Ok(()), LogPreparation::join);
         result.and(background).and(log_preparation)
     }

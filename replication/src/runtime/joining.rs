@@ -143,7 +143,7 @@ pub(super) fn join(
     }
     let Some(founding) = label.founding.clone() else { unreachable!("the founding was set above") };
     let Some(configuration) = label.first_configuration() else {
-        return Err(Fault::Refused("the cluster was founded with an invalid member list".into()));
+        return Err(Fault::InvalidPeerData("the cluster was founded with an invalid member list".into()));
     };
     // Ignore errors here; the engine reports them when it opens the directory.
     let made = Directory::at(root).read_format(environment).ok().filter(|format| format.stage == Stage::Complete);

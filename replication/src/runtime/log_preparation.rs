@@ -44,9 +44,9 @@ impl LogPreparation {
     /// Waits for the thread to exit, which it does once `must_stop` is set.
     pub(crate) fn join(self) -> Result<(), Fault> {
         self.wake();
-        self.thread.join().unwrap_or_else(|_| {
-            Err(Fault::Refused("the WAL preallocation thread panicked on a broken invariant".into()))
-        })
+        self.thread
+            .join()
+            .unwrap_or_else(|_| Err(Fault::Bug("the WAL preallocation thread panicked on a broken invariant".into())))
     }
 }
 

@@ -68,7 +68,7 @@ impl StartupConnector {
         drop(self);
         let met = thread.and_then(|thread| thread.join().ok());
         let met =
-            met.ok_or_else(|| Fault::Refused("the startup connection thread panicked on a broken invariant".into()))?;
+            met.ok_or_else(|| Fault::Bug("the startup connection thread panicked on a broken invariant".into()))?;
         met.map_err(transport_fault)
     }
 }

@@ -254,7 +254,10 @@ impl<'a> Fetch<'a> {
                     let bytes = source.read(id, range.clone())?;
                     if bytes.len() as u64 != range.end - at {
                         let (sent, wanted) = (bytes.len(), range.end - at);
-                        return Err(Fault::Refused(format!("the server sent {sent} bytes instead of {wanted}")).into());
+                        return Err(Fault::InvalidPeerData(format!(
+                            "the server sent {sent} bytes instead of {wanted}"
+                        ))
+                        .into());
                     }
                     self.fetched.bytes += bytes.len() as u64;
                     bytes
@@ -284,7 +287,7 @@ impl<'a> Fetch<'a> {
     /// Verifies every record of a segment file, and writes an image if it needs one.
     fn verify(&mut self, id: SegmentId, cut: &SegmentCut, path: &Path, has_image: bool) -> Result<(), Fault> {
         let invalid = |fault| match fault {
-            Fault::Corrupt { offset, what, .. } => Fault::Refused(format!(
+            Fault::Corrupt { offset, what, .. } => Fault::InvalidPeerData(format!(
                 "the server's file {} is damaged at offset {offset}: {what}; back up another replica, and check this \
                  one with skink verify",
                 Place::segment_name(id, cut.generation)

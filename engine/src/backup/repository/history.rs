@@ -46,7 +46,10 @@ impl HistoryFetch<'_> {
             let Some(damage) = self.fetch_list(source, added)? else { return Ok(()) };
             added.left_out.push(damage);
         }
-        Err(Fault::Refused("the server keeps finding corruption in its archive; back up another replica".into()).into())
+        Err(Fault::InvalidPeerData(
+            "the server keeps finding corruption in its archive; back up another replica".into(),
+        )
+        .into())
     }
 
     /// Fetches the parts that the source lists. Stops at one that the source finds corrupt, which changes its list.
@@ -101,7 +104,8 @@ impl HistoryFetch<'_> {
             true => Ok(manifest),
             false => Err("it belongs to another cluster".into()),
         });
-        let manifest = manifest.map_err(|what| Fault::Refused(format!("the server sent an invalid base: {what}")))?;
+        let manifest =
+            manifest.map_err(|what| Fault::InvalidPeerData(format!("the server sent an invalid base: {what}")))?;
         check_manifest(&manifest, Path::new("the server's base"))?;
         let fetch = Fetch::new(self.environment, folder, &manifest, self.most_like(&manifest), self.progress);
         let Fetched { bytes, images, damage } = fetch.run(source)?;
@@ -231,7 +235,7 @@ fn parse(line: &str) -> Result<(&str, Option<u64>), Fault> {
         None => Manifest::instance_of_name(line).map(|_| (line, None)),
         Some((name, len)) => Span::instances_of_name(name).and(len.parse().ok()).map(|len| (name, Some(len))),
     };
-    part.ok_or_else(|| Fault::Refused("the server sent an invalid list of its archive".into()))
+    part.ok_or_else(|| Fault::InvalidPeerData("the server sent an invalid list of its archive".into()))
 }
 
 /// Returns the names in a backup's archive, or none if it has no archive.

@@ -468,5 +468,5 @@ struct Outcome {
 fn panic_fault(panic: &(dyn Any + Send)) -> Fault {
     let text = panic.downcast_ref::<&str>().copied();
     let text = text.or_else(|| panic.downcast_ref::<String>().map(String::as_str)).unwrap_or("no message");
-    Fault::Refused(format!("a worker panicked and execution has stopped: {text}; this is a bug, please report it"))
+    Fault::Bug(format!("a worker panicked and execution has stopped: {text}; this is a bug, please report it"))
 }

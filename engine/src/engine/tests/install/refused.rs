@@ -13,7 +13,7 @@ use std::path::PathBuf;
 
 /// Asserts a rejection that left the receiver's files unchanged, and returns its text.
 fn expect_refused<T>(receiver: &Replica, before: &[PathBuf], result: Result<T, Fault>, label: &str) -> String {
-    let Err(Fault::Refused(text)) = result.map(drop) else { panic!("{label}") };
+    let Err(Fault::InvalidPeerData(text) | Fault::Superseded(text)) = result.map(drop) else { panic!("{label}") };
     assert_eq!(receiver.disk.paths(), before, "{label}: {text}");
     text
 }
@@ -74,7 +74,7 @@ fn chunks_must_be_ordered_and_in_bounds() {
     let (id, length) = pinned.files()[1];
     let bytes = pinned.read(id, 0, 10_000).unwrap();
     let mut refuse = |segment: SegmentId, offset: u64, bytes: &[u8], what: &str| {
-        let Err(Fault::Refused(text)) = incoming.write(segment, offset, bytes) else { panic!("{what}") };
+        let Err(Fault::InvalidPeerData(text)) = incoming.write(segment, offset, bytes) else { panic!("{what}") };
         assert!(text.contains(what), "{text}");
     };
     refuse(id, 8, &bytes[8..16], "expected offset 0");

@@ -3,7 +3,7 @@
 # Check formatting, lints and docs.
 check:
     cargo fmt --all --check
-    cargo clippy --workspace --all-targets --features skink-benches/competitors -- -D warnings
+    cargo clippy --workspace --all-targets -- -D warnings
     RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --document-private-items
 
 # Run the first test tier, which needs only Rust.
@@ -44,7 +44,7 @@ report *ARGUMENTS:
 
 # Run another benchmark, for example: just bench compare OTHER/skink
 bench NAME *ARGUMENTS:
-    cargo build --profile dist -p skink-shell -p skink-benches --features skink-benches/competitors
+    cargo build --profile dist -p skink-shell -p skink-benches
     target/dist/skink-bench {{NAME}} {{ARGUMENTS}}
 
 # Check the licenses and sources of dependencies against deny.toml. Requires cargo-deny.

@@ -5,7 +5,7 @@
 //! | [`report`] | Runs the suite and writes the measurement pages |
 //! | [`suite`] | The sections of the suite: which scenarios run on which contenders |
 //! | [`scenario`] | Experiments on servers: throughput, lasting load, failover, restart and recovery |
-//! | [`parallelizers`], [`embedded`] | Experiments within this process |
+//! | [`parallelizers`] | Experiments within this process |
 //! | [`cluster`] | Starts, kills and queries server processes |
 //! | [`cgroup`], [`disk`] | The memory limit of servers; the space and page cache that their files take |
 //! | [`load`], [`workload`], [`histogram`] | The load generator, its keys and values, and its latencies |
@@ -15,7 +15,6 @@
 pub mod cgroup;
 pub mod cluster;
 pub mod disk;
-pub mod embedded;
 #[cfg(feature = "etcd")]
 pub mod etcd;
 pub mod histogram;

@@ -25,8 +25,6 @@ enum Command {
         #[command(flatten)]
         settings: Settings,
     },
-    /// Compare the storage engine with sled, redb, fjall and LMDB, if built with the `competitors` feature.
-    Embedded(Settings),
 }
 
 fn print(results: &Results) -> Result<()> {
@@ -38,7 +36,6 @@ fn main() -> ExitCode {
     let outcome = match Command::parse() {
         Command::Report { options, settings } => report::run(&options, &settings),
         Command::Compare { baseline, settings } => print(&suite::compare(&settings, baseline)),
-        Command::Embedded(settings) => print(&suite::embedded(&settings)),
     };
     outcome.map_or_else(
         |error| {

@@ -6,7 +6,6 @@
 mod scale;
 
 use crate::cluster::{Cluster, Contender, System};
-use crate::embedded::engine::ENGINES;
 use crate::machine::{self, CpuTime};
 use crate::results::{Measurement, Results};
 use crate::scenario::recovery::{self, Outage, Sample};
@@ -187,15 +186,6 @@ pub fn compare(settings: &Settings, baseline: PathBuf) -> Results {
     run.on_clusters(builds, VALUE_BYTES, |cluster| {
         let restart = scenario::restart(cluster, settings.outage())?;
         Ok([restart, scenario::throughput(cluster, &TRAFFIC, settings.window())?].concat())
-    });
-    run.results
-}
-
-/// Compares the embedded engines.
-pub fn embedded(settings: &Settings) -> Results {
-    let mut run = Run::new(settings);
-    run.rounds(ENGINES.iter().map(|engine| (engine.name.to_owned(), engine)).collect(), |engine| {
-        crate::embedded::measure(engine, settings.folder()?.path(), &settings.workload(), settings.window())
     });
     run.results
 }

@@ -10,8 +10,7 @@ const LAYERS: [&str; 7] = ["engine", "replication", "server", "shell", "fuzz", "
 const INNER_LAYERS: usize = 5;
 
 /// The files that may contain unsafe blocks, at most one per crate. Each explains why at its top.
-const UNSAFE_FILES: [&str; 3] =
-    ["benches/src/embedded/lmdb.rs", "engine/src/env/map.rs", "server/src/net/send_queue.rs"];
+const UNSAFE_FILES: [&str; 2] = ["engine/src/env/map.rs", "server/src/net/send_queue.rs"];
 
 // These words are split so that this file does not match its own checks.
 const UNSAFE: &str = concat!("un", "safe");

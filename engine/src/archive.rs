@@ -245,7 +245,10 @@ impl Archive {
     fn expire(&self, upkeep: &mut Upkeep, retention: Duration) -> Result<bool, Fault> {
         let timeline = self.timeline();
         let [oldest, next, ..] = &timeline.bases[..] else { return Ok(false) };
-        let end = chain(oldest.mark.instance, &timeline.spans).last().map_or(oldest.mark, |span| span.extent.to);
+        let last = [&timeline.spans, &timeline.incompatible]
+            .into_iter()
+            .find_map(|spans| chain(oldest.mark.instance, spans).pop());
+        let end = last.map_or(oldest.mark, |span| span.extent.to);
         let horizon_ms = self.data.environment.clock.now_ms().saturating_sub(millis(retention));
         let is_expired = next.mark.time_ms.min(end.time_ms) < horizon_ms && Arc::strong_count(&self.pins) == 1;
         if is_expired {
@@ -368,8 +371,9 @@ impl Extension<'_> {
             self.check_start()?;
             data.disk().rename(&span.path, &path).map_err(Fault::io("renaming", &span.path))?;
             self.archive.sync(folder)?;
-            self.archive
-                .change(|timeline| timeline.merge(Timeline { bases: Vec::new(), spans: vec![Span { path, ..span }] }));
+            self.archive.change(|timeline| {
+                timeline.merge(Timeline { spans: vec![Span { path, ..span }], ..Timeline::default() })
+            });
             Ok(())
         })
     }

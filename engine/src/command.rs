@@ -31,6 +31,9 @@ use crate::position::Revision;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+/// The version of the commands: their encoding, effects and replies, and how headers describe them. Replicas with
+/// different versions cannot be in one cluster, and logged commands of another version are never executed.
+pub const COMMANDS_VERSION: u16 = 6;
 /// The maximum key length, in bytes.
 pub const MAX_KEY_LEN: usize = 4096;
 /// The default maximum value length, in bytes.

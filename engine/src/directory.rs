@@ -24,18 +24,23 @@ mod open;
 pub(crate) use hard_links::disown_linked_copies;
 pub(crate) use open::{MAX_SEGMENT_LEN, OpenDirectory, place};
 
+use crate::command::COMMANDS_VERSION;
 use crate::env::{Disk, Environment};
-use crate::error::Fault;
+use crate::error::{Fault, UNRECORDED_COMMANDS_VERSION, release_with};
 use crate::files;
 use crate::label;
 use crate::manifest::Shape;
 use crate::page;
+use crate::position::Instance;
+use crate::wal::{LogFiles, LogOptions};
 use serde::{Deserialize, Serialize};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 const MAGIC: &[u8; 8] = b"SKINKDIR";
+/// The version of `FORMAT`. Version 1, which ends after the WAL file length, is also read.
+const VERSION: u32 = 2;
 /// Replaces [`MAGIC`] in a hard-link copy that was made while the original was in use.
 pub(crate) const LINKED_IN_USE: &[u8; 8] = b"SKINKLNK";
 const FOLDERS: [&str; 5] = ["catalog", "segments", "images", "checkpoints", "log"];
@@ -89,6 +94,22 @@ pub struct Format {
     pub shape: Shape,
     /// Length of a WAL file, in bytes.
     pub log_file_len: u64,
+    /// The [`COMMANDS_VERSION`] of the commands after `upgraded_at`.
+    pub commands_version: u16,
+    /// The checkpoint at which the directory was last upgraded, or 0. Commands up to it cannot be executed again.
+    pub upgraded_at: Instance,
+}
+
+impl Format {
+    /// Returns whether the directory must be [upgraded](Directory::upgrade) before it is opened.
+    pub fn needs_upgrade(&self) -> bool {
+        self.stage == Stage::Complete && self.commands_version < COMMANDS_VERSION
+    }
+
+    /// Returns whether this release can execute the WAL's commands after a checkpoint.
+    pub fn can_replay_after(&self, checkpoint: Instance) -> bool {
+        !self.needs_upgrade() && checkpoint >= self.upgraded_at
+    }
 }
 
 /// A handle to a data directory, usually holding its lock.
@@ -255,8 +276,36 @@ impl Directory {
                 self.root.display()
             )));
         }
-        page::decode(MAGIC, &bytes)
-            .map_err(|what| Fault::undecodable(&path, page::version_of(MAGIC, &bytes), page::FORMAT_VERSION, what))
+        let found = page::version_of(MAGIC, &bytes);
+        let format = match found {
+            Some(1) => page::decode_version(MAGIC, 1, &bytes).map(|((stage, directory, shape, log_file_len), _)| {
+                let (commands_version, upgraded_at) = (UNRECORDED_COMMANDS_VERSION, Instance::ZERO);
+                Format { stage, directory, shape, log_file_len, commands_version, upgraded_at }
+            }),
+            _ => page::decode_version(MAGIC, VERSION, &bytes).map(|(format, _)| format),
+        };
+        let format = format.map_err(|what| Fault::undecodable(&path, found, VERSION, what))?;
+        if format.commands_version > COMMANDS_VERSION {
+            let (shown, release) = (path.display(), release_with(format.commands_version));
+            return Err(Fault::Incompatible(format!("{shown} was written by a newer version of skink: use {release}")));
+        }
+        Ok(format)
+    }
+
+    /// Durably marks the directory as this release's, so that older ones refuse it. The caller must hold the lock, and
+    /// have checked that no commands follow `checkpoint`, the newest one.
+    ///
+    /// # Errors
+    /// Fails if the directory is incomplete or holds foreign files, or on an IO error.
+    pub fn upgrade(&self, environment: &Environment, checkpoint: Instance) -> Result<(), Fault> {
+        let format = self.read_format(environment)?;
+        let format = Format { commands_version: COMMANDS_VERSION, upgraded_at: checkpoint, ..format };
+        names::check(environment, self)?;
+        self.check_folders(environment)?;
+        self.sync_names(environment)?;
+        // Replacing `FORMAT` removes the only sign of a hard-link copy.
+        hard_links::unshare(environment, self, &format)?;
+        self.write_format(environment, &format)
     }
 
     /// Returns the error for a directory whose restore did not finish.
@@ -290,7 +339,11 @@ impl Directory {
     /// # Errors
     /// Fails on an IO error.
     pub fn write_format(&self, environment: &Environment, format: &Format) -> Result<(), Fault> {
-        files::write_atomically(environment.disk.as_ref(), &self.format(), &page::encode(MAGIC, format))
+        files::write_atomically(
+            environment.disk.as_ref(),
+            &self.format(),
+            &page::encode_version(MAGIC, VERSION, format),
+        )
     }
 
     /// Syncs the directory entries that startup relies on: the final `FORMAT` file and the checkpoint folders. The
@@ -492,7 +545,7 @@ impl Directory {
     }
 
     /// Returns the path of the file that records the backup of an on-demand restore.
-    pub(crate) fn lazy_restore(&self) -> PathBuf {
+    pub fn lazy_restore(&self) -> PathBuf {
         self.root.join(LAZY_RESTORE)
     }
 
@@ -504,6 +557,12 @@ impl Directory {
     /// Returns the folder of the WAL's sidecar index.
     pub fn outline(&self) -> PathBuf {
         self.root.join(OUTLINE)
+    }
+
+    /// Returns a handle to the WAL's files and their sidecar index, without IO.
+    pub fn log_files(&self, environment: &Environment, format: &Format) -> LogFiles {
+        let options = LogOptions { file_len: format.log_file_len, ..LogOptions::default() };
+        LogFiles::new(environment, &self.log(), options, format.directory).with_outline(&self.outline())
     }
 
     /// Returns the folder of the WAL.

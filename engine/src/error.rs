@@ -45,10 +45,24 @@ pub enum Fault {
     /// The request or the data directory was rejected. The message says what to do.
     #[error("{0}")]
     Refused(String),
+    /// The data is intact, but needs another version of Skink. The caller must neither retry nor discard it.
+    #[error("{0}")]
+    Incompatible(String),
     /// The in-memory state cannot make progress, but the state on disk can. The caller must restart from the data
     /// directory.
     #[error("{0}")]
     StartAgain(String),
+}
+
+/// The `COMMANDS_VERSION` of release 0.2.0, whose files and payloads do not record it.
+pub const UNRECORDED_COMMANDS_VERSION: u16 = 5;
+
+/// Names the release that has this `COMMANDS_VERSION`, for a [`Fault::Incompatible`].
+pub fn release_with(commands_version: u16) -> String {
+    match commands_version {
+        UNRECORDED_COMMANDS_VERSION => "skink 0.2.0".into(),
+        version => format!("the release with commands version {version}"),
+    }
 }
 
 /// Returns advice to append to an operating system error, or an empty string.
@@ -104,7 +118,7 @@ impl Fault {
             Some(found) if found < supported => "an older",
             _ => return Fault::corrupt(path, 0, what),
         };
-        Fault::Refused(format!("{} was written by {writer} version of skink: {what}", path.display()))
+        Fault::Incompatible(format!("{} was written by {writer} version of skink: {what}", path.display()))
     }
 
     /// Returns the message without the advice that follows its first semicolon, for callers that give their own.

@@ -157,7 +157,7 @@ fn incoming_bytes(environment: &Environment, directory: &Directory) -> u64 {
 fn note<T>(result: Result<T, Fault>, report: &mut VerifyReport) -> Result<Option<T>, Fault> {
     match result {
         Ok(value) => Ok(Some(value)),
-        Err(fault @ (Fault::Corrupt { .. } | Fault::Refused(_))) => {
+        Err(fault @ (Fault::Corrupt { .. } | Fault::Refused(_) | Fault::Incompatible(_))) => {
             report.damage.push(fault);
             Ok(None)
         }
@@ -228,7 +228,7 @@ fn verify_archive(environment: &Environment, folder: &Path, report: &mut VerifyR
         report.segment_bytes += own.segment_bytes;
         report.damage.extend(own.damage);
     }
-    for span in &timeline.spans {
+    for span in timeline.spans.iter().chain(&timeline.incompatible) {
         report.archived_batches += note(span.verify(disk), report)?.unwrap_or(0);
     }
     Ok(())

@@ -8,6 +8,7 @@
 
 use bytes::Bytes;
 use skink_engine::command::{Command, Condition, Expiry, ExpiryRule, Put, PutMode, Range, RangeQuery, Reply};
+use skink_engine::directory::Directory;
 use skink_engine::engine::{Engine, EngineOptions, Version};
 use skink_engine::env::sim::{SimClock, SimDisk};
 use skink_engine::env::{Disk, Environment, Open};
@@ -240,6 +241,11 @@ fn directory_fixture_is_readable() {
     check_directory(DIRECTORY_WITHOUT_SPACES, 65);
 }
 
+/// Upgrades the fixture, whose WAL is empty.
+fn upgrade(environment: &Environment) {
+    Directory::at(root()).upgrade(environment, Instance::new(72).unwrap()).unwrap();
+}
+
 fn check_directory(name: &str, keys: u64) {
     let (environment, _) = environment();
     let expected = make_directory(&environment);
@@ -250,6 +256,7 @@ fn check_directory(name: &str, keys: u64) {
     assert!(report.is_clean(), "{:?}", report.damage);
     assert_eq!((report.segment_files, report.live_records), (2, keys));
 
+    upgrade(&environment);
     let (engine, opened) = Engine::open(environment, root(), EngineOptions::default()).unwrap();
     assert_eq!(engine.format().shape.segments, OPTIONS.segments, "the directory overrides the options");
     assert_eq!(opened.manifest.proxies, PROXIES);
@@ -268,6 +275,7 @@ fn check_directory(name: &str, keys: u64) {
     let (environment, disk) = self::environment();
     put_fixtures(&disk, name);
     disk.create_folder(&root().join("segments")).unwrap();
+    upgrade(&environment);
     for path in disk.paths().iter().filter(|path| path.extension().is_some_and(|extension| extension == "idx")) {
         disk.remove_file(path).unwrap();
     }

@@ -9,7 +9,7 @@ use crate::paxos::{Configuration, OrderingFrame, Recovery, ReplicaId, Rules};
 use crate::progress::Progress;
 use skink_engine::archive::{ArchivedBatch, Mark};
 use skink_engine::catalog::Catalog;
-use skink_engine::directory::Directory;
+use skink_engine::directory::{Directory, Format};
 use skink_engine::env::Environment;
 use skink_engine::error::Fault;
 use skink_engine::label;
@@ -17,6 +17,7 @@ use skink_engine::manifest::Manifest;
 use skink_engine::position::{Instance, LogPosition};
 use skink_engine::wal::{self, BodyReader, Frame, FrameKind, LogFiles, LogScan};
 use std::collections::HashMap;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 /// Why the frames of a WAL stop being usable.
@@ -213,6 +214,33 @@ pub(crate) fn membership(
         Some(configuration) => Ok((configuration, is_newcomer)),
         None => unreachable!("one replica is a configuration"),
     }
+}
+
+/// Returns the folder of the newest checkpoint with an intact manifest, and the newer checkpoints with their faults.
+pub(crate) fn newest_usable_checkpoint(
+    environment: &Environment,
+    directory: &Directory,
+    format: &Format,
+) -> Result<(PathBuf, Vec<(Instance, Fault)>), Fault> {
+    let (disk, checkpoints) = (environment.disk.as_ref(), directory.checkpoints());
+    let mut skipped = Vec::new();
+    for name in disk.list(&checkpoints).map_err(Fault::io("listing", &checkpoints))?.iter().rev() {
+        // A crash while a checkpoint is replaced by one of the same instance may leave only the old one, under this
+        // name.
+        let Some(instance) = Manifest::instance_of_name(name.trim_end_matches(".replaced")) else { continue };
+        let folder = checkpoints.join(name);
+        let fault = match Manifest::read(disk, &folder) {
+            Ok(manifest) if manifest.shape == format.shape && manifest.instance == instance => {
+                return Ok((folder, skipped));
+            }
+            Ok(_) => Fault::corrupt(&Manifest::path(&folder), 0, "it belongs to another data directory"),
+            Err(fault @ Fault::Corrupt { .. }) => fault,
+            Err(fault) => return Err(fault),
+        };
+        skipped.push((instance, fault));
+    }
+    let none = || Fault::Refused(format!("{} holds no checkpoint", checkpoints.display()));
+    Err(skipped.into_iter().next().map_or_else(none, |(_, fault)| fault))
 }
 
 /// The instance that an unfinished hand-off was to bring the state to.

@@ -1,7 +1,7 @@
 //! Batches: commands from many clients that are sent, ordered and executed together.
 //!
-//! A payload is a flag byte (0 plain, 1 zstd), for zstd the plain length as 4 bytes (little-endian), then postcard's
-//! encoding of the commands as a sequence.
+//! A payload starts with a varint: twice [`COMMANDS_VERSION`], plus 1 if it is compressed with zstd. If so, the plain
+//! length follows as 4 bytes (little-endian). The rest is postcard's encoding of the commands as a sequence.
 
 mod compression;
 
@@ -9,7 +9,8 @@ use crate::encoding::extend;
 use crate::header::{Content, Digests, Header};
 use bytes::Bytes;
 use compression::Compression;
-use skink_engine::command::{self, Command, Reply};
+use skink_engine::command::{self, COMMANDS_VERSION, Command, Reply};
+use skink_engine::error::{Fault, UNRECORDED_COMMANDS_VERSION, release_with};
 use skink_engine::key::{Key, KeyHash};
 use skink_engine::position::Revision;
 use thiserror::Error;
@@ -34,8 +35,8 @@ pub fn max_len(max_body_len: usize) -> usize {
     max_body_len.min(MAX_PLAIN_LEN) - HEADER_ROOM
 }
 
-const PLAIN: u8 = 0;
-const ZSTD: u8 = 1;
+const PLAIN: u16 = 2 * COMMANDS_VERSION;
+const ZSTD: u16 = PLAIN + 1;
 
 /// A command of a batch, as held by the replica that received it from a client.
 #[derive(Debug, Clone, PartialEq)]
@@ -78,16 +79,16 @@ impl BatchEncoder {
         let count = ordered().count();
         assert!(count <= MAX_COMMANDS && ordered().all(Command::is_flat), "a logged batch must be decodable");
         let mut plain = Vec::with_capacity(PREFIX_LEN + ordered().map(Command::size).sum::<usize>());
-        plain.push(PLAIN);
+        plain = extend(plain, &PLAIN);
+        let start = plain.len();
         plain = extend(plain, &(count as u32));
         for command in ordered() {
             plain = extend(plain, command);
         }
-        let payload = match self.compression.compress(&plain[1..]) {
+        let payload = match self.compression.compress(&plain[start..]) {
             Some(compressed) => {
-                let mut payload = Vec::with_capacity(compressed.len() + 5);
-                payload.push(ZSTD);
-                payload.extend_from_slice(&((plain.len() - 1) as u32).to_le_bytes());
+                let mut payload = extend(Vec::with_capacity(start + 4 + compressed.len()), &ZSTD);
+                payload.extend_from_slice(&((plain.len() - start) as u32).to_le_bytes());
                 payload.extend_from_slice(&compressed);
                 Bytes::from(payload)
             }
@@ -107,15 +108,22 @@ impl BatchEncoder {
 #[error("a payload cannot be decoded: {0}")]
 pub struct PayloadError(String);
 
+impl From<PayloadError> for Fault {
+    /// Payloads are decoded only after their checksum has matched, so the cause is not corruption.
+    fn from(error: PayloadError) -> Fault {
+        Fault::Incompatible(format!("{error}; use the version of skink that wrote it"))
+    }
+}
+
 /// Decodes a payload. Values share the payload's buffer unless the payload is compressed.
 ///
 /// # Errors
-/// The payload is malformed. Length fields are not trusted for large allocations.
+/// The payload is malformed or of another version. Length fields are not trusted for large allocations.
 pub fn decode(payload: &Bytes) -> Result<Vec<Command>, PayloadError> {
     let fail = |what: String| PayloadError(what);
-    let (flag, body) = payload.split_first().ok_or_else(|| fail("it is empty".into()))?;
-    match *flag {
-        PLAIN => decode_plain(&payload.slice(1..)),
+    let (tag, body) = postcard::take_from_bytes::<u16>(payload).map_err(|error| fail(error.to_string()))?;
+    match tag {
+        PLAIN => decode_plain(&payload.slice(payload.len() - body.len()..)),
         ZSTD => {
             let (len, compressed) =
                 body.split_first_chunk::<4>().ok_or_else(|| fail("truncated length field".into()))?;
@@ -126,7 +134,7 @@ pub fn decode(payload: &Bytes) -> Result<Vec<Command>, PayloadError> {
             }
             decode_plain(&compression::decompress(compressed, len).map_err(fail)?.into())
         }
-        other => Err(fail(format!("unknown encoding {other}"))),
+        _ => Err(fail(format!("it holds commands of {}", release_with((tag / 2).max(UNRECORDED_COMMANDS_VERSION))))),
     }
 }
 
@@ -210,11 +218,15 @@ pub(crate) fn check(header: &Header, payload: &Bytes) -> Result<(), String> {
 /// Verifies a payload against its header and decodes its commands.
 ///
 /// # Errors
-/// The length or checksum differs from the header's, or the payload cannot be decoded.
-pub(crate) fn commands(header: &Header, payload: &Bytes) -> Result<Vec<LocalCommand>, String> {
-    check(header, payload)?;
-    let commands = decode(payload).map_err(|error| error.to_string())?;
-    Ok(commands.into_iter().map(|command| LocalCommand { command, is_ordered: true }).collect())
+/// Returns what `corrupt` makes of a length or checksum that differs from the header's, or [`Fault::Incompatible`] if
+/// the intact payload cannot be decoded.
+pub(crate) fn commands(
+    header: &Header,
+    payload: &Bytes,
+    corrupt: impl FnOnce(String) -> Fault,
+) -> Result<Vec<LocalCommand>, Fault> {
+    check(header, payload).map_err(corrupt)?;
+    Ok(decode(payload)?.into_iter().map(|command| LocalCommand { command, is_ordered: true }).collect())
 }
 
 impl crate::header::BatchId {
@@ -226,7 +238,8 @@ impl crate::header::BatchId {
 
 #[cfg(test)]
 mod tests {
-    use super::{BatchEncoder, LocalCommand, decode};
+    use super::{BatchEncoder, Content, Digests, Fault, Header, LocalCommand, PLAIN, decode, extend};
+    use crate::header::BatchId;
     use proptest::prelude::*;
     use skink_engine::command::Command;
     use skink_engine::key::KeyHash;
@@ -242,6 +255,19 @@ mod tests {
         commands.iter().map(|command| LocalCommand { command: command.clone(), is_ordered: true }).collect()
     }
 
+    #[test]
+    fn unknown_version_or_command_is_not_corruption() {
+        for (tag, says) in [(0, "skink 0.2.0"), (1, "skink 0.2.0"), (2000, "version 1000"), (PLAIN, "version of skink")]
+        {
+            let payload = extend(Vec::new(), &(tag, 1_u32, [u32::MAX; 4]));
+            let (payload_len, payload_crc) = (payload.len() as u32, crc32fast::hash(&payload));
+            let content = Content::Commands { payload_len, payload_crc, digests: Digests::Everything };
+            let header = Header { id: BatchId { proxy: 1, incarnation: 1, sequence: 1 }, time_ms: 0, content };
+            let fault = super::commands(&header, &payload.into(), |what| panic!("{what}")).unwrap_err();
+            assert!(matches!(&fault, Fault::Incompatible(text) if text.contains(says)), "{fault}");
+        }
+    }
+
     proptest! {
         #[test]
         fn payload_round_trips(commands in commands(0..50), repeat in 1_usize..20) {
@@ -255,7 +281,7 @@ mod tests {
         #[test]
         fn garbage_is_an_error(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
             // A few short inputs are valid payloads. No input may panic or allocate much memory.
-            if let Ok(commands) = decode(&bytes.clone().into()) {
+            if let Ok(commands) = decode(&[extend(Vec::new(), &PLAIN), bytes.clone()].concat().into()) {
                 prop_assert!(commands.len() <= bytes.len());
             }
         }

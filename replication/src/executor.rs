@@ -6,11 +6,6 @@ use skink_engine::error::Fault;
 use skink_engine::position::{Instance, Revision};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// The version of the command semantics: effects on the state, replies, and how headers describe commands. Replicas
-/// with different versions would diverge, so they cannot be in one cluster. Before upgrading to a release that changes
-/// this value, stop all replicas with nothing left to execute.
-pub const COMMANDS_VERSION: u16 = 5;
-
 /// A delivered batch.
 #[derive(Debug)]
 pub struct Work<'a> {

@@ -27,6 +27,7 @@ pub mod restore;
 pub mod runtime;
 pub mod status;
 pub mod transport;
+pub mod upgrade;
 pub mod wire;
 
 mod accepted_log;

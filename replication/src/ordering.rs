@@ -336,6 +336,6 @@ impl Ordering {
             Some(position) => skink_engine::wal::damaged(files, position, what),
             None => Fault::Refused(format!("invalid payload from another replica: {what}")),
         };
-        crate::batch::commands(header, &bytes).map(Some).map_err(corrupt)
+        crate::batch::commands(header, &bytes, corrupt).map(Some)
     }
 }

@@ -56,6 +56,7 @@ use crate::recovery::{RecoveryMode, RecoveryReport};
 use crate::status::{ClusterStatus, Condition, PublishedStatus};
 use crate::thread::spawn;
 use crate::transport::Waker;
+use crate::upgrade;
 use clock::AgreedClock;
 use corruption::Corruption;
 use disk_space::DiskSpaceCheck;
@@ -305,10 +306,15 @@ impl Replica {
             // A standalone server has no donor.
             options.recovery = RecoveryMode::OnDemand;
         }
+        // Refuse before joining, which may write a label. Upgrade after it, so that wrong flags change nothing.
+        let needs_upgrade = upgrade::check(&environment, root)?;
         let (joined, mut transport) = match &options.cluster {
             Some(cluster) => joining::join(&environment, root, &options, cluster)?,
             None => joining::standalone(&environment, root, &options)?,
         };
+        if needs_upgrade {
+            upgrade::apply(&environment, root)?;
+        }
         let Joined { membership, engine, mut cluster_identity } = joined;
         let started = Instant::now();
         if let Some(cluster_identity) = &cluster_identity {

@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | 0 | success |
 //! | 1 | failure; the reason is on stderr |
-//! | 2 | invalid command line or configuration file |
+//! | 2 | invalid command line or configuration file; `serve`: the data needs another version |
 //! | 3 | `serve`: the server stopped on a fatal fault; `status`: no server answered |
 //! | 128 + n | terminated by signal n |
 

@@ -28,7 +28,8 @@ use std::process::{Command, ExitCode};
 use std::sync::Arc;
 use thiserror::Error;
 
-/// Exit code for invalid settings, the same as clap uses. It tells a supervisor that a restart will not help.
+/// Exit code for invalid settings, the same as clap uses, and for data that needs another version. It tells a
+/// supervisor that a restart will not help.
 const EXIT_USAGE: u8 = 2;
 /// Exit code for a fatal fault.
 const EXIT_FAULT: u8 = 3;
@@ -82,7 +83,10 @@ pub fn run(arguments: ServeArguments, variables: &Variables) -> ExitCode {
     };
     let code = code.unwrap_or_else(|error| {
         log.push_final(report::error_text(&error));
-        ExitCode::FAILURE
+        match error {
+            ServeError::Start { source: StartError::Data(Fault::Incompatible(_)), .. } => ExitCode::from(EXIT_USAGE),
+            _ => ExitCode::FAILURE,
+        }
     });
     log.flush(FLUSH_TIMEOUT);
     code
@@ -147,7 +151,7 @@ fn serve(
         }
         Err(fault) => {
             log.push_final(report::error_text(&fault));
-            Ok(ExitCode::from(EXIT_FAULT))
+            Ok(ExitCode::from(if matches!(fault, Fault::Incompatible(_)) { EXIT_USAGE } else { EXIT_FAULT }))
         }
     }
 }

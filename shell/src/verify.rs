@@ -9,6 +9,7 @@ use skink_engine::error::Fault;
 use skink_engine::repository;
 use skink_engine::verify::{VerifyReport, verify_with_progress};
 use skink_replication::restore::{History, format_range};
+use skink_replication::upgrade;
 use std::fmt::Write as _;
 use std::path::Path;
 use std::process::ExitCode;
@@ -41,17 +42,24 @@ pub fn run(arguments: &VerifyArguments) -> Result<ExitCode, VerifyError> {
         history.exclude(&environment, &found.damage);
         ranges.extend(history.ranges().into_iter().filter(|range| !range.is_blank()));
     }
-    let written = crate::report::output(&summary(selected.folder(), &found, &ranges, started.elapsed()));
-    if found.is_clean() {
+    let upgrade = upgrade::check(&environment, selected.folder());
+    let written = crate::report::output(&summary(selected.folder(), &found, &ranges, &upgrade, started.elapsed()));
+    if found.is_clean() && upgrade.is_ok() {
         return Ok(written);
     }
-    for fault in &found.damage {
+    for fault in found.damage.iter().chain(&upgrade.err()) {
         report::print(fault);
     }
     Ok(ExitCode::FAILURE)
 }
 
-fn summary(folder: &Path, found: &VerifyReport, ranges: &[Extent], elapsed: Duration) -> String {
+fn summary(
+    folder: &Path,
+    found: &VerifyReport,
+    ranges: &[Extent],
+    upgrade: &Result<bool, Fault>,
+    elapsed: Duration,
+) -> String {
     let checkpoints: Vec<String> = found.checkpoints.iter().map(ToString::to_string).collect();
     let checkpoints = if checkpoints.is_empty() { "none".to_string() } else { checkpoints.join(", ") };
     let mut lines = vec![
@@ -79,6 +87,11 @@ fn summary(folder: &Path, found: &VerifyReport, ranges: &[Extent], elapsed: Dura
         places => format!("DAMAGED in {places} places"),
     };
     lines.push(("result", result));
+    match upgrade {
+        Ok(false) => {}
+        Ok(true) => lines.push(("upgrade", "ready: the next start upgrades this directory".into())),
+        Err(_) => lines.push(("upgrade", "NOT READY".into())),
+    }
     let mut text = format!("verified {} in {:.1} s\n", folder.display(), elapsed.as_secs_f64());
     for (name, value) in lines {
         // Writing to a string does not fail.
@@ -114,7 +127,7 @@ mod tests {
             log_frames: 5,
             ..VerifyReport::default()
         };
-        let text = summary(Path::new("d"), &clean, &[], Duration::from_millis(1500));
+        let text = summary(Path::new("d"), &clean, &[], &Ok(false), Duration::from_millis(1500));
         assert!(text.starts_with("verified d in 1.5 s\n"), "{text}");
         assert!(text.contains("2 (3.0 MiB)") && text.contains("clean") && !text.contains("torn"), "{text}");
         let fault = Fault::corrupt(Path::new("f"), 8, "the checksum is wrong");
@@ -125,7 +138,7 @@ mod tests {
             damage: vec![fault],
             ..VerifyReport::default()
         };
-        let text = summary(Path::new("d"), &damaged, &[], Duration::ZERO);
+        let text = summary(Path::new("d"), &damaged, &[], &Ok(false), Duration::ZERO);
         assert!(text.contains("DAMAGED in 1 place") && text.contains("9 bytes, never acknowledged"), "{text}");
         assert!(text.contains("2.0 KiB, not in use") && text.contains("3; keep the backup"), "{text}");
     }

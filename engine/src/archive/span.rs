@@ -13,8 +13,9 @@
 //! Integers are little-endian. Instances that executed nothing (markers, barriers and duplicates) have no record.
 
 use super::timeline::{Extent, Mark};
+use crate::command::COMMANDS_VERSION;
 use crate::env::{Disk, DiskFile, Open};
-use crate::error::Fault;
+use crate::error::{Fault, UNRECORDED_COMMANDS_VERSION};
 use crate::files;
 use crate::manifest::Manifest;
 use crate::page;
@@ -27,6 +28,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 const MAGIC: &[u8; 8] = b"SKINKSPN";
+/// The format version: a [`Header`], then the commands' version. Version 1, which lacks the latter, is also read.
+const VERSION: u32 = 2;
 const HEADER_LEN: usize = 256;
 const HEAD_LEN: usize = 24;
 /// Bytes that are read or written at a time.
@@ -61,6 +64,8 @@ pub struct Span {
     pub extent: Extent,
     /// The file's length, in bytes.
     pub len: u64,
+    /// The [`COMMANDS_VERSION`] of its batches.
+    pub commands_version: u16,
 }
 
 impl AsRef<Extent> for Span {
@@ -90,8 +95,14 @@ impl Span {
         let found = file.len().map_err(Fault::io("reading", &path))?;
         let mut bytes = [0; HEADER_LEN];
         read_at(file.as_ref(), &path, &mut bytes, 0)?;
-        let (Header { cluster, extent, len }, padding) = page::decode_version(MAGIC, page::FORMAT_VERSION, &bytes)
-            .map_err(|what| Fault::undecodable(&path, page::version_of(MAGIC, &bytes), page::FORMAT_VERSION, what))?;
+        let version = page::version_of(MAGIC, &bytes);
+        let decoded = match version {
+            Some(1) => page::decode_version(MAGIC, 1, &bytes)
+                .map(|(header, padding)| ((header, UNRECORDED_COMMANDS_VERSION), padding)),
+            _ => page::decode_version(MAGIC, VERSION, &bytes),
+        };
+        let ((Header { cluster, extent, len }, commands_version), padding) =
+            decoded.map_err(|what| Fault::undecodable(&path, version, VERSION, what))?;
         let Extent { from, to, .. } = extent;
         if padding.iter().any(|&byte| byte != 0) || from.instance >= to.instance || to.instance > Instance::MAX {
             return Err(Fault::corrupt(&path, 0, "its header is invalid"));
@@ -104,7 +115,7 @@ impl Span {
                 format!("the file is {what}: it should have {len} bytes"),
             ));
         }
-        Ok(Span { path, cluster, extent, len })
+        Ok(Span { path, cluster, extent, len, commands_version })
     }
 
     /// Starts reading the batches.
@@ -182,7 +193,7 @@ impl SpanReader<'_> {
     }
 
     /// Returns a corruption fault at the record that was read last.
-    pub fn damaged(&self, what: impl Into<String>) -> Fault {
+    fn damaged(&self, what: impl Into<String>) -> Fault {
         Fault::corrupt(&self.span.path, self.record, what)
     }
 
@@ -262,20 +273,20 @@ impl SpanWriter {
         assert!(from.instance < to.instance, "a span covers at least one instance");
         self.write()?;
         let (extent, len) = (Extent { from, to, first_ms: self.first_ms.unwrap_or(to.time_ms) }, self.written);
-        let header = page::encode(MAGIC, &Header { cluster, extent, len });
+        let header = page::encode_version(MAGIC, VERSION, &(Header { cluster, extent, len }, COMMANDS_VERSION));
         self.file.write_all_at(&header, 0).map_err(Fault::io("writing", &self.path))?;
         self.file.sync_data().map_err(Fault::sync(&self.path))?;
-        Ok(Span { path: self.path.clone(), cluster, extent, len })
+        Ok(Span { path: self.path.clone(), cluster, extent, len, commands_version: COMMANDS_VERSION })
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{ArchivedBatch, Disk, Instance, Mark, Path, SpanWriter};
+    use super::{ArchivedBatch, COMMANDS_VERSION, Disk, Instance, Mark, Path, SpanWriter};
     use crate::env::sim::SimDisk;
 
     #[test]
-    fn layout_matches_version_1() {
+    fn layout_matches_version_2() {
         let (disk, path) = (SimDisk::new(1, 4096), Path::new("/archive/span"));
         let at = |number| Instance::new(number).unwrap();
         disk.create_folder(Path::new("/archive")).unwrap();
@@ -287,7 +298,8 @@ mod tests {
         assert_eq!(name, "0000000000000001-0000000000000005.wal");
         let bytes = disk.read(path, 4096).unwrap();
         assert_eq!(bytes[..8], *b"SKINKSPN");
-        assert_eq!(bytes[8..31], [1, 0, 0, 0, 11, 0, 0, 0, 9, 1, 2, 1, 3, 5, 6, 0, 4, 154, 2, 38, 73, 135, 9]);
+        assert_eq!(bytes[8..28], [2, 0, 0, 0, 12, 0, 0, 0, 9, 1, 2, 1, 3, 5, 6, 0, 4, 154, 2, COMMANDS_VERSION as u8]);
+        assert_eq!(bytes[28..32], crc32fast::hash(&bytes[..28]).to_le_bytes());
         assert_eq!(
             bytes[256..],
             [234, 95, 78, 186, 2, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0, 4, 0, 0, 0, 0, 0, 0, 0, 97, 98]

@@ -4,6 +4,7 @@
 //! overlap.
 
 use super::span::Span;
+use crate::command::COMMANDS_VERSION;
 use crate::env::Disk;
 use crate::error::Fault;
 use crate::manifest::Manifest;
@@ -82,6 +83,8 @@ pub struct Timeline {
     pub bases: Vec<Base>,
     /// The spans.
     pub spans: Vec<Span>,
+    /// Spans whose commands only another release can execute. They are in no range, so an upgrade starts a new base.
+    pub incompatible: Vec<Span>,
 }
 
 impl Timeline {
@@ -100,14 +103,17 @@ impl Timeline {
             let path = folder.join(&name);
             let is_in_transition = path.extension().is_some_and(|it| it == "new" || it == "old" || it == "pruned");
             let added = if Span::instances_of_name(&name).is_some() {
-                Span::open(disk, &path).map(|span| found.spans.push(span))
+                Span::open(disk, &path).map(|span| match span.commands_version {
+                    COMMANDS_VERSION => found.spans.push(span),
+                    _ => found.incompatible.push(span),
+                })
             } else if !is_in_transition && disk.metadata(&Manifest::path(&path)).is_ok() {
                 Manifest::read(disk, &path).map(|manifest| found.bases.push(Base::of(path, &manifest)))
             } else {
                 Ok(())
             };
             match added {
-                Err(fault @ (Fault::Corrupt { .. } | Fault::Refused(_))) => damage.push(fault),
+                Err(fault @ (Fault::Corrupt { .. } | Fault::Incompatible(_))) => damage.push(fault),
                 result => result?,
             }
         }
@@ -122,6 +128,8 @@ impl Timeline {
         self.bases.sort_by_key(|base| base.mark.instance);
         self.spans.extend(other.spans);
         self.spans.sort_by_key(|span| span.extent.from.instance);
+        self.incompatible.extend(other.incompatible);
+        self.incompatible.sort_by_key(|span| span.extent.from.instance);
     }
 
     /// Returns the restorable ranges, oldest first.

@@ -127,7 +127,7 @@ impl Retention {
             match Manifest::read(disk, &path) {
                 Ok(manifest) if manifest.shape == data.format.shape && manifest.instance == instance => {
                     kept.push(RetainedCheckpoint::new(path, &manifest));
-                    newest = Some(manifest);
+                    newest = data.format.can_replay_after(instance).then_some(manifest);
                 }
                 Ok(_) => {
                     damage = Some(Fault::corrupt(&Manifest::path(&path), 0, "it belongs to another data directory"));

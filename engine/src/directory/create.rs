@@ -7,7 +7,7 @@
 //! Each step is durable before the next one starts, so FORMAT always tells whether the directory is complete.
 
 use super::{Directory, Format, Stage};
-use crate::command::DEFAULT_MAX_VALUE_LEN;
+use crate::command::{COMMANDS_VERSION, DEFAULT_MAX_VALUE_LEN};
 use crate::env::{BLOCK, Environment};
 use crate::error::Fault;
 use crate::files;
@@ -15,7 +15,7 @@ use crate::key::HASH_VERSION;
 use crate::manifest::{Manifest, Shape};
 use crate::position::{Instance, LogPosition};
 use crate::segment::SegmentCut;
-use crate::wal::{LogFiles, LogOptions, LogWriter};
+use crate::wal::{LogFiles, LogWriter};
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
@@ -139,11 +139,18 @@ pub(crate) fn make(
     fill: impl FnOnce(&Path) -> Result<(), Fault>,
 ) -> Result<(Format, Arc<LogFiles>, LogWriter), Fault> {
     let disk = environment.disk.as_ref();
-    let format = Format { stage, directory: (environment.random)(), shape: manifest.shape, log_file_len };
+    let format = Format {
+        stage,
+        directory: (environment.random)(),
+        shape: manifest.shape,
+        log_file_len,
+        commands_version: COMMANDS_VERSION,
+        upgraded_at: Instance::ZERO,
+    };
     directory.write_format(environment, &format)?;
     directory.sync_names_above(environment)?;
     directory.make_folders(environment)?;
-    let log_files = Arc::new(log_files(environment, directory, &format));
+    let log_files = Arc::new(directory.log_files(environment, &format));
     let mut writer = LogWriter::create(Arc::clone(&log_files))?;
     let folder = Manifest::folder(&directory.checkpoints(), manifest.instance);
     disk.create_folder(&folder).map_err(Fault::io("creating", &folder))?;
@@ -164,9 +171,4 @@ pub(crate) fn complete(environment: &Environment, directory: &Directory, format:
     let format = Format { stage: Stage::Complete, ..format };
     directory.write_format(environment, &format)?;
     Ok(format)
-}
-
-pub(super) fn log_files(environment: &Environment, directory: &Directory, format: &Format) -> LogFiles {
-    let options = LogOptions { file_len: format.log_file_len, ..LogOptions::default() };
-    LogFiles::new(environment, &directory.log(), options, format.directory).with_outline(&directory.outline())
 }

@@ -1,6 +1,6 @@
 //! Locks and validates a data directory, or creates it.
 
-use super::create::{EngineOptions, Identity, create, log_files};
+use super::create::{EngineOptions, Identity, create};
 use super::{Directory, Format, Stage, hard_links, names};
 use crate::env::{Disk, Environment};
 use crate::error::Fault;
@@ -45,6 +45,9 @@ impl OpenDirectory {
         let check_names = || names::check(&environment, &directory);
         let (format, log_files, writer) = match format {
             Some(format) if format.stage == Stage::BeingRestored => return Err(directory.half_restored()),
+            Some(format) if format.needs_upgrade() => {
+                return Err(Fault::Incompatible(format!("{} must be upgraded by skink serve first", root.display())));
+            }
             Some(format) if format.stage == Stage::Complete => {
                 let check = || {
                     check_names()?;
@@ -52,7 +55,7 @@ impl OpenDirectory {
                     directory.check_folders(&environment)
                 };
                 files::all_at_once(environment.disk.as_ref(), &[&check, &|| directory.sync_names(&environment)])?;
-                let log_files = log_files(&environment, &directory, &format);
+                let log_files = directory.log_files(&environment, &format);
                 // Detect foreign files now rather than when WAL files are removed.
                 log_files.list()?;
                 hard_links::unshare(&environment, &directory, &format)?;

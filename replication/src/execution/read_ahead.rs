@@ -163,7 +163,8 @@ fn read(files: &LogFiles, wanted: &Receiver<Vec<OldBatch>>, results: &SyncSender
                 reader = BodyReader::new(files);
                 reader.read(position)
             });
-            let commands = body.ok().and_then(|body| batch::commands(&header, &body.into()).ok());
+            let corrupt = |what| skink_engine::wal::damaged(files, position, what);
+            let commands = body.and_then(|body| batch::commands(&header, &body.into(), corrupt)).ok();
             let len = commands.iter().flatten().map(|local| local.command.size()).sum::<usize>();
             bytes += len;
             left -= 1;

@@ -37,10 +37,6 @@ impl FastForward {
         let Some(bytes) = catalog.get(CATALOG_KEY) else { return Ok(None) };
         let stored = match bytes.split_first() {
             Some((&VERSION, body)) => postcard::from_bytes(body).map_err(|error| error.to_string()),
-            // Version 1 has no position. The entry outlives its hand-off, so most data directories have one.
-            Some((1, body)) => {
-                postcard::from_bytes(body).map(|it| (it, LogPosition::ZERO)).map_err(|it| it.to_string())
-            }
             Some((version, _)) => Err(format!("unsupported version {version}")),
             None => Err("the record is empty".into()),
         };
@@ -97,9 +93,7 @@ mod tests {
         assert_eq!(load(9), Ok(None));
         let progress = fast_forward.progress();
         assert_eq!((progress.instance, progress.time_ms), (at(9), 7));
-        catalog.put(CATALOG_KEY, &[1, 9, 7, 1, 1, 2, 3, 2, 1, 2]).unwrap();
-        assert_eq!(load(8), Ok(Some((fast_forward, LogPosition::ZERO))));
-        for bytes in [&[][..], &[3], &[2, 0]] {
+        for bytes in [&[][..], &[1], &[3], &[2, 0]] {
             catalog.put(CATALOG_KEY, bytes).unwrap();
             assert!(load(0).is_err(), "{bytes:?}");
         }

@@ -40,3 +40,4 @@ mod restored;
 mod secondary_donors;
 mod standalone;
 mod takeover;
+mod upgrade;

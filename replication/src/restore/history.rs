@@ -15,7 +15,7 @@ use skink_engine::env::Environment;
 use skink_engine::error::Fault;
 use skink_engine::manifest::Manifest;
 use skink_engine::position::Instance;
-use skink_engine::wal::{self, LogFiles, LogOptions};
+use skink_engine::wal::{self, LogFiles};
 use std::path::{Path, PathBuf};
 
 /// A stretch of decided batches.
@@ -39,6 +39,8 @@ pub struct History {
     pub(super) format: Option<Format>,
     bases: Vec<Base>,
     pieces: Vec<Piece>,
+    /// The history that only another release can replay.
+    incompatible: Vec<Extent>,
     /// The highest instance that the source mentions, decided or not.
     pub(super) highest: Instance,
     /// Why some files were left out.
@@ -57,7 +59,7 @@ impl History {
             Some(_) => Timeline::read(disk, &directory.checkpoints())?,
             None if disk.metadata(&Manifest::path(source)).is_ok() => {
                 let base = Base::of(source.to_path_buf(), &Manifest::read(disk, source)?);
-                (Timeline { bases: vec![base], spans: Vec::new() }, Vec::new())
+                (Timeline { bases: vec![base], ..Timeline::default() }, Vec::new())
             }
             None => Timeline::read(disk, source)?,
         };
@@ -68,7 +70,7 @@ impl History {
             timeline.merge(archive);
             damage.extend(faults);
         }
-        let Timeline { bases, spans } = timeline;
+        let Timeline { bases, spans, incompatible } = timeline;
         let Some(newest) = bases.last() else {
             let none = || Fault::Refused(format!("{} holds no backup and no data directory", source.display()));
             return Err(damage.into_iter().next().unwrap_or_else(none));
@@ -82,9 +84,12 @@ impl History {
                 newest.folder.display()
             )));
         }
-        let highest = spans.iter().map(|span| span.extent.to.instance).fold(newest.mark.instance, Ord::max);
+        let highest =
+            spans.iter().chain(&incompatible).map(|span| span.extent.to.instance).fold(newest.mark.instance, Ord::max);
         let pieces = spans.into_iter().map(Piece::Span).collect();
-        let mut history = History { source: source.to_path_buf(), format, bases, pieces, highest, damage };
+        let incompatible = incompatible.iter().map(|span| span.extent).collect();
+        let mut history =
+            History { source: source.to_path_buf(), format, bases, pieces, incompatible, highest, damage };
         if let Some(format) = format {
             history.add_wal(environment, &directory, &format, &own)?;
         }
@@ -106,9 +111,7 @@ impl History {
                 break;
             }
             let manifest = Manifest::read(environment.disk.as_ref(), &base.folder)?;
-            let options = LogOptions { file_len: format.log_file_len, ..LogOptions::default() };
-            let files = LogFiles::new(environment, &directory.log(), options, format.directory);
-            let (files, from) = (Box::new(files.with_outline(&directory.outline())), manifest.log_position);
+            let (files, from) = (Box::new(directory.log_files(environment, format)), manifest.log_position);
             let (scan, scanned) = wal::salvage(&files, from, &files.outline_from(from));
             let (configuration, _) = membership(environment, directory, &manifest)?;
             let AcceptedLog { mut deliveries, certain, highest, end, .. } =
@@ -125,7 +128,10 @@ impl History {
             deliveries.retain(|delivery| delivery.instance <= certain);
             if let Some((first, last)) = deliveries.first().zip(deliveries.last()) {
                 let extent = Extent { from: base.mark, to: last.mark(), first_ms: first.time_ms };
-                self.pieces.push(Piece::Wal { extent, files, deliveries });
+                match format.can_replay_after(base.mark.instance) {
+                    true => self.pieces.push(Piece::Wal { extent, files, deliveries }),
+                    false => self.incompatible.push(extent),
+                }
                 self.pieces.sort_by_key(|piece| piece.as_ref().from.instance);
             }
             (self.highest, next) = (self.highest.max(highest), Some(base.mark.instance));
@@ -169,6 +175,13 @@ impl History {
     }
 
     fn unreachable(&self, target: Target, ranges: &[Extent]) -> Fault {
+        if self.incompatible.iter().any(|extent| target.is_in(extent)) {
+            return Fault::Incompatible(
+                "that point is among the commands of another release; restore it with the version of skink that wrote \
+                 them, and then upgrade the result"
+                    .into(),
+            );
+        }
         let passed = ranges.iter().filter(|range| target.includes_all(range.to)).count();
         let place = match passed {
             0 => "before the retained history",

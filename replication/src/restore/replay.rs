@@ -121,7 +121,7 @@ impl<'a> Replay<'a> {
                         Ok(None) => break,
                         Err(fault) => return Stop::at(fault),
                     };
-                    if self.execute(&batch, |what| reader.damaged(what))?.is_break() {
+                    if self.execute(&batch)?.is_break() {
                         return Ok(Stop::Target);
                     }
                 }
@@ -134,8 +134,7 @@ impl<'a> Replay<'a> {
                         Ok(None) => continue,
                         Err(fault) => return Stop::at(fault),
                     };
-                    let undecodable = |what| Fault::Refused(format!("instance {} in the WAL: {what}", batch.instance));
-                    if self.execute(&batch, undecodable)?.is_break() {
+                    if self.execute(&batch)?.is_break() {
                         return Ok(Stop::Target);
                     }
                 }
@@ -145,17 +144,13 @@ impl<'a> Replay<'a> {
     }
 
     /// Executes the commands of a batch that the target includes, unless an earlier piece had the batch too (O3).
-    fn execute(
-        &mut self,
-        batch: &ArchivedBatch,
-        undecodable: impl FnOnce(String) -> Fault,
-    ) -> Result<ControlFlow<()>, Fault> {
+    fn execute(&mut self, batch: &ArchivedBatch) -> Result<ControlFlow<()>, Fault> {
         self.interrupt.check()?;
         let &ArchivedBatch { instance, time_ms, ref payload } = batch;
         if instance <= self.instance {
             return Ok(ControlFlow::Continue(()));
         }
-        let commands = batch::decode(payload).map_err(|error| undecodable(error.to_string()))?;
+        let commands = batch::decode(payload)?;
         for (index, command) in (0..=u16::MAX).zip(&commands) {
             let landmark = Landmark { revision: instance.revision(index), time_ms, is_flush: is_flush(command) };
             if !self.target.includes(instance, index, time_ms) {

@@ -9,21 +9,22 @@
 //! is, because those commands would run on a state that never existed.
 
 use super::{Error, Scope};
-use crate::accepted_log::{AcceptedLog, Break, Delivery, Effect, fast_forward_target, membership};
+use crate::accepted_log::{
+    AcceptedLog, Break, Delivery, Effect, fast_forward_target, membership, newest_usable_checkpoint,
+};
 use crate::batch::{self, LocalCommand};
 use crate::executor::{Work, execute_in_order};
 use crate::header::Header;
 use crate::parallelizer::executor::OnEngine;
 use crate::progress::Progress;
-use skink_engine::directory::{Directory, Format};
+use skink_engine::directory::Directory;
 use skink_engine::engine::{Engine, Interrupt, RestoreSource};
 use skink_engine::env::Environment;
 use skink_engine::error::Fault;
 use skink_engine::manifest::Manifest;
 use skink_engine::position::{Instance, LogPosition};
-use skink_engine::wal::{self, BodyReader, LogFiles, LogOptions};
+use skink_engine::wal::{self, BodyReader, LogFiles};
 use std::fmt;
-use std::path::PathBuf;
 use std::sync::Arc;
 
 /// Batches that are replayed between two rounds of compaction.
@@ -115,9 +116,7 @@ impl Survivor {
         let (folder, skipped) = newest_usable_checkpoint(environment, directory, &format)?;
         let source = RestoreSource::open_in(environment, directory, &folder)?;
         let manifest = source.manifest();
-        let options = LogOptions { file_len: format.log_file_len, ..LogOptions::default() };
-        let files =
-            LogFiles::new(environment, &directory.log(), options, format.directory).with_outline(&directory.outline());
+        let files = directory.log_files(environment, &format);
         let (scan, scanned) = wal::salvage(&files, manifest.log_position, &files.outline_from(manifest.log_position));
         let (configuration, is_newcomer) = membership(environment, directory, manifest)?;
         let log = AcceptedLog::read(&files, &scan, manifest, configuration);
@@ -226,7 +225,7 @@ fn read_commands(
     header: &Header,
     payload: LogPosition,
 ) -> Result<Vec<LocalCommand>, Fault> {
-    batch::commands(header, &reader.read(payload)?.into()).map_err(|what| wal::damaged(files, payload, what))
+    batch::commands(header, &reader.read(payload)?.into(), |what| wal::damaged(files, payload, what))
 }
 
 /// Distinguishes lost data from data that this process merely cannot access: `--accept-data-loss` must not drop writes
@@ -239,33 +238,6 @@ fn as_damage(fault: Fault) -> Result<LossCause, Fault> {
         }
         _ => Err(fault),
     }
-}
-
-/// Returns the folder of the newest checkpoint with an intact manifest, and the newer checkpoints with their faults.
-fn newest_usable_checkpoint(
-    environment: &Environment,
-    directory: &Directory,
-    format: &Format,
-) -> Result<(PathBuf, Vec<(Instance, Fault)>), Fault> {
-    let (disk, checkpoints) = (environment.disk.as_ref(), directory.checkpoints());
-    let mut skipped = Vec::new();
-    for name in disk.list(&checkpoints).map_err(Fault::io("listing", &checkpoints))?.iter().rev() {
-        // A crash while a checkpoint is replaced by one of the same instance may leave only the old one, under this
-        // name.
-        let Some(instance) = Manifest::instance_of_name(name.trim_end_matches(".replaced")) else { continue };
-        let folder = checkpoints.join(name);
-        let fault = match Manifest::read(disk, &folder) {
-            Ok(manifest) if manifest.shape == format.shape && manifest.instance == instance => {
-                return Ok((folder, skipped));
-            }
-            Ok(_) => Fault::corrupt(&Manifest::path(&folder), 0, "it belongs to another data directory"),
-            Err(fault @ Fault::Corrupt { .. }) => fault,
-            Err(fault) => return Err(fault),
-        };
-        skipped.push((instance, fault));
-    }
-    let none = || Fault::Refused(format!("{} holds no checkpoint", checkpoints.display()));
-    Err(skipped.into_iter().next().map_or_else(none, |(_, fault)| fault))
 }
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
 //! The compatibility fingerprint that replicas compare before opening a session.
 
 use crate::bootstrap::Founding;
-use crate::executor::COMMANDS_VERSION;
 use crate::transport::Agreement;
+use skink_engine::command::COMMANDS_VERSION;
 use skink_engine::key::HASH_VERSION;
 
 /// Returns the fingerprint that both ends of a session must share. It covers everything that could make states diverge,
@@ -28,7 +28,7 @@ pub(super) fn agreement(founding: &Founding, log_file_len: u64) -> Agreement {
 
 #[cfg(test)]
 mod tests {
-    use super::agreement;
+    use super::{COMMANDS_VERSION, agreement};
     use crate::bootstrap::Founding;
     use crate::paxos::ReplicaId;
     use crate::transport::Agreement;
@@ -37,9 +37,12 @@ mod tests {
     fn fingerprint_covers_state_parameters_not_wire_versions() {
         let disks = vec![(ReplicaId::FIRST, 300)];
         let founding = Founding { cluster: 7, seed: 8, segments: 300, max_value_len: 1 << 20, disks };
-        let bytes = [7, 8, 172, 2, 128, 128, 64, 1, 1, 172, 2, 1, 5, 128, 128, 128, 1];
-        let text = "cluster 0000000000000007 (founded as 0000012c), 300 segments, values up to 1048576 bytes, key hash 1, commands 5, --log-file-mb 2";
+        let bytes = [7, 8, 172, 2, 128, 128, 64, 1, 1, 172, 2, 1, COMMANDS_VERSION as u8, 128, 128, 128, 1];
+        let text = format!(
+            "cluster 0000000000000007 (founded as 0000012c), 300 segments, values up to 1048576 bytes, key hash 1, \
+             commands {COMMANDS_VERSION}, --log-file-mb 2"
+        );
         // Older releases refuse a release that hashes anything else.
-        assert_eq!(agreement(&founding, 2 << 20), Agreement::new(&bytes, text));
+        assert_eq!(agreement(&founding, 2 << 20), Agreement::new(&bytes, &text));
     }
 }

@@ -264,7 +264,6 @@ pub(super) fn transport_options(environment: &Environment, cluster: &ClusterOpti
     TransportOptions {
         peers: cluster.peers.clone(),
         tls: cluster.tls.clone(),
-        versions: cluster.versions,
         ..TransportOptions::new(cluster.own, cluster.listen, Arc::clone(&environment.random))
     }
 }

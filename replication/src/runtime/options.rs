@@ -5,7 +5,6 @@ use crate::parallelizer::Kind;
 use crate::paxos::ReplicaId;
 use crate::recovery::RecoveryMode;
 use crate::transport::TlsSource;
-use crate::wire::WireVersions;
 use skink_engine::engine::EngineOptions;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -55,8 +54,6 @@ pub struct ClusterOptions {
     pub tls: Option<Arc<dyn TlsSource>>,
     /// How long a client waits for a quorum before it gets an error.
     pub request_timeout: Duration,
-    /// The supported wire versions: [`WireVersions::OWN`], except in tests.
-    pub versions: WireVersions,
 }
 
 impl Default for ReplicaOptions {

@@ -36,7 +36,6 @@ mod tests {
     use skink_replication::address::Endpoint;
     use skink_replication::paxos::ReplicaId;
     use skink_replication::runtime::ClusterOptions;
-    use skink_replication::wire::WireVersions;
 
     #[test]
     fn wildcard_becomes_the_advertised_host_or_that_of_the_peer_address() {
@@ -49,7 +48,6 @@ mod tests {
             peers: [(ReplicaId::FIRST, "[fd00::1]:7380".to_string())].into(),
             tls: None,
             request_timeout: std::time::Duration::ZERO,
-            versions: WireVersions::OWN,
         });
         let text = |config: &ServerConfig, client: &str| {
             let advertised = config.advertised(client.parse().unwrap(), "[::]:2".parse().ok());

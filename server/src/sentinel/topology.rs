@@ -146,8 +146,11 @@ mod tests {
             checkpoint: zero,
             debt: 0,
         });
-        let advertised =
-            |port| Advertised { client: Endpoint { host: "host".into(), port }, sentinel: None, terms: Default::default() };
+        let advertised = |port| Advertised {
+            client: Endpoint { host: "host".into(), port },
+            sentinel: None,
+            terms: Default::default(),
+        };
         let status = ClusterStatus {
             own: ids[0],
             leader: ReplicaId::new(leader),

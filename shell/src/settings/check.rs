@@ -11,7 +11,6 @@ use skink_replication::parallelizer::{DEFAULT_BITMAP_BITS, Kind};
 use skink_replication::paxos::ReplicaId;
 use skink_replication::recovery::RecoveryMode;
 use skink_replication::runtime::ClusterOptions;
-use skink_replication::wire::WireVersions;
 use skink_server::{Certificate, PeerCertificate, SentinelConfig, ServerConfig, UserFile};
 use std::fmt;
 use std::io;
@@ -431,7 +430,6 @@ fn cluster(
         // The server loads the peer certificate.
         tls: None,
         request_timeout: request_timeout.unwrap_or(REQUEST_TIMEOUT),
-        versions: WireVersions::OWN,
     }))
 }
 

@@ -36,6 +36,7 @@ mod sentinel;
 mod slow_reads;
 mod stalls;
 mod tls;
+mod upgrade;
 
 /// Options for a data directory with few, small files.
 const SMALL: &[&str] =

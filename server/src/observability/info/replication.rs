@@ -131,7 +131,6 @@ mod tests {
     use skink_replication::paxos::ReplicaId;
     use skink_replication::runtime::ClusterOptions;
     use skink_replication::status::{ClusterStatus, Condition, ReplicaStatus, Role};
-    use skink_replication::wire::WireVersions;
     use std::time::Duration;
 
     fn id(number: u8) -> ReplicaId {
@@ -245,7 +244,6 @@ mod tests {
             peers: [(id(1), "a:7401".to_string()), (id(2), "b:7402".to_string())].into(),
             tls: None,
             request_timeout: Duration::from_millis(5000),
-            versions: WireVersions::OWN,
         };
         let fields = settings(&options, None);
         assert_eq!(field(&fields, "cluster.members"), Some("1=a:7401,2=b:7402"));

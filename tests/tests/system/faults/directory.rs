@@ -29,8 +29,12 @@ fn original() -> (TempDir, PathBuf, State) {
 
 /// Checks that a server refuses the directory and prints everything in `says`.
 fn assert_refused(data: &Path, says: &[&str]) {
+    assert_exits(data, 1, says);
+}
+
+fn assert_exits(data: &Path, code: i32, says: &[&str]) {
     let Err(refusal) = Server::try_on(data, OPTIONS) else { panic!("{} was accepted", data.display()) };
-    assert_eq!(refusal.status.code(), Some(1), "{}", refusal.text);
+    assert_eq!(refusal.status.code(), Some(code), "{}", refusal.text);
     for what in says {
         assert!(refusal.text.contains(what), "{what:?} is not in: {}", refusal.text);
     }
@@ -67,7 +71,7 @@ fn newer_format_version_is_refused() {
     let (_folder, data, state) = original();
     // The server must not fall back to the older checkpoint.
     let manifest = newest_checkpoint(&data).join("MANIFEST");
-    for (path, reads) in [(manifest, "reads version 4"), (data.join("FORMAT"), "reads version 1")] {
+    for (path, reads) in [(manifest, "reads version 4"), (data.join("FORMAT"), "reads version 2")] {
         let bytes = fs::read(&path).unwrap();
         let mut other = bytes.clone();
         other[8] = 9;
@@ -77,7 +81,11 @@ fn newer_format_version_is_refused() {
         other[end..end + 4].copy_from_slice(&crc.to_le_bytes());
         fs::write(&path, &other).unwrap();
         let newer = "was written by a newer version of skink";
-        assert_refused(&data, &[path.to_str().unwrap(), newer, "format version 9", reads, "the program that wrote it"]);
+        assert_exits(
+            &data,
+            2,
+            &[path.to_str().unwrap(), newer, "format version 9", reads, "the program that wrote it"],
+        );
         assert_eq!(fs::read(&path).unwrap(), other);
         fs::write(&path, bytes).unwrap();
     }

@@ -8,7 +8,7 @@ use crate::results::Measurement;
 use crate::workload::Random;
 use skink_engine::command::{Access, Command, Put, PutMode, Reply};
 use skink_engine::error::Fault;
-use skink_engine::key::{Key, KeyHash};
+use skink_engine::key::{Key, KeyHash, Space};
 use skink_engine::position::{Instance, Revision};
 use skink_replication::batch::LocalCommand;
 use skink_replication::executor::Executor;
@@ -62,7 +62,8 @@ fn simulate(kind: Kind, batches: &[Batch]) -> (f64, f64) {
     let footprints = batches.iter().map(|batch| {
         let mut footprints = Footprints::default();
         for key in batch {
-            footprints.push_keys([Touch { digest: hash(key).digest(), access: Access::Write }]);
+            footprints
+                .push_keys([Touch { digest: hash(Key::new(Space::DEFAULT, key)).digest(), access: Access::Write }]);
         }
         footprints
     });

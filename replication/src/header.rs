@@ -160,7 +160,7 @@ mod tests {
             Command::Put(Put::new(PutMode::Create, "d", "1")),
         ];
         let expected = [(b"a", Touch::Write), (b"b", Touch::Read), (b"c", Touch::Overwrite), (b"d", Touch::Write)];
-        let expected = expected.map(|(key, touch)| (hash(key).digest(), touch));
+        let expected = expected.map(|(key, touch)| (hash(key.into()).digest(), touch));
         assert_eq!(Digests::of(commands.iter(), hash), Digests::Keys(KeyDigests::new(expected)));
         let with_flush = [Command::Flush];
         assert_eq!(Digests::of(commands.iter().chain(&with_flush), hash), Digests::Everything);

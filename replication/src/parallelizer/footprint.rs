@@ -144,7 +144,7 @@ mod tests {
             transaction(Vec::new()),
             read("b"),
         ];
-        let touch = |key: &str, access| Touch { digest: hash(key.as_bytes()).digest(), access };
+        let touch = |key: &str, access| Touch { digest: hash(key.into()).digest(), access };
         let mut both = vec![touch("a", Access::Write), touch("b", Access::Read)];
         both.sort_unstable_by(|left, right| right.cmp(left));
         let expected = [

@@ -15,6 +15,7 @@ use skink_engine::command::{Command, Entry, Pattern, Range, RangeQuery, Reply, V
 use skink_engine::engine::PinnedCut;
 use skink_engine::error::Fault;
 use skink_engine::evaluate::{View, Walk};
+use skink_engine::key::Space;
 use std::rc::Rc;
 use std::sync::Arc;
 use tokio::sync::OwnedSemaphorePermit;
@@ -61,7 +62,7 @@ impl Snapshot {
         let matcher = self.query.pattern.as_ref().map(Pattern::matcher);
         let max_rows = self.query.limit.min(PAGE_ROWS) as usize;
         let (mut entries, mut bytes) = (Vec::new(), 0);
-        self.cut.walk(&range, order, &mut |key, stored| {
+        self.cut.walk(Space::DEFAULT, &range, order, &mut |key, stored| {
             let is_selected = stored.is_visible_at(self.now_ms) && matcher.as_ref().is_none_or(|it| it.matches(key));
             if is_selected && entries.len() < max_rows {
                 let value = Bytes::copy_from_slice(stored.value);
@@ -140,7 +141,7 @@ fn pin(context: Rc<ThreadContext>, selection: Selection, permit: OwnedSemaphoreP
             Err(_) => return OperationResult::Close,
         };
         let now_ms = if is_log_blocked { replica.read_time().now_ms.max(cut.time_ms()) } else { cut.time_ms() };
-        match cut.count() {
+        match cut.count(Space::DEFAULT) {
             Ok(keys) => {
                 let snapshot = Box::new(Snapshot { cut, now_ms, query, position: None, _permit: permit });
                 OperationResult::Exported(snapshot, Reply::Integer(keys.try_into().unwrap_or(i64::MAX)), shape)

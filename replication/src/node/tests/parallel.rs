@@ -10,6 +10,7 @@ use crate::parallelizer::pool::{Done, Work};
 use parking_lot::Mutex;
 use skink_engine::command::Command;
 use skink_engine::error::Fault;
+use skink_engine::key::Key;
 use skink_engine::wal::BodyReader;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +20,7 @@ fn give_parallel_executor(cluster: &mut Cluster, number: u8) {
     let node = cluster.node(number);
     let engine = Arc::clone(&node.core.cx.engine);
     let executor = OnEngine::new(&engine);
-    node.set_parallel_executor(Box::new(Simulated::new(Kind::Table, 3, 7, executor, move |key: &[u8]| {
+    node.set_parallel_executor(Box::new(Simulated::new(Kind::Table, 3, 7, executor, move |key: Key<'_>| {
         engine.hash(key)
     })));
 }

@@ -64,8 +64,8 @@ pub enum Keys {
     EachOnce,
     /// Drawn uniformly.
     Uniform,
-    /// Drawn uniformly from the lower half until [`Control::switch_halves`]. After that, drawn from the lower half with this
-    /// probability, and otherwise from the upper half.
+    /// Drawn uniformly from the lower half until [`Control::switch_halves`]. After that, drawn from the lower half with
+    /// this probability, and otherwise from the upper half.
     Halves(f64),
 }
 

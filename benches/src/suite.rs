@@ -300,8 +300,8 @@ impl<'a> Run<'a> {
         });
     }
 
-    /// Measures each mode with dependency probabilities of 0% and 5% (`MODE-0`, `MODE-5`), and with 5% and an empty disk
-    /// (`MODE-empty`).
+    /// Measures each mode with dependency probabilities of 0% and 5% (`MODE-0`, `MODE-5`), and with 5% and an empty
+    /// disk (`MODE-empty`).
     fn recovery(&mut self) {
         let settings = self.settings;
         // Each run gets a new cluster that takes no automatic checkpoint, which would discard the log to be replayed.

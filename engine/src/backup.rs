@@ -205,8 +205,8 @@ impl Backups {
     }
 }
 
-/// Encodes the manifest that completes the backup in `folder`. It lists the archive, whose history may have gaps: nothing
-/// else would show that a copy has lost a part.
+/// Encodes the manifest that completes the backup in `folder`. It lists the archive, whose history may have gaps:
+/// nothing else would show that a copy has lost a part.
 fn encode_manifest(disk: &dyn Disk, folder: &Path, manifest: &Manifest) -> Result<Vec<u8>, Fault> {
     let archive = Directory::at(folder).archive();
     let parts = match disk.list(&archive) {

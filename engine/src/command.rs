@@ -61,7 +61,8 @@ use crate::key::Space;
 use evaluation::{Evaluated, Evaluation};
 use serde::{Deserialize, Serialize};
 
-/// The version of the commands' encoding and semantics. Replicas with different versions do not connect.
+/// The version of the commands: their encoding, effects and replies, and how headers describe them. Replicas with
+/// different versions cannot be in one cluster, and logged commands of another version are never executed.
 pub const COMMANDS_VERSION: u16 = 6;
 
 /// The maximum key length, in bytes.
@@ -98,7 +99,7 @@ pub enum Action {
     Bitmap(BitmapCommand),
 }
 
-/// These two functions see a transaction only if it is nested in another.
+/// A transaction is described and evaluated through its parts, so here it stands for a nested one.
 impl Action {
     #[inline(always)]
     fn describe(&self) -> Description<'_> {

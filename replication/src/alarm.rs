@@ -105,17 +105,18 @@ impl Alarm {
     pub fn action(self) -> &'static str {
         match self {
             Alarm::Corruption => {
-                "check the disk, then start this replica with an empty data directory, or restore a single server from a backup"
+                "check the disk, then start this replica with an empty data directory, or restore a single \
+                 server from a backup"
             }
             Alarm::Divergence => {
-                "start all replicas, so that a majority can stop the one that differs; if none stops, run `skink verify` on \
-                 each data directory, and start the wrong replica with an empty one"
+                "start all replicas, so that a majority can stop the one that differs; if none stops, run \
+                 `skink verify` on each data directory, and start the wrong replica with an empty one"
             }
             Alarm::DiskFull | Alarm::LowDisk => "free disk space or delete keys; no restart is needed",
             Alarm::NoQuorum => "start the missing replicas, or repair the network",
             Alarm::ClockAhead => {
-                "correct the clocks if they are behind; otherwise wait until they catch up, or stop the servers and repair \
-                 the data with `skink restore --reset-clock`"
+                "correct the clocks if they are behind; otherwise wait until they catch up, or stop the servers \
+                 and repair the data with `skink restore --reset-clock`"
             }
             Alarm::ConnectionLimit => {
                 "close leaked or idle client connections; if maxclients is below 10000, raise the open-file limit"
@@ -126,7 +127,8 @@ impl Alarm {
             Alarm::UsersDiffer => "give every replica the same --acl-file or --password-file",
             Alarm::UsersInvalid => "correct the file; no restart is needed",
             Alarm::MajorityLost => {
-                "erase no other disk, and follow \"Lost majority\" in the disaster recovery guide (disaster-recovery.md)"
+                "erase no other disk, and follow \"Lost majority\" in the disaster recovery guide \
+                 (disaster-recovery.md)"
             }
             Alarm::StateLost => {
                 "erase no other disk, and follow \"Lost state\" in the disaster recovery guide (disaster-recovery.md)"

@@ -273,8 +273,8 @@ impl Bootstrap {
                 }
             };
             return Err(format!(
-                "the directory of replica {from} {}, this one {}: begin with empty directories, or restore the same backup for \
-                 each replica, with the same --revision-steps and --reset-clock. After --force-new-cluster or --shift-deadlines, restore \
+                "the directory of replica {from} {}, this one {}: begin with empty directories, or restore the \
+                 same backup for each replica, with the same --revision-steps and --reset-clock. After --force-new-cluster or --shift-deadlines, restore \
                  the others from the first one's new directory",
                 state(&announcement.restored),
                 state(&self.restored)

@@ -83,8 +83,8 @@ impl OrderingMetadata {
             None => Ok(None),
             Some((&VERSION, body)) => decode(body).map(Some),
             Some((version, _)) => Err(format!(
-                "the checkpoint was written by another build of Skink: its consensus state has format version {version}, \
-                 and this build reads only version {VERSION}"
+                "the checkpoint was written by another build of Skink: its consensus state has format version \
+                 {version}, and this build reads only version {VERSION}"
             )),
         }
     }

@@ -4,7 +4,8 @@
 //! backup ----------------------------------.
 //! base + history up to a target -----------+
 //! survivor: checkpoint + accepted log -----+--> reset the clock (optional) --> advance revisions --> new cluster
-//! output of a restore, not used yet ------------------------------------------ identical copy -----> the same new cluster
+//! output of a restore, not used yet ------------------------------------------ identical copy -----> the same new
+//! cluster
 //! ```
 //!
 //! The old cluster may have handed out revisions that the source knows nothing about. The new one therefore continues a
@@ -255,8 +256,8 @@ fn data_directory_of(environment: &Environment, source: &Path) -> Result<Option<
 
 fn not_a_data_directory(source: &Path) -> Fault {
     Fault::Refused(format!(
-        "{} is not a data directory: --force-new-cluster needs the survivor's whole directory, with FORMAT and log/; a backup is \
-         restored without that flag",
+        "{} is not a data directory: --force-new-cluster needs the survivor's whole directory, with FORMAT and \
+         log/; a backup is restored without that flag",
         source.display()
     ))
 }
@@ -270,12 +271,14 @@ fn has_writes_after(environment: &Environment, directory: &Directory, instance: 
 /// The instance so many steps after `last`. One more step must fit behind it, for the new cluster to use.
 fn advance(last: Instance, steps: u32) -> Result<Instance, Fault> {
     let instance = REVISION_STEP.checked_mul(steps.into()).and_then(|distance| last.get().checked_add(distance));
-    instance.filter(|instance| *instance <= Instance::MAX.get() - REVISION_STEP).and_then(Instance::new).ok_or_else(|| {
-        Fault::Refused(format!(
-            "revisions cannot advance by {steps} step(s) from instance {last} without overflowing; use a smaller --revision-steps, or copy \
-             the keys to a new cluster"
-        ))
-    })
+    instance.filter(|instance| *instance <= Instance::MAX.get() - REVISION_STEP).and_then(Instance::new).ok_or_else(
+        || {
+            Fault::Refused(format!(
+                "revisions cannot advance by {steps} step(s) from instance {last} without overflowing; use a \
+             smaller --revision-steps, or copy the keys to a new cluster"
+            ))
+        },
+    )
 }
 
 #[cfg(test)]

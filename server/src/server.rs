@@ -200,8 +200,8 @@ pub fn start_reporting(config: ServerConfig, on_waiting: fn()) -> Result<Running
     let max_connections = config.max_connections.min(room_for_connections);
     if max_connections < config.max_connections {
         tracing::warn!(
-            "the open file limit allows {max_connections} clients at a time instead of {}: raise it with ulimit -n, or LimitNOFILE in a \
-             systemd unit",
+            "the open file limit allows {max_connections} clients at a time instead of {}: raise it with ulimit \
+             -n, or LimitNOFILE in a systemd unit",
             config.max_connections
         );
     }

@@ -93,8 +93,8 @@ pub fn check_owner_can_read(data: &Path, backup: &Path) -> Result<(), Fault> {
     };
     match std::thread::scope(|scope| scope.spawn(read_as_owner).join()) {
         Ok(Err(error)) if error.kind() == io::ErrorKind::PermissionDenied => Err(Fault::Refused(format!(
-            "{} is for uid {}, who has no permission to read {}, and the server needs that with --on-demand; grant it, run the restore as \
-             that user, or leave out --on-demand",
+            "{} is for uid {}, who has no permission to read {}, and the server needs that with --on-demand; \
+             grant it, run the restore as that user, or leave out --on-demand",
             data.display(),
             owner.uid(),
             backup.display()

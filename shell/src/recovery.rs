@@ -208,8 +208,8 @@ pub(crate) mod tests {
         );
         assert_eq!(
             recovery.fields(),
-            "state=catching-up mode=on-demand old_batches=20000 left_batches=1200 handoff_from= handoff_segments= segments=256 \
-             time_left_ms=2100 parked_reads=2 parked_batches=1 longest_wait_ms=40 keys_installed= keys= fallback= \
+            "state=catching-up mode=on-demand old_batches=20000 left_batches=1200 handoff_from= \
+             handoff_segments= segments=256 time_left_ms=2100 parked_reads=2 parked_batches=1 longest_wait_ms=40 keys_installed= keys= fallback= \
              segments_installed=17 batches_per_second=571 handoff_bytes_per_second= early_reads=1234 early_commands=5"
         );
     }

@@ -51,8 +51,8 @@ pub(crate) fn check_is_permanent(environment: &Environment, folder: &Path) -> Re
     let above = folder.parent().and_then(Path::parent);
     if above.is_some_and(|above| environment.disk.metadata(&above.join("FORMAT")).is_ok()) {
         return Err(Fault::Refused(format!(
-            "{} is in a data directory, whose server removes it when there are newer checkpoints: copy it elsewhere, or \
-             restore it without --on-demand",
+            "{} is in a data directory, whose server removes it when there are newer checkpoints: copy it \
+             elsewhere, or restore it without --on-demand",
             folder.display()
         )));
     }

@@ -29,8 +29,8 @@ pub enum BitmapCommand {
     /// Replies with the offset of the first such bit in a range, or -1 (`BITPOS`). Zeros follow a range without an end,
     /// and fill a missing key whatever the range.
     Find { key: Bytes, bit: bool, range: BitRange },
-    /// Replies with `if_missing` if the key does not exist, and otherwise fails with the text `error`. Redis looks at the
-    /// range of `BITCOUNT` and `BITPOS` only after it has found the key.
+    /// Replies with `if_missing` if the key does not exist, and otherwise fails with the text `error`. Redis looks at
+    /// the range of `BITCOUNT` and `BITPOS` only after it has found the key.
     InvalidRange { key: Bytes, if_missing: i64, error: String },
     /// Combines values, padded with zeros to the longest (`BITOP`), and replies with the result's length in bytes. The
     /// destination loses its expiry, and an empty result deletes it.
@@ -52,8 +52,8 @@ impl BitRange {
     /// The whole value.
     pub const ALL: BitRange = BitRange { start: 0, end: None, unit: BitUnit::Byte };
 
-    /// Returns whether both positions count from the end and are in the wrong order. [`BitmapCommand::Count`] then counts
-    /// nothing, even if both would be clamped to the first position.
+    /// Returns whether both positions count from the end and are in the wrong order. [`BitmapCommand::Count`] then
+    /// counts nothing, even if both would be clamped to the first position.
     pub fn is_inverted_from_end(&self) -> bool {
         self.end.is_some_and(|end| end < self.start && self.start < 0)
     }

@@ -59,7 +59,8 @@ impl Limit {
                  database while others have keys, repeat DELETE WHERE KEY LIKE '%' LIMIT {MAX_RANGE_LIMIT}"
             ),
             Limit::RangeDeletions => format!(
-                "more than {max} keys match, so nothing was changed; add LIMIT {max}, and repeat until 0 keys are deleted"
+                "more than {max} keys match, so nothing was changed; add LIMIT {max}, and repeat until 0 keys \
+                 are deleted"
             ),
         }
     }

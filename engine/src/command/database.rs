@@ -1,7 +1,7 @@
 //! Commands on keys that they do not name: ranges, scans, counts and flushes.
 //!
-//! Their size says nothing about their cost, and a replica executes nothing else while one of them writes. Both the keys
-//! that they delete and those that they pass over on the way are therefore limited.
+//! Their size says nothing about their cost, and a replica executes nothing else while one of them writes. Both the
+//! keys that they delete and those that they pass over on the way are therefore limited.
 
 use super::description::Cost;
 use super::evaluation::{Evaluated, Evaluation};
@@ -35,8 +35,8 @@ pub enum DatabaseCommand {
     /// Deletes the keys that a range read without a cap would return: [`Reply::RangeDeleted`]. Fails without effect
     /// beyond [`MAX_RANGE_LIMIT`] or [`MAX_EXAMINED_KEYS`].
     DeleteRange(RangeQuery),
-    /// Examines about `limit` keys from `cursor`, which is 0 at the start and the end. Replies with the next cursor as a
-    /// string, and an array of the keys that match `pattern` and whose type has the name `type_name`.
+    /// Examines about `limit` keys from `cursor`, which is 0 at the start and the end. Replies with the next cursor as
+    /// a string, and an array of the keys that match `pattern` and whose type has the name `type_name`.
     Scan { cursor: u64, limit: u32, pattern: Option<Pattern>, type_name: Option<Bytes> },
     /// Replies with the key that the random number `seed` picks, or with null if there is none.
     RandomKey { seed: u64 },
@@ -153,8 +153,8 @@ fn delete_range(cx: &mut Evaluation<'_>, query: &RangeQuery) -> Evaluated {
         examined += 1;
         if examined > MAX_EXAMINED_KEYS {
             let text = format!(
-                "more than {MAX_EXAMINED_KEYS} keys would be examined, so nothing was changed; narrow the range with AND \
-                 KEY BETWEEN"
+                "more than {MAX_EXAMINED_KEYS} keys would be examined, so nothing was changed; narrow the range \
+                 with AND KEY BETWEEN"
             );
             return Err(CommandError::Other(text.into()).into());
         }

@@ -46,8 +46,8 @@ impl Float {
         finite((finite(self.unpack())? + finite(other.unpack())?).value).map(Float::pack)
     }
 
-    /// Returns the [work](super::MAX_WORK) of parsing this text. Rounding a number near the midpoint of two floats takes
-    /// time quadratic in its length, and the exponent decides how large a power of ten must be computed.
+    /// Returns the [work](super::MAX_WORK) of parsing this text. Rounding a number near the midpoint of two floats
+    /// takes time quadratic in its length, and the exponent decides how large a power of ten must be computed.
     pub(super) fn work_to_parse(text: &[u8]) -> u64 {
         if text.len() > Float::MAX_TEXT_LEN {
             return 0;

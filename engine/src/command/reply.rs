@@ -28,8 +28,8 @@ pub struct Entry {
 
 /// The reply to a command. Every replica computes the same reply to the same command, except for scans.
 ///
-/// The first variants are the general values of RESP3. Those from [`Reply::Written`] on carry more than a Redis client is
-/// told, such as revisions.
+/// The first variants are the general values of RESP3. Those from [`Reply::Written`] on carry more than a Redis client
+/// is told, such as revisions.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Reply {
     /// No value.

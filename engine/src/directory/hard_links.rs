@@ -35,8 +35,8 @@ pub(super) fn unshare(environment: &Environment, directory: &Directory, format: 
     let free = disk.free_bytes(root).map_err(Fault::io("checking free space at", root))?;
     if free < bytes {
         return Err(Fault::Refused(format!(
-            "{} shares its files with a hard-link copy and needs {} MiB for files of its own, but only {} MiB are free; \
-             free some space, or remove the other copy",
+            "{} shares its files with a hard-link copy and needs {} MiB for files of its own, but only {} MiB \
+             are free; free some space, or remove the other copy",
             root.display(),
             bytes.div_ceil(1 << 20),
             free >> 20

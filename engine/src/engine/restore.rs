@@ -1,7 +1,8 @@
 //! Builds a data directory from a checkpoint.
 //!
 //! ```text
-//! open the source -> lock the target -> FORMAT (being restored) -> copy and verify -> rewrite (optional) -> FORMAT (complete)
+//! open the source -> lock the target -> FORMAT (being restored) -> copy and verify -> rewrite (optional) -> FORMAT
+//! (complete)
 //! ```
 //!
 //! A restore that fails erases what it wrote. One that is killed leaves a directory marked as half restored: no server

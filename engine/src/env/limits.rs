@@ -74,7 +74,8 @@ impl Limits {
         if self.mappings < mappings {
             let limit = self.mappings;
             return Err(format!(
-                "vm.max_map_count is {limit}, and {segments} segments need {mappings}: raise it with sysctl -w vm.max_map_count={mappings}"
+                "vm.max_map_count is {limit}, and {segments} segments need {mappings}: raise it with sysctl -w \
+                 vm.max_map_count={mappings}"
             ));
         }
         // Writes are refused when a segment reaches three quarters of the limit; those in flight must still fit.
@@ -86,8 +87,8 @@ impl Limits {
         let total: u64 = lens.clone().sum();
         if total > self.mapping_budget() / 2 {
             return Err(format!(
-                "the address space limit (RLIMIT_AS) is {} MiB, and {} MiB of segment files need {} MiB: raise it with ulimit -v, or \
-                 LimitAS in a systemd unit",
+                "the address space limit (RLIMIT_AS) is {} MiB, and {} MiB of segment files need {} MiB: raise \
+                 it with ulimit -v, or LimitAS in a systemd unit",
                 self.address_space >> 20,
                 total >> 20,
                 (total >> 20) * 8
@@ -101,8 +102,8 @@ impl Limits {
             return Ok(());
         }
         Err(format!(
-            "the file size limit (RLIMIT_FSIZE) is {} bytes, and this data directory needs {needed}: raise it with ulimit -f, or \
-             LimitFSIZE in a systemd unit",
+            "the file size limit (RLIMIT_FSIZE) is {} bytes, and this data directory needs {needed}: raise it \
+             with ulimit -f, or LimitFSIZE in a systemd unit",
             self.file_len
         ))
     }
@@ -114,8 +115,8 @@ impl Limits {
             bytes => format!("{} MiB", bytes >> 20),
         };
         let text = format!(
-            "no address space is left for segment files (RLIMIT_AS is {limit}, vm.max_map_count is {}): delete keys, or restart with a \
-             higher ulimit -v or vm.max_map_count",
+            "no address space is left for segment files (RLIMIT_AS is {limit}, vm.max_map_count is {}): delete \
+             keys, or restart with a higher ulimit -v or vm.max_map_count",
             self.mappings
         );
         io::Error::new(io::ErrorKind::QuotaExceeded, text)

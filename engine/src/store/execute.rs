@@ -138,7 +138,8 @@ impl Store {
         Ok(Locked { guards, seed: self.place.seed, segments: self.place.segments, checked: RefCell::default() })
     }
 
-    /// Returns whether the command needs keys in sorted order. Sorting reads every key added since the last index image.
+    /// Returns whether the command needs keys in sorted order. Sorting reads every key added since the last index
+    /// image.
     fn needs_key_order(&self, command: &Command) -> bool {
         command.descriptions().any(|description| match description.keys {
             Keys::Range(_) => true,

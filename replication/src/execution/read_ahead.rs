@@ -10,6 +10,7 @@
 use crate::batch::{self, LocalCommand};
 use crate::header::Header;
 use crate::thread::{ReaderThread, wal_reader};
+use skink_engine::error::Fault;
 use skink_engine::position::LogPosition;
 use skink_engine::wal::LogFiles;
 use std::collections::VecDeque;
@@ -129,7 +130,8 @@ fn read(files: &LogFiles, wanted: &Receiver<Vec<OldBatch>>, results: &SyncSender
         let (mut group, mut bytes) = (Vec::with_capacity(GROUP), 0);
         let mut left = batches.len();
         for OldBatch { number, header, position } in batches {
-            let commands = read(position).and_then(|body| batch::commands(&header, &body.into()).ok());
+            // In-order execution reads a payload again if this fails, and reports the fault with its position.
+            let commands = read(position).and_then(|body| batch::commands(&header, &body.into(), Fault::Refused).ok());
             let len = commands.iter().flatten().map(|local| local.command.size()).sum::<usize>();
             bytes += len;
             left -= 1;

@@ -30,8 +30,8 @@ impl StateLoss {
     }
 }
 
-/// Returns the members' progress if all of them are reachable and behind, and neither a full disk nor a transfer to this
-/// replica explains that.
+/// Returns the members' progress if all of them are reachable and behind, and neither a full disk nor a transfer to
+/// this replica explains that.
 fn progress_if_all_wait(core: &Core, recovery: &Recovery) -> Option<Vec<Instance>> {
     let (statuses, decided) = (core.statuses(), core.paxos().decided().max(core.statuses().decided()));
     if core.paxos().is_standalone() || recovery.is_receiving_state() {

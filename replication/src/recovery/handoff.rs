@@ -200,8 +200,8 @@ impl Recovery {
         let (cut, without_donor) = (handoff.snapshot_index(), handoff.ticks_without_donor(core.cx.now));
         if without_donor >= STRANDED_TICKS && can_replay {
             return Err(Fault::StartAgain(format!(
-                "no replica can complete the hand-off at instance {cut}: recovering from the local checkpoint by replay \
-                 instead"
+                "no replica can complete the hand-off at instance {cut}: recovering from the local checkpoint \
+                 by replay instead"
             )));
         }
         if without_donor >= LOST_TICKS && !handoff.is_secondary(from) {

@@ -396,8 +396,8 @@ impl Runner {
                      disk"
                 ),
                 Output::Diverged { peer, instance } => tracing::error!(
-                    "the log of replica {peer} differs from this replica's at instance {instance}: a data directory was \
-                     probably rolled back to an older copy. The two do not work together; the one that differs from a \
+                    "the log of replica {peer} differs from this replica's at instance {instance}: a data \
+                     directory was probably rolled back to an older copy. The two do not work together; the one that differs from a \
                      majority will stop"
                 ),
                 Output::Answer(reply, outcome) => {

@@ -94,8 +94,8 @@ fn probe(
     }
     if !unreached.is_empty() {
         return Err(format!(
-            "it cannot connect to replica {}. Check that its --cluster setting has the members' peer addresses, not their \
-             client addresses, and see its log",
+            "it cannot connect to replica {}. Check that its --cluster setting has the members' peer addresses, \
+             not their client addresses, and see its log",
             unreached.join(" and replica ")
         ));
     }
@@ -128,7 +128,8 @@ fn check(own: &Announcement, newcomer: ReplicaId, theirs: &Announcement) -> Resu
         return Ok(());
     }
     Err(format!(
-        "its --cluster setting lacks replica {}. Restart it with all current members and replica {newcomer} in --cluster",
+        "its --cluster setting lacks replica {}. Restart it with all current members and replica {newcomer} in \
+         --cluster",
         unknown.join(" and replica ")
     ))
 }

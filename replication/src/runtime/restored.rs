@@ -36,8 +36,8 @@ pub(super) fn restored_in(environment: &Environment, root: &Path) -> Result<Rest
     let shown = root.display();
     if !is_unused_restore(environment, &directory)? {
         return Err(Fault::Refused(format!(
-            "{shown} holds the data of a single replica: start it without --cluster, or name an empty folder. To begin a cluster \
-             with its state, take a backup, and restore that for each replica; or use skink restore --force-new-cluster"
+            "{shown} holds the data of a single replica: start it without --cluster, or name an empty folder. \
+             To begin a cluster with its state, take a backup, and restore that for each replica; or use skink restore --force-new-cluster"
         )));
     }
     let manifest = newest_checkpoint(environment, &directory)?;

@@ -1,7 +1,7 @@
 //! What a request or statement needs permission for.
 //!
-//! Keys are taken from the description of the command that will execute, not from the arguments, so a parser cannot reach
-//! a key that is not checked. No match here has a catch-all arm: a new request or statement needs a decision.
+//! Keys are taken from the description of the command that will execute, not from the arguments, so a parser cannot
+//! reach a key that is not checked. No match here has a catch-all arm: a new request or statement needs a decision.
 
 use crate::redis::{CommandSpec, ConnectionRequest, Flags, Request, table};
 use crate::statement::{ShowTopic, Statement, StatementKind};

@@ -1,5 +1,5 @@
-//! Requests that involve no keys, leave the server unchanged and are answered at once, so that a transaction may contain
-//! them.
+//! Requests that involve no keys, leave the server unchanged and are answered at once, so that a transaction may
+//! contain them.
 //!
 //! Answering such a request does not change the connection either. It collects [`Changes`], which a transaction applies
 //! only if it commits.

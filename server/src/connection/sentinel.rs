@@ -182,8 +182,8 @@ impl SentinelConnection {
                 Frame::Array(vec![Frame::bulk("pong"), Frame::bulk(text.unwrap_or_default())])
             }
             _ if is_restricted => Frame::error(format!(
-                "ERR Can't execute '{command}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed \
-                 in this context"
+                "ERR Can't execute '{command}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET \
+                 are allowed in this context"
             )),
             Query(query) => self.report().reply(&query),
             Shared(request) => self.execute(request),

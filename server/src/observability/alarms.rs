@@ -30,7 +30,8 @@ pub(crate) async fn watch(server: Arc<ServerContext>) {
         turned_away = refused + evicted;
         let detail = || {
             format!(
-                "the limit of {limit} client connections is reached ({refused} refused and {evicted} evicted since the start)"
+                "the limit of {limit} client connections is reached ({refused} refused and {evicted} evicted \
+                 since the start)"
             )
         };
         alarms.update(Alarm::ConnectionLimit, is_at_limit.then(detail));

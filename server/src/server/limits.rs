@@ -69,8 +69,8 @@ pub(crate) fn room_for_connections(config: &ServerConfig, segments: usize) -> Re
     let ports = ports(config);
     if limit < reserved + ports * MIN_CONNECTIONS {
         return Err(Fault::Refused(format!(
-            "the open file limit (RLIMIT_NOFILE) is {limit}. With {segments} segments the server needs at least {}, and {} to serve {} \
-             clients: raise it with ulimit -n, or LimitNOFILE in a systemd unit",
+            "the open file limit (RLIMIT_NOFILE) is {limit}. With {segments} segments the server needs at least \
+             {}, and {} to serve {} clients: raise it with ulimit -n, or LimitNOFILE in a systemd unit",
             reserved + ports * MIN_CONNECTIONS,
             reserved + ports * config.max_connections as u64,
             config.max_connections
@@ -102,7 +102,8 @@ fn check_memory(heap: u64) -> Result<(), Fault> {
     for (resource, needed, name, command, setting) in limits {
         if let Some(limit) = getrlimit(resource).current.filter(|limit| *limit < needed) {
             return Err(Fault::Refused(format!(
-                "the {name} is {} MiB, and at least {} MiB are needed: raise it with {command} {}, or {setting} in a systemd unit",
+                "the {name} is {} MiB, and at least {} MiB are needed: raise it with {command} {}, or {setting} \
+                 in a systemd unit",
                 limit >> 20,
                 needed >> 20,
                 needed >> 10

@@ -53,8 +53,8 @@ pub(super) fn text(arguments: &RestoreArguments, source: &Path, report: &Report,
     if report.replay.is_some() || report.point.is_some() || report.clock_reset.is_some() {
         let _ = writeln!(
             text,
-            "For a cluster, restore every other replica from this directory (or from a copy of all of it) before you start it:\n  \
-             skink restore {data} --data OTHER\nDo not start any replica on its old directory again."
+            "For a cluster, restore every other replica from this directory (or from a copy of all of it) \
+             before you start it:\n  skink restore {data} --data OTHER\nDo not start any replica on its old directory again."
         );
     }
     text
@@ -119,23 +119,23 @@ pub(super) fn warnings(arguments: &RestoreArguments, report: &Report, now_ms: u6
     warnings.extend(report.point.iter().flat_map(|it| point::warnings(arguments, it)));
     if let Some(fault) = &report.restored.unprotected {
         warnings.push(format!(
-            "the backup cannot be marked as in use ({}); do not let skink backup --keep remove it before the server has \
-             copied every segment",
+            "the backup cannot be marked as in use ({}); do not let skink backup --keep remove it before the \
+             server has copied every segment",
             fault.without_advice()
         ));
     }
     if report.skips_later_writes {
         warnings.push(format!(
-            "the data directory that holds {} may have newer writes in its log, and they were NOT restored; to keep them, stop its server \
-             and restore the directory itself with --force-new-cluster",
+            "the data directory that holds {} may have newer writes in its log, and they were NOT restored; to \
+             keep them, stop its server and restore the directory itself with --force-new-cluster",
             arguments.source.display()
         ));
     }
     let ahead_ms = report.restored.time_ms.saturating_sub(now_ms);
     if ahead_ms > MAX_LEAD_MS {
         warnings.push(format!(
-            "the restored ordered time is {}, {} ahead of this machine's clock, so expiry will not work; if this machine's clock is right, \
-             restore again with --reset-clock",
+            "the restored ordered time is {}, {} ahead of this machine's clock, so expiry will not work; if \
+             this machine's clock is right, restore again with --reset-clock",
             date(report.restored.time_ms),
             span(ahead_ms)
         ));

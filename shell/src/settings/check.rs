@@ -11,7 +11,6 @@ use skink_replication::parallelizer::{DEFAULT_BITMAP_BITS, Kind};
 use skink_replication::paxos::ReplicaId;
 use skink_replication::recovery::RecoveryMode;
 use skink_replication::runtime::ClusterOptions;
-use skink_replication::wire::WireVersions;
 use skink_server::{Certificate, PeerCertificate, SentinelConfig, ServerConfig, UserFile};
 use std::fmt;
 use std::io;
@@ -56,7 +55,8 @@ pub enum SettingsError {
     },
     /// This replica is not in the member list.
     #[error(
-        "replica {own} is not in the cluster, which has {members}: add {own}=HOST:PORT to --cluster, or correct --replica"
+        "replica {own} is not in the cluster, which has {members}: add {own}=HOST:PORT to --cluster, or correct \
+         --replica"
     )]
     NotAMember {
         /// This replica's number.
@@ -431,7 +431,6 @@ fn cluster(
         // The server loads the peer certificate.
         tls: None,
         request_timeout: request_timeout.unwrap_or(REQUEST_TIMEOUT),
-        versions: WireVersions::OWN,
     }))
 }
 

@@ -31,8 +31,8 @@ fn cells(row: &ReplicaRow) -> [String; 8] {
     ]
 }
 
-/// Formats a table of the replicas, followed by addresses, recoveries, alarms, whether one may be stopped, and a summary
-/// line.
+/// Formats a table of the replicas, followed by addresses, recoveries, alarms, whether one may be stopped, and a
+/// summary line.
 pub(super) fn table(snapshot: &Snapshot) -> String {
     let mut text = table::table(COLUMNS, snapshot.replicas.iter().map(cells));
     // Only sentinels hand out the advertised addresses.

@@ -5,7 +5,7 @@ use skink_engine::command::Context;
 use skink_engine::position::Instance;
 use skink_engine::testing::state::MapState;
 use skink_server::redis::{Request, parse};
-use skink_server::resp::{ReplyWriter, Arguments, ProtocolError, ProtocolVersion, RequestDecoder, RequestLimits};
+use skink_server::resp::{Arguments, ProtocolError, ProtocolVersion, ReplyWriter, RequestDecoder, RequestLimits};
 
 const LIMITS: RequestLimits = RequestLimits { max_arguments: 64, max_bulk_len: 4096, max_request_len: 16_384 };
 const MAX_VALUE_LEN: usize = 64 << 10;

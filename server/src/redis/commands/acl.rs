@@ -120,7 +120,8 @@ fn generate_password(reader: ArgumentReader) -> Parsed {
     match optional(reader, "GENPASS")?.map_or(Ok(DEFAULT_PASSWORD_BITS), |bits| integer(&bits))? {
         bits @ 1..=MAX_PASSWORD_BITS => request(AclRequest::GeneratePassword((bits as usize).div_ceil(4))),
         _ => Err(invalid(format!(
-            "ACL GENPASS argument must be the number of bits for the output password, a positive number up to {MAX_PASSWORD_BITS}"
+            "ACL GENPASS argument must be the number of bits for the output password, a positive number up to \
+             {MAX_PASSWORD_BITS}"
         ))),
     }
 }

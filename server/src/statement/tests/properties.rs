@@ -69,20 +69,27 @@ fn command() -> impl Strategy<Value = Statement> {
     prop_oneof![
         4 => put().prop_map(|(put, kind)| (Command::from(put), kind)),
         1 => bytes().prop_map(|key| (Command::from(StringCommand::Read { key }), StatementKind::Read)),
-        1 => vec(bytes(), 2..5).prop_map(|keys| (Command::from(StringCommand::ReadMany { keys }), StatementKind::ReadMany)),
-        3 => range_query().prop_map(|query| (Command::from(DatabaseCommand::ReadRange(query)), StatementKind::ReadWhere)),
+        1 => vec(bytes(), 2..5)
+            .prop_map(|keys| (Command::from(StringCommand::ReadMany { keys }), StatementKind::ReadMany)),
+        3 => range_query()
+            .prop_map(|query| (Command::from(DatabaseCommand::ReadRange(query)), StatementKind::ReadWhere)),
         1 => range_query().prop_map(|query| {
             let query = RangeQuery { limit: 65_536, with_values: false, order: Order::Ascending, ..query };
             (Command::from(DatabaseCommand::CountRange(query)), StatementKind::Count)
         }),
         1 => range_query().prop_map(|query| {
-            (Command::from(DatabaseCommand::DeleteRange(RangeQuery { with_values: false, ..query })), StatementKind::Delete)
+            (DatabaseCommand::DeleteRange(RangeQuery { with_values: false, ..query }).into(), StatementKind::Delete)
         }),
         1 => Just((Command::from(DatabaseCommand::Count), StatementKind::Count)),
         2 => (bytes(), condition())
-            .prop_map(|(key, condition)| (match condition { Some(condition) => KeyspaceCommand::DeleteIf { key, condition, unmet: Unmet::Fail }.into(), None => KeyspaceCommand::Delete { keys: vec![key] }.into() }, StatementKind::Delete)),
-        1 => vec(bytes(), 2..5).prop_map(|keys| (Command::from(KeyspaceCommand::Delete { keys }), StatementKind::Delete)),
-        1 => (bytes(), any::<i64>()).prop_map(|(key, by)| (Command::from(StringCommand::Increment { key, by }), StatementKind::Increment)),
+            .prop_map(|(key, condition)| (match condition {
+                Some(condition) => KeyspaceCommand::DeleteIf { key, condition, unmet: Unmet::Fail }.into(),
+                None => KeyspaceCommand::Delete { keys: vec![key] }.into(),
+            }, StatementKind::Delete)),
+        1 => vec(bytes(), 2..5)
+            .prop_map(|keys| (Command::from(KeyspaceCommand::Delete { keys }), StatementKind::Delete)),
+        1 => (bytes(), any::<i64>())
+            .prop_map(|(key, by)| (Command::from(StringCommand::Increment { key, by }), StatementKind::Increment)),
     ]
     .prop_map(statement)
 }
@@ -177,7 +184,8 @@ const SOUP: &[&str] = &[
 proptest! {
     #[test]
     fn literals_round_trip(key in bytes()) {
-        let expected = Statement::Command { command: Command::from(StringCommand::Read { key: key.clone() }), kind: StatementKind::Read, is_stale: false };
+        let command = StringCommand::Read { key: key.clone() }.into();
+        let expected = Statement::Command { command, kind: StatementKind::Read, is_stale: false };
         prop_assert_eq!(one(format!("READ {}", Literal(&key))), expected);
     }
 

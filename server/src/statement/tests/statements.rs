@@ -21,7 +21,7 @@ fn statements_parse_to_commands() {
     let put = |mode| Put::new(mode, "k", "v");
     let keeping = |mode| Put { expiry: Expiry::Keep, ..put(mode) };
     let value_is = |value| Some(Condition::ValueIs(key(value)));
-    let revision_42 = Some(Condition::RevisionIs(Revision::from_raw(42)));
+    let revision_42 = Condition::RevisionIs(Revision::from_raw(42));
     let cases = [
         ("CREATE 'k' = 'v'", Command::from(put(PutMode::Create)), StatementKind::Create),
         (
@@ -37,7 +37,11 @@ fn statements_parse_to_commands() {
         ),
         (
             "update 'k'='v' if revision=42 expire 500MS",
-            Command::from(Put { condition: revision_42.clone(), expiry: Expiry::InMs(500), ..put(PutMode::Update) }),
+            Command::from(Put {
+                condition: Some(revision_42.clone()),
+                expiry: Expiry::InMs(500),
+                ..put(PutMode::Update)
+            }),
             StatementKind::Update,
         ),
         ("UPSERT 'k' = 'v'", Command::from(keeping(PutMode::Upsert)), StatementKind::Upsert),
@@ -60,11 +64,7 @@ fn statements_parse_to_commands() {
         ),
         (
             "DELETE 'k' IF REVISION = 42",
-            Command::from(KeyspaceCommand::DeleteIf {
-                key: key("k"),
-                condition: revision_42.unwrap(),
-                unmet: Unmet::Fail,
-            }),
+            Command::from(KeyspaceCommand::DeleteIf { key: key("k"), condition: revision_42, unmet: Unmet::Fail }),
             StatementKind::Delete,
         ),
         (

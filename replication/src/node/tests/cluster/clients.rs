@@ -102,7 +102,6 @@ impl Cluster {
     /// Returns the read set of a multi-key read.
     pub(in crate::node::tests) fn touches_all(&mut self, keys: &[impl AsRef<[u8]>]) -> ReadSet {
         let engine = &self.node(1).core.cx.engine;
-        let keys: Vec<String> = keys.iter().map(ToString::to_string).collect();
         ReadSet::keys(keys.iter().map(Key::from), |key| engine.hash(key))
     }
 

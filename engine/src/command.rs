@@ -101,6 +101,7 @@ pub enum Action {
 
 /// A transaction is described and evaluated through its parts, so here it stands for a nested one.
 impl Action {
+    // Descriptions are inlined, so that each caller computes only the part that it uses.
     #[inline(always)]
     fn describe(&self) -> Description<'_> {
         match self {

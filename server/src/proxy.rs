@@ -186,6 +186,8 @@ struct InFlight {
 
 /// A command that is not in a batch yet.
 struct Pending {
+    /// [`Command::size`], which is too slow to compute at every step.
+    size: usize,
     local: LocalCommand,
     owner: Rc<Mailbox>,
     /// The position of its reply in the mailbox.
@@ -273,13 +275,13 @@ impl Proxy {
 
     /// Queues a connection's command. `is_ordered` is false for a read that only has to follow the connection's earlier
     /// writes. `bytes` is the approximate size of the command and its reply.
-    pub fn submit(&self, command: Command, is_ordered: bool, bytes: usize, mailbox: &Rc<Mailbox>) {
+    pub fn submit(&self, command: Command, is_ordered: bool, size: usize, bytes: usize, mailbox: &Rc<Mailbox>) {
         let mut state = self.state.borrow_mut();
         let local = LocalCommand { command, is_ordered };
         // Read the clock once for all commands that arrive before the next flush.
         let since = state.turn.get_or_insert_with(Instant::now);
         let (owner, position) = (Rc::clone(mailbox), mailbox.reserve());
-        let pending = Pending { local, owner, position, bytes, since: *since, observer: None };
+        let pending = Pending { local, owner, position, size, bytes, since: *since, observer: None };
         state.pending.push_back(pending);
         state.bytes += bytes;
         let was_short = state.pending_bytes < MAX_BATCH_BYTES;
@@ -330,7 +332,7 @@ impl Proxy {
             let (mut until, mut observers) = (since, Vec::new());
             // Two limits apply: the batch must fit the WAL, and all its replies are in memory at once.
             while commands.len() < MAX_BATCH_COMMANDS && len.max(bytes) < MAX_BATCH_BYTES {
-                let next_len = state.pending.front().map_or(0, |next| next.local.command.size());
+                let next_len = state.pending.front().map_or(0, |next| next.size);
                 if !commands.is_empty() && len + next_len > self.max_batch_len {
                     break;
                 }

@@ -95,26 +95,31 @@ impl Reply {
         self.weigh(size_of::<Reply>())
     }
 
+    #[inline]
     fn weigh(&self, overhead: usize) -> usize {
-        overhead
-            + match self {
-                Reply::Integer(_) | Reply::Double(_) | Reply::RangeDeleted { .. } => 8,
-                Reply::Bytes(value) | Reply::Value(Versioned { value, .. }) => value.len(),
-                Reply::Array(all) | Reply::Set(all) | Reply::Transaction(all) => {
-                    all.iter().map(|it| it.weigh(overhead)).sum()
-                }
-                Reply::Map(pairs) => pairs.iter().map(|(key, value)| key.weigh(overhead) + value.weigh(overhead)).sum(),
-                Reply::Entries { entries, .. } => {
-                    entries.iter().map(|entry| 2 * overhead + entry.key.len() + entry.version.value.len()).sum()
-                }
-                Reply::Null
-                | Reply::Status(_)
-                | Reply::Failed(_)
-                | Reply::Written(_)
-                | Reply::Missing
-                | Reply::Aborted
-                | Reply::RolledBack { .. } => 0,
+        // Most replies that are weighed belong to writes.
+        if let Reply::Written(_) = self { overhead } else { self.weigh_contents(overhead) + overhead }
+    }
+
+    fn weigh_contents(&self, overhead: usize) -> usize {
+        match self {
+            Reply::Integer(_) | Reply::Double(_) | Reply::RangeDeleted { .. } => 8,
+            Reply::Bytes(value) | Reply::Value(Versioned { value, .. }) => value.len(),
+            Reply::Array(all) | Reply::Set(all) | Reply::Transaction(all) => {
+                all.iter().map(|it| it.weigh(overhead)).sum()
             }
+            Reply::Map(pairs) => pairs.iter().map(|(key, value)| key.weigh(overhead) + value.weigh(overhead)).sum(),
+            Reply::Entries { entries, .. } => {
+                entries.iter().map(|entry| 2 * overhead + entry.key.len() + entry.version.value.len()).sum()
+            }
+            Reply::Null
+            | Reply::Status(_)
+            | Reply::Failed(_)
+            | Reply::Written(_)
+            | Reply::Missing
+            | Reply::Aborted
+            | Reply::RolledBack { .. } => 0,
+        }
     }
 
     /// Returns whether the reply is an error.

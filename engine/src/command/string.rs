@@ -137,7 +137,6 @@ impl From<Put> for Action {
 }
 
 impl StringCommand {
-    // Inlined, so that each caller computes only the part that it uses. `GET` and `SET` come here several times.
     #[inline(always)]
     pub(super) fn describe(&self) -> Description<'_> {
         let (keys, usage, cost, sets_expiry) = match self {

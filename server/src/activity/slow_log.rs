@@ -2,7 +2,7 @@
 
 use super::clients::Client;
 use crate::redis::{CommandSpec, Flags};
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -21,14 +21,14 @@ const REDACTED: &[u8] = b"(redacted)";
 ///
 /// The format is the number of arguments, then the full length and the kept bytes of each kept one. Numbers are `u32`.
 pub(crate) fn capture(spec: &CommandSpec, arguments: &[Bytes], out: &mut BytesMut) {
-    out.put_u32_ne(arguments.len() as u32);
+    out.extend_from_slice(&(arguments.len() as u32).to_ne_bytes());
     let public = public_arguments(spec, arguments);
     // The last place is for the number of omitted arguments.
     let kept = if arguments.len() > MAX_ARGUMENTS { MAX_ARGUMENTS - 1 } else { MAX_ARGUMENTS };
     for (position, argument) in arguments.iter().take(kept).enumerate() {
         let argument: &[u8] = if position < public { argument } else { REDACTED };
-        out.put_u32_ne(argument.len() as u32);
-        out.put_slice(&argument[..argument.len().min(MAX_ARGUMENT_LEN)]);
+        out.extend_from_slice(&(argument.len() as u32).to_ne_bytes());
+        out.extend_from_slice(&argument[..argument.len().min(MAX_ARGUMENT_LEN)]);
     }
 }
 

@@ -119,7 +119,7 @@ impl Calls {
         self.captured.truncate(self.captured.len() - captured_len.unwrap_or(0));
     }
 
-    /// Records that the newest request accesses keys. A script that writes at all counts as a write.
+    /// Records that the newest request accesses keys. A request that writes at all counts as a write.
     pub(super) fn note_access(&mut self, access: Access) {
         if let Some(call) = self.calls.back_mut().filter(|call| call.access != Some(Access::Write)) {
             call.access = Some(access);

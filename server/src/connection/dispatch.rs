@@ -471,7 +471,7 @@ impl Connection {
                 pipeline.frame(&frame);
             }
             OperationResult::Frame(frame) => pipeline.frame(&frame),
-            OperationResult::Submit(command, shape) => pipeline.submit(command, shape, Access::Read),
+            OperationResult::Submit(command, shape) => pipeline.submit(command.size(), command, shape, Access::Read),
             OperationResult::Retry(command, shape) => self.router().execute(command, shape),
             OperationResult::WatchedKeyAppeared(command, shape) => {
                 self.watches.invalidate();

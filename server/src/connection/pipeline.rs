@@ -235,12 +235,13 @@ impl Pipeline {
         self.reply(|writer| frame.write(writer));
     }
 
-    /// Sends a command through the proxy and the replicated log, behind the connection's earlier ones.
-    pub(super) fn submit(&mut self, command: Command, shape: Shape, access: Access) {
+    /// Sends a command of this [size](Command::size) through the proxy and the replicated log, behind the connection's
+    /// earlier ones.
+    pub(super) fn submit(&mut self, size: usize, command: Command, shape: Shape, access: Access) {
         // What a command makes each replica examine and write, and its reply, can far exceed its own size. That depends
         // on how pending writes grow the values.
         let (engine, Growth { total, largest }) = (self.context.server.replica.engine(), self.growth);
-        let (size, estimate) = (command.size(), command.estimate(&|key| engine.value_len(key).max(largest)));
+        let estimate = command.estimate(&|key| engine.value_len(key).max(largest));
         let reply = (total - largest).saturating_mul(estimate.returned_values).saturating_add(estimate.reply_bytes);
         let bytes = size + estimate.rewritten_bytes + estimate.work as usize + reply.min(MAX_REPLY_LEN);
         if access == Access::Write {
@@ -250,7 +251,7 @@ impl Pipeline {
         self.queued_bytes += bytes;
         self.logged += 1;
         self.queue.push_back(Entry::Logged { shape, bytes, access });
-        self.context.proxy.submit(command, access == Access::Write, bytes, &self.mailbox);
+        self.context.proxy.submit(command, access == Access::Write, size, bytes, &self.mailbox);
     }
 
     /// Queues a read behind the proxy's read barrier. No logged command may be unanswered.

@@ -72,11 +72,12 @@ impl Router<'_> {
             return self.defer(command, shape);
         }
         let replica = &self.context.server.replica;
-        if let Err(error) = admit_write(replica, &command) {
+        let (size, sets_expiry) = (command.size(), command.sets_expiry());
+        if let Err(error) = admit_write(replica, &command, size, sets_expiry) {
             self.pipeline.error(error);
-        } else if !command.sets_expiry() || replica.is_ordered_time_confirmed() {
+        } else if !sets_expiry || replica.is_ordered_time_confirmed() {
             let observer = audit::mass_deletion(&self.context.server.history, || self.auth.actor(), &command);
-            self.pipeline.submit(command, shape, Access::Write);
+            self.pipeline.submit(size, command, shape, Access::Write);
             if let Some(observer) = observer {
                 self.context.proxy.observe_last(observer);
             }
@@ -108,7 +109,7 @@ impl Router<'_> {
             }
             None if command.is_over_ranges() => operation::read_range(self.context, command, shape, is_stale),
             // What remains is a transaction that reads the whole state.
-            None if replica.is_current() => return self.pipeline.submit(command, shape, Access::Read),
+            None if replica.is_current() => return self.pipeline.submit(command.size(), command, shape, Access::Read),
             None => operation::submit_when_recovered(replica, command, shape),
         };
         self.pipeline.start(operation);
@@ -116,7 +117,7 @@ impl Router<'_> {
 
     fn read_keys(&mut self, command: Command, shape: Shape, is_stale: bool) {
         if self.pipeline.has_logged_commands() {
-            return self.pipeline.submit(command, shape, Access::Read);
+            return self.pipeline.submit(command.size(), command, shape, Access::Read);
         }
         let replica = &self.context.server.replica;
         let freshness = match is_stale {
@@ -148,17 +149,15 @@ impl Router<'_> {
 }
 
 /// Checks a write against the size limits and the replica's condition. The error is the reply.
-fn admit_write(replica: &Replica, command: &Command) -> Result<(), String> {
-    let (size, max) = (command.size(), replica.max_batch_len());
+fn admit_write(replica: &Replica, command: &Command, size: usize, sets_expiry: bool) -> Result<(), String> {
+    let max = replica.max_batch_len();
     if size > max {
         return Err(format!("ERR the command takes {size} bytes in the log; at most {max} are allowed"));
     }
     // Reject it here: it would fail on every replica, after replicating a header of several megabytes.
     command.check_keys().map_err(|error| format!("ERR {error}"))?;
     replica.admit(command.only_deletes()).map_err(|refusal| refusal_text(&refusal))?;
-    if command.sets_expiry()
-        && let Err(ahead) = replica.admit_expiry()
-    {
+    if sets_expiry && let Err(ahead) = replica.admit_expiry() {
         return Err(format!("CLOCKAHEAD nothing was executed: {ahead}; {}", Alarm::ClockAhead.action()));
     }
     Ok(())

@@ -204,8 +204,8 @@ impl Proxy {
     pub async fn read_through_log(&self, command: Command, owner: &Mailbox) -> Result<Reply, Refusal> {
         let now_ms = self.replica.read_time().now_ms;
         let estimate = command.estimate(&|key| self.replica.engine().value_len(key));
-        let (mailbox, bytes) = (Rc::<Mailbox>::default(), command.size() + estimate.reply_bytes);
-        self.submit(command, false, bytes.min(MAX_REPLY_LEN), &mailbox);
+        let (mailbox, size) = (Rc::<Mailbox>::default(), command.size());
+        self.submit(command, false, size, (size + estimate.reply_bytes).min(MAX_REPLY_LEN), &mailbox);
         std::future::poll_fn(|context| mailbox.poll(context)).await;
         let Some(Delivery::Reply(result, _)) = mailbox.take() else { unreachable!("a command gets a reply") };
         // The log ignores the time of a badly skewed clock, so cap it at the ordered time.

@@ -109,6 +109,7 @@ mod tests {
         for since in [at(2), at(9)] {
             let local = LocalCommand { command: Command::from(DatabaseCommand::Flush), is_ordered: true };
             state.pending.push_back(Pending {
+                size: 0,
                 local,
                 owner: Rc::clone(&mailbox),
                 position: mailbox.reserve(),

@@ -22,7 +22,7 @@ mod tests;
 
 pub use frame::Frame;
 
-use bytes::{BufMut, BytesMut};
+use bytes::BytesMut;
 use std::fmt::{self, Write};
 
 /// The version of the protocol that a connection speaks; `HELLO` changes it.
@@ -60,7 +60,7 @@ impl<'a> ReplyWriter<'a> {
 
     /// Writes `+OK`.
     pub fn ok(&mut self) {
-        self.out.put_slice(b"+OK\r\n");
+        self.out.extend_from_slice(b"+OK\r\n");
     }
 
     /// Writes a single-line status.
@@ -83,8 +83,8 @@ impl<'a> ReplyWriter<'a> {
         // Sigil, up to 20 digits, twice CRLF.
         self.out.reserve(bytes.len() + 25);
         self.len_header(b'$', bytes.len());
-        self.out.put_slice(bytes);
-        self.out.put_slice(b"\r\n");
+        self.out.extend_from_slice(bytes);
+        self.out.extend_from_slice(b"\r\n");
     }
 
     /// Writes a binary-safe string, or null.
@@ -97,7 +97,7 @@ impl<'a> ReplyWriter<'a> {
 
     /// Writes a null value.
     pub fn null(&mut self) {
-        self.out.put_slice(match self.version {
+        self.out.extend_from_slice(match self.version {
             ProtocolVersion::Resp2 => b"$-1\r\n",
             ProtocolVersion::Resp3 => b"_\r\n",
         });
@@ -105,7 +105,7 @@ impl<'a> ReplyWriter<'a> {
 
     /// Writes a null array, as for an aborted `EXEC`.
     pub fn null_array(&mut self) {
-        self.out.put_slice(match self.version {
+        self.out.extend_from_slice(match self.version {
             ProtocolVersion::Resp2 => b"*-1\r\n",
             ProtocolVersion::Resp3 => b"_\r\n",
         });
@@ -142,7 +142,7 @@ impl<'a> ReplyWriter<'a> {
 
     /// Writes a boolean.
     pub fn boolean(&mut self, value: bool) {
-        self.out.put_slice(match (self.version, value) {
+        self.out.extend_from_slice(match (self.version, value) {
             (ProtocolVersion::Resp2, true) => b":1\r\n",
             (ProtocolVersion::Resp2, false) => b":0\r\n",
             (ProtocolVersion::Resp3, true) => b"#t\r\n",
@@ -171,14 +171,14 @@ impl<'a> ReplyWriter<'a> {
 
     fn header(&mut self, sigil: u8, number: i64) {
         self.out.reserve(23);
-        self.out.put_u8(sigil);
-        self.out.put_slice(itoa::Buffer::new().format(number).as_bytes());
-        self.out.put_slice(b"\r\n");
+        self.out.extend_from_slice(&[sigil]);
+        self.out.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
+        self.out.extend_from_slice(b"\r\n");
     }
 
     /// Writes one line, replacing CR and LF with spaces so that the text cannot inject another reply.
     fn line(&mut self, sigil: u8, text: impl fmt::Display) {
-        self.out.put_u8(sigil);
+        self.out.extend_from_slice(&[sigil]);
         let start = self.out.len();
         // Writing to memory fails only if the `Display` implementation does; keep what it wrote.
         let _ = write!(self.out, "{text}");
@@ -187,6 +187,6 @@ impl<'a> ReplyWriter<'a> {
                 *byte = b' ';
             }
         }
-        self.out.put_slice(b"\r\n");
+        self.out.extend_from_slice(b"\r\n");
     }
 }

@@ -1,4 +1,4 @@
-//! Replies as owned values, for use outside the hot path.
+//! Replies as owned values.
 
 use super::ReplyWriter;
 use bytes::Bytes;
@@ -53,6 +53,7 @@ impl Frame {
     /// Writes the reply. Recursion is bounded because only the server builds frames, never a client.
     pub fn write(&self, writer: &mut ReplyWriter<'_>) {
         match self {
+            Frame::Simple(text) if text == "OK" => writer.ok(),
             Frame::Simple(text) => writer.simple(text),
             Frame::Error(text) => writer.error(text),
             Frame::Integer(number) => writer.integer(*number),

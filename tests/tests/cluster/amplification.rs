@@ -18,7 +18,7 @@ fn memory_amplifying_transactions_are_refused() {
     let cluster = Cluster::start(SMALL);
     let mut wire = cluster.wire(cluster.follower());
     let refused = transaction(&mut wire, (0..300).map(|key| format!("SETRANGE k{key} 1000000 x")));
-    assert!(refused.starts_with("-ERR the transaction would write more than"), "{refused}");
+    assert!(refused.starts_with("-ERR the command or transaction would write more than"), "{refused}");
     let scans = |count| std::iter::repeat_n("SCAN 0".to_string(), count).chain(["SET after 1".to_string()]);
     let refused = transaction(&mut wire, scans(33));
     assert!(refused.starts_with("-ERR a transaction has at most 32 of SCAN"), "{refused}");

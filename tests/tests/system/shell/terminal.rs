@@ -5,6 +5,7 @@ use nix::pty::{grantpt, posix_openpt, ptsname_r, unlockpt};
 use nix::sys::termios::{LocalFlags, tcgetattr};
 use rustix::process::{Pid, Signal, kill_process};
 use rustix::termios::{Winsize, tcsetwinsize};
+use skink_tests::cluster::wait_until;
 use skink_tests::{Server, Watchdog, binary};
 use std::fs::{self, File};
 use std::io::{Read, Write};
@@ -344,6 +345,13 @@ fn prompt_and_completion_follow_the_database() {
     // A new connection must not forget the failure.
     terminal.send(".use 16\r", "skink[?]> ");
     assert_ne!(server.wire().say("CLIENT KILL TYPE normal"), ":0\\r\\n");
+    // The connection closes after that reply.
+    let mut watcher = server.wire();
+    wait_until(
+        "the shell's connection is closed",
+        || watcher.say("CLIENT LIST").matches(" addr=").count() == 1,
+        String::new,
+    );
     terminal.send("DEL key:three\r", "was not run").send("SELECT 3\rDBSIZE\r", "(integer) 2");
     terminal.send("FLUSHALL\r", "in all databases").send("n\rFLUSHDB\r", "in the selected database");
     terminal.send("y\rDBSIZE\r", "(integer) 0").send("RESET\r", "skink> ").send("DBSIZE\r", "(integer) 1");

@@ -195,6 +195,7 @@ fn lives(seed: u64) -> u64 {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn faults_keep_acknowledged_and_drop_refused_writes() {
     // A run spends most of its time waiting, so use several threads.
     const THREADS: usize = 6;

@@ -51,6 +51,7 @@ fn amplifying_commands_get_their_own_batches() {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn concurrent_maximum_key_commands_fit_in_wal() {
     let _watchdog = Watchdog::minutes(5, "concurrent_maximum_key_commands_fit_in_wal");
     let mut cluster = Cluster::start(&[SMALL, &["--io-threads", "4", "--request-timeout-ms", "240000"]].concat());

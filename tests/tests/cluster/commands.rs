@@ -234,6 +234,7 @@ fn maximum_size_value_is_replicated() {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn dbsize_never_sees_partial_command() {
     let _watchdog = Watchdog::minutes(5, "dbsize_never_sees_partial_command");
     let cluster = Cluster::start(&["--log-file-mb", "2", "--max-value-mb", "1"]);

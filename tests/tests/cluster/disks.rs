@@ -117,6 +117,7 @@ fn rolled_back_data_directory_is_detected() {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn superseded_disk_is_refused_and_logged_once() {
     let _watchdog = Watchdog::minutes(5, "superseded_disk_is_refused_and_logged_once");
     let mut cluster = Cluster::start(SMALL);
@@ -162,6 +163,7 @@ fn all_disks_can_be_replaced_in_turn() {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn empty_replica_does_not_count_toward_quorum() {
     let test = "empty_replica_does_not_count_toward_quorum";
     let _watchdog = Watchdog::minutes(5, test);

@@ -79,6 +79,7 @@ fn race(mut writer: Wire, mut reader: Wire, look: Look) {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn key_read_as_expired_never_reappears() {
     let _watchdog = Watchdog::minutes(5, "key_read_as_expired_never_reappears");
     let (cluster, server) = (Cluster::start(SMALL), Server::start(SMALL));

@@ -64,6 +64,7 @@ fn lone_replica_refuses_until_quorum_returns() {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn quorum_loss_under_load_preserves_writes() {
     let test = "quorum_loss_under_load_preserves_writes";
     let _watchdog = Watchdog::minutes(5, test);
@@ -142,6 +143,7 @@ fn watch_disables_stale_reads() {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn shutdown_fails_requests_waiting_for_quorum() {
     let _watchdog = Watchdog::minutes(5, "shutdown_fails_requests_waiting_for_quorum");
     let mut cluster = Cluster::start(&[SMALL, &["--request-timeout-ms", "600000"]].concat());

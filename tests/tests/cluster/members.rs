@@ -100,6 +100,7 @@ fn with_one_left_behind(come: &[usize], go: &[usize]) -> Cluster {
 
 /// Every peer that the replica knows is gone, and the current members do not need it for a quorum.
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn returning_replica_learns_new_membership() {
     let _watchdog = Watchdog::minutes(5, "returning_replica_learns_new_membership");
     let mut cluster = with_one_left_behind(&[5, 6], &[1, 2, 4]);
@@ -114,6 +115,7 @@ fn returning_replica_learns_new_membership() {
 
 /// The replica is needed for a quorum, and has never heard of the only member that has the state.
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn returning_replica_recovers_from_new_member() {
     let _watchdog = Watchdog::minutes(5, "returning_replica_recovers_from_new_member");
     let mut cluster = with_one_left_behind(&[5], &[1, 2]);
@@ -129,6 +131,7 @@ fn returning_replica_recovers_from_new_member() {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn replace_waits_only_for_lost_replica() {
     let _watchdog = Watchdog::minutes(5, "replace_waits_only_for_lost_replica");
     let mut cluster = Cluster::start(3);

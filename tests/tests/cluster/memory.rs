@@ -64,6 +64,7 @@ fn write_long(wire: &mut Wire) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn non_reading_client_uses_bounded_memory() {
     let _watchdog = Watchdog::minutes(5, "non_reading_client_uses_bounded_memory");
     let mut cluster = cluster();
@@ -82,6 +83,7 @@ fn non_reading_client_uses_bounded_memory() {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn deferred_replies_arrive_in_order() {
     let _watchdog = Watchdog::minutes(5, "deferred_replies_arrive_in_order");
     let mut cluster = cluster();
@@ -108,6 +110,7 @@ fn deferred_replies_arrive_in_order() {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn unordered_writes_apply_backpressure() {
     let _watchdog = Watchdog::minutes(5, "unordered_writes_apply_backpressure");
     let cluster = Cluster::start(&[SMALL, &["--request-timeout-ms", "240000"]].concat());

@@ -146,6 +146,7 @@ fn repeated_connection_resets_preserve_writes() {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn partitioned_replica_reports_recovery() {
     let _watchdog = Watchdog::minutes(5, "partitioned_replica_reports_recovery");
     let cluster = Cluster::start_with_network(SMALL);

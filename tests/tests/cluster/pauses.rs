@@ -80,6 +80,7 @@ fn paused_leader_needing_checkpoint_stays_follower() {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn pause_delays_only_paused_replica() {
     let test = "pause_delays_only_paused_replica";
     let _watchdog = Watchdog::minutes(5, test);

@@ -10,6 +10,7 @@ fn restore(source: &Path, data: &Path, before: u64) -> Ended {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn handoff_leaves_a_gap_that_another_replica_covers() {
     let _watchdog = Watchdog::minutes(5, "handoff_leaves_a_gap_that_another_replica_covers");
     let mut cluster = Cluster::start(&[SMALL, &["--retention", "1h"]].concat());

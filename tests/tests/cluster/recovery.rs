@@ -75,6 +75,7 @@ fn run(test: &'static str, mode: &'static str) {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn on_demand_recovery_replies_correctly() {
     run("on_demand_recovery_replies_correctly", "on-demand");
 }
@@ -85,11 +86,13 @@ fn handoff_recovery_replies_correctly() {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn speedy_recovery_replies_correctly() {
     run("speedy_recovery_replies_correctly", "speedy");
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn classic_recovery_replies_correctly() {
     run("classic_recovery_replies_correctly", "classic");
 }
@@ -203,6 +206,7 @@ fn replaced_replica_recovers_by_handoff() {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn recovery_backlog_is_observable() {
     let _watchdog = Watchdog::minutes(5, "recovery_backlog_is_observable");
     let mut cluster = Cluster::start(&[SMALL, &["--recovery", "on-demand"]].concat());

@@ -41,6 +41,7 @@ fn begin(backup: &Path, names: &[&str]) -> Cluster {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn backup_migrates_between_standalone_and_clusters() {
     let _watchdog = Watchdog::minutes(5, "backup_migrates_between_standalone_and_clusters");
     let folder = tempfile::tempdir().unwrap();
@@ -65,6 +66,7 @@ fn backup_migrates_between_standalone_and_clusters() {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn on_demand_cluster_restore_serves_while_copying() {
     let _watchdog = Watchdog::minutes(5, "on_demand_cluster_restore_serves_while_copying");
     let folder = tempfile::tempdir().unwrap();

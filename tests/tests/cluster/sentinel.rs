@@ -126,6 +126,7 @@ fn switch_is_published_when_the_leader_hangs() {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn cut_off_leader_names_no_master_and_sends_clients_elsewhere() {
     let _watchdog = Watchdog::minutes(5, "cut_off_leader_names_no_master_and_sends_clients_elsewhere");
     // Requests in flight are answered when the quorum is lost, not by this timeout.

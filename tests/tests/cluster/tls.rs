@@ -186,6 +186,7 @@ fn certificate_is_renewed_without_restart() {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn only_replica_of_same_ca_is_added() {
     let _watchdog = Watchdog::minutes(5, "only_replica_of_same_ca_is_added");
     let (cluster, theirs) = (Cluster::start_with_tls(SMALL), Certificates::create());

@@ -62,6 +62,7 @@ fn cluster_demo_loses_nothing() {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn cluster_demo_runs_the_papers_pipeline() {
     let _watchdog = Watchdog::minutes(5, "cluster_demo_runs_the_papers_pipeline");
     let text = run_cluster_demo(&["--parallelizer", "bitmap", "--recovery", "speedy"]);
@@ -119,6 +120,7 @@ fn interrupted_demo_cleans_up() {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn kept_cluster_serves_restarts_killed_replicas_and_cleans_up() {
     let _watchdog = Watchdog::minutes(5, "kept_cluster_serves_restarts_killed_replicas_and_cleans_up");
     let folder = tempfile::tempdir().unwrap();

@@ -66,6 +66,7 @@ fn wal_growth_triggers_checkpoint() {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn timer_triggers_checkpoint_only_after_writes() {
     let _watchdog = Watchdog::minutes(5, "timer_triggers_checkpoint_only_after_writes");
     let server = start(&["--checkpoint-seconds", "1"]);

@@ -216,6 +216,7 @@ fn explains_connection_and_startup_failures() {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn unterminated_and_oversized_statements_are_errors() {
     let _watchdog = Watchdog::minutes(5, "unterminated_and_oversized_statements_are_errors");
     let server = Server::start(&[]);

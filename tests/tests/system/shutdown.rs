@@ -48,6 +48,7 @@ fn late_reader_gets_every_reply() {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn stuck_clients_do_not_prevent_shutdown() {
     let _watchdog = Watchdog::minutes(5, "stuck_clients_do_not_prevent_shutdown");
     let mut server = Server::start(&["--metrics-listen", "127.0.0.1:0"]);

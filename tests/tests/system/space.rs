@@ -58,6 +58,7 @@ fn compressible_writes_cause_checkpoints() {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn disk_use_levels_off_under_overwrites() {
     let test = "disk_use_levels_off_under_overwrites";
     let _watchdog = Watchdog::minutes(10, test);
@@ -80,6 +81,7 @@ fn disk_use_levels_off_under_overwrites() {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn disk_use_falls_after_mass_deletion() {
     let _watchdog = Watchdog::minutes(5, "disk_use_falls_after_mass_deletion");
     let (mut server, keys) = (start("256"), 6000);

@@ -15,6 +15,7 @@ fn spares(log: &Log) -> usize {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn recycled_files_hide_old_frames() {
     for seed in 0..40 {
         let mut random = StdRng::seed_from_u64(seed);

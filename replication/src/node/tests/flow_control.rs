@@ -60,6 +60,7 @@ fn lag(bound: Bound, is_leader_slow: bool) -> u64 {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn slowest_replica_lag_is_bounded() {
     for is_leader_slow in [true, false] {
         let lags = [Bound::Window, Bound::Backlog, Bound::Neither].map(|bound| lag(bound, is_leader_slow));

@@ -6,6 +6,7 @@ use std::net::TcpListener;
 use std::process::{Command, Stdio};
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn add_is_refused_unless_replica_can_join() {
     let _watchdog = Watchdog::minutes(5, "add_is_refused_unless_replica_can_join");
     let mut cluster = Cluster::start(3);

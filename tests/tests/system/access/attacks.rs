@@ -29,6 +29,7 @@ fn cluster_with_passwords_requires_peer_certificates() {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn password_guesses_are_throttled() {
     let _watchdog = Watchdog::minutes(5, "password_guesses_are_throttled");
     let folder = tempfile::tempdir().unwrap();

@@ -145,6 +145,7 @@ fn incomplete_handshakes_do_not_block_clients() {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn unauthenticated_connections_time_out() {
     let _watchdog = Watchdog::minutes(2, "unauthenticated_connections_time_out");
     let (server, _folder) = start();

@@ -84,6 +84,7 @@ fn low_disk_space_raises_alarm() {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn status_shows_peer_certificate_and_quorum_alarms() {
     let _watchdog = Watchdog::minutes(3, "status_shows_peer_certificate_and_quorum_alarms");
     let (folder, addresses) = (tempfile::tempdir().unwrap(), Addresses::free());

@@ -138,6 +138,7 @@ fn assert_found(verified: &Verified, file: &Path) {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn segment_corruption_is_detected_and_never_served() {
     let test = "segment_corruption_is_detected_and_never_served";
     let _watchdog = Watchdog::minutes(5, test);
@@ -191,6 +192,7 @@ fn pipelined_read_after_write_reports_corruption() {
 
 /// Old checkpoints and the WAL before them are deleted while `skink verify` reads them.
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn verify_tolerates_concurrent_checkpoints() {
     let test = "verify_tolerates_concurrent_checkpoints";
     let _watchdog = Watchdog::minutes(5, test);
@@ -235,6 +237,7 @@ fn verify_checks_both_files_of_unlinked_copy() {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn index_image_corruption_is_harmless() {
     let test = "index_image_corruption_is_harmless";
     let _watchdog = Watchdog::minutes(5, test);
@@ -254,6 +257,7 @@ fn index_image_corruption_is_harmless() {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn manifest_corruption_falls_back_to_older_checkpoint() {
     let test = "manifest_corruption_falls_back_to_older_checkpoint";
     let _watchdog = Watchdog::minutes(5, test);

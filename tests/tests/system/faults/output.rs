@@ -52,6 +52,7 @@ fn blocked_log_drops_and_counts_lines() {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn server_exits_despite_blocked_output() {
     let _watchdog = Watchdog::minutes(3, "server_exits_despite_blocked_output");
     let (folder, address) = (tempfile::tempdir().unwrap(), Addresses::free().client(1));

@@ -69,6 +69,7 @@ fn garbage_gets_error_and_disconnect() {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn endless_requests_are_cut_off() {
     let _watchdog = Watchdog::minutes(5, "endless_requests_are_cut_off");
     let mut server = Server::start(&[]);

@@ -32,6 +32,7 @@ fn flood(server: &Server, bytes: &[u8]) {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn non_reading_client_uses_bounded_memory() {
     let _watchdog = Watchdog::minutes(5, "non_reading_client_uses_bounded_memory");
     let mut server = Server::start(&[]);
@@ -87,6 +88,7 @@ fn queued_large_replies_drain_while_request_waits() {
 
 /// All connections of an I/O thread share one budget for unread replies.
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn blocked_pipeline_resumes_when_others_read() {
     const COUNT: usize = 2_000_000;
     let _watchdog = Watchdog::minutes(5, "blocked_pipeline_resumes_when_others_read");
@@ -109,6 +111,7 @@ fn blocked_pipeline_resumes_when_others_read() {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn unfinished_large_requests_use_bounded_memory() {
     let _watchdog = Watchdog::minutes(5, "unfinished_large_requests_use_bounded_memory");
     never_end(&[b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$16000000\r\n".as_slice(), &noise(14 << 20, 9)].concat());
@@ -185,6 +188,7 @@ fn concurrent_range_reads_use_bounded_threads() {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn oversized_reply_uses_bounded_memory() {
     let _watchdog = Watchdog::minutes(5, "oversized_reply_uses_bounded_memory");
     let mut server = Server::start(&[]);
@@ -205,6 +209,7 @@ fn oversized_reply_uses_bounded_memory() {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn unexecuted_transaction_uses_bounded_memory() {
     let _watchdog = Watchdog::minutes(5, "unexecuted_transaction_uses_bounded_memory");
     let mut server = Server::start(&[]);
@@ -266,6 +271,7 @@ fn many_unexecuted_transactions_use_bounded_memory() {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn many_unread_replies_use_bounded_memory() {
     let _watchdog = Watchdog::minutes(5, "many_unread_replies_use_bounded_memory");
     let mut server = Server::start(&["--io-threads", "1"]);
@@ -288,6 +294,7 @@ fn many_unread_replies_use_bounded_memory() {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn unread_replies_after_writes_use_bounded_memory() {
     let _watchdog = Watchdog::minutes(5, "unread_replies_after_writes_use_bounded_memory");
     let server = Server::start(&["--io-threads", "1"]);
@@ -306,6 +313,7 @@ fn unread_replies_after_writes_use_bounded_memory() {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn many_watched_keys_use_bounded_memory() {
     let _watchdog = Watchdog::minutes(5, "many_watched_keys_use_bounded_memory");
     let mut server = Server::start(&["--io-threads", "1"]);

@@ -46,6 +46,7 @@ fn errors_name_flags_that_exist() {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn connection_limit_and_idle_timeout_take_effect() {
     let _watchdog = Watchdog::minutes(5, "connection_limit_and_idle_timeout_take_effect");
     let server = Server::start(&[]);

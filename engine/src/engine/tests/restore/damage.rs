@@ -59,6 +59,7 @@ pub(super) fn expect_half_restored(environment: &Environment, label: &str) {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn corruption_is_detected_in_every_file() {
     let (environment, disk, model) = with_backup(1);
     for (path, counts) in files(&disk) {

@@ -4,26 +4,28 @@
 //! cut. It also copies the archive's history before the checkpoint, into the subfolder `archive/`.
 //! [`repository`] keeps a series of backups that are fetched from a server.
 
+pub mod archive;
 pub(crate) mod lazy_restore;
 mod outgoing;
 pub mod repository;
 mod source;
+pub mod verify;
 
 pub use outgoing::Outgoing;
 pub(crate) use source::BackupFolder;
 
-use crate::archive::{Archive, Base, Span};
+use crate::backup::archive::{Archive, Base, Span};
 use crate::checkpoint::{Checkpoints, PinnedCheckpoint};
+use crate::directory::manifest::Manifest;
 use crate::directory::{Directory, OpenDirectory};
-use crate::disk_space::DiskSpace;
 use crate::env::{Disk, DiskFile, Open};
 use crate::error::Fault;
 use crate::files;
-use crate::manifest::Manifest;
+use crate::pacing::disk_space::DiskSpace;
+use crate::pacing::writeback::Writeback;
 use crate::position::Instance;
 use crate::segment::{Place, SegmentCut, backup_backed_len};
 use crate::store::Store;
-use crate::writeback::Writeback;
 use source::{copy_image, copy_to_new};
 use std::collections::BTreeSet;
 use std::io::ErrorKind;

@@ -9,6 +9,7 @@ mod install;
 mod pinned;
 mod quick_check;
 mod retention;
+pub(crate) mod transfer;
 mod write;
 
 pub use holds::MAX_HOLD;
@@ -19,16 +20,16 @@ pub(crate) use retention::Retention;
 pub(crate) use write::BackgroundWork;
 pub use write::{CheckpointInfo, Cut};
 
-use crate::debt::{Debt, Tolerance};
 use crate::directory::OpenDirectory;
-use crate::disk_space::DiskSpace;
 use crate::error::Fault;
 use crate::files;
 use crate::key::{Generation, SegmentId};
+use crate::pacing::debt::{Debt, Tolerance};
+use crate::pacing::disk_space::DiskSpace;
+use crate::pacing::writeback::Writeback;
 use crate::position::Instance;
 use crate::segment::SegmentCut;
 use crate::store::Store;
-use crate::writeback::Writeback;
 use holds::Release;
 use images::Images;
 use parking_lot::Mutex;

@@ -16,8 +16,11 @@
 //! incoming/     a donor's checkpoint while it is being received; not part of the state
 //! ```
 
+pub mod catalog;
 pub(crate) mod create;
 mod hard_links;
+pub mod label;
+pub mod manifest;
 pub(crate) mod names;
 mod open;
 
@@ -25,12 +28,11 @@ pub(crate) use hard_links::disown_linked_copies;
 pub(crate) use open::{MAX_SEGMENT_LEN, OpenDirectory, place};
 
 use crate::command::COMMANDS_VERSION;
+use crate::directory::manifest::Shape;
 use crate::env::{Disk, Environment};
 use crate::error::{Fault, UNRECORDED_COMMANDS_VERSION, release_with};
 use crate::files;
-use crate::label;
-use crate::manifest::Shape;
-use crate::page;
+use crate::files::page;
 use crate::position::Instance;
 use crate::wal::{LogFiles, LogOptions};
 use serde::{Deserialize, Serialize};

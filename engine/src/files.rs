@@ -1,5 +1,7 @@
 //! File system helpers: grouped syncs, atomic writes, copies and incremental removal.
 
+pub(crate) mod page;
+
 use crate::env::{BLOCK, Disk, DiskFile, Open};
 use crate::error::Fault;
 use parking_lot::Mutex;

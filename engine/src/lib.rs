@@ -5,6 +5,24 @@
 //! [`directory`]. All disk access goes through [`env`](mod@env). This crate knows nothing about networking or
 //! replication protocols.
 //!
+//! Each module imports only from the rows below it.
+//!
+//! | Module | Purpose |
+//! | --- | --- |
+//! | `testing` | The reference model, generators and fuzz targets (feature `testing`) |
+//! | [`engine`] | The facade and its lock order; startup; restore |
+//! | `maintenance` | Compaction, the expiry scan and the removal of obsolete files |
+//! | [`backup`] | Backups, the archive for point-in-time restore, and verification |
+//! | `checkpoint` | Writing, retaining, receiving and installing checkpoints |
+//! | `pacing` | Storage debt, reserves of free space and writeback |
+//! | `store` | The live state: command execution, cuts and pinned reads |
+//! | [`directory`] | The data directory, with its catalog, label and manifests |
+//! | `segment`, [`wal`] | Hash partitions of the state; the write-ahead log |
+//! | [`command`] | Commands, their replies and their semantics |
+//! | `files` | Atomic writes, grouped syncs and header pages |
+//! | [`error`], [`key`], [`position`] | Faults; key hashes; positions in the log |
+//! | [`env`](mod@env) | Real and simulated disks and clocks |
+//!
 //! # Example
 //!
 //! ```
@@ -32,35 +50,22 @@
 //!
 //! Executing a command does not make it durable: the caller appends it to the WAL first, or takes a checkpoint later.
 
-pub mod archive;
-mod backup;
-pub mod catalog;
+pub mod backup;
 mod checkpoint;
 pub mod command;
-mod debt;
 pub mod directory;
-mod disk_space;
 pub mod engine;
 pub mod env;
 pub mod error;
 mod files;
-#[cfg(feature = "testing")]
-#[doc(hidden)]
-pub mod fuzzing;
 pub mod key;
-pub mod label;
 mod maintenance;
-pub mod manifest;
-mod page;
+mod pacing;
 pub mod position;
 mod segment;
 mod store;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
-mod transfer;
-pub mod verify;
 pub mod wal;
-mod writeback;
 
-pub use backup::repository;
 pub use segment::{SegmentCut, SpaceCount, SpaceCounts, Totals};

@@ -77,7 +77,7 @@ pub struct SegmentCut {
 impl SegmentCut {
     /// Returns the bytes of overwritten records and tombstones.
     pub fn dead_bytes(&self) -> u64 {
-        self.length.saturating_sub(crate::page::PAGE_LEN as u64 + self.totals.live_bytes)
+        self.length.saturating_sub(crate::files::page::PAGE_LEN as u64 + self.totals.live_bytes)
     }
 }
 
@@ -209,7 +209,7 @@ impl Segment {
 
     /// Returns the bytes of overwritten records and tombstones.
     pub fn dead_bytes(&self) -> u64 {
-        self.length().saturating_sub(crate::page::PAGE_LEN as u64 + self.live_bytes())
+        self.length().saturating_sub(crate::files::page::PAGE_LEN as u64 + self.live_bytes())
     }
 
     /// Returns the count of one space.

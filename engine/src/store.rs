@@ -18,9 +18,9 @@ pub use range::PinnedCut;
 pub(crate) use view::scan;
 
 use crate::directory::OpenDirectory;
+use crate::directory::manifest::Manifest;
 use crate::error::Fault;
 use crate::key::{Generation, Key, KeyHash, SegmentId, Space};
-use crate::manifest::Manifest;
 use crate::segment::{Guard, Place, Segment, SegmentCut, backup_backed_len};
 use layout::Layout;
 use pins::Pins;

@@ -10,6 +10,9 @@
 //! [`state`] applies the effects of `evaluate` to a map. [`model::agree`] compares replies: scans must satisfy their
 //! guarantee, and all other replies must be equal.
 
+#[cfg(feature = "testing")]
+#[doc(hidden)]
+pub mod fuzzing;
 pub mod model;
 pub mod state;
 pub mod strategies;

@@ -7,19 +7,19 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers too")]
 
 use bytes::Bytes;
+use skink_engine::backup::verify::verify;
 use skink_engine::command::keyspace::ExpiryRule;
 use skink_engine::command::{
     Command, Condition, Context, DatabaseCommand, Expiry, KeyspaceCommand, Put, PutMode, Range, RangeQuery, Reply,
     StringCommand, Unmet,
 };
 use skink_engine::directory::Directory;
+use skink_engine::directory::manifest::{Manifest, ProxyPosition};
 use skink_engine::engine::{Engine, EngineOptions, Version};
 use skink_engine::env::sim::{SimClock, SimDisk};
 use skink_engine::env::{Disk, Environment, Open};
 use skink_engine::key::{Key, Space, ValueType};
-use skink_engine::manifest::{Manifest, ProxyPosition};
 use skink_engine::position::{Instance, LogPosition};
-use skink_engine::verify::verify;
 use skink_engine::wal::{BodyReader, FrameKind, LogFiles, LogOptions, LogWriter, scan};
 use std::collections::BTreeMap;
 use std::fs;

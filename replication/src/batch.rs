@@ -4,9 +4,10 @@
 //! length follows as 4 bytes (little-endian). The rest is postcard's encoding of the commands as a sequence.
 
 mod compression;
+pub(crate) mod progress;
 
-use crate::encoding::extend;
-use crate::header::{Content, Digests, Header};
+use crate::types::encoding::extend;
+use crate::types::header::{Content, Digests, Header};
 use bytes::Bytes;
 use compression::Compression;
 use skink_engine::command::{self, COMMANDS_VERSION, Command, Reply};
@@ -229,7 +230,7 @@ pub(crate) fn commands(
     Ok(decode(payload)?.into_iter().map(|command| LocalCommand { command, is_ordered: true }).collect())
 }
 
-impl crate::header::BatchId {
+impl crate::types::header::BatchId {
     /// Returns the replica whose proxy created the batch.
     pub(crate) fn replica(&self) -> Option<crate::paxos::ReplicaId> {
         crate::paxos::ReplicaId::new((self.proxy >> 16) as u8)
@@ -239,7 +240,7 @@ impl crate::header::BatchId {
 #[cfg(test)]
 mod tests {
     use super::{BatchEncoder, Content, Digests, Fault, Header, LocalCommand, PLAIN, decode, extend};
-    use crate::header::BatchId;
+    use crate::types::header::BatchId;
     use proptest::prelude::*;
     use skink_engine::command::{Command, DatabaseCommand};
     use skink_engine::key::KeyHash;

@@ -1,17 +1,26 @@
 //! The replicated state machine itself: ordering and in-order execution.
 //!
-//! Checkpoints, reads, recovery and membership are built on top of it. Each of them owns its state and borrows the
+//! The [`Core`] joins [`ordering`], [`execution`] and their shared [`context`]. [`checkpoint`] and [`reads`] are built
+//! on top of it, as are recovery and membership in the layers above. Each of them owns its state and borrows the
 //! [`Core`] for the duration of a call.
 
+pub(crate) mod checkpoint;
+pub(crate) mod context;
+pub(crate) mod execution;
+pub(crate) mod options;
+pub(crate) mod ordering;
+pub(crate) mod peers;
+pub(crate) mod reads;
+
 use crate::batch::Refusal;
-use crate::context::Context;
-use crate::execution::Execution;
-use crate::metadata::OrderingMetadata;
-use crate::ordering::batches::STATE_REPLACED;
-use crate::ordering::{Ordering, rollback_detection};
+use crate::batch::progress::Progress;
+use crate::cluster::metadata::OrderingMetadata;
+use crate::core::context::Context;
+use crate::core::execution::Execution;
+use crate::core::ordering::batches::STATE_REPLACED;
+use crate::core::ordering::{Ordering, rollback_detection};
+use crate::core::peers::statuses::PeerStatuses;
 use crate::paxos::{Barrier, Configuration, Delivered, Protocol};
-use crate::peers::statuses::PeerStatuses;
-use crate::progress::Progress;
 use skink_engine::error::Fault;
 use skink_engine::position::Instance;
 

@@ -17,60 +17,64 @@
 //! | `donor` | Transfers to recovering peers |
 
 mod cycle;
+pub(crate) mod donor;
+pub(crate) mod flow_control;
+pub(crate) mod health;
+pub(crate) mod membership;
 mod queries;
+pub(crate) mod requests;
 #[cfg(test)]
 pub(crate) mod tests;
 
-pub use crate::context::output::{
+pub use crate::cluster::metadata::fast_forward::FastForward;
+pub use crate::cluster::metadata::{Fingerprints, LogHistory, LogSummary, OrderingMetadata};
+pub use crate::core::context::output::{
     ChangeReply, Channel, Output, ReadBatch, ReadCallback, ReadKey, ReadSet, ReadView, ReadyReads,
 };
-pub use crate::execution::read_ahead::ReadAhead;
-pub use crate::metadata::fast_forward::FastForward;
-pub use crate::metadata::{Fingerprints, LogHistory, LogSummary, OrderingMetadata};
-pub use crate::options::{HandoffOptions, NodeOptions};
-pub use crate::ordering::start::Membership;
-pub use crate::peers::clocks::MAX_LEAD_MS;
-pub use crate::peers::message;
+pub use crate::core::execution::read_ahead::ReadAhead;
+pub use crate::core::options::{HandoffOptions, NodeOptions};
+pub use crate::core::ordering::start::Membership;
+pub use crate::core::peers::clocks::MAX_LEAD_MS;
+pub use crate::core::peers::message;
 pub use cycle::Step;
 
-use crate::address::Advertised;
-use crate::alarm::AlarmSet;
+use crate::batch::progress::Progress;
 use crate::batch::{LocalBatch, Refusal, WriteError};
-use crate::checkpoint::Checkpoints;
-use crate::context::Context;
-use crate::context::output::{BatchReply, CheckpointReply};
+use crate::cluster::status::ReplicaStatus;
 use crate::core::Core;
-use crate::donor::chunk_reader::ChunkReader;
-use crate::donor::payload_reader::PayloadReader;
-use crate::donor::throttle::RecoveryThrottle;
-use crate::donor::{Donor, Source};
-use crate::flow_control::FlowControl;
-use crate::health::Health;
-use crate::health::takeover::Takeover;
-use crate::membership::{Discovery, Members};
-use crate::ordering::divergence::check_not_diverged;
-use crate::ordering::proposals::{OWN_PROXY, ProposalGate};
-use crate::ordering::start::StartPoint;
-use crate::ordering::{Ordering, rollback_detection};
+use crate::core::checkpoint::Checkpoints;
+use crate::core::context::Context;
+use crate::core::context::output::{BatchReply, CheckpointReply};
+use crate::core::ordering::divergence::check_not_diverged;
+use crate::core::ordering::proposals::{OWN_PROXY, ProposalGate};
+use crate::core::ordering::start::StartPoint;
+use crate::core::ordering::{Ordering, rollback_detection};
+use crate::core::peers::Session;
+use crate::core::peers::message::handoff::Handoff;
+use crate::core::peers::message::{PeerMessage, Transfer};
+use crate::core::peers::statuses::Reach;
+use crate::core::peers::users::UsersFingerprint;
+use crate::core::reads::WaitingReads;
+use crate::node::donor::chunk_reader::ChunkReader;
+use crate::node::donor::payload_reader::PayloadReader;
+use crate::node::donor::throttle::RecoveryThrottle;
+use crate::node::donor::{Donor, Source};
+use crate::node::flow_control::FlowControl;
+use crate::node::health::Health;
+use crate::node::health::takeover::Takeover;
+use crate::node::membership::{Discovery, Members};
 use crate::parallelizer::executor::ParallelExecutor;
 use crate::paxos::{CheckpointMetadata, Configuration, Event, MembershipChange, ReplicaId, SessionNumber};
-use crate::peers::Session;
-use crate::peers::message::handoff::Handoff;
-use crate::peers::message::{PeerMessage, Transfer};
-use crate::peers::statuses::Reach;
-use crate::peers::users::UsersFingerprint;
-use crate::progress::Progress;
-use crate::reads::WaitingReads;
 use crate::recovery::{Recovery, install_all_segments};
-use crate::requests;
-use crate::status::ReplicaStatus;
-use crate::wire::WireVersion;
+use crate::types::address::Advertised;
+use crate::types::alarm::AlarmSet;
+use crate::types::wire::WireVersion;
 use bytes::Bytes;
 use skink_engine::command::{Command, KeyspaceCommand};
+use skink_engine::directory::manifest::Manifest;
 use skink_engine::engine::{CheckedIncoming, CheckpointInfo, Cut, Engine, Opened};
 use skink_engine::error::Fault;
 use skink_engine::key::KeyBuf;
-use skink_engine::manifest::Manifest;
 use skink_engine::position::Instance;
 use std::sync::Arc;
 

@@ -22,6 +22,7 @@ mod graph;
 pub mod pool;
 mod sequential;
 mod table;
+pub mod work;
 
 pub use bitmap::{Bitmap, BitmapParallelizer};
 pub use footprint::{Footprints, Touch};

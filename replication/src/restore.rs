@@ -23,8 +23,8 @@ pub use replay::{Flush, Landmark, PointReport};
 pub use survivor::{Loss, LossCause, ReplayReport};
 pub use target::{Target, format_range, format_time};
 
-use crate::inspect::{DependencyLogReport, Touched};
-use crate::progress::Progress;
+use crate::batch::progress::Progress;
+use crate::log_reader::inspect::{DependencyLogReport, Touched};
 use crate::runtime::is_unused_restore;
 use replay::Replay;
 use skink_engine::directory::{Directory, Stage};

@@ -8,9 +8,9 @@ use bytes::Bytes;
 use skink_engine::command::{Command, DatabaseCommand, Put, PutMode, StringCommand, Transaction};
 use skink_engine::key::{KeyHash, Space};
 use skink_replication::batch::{BatchEncoder, LocalCommand, decode};
-use skink_replication::header::Content;
 use skink_replication::transport::fuzzing;
-use skink_replication::wire::WireVersions;
+use skink_replication::types::header::Content;
+use skink_replication::types::wire::WireVersions;
 use std::fs;
 use std::path::{Path, PathBuf};
 

@@ -1,16 +1,18 @@
 //! State shared by all threads of a server.
 
+pub(crate) mod reconfigure;
+
 use crate::activity::clients::Clients;
 use crate::activity::counters::Counters;
 use crate::activity::slow_log::SlowLog;
 use crate::auth::control::AccessControl;
 use crate::config::ServerConfig;
 use crate::history::{History, Monitor};
-use crate::log_limiter::LogLimiter;
 use crate::net::admission::Admission;
 use crate::net::peer_tls::PeerTlsFiles;
 use crate::net::tls::{NotAfter, Tls};
 use crate::sentinel::Sentinel;
+use crate::util::log_limiter::LogLimiter;
 use parking_lot::Mutex;
 use skink_replication::runtime::Replica;
 use std::path::Path;

@@ -7,14 +7,14 @@
 //! | `server` | Startup, shutdown, the listeners and the IO threads |
 //! | `connection` | One client: decodes and dispatches its requests, and writes the replies in order |
 //! | `observability` | `INFO`, `SHOW`, alarms, metrics, health checks and the web console |
-//! | `context` | State shared by all threads |
+//! | `context` | State shared by all threads, and `CONFIG SET` |
 //! | `sentinel` | The master that the Sentinel port names, its replies and its events |
 //! | `proxy`, `auth`, `config` | Batching of commands and reads; access control; settings |
 //! | `history` | The event history |
 //! | `activity` | What clients do: open connections, request counters and the slow log |
 //! | `net`, [`redis`] | Sockets, TLS and the connection limit; Redis commands |
 //! | [`resp`], [`statement`] | The wire protocol; the statement language |
-//! | `hot_reload`, `log_limiter`, `signal` | Utilities |
+//! | `util` | Utilities |
 
 mod activity;
 mod auth;
@@ -22,8 +22,6 @@ mod config;
 mod connection;
 mod context;
 mod history;
-mod hot_reload;
-mod log_limiter;
 mod net;
 mod observability;
 mod proxy;
@@ -31,8 +29,8 @@ pub mod redis;
 pub mod resp;
 mod sentinel;
 mod server;
-mod signal;
 pub mod statement;
+mod util;
 
 pub use auth::file::UserFileError;
 pub use config::{LogControl, SentinelConfig, ServerConfig, UserFile};

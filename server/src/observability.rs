@@ -6,4 +6,3 @@ pub(crate) mod http;
 pub(crate) mod info;
 mod metrics;
 mod process;
-pub(crate) mod reconfigure;

@@ -13,7 +13,7 @@
 
 mod authority;
 
-use crate::report;
+use crate::terminal::report;
 use authority::{Authority, Subject};
 use clap::Args;
 use rustls::pki_types::ServerName;

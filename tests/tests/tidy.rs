@@ -9,6 +9,38 @@ use std::path::{Component, Path, PathBuf};
 const LAYERS: [&str; 7] = ["engine", "replication", "server", "shell", "fuzz", "tests", "benches"];
 const INNER_LAYERS: usize = 5;
 
+/// The most top-level modules that a product crate may have.
+const MAX_MODULES: usize = 16;
+/// For each product crate, the nested modules that must be free of import cycles too, even with their parent.
+const NESTED_LAYERS: [&[&str]; 4] = [
+    &[
+        "backup/archive",
+        "backup/verify",
+        "checkpoint/transfer",
+        "directory/catalog",
+        "directory/label",
+        "directory/manifest",
+        "files/page",
+        "pacing/*",
+        "testing/fuzzing",
+    ],
+    &[
+        "batch/progress",
+        "cluster/*",
+        "core/*",
+        "log_reader/*",
+        "node/donor",
+        "node/flow_control",
+        "node/health",
+        "node/membership",
+        "node/requests",
+        "parallelizer/work",
+        "types/*",
+    ],
+    &["context/reconfigure", "util/*"],
+    &["client/recovery", "client/replicas", "client/secret", "commands/*", "config/*", "process/*", "terminal/*"],
+];
+
 /// The files that may contain unsafe blocks, at most one per crate. Each explains why at its top.
 const UNSAFE_FILES: [&str; 2] = ["engine/src/env/map.rs", "server/src/net/send_queue.rs"];
 
@@ -59,30 +91,50 @@ fn code(line: &str) -> &str {
     line.split("//").next().unwrap_or_default()
 }
 
-/// Returns the top-level modules that the product code in `text` refers to by a `crate::` path.
-fn imported_modules(text: &str) -> BTreeSet<String> {
+/// Returns the `crate::` paths in the product code of `text`, with groups expanded and a `/` after each name.
+fn imported_paths(text: &str) -> BTreeSet<String> {
     let product = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
     let product: String = product.lines().map(code).collect();
-    let name = |path: &str| path.trim().chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect::<String>();
-    let mut modules = BTreeSet::new();
-    for path in product.split("crate::").skip(1) {
-        let Some(group) = path.strip_prefix('{') else {
-            modules.insert(name(path));
-            continue;
-        };
-        modules.insert(name(group));
-        let mut depth = 1;
-        for (at, c) in group.char_indices() {
+    let mut paths = BTreeSet::new();
+    for rest in product.split("crate::").skip(1) {
+        let (mut path, mut groups) = (String::new(), Vec::new());
+        for c in rest.chars() {
             match c {
-                '{' => depth += 1,
-                '}' if depth == 1 => break,
-                '}' => depth -= 1,
-                ',' if depth == 1 => drop(modules.insert(name(&group[at + 1..]))),
-                _ => {}
+                '{' => groups.push(path.len()),
+                _ if c.is_alphanumeric() || "_:".contains(c) => path.push(c),
+                _ => {
+                    paths.insert(path.replace("::", "/") + "/");
+                    groups.pop_if(|_| c == '}');
+                    let Some(&prefix) = groups.last() else { break };
+                    path.truncate(prefix);
+                }
             }
         }
     }
-    modules
+    paths.retain(|path| !path.ends_with("//"));
+    paths
+}
+
+/// Returns the imports between a crate's top-level modules and its `nested` ones. `sources` are relative to `src/`.
+fn imports(sources: &[(&str, &str)], nested: &[&str]) -> BTreeMap<String, BTreeSet<String>> {
+    // A module is `NAME.rs` together with the folder `NAME/`.
+    let module_of = |path: &str| {
+        let names: Vec<&str> = path.split('/').take(2).collect();
+        let inner = names.join("/");
+        let is_listed = nested.contains(&&*inner) || nested.contains(&&*format!("{}/*", names[0]));
+        let exists = || sources.iter().any(|(file, _)| file.strip_suffix(".rs") == Some(&inner));
+        if is_listed && exists() { inner } else { names[0].to_string() }
+    };
+    let mut imports: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    for (file, text) in sources {
+        let parent = file.trim_end_matches(|c| c != '/').replace('/', "::");
+        let paths = imported_paths(&text.replace("super::", &format!("crate::{parent}")));
+        imports
+            .entry(module_of(file.trim_end_matches(".rs")))
+            .or_default()
+            .extend(paths.iter().map(|path| module_of(path)));
+    }
+    imports
 }
 
 /// Returns the modules that are part of an import cycle, or lie between two cycles.
@@ -101,29 +153,45 @@ fn in_cycles(mut imports: BTreeMap<String, BTreeSet<String>>) -> Vec<String> {
 
 #[test]
 fn folders_import_one_way() {
-    let sources = files("rs");
+    let files = files("rs");
     let mut wrong = Vec::new();
-    for layer in &LAYERS[..4] {
-        // A module is `src/NAME.rs` together with the folder `src/NAME/`.
-        let mut imports: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-        for (path, text) in sources.iter().filter(|(path, _)| !path.contains("/tests")) {
-            let Some(inner) = path.strip_prefix(&format!("{layer}/src/")) else { continue };
-            let module = inner.split(['/', '.']).next().unwrap_or_default();
-            // From a top-level file, `super` is the crate root too.
-            let text = if inner.contains('/') { text.clone() } else { text.replace("super::", "crate::") };
-            imports.entry(module.into()).or_default().extend(imported_modules(&text));
+    for (layer, nested) in LAYERS.iter().zip(NESTED_LAYERS) {
+        let folder = format!("{layer}/src/");
+        let product = files.iter().filter(|(path, _)| !path.contains("/tests"));
+        let sources: Vec<_> =
+            product.filter_map(|(path, text)| Some((path.strip_prefix(&folder)?, text.as_str()))).collect();
+        for name in nested {
+            assert!(root().join(format!("{folder}{}.rs", name.trim_end_matches("/*"))).exists(), "no {folder}{name}");
         }
-        assert!(imports.len() > 3, "{layer} has modules");
-        wrong.extend(in_cycles(imports).into_iter().map(|module| format!("{layer}/src/{module}")));
+        for nested in [&[], nested] {
+            wrong.extend(in_cycles(imports(&sources, nested)).iter().map(|module| format!("{folder}{module}")));
+        }
     }
-    expect_none("the top-level modules of a crate import one way, but these form a cycle", wrong);
+    expect_none("the modules of a crate import one way, but these form a cycle", wrong);
 }
 
 #[test]
 fn import_check_finds_a_cycle() {
-    let sources =
-        [("a", "use crate::{b::{X, d}, c};"), ("b", "// crate::a"), ("c", "crate::a::f();"), ("d", "use crate::a;")];
-    assert_eq!(in_cycles(sources.map(|(name, text)| (name.into(), imported_modules(text))).into()), ["a", "c"]);
+    let sources = [
+        ("a.rs", "use crate::{b::{X, d}, c};"),
+        ("b.rs", "// crate::a"),
+        ("c.rs", "crate::a::f();"),
+        ("d.rs", "use crate::a;"),
+    ];
+    assert_eq!(in_cycles(imports(&sources, &[])), ["a", "c"]);
+    let sources = [("a/x.rs", "use crate::a::{Z, y as w};"), ("a/y.rs", "use super::x::X;")];
+    assert!(in_cycles(imports(&sources, &[])).is_empty());
+    assert_eq!(in_cycles(imports(&sources, &["a/*"])), ["a/x", "a/y"]);
+}
+
+#[test]
+fn crates_have_few_top_level_modules() {
+    let files = files("rs");
+    for layer in &LAYERS[..4] {
+        let names = files.iter().filter_map(|(path, _)| path.strip_prefix(&format!("{layer}/src/")));
+        let count = names.filter(|name| !name.contains('/') && !["lib.rs", "main.rs"].contains(name)).count();
+        assert!(count <= MAX_MODULES, "{layer} has {count} top-level modules; move some into the layer they belong to");
+    }
 }
 
 #[test]

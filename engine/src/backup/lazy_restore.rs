@@ -13,11 +13,11 @@
 use super::source::{BackupFolder, copy_segment};
 use super::{Backups, repository};
 use crate::directory::Directory;
+use crate::directory::manifest::Manifest;
 use crate::env::{Environment, Open};
 use crate::error::Fault;
 use crate::files;
-use crate::manifest::Manifest;
-use crate::page;
+use crate::files::page;
 use crate::segment::{BackupBacked, Place, check_image_file};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;

@@ -1,13 +1,13 @@
 //! The server's side of a remote backup: a pinned checkpoint, and the archive's history before it.
 
-use crate::archive::{Archive, PinnedArchive, Span};
+use crate::backup::archive::{Archive, PinnedArchive, Span};
 use crate::checkpoint::{BLOCK_LEN, PinnedCheckpoint};
+use crate::directory::manifest::Manifest;
 use crate::directory::{Directory, place};
 use crate::env::Environment;
 use crate::error::Fault;
 use crate::files;
 use crate::key::SegmentId;
-use crate::manifest::Manifest;
 use crate::segment::{Place, check_segment_file};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -25,11 +25,11 @@ pub(crate) use readers::{mark_in_use, unmark_in_use};
 
 use super::encode_manifest;
 use super::source::check_manifest;
+use crate::directory::manifest::Manifest;
 use crate::directory::{Directory, names::is_checkpoint_file};
 use crate::env::{Disk, Environment};
 use crate::error::Fault;
 use crate::files;
-use crate::manifest::Manifest;
 use fetch::{Fetch, Previous};
 use history::{HistoryFetch, KeptHistory};
 use names::{BackupName, MARKER, PARTIAL, PRUNED};

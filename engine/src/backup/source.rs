@@ -1,14 +1,14 @@
 //! Reads backups, which any program may have copied, and copies only the verified bytes of their files.
 
 use crate::directory::create::MAX_SEGMENTS;
+use crate::directory::manifest::Manifest;
 use crate::directory::{Directory, MAX_SEGMENT_LEN, place};
 use crate::env::{Environment, Open};
 use crate::error::Fault;
 use crate::files::{self, OpenFile, allocate_copy, copy};
 use crate::key::{HASH_VERSION, SegmentId};
-use crate::manifest::Manifest;
+use crate::pacing::writeback::MAX_UNFLUSHED;
 use crate::segment::{Place, SegmentCut, check_image_file, check_open_file, too_short};
-use crate::writeback::MAX_UNFLUSHED;
 use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};

@@ -13,7 +13,7 @@ use crate::directory::Directory;
 use crate::env::Environment;
 use crate::error::Fault;
 use crate::files;
-use crate::page;
+use crate::files::page;
 use crate::position::Instance;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

@@ -9,12 +9,12 @@
 //! becomes a checkpoint, even if the segment is compacted meanwhile.
 
 use crate::directory::OpenDirectory;
-use crate::disk_space::DiskSpace;
+use crate::directory::manifest::Manifest;
 use crate::env::Open;
 use crate::error::Fault;
 use crate::files::SyncGroup;
 use crate::key::SegmentId;
-use crate::manifest::Manifest;
+use crate::pacing::disk_space::DiskSpace;
 use crate::segment::{NextImage, Place, SegmentCut, refresh_at};
 use crate::store::Store;
 use parking_lot::{Mutex, MutexGuard};

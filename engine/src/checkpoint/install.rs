@@ -8,9 +8,9 @@
 //! The in-memory state changes after the durable state, and no step in between can fail.
 
 use super::{CheckpointInfo, Checkpoints};
+use crate::directory::manifest::Manifest;
 use crate::error::Fault;
 use crate::files;
-use crate::manifest::Manifest;
 use crate::position::Instance;
 use crate::segment::Place;
 use std::path::Path;

@@ -4,11 +4,11 @@
 //! receiver builds its own.
 
 use super::retention::{CheckpointFolder, Retention};
+use crate::directory::manifest::Manifest;
 use crate::env::Environment;
 use crate::error::Fault;
 use crate::files::OpenFile;
 use crate::key::SegmentId;
-use crate::manifest::Manifest;
 use crate::segment::{Place, too_short};
 use std::io;
 use std::path::Path;

@@ -10,10 +10,10 @@
 //! | manifest | of two that are written in the same second, the later one is longer ([`write_manifest`]) |
 //! | image | an older image of the same file stays valid, and one that the manifest does not list is ignored |
 
+use crate::directory::manifest::Manifest;
 use crate::env::{Disk, DiskFile};
 use crate::error::Fault;
 use crate::files;
-use crate::manifest::Manifest;
 use crate::segment::Segment;
 use std::io;
 use std::path::Path;

@@ -10,10 +10,10 @@
 
 use super::holds::{Holds, MAX_HOLD, Release};
 use crate::directory::OpenDirectory;
+use crate::directory::manifest::Manifest;
 use crate::env::{Disk, DiskFile, Open};
 use crate::error::Fault;
 use crate::files;
-use crate::manifest::Manifest;
 use crate::position::{Instance, LogPosition};
 use crate::segment::SegmentCut;
 use parking_lot::{Mutex, MutexGuard};

@@ -1,15 +1,15 @@
 //! Takes a cut and writes it as a checkpoint: syncs the segment files, then commits a folder of links to them.
 
 use super::{Checkpoints, Retention, quick_check};
+use crate::directory::manifest::{MAX_ORDERING_LEN, Manifest, ProxyPosition};
 use crate::env::map::POPULATE_STEP;
 use crate::env::{DiskFile, Open};
 use crate::error::Fault;
 use crate::files::{self, SyncGroup};
 use crate::key::{Generation, SegmentId};
-use crate::manifest::{MAX_ORDERING_LEN, Manifest, ProxyPosition};
+use crate::pacing::writeback::MIN_STEP;
 use crate::position::{Instance, LogPosition};
 use crate::segment::{Place, SegmentCut};
-use crate::writeback::MIN_STEP;
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;

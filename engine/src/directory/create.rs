@@ -8,11 +8,11 @@
 
 use super::{Directory, Format, Stage};
 use crate::command::{COMMANDS_VERSION, DEFAULT_MAX_VALUE_LEN};
+use crate::directory::manifest::{Manifest, Shape};
 use crate::env::{BLOCK, Environment};
 use crate::error::Fault;
 use crate::files;
 use crate::key::HASH_VERSION;
-use crate::manifest::{Manifest, Shape};
 use crate::position::{Instance, LogPosition};
 use crate::segment::SegmentCut;
 use crate::wal::{LogFiles, LogWriter};

@@ -3,10 +3,10 @@
 //! A foreign file is reported and left in place before anything in its folder is touched.
 
 use super::Directory;
+use crate::directory::manifest::{self, Manifest};
 use crate::env::Environment;
 use crate::error::Fault;
 use crate::key::Generation;
-use crate::manifest::{self, Manifest};
 use std::io;
 use std::path::Path;
 
@@ -111,8 +111,8 @@ fn is_number(text: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::{is_checkpoint, is_file, is_segment};
+    use crate::directory::manifest::Manifest;
     use crate::key::{Generation, SegmentId};
-    use crate::manifest::Manifest;
     use crate::position::Instance;
     use crate::segment::Place;
     use std::path::Path;

@@ -2,10 +2,10 @@
 
 use super::create::{EngineOptions, Identity, create};
 use super::{Directory, Format, Stage, hard_links, names};
+use crate::directory::manifest::Shape;
 use crate::env::{Disk, Environment};
 use crate::error::Fault;
 use crate::files;
-use crate::manifest::Shape;
 use crate::segment::Place;
 use crate::wal::{LogFiles, LogWriter};
 use std::path::Path;

@@ -1,21 +1,21 @@
 //! Opens a data directory at its newest valid checkpoint, without reading any segment.
 
 use super::{Engine, EngineOptions};
-use crate::archive::Archive;
+use crate::backup::archive::Archive;
 use crate::backup::{Backups, lazy_restore};
+use crate::checkpoint::transfer::Receiver;
 use crate::checkpoint::{Checkpoints, Retention};
-use crate::debt::Debt;
 use crate::directory::OpenDirectory;
-use crate::disk_space::DiskSpace;
+use crate::directory::manifest::Manifest;
 use crate::env::Environment;
 use crate::error::Fault;
 use crate::maintenance::{Components, Maintenance, reconcile_segments};
-use crate::manifest::Manifest;
+use crate::pacing::debt::Debt;
+use crate::pacing::disk_space::DiskSpace;
+use crate::pacing::writeback::Writeback;
 use crate::segment::{BackupBacked, Place, backup_backed_len};
 use crate::store::Store;
-use crate::transfer::Receiver;
 use crate::wal::{LogScan, LogWriter};
-use crate::writeback::Writeback;
 use parking_lot::Mutex;
 use std::path::Path;
 use std::sync::Arc;

@@ -14,11 +14,11 @@
 use super::Engine;
 use crate::backup::{BackupFolder, lazy_restore, repository};
 use crate::directory::create::{check_log_file_len, complete, fitting_log_file_len, make};
+use crate::directory::manifest::{Manifest, ProxyPosition};
 use crate::directory::{Directory, OpenDirectory, Stage, names};
 use crate::env::Environment;
 use crate::error::Fault;
 use crate::key::{Key, KeyHash, Space};
-use crate::manifest::{Manifest, ProxyPosition};
 use crate::position::Instance;
 use crate::segment::backup_backed_len;
 use std::path::Path;
@@ -291,7 +291,7 @@ fn take_target(environment: &Environment, root: &Path) -> Result<Directory, Faul
     let shown = root.display();
     match format.map(|format| format.stage) {
         // If the label stayed, the replica would rejoin under its old identity without remembering its votes.
-        None if crate::label::read(environment, root)?.is_some() => Err(Fault::Refused(format!(
+        None if crate::directory::label::read(environment, root)?.is_some() => Err(Fault::Refused(format!(
             "{shown} is not empty: a replica of a cluster was started there; remove it or choose another folder"
         ))),
         None => Ok(directory),

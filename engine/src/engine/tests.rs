@@ -24,11 +24,11 @@ use crate::command::{
 use crate::directory::OpenDirectory;
 use crate::env::Environment;
 use crate::key::{Space, ValueType};
+use crate::pacing::writeback::Writeback;
 use crate::position::{Instance, Revision};
 use crate::segment::{Place, Segment};
 use crate::store::Store;
 use crate::testing::state::scan_all;
-use crate::writeback::Writeback;
 use bytes::Bytes;
 use std::cell::Cell;
 use std::path::Path;

@@ -5,12 +5,12 @@
 //! therefore stay in place until a background thread removes them, and this process numbers its generations above
 //! theirs. Startup moves a file aside only if its name may be needed.
 
+use crate::directory::manifest::Manifest;
 use crate::directory::{Directory, names};
 use crate::env::{Disk, Environment};
 use crate::error::Fault;
 use crate::files;
 use crate::key::Generation;
-use crate::manifest::Manifest;
 use crate::segment::Place;
 use std::io;
 use std::path::Path;

@@ -15,7 +15,7 @@ use super::refresh::swap_tail;
 use super::{Generation, Segment};
 use crate::env::map::{Needed, ask_for};
 use crate::error::Fault;
-use crate::page::PAGE_LEN;
+use crate::files::page::PAGE_LEN;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 

@@ -10,8 +10,8 @@ use crate::command::Stored;
 use crate::env::BLOCK;
 use crate::env::map::{Appender, ReadAround, Reader};
 use crate::error::Fault;
+use crate::files::page::PAGE_LEN;
 use crate::key::{Key, KeyHash, RECORD_ALIGN, RECORD_HEAD_LEN};
-use crate::page::PAGE_LEN;
 use std::path::PathBuf;
 use std::sync::Arc;
 

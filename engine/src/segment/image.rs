@@ -13,8 +13,8 @@
 //! only pages with updated slots use private memory.
 
 use crate::env::map::{Needed, PrivateBytes};
+use crate::files::page::{self, PAGE_LEN};
 use crate::key::{Generation, RECORD_ALIGN, SegmentId};
-use crate::page::{self, PAGE_LEN};
 use serde::{Deserialize, Serialize};
 
 const MAGIC: &[u8; 8] = b"SKINKIDX";

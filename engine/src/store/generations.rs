@@ -2,10 +2,10 @@
 //! two apart, so that a cut never references a file that is being disposed of.
 
 use super::{PinnedCut, Store};
+use crate::directory::manifest::Manifest;
 use crate::error::Fault;
 use crate::files;
 use crate::key::Generation;
-use crate::manifest::Manifest;
 use crate::position::Instance;
 use crate::segment::{CompactionStep, Replaced, Segment, SegmentCut, compact};
 use std::path::Path;

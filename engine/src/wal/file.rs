@@ -9,7 +9,7 @@ mod spares;
 use super::outline::{Outline, OutlineWriter};
 use crate::env::{BLOCK, BlockBuffer, DiskFile, Environment, Open};
 use crate::error::Fault;
-use crate::page::{self, PAGE_LEN};
+use crate::files::page::{self, PAGE_LEN};
 use crate::position::LogPosition;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};

@@ -57,7 +57,7 @@ pub fn flips(seed: u64) {
         Err(other) => panic!("{label}: {other}"),
     }
     // `verify` must terminate without panicking, whatever it finds.
-    let _ = skink_engine::verify::verify(&machine.environment, root());
+    let _ = skink_engine::backup::verify::verify(&machine.environment, root());
 }
 
 fn read_everything(machine: &Machine, oracle: &Oracle, label: &str) -> Result<(), Fault> {

@@ -8,16 +8,16 @@
 //! ```
 
 use super::Node;
-use crate::context::output::Output;
 use crate::core::Core;
-use crate::donor::payload_reader::Wanted;
-use crate::donor::payloads::Need;
-use crate::execution::budget::MAX_SLICE_COMMANDS;
-use crate::execution::slice::Boundary;
-use crate::header::Content;
+use crate::core::context::output::Output;
+use crate::core::execution::budget::MAX_SLICE_COMMANDS;
+use crate::core::execution::slice::Boundary;
+use crate::core::peers::message::PeerMessage;
+use crate::node::donor::payload_reader::Wanted;
+use crate::node::donor::payloads::Need;
 use crate::paxos::{Configuration, Delivered, DeliveredContent, Effect, Event, Leadership, ReplicaId, Rule, StopSign};
-use crate::peers::message::PeerMessage;
 use crate::recovery::learner;
+use crate::types::header::Content;
 use skink_engine::error::Fault;
 use skink_engine::position::Instance;
 use std::sync::Arc;

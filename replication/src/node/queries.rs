@@ -2,12 +2,12 @@
 
 use super::Node;
 use crate::batch::WriteError;
+use crate::cluster::status::{ClusterStatus, Condition, ReplicaStatus};
+use crate::core::peers::clocks::OrderedTime;
 use crate::parallelizer::executor::ParallelExecutor;
 use crate::parallelizer::pool::TimeSlices;
 use crate::paxos::{Configuration, Heartbeat, Leadership, MembershipChange, ReplicaId};
-use crate::peers::clocks::OrderedTime;
 use crate::recovery::{Fallback, HandoffReport, OutOfOrderCounts, TransferReport};
-use crate::status::{ClusterStatus, Condition, ReplicaStatus};
 use skink_engine::error::Fault;
 use skink_engine::position::{Instance, LogPosition};
 use std::sync::Arc;

@@ -9,8 +9,8 @@
 //! that no worker is changing. Slices are short, so workers lose little by idling at the end of one.
 
 use crate::batch::LocalCommand;
-use crate::executor::Executor;
 use crate::parallelizer::pool::{Done, Options, Pool, TimeSlices, Work};
+use crate::parallelizer::work::Executor;
 use skink_engine::command::Context;
 use skink_engine::command::{Command, CommandError, Corruption, Reply};
 use skink_engine::engine::Engine;
@@ -148,7 +148,7 @@ impl ParallelExecutor for Workers {
 #[cfg(any(test, feature = "testing"))]
 pub mod simulated {
     use super::{Done, ParallelExecutor, Work};
-    use crate::executor::Executor;
+    use crate::parallelizer::work::Executor;
     use crate::parallelizer::{BatchNumber, Footprints, Kind, Parallelizer, Unit, build};
     use skink_engine::command::Reply;
     use skink_engine::error::Fault;

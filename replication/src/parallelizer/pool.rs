@@ -25,7 +25,7 @@ mod work_queue;
 pub use time_slices::{Glance, TimeSlices};
 
 use crate::batch::LocalCommand;
-use crate::executor::{self, Executor, ReplyBudget, execute_in_order};
+use crate::parallelizer::work::{self, Executor, ReplyBudget, execute_in_order};
 use crate::parallelizer::{Finder, Footprints, Kind, build};
 use skink_engine::command::Reply;
 use skink_engine::error::Fault;
@@ -298,7 +298,7 @@ impl Pool {
     /// Executes a batch inline.
     fn execute(&mut self, work: &Work, replies: &mut Vec<Reply>) -> Result<(), Fault> {
         let Work { instance, time_ms, commands, is_awaited } = work;
-        let view = executor::Work { instance: *instance, time_ms: *time_ms, commands };
+        let view = work::Work { instance: *instance, time_ms: *time_ms, commands };
         let is_sample = self.inline_batches.is_multiple_of(SAMPLE_INTERVAL);
         self.inline_batches += 1;
         let begin = is_sample.then(sync::now_ns);

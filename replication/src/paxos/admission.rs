@@ -6,7 +6,7 @@ use super::configuration::{Ballot, Configuration};
 use super::message::{Message, Sync};
 use super::rules::{Rule, Rules};
 use super::state::LogState;
-use crate::header::BatchId;
+use crate::types::header::BatchId;
 use skink_engine::position::Instance;
 
 /// The current role and phase of the OmniPaxos instance.

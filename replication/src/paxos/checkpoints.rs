@@ -8,7 +8,7 @@ use super::object::Object;
 use super::protocol::Protocol;
 use super::recovery::CheckpointMetadata;
 use super::rules::Rule;
-use crate::header::BatchId;
+use crate::types::header::BatchId;
 use skink_engine::position::{Instance, LogPosition};
 
 /// The part of the WAL that must be retained for a restart or for peers' requests.

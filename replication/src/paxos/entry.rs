@@ -1,7 +1,7 @@
 //! Entries of the replicated log.
 
 use super::configuration::ReplicaId;
-use crate::header::{BatchId, Content, Header};
+use crate::types::header::{BatchId, Content, Header};
 use omnipaxos::storage::{Entry as ObjectEntry, NoSnapshot};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -101,7 +101,7 @@ impl ObjectEntry for Slot {
 
 /// Serializes an `Arc<Header>` as a plain header.
 mod shared {
-    use crate::header::Header;
+    use crate::types::header::Header;
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
     use std::sync::Arc;
 

@@ -8,7 +8,7 @@ use super::message::{Envelope, Heartbeat, Request};
 use super::read_index::ReadId;
 use super::recovery::CheckpointMetadata;
 use super::sessions::SessionNumber;
-use crate::header::{BatchId, Content, Header};
+use crate::types::header::{BatchId, Content, Header};
 use skink_engine::position::{Instance, LogPosition};
 use std::fmt;
 use std::sync::Arc;

@@ -6,8 +6,8 @@
 
 use super::configuration::{Ballot, ReplicaId};
 use super::entry::Entry;
-use crate::encoding::extend;
-use crate::header::BatchId;
+use crate::types::encoding::extend;
+use crate::types::header::BatchId;
 use serde::{Deserialize, Serialize};
 use skink_engine::position::{Instance, LogPosition};
 use thiserror::Error;

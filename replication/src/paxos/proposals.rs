@@ -12,7 +12,7 @@ use super::object::Object;
 use super::protocol::Protocol;
 use super::rules::Rule;
 use super::storage::stop_sign_to_object;
-use crate::header::Header;
+use crate::types::header::Header;
 use std::sync::Arc;
 
 impl Protocol {

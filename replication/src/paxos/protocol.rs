@@ -27,7 +27,7 @@ use super::sessions::Sessions;
 use super::state::{DurableState, LogState};
 use super::storage::LogHandle;
 use super::transition::Candidacy;
-use crate::header::BatchId;
+use crate::types::header::BatchId;
 use skink_engine::position::Instance;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -272,7 +272,7 @@ impl Protocol {
         let state = self.log.lock();
         match state.stop_sign() {
             Some(stop_sign) if position == state.entries_len() => {
-                Some(crc32fast::hash(&crate::encoding::extend(Vec::new(), stop_sign)))
+                Some(crc32fast::hash(&crate::types::encoding::extend(Vec::new(), stop_sign)))
             }
             _ => state.entry(position).map(|(entry, _)| entry.fingerprint()),
         }

@@ -8,7 +8,7 @@ use super::protocol::Protocol;
 use super::rules::Rule;
 use super::sessions::SessionNumber;
 use super::transition::Candidacy;
-use crate::header::BatchId;
+use crate::types::header::BatchId;
 use skink_engine::position::Instance;
 use std::collections::BTreeMap;
 

@@ -18,7 +18,7 @@ use super::frame::OrderingFrame;
 use super::rules::{Rule, Rules};
 use super::state::DurableState;
 use super::transition::incarnations_after;
-use crate::header::Header;
+use crate::types::header::Header;
 use skink_engine::position::{Instance, LogPosition};
 use std::sync::Arc;
 use thiserror::Error;

@@ -17,7 +17,7 @@ use super::durability::{CycleNumber, CycleState, Durability};
 use super::entry::Entry;
 use super::frame::{OrderingFrame, StopSign, Suffix};
 use super::rules::{Rule, Rules};
-use crate::header::BatchId;
+use crate::types::header::BatchId;
 use rustc_hash::FxHashMap;
 use skink_engine::position::LogPosition;
 use std::collections::{BTreeMap, VecDeque};

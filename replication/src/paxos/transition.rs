@@ -13,7 +13,7 @@ use super::object::Object;
 use super::protocol::Protocol;
 use super::recovery::CheckpointMetadata;
 use super::state::DurableState;
-use crate::header::BatchId;
+use crate::types::header::BatchId;
 use rustc_hash::FxHashMap;
 use skink_engine::position::Instance;
 use skink_engine::position::LogPosition;

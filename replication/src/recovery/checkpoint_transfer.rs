@@ -9,17 +9,17 @@
 //! Verifying and discarding run in the background, because they can take many seconds.
 
 use super::TransferReport;
-use crate::checkpoint::Checkpoints;
-use crate::context::Context;
-use crate::context::output::Output;
+use crate::cluster::metadata::OrderingMetadata;
 use crate::core::Core;
-use crate::metadata::OrderingMetadata;
+use crate::core::checkpoint::Checkpoints;
+use crate::core::context::Context;
+use crate::core::context::output::Output;
+use crate::core::peers::message::{PeerMessage, Transfer};
 use crate::paxos::ReplicaId;
-use crate::peers::message::{PeerMessage, Transfer};
+use skink_engine::directory::manifest::Manifest;
 use skink_engine::engine::{CheckedIncoming, Incoming};
 use skink_engine::error::Fault;
 use skink_engine::key::SegmentId;
-use skink_engine::manifest::Manifest;
 use skink_engine::position::Instance;
 use std::time::Duration;
 

@@ -2,7 +2,7 @@
 //!
 //! It adds nothing to normal execution. A request waits until everything ordered before it is executed.
 
-use crate::options::RecoveryMode;
+use crate::core::options::RecoveryMode;
 use skink_engine::engine::Engine;
 use skink_engine::error::Fault;
 use std::time::Duration;

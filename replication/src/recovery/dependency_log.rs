@@ -9,9 +9,10 @@
 //! relevant only until it is executed, so entries expire as execution advances. Batches are entered only on demand,
 //! while this replica is behind; a replica that keeps up pays nothing for the table.
 //!
-//! Two batches *conflict* on a key that both access, unless both only [overwrite](crate::header::Touch::Overwrite) it.
-//! A second link therefore leads to the last batch that does more than overwrite the key. If that batch is executed, so
-//! are all earlier ones on the key, whereas an executed overwrite implies nothing about other overwrites.
+//! Two batches *conflict* on a key that both access, unless both only
+//! [overwrite](crate::types::header::Touch::Overwrite) it. A second link therefore leads to the last batch that does
+//! more than overwrite the key. If that batch is executed, so are all earlier ones on the key, whereas an executed
+//! overwrite implies nothing about other overwrites.
 //!
 //! The first requests should not have to wait until all keys are indexed. The keys in a header are sorted, so batches
 //! that are not indexed yet are searched one by one, which is much faster for a few requests. Searches get about as
@@ -19,10 +20,10 @@
 
 mod entry;
 
-use crate::context::output::{ReadKey, ReadSet};
-use crate::execution::partial_batch::{LocalReads, PartialBatch, PartialBatches};
+use crate::batch::progress::Progress;
+use crate::core::context::output::{ReadKey, ReadSet};
+use crate::core::execution::partial_batch::{LocalReads, PartialBatch, PartialBatches};
 use crate::paxos::Delivered;
-use crate::progress::Progress;
 use entry::{AccessSet, Among, Link, LogEntry};
 use hashbrown::HashMap;
 use rustc_hash::FxHashMap;

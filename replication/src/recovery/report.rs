@@ -1,6 +1,6 @@
 //! Reports on the progress of recovery, for operators.
 
-use crate::options::RecoveryMode;
+use crate::core::options::RecoveryMode;
 use crate::paxos::ReplicaId;
 use skink_engine::position::Instance;
 use std::fmt;

@@ -21,11 +21,11 @@ pub(crate) mod out_of_order;
 
 use super::OutOfOrderCounts;
 use crate::core::Core;
-use crate::execution::Execution;
-use crate::execution::partial_batch::{LocalReads, PartialBatch};
-use crate::header::BatchId;
-use crate::reads::WaitingReads;
+use crate::core::execution::Execution;
+use crate::core::execution::partial_batch::{LocalReads, PartialBatch};
+use crate::core::reads::WaitingReads;
 use crate::recovery::dependency_log::DependencyLog;
+use crate::types::header::BatchId;
 use rustc_hash::FxHashMap;
 use skink_engine::position::Instance;
 use std::collections::VecDeque;

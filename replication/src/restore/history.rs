@@ -7,13 +7,13 @@
 //! | folder of backups | those of each backup | those of each backup |
 
 use super::target::{Target, format_range};
-use crate::accepted_log::{AcceptedLog, Break, Delivery, membership};
-use skink_engine::archive::{self, Base, Extent, Span, Timeline};
+use crate::log_reader::accepted_log::{AcceptedLog, Break, Delivery, membership};
+use skink_engine::backup::archive::{self, Base, Extent, Span, Timeline};
+use skink_engine::directory::manifest::Manifest;
 use skink_engine::directory::{Directory, Format};
 use skink_engine::engine::RestoreSource;
 use skink_engine::env::Environment;
 use skink_engine::error::Fault;
-use skink_engine::manifest::Manifest;
 use skink_engine::position::Instance;
 use skink_engine::wal::{self, LogFiles};
 use std::path::{Path, PathBuf};

@@ -9,19 +9,19 @@
 //! is, because those commands would run on a state that never existed.
 
 use super::{Error, Scope};
-use crate::accepted_log::{
+use crate::batch::progress::Progress;
+use crate::batch::{self, LocalCommand};
+use crate::log_reader::accepted_log::{
     AcceptedLog, Break, Delivery, Effect, fast_forward_target, membership, newest_usable_checkpoint,
 };
-use crate::batch::{self, LocalCommand};
-use crate::executor::{Work, execute_in_order};
-use crate::header::Header;
 use crate::parallelizer::executor::OnEngine;
-use crate::progress::Progress;
+use crate::parallelizer::work::{Work, execute_in_order};
+use crate::types::header::Header;
 use skink_engine::directory::Directory;
+use skink_engine::directory::manifest::Manifest;
 use skink_engine::engine::{Engine, Interrupt, RestoreSource};
 use skink_engine::env::Environment;
 use skink_engine::error::Fault;
-use skink_engine::manifest::Manifest;
 use skink_engine::position::{Instance, LogPosition};
 use skink_engine::wal::{self, BodyReader, LogFiles};
 use std::fmt;

@@ -1,6 +1,6 @@
 //! The target of a point-in-time restore, and how restorable ranges are shown.
 
-use skink_engine::archive::{Extent, Mark};
+use skink_engine::backup::archive::{Extent, Mark};
 use skink_engine::position::{Instance, Revision};
 use std::fmt;
 use std::time::{Duration, UNIX_EPOCH};

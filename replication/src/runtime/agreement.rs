@@ -1,6 +1,6 @@
 //! The compatibility fingerprint that replicas compare before opening a session.
 
-use crate::bootstrap::Founding;
+use crate::cluster::bootstrap::Founding;
 use crate::transport::Agreement;
 use skink_engine::command::COMMANDS_VERSION;
 use skink_engine::key::HASH_VERSION;
@@ -29,7 +29,7 @@ pub(super) fn agreement(founding: &Founding, log_file_len: u64) -> Agreement {
 #[cfg(test)]
 mod tests {
     use super::{COMMANDS_VERSION, agreement};
-    use crate::bootstrap::Founding;
+    use crate::cluster::bootstrap::Founding;
     use crate::paxos::ReplicaId;
     use crate::transport::Agreement;
 

@@ -3,7 +3,7 @@
 mod scrubber;
 mod space;
 
-use crate::archiver;
+use crate::log_reader::archiver;
 use crate::paxos::Configuration;
 use crate::runtime::{CheckpointReply, Job, Shared};
 use crate::thread::spawn;

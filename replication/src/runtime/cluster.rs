@@ -16,15 +16,15 @@ use super::recovery_tracker::RecoveryTracker;
 use super::responder::SharedTransport;
 use super::{Job, ReplicaOptions, Shared, health};
 use crate::batch::Refusal;
-use crate::node::{Node, Output, ReadyReads, Step};
-use crate::options::{
+use crate::cluster::status::PublishedStatus;
+use crate::core::options::{
     DEFAULT_BURST, DEFAULT_FLOW_WINDOW, DEFAULT_OUT_OF_ORDER_BYTES, DEFAULT_OUT_OF_ORDER_LAG, HandoffOptions,
     NodeOptions, max_sync_len,
 };
+use crate::node::{Node, Output, ReadyReads, Step};
 use crate::paxos::{self, Leadership, ReplicaId, SessionNumber, Ticks};
-use crate::status::PublishedStatus;
 use crate::transport::{Channel, TransportEvent};
-use crate::wire::WireVersion;
+use crate::types::wire::WireVersion;
 use bytes::Bytes;
 use skink_engine::error::Fault;
 use std::collections::BTreeMap;

@@ -3,7 +3,7 @@
 //! A replica of a cluster keeps the alarm until it stops itself. A single server clears it once the scrubber has
 //! verified every segment since the last report, for example because the corrupt data was deleted.
 
-use crate::alarm::{Alarm, Alarms};
+use crate::types::alarm::{Alarm, Alarms};
 use parking_lot::Mutex;
 use skink_engine::error::Fault;
 use std::collections::HashMap;

@@ -12,8 +12,8 @@
 //! time is unconfirmed.
 
 use super::Replica;
-use crate::alarm::{Alarm, Alarms};
-use crate::peers::clocks::OrderedTime;
+use crate::core::peers::clocks::OrderedTime;
+use crate::types::alarm::{Alarm, Alarms};
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use thiserror::Error;

@@ -1,9 +1,9 @@
 //! The periodic check that turns the node's state into alarms, without waiting for a client request.
 
 use super::Shared;
-use crate::alarm::Alarm;
+use crate::cluster::status::Condition;
 use crate::node::Node;
-use crate::status::Condition;
+use crate::types::alarm::Alarm;
 
 /// Raises and clears the alarms that follow from the node's state, and reports all active alarms to the peers.
 pub(super) fn check(shared: &Shared, node: &mut Node) {

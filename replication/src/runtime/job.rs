@@ -1,7 +1,7 @@
 //! Jobs for the replica thread, and their queue.
 
 use crate::batch::{LocalBatch, Refusal};
-use crate::context::output::{BatchReply, CheckpointReply};
+use crate::core::context::output::{BatchReply, CheckpointReply};
 use crate::node::{ChangeReply, ReadBatch, ReadyReads};
 use crate::paxos::MembershipChange;
 use skink_engine::engine::{CheckedIncoming, CheckpointInfo, PinnedCut};

@@ -3,15 +3,15 @@
 
 use super::restored::restored_in;
 use super::{ClusterOptions, ReplicaOptions};
-use crate::bootstrap::{Announcement, Bootstrap, Found, Founding, Label, Restored, Wish};
+use crate::cluster::bootstrap::{Announcement, Bootstrap, Found, Founding, Label, Restored, Wish};
 use crate::node::Membership;
 use crate::paxos::{Configuration, FOUNDERS_INCARNATION, ReplicaId};
 use crate::transport::{Transport, TransportError, TransportEvent, TransportOptions};
+use skink_engine::directory::label;
 use skink_engine::directory::{Directory, Stage};
 use skink_engine::engine::{EngineOptions, Identity};
 use skink_engine::env::Environment;
 use skink_engine::error::Fault;
-use skink_engine::label;
 use skink_engine::position::Instance;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

@@ -1,10 +1,10 @@
 //! Replica and cluster settings.
 
-use crate::address::Advertised;
 use crate::parallelizer::Kind;
 use crate::paxos::ReplicaId;
 use crate::recovery::RecoveryMode;
 use crate::transport::TlsSource;
+use crate::types::address::Advertised;
 use skink_engine::engine::EngineOptions;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -7,7 +7,7 @@
 
 use super::ClusterOptions;
 use super::joining::transport_options;
-use crate::bootstrap::Announcement;
+use crate::cluster::bootstrap::Announcement;
 use crate::paxos::ReplicaId;
 use crate::transport::{Transport, TransportEvent, TransportOptions};
 use skink_engine::env::Environment;

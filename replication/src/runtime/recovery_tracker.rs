@@ -1,10 +1,10 @@
 //! Tracks recovery progress for operators: what was missed, how much of it is executed, and when the first request was
 //! answered.
 
+use crate::cluster::status::backlog_start;
 use crate::core::SMALL_BACKLOG;
 use crate::node::Node;
 use crate::recovery::{RecoveryMode, RecoveryReport, RecoveryState};
-use crate::status::backlog_start;
 use skink_engine::position::Instance;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};

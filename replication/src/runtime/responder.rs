@@ -11,7 +11,7 @@ use super::cluster::STALL_THRESHOLD;
 use crate::paxos::{Heartbeat, ReplicaId, SessionNumber, Sign};
 use crate::thread::spawn;
 use crate::transport::{Channel, Transport, TransportError, TransportEvent};
-use crate::wire::WireVersion;
+use crate::types::wire::WireVersion;
 use bytes::Bytes;
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use skink_engine::error::Fault;

@@ -2,9 +2,9 @@
 //! cluster.
 
 use super::joining::is_of_a_cluster;
-use crate::bootstrap::{Restored, Wish};
-use crate::encoding::extend;
-use crate::inspect::{DependencyLogReport, newest_checkpoint};
+use crate::cluster::bootstrap::{Restored, Wish};
+use crate::log_reader::inspect::{DependencyLogReport, newest_checkpoint};
+use crate::types::encoding::extend;
 use skink_engine::directory::{Directory, Stage};
 use skink_engine::env::Environment;
 use skink_engine::error::Fault;

@@ -4,7 +4,7 @@ use super::handshake::{Purpose, Terms};
 use super::host::Host;
 use super::negotiation::{Failure, read_answer};
 use super::stream::{Stream, StreamError};
-use crate::wire::WireVersion;
+use crate::types::wire::WireVersion;
 use bytes::Bytes;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};

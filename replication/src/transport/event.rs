@@ -1,7 +1,7 @@
 //! Transport events, channels and send results.
 
 use crate::paxos::{ReplicaId, SessionNumber};
-use crate::wire::WireVersion;
+use crate::types::wire::WireVersion;
 use bytes::Bytes;
 
 /// One of a session's connections. Messages on a channel arrive in order.

@@ -4,7 +4,7 @@ use super::dial::Dial;
 use super::event::Channel;
 use super::stream::Stream;
 use crate::paxos::SessionNumber;
-use crate::wire::WireVersion;
+use crate::types::wire::WireVersion;
 use std::time::Instant;
 
 /// A partly established session. Only handshake messages are read from its connections.

@@ -7,7 +7,7 @@ use super::frame::{self, FrameDecoder, FrameError};
 use super::handshake::{Answer, Hello, Purpose, Terms};
 use super::negotiation::{read_answer, read_hello};
 use crate::paxos::{ReplicaId, SessionNumber};
-use crate::wire::WireVersions;
+use crate::types::wire::WireVersions;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 

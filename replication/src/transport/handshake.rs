@@ -13,9 +13,9 @@
 //! use the negotiated version.
 
 use super::event::Channel;
-use crate::encoding::extend;
 use crate::paxos::{ReplicaId, SessionNumber};
-use crate::wire::WireVersions;
+use crate::types::encoding::extend;
+use crate::types::wire::WireVersions;
 use serde::{Deserialize, Serialize};
 
 const MAGIC: [u8; 8] = *b"SKINKREP";

@@ -11,7 +11,7 @@ use super::stream::Stream;
 use super::tls::PeerTls;
 use super::warnings::{About, Warnings};
 use crate::paxos::{ReplicaId, SessionNumber};
-use crate::wire::WireVersion;
+use crate::types::wire::WireVersion;
 use bytes::Bytes;
 use mio::net::TcpStream;
 use mio::{Registry, Token};

@@ -10,7 +10,7 @@
 
 use super::handshake::{Answer, Hello, Terms};
 use crate::paxos::ReplicaId;
-use crate::wire::{WireVersion, WireVersions};
+use crate::types::wire::{WireVersion, WireVersions};
 use thiserror::Error;
 
 /// Why a handshake failed.
@@ -83,7 +83,7 @@ pub(super) mod tests {
     use super::{Applicant, Failure, read_answer, read_hello};
     use crate::paxos::{ReplicaId, SessionNumber};
     use crate::transport::handshake::{AgreementClaim, Answer, Hello, Purpose, Terms};
-    use crate::wire::{WireVersion, WireVersions};
+    use crate::types::wire::{WireVersion, WireVersions};
 
     /// Returns the acceptor's view of a dialer with these parameters.
     pub(in crate::transport) fn applicant(from: u8, to: u8, agreement: Option<AgreementClaim>) -> Applicant {

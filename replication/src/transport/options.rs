@@ -3,7 +3,7 @@
 use super::event::Channel;
 use super::tls::TlsSource;
 use crate::paxos::ReplicaId;
-use crate::wire::WireVersions;
+use crate::types::wire::WireVersions;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io;

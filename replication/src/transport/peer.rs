@@ -18,7 +18,7 @@ use super::resolve::RoundRobin;
 use super::session::Session;
 use super::stream::{Stream, StreamError};
 use crate::paxos::{ReplicaId, SessionNumber};
-use crate::wire::WireVersion;
+use crate::types::wire::WireVersion;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// Maximum session number; no clock produces a higher one.

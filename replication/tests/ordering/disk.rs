@@ -3,10 +3,10 @@
 use crate::checkers::durable_log::DurableLog;
 use crate::random::Random;
 use skink_engine::position::{Instance, LogPosition};
-use skink_replication::header::BatchId;
 use skink_replication::paxos::{
     Ballot, CheckpointMetadata, Configuration, DurableState, OrderingFrame, Recovery, ReplicaId, Rules,
 };
+use skink_replication::types::header::BatchId;
 use std::collections::{BTreeMap, VecDeque};
 
 /// A WAL record. Each occupies one position.

@@ -1,8 +1,8 @@
 //! The simulated workload: batches and their payloads, proposals, retries, reads and occasional checkpoints.
 
 use crate::world::{Next, Side, World};
-use skink_replication::header::{BatchId, Content, Digests, Header, KeyDigests};
 use skink_replication::paxos::Event;
+use skink_replication::types::header::{BatchId, Content, Digests, Header, KeyDigests};
 use std::sync::Arc;
 
 impl World {

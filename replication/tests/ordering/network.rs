@@ -3,7 +3,7 @@
 
 use crate::random::Random;
 use skink_replication::paxos::Envelope;
-use skink_replication::wire::WireVersion;
+use skink_replication::types::wire::WireVersion;
 use std::collections::VecDeque;
 
 /// An item carried by a session.

@@ -4,10 +4,10 @@ use crate::checkers::agreement::digest_after;
 use crate::disk::{Checkpoint, Disk, Record, replica};
 use crate::random::Random;
 use skink_engine::position::Instance;
-use skink_replication::header::BatchId;
 use skink_replication::paxos::{
     Configuration, Delivered, DeliveredContent, Effect, Entry, Event, Leadership, Options, Protocol, Start,
 };
+use skink_replication::types::header::BatchId;
 use std::collections::{BTreeMap, VecDeque};
 
 #[derive(Debug)]

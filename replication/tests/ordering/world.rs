@@ -6,11 +6,11 @@ use crate::network::{Item, Network, decode};
 use crate::random::RandomStreams;
 use crate::replica::Replica;
 use skink_engine::position::Instance;
-use skink_replication::header::BatchId;
 use skink_replication::paxos::{
     Configuration, Effect, Event, Gate, Heartbeat, Leadership, Message, Options, Request, Rules, SessionNumber, Ticks,
 };
-use skink_replication::wire::WireVersion;
+use skink_replication::types::header::BatchId;
+use skink_replication::types::wire::WireVersion;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::fmt::Write as _;

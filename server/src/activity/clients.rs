@@ -2,7 +2,7 @@
 
 use crate::redis::{ClientAttribute, ClientFilter, CommandSpec};
 use crate::resp::ProtocolVersion;
-use crate::signal::Signal;
+use crate::util::signal::Signal;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use skink_engine::key::Space;

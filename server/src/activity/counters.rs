@@ -2,7 +2,7 @@
 
 use crate::redis::table;
 use parking_lot::Mutex;
-use skink_replication::metrics::{Counter, Histogram};
+use skink_replication::types::metrics::{Counter, Histogram};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

@@ -4,7 +4,7 @@
 use super::acl_file::{self, Exposure, MAX_WORD_LEN, SyntaxError};
 use super::user::{PasswordHash, Passwords, Users};
 use crate::config::UserFile;
-use crate::hot_reload::HotReloaded;
+use crate::util::hot_reload::HotReloaded;
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, Read};

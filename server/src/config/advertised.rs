@@ -1,7 +1,7 @@
 //! The addresses that a server advertises to Sentinel clients, and their defaults.
 
 use super::ServerConfig;
-use skink_replication::address::{Advertised, ClientTerms, Endpoint};
+use skink_replication::types::address::{Advertised, ClientTerms, Endpoint};
 use std::net::SocketAddr;
 
 impl ServerConfig {
@@ -33,9 +33,9 @@ fn reachable(listen: SocketAddr, host: Option<&str>) -> Endpoint {
 #[cfg(test)]
 mod tests {
     use crate::config::{SentinelConfig, ServerConfig};
-    use skink_replication::address::Endpoint;
     use skink_replication::paxos::ReplicaId;
     use skink_replication::runtime::ClusterOptions;
+    use skink_replication::types::address::Endpoint;
 
     #[test]
     fn wildcard_becomes_the_advertised_host_or_that_of_the_peer_address() {

@@ -6,8 +6,9 @@
 use super::operation::{Operation, OperationResult};
 use crate::auth::needs::Needs;
 use crate::context::ServerContext;
+use crate::context::reconfigure;
 use crate::history::{Actor, Event, History, Kind};
-use crate::observability::{info, reconfigure};
+use crate::observability::info;
 use crate::proxy::Observer;
 use crate::redis::{AclRequest, CommandSpec, ConnectionRequest, Request};
 use crate::resp::Frame;

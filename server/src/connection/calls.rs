@@ -16,7 +16,7 @@ use crate::activity::slow_log::{self, SlowRequest};
 use crate::redis::CommandSpec;
 use bytes::{Buf, Bytes, BytesMut};
 use skink_engine::command::{Access, Reply};
-use skink_replication::metrics::rounded_micros;
+use skink_replication::types::metrics::rounded_micros;
 use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;

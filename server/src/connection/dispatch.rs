@@ -10,8 +10,9 @@ use super::statements::{self, PendingStatements};
 use super::{Connection, admin, audit, backup, export, hello, local, transaction};
 use crate::auth::denials::Denial;
 use crate::auth::needs::Needs;
+use crate::context::reconfigure;
 use crate::net::Port;
-use crate::observability::{info, reconfigure};
+use crate::observability::info;
 use crate::redis::{self, ClientFilter, ConnectionRequest, Flags, Hello, Request, RequestError, StatementReply};
 use crate::resp::{Arguments, Frame, ProtocolVersion, ReplyWriter};
 use crate::statement::{ShowTopic, Statement};
@@ -268,10 +269,12 @@ impl Connection {
                 false => pipeline.error("ERR Background save already in progress"),
             },
 
-            R::ConfigSet(pairs) => match reconfigure::set(server, &pairs, self.client.address()) {
-                Ok(()) => pipeline.ok(),
-                Err(error) => pipeline.error(error),
-            },
+            R::ConfigSet(pairs) => {
+                match reconfigure::set(server, &info::settings(server), &pairs, self.client.address()) {
+                    Ok(()) => pipeline.ok(),
+                    Err(error) => pipeline.error(error),
+                }
+            }
             R::ConfigResetStat => {
                 server.counters.reset();
                 pipeline.ok();

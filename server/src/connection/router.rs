@@ -15,8 +15,8 @@ use crate::activity::clients::Client;
 use crate::redis::{Request, Shape};
 use crate::sentinel::cut_off_refusal;
 use skink_engine::command::{Access, Command, DatabaseCommand, Footprint};
-use skink_replication::alarm::Alarm;
 use skink_replication::runtime::Replica;
+use skink_replication::types::alarm::Alarm;
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
 

@@ -5,7 +5,7 @@
 //! always are without passwords.
 
 use crate::net::origin::Origin;
-use crate::signal::Signal;
+use crate::util::signal::Signal;
 use parking_lot::{Condvar, Mutex};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! The files of the certificate with which a replica authenticates to its peers, reloaded when they change.
 
 use super::tls::{Certificate, CertificateError, NotAfter, earliest_expiry, read_authorities, read_identity};
-use crate::hot_reload::HotReloaded;
+use crate::util::hot_reload::HotReloaded;
 use skink_replication::transport::{PeerTls, TlsSource};
 use std::path::PathBuf;
 

@@ -1,8 +1,8 @@
 //! TLS for client connections. The certificate can be renewed without a restart.
 
-use crate::hot_reload::HotReloaded;
-use skink_replication::address::Endpoint;
+use crate::util::hot_reload::HotReloaded;
 use skink_replication::transport::{PeerTlsError, cryptography};
+use skink_replication::types::address::Endpoint;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -192,7 +192,7 @@ fn read(paths: &[PathBuf]) -> Result<Loaded, CertificateError> {
 #[cfg(test)]
 mod tests {
     use super::{Certificate, CertificateError, Tls};
-    use crate::hot_reload::replace;
+    use crate::util::hot_reload::replace;
 
     #[test]
     fn certificate_requires_matching_key() {

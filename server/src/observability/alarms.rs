@@ -3,9 +3,9 @@
 
 use crate::context::ServerContext;
 use crate::net::tls::NotAfter;
-use skink_replication::alarm::{Alarm, Alarms};
 use skink_replication::paxos::ReplicaId;
 use skink_replication::runtime::Replica;
+use skink_replication::types::alarm::{Alarm, Alarms};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

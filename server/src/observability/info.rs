@@ -10,16 +10,17 @@ pub(crate) use replication::{REDIS_ROLE, role};
 
 use crate::config::UserFile;
 use crate::context::ServerContext;
+use crate::context::reconfigure;
 use crate::history::Event;
-use crate::observability::{process, reconfigure};
+use crate::observability::process;
 use crate::resp::Frame;
 use crate::statement::ShowTopic;
 use bytes::Bytes;
 use skink_engine::command::{Access, Command, Footprint, Pattern};
 use skink_engine::engine::Engine;
 use skink_engine::key::Space;
-use skink_replication::alarm::Alarm;
 use skink_replication::parallelizer::Kind;
+use skink_replication::types::alarm::Alarm;
 use std::fmt::Write;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -232,7 +233,7 @@ pub(crate) fn info(server: &ServerContext, wanted: &[Bytes]) -> String {
 }
 
 /// Returns the settings by name. Those that Redis tools query use the Redis names.
-pub(super) fn settings(server: &ServerContext) -> Vec<(&'static str, String)> {
+pub(crate) fn settings(server: &ServerContext) -> Vec<(&'static str, String)> {
     let config = &server.config;
     let file = |path: Option<&PathBuf>| path.map(|path| path.display().to_string()).unwrap_or_default();
     let (acl_file, password_file) = match &config.users {

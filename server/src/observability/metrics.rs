@@ -10,9 +10,9 @@ use prometheus_client::encoding::{
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::registry::Registry;
-use skink_replication::alarm::Alarm;
-use skink_replication::metrics::Histogram;
-use skink_replication::status::{Condition, Role};
+use skink_replication::cluster::status::{Condition, Role};
+use skink_replication::types::alarm::Alarm;
+use skink_replication::types::metrics::Histogram;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

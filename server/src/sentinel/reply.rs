@@ -5,7 +5,7 @@ use super::request::{Query, Topic};
 use super::topology::Topology;
 use crate::resp::Frame;
 use sha2::{Digest, Sha256};
-use skink_replication::address::Endpoint;
+use skink_replication::types::address::Endpoint;
 use std::net::IpAddr;
 
 const HELP: [&str; 17] = [

@@ -1,9 +1,9 @@
 //! Decides from a replica's view of the cluster which replica to name as the master.
 
-use skink_replication::address::Endpoint;
-use skink_replication::alarm::Alarm;
+use skink_replication::cluster::status::{ClusterStatus, Condition, ReplicaStatus, Role};
 use skink_replication::runtime::Replica;
-use skink_replication::status::{ClusterStatus, Condition, ReplicaStatus, Role};
+use skink_replication::types::address::Endpoint;
+use skink_replication::types::alarm::Alarm;
 
 /// The cluster as this replica sees it at one moment.
 pub(crate) struct Topology {
@@ -129,8 +129,8 @@ fn is_reachable(replica: &ReplicaStatus) -> bool {
 mod tests {
     use super::{ClusterStatus, Condition, Endpoint, ReplicaStatus, Role, Topology};
     use skink_engine::position::Instance;
-    use skink_replication::address::Advertised;
     use skink_replication::paxos::ReplicaId;
+    use skink_replication::types::address::Advertised;
 
     /// The view of replica 1. Each replica's port is its number.
     fn topology(leader: u8, conditions: [Condition; 3]) -> Topology {

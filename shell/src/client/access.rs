@@ -1,7 +1,7 @@
 //! Client authentication and verification of the server's TLS certificate.
 
 use super::servers::Endpoint;
-use crate::secret::{self, SecretError};
+use crate::client::secret::{self, SecretError};
 use clap::Args;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};

@@ -106,7 +106,7 @@ impl ClientError {
     /// Warns that the server is skipped, if it kept the user waiting. One that is simply down needs no explanation.
     pub fn warn_if_unresponsive(&self) {
         if let Self::NoGreeting { address } | Self::Hung { address } | Self::Silent { address, .. } = self {
-            crate::report::warn(&format!("skipping {address}, which does not answer and may be hung"));
+            crate::terminal::report::warn(&format!("skipping {address}, which does not answer and may be hung"));
         }
     }
 }

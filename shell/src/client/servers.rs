@@ -3,7 +3,7 @@
 //! A mistyped URL can put its password anywhere, so errors never quote the text.
 
 use super::{AccessError, DEFAULT_PORT};
-use crate::secret::Line;
+use crate::client::secret::Line;
 use percent_encoding::percent_decode_str;
 use skink_engine::key::Space;
 use std::net::Ipv6Addr;

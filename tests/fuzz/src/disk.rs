@@ -1,6 +1,6 @@
 //! Fuzz targets for the on-disk formats. The logic lives in the engine, where the decoders are private.
 
-use skink_engine::fuzzing;
+use skink_engine::testing::fuzzing;
 use std::path::Path;
 
 /// Fuzzes header pages and manifests.

@@ -1,11 +1,11 @@
 //! Fuzz target for messages between authenticated peers and for the consensus layer's on-disk formats.
 
 use bytes::Bytes;
-use skink_replication::bootstrap::{Announcement, Label};
+use skink_replication::cluster::bootstrap::{Announcement, Label};
 use skink_replication::node::OrderingMetadata;
 use skink_replication::node::message::PeerMessage;
 use skink_replication::paxos::{Heartbeat, OrderingFrame};
-use skink_replication::wire::WireVersion;
+use skink_replication::types::wire::WireVersion;
 
 /// Higher than the version of any format, so that new versions are covered automatically.
 const LAST_VERSION: u8 = 8;

@@ -1,7 +1,7 @@
 //! Fuzz targets for the peer transport's input before authentication.
 
 use skink_replication::transport::fuzzing;
-use skink_replication::wire::WireVersions;
+use skink_replication::types::wire::WireVersions;
 
 /// Checks that frames decode the same way however the stream is chunked.
 pub fn frames(data: &[u8]) {

@@ -1,9 +1,9 @@
 //! Misconfiguration is either rejected with advice or harmless, and never causes a wrong reply.
 
 use crate::SMALL;
+use skink_engine::directory::label;
 use skink_engine::env::Environment;
-use skink_engine::label;
-use skink_replication::bootstrap::Label;
+use skink_replication::cluster::bootstrap::Label;
 use skink_tests::cluster::{Addresses, REPLICAS, wait_until};
 use skink_tests::{Cluster, Server, Watchdog};
 use std::path::Path;

@@ -5,7 +5,7 @@ use crate::plan::MS;
 use crate::process::{Input, Job};
 use crate::world::{Next, World};
 use skink_engine::error::Fault;
-use skink_replication::archiver;
+use skink_replication::log_reader::archiver;
 
 impl World {
     pub fn push_job(&mut self, at: usize, job: Job) {

@@ -4,8 +4,8 @@ use crate::checkers::o1;
 use skink_engine::error::Fault;
 use skink_engine::position::{Instance, LogPosition};
 use skink_engine::wal::{Frame, FrameKind, LogFiles, LogScan, scan};
-use skink_replication::header::BatchId;
 use skink_replication::paxos::{Ballot, Entry, OrderingFrame, StopSign};
+use skink_replication::types::header::BatchId;
 use std::collections::{BTreeMap, VecDeque};
 
 /// The contents of an instance.

@@ -116,7 +116,7 @@ impl World {
                 status
                     .replicas
                     .iter()
-                    .any(|it| it.replica == status.own && it.role == skink_replication::status::Role::Silent)
+                    .any(|it| it.replica == status.own && it.role == skink_replication::cluster::status::Role::Silent)
             });
             !is_silent && machine.process.as_ref().is_some_and(|it| it.node.executed().get() + 5 >= last)
         };
@@ -133,7 +133,7 @@ impl World {
         let Some(own) = node(member).map(|node| node.configuration()) else { return false };
         let has_vote = |at: &usize| {
             let role = node(*at).and_then(|node| node.status().own().map(|own| own.role));
-            *at != without && role.is_some_and(|role| role != skink_replication::status::Role::Silent)
+            *at != without && role.is_some_and(|role| role != skink_replication::cluster::status::Role::Silent)
         };
         let machines = own.members().iter().map(|replica| usize::from(replica.get()) - 1);
         own.id() == self.reference.configuration().id() || machines.filter(has_vote).count() >= own.majority()

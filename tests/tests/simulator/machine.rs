@@ -6,7 +6,7 @@ use crate::disk_log::{DiskLog, NO_PROMISE, Source};
 use crate::injected_bugs::{InjectedBug, UnsyncedDisk};
 use crate::plan::{MAX_FILE_LEN, Plan, replica};
 use crate::process::Process;
-use skink_engine::catalog::Catalog;
+use skink_engine::directory::catalog::Catalog;
 use skink_engine::engine::Engine;
 use skink_engine::env::sim::SimDisk;
 use skink_engine::env::sim::lost_syncs::DurableSnapshot;

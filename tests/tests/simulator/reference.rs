@@ -13,8 +13,8 @@ use skink_engine::key::{Key, KeyBuf};
 use skink_engine::position::{Instance, Revision};
 use skink_engine::testing::model::Model;
 use skink_replication::batch::{self, LocalCommand};
-use skink_replication::header::Content;
 use skink_replication::paxos::{Barrier, Configuration, Entry, ReplicaId};
+use skink_replication::types::header::Content;
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 

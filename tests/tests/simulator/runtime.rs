@@ -17,7 +17,7 @@ use skink_engine::error::Fault;
 use skink_replication::batch::WriteError;
 use skink_replication::node::{Channel as NodeChannel, Output, Step};
 use skink_replication::paxos::{MembershipChange, Rules};
-use skink_replication::wire::WireVersion;
+use skink_replication::types::wire::WireVersion;
 use std::collections::VecDeque;
 use std::time::Duration;
 

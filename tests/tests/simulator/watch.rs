@@ -15,7 +15,7 @@ use skink_engine::position::{Instance, Revision};
 use skink_engine::wal::BodyReader;
 use skink_replication::node::message::PeerMessage;
 use skink_replication::paxos::{Message, ReplicaId};
-use skink_replication::wire::WireVersion;
+use skink_replication::types::wire::WireVersion;
 use std::sync::Arc;
 
 /// The execution context before the first instance.

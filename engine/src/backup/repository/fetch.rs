@@ -14,12 +14,12 @@
 
 use super::remove_files;
 use crate::checkpoint::{BLOCK_HASH_LEN, BLOCK_LEN, MAX_HASHED, block_hash};
+use crate::directory::manifest::Manifest;
 use crate::directory::{Directory, place};
 use crate::env::{Disk, DiskFile, Environment, Open};
 use crate::error::Fault;
 use crate::files;
 use crate::key::SegmentId;
-use crate::manifest::Manifest;
 use crate::segment::{Place, SegmentCut, check_and_index, check_open_file, check_segment_file, covered_by_image};
 use crate::segment::{backup_backed_len, is_image_due};
 use std::collections::BTreeSet;

@@ -5,15 +5,15 @@
 
 use super::fetch::{FETCH_STEP, Fetch, Fetched, Previous, Source, steps};
 use super::{Added, remove_files};
-use crate::archive::{Base, Span, Timeline};
+use crate::backup::archive::{Base, Span, Timeline};
 use crate::backup::outgoing::DAMAGED;
 use crate::backup::source::check_manifest;
+use crate::directory::manifest::Manifest;
 use crate::directory::{Directory, names::is_checkpoint_file};
 use crate::env::{Disk, Environment, Open};
 use crate::error::Fault;
 use crate::files;
 use crate::key::SegmentId;
-use crate::manifest::Manifest;
 use crate::position::Instance;
 use std::collections::BTreeSet;
 use std::io::ErrorKind;

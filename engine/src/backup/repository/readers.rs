@@ -4,10 +4,10 @@
 //! be stopped or run on another machine, so it leaves a file beside the backup until every segment is copied.
 
 use super::names::{self, BackupName};
+use crate::directory::manifest::Manifest;
 use crate::env::{Disk, Environment};
 use crate::error::Fault;
 use crate::files;
-use crate::manifest::Manifest;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 

@@ -1,17 +1,17 @@
 //! Repositories on a simulated disk, filled from an engine on another one.
 
 use super::{Added, Repository, Source, select};
+use crate::backup::verify::verify;
 use crate::command::{Command, Context, DatabaseCommand, KeyspaceCommand, Range as KeyRange, RangeQuery};
+use crate::directory::manifest::Manifest;
 use crate::engine::tests::{get, options, put};
 use crate::engine::{Engine, EngineOptions, Identity, PinnedCheckpoint, RestoreOptions};
 use crate::env::sim::{Faults, environment};
 use crate::env::{Disk, Environment};
 use crate::error::Fault;
 use crate::key::SegmentId;
-use crate::manifest::Manifest;
 use crate::position::Instance;
 use crate::testing::watched::{Touch, watched};
-use crate::verify::verify;
 use std::io::ErrorKind;
 use std::num::NonZeroUsize;
 use std::ops::Range;

@@ -107,7 +107,7 @@ fn restore_rejects_directory_with_replica_label() {
     with_keys(environment.clone(), "/data", 9).backup(folder()).unwrap();
     let target = Path::new("/used");
     disk.create_folder(target).unwrap();
-    crate::label::write(&environment, target, b"of a founder").unwrap();
+    crate::directory::label::write(&environment, target, b"of a founder").unwrap();
     let error = Engine::restore(&environment, folder(), target, RestoreOptions::default()).unwrap_err();
     assert!(error.to_string().contains("a replica of a cluster was started there"), "{error}");
 }

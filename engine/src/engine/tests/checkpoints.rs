@@ -1,6 +1,7 @@
 //! Checkpoints on a simulated disk, interrupted at every step.
 
 use super::{context, get, put};
+use crate::backup::verify::verify;
 use crate::command::{Command, DatabaseCommand};
 use crate::engine::{Engine, EngineOptions, RestoreOptions};
 use crate::env::sim::{Faults, SimDisk, environment};
@@ -9,7 +10,6 @@ use crate::key::SegmentId;
 use crate::position::{Instance, LogPosition};
 use crate::segment::Place;
 use crate::testing::watched::{Touch, watched};
-use crate::verify::verify;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -237,7 +237,7 @@ fn held_checkpoint_is_not_replaced() {
     };
     checkpoint(10);
     let held = engine.hold_checkpoint(std::time::Duration::from_secs(60)).unwrap();
-    let time_in_folder = || crate::manifest::Manifest::read(&disk, &held).unwrap().time_ms;
+    let time_in_folder = || crate::directory::manifest::Manifest::read(&disk, &held).unwrap().time_ms;
     checkpoint(20);
     assert_eq!(time_in_folder(), 10);
     engine.release_holds().unwrap();

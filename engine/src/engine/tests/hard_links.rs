@@ -1,11 +1,11 @@
 //! Unsharing a hard-link copy under power cuts.
 
 use super::{get, options, put};
+use crate::backup::verify::verify;
 use crate::engine::Engine;
 use crate::env::Disk;
 use crate::env::sim::{Faults, SimDisk, environment};
 use crate::position::Instance;
-use crate::verify::verify;
 use std::path::Path;
 
 /// `cp -al /data /copy; sync`

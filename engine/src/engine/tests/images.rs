@@ -1,14 +1,14 @@
 //! Index images in checkpoints: how much startup must index, whatever happens between a cut and its checkpoint.
 
 use super::{get, put};
+use crate::backup::verify::verify;
 use crate::engine::{Cut, Engine, EngineOptions};
 use crate::env::sim::{SimDisk, environment};
 use crate::env::{Environment, Open};
+use crate::files::page::PAGE_LEN;
 use crate::key::SegmentId;
-use crate::page::PAGE_LEN;
 use crate::position::Instance;
 use crate::testing::watched::{Touch, watched};
-use crate::verify::verify;
 use crate::wal::LogWriter;
 use std::ops::Range;
 use std::path::Path;

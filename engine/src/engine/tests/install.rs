@@ -7,16 +7,16 @@ mod refused;
 
 use super::model::{check, instance};
 use super::threads::meanwhile;
+use crate::backup::verify::verify;
 use crate::command::{Command, Context, DatabaseCommand, KeyspaceCommand, Put, PutMode};
+use crate::directory::manifest::{Manifest, ProxyPosition};
 use crate::engine::{
     CheckedIncoming, CheckpointInfo, Engine, EngineOptions, Identity, Incoming, Opened, PinnedCheckpoint,
 };
 use crate::env::sim::{SimDisk, environment};
 use crate::env::{Disk, Environment};
 use crate::error::Fault;
-use crate::manifest::{Manifest, ProxyPosition};
 use crate::testing::model::{Model, agree};
-use crate::verify::verify;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

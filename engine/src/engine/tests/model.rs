@@ -1,6 +1,7 @@
 //! Model-based tests: the engine on a simulated disk and the model must produce the same replies and state for random
 //! histories, interleaved with maintenance, checkpoints, crashes and pinned cuts.
 
+use crate::backup::verify::verify;
 use crate::command::{Command, Context, DatabaseCommand, Entry, Range, RangeQuery, Reply};
 use crate::engine::{Engine, EngineOptions, PinnedCut};
 use crate::env::Environment;
@@ -11,7 +12,6 @@ use crate::segment::{Content, Totals, compact, content_digest};
 use crate::testing::model::{Model, agree};
 use crate::testing::state::{Record, scan_all};
 use crate::testing::strategies::{MAX_VALUE_LEN, Step, databases, history};
-use crate::verify::verify;
 use crate::wal::LogWriter;
 use proptest::collection::vec;
 use proptest::prelude::{Just, Strategy, prop_oneof};

@@ -1,12 +1,12 @@
 //! Removal of obsolete files, including those left by the previous process.
 
 use super::{get, options, put};
+use crate::backup::verify::verify;
+use crate::directory::manifest::Manifest;
 use crate::engine::{Engine, EngineOptions};
 use crate::env::Disk;
 use crate::env::sim::{Faults, SimDisk, environment};
-use crate::manifest::Manifest;
 use crate::position::{Instance, LogPosition};
-use crate::verify::verify;
 use std::path::Path;
 use std::sync::Arc;
 

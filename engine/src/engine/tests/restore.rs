@@ -7,15 +7,15 @@ mod on_demand;
 
 use super::model::{check, instance};
 use super::{get, options, put};
+use crate::backup::verify::verify;
 use crate::command::{Command, Context, KeyspaceCommand};
+use crate::directory::manifest::{Manifest, ProxyPosition};
 use crate::engine::{Engine, EngineOptions, RestoreInfo, RestoreOptions};
 use crate::env::sim::{SimDisk, environment};
 use crate::env::{Disk, Environment, Open};
-use crate::manifest::{Manifest, ProxyPosition};
 use crate::position::Instance;
 use crate::testing::model::{Model, agree};
 use crate::testing::strategies::{MAX_VALUE_LEN, START_MS, Step, history};
-use crate::verify::verify;
 use proptest::proptest;
 use proptest::test_runner::Config;
 use std::path::Path;

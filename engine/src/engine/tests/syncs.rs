@@ -1,8 +1,8 @@
 //! A sync that fails with a full disk is fatal like any other failed sync, because a retry may falsely report success.
 
 use super::{context, options};
-use crate::catalog::Catalog;
 use crate::command::{Command, Put, PutMode};
+use crate::directory::catalog::Catalog;
 use crate::engine::{Engine, RestoreOptions};
 use crate::env::Environment;
 use crate::env::sim::{Faults, environment};

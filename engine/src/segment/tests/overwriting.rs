@@ -104,7 +104,7 @@ fn installed_data_is_not_overwritten() {
 fn data_visible_to_readers_is_not_overwritten() {
     let mut state = State::new();
     let file = state.segment.lock(&state.place).unwrap().installed().share().unwrap();
-    let offset = crate::page::PAGE_LEN as u64;
+    let offset = crate::files::page::PAGE_LEN as u64;
     let before = file.record(offset).unwrap().value().unwrap().to_vec();
     assert!(state.write_all(100) > 0);
     assert_eq!(file.record(offset).unwrap().value().unwrap(), before);

@@ -1,6 +1,7 @@
 //! Views of a state with several spaces and types.
 
 use super::{Locked, PASSED_PER_KEY};
+use crate::backup::verify::verify;
 use crate::command::{Command, Context, DatabaseCommand, Order, Range, View, Walk};
 use crate::engine::tests::{options, store};
 use crate::engine::{Among, Engine, Found, Opened, Version};
@@ -8,7 +9,6 @@ use crate::env::Environment;
 use crate::env::sim::environment;
 use crate::key::{Key, SegmentId, Space, ValueType};
 use crate::position::Instance;
-use crate::verify::verify;
 use std::cell::RefCell;
 use std::path::Path;
 use std::sync::Arc;

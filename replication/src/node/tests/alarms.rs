@@ -1,7 +1,7 @@
 //! What a node contributes to alarms: lost quorum, the ordered time, and the reports of its peers.
 
 use super::cluster::{Cluster, id};
-use crate::alarm::{Alarm, AlarmSet};
+use crate::types::alarm::{Alarm, AlarmSet};
 
 const HOUR: u64 = 3_600_000;
 

@@ -5,7 +5,7 @@ use super::handoff::{busy, missed, slow};
 use super::log_capture::Logged;
 use super::members::{add, cluster, remove};
 use crate::batch::{BatchOutcome, Refusal, WriteError};
-use crate::status::Condition;
+use crate::cluster::status::Condition;
 use skink_engine::command::{Command, Put, PutMode};
 use std::sync::Arc;
 

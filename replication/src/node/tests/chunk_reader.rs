@@ -2,10 +2,10 @@
 
 use super::cluster::Cluster;
 use super::handoff::{busy, missed, report};
+use crate::core::peers::message::handoff::Handoff;
 use crate::node::ChunkReader;
 use crate::node::message::PeerMessage;
-use crate::peers::message::handoff::Handoff;
-use crate::wire::WireVersion;
+use crate::types::wire::WireVersion;
 use parking_lot::Mutex;
 use skink_engine::position::Instance;
 use std::sync::mpsc::{Receiver, sync_channel};

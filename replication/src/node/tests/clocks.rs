@@ -2,10 +2,10 @@
 
 use super::cluster::{Cluster, id};
 use super::handoff::{busy, write};
+use crate::core::peers::message::handoff::Handoff;
 use crate::paxos::SessionNumber;
-use crate::peers::message::handoff::Handoff;
 use crate::recovery::RecoveryMode;
-use crate::wire::WireVersion;
+use crate::types::wire::WireVersion;
 
 const HOUR: u64 = 3_600_000;
 

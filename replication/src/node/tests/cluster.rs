@@ -8,7 +8,7 @@ use crate::node::message::PeerMessage;
 use crate::node::{HandoffOptions, Membership, Node, NodeOptions, Output, ReadyReads, Step};
 use crate::paxos::{self, Configuration, Leadership, ReplicaId, SessionNumber};
 use crate::recovery::RecoveryMode;
-use crate::wire::WireVersion;
+use crate::types::wire::WireVersion;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use skink_engine::engine::{Cut, EngineOptions, Identity};
@@ -92,7 +92,7 @@ fn options() -> NodeOptions {
         burst: 8,
         out_of_order_lag: 20,
         out_of_order_bytes: 1 << 10,
-        flow_window: crate::options::DEFAULT_FLOW_WINDOW,
+        flow_window: crate::core::options::DEFAULT_FLOW_WINDOW,
         handoff: HandoffOptions {
             lag: 100,
             part: 1 << 10,
@@ -419,7 +419,7 @@ impl Cluster {
     pub(super) fn serves(&mut self, number: u8) -> bool {
         let leader = self.leader();
         let own = self.node(number).status();
-        let is_serving = own.own().is_some_and(|own| own.condition == crate::status::Condition::Serving);
+        let is_serving = own.own().is_some_and(|own| own.condition == crate::cluster::status::Condition::Serving);
         leader.is_some()
             && own.leader.map(ReplicaId::get) == leader
             && is_serving

@@ -3,10 +3,10 @@
 use super::cluster::{Cluster, id};
 use super::handoff::{busy, missed, report, slow, write};
 use super::handoff_faults::serves;
+use crate::cluster::status::{Condition, ReplicaStatus};
 use crate::node::message::PeerMessage;
 use crate::recovery::Fallback;
 use crate::recovery::RecoveryMode;
-use crate::status::{Condition, ReplicaStatus};
 use skink_engine::position::Instance;
 use std::time::Duration;
 

@@ -4,7 +4,7 @@ use super::cluster::{Cluster, id};
 use super::handoff::{busy, write};
 use crate::node::message::PeerMessage;
 use crate::recovery::RecoveryMode;
-use crate::wire::WireVersion;
+use crate::types::wire::WireVersion;
 
 /// Returns a cluster with long WALs since the last checkpoint, and its keys.
 fn with_long_logs() -> (Cluster, Vec<String>) {
@@ -70,7 +70,7 @@ fn no_batch_is_sent_before_incarnation_persists() {
     }
     cluster.put(3, "new");
     let node = cluster.node(3);
-    let catalog = skink_engine::catalog::Catalog::open(
+    let catalog = skink_engine::directory::catalog::Catalog::open(
         node.core.cx.engine.environment(),
         &node.core.cx.engine.directory().catalog(),
     );

@@ -7,7 +7,7 @@ use crate::node::Output;
 use crate::node::message::{PeerMessage, StateDigest};
 use crate::paxos::MembershipChange;
 use crate::recovery::RecoveryMode;
-use crate::wire::WireVersion;
+use crate::types::wire::WireVersion;
 use bytes::Bytes;
 use skink_engine::command::{Command, Context, Put, PutMode};
 use std::sync::Arc;

@@ -2,8 +2,8 @@
 
 use super::cluster::{Cluster, id};
 use super::handoff::{busy, missed, write};
+use crate::core::peers::message::handoff::Handoff;
 use crate::node::message::Transfer;
-use crate::peers::message::handoff::Handoff;
 use crate::recovery::Fallback;
 use crate::recovery::RecoveryMode;
 

@@ -2,17 +2,17 @@
 
 use super::cluster::{Cluster, id};
 use super::handoff::{busy, write};
-use crate::header::{BatchId, Content, Digests, Header};
+use crate::cluster::status::Condition;
 use crate::node::message::PeerMessage;
 use crate::paxos::Request;
 use crate::recovery::RecoveryMode;
-use crate::status::Condition;
-use crate::wire::WireVersion;
+use crate::types::header::{BatchId, Content, Digests, Header};
+use crate::types::wire::WireVersion;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use skink_engine::command::{Command, StringCommand};
+use skink_engine::directory::manifest::Manifest;
 use skink_engine::env::Open;
-use skink_engine::manifest::Manifest;
 use skink_engine::position::Instance;
 use std::path::Path;
 use std::time::Duration;

@@ -3,7 +3,7 @@
 use super::cluster::{Answer, Cluster, id};
 use super::cycle::{at_rest, vote};
 use crate::batch::BatchOutcome;
-use crate::status::{Condition, ReplicaStatus};
+use crate::cluster::status::{Condition, ReplicaStatus};
 use skink_engine::position::{Instance, LogPosition};
 use std::time::Duration;
 

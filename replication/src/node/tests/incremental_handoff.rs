@@ -2,8 +2,8 @@
 
 use super::cluster::Cluster;
 use super::handoff::{report, write};
+use crate::core::peers::message::handoff::{Handoff, changes_removing};
 use crate::node::message::PeerMessage;
-use crate::peers::message::handoff::{Handoff, changes_removing};
 use crate::recovery::RecoveryMode;
 use skink_engine::command::{Command, KeyspaceCommand, Put, PutMode};
 use std::ops::Range;

@@ -1,12 +1,12 @@
 //! Shortcuts with which tests query a node's components, or inject what would normally come from Paxos or a peer.
 
 use crate::batch::Refusal;
-use crate::donor::handoff::fast_forward_for;
-use crate::metadata::fast_forward::FastForward;
+use crate::cluster::metadata::fast_forward::FastForward;
+use crate::core::peers::message::PeerMessage;
 use crate::node::Node;
+use crate::node::donor::handoff::fast_forward_for;
+use crate::node::requests;
 use crate::paxos::{ReplicaId, Request};
-use crate::peers::message::PeerMessage;
-use crate::requests;
 use skink_engine::error::Fault;
 use skink_engine::position::Instance;
 

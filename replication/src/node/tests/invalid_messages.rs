@@ -3,10 +3,10 @@
 use super::cluster::Cluster;
 use super::handoff::{busy, missed, report, slow};
 use super::log_capture::Logged;
+use crate::core::peers::message::handoff::{Handoff, VersionsWriter};
 use crate::node::ReadyReads;
 use crate::node::message::PeerMessage;
-use crate::peers::message::handoff::{Handoff, VersionsWriter};
-use crate::wire::WireVersion;
+use crate::types::wire::WireVersion;
 use skink_engine::engine::Version;
 use skink_engine::key::ValueType;
 

@@ -1,10 +1,10 @@
 //! Membership changes (rule 15).
 
 use super::cluster::{Cluster, id};
-use crate::header::BatchId;
+use crate::cluster::status::{Condition, ReplicaStatus};
 use crate::paxos::{Configuration, MembershipChange};
 use crate::recovery::RecoveryMode;
-use crate::status::{Condition, ReplicaStatus};
+use crate::types::header::BatchId;
 use rand::rngs::StdRng;
 use rand::{Rng, RngExt, SeedableRng};
 use skink_engine::position::Instance;

@@ -2,9 +2,9 @@
 
 use super::cluster::{Cluster, id};
 use super::members::{add, cluster, remove};
+use crate::cluster::status::Condition;
 use crate::node::message::PeerMessage;
 use crate::recovery::RecoveryMode;
-use crate::status::Condition;
 
 /// The hung replica's sessions are still open, and its last status says that it is serving.
 #[test]

@@ -3,8 +3,8 @@
 use super::cluster::Cluster;
 use super::handoff::{busy, report, write};
 use super::handoff_faults::begun;
-use crate::peers::message::PeerMessage;
-use crate::peers::message::handoff::Handoff;
+use crate::core::peers::message::PeerMessage;
+use crate::core::peers::message::handoff::Handoff;
 use crate::recovery::RecoveryMode;
 
 fn until_all_are_ready(cluster: &mut Cluster) {

@@ -3,10 +3,10 @@
 
 use super::cluster::{Cluster, Told, id};
 use super::handoff::{busy, report, write};
-use crate::header::{BatchId, Content, Digests, Header, KeyDigests};
 use crate::node::ReadyReads;
 use crate::paxos::{CycleNumber, Delivered, DeliveredContent};
 use crate::recovery::RecoveryMode;
+use crate::types::header::{BatchId, Content, Digests, Header, KeyDigests};
 use skink_engine::command::{Command, KeyspaceCommand, StringCommand};
 
 fn away(missed: usize) -> Cluster {

@@ -2,7 +2,7 @@
 
 use super::cluster::{Cluster, id};
 use super::handoff::{busy, missed, report, slow, write};
-use crate::peers::message::handoff::Handoff;
+use crate::core::peers::message::handoff::Handoff;
 use skink_engine::command::{Command, KeyspaceCommand, Precondition, Put, PutMode, StringCommand, Transaction};
 use skink_engine::position::Instance;
 use std::sync::Arc;

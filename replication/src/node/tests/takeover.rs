@@ -3,10 +3,10 @@
 use super::cluster::Cluster;
 use super::handoff::{busy, write};
 use super::members::cluster;
+use crate::cluster::status::Condition;
 use crate::node::message::PeerMessage;
 use crate::paxos::Message;
 use crate::recovery::RecoveryMode;
-use crate::status::Condition;
 
 /// Counts the ballot changes in `ticks` ticks, during which `writer` writes occasionally.
 fn ballots(cluster: &mut Cluster, writer: u8, ticks: usize) -> usize {

@@ -1,7 +1,7 @@
 //! A lagging replica after an upgrade, when its peers' logs still hold the commands that it missed.
 
 use super::cluster::Cluster;
-use crate::options::RecoveryMode;
+use crate::core::options::RecoveryMode;
 
 /// Restarts a cluster whose checkpoints differ by one write. Returns whether the lagging replica received state.
 fn receives_state(recovery: RecoveryMode, is_upgrade: bool) -> bool {

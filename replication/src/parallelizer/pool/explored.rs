@@ -25,7 +25,7 @@ mod sync {
 mod work_queue;
 
 use crate::batch::LocalCommand;
-use crate::executor::Executor;
+use crate::parallelizer::work::Executor;
 use crate::parallelizer::{Finder, Footprints, Kind, build};
 use shuttle::sync::Mutex;
 use skink_engine::command::{Action, Command, DatabaseCommand, Put, PutMode, Reply, StringCommand};

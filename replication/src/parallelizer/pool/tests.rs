@@ -2,8 +2,8 @@
 
 use super::{Done, Options, Pool, Work, breadth, learn_cost};
 use crate::batch::LocalCommand;
-use crate::executor::{self, Executor, execute_in_order};
 use crate::parallelizer::Kind;
+use crate::parallelizer::work::{self, Executor, execute_in_order};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -151,7 +151,7 @@ fn parallel_execution_matches_sequential() {
                 let commands: Vec<_> = (0..random.random_range(0..60)).map(|_| command(&mut random)).collect();
                 // Not every instance is a batch of commands.
                 let work = work(batch * 3, commands);
-                let view = executor::Work { instance: work.instance, time_ms: work.time_ms, commands: &work.commands };
+                let view = work::Work { instance: work.instance, time_ms: work.time_ms, commands: &work.commands };
                 let mut replies = Vec::new();
                 execute_in_order(&view, &model, &mut replies).unwrap();
                 expected.push((work.instance, replies));

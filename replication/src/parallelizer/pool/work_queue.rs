@@ -11,7 +11,7 @@
 
 use super::sync::{Condvar, Mutex, MutexGuard, now_ns};
 use super::{Batch, Done, learn_cost};
-use crate::executor::{Executor, PREFETCH_COUNT};
+use crate::parallelizer::work::{Executor, PREFETCH_COUNT};
 use crate::parallelizer::{self, BatchNumber, Footprints, Parallelizer, Unit};
 use skink_engine::error::Fault;
 use std::any::Any;

@@ -1,7 +1,7 @@
 //! The Paxos state recovered at startup.
 
-use crate::header::BatchId;
 use crate::paxos::{Ballot, Configuration, CycleNumber, Delivered, Entry, ReplicaId, StopSign};
+use crate::types::header::BatchId;
 use rustc_hash::FxHashMap;
 use skink_engine::position::{Instance, LogPosition};
 use std::collections::BTreeMap;

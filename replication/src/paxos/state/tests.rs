@@ -1,7 +1,7 @@
 //! Unit tests of the in-memory Paxos state.
 
 use super::{BatchId, Configuration, DurableState, Entry, LogPosition, LogState, ReplicaId, Rules};
-use crate::header::{Content, Digests, Header, KeyDigests};
+use crate::types::header::{Content, Digests, Header, KeyDigests};
 use skink_engine::command::Access;
 use skink_engine::position::Instance;
 use std::sync::Arc;

@@ -1,11 +1,11 @@
 //! A test cluster in which messages, WAL writes and time advance only when the test says so.
 
-use crate::header::{BatchId, Content, Digests, Header, KeyDigests};
 use crate::paxos::{
     Ballot, CheckpointMetadata, Configuration, CycleNumber, Delivered, DurableState, Effect, Envelope, Event,
     Heartbeat, Leadership, Message, Options, OrderingFrame, Protocol, Recovery, ReplicaId, Rule, Rules, SessionNumber,
     Start,
 };
+use crate::types::header::{BatchId, Content, Digests, Header, KeyDigests};
 use skink_engine::command::Access;
 use skink_engine::position::{Instance, LogPosition};
 use std::collections::{BTreeMap, VecDeque};

@@ -2,12 +2,12 @@
 
 use super::cluster::{at, batch, header, replica};
 use crate::golden;
-use crate::header::{BatchId, Content, Digests, Header, KeyDigests, Touch};
 use crate::paxos::{
     Ballot, Barrier, Entry, Envelope, Heartbeat, Message, MessageError, OrderingFrame, ReadId, Sequence, SessionNumber,
     Sign, StopSign, Suffix, Sync,
 };
-use crate::wire::WireVersion;
+use crate::types::header::{BatchId, Content, Digests, Header, KeyDigests, Touch};
+use crate::types::wire::WireVersion;
 use proptest::prelude::{any, prop_assert_eq, proptest};
 use skink_engine::command::Access;
 use skink_engine::position::LogPosition;

@@ -1,12 +1,12 @@
 //! Rules 2 and 6 to 10: the gates that hold inbound messages for payloads and outbound messages for the WAL.
 
 use super::cluster::{Cluster, LARGE, at, batch, header, replica};
-use crate::header::{Content, Digests, Header};
 use crate::paxos::admission::{AdmissionState, Role, Verdict};
 use crate::paxos::state::LogState;
 use crate::paxos::{
     Ballot, DurableState, Effect, Entry, Event, Gate, Message, Options, Refusal, Request, Rule, Rules, Sequence, Sync,
 };
+use crate::types::header::{Content, Digests, Header};
 
 const ALL: [usize; 3] = [0, 1, 2];
 

@@ -1,10 +1,10 @@
 //! An entry of the dependency log: the keys that a batch accesses, and which of its commands are executed.
 
-use crate::deduplication::Verdict;
-use crate::execution::partial_batch::{LocalReads, PartialBatch};
-use crate::header::{Content, Digests, Header, KeyDigests};
+use crate::batch::progress::Progress;
+use crate::core::execution::partial_batch::{LocalReads, PartialBatch};
 use crate::paxos::{Delivered, DeliveredContent};
-use crate::progress::Progress;
+use crate::types::deduplication::Verdict;
+use crate::types::header::{Content, Digests, Header, KeyDigests};
 use skink_engine::position::LogPosition;
 use std::cell::Cell;
 use std::sync::Arc;
@@ -13,8 +13,8 @@ use std::sync::Arc;
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Among {
     All,
-    /// Batches that do more than [overwrite](crate::header::Touch::Overwrite) the key. They conflict with every other
-    /// access to it.
+    /// Batches that do more than [overwrite](crate::types::header::Touch::Overwrite) the key. They conflict with every
+    /// other access to it.
     Ordered,
 }
 

@@ -1,12 +1,12 @@
 //! Tests of the dependency log, including comparisons with a linear search over all batches.
 
 use super::{Among, DependencyLog, KEPT_ENTRIES};
-use crate::context::output::{ReadKey, ReadSet};
-use crate::deduplication::IdWindow;
-use crate::execution::partial_batch::{LocalReads, PartialBatch};
-use crate::header::{BatchId, Content, Digests, Header, KeyDigests, Touch};
+use crate::batch::progress::Progress;
+use crate::core::context::output::{ReadKey, ReadSet};
+use crate::core::execution::partial_batch::{LocalReads, PartialBatch};
 use crate::paxos::{CycleNumber, Delivered, DeliveredContent, ReplicaId, StopSign};
-use crate::progress::Progress;
+use crate::types::deduplication::IdWindow;
+use crate::types::header::{BatchId, Content, Digests, Header, KeyDigests, Touch};
 use proptest::prelude::*;
 use skink_engine::command::Access;
 use skink_engine::key::{Key, KeyHash};

@@ -3,9 +3,9 @@
 mod apply;
 
 use super::RETRY_TICKS;
-use crate::context::Context;
+use crate::core::context::Context;
+use crate::core::peers::message::handoff::{Handoff, MAX_ANSWERS};
 use crate::paxos::ReplicaId;
-use crate::peers::message::handoff::{Handoff, MAX_ANSWERS};
 use crate::recovery::HandoffReport;
 use rustc_hash::FxHashSet;
 use skink_engine::key::KeyHash;

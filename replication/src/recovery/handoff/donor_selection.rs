@@ -9,11 +9,11 @@
 
 use super::ANSWER_TICKS;
 use crate::batch::LocalBatch;
-use crate::context::output::BatchReply;
 use crate::core::Core;
+use crate::core::context::output::BatchReply;
+use crate::core::peers::Peers;
+use crate::core::peers::message::handoff::Handoff;
 use crate::paxos::ReplicaId;
-use crate::peers::Peers;
-use crate::peers::message::handoff::Handoff;
 use crate::recovery::phase::{DonorRequest, Phase, Trigger};
 use crate::recovery::{Fallback, Recovery};
 use skink_engine::position::Instance;

@@ -12,12 +12,12 @@
 //! has, a restart resumes the hand-off from any donor, and fast-forwards again. So that decided data survives the
 //! permanent loss of the donor, a fast-forward is allowed only if a quorum of the other members has all of it.
 
-use crate::checkpoint::Checkpoints;
-use crate::context::Context;
+use crate::cluster::metadata::fast_forward::FastForward;
 use crate::core::Core;
-use crate::metadata::fast_forward::FastForward;
+use crate::core::checkpoint::Checkpoints;
+use crate::core::context::Context;
+use crate::core::peers::message::handoff::Handoff;
 use crate::paxos::{Candidacy, Event, ReplicaId};
-use crate::peers::message::handoff::Handoff;
 use crate::recovery::Recovery;
 use skink_engine::error::Fault;
 use skink_engine::position::Instance;

@@ -10,9 +10,9 @@
 //! ```
 
 use super::stays_in_order;
-use crate::execution::budget::TimeSlice;
-use crate::execution::partial_batch::{Loaded, PartialBatch};
-use crate::executor::PREFETCH_COUNT;
+use crate::core::execution::budget::TimeSlice;
+use crate::core::execution::partial_batch::{Loaded, PartialBatch};
+use crate::parallelizer::work::PREFETCH_COUNT;
 use crate::recovery::speedy::out_of_order::OutOfOrder;
 use rustc_hash::FxHashSet;
 use skink_engine::error::Fault;

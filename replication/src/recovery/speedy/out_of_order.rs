@@ -1,13 +1,13 @@
 //! Executes what a waiting read or write depends on, and then the write itself.
 
 use super::{Goal, MAX_LOADS, Speedy};
-use crate::context::output::{ReadKey, ReadSet};
 use crate::core::Core;
-use crate::execution::partial_batch::{Loaded, PartialBatch};
-use crate::executor::Work;
+use crate::core::context::output::{ReadKey, ReadSet};
+use crate::core::execution::partial_batch::{Loaded, PartialBatch};
+use crate::core::reads::Ready;
 use crate::parallelizer::executor::OnEngine;
+use crate::parallelizer::work::Work;
 use crate::paxos::Request;
-use crate::reads::Ready;
 use crate::recovery::phase::Phase;
 use rustc_hash::FxHashSet;
 use skink_engine::error::Fault;

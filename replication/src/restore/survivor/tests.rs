@@ -1,16 +1,16 @@
 //! Survivors with hand-written logs, on a simulated disk.
 
 use crate::batch::{BatchEncoder, LocalCommand};
-use crate::bootstrap::{Founding, Label};
-use crate::header::{BatchId, Header};
+use crate::cluster::bootstrap::{Founding, Label};
 use crate::node::FastForward;
 use crate::paxos::{Ballot, Entry, OrderingFrame, ReplicaId, StopSign, Suffix};
 use crate::restore::{Error, LossCause, REVISION_STEP, Report, Request, Scope, Target, restore};
-use skink_engine::catalog::Catalog;
+use crate::types::header::{BatchId, Header};
 use skink_engine::command::{Command, Put, PutMode};
+use skink_engine::directory::catalog::Catalog;
+use skink_engine::directory::label;
 use skink_engine::engine::{Engine, EngineOptions, Interrupt, RestoreOptions};
 use skink_engine::env::{Environment, sim};
-use skink_engine::label;
 use skink_engine::position::{Instance, LogPosition};
 use skink_engine::wal::{FrameKind, LogWriter};
 use std::path::Path;

@@ -2,7 +2,7 @@
 
 use super::cluster::{Member, address, agreement, open_all, options, pair_with, plaintext, replica, until};
 use crate::transport::{Agreement, TransportError, TransportEvent, TransportOptions};
-use crate::wire::WireVersions;
+use crate::types::wire::WireVersions;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -3,7 +3,7 @@
 use super::cluster::{Member, address, agreement, linger, open_all, options, pair, pair_with, replica, until};
 use super::tap::Tap;
 use crate::transport::{Channel, Sent, TransportEvent, TransportOptions};
-use crate::wire::{WireVersion, WireVersions};
+use crate::types::wire::{WireVersion, WireVersions};
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -5,7 +5,7 @@ use super::cluster::{Member, address, agreement, open_all, options, pair_with, p
 use super::refusals::until_refused;
 use crate::transport::fuzzing::{conversation, frame};
 use crate::transport::{PeerTls, REPLICA_NAME, TransportEvent, TransportOptions, cryptography};
-use crate::wire::WireVersions;
+use crate::types::wire::WireVersions;
 use parking_lot::Mutex;
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use rcgen::{BasicConstraints, IsCa};

@@ -5,7 +5,7 @@ use super::cluster::{Member, address, agreement, linger, open_all, options, plai
 use crate::transport::negotiation::tests::applicant;
 use crate::transport::pending_handshakes::{MAX_PENDING_HANDSHAKES, MAX_TURNS};
 use crate::transport::{Channel, TransportEvent, TransportOptions, frame};
-use crate::wire::WireVersions;
+use crate::types::wire::WireVersions;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::time::Duration;

@@ -2,8 +2,8 @@
 
 use crate::disk::Record;
 use skink_engine::position::Instance;
-use skink_replication::header::BatchId;
 use skink_replication::paxos::{Ballot, Entry, OrderingFrame};
+use skink_replication::types::header::BatchId;
 use std::collections::BTreeMap;
 
 /// The state described by the durable records of a WAL.

@@ -5,9 +5,9 @@
 use super::Fields;
 use crate::net::peer_tls::PeerCertificate;
 use crate::resp::Frame;
-use skink_replication::alarm::AlarmSet;
+use skink_replication::cluster::status::{ClusterStatus, Condition, ReplicaStatus};
 use skink_replication::runtime::ClusterOptions;
-use skink_replication::status::{ClusterStatus, Condition, ReplicaStatus};
+use skink_replication::types::alarm::AlarmSet;
 use std::path::PathBuf;
 
 /// Columns of `SHOW REPLICAS`; `skink status` reads them by these names.
@@ -128,9 +128,9 @@ pub(super) fn settings(cluster: &ClusterOptions, files: Option<&PeerCertificate>
 mod tests {
     use super::{info, is_catching_up, members, rows, settings};
     use skink_engine::position::Instance;
+    use skink_replication::cluster::status::{ClusterStatus, Condition, ReplicaStatus, Role};
     use skink_replication::paxos::ReplicaId;
     use skink_replication::runtime::ClusterOptions;
-    use skink_replication::status::{ClusterStatus, Condition, ReplicaStatus, Role};
     use std::time::Duration;
 
     fn id(number: u8) -> ReplicaId {

@@ -1,7 +1,7 @@
 //! The ranges that a point-in-time restore can reach, for `INFO` and `SHOW RESTORABLE`.
 
 use super::Fields;
-use skink_engine::archive::Extent;
+use skink_engine::backup::archive::Extent;
 use skink_replication::restore::format_time;
 use skink_replication::runtime::Replica;
 

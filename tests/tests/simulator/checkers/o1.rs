@@ -3,8 +3,8 @@
 
 use skink_engine::position::Instance;
 use skink_engine::wal::{Frame, FrameKind};
-use skink_replication::header::BatchId;
 use skink_replication::paxos::OrderingFrame;
+use skink_replication::types::header::BatchId;
 use std::ops::RangeInclusive;
 
 pub fn check_frame(

@@ -1,7 +1,7 @@
 //! O3: a batch executes at most once, in its proxy's sequence. Batches are identified by their tag, not by their ID.
 
 use skink_engine::position::Instance;
-use skink_replication::header::BatchId;
+use skink_replication::types::header::BatchId;
 use std::collections::BTreeMap;
 
 #[derive(Debug, Default)]

@@ -1,11 +1,11 @@
 //! Which files a donor retains while its checkpoint is being read.
 
 use super::{Replica, donor, receive, receiver, root, sent};
+use crate::backup::verify::verify;
 use crate::engine::PinnedCheckpoint;
 use crate::env::Disk;
 use crate::error::Fault;
 use crate::key::SegmentId;
-use crate::verify::verify;
 use crate::wal::FrameKind;
 
 fn read_all(pinned: &PinnedCheckpoint) -> Vec<(SegmentId, Vec<u8>)> {

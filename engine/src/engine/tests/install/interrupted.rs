@@ -1,11 +1,11 @@
 //! A transfer or install interrupted by a power cut or a failed sync leaves the old state or the new one, never a mix.
 
 use super::{ORDERING, Replica, donor, receive, receiver, root};
+use crate::backup::verify::verify;
 use crate::engine::PinnedCheckpoint;
 use crate::env::Disk;
 use crate::env::sim::Faults;
 use crate::error::Fault;
-use crate::verify::verify;
 
 /// Which state the next process finds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

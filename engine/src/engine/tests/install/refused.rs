@@ -1,12 +1,12 @@
 //! Invalid data from a donor, or a full disk, is rejected without changing the receiver.
 
 use super::{Replica, donor, pull, receive, receiver, root, sent};
+use crate::directory::manifest::{MAX_ORDERING_LEN, Manifest};
 use crate::engine::{Engine, EngineOptions, Identity, PinnedCheckpoint};
 use crate::env::Disk;
 use crate::env::sim::Faults;
 use crate::error::Fault;
 use crate::key::SegmentId;
-use crate::manifest::{MAX_ORDERING_LEN, Manifest};
 use crate::position::Instance;
 use crate::segment::{SegmentCut, Totals};
 use std::path::PathBuf;

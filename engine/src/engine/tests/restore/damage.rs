@@ -1,12 +1,12 @@
 //! Corrupt, incomplete and invalid backups are detected, and the error names the file.
 
 use super::{assert_restored, backup, restore, target, with_backup};
+use crate::backup::verify::verify;
+use crate::directory::manifest::Manifest;
 use crate::engine::{Engine, RestoreOptions};
 use crate::env::sim::SimDisk;
 use crate::env::{Disk, Environment, Open};
 use crate::error::Fault;
-use crate::manifest::Manifest;
-use crate::verify::verify;
 use std::path::{Path, PathBuf};
 
 /// Returns the backup's files and the significant length of each.

@@ -3,13 +3,13 @@
 use super::super::model::{check, instance};
 use super::damage::remove_all;
 use super::{LOG_FILE_LEN, assert_restored, backup, open, target, with_backup};
+use crate::backup::verify::verify;
 use crate::command::{Command, Context, DatabaseCommand, Put, PutMode};
 use crate::engine::{Engine, RestoreError, RestoreInfo, RestoreOptions};
 use crate::env::sim::{Faults, SimDisk};
 use crate::env::{Disk, Environment, Open};
 use crate::testing::model::Model;
 use crate::testing::strategies::{Step, history};
-use crate::verify::verify;
 use proptest::proptest;
 use proptest::test_runner::Config;
 
@@ -26,7 +26,7 @@ fn assert_has(engine: &Engine, model: &Model) {
 
 /// Returns the number of segment files in the only checkpoint's folder.
 fn linked(disk: &SimDisk) -> usize {
-    let folder = crate::manifest::Manifest::folder(&target().join("checkpoints"), instance(50));
+    let folder = crate::directory::manifest::Manifest::folder(&target().join("checkpoints"), instance(50));
     disk.list(&folder).unwrap().iter().filter(|name| name.ends_with(".seg")).count()
 }
 
@@ -119,7 +119,7 @@ fn backup_location_is_written_unchanged() {
 #[test]
 fn live_checkpoint_is_rejected_as_source() {
     let (environment, disk, _) = with_backup(4);
-    let own = crate::manifest::Manifest::folder(&super::data().join("checkpoints"), instance(50));
+    let own = crate::directory::manifest::Manifest::folder(&super::data().join("checkpoints"), instance(50));
     let refusal = Engine::restore(&environment, &own, target(), ON_DEMAND).unwrap_err();
     assert!(refusal.to_string().contains("copy it elsewhere") && !refusal.is_half_restored, "{refusal}");
     assert!(disk.metadata(target()).is_err());
@@ -175,9 +175,9 @@ fn open_fails_without_backup() {
     assert_eq!(verify(&environment, target()).unwrap().damage.len(), 3);
     let (_, other, _) = with_backup(5);
     super::copy_folder(&disk, elsewhere, backup());
-    let manifest = crate::manifest::Manifest::path(backup());
+    let manifest = crate::directory::manifest::Manifest::path(backup());
     disk.remove_file(&manifest).unwrap();
-    let mut changed = crate::manifest::Manifest::read(&other, backup()).unwrap();
+    let mut changed = crate::directory::manifest::Manifest::read(&other, backup()).unwrap();
     changed.segments[0].totals.digest ^= 1;
     disk.open(&manifest, Open::CreateNew).unwrap().write_all_at(&changed.encode(), 0).unwrap();
     let refusal = open(&environment, target()).map(drop).unwrap_err().to_string();

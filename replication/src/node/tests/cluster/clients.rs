@@ -2,12 +2,12 @@
 
 use super::{Answer, Cluster, Told, id};
 use crate::batch::{BatchOutcome, LocalBatch, LocalCommand, WriteError};
-use crate::header::Header;
 use crate::node::{FastForward, ReadBatch, ReadSet, ReadView, ReadyReads};
 use crate::paxos::MembershipChange;
+use crate::types::header::Header;
 use bytes::Bytes;
-use skink_engine::catalog::Catalog;
 use skink_engine::command::{Command, Put, PutMode};
+use skink_engine::directory::catalog::Catalog;
 use skink_engine::env::Disk;
 use skink_engine::env::sim::Faults;
 use skink_engine::error::Fault;

@@ -4,10 +4,10 @@ use super::{Cluster, ENGINE, Machine, id, options};
 use crate::node::{Membership, Node, NodeOptions};
 use crate::paxos::ReplicaId;
 use skink_engine::directory::Directory;
+use skink_engine::directory::manifest::Shape;
 use skink_engine::engine::{Engine, EngineOptions, Identity};
 use skink_engine::env::sim::environment;
 use skink_engine::env::{Disk, Environment, Open};
-use skink_engine::manifest::Shape;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 

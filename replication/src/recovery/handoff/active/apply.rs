@@ -2,9 +2,9 @@
 
 use super::{ActiveHandoff, END};
 use crate::core::Core;
-use crate::executor::PREFETCH_COUNT;
+use crate::core::peers::message::handoff::{Chunk, Removals, Versions};
+use crate::parallelizer::work::PREFETCH_COUNT;
 use crate::paxos::ReplicaId;
-use crate::peers::message::handoff::{Chunk, Removals, Versions};
 use rustc_hash::{FxHashMap, FxHashSet};
 use skink_engine::command::{Access, MAX_KEY_LEN};
 use skink_engine::engine::{Engine, Version};

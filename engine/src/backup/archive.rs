@@ -1,0 +1,387 @@
+//! The archive: the history that a point-in-time restore replays.
+//!
+//! ```text
+//! base ======span======span====== base ======span======      (gap)      base ======span====== newest checkpoint
+//! '------------------------- one range ---------------'                 '---- another range ----'
+//! ```
+//!
+//! A *base* is a checkpoint, kept through hard links. A *span* is an immutable file with the batches that were executed
+//! between two instances. The replication layer copies them from the WAL before each checkpoint, so the WAL is trimmed
+//! as usual and startup reads nothing here.
+//!
+//! The database never depends on its archive. After a failure the archive continues at a new base, and on a full disk
+//! it is given up before writes are refused.
+
+mod damage;
+mod span;
+mod timeline;
+
+#[cfg(test)]
+mod tests;
+
+pub use span::{ArchivedBatch, Span, SpanReader};
+pub use timeline::{Base, Extent, Mark, Timeline, chain, ranges};
+
+use crate::checkpoint::Checkpoints;
+use crate::directory::OpenDirectory;
+use crate::directory::manifest::Manifest;
+use crate::error::Fault;
+use crate::files;
+use crate::pacing::disk_space::DiskSpace;
+use crate::position::Instance;
+use crate::segment::Place;
+use crate::store::Store;
+use parking_lot::Mutex;
+use span::SpanWriter;
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+/// Bases per retention period. A base can cost a full copy of the data, and a restore replays from the last one. With
+/// two, at most one and a half periods are kept.
+const BASES_PER_PERIOD: u64 = 2;
+/// A base is also added after spans of this many times its size, if they are one in this many bytes of all spans.
+const SIZE_RATIO: u64 = 4;
+/// The name of a span or a base while it is being written.
+const NEW_SPAN: &str = "span.new";
+const NEW_BASE: &str = "base.new";
+/// The extension of a base that is being removed.
+const OLD: &str = "old";
+
+/// The archive of a data directory. The background thread extends and trims it; backups set corrupt parts aside.
+pub struct Archive {
+    data: Arc<OpenDirectory>,
+    store: Arc<Store>,
+    space: Arc<DiskSpace>,
+    checkpoints: Arc<Checkpoints>,
+    folder: PathBuf,
+    retention: Mutex<Option<Duration>>,
+    /// The contents, readable without waiting for IO. Empty until the folder has been read.
+    timeline: Mutex<Arc<Timeline>>,
+    /// The archive lock, held while the folder is read or changed. `None` until it has been read.
+    upkeep: Mutex<Option<Upkeep>>,
+    /// Whether the folder has been read, readable without the archive lock.
+    is_read: AtomicBool,
+    /// Cloned by each pin.
+    pins: Arc<()>,
+}
+
+struct Upkeep {
+    /// The last checkpoint that was considered as a base.
+    considered: Option<Instance>,
+    /// Whether the folder may hold files that are not in the timeline.
+    has_garbage: bool,
+}
+
+/// The contents of an archive, which stay on disk until this value is dropped or the disk runs low on space.
+pub struct PinnedArchive {
+    /// The bases and spans.
+    pub timeline: Arc<Timeline>,
+    _pin: Arc<()>,
+}
+
+impl Archive {
+    pub(crate) fn new(
+        data: Arc<OpenDirectory>,
+        store: Arc<Store>,
+        space: Arc<DiskSpace>,
+        checkpoints: Arc<Checkpoints>,
+    ) -> Archive {
+        let folder = data.directory.archive();
+        let (retention, timeline, upkeep, is_read) = Default::default();
+        Archive { data, store, space, checkpoints, folder, retention, timeline, upkeep, is_read, pins: Arc::default() }
+    }
+
+    /// Sets how far back restores must reach. With `None`, the default, an existing archive neither grows nor expires.
+    pub fn set_retention(&self, retention: Option<Duration>) {
+        *self.retention.lock() = retention;
+    }
+
+    /// Returns how far back restores must reach.
+    pub fn retention(&self) -> Option<Duration> {
+        *self.retention.lock()
+    }
+
+    /// Returns the contents, without IO. They are empty until the first maintenance step or [`Archive::ensure_read`].
+    pub fn timeline(&self) -> Arc<Timeline> {
+        Arc::clone(&self.timeline.lock())
+    }
+
+    /// Reads the folder, unless that has happened since startup.
+    pub fn ensure_read(&self) {
+        if !self.is_read.load(Ordering::Acquire) {
+            self.locked(|_| ());
+        }
+    }
+
+    /// Keeps the current contents from expiring.
+    pub fn pin(&self) -> PinnedArchive {
+        self.locked(|_| PinnedArchive { timeline: self.timeline(), _pin: Arc::clone(&self.pins) })
+    }
+
+    /// Starts a span at the end of the range that includes the newest checkpoint, which becomes a base if there is no
+    /// such range. Returns `None` if retention is off or the disk is low on space.
+    ///
+    /// # Errors
+    /// Fails on an IO error, which need not stop the replica.
+    pub fn extend(&self) -> Result<Option<Extension<'_>>, Fault> {
+        let Some(retention) = self.retention() else { return Ok(None) };
+        self.locked(|upkeep| self.consider_base(upkeep, retention))?;
+        let Some(range) = self.timeline().range_at(self.checkpoints.last_checkpoint()) else { return Ok(None) };
+        let writer = SpanWriter::create(self.data.disk(), &self.folder.join(NEW_SPAN))?;
+        Ok(Some(Extension { archive: self, from: range.to, writer }))
+    }
+
+    /// Performs one step of adding a base or removing history, and returns whether there may be more.
+    pub(crate) fn maintain(&self) -> bool {
+        let step = self.locked(|upkeep| {
+            if self.remove_garbage(upkeep)? || self.give_up_space(upkeep)? {
+                return Ok(true);
+            }
+            let Some(retention) = self.retention() else { return Ok(false) };
+            if upkeep.considered != Some(self.checkpoints.last_checkpoint()) {
+                self.consider_base(upkeep, retention)?;
+            }
+            self.expire(upkeep, retention)
+        });
+        step.unwrap_or_else(|fault: Fault| {
+            tracing::warn!(%fault, "failed to maintain the archive");
+            false
+        })
+    }
+
+    /// Runs `work` under the archive lock, after reading the folder if necessary.
+    fn locked<T>(&self, work: impl FnOnce(&mut Upkeep) -> T) -> T {
+        work(self.upkeep.lock().get_or_insert_with(|| {
+            let loaded = self.load().inspect_err(|fault| tracing::warn!(%fault, "cannot read the archive"));
+            self.is_read.store(true, Ordering::Release);
+            // Files that could not be read are not garbage.
+            Upkeep { considered: None, has_garbage: loaded.unwrap_or(false) }
+        }))
+    }
+
+    /// Reads the folder, and returns whether it exists.
+    fn load(&self) -> Result<bool, Fault> {
+        let disk = self.data.disk();
+        if disk.metadata(&self.folder).is_err() {
+            return Ok(false);
+        }
+        files::remove_incrementally(disk, &self.folder.join(NEW_SPAN))?;
+        files::remove_folder(disk, &self.folder.join(NEW_BASE))?;
+        let (mut timeline, damage) = Timeline::read(disk, &self.folder)?;
+        for fault in damage {
+            tracing::warn!(%fault, "a file of the archive is unusable, which leaves a gap in the restorable history");
+        }
+        // Startup fell back to an older checkpoint, and overwrites the bytes that these bases share with it (S1).
+        let newest = self.checkpoints.last_checkpoint();
+        while let Some(base) = timeline.bases.pop_if(|base| base.mark.instance > newest) {
+            self.retire(&base.folder)?;
+        }
+        if self.retention().is_none() && !timeline.bases.is_empty() {
+            let folder = self.folder.display();
+            tracing::warn!(%folder, "retention is off; the archive is kept until you stop the server and delete it");
+        }
+        *self.timeline.lock() = Arc::new(timeline);
+        Ok(true)
+    }
+
+    fn change(&self, change: impl FnOnce(&mut Timeline)) {
+        change(Arc::make_mut(&mut self.timeline.lock()));
+    }
+
+    /// Makes the newest checkpoint a base if no range includes it, or if the last base is too far back.
+    fn consider_base(&self, upkeep: &mut Upkeep, retention: Duration) -> Result<(), Fault> {
+        // The checkpoint lacks its files until an on-demand restore has copied them.
+        if self.store.backup_backed_count() > 0 {
+            return Ok(());
+        }
+        upkeep.considered = Some(self.checkpoints.last_checkpoint());
+        let (timeline, checkpoint) = (self.timeline(), self.checkpoints.newest_checkpoint()?);
+        let Manifest { instance, time_ms, .. } = *checkpoint.manifest();
+        let is_recent = |base: &Base| {
+            let is_old = time_ms.saturating_sub(base.mark.time_ms) >= millis(retention) / BASES_PER_PERIOD;
+            base.mark.instance == instance || !is_old && !self.has_long_replay(&timeline, base)
+        };
+        let is_included = timeline.range_at(instance).is_some();
+        if is_included && timeline.bases.last().is_some_and(is_recent) || self.space.is_too_full_for_archive() {
+            return Ok(());
+        }
+        let (disk, new) = (self.data.disk(), self.folder.join(NEW_BASE));
+        let folder = Manifest::folder(&self.folder, instance);
+        // An unusable base may have this name.
+        [&new, &folder].into_iter().try_for_each(|left| files::remove_folder(disk, left))?;
+        disk.create_folder(&new).map_err(Fault::io("creating", &new))?;
+        // Index images would only speed up a restore.
+        let manifest = Manifest { images: BTreeSet::new(), ..checkpoint.manifest().clone() };
+        for (id, cut) in manifest.files() {
+            let name = Place::segment_name(id, cut.generation);
+            checkpoint.link(&name, &new.join(&name))?;
+        }
+        files::write_atomically(disk, &Manifest::path(&new), &manifest.encode())?;
+        disk.rename(&new, &folder).map_err(Fault::io("renaming", &new))?;
+        self.sync(&self.folder)?;
+        self.sync(self.data.directory.root())?;
+        if let Some(before) = timeline.ranges().last().filter(|_| !is_included) {
+            let (after, resumes) = (before.to.instance.get(), instance.get());
+            tracing::warn!(after, resumes, "the restorable history of this replica has a gap");
+        }
+        self.change(|timeline| timeline.bases.push(Base::of(folder, &manifest)));
+        Ok(())
+    }
+
+    /// Returns whether the spans after a base are much larger than it, and a large part of the archive. Another base is
+    /// then cheap, and lets a full disk take part of the history instead of all.
+    fn has_long_replay(&self, timeline: &Timeline, base: &Base) -> bool {
+        let bytes_after = |instance| -> u64 {
+            timeline.spans.iter().filter(|span| span.extent.to.instance > instance).map(|span| span.len).sum()
+        };
+        let limit = base.len.saturating_mul(SIZE_RATIO).max(bytes_after(Instance::ZERO) / SIZE_RATIO);
+        bytes_after(base.mark.instance) >= limit.max(self.data.format.log_file_len)
+    }
+
+    /// Drops the oldest base if no restore within the retention period needs it. Returns whether it did.
+    fn expire(&self, upkeep: &mut Upkeep, retention: Duration) -> Result<bool, Fault> {
+        let timeline = self.timeline();
+        let [oldest, next, ..] = &timeline.bases[..] else { return Ok(false) };
+        let last = [&timeline.spans, &timeline.incompatible]
+            .into_iter()
+            .find_map(|spans| chain(oldest.mark.instance, spans).pop());
+        let end = last.map_or(oldest.mark, |span| span.extent.to);
+        let horizon_ms = self.data.environment.clock.now_ms().saturating_sub(millis(retention));
+        let is_expired = next.mark.time_ms.min(end.time_ms) < horizon_ms && Arc::strong_count(&self.pins) == 1;
+        if is_expired {
+            self.drop_oldest(upkeep)?;
+        }
+        Ok(is_expired)
+    }
+
+    /// Frees something if the disk is low on space: spare files first, then the oldest history. Returns whether it did.
+    fn give_up_space(&self, upkeep: &mut Upkeep) -> Result<bool, Fault> {
+        let Some(oldest) = self.timeline().bases.first().map(|base| base.mark.instance) else { return Ok(false) };
+        if !self.space.is_too_full_for_archive() {
+            return Ok(false);
+        }
+        if !self.space.release_spare(true)? {
+            tracing::warn!(base = oldest.get(), "the disk is low on space; giving up the oldest restorable history");
+            self.drop_oldest(upkeep)?;
+        }
+        Ok(true)
+    }
+
+    /// Drops the oldest base and the spans that only it can reach.
+    fn drop_oldest(&self, upkeep: &mut Upkeep) -> Result<(), Fault> {
+        let Some(oldest) = self.timeline().bases.first().cloned() else { return Ok(()) };
+        self.change(|timeline| {
+            timeline.bases.remove(0);
+            let first = timeline.bases.first().map_or(Instance::MAX, |base| base.mark.instance);
+            timeline.spans.retain(|span| span.extent.to.instance > first);
+        });
+        upkeep.has_garbage = true;
+        self.retire(&oldest.folder)
+    }
+
+    /// Renames a base durably, so that a crash during its removal leaves no partial base under a valid name.
+    fn retire(&self, base: &Path) -> Result<(), Fault> {
+        let (disk, old) = (self.data.disk(), base.with_extension(OLD));
+        files::remove_folder(disk, &old)?;
+        match disk.rename(base, &old) {
+            Ok(()) => self.sync(&self.folder),
+            // On some file systems a rename needs space. Without its manifest, the folder is no base either.
+            Err(_) => files::remove_incrementally(disk, &Manifest::path(base)),
+        }
+    }
+
+    /// Removes one retired base, or one file that precedes the oldest base. Returns whether there was one.
+    fn remove_garbage(&self, upkeep: &mut Upkeep) -> Result<bool, Fault> {
+        if !std::mem::take(&mut upkeep.has_garbage) {
+            return Ok(false);
+        }
+        let disk = self.data.disk();
+        let first = self.timeline().bases.first().map_or(Instance::MAX, |base| base.mark.instance);
+        for name in disk.list(&self.folder).map_err(Fault::io("listing", &self.folder))? {
+            let is_retired = name
+                .split_once('.')
+                .is_some_and(|(base, extension)| extension == OLD && Manifest::instance_of_name(base).is_some());
+            if is_retired || Manifest::instance_of_name(&name).is_some_and(|base| base < first) {
+                files::remove_folder(disk, &self.folder.join(name))?;
+            } else if Span::instances_of_name(name.trim_end_matches(damage::SET_ASIDE))
+                .is_some_and(|(_, to)| to <= first)
+            {
+                files::remove_incrementally(disk, &self.folder.join(&name))?;
+                self.change(|timeline| timeline.spans.retain(|span| !span.path.ends_with(&name)));
+            } else {
+                continue;
+            }
+            upkeep.has_garbage = true;
+            break;
+        }
+        Ok(upkeep.has_garbage)
+    }
+
+    fn sync(&self, folder: &Path) -> Result<(), Fault> {
+        self.data.disk().sync_folder(folder).map_err(Fault::sync(folder))
+    }
+}
+
+fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// A span that is being added to an archive. Dropping it discards the span.
+pub struct Extension<'a> {
+    archive: &'a Archive,
+    from: Mark,
+    writer: SpanWriter,
+}
+
+impl Extension<'_> {
+    /// Returns the last instance that is already archived.
+    pub fn after(&self) -> Instance {
+        self.from.instance
+    }
+
+    /// Appends the next executed batch.
+    ///
+    /// # Errors
+    /// Fails if the history before this span had to be given up for space, or on an IO error.
+    pub fn append(&mut self, batch: &ArchivedBatch) -> Result<(), Fault> {
+        if self.writer.append(batch)? {
+            while self.archive.space.is_too_full_for_archive() && self.archive.maintain() {}
+            self.check_start()?;
+        }
+        Ok(())
+    }
+
+    fn check_start(&self) -> Result<(), Fault> {
+        let range = self.archive.timeline().range_at(self.from.instance);
+        range.map(drop).ok_or_else(|| Fault::Refused("the disk is too full to keep any history".into()))
+    }
+
+    /// Makes the span durable. `to` is the last instance that it covers.
+    ///
+    /// # Errors
+    /// Those of [`Extension::append`].
+    pub fn finish(mut self, to: Mark) -> Result<(), Fault> {
+        let Archive { data, folder, .. } = self.archive;
+        let span = self.writer.finish(data.format.shape.cluster, self.from, to)?;
+        let path = folder.join(span.name());
+        self.archive.locked(|_| {
+            self.check_start()?;
+            data.disk().rename(&span.path, &path).map_err(Fault::io("renaming", &span.path))?;
+            self.archive.sync(folder)?;
+            self.archive.change(|timeline| {
+                timeline.merge(Timeline { spans: vec![Span { path, ..span }], ..Timeline::default() })
+            });
+            Ok(())
+        })
+    }
+}
+
+impl Drop for Extension<'_> {
+    fn drop(&mut self) {
+        // Best effort: the next span replaces it.
+        let _ = files::remove_incrementally(self.archive.data.disk(), &self.archive.folder.join(NEW_SPAN));
+    }
+}

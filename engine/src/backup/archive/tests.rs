@@ -1,0 +1,261 @@
+//! The archive on a simulated disk: expiry, gaps, power cuts, a full disk and corruption.
+
+use super::{ArchivedBatch, Mark, Span, Timeline};
+use crate::backup::repository::{Added, Repository, Source, select};
+use crate::backup::verify::verify;
+use crate::engine::tests::{options, put};
+use crate::engine::{Engine, Opened, Outgoing};
+use crate::env::sim::{Faults, SimClock, SimDisk, environment};
+use crate::env::{Disk, Environment, Open};
+use crate::error::Fault;
+use crate::key::SegmentId;
+use crate::position::Instance;
+use std::num::NonZeroUsize;
+use std::ops::Range;
+use std::path::Path;
+use std::time::Duration;
+
+const HOUR_MS: u64 = 3_600_000;
+
+struct Replica {
+    environment: Environment,
+    disk: SimDisk,
+    clock: SimClock,
+    engine: Engine,
+    opened: Opened,
+}
+
+impl Replica {
+    /// Keeps four hours.
+    fn new(seed: u64) -> Replica {
+        let (environment, disk, clock) = environment(seed, 4 << 20);
+        Replica::open(environment, disk, clock)
+    }
+
+    fn open(environment: Environment, disk: SimDisk, clock: SimClock) -> Replica {
+        let (engine, opened) = Engine::open(environment.clone(), Path::new("/data"), options()).unwrap();
+        engine.archive().set_retention(Some(Duration::from_millis(4 * HOUR_MS)));
+        Replica { environment, disk, clock, engine, opened }
+    }
+
+    fn power_cut(self) -> Replica {
+        let Replica { environment, disk, clock, engine, opened } = self;
+        drop((engine, opened));
+        disk.power_cut();
+        Replica::open(environment, disk, clock)
+    }
+
+    /// An hour later, executes the next instance, archives a payload of `len` bytes if given, and takes a checkpoint.
+    fn hour(&self, len: Option<usize>) -> Result<(), Fault> {
+        self.clock.advance(HOUR_MS);
+        let (instance, time_ms) = (self.engine.last_checkpoint().next(), self.environment.clock.now_ms());
+        put(&self.engine, instance.get(), "key", instance.to_string());
+        self.finish_hour(instance, time_ms, len)
+    }
+
+    fn finish_hour(&self, instance: Instance, time_ms: u64, len: Option<usize>) -> Result<(), Fault> {
+        let cut = self.engine.cut(instance, time_ms, self.opened.writer.end(), Vec::new(), Vec::new());
+        if let Some(len) = len
+            && let Some(mut span) = self.engine.archive().extend()?.filter(|span| span.after() < instance)
+        {
+            span.append(&ArchivedBatch { instance, time_ms, payload: vec![7; len].into() })?;
+            span.finish(Mark { instance, time_ms, digest: Some(cut.digest()) })?;
+        }
+        self.engine.checkpoint(&cut, false)?;
+        self.maintain()
+    }
+
+    fn hours(&self, count: usize, len: usize) {
+        (0..count).for_each(|_| self.hour(Some(len)).unwrap());
+    }
+
+    fn maintain(&self) -> Result<(), Fault> {
+        while self.engine.maintain(&|_| ())? {}
+        Ok(())
+    }
+
+    fn ranges(&self) -> Vec<(u64, u64)> {
+        let ranges = self.engine.archive().timeline().ranges();
+        ranges.iter().map(|range| (range.from.instance.get(), range.to.instance.get())).collect()
+    }
+
+    /// Adds a backup to a repository on another machine, and keeps only that one.
+    fn back_up(&self, to: &Environment) -> Result<Added, Fault> {
+        let (repository, mut source) = (Repository::open(to, Path::new("/backups"))?, self.engine.outgoing_backup()?);
+        let added = repository.add(&source.manifest().clone(), &mut source, &|_, _| ())?;
+        repository.prune(NonZeroUsize::MIN, &[])?;
+        Ok(added)
+    }
+
+    fn files(&self) -> usize {
+        self.disk.list(Path::new("/data/archive")).unwrap().len()
+    }
+
+    fn damage(&self, folder: &str) -> Vec<Fault> {
+        verify(&self.environment, Path::new(folder)).unwrap().damage
+    }
+}
+
+#[test]
+fn history_covers_the_retention_period_and_little_more() {
+    let replica = Replica::new(1);
+    for hour in 1..=20_u64 {
+        replica.hours(1, 10);
+        let [(first, last)] = replica.ranges()[..] else { panic!("{:?}", replica.ranges()) };
+        assert!(last == hour && first <= hour.saturating_sub(4) && hour - first <= 6, "{first} to {last}");
+        assert!(replica.files() <= 4 + 6);
+    }
+    let (pin, before) = (replica.engine.archive().pin(), replica.ranges()[0].0);
+    replica.hours(5, 10);
+    assert_eq!(replica.ranges(), [(before, 25)]);
+    drop(pin);
+    replica.maintain().unwrap();
+    assert_eq!(replica.ranges(), [(19, 25)]);
+}
+
+#[test]
+fn history_resumes_at_a_new_base_after_a_gap() {
+    let replica = Replica::new(1);
+    replica.hours(1, 10);
+    replica.hour(None).unwrap();
+    replica.hours(1, 10);
+    assert_eq!(replica.ranges(), [(0, 1), (2, 3)]);
+    replica.engine.backup(Path::new("/backup")).unwrap();
+    assert_eq!(replica.disk.list(Path::new("/backup/archive")).unwrap().len(), 4, "two bases and two spans");
+    assert!(replica.damage("/backup").is_empty());
+}
+
+#[test]
+fn archive_is_kept_while_retention_is_off() {
+    let replica = Replica::new(1);
+    replica.hours(2, 10);
+    replica.engine.archive().set_retention(None);
+    replica.hours(10, 10);
+    assert_eq!(replica.ranges(), [(0, 2)]);
+}
+
+#[test]
+fn power_cut_at_any_step_leaves_no_gap() {
+    for changes in 0.. {
+        let replica = Replica::new(changes);
+        replica.hours(6, 10);
+        replica.clock.advance(HOUR_MS + 1);
+        put(&replica.engine, 7, "key", "7");
+        replica.disk.set_faults(Faults { changes_until_power_cut: Some(changes), ..Faults::default() });
+        let _ = replica.finish_hour(Instance::new(7).unwrap(), replica.environment.clock.now_ms(), Some(10));
+        if replica.disk.is_powered() {
+            assert_eq!(replica.ranges(), [(3, 7)], "this hour adds a base and drops one");
+            break;
+        }
+        let replica = replica.power_cut();
+        assert!(replica.damage("/data").is_empty(), "{changes}: {:?}", replica.damage("/data"));
+        replica.hours(2, 10);
+        let [(first, last)] = replica.ranges()[..] else { panic!("{changes}: {:?}", replica.ranges()) };
+        assert!(first <= last - 3 && last == replica.engine.last_checkpoint().get(), "{changes}: {first} to {last}");
+        let timeline = replica.engine.archive().timeline();
+        assert_eq!(replica.files(), timeline.bases.len() + timeline.spans.len(), "{changes}");
+    }
+}
+
+#[test]
+fn history_is_given_up_before_writes_are_refused() {
+    let replica = Replica::new(1);
+    replica.engine.archive().set_retention(Some(Duration::from_millis(1000 * HOUR_MS)));
+    replica.disk.set_faults(Faults { capacity: 24 << 20, ..Faults::default() });
+    for _ in 0..16 {
+        let _ = replica.hour(Some(2 << 20));
+        assert!(!replica.engine.is_disk_full());
+    }
+    assert!(matches!(replica.ranges()[..], [(first, last)] if first > 1 && last > first), "{:?}", replica.ranges());
+}
+
+#[test]
+fn any_damage_to_a_span_is_reported_with_its_position() {
+    let replica = Replica::new(1);
+    replica.hours(1, 10);
+    let Span { path, len, .. } = replica.engine.archive().timeline().spans[0].clone();
+    let offset_of_damage = || match Span::open(&replica.disk, &path).and_then(|span| span.verify(&replica.disk)) {
+        Err(Fault::Corrupt { path: found, offset, .. }) if found == path => offset,
+        other => panic!("{other:?}"),
+    };
+    for at in 0..len {
+        replica.disk.flip_bit(&path, at, (at % 8) as u8).unwrap();
+        assert_eq!(offset_of_damage(), if at < 256 { 0 } else { 256 });
+        replica.disk.flip_bit(&path, at, (at % 8) as u8).unwrap();
+    }
+    for shorter in (0..len).rev() {
+        replica.disk.open(&path, Open::ReadWrite).unwrap().truncate(shorter).unwrap();
+        assert_eq!(offset_of_damage(), shorter);
+    }
+    assert_eq!(replica.damage("/data").len(), 1);
+    replica.engine.backup(Path::new("/backup")).unwrap();
+    assert!(replica.damage("/backup").is_empty(), "a backup leaves corrupt history out");
+}
+
+impl Source for Outgoing {
+    type Error = Fault;
+
+    fn hashes(&mut self, segment: SegmentId, range: Range<u64>) -> Result<Vec<u8>, Fault> {
+        Outgoing::hashes(self, segment, range.start, range.end - range.start)
+    }
+
+    fn list(&mut self) -> Result<Vec<u8>, Fault> {
+        Ok(Outgoing::list(self))
+    }
+
+    fn open(&mut self, index: usize) -> Result<Vec<u8>, Fault> {
+        Outgoing::open(self, index)
+    }
+
+    fn read(&mut self, segment: SegmentId, range: Range<u64>) -> Result<Vec<u8>, Fault> {
+        Outgoing::read(self, segment, range.start, (range.end - range.start) as usize)
+    }
+}
+
+/// Verifies the newest remote backup, and returns the ends of its ranges.
+fn remote_ranges(environment: &Environment) -> Vec<(u64, u64)> {
+    let newest = select(environment, Path::new("/backups")).unwrap();
+    let report = verify(environment, newest.folder()).unwrap();
+    assert!(report.is_clean(), "{report:?}");
+    let (timeline, _) = Timeline::read(environment.disk.as_ref(), &newest.folder().join("archive")).unwrap();
+    timeline.ranges().iter().map(|range| (range.from.instance.get(), range.to.instance.get())).collect()
+}
+
+#[test]
+fn remote_backup_fetches_only_new_history_and_skips_corrupt_spans() {
+    let (replica, (remote, disk, _)) = (Replica::new(1), environment(2, 4 << 20));
+    replica.hours(6, 100_000);
+    assert!(replica.back_up(&remote).unwrap().fetched_bytes > 500_000);
+    replica.hours(2, 100_000);
+    assert!((200_000..220_000).contains(&replica.back_up(&remote).unwrap().fetched_bytes));
+    assert_eq!(remote_ranges(&remote), [(3, 8)]);
+    assert_eq!(disk.list(Path::new("/backups")).unwrap().len(), 2, "the marker and one backup");
+
+    replica.hours(1, 100_000);
+    let newest = replica.engine.archive().timeline().spans.last().unwrap().path.clone();
+    replica.disk.flip_bit(&newest, 1000, 0).unwrap();
+    let oldest = disk.paths().into_iter().find(|path| path.extension().is_some_and(|it| it == "wal")).unwrap();
+    disk.flip_bit(&oldest, 1000, 0).unwrap();
+    let added = replica.back_up(&remote).unwrap();
+    assert_eq!((added.left_out.len(), added.damage.len(), remote_ranges(&remote)), (1, 1, vec![(3, 8)]));
+}
+
+#[test]
+fn interrupted_remote_backup_keeps_its_history() {
+    for changes in 0.. {
+        let (replica, (remote, disk, _)) = (Replica::new(1), environment(changes, 4 << 20));
+        replica.hours(6, 10);
+        replica.back_up(&remote).unwrap();
+        replica.hours(2, 10);
+        disk.set_faults(Faults { changes_until_power_cut: Some(changes), ..Faults::default() });
+        let is_done = replica.back_up(&remote).is_ok() && disk.is_powered();
+        disk.power_cut();
+        let found = remote_ranges(&remote);
+        assert!(found == [(3, 8)] || !is_done && found == [(1, 6)], "{changes}: {found:?}");
+        replica.back_up(&remote).unwrap();
+        assert_eq!((remote_ranges(&remote), disk.list(Path::new("/backups")).unwrap().len()), (vec![(3, 8)], 2));
+        if is_done {
+            break;
+        }
+    }
+}

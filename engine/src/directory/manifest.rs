@@ -1,0 +1,246 @@
+//! Manifests, which describe checkpoints.
+//!
+//! A checkpoint is a folder `checkpoints/<instance>/` with a `MANIFEST` file and hard links to the segment files and
+//! index images. Bytes of a segment file beyond the length in the manifest are not part of the checkpoint.
+
+use crate::env::Disk;
+use crate::error::Fault;
+use crate::files::page;
+use crate::key::SegmentId;
+use crate::position::{Instance, LogPosition};
+use crate::segment::{SegmentCut, SpaceCounts};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+use std::fmt;
+use std::path::{Path, PathBuf};
+
+const MAGIC: &[u8; 8] = b"SKINKMAN";
+pub(crate) const NAME: &str = "MANIFEST";
+/// The manifest's temporary name while it is being written.
+pub(crate) const NEW_NAME: &str = "MANIFEST.new";
+/// The maximum manifest size, in bytes. It is enough for 65,536 segments and as many proxies.
+const MAX_LEN: u64 = 16 << 20;
+/// The most parts of its archive that a backup's manifest lists. At 38 bytes each, they fill under half of [`MAX_LEN`].
+const MAX_PARTS: usize = 200_000;
+/// The format version that is written: a [`Manifest`], then each segment's counts per space.
+pub(crate) const VERSION: u32 = 4;
+/// The other version that is read. It has no counts per space, and all its keys are in space 0.
+pub(crate) const VERSION_WITHOUT_SPACES: u32 = 3;
+
+/// The maximum size of the consensus state stored with a checkpoint, in bytes.
+pub const MAX_ORDERING_LEN: usize = 1 << 20;
+
+/// The last batch delivered from a proxy: one entry of the deduplication window (O3).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct ProxyPosition {
+    /// The proxy.
+    pub proxy: u32,
+    /// The incarnation of the proxy's process.
+    pub incarnation: u64,
+    /// The sequence number of the batch.
+    pub sequence: u64,
+}
+
+/// The fixed parameters of the state, which all checkpoints of a data directory share.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Shape {
+    /// The cluster's id.
+    pub cluster: u64,
+    /// Number of segments.
+    pub segments: u16,
+    /// Seed of the key hash.
+    pub seed: u64,
+    /// Version of the key hash.
+    pub hash_version: u16,
+    /// The maximum value length, in bytes. It affects command results, so all replicas must agree on it.
+    pub max_value_len: u32,
+}
+
+impl fmt::Display for Shape {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Shape { cluster, segments, seed, hash_version, max_value_len } = self;
+        write!(f, "cluster {cluster:016x}, {segments} segments, hash version {hash_version}, seed {seed:016x}, ")?;
+        write!(f, "values up to {max_value_len} bytes")
+    }
+}
+
+/// Describes a checkpoint, a consistent point of the whole state.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Manifest {
+    /// The fixed parameters of the state.
+    pub shape: Shape,
+    /// The last instance included.
+    pub instance: Instance,
+    /// The time of that instance's header, made monotonic, in milliseconds since the Unix epoch.
+    pub time_ms: u64,
+    /// The position in this replica's WAL of the first write that is not included.
+    pub log_position: LogPosition,
+    /// Whether a graceful shutdown wrote this checkpoint, so that the WAL ended at `log_position`. The WAL may have
+    /// grown since, so startup does not rely on this.
+    pub is_clean_stop: bool,
+    /// The deduplication window.
+    pub proxies: Vec<ProxyPosition>,
+    /// The cut of each segment, indexed by segment number.
+    pub segments: Vec<SegmentCut>,
+    /// Opaque consensus state of at most [`MAX_ORDERING_LEN`] bytes. Empty for a standalone replica.
+    pub ordering: Vec<u8>,
+    /// The segments whose image belongs to this checkpoint. A folder that checkpoints are copied into repeatedly may
+    /// hold other images under the same names, left by another data directory; they would index the wrong records.
+    pub images: BTreeSet<SegmentId>,
+}
+
+impl Manifest {
+    /// Returns the folder of the checkpoint at `instance`. Folder names sort in instance order.
+    pub fn folder(checkpoints: &Path, instance: Instance) -> PathBuf {
+        checkpoints.join(format!("{:016}", instance.get()))
+    }
+
+    /// Parses the instance from a checkpoint folder's name.
+    pub fn instance_of_name(name: &str) -> Option<Instance> {
+        (name.len() == 16).then(|| name.parse().ok().and_then(Instance::new)).flatten()
+    }
+
+    /// Returns the path of the manifest in a checkpoint folder.
+    pub fn path(folder: &Path) -> PathBuf {
+        folder.join(NAME)
+    }
+
+    /// Encodes the manifest file.
+    pub fn encode(&self) -> Vec<u8> {
+        page::encode_version(MAGIC, VERSION, &self.fields())
+    }
+
+    fn fields(&self) -> (&Manifest, Vec<&SpaceCounts>) {
+        (self, self.segments.iter().map(|cut| &cut.totals.spaces).collect())
+    }
+
+    /// Encodes the manifest file of a backup whose archive has the bases and spans named `parts`. The names follow the
+    /// fields, where the checksum covers them and [`Manifest::decode`] ignores them.
+    pub(crate) fn encode_with_parts(&self, parts: &[String]) -> Vec<u8> {
+        match parts.rchunks(MAX_PARTS).next() {
+            Some(newest) => page::encode_version(MAGIC, VERSION, &(self.fields(), newest)),
+            None => self.encode(),
+        }
+    }
+
+    /// Returns the names that [`Manifest::encode_with_parts`] put in a folder's manifest, if it is intact and has any.
+    pub(crate) fn read_parts(disk: &dyn Disk, folder: &Path) -> Result<Vec<String>, Fault> {
+        let path = Manifest::path(folder);
+        let bytes = disk.read(&path, MAX_LEN).map_err(Fault::io("reading", &path))?;
+        let decoded = page::decode_version::<(Manifest, Vec<SpaceCounts>, Vec<String>)>(MAGIC, VERSION, &bytes);
+        Ok(decoded.map(|((_, _, parts), _)| parts).unwrap_or_default())
+    }
+
+    /// Reads a checkpoint's manifest.
+    ///
+    /// # Errors
+    /// Fails if another version wrote the manifest, on corruption, or on an IO error.
+    pub fn read(disk: &dyn Disk, folder: &Path) -> Result<Manifest, Fault> {
+        let path = Manifest::path(folder);
+        let bytes = disk.read(&path, MAX_LEN).map_err(|error| match error.kind() {
+            // A checkpoint folder gets its final name only after the manifest is written, so this is corruption.
+            std::io::ErrorKind::NotFound => Fault::corrupt(&path, 0, "the file is missing"),
+            _ => Fault::io("reading", &path)(error),
+        })?;
+        Manifest::decode(&bytes).map_err(|what| {
+            let found = page::version_of(MAGIC, &bytes).filter(|found| *found != VERSION_WITHOUT_SPACES);
+            Fault::undecodable(&path, found, VERSION, what)
+        })
+    }
+
+    /// Decodes a manifest file.
+    ///
+    /// # Errors
+    /// Returns a description of the problem if the file is invalid.
+    pub fn decode(bytes: &[u8]) -> Result<Manifest, String> {
+        let ((mut manifest, spaces), padding) = if page::version_of(MAGIC, bytes) == Some(VERSION_WITHOUT_SPACES) {
+            let (manifest, padding) = page::decode_version::<Manifest>(MAGIC, VERSION_WITHOUT_SPACES, bytes)?;
+            let spaces: Vec<SpaceCounts> = manifest.segments.iter().map(|cut| cut.totals.in_default_space()).collect();
+            ((manifest, spaces), padding)
+        } else {
+            page::decode_version(MAGIC, VERSION, bytes)?
+        };
+        if padding.iter().any(|&byte| byte != 0) {
+            return Err("its padding is not zero".into());
+        }
+        if manifest.segments.len() != usize::from(manifest.shape.segments) || spaces.len() != manifest.segments.len() {
+            return Err("its list of segments does not match its segment count".into());
+        }
+        if manifest.ordering.len() > MAX_ORDERING_LEN {
+            return Err(format!("its consensus state has {} bytes, more than the limit", manifest.ordering.len()));
+        }
+        manifest.segments.iter_mut().zip(spaces).for_each(|(cut, spaces)| cut.totals.spaces = spaces);
+        Ok(manifest)
+    }
+
+    /// Returns the segments that have a file, each with its cut.
+    pub fn files(&self) -> impl Iterator<Item = (SegmentId, SegmentCut)> + '_ {
+        let segments = self.segments.iter().enumerate().filter(|(_, cut)| cut.length > 0);
+        segments.map(|(number, cut)| (SegmentId(number as u16), *cut))
+    }
+
+    /// Returns the total length of the segment files, in bytes.
+    pub fn segment_bytes(&self) -> u64 {
+        self.segments.iter().fold(0, |sum, cut| sum.saturating_add(cut.length))
+    }
+
+    /// Returns the number of keys in the checkpoint.
+    pub fn live_records(&self) -> u64 {
+        self.segments.iter().map(|cut| cut.totals.live_records).sum()
+    }
+
+    /// Returns the highest incarnation in the deduplication window, or 0 if the window is empty.
+    pub fn last_incarnation(&self) -> u64 {
+        self.proxies.iter().map(|position| position.incarnation).max().unwrap_or(0)
+    }
+
+    /// Returns the sum of the segments' digests, which is equal on all replicas at the same instance.
+    pub fn digest(&self) -> u64 {
+        self.segments.iter().fold(0, |sum, cut| sum.wrapping_add(cut.totals.digest))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{MAX_ORDERING_LEN, Manifest, Shape};
+    use crate::position::{Instance, LogPosition};
+    use crate::segment::SegmentCut;
+
+    fn manifest(segments: u16, ordering: Vec<u8>) -> Manifest {
+        Manifest {
+            shape: Shape { cluster: 1, segments: 2, seed: 3, hash_version: 1, max_value_len: 4 },
+            instance: Instance::ZERO,
+            time_ms: 5,
+            log_position: LogPosition::new(6),
+            is_clean_stop: false,
+            proxies: Vec::new(),
+            segments: vec![SegmentCut::default(); usize::from(segments)],
+            ordering,
+            images: [crate::key::SegmentId(1)].into(),
+        }
+    }
+
+    #[test]
+    fn list_of_parts_is_optional_and_follows_the_fields() {
+        let (manifest, folder) = (manifest(2, Vec::new()), tempfile::tempdir().unwrap());
+        let (disk, folder) = (crate::env::Environment::real().disk, folder.path());
+        let body = |file: Vec<u8>| file[16..file.len() - 4].to_vec();
+        for (parts, tail) in [(vec![], &b""[..]), (vec!["ab".to_string()], &b"\x01\x02ab"[..])] {
+            let file = manifest.encode_with_parts(&parts);
+            std::fs::write(Manifest::path(folder), &file).unwrap();
+            assert_eq!(body(file), [body(manifest.encode()), tail.to_vec()].concat());
+            assert_eq!(Manifest::read(disk.as_ref(), folder).unwrap(), manifest);
+            assert_eq!(Manifest::read_parts(disk.as_ref(), folder).unwrap(), parts);
+        }
+    }
+
+    #[test]
+    fn decode_checks_segment_count_and_ordering_length() {
+        for good in [manifest(2, Vec::new()), manifest(2, vec![7; MAX_ORDERING_LEN])] {
+            assert_eq!(Manifest::decode(&good.encode()), Ok(good));
+        }
+        assert!(Manifest::decode(&manifest(3, Vec::new()).encode()).unwrap_err().contains("segments"));
+        let long = manifest(2, vec![7; MAX_ORDERING_LEN + 1]);
+        assert!(Manifest::decode(&long.encode()).unwrap_err().contains("1048577 bytes"));
+    }
+}

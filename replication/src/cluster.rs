@@ -1,0 +1,5 @@
+//! Descriptions of a cluster: how it forms, its consensus state and the status of its replicas.
+
+pub mod bootstrap;
+pub(crate) mod metadata;
+pub mod status;

@@ -1,0 +1,465 @@
+//! Cluster bootstrap: how replicas with empty directories form a cluster, and how a replica with an empty directory
+//! learns whether it is a founder or has lost its disk (O4).
+//!
+//! ```text
+//! empty directory: write a label with a random disk id
+//!    |-- all peers are empty too, and this member has the lowest id --> founds the cluster: id, seed, all disk ids
+//!    |-- a peer is in a cluster whose founding lists this disk -------> founder
+//!    |-- a peer is in a cluster with this member but not this disk ---> joins without a vote
+//!    '-- a peer is in a cluster that this replica is not a member of -> waits until it is added
+//! ```
+//!
+//! All members must therefore be up together once. A disk id is durable before it is announced, and the founding record
+//! is durable before any replica relies on it. A disk listed in the record has never voted before, and an unlisted disk
+//! cannot vote until a barrier is decided (rule 14).
+//!
+//! Instead of empty directories, all members can restore the same backup. The cluster then starts with that state.
+
+use crate::paxos::{Configuration, FOUNDERS_INCARNATION, ReplicaId};
+use crate::types::encoding::extend;
+use serde::{Deserialize, Serialize};
+use skink_engine::position::Instance;
+use std::collections::BTreeMap;
+
+/// The immutable parameters that a cluster was founded with.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Founding {
+    /// The cluster id.
+    pub cluster: u64,
+    /// Seed of the key hash.
+    pub seed: u64,
+    /// Number of segments.
+    pub segments: u16,
+    /// Maximum value length, in bytes.
+    pub max_value_len: u32,
+    /// The founders in ascending order, each with its disk id.
+    pub disks: Vec<(ReplicaId, u64)>,
+}
+
+impl Founding {
+    /// Returns the cluster's first configuration.
+    pub fn configuration(&self) -> Option<Configuration> {
+        Configuration::new(1, self.disks.iter().map(|(member, _)| *member).collect(), Instance::ZERO)
+    }
+}
+
+/// The label of a data directory, which records its identity and its cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Label {
+    /// The replica that owns the directory.
+    pub own: ReplicaId,
+    /// A random id for this disk.
+    pub disk: u64,
+    /// Identifies this data directory to the consensus protocol; changes when the disk is replaced.
+    pub incarnation: u64,
+    /// The cluster, once it is known.
+    pub founding: Option<Founding>,
+    /// Whether the data directory was fully created. If so, a missing `FORMAT` file means that it was partly deleted.
+    pub is_made: bool,
+    /// The configuration that this disk joined with, if it is not a founder's disk or started from a restored state.
+    pub joined: Option<Configuration>,
+    /// The cluster's WAL file length in bytes, for a start that must create the directory because the previous start
+    /// did not get that far.
+    pub log_file_len: Option<u64>,
+}
+
+impl Label {
+    /// Returns whether this disk took part in founding the cluster.
+    pub fn is_founder(&self) -> bool {
+        self.founding.as_ref().is_some_and(|founding| founding.disks.contains(&(self.own, self.disk)))
+    }
+
+    /// Returns the configuration that this disk started with.
+    pub fn first_configuration(&self) -> Option<Configuration> {
+        self.joined.clone().or_else(|| self.founding.as_ref().and_then(Founding::configuration))
+    }
+}
+
+/// Describes a directory that was restored from a backup and has not joined a cluster yet. Equal values mean equal
+/// states.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Restored {
+    /// The last instance included in the state.
+    pub instance: Instance,
+    /// Digest of the state.
+    pub digest: u64,
+    /// The parameters to found the cluster with.
+    pub wish: Wish,
+}
+
+/// The description of itself that a replica sends to its peers during discovery.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Announcement {
+    /// The members that the replica was started with, in ascending order.
+    pub members: Vec<ReplicaId>,
+    /// The replica's disk id.
+    pub disk: u64,
+    /// Its cluster, if it is part of one.
+    pub founding: Option<Founding>,
+    /// The replica's current configuration, if it is part of a cluster.
+    pub configuration: Option<Configuration>,
+    /// The restored state that the replica holds, until it joins a cluster.
+    pub restored: Option<Restored>,
+    /// The replica's WAL file length in bytes, once it is part of a cluster.
+    pub log_file_len: Option<u64>,
+    /// The incarnations that the replica knows for current and former members.
+    pub incarnations: Vec<(ReplicaId, u64)>,
+    /// The peers that the replica has dialed successfully while it waits to join a cluster.
+    pub reached: Vec<ReplicaId>,
+}
+
+impl Announcement {
+    /// Returns the announcing replica's current configuration.
+    pub fn members_in_force(&self) -> Option<Configuration> {
+        self.configuration.clone().or_else(|| self.founding.as_ref().and_then(Founding::configuration))
+    }
+}
+
+/// The outcome of bootstrap: the cluster that a replica belongs to.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Found {
+    /// The parameters that the cluster was founded with.
+    pub founding: Founding,
+    /// The current configuration.
+    pub configuration: Configuration,
+    /// The peers' WAL file length in bytes; `None` if this replica founds the cluster.
+    pub log_file_len: Option<u64>,
+    /// The incarnation of this replica's previous disk, as known to the announcing peer.
+    pub last_incarnation: u64,
+}
+
+impl Found {
+    /// Returns the incarnation for a new disk (O4). This is normally the current time, which exceeds all earlier
+    /// incarnations unless a clock is or was wrong. In that case it is a large random distance above the last known
+    /// incarnation, so that it collides neither with another disk's nor with one reached by counting restarts.
+    pub fn next_incarnation(&self, now_ms: u64, random: u32) -> u64 {
+        match now_ms > self.last_incarnation {
+            true => now_ms,
+            false => self.last_incarnation.saturating_add((1 << 32) + u64::from(random)),
+        }
+    }
+}
+
+macro_rules! coded {
+    ($($name:ident: $what:literal, $version:literal),*) => {
+        $(impl $name {
+            /// Encodes the value as a version byte followed by postcard.
+            pub fn encode(&self) -> Vec<u8> {
+                extend(vec![$version], self)
+            }
+
+            /// Decodes a value of the current version.
+            ///
+            /// # Errors
+            /// The bytes are malformed or have another version.
+            pub fn decode(bytes: &[u8]) -> Result<$name, String> {
+                let body = match bytes.split_first() {
+                    Some(($version, body)) => body,
+                    Some((version, _)) => {
+                        return Err(format!("{} has version {version}, this program reads version {}", $what, $version));
+                    }
+                    None => return Err(format!("{} is empty", $what)),
+                };
+                match postcard::take_from_bytes(body) {
+                    Ok((value, [])) => Ok(value),
+                    Ok((_, rest)) => Err(format!("{} bytes follow {}", rest.len(), $what)),
+                    Err(error) => Err(format!("{} cannot be decoded: {error}", $what)),
+                }
+            }
+        })*
+    };
+}
+
+coded!(Label: "a label", 3, Announcement: "an announcement", 6);
+
+/// The parameters for a new cluster, used if this replica founds it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Wish {
+    /// The cluster id.
+    pub cluster: u64,
+    /// Seed of the key hash.
+    pub seed: u64,
+    /// Number of segments.
+    pub segments: u16,
+    /// Maximum value length, in bytes.
+    pub max_value_len: u32,
+}
+
+impl Wish {
+    /// Returns the parameters that an existing cluster was founded with.
+    pub fn of(founding: &Founding) -> Wish {
+        let Founding { cluster, seed, segments, max_value_len, .. } = *founding;
+        Wish { cluster, seed, segments, max_value_len }
+    }
+}
+
+/// The bootstrap state of a replica that is not yet part of a cluster.
+#[derive(Debug)]
+pub struct Bootstrap {
+    own: ReplicaId,
+    disk: u64,
+    members: Vec<ReplicaId>,
+    wish: Wish,
+    restored: Option<Restored>,
+    /// The disk ids of peers that are not part of a cluster either.
+    empty: BTreeMap<ReplicaId, u64>,
+}
+
+impl Bootstrap {
+    /// Starts bootstrap for replica `own` on disk `disk`. `members` includes `own`.
+    pub fn new(own: ReplicaId, disk: u64, mut members: Vec<ReplicaId>, wish: Wish) -> Bootstrap {
+        members.sort_unstable();
+        Bootstrap { own, disk, members, wish, restored: None, empty: BTreeMap::new() }
+    }
+
+    /// Makes the bootstrap start from a restored state.
+    pub fn with(self, restored: Restored) -> Bootstrap {
+        Bootstrap { wish: restored.wish, restored: Some(restored), ..self }
+    }
+
+    /// Returns the announcement to send to peers.
+    pub fn announcement(&self) -> Announcement {
+        let (members, restored) = (self.members.clone(), self.restored);
+        Announcement {
+            members,
+            disk: self.disk,
+            founding: None,
+            configuration: None,
+            restored,
+            log_file_len: None,
+            incarnations: Vec::new(),
+            reached: Vec::new(),
+        }
+    }
+
+    /// Handles a peer's announcement. Returns the cluster that this replica belongs to, once that is known.
+    ///
+    /// # Errors
+    /// The two replicas were started for different clusters, or this replica has not been added yet. The text is meant
+    /// for the operator.
+    pub fn heard(&mut self, from: ReplicaId, announcement: &Announcement) -> Result<Option<Found>, String> {
+        if let Some(founding) = &announcement.founding {
+            let own = self.own;
+            let configuration = announcement.members_in_force().filter(|configuration| configuration.has_member(own));
+            let Some(configuration) = configuration else {
+                let folder = if self.restored.is_some() { "start it with an empty folder, and " } else { "" };
+                return Err(format!(
+                    "replica {from} is part of a cluster that replica {own} is not a member of: {folder}add it with \
+                     `skink replica add {own}=HOST:PORT`, using the address at which its peers reach it; if it should \
+                     not be a member, correct --replica and --cluster"
+                ));
+            };
+            let known = announcement.incarnations.iter().find(|(replica, _)| *replica == own);
+            let last_incarnation = known.map_or(FOUNDERS_INCARNATION, |(_, incarnation)| *incarnation);
+            let log_file_len = announcement.log_file_len;
+            return Ok(Some(Found { founding: founding.clone(), configuration, log_file_len, last_incarnation }));
+        }
+        if announcement.members != self.members {
+            let list = |members: &[ReplicaId]| {
+                let members: Vec<String> = members.iter().map(ToString::to_string).collect();
+                members.join(", ")
+            };
+            return Err(format!(
+                "replica {from} was started for the members {}, this one for {}: start all with the same --cluster",
+                list(&announcement.members),
+                list(&self.members)
+            ));
+        }
+        if announcement.restored != self.restored {
+            let state = |restored: &Option<Restored>| match restored {
+                None => "is empty".to_string(),
+                Some(Restored { instance, digest, .. }) => {
+                    format!("was restored as of {instance} (state {digest:016x})")
+                }
+            };
+            return Err(format!(
+                "the directory of replica {from} {}, this one {}: begin with empty directories, or restore the \
+                 same backup for each replica, with the same --revision-steps and --reset-clock. After --force-new-cluster or --shift-deadlines, restore \
+                 the others from the first one's new directory",
+                state(&announcement.restored),
+                state(&self.restored)
+            ));
+        }
+        self.empty.insert(from, announcement.disk);
+        Ok(self.found())
+    }
+
+    /// Returns the members whose announcement has not arrived yet.
+    fn missing(&self) -> Vec<ReplicaId> {
+        let others = self.members.iter().filter(|member| **member != self.own);
+        others.filter(|member| !self.empty.contains_key(member)).copied().collect()
+    }
+
+    fn found(&self) -> Option<Found> {
+        if self.members.first() != Some(&self.own) || !self.missing().is_empty() {
+            return None;
+        }
+        let disk = |member: &ReplicaId| match self.empty.get(member) {
+            Some(disk) => *disk,
+            None => self.disk,
+        };
+        let Wish { cluster, seed, segments, max_value_len } = self.wish;
+        let disks = self.members.iter().map(|member| (*member, disk(member))).collect();
+        let founding = Founding { cluster, seed, segments, max_value_len, disks };
+        let start = self.restored.map_or(Instance::ZERO, |restored| restored.instance);
+        let configuration = Configuration::new(1, self.members.clone(), start)?;
+        Some(Found { founding, configuration, log_file_len: None, last_incarnation: FOUNDERS_INCARNATION })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Announcement, Bootstrap, Found, Founding, Label, Restored, Wish};
+    use crate::paxos::{Configuration, MembershipChange, ReplicaId};
+    use skink_engine::position::Instance;
+
+    const WISH: Wish = Wish { cluster: 7, seed: 8, segments: 4, max_value_len: 1024 };
+
+    fn replica(number: u8) -> ReplicaId {
+        ReplicaId::new(number).unwrap()
+    }
+
+    fn formation(own: u8, disk: u64, members: &[u8]) -> Bootstrap {
+        Bootstrap::new(replica(own), disk, members.iter().map(|member| replica(*member)).collect(), WISH)
+    }
+
+    fn restored(instance: u64) -> Restored {
+        Restored { instance: Instance::new(instance).unwrap(), digest: 5, wish: WISH }
+    }
+
+    #[test]
+    fn cluster_starts_from_common_restored_state() {
+        let with = |own, state| formation(own, u64::from(own) * 11, &[1, 2]).with(state);
+        let (mut first, mut second) = (with(1, restored(9)), with(2, restored(9)));
+        assert_eq!(second.heard(replica(1), &first.announcement()), Ok(None));
+        let found = first.heard(replica(2), &second.announcement()).unwrap().unwrap();
+        assert_eq!((found.configuration.start(), found.founding.seed), (Instance::new(9).unwrap(), 8));
+        let configuration = Some(found.configuration.clone());
+        let announcement = Announcement { configuration, ..formed(&found.founding, &first) };
+        assert_eq!(second.heard(replica(1), &announcement), Ok(Some(found)));
+        let mut other = with(2, Restored { digest: 6, ..restored(9) });
+        let error = other.heard(replica(1), &with(1, restored(9)).announcement()).unwrap_err();
+        assert!(error.contains("restore the same backup for each replica"), "{error}");
+        let error = formation(2, 22, &[1, 2]).heard(replica(1), &with(1, restored(9)).announcement()).unwrap_err();
+        assert!(error.contains("replica 1 was restored as of 9") && error.contains("this one is empty"), "{error}");
+    }
+
+    fn formed(founding: &Founding, by: &Bootstrap) -> Announcement {
+        Announcement { founding: Some(founding.clone()), ..by.announcement() }
+    }
+
+    #[test]
+    fn lowest_member_founds_once_all_are_present() {
+        let mut first = formation(1, 11, &[3, 1, 2]);
+        let mut second = formation(2, 22, &[1, 2, 3]);
+        let third = formation(3, 33, &[1, 2, 3]);
+        assert_eq!(second.heard(replica(1), &first.announcement()), Ok(None));
+        assert_eq!(second.heard(replica(3), &third.announcement()), Ok(None), "only the lowest member founds");
+        assert_eq!(first.heard(replica(3), &third.announcement()), Ok(None));
+        assert_eq!(first.missing(), [replica(2)]);
+        let found = first.heard(replica(2), &second.announcement()).unwrap().unwrap();
+        let founding = &found.founding;
+        assert_eq!(founding.disks, [(replica(1), 11), (replica(2), 22), (replica(3), 33)]);
+        assert_eq!(second.heard(replica(1), &formed(founding, &first)), Ok(Some(found.clone())));
+        let label = |disk| {
+            let founding = Some(founding.clone());
+            Label { own: replica(2), disk, incarnation: 1, founding, is_made: false, joined: None, log_file_len: None }
+        };
+        assert!(label(22).is_founder());
+        assert!(!label(23).is_founder(), "a replacement disk");
+        assert_eq!(label(22).first_configuration().unwrap().members().len(), 3);
+    }
+
+    #[test]
+    fn lowest_member_does_not_refound_after_disk_loss() {
+        let mut founder = formation(1, 11, &[1, 2]);
+        let other = formation(2, 22, &[1, 2]);
+        let found = founder.heard(replica(2), &other.announcement()).unwrap().unwrap();
+        let mut again = formation(1, 99, &[1, 2]);
+        assert_eq!(again.heard(replica(2), &formed(&found.founding, &other)), Ok(Some(found.clone())));
+        assert!(!found.founding.disks.contains(&(replica(1), 99)));
+    }
+
+    #[test]
+    fn new_incarnation_increases_despite_wrong_clock() {
+        let other = formation(2, 22, &[1, 2]);
+        let found = formation(1, 11, &[1, 2]).heard(replica(2), &other.announcement()).unwrap().unwrap();
+        let incarnations = vec![(replica(1), 5000), (replica(2), 9000)];
+        let announcement = Announcement { incarnations, ..formed(&found.founding, &other) };
+        let found = formation(1, 99, &[1, 2]).heard(replica(2), &announcement).unwrap().unwrap();
+        assert_eq!(found.next_incarnation(6000, 7), 6000);
+        assert!(found.next_incarnation(10, 0) > 5000 && found.next_incarnation(5000, 0) > 5000);
+        assert_ne!(found.next_incarnation(10, 7), found.next_incarnation(10, 8));
+    }
+
+    #[test]
+    fn mismatched_member_lists_are_reported() {
+        let mut first = formation(1, 11, &[1, 2, 3]);
+        let other = formation(2, 22, &[1, 2]);
+        let error = first.heard(replica(2), &other.announcement()).unwrap_err();
+        assert!(error.contains("members 1, 2, this one for 1, 2, 3"), "{error}");
+    }
+
+    #[test]
+    fn new_replica_waits_until_added() {
+        let mut founder = formation(1, 11, &[1, 2]);
+        let other = formation(2, 22, &[1, 2]);
+        let Found { founding, configuration, .. } = founder.heard(replica(2), &other.announcement()).unwrap().unwrap();
+        let mut added = formation(3, 33, &[1, 2, 3]);
+        let error = added.heard(replica(2), &formed(&founding, &other)).unwrap_err();
+        assert!(error.contains("skink replica add 3=HOST:PORT"), "{error}");
+        let change = MembershipChange::Add { replica: replica(3), address: "c:1".into() };
+        let next = change.stop_sign(&configuration).unwrap();
+        let next = Configuration::after(&next, Instance::new(7).unwrap()).unwrap();
+        let announcement = Announcement { configuration: Some(next.clone()), ..formed(&founding, &other) };
+        let found = added.heard(replica(2), &announcement).unwrap().unwrap();
+        assert_eq!((&found.founding, &found.configuration), (&founding, &next));
+        // A founder may have been removed since.
+        let change = MembershipChange::Remove { replica: replica(1) };
+        let next = change.stop_sign(&found.configuration).unwrap();
+        let next = Configuration::after(&next, Instance::new(9).unwrap()).unwrap();
+        let announcement = Announcement { configuration: Some(next), ..announcement };
+        assert!(formation(1, 99, &[1, 2]).heard(replica(2), &announcement).is_err());
+    }
+
+    #[test]
+    fn announcements_round_trip_and_reject_corruption() {
+        let announcement = formation(1, 11, &[1, 2]).announcement();
+        let bytes = announcement.encode();
+        assert_eq!(Announcement::decode(&bytes).as_ref(), Ok(&announcement));
+        for len in 0..bytes.len() {
+            assert!(Announcement::decode(&bytes[..len]).is_err(), "cut to {len}");
+        }
+        assert!(Label::decode(&[9]).unwrap_err().contains("version 9"));
+        assert_eq!(bytes, [6, 2, 1, 2, 11, 0, 0, 0, 0, 0, 0]);
+        assert!(Announcement::decode(&[3, 2, 1, 2, 11, 0, 0, 0]).unwrap_err().contains("version 3"));
+        let restored = Some(restored(300));
+        let announcement = Announcement { log_file_len: Some(9), incarnations: vec![(replica(2), 6)], ..announcement };
+        let bytes = [6, 2, 1, 2, 11, 0, 0, 1, 172, 2, 5, 7, 8, 4, 128, 8, 1, 9, 1, 2, 6, 0];
+        assert_eq!(Announcement { restored, ..announcement.clone() }.encode(), bytes);
+        assert_eq!(Announcement::decode(&bytes), Ok(Announcement { restored, ..announcement }));
+    }
+
+    #[test]
+    fn labels_round_trip_and_reject_older_versions() {
+        let founding =
+            Founding { cluster: 7, seed: 8, segments: 4, max_value_len: 300, disks: vec![(replica(2), 300)] };
+        let joined = Configuration::new(2, vec![replica(2), replica(3)], Instance::new(5).unwrap()).unwrap();
+        let joined = joined.with_addresses(vec![(replica(3), "c:1".into())]).unwrap();
+        let label = |joined| Label {
+            own: replica(2),
+            disk: 9,
+            incarnation: 1,
+            founding: Some(founding.clone()),
+            is_made: true,
+            joined,
+            log_file_len: None,
+        };
+        let old = [1, 2, 9, 1, 1, 7, 8, 4, 172, 2, 1, 2, 172, 2, 1];
+        assert_eq!(Label::decode(&old).unwrap_err(), "a label has version 1, this program reads version 3");
+        let tail = [1, 2, 2, 2, 3, 5, 1, 3, 3, b'c', b':', b'1'];
+        let newest = Label { log_file_len: Some(9), ..label(Some(joined)) };
+        assert_eq!(newest.encode(), [&[3], &old[1..], &tail, &[1, 9]].concat());
+        assert_eq!(Label::decode(&newest.encode()), Ok(newest));
+    }
+}

@@ -1,0 +1,145 @@
+//! What every component of a node shares: identity, settings, the engine, the time, the peers and the outbox.
+
+pub(crate) mod output;
+
+use crate::core::options::NodeOptions;
+use crate::core::peers::message::PeerMessage;
+use crate::core::peers::users::UsersFingerprint;
+use crate::core::peers::{Peers, Session};
+use crate::paxos::ReplicaId;
+use crate::types::alarm::AlarmSet;
+use crate::types::header::BatchId;
+use bytes::Bytes;
+use output::{Channel, Output, PendingReply};
+use skink_engine::directory::catalog::Catalog;
+use skink_engine::engine::Engine;
+use skink_engine::env::Clock;
+use skink_engine::error::Fault;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Maximum size in bytes of a payload sent on the control channel, where it shares a socket write with its header.
+pub(crate) const SMALL_PAYLOAD: usize = 16 << 10;
+
+/// The state that a node's components share. They produce all their outputs through it.
+pub(crate) struct Context {
+    pub(crate) id: ReplicaId,
+    /// Identifies this data directory; changes when the disk is replaced.
+    pub(crate) incarnation: u64,
+    pub(crate) options: NodeOptions,
+    pub(crate) engine: Arc<Engine>,
+    /// Ticks since startup.
+    pub(crate) now: u64,
+    pub(crate) peers: Peers,
+    outputs: Vec<Output>,
+    /// Something changed, so another cycle may find work.
+    needs_cycle: bool,
+}
+
+impl Context {
+    pub(crate) fn new(id: ReplicaId, incarnation: u64, options: NodeOptions, engine: Arc<Engine>) -> Context {
+        let peers = Peers::default();
+        Context { id, incarnation, options, engine, now: 0, peers, outputs: Vec::new(), needs_cycle: true }
+    }
+
+    pub(crate) fn clock(&self) -> &dyn Clock {
+        self.engine.environment().clock.as_ref()
+    }
+
+    /// Returns the monotonic time.
+    pub(crate) fn elapsed(&self) -> Duration {
+        self.clock().elapsed()
+    }
+
+    /// Opens the catalog of the data directory.
+    pub(crate) fn catalog(&self) -> Result<Catalog, Fault> {
+        Catalog::open(self.engine.environment(), &self.engine.directory().catalog())
+    }
+
+    /// Requests another cycle right after this one.
+    pub(crate) fn wake(&mut self) {
+        self.needs_cycle = true;
+    }
+
+    pub(crate) fn wake_if(&mut self, condition: bool) {
+        self.needs_cycle |= condition;
+    }
+
+    pub(crate) fn needs_cycle(&self) -> bool {
+        self.needs_cycle
+    }
+
+    pub(crate) fn begin_cycle(&mut self) {
+        self.needs_cycle = false;
+    }
+
+    /// Queues an action for the runtime.
+    pub(crate) fn emit(&mut self, output: Output) {
+        self.outputs.push(output);
+    }
+
+    pub(crate) fn outputs(&self) -> &[Output] {
+        &self.outputs
+    }
+
+    pub(crate) fn take_outputs(&mut self) -> Vec<Output> {
+        std::mem::take(&mut self.outputs)
+    }
+
+    /// Sends a small message to a peer, if a session with it is open.
+    pub(crate) fn send(&mut self, peer: ReplicaId, message: impl Into<PeerMessage>) {
+        self.send_on(Channel::Control, peer, &message.into());
+    }
+
+    /// Like `send`, on a given channel.
+    pub(crate) fn send_on(&mut self, channel: Channel, peer: ReplicaId, message: &PeerMessage) {
+        if let Some(&Session { number: session, version, .. }) = self.peers.session(peer) {
+            let (head, body) = message.encode(version);
+            self.emit(Output::Send { peer, session, channel, head, body });
+        }
+    }
+
+    /// Sends a message to all connected peers.
+    pub(crate) fn broadcast(&mut self, channel: Channel, message: &PeerMessage) {
+        for peer in self.peers.connected().collect::<Vec<_>>() {
+            self.send_on(channel, peer, message);
+        }
+    }
+
+    pub(crate) fn send_payload(&mut self, peer: ReplicaId, id: BatchId, bytes: Bytes) {
+        let channel = if bytes.len() <= SMALL_PAYLOAD { Channel::Control } else { Channel::Payload };
+        self.send_on(channel, peer, &PeerMessage::Payload { id, bytes });
+    }
+
+    /// Sends this replica's active alarms to the peers that do not have them yet.
+    pub(crate) fn report_alarms(&mut self, alarms: AlarmSet) {
+        for peer in self.peers.connected().collect::<Vec<_>>() {
+            if self.peers.alarms.must_send(peer, alarms) {
+                self.send(peer, PeerMessage::Alarms(alarms));
+            }
+        }
+    }
+
+    /// Sends the fingerprint of this replica's users to the peers that do not have it yet.
+    pub(crate) fn report_users(&mut self, users: UsersFingerprint) {
+        for peer in self.peers.connected().collect::<Vec<_>>() {
+            if self.peers.users.must_send(peer, &users) {
+                self.send(peer, PeerMessage::Users(users));
+            }
+        }
+    }
+
+    /// Tells the peers that do not know yet which members this replica has not heard from recently.
+    pub(crate) fn report_overdue(&mut self, members: &Vec<ReplicaId>) {
+        for peer in self.peers.connected().collect::<Vec<_>>() {
+            if self.peers.overdue.must_send(peer, members) {
+                self.send(peer, PeerMessage::Overdue(members.clone()));
+            }
+        }
+    }
+
+    /// Tells the clients of proposed batches that the outcome is unknown.
+    pub(crate) fn answer_uncertain(&mut self, replies: impl IntoIterator<Item = PendingReply>, cause: &str) {
+        self.outputs.extend(replies.into_iter().map(|reply| reply.uncertain(cause)));
+    }
+}

@@ -1,0 +1,257 @@
+//! Partially executed batches: some of their commands have run out of order.
+
+use crate::batch::LocalCommand;
+use crate::core::context::Context;
+use crate::core::ordering::Ordering;
+use crate::parallelizer::work::Work;
+use crate::parallelizer::work::{Executor, ReplyBudget};
+use crate::types::header::Header;
+use skink_engine::command::{Command, Footprint, Reply};
+use skink_engine::error::Fault;
+use skink_engine::key::{Key, KeyHash};
+use skink_engine::position::{Instance, LogPosition};
+use skink_engine::wal::BodyReader;
+use smallvec::SmallVec;
+use std::collections::HashSet;
+
+/// Looks up the batches in the backlog that have been loaded for out-of-order execution.
+pub(crate) trait PartialBatches {
+    fn get(&self, instance: Instance) -> Option<&PartialBatch>;
+    fn get_mut(&mut self, instance: Instance) -> Option<&mut PartialBatch>;
+}
+
+/// The keys accessed by a batch's local reads, which its header does not list.
+pub(crate) enum LocalReads {
+    /// The batch has no local reads.
+    None,
+    /// The digests of all keys that the batch accesses, ascending.
+    Keys(Box<[u32]>),
+    /// A local read accesses all keys, so later batches must wait for this one.
+    Everything,
+}
+
+impl LocalReads {
+    pub(crate) fn of(commands: &[LocalCommand], hash: impl Fn(Key<'_>) -> KeyHash) -> LocalReads {
+        if commands.iter().all(|local| local.is_ordered) {
+            return LocalReads::None;
+        }
+        let mut keys = Vec::new();
+        for local in commands {
+            let Some(touches) = keys_of_command(&local.command, &hash) else { return LocalReads::Everything };
+            keys.extend(touches.iter().map(|key| key.digest()));
+        }
+        keys.sort_unstable();
+        keys.dedup();
+        LocalReads::Keys(keys.into())
+    }
+}
+
+/// A batch's commands and the keys that each of them accesses.
+pub(crate) struct Loaded {
+    commands: Vec<LocalCommand>,
+    /// For each command, the number of ordered commands before it, which determines its revision.
+    indexes: Vec<u16>,
+    /// For each command, its distinct keys; `None` if it accesses all keys.
+    touches: Vec<Option<SmallVec<[KeyHash; 1]>>>,
+    /// Pairs of key digest and command index, ascending.
+    accessors: Vec<(u32, u32)>,
+    /// Size in bytes, as charged to the memory budget.
+    bytes: usize,
+}
+
+impl Loaded {
+    /// Loads a batch, and returns whether it is a local one. Returns `None` if its payload has not arrived yet.
+    pub(crate) fn read(
+        cx: &Context,
+        ordering: &mut Ordering,
+        instance: Instance,
+        header: &Header,
+        payload: Option<LogPosition>,
+        reader: &mut BodyReader<'_>,
+    ) -> Result<Option<(Loaded, bool)>, Fault> {
+        let (commands, is_own) = match ordering.batches.get(&header.id) {
+            Some(own) => (Some(own.commands.clone()), true),
+            None => (ordering.read_commands(cx, instance, header, payload, reader)?, false),
+        };
+        Ok(commands.map(|commands| (Loaded::new(commands, |key| cx.engine.hash(key)), is_own)))
+    }
+
+    pub(crate) fn new(commands: Vec<LocalCommand>, hash: impl Fn(Key<'_>) -> KeyHash) -> Loaded {
+        let mut touches: Vec<_> = commands.iter().map(|local| keys_of_command(&local.command, &hash)).collect();
+        let mut accessors = Vec::with_capacity(touches.len());
+        for (keys, number) in touches.iter_mut().zip(0..) {
+            let Some(keys) = keys else { continue };
+            keys.sort_unstable_by_key(|key| key.get());
+            keys.dedup();
+            accessors.extend(keys.iter().map(|key| (key.digest(), number)));
+        }
+        accessors.sort_unstable();
+        accessors.dedup();
+        let bytes = commands.iter().map(|local| local.command.size() + size_of::<LocalCommand>()).sum();
+        let mut ordered = 0_u16;
+        let indexes = commands.iter().map(|local| {
+            let index = ordered;
+            ordered = ordered.saturating_add(u16::from(local.is_ordered));
+            index
+        });
+        let indexes = indexes.collect();
+        Loaded { commands, indexes, touches, accessors, bytes }
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(crate) fn command(&self, number: usize) -> Option<&Command> {
+        self.commands.get(number).map(|local| &local.command)
+    }
+
+    /// Returns the indexes of the commands that access a key.
+    pub(crate) fn touching(&self, digest: u32) -> impl Iterator<Item = usize> {
+        let first = self.accessors.partition_point(|(other, _)| *other < digest);
+        self.accessors[first..]
+            .iter()
+            .take_while(move |(other, _)| *other == digest)
+            .map(|(_, number)| *number as usize)
+    }
+
+    /// Returns the keys of a command, or `None` if it accesses all keys.
+    pub(crate) fn touches(&self, number: usize) -> Option<&[KeyHash]> {
+        self.touches.get(number)?.as_deref()
+    }
+
+    /// Returns whether a command is a blind write, which does not depend on the current values of its keys.
+    pub(crate) fn is_blind(&self, number: usize) -> bool {
+        self.commands.get(number).is_some_and(|local| local.command.is_blind())
+    }
+
+    /// Returns the distinct key digests of all commands, or `None` if one of them accesses all keys.
+    pub(crate) fn all_digests(&self) -> Option<Vec<u32>> {
+        let mut digests: Vec<u32> = self.accessors.iter().map(|(digest, _)| *digest).collect();
+        digests.dedup();
+        self.touches.iter().all(Option::is_some).then_some(digests)
+    }
+}
+
+/// Returns the keys of a command, or `None` if it accesses all keys.
+pub(crate) fn keys_of_command(command: &Command, hash: &impl Fn(Key<'_>) -> KeyHash) -> Option<SmallVec<[KeyHash; 1]>> {
+    let mut keys = SmallVec::new();
+    let footprint = command.footprint(&mut |key, _| keys.push(hash(key)));
+    (footprint == Footprint::Keys).then_some(keys)
+}
+
+/// Tracks which commands of a batch have been executed.
+#[derive(Default)]
+pub(crate) struct PartialBatch {
+    /// Digests of the keys whose commands have all been executed.
+    settled: HashSet<u32>,
+    /// One flag per command; empty until the commands are first loaded.
+    done: Vec<bool>,
+    left: usize,
+    /// The commands, unless they have been evicted from memory.
+    loaded: Option<Loaded>,
+    /// The replies, if a local client waits for them.
+    replies: Option<Vec<Option<Reply>>>,
+    room: ReplyBudget,
+}
+
+impl PartialBatch {
+    pub(crate) fn loaded(&self) -> Option<&Loaded> {
+        self.loaded.as_ref()
+    }
+
+    /// Evicts the commands from memory.
+    pub(crate) fn unload(&mut self) {
+        self.loaded = None;
+    }
+
+    /// Stores the loaded commands. `is_own` says whether a local client waits for their replies.
+    pub(crate) fn load(&mut self, loaded: Loaded, is_own: bool) {
+        let count = loaded.commands.len();
+        if self.done.is_empty() {
+            (self.done, self.left) = (vec![false; count], count);
+            self.replies = is_own.then(|| vec![None; count]);
+        }
+        // `done` is positional. Reloading the batch without its local reads would shift the commands.
+        assert_eq!(self.done.len(), count, "E3: a partially executed batch must reload with the same commands");
+        self.loaded = Some(loaded);
+    }
+
+    pub(crate) fn is_settled(&self, digest: u32) -> bool {
+        self.is_whole() || self.settled.contains(&digest)
+    }
+
+    /// Records that all commands on a key have been executed.
+    pub(crate) fn settle(&mut self, digest: u32) {
+        match self.is_whole() {
+            true => self.settled = HashSet::new(),
+            false => drop(self.settled.insert(digest)),
+        }
+    }
+
+    pub(crate) fn is_done(&self, number: usize) -> bool {
+        self.done.get(number).copied().unwrap_or(false)
+    }
+
+    /// Returns the indexes of the loaded, unexecuted commands that access no key.
+    pub(crate) fn keyless(&self) -> Vec<usize> {
+        let is_keyless = |number| self.loaded.as_ref().and_then(|it| it.touches(number)).is_some_and(<[_]>::is_empty);
+        (0..self.done.len()).filter(|number| !self.done[*number] && is_keyless(*number)).collect()
+    }
+
+    /// Returns whether all commands have been executed.
+    pub(crate) fn is_whole(&self) -> bool {
+        self.left == 0 && !self.done.is_empty()
+    }
+
+    /// Returns whether any command has been executed.
+    pub(crate) fn is_begun(&self) -> bool {
+        self.left < self.done.len()
+    }
+
+    /// Executes one command, unless it has already been executed.
+    ///
+    /// # Errors
+    /// Returns the executor's errors. The command then remains unexecuted.
+    pub(crate) fn execute(&mut self, number: usize, work: &Work<'_>, executor: &dyn Executor) -> Result<(), Fault> {
+        if self.is_done(number) {
+            return Ok(());
+        }
+        // Skipping the command would make it run after commands that must follow it.
+        let Some(loaded) = &self.loaded else { panic!("E1: executing a command that is not loaded") };
+        let local = &loaded.commands[number];
+        let reply = executor.execute(&local.command, work.instance.revision(loaded.indexes[number]), work.time_ms)?;
+        if let Some(slot) = self.replies.as_mut().and_then(|replies| replies.get_mut(number)) {
+            *slot = Some(self.room.keep(reply));
+        }
+        self.done[number] = true;
+        self.left -= 1;
+        Ok(())
+    }
+
+    /// Executes the remaining commands in order.
+    ///
+    /// # Errors
+    /// Returns the executor's errors. Commands executed before the error stay executed.
+    pub(crate) fn execute_rest(&mut self, work: &Work<'_>, executor: &dyn Executor) -> Result<(), Fault> {
+        (0..self.done.len()).try_for_each(|number| self.execute(number, work, executor))
+    }
+
+    /// Takes the replies in command order. Returns `None` until all commands are executed, or if no client waits.
+    pub(crate) fn take_replies(&mut self) -> Option<Vec<Reply>> {
+        if !self.is_whole() {
+            return None;
+        }
+        self.replies.take()?.into_iter().collect()
+    }
+
+    /// Returns the number of unexecuted commands.
+    pub(crate) fn left(&self) -> usize {
+        self.left
+    }
+
+    /// Returns the number of commands, or 0 if they were never loaded.
+    pub(crate) fn len(&self) -> usize {
+        self.done.len()
+    }
+}

@@ -1,0 +1,391 @@
+//! One time slice of in-order execution.
+//!
+//! A batch whose payload is missing, or that hits a full disk, blocks all later batches. After a full disk the batch
+//! resumes at the command that failed: each command is executed completely or not at all.
+//!
+//! Batches go to the [worker pool](super::workers) if there is one. This thread executes the other log entries, batches
+//! that were partially executed out of order, and everything while a multi-key read is in progress.
+
+use super::{Current, Execution, Totals};
+use crate::batch::LocalCommand;
+use crate::core::context::Context;
+use crate::core::execution::budget::{BRIEF_COMMANDS, ExecutionBudget, MAX_SLICE_BYTES, MAX_SLICE_COMMANDS, TimeSlice};
+use crate::core::execution::partial_batch::{Loaded, PartialBatch, PartialBatches};
+use crate::core::execution::read_ahead::OldBatch;
+use crate::core::execution::workers::InFlight;
+use crate::core::options::NodeOptions;
+use crate::core::ordering::Ordering;
+use crate::core::ordering::batches::Waiter;
+use crate::parallelizer::executor::OnEngine;
+use crate::parallelizer::pool;
+use crate::parallelizer::work::Work;
+use crate::parallelizer::work::execute_in_order;
+use crate::paxos::{Barrier, Delivered, DeliveredContent, StopSign};
+use crate::types::deduplication::Verdict;
+use crate::types::header::{BatchId, Content, Header};
+use skink_engine::engine::Engine;
+use skink_engine::error::Fault;
+use skink_engine::position::{Instance, LogPosition};
+use skink_engine::wal::BodyReader;
+
+/// Maximum batches advanced over in one time slice. Those already executed out of order cost almost nothing.
+const MAX_PASSED: usize = 4096;
+/// Backlog, in batches, at which prefetching starts (`PREFETCH_START`) and below which it stops (`PREFETCH_STOP`).
+const PREFETCH_START: usize = 128;
+const PREFETCH_STOP: usize = 16;
+/// This many next batches are not prefetched: they are executed before another thread could read them.
+const PREFETCH_SKIP: u64 = 8;
+/// Maximum prefetch distance, in batches.
+const PREFETCH_DISTANCE: u64 = 1024;
+
+/// A log entry that in-order execution has just passed, and that concerns more than the state.
+pub(crate) enum Boundary {
+    CheckpointMarker(Instance, BatchId),
+    /// A replica that lost its disk rejoins the cluster here.
+    Barrier(Barrier),
+    /// The last entry of a configuration.
+    StopSign(Instance, Box<StopSign>),
+}
+
+/// A time slice in progress. It is interrupted at each [`Boundary`].
+pub(crate) struct Slice<'e> {
+    reader: BodyReader<'e>,
+    timer: TimeSlice<'e>,
+    budget: ExecutionBudget,
+    /// How many more batches may be executed, and how many more entries may be visited.
+    batches_left: usize,
+    entries_left: usize,
+    /// Only what is durable here is executed in order: a cut includes it and refers to its WAL position.
+    durable: Instance,
+    /// Whether the slice replays old commands. New ones keep arriving, so backing off could prevent catch-up.
+    is_replay: bool,
+}
+
+/// The commands of a batch, and the waiter for their replies.
+type Taken = (Vec<LocalCommand>, Option<Waiter>);
+
+/// A batch of commands in the backlog.
+struct Batch<'h> {
+    instance: Instance,
+    header: &'h Header,
+    /// The WAL position of its payload at delivery.
+    payload: Option<LogPosition>,
+}
+impl Execution {
+    /// Starts a time slice, unless replay is backing off. `arrived` payloads have arrived since the last one.
+    pub(crate) fn begin_slice<'e>(
+        &self,
+        engine: &'e Engine,
+        options: &NodeOptions,
+        ordering: &Ordering,
+        arrived: usize,
+        is_awaited: bool,
+    ) -> Option<Slice<'e>> {
+        let has_many = self.backlog.len() > self.out_of_order_lag(options) || self.backlog.is_growing_heavy();
+        // A request takes several round trips, and a long time slice would delay each of them.
+        let may_be_long = has_many && !(is_awaited && options.recovery.executes_ahead());
+        let slice = Slice {
+            reader: BodyReader::new(engine.log_files()),
+            timer: TimeSlice::begin(engine),
+            budget: if may_be_long { ExecutionBudget::behind(arrived) } else { ExecutionBudget::default() },
+            batches_left: self.burst(options),
+            entries_left: MAX_PASSED,
+            durable: ordering.paxos.deliverable(),
+            is_replay: self.is_replaying(options, ordering),
+        };
+        (!(slice.is_replay && self.backoff.forbids(&slice.timer))).then_some(slice)
+    }
+
+    /// Executes decided batches whose payloads are available, until the time slice ends or a boundary is passed. After
+    /// a boundary, call this again with the same slice.
+    pub(crate) fn run(
+        &mut self,
+        slice: &mut Slice<'_>,
+        cx: &mut Context,
+        ordering: &mut Ordering,
+        partial: &mut dyn PartialBatches,
+    ) -> Result<Option<Boundary>, Fault> {
+        while slice.entries_left > 0 && slice.batches_left > 0 && !self.is_out_of_time(slice, cx.now) {
+            slice.entries_left -= 1;
+            let before = self.totals;
+            if self.has_next() && self.current.is_none() {
+                let bytes = self.execute_in_parallel(cx, ordering, partial, &mut slice.reader)?;
+                if self.workers.is_busy() {
+                    return Ok(None);
+                }
+                if self.totals.commands > before.commands {
+                    self.charge(slice, before, bytes);
+                    continue;
+                }
+            }
+            // A newly added replica may receive entries before the state that they follow.
+            let Some(next) = self.backlog.get(0).filter(|_| self.has_next()) else { break };
+            let instance = next.instance;
+            if instance > slice.durable {
+                return Ok(None);
+            }
+            let is_executed = partial.get(instance).is_some_and(PartialBatch::is_whole);
+            let (mut boundary, mut bytes) = (None, 0);
+            match next.content.clone() {
+                DeliveredContent::Header { header, payload } => {
+                    bytes = header.payload_len() as usize;
+                    let batch = Batch { instance, header: &header, payload };
+                    if self.progress.ids.verdict(&header.id) == Verdict::Skip {
+                        self.progress.deliver(instance, &header);
+                        ordering.payloads.forget(&header.id);
+                    } else if header.content == Content::CheckpointMarker {
+                        self.progress.deliver(instance, &header);
+                        drop(ordering.batches.take(&header.id));
+                        boundary = Some(Boundary::CheckpointMarker(instance, header.id));
+                    } else {
+                        let is_done = match partial.get_mut(instance).filter(|part| part.is_begun()) {
+                            Some(part) => self.execute_rest(cx, ordering, &batch, part, &mut slice.reader)?,
+                            None => self.execute_batch(cx, ordering, &batch, &mut slice.reader)?,
+                        };
+                        if !is_done {
+                            return Ok(None);
+                        }
+                    }
+                }
+                DeliveredContent::Barrier(barrier) => {
+                    self.progress.pass(instance);
+                    boundary = Some(Boundary::Barrier(barrier));
+                }
+                DeliveredContent::StopSign(stop_sign) => {
+                    self.progress.pass(instance);
+                    boundary = Some(Boundary::StopSign(instance, stop_sign));
+                }
+            }
+            self.backlog.pop_up_to(instance);
+            // A batch that was already executed out of order does not count against the budget.
+            if !is_executed {
+                self.charge(slice, before, bytes);
+            }
+            if boundary.is_some() {
+                return Ok(boundary);
+            }
+        }
+        if slice.is_replay {
+            self.backoff.after(&slice.timer, slice.budget.commands(), cx.now);
+        }
+        cx.wake_if(self.has_next());
+        Ok(None)
+    }
+
+    fn is_out_of_time(&self, slice: &Slice<'_>, now: u64) -> bool {
+        let commands = slice.budget.commands();
+        slice.is_replay && commands > 0 && self.backoff.cuts_short(&slice.timer, now)
+            || slice.budget.is_over()
+            || slice.timer.is_slow(commands)
+    }
+
+    /// Charges the work done since the totals were `before`, for which `bytes` bytes of payloads were read.
+    fn charge(&self, slice: &mut Slice<'_>, before: Totals, bytes: usize) {
+        slice.budget.add(self.totals.batches - before.batches, self.totals.commands - before.commands, bytes);
+        slice.batches_left -= 1;
+    }
+
+    /// Executes a batch on this thread. Returns `false` if its payload is missing or the disk is full.
+    fn execute_batch(
+        &mut self,
+        cx: &mut Context,
+        ordering: &mut Ordering,
+        batch: &Batch<'_>,
+        reader: &mut BodyReader<'_>,
+    ) -> Result<bool, Fault> {
+        let mut current = match self.current.take() {
+            Some(current) => current,
+            None => match self.take_commands(cx, ordering, batch, reader)? {
+                Some((commands, waiter)) => Current { commands, replies: Vec::new(), waiter },
+                None => return Ok(false),
+            },
+        };
+        let time_ms = self.progress.time_ms.max(batch.header.time_ms);
+        let work = Work { instance: batch.instance, time_ms, commands: &current.commands };
+        let result = execute_in_order(&work, &OnEngine::new(&cx.engine), &mut current.replies);
+        if result.is_err() {
+            self.current = Some(current);
+            return self.check_space(result);
+        }
+        self.blocked_by = None;
+        let Current { commands, replies, waiter } = current;
+        self.count(batch.instance, commands.len());
+        self.finish_batch(ordering, batch.instance, batch.header, commands.len());
+        if let Some(waiter) = waiter {
+            cx.emit(waiter.reply.executed(replies));
+        }
+        Ok(true)
+    }
+
+    /// Like `execute_batch`, for the remaining commands of a batch that was partially executed out of order.
+    fn execute_rest(
+        &mut self,
+        cx: &mut Context,
+        ordering: &mut Ordering,
+        batch: &Batch<'_>,
+        part: &mut PartialBatch,
+        reader: &mut BodyReader<'_>,
+    ) -> Result<bool, Fault> {
+        let Batch { instance, header, payload } = *batch;
+        if !part.is_whole() {
+            if part.loaded().is_none() {
+                let Some((loaded, is_own)) = Loaded::read(cx, ordering, instance, header, payload, reader)? else {
+                    return Ok(false);
+                };
+                part.load(loaded, is_own);
+            }
+            let work = Work { instance, time_ms: self.progress.time_ms.max(header.time_ms), commands: &[] };
+            let left = part.left();
+            let result = part.execute_rest(&work, &OnEngine::new(&cx.engine));
+            self.count(instance, left - part.left());
+            if !self.check_space(result)? {
+                return Ok(false);
+            }
+            self.blocked_by = None;
+        }
+        let reply = ordering.batches.take(&header.id).and_then(|own| own.reply);
+        self.finish_batch(ordering, instance, header, part.len());
+        if let Some(reply) = reply
+            && let Some(replies) = part.take_replies()
+        {
+            cx.emit(reply.executed(replies));
+        }
+        Ok(true)
+    }
+
+    /// Records that a batch and all earlier batches are fully executed.
+    fn finish_batch(&mut self, ordering: &mut Ordering, instance: Instance, header: &Header, commands: usize) {
+        self.progress.deliver(instance, header);
+        ordering.payloads.forget(&header.id);
+        self.totals.cost += header.cost();
+        self.totals.batches += 1;
+        self.totals.commands += commands as u64;
+    }
+
+    /// Takes a batch's commands and the waiter for their replies. Returns `None` if the payload has not arrived yet.
+    fn take_commands(
+        &mut self,
+        cx: &Context,
+        ordering: &mut Ordering,
+        batch: &Batch<'_>,
+        reader: &mut BodyReader<'_>,
+    ) -> Result<Option<Taken>, Fault> {
+        let Batch { instance, header, payload } = *batch;
+        if let Some(own) = ordering.batches.take(&header.id) {
+            return Ok(Some(own.into_parts()));
+        }
+        let read_ahead = self.read_ahead.as_mut().filter(|_| ordering.payloads.get(&header.id).is_none());
+        let commands = match read_ahead.and_then(|read_ahead| read_ahead.take(instance.get())) {
+            Some(commands) => Some(commands),
+            None => ordering.read_commands(cx, instance, header, payload, reader)?,
+        };
+        Ok(commands.map(|commands| (commands, None)))
+    }
+
+    // ---- the worker pool ----
+
+    /// Submits the next batches to the worker pool and waits for them. Returns the payload bytes submitted. Does
+    /// nothing if there is no pool, if the next entry is not for the pool, or during a multi-key read, which must not
+    /// see the intermediate states of parallel execution.
+    pub(crate) fn execute_in_parallel(
+        &mut self,
+        cx: &mut Context,
+        ordering: &mut Ordering,
+        partial: &dyn PartialBatches,
+        reader: &mut BodyReader<'_>,
+    ) -> Result<usize, Fault> {
+        let bytes = match self.workers.breadth() {
+            Some(breadth) if !self.workers.is_busy() && !self.has_readers() => {
+                self.feed_workers(cx, ordering, partial, reader, breadth)?
+            }
+            _ => 0,
+        };
+        if !self.workers.is_busy() {
+            return Ok(0);
+        }
+        let blocked_by = self.workers.join();
+        while let Some((InFlight { instance, header, commands, waiter }, replies)) = self.workers.take_finished() {
+            self.count(instance, commands);
+            self.finish_batch(ordering, instance, &header, commands);
+            self.backlog.pop_up_to(instance);
+            if let Some(waiter) = waiter {
+                cx.emit(waiter.reply.executed(replies));
+            }
+        }
+        self.blocked_by = blocked_by?;
+        Ok(bytes)
+    }
+
+    /// Submits one time slice of batches to a pool that works `breadth` times as fast as one thread.
+    fn feed_workers(
+        &mut self,
+        cx: &Context,
+        ordering: &mut Ordering,
+        partial: &dyn PartialBatches,
+        reader: &mut BodyReader<'_>,
+        breadth: usize,
+    ) -> Result<usize, Fault> {
+        let breadth = if self.are_installed { breadth } else { 1 };
+        let (max_commands, max_bytes) =
+            match self.is_replaying(&cx.options, ordering) && self.backoff.has_clients(cx.now) {
+                true => (BRIEF_COMMANDS, MAX_SLICE_BYTES),
+                false => (breadth as u64 * MAX_SLICE_COMMANDS, breadth * MAX_SLICE_BYTES),
+            };
+        let (burst, durable) = (self.burst(&cx.options) * breadth, ordering.paxos.deliverable());
+        self.workers.announce(self.backlog.expected_commands(burst).min(max_commands as usize));
+        let (mut ahead, mut count, mut bytes) = (self.progress.clone(), 0, 0);
+        for index in 0..burst {
+            let Some(next) = self.backlog.get(index).filter(|_| count < max_commands && bytes < max_bytes) else {
+                break;
+            };
+            let (instance, DeliveredContent::Header { header, payload }) = (next.instance, next.content.clone()) else {
+                break;
+            };
+            let Content::Commands { payload_len, .. } = header.content else { break };
+            let is_begun = partial.get(instance).is_some_and(PartialBatch::is_begun);
+            if is_begun || instance > durable || ahead.ids.verdict(&header.id) == Verdict::Skip {
+                break;
+            }
+            let batch = Batch { instance, header: &header, payload };
+            let Some((commands, waiter)) = self.take_commands(cx, ordering, &batch, reader)? else { break };
+            let (time_ms, _) = ahead.deliver(instance, &header);
+            count += commands.len() as u64;
+            bytes += payload_len as usize;
+            self.workers.submit(
+                pool::Work { instance, time_ms, commands, is_awaited: waiter.is_some() },
+                header,
+                waiter,
+            );
+        }
+        Ok(bytes)
+    }
+
+    // ---- prefetching ----
+
+    /// Requests, in execution order, payloads that are only in the WAL. Stops prefetching while in-order execution is
+    /// paused, to leave the disk to client requests.
+    pub(crate) fn prefetch_payloads(&mut self, ordering: &Ordering, partial: &dyn PartialBatches, is_executing: bool) {
+        let (next, has_next, waiting) = (self.executed().next().get(), self.has_next(), self.backlog.len());
+        let Some(ahead) = &mut self.read_ahead else { return };
+        if waiting < PREFETCH_STOP || !is_executing || ahead.is_busy() && ahead.last() < next {
+            ahead.end();
+        } else if ahead.has_room() && has_next && (ahead.is_busy() || waiting >= PREFETCH_START) {
+            let (first, end) =
+                ((ahead.last() + 1).max(next + PREFETCH_SKIP), next + PREFETCH_DISTANCE.min(waiting as u64));
+            let entries = self.backlog.iter().take((end - next) as usize).skip((first - next) as usize);
+            if let Some(last) = entries.clone().next_back() {
+                ahead.ask(last.instance.get(), entries.filter_map(|it| only_in_wal(it, ordering, partial)).collect());
+            }
+        }
+    }
+}
+
+/// Returns where to read a batch that has yet to be executed and whose payload is only in the WAL.
+fn only_in_wal(delivered: &Delivered, ordering: &Ordering, partial: &dyn PartialBatches) -> Option<OldBatch> {
+    let DeliveredContent::Header { header, payload } = &delivered.content else { return None };
+    let Content::Commands { .. } = header.content else { return None };
+    let position = payload.or_else(|| ordering.paxos.payload(&header.id)).filter(|it| ordering.wal.is_written(*it))?;
+    let is_in_memory = ordering.payloads.get(&header.id).is_some() || ordering.batches.get(&header.id).is_some();
+    let is_needed = !is_in_memory && !partial.get(delivered.instance).is_some_and(PartialBatch::is_whole);
+    is_needed.then(|| OldBatch { number: delivered.instance.get(), header: header.clone(), position })
+}

@@ -1,0 +1,210 @@
+//! Proposals: sends local batches to the leader and, on the leader, appends proposals to the replicated log.
+
+use super::Ordering;
+use crate::batch::progress::Progress;
+use crate::batch::{LocalBatch, LocalCommand};
+use crate::core::context::output::{BatchReply, Channel};
+use crate::core::context::{Context, SMALL_PAYLOAD};
+use crate::core::ordering::proposal_queue::ProposalQueue;
+use crate::core::peers::message::PeerMessage;
+use crate::paxos::{Leadership, ReplicaId, Request};
+use crate::types::header::{BatchId, Content, Header};
+use bytes::Bytes;
+use skink_engine::command::Command;
+use skink_engine::error::Fault;
+use skink_engine::position::Instance;
+use std::sync::Arc;
+
+/// The proxy number of the node's own batches: expiry sweeps and checkpoint markers.
+pub(crate) const OWN_PROXY: u16 = 0;
+/// Maximum size in bytes of a new payload that is sent on the control channel. It is higher than for other payloads
+/// because new ones are few and consensus waits for them anyway.
+const SMALL_NEW_PAYLOAD: usize = 64 << 10;
+/// Ticks after which an unanswered batch is proposed again.
+const REPEAT_TICKS: u64 = 30;
+
+/// Whether recovery lets local batches be proposed. A batch that is proposed before a donor pins its cut could end up
+/// in that cut, and its reply would be lost.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ProposalGate {
+    Open,
+    /// A donor will be asked if the leader's log does not reach back to the local one.
+    OpenUnlessLogGap,
+    /// A donor request is outstanding.
+    Closed,
+}
+
+/// The outcome of an attempt to order a queued proposal.
+pub(crate) enum Ordered {
+    Appended,
+    /// Its payload is not here yet.
+    LacksPayload,
+    /// Too much is in flight. Nothing fits until something is decided.
+    LogIsFull,
+}
+impl Ordering {
+    // ---- on every replica ----
+
+    /// Builds a batch of the node's own commands.
+    pub(crate) fn own_batch(&mut self, cx: &Context, commands: Vec<Command>) -> LocalBatch {
+        let commands: Vec<LocalCommand> =
+            commands.into_iter().map(|command| LocalCommand { command, is_ordered: true }).collect();
+        let (content, payload) = self.encoder.encode(&commands, |key| cx.engine.hash(key));
+        LocalBatch { proxy: 0, time_ms: cx.clock().now_ms(), commands, content, payload }
+    }
+
+    /// Assigns an id to a local batch and proposes it. Returns `None` while the incarnation is unknown.
+    pub(crate) fn submit(
+        &mut self,
+        cx: &mut Context,
+        gate: ProposalGate,
+        proxy: u16,
+        batch: LocalBatch,
+        reply: Option<BatchReply>,
+    ) -> Option<BatchId> {
+        self.compare_clocks(cx, gate);
+        let batch = LocalBatch { time_ms: cx.peers.clocks.checked_time(batch.time_ms, cx.clock()), ..batch };
+        // Proxy numbers are unique across the cluster.
+        let proxy = u32::from(self.id.get()) << 16 | u32::from(proxy);
+        let id = self.batches.add(proxy, batch, reply, cx.now)?;
+        if let Some(own) = self.batches.get(&id) {
+            self.broadcast_payload(cx, &own.header, &own.payload);
+            self.propose(cx, gate, vec![Arc::clone(&own.header)]);
+        }
+        cx.wake();
+        Some(id)
+    }
+
+    /// Compares all clocks. When that first establishes the time, proposes the batches that were waiting for it.
+    pub(crate) fn compare_clocks(&mut self, cx: &mut Context, gate: ProposalGate) {
+        let clock = cx.engine.environment().clock.as_ref();
+        if cx.peers.clocks.compare_all(self.configuration().members(), clock, cx.now) {
+            self.batches.set_time(cx.peers.clocks.agreed_ms(clock));
+            self.propose_all(cx, gate);
+        }
+    }
+
+    /// Broadcasts a local batch's payload, provided that the incarnation in its id is durable (O3).
+    pub(super) fn broadcast_payload(&self, cx: &mut Context, header: &Header, payload: &Bytes) {
+        if needs_payload(header) && !self.has_unread_wal() {
+            let channel = if payload.len() <= SMALL_NEW_PAYLOAD { Channel::Control } else { Channel::Payload };
+            cx.broadcast(channel, &PeerMessage::Payload { id: header.id, bytes: payload.clone() });
+        }
+    }
+
+    /// Sends headers to the leader. If no leader is known they are dropped, and proposed again later.
+    fn propose(&mut self, cx: &mut Context, gate: ProposalGate, headers: Vec<Arc<Header>>) {
+        if headers.is_empty()
+            || gate == ProposalGate::Closed
+            || self.has_unread_wal()
+            || !cx.peers.clocks.are_compared()
+        {
+            return;
+        }
+        match self.leader() {
+            Some(leader) if leader == self.id => self.enqueue(cx, headers),
+            Some(leader) if gate == ProposalGate::OpenUnlessLogGap && self.has_log_gap(cx, leader) => {}
+            Some(leader) => cx.send(leader, PeerMessage::Propose(headers)),
+            None => {}
+        }
+    }
+
+    /// Returns whether the leader's log does not reach back to the local one.
+    fn has_log_gap(&self, cx: &Context, leader: ReplicaId) -> bool {
+        let beyond = cx.peers.statuses.of(leader).checkpoint.get().saturating_sub(self.paxos.accepted().get());
+        beyond > cx.options.order.kept_entries as u64
+    }
+
+    /// Proposes all unexecuted local batches again.
+    pub(crate) fn propose_all(&mut self, cx: &mut Context, gate: ProposalGate) {
+        if self.has_unread_wal() {
+            return;
+        }
+        let all = self.batches.propose_all(cx.now);
+        if let Some(leader) = self.leader().filter(|leader| *leader != self.id) {
+            // The leader requests large payloads itself if it lacks them.
+            for (header, payload) in
+                all.iter().filter(|(it, payload)| needs_payload(it) && payload.len() <= SMALL_PAYLOAD)
+            {
+                cx.send_payload(leader, header.id, payload.clone());
+            }
+        }
+        self.propose(cx, gate, all.into_iter().map(|(header, _)| header).collect());
+    }
+
+    /// Returns whether a local batch has been unanswered for so long that it should be proposed again.
+    pub(crate) fn is_repeat_due(&self, now: u64) -> bool {
+        self.batches.is_repeat_due(now, REPEAT_TICKS)
+    }
+
+    /// Returns `true` once after each change of ballot, which may have lost the proposals in flight.
+    pub(crate) fn take_ballot_change(&mut self) -> bool {
+        std::mem::replace(&mut self.proposed_in, self.paxos.promise()) != self.proposed_in
+    }
+
+    // ---- on the leader ----
+
+    /// Queues proposals, unless another replica leads.
+    pub(crate) fn enqueue(&mut self, cx: &mut Context, headers: Vec<Arc<Header>>) {
+        // Queue proposals during Prepare too: followers may treat this replica as leader before that phase ends.
+        if matches!(self.paxos.leadership(), Leadership::Leads | Leadership::Prepares) {
+            headers.into_iter().for_each(|header| self.queue.push(header));
+            cx.wake();
+        }
+    }
+
+    /// Drops the queued proposals if another replica leads.
+    pub(crate) fn leadership_changed(&mut self, leadership: Leadership) {
+        if !matches!(leadership, Leadership::Leads | Leadership::Prepares) {
+            self.queue.clear();
+        }
+    }
+
+    pub(crate) fn queue(&self) -> &ProposalQueue {
+        &self.queue
+    }
+
+    /// Prepares the queue for the current ballot, from the executed prefix and the batches delivered after it. Returns
+    /// whether the ballot is new.
+    pub(crate) fn begin_ballot(&mut self, executed: &Progress, delivered: impl Iterator<Item = BatchId>) -> bool {
+        let ballot = self.paxos.promise();
+        if self.queue.has_begun(ballot) {
+            return false;
+        }
+        let mut placed = executed.ids.clone();
+        // At startup the WAL may span several configurations, but Paxos holds only the entries of the last one.
+        for id in delivered.chain(self.paxos.ids_after(executed.instance)) {
+            placed.deliver(&id);
+        }
+        self.queue.begin(ballot, placed);
+        true
+    }
+
+    /// Appends a proxy's next queued proposal to the replicated log, or requests its payload.
+    pub(crate) fn order(&mut self, cx: &mut Context, header: &Arc<Header>) -> Result<Ordered, Fault> {
+        let id = header.id;
+        if needs_payload(header) && !self.store_payload(id)? {
+            if self.payloads.is_fetch_due(id, cx.now, true)
+                && let Some(from) = id.replica().filter(|from| *from != self.id)
+            {
+                self.payloads.asks(from, id, cx.now);
+                cx.send(from, Request::Payload { id, instance: Instance::ZERO });
+            }
+            return Ok(Ordered::LacksPayload);
+        }
+        if self.paxos.try_propose(Arc::clone(header)).is_err() {
+            return Ok(Ordered::LogIsFull);
+        }
+        self.queue.proposed(id.proxy);
+        Ok(Ordered::Appended)
+    }
+}
+
+/// Returns whether a cluster-wide proxy number is the [`OWN_PROXY`] of some replica.
+pub(crate) fn is_own_proxy(proxy: u32) -> bool {
+    proxy as u16 == OWN_PROXY
+}
+
+fn needs_payload(header: &Header) -> bool {
+    matches!(header.content, Content::Commands { .. })
+}

@@ -1,0 +1,6 @@
+//! Reads the replicated log back from the WAL without a node, to archive, inspect, upgrade or restore it.
+
+pub(crate) mod accepted_log;
+pub mod archiver;
+pub mod inspect;
+pub mod upgrade;

@@ -1,0 +1,196 @@
+//! Flow control: the leader orders batches no faster than the members execute and store them.
+//!
+//! A quorum suffices to decide, and proxies wait only for their own replica. Without flow control, overload makes the
+//! slowest replica, possibly the leader, fall ever further behind. It then takes no checkpoints, and its WAL and memory
+//! grow for as long as the overload lasts.
+//!
+//! This module affects only timing, not correctness. [`window`] decides which members to wait for, and for how long.
+//! [`throttle`] slows writes down while their background work is behind.
+
+mod throttle;
+mod window;
+
+use crate::cluster::status::Condition;
+use crate::core::Core;
+use crate::core::checkpoint::Checkpoints;
+use crate::core::options::NodeOptions;
+use crate::core::ordering::proposals::{Ordered, is_own_proxy};
+use crate::paxos::ReplicaId;
+use crate::recovery::Recovery;
+use skink_engine::error::Fault;
+use std::time::Duration;
+use throttle::{WriteThrottle, cluster_debt};
+use window::{Stage, Standing, Window};
+
+/// Number of progress reports that a follower sends per window.
+const REPORTS: u64 = 8;
+/// The leader counts as idle if more than this many proposals are queued per batch in flight.
+const IDLE_RATIO: u64 = 8;
+/// Time for which a recovering member may execute at its own pace. Not in ticks, because half of those are skipped
+/// under overload.
+const GRACE: Duration = Duration::from_secs(30);
+
+/// The throttle holds writes for at most this long in a row, and for at most `1 / HOLD_PART` of the request timeout.
+const MAX_HOLD: Duration = Duration::from_secs(1);
+const HOLD_PART: u32 = 4;
+
+/// A node's flow control state.
+#[derive(Debug, Default)]
+pub(crate) struct FlowControl {
+    window: Window,
+    throttle: WriteThrottle,
+    /// Whether the last proposal examined since the previous tick was held back.
+    is_holding: bool,
+    /// Whether the throttle has held back a proposal since the previous tick.
+    is_throttling: bool,
+    /// Ticks since startup in which a proposal was held back.
+    held_ticks: u64,
+    /// The total cost of the executed batches at the last report to the leader, and the tick of that report.
+    reported_cost: u64,
+    reported: u64,
+    /// Whether that report showed a backlog. The leader may be waiting to hear that it has cleared.
+    had_backlog: bool,
+}
+impl FlowControl {
+    /// Resets the window on loss of leadership or a new ballot, in which instances may be reused.
+    fn clear(&mut self) {
+        (self.window, self.is_holding) = (Window::default(), false);
+    }
+
+    /// On the leader, appends queued proposals to the replicated log, while the members keep up and it has capacity.
+    pub(crate) fn order_proposals(
+        &mut self,
+        core: &mut Core,
+        recovery: &Recovery,
+        checkpoints: &Checkpoints,
+    ) -> Result<(), Fault> {
+        if !core.ordering.leads()
+            || core.ordering.wal.is_blocked()
+            || checkpoints.has_long_log(core)
+            || core.lacks_initial_state()
+        {
+            return Ok(());
+        }
+        if core.ordering.begin_ballot(core.execution.progress(), core.execution.backlog().batches()) {
+            self.clear();
+        }
+        let mut proxies = core.ordering.queue().proxies();
+        while let Some(proxy) = proxies.pop_front() {
+            let Some(header) = core.ordering.queue().next(proxy).cloned() else { continue };
+            // Checkpoint markers and expiry sweeps reduce the debt.
+            if self.throttle.is_holding() && !is_own_proxy(proxy) {
+                self.is_throttling = true;
+                continue;
+            }
+            if self.window.is_shut() {
+                self.note_members(core, recovery, checkpoints);
+            }
+            self.is_holding = self.window.is_shut();
+            if self.is_holding {
+                break;
+            }
+            match core.ordering.order(&mut core.cx, &header)? {
+                Ordered::Appended => proxies.push_back(proxy),
+                Ordered::LacksPayload => continue,
+                Ordered::LogIsFull => break,
+            }
+            // On a standalone replica, its own proxies already bound the backlog.
+            if !core.paxos().is_standalone() {
+                self.window.push(core.paxos().accepted(), header.cost(), core.cx.options.flow_window);
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) fn tick(&mut self, core: &Core, recovery: &Recovery, checkpoints: &Checkpoints) {
+        self.update_throttle(core, checkpoints);
+        let is_throttling = std::mem::take(&mut self.is_throttling);
+        self.held_ticks += u64::from(is_throttling || self.is_holding);
+        if !core.ordering.leads() || core.paxos().is_standalone() {
+            return self.clear();
+        }
+        self.note_members(core, recovery, checkpoints);
+        let is_holding = std::mem::take(&mut self.is_holding);
+        let in_flight = core.paxos().accepted().get().saturating_sub(core.executed().get());
+        let is_idle = is_holding && in_flight.saturating_mul(IDLE_RATIO) < core.ordering.queue().waiting() as u64;
+        for replica in self.window.tick(is_idle, core.cx.now) {
+            tracing::warn!(
+                "replica {replica} is far slower than the leader: writes no longer wait for it, and it will fall \
+                 behind; check its disk and CPU"
+            );
+        }
+    }
+
+    /// Measures this replica's storage debt and, on the leader, charges the throttle.
+    fn update_throttle(&mut self, core: &Core, checkpoints: &Checkpoints) {
+        let (engine, statuses) = (&core.cx.engine, core.statuses());
+        // What a recovery writes must not slow down the clients, here or on other replicas.
+        let is_recovering = core.is_replaying() || !checkpoints.has_saved_all(core);
+        if is_recovering {
+            engine.forgive_debt();
+        }
+        let own = engine.measure_debt().debt();
+        let debt_of = |replica: &ReplicaId| match statuses.recent_condition(*replica) {
+            _ if *replica == core.cx.id => own,
+            Some(_) => statuses.of(*replica).debt,
+            None => 0,
+        };
+        let debt = match core.ordering.leads() && !is_recovering {
+            true => cluster_debt(
+                core.configuration().members().iter().map(debt_of).collect(),
+                core.configuration().majority(),
+            ),
+            false => 0,
+        };
+        let max_hold = (core.cx.options.request_timeout / HOLD_PART).min(MAX_HOLD);
+        self.throttle.tick(core.cx.elapsed(), engine.written_bytes(), debt, max_hold);
+    }
+
+    fn note_members(&mut self, core: &Core, recovery: &Recovery, checkpoints: &Checkpoints) {
+        // New commands have priority over a local replay, and after a cluster-wide crash the peers are replaying too.
+        let (is_replaying, time) = (core.is_replaying(), core.cx.elapsed());
+        for &replica in core.configuration().members() {
+            let is_own = replica == core.cx.id;
+            let status = if is_own { recovery.status(core, checkpoints) } else { core.statuses().of(replica) };
+            let condition = if is_own { Some(status.condition) } else { core.statuses().recent_condition(replica) };
+            let is_there = matches!(condition, Some(Condition::Serving | Condition::CatchingUp));
+            let has_grace = condition == Some(Condition::CatchingUp)
+                && core.cx.peers.session(replica).is_some_and(|session| time < session.opened + GRACE);
+            // A recovering replica learns the decided index at once, and then advances it as fast as it receives
+            // batches.
+            let intake = Standing { done: status.decided.get(), overdue: 0, may_hold: is_there && !is_own };
+            let execution = Standing {
+                done: status.executed.get(),
+                overdue: status.decided.get().saturating_sub(allowed_backlog(&core.cx.options)),
+                may_hold: is_there && !has_grace && !is_replaying,
+            };
+            for (stage, standing) in [(Stage::Intake, intake), (Stage::Execution, execution)] {
+                self.window.note((replica, stage), standing, core.paxos().accepted(), core.cx.now);
+            }
+        }
+    }
+
+    /// Returns whether to report progress to the leader now, because the next periodic status might come too late.
+    pub(crate) fn take_report_due(&mut self, core: &Core) -> bool {
+        let (now, cost, options) = (core.cx.now, core.execution.totals().cost, &core.cx.options);
+        let has_backlog = 2 * core.execution.backlog().len() as u64 > allowed_backlog(options);
+        let is_news = if has_backlog { now > self.reported } else { self.had_backlog };
+        let is_due = is_news || cost - self.reported_cost > options.flow_window / REPORTS;
+        if is_due {
+            (self.reported_cost, self.reported, self.had_backlog) = (cost, now, has_backlog);
+        }
+        is_due
+    }
+
+    /// Returns the number of ticks since startup in which this replica, as leader, held back proposals for a member,
+    /// including itself.
+    pub(crate) fn held_ticks(&self) -> u64 {
+        self.held_ticks
+    }
+}
+
+/// Returns the backlog allowed at a member, in batches of any size. At twice that it would execute out of order and
+/// skip checkpoint markers.
+fn allowed_backlog(options: &NodeOptions) -> u64 {
+    options.out_of_order_lag.div_ceil(2) as u64
+}

@@ -1,0 +1,195 @@
+//! Health and leader eligibility: a replica defers to its peers while it is recovering, its disk is full, its state is
+//! corrupt or it is shutting down.
+
+mod readiness;
+mod state_loss;
+pub(crate) mod takeover;
+
+use crate::cluster::status::Condition;
+use crate::core::Core;
+use crate::core::checkpoint::Checkpoints;
+use crate::paxos::Candidacy;
+use crate::recovery::Recovery;
+use readiness::Readiness;
+use skink_engine::error::Fault;
+use state_loss::StateLoss;
+
+/// Ticks of a full disk after which a peer should lead, and ticks without space on the peers after which this replica
+/// may lead again.
+const TIMEOUT: u64 = 50;
+/// Ticks that the peers get to elect a leader among themselves.
+const ELECTION_TICKS: u64 = 100;
+/// Ticks after which the peers get another chance to do so.
+const RETRY_TICKS: u64 = 3000;
+/// Ticks by which corrupt replicas stagger their shutdown, in id order, so that two do not stop together.
+const STAGGER_TICKS: u64 = 200;
+/// Ticks for which a corrupt replica stays up, so that its alarm reaches the others.
+const ALARM_DELAY: u64 = 15;
+/// Ticks needed to learn the peers' progress after a stall.
+const STALL_DOUBT_TICKS: u64 = 100;
+
+/// The health of this replica.
+#[derive(Default)]
+pub(crate) struct Health {
+    /// The tick since which the disk has been full.
+    full_since: Option<u64>,
+    /// The last tick at which the disk was full while a quorum of peers had space.
+    others_had_room: Option<u64>,
+    /// Ticks with a full disk and no other leader.
+    leaderless: u64,
+    /// The tick until which, after a stall, it cannot know whether it is up to date.
+    doubtful_until: u64,
+    /// Ticks spent recovering without another leader.
+    leaderless_recovering: u64,
+    /// The corruption found, and the tick since which the cluster can do without this replica.
+    corruption: Option<(Fault, u64)>,
+    /// The earliest tick at which the replica may stop because of that corruption.
+    stays_until: u64,
+    /// Whether a graceful shutdown has begun.
+    is_stopping: bool,
+    readiness: Readiness,
+    state_loss: StateLoss,
+}
+
+impl Health {
+    /// Tracks whether recovery is complete, and whether the disk is full.
+    pub(crate) fn tick(&mut self, core: &mut Core, recovery: &mut Recovery, checkpoints: &Checkpoints) {
+        self.readiness = self.readiness.next(core, recovery, checkpoints);
+        self.state_loss.tick(core, recovery);
+        if recovery.is_up_to_date(core) && core.cx.now >= self.doubtful_until {
+            recovery.caught_up();
+        }
+        let abstains = recovery.is_recovering() || needs_checkpoint(core, recovery);
+        self.leaderless_recovering = if abstains { count_leaderless(core, self.leaderless_recovering) } else { 0 };
+        self.watch_disk_space(core);
+    }
+
+    /// Returns whether the cluster can rely on this replica; see [`readiness`].
+    pub(crate) fn is_ready(&self, core: &Core, recovery: &Recovery, checkpoints: &Checkpoints) -> bool {
+        self.readiness.next(core, recovery, checkpoints) == Readiness::Ready
+            && self.readiness == Readiness::Ready
+            && !self.is_stopping
+    }
+
+    /// Returns whether all members are reachable and none has the state.
+    pub(crate) fn is_state_lost(&self) -> bool {
+        self.state_loss.is_detected()
+    }
+
+    /// Tracks whether the disk is full. If a quorum of peers has space, this replica lets them lead; otherwise it keeps
+    /// serving reads.
+    fn watch_disk_space(&mut self, core: &mut Core) {
+        let (now, engine) = (core.cx.now, &core.cx.engine);
+        if core.ordering.wal.has_refused_payload() && engine.check_disk_space(false).is_ok() {
+            core.ordering.wal.forget_refusal();
+        }
+        // During a hand-off it is incoming data that waits for space. Clear the state to request some and see whether
+        // it fits.
+        let is_check_due =
+            core.execution.snapshot_index().is_some() && core.execution.is_full() && now.is_multiple_of(TIMEOUT);
+        if is_check_due && (now.is_multiple_of(RETRY_TICKS) || engine.check_disk_space(false).is_ok()) {
+            core.execution.set_blocked(None);
+        }
+        if !core.lacks_disk_space() {
+            (self.full_since, self.others_had_room, self.leaderless) = (None, None, 0);
+            return;
+        }
+        let since = *self.full_since.get_or_insert(now);
+        let others_have_room = core.statuses().is_quorum_in(
+            &[Condition::Serving, Condition::CatchingUp],
+            core.cx.id,
+            core.configuration(),
+        );
+        // Without sessions the peers' state is unknown, so assume that it has not changed.
+        let is_cut_off = self.others_had_room.is_some() && core.cx.peers.connected().len() == 0;
+        if now.saturating_sub(since) >= TIMEOUT && (others_have_room || is_cut_off) {
+            self.others_had_room = Some(now);
+        }
+        self.leaderless = count_leaderless(core, self.leaderless);
+    }
+
+    /// Records that the process has resumed after a long stall, and cannot know for a while whether it is up to date.
+    pub(crate) fn on_stall(&mut self, now: u64) {
+        self.doubtful_until = now + STALL_DOUBT_TICKS;
+    }
+
+    /// Records that a graceful shutdown has begun.
+    pub(crate) fn begin_shutdown(&mut self) {
+        self.is_stopping = true;
+    }
+
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.is_stopping
+    }
+
+    /// Returns whether this replica is shutting down, and a peer could lead instead.
+    pub(crate) fn has_successor(&self, core: &Core) -> bool {
+        self.is_stopping && core.statuses().serving(core.cx.id, core.configuration()) > 0
+    }
+
+    /// Returns this replica's role in elections. A recovering replica does not campaign (R3) while a peer serves; it
+    /// only counts toward the quorum. It does campaign if no leader emerges for long, because the peers cannot reach
+    /// each other.
+    pub(crate) fn candidacy(&self, core: &Core, recovery: &Recovery) -> Candidacy {
+        if self.defers_leadership(core.cx.now) {
+            return Candidacy::Silent;
+        }
+        let others_may_lead = self.leaderless_recovering % RETRY_TICKS < ELECTION_TICKS;
+        let another_serves = || core.statuses().serving(core.cx.id, core.configuration()) > 0;
+        // Without the start of its configuration, the replica could not order anything.
+        let abstains = core.lacks_initial_state()
+            || self.has_successor(core)
+            // Sessions that ended during a stall say nothing about which peers serve now.
+            || core.cx.now < self.doubtful_until
+            || others_may_lead && (needs_checkpoint(core, recovery) || recovery.is_recovering() && another_serves());
+        if abstains { Candidacy::Abstains } else { Candidacy::Stands }
+    }
+
+    /// Returns whether a peer should lead because the local disk is full and the peers' disks are not. If they fail to
+    /// elect a leader because they cannot reach each other, this replica must lead.
+    fn defers_leadership(&self, now: u64) -> bool {
+        self.others_had_room.is_some_and(|at| now.saturating_sub(at) < TIMEOUT)
+            && self.leaderless % RETRY_TICKS < ELECTION_TICKS
+    }
+
+    /// Records that a corrupt record was found in the local state.
+    pub(crate) fn on_corruption(&mut self, fault: Fault, now: u64) {
+        if self.corruption.is_none() {
+            (self.corruption, self.stays_until) = (Some((fault, now)), now + ALARM_DELAY);
+        }
+    }
+
+    /// Returns the first corruption that was found here.
+    pub(crate) fn corruption(&self) -> Option<&Fault> {
+        self.corruption.as_ref().map(|(fault, _)| fault)
+    }
+
+    /// Stops a replica whose state is corrupt, as soon as the cluster can do without it.
+    pub(crate) fn stop_if_corrupt(&mut self, core: &Core) -> Result<(), Fault> {
+        let (Some((_, since)), now) = (&mut self.corruption, core.cx.now) else { return Ok(()) };
+        if !core.statuses().is_quorum_in(&[Condition::Serving], core.cx.id, core.configuration()) {
+            *since = now;
+            return Ok(());
+        }
+        if now.saturating_sub(*since) < core.ordering.members_before() * STAGGER_TICKS || now < self.stays_until {
+            return Ok(());
+        }
+        tracing::error!(
+            "the local state is corrupt and the cluster can continue without this replica: restart it with an empty \
+             data directory to fetch the state from its peers"
+        );
+        self.corruption.take().map_or(Ok(()), |(fault, _)| Err(fault))
+    }
+}
+
+/// Returns whether a full checkpoint is being received or does not fit. As a candidate, this replica would make the
+/// cluster wait for it even if a peer could lead.
+fn needs_checkpoint(core: &Core, recovery: &Recovery) -> bool {
+    recovery.download.is_receiving() || recovery.download.lacks_disk_space(core)
+}
+
+/// Returns `ticks` plus one if no peer leads, or zero if one does or there are no sessions.
+fn count_leaderless(core: &Core, ticks: u64) -> u64 {
+    let is_reached = |leader| leader != core.cx.id && core.statuses().of(leader).condition != Condition::Unreachable;
+    if core.ordering.leader().is_some_and(is_reached) || core.cx.peers.connected().len() == 0 { 0 } else { ticks + 1 }
+}

@@ -1,0 +1,162 @@
+//! `CONFIG SET`: the settings that can change while the server runs. A change is local and lasts until a restart.
+
+use crate::activity::slow_log;
+use crate::context::ServerContext;
+use crate::redis::quote;
+use bytes::Bytes;
+use parking_lot::Mutex;
+use std::ops::RangeInclusive;
+use tracing::level_filters::LevelFilter;
+
+/// A setting that can change.
+struct Setting {
+    name: &'static str,
+    /// Returns the value, or `None` if this server lacks the setting.
+    get: fn(&ServerContext) -> Option<String>,
+    /// Checks a value. The error says what is allowed.
+    prepare: fn(&ServerContext, &str) -> Result<Change, String>,
+}
+
+/// A change that has been checked, and so cannot fail.
+type Change = Box<dyn FnOnce(&ServerContext)>;
+
+static SETTINGS: [Setting; 5] = [
+    Setting {
+        name: "loglevel",
+        get: |server| server.config.log_control.as_ref().map(|log| log.level()),
+        prepare: |_, value| {
+            let level = log_level(value)?;
+            Ok(Box::new(move |server| server.config.log_control.iter().for_each(|log| log.set_level(level))))
+        },
+    },
+    Setting {
+        name: "maxclients",
+        get: |server| Some(server.admission.limit().to_string()),
+        prepare: |server, value| {
+            let limit = integer(value, 1..=server.room_for_connections.try_into().unwrap_or(i64::MAX))
+                .map_err(|error| format!("{error}; the maximum depends on the open file limit"))?;
+            Ok(Box::new(move |server| server.admissions().for_each(|port| port.set_limit(limit as usize))))
+        },
+    },
+    Setting {
+        name: "slowlog-log-slower-than",
+        get: |server| Some(server.slow_log.threshold_us().to_string()),
+        prepare: |_, value| {
+            let threshold_us = integer(value, -1..=i64::MAX)?;
+            Ok(Box::new(move |server| server.slow_log.set_threshold_us(threshold_us)))
+        },
+    },
+    Setting {
+        name: "slowlog-max-len",
+        get: |server| Some(server.slow_log.max_len().to_string()),
+        prepare: |_, value| {
+            let max_len = integer(value, 0..=slow_log::MAX_LEN as i64)?;
+            Ok(Box::new(move |server| server.slow_log.set_max_len(max_len as usize)))
+        },
+    },
+    Setting {
+        name: "timeout",
+        get: |server| Some(server.clients.idle_timeout_seconds().to_string()),
+        prepare: |_, value| {
+            let seconds = integer(value, 0..=i32::MAX.into())?;
+            Ok(Box::new(move |server| server.clients.set_idle_timeout_seconds(seconds as u64)))
+        },
+    },
+];
+
+fn integer(value: &str, range: RangeInclusive<i64>) -> Result<i64, String> {
+    let number = value.parse().ok().filter(|number| range.contains(number));
+    number.ok_or_else(|| format!("the value must be an integer from {} to {}", range.start(), range.end()))
+}
+
+/// Parses the name of a level in Skink or in Redis.
+fn log_level(value: &str) -> Result<LevelFilter, String> {
+    match value.to_ascii_lowercase().as_str() {
+        "off" | "nothing" => Ok(LevelFilter::OFF),
+        "error" => Ok(LevelFilter::ERROR),
+        "warn" | "warning" => Ok(LevelFilter::WARN),
+        "info" | "notice" => Ok(LevelFilter::INFO),
+        "debug" | "verbose" => Ok(LevelFilter::DEBUG),
+        "trace" => Ok(LevelFilter::TRACE),
+        _ => Err("the value must be off, error, warn, info, debug or trace".into()),
+    }
+}
+
+/// Returns the names and values of the settings that can change.
+pub(crate) fn settings(server: &ServerContext) -> impl Iterator<Item = (&'static str, String)> {
+    SETTINGS.iter().filter_map(|setting| Some((setting.name, (setting.get)(server)?)))
+}
+
+/// Formats the pairs that are valid settings, each after a space. Others could hold anything, such as a password.
+pub(crate) fn valid_pairs(server: &ServerContext, pairs: &[(Bytes, Bytes)]) -> String {
+    let valid = SETTINGS.iter().filter_map(|setting| {
+        let (_, value) = pairs.iter().find(|(name, _)| name.eq_ignore_ascii_case(setting.name.as_bytes()))?;
+        let value = str::from_utf8(value).ok().filter(|value| (setting.prepare)(server, value).is_ok())?;
+        Some(format!(" {} {value}", setting.name))
+    });
+    valid.collect()
+}
+
+/// Tells how to change a setting that `CONFIG SET` cannot.
+fn advice(name: &str) -> String {
+    let flag = match name {
+        "appendfsync" | "appendonly" | "save" => return "it cannot change: every write is durable".into(),
+        "databases" | "maxmemory" | "maxmemory-policy" | "notify-keyspace-events" => {
+            return "it cannot change: Skink lacks this feature of Redis".into();
+        }
+        "segments" => return "it is fixed when the data directory is created, by --segments".into(),
+        "log.file_bytes" => return "it is fixed when the data directory is created, by --log-file-mb".into(),
+        "limits.max_value_bytes" | "proto-max-bulk-len" => {
+            return "it is fixed when the data directory is created, by --max-value-mb".into();
+        }
+        "cluster.members" => return "use REPLICA ADD and REPLICA REMOVE".into(),
+        "bind" | "port" => "listen",
+        "checkpoint.interval_seconds" => "checkpoint-seconds",
+        "checkpoint.log_bytes" => "checkpoint-log-mb",
+        "dir" => "data",
+        "recovery.mode" => "recovery",
+        "recovery.rate_bytes" => "recovery-rate-mb",
+        "requirepass" => "password-file",
+        "retention_seconds" => "retention",
+        "scheduler" => "parallelizer",
+        name => name.trim_start_matches("cluster."),
+    };
+    format!("it cannot change while the server runs; restart with --{}", flag.replace(['_', '.'], "-"))
+}
+
+/// Applies all of the changes or none. `known` lists all settings, fixed ones included. `client` is for the log.
+///
+/// # Errors
+/// A setting is unknown, repeated or fixed, or its value is invalid. The error is the reply.
+pub(crate) fn set(
+    server: &ServerContext,
+    known: &[(&str, String)],
+    pairs: &[(Bytes, Bytes)],
+    client: &str,
+) -> Result<(), String> {
+    /// Keeps concurrent requests from interleaving their changes.
+    static APPLYING: Mutex<()> = Mutex::new(());
+    let mut changes: Vec<(&Setting, Change)> = Vec::new();
+    for (name, value) in pairs {
+        let Some((name, _)) = known.iter().find(|(known, _)| name.eq_ignore_ascii_case(known.as_bytes())) else {
+            let name = quote(name);
+            return Err(format!("ERR Unknown option or number of arguments for CONFIG SET - '{name}'"));
+        };
+        let change = match SETTINGS.iter().find(|setting| setting.name == *name) {
+            None => Err(advice(name)),
+            Some(_) if changes.iter().any(|(earlier, _)| earlier.name == *name) => Err("duplicate parameter".into()),
+            Some(setting) => {
+                (setting.prepare)(server, str::from_utf8(value).unwrap_or_default()).map(|it| (setting, it))
+            }
+        };
+        let failure = |why| format!("ERR CONFIG SET failed (possibly related to argument '{name}') - {why}");
+        changes.push(change.map_err(failure)?);
+    }
+    let _applying = APPLYING.lock();
+    for (setting, change) in changes {
+        change(server);
+        let value = (setting.get)(server).unwrap_or_default();
+        tracing::info!(%client, setting = setting.name, %value, "setting changed");
+    }
+    Ok(())
+}

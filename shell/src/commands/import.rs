@@ -1,0 +1,194 @@
+//! `skink import`: loads keys from JSON lines or CSV.
+//!
+//! The input is read twice, one batch at a time. The first pass checks everything and writes nothing, so that bad input
+//! leaves the database unchanged. The second pass writes.
+
+mod input;
+mod target;
+
+use crate::client::{AccessError, ClientError, Timeouts};
+use crate::config::cli::{Existing, ImportArguments};
+use crate::dump::{ReadError, ReadOptions, Reader};
+use crate::terminal::progress::{self, Unit};
+use input::Input;
+use skink_engine::key::Space;
+use std::collections::BTreeMap;
+use std::io::{self, BufRead, IsTerminal, Write};
+use std::path::Path;
+use std::process::ExitCode;
+use target::{Batch, Target, TargetError};
+use thiserror::Error;
+
+/// Maximum number of records in a batch. Their writes share WAL syncs.
+const BATCH_RECORDS: usize = 2000;
+/// A batch ends with the record that brings its keys and values to this many bytes.
+const BATCH_BYTES: usize = 1 << 20;
+
+/// Why an import failed.
+#[derive(Debug, Error)]
+pub enum ImportError {
+    /// The password or certificates cannot be loaded.
+    #[error(transparent)]
+    Access(#[from] AccessError),
+    /// There is no connection to the server.
+    #[error(transparent)]
+    Connect(#[from] ClientError),
+    /// Neither a file nor a pipe was given.
+    #[error("no input: name a file, or pipe one into skink import")]
+    NoInput,
+    /// The import failed before its first write.
+    #[error("nothing was imported from {name}")]
+    Rejected {
+        /// The file's path, or `stdin`.
+        name: String,
+        /// The reason.
+        source: Cause,
+    },
+    /// The import failed while it was writing.
+    #[error("the import stopped partway, at or after line {line}; to finish it, run it again with --existing {mode}")]
+    Incomplete {
+        /// All rows before this line are done.
+        line: u64,
+        /// The `--existing` mode that continues this import.
+        mode: &'static str,
+        /// The reason.
+        source: Cause,
+    },
+    /// Keys that passed the check for existing keys existed by the time of their write.
+    #[error(
+        "skipped {}, first on line {line}, that the input repeats or another client created during the import; all \
+         other rows were imported",
+        progress::keys(*count)
+    )]
+    Conflicts {
+        /// The number of rows skipped.
+        count: u64,
+        /// The line of the first one.
+        line: u64,
+    },
+}
+
+/// Why a pass over the input failed.
+#[derive(Debug, Error)]
+pub enum Cause {
+    /// The input is unreadable or invalid.
+    #[error(transparent)]
+    Input(#[from] ReadError),
+    /// The server failed, or has one of the keys.
+    #[error(transparent)]
+    Target(#[from] TargetError),
+}
+
+/// What became of the records.
+#[derive(Default)]
+struct Totals {
+    written: u64,
+    expired: u64,
+    kept: u64,
+    first_kept_line: Option<u64>,
+}
+
+/// Runs the import, and reports the numbers of keys on stderr.
+///
+/// # Errors
+/// Fails if the input is invalid or the server fails. The error says whether anything was written.
+pub fn run(arguments: &ImportArguments) -> Result<ExitCode, ImportError> {
+    let path = arguments.file.as_deref().filter(|path| *path != Path::new("-"));
+    if arguments.file.is_none() && io::stdin().is_terminal() {
+        return Err(ImportError::NoInput);
+    }
+    let name = path.map_or_else(|| "stdin".into(), |path| path.display().to_string());
+    let rejected = |source| ImportError::Rejected { name: name.clone(), source };
+    let unreadable = |error: io::Error| rejected(Cause::Input(error.into()));
+
+    let input = Input::open(path).map_err(unreadable)?;
+    let connector = arguments.connection.connector()?;
+    let client = connector.connect(Timeouts::default())?;
+    let mut target = Target::new(connector, client).map_err(|error| rejected(error.into()))?;
+    let options = ReadOptions {
+        format: arguments.format,
+        database: arguments.connection.connect.database(),
+        max_value_len: target.max_value_len(),
+        ignores_checksums: arguments.ignore_checksums,
+        key_column: arguments.key_column.clone(),
+        value_column: arguments.value_column.clone(),
+    };
+    let mut reader = Reader::new(input.first_pass(), options.clone());
+    check(&mut reader, input.size(), &mut target, arguments.existing).map_err(rejected)?;
+    let size = reader.offset();
+    let mut reader = Reader::new(input.second_pass(size).map_err(unreadable)?, options);
+    let totals = write(&mut reader, size, &mut target, arguments.existing)?;
+
+    if let (Existing::Fail, Some(line)) = (arguments.existing, totals.first_kept_line) {
+        return Err(ImportError::Conflicts { count: totals.kept, line });
+    }
+    let mut summary = format!("imported {}", progress::keys(totals.written));
+    for (count, reason) in [(totals.kept, "already existed"), (totals.expired, "had expired")] {
+        if count > 0 {
+            summary += &format!("; skipped {} that {reason}", progress::keys(count));
+        }
+    }
+    let _ = writeln!(io::stderr(), "{summary}");
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Checks the whole input, of `size` bytes if that is known.
+fn check(
+    reader: &mut Reader<impl BufRead>,
+    size: Option<u64>,
+    target: &mut Target,
+    existing: Existing,
+) -> Result<(), Cause> {
+    let bar = progress::bar("checking", Unit::Bytes, size);
+    while let Some(batches) = read_batches(reader)? {
+        for (database, mut batch) in batches {
+            target.select(database)?;
+            if existing == Existing::Fail {
+                target.remove_expired(&mut batch);
+                target.check_absent(&batch)?;
+            }
+        }
+        bar.set_position(reader.offset());
+    }
+    Ok(())
+}
+
+/// Writes the records of an input of `size` bytes.
+fn write(
+    reader: &mut Reader<impl BufRead>,
+    size: u64,
+    target: &mut Target,
+    existing: Existing,
+) -> Result<Totals, ImportError> {
+    let bar = progress::bar("importing", Unit::Bytes, Some(size));
+    let mode = if existing == Existing::Replace { "replace" } else { "keep" };
+    let mut totals = Totals::default();
+    loop {
+        let line = reader.line();
+        let incomplete = |source| ImportError::Incomplete { line, mode, source };
+        let Some(batches) = read_batches(reader).map_err(|error| incomplete(error.into()))? else { return Ok(totals) };
+        for (database, mut batch) in batches {
+            target.select(database).map_err(|error| incomplete(error.into()))?;
+            totals.expired += target.remove_expired(&mut batch);
+            let kept = target.write(&batch, existing).map_err(|error| incomplete(error.into()))?;
+            totals.written += (batch.len() - kept.len()) as u64;
+            totals.kept += kept.len() as u64;
+            totals.first_kept_line = kept.into_iter().chain(totals.first_kept_line).min();
+        }
+        bar.set_position(reader.offset());
+    }
+}
+
+/// Returns the next records by database, or `None` at the end.
+fn read_batches(reader: &mut Reader<impl BufRead>) -> Result<Option<BTreeMap<Space, Batch>>, ReadError> {
+    let (mut batches, mut count, mut bytes) = (BTreeMap::<Space, Batch>::new(), 0, 0);
+    while count < BATCH_RECORDS
+        && bytes < BATCH_BYTES
+        && let Some(record) = reader.read()?
+    {
+        bytes += record.key.len() + record.value.len();
+        count += 1;
+        batches.entry(record.database.unwrap_or_default()).or_default().push((reader.line(), record));
+    }
+    Ok((count > 0).then_some(batches))
+}

@@ -1,0 +1,174 @@
+//! The report and the warnings that `skink restore` prints.
+
+use super::point;
+use crate::commands::verify::bytes;
+use crate::config::cli::RestoreArguments;
+use crate::process::ownership;
+use skink_replication::node::MAX_LEAD_MS;
+use skink_replication::restore::{ClockResetReport, REVISION_STEP, ReplayReport, Report};
+use std::fmt::Write as _;
+use std::path::Path;
+use std::time::Duration;
+use time::OffsetDateTime;
+
+/// Integers from here on are not exact in a double, which is what JavaScript and Lua clients hold them in.
+const INEXACT_FROM: u64 = 1 << 53;
+
+type Line = (&'static str, String);
+
+/// Formats the report: what was restored, and the next steps.
+pub(super) fn text(arguments: &RestoreArguments, source: &Path, report: &Report, elapsed: Duration) -> String {
+    let (source, data, restored) = (source.display(), arguments.data.display(), &report.restored);
+    let mut lines = vec![("checkpoint", format!("instance {}", report.checkpoint))];
+    lines.extend(report.replay.iter().flat_map(replay_lines));
+    lines.extend(report.point.iter().flat_map(point::lines));
+    lines.extend(report.clock_reset.iter().flat_map(clock_lines));
+    let revisions = match report.revision_steps {
+        0 => "unchanged: the source is the output of a restore, and this is an identical copy".to_string(),
+        steps => format!("advanced by {steps} step(s) of {REVISION_STEP} instances"),
+    };
+    lines.extend([
+        ("keys", restored.live_records.to_string()),
+        ("segment files", format!("{} ({})", restored.segment_files, bytes(restored.bytes))),
+        ("revisions", revisions),
+        ("continues after instance", restored.instance.to_string()),
+    ]);
+    lines.extend(ownership::describe(&arguments.data).map(|owner| ("owner", owner)));
+    let result = match restored.damaged_images.len() {
+        _ if arguments.on_demand => {
+            "ready for skink serve, which copies the segments; keep the backup until then".into()
+        }
+        _ if report.replay.as_ref().is_some_and(|replay| replay.loss.is_some()) => {
+            "restored WITH DATA LOSS; ready for skink serve".to_string()
+        }
+        0 => "all checksums verified; ready for skink serve".to_string(),
+        images => format!("complete, without {images} damaged image(s); ready for skink serve"),
+    };
+    lines.push(("result", result));
+    let mut text = format!("restored {source} to {data} in {:.1} s\n", elapsed.as_secs_f64());
+    // Writing to a string does not fail.
+    for (name, value) in lines {
+        let _ = writeln!(text, "  {name:<30} {value}");
+    }
+    if report.replay.is_some() || report.point.is_some() || report.clock_reset.is_some() {
+        let _ = writeln!(
+            text,
+            "For a cluster, restore every other replica from this directory (or from a copy of all of it) \
+             before you start it:\n  skink restore {data} --data OTHER\nDo not start any replica on its old directory again."
+        );
+    }
+    text
+}
+
+fn replay_lines(replay: &ReplayReport) -> Vec<Line> {
+    let ReplayReport { last_kept, batches, commands, undecided, duplicates, .. } = replay;
+    let mut lines = vec![
+        ("replayed from the log", format!("{batches} batches with {commands} commands")),
+        ("  not known to be decided", undecided.to_string()),
+        ("  duplicates skipped", duplicates.to_string()),
+        ("kept", format!("everything up to instance {last_kept}")),
+    ];
+    if replay.has_torn_tail {
+        lines.push(("torn last write", "left out; this replica never acknowledged it".into()));
+    }
+    let lost = match &replay.loss {
+        Some(loss) => loss.to_string(),
+        None => "nothing that this replica had accepted".into(),
+    };
+    lines.push(("lost", lost));
+    lines
+}
+
+fn clock_lines(reset: &ClockResetReport) -> Vec<Line> {
+    let ahead = match reset.ahead_ms {
+        0 => "not ahead of this machine's clock".to_string(),
+        ms => format!("{} ahead of this machine's clock", span(ms)),
+    };
+    let mut lines = vec![
+        ("ordered time", format!("reset; it was {}, {ahead}", date(reset.old_time_ms))),
+        ("expired keys dropped", reset.dropped.to_string()),
+        ("surviving deadlines", reset.deadlines.to_string()),
+    ];
+    let Some((earliest, latest)) = reset.range_ms else { return lines };
+    let shifted = match reset.shift_ms {
+        0 if reset.ahead_ms > MAX_LEAD_MS => format!(
+            "no; to keep each key's remaining time to live, restore again with --shift-deadlines={}",
+            -(reset.ahead_ms / 1000).cast_signed()
+        ),
+        0 => "no".to_string(),
+        ms => format!("{} {}", span(ms.unsigned_abs()), if ms < 0 { "earlier" } else { "later" }),
+    };
+    lines.extend([("  shifted", shifted), ("  earliest", date(earliest)), ("  latest", date(latest))]);
+    if reset.overdue > 0 {
+        lines.push(("  already past", format!("{}; these keys expire at once", reset.overdue)));
+    }
+    lines
+}
+
+/// Returns the warnings that the operator should see before starting a server on the result.
+pub(super) fn warnings(arguments: &RestoreArguments, report: &Report, now_ms: u64) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for damage in &report.restored.damaged_images {
+        warnings.push(format!(
+            "{damage}; the index image was skipped and no data is lost: the index is rebuilt when needed"
+        ));
+    }
+    for damage in report.replay.iter().flat_map(|replay| &replay.skipped_checkpoints) {
+        warnings.push(format!("{damage}; an older checkpoint and the log were used"));
+    }
+    warnings.extend(report.point.iter().flat_map(|it| point::warnings(arguments, it)));
+    if let Some(fault) = &report.restored.unprotected {
+        warnings.push(format!(
+            "the backup cannot be marked as in use ({}); do not let skink backup --keep remove it before the \
+             server has copied every segment",
+            fault.without_advice()
+        ));
+    }
+    if report.skips_later_writes {
+        warnings.push(format!(
+            "the data directory that holds {} may have newer writes in its log, and they were NOT restored; to \
+             keep them, stop its server and restore the directory itself with --force-new-cluster",
+            arguments.source.display()
+        ));
+    }
+    let ahead_ms = report.restored.time_ms.saturating_sub(now_ms);
+    if ahead_ms > MAX_LEAD_MS {
+        warnings.push(format!(
+            "the restored ordered time is {}, {} ahead of this machine's clock, so expiry will not work; if \
+             this machine's clock is right, restore again with --reset-clock",
+            date(report.restored.time_ms),
+            span(ahead_ms)
+        ));
+    }
+    if report.restored.instance.revision(0).get() >= INEXACT_FROM {
+        warnings.push("revisions now exceed 2^53: clients must hold them as 64-bit integers or as text".into());
+    }
+    warnings
+}
+
+fn date(ms: u64) -> String {
+    match OffsetDateTime::from_unix_timestamp((ms / 1000).cast_signed()) {
+        Ok(at) => format!("{} {:02}:{:02}:{:02} UTC", at.date(), at.hour(), at.minute(), at.second()),
+        Err(_) => format!("{ms} ms after 1970"),
+    }
+}
+
+fn span(ms: u64) -> String {
+    let seconds = ms / 1000;
+    match [(86_400, "days"), (3600, "hours"), (60, "minutes")].into_iter().find(|(unit, _)| seconds >= *unit) {
+        Some((unit, name)) => format!("{seconds} s ({:.1} {name})", seconds as f64 / unit as f64),
+        None => format!("{:.1} s", ms as f64 / 1000.0),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{date, span};
+
+    #[test]
+    fn formats_dates_and_spans() {
+        assert_eq!(date(1_798_670_789_999), "2026-12-30 22:46:29 UTC");
+        assert_eq!(date(u64::MAX), format!("{} ms after 1970", u64::MAX));
+        assert_eq!([span(1500), span(31_536_000_000)], ["1.5 s", "31536000 s (365.0 days)"]);
+    }
+}

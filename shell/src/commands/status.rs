@@ -1,0 +1,297 @@
+//! `skink status`: shows the state of each replica, once or continuously.
+//!
+//! ```text
+//! addresses, in order -> first server that answers -> SHOW REPLICAS, SHOW ALARMS -> a table, JSON, or lines for a
+//! piped --watch
+//! ```
+//!
+//! | exit code | meaning |
+//! | --- | --- |
+//! | 0 | every replica is serving with durable state, and no alarm is active |
+//! | 1 | a replica is not, or an alarm is active |
+//! | 2 | invalid command line |
+//! | 3 | no server answers |
+//!
+//! With `--watch`, the last poll determines the exit code. With `--safe-to-stop`, 0 and 1 tell whether it is safe to
+//! stop one more replica.
+
+mod alarms;
+mod identity;
+mod json;
+mod restorable;
+mod stop_safety;
+mod view;
+
+use crate::client::recovery::{self, Recovery};
+use crate::client::replicas::{self, ReplicaRow, ReplicasError};
+use crate::client::{AccessError, Client, ClientError, Connector, Timeouts};
+use crate::config::cli::StatusArguments;
+use crate::terminal::live::LiveArea;
+use crate::terminal::report;
+use alarms::AlarmRow;
+use restorable::RestorableRow;
+use signal_hook::consts::{SIGINT, SIGTERM};
+use skink_replication::types::alarm::Alarm;
+use std::fmt;
+use std::io::{self, ErrorKind, IsTerminal, Write};
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+use thiserror::Error;
+
+/// Short timeouts, because a user is waiting: a slower server is skipped.
+const TIMEOUTS: Timeouts = Timeouts { connect: Duration::from_secs(2), silence: Duration::from_secs(2) };
+/// Shorter timeouts for fetching recovery progress, so that a replica that is down does not delay the rest.
+const PROGRESS_TIMEOUTS: Timeouts =
+    Timeouts { connect: Duration::from_millis(200), silence: Duration::from_millis(500) };
+/// How often to check for Ctrl-C.
+const TIMEOUT: Duration = Duration::from_millis(20);
+
+/// Exit code when no server answers.
+const EXIT_UNREACHABLE: u8 = 3;
+
+/// Why the status cannot be shown.
+#[derive(Debug, Error)]
+pub enum StatusError {
+    /// Signal handlers cannot be installed.
+    #[error("cannot install signal handlers")]
+    Signals(#[source] io::Error),
+    /// The password or certificates cannot be loaded.
+    #[error(transparent)]
+    Access(#[from] AccessError),
+    /// The output cannot be written.
+    #[error("cannot write the status")]
+    Output(#[source] io::Error),
+}
+
+/// The error when no server reports the status. Holds each server's error.
+#[derive(Debug, Error)]
+pub struct NoAnswer(Vec<ReplicasError>);
+
+impl fmt::Display for NoAnswer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("cannot get the cluster status from any server")?;
+        self.0.iter().try_for_each(|error| write!(f, "\n  {error}"))?;
+        if self.is_connection_limit() {
+            let alarm = Alarm::ConnectionLimit;
+            write!(f, "\nalarm {alarm}: {}\n    to fix it, {}", alarm.summary(), alarm.action())?;
+        }
+        Ok(())
+    }
+}
+
+impl NoAnswer {
+    /// Returns whether a server is up but refused the connection at its connection limit.
+    fn is_connection_limit(&self) -> bool {
+        self.0.iter().any(|error| match error {
+            ReplicasError::Client(ClientError::Refused { text, .. }) => text.starts_with("ERR max number of clients"),
+            _ => false,
+        })
+    }
+
+    fn exit_code(&self) -> ExitCode {
+        if self.is_connection_limit() { ExitCode::FAILURE } else { ExitCode::from(EXIT_UNREACHABLE) }
+    }
+}
+
+/// What one server reports about its cluster.
+struct Report {
+    replicas: Vec<ReplicaRow>,
+    alarms: Vec<AlarmRow>,
+}
+
+impl Report {
+    fn ask(client: &mut Client) -> Result<Report, ReplicasError> {
+        Ok(Report { replicas: replicas::ask(client)?, alarms: alarms::ask(client)? })
+    }
+
+    fn is_any_serving(&self) -> bool {
+        self.replicas.iter().any(ReplicaRow::is_serving)
+    }
+
+    fn unreachable(&self) -> usize {
+        self.replicas.iter().filter(|row| row.is_unreachable()).count()
+    }
+}
+
+/// The result of one poll, and the address of the server that answered.
+#[derive(Debug)]
+struct Snapshot {
+    address: String,
+    replicas: Vec<ReplicaRow>,
+    alarms: Vec<AlarmRow>,
+    /// The address and progress of each recovering server.
+    recoveries: Vec<(String, Recovery)>,
+    /// The ranges that the server at `address` could be restored to.
+    restorable: Vec<RestorableRow>,
+    /// Whether it is safe to stop one more replica, or why not.
+    stop_safety: Result<(), String>,
+}
+
+impl Snapshot {
+    fn is_healthy(&self) -> bool {
+        self.alarms.is_empty() && self.replicas.iter().all(ReplicaRow::has_saved_all)
+    }
+
+    fn exit_code(&self) -> ExitCode {
+        if self.is_healthy() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    }
+}
+
+/// How a poll is shown.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Layout {
+    /// A table that is repainted in place.
+    Table,
+    Lines,
+    Json,
+}
+
+/// Prints the cluster's status.
+///
+/// # Errors
+/// Fails if the output cannot be written. Unhealthy or unreachable replicas are reported through the exit code.
+pub fn run(arguments: &StatusArguments) -> Result<ExitCode, StatusError> {
+    arguments.connection.connect.reject_database()?;
+    let mut servers = Servers { connector: arguments.connection.connector()?, connected: None };
+    let outcome = if arguments.watch {
+        let for_people = if io::stdout().is_terminal() { Layout::Table } else { Layout::Lines };
+        let layout = if arguments.json { Layout::Json } else { for_people };
+        watch(&mut servers, layout, Duration::from_millis(u64::from(arguments.interval_ms)))
+    } else if arguments.json {
+        let (text, code) = servers.poll(Layout::Json);
+        print(&text).map(|()| code)
+    } else {
+        match servers.snapshot(ClientError::warn_if_unresponsive) {
+            Ok(Snapshot { stop_safety, .. }) if arguments.safe_to_stop => {
+                print(&stop_safety::line(&stop_safety)).map(|()| ExitCode::from(u8::from(stop_safety.is_err())))
+            }
+            Ok(snapshot) => print(&view::table(&snapshot)).map(|()| snapshot.exit_code()),
+            Err(error) => {
+                report::print(&error);
+                Ok(error.exit_code())
+            }
+        }
+    };
+    match outcome {
+        // The reader closed the pipe. Exit as if killed by SIGPIPE, because 0 would mean that the cluster is healthy.
+        Err(StatusError::Output(error)) if error.kind() == ErrorKind::BrokenPipe => Ok(ExitCode::from(128 + 13)),
+        outcome => outcome,
+    }
+}
+
+/// Polls and prints the status until a signal arrives.
+fn watch(servers: &mut Servers, layout: Layout, interval: Duration) -> Result<ExitCode, StatusError> {
+    let must_stop = Arc::new(AtomicBool::new(false));
+    for signal in [SIGINT, SIGTERM] {
+        signal_hook::flag::register(signal, Arc::clone(&must_stop)).map_err(StatusError::Signals)?;
+    }
+    let mut area = LiveArea::new(io::stdout());
+    loop {
+        let looked = Instant::now();
+        let (text, code) = servers.poll(layout);
+        if layout == Layout::Table {
+            area.paint(&text).map_err(StatusError::Output)?;
+        } else {
+            print(&text)?;
+        }
+        while looked.elapsed() < interval {
+            if must_stop.load(Ordering::Relaxed) {
+                return Ok(code);
+            }
+            std::thread::sleep(TIMEOUT.min(interval));
+        }
+        if must_stop.load(Ordering::Relaxed) {
+            return Ok(code);
+        }
+    }
+}
+
+fn print(text: &str) -> Result<(), StatusError> {
+    let mut out = io::stdout().lock();
+    out.write_all(text.as_bytes()).and_then(|()| out.flush()).map_err(StatusError::Output)
+}
+
+/// The servers to query, in order, until one reports a serving replica. A stalled or partitioned server knows nothing
+/// about its peers.
+struct Servers {
+    connector: Connector,
+    /// The connection to the server that answered last.
+    connected: Option<(String, Client)>,
+}
+
+impl Servers {
+    /// Returns the current status or the error as text, and the exit code.
+    fn poll(&mut self, layout: Layout) -> (String, ExitCode) {
+        // A warning would disturb a repainted table, and JSON has the error of each server.
+        let polled = self.snapshot(|_| {});
+        let text = match (layout, &polled) {
+            (Layout::Json, _) => {
+                let servers = identity::ask_all(&self.connector, TIMEOUTS);
+                json::line(polled.as_ref().ok(), polled.as_ref().err().map(ToString::to_string), &servers)
+            }
+            (Layout::Table, Ok(snapshot)) => view::table(snapshot),
+            (Layout::Lines, Ok(snapshot)) => view::lines(snapshot),
+            (_, Err(error)) => crate::terminal::sanitize::sanitize(&format!("{error}\n")),
+        };
+        (text, polled.map_or_else(|error| error.exit_code(), |snapshot| snapshot.exit_code()))
+    }
+
+    fn snapshot(&mut self, on_skip: fn(&ClientError)) -> Result<Snapshot, NoAnswer> {
+        // Reuse the last connection. If that fails, reconnect and try the addresses in order.
+        if let Some((address, mut client)) = self.connected.take()
+            && let Ok(report) = Report::ask(&mut client)
+            && (report.is_any_serving() || self.connector.servers().len() == 1)
+        {
+            return Ok(self.complete_snapshot(address, client, report));
+        }
+        let (mut errors, mut answers) = (Vec::new(), Vec::new());
+        for (address, access) in self.connector.servers() {
+            let client = Client::connect_as(access, address, TIMEOUTS).map_err(ReplicasError::from);
+            let answer = client.and_then(|mut client| Ok((Report::ask(&mut client)?, client)));
+            if let Err(ReplicasError::Client(error)) = &answer {
+                on_skip(error);
+            }
+            match answer {
+                Ok((report, client)) if report.is_any_serving() => {
+                    return Ok(self.complete_snapshot(address.clone(), client, report));
+                }
+                Ok((report, client)) => answers.push((address.clone(), client, report)),
+                Err(error) => errors.push(error),
+            }
+        }
+        let best = answers.into_iter().min_by_key(|(.., report)| report.unreachable());
+        let (address, client, report) = best.ok_or(NoAnswer(errors))?;
+        Ok(self.complete_snapshot(address, client, report))
+    }
+
+    fn complete_snapshot(&mut self, address: String, mut client: Client, report: Report) -> Snapshot {
+        let Report { replicas, alarms } = report;
+        let stop_safety = stop_safety::ask(&mut client);
+        let restorable = restorable::ask(&mut client);
+        let own = recovery::ask(&mut client);
+        if own.is_ok() {
+            self.connected = Some((address.clone(), client));
+        }
+        let mut reported = vec![(address.clone(), own.ok().flatten())];
+        // Each server reports only its own recovery.
+        if !replicas.iter().all(ReplicaRow::is_serving) {
+            for (other, access) in self.connector.servers().iter().filter(|(other, _)| *other != address) {
+                let client = Client::connect_as(access, other, PROGRESS_TIMEOUTS);
+                let asked = client.and_then(|mut client| recovery::ask(&mut client));
+                reported.push((other.clone(), asked.ok().flatten()));
+            }
+        }
+        let in_progress =
+            |(address, recovery): (String, Option<Recovery>)| Some((address, recovery.filter(Recovery::goes_on)?));
+        Snapshot {
+            address,
+            replicas,
+            alarms,
+            restorable,
+            stop_safety,
+            recoveries: reported.into_iter().filter_map(in_progress).collect(),
+        }
+    }
+}

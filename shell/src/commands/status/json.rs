@@ -1,0 +1,107 @@
+//! The output of `skink status --json`. `docs/reference/command-line.md` documents its fields, which scripts rely on.
+
+use super::Snapshot;
+use super::alarms::AlarmRow;
+use super::identity::{Identity, Server};
+use super::restorable::RestorableRow;
+use crate::client::recovery::Recovery;
+use crate::client::replicas::ReplicaRow;
+use crate::terminal::numbers::json_integer;
+use serde_json::{Value, json};
+
+/// Formats the status as one line. Without a snapshot, no server reported the status, and `error` says why.
+pub(super) fn line(snapshot: Option<&Snapshot>, error: Option<String>, servers: &[Server]) -> String {
+    let replicas = snapshot.iter().flat_map(|it| it.replicas.iter().map(|row| replica(row, it, servers)));
+    let document = json!({
+        "healthy": snapshot.is_some_and(Snapshot::is_healthy),
+        "safe_to_stop": snapshot.is_some_and(|snapshot| snapshot.stop_safety.is_ok()),
+        "unsafe_to_stop_reason": snapshot.map_or(error.as_ref(), |snapshot| snapshot.stop_safety.as_ref().err()),
+        "source": snapshot.map(|snapshot| &snapshot.address),
+        "error": error,
+        "replicas": replicas.collect::<Value>(),
+        "alarms": snapshot.iter().flat_map(|snapshot| &snapshot.alarms).map(alarm).collect::<Value>(),
+        "restorable": snapshot.iter().flat_map(|snapshot| &snapshot.restorable).map(range).collect::<Value>(),
+        "servers": servers.iter().map(server).collect::<Value>(),
+    });
+    format!("{document}\n")
+}
+
+fn replica(row: &ReplicaRow, snapshot: &Snapshot, servers: &[Server]) -> Value {
+    let identified = || servers.iter().filter_map(|server| Some((&server.address, server.identity.as_ref().ok()?)));
+    let (address, identity) = identified().find(|(_, identity)| identity.replica == row.replica).unzip();
+    let recovery = snapshot.recoveries.iter().find(|(recovering, _)| Some(recovering) == address);
+    json!({
+        "replica": json_integer(row.replica),
+        "role": row.role,
+        "state": row.state,
+        "reachable": !row.is_unreachable(),
+        "client_address": address,
+        "advertised_address": row.address,
+        "sentinel_address": row.sentinel,
+        "peer_address": identified().find_map(|(_, identity)| identity.peer_addresses.get(&row.replica)),
+        "version": identity.map(|identity| &identity.version),
+        "decided": json_integer(row.decided),
+        "executed": json_integer(row.executed),
+        "durable": json_integer(row.durable),
+        "checkpoint": json_integer(row.checkpoint),
+        "lag": json_integer(row.lag),
+        "recovery": recovery.map(|(_, recovery)| progress(recovery)),
+    })
+}
+
+fn progress(recovery: &Recovery) -> Value {
+    let value = |text: &str| match text.parse::<u64>() {
+        Ok(number) => json_integer(number),
+        Err(_) if text.is_empty() => Value::Null,
+        Err(_) => text.into(),
+    };
+    recovery.values().map(|(name, text)| (name, value(text))).collect()
+}
+
+fn alarm(AlarmRow { replica, name, detail, action }: &AlarmRow) -> Value {
+    let replica = replica.parse::<u64>().ok().map(json_integer);
+    json!({ "replica": replica, "name": name, "detail": detail, "action": action })
+}
+
+fn range(row: &RestorableRow) -> Value {
+    let revision = |text: &str| text.parse::<u64>().ok().map(json_integer);
+    json!({
+        "first_time": row.first_time,
+        "last_time": row.last_time,
+        "first_revision": revision(&row.first_revision),
+        "last_revision": revision(&row.last_revision),
+    })
+}
+
+fn server(Server { address, identity }: &Server) -> Value {
+    let replica = identity.as_ref().ok().map(|Identity { replica, .. }| json_integer(*replica));
+    json!({ "address": address, "replica": replica, "error": identity.as_ref().err() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{AlarmRow, Identity, Server, Snapshot, Value, json, line};
+    use crate::client::recovery::tests::recovery;
+    use crate::client::replicas::tests::replica;
+
+    #[test]
+    fn large_numbers_alarms_and_recoveries_are_exact() {
+        let alarm = AlarmRow { replica: "2".into(), name: "low_disk".into(), detail: "\"".into(), action: "a".into() };
+        let snapshot = Snapshot {
+            address: "b:1".into(),
+            replicas: vec![replica(1, "leader", "serving", (1 << 53) - 1), replica(2, "follower", "saving", 1 << 53)],
+            alarms: vec![alarm],
+            restorable: Vec::new(),
+            stop_safety: Ok(()),
+            recoveries: vec![("b:1".into(), recovery(&[("state", "catching up"), ("left_batches", "3")]).unwrap())],
+        };
+        let identity = Ok(Identity { replica: 2, version: "9".into(), peer_addresses: [].into() });
+        let text = line(Some(&snapshot), None, &[Server { address: "b:1".into(), identity }]);
+        let status: Value = serde_json::from_str(&text).unwrap();
+        let (first, second) = (&status["replicas"][0], &status["replicas"][1]);
+        assert_eq!([&first["decided"], &second["decided"]], [&json!((1_u64 << 53) - 1), &json!("9007199254740992")]);
+        assert_eq!([&first["recovery"], &second["recovery"]["left_batches"]], [&Value::Null, &json!(3)]);
+        assert_eq!(status["alarms"], json!([{ "replica": 2, "name": "low_disk", "detail": "\"", "action": "a" }]));
+        assert_eq!(status["healthy"], false);
+    }
+}

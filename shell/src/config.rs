@@ -1,0 +1,6 @@
+//! What the user asks for: the command line, environment variables and the configuration file.
+
+pub(crate) mod cli;
+pub(crate) mod environment;
+pub(crate) mod point_in_time;
+pub(crate) mod settings;

@@ -1,0 +1,206 @@
+//! `skink shell`: runs statements and Redis commands from a terminal, a pipe or the command line.
+//!
+//! ```text
+//! text (editor, stdin, -c, .read) -> Splitter -> Unit -> Session -> request -> reply -> View -> stdout
+//! ```
+//!
+//! Non-interactive input stops at the first error, because later commands may depend on the one that failed.
+
+mod block;
+mod complete;
+mod connection;
+mod cursor;
+mod dot;
+mod encoding;
+mod help;
+mod helper;
+mod history;
+mod interactive;
+mod interrupt;
+mod keys;
+mod mistakes;
+mod pager;
+mod render;
+mod script;
+mod selection;
+mod session;
+mod split;
+mod syntax;
+mod transaction;
+
+use crate::client::{AccessArguments, AccessError, ClientError, Connector, ServerList};
+use crate::config::cli::ShellArguments;
+use crate::config::settings::{LogFormat, LogLevel};
+use crate::process::logging;
+use connection::Connection;
+use render::Mode;
+use script::Source;
+use session::{Outcome, Session, Settings};
+use skink_engine::error::Fault;
+use skink_server::{RunningServer, ServerConfig, StartError, start};
+use std::fs::File;
+use std::io::{self, ErrorKind, IsTerminal, Read, Write};
+use std::net::{Ipv4Addr, SocketAddr};
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+use std::process::ExitCode;
+use tempfile::NamedTempFile;
+use thiserror::Error;
+
+/// Maximum buffered length of an unterminated statement, in bytes. It exceeds the server's request limit.
+const MAX_HELD_LEN: usize = 64 << 20;
+
+/// A fatal error of the shell.
+#[derive(Debug, Error)]
+pub enum ShellError {
+    /// The connection to the server failed.
+    #[error(transparent)]
+    Client(#[from] ClientError),
+    /// The password or certificates cannot be loaded.
+    #[error(transparent)]
+    Access(#[from] AccessError),
+    /// The shell's private server failed to start.
+    #[error("cannot start the server on {data}")]
+    Start {
+        /// The data directory.
+        data: String,
+        /// The cause.
+        source: StartError,
+    },
+    /// The data directory holds no database, and `--create` was not given.
+    #[error("{0} holds no database; check the path, or pass --create to create one")]
+    NoDatabase(String),
+    /// This user must not write to the data directory.
+    #[error(transparent)]
+    Directory(Fault),
+    /// The private server's password file cannot be created.
+    #[error(
+        "cannot create a temporary password file for the shell's private server; set TMPDIR to a writable directory"
+    )]
+    Password(#[source] io::Error),
+    /// The shell's private server failed.
+    #[error("the server stopped because of a fault")]
+    Fault(#[source] Fault),
+    /// The input cannot be read.
+    #[error("cannot read the input")]
+    Input(#[source] io::Error),
+    /// The input looks like UTF-16 or UTF-32, but is not valid UTF-16.
+    #[error("the input is neither UTF-8 nor valid UTF-16; save it as UTF-8")]
+    Encoding,
+    /// The user pressed Ctrl-C during a request.
+    #[error("cancelled; a request that was already sent may still take effect")]
+    Cancelled,
+    /// The server answered a request of a cursor with an error.
+    #[error("{0}")]
+    Refused(String),
+    /// A streamed result ended early.
+    #[error("the result is incomplete: it stopped after {rows} rows")]
+    Incomplete {
+        /// The number of rows printed.
+        rows: usize,
+        /// The cause.
+        source: Box<ShellError>,
+    },
+    /// The handler or thread that lets Ctrl-C cancel a request cannot be set up.
+    #[error("cannot watch for Ctrl-C")]
+    Interrupt(#[source] io::Error),
+    /// One of the other errors stopped a script.
+    #[error("stopped at {location}")]
+    Script {
+        /// The line, and the file if there is one.
+        location: String,
+        /// The cause.
+        source: Box<ShellError>,
+    },
+    /// A statement exceeds the buffer limit.
+    #[error("a statement is not terminated within {} MiB", MAX_HELD_LEN >> 20)]
+    Endless,
+    /// A script ends inside a statement that deletes a range.
+    #[error("the input ends in a DELETE WHERE without ;, so it may be truncated; the statement was not run")]
+    Unterminated,
+    /// The output cannot be written.
+    #[error("cannot write the results")]
+    Output(#[source] io::Error),
+    /// The line editor failed.
+    #[error("the line editor failed")]
+    Editor(#[source] rustyline::error::ReadlineError),
+}
+
+/// Runs the shell.
+///
+/// # Errors
+/// Fails on an I/O error with the server, the terminal, or the input or output.
+pub fn run(arguments: &ShellArguments) -> Result<ExitCode, ShellError> {
+    let Some(data) = &arguments.data else {
+        return run_session(arguments, arguments.connection.connector()?, "");
+    };
+    crate::process::ownership::check_user(data).map_err(ShellError::Directory)?;
+    if !arguments.create && lacks_database(data) {
+        return Err(ShellError::NoDatabase(data.display().to_string()));
+    }
+    // Every local user can reach the private server's port, so it needs a password.
+    let password = password_file().map_err(ShellError::Password)?;
+    let password_file = Some(password.path().to_path_buf());
+    let access = AccessArguments { password_file: password_file.clone(), ..AccessArguments::default() };
+    let config = ServerConfig {
+        users: password_file.map(skink_server::UserFile::Passwords),
+        ..ServerConfig::new(data.clone(), SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))
+    };
+    // Log only warnings and errors, to keep the session readable.
+    logging::subscribe(std::env::var_os("RUST_LOG").is_none().then_some(LogLevel::Warn), LogFormat::Text, io::stderr);
+    let server = start(config).map_err(|source| ShellError::Start { data: data.display().to_string(), source })?;
+    let outcome = Connector::new(&ServerList::of(server.address().to_string()), &access)
+        .map_err(ShellError::Access)
+        .and_then(|connector| run_session(arguments, connector, "a private server on "));
+    stop(server)?;
+    outcome
+}
+
+/// Returns whether `data` certainly holds no database. The server explains every other problem when it starts.
+fn lacks_database(data: &Path) -> bool {
+    matches!(data.join("FORMAT").try_exists(), Ok(false))
+}
+
+/// Creates a temporary file with a random password that only this user can read.
+fn password_file() -> io::Result<NamedTempFile> {
+    let mut random = [0; 16];
+    File::open("/dev/urandom")?.read_exact(&mut random)?;
+    let mut file = NamedTempFile::with_prefix("skink-shell-")?;
+    writeln!(file, "{:032x}", u128::from_le_bytes(random))?;
+    Ok(file)
+}
+
+fn stop(server: RunningServer) -> Result<(), ShellError> {
+    server.stopper().stop();
+    server.wait().map_err(ShellError::Fault)
+}
+
+fn run_session(arguments: &ShellArguments, connector: Connector, whose: &str) -> Result<ExitCode, ShellError> {
+    let mut out = io::stdout();
+    let in_terminal = out.is_terminal();
+    let interactive = arguments.text.is_none() && io::stdin().is_terminal();
+    let settings = Settings {
+        mode: Mode::Table,
+        timing: interactive,
+        pager: true,
+        in_terminal,
+        fit_terminal: in_terminal && arguments.text.is_none(),
+    };
+    let mut session = Session::new(Connection::open(connector)?, settings);
+    let outcome = match &arguments.text {
+        Some(text) => {
+            let mut text = text.as_bytes();
+            let source = if text.trim_ascii_end().contains(&b'\n') { Source::Lines } else { Source::OneLine };
+            script::run(&mut session, &mut text, source, &mut out)
+        }
+        None if interactive => interactive::run(&mut session, whose, !arguments.no_history, &mut out),
+        None => script::run(&mut session, &mut io::stdin().lock(), Source::Stdin, &mut out),
+    };
+    match outcome {
+        Ok(outcome) if outcome == Outcome::Failed || session.end() == Outcome::Failed => Ok(ExitCode::FAILURE),
+        Ok(_) => Ok(ExitCode::SUCCESS),
+        // The reader closed the pipe, and the remaining input was not executed. Exit as if killed by SIGPIPE.
+        Err(ShellError::Output(error)) if error.kind() == ErrorKind::BrokenPipe => Ok(ExitCode::from(128 + 13)),
+        Err(error) => Err(error),
+    }
+}

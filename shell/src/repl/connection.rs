@@ -1,0 +1,208 @@
+//! The shell's connection, which fails over to the next server when it breaks.
+//!
+//! A request is sent a second time only if that is harmless: it is a read, or the server refused it with `CLUSTERDOWN`.
+//! Nothing is resent while a `MULTI` or `WATCH` is open, because those end with their connection.
+
+use super::ShellError;
+use super::interrupt::Interrupt;
+use super::selection::Selection;
+use super::transaction::{Admission, Transaction};
+use crate::client::{Client, ClientError, Connector, Reply, Timeouts};
+use crate::terminal::report;
+use skink_engine::key::Space;
+use std::net::Shutdown;
+use std::time::Duration;
+
+/// Whether a request may be sent again after its connection failed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Resend {
+    /// The request changes nothing.
+    Harmless,
+    /// The request may have taken effect.
+    Never,
+}
+
+/// A connection to one of several servers, and the state that the server keeps for it.
+#[derive(Debug)]
+pub struct Connection {
+    /// The servers, with the credentials and database of the command line.
+    configured: Connector,
+    /// The same servers, with the credentials of the last successful `AUTH` and the selected database.
+    connector: Connector,
+    /// The server that was connected last.
+    address: String,
+    /// `None` after a failure, until the next request reconnects.
+    client: Option<Client>,
+    /// Whether that server failed its last request, so that the others are tried first.
+    has_failed: bool,
+    transaction: Transaction,
+    selection: Selection,
+    /// Cancels requests in an interactive session.
+    interrupt: Option<Interrupt>,
+}
+
+impl Connection {
+    /// Connects to the first server that answers.
+    ///
+    /// # Errors
+    /// Fails if none does.
+    pub fn open(connector: Connector) -> Result<Connection, ClientError> {
+        let client = connector.connect(Timeouts::default())?;
+        Ok(Connection {
+            configured: connector.clone(),
+            connector,
+            address: client.address().to_string(),
+            client: Some(client),
+            has_failed: false,
+            transaction: Transaction::default(),
+            selection: Selection::Settled,
+            interrupt: None,
+        })
+    }
+
+    /// Makes requests end with [`ShellError::Cancelled`] when `interrupt` is raised.
+    pub fn cancel_on(&mut self, interrupt: Interrupt) {
+        self.interrupt = Some(interrupt);
+    }
+
+    /// Returns whether a `MULTI` is waiting for its `EXEC`.
+    pub fn is_in_transaction(&self) -> bool {
+        self.transaction.is_open()
+    }
+
+    /// Returns the database of the next command, or `None` after a failed `SELECT`.
+    pub fn database(&self) -> Option<Space> {
+        match self.selection {
+            Selection::Settled => Some(self.connector.database()),
+            Selection::Queued(database) => Some(database),
+            Selection::Failed => None,
+        }
+    }
+
+    /// Returns the `HOST:PORT` of the server that was connected last.
+    pub fn address(&self) -> &str {
+        &self.address
+    }
+
+    /// Returns the servers with this connection's credentials and database, and the address of the current one.
+    pub fn server(&self) -> (Connector, String) {
+        let mut connector = self.connector.clone();
+        connector.select(self.database().unwrap_or(connector.database()));
+        (connector, self.address.clone())
+    }
+
+    /// Waits between two requests.
+    ///
+    /// # Errors
+    /// Fails after Ctrl-C.
+    pub fn pause(&self, duration: Duration) -> Result<(), ShellError> {
+        match &self.interrupt {
+            Some(interrupt) => interrupt.sleep(duration)?,
+            None => std::thread::sleep(duration),
+        }
+        Ok(())
+    }
+
+    /// Sends a request, unless it belongs to a transaction that was lost with its connection or follows a failed
+    /// `SELECT`.
+    ///
+    /// # Errors
+    /// Fails if no server can be reached, if the outcome of the request is unknown, or after Ctrl-C.
+    pub fn request(&mut self, arguments: &[&[u8]], resend: Resend) -> Result<Reply, ShellError> {
+        // A request that is never sent to a dead connection has no unknown outcome.
+        if self.client.take_if(|client| client.is_closed()).is_some() {
+            self.transaction.on_disconnect(b"");
+        }
+        let name = arguments.first().copied().unwrap_or_default();
+        let was_in_multi = self.transaction.is_open();
+        let result = match (self.transaction.admit(name), self.selection.refusal(name)) {
+            (Admission::Refused(why), _) | (Admission::Send, Some(why)) => return Ok(Reply::Error(why.into())),
+            (Admission::Done, _) => Ok(Reply::Status("OK".into())),
+            (Admission::Send, None) => self.send_to_any(arguments, resend),
+        };
+        if let Some(database) = self.selection.follow(arguments, result.as_ref().ok(), was_in_multi) {
+            self.connector.select(database);
+        }
+        let reply = result.inspect_err(|_| self.transaction.on_disconnect(name))?;
+        self.transaction.answered(name, &reply);
+        if name.eq_ignore_ascii_case(b"RESET") {
+            // RESET clears the user and the database, so reconnect with those of the command line.
+            (self.client, self.connector) = (None, self.configured.clone());
+        } else if let Some((user, password)) = credentials(arguments, &reply) {
+            self.connector.log_in(user, password);
+        }
+        Ok(reply)
+    }
+
+    fn send_to_any(&mut self, arguments: &[&[u8]], resend: Resend) -> Result<Reply, ShellError> {
+        let mut others = if self.transaction.is_active() { 0 } else { self.connector.servers().len() - 1 };
+        loop {
+            let client = match self.client.take() {
+                Some(client) => client,
+                None => self.reconnect()?,
+            };
+            let result = self.send(client, arguments);
+            self.has_failed = matches!(result, Err(ShellError::Client(_)));
+            match result {
+                Ok(Reply::Error(text)) if others > 0 && text.starts_with("CLUSTERDOWN ") => self.client = None,
+                Err(ShellError::Client(error)) if others > 0 && resend == Resend::Harmless => {
+                    error.warn_if_unresponsive()
+                }
+                result => return result,
+            }
+            (others, self.has_failed) = (others - 1, true);
+        }
+    }
+
+    /// Sends a request, and keeps the client if it is answered.
+    fn send(&mut self, mut client: Client, arguments: &[&[u8]]) -> Result<Reply, ShellError> {
+        let (reply, client) = match &self.interrupt {
+            None => (client.request(arguments), client),
+            Some(interrupt) => {
+                let socket = client.clone_socket()?;
+                let arguments: Vec<Vec<u8>> = arguments.iter().map(|argument| argument.to_vec()).collect();
+                let request =
+                    move || (client.request(&arguments.iter().map(Vec::as_slice).collect::<Vec<_>>()), client);
+                interrupt.wait_for(request).inspect_err(|_| drop(socket.shutdown(Shutdown::Both)))?
+            }
+        };
+        let reply = reply?;
+        self.client = Some(client);
+        Ok(reply)
+    }
+
+    /// Connects to the same server again, or tries it last if it has failed.
+    fn reconnect(&mut self) -> Result<Client, ShellError> {
+        let (connector, address, has_failed) = (self.connector.clone(), self.address.clone(), self.has_failed);
+        let connect = move || match has_failed {
+            true => connector.fail_over(&address, Timeouts::default()),
+            false => connector.reconnect(&address, Timeouts::default()),
+        };
+        let client = match &self.interrupt {
+            None => connect()?,
+            Some(interrupt) => interrupt.wait_for(connect)??,
+        };
+        if client.address() != self.address {
+            report::warn(&format!("{} is unavailable; connected to {}", self.address, client.address()));
+            self.address = client.address().to_string();
+        }
+        Ok(client)
+    }
+}
+
+/// Returns the user and password of an `AUTH` or `HELLO` that succeeded.
+fn credentials<'a>(arguments: &[&'a [u8]], reply: &Reply) -> Option<(&'a [u8], &'a [u8])> {
+    let is = |word: &[u8], keyword: &str| word.eq_ignore_ascii_case(keyword.as_bytes());
+    match (arguments, reply) {
+        (_, Reply::Error(_)) => None,
+        (_, Reply::Status(status)) if status == "QUEUED" => None,
+        (&[name, password], _) if is(name, "AUTH") => Some((b"default", password)),
+        (&[name, user, password], _) if is(name, "AUTH") => Some((user, password)),
+        (&[name, _, auth, user, password, ..] | &[name, _, _, _, auth, user, password], _)
+            if is(name, "HELLO") && is(auth, "AUTH") =>
+        {
+            Some((user, password))
+        }
+        _ => None,
+    }
+}

@@ -1,0 +1,128 @@
+//! Output formats that never truncate values: list, vertical, and CSV and JSON, which preserve every byte.
+//!
+//! Each function writes one page. `before` is the number of rows in earlier pages, or `None` for the first page.
+
+use super::cell::{Cell, json_string};
+use super::view::Grid;
+use crate::terminal::sanitize::sanitize;
+use std::io::{self, Write};
+
+/// Writes the column names, then one row per line, with `|` between the columns.
+pub fn write_list(grid: &Grid, before: Option<usize>, now_ms: u64, out: &mut dyn Write) -> io::Result<()> {
+    if before.is_none() {
+        writeln!(out, "{}", grid.columns.join("|"))?;
+    }
+    for row in &grid.rows {
+        let row: Vec<String> = row.iter().map(|cell| cell.to_text(None, now_ms)).collect();
+        writeln!(out, "{}", row.join("|"))?;
+    }
+    Ok(())
+}
+
+/// Writes each row as a heading and one line per column.
+pub fn write_vertical(grid: &Grid, before: Option<usize>, now_ms: u64, out: &mut dyn Write) -> io::Result<()> {
+    let width = grid.columns.iter().map(|column| column.chars().count()).max().unwrap_or(0);
+    for (row, number) in grid.rows.iter().zip(before.unwrap_or(0) + 1..) {
+        writeln!(out, "-- row {number}")?;
+        for (column, cell) in grid.columns.iter().zip(row) {
+            writeln!(out, "{column:width$} | {}", cell.to_text(None, now_ms))?;
+        }
+    }
+    Ok(())
+}
+
+/// Writes a header and the rows.
+pub fn write_csv(grid: &Grid, before: Option<usize>, in_terminal: bool, out: &mut dyn Write) -> io::Result<()> {
+    if before.is_none() {
+        let names: Vec<Cell> = grid.columns.iter().map(|column| Cell::Text(field_name(column))).collect();
+        write_csv_row(&names, in_terminal, out)?;
+    }
+    grid.rows.iter().try_for_each(|row| write_csv_row(row, in_terminal, out))
+}
+
+/// Writes a row, quoted as in RFC 4180. Values keep their bytes, except on a terminal.
+pub fn write_csv_row(row: &[Cell], in_terminal: bool, out: &mut dyn Write) -> io::Result<()> {
+    let mut line = row.iter().map(csv_field).collect::<Vec<_>>().join(&b',');
+    line.push(b'\n');
+    if in_terminal { write!(out, "{}", sanitize(&String::from_utf8_lossy(&line))) } else { out.write_all(&line) }
+}
+
+/// Formats a field. An empty string is quoted, and an absent value is not.
+fn csv_field(cell: &Cell) -> Vec<u8> {
+    let bytes = match cell {
+        Cell::Bytes(bytes) => bytes.as_slice(),
+        Cell::Text(text) => text.as_bytes(),
+        Cell::Integer(number) | Cell::Expires(Some(number)) => return number.to_string().into_bytes(),
+        Cell::Expires(None) | Cell::Null => return Vec::new(),
+    };
+    if !bytes.is_empty() && !bytes.iter().any(|byte| b",\"\r\n".contains(byte)) {
+        return bytes.to_vec();
+    }
+    let escaped = bytes.split(|byte| *byte == b'"').collect::<Vec<_>>().join(&b"\"\""[..]);
+    [&b"\""[..], &escaped, b"\""].concat()
+}
+
+/// Writes an array of objects on one line, without its closing bracket.
+pub fn write_json(grid: &Grid, before: Option<usize>, out: &mut dyn Write) -> io::Result<()> {
+    let names: Vec<String> = grid.columns.iter().map(|column| json_string(&field_name(column))).collect();
+    if before.is_none() {
+        out.write_all(b"[")?;
+    }
+    for (row, number) in grid.rows.iter().zip(before.unwrap_or(0)..) {
+        out.write_all(if number == 0 { b"{" } else { b",{" })?;
+        for (column, (name, cell)) in names.iter().zip(row).enumerate() {
+            let comma = if column == 0 { "" } else { "," };
+            write!(out, "{comma}{name}:{}", cell.to_json())?;
+        }
+        out.write_all(b"}")?;
+    }
+    Ok(())
+}
+
+/// Returns a column's name in JSON and CSV, which give the absolute expiry time instead of the time remaining.
+fn field_name(column: &str) -> String {
+    match column {
+        "expires in" => "expires_at_ms".to_string(),
+        other => other.replace(' ', "_"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::repl::render::cell::Cell;
+    use crate::repl::render::view::{Grid, View};
+    use crate::repl::render::{Mode, Printer};
+
+    fn grid() -> View {
+        let columns = ["key", "value", "revision", "expires in"].map(str::to_string).to_vec();
+        let row = |key: &str, value: &[u8], expires| {
+            vec![Cell::Bytes(key.into()), Cell::Bytes(value.to_vec()), Cell::Integer(7), Cell::Expires(expires)]
+        };
+        View::Grid(Grid {
+            columns,
+            rows: vec![row("a", b"say \"hi\"", None), row("b", b"\xff", Some(61_000))],
+            counted: true,
+        })
+    }
+
+    #[test]
+    fn list_has_one_row_per_line() {
+        let mut out = Vec::new();
+        Printer::new(Mode::List, false, None, 0).view(&grid(), &mut out).unwrap();
+        let expected = "key|value|revision|expires in\na|say \"hi\"|7|never\nb|X'ff'|7|1m 1s\n";
+        assert_eq!(String::from_utf8(out).unwrap(), expected);
+    }
+
+    #[test]
+    fn json_is_an_array_of_objects() {
+        let mut out = Vec::new();
+        Printer::new(Mode::Json, false, None, 0).view(&grid(), &mut out).unwrap();
+        Printer::new(Mode::Json, false, None, 0).view(&View::Message("OK".to_string()), &mut out).unwrap();
+        let expected = concat!(
+            r#"[{"key":"a","value":"say \"hi\"","revision":7,"expires_at_ms":null},"#,
+            r#"{"key":"b","value":{"hex":"ff"},"revision":7,"expires_at_ms":61000}]"#,
+            "\n{\"result\":\"OK\"}\n",
+        );
+        assert_eq!(String::from_utf8(out).unwrap(), expected);
+    }
+}

@@ -1,0 +1,156 @@
+//! Prints one result in an output mode. A table may arrive in several pages.
+
+use super::cell::{Cell, json_string};
+use super::view::{Grid, View};
+use super::{Mode, list};
+use crate::terminal::table::Table;
+use std::io::{self, Write};
+
+/// The state of printing one result.
+#[derive(Debug)]
+pub struct Printer {
+    mode: Mode,
+    in_terminal: bool,
+    now_ms: u64,
+    table: Table,
+    /// The number of rows printed, or `None` before the header.
+    rows: Option<usize>,
+}
+
+impl Printer {
+    /// Starts a result. Tables are fitted to `width`, and expiries are relative to `now_ms`.
+    pub fn new(mode: Mode, in_terminal: bool, width: Option<usize>, now_ms: u64) -> Printer {
+        Printer { mode, in_terminal, now_ms, table: Table::new(width), rows: None }
+    }
+
+    /// Returns the number of rows printed so far.
+    pub fn rows(&self) -> usize {
+        self.rows.unwrap_or(0)
+    }
+
+    /// Prints a whole result.
+    ///
+    /// # Errors
+    /// Fails if the write fails.
+    pub fn view(mut self, view: &View, out: &mut dyn Write) -> io::Result<()> {
+        match (view, self.mode) {
+            (View::Grid(grid), _) => self.page(grid, out).and_then(|()| self.finish(grid.counted, out)),
+            (View::Message(text), Mode::Json) => writeln!(out, "{{\"result\":{}}}", json_string(text)),
+            (View::Message(text), Mode::Csv) => list::write_csv_row(&[Cell::Text(text.clone())], self.in_terminal, out),
+            (View::Message(text), _) => writeln!(out, "{text}"),
+            (View::Error(text), Mode::Json) => writeln!(out, "{{\"error\":{}}}", json_string(text)),
+            // The session prints errors on stderr.
+            (View::Error(_), _) => Ok(()),
+        }
+    }
+
+    /// Prints more rows of a table, after its header if they are the first.
+    ///
+    /// # Errors
+    /// Fails if the write fails.
+    pub fn page(&mut self, grid: &Grid, out: &mut dyn Write) -> io::Result<()> {
+        let before = self.rows;
+        self.rows = Some(self.rows() + grid.rows.len());
+        match self.mode {
+            Mode::Table => {
+                let most = self.table.max_cell_chars();
+                let rows = grid
+                    .rows
+                    .iter()
+                    .map(|row| row.iter().map(|cell| (cell.to_text(most, self.now_ms), cell.is_number())).collect());
+                self.table.write(&grid.columns, rows.collect(), out)
+            }
+            Mode::Vertical => list::write_vertical(grid, before, self.now_ms, out),
+            Mode::Csv => list::write_csv(grid, before, self.in_terminal, out),
+            Mode::List => list::write_list(grid, before, self.now_ms, out),
+            Mode::Json => list::write_json(grid, before, out),
+        }
+    }
+
+    /// Ends a table after its last page. `is_counted` asks for the number of rows, in the modes that show it.
+    ///
+    /// # Errors
+    /// Fails if the write fails.
+    pub fn finish(self, is_counted: bool, out: &mut dyn Write) -> io::Result<()> {
+        self.table.finish(out)?;
+        match (self.mode, self.rows()) {
+            (Mode::Table, 1) if is_counted => writeln!(out, "(1 row)"),
+            (Mode::Table, rows) if is_counted => writeln!(out, "({rows} rows)"),
+            (Mode::Vertical, 0) => writeln!(out, "(0 rows)"),
+            (Mode::Json, _) => writeln!(out, "]"),
+            _ => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Cell, Grid, Mode, Printer, View};
+    use unicode_width::UnicodeWidthStr;
+
+    #[test]
+    fn pages_look_like_one_result() {
+        let grid = |keys: &[&str]| Grid {
+            columns: vec!["key".into()],
+            rows: keys.iter().map(|key| vec![Cell::Text(key.to_string())]).collect(),
+            counted: true,
+        };
+        for mode in Mode::ALL {
+            let (mut whole, mut paged) = (Vec::new(), Vec::new());
+            Printer::new(mode, false, None, 0).view(&View::Grid(grid(&["first", "b", "c"])), &mut whole).unwrap();
+            let mut printer = Printer::new(mode, false, None, 0);
+            for keys in [&["first", "b"][..], &["c"], &[]] {
+                printer.page(&grid(keys), &mut paged).unwrap();
+            }
+            printer.finish(true, &mut paged).unwrap();
+            assert_eq!(String::from_utf8(paged), String::from_utf8(whole));
+        }
+    }
+
+    fn shown(value: &[u8], width: Option<usize>) -> String {
+        let columns = ["key", "value", "revision", "expires in"].map(str::to_string).to_vec();
+        let row = vec![
+            Cell::Bytes(b"user:1".to_vec()),
+            Cell::Bytes(value.to_vec()),
+            Cell::Integer(65_536),
+            Cell::Expires(Some(60_000)),
+        ];
+        let mut out = Vec::new();
+        Printer::new(Mode::Table, false, width, 0)
+            .view(&View::Grid(Grid { columns, rows: vec![row], counted: true }), &mut out)
+            .unwrap();
+        String::from_utf8(out).unwrap()
+    }
+
+    #[test]
+    fn table_shows_rows_and_count() {
+        let expected = "\
+┌────────┬───────┬──────────┬────────────┐
+│ key    ┆ value ┆ revision ┆ expires in │
+╞════════╪═══════╪══════════╪════════════╡
+│ user:1 ┆ Ann   ┆    65536 ┆ 1m 0s      │
+└────────┴───────┴──────────┴────────────┘
+(1 row)
+";
+        assert_eq!(shown(b"Ann", None), expected);
+        assert_eq!(shown(b"Ann", Some(80)), expected);
+    }
+
+    #[test]
+    fn long_values_are_truncated_only_in_terminal() {
+        let value = vec![b'x'; 10_000];
+        for line in shown(&value, Some(60)).lines() {
+            assert!(line.width() <= 60, "{line}");
+        }
+        assert!(shown(&value, Some(60)).contains('…'));
+        assert!(shown(&value, None).contains(&"x".repeat(10_000)));
+    }
+
+    #[test]
+    fn empty_result_is_table() {
+        let mut out = Vec::new();
+        let grid = Grid { columns: vec!["key".to_string()], rows: vec![], counted: true };
+        Printer::new(Mode::Table, false, Some(80), 0).view(&View::Grid(grid), &mut out).unwrap();
+        assert!(String::from_utf8(out).unwrap().ends_with("(0 rows)\n"));
+    }
+}

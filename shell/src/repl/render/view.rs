@@ -1,0 +1,288 @@
+//! Interprets a reply according to the statement that it answers.
+//!
+//! A reply of an unexpected shape, as from a newer server, is shown as it is and never dropped.
+
+use super::cell::Cell;
+use super::redis;
+use crate::client::Reply;
+use crate::terminal::sanitize::sanitize;
+use skink_server::statement::{Statement, StatementKind};
+
+/// The displayable result of one statement.
+#[derive(Debug, Clone, PartialEq)]
+pub enum View {
+    /// A table.
+    Grid(Grid),
+    /// A status or other text.
+    Message(String),
+    /// An error.
+    Error(String),
+}
+
+/// A table of results.
+#[derive(Debug, Clone, PartialEq, Default)]
+pub struct Grid {
+    /// The column names.
+    pub columns: Vec<String>,
+    /// The rows, each as long as `columns`.
+    pub rows: Vec<Vec<Cell>>,
+    /// Whether to print the number of rows.
+    pub counted: bool,
+}
+
+impl Grid {
+    fn one(column: &str, cell: Cell) -> View {
+        View::Grid(Grid { columns: vec![column.to_string()], rows: vec![vec![cell]], counted: false })
+    }
+}
+
+/// Converts the reply to `statements` into views. `statements` is empty if the shell could not parse the text.
+pub fn views(statements: &[Statement], reply: &Reply) -> Vec<View> {
+    match (statements, reply) {
+        ([Statement::Command { kind: StatementKind::Transaction(kinds), .. }], Reply::Array(replies))
+            if kinds.len() == replies.len() && !kinds.is_empty() =>
+        {
+            kinds.iter().zip(replies).map(|(kind, reply)| view(Some(kind), reply)).collect()
+        }
+        ([Statement::Command { kind, .. }], reply) => vec![view(Some(kind), reply)],
+        ([Statement::Show(_)], Reply::Array(rows)) if let Some(grid) = shown_grid(rows) => vec![View::Grid(grid)],
+        ([Statement::Backup { .. } | Statement::Compact], Reply::Array(fields)) if fields.len().is_multiple_of(2) => {
+            let pairs = fields.chunks_exact(2).map(|pair| (pair[0].clone(), pair[1].clone()));
+            vec![View::Grid(pairs_grid(&pairs.collect::<Vec<_>>()))]
+        }
+        ([Statement::Explain(_)], Reply::Array(lines)) if let Some(lines) = texts(lines) => {
+            vec![View::Message(sanitize(&lines.join("\n")))]
+        }
+        (_, reply) => vec![view(None, reply)],
+    }
+}
+
+fn view(kind: Option<&StatementKind>, reply: &Reply) -> View {
+    match (kind, reply) {
+        (_, Reply::Error(text)) => View::Error(text.clone()),
+        (_, Reply::Status(text)) => View::Message(sanitize(text)),
+        (Some(StatementKind::Read | StatementKind::ReadMany | StatementKind::ReadWhere), reply)
+            if let Some(grid) = page_of_records(reply) =>
+        {
+            View::Grid(grid)
+        }
+        (Some(StatementKind::Create | StatementKind::Update | StatementKind::Upsert), Reply::Integer(number)) => {
+            Grid::one("revision", Cell::Integer(*number))
+        }
+        (Some(StatementKind::Delete), Reply::Integer(number)) => Grid::one("deleted", Cell::Integer(*number)),
+        (Some(StatementKind::Count), Reply::Integer(number)) => Grid::one("count", Cell::Integer(*number)),
+        (Some(_), Reply::Integer(number)) => Grid::one("value", Cell::Integer(*number)),
+        (_, Reply::Map(pairs)) => View::Grid(pairs_grid(pairs)),
+        (_, Reply::Array(rows)) if !rows.is_empty() && rows.iter().all(|row| matches!(row, Reply::Map(_))) => {
+            View::Grid(maps_grid(rows))
+        }
+        (_, Reply::Bulk(text) | Reply::Verbatim(text)) => {
+            let text = String::from_utf8_lossy(text);
+            View::Message(sanitize(text.trim_end()))
+        }
+        (_, reply) => View::Message(redis::tree(reply).trim_end().to_string()),
+    }
+}
+
+/// Converts rows of key, value, revision and expiry to a table. Returns `None` for any other reply.
+pub fn page_of_records(reply: &Reply) -> Option<Grid> {
+    let Reply::Array(rows) = reply else { return None };
+    let columns = ["key", "value", "revision", "expires in"].map(str::to_string).to_vec();
+    Some(Grid { columns, rows: rows.iter().map(record).collect::<Option<_>>()?, counted: true })
+}
+
+/// Returns the cells of a `[key, value, revision, expiry]` reply, or `None` for any other shape.
+fn record(reply: &Reply) -> Option<Vec<Cell>> {
+    let Reply::Array(fields) = reply else { return None };
+    let [key @ Reply::Bulk(_), value @ Reply::Bulk(_), revision @ Reply::Integer(_), expiry] = fields.as_slice() else {
+        return None;
+    };
+    let expiry = match expiry {
+        Reply::Integer(at_ms) => Cell::Expires(Some(*at_ms)),
+        Reply::Null => Cell::Expires(None),
+        _ => return None,
+    };
+    Some(vec![cell(key), cell(value), cell(revision), expiry])
+}
+
+/// Builds a table from a `SHOW` reply, whose first row holds the column names.
+fn shown_grid(rows: &[Reply]) -> Option<Grid> {
+    let (names, rows) = rows.split_first()?;
+    let Reply::Array(names) = names else { return None };
+    let columns: Vec<String> = texts(names)?.iter().map(|name| sanitize(name)).collect();
+    let row = |row: &Reply| match row {
+        Reply::Array(cells) if cells.len() == columns.len() => Some(cells.iter().map(cell).collect()),
+        _ => None,
+    };
+    let mut rows = rows.iter().map(row).collect::<Option<Vec<Vec<Cell>>>>()?;
+    // Right-align numeric columns. Digests are hexadecimal, even when they contain no letter.
+    for column in (0..columns.len()).filter(|column| columns[*column] != "digest") {
+        let numbers = rows.iter().map(|row| number(&row[column])).collect::<Option<Vec<Cell>>>();
+        for (row, number) in rows.iter_mut().zip(numbers.into_iter().flatten()) {
+            row[column] = number;
+        }
+    }
+    // The row count is useful for lists such as segments, but not for name-value tables.
+    let counted = columns != ["name", "value"];
+    Some(Grid { rows, counted, columns })
+}
+
+/// Converts a cell that holds a decimal number to an integer cell.
+fn number(cell: &Cell) -> Option<Cell> {
+    let Cell::Bytes(bytes) = cell else { return None };
+    let number: i64 = std::str::from_utf8(bytes).ok()?.parse().ok()?;
+    // Text such as `007` would not survive the conversion.
+    (number.to_string().as_bytes() == bytes).then_some(Cell::Integer(number))
+}
+
+/// Returns the replies as text, if all are bulk strings.
+fn texts(replies: &[Reply]) -> Option<Vec<String>> {
+    let text = |reply: &Reply| match reply {
+        Reply::Bulk(bytes) => Some(String::from_utf8_lossy(bytes).into_owned()),
+        _ => None,
+    };
+    replies.iter().map(text).collect()
+}
+
+/// Builds a table with one name and value per row.
+fn pairs_grid(pairs: &[(Reply, Reply)]) -> Grid {
+    let rows = pairs.iter().map(|(name, value)| vec![cell(name), cell(value)]).collect();
+    Grid { columns: vec!["name".to_string(), "value".to_string()], rows, counted: false }
+}
+
+/// Builds a table with one row per map. The columns are all map keys, in order of first appearance.
+fn maps_grid(maps: &[Reply]) -> Grid {
+    let mut columns: Vec<String> = Vec::new();
+    for map in maps {
+        let Reply::Map(pairs) = map else { continue };
+        for (name, _) in pairs {
+            let name = cell(name).to_text(None, 0);
+            if !columns.contains(&name) {
+                columns.push(name);
+            }
+        }
+    }
+    let value_of = |map: &Reply, column: &String| {
+        match map {
+            Reply::Map(pairs) => pairs.iter().find(|(name, _)| cell(name).to_text(None, 0) == *column),
+            _ => None,
+        }
+        .map_or(Cell::Null, |(_, value)| cell(value))
+    };
+    let rows = maps.iter().map(|map| columns.iter().map(|column| value_of(map, column)).collect()).collect();
+    Grid { columns, rows, counted: true }
+}
+
+fn cell(reply: &Reply) -> Cell {
+    match reply {
+        Reply::Bulk(bytes) | Reply::Verbatim(bytes) => Cell::Bytes(bytes.clone()),
+        Reply::Status(text) | Reply::Error(text) | Reply::BigNumber(text) => Cell::Text(text.clone()),
+        Reply::Integer(number) => Cell::Integer(*number),
+        Reply::Boolean(value) => Cell::Text(value.to_string()),
+        Reply::Double(number) => Cell::Text(number.to_string()),
+        Reply::Null => Cell::Null,
+        Reply::Array(_) | Reply::Set(_) | Reply::Map(_) | Reply::Push(_) => {
+            Cell::Text(redis::tree(reply).trim_end().replace('\n', ", "))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Cell, Grid, View, views};
+    use crate::client::Reply;
+    use skink_server::statement::{Limits, parse_script};
+
+    fn bulk(text: &str) -> Reply {
+        Reply::Bulk(text.as_bytes().to_vec())
+    }
+
+    fn row(key: &str, expiry: Reply) -> Reply {
+        Reply::Array(vec![bulk(key), bulk("v"), Reply::Integer(7), expiry])
+    }
+
+    fn views_of(text: &str, reply: &Reply) -> Vec<View> {
+        views(&parse_script(text.as_bytes(), Limits::default()).unwrap_or_default(), reply)
+    }
+
+    #[test]
+    fn all_digit_digest_stays_text() {
+        let row = |cells: [&str; 2]| Reply::Array(cells.map(bulk).to_vec());
+        let reply = Reply::Array(vec![row(["keys", "digest"]), row(["0", "0000000000000000"])]);
+        let [View::Grid(grid)] = &views_of("SHOW SEGMENTS", &reply)[..] else { panic!("no grid") };
+        assert_eq!(grid.rows, [[Cell::Integer(0), Cell::Bytes(vec![b'0'; 16])]]);
+    }
+
+    #[test]
+    fn reads_are_rows() {
+        let reply = Reply::Array(vec![row("a", Reply::Null), row("b", Reply::Integer(99))]);
+        let [View::Grid(grid)] = &views_of("READ 'a', 'b'", &reply)[..] else { panic!("no grid") };
+        assert_eq!(grid.columns, ["key", "value", "revision", "expires in"]);
+        assert_eq!(grid.rows[1][0], Cell::Bytes(b"b".to_vec()));
+        assert_eq!([&grid.rows[0][3], &grid.rows[1][3]], [&Cell::Expires(None), &Cell::Expires(Some(99))]);
+    }
+
+    #[test]
+    fn integer_column_is_named_by_statement() {
+        for (text, name) in [("COUNT", "count"), ("DELETE 'a'", "deleted"), ("INCREMENT 'a'", "value")] {
+            assert_eq!(views_of(text, &Reply::Integer(3)), [Grid::one(name, Cell::Integer(3))]);
+        }
+    }
+
+    #[test]
+    fn transaction_has_one_view_per_statement() {
+        let reply = Reply::Array(vec![Reply::Status("OK".to_string()), Reply::Integer(1)]);
+        let expected = [View::Message("OK".to_string()), Grid::one("deleted", Cell::Integer(1))];
+        assert_eq!(views_of("BEGIN; CREATE 'a' = 'b'; DELETE 'c'; COMMIT", &reply), expected);
+    }
+
+    #[test]
+    fn unexpected_replies_are_still_shown() {
+        let odd = Reply::Array(vec![Reply::Integer(1), bulk("x")]);
+        for text in ["READ 'a'", "FROBNICATE", "BEGIN; READ 'a'; COMMIT"] {
+            assert_eq!(views_of(text, &odd), [View::Message("1) (integer) 1\n2) \"x\"".to_string())], "{text}");
+        }
+    }
+
+    #[test]
+    fn show_reply_starts_with_column_names() {
+        let row = |cells: [&str; 2]| Reply::Array(cells.map(bulk).to_vec());
+        let reply = Reply::Array(vec![row(["replica", "state"]), row(["1", "serving"])]);
+        let [View::Grid(grid)] = &views_of("SHOW REPLICAS", &reply)[..] else { panic!("no grid") };
+        assert_eq!((grid.columns.join(" "), grid.rows.len(), grid.counted), ("replica state".to_string(), 1, true));
+        assert_eq!(grid.rows[0], [Cell::Integer(1), Cell::Bytes(b"serving".to_vec())]);
+        let [View::Grid(grid)] = &views_of("SHOW CONFIG", &Reply::Array(vec![row(["name", "value"])]))[..] else {
+            panic!("no grid")
+        };
+        assert_eq!((grid.rows.len(), grid.counted), (0, false));
+        let ragged = Reply::Array(vec![row(["replica", "state"]), Reply::Array(vec![bulk("1")])]);
+        assert!(matches!(&views_of("SHOW REPLICAS", &ragged)[..], [View::Message(_)]));
+    }
+
+    #[test]
+    fn backup_reply_has_one_row_per_field() {
+        let reply = Reply::Array(vec![bulk("keys"), Reply::Integer(7), bulk("bytes"), Reply::Integer(9)]);
+        let [View::Grid(grid)] = &views_of("BACKUP TO '/x'", &reply)[..] else { panic!("no grid") };
+        assert_eq!(grid.rows[1], [Cell::Bytes(b"bytes".to_vec()), Cell::Integer(9)]);
+    }
+
+    #[test]
+    fn explanations_are_lines() {
+        let reply = Reply::Array(vec![bulk("write 'a'"), bulk("ordered")]);
+        assert_eq!(views_of("EXPLAIN DELETE 'a'", &reply), [View::Message("write 'a'\nordered".to_string())]);
+    }
+
+    #[test]
+    fn maps_are_tables() {
+        let name = |text: &str| Reply::Status(text.to_string());
+        let first = Reply::Map(vec![(name("id"), Reply::Integer(1)), (name("state"), bulk("up"))]);
+        let second = Reply::Map(vec![(name("id"), Reply::Integer(2)), (name("lag"), Reply::Integer(5))]);
+        let [View::Grid(grid)] = &views_of("SHOW REPLICAS", &Reply::Array(vec![first.clone(), second]))[..] else {
+            panic!("no grid")
+        };
+        assert_eq!(grid.columns, ["id", "state", "lag"]);
+        assert_eq!(grid.rows[1], [Cell::Integer(2), Cell::Null, Cell::Integer(5)]);
+        let [View::Grid(grid)] = &views_of("SHOW STATUS", &first)[..] else { panic!("no grid") };
+        assert_eq!(grid.rows.len(), 2);
+    }
+}

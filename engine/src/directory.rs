@@ -49,7 +49,7 @@ const FOLDERS: [&str; 5] = ["catalog", "segments", "images", "checkpoints", "log
 const OTHERS: &[&str] = &[
     HISTORY,
     ARCHIVE,
-    OUTLINE,
+    WAL_INDEX,
     LAZY_RESTORE,
     "BACKUP.new",
     "FORMAT",
@@ -68,7 +68,7 @@ const OTHERS: &[&str] = &[
 /// The names allowed before `FORMAT` exists. Any other entry could be a foreign file that startup would remove.
 const BEFORE_FORMAT: [&str; 5] = ["FORMAT.new", label::NAME, "LABEL.new", "LOCK", "lost+found"];
 const ARCHIVE: &str = "archive";
-const OUTLINE: &str = "outline";
+const WAL_INDEX: &str = "outline";
 const HISTORY: &str = "history";
 const HOLDS: &str = "HOLDS";
 const LAZY_RESTORE: &str = "BACKUP";
@@ -557,14 +557,14 @@ impl Directory {
     }
 
     /// Returns the folder of the WAL's sidecar index.
-    pub fn outline(&self) -> PathBuf {
-        self.root.join(OUTLINE)
+    pub fn wal_index(&self) -> PathBuf {
+        self.root.join(WAL_INDEX)
     }
 
     /// Returns a handle to the WAL's files and their sidecar index, without IO.
     pub fn log_files(&self, environment: &Environment, format: &Format) -> LogFiles {
         let options = LogOptions { file_len: format.log_file_len, ..LogOptions::default() };
-        LogFiles::new(environment, &self.log(), options, format.directory).with_outline(&self.outline())
+        LogFiles::new(environment, &self.log(), options, format.directory).with_index(&self.wal_index())
     }
 
     /// Returns the folder of the WAL.

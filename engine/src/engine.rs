@@ -187,8 +187,8 @@ impl Engine {
     /// Like [`Engine::pin`], for a long-lived pin that serves the whole state to a recovering replica. While it exists,
     /// the engine compacts less, since that would free nothing. Do not use it for client reads, which
     /// may keep some cut pinned at all times.
-    pub fn pin_lasting(self: &Arc<Self>, instance: Instance, now_ms: u64) -> PinnedCut {
-        self.store.pin_lasting(instance, now_ms)
+    pub fn pin_long_lived(self: &Arc<Self>, instance: Instance, now_ms: u64) -> PinnedCut {
+        self.store.pin_long_lived(instance, now_ms)
     }
 
     // Segments
@@ -330,8 +330,8 @@ impl Engine {
     }
 
     /// Returns whether writes would still be accepted after using another `bytes` bytes.
-    pub fn has_room_for(&self, bytes: u64) -> bool {
-        self.space.has_room_for(bytes)
+    pub fn has_space_for(&self, bytes: u64) -> bool {
+        self.space.has_space_for(bytes)
     }
 
     /// Returns whether writes are refused for lack of space.
@@ -532,8 +532,8 @@ impl Engine {
 
     /// Returns the latest corruption skipped since the previous call, by the expiry scan or by a compaction that ran
     /// during a checkpoint.
-    pub fn take_damage(&self) -> Option<Fault> {
-        self.maintenance.take_damage()
+    pub fn take_corruption(&self) -> Option<Fault> {
+        self.maintenance.take_corruption()
     }
 
     /// Performs one step of removing obsolete files and returns whether work remains. Call it from a background thread.

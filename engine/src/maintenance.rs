@@ -28,7 +28,7 @@ use std::time::Duration;
 pub(crate) const WRITE_BEHIND_STEPS: usize = 16;
 
 /// The longest time that maintenance skips a corrupt segment. On a full disk the segment cannot grow to end the pause.
-const DAMAGE_PAUSE: Duration = Duration::from_secs(300);
+const CORRUPTION_PAUSE: Duration = Duration::from_secs(300);
 
 /// The components that maintenance works on.
 pub(crate) struct Components {
@@ -129,7 +129,7 @@ impl Maintenance {
                 let now = self.store.segments()[*index].cut();
                 now.generation == then.generation
                     && now.length <= then.length + then.length / 4
-                    && self.data.now() < *at + DAMAGE_PAUSE
+                    && self.data.now() < *at + CORRUPTION_PAUSE
             });
             (progress.next_segment, progress.damaged.iter().map(|(index, ..)| *index).collect::<Vec<_>>())
         };
@@ -146,15 +146,15 @@ impl Maintenance {
             let (dead, live) = (installed.dead_bytes(), installed.cut().totals.live_bytes);
             let tolerated = if is_full || installed.is_nearly_full() {
                 live / 7
-            } else if self.store.has_lasting_pin() {
+            } else if self.store.has_long_lived_pin() {
                 // The pin keeps the old file, so compaction frees only what was written since.
                 3 * live
             } else {
                 tolerance.dead_in_file(live)
             };
-            let slows_range_reads = segment.slows_range_reads() && dead > 0 && !self.store.has_lasting_pin();
+            let slows_range_reads = segment.slows_range_reads() && dead > 0 && !self.store.has_long_lived_pin();
             let wants = installed.length() > tolerance.min_file && dead > tolerated
-                || tolerance == Tolerance::IDLE && installed.is_oversized() && !self.store.has_lasting_pin();
+                || tolerance == Tolerance::IDLE && installed.is_oversized() && !self.store.has_long_lived_pin();
             let compaction = deadest == Some(index) || (wants || slows_range_reads) && self.may_compact(live);
             let (image, imaged, can_wait) =
                 (installed.wants_image() && !is_full, installed.imaged(), installed.can_wait_for_image());
@@ -193,11 +193,11 @@ impl Maintenance {
             // A hand-off needs the tombstones. It also cancels a compaction in progress.
             if cut().generation == generation && !self.store.is_adopting() {
                 let live_bytes = cut().totals.live_bytes;
-                if !request.admit(!self.space.has_room_for(live_bytes), self.space.free_bytes()?) {
+                if !request.admit(!self.space.has_space_for(live_bytes), self.space.free_bytes()?) {
                     return Ok(());
                 }
-                if !self.space.has_room_to_compact(live_bytes) {
-                    request.fail("the disk has no room for the copy of a segment; free some space");
+                if !self.space.has_space_to_compact(live_bytes) {
+                    request.fail("the disk has no space for the copy of a segment; free some space");
                     return Ok(());
                 }
                 drop(self.store.lock_segment(index)?);
@@ -215,7 +215,7 @@ impl Maintenance {
     /// Returns whether a file with `live` live bytes may be compacted now. A hand-off needs the tombstones, and a
     /// compaction that runs out of space has only starved other writers.
     fn may_compact(&self, live: u64) -> bool {
-        !self.store.is_adopting() && self.space.has_room_to_compact(live)
+        !self.store.is_adopting() && self.space.has_space_to_compact(live)
     }
 
     fn compact_segment(&self, index: usize, progress: &dyn Fn(u64)) -> Result<(), Fault> {
@@ -240,7 +240,7 @@ impl Maintenance {
         let segments = self.store.segments();
         let sound = || (0..segments.len()).filter(|index| segments[*index].is_installed() && !damaged.contains(index));
         let dead: u64 = sound().map(|index| segments[index].dead_bytes()).sum();
-        if dead <= tolerance.dead_in_all(self.store.live_bytes(), segments.len()) || self.store.has_lasting_pin() {
+        if dead <= tolerance.dead_in_all(self.store.live_bytes(), segments.len()) || self.store.has_long_lived_pin() {
             return None;
         }
         // A large file may have the most dead bytes and yet be too expensive to copy.
@@ -273,7 +273,7 @@ impl Maintenance {
     /// expiring keys. Returns the expired keys and the next cursor, which is 0 at the end.
     ///
     /// The keys are not deleted here but by a replicated `KeyspaceCommand::Sweep` command (E2). On
-    /// corruption the rest of the segment is skipped; see [`Maintenance::take_damage`].
+    /// corruption the rest of the segment is skipped; see [`Maintenance::take_corruption`].
     ///
     /// # Errors
     /// Fails on an IO error.
@@ -313,7 +313,7 @@ impl Maintenance {
 
     /// Returns the latest corruption skipped since the previous call, by the expiry scan or by a compaction that ran
     /// during a checkpoint.
-    pub(crate) fn take_damage(&self) -> Option<Fault> {
+    pub(crate) fn take_corruption(&self) -> Option<Fault> {
         self.progress.lock().unreported.take()
     }
 

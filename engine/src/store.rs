@@ -80,8 +80,8 @@ impl Store {
     }
 
     /// Returns whether a [long-lived](Store::pin_lasting) pin exists.
-    pub(crate) fn has_lasting_pin(&self) -> bool {
-        self.pins.is_any_lasting()
+    pub(crate) fn has_long_lived_pin(&self) -> bool {
+        self.pins.is_any_long_lived()
     }
 
     /// Hashes a key with the cluster's seed.

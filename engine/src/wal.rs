@@ -13,7 +13,7 @@
 
 mod file;
 mod frame;
-mod outline;
+mod index;
 mod reader;
 mod tail;
 mod writer;
@@ -25,8 +25,8 @@ pub use file::{LogFiles, LogOptions};
 #[cfg(feature = "testing")]
 pub(crate) use frame::{FrameHead, HEAD_LEN};
 pub use frame::{FrameKind, MAX_FRAME_OVERHEAD};
-pub use outline::Outline;
+pub use index::WalIndex;
 #[cfg(feature = "testing")]
-pub(crate) use outline::around as outline_around;
+pub(crate) use index::around as index_around;
 pub use reader::{BodyReader, Frame, LogScan, damaged, salvage, salvage_live, scan, scan_with};
 pub use writer::LogWriter;

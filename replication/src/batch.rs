@@ -28,12 +28,12 @@ const PREFIX_LEN: usize = 6;
 const USUAL_COMMANDS: usize = 512;
 
 /// Maximum bytes that a batch's header and framing take in the WAL.
-const HEADER_ROOM: usize = 1024;
+const HEADER_RESERVE: usize = 1024;
 
 /// Returns the maximum total [`Command::size`] of a batch, given the maximum body length of a WAL frame in bytes. A
 /// batch within this limit fits in the WAL and can be decoded.
 pub fn max_len(max_body_len: usize) -> usize {
-    max_body_len.min(MAX_PLAIN_LEN) - HEADER_ROOM
+    max_body_len.min(MAX_PLAIN_LEN) - HEADER_RESERVE
 }
 
 const PLAIN: u16 = 2 * COMMANDS_VERSION;

@@ -63,7 +63,7 @@ use crate::node::flow_control::FlowControl;
 use crate::node::health::Health;
 use crate::node::health::takeover::Takeover;
 use crate::node::membership::{Discovery, Members};
-use crate::parallelizer::executor::ParallelExecutor;
+use crate::parallelizer::driver::ParallelExecutor;
 use crate::paxos::{CheckpointMetadata, Configuration, Event, MembershipChange, ReplicaId, SessionNumber};
 use crate::recovery::{Recovery, install_all_segments};
 use crate::types::address::Advertised;
@@ -536,9 +536,9 @@ impl Node {
         let core = &mut self.core;
         // With a full disk or without a quorum, the same keys would be proposed again and again.
         let (count, bytes) = core.ordering.batches.unawaited();
-        let has_room = !core.lacks_disk_space() && count < MAX_SWEEPS && bytes < MAX_SWEEP_BYTES;
+        let has_capacity = !core.lacks_disk_space() && count < MAX_SWEEPS && bytes < MAX_SWEEP_BYTES;
         // During replay, keys that have expired in the old state are removed by the sweeps among the old commands.
-        if core.ordering.leads() && core.refusal().is_none() && has_room && !core.is_replaying() {
+        if core.ordering.leads() && core.refusal().is_none() && has_capacity && !core.is_replaying() {
             // One command per key, so that executing one out of order does not depend on the other keys.
             let commands = keys
                 .into_iter()

@@ -16,7 +16,7 @@
 //! Parallelizers differ in how much longer they delay it and in their overhead; see `docs/internals/parallelizer.md`.
 
 mod bitmap;
-pub mod executor;
+pub mod driver;
 mod footprint;
 mod graph;
 pub mod pool;

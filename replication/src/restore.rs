@@ -12,14 +12,14 @@
 //! whole [`REVISION_STEP`] later, and a client's stale revision matches nothing that is written from then on.
 
 mod clock;
-mod history;
 mod replay;
+mod source;
 mod survivor;
 mod target;
 
 pub use clock::{ClockReset, ClockResetReport, DeadlineShift};
-pub use history::History;
 pub use replay::{Flush, Landmark, PointReport};
+pub use source::History;
 pub use survivor::{Loss, LossCause, ReplayReport};
 pub use target::{Target, format_range, format_time};
 

@@ -20,10 +20,10 @@ mod cluster;
 mod corruption;
 mod disk_space;
 mod expiry_guard;
-mod handover;
 mod health;
 mod job;
 mod joining;
+mod leadership_transfer;
 mod log_preparation;
 mod members;
 mod options;
@@ -49,7 +49,7 @@ pub use crate::core::peers::users::UsersFingerprint;
 use crate::log_reader::upgrade;
 use crate::node::ChangeReply;
 use crate::node::{Node, ReadAhead, ReadBatch, ReadyReads};
-use crate::parallelizer::executor::{OnEngine, Workers};
+use crate::parallelizer::driver::{OnEngine, Workers};
 use crate::parallelizer::pool::{self, TimeSlices};
 use crate::paxos::MembershipChange;
 use crate::recovery::{RecoveryMode, RecoveryReport};
@@ -61,9 +61,9 @@ use clock::AgreedClock;
 use corruption::Corruption;
 use disk_space::DiskSpaceCheck;
 use expiry_guard::ExpiryGuard;
-use handover::Handover;
 use job::{Queue, SHUTTING_DOWN};
 use joining::Joined;
+use leadership_transfer::LeadershipTransfer;
 use log_preparation::LogPreparation;
 use parking_lot::Mutex;
 use responder::SharedTransport;
@@ -165,7 +165,7 @@ pub(crate) struct Shared {
     expiry_guard: ExpiryGuard,
     room: Mutex<DiskSpaceCheck>,
     pulse: Pulse,
-    handover: Handover,
+    leadership_transfer: LeadershipTransfer,
     clock: Arc<AgreedClock>,
     turns: Option<Arc<TimeSlices>>,
 }
@@ -196,7 +196,7 @@ impl Shared {
             expiry_guard: ExpiryGuard::new(node.ordered_time()),
             room: Mutex::default(),
             pulse: Pulse::default(),
-            handover: Handover::default(),
+            leadership_transfer: LeadershipTransfer::default(),
             clock,
             turns: node.time_slices(),
         }
@@ -386,7 +386,7 @@ impl Replica {
                 tracing::error!(%fault, "replica thread exiting");
             }
             shared.has_stopped.store(true, Ordering::Release);
-            shared.handover.finish();
+            shared.leadership_transfer.finish();
             result
         })?;
         Ok(Replica { shared, thread: Mutex::new(Some(thread)), standalone })
@@ -595,19 +595,19 @@ impl Replica {
     /// Begins a graceful shutdown: tells the peers, and hands over the leadership. The replica serves requests until
     /// [`Replica::stop`] is called.
     pub fn begin_shutdown(&self) {
-        self.shared.handover.begin();
+        self.shared.leadership_transfer.begin();
         let _ = self.shared.push(Job::BeginShutdown);
     }
 
     /// Blocks until [`Replica::begin_shutdown`] has been called and another replica leads, none can, or a second has
     /// passed. Also returns when the replica has stopped.
-    pub fn wait_for_handover(&self) {
-        self.shared.handover.wait();
+    pub fn wait_for_leadership_transfer(&self) {
+        self.shared.leadership_transfer.wait();
     }
 
     /// Returns whether the replica is shutting down or has stopped.
     pub fn is_stopping(&self) -> bool {
-        self.shared.handover.has_begun() || self.shared.queue.lock().is_closed
+        self.shared.leadership_transfer.has_begun() || self.shared.queue.lock().is_closed
     }
 
     /// Stops the replica gracefully: refuses new requests, executes the submitted batches and takes a final checkpoint.

@@ -149,12 +149,12 @@ impl Connection {
                 };
             }
             let was_blocked = !self.can_start();
-            if self.pipeline.output().len() >= MAX_OUTPUT || self.pipeline.is_turn_over() {
+            if self.pipeline.output().len() >= MAX_OUTPUT || self.pipeline.is_slice_over() {
                 // Yield between chunks of large replies, and between expensive reads. Other connections may free reply
                 // memory that this one needs.
                 self.pipeline.output_mut().note_if_full();
                 tokio::task::yield_now().await;
-                self.pipeline.begin_turn();
+                self.pipeline.begin_slice();
             }
             if std::future::poll_fn(|cx| self.poll_events(cx, has_more, was_blocked)).await.is_err() {
                 return;
@@ -175,7 +175,7 @@ impl Connection {
     /// Starts a limited number of requests, so that replies are sent in between. Returns whether it hit the limit.
     fn start_burst(&mut self) -> bool {
         let (mut started, end) = (0, self.pipeline.output().len() + MAX_OUTPUT);
-        let is_over = |pipeline: &Pipeline| pipeline.output().len() >= end || pipeline.is_turn_over();
+        let is_over = |pipeline: &Pipeline| pipeline.output().len() >= end || pipeline.is_slice_over();
         while started < MAX_BURST && !is_over(&self.pipeline) && self.can_start() {
             let reply_start = self.pipeline.output().len();
             if !self.start_next() {

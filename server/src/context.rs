@@ -38,7 +38,7 @@ pub struct ServerContext {
     /// The connection limit and its counters.
     pub admission: Arc<Admission>,
     /// The highest connection limit that the open file limit allows.
-    pub room_for_connections: usize,
+    pub connection_capacity: usize,
     /// The open client connections.
     pub clients: Arc<Clients>,
     /// The Sentinel port, if it is enabled.

@@ -305,12 +305,12 @@ impl Proxy {
     }
 
     /// Returns whether another batch may be sent now.
-    fn has_room(&self, state: &State) -> bool {
+    fn has_capacity(&self, state: &State) -> bool {
         let parked = self.replica.statistics().parked_batches.load(Ordering::Relaxed) as usize;
         let bytes = state.in_flight.values().map(|batch| batch.bytes).sum();
         let payload_bytes = state.in_flight.values().map(|batch| batch.payload_bytes).sum();
         let in_flight_totals = InFlightTotals { batches: state.in_flight.len(), bytes, payload_bytes };
-        self.quota.has_room(in_flight_totals, parked, state.pending_bytes >= MAX_BATCH_BYTES)
+        self.quota.has_capacity(in_flight_totals, parked, state.pending_bytes >= MAX_BATCH_BYTES)
     }
 
     /// Returns whether commands are waiting for a slot that may be freed by parking, which produces no outcome.
@@ -324,7 +324,7 @@ impl Proxy {
         self.flush_reads();
         let mut state = self.state.borrow_mut();
         state.turn = None;
-        while !state.pending.is_empty() && self.has_room(&state) {
+        while !state.pending.is_empty() && self.has_capacity(&state) {
             let count = state.pending.len().min(MAX_BATCH_COMMANDS);
             let (mut commands, mut owners) = (Vec::with_capacity(count), Vec::with_capacity(count));
             let (mut len, mut bytes) = (0, 0);

@@ -10,7 +10,7 @@
 //! A single table ([`table`]) describes every command and drives lookup, arity checks, `COMMAND` and `HELP`. Its rows
 //! are defined next to their parsers, in one file per command family.
 
-pub mod catalog;
+pub mod command_info;
 pub(crate) mod names;
 pub mod syntax;
 pub mod table;

@@ -24,7 +24,7 @@ use crate::sentinel::Sentinel;
 use crate::sentinel::topology::Topology;
 use crate::util::log_limiter::LogLimiter;
 use io_thread::ShutdownSignals;
-use limits::{check_server_memory, room_for_connections};
+use limits::{check_server_memory, connection_capacity};
 use listener::Listener;
 use skink_engine::directory::Directory;
 use skink_engine::env::Environment;
@@ -185,7 +185,7 @@ pub fn start_reporting(config: ServerConfig, on_waiting: fn()) -> Result<Running
     let environment = Environment::real();
     check_server_memory(&config)?;
     let format = Directory::at(&config.data).read_format(&environment);
-    room_for_connections(&config, format.map_or(config.engine.segments, |format| format.shape.segments).into())?;
+    connection_capacity(&config, format.map_or(config.engine.segments, |format| format.shape.segments).into())?;
     let may_wait = Replica::waits_for_others(&environment, &config.data, &replica_options);
     let bootstrap_listeners = listeners.iter().filter(|_| may_wait).map(|it| BootstrapListener::open(&it.socket));
     let bootstrap_listeners = bootstrap_listeners.collect::<io::Result<Vec<_>>>().map_err(StartError::Thread)?;
@@ -196,8 +196,8 @@ pub fn start_reporting(config: ServerConfig, on_waiting: fn()) -> Result<Running
     bootstrap_listeners.into_iter().for_each(BootstrapListener::close);
     let replica = Arc::new(replica?);
     // A replica that has just joined a cluster has that cluster's number of segments.
-    let room_for_connections = room_for_connections(&config, replica.engine().segment_count())?;
-    let max_connections = config.max_connections.min(room_for_connections);
+    let connection_capacity = connection_capacity(&config, replica.engine().segment_count())?;
+    let max_connections = config.max_connections.min(connection_capacity);
     if max_connections < config.max_connections {
         tracing::warn!(
             "the open file limit allows {max_connections} clients at a time instead of {}: raise it with ulimit \
@@ -224,7 +224,7 @@ pub fn start_reporting(config: ServerConfig, on_waiting: fn()) -> Result<Running
         admission,
         history,
         monitor: Monitor::new(&replica).into(),
-        room_for_connections,
+        connection_capacity,
         clients: Arc::default(),
         sentinel,
         counters: Counters::new(io_threads),
@@ -287,7 +287,7 @@ impl RunningServer {
     /// Returns the fault that stopped the server, if any.
     pub fn wait(self) -> Result<(), Fault> {
         let ServerContext { replica, sentinel, .. } = self.context.as_ref();
-        replica.wait_for_handover();
+        replica.wait_for_leadership_transfer();
         sentinel.iter().for_each(|sentinel| sentinel.announce_master(&Topology::of(replica)));
         // The IO threads begin to drain when no more connections can come.
         self.listeners.iter().for_each(|listener| listener.close());

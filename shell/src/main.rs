@@ -43,28 +43,28 @@ fn main() -> ExitCode {
     // By default SIGXFSZ kills a process whose file reaches the size limit. With a handler the write fails, and the
     // error names the limit.
     if let Err(error) = signal_hook::flag::register(signal_hook::consts::SIGXFSZ, std::sync::Arc::default()) {
-        return terminal::report::conclude(Err(error));
+        return terminal::report::exit_code(Err(error));
     }
     if matches!(command, Command::Verify(_) | Command::Inspect(_) | Command::Restore(_)) {
         skink_server::reserve_descriptors();
         if let Err(fault) = skink_server::check_offline_memory() {
-            return terminal::report::conclude(Err(fault));
+            return terminal::report::exit_code(Err(fault));
         }
     }
     match command {
         Command::Serve(arguments) => commands::serve::run(*arguments, &variables),
-        Command::Shell(arguments) => terminal::report::conclude(repl::run(&arguments)),
-        Command::Verify(arguments) => terminal::report::conclude(commands::verify::run(&arguments)),
-        Command::Inspect(arguments) => terminal::report::conclude(commands::inspect::run(&arguments)),
-        Command::Backup(arguments) => terminal::report::conclude(commands::backup::run(&arguments)),
-        Command::Restore(arguments) => terminal::report::conclude(commands::restore::run(&arguments)),
-        Command::Export(arguments) => terminal::report::conclude(commands::export::run(&arguments)),
-        Command::Import(arguments) => terminal::report::conclude(commands::import::run(&arguments)),
-        Command::Status(arguments) => terminal::report::conclude(commands::status::run(&arguments)),
-        Command::Replica(arguments) => terminal::report::conclude(commands::membership::run(&arguments)),
-        Command::Certs(arguments) => terminal::report::conclude(certs::run(&arguments)),
-        Command::Demo(arguments) => terminal::report::conclude(commands::demo::run(&arguments)),
+        Command::Shell(arguments) => terminal::report::exit_code(repl::run(&arguments)),
+        Command::Verify(arguments) => terminal::report::exit_code(commands::verify::run(&arguments)),
+        Command::Inspect(arguments) => terminal::report::exit_code(commands::inspect::run(&arguments)),
+        Command::Backup(arguments) => terminal::report::exit_code(commands::backup::run(&arguments)),
+        Command::Restore(arguments) => terminal::report::exit_code(commands::restore::run(&arguments)),
+        Command::Export(arguments) => terminal::report::exit_code(commands::export::run(&arguments)),
+        Command::Import(arguments) => terminal::report::exit_code(commands::import::run(&arguments)),
+        Command::Status(arguments) => terminal::report::exit_code(commands::status::run(&arguments)),
+        Command::Replica(arguments) => terminal::report::exit_code(commands::membership::run(&arguments)),
+        Command::Certs(arguments) => terminal::report::exit_code(certs::run(&arguments)),
+        Command::Demo(arguments) => terminal::report::exit_code(commands::demo::run(&arguments)),
         Command::Completions { shell } => commands::manual::completions(shell),
-        Command::ManPages { folder } => terminal::report::conclude(commands::manual::man_pages(&folder)),
+        Command::ManPages { folder } => terminal::report::exit_code(commands::manual::man_pages(&folder)),
     }
 }

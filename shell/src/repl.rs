@@ -14,7 +14,7 @@ mod dot;
 mod encoding;
 mod help;
 mod helper;
-mod history;
+mod input_history;
 mod interactive;
 mod interrupt;
 mod keys;

@@ -12,7 +12,7 @@
 //! The database never depends on its archive. After a failure the archive continues at a new base, and on a full disk
 //! it is given up before writes are refused.
 
-mod damage;
+mod corruption;
 mod span;
 mod timeline;
 
@@ -306,7 +306,7 @@ impl Archive {
                 .is_some_and(|(base, extension)| extension == OLD && Manifest::instance_of_name(base).is_some());
             if is_retired || Manifest::instance_of_name(&name).is_some_and(|base| base < first) {
                 files::remove_folder(disk, &self.folder.join(name))?;
-            } else if Span::instances_of_name(name.trim_end_matches(damage::SET_ASIDE))
+            } else if Span::instances_of_name(name.trim_end_matches(corruption::SET_ASIDE))
                 .is_some_and(|(_, to)| to <= first)
             {
                 files::remove_incrementally(disk, &self.folder.join(&name))?;

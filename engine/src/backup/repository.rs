@@ -11,7 +11,7 @@
 //! written again, so an interrupted run damages nothing. Only names that Skink gives are ever removed.
 
 mod fetch;
-mod history;
+mod fetch_archive;
 mod names;
 mod readers;
 
@@ -31,7 +31,7 @@ use crate::env::{Disk, Environment};
 use crate::error::Fault;
 use crate::files;
 use fetch::{Fetch, Previous};
-use history::{HistoryFetch, KeptHistory};
+use fetch_archive::{HistoryFetch, KeptHistory};
 use names::{BackupName, MARKER, PARTIAL, PRUNED};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -204,7 +204,7 @@ impl Repository {
         }
         for name in disk.list(root).map_err(Fault::io("listing", root))?.iter().filter(|name| names::is_pruned(name)) {
             let folder = root.join(name);
-            history::remove_archive(disk, &folder, |_| true)?;
+            fetch_archive::remove_archive(disk, &folder, |_| true)?;
             remove_files(disk, &folder, |_| true)?;
             disk.remove_folder(&folder).map_err(Fault::io("removing", &folder))?;
         }
@@ -217,7 +217,7 @@ impl Repository {
         let disk = self.disk();
         let names = disk.list(folder).map_err(Fault::io("listing", folder))?;
         if let Some(name) =
-            names.iter().find(|name| !is_checkpoint_file(name) && !history::is_own_archive(disk, folder, name))
+            names.iter().find(|name| !is_checkpoint_file(name) && !fetch_archive::is_own_archive(disk, folder, name))
         {
             return Ok(Some(format!("it holds {name:?}, which skink did not put there")));
         }

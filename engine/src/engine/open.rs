@@ -103,7 +103,7 @@ impl Engine {
         let log = match writes.and_then(|writes| LogScan::of_tail(log_files, from, writes)) {
             Some(tail) => tail,
             // Ignore the manifest's clean-stop flag: the WAL may have grown since it was written.
-            None => crate::wal::scan_with(log_files, from, writer.is_some(), &log_files.outline_from(from))?,
+            None => crate::wal::scan_with(log_files, from, writer.is_some(), &log_files.index_from(from))?,
         };
         if log.torn > 0 {
             tracing::warn!(

@@ -52,7 +52,7 @@ pub struct RestoreInfo {
     /// The total size of the segment files, in bytes.
     pub bytes: u64,
     /// Corrupt index images that were skipped. No data is lost: a segment without an image is indexed from its records.
-    pub damaged_images: Vec<Fault>,
+    pub corrupt_images: Vec<Fault>,
     /// Why an on-demand restore could not protect its backup from being pruned.
     pub unprotected: Option<Fault>,
 }
@@ -206,10 +206,10 @@ impl RestoreSource {
                 rewrite
             }
         };
-        let (mut result, mut damaged_images) = (manifest.clone(), Vec::new());
+        let (mut result, mut corrupt_images) = (manifest.clone(), Vec::new());
         let fill = |folder: &Path| match is_on_demand {
             true => lazy_restore::note(environment, directory, self.files.folder()),
-            false => self.copy_files(folder, interrupt).map(|damaged| damaged_images = damaged),
+            false => self.copy_files(folder, interrupt).map(|damaged| corrupt_images = damaged),
         };
         let (format, log_files, _) = make(environment, directory, Stage::BeingRestored, log_file_len, manifest, fill)?;
         if let Some(rewrite) = rewrite {
@@ -227,25 +227,25 @@ impl RestoreSource {
             live_records: result.live_records(),
             segment_files: result.files().count(),
             bytes: result.segment_bytes(),
-            damaged_images,
+            corrupt_images,
             unprotected: unprotected.and_then(Result::err),
         })
     }
 
     /// Copies segment files and index images into a checkpoint folder. Returns the corrupt images, which are skipped.
     fn copy_files(&self, folder: &Path, interrupt: &Interrupt) -> Result<Vec<Fault>, Fault> {
-        let (mut damaged_images, mut done, total) = (Vec::new(), 0, self.manifest.segment_bytes());
+        let (mut corrupt_images, mut done, total) = (Vec::new(), 0, self.manifest.segment_bytes());
         for (id, cut) in self.manifest.files() {
             interrupt.check()?;
             self.files.restore_segment(id, &cut, folder)?;
             match self.files.restore_image(id, &cut, folder) {
-                Err(damage @ Fault::Corrupt { .. }) => damaged_images.push(damage),
+                Err(damage @ Fault::Corrupt { .. }) => corrupt_images.push(damage),
                 result => result?,
             }
             done += cut.length;
             interrupt.progress.iter().for_each(|progress| progress(done, total));
         }
-        Ok(damaged_images)
+        Ok(corrupt_images)
     }
 }
 

@@ -194,7 +194,7 @@ fn long_lived_pin_defers_compaction() {
         }
     };
     overwrite(0);
-    let pinned = engine.pin_lasting(Instance::new(1000).unwrap(), 1_000);
+    let pinned = engine.pin_long_lived(Instance::new(1000).unwrap(), 1_000);
     (1..3).for_each(overwrite);
     assert!(!engine.maintain(&|_| ()).unwrap(), "two thirds are dead");
     let _of_a_read = engine.pin(Instance::new(3000).unwrap(), 1_000);
@@ -274,7 +274,7 @@ fn retired_generations_are_kept_only_while_pinned() {
     }
     drop(pinned);
     // Freeing what a hand-off pinned is slow and the unpinning thread serves clients, so maintenance does it.
-    let lasting = engine.pin_lasting(overwrite(), 1_000);
+    let lasting = engine.pin_long_lived(overwrite(), 1_000);
     overwrite();
     drop(lasting);
     assert_eq!(kept(), Some(1));

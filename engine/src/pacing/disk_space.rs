@@ -53,7 +53,7 @@ impl DiskSpace {
     }
 
     /// Returns whether writes would still be accepted after using another `bytes` bytes.
-    pub(crate) fn has_room_for(&self, bytes: u64) -> bool {
+    pub(crate) fn has_space_for(&self, bytes: u64) -> bool {
         self.check_disk_space_beyond(bytes).is_ok()
     }
 
@@ -129,14 +129,14 @@ impl DiskSpace {
     }
 
     /// Returns whether there is space to copy `live_bytes` and still accept deletes.
-    pub(crate) fn has_room_to_compact(&self, live_bytes: u64) -> bool {
+    pub(crate) fn has_space_to_compact(&self, live_bytes: u64) -> bool {
         self.free_bytes().is_ok_and(|free| free >= live_bytes + self.disk_space_reserve() / 2)
     }
 
     /// Returns whether holds must end: free space is within one WAL file of the level at which writes are refused, or a
     /// donor's checkpoint does not fit.
     pub(crate) fn is_too_full_for_holds(&self) -> bool {
-        !self.has_room_for(self.data.format.log_file_len) || self.space_wanted.load(Ordering::Relaxed) > 0
+        !self.has_space_for(self.data.format.log_file_len) || self.space_wanted.load(Ordering::Relaxed) > 0
     }
 
     /// Returns whether the archive must shrink. It starts earlier than the holds, since it is removed in steps while

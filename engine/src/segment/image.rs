@@ -104,7 +104,7 @@ impl Image {
         Image { bytes: PrivateBytes::Owned(Vec::new()), start: 0, home_buckets: 0, entries: 0 }
     }
 
-    fn with_room_for(entries: usize) -> Image {
+    fn with_capacity_for(entries: usize) -> Image {
         if entries == 0 {
             return Image::empty();
         }
@@ -284,7 +284,7 @@ impl Image {
         let mut room = entries.len();
         loop {
             let run = if room < entries.len() * MAX_SPREAD { longest_run(entries.len()) } else { usize::MAX };
-            let mut image = Image::with_room_for(room);
+            let mut image = Image::with_capacity_for(room);
             match image.place_all(entries, run) {
                 Some(slots) => {
                     image.append_sorted(slots);

@@ -135,10 +135,10 @@ impl Head {
         head[40..48].copy_from_slice(&self.expires_at_ms.to_le_bytes());
         let crc = head_crc(&head[4..], key);
         head[..4].copy_from_slice(&crc.to_le_bytes());
-        let (key_room, rest) = rest.split_at_mut(key.len());
-        key_room.copy_from_slice(key);
-        let (value_room, padding) = rest.split_at_mut(value.len());
-        value_room.copy_from_slice(value);
+        let (key_space, rest) = rest.split_at_mut(key.len());
+        key_space.copy_from_slice(key);
+        let (value_space, padding) = rest.split_at_mut(value.len());
+        value_space.copy_from_slice(value);
         padding.fill(0);
     }
 

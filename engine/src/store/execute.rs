@@ -156,7 +156,7 @@ impl Store {
         // Reserving space is the only step that can fail, so do it before changing anything.
         match effects.as_slice() {
             [Effect::Flush, after @ ..] => {
-                let room = room_for(locked, after);
+                let room = space_for(locked, after);
                 self.flush(locked, &room)?;
                 self.note_state_replaced(revision.instance());
                 rest = after;
@@ -166,7 +166,7 @@ impl Store {
                 locked.guard_mut(hash).installed_mut().reserve(effect_len(one))?;
             }
             many => {
-                let sums = room_for(locked, many);
+                let sums = space_for(locked, many);
                 for (guard, sum) in locked.guards.iter_mut().zip(sums).filter(|(_, sum)| *sum > 0) {
                     guard.installed_mut().reserve(sum)?;
                 }
@@ -188,11 +188,11 @@ impl Store {
     }
 
     /// Empties every segment by switching it to a new generation, whose file is created by the first write.
-    fn flush(&self, locked: &mut Locked<'_>, room_for_rest: &[u64]) -> Result<(), Fault> {
+    fn flush(&self, locked: &mut Locked<'_>, space_for_rest: &[u64]) -> Result<(), Fault> {
         let no_cut = self.layout.lock();
         let generation = self.new_generation()?;
         let mut new: Vec<Installed> = Vec::with_capacity(locked.guards.len());
-        for (guard, &len) in locked.guards.iter().zip(room_for_rest) {
+        for (guard, &len) in locked.guards.iter().zip(space_for_rest) {
             let mut installed = Installed::empty(&self.place, guard.id(), generation);
             // Reserve space for the rest of the transaction, which must not fail either.
             let room = if len > 0 { installed.reserve(len) } else { Ok(()) };
@@ -253,7 +253,7 @@ fn effect_len(effect: &Effect) -> u64 {
 
 /// Returns the total bytes that `effects` append to each locked segment. Reservations do not add up, so each segment
 /// must reserve its total in one call.
-fn room_for(locked: &Locked<'_>, effects: &[Effect]) -> Vec<u64> {
+fn space_for(locked: &Locked<'_>, effects: &[Effect]) -> Vec<u64> {
     let mut sums = vec![0_u64; locked.guards.len()];
     for effect in effects {
         let (Effect::Put { key, .. } | Effect::Delete { key }) = effect else { continue };

@@ -42,23 +42,23 @@ impl Store {
     /// Like [`Store::pin`], for a long-lived pin that serves the whole state to a recovering replica. While it exists,
     /// the engine compacts less, since that would free nothing. Do not use it for client reads, which
     /// may keep some cut pinned at all times.
-    pub(crate) fn pin_lasting(self: &Arc<Self>, instance: Instance, now_ms: u64) -> PinnedCut {
+    pub(crate) fn pin_long_lived(self: &Arc<Self>, instance: Instance, now_ms: u64) -> PinnedCut {
         PinnedCut::new(self, instance, now_ms, true)
     }
 
-    pub(super) fn add_pin(&self, is_lasting: bool) -> Arc<[SegmentCut]> {
+    pub(super) fn add_pin(&self, is_long_lived: bool) -> Arc<[SegmentCut]> {
         let _no_swap = self.layout.lock();
         let segments = self.freeze().into();
-        self.pins.add(&segments, is_lasting);
+        self.pins.add(&segments, is_long_lived);
         segments
     }
 
-    pub(super) fn unpin(&self, segments: &Arc<[SegmentCut]>, is_lasting: bool) {
+    pub(super) fn unpin(&self, segments: &Arc<[SegmentCut]>, is_long_lived: bool) {
         let no_swap = self.layout.lock();
-        self.pins.remove(segments, is_lasting);
+        self.pins.remove(segments, is_long_lived);
         drop(no_swap);
         // A long-lived pin may have kept a whole old state alive. Releasing that is slow, so leave it to maintenance.
-        if !is_lasting {
+        if !is_long_lived {
             self.drop_retired();
         }
     }

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 pub(super) struct Pins {
     cuts: Mutex<Vec<Arc<[SegmentCut]>>>,
     /// The number of [long-lived](super::Store::pin_lasting) pins.
-    lasting: AtomicUsize,
+    long_lived: AtomicUsize,
     /// Whether a replaced generation may have been kept for a pin.
     has_kept: AtomicBool,
 }
@@ -23,18 +23,18 @@ impl Pins {
     }
 
     /// Returns whether any pin is long-lived.
-    pub(super) fn is_any_lasting(&self) -> bool {
-        self.lasting.load(Ordering::Relaxed) > 0
+    pub(super) fn is_any_long_lived(&self) -> bool {
+        self.long_lived.load(Ordering::Relaxed) > 0
     }
 
-    pub(super) fn add(&self, cut: &Arc<[SegmentCut]>, is_lasting: bool) {
+    pub(super) fn add(&self, cut: &Arc<[SegmentCut]>, is_long_lived: bool) {
         self.cuts.lock().push(Arc::clone(cut));
-        self.lasting.fetch_add(is_lasting.into(), Ordering::Relaxed);
+        self.long_lived.fetch_add(is_long_lived.into(), Ordering::Relaxed);
     }
 
-    pub(super) fn remove(&self, cut: &Arc<[SegmentCut]>, is_lasting: bool) {
+    pub(super) fn remove(&self, cut: &Arc<[SegmentCut]>, is_long_lived: bool) {
         self.cuts.lock().retain(|pinned| !Arc::ptr_eq(pinned, cut));
-        self.lasting.fetch_sub(is_lasting.into(), Ordering::Relaxed);
+        self.long_lived.fetch_sub(is_long_lived.into(), Ordering::Relaxed);
     }
 
     /// Returns whether a replaced generation may have been kept for a pin since the previous call.

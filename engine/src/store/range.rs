@@ -105,18 +105,18 @@ pub struct PinnedCut {
     instance: Instance,
     now_ms: u64,
     segments: Arc<[SegmentCut]>,
-    is_lasting: bool,
+    is_long_lived: bool,
 }
 
 impl Drop for PinnedCut {
     fn drop(&mut self) {
-        self.store.unpin(&self.segments, self.is_lasting);
+        self.store.unpin(&self.segments, self.is_long_lived);
     }
 }
 
 impl PinnedCut {
-    pub(super) fn new(store: &Arc<Store>, instance: Instance, now_ms: u64, is_lasting: bool) -> PinnedCut {
-        PinnedCut { store: Arc::clone(store), instance, now_ms, segments: store.add_pin(is_lasting), is_lasting }
+    pub(super) fn new(store: &Arc<Store>, instance: Instance, now_ms: u64, is_long_lived: bool) -> PinnedCut {
+        PinnedCut { store: Arc::clone(store), instance, now_ms, segments: store.add_pin(is_long_lived), is_long_lived }
     }
 
     /// Returns the last instance included.
@@ -197,7 +197,7 @@ impl PinnedCut {
                 f(installed)
             }
             None => Err(Fault::Superseded(format!(
-                "segment {segment} of the pinned cut is gone because a checkpoint was installed; retry the read"
+                "segment {segment} of the snapshot is gone because a checkpoint was installed; retry the read"
             ))),
         }
     }

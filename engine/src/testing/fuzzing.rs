@@ -12,7 +12,7 @@ use crate::files::page::{self, PAGE_LEN};
 use crate::key::{Generation, SegmentId};
 use crate::position::LogPosition;
 use crate::segment::{Image, Place, Record, Segment, SegmentCut, Totals, check_segment_file};
-use crate::wal::{self, BodyReader, FrameHead, FrameKind, HEAD_LEN, LogFiles, LogOptions, LogWriter, Outline};
+use crate::wal::{self, BodyReader, FrameHead, FrameKind, HEAD_LEN, LogFiles, LogOptions, LogWriter, WalIndex};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -161,14 +161,14 @@ pub fn log(data: &[u8]) {
 
 /// Fuzzes the reader of the WAL's sidecar index, with `data` as the raw file and behind valid headers. The reader must
 /// skip anything invalid.
-pub fn outline(data: &[u8]) {
-    let around = wal::outline_around(data);
+pub fn wal_index(data: &[u8]) {
+    let around = wal::index_around(data);
     let (environment, disk) = environment(around.len());
     let folder = Path::new("/outline");
     write(&disk, &folder.join("0000000000000000-1.out"), data);
     write(&disk, &folder.join("0000000000000000-2.out"), &around);
     for from in [0, BLOCK as u64, LOG_FILE_LEN, u64::MAX] {
-        let _ = Outline::read(environment.disk.as_ref(), folder, LogPosition::new(from));
+        let _ = WalIndex::read(environment.disk.as_ref(), folder, LogPosition::new(from));
     }
 }
 

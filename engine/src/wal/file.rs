@@ -6,7 +6,7 @@
 
 mod spares;
 
-use super::outline::{Outline, OutlineWriter};
+use super::index::{WalIndex, WalIndexWriter};
 use crate::env::{BLOCK, BlockBuffer, DiskFile, Environment, Open};
 use crate::error::Fault;
 use crate::files::page::{self, PAGE_LEN};
@@ -31,7 +31,7 @@ const ZEROED_FIRST: u64 = 512 << 10;
 /// Average write size, in bytes, from which zeroing costs more disk time than it saves.
 const LONG_WRITE: u64 = 32 << 10;
 
-/// Placeholder for this process's outline number until the outline has been read.
+/// Placeholder for this process's WAL index number until the WAL index has been read.
 const UNKNOWN: u64 = u64::MAX;
 
 /// Header page of a WAL file.
@@ -85,9 +85,9 @@ pub struct LogFiles {
     pub(super) folder: PathBuf,
     pub(super) options: LogOptions,
     pub(super) directory: u64,
-    /// Directory of the outline files. `next_outline` is this process's number there.
-    pub(super) outline: Option<PathBuf>,
-    next_outline: AtomicU64,
+    /// Directory of the WAL index files. `next_index` is this process's number there.
+    pub(super) wal_index: Option<PathBuf>,
+    next_index: AtomicU64,
     /// Held while a file is being created; two files created for the same position would replace each other.
     pub(super) making: Mutex<()>,
     /// Whether the writer is waiting for `making`.
@@ -122,8 +122,8 @@ impl LogFiles {
             folder: folder.to_path_buf(),
             options,
             directory,
-            outline: None,
-            next_outline: AtomicU64::new(UNKNOWN),
+            wal_index: None,
+            next_index: AtomicU64::new(UNKNOWN),
             making: Mutex::default(),
             is_awaited: AtomicBool::new(false),
             writes: AtomicU64::new(0),
@@ -133,39 +133,39 @@ impl LogFiles {
         }
     }
 
-    /// Enables the outline in `folder`, which lets startup avoid scanning the WAL.
+    /// Enables the WAL index in `folder`, which lets startup avoid scanning the WAL.
     #[must_use]
-    pub fn with_outline(self, folder: &Path) -> LogFiles {
-        LogFiles { outline: Some(folder.to_path_buf()), ..self }
+    pub fn with_index(self, folder: &Path) -> LogFiles {
+        LogFiles { wal_index: Some(folder.to_path_buf()), ..self }
     }
 
-    /// Loads the whole outline.
-    pub fn outline(&self) -> Outline {
-        self.outline_from(LogPosition::new(0))
+    /// Loads the whole WAL index.
+    pub fn wal_index(&self) -> WalIndex {
+        self.index_from(LogPosition::new(0))
     }
 
-    /// Loads the outline of the writes that end after `from`.
-    pub fn outline_from(&self, from: LogPosition) -> Outline {
-        let Some(folder) = &self.outline else { return Outline::default() };
-        let outline = Outline::read(self.environment.disk.as_ref(), folder, from);
+    /// Loads the WAL index of the writes that end after `from`.
+    pub fn index_from(&self, from: LogPosition) -> WalIndex {
+        let Some(folder) = &self.wal_index else { return WalIndex::default() };
+        let wal_index = WalIndex::read(self.environment.disk.as_ref(), folder, from);
         let _ =
-            self.next_outline.compare_exchange(UNKNOWN, outline.next_process(), Ordering::Relaxed, Ordering::Relaxed);
-        outline
+            self.next_index.compare_exchange(UNKNOWN, wal_index.next_process(), Ordering::Relaxed, Ordering::Relaxed);
+        wal_index
     }
 
-    /// Returns the outline's unverified hint for the start of the last `writes` writes.
+    /// Returns the WAL index's unverified hint for the start of the last `writes` writes.
     pub(super) fn tail_start(&self, writes: usize) -> Option<LogPosition> {
-        super::outline::tail_start(self.environment.disk.as_ref(), self.outline.as_ref()?, writes)
+        super::index::tail_start(self.environment.disk.as_ref(), self.wal_index.as_ref()?, writes)
     }
 
-    pub(super) fn outline_writer(&self) -> Option<OutlineWriter> {
-        let folder = self.outline.as_ref()?;
-        if self.next_outline.load(Ordering::Relaxed) == UNKNOWN {
+    pub(super) fn index_writer(&self) -> Option<WalIndexWriter> {
+        let folder = self.wal_index.as_ref()?;
+        if self.next_index.load(Ordering::Relaxed) == UNKNOWN {
             // Reusing a number would mix the records of two processes.
-            let _ = self.outline();
+            let _ = self.wal_index();
         }
-        let process = self.next_outline.fetch_add(1, Ordering::Relaxed);
-        Some(OutlineWriter::new(&self.environment.disk, folder, process))
+        let process = self.next_index.fetch_add(1, Ordering::Relaxed);
+        Some(WalIndexWriter::new(&self.environment.disk, folder, process))
     }
 
     /// Returns a progress counter that advances with each write, and whether a write is in flight.
@@ -423,11 +423,11 @@ impl LogFiles {
             let shared = self.shared.lock();
             (shared.newest, shared.prepared.is_some())
         };
-        is_prepared || newest.is_some_and(|newest| !self.needs_room(newest.plus(self.options.file_len)))
+        is_prepared || newest.is_some_and(|newest| !self.needs_space(newest.plus(self.options.file_len)))
     }
 
     /// Returns whether creating the file at `first` needs disk space: it does not exist yet and there is no spare.
-    pub fn needs_room(&self, first: LogPosition) -> bool {
+    pub fn needs_space(&self, first: LogPosition) -> bool {
         self.environment.disk.metadata(&self.path_of(first)).is_err()
             && self.spares().is_ok_and(|spares| spares.is_empty())
     }

@@ -9,7 +9,7 @@
 
 use super::file::{LogFileHeader, LogFiles};
 use super::frame::{FrameHead, FrameKind, HEAD_LEN};
-use super::outline::Outline;
+use super::index::WalIndex;
 use crate::env::{BLOCK, DiskFile, Open};
 use crate::error::Fault;
 use crate::position::LogPosition;
@@ -234,16 +234,16 @@ impl LogFiles {
 /// # Errors
 /// Corruption (which is never truncated away), a missing file, or disk errors.
 pub fn scan(files: &LogFiles, from: LogPosition, was_clean: bool) -> Result<LogScan, Fault> {
-    scan_with(files, from, was_clean, &Outline::default())
+    scan_with(files, from, was_clean, &WalIndex::default())
 }
 
-/// Like [`scan`], but takes durable writes from the outline without reading the WAL. Their payload frames are omitted,
-/// and corruption in them is detected only when they are read.
+/// Like [`scan`], but takes durable writes from the WAL index without reading the WAL. Their payload frames are
+/// omitted, and corruption in them is detected only when they are read.
 ///
 /// # Errors
 /// As [`scan`].
-pub fn scan_with(files: &LogFiles, from: LogPosition, was_clean: bool, outline: &Outline) -> Result<LogScan, Fault> {
-    scan_until(files, from, None, was_clean, outline)
+pub fn scan_with(files: &LogFiles, from: LogPosition, was_clean: bool, wal_index: &WalIndex) -> Result<LogScan, Fault> {
+    scan_until(files, from, None, was_clean, wal_index)
 }
 
 /// Like [`scan_with`], but stops at `until`, the start of a write that is known to exist.
@@ -252,17 +252,17 @@ pub(super) fn scan_until(
     start: LogPosition,
     until: Option<LogPosition>,
     was_clean: bool,
-    outline: &Outline,
+    wal_index: &WalIndex,
 ) -> Result<LogScan, Fault> {
     let mut scan = LogScan::empty(files, start);
-    walk(files, &mut scan, until, was_clean, outline)?;
+    walk(files, &mut scan, until, was_clean, wal_index)?;
     Ok(scan)
 }
 
 /// Like [`scan_with`], for disaster recovery: after a fault it also returns the intact frames before it.
-pub fn salvage(files: &LogFiles, from: LogPosition, outline: &Outline) -> (LogScan, Result<(), Fault>) {
+pub fn salvage(files: &LogFiles, from: LogPosition, wal_index: &WalIndex) -> (LogScan, Result<(), Fault>) {
     let mut scan = LogScan::empty(files, from);
-    let result = walk(files, &mut scan, None, false, outline);
+    let result = walk(files, &mut scan, None, false, wal_index);
     (scan, result)
 }
 
@@ -270,7 +270,7 @@ pub fn salvage(files: &LogFiles, from: LogPosition, outline: &Outline) -> (LogSc
 pub fn salvage_live(files: &LogFiles, from: LogPosition) -> (LogScan, Result<(), Fault>) {
     let until = LogPosition::new(files.durable.load(Ordering::Acquire));
     let mut scan = LogScan::empty(files, from);
-    let result = walk(files, &mut scan, Some(until), false, &files.outline_from(from));
+    let result = walk(files, &mut scan, Some(until), false, &files.index_from(from));
     (scan, result)
 }
 
@@ -288,7 +288,7 @@ fn walk(
     scan: &mut LogScan,
     until: Option<LogPosition>,
     was_clean: bool,
-    outline: &Outline,
+    wal_index: &WalIndex,
 ) -> Result<(), Fault> {
     let from = scan.end;
     let mut position = from;
@@ -303,7 +303,7 @@ fn walk(
             return Ok(());
         }
         let file_end = open.first.plus(files.options.file_len);
-        let noted = outline.durable(position, open.header.epoch).filter(|_| write.heads.is_empty());
+        let noted = wal_index.durable(position, open.header.epoch).filter(|_| write.heads.is_empty());
         if let Some(noted) = noted.filter(|noted| noted.end <= file_end) {
             let mut is_end = noted.end == file_end;
             for (head, body) in &noted.frames {
@@ -329,7 +329,7 @@ fn walk(
         };
         let Some(head) = files.head_at(&open, position)?.filter(belongs) else {
             // Once a process has written something, corruption can be anywhere in that data.
-            let search = if was_clean && position == from { 2 } else { blocks_to_search(outline, position) };
+            let search = if was_clean && position == from { 2 } else { blocks_to_search(wal_index, position) };
             if position < file_end
                 && let Some(later) = files.later_write(&open, position, search)?
             {
@@ -353,7 +353,7 @@ fn walk(
                 // Torn, unless something was written later.
                 Err(_) => {
                     let after = head.write_start;
-                    if files.later_write(&open, after, blocks_to_search(outline, after))?.is_none() {
+                    if files.later_write(&open, after, blocks_to_search(wal_index, after))?.is_none() {
                         cut(files, scan, &open, write.frames, after, position);
                         return Ok(());
                     }
@@ -391,8 +391,8 @@ fn walk(
 }
 
 /// Returns how many blocks past `position` a later write can start.
-fn blocks_to_search(outline: &Outline, position: LogPosition) -> u64 {
-    outline.known_end(position).map_or(u64::MAX, |end| end.since(position) / BLOCK as u64 + 1)
+fn blocks_to_search(wal_index: &WalIndex, position: LogPosition) -> u64 {
+    wal_index.known_end(position).map_or(u64::MAX, |end| end.since(position) / BLOCK as u64 + 1)
 }
 
 fn missing(files: &LogFiles, first: LogPosition) -> Fault {

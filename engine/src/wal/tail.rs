@@ -8,12 +8,12 @@ use crate::error::Fault;
 use crate::position::LogPosition;
 
 impl LogScan {
-    /// Scans roughly the last `writes` writes, if the outline locates them past `after`. Also returns `None` on any
+    /// Scans roughly the last `writes` writes, if the WAL index locates them past `after`. Also returns `None` on any
     /// error, which a full scan will then diagnose.
     pub(crate) fn of_tail(files: &LogFiles, after: LogPosition, writes: usize) -> Option<LogScan> {
         let start = files.tail_start(writes).filter(|start| *start > after.plus(BLOCK as u64))?;
         let is_block = start.get().is_multiple_of(BLOCK as u64) && files.first_of(start) != start;
-        let scan = is_block.then(|| scan_with(files, start, false, &files.outline_from(start)))?.ok()?;
+        let scan = is_block.then(|| scan_with(files, start, false, &files.index_from(start)))?.ok()?;
         // A wrong start position with no frames would look like the end of the WAL.
         scan.frames.iter().any(|frame| frame.kind == FrameKind::Ordering).then_some(scan)
     }
@@ -26,7 +26,7 @@ impl LogScan {
         if from >= self.start {
             return Ok(());
         }
-        let mut before = scan_until(files, from, Some(self.start), false, &files.outline_from(from))?;
+        let mut before = scan_until(files, from, Some(self.start), false, &files.index_from(from))?;
         if before.end != self.start {
             let what = format!(
                 "the WAL has a gap before the write at position {}; restore the data directory from a backup",

@@ -4,7 +4,7 @@
 //! write (flushes of random frames) -> crash, tear, flip -> scan -> equal to what was flushed, or Fault::Corrupt
 //! ```
 
-mod damage;
+mod corruption;
 mod durable;
 mod files;
 mod removal;
@@ -50,7 +50,7 @@ fn folder() -> &'static Path {
 
 fn files(environment: &Environment) -> Arc<LogFiles> {
     let options = LogOptions { file_len: FILE_LEN, spares: 2 };
-    Arc::new(LogFiles::new(environment, folder(), options, 77).with_outline(Path::new("/outline")))
+    Arc::new(LogFiles::new(environment, folder(), options, 77).with_index(Path::new("/outline")))
 }
 
 impl Log {
@@ -113,11 +113,11 @@ fn summary(kind: FrameKind, body: &[u8]) -> Summary {
     (kind, body.len(), crc32fast::hash(body))
 }
 
-/// Scans with and without the outline and asserts that the results match, apart from payload frames.
+/// Scans with and without the WAL index and asserts that the results match, apart from payload frames.
 fn scan_both(files: &LogFiles, from: LogPosition, was_clean: bool) -> Result<LogScan, Fault> {
-    let outline = files.outline();
+    let wal_index = files.wal_index();
     let alone = scan(files, from, was_clean)?;
-    let noted = scan_with(files, from, was_clean, &outline).unwrap();
+    let noted = scan_with(files, from, was_clean, &wal_index).unwrap();
     let ordering = |scan: &LogScan| -> Vec<super::Frame> {
         scan.frames.iter().filter(|frame| frame.kind == FrameKind::Ordering).cloned().collect()
     };

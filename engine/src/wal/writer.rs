@@ -2,7 +2,7 @@
 
 use super::file::{LogFile, LogFiles};
 use super::frame::{FrameHead, FrameKind, HEAD_LEN, frame_len};
-use super::outline::OutlineWriter;
+use super::index::WalIndexWriter;
 use super::reader::LogScan;
 use crate::env::{BLOCK, BlockBuffer};
 use crate::error::Fault;
@@ -36,7 +36,7 @@ pub struct LogWriter {
     /// Whether this process has written its first block, a seal. The seal ensures that its first real write is preceded
     /// by another write if it is later corrupted.
     has_sealed_start: bool,
-    outline: Option<OutlineWriter>,
+    wal_index: Option<WalIndexWriter>,
 }
 
 impl LogWriter {
@@ -70,9 +70,9 @@ impl LogWriter {
         let nonce = (files.environment.random)() as u32;
         assert!(start.get().is_multiple_of(BLOCK as u64) && start > file.first);
         files.durable.store(start.get(), Ordering::Release);
-        let outline = files.outline_writer();
+        let wal_index = files.index_writer();
         LogWriter {
-            outline,
+            wal_index,
             files,
             file,
             nonce,
@@ -213,8 +213,8 @@ impl LogWriter {
         self.buffer.as_mut_slice()[at].copy_from_slice(&FrameHead { is_last: true, ..head }.encode());
         self.buffer.pad();
         let offset = self.write_start.since(self.file.first);
-        if let Some(outline) = &mut self.outline {
-            outline.note(self.file.first, self.write_start, self.buffer.as_slice());
+        if let Some(wal_index) = &mut self.wal_index {
+            wal_index.note(self.file.first, self.write_start, self.buffer.as_slice());
         }
         let len = self.buffer.len();
         self.zero_ahead(offset);

@@ -305,8 +305,8 @@ impl Execution {
     }
 
     /// Returns the maximum number of batches per time slice.
-    pub(crate) fn burst(&self, options: &NodeOptions) -> usize {
-        if self.are_installed { options.burst } else { 1 }
+    pub(crate) fn slice_batches(&self, options: &NodeOptions) -> usize {
+        if self.are_installed { options.slice_batches } else { 1 }
     }
 
     /// Returns the backlog, in batches, above which the commands that clients wait for are executed out of order.

@@ -8,9 +8,9 @@ use std::time::Duration;
 use thiserror::Error;
 
 /// Default number of batches that a server executes before it handles heartbeats and messages again.
-pub const DEFAULT_BURST: usize = 64;
+pub const DEFAULT_SLICE_BATCHES: usize = 64;
 /// Default backlog, in batches, above which out-of-order execution starts. A few bursts clear a smaller one as quickly.
-pub const DEFAULT_OUT_OF_ORDER_LAG: usize = 4 * DEFAULT_BURST;
+pub const DEFAULT_OUT_OF_ORDER_LAG: usize = 4 * DEFAULT_SLICE_BATCHES;
 /// Default memory budget, in bytes, for the commands of partially executed batches.
 pub const DEFAULT_OUT_OF_ORDER_BYTES: usize = 32 << 20;
 /// Default number of payload bytes by which the replicated log may run ahead of the slowest member. This is more than
@@ -33,7 +33,7 @@ pub struct NodeOptions {
     /// The recovery mode.
     pub recovery: RecoveryMode,
     /// Maximum number of batches executed before messages are handled again.
-    pub burst: usize,
+    pub slice_batches: usize,
     /// Options for hand-off.
     pub handoff: HandoffOptions,
     /// Backlog of delivered batches above which the commands that clients wait for are executed out of order.

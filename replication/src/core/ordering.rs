@@ -167,7 +167,7 @@ impl Ordering {
         self.paxos.handle(Event::Tick);
         self.wal.tick()?;
         let is_frame_due = self.paxos.is_decided_unwritten() || needs_frame(self);
-        if self.wal.is_idle() && is_frame_due && self.wal.has_room_for_a_frame()? {
+        if self.wal.is_idle() && is_frame_due && self.wal.has_space_for_frame()? {
             self.paxos.write_decided();
         }
         // Repeat the probe, because too many other reads may have been pending the first time.
@@ -307,7 +307,7 @@ impl Ordering {
         payload: Option<LogPosition>,
         reader: &mut BodyReader<'_>,
     ) -> Result<Option<Vec<LocalCommand>>, Fault> {
-        let payload = payload.filter(|_| !self.payloads.is_damaged(&header.id));
+        let payload = payload.filter(|_| !self.payloads.is_corrupt(&header.id));
         match self.commands_at(cx.engine.log_files(), header, payload, reader) {
             Err(fault @ Fault::Corrupt { .. }) if !self.paxos.is_standalone() => {
                 self.payload_corrupt(header.id, Some(instance), &fault);

@@ -25,7 +25,7 @@ pub(crate) enum Break {
     /// State from another replica replaced part of the log.
     Gap,
     /// A frame is corrupt.
-    Damage(Fault),
+    Corruption(Fault),
 }
 
 /// An instance as a replica would deliver it.
@@ -162,7 +162,7 @@ impl Frames {
     fn add(&mut self, files: &LogFiles, frame: &Frame) {
         let added = OrderingFrame::decode(&frame.body).map_err(|error| error.to_string()).and_then(|it| self.apply(it));
         if let Err(what) = added {
-            self.log.end.get_or_insert(Break::Damage(wal::damaged(files, frame.position, what)));
+            self.log.end.get_or_insert(Break::Corruption(wal::damaged(files, frame.position, what)));
         }
     }
 

@@ -59,7 +59,7 @@ pub fn archive(engine: &Engine, first: &Configuration, cut: &Cut, pause: &mut dy
         span.finish(Mark { digest: (end.instance == cut.instance).then(|| cut.digest()), ..end })?;
     }
     match log.end {
-        Some(Break::Damage(fault)) => Err(fault),
+        Some(Break::Corruption(fault)) => Err(fault),
         _ => scanned,
     }
 }

@@ -62,11 +62,11 @@ fn final_checkpoint(environment: &Environment, directory: &Directory, format: &F
         return refuse("a hand-off is unfinished");
     }
     let (files, from) = (directory.log_files(environment, format), manifest.log_position);
-    let scan = wal::scan_with(&files, from, false, &files.outline_from(from))?;
+    let scan = wal::scan_with(&files, from, false, &files.index_from(from))?;
     let log = AcceptedLog::read(&files, &scan, &manifest, membership(environment, directory, &manifest)?.0);
     let has_commands = log.deliveries.iter().any(|delivery| !matches!(delivery.effect, Effect::None));
     match log.end {
-        Some(Break::Damage(fault)) => Err(fault),
+        Some(Break::Corruption(fault)) => Err(fault),
         None if !has_commands && !log.has_gap => Ok(manifest.instance),
         _ => refuse(&format!("commands follow its checkpoint at instance {}", manifest.instance)),
     }

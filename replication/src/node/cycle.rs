@@ -49,12 +49,12 @@ pub enum Step {
     Donate,
 }
 impl Node {
-    /// Runs one step of the cycle, and returns the next. The runtime must perform the outputs in between. `link_room`
-    /// tells how many more bytes of a checkpoint may be queued for a peer.
+    /// Runs one step of the cycle, and returns the next. The runtime must perform the outputs in between.
+    /// `link_capacity` tells how many more bytes of a checkpoint may be queued for a peer.
     ///
     /// # Errors
     /// Returns disk faults, or an error if the state has diverged from the other replicas. The replica must then stop.
-    pub fn run(&mut self, step: Step, link_room: &dyn Fn(ReplicaId) -> usize) -> Result<Option<Step>, Fault> {
+    pub fn run(&mut self, step: Step, link_capacity: &dyn Fn(ReplicaId) -> usize) -> Result<Option<Step>, Fault> {
         match step {
             Step::Begin => self.begin_cycle().map(|()| Some(Step::AnswerDecided)),
             Step::AnswerDecided => self.answer_decided().map(|()| Some(Step::Write)),
@@ -67,7 +67,7 @@ impl Node {
                 let (peers, (donor, mut source)) = (self.donations(), self.donor());
                 peers
                     .into_iter()
-                    .try_for_each(|peer| donor.checkpoint.send_chunks(&mut source, peer, link_room(peer)))?;
+                    .try_for_each(|peer| donor.checkpoint.send_chunks(&mut source, peer, link_capacity(peer)))?;
                 Ok(None)
             }
         }
@@ -132,7 +132,7 @@ impl Node {
         // A cut refers to a WAL position and a promise, so both must be written first. With a large backlog, vote
         // first.
         let backlog = core.execution.backlog();
-        if backlog.len() > core.execution.burst(&core.cx.options)
+        if backlog.len() > core.execution.slice_batches(&core.cx.options)
             || !backlog.iter().all(is_command_batch)
             || !core.execution.is_in_order()
         {

@@ -34,7 +34,7 @@ pub(crate) struct Health {
     /// The tick since which the disk has been full.
     full_since: Option<u64>,
     /// The last tick at which the disk was full while a quorum of peers had space.
-    others_had_room: Option<u64>,
+    others_had_space: Option<u64>,
     /// Ticks with a full disk and no other leader.
     leaderless: u64,
     /// The tick until which, after a stall, it cannot know whether it is up to date.
@@ -91,19 +91,19 @@ impl Health {
             core.execution.set_blocked(None);
         }
         if !core.lacks_disk_space() {
-            (self.full_since, self.others_had_room, self.leaderless) = (None, None, 0);
+            (self.full_since, self.others_had_space, self.leaderless) = (None, None, 0);
             return;
         }
         let since = *self.full_since.get_or_insert(now);
-        let others_have_room = core.statuses().is_quorum_in(
+        let others_have_space = core.statuses().is_quorum_in(
             &[Condition::Serving, Condition::CatchingUp],
             core.cx.id,
             core.configuration(),
         );
         // Without sessions the peers' state is unknown, so assume that it has not changed.
-        let is_cut_off = self.others_had_room.is_some() && core.cx.peers.connected().len() == 0;
-        if now.saturating_sub(since) >= TIMEOUT && (others_have_room || is_cut_off) {
-            self.others_had_room = Some(now);
+        let is_cut_off = self.others_had_space.is_some() && core.cx.peers.connected().len() == 0;
+        if now.saturating_sub(since) >= TIMEOUT && (others_have_space || is_cut_off) {
+            self.others_had_space = Some(now);
         }
         self.leaderless = count_leaderless(core, self.leaderless);
     }
@@ -148,7 +148,7 @@ impl Health {
     /// Returns whether a peer should lead because the local disk is full and the peers' disks are not. If they fail to
     /// elect a leader because they cannot reach each other, this replica must lead.
     fn defers_leadership(&self, now: u64) -> bool {
-        self.others_had_room.is_some_and(|at| now.saturating_sub(at) < TIMEOUT)
+        self.others_had_space.is_some_and(|at| now.saturating_sub(at) < TIMEOUT)
             && self.leaderless % RETRY_TICKS < ELECTION_TICKS
     }
 

@@ -4,7 +4,7 @@ use super::Node;
 use crate::batch::WriteError;
 use crate::cluster::status::{ClusterStatus, Condition, ReplicaStatus};
 use crate::core::peers::clocks::OrderedTime;
-use crate::parallelizer::executor::ParallelExecutor;
+use crate::parallelizer::driver::ParallelExecutor;
 use crate::parallelizer::pool::TimeSlices;
 use crate::paxos::{Configuration, Heartbeat, Leadership, MembershipChange, ReplicaId};
 use crate::recovery::{Fallback, HandoffReport, OutOfOrderCounts, TransferReport};

@@ -155,13 +155,13 @@ fn learn_cost(cost_ns: u64, elapsed_ns: u64, commands: usize) -> u64 {
 /// Maximum factor by which a pool's time slice holds more commands than a single thread's.
 const MAX_BREADTH: u64 = 8;
 /// The cost per command, in nanoseconds, at which a time slice of 512 commands takes about half a millisecond.
-const TURN_COMMAND_NS: u64 = 1_000;
+const SLICE_COMMAND_NS: u64 = 1_000;
 
 /// Returns the factor by which the workers' time slice should hold more commands than a single thread's, given the
 /// average wall time per command in recent slices. The target slice is 0.25 to 0.5 ms: long enough to amortize
 /// dispatch, and short enough that no client waits long for a reply.
-pub fn breadth(turn_cost_ns: u64) -> usize {
-    let times = TURN_COMMAND_NS.checked_div(turn_cost_ns).unwrap_or(1).clamp(1, MAX_BREADTH);
+pub fn breadth(slice_cost_ns: u64) -> usize {
+    let times = SLICE_COMMAND_NS.checked_div(slice_cost_ns).unwrap_or(1).clamp(1, MAX_BREADTH);
     // Round down to a power of two, so that several slices add up to no more than the longest one.
     1 << times.ilog2()
 }
@@ -178,7 +178,7 @@ pub struct Pool {
     executed: VecDeque<Done>,
     /// The number of batches in the work queue, the shared work queue.
     in_work_queue: usize,
-    turns: Arc<TimeSlices>,
+    slices: Arc<TimeSlices>,
     handed_over: u64,
     /// A buffer that is reused for each batch.
     footprints: Footprints,
@@ -187,10 +187,10 @@ pub struct Pool {
     inline_below_ns: u64,
     cost_ns: u64,
     /// Average wall time per command in recent parallel time slices, in nanoseconds. It falls as parallelism rises.
-    turn_cost_ns: u64,
+    slice_cost_ns: u64,
     /// When the workers received the first batch of this time slice, and the commands submitted since.
-    turn_begin_ns: u64,
-    turn_commands: usize,
+    slice_begin_ns: u64,
+    slice_commands: usize,
     /// The number of commands announced for this time slice.
     expected: usize,
     inline_batches: u64,
@@ -214,15 +214,15 @@ impl Pool {
             executor,
             executed: VecDeque::new(),
             in_work_queue: 0,
-            turns: Arc::default(),
+            slices: Arc::default(),
             handed_over: 0,
             footprints: Footprints::default(),
             finder,
             inline_below_ns: if workers == 1 { u64::MAX } else { options.inline_below_ns },
             cost_ns: 0,
-            turn_cost_ns: 0,
-            turn_begin_ns: 0,
-            turn_commands: 0,
+            slice_cost_ns: 0,
+            slice_begin_ns: 0,
+            slice_commands: 0,
             expected: 0,
             inline_batches: 0,
             has_failed: false,
@@ -256,7 +256,7 @@ impl Pool {
 
     /// Returns the factor by which a time slice should hold more commands than it would for a single thread.
     pub fn breadth(&self) -> usize {
-        breadth(self.turn_cost_ns)
+        breadth(self.slice_cost_ns)
     }
 
     /// Submits the next batch of the log. `hash` is the key hash function.
@@ -286,10 +286,10 @@ impl Pool {
             finder.find(&mut self.footprints);
         }
         if self.in_work_queue == 0 {
-            self.turns.begin(batch.work.instance);
-            (self.turn_begin_ns, self.turn_commands) = (sync::now_ns(), 0);
+            self.slices.begin(batch.work.instance);
+            (self.slice_begin_ns, self.slice_commands) = (sync::now_ns(), 0);
         }
-        self.turn_commands += batch.work.commands.len();
+        self.slice_commands += batch.work.commands.len();
         self.in_work_queue += 1;
         self.handed_over += 1;
         self.work_queue.submit(batch, &self.footprints);
@@ -304,8 +304,8 @@ impl Pool {
         let begin = is_sample.then(sync::now_ns);
         execute_in_order(&view, &*self.executor, replies)?;
         if !is_awaited {
-            let no_room = ReplyBudget::new(false);
-            *replies = std::mem::take(replies).into_iter().map(|reply| no_room.keep(reply)).collect();
+            let no_capacity = ReplyBudget::new(false);
+            *replies = std::mem::take(replies).into_iter().map(|reply| no_capacity.keep(reply)).collect();
         }
         if let Some(begin) = begin {
             self.cost_ns = learn_cost(self.cost_ns, sync::now_ns() - begin, commands.len());
@@ -331,9 +331,9 @@ impl Pool {
         let drained = done.len() - before;
         self.in_work_queue -= drained;
         if drained > 0 && self.in_work_queue == 0 {
-            self.turns.end();
-            let elapsed_ns = sync::now_ns() - self.turn_begin_ns;
-            self.turn_cost_ns = learn_cost(self.turn_cost_ns, elapsed_ns, self.turn_commands);
+            self.slices.end();
+            let elapsed_ns = sync::now_ns() - self.slice_begin_ns;
+            self.slice_cost_ns = learn_cost(self.slice_cost_ns, elapsed_ns, self.slice_commands);
         }
         self.cost_ns = outcome?;
         Ok(self.work_queue.stalled())
@@ -356,7 +356,7 @@ impl Pool {
 
     /// Returns the tracker that tells concurrent readers when workers are executing.
     pub fn time_slices(&self) -> Arc<TimeSlices> {
-        Arc::clone(&self.turns)
+        Arc::clone(&self.slices)
     }
 }
 

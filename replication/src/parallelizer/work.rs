@@ -52,8 +52,8 @@ impl ReplyBudget {
     #[inline]
     pub(crate) fn keep(&self, reply: Reply) -> Reply {
         let size = reply.size();
-        let has_room = size <= Self::SHORT || self.taken.fetch_add(size, Ordering::Relaxed) < Self::ALL;
-        if has_room { reply } else { Reply::Failed(CommandError::ReplyLost) }
+        let has_capacity = size <= Self::SHORT || self.taken.fetch_add(size, Ordering::Relaxed) < Self::ALL;
+        if has_capacity { reply } else { Reply::Failed(CommandError::ReplyLost) }
     }
 }
 

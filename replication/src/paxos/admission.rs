@@ -30,7 +30,7 @@ pub(super) struct AdmissionState<'s> {
 /// Whether a message may be passed to OmniPaxos.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
-    /// Pass it on now.
+    /// Deliver the message to OmniPaxos now.
     HandOver,
     /// Hold it until a checkpoint at or above this instance is installed (rule 4).
     NeedsCheckpoint(Instance),

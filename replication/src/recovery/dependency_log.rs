@@ -181,7 +181,7 @@ impl DependencyLog {
             let instance = self.indexed.next();
             if let AccessSet::Keys(_) = self.batches[at].touches {
                 let links: Box<[Cell<Link>]> = vec![Cell::default(); self.batches[at].key_count()].into();
-                self.make_room(links.len(), executed);
+                self.ensure_capacity(links.len(), executed);
                 keys = keys.saturating_sub(links.len());
                 self.searched.set(self.searched.get().saturating_sub(SEARCHES_PER_KEY * links.len()));
                 let own = u32::try_from(instance.get() - self.base).unwrap_or(u32::MAX);
@@ -225,7 +225,7 @@ impl DependencyLog {
     }
 
     /// Makes space for `keys` more keys, evicting entries of executed batches before growing the table.
-    fn make_room(&mut self, keys: usize, executed: Instance) {
+    fn ensure_capacity(&mut self, keys: usize, executed: Instance) {
         if self.accessors.len() + keys <= self.accessors.capacity() {
             return;
         }

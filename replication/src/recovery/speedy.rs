@@ -229,7 +229,7 @@ impl Speedy {
 
 /// Returns how many ticks the oldest request has waited.
 pub(super) fn longest_wait(core: &Core, reads: &WaitingReads) -> u64 {
-    let oldest = reads.oldest_parked().into_iter().chain(core.ordering.batches.oldest()).min();
+    let oldest = reads.oldest_parked().into_iter().chain(core.ordering.batches.oldest_tick()).min();
     oldest.map_or(0, |since| core.cx.now.saturating_sub(since))
 }
 

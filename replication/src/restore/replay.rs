@@ -3,11 +3,11 @@
 //! Commands run with their original revisions and ordered times (E2). Wherever the history knows the digest that the
 //! replicas had, the replayed state is compared with it.
 
-use super::history::Piece;
+use super::source::Piece;
 use super::survivor::COMPACTION_INTERVAL;
 use super::target::Target;
 use crate::batch;
-use crate::parallelizer::executor::OnEngine;
+use crate::parallelizer::driver::OnEngine;
 use crate::parallelizer::work::Executor;
 use skink_engine::backup::archive::{ArchivedBatch, Mark};
 use skink_engine::command::{Action, Command, DatabaseCommand};
@@ -58,13 +58,13 @@ pub struct PointReport {
 enum Stop {
     Target,
     End,
-    Damage(Fault),
+    Corruption(Fault),
 }
 
 impl Stop {
     /// Classifies a failure to read a piece.
     fn at(fault: Fault) -> Result<Stop, Fault> {
-        if matches!(fault, Fault::Corrupt { .. }) { Ok(Stop::Damage(fault)) } else { Err(fault) }
+        if matches!(fault, Fault::Corrupt { .. }) { Ok(Stop::Corruption(fault)) } else { Err(fault) }
     }
 }
 
@@ -103,7 +103,7 @@ impl<'a> Replay<'a> {
             self.next_ms = self.next_ms.max(extent.first_ms);
             match self.replay(piece)? {
                 Stop::Target => break,
-                Stop::Damage(fault) => damage.push((extent.to.instance, fault)),
+                Stop::Corruption(fault) => damage.push((extent.to.instance, fault)),
                 Stop::End => {
                     self.instance = extent.to.instance;
                     self.check(extent.to)?;
@@ -113,7 +113,7 @@ impl<'a> Replay<'a> {
         let is_complete = self.report.next.is_some() || !self.target.includes(self.instance.next(), 0, self.next_ms);
         if let Some((_, fault)) = damage.iter().find(|(last, _)| !is_complete && *last > self.instance) {
             return Err(Fault::Refused(format!(
-                "{}; try another replica or backup, or --until {} for the last state before the damage",
+                "{}; try another replica or backup, or --until {} for the last state before the corruption",
                 fault.without_advice(),
                 self.instance.revision(u16::MAX)
             )));

@@ -14,7 +14,7 @@ use crate::batch::{self, LocalCommand};
 use crate::log_reader::accepted_log::{
     AcceptedLog, Break, Delivery, Effect, fast_forward_target, membership, newest_usable_checkpoint,
 };
-use crate::parallelizer::executor::OnEngine;
+use crate::parallelizer::driver::OnEngine;
 use crate::parallelizer::work::{Work, execute_in_order};
 use crate::types::header::Header;
 use skink_engine::directory::Directory;
@@ -70,7 +70,7 @@ pub enum LossCause {
     /// The next entry or its payload is missing.
     Gap,
     /// A file is corrupt or missing.
-    Damage(Fault),
+    Corruption(Fault),
 }
 
 impl fmt::Display for Loss {
@@ -82,7 +82,7 @@ impl fmt::Display for Loss {
         match &self.cause {
             LossCause::UnfinishedHandoff => f.write_str("the replica stopped during an unfinished hand-off"),
             LossCause::Gap => f.write_str("the log has a gap, as when a replica stops before it has caught up"),
-            LossCause::Damage(fault) => f.write_str(&fault.without_advice()),
+            LossCause::Corruption(fault) => f.write_str(&fault.without_advice()),
         }
     }
 }
@@ -117,7 +117,7 @@ impl Survivor {
         let source = RestoreSource::open_in(environment, directory, &folder)?;
         let manifest = source.manifest();
         let files = directory.log_files(environment, &format);
-        let (scan, scanned) = wal::salvage(&files, manifest.log_position, &files.outline_from(manifest.log_position));
+        let (scan, scanned) = wal::salvage(&files, manifest.log_position, &files.index_from(manifest.log_position));
         let (configuration, is_newcomer) = membership(environment, directory, manifest)?;
         let log = AcceptedLog::read(&files, &scan, manifest, configuration);
 
@@ -127,17 +127,17 @@ impl Survivor {
         let AcceptedLog { decided, highest, end, .. } = log;
         let end = end.map(|end| match end {
             Break::Gap => LossCause::Gap,
-            Break::Damage(fault) => LossCause::Damage(fault),
+            Break::Corruption(fault) => LossCause::Corruption(fault),
         });
         let last_kept = survivor.progress.instance;
 
-        let (fast_forward, catalog_damage) = match fast_forward_target(environment, directory, manifest.instance) {
+        let (fast_forward, catalog_corruption) = match fast_forward_target(environment, directory, manifest.instance) {
             Ok(fast_forward) => (fast_forward, None),
-            Err(fault) => (None, Some(as_damage(fault)?)),
+            Err(fault) => (None, Some(as_corruption(fault)?)),
         };
         let known_decided = skipped.iter().map(|(instance, _)| *instance).chain(fast_forward).fold(decided, Ord::max);
         let is_behind = known_decided > last_kept || is_newcomer && last_kept == Instance::ZERO;
-        let cause = gap.or(end).or(scanned.err().map(as_damage).transpose()?).or(catalog_damage);
+        let cause = gap.or(end).or(scanned.err().map(as_corruption).transpose()?).or(catalog_corruption);
         let cause = match cause.or(is_behind.then_some(LossCause::Gap)) {
             Some(LossCause::Gap) if fast_forward.is_some() => Some(LossCause::UnfinishedHandoff),
             cause => cause,
@@ -166,7 +166,7 @@ impl Survivor {
                     match read_commands(&self.files, &mut reader, header, *payload) {
                         Ok(commands) => self.report.commands += commands.len() as u64,
                         Err(fault) => {
-                            cause = Some(as_damage(fault)?);
+                            cause = Some(as_corruption(fault)?);
                             break;
                         }
                     }
@@ -230,11 +230,11 @@ fn read_commands(
 
 /// Distinguishes lost data from data that this process merely cannot access: `--accept-data-loss` must not drop writes
 /// because of a permission or a resource limit.
-fn as_damage(fault: Fault) -> Result<LossCause, Fault> {
+fn as_corruption(fault: Fault) -> Result<LossCause, Fault> {
     match &fault {
-        Fault::Corrupt { .. } | Fault::Refused(_) => Ok(LossCause::Damage(fault)),
+        Fault::Corrupt { .. } | Fault::Refused(_) => Ok(LossCause::Corruption(fault)),
         Fault::Io { source, .. } if rustix::io::Errno::from_io_error(source) == Some(rustix::io::Errno::IO) => {
-            Ok(LossCause::Damage(fault))
+            Ok(LossCause::Corruption(fault))
         }
         _ => Err(fault),
     }

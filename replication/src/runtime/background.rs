@@ -375,7 +375,7 @@ impl Worker {
     /// Runs one maintenance step. Returns whether there was a step to run.
     fn tend(&self) -> Result<bool, Fault> {
         let engine = &self.shared.engine;
-        if let Some(fault) = engine.take_damage() {
+        if let Some(fault) = engine.take_corruption() {
             self.shared.report_corruption("a segment is damaged", fault);
         }
         match engine.maintain(&|_| ()) {

@@ -18,7 +18,7 @@ use super::{Job, ReplicaOptions, Shared, health};
 use crate::batch::Refusal;
 use crate::cluster::status::PublishedStatus;
 use crate::core::options::{
-    DEFAULT_BURST, DEFAULT_FLOW_WINDOW, DEFAULT_OUT_OF_ORDER_BYTES, DEFAULT_OUT_OF_ORDER_LAG, HandoffOptions,
+    DEFAULT_FLOW_WINDOW, DEFAULT_OUT_OF_ORDER_BYTES, DEFAULT_OUT_OF_ORDER_LAG, DEFAULT_SLICE_BATCHES, HandoffOptions,
     NodeOptions, max_sync_len,
 };
 use crate::node::{Node, Output, ReadyReads, Step};
@@ -71,7 +71,7 @@ pub(super) fn node_options(options: &ReplicaOptions, log_file_len: u64) -> NodeO
         checkpoint_interval: options.checkpoint_interval,
         request_timeout: options.cluster.as_ref().map_or(FULL_TIMEOUT, |cluster| cluster.request_timeout),
         recovery: options.recovery,
-        burst: DEFAULT_BURST,
+        slice_batches: DEFAULT_SLICE_BATCHES,
         out_of_order_lag: DEFAULT_OUT_OF_ORDER_LAG,
         out_of_order_bytes: DEFAULT_OUT_OF_ORDER_BYTES,
         flow_window: DEFAULT_FLOW_WINDOW,
@@ -178,7 +178,7 @@ impl Runner {
         self.publish();
         self.publish_recovery();
         if self.node.has_handed_over() {
-            self.shared.handover.finish();
+            self.shared.leadership_transfer.finish();
         }
         Ok(())
     }
@@ -341,10 +341,10 @@ impl Runner {
         while let Some(step) = next {
             // Rule 13: a replica whose WAL write stalls is silent.
             self.transport.set_reply(|| self.node.heartbeat_reply().filter(|_| step != Step::Write));
-            let link_room =
+            let link_capacity =
                 |peer| DONATION_BACKLOG.saturating_sub(self.transport.lock().backlog(peer, Channel::Payload));
             let write_started = (step == Step::Write).then(Instant::now);
-            next = self.node.run(step, &link_room)?;
+            next = self.node.run(step, &link_capacity)?;
             if let (Some(started), Some(Step::Vote)) = (write_started, next) {
                 self.shared.statistics.wal_syncs.record(started.elapsed(), 1);
             }

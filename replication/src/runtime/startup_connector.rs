@@ -36,7 +36,7 @@ impl Drop for StartupConnector {
     }
 }
 
-fn has_room(events: &[TransportEvent]) -> bool {
+fn has_capacity(events: &[TransportEvent]) -> bool {
     let len = |event: &TransportEvent| if let TransportEvent::Received { body, .. } = event { body.len() } else { 0 };
     events.len() < MAX_EVENTS && events.iter().map(len).sum::<usize>() < MAX_BYTES
 }
@@ -45,10 +45,10 @@ impl StartupConnector {
     pub(super) fn begin(mut transport: Transport) -> Result<StartupConnector, Fault> {
         let (is_over, waker) = (Arc::new(AtomicBool::new(false)), transport.waker());
         let must_end = Arc::clone(&is_over);
-        let thread = spawn("skink-meeting", move || {
+        let thread = spawn("skink-bootstrap", move || {
             let mut events = Vec::new();
             while !must_end.load(Ordering::Acquire) {
-                if has_room(&events) {
+                if has_capacity(&events) {
                     transport.poll(STEP, &mut events)?;
                 } else {
                     std::thread::sleep(Duration::from_millis(1));

@@ -7,7 +7,7 @@
 use super::{Connection, acl, introspection};
 use crate::auth::user::User;
 use crate::observability::info;
-use crate::redis::{AclRequest, ClientAttribute, ConnectionRequest as R, catalog};
+use crate::redis::{AclRequest, ClientAttribute, ConnectionRequest as R, command_info};
 use crate::resp::Frame;
 use bytes::Bytes;
 use skink_engine::key::Space;
@@ -81,8 +81,8 @@ impl Connection {
                 self.publish_usage();
                 introspection::describe(&server.clients.matching(&filter, &self.client))
             }
-            R::Command(query) => catalog::reply(&query),
-            R::Help(spec) => catalog::help(spec),
+            R::Command(query) => command_info::reply(&query),
+            R::Help(spec) => command_info::help(spec),
             R::ConfigGet(patterns) => info::config(server, &patterns),
             R::SlowLogGet(count) => introspection::slow_requests(&server.slow_log, count),
             R::SlowLogLen => Frame::Integer(server.slow_log.len() as i64),

@@ -175,13 +175,13 @@ impl Output {
     }
 
     /// Returns whether the connection's or the thread's budget allows more unread replies.
-    pub(super) fn has_room(&self) -> bool {
+    pub(super) fn has_capacity(&self) -> bool {
         self.len() < MAX_OUTPUT || self.charged_to_others() + self.len().max(self.charged) < OUTPUT_BUDGET
     }
 
-    /// Call before yielding, so that [`Output::take_regained_room`] detects memory that is freed in the meantime.
+    /// Call before yielding, so that [`Output::take_regained_capacity`] detects memory that is freed in the meantime.
     pub(super) fn note_if_full(&mut self) {
-        self.was_full = !self.has_room();
+        self.was_full = !self.has_capacity();
     }
 
     /// If there is no room, arranges a wake-up for when another connection frees reply memory.
@@ -193,8 +193,8 @@ impl Output {
     }
 
     /// Returns whether there is room now but was none when the connection yielded.
-    pub(super) fn take_regained_room(&mut self) -> bool {
-        std::mem::take(&mut self.was_full) && self.has_room()
+    pub(super) fn take_regained_capacity(&mut self) -> bool {
+        std::mem::take(&mut self.was_full) && self.has_capacity()
     }
 
     /// Charges an output above `MAX_OUTPUT` to the thread's budget. Bytes already sent still count, because they share

@@ -25,7 +25,7 @@ use std::task::{Context, Poll};
 /// Number of unanswered requests at which the server stops reading from a connection.
 const MAX_QUEUE_LEN: usize = 2048;
 /// The [work](Command::work) of local reads after which a connection yields to the others: a few milliseconds.
-const MAX_TURN_WORK: u64 = 16 << 20;
+const MAX_SLICE_WORK: u64 = 16 << 20;
 
 /// An unanswered request.
 enum Entry {
@@ -175,16 +175,16 @@ impl Pipeline {
     }
 
     fn can_answer(&self) -> bool {
-        self.operation.is_none() && self.output.has_room()
+        self.operation.is_none() && self.output.has_capacity()
     }
 
     /// Returns whether local reads have done so much work that other connections should run first.
-    pub(super) fn is_turn_over(&self) -> bool {
-        self.work >= MAX_TURN_WORK
+    pub(super) fn is_slice_over(&self) -> bool {
+        self.work >= MAX_SLICE_WORK
     }
 
     /// Records that other connections have had their turn.
-    pub(super) fn begin_turn(&mut self) {
+    pub(super) fn begin_slice(&mut self) {
         self.work = 0;
     }
 
@@ -322,7 +322,7 @@ impl Pipeline {
     pub(super) fn collect_replies(&mut self) {
         let end = self.output.len() + MAX_OUTPUT;
         self.calls.forget_time();
-        while self.output.len() < end && !self.is_turn_over() && self.can_answer() && self.answer_oldest() {}
+        while self.output.len() < end && !self.is_slice_over() && self.can_answer() && self.answer_oldest() {}
         if self.is_drained() {
             self.growth = Growth::default();
         }
@@ -390,8 +390,8 @@ impl Pipeline {
     /// Returns `Ready` when the pipeline can advance, with the operation's result if it has finished.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Option<OperationResult>> {
         // Other connections may have freed or used reply memory in the meantime.
-        let (has_room, mut is_ready) = (self.output.has_room(), self.output.take_regained_room());
-        if !has_room {
+        let (has_capacity, mut is_ready) = (self.output.has_capacity(), self.output.take_regained_capacity());
+        if !has_capacity {
             // Register for wake-ups so that views delivered later are released too.
             self.mailbox.listen(cx);
             self.mailbox.release_views();
@@ -401,7 +401,7 @@ impl Pipeline {
                 self.operation = None;
                 return Poll::Ready(Some(result));
             }
-        } else if has_room {
+        } else if has_capacity {
             is_ready |= match self.queue.front() {
                 None => false,
                 Some(Entry::Encoded(_)) => true,

@@ -33,7 +33,7 @@ static SETTINGS: [Setting; 5] = [
         name: "maxclients",
         get: |server| Some(server.admission.limit().to_string()),
         prepare: |server, value| {
-            let limit = integer(value, 1..=server.room_for_connections.try_into().unwrap_or(i64::MAX))
+            let limit = integer(value, 1..=server.connection_capacity.try_into().unwrap_or(i64::MAX))
                 .map_err(|error| format!("{error}; the maximum depends on the open file limit"))?;
             Ok(Box::new(move |server| server.admissions().for_each(|port| port.set_limit(limit as usize))))
         },

@@ -45,7 +45,7 @@ impl BootstrapListener {
     pub(crate) fn open(listener: &TcpListener) -> io::Result<BootstrapListener> {
         let (listener, stop) = (listener.try_clone()?, Arc::new(StopSignal::default()));
         let shared = Arc::clone(&stop);
-        let builder = std::thread::Builder::new().name("skink-reception".into());
+        let builder = std::thread::Builder::new().name("skink-starting".into());
         Ok(BootstrapListener { stop, thread: builder.spawn(move || reject_clients(&listener, &shared))? })
     }
 

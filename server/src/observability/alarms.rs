@@ -54,7 +54,7 @@ fn low_disk(server: &ServerContext) -> Option<String> {
     let [free, capacity] = [disk.f_bavail, disk.f_blocks].map(|blocks| blocks.saturating_mul(disk.f_frsize));
     let margin = (capacity / 5).min(engine.live_bytes().max(1 << 30));
     let detail = || format!("{}: {} of {} MiB are free", Alarm::LowDisk.summary(), free >> 20, capacity >> 20);
-    (!engine.has_room_for(margin)).then(detail)
+    (!engine.has_space_for(margin)).then(detail)
 }
 
 fn check_certificate(alarms: &Alarms, expiry: Option<(NotAfter, &Path)>, now: Duration) {

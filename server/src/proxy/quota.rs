@@ -45,7 +45,7 @@ impl Quota {
 
     /// Returns whether another batch may be sent. The replica's `parked` batches wait for old commands and do not
     /// occupy slots.
-    pub(super) fn has_room(self, in_flight_totals: InFlightTotals, parked: usize, is_full: bool) -> bool {
+    pub(super) fn has_capacity(self, in_flight_totals: InFlightTotals, parked: usize, is_full: bool) -> bool {
         let InFlightTotals { batches, bytes, payload_bytes } = in_flight_totals;
         let has_slot = batches < self.slots.saturating_add(parked).min(MAX_SLOTS);
         let needs_none = is_full && bytes < BYTES_WITHOUT_SLOT && batches < self.batches;
@@ -61,7 +61,7 @@ mod tests {
     fn in_flight_totals(proxies: usize, len: usize, parked: usize) -> usize {
         let quota = Quota::clustered(proxies);
         let of = |batches| InFlightTotals { batches, bytes: batches * len, payload_bytes: batches * len };
-        proxies * (0..).take_while(|count| quota.has_room(of(*count), parked, len >= 256 << 10)).count()
+        proxies * (0..).take_while(|count| quota.has_capacity(of(*count), parked, len >= 256 << 10)).count()
     }
 
     #[test]

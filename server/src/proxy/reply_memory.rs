@@ -102,14 +102,14 @@ pub(super) fn execute(
     let (mut outcomes, mut made) = (Vec::new(), 0);
     for number in passing {
         let Some(InlineReads { commands, account }) = units.get(number) else { continue };
-        let has_room = |position: u64| {
+        let has_capacity = |position: u64| {
             account.taken.load(Ordering::Relaxed) == position
                 || account.bytes.load(Ordering::Relaxed) < MAX_CONNECTION_BYTES
                     && thread.load(Ordering::Relaxed) < MAX_THREAD_BYTES
         };
         let mut replies = Vec::new();
         for (command, position) in commands {
-            if made >= MAX_CALLBACK_BYTES || !has_room(*position) {
+            if made >= MAX_CALLBACK_BYTES || !has_capacity(*position) {
                 break;
             }
             let reply = execute(command, account.settled_ms.load(Ordering::Relaxed));

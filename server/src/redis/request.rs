@@ -66,9 +66,9 @@ pub enum ConnectionRequest {
     ClientKillAddress(Bytes),
     /// `CLIENT STALE-READS`: whether this connection's reads may be served from the possibly stale local state.
     ClientStaleReads(bool),
-    /// `COMMAND`: [`catalog::reply`](super::catalog::reply) answers it.
+    /// `COMMAND`: [`command_info::reply`](super::command_info::reply) answers it.
     Command(CommandQuery),
-    /// `HELP` of this command: [`catalog::help`](super::catalog::help) answers it.
+    /// `HELP` of this command: [`command_info::help`](super::command_info::help) answers it.
     Help(&'static CommandSpec),
     /// `CONFIG GET` of settings that match one of these globs: a map.
     ConfigGet(Vec<Bytes>),

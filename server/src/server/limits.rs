@@ -64,7 +64,7 @@ fn ports(config: &ServerConfig) -> u64 {
 ///
 /// # Errors
 /// The limit is too low for the server's own files.
-pub(crate) fn room_for_connections(config: &ServerConfig, segments: usize) -> Result<usize, Fault> {
+pub(crate) fn connection_capacity(config: &ServerConfig, segments: usize) -> Result<usize, Fault> {
     let (limit, reserved) = (raise_limit().unwrap_or(u64::MAX), reserved_descriptors(config, segments));
     let ports = ports(config);
     if limit < reserved + ports * MIN_CONNECTIONS {

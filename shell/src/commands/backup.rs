@@ -123,7 +123,7 @@ fn back_up(repository: &Repository, arguments: &BackupArguments) -> Result<ExitC
     });
     let (added, keys) = from_other.map_or_else(|| fetch(repository, last), Ok)?;
     for fault in &added.damage {
-        report::warn(&format!("{fault}; older backups may share the damage, but the new backup is complete"));
+        report::warn(&format!("{fault}; older backups may share the corruption, but the new backup is complete"));
     }
     for fault in &added.left_out {
         report::warn(&format!("on the server, {fault}; the history in the new backup has a gap there"));

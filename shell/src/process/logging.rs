@@ -107,10 +107,10 @@ impl LogQueue {
             let mut state = self.state.lock();
             state.bytes -= line.len();
             state.finished += 1;
-            let has_room = state.bytes <= CAPACITY / 2;
+            let has_capacity = state.bytes <= CAPACITY / 2;
             drop(state);
             self.line_finished.notify_all();
-            if is_written && has_room && dropped > reported {
+            if is_written && has_capacity && dropped > reported {
                 tracing::warn!("dropped {} log lines because stderr was blocked or failing", dropped - reported);
                 reported = dropped;
             }

@@ -6,7 +6,7 @@
 use super::ShellError;
 use super::block::Block;
 use super::helper::LineHelper;
-use super::history::HistoryFile;
+use super::input_history::HistoryFile;
 use super::interrupt::Interrupt;
 use super::mistakes;
 use super::pager::Pager;

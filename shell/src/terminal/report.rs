@@ -5,7 +5,7 @@ use std::error::Error;
 use std::process::ExitCode;
 
 /// Converts a result to the exit code, printing the error if there is one.
-pub fn conclude(result: Result<ExitCode, impl Error>) -> ExitCode {
+pub fn exit_code(result: Result<ExitCode, impl Error>) -> ExitCode {
     match result {
         Ok(code) => code,
         Err(error) => {
@@ -22,7 +22,7 @@ pub fn output(text: &str) -> ExitCode {
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) if error.kind() == ErrorKind::BrokenPipe => ExitCode::from(128 + 13),
-        Err(error) => conclude(Err(std::io::Error::other(format!("cannot write the results: {error}")))),
+        Err(error) => exit_code(Err(std::io::Error::other(format!("cannot write the results: {error}")))),
     }
 }
 

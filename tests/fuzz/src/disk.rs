@@ -29,9 +29,9 @@ pub fn log(data: &[u8]) {
     fuzzing::log(data);
 }
 
-/// Fuzzes WAL outlines, the sidecar indexes of WAL files.
-pub fn outline(data: &[u8]) {
-    fuzzing::outline(data);
+/// Fuzzes the sidecar indexes of WAL files.
+pub fn wal_index(data: &[u8]) {
+    fuzzing::wal_index(data);
 }
 
 /// Returns the contents, from offset `from`, of the engine's golden files whose paths end with `ending`.
@@ -86,8 +86,8 @@ pub fn log_seeds() -> Vec<Vec<u8>> {
     ]
 }
 
-/// Returns seeds for [`outline`]: the start and end offsets of a write, followed by its frames.
-pub fn outline_seeds() -> Vec<Vec<u8>> {
+/// Returns seeds for [`wal_index`]: the start and end offsets of a write, followed by its frames.
+pub fn wal_index_seeds() -> Vec<Vec<u8>> {
     let ends = [4096_u64.to_le_bytes(), (64_u64 << 10).to_le_bytes()].concat();
     golden(".log", 4096).into_iter().map(|frames| [&ends[..], &frames].concat()).collect()
 }

@@ -30,7 +30,7 @@ pub static TARGETS: [Target; 13] = [
     Target { name: "transport_frames", run: transport::frames, seeds: transport::frame_seeds },
     Target { name: "transport_handshake", run: transport::handshake, seeds: transport::handshake_seeds },
     Target { name: "log", run: disk::log, seeds: disk::log_seeds },
-    Target { name: "outline", run: disk::outline, seeds: disk::outline_seeds },
+    Target { name: "wal_index", run: disk::wal_index, seeds: disk::wal_index_seeds },
     Target { name: "ordering", run: ordering::ordering, seeds: ordering::seeds },
 ];
 

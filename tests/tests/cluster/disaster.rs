@@ -130,7 +130,7 @@ fn corrupt_wal_requires_accept_data_loss() {
     let log = entries(&server.data().join("log")).remove(0);
     let mut bytes = fs::read(&log).unwrap();
     let at = bytes.windows(14).position(|window| window == b"value-of-third").unwrap();
-    // With the outline, the scan skips past the corruption, which then shows in a payload. Without it, the scan ends
+    // With the WAL index, the scan skips past the corruption, which then shows in a payload. Without it, the scan ends
     // there.
     bytes[at / 4096 * 4096..][..4096].fill(0);
     fs::write(&log, bytes).unwrap();

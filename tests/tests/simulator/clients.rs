@@ -170,7 +170,7 @@ impl World {
             let numbers: Vec<u64> = operations.iter().map(|(operation, _)| *operation).collect();
             let only_deletes =
                 |operation: &u64| self.clients.operations.get(operation).is_some_and(|it| it.request.only_deletes());
-            let has_room = process.engine.check_disk_space(numbers.iter().all(only_deletes)).is_ok();
+            let has_capacity = process.engine.check_disk_space(numbers.iter().all(only_deletes)).is_ok();
             let number = self.batches.add(at, life, proxy, operations);
             self.checkers.heard.handed_in.insert(number, self.history.stamp());
             for operation in numbers {
@@ -193,7 +193,7 @@ impl World {
                 drop(teller.send(Told::Batch { number, outcome }));
             });
             // The real free-space check is a few milliseconds stale, so let some batches through.
-            if !has_room && !self.random.timing.percent(10) {
+            if !has_capacity && !self.random.timing.percent(10) {
                 reply(Err(Refusal::DiskFull("the disk is full".into()).into()));
                 continue;
             }

@@ -35,7 +35,7 @@ pub const NO_PROMISE: Round = (0, Ballot::NONE);
 pub enum Source {
     Log,
     /// The WAL's sidecar index, which has no payload frames.
-    Outline,
+    WalIndex,
 }
 
 /// The durable Paxos state.

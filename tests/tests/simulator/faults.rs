@@ -47,12 +47,12 @@ impl World {
             _ => false,
         };
         // Corruption was detected, so the disk is replaced.
-        let is_damage = machine.is_damaged && matches!(fault, Fault::Corrupt { .. } | Fault::Refused(_));
-        if !is_injected && !is_damage {
+        let is_corruption = machine.is_corrupt && matches!(fault, Fault::Corrupt { .. } | Fault::Refused(_));
+        if !is_injected && !is_corruption {
             return Err(format!("FAULT of {at}: {fault}"));
         }
         self.crash_for_a_while(at)?;
-        if is_damage {
+        if is_corruption {
             self.replace_disk(at);
         }
         Ok(())
@@ -106,7 +106,7 @@ impl World {
 
     /// Returns whether this disk can be lost safely: all members are healthy and caught up.
     pub fn may_lose_disk(&self, at: usize) -> bool {
-        if self.machines.iter().any(|machine| machine.is_damaged) || self.needs_all_three() {
+        if self.machines.iter().any(|machine| machine.is_corrupt) || self.needs_all_three() {
             return false;
         }
         let last = self.reference.last().get();
@@ -159,7 +159,7 @@ impl World {
         let (Some((path, offset)), bit) = (place, self.random.damage.below(8) as u8) else { return };
         let machine = &mut self.machines[at];
         if machine.disk.flip_bit(&path, offset, bit).is_ok() {
-            machine.is_damaged = true;
+            machine.is_corrupt = true;
             self.note(|| format!("bit {bit} of byte {offset} of {} of {at} is flipped", path.display()));
         }
     }
@@ -302,7 +302,7 @@ impl World {
     }
 
     /// Removes the disk's capacity limit.
-    pub fn make_room(&mut self, at: usize) {
+    pub fn ensure_capacity(&mut self, at: usize) {
         let machine = &mut self.machines[at];
         if machine.full_until != 0 && !machine.is_faulty {
             machine.full_until = 0;

@@ -77,11 +77,11 @@ impl World {
 
     /// Replaces corrupted disks. The other replicas have all their data by now.
     fn replace_damaged(&mut self) -> Result<(), String> {
-        if self.machines.iter().any(|machine| machine.is_damaged) {
+        if self.machines.iter().any(|machine| machine.is_corrupt) {
             self.add_to_two()?;
         }
         for at in 0..self.machines.len() {
-            if self.machines[at].is_damaged {
+            if self.machines[at].is_corrupt {
                 self.crash_for_a_while(at)?;
                 self.replace_disk(at);
             }

@@ -15,7 +15,7 @@ impl World {
         let Some(at) = self.machines.iter().position(|machine| machine.ignores_syncs_since.is_some()) else {
             let at = self.random.damage.below(self.machines.len() as u64) as usize;
             let machine = &mut self.machines[at];
-            if machine.process.is_some() && !machine.is_damaged {
+            if machine.process.is_some() && !machine.is_corrupt {
                 machine.ignores_syncs_since = Some(machine.disk.durable_snapshot());
                 self.note(|| format!("the disk of {at} ignores syncs from now on"));
             }
@@ -29,7 +29,7 @@ impl World {
         }
         self.crash(at, End::Forgotten)?;
         self.sync_losses += 1;
-        (self.machines[at].has_forgotten, self.machines[at].is_damaged) = (true, true);
+        (self.machines[at].has_forgotten, self.machines[at].is_corrupt) = (true, true);
         let delay = self.random.damage.between(10 * MS, 200 * MS);
         self.plan_in(delay, Next::Start(at));
         Ok(())

@@ -16,8 +16,8 @@ use skink_engine::key::{Key, KeyHash};
 use skink_engine::position::Instance;
 use skink_engine::wal::{self, FrameKind, LogScan};
 use skink_replication::node::{FastForward, Membership, Node, OrderingMetadata};
-use skink_replication::parallelizer::executor::OnEngine;
-use skink_replication::parallelizer::executor::simulated::Simulated;
+use skink_replication::parallelizer::driver::OnEngine;
+use skink_replication::parallelizer::driver::simulated::Simulated;
 use skink_replication::paxos::Configuration;
 use std::cell::Cell;
 use std::path::Path;
@@ -73,7 +73,7 @@ pub struct Machine {
     /// Whether a disk fault was injected, so that IO errors are expected.
     pub is_faulty: bool,
     /// Whether the disk's contents were corrupted.
-    pub is_damaged: bool,
+    pub is_corrupt: bool,
     /// The durable state from when the disk started ignoring syncs, if it does. A power cut reverts to it.
     pub ignores_syncs_since: Option<DurableSnapshot>,
     /// Recovery statistics of the processes that have ended.
@@ -102,7 +102,7 @@ impl Machine {
             paused_until: 0,
             full_until: 0,
             is_faulty: false,
-            is_damaged: false,
+            is_corrupt: false,
             ignores_syncs_since: None,
             recoveries: Recoveries::default(),
             has_forgotten: false,
@@ -145,14 +145,14 @@ impl Machine {
         // Scan the WAL itself, even if the engine started from its sidecar index.
         let scan = wal::scan(engine.log_files(), opened.manifest.log_position, false)?;
         if !self.has_forgotten {
-            check_outline(&scan, &opened.log).map_err(StartError::Wrong)?;
+            check_wal_index(&scan, &opened.log).map_err(StartError::Wrong)?;
         }
         if opened.log.end > scan.end {
             // The disk lost synced writes but kept their sidecar index. The Paxos state comes from that index, and the
             // WAL continues after it.
             let mut noted = opened.log.clone();
             noted.extend_back(engine.log_files(), opened.manifest.log_position)?;
-            self.log.read(&noted, start, checkpoint, Source::Outline).map_err(StartError::Wrong)?;
+            self.log.read(&noted, start, checkpoint, Source::WalIndex).map_err(StartError::Wrong)?;
         } else {
             self.log.read(&scan, start, checkpoint, Source::Log).map_err(StartError::Wrong)?;
         }
@@ -195,7 +195,7 @@ impl Machine {
         // Each removal of a replica lowers its effective incarnation by one, so compensate for that.
         self.incarnation += MAX_STARTS + 1 + configuration.as_ref().map_or(0, |it| u64::from(it.id()) - 1);
         self.configuration = configuration;
-        (self.is_founder, self.is_damaged, self.has_forgotten, self.ignores_syncs_since) = (false, false, false, None);
+        (self.is_founder, self.is_corrupt, self.has_forgotten, self.ignores_syncs_since) = (false, false, false, None);
         let seed = plan.seed.wrapping_mul(37).wrapping_add((self.incarnation % MAX_STARTS) << 8 | self.index as u64);
         self.disk = SimDisk::new(seed, MAX_FILE_LEN);
         self.log = DiskLog::default();
@@ -225,7 +225,7 @@ impl Machine {
 }
 
 /// Checks that the WAL's sidecar index matches the WAL.
-fn check_outline(log: &LogScan, noted: &LogScan) -> Result<(), String> {
+fn check_wal_index(log: &LogScan, noted: &LogScan) -> Result<(), String> {
     let ordering = |scan: &LogScan| -> Vec<_> {
         scan.frames
             .iter()

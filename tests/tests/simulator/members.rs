@@ -26,7 +26,7 @@ impl World {
         self.plan_in(pause, Next::Change);
         let machines = self.machines.len() as u64;
         let (at, whose) = (self.random.faults.below(machines) as usize, self.random.faults.below(machines) as usize);
-        if self.machines.iter().any(|machine| machine.is_damaged) {
+        if self.machines.iter().any(|machine| machine.is_corrupt) {
             // The corrupted disk will be replaced and a new member starts empty; both at once could lose the quorum.
             return;
         }

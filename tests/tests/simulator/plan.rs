@@ -159,7 +159,7 @@ impl Plan {
             request_timeout: Duration::from_millis([250, 600, 1500][(self.seed / 7 % 3) as usize]),
             recovery: self.recovery(index),
             // Small values, so that there often is a backlog to execute ahead of.
-            burst: [1, 4, 64][(self.seed / 3 % 3) as usize],
+            slice_batches: [1, 4, 64][(self.seed / 3 % 3) as usize],
             out_of_order_lag: [1, 4, 64][(self.seed / 9 % 3) as usize],
             out_of_order_bytes: [1, 64 << 10][(self.seed / 2 % 2) as usize],
             // Thousands of batches, eight, or one.

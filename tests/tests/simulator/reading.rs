@@ -79,7 +79,7 @@ impl World {
 
     /// Executes a read on the local state.
     pub fn read(&mut self, at: usize, operation: u64) -> Result<(), String> {
-        let is_damaged = self.machines[at].is_damaged;
+        let is_corrupt = self.machines[at].is_corrupt;
         let asked =
             self.clients.operations.get(&operation).and_then(|it| Some((it.request.read()?.clone(), it.invoked)));
         let (Some((command, invoked)), Some(process)) = (asked, &mut self.machines[at].process) else { return Ok(()) };
@@ -96,7 +96,7 @@ impl World {
             }
             Ok(None) => self.read_in_order(at, operation),
             // The replica keeps running until the others can do without it.
-            Err(fault @ Fault::Corrupt { .. }) if is_damaged => {
+            Err(fault @ Fault::Corrupt { .. }) if is_corrupt => {
                 process.node.on_corruption(fault);
                 self.refused(operation);
             }

@@ -98,8 +98,9 @@ impl World {
             }
             let (Some(process), network) = (&mut self.machines[at].process, &self.network) else { return Ok(()) };
             process.phase = if first == Step::Write { Phase::Ready } else { Phase::Writing };
-            let link_room = |peer| DONATION_BACKLOG.saturating_sub(network.backlog(at, index(peer), Channel::Payload));
-            next = match process.node.run(step, &link_room) {
+            let link_capacity =
+                |peer| DONATION_BACKLOG.saturating_sub(network.backlog(at, index(peer), Channel::Payload));
+            next = match process.node.run(step, &link_capacity) {
                 Ok(next) => next,
                 Err(fault) => return self.failed(at, &fault),
             };

@@ -7,7 +7,8 @@ use crate::process::{Job, Phase};
 use crate::world::{Next, World};
 
 impl World {
-    /// Begins a shutdown between two cycles. The replica stops at once, during the handover, or long after it.
+    /// Begins a shutdown between two cycles. The replica stops at once, during the leadership transfer, or long after
+    /// it.
     pub fn begin_shutdown(&mut self, at: usize) {
         let life = self.machines[at].life;
         let Some(process) = self.machines[at].process.as_mut().filter(|it| it.phase == Phase::Ready) else { return };

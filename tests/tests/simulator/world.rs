@@ -258,7 +258,7 @@ impl World {
             }
             Next::Start(at) => self.start(at),
             Next::Room(at) => {
-                self.make_room(at);
+                self.ensure_capacity(at);
                 Ok(())
             }
             Next::Client(client) => self.client_acts(client),

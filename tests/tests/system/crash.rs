@@ -287,7 +287,7 @@ fn replay_keeps_last_value_of_overwritten_keys() {
     }
 }
 
-/// The loss occurs before the first checkpoint, and the outline is missing, as after a power failure.
+/// The loss occurs before the first checkpoint, and the WAL index is missing, as after a power failure.
 #[test]
 fn zeroed_wal_start_is_not_treated_as_empty() {
     use std::os::unix::fs::FileExt;

@@ -1,7 +1,7 @@
 //! Restoring backups on a simulated disk. The result is either the state at the cut or a directory that cannot be
 //! opened.
 
-mod damage;
+mod corruption;
 mod interrupted;
 mod on_demand;
 
@@ -117,7 +117,7 @@ fn restore_creates_independent_directory_at_backup_cut() {
     let restored = restore(&environment).unwrap();
     assert_eq!((restored.instance, restored.segment_files), (instance(50), 3));
     assert_eq!(restored.live_records, model.entries().len() as u64);
-    assert!(restored.bytes > 3 * 4096 && restored.damaged_images.is_empty());
+    assert!(restored.bytes > 3 * 4096 && restored.corrupt_images.is_empty());
     assert_restored(&environment, &model, "restored");
 
     let (engine, opened) = Engine::open(environment.clone(), target(), options()).unwrap();
@@ -195,7 +195,7 @@ fn backup_and_restore_skip_bad_images() {
     let image = an_image(&copy);
     std::fs::remove_file(&image).and_then(|()| std::fs::create_dir(&image)).unwrap();
     let restored = Engine::restore(&environment, &copy, &target, RestoreOptions::default()).unwrap();
-    assert_eq!(restored.damaged_images.len(), 1);
+    assert_eq!(restored.corrupt_images.len(), 1);
     assert!(verify(&environment, &target).unwrap().is_clean());
 }
 

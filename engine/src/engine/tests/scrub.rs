@@ -83,7 +83,7 @@ fn maintenance_reports_corruption_once_and_continues() {
     let cuts = engine.segment_cuts();
     assert!(cuts[index].generation == cut.generation && cuts[1 - index].length < 1 << 20, "{cuts:?}");
     assert_eq!(engine.expired_keys(0, u64::MAX, 100).unwrap(), (Vec::new(), 0));
-    assert!(engine.take_damage().is_some() && engine.take_damage().is_none());
+    assert!(engine.take_corruption().is_some() && engine.take_corruption().is_none());
     // The cause may go away, for example when the key of a corrupt value is deleted.
     disk.flip_bit(&path, 4096 + 1, 0).unwrap();
     (400..600).for_each(|number| put(&engine, number, &format!("k{}", number % 8), vec![0; 50_000 + number as usize]));

@@ -6,7 +6,7 @@
 use super::{GONE, LogFiles};
 use crate::error::Fault;
 use crate::position::LogPosition;
-use crate::wal::outline;
+use crate::wal::index;
 use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -108,8 +108,8 @@ impl LogFiles {
                 crate::files::remove_incrementally(disk.as_ref(), &gone)?;
             }
         }
-        if let Some(folder) = &self.outline {
-            outline::drop_below(disk.as_ref(), folder, self.first_of(position));
+        if let Some(folder) = &self.wal_index {
+            index::drop_below(disk.as_ref(), folder, self.first_of(position));
         }
         Ok(())
     }

@@ -283,7 +283,7 @@ fn short_spare_file_is_discarded() {
     let log = Log::create(1);
     let (next, stub) = (log.writer.next_file(), folder().join("spare-0-9.log"));
     log.disk.open(&stub, Open::CreateNew).unwrap().allocate(FILE_LEN / 2).unwrap();
-    assert!(log.files.needs_room(next) && !log.files.has_next());
+    assert!(log.files.needs_space(next) && !log.files.has_next());
     log.files.remove_spare().unwrap();
     assert_eq!(spares(&log), 0, "its space is freed");
 }

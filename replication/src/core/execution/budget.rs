@@ -131,10 +131,10 @@ mod tests {
     use super::{CATCH_UP_FACTOR, ExecutionBudget, MAX_SLICE_BYTES, MAX_SLICE_COMMANDS};
 
     /// Returns how many batches of the given size fit in one time slice.
-    fn batches(mut burst: ExecutionBudget, commands: u64, bytes: usize) -> u64 {
+    fn batches(mut budget: ExecutionBudget, commands: u64, bytes: usize) -> u64 {
         let mut batches = 0;
-        while !burst.is_over() {
-            burst.add(1, commands, bytes);
+        while !budget.is_over() {
+            budget.add(1, commands, bytes);
             batches += 1;
         }
         batches

@@ -78,7 +78,7 @@ impl ReadAhead {
     }
 
     /// Returns whether few enough batches are in flight that the caller should request more.
-    pub(crate) fn has_room(&self) -> bool {
+    pub(crate) fn has_capacity(&self) -> bool {
         self.batches <= MAX_BATCHES / 2
     }
 
@@ -169,14 +169,14 @@ mod tests {
         let options = EngineOptions { segments: 2, log_file_len: 1 << 20, max_value_len: 1 << 10, identity: None };
         let (engine, _) = Engine::open(environment, Path::new("/data"), options).unwrap();
         let mut ahead = ReadAhead::new(Arc::clone(engine.log_files()));
-        assert!(ahead.take(1).is_none() && ahead.has_room());
+        assert!(ahead.take(1).is_none() && ahead.has_capacity());
         let last = 2 * MAX_BATCHES as u64;
         ahead.ask(last, (5..).map(|number| batch(2 * number)).take_while(|it| it.number < last).collect());
-        assert!(ahead.is_busy() && !ahead.has_room());
+        assert!(ahead.is_busy() && !ahead.has_capacity());
         for number in (1..last + 20).chain([12, 1 << 20]) {
             assert!(ahead.take(number).is_none());
         }
-        assert!(ahead.has_room());
+        assert!(ahead.has_capacity());
         ahead.ask(1 << 21, vec![batch(1 << 21)]);
         ahead.end();
         assert!(ahead.take(1 << 21).is_none() && !ahead.is_busy());

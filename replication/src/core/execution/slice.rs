@@ -16,7 +16,7 @@ use crate::core::execution::workers::InFlight;
 use crate::core::options::NodeOptions;
 use crate::core::ordering::Ordering;
 use crate::core::ordering::batches::Waiter;
-use crate::parallelizer::executor::OnEngine;
+use crate::parallelizer::driver::OnEngine;
 use crate::parallelizer::pool;
 use crate::parallelizer::work::Work;
 use crate::parallelizer::work::execute_in_order;
@@ -88,7 +88,7 @@ impl Execution {
             reader: BodyReader::new(engine.log_files()),
             timer: TimeSlice::begin(engine),
             budget: if may_be_long { ExecutionBudget::behind(arrived) } else { ExecutionBudget::default() },
-            batches_left: self.burst(options),
+            batches_left: self.slice_batches(options),
             entries_left: MAX_PASSED,
             durable: ordering.paxos.deliverable(),
             is_replay: self.is_replaying(options, ordering),
@@ -331,10 +331,10 @@ impl Execution {
                 true => (BRIEF_COMMANDS, MAX_SLICE_BYTES),
                 false => (breadth as u64 * MAX_SLICE_COMMANDS, breadth * MAX_SLICE_BYTES),
             };
-        let (burst, durable) = (self.burst(&cx.options) * breadth, ordering.paxos.deliverable());
-        self.workers.announce(self.backlog.expected_commands(burst).min(max_commands as usize));
+        let (slice_batches, durable) = (self.slice_batches(&cx.options) * breadth, ordering.paxos.deliverable());
+        self.workers.announce(self.backlog.expected_commands(slice_batches).min(max_commands as usize));
         let (mut ahead, mut count, mut bytes) = (self.progress.clone(), 0, 0);
-        for index in 0..burst {
+        for index in 0..slice_batches {
             let Some(next) = self.backlog.get(index).filter(|_| count < max_commands && bytes < max_bytes) else {
                 break;
             };
@@ -369,7 +369,7 @@ impl Execution {
         let Some(ahead) = &mut self.read_ahead else { return };
         if waiting < PREFETCH_STOP || !is_executing || ahead.is_busy() && ahead.last() < next {
             ahead.end();
-        } else if ahead.has_room() && has_next && (ahead.is_busy() || waiting >= PREFETCH_START) {
+        } else if ahead.has_capacity() && has_next && (ahead.is_busy() || waiting >= PREFETCH_START) {
             let (first, end) =
                 ((ahead.last() + 1).max(next + PREFETCH_SKIP), next + PREFETCH_DISTANCE.min(waiting as u64));
             let entries = self.backlog.iter().take((end - next) as usize).skip((first - next) as usize);

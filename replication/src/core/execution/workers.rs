@@ -2,7 +2,7 @@
 
 use crate::core::context::output::PendingReply;
 use crate::core::ordering::batches::Waiter;
-use crate::parallelizer::executor::ParallelExecutor;
+use crate::parallelizer::driver::ParallelExecutor;
 use crate::parallelizer::pool::Done;
 use crate::parallelizer::pool::Work;
 use crate::types::header::Header;

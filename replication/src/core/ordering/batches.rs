@@ -98,7 +98,7 @@ impl OwnBatches {
     }
 
     /// Returns the submission tick of the oldest batch.
-    pub(crate) fn oldest(&self) -> Option<u64> {
+    pub(crate) fn oldest_tick(&self) -> Option<u64> {
         self.outstanding.values().map(|outstanding| outstanding.submitted).min()
     }
 

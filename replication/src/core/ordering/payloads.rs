@@ -86,7 +86,7 @@ impl Payloads {
     }
 
     /// Returns whether the copy in the WAL is known to be corrupt.
-    pub(crate) fn is_damaged(&self, id: &BatchId) -> bool {
+    pub(crate) fn is_corrupt(&self, id: &BatchId) -> bool {
         !self.damaged.is_empty() && self.damaged.contains(id)
     }
 

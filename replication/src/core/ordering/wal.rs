@@ -271,7 +271,7 @@ impl Wal {
     }
 
     /// Returns whether a frame without entries fits on the disk. A frame that does not fit would stall the replica.
-    pub(crate) fn has_room_for_a_frame(&mut self) -> Result<bool, Fault> {
+    pub(crate) fn has_space_for_frame(&mut self) -> Result<bool, Fault> {
         match self.writer.reserve(BLOCK as u64) {
             Err(fault) if fault.is_transient() => Ok(false),
             result => result.map(|()| true),

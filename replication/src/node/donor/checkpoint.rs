@@ -159,7 +159,7 @@ impl CheckpointDonor {
                 self.end(&mut source.core.cx, peer, instance);
                 break;
             };
-            if donation.is_throttled && !source.throttle.has_room() {
+            if donation.is_throttled && !source.throttle.has_capacity() {
                 break;
             }
             let len = (length - offset).min(CHUNK_LEN as u64) as usize;

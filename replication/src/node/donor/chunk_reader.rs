@@ -108,7 +108,7 @@ impl ChunkReader {
     /// Creates a reader that calls `wake` whenever a chunk is ready.
     pub(crate) fn new(wake: impl Fn() + Send + Sync + 'static) -> ChunkReader {
         let wake = Arc::new(wake);
-        let thread = ReaderThread::<ChunkQuery, Read>::new("skink-parts", MAX_READ, move |queue, results| {
+        let thread = ReaderThread::<ChunkQuery, Read>::new("skink-chunks", MAX_READ, move |queue, results| {
             for asked in queue {
                 let part = catch_unwind(AssertUnwindSafe(|| asked.read()));
                 if results.send((asked, part)).is_err() {

@@ -241,8 +241,10 @@ impl HandoffDonor {
         }
         let time_ms = core.execution.progress().time_ms;
         let snapshot_index = if request.is_secondary { at_least } else { executed };
-        self.cuts
-            .insert(peer, DonatedCut::new(core.cx.engine.pin_lasting(executed, time_ms), snapshot_index, core.cx.now));
+        self.cuts.insert(
+            peer,
+            DonatedCut::new(core.cx.engine.pin_long_lived(executed, time_ms), snapshot_index, core.cx.now),
+        );
         if request.is_secondary {
             return Some(Handoff::SecondaryPinned { snapshot_index, instance: executed });
         }
@@ -276,7 +278,7 @@ impl HandoffDonor {
     }
 
     fn may_begin_chunk(&self, throttle: &RecoveryThrottle) -> bool {
-        throttle.has_room() && self.chunks_in_flight() < MAX_BEGUN
+        throttle.has_capacity() && self.chunks_in_flight() < MAX_BEGUN
     }
 
     /// Starts chunks before the WAL write if there is a reader thread, so that the two overlap.

@@ -92,7 +92,7 @@ impl PayloadDonor {
                 }
             }
         }
-        while source.throttle.has_room()
+        while source.throttle.has_capacity()
             && self.reader(Need::Old).map_or(0, |reader| reader.in_flight()) < MAX_READING
             && let Some((peer, id, instance)) = self.queued.pop_front()
         {

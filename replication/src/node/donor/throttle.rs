@@ -37,7 +37,7 @@ impl RecoveryThrottle {
     }
 
     /// Returns whether background data, which no client waits for, may be sent now.
-    pub(crate) fn has_room(&self) -> bool {
+    pub(crate) fn has_capacity(&self) -> bool {
         self.tokens > 0
     }
 
@@ -62,7 +62,7 @@ mod tests {
         let (mut throttle, mut sent) = (RecoveryThrottle::default(), 0);
         for _ in 0..100 {
             throttle.refill(per_tick, ticks);
-            while throttle.has_room() {
+            while throttle.has_capacity() {
                 throttle.charge(len);
                 sent += len;
             }
@@ -85,7 +85,7 @@ mod tests {
         let mut throttle = RecoveryThrottle::default();
         (0..100).for_each(|_| throttle.refill(1000, 1));
         throttle.charge(1000);
-        assert!(!throttle.has_room());
+        assert!(!throttle.has_capacity());
     }
 
     #[test]
@@ -93,7 +93,7 @@ mod tests {
         let mut throttle = RecoveryThrottle::default();
         throttle.charge(usize::MAX);
         (0..5).for_each(|_| throttle.refill(1000, 1));
-        assert!(throttle.has_room());
+        assert!(throttle.has_capacity());
     }
 
     #[test]
@@ -101,7 +101,7 @@ mod tests {
         let mut throttle = RecoveryThrottle::default();
         throttle.refill(usize::MAX, u64::MAX);
         throttle.charge(1 << 30);
-        assert!(throttle.has_room());
+        assert!(throttle.has_capacity());
         assert_eq!(throttle.chunk_len(100), 400);
     }
 }

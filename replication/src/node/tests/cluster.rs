@@ -89,7 +89,7 @@ fn options() -> NodeOptions {
         checkpoint_interval: Duration::from_secs(5),
         request_timeout: Duration::from_secs(10),
         recovery: RecoveryMode::OnDemand,
-        burst: 8,
+        slice_batches: 8,
         out_of_order_lag: 20,
         out_of_order_bytes: 1 << 10,
         flow_window: crate::core::options::DEFAULT_FLOW_WINDOW,

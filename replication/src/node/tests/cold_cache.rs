@@ -70,7 +70,7 @@ fn time_slice_is_also_bounded_by_clock() {
     let before = node.executed().get();
     node.execute_in_order().unwrap();
     let executed = node.executed().get() - before;
-    assert!((1..=4).contains(&executed) && node.core.cx.options.burst > 4 && node.has_work(), "{executed}");
+    assert!((1..=4).contains(&executed) && node.core.cx.options.slice_batches > 4 && node.has_work(), "{executed}");
 }
 
 #[test]

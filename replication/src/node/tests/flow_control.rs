@@ -50,7 +50,7 @@ fn lag(bound: Bound, is_leader_slow: bool) -> u64 {
     let (mut cluster, leader) = cluster(bound);
     let (one, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     let slow = if is_leader_slow { leader } else { one };
-    cluster.node(slow).core.cx.options.burst = 1;
+    cluster.node(slow).core.cx.options.slice_batches = 1;
     let replies = overload(&mut cluster, other, 450, &[1, 2, 3]);
     assert!(replies > 450 * CLIENTS / 2, "{replies}: writes continue at the slow replica's pace");
     assert_eq!(cluster.node(leader).flow_control_ticks() > 0, bound != Bound::Neither);
@@ -78,7 +78,7 @@ fn recovering_replica_gets_thirty_second_grace() {
     });
     cluster.cut_off(late);
     overload(&mut cluster, leader, 60, &[leader, well]);
-    cluster.node(late).core.cx.options.burst = 1;
+    cluster.node(late).core.cx.options.slice_batches = 1;
     cluster.heal();
     let lag_after = |cluster: &mut Cluster, ticks| {
         overload(cluster, leader, ticks, &[1, 2, 3]);
@@ -111,7 +111,7 @@ fn recovering_replica_with_slow_intake_throttles_leader() {
 fn follower_reports_drained_backlog_without_tick() {
     let (mut cluster, leader) = cluster(Bound::Backlog);
     let slow = leader % 3 + 1;
-    cluster.node(slow).core.cx.options.burst = 1;
+    cluster.node(slow).core.cx.options.slice_batches = 1;
     overload(&mut cluster, leader, 20, &[1, 2, 3]);
     let backlog = |cluster: &mut Cluster| {
         let told = cluster.node(leader).core.cx.peers.statuses.of(id(slow));
@@ -178,7 +178,7 @@ fn replaying_leader_does_not_throttle_itself() {
     cluster.heal();
     cluster.until("a leader", |cluster| cluster.leader().is_some());
     let leader = cluster.leader().unwrap();
-    cluster.node(leader).core.cx.options.burst = 1;
+    cluster.node(leader).core.cx.options.slice_batches = 1;
     // The cluster decides far more per tick than the leader executes.
     for _ in 0..100 {
         (0..CLIENTS).for_each(|client| _ = cluster.write(leader, &format!("new/{client}")));

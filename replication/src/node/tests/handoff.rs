@@ -468,7 +468,7 @@ fn backlog_after_handoff_is_replayed() {
     slow(&mut cluster);
     cluster.until("the hand-off has begun", |cluster| cluster.node(3).handoff().is_some_and(|it| it.versions > 0));
     let first = report(&mut cluster, 3);
-    cluster.node(3).core.cx.options.burst = 1;
+    cluster.node(3).core.cx.options.slice_batches = 1;
     let mut answers = Vec::new();
     while !report(&mut cluster, 3).is_done {
         // Appends need the existing value, so they cannot execute during the hand-off.

@@ -16,7 +16,7 @@ fn healed(busy_keys: usize) -> Cluster {
     cluster.check_equal(&[1, 2, 3]);
     (1..=3).for_each(|number| cluster.node(number).core.cx.options.checkpoint_log_bytes = u64::MAX);
     let options = &mut cluster.node(3).core.cx.options;
-    (options.burst, options.handoff.busy_keys) = (1, busy_keys);
+    (options.slice_batches, options.handoff.busy_keys) = (1, busy_keys);
     cluster.cut_off(3);
     cluster.until("the others have a leader", |cluster| cluster.leader().is_some());
     let answers: Vec<_> = busy(MISSED).iter().map(|key| cluster.update(1, key)).collect();

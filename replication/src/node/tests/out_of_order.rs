@@ -17,7 +17,7 @@ fn back_after(meanwhile: impl FnOnce(&mut Cluster)) -> Cluster {
     write(&mut cluster, &busy(100));
     meanwhile(&mut cluster);
     cluster.heal();
-    cluster.node(3).core.cx.options.burst = 0;
+    cluster.node(3).core.cx.options.slice_batches = 0;
     cluster
 }
 
@@ -61,10 +61,10 @@ fn in_order_execution_yields_to_dependency_indexing() {
     let mut cluster = Cluster::new(3);
     cluster.check_equal(&[1, 2, 3]);
     (1..=3).for_each(|number| cluster.node(number).core.cx.options.checkpoint_log_bytes = u64::MAX);
-    cluster.node(3).core.cx.options.burst = 0;
+    cluster.node(3).core.cx.options.slice_batches = 0;
     (0..50).for_each(|_| drop(replies(&mut cluster, 1, vec![delete.clone()])));
     let node = cluster.node(3);
-    node.core.cx.options.burst = 1;
+    node.core.cx.options.slice_batches = 1;
     node.recovery.speedy.dependency_log().clear();
     node.recovery.speedy.assume_clients();
     let before = node.executed();

@@ -72,7 +72,7 @@ fn keyless_command_does_not_await_old_commands() {
     missed(&mut cluster, &busy(400));
     cluster.check_equal(&[1, 2, 3]);
     // Make the replica fall behind while it is running.
-    cluster.node(3).core.cx.options.burst = 0;
+    cluster.node(3).core.cx.options.slice_batches = 0;
     let answers: Vec<_> = busy(400).iter().map(|key| cluster.update(1, key)).collect();
     cluster.until("all are answered", |_| answers.iter().all(|answer| answer.lock().is_some()));
     let put = LocalCommand { command: Command::from(Put::new(PutMode::Upsert, "new", "")), is_ordered: true };
@@ -84,7 +84,7 @@ fn keyless_command_does_not_await_old_commands() {
         assert!(answer.lock().take().unwrap().is_ok());
     }
     assert!(cluster.node(3).lag() > 300);
-    cluster.node(3).core.cx.options.burst = 8;
+    cluster.node(3).core.cx.options.slice_batches = 8;
     cluster.check_equal(&[1, 2, 3]);
 }
 
@@ -93,7 +93,7 @@ fn keyless_command_does_not_await_old_commands() {
 fn partial_batch_executes_once_after_abandoning_clients() {
     let mut cluster = Cluster::new(3);
     cluster.check_equal(&[1, 2, 3]);
-    cluster.node(3).core.cx.options.burst = 0;
+    cluster.node(3).core.cx.options.slice_batches = 0;
     cluster.node(3).core.cx.options.out_of_order_lag = usize::MAX;
     let answers: Vec<_> = busy(20).iter().map(|key| cluster.update(1, key)).collect();
     cluster.until("all are answered", |_| answers.iter().all(|answer| answer.lock().is_some()));
@@ -116,7 +116,7 @@ fn partial_batch_executes_once_after_abandoning_clients() {
     assert!(node.recovery.out_of_order(&mut node.core).execute_one(instance, 1).unwrap());
     node.recovery.speedy.dependency_log().partial_mut(instance).unwrap().unload();
     assert_eq!(node.core.ordering.batches.give_up().len(), 1);
-    node.core.cx.options.burst = 8;
+    node.core.cx.options.slice_batches = 8;
     cluster.check_equal(&[1, 2, 3]);
 }
 
@@ -165,8 +165,8 @@ fn earlier_read_does_not_see_later_reads_dependencies() {
     missed(&mut cluster, &keys);
     let node = cluster.node(3);
     // Disable both in-order and out-of-order execution.
-    let (burst, out_of_order_lag) = (node.core.cx.options.burst, node.core.cx.options.out_of_order_lag);
-    (node.core.cx.options.burst, node.core.cx.options.out_of_order_lag) = (0, usize::MAX);
+    let (slice_batches, out_of_order_lag) = (node.core.cx.options.slice_batches, node.core.cx.options.out_of_order_lag);
+    (node.core.cx.options.slice_batches, node.core.cx.options.out_of_order_lag) = (0, usize::MAX);
     let engine = Arc::clone(&node.core.cx.engine);
     let revision = move |key: &str| engine.read(key.as_bytes().into(), 0, |it| it.map(|it| it.revision)).unwrap();
     let seen: Arc<Mutex<Vec<_>>> = Arc::default();
@@ -191,7 +191,7 @@ fn earlier_read_does_not_see_later_reads_dependencies() {
     let node = cluster.node(3);
     node.core.cx.options.out_of_order_lag = out_of_order_lag;
     cluster.until("both are answered", |_| seen.lock().len() == 2);
-    cluster.node(3).core.cx.options.burst = burst;
+    cluster.node(3).core.cx.options.slice_batches = slice_batches;
     cluster.check_equal(&[1, 2, 3]);
     let (x, y) = (revision("x"), revision("y"));
     let seen = std::mem::take(&mut *seen.lock());
@@ -205,7 +205,7 @@ fn read_of_hot_key_is_answered() {
     let mut cluster = Cluster::new(3);
     missed(&mut cluster, &vec!["one".to_owned(); 1500]);
     // Nothing is executed in order.
-    let burst = std::mem::take(&mut cluster.node(3).core.cx.options.burst);
+    let slice_batches = std::mem::take(&mut cluster.node(3).core.cx.options.slice_batches);
     let touches = cluster.touches("one");
     let told: Vec<_> = (0..100).map(|_| cluster.ask(3, vec![touches.clone()])).collect();
     let written = cluster.write(3, "one");
@@ -216,7 +216,7 @@ fn read_of_hot_key_is_answered() {
     let is_read = |told: &[(ReadyReads, bool)]| told.iter().any(|(passes, _)| *passes != ReadyReads::Some(Vec::new()));
     cluster.until("all are answered", |_| written.lock().is_some() && told.iter().all(|told| is_read(&told.lock())));
     assert!(cluster.node(3).out_of_order_counts().commands >= 1500);
-    cluster.node(3).core.cx.options.burst = burst;
+    cluster.node(3).core.cx.options.slice_batches = slice_batches;
     cluster.check_equal(&[1, 2, 3]);
 }
 
@@ -270,14 +270,14 @@ fn write_timeout_during_replay_reports_catching_up() {
     let mut cluster = Cluster::new(3);
     let keys = busy(400);
     missed(&mut cluster, &keys);
-    cluster.node(3).core.cx.options.burst = 0;
+    cluster.node(3).core.cx.options.slice_batches = 0;
     let answer = cluster.write(3, "busy/7");
     cluster.node(3).core.cx.options.out_of_order_lag = usize::MAX;
     cluster.until("it is answered", |_| answer.lock().is_some());
     let answer = answer.lock().take().unwrap();
     assert!(matches!(&answer, Err(WriteError::Uncertain(what)) if what.contains("catching up")), "{answer:?}");
     assert!(!cluster.node(3).core.ordering.is_down());
-    cluster.node(3).core.cx.options.burst = 8;
+    cluster.node(3).core.cx.options.slice_batches = 8;
     cluster.check_equal(&[1, 2, 3]);
     cluster.has(3, &["busy/7".into()]);
 }
@@ -286,7 +286,7 @@ fn write_timeout_during_replay_reports_catching_up() {
 fn read_timeout_during_replay_is_retryable() {
     let mut cluster = Cluster::new(3);
     missed(&mut cluster, &busy(400));
-    cluster.node(3).core.cx.options.burst = 0;
+    cluster.node(3).core.cx.options.slice_batches = 0;
     let refusal: Arc<Mutex<Option<Refusal>>> = Arc::default();
     let told = Arc::clone(&refusal);
     let tell = Arc::new(move |_, result: Result<ReadView, Refusal>| *told.lock() = result.err());
@@ -328,7 +328,7 @@ impl Overtaken {
         write(&mut cluster, &busy(300));
         write(&mut cluster, &["later".into()]);
         cluster.heal();
-        cluster.node(3).core.cx.options.burst = 0;
+        cluster.node(3).core.cx.options.slice_batches = 0;
         Overtaken { cluster }
     }
 
@@ -370,7 +370,7 @@ fn parked_read_keeps_waiting_across_checkpoint_install() {
     overtaken.overtake();
     overtaken.until_overtaken();
     assert!(seen.lock().is_none(), "what it must see is not executed");
-    overtaken.cluster.node(3).core.cx.options.burst = 8;
+    overtaken.cluster.node(3).core.cx.options.slice_batches = 8;
     overtaken.cluster.until("the read is answered", |_| seen.lock().is_some());
     assert!(matches!(*seen.lock(), Some((Some(_), true))), "{seen:?}");
     overtaken.cluster.check_equal(&[1, 2, 3]);
@@ -389,7 +389,7 @@ fn early_read_is_answered_before_older_checkpoint_installs() {
     let next = overtaken.read();
     overtaken.cluster.until("the next read is answered", |_| next.lock().is_some());
     assert!(matches!(*next.lock(), Some((Some(_), true))), "{next:?}");
-    overtaken.cluster.node(3).core.cx.options.burst = 8;
+    overtaken.cluster.node(3).core.cx.options.slice_batches = 8;
     overtaken.cluster.check_equal(&[1, 2, 3]);
 }
 

@@ -62,16 +62,16 @@ mod tests {
     #[test]
     fn reads_overlapping_parallel_writes_are_inconsistent() {
         let at = Instance::new;
-        let turns = TimeSlices::default();
-        let before = turns.look();
-        assert!(turns.is_whole(before, None) && turns.is_whole(before, at(9)));
-        turns.begin(at(8).unwrap());
-        assert!(!turns.is_whole(before, None), "a slice began during the read");
-        let meanwhile = turns.look();
-        assert!(turns.is_whole(meanwhile, at(7)));
-        assert!(!turns.is_whole(meanwhile, at(8)) && !turns.is_whole(meanwhile, None));
-        turns.end();
-        assert!(!turns.is_whole(meanwhile, at(8)), "earlier commands may not have been executed yet");
-        assert!(turns.is_whole(turns.look(), at(8)));
+        let slices = TimeSlices::default();
+        let before = slices.look();
+        assert!(slices.is_whole(before, None) && slices.is_whole(before, at(9)));
+        slices.begin(at(8).unwrap());
+        assert!(!slices.is_whole(before, None), "a slice began during the read");
+        let meanwhile = slices.look();
+        assert!(slices.is_whole(meanwhile, at(7)));
+        assert!(!slices.is_whole(meanwhile, at(8)) && !slices.is_whole(meanwhile, None));
+        slices.end();
+        assert!(!slices.is_whole(meanwhile, at(8)), "earlier commands may not have been executed yet");
+        assert!(slices.is_whole(slices.look(), at(8)));
     }
 }

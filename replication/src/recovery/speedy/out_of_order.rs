@@ -5,7 +5,7 @@ use crate::core::Core;
 use crate::core::context::output::{ReadKey, ReadSet};
 use crate::core::execution::partial_batch::{Loaded, PartialBatch};
 use crate::core::reads::Ready;
-use crate::parallelizer::executor::OnEngine;
+use crate::parallelizer::driver::OnEngine;
 use crate::parallelizer::work::Work;
 use crate::paxos::Request;
 use crate::recovery::phase::Phase;

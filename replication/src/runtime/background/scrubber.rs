@@ -23,7 +23,7 @@ impl Worker {
                 self.shared.corruption.segment_verified(engine.segment_count(), &self.shared.alarms);
             }
             Ok(()) => {}
-            Err(fault @ Fault::Corrupt { .. }) => self.shared.report_corruption("the scrubber found damage", fault),
+            Err(fault @ Fault::Corrupt { .. }) => self.shared.report_corruption("the scrubber found corruption", fault),
             Err(fault) => return Err(fault),
         }
         Ok(())

@@ -5,7 +5,7 @@ use crate::redis::categories::CATEGORIES;
 use crate::redis::error::{invalid, quote};
 use crate::redis::key_specs::NONE;
 use crate::redis::table::{CommandSpec, Flags, Parsed, Parser};
-use crate::redis::{ConnectionRequest, Request, RequestError, catalog};
+use crate::redis::{ConnectionRequest, Request, RequestError, command_info};
 use crate::resp::Arguments;
 use bytes::Bytes;
 
@@ -52,7 +52,7 @@ const fn spec(usage: &'static str, arity: i32, flags: Flags, summary: &'static s
 }
 
 pub(super) static COMMANDS: &[CommandSpec] =
-    &[spec("acl", -2, ANYONE, "Access control commands.", catalog::help_request).with_subcommands(&[
+    &[spec("acl", -2, ANYONE, "Access control commands.", command_info::help_request).with_subcommands(&[
         spec("acl|whoami", 2, ANYONE, "Returns the connection's user.", |_| request(AclRequest::WhoAmI)),
         spec("acl|users", 2, QUERY, "Returns the users' names.", |_| request(AclRequest::Users)),
         spec("acl|list", 2, QUERY, "Returns the users as lines of an ACL file.", |_| request(AclRequest::List)),
@@ -87,7 +87,7 @@ pub(super) static COMMANDS: &[CommandSpec] =
                 "users cannot be changed with commands: edit the --acl-file of every replica; no restart is needed",
             ))
         }),
-        spec("acl|help", 2, ANYONE, "Lists the subcommands.", catalog::help_request),
+        spec("acl|help", 2, ANYONE, "Lists the subcommands.", command_info::help_request),
     ])];
 
 fn request(request: AclRequest) -> Parsed {

@@ -4,7 +4,7 @@ use crate::redis::arguments::{ArgumentReader, is_keyword};
 use crate::redis::error::invalid;
 use crate::redis::key_specs::NONE;
 use crate::redis::table::{CommandSpec, Flags, Parsed};
-use crate::redis::{CommandFilter, CommandQuery, ConnectionRequest, Request, RequestError, catalog};
+use crate::redis::{CommandFilter, CommandQuery, ConnectionRequest, Request, RequestError, command_info};
 use crate::resp::parse_integer;
 use bytes::Bytes;
 
@@ -73,10 +73,18 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
             "Returns command documentation.",
             |reader| Ok(Request::Connection(ConnectionRequest::Command(CommandQuery::Docs(names(reader)?)))),
         ),
-        CommandSpec::new("command|help", 2, ANY_TIME, NONE, GROUP, "Lists the subcommands.", catalog::help_request),
+        CommandSpec::new(
+            "command|help",
+            2,
+            ANY_TIME,
+            NONE,
+            GROUP,
+            "Lists the subcommands.",
+            command_info::help_request,
+        ),
     ]),
-    CommandSpec::new("config", -2, ADMIN, NONE, GROUP, "The configuration.", catalog::help_request).with_subcommands(
-        &[
+    CommandSpec::new("config", -2, ADMIN, NONE, GROUP, "The configuration.", command_info::help_request)
+        .with_subcommands(&[
             CommandSpec::new(
                 "config|get pattern [pattern ...]",
                 -3,
@@ -104,9 +112,16 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
                 "Resets the request statistics in INFO.",
                 |_| Ok(Request::Connection(ConnectionRequest::ConfigResetStat)),
             ),
-            CommandSpec::new("config|help", 2, ANY_TIME, NONE, GROUP, "Lists the subcommands.", catalog::help_request),
-        ],
-    ),
+            CommandSpec::new(
+                "config|help",
+                2,
+                ANY_TIME,
+                NONE,
+                GROUP,
+                "Lists the subcommands.",
+                command_info::help_request,
+            ),
+        ]),
     CommandSpec::new(
         "info [section ...]",
         -1,
@@ -136,9 +151,17 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         CommandSpec::new("checkpoint|release", 2, ADMIN, NONE, GROUP, "Releases all held checkpoints.", |_| {
             Ok(Request::Connection(ConnectionRequest::Release))
         }),
-        CommandSpec::new("checkpoint|help", 2, ANY_TIME, NONE, GROUP, "Lists the subcommands.", catalog::help_request),
+        CommandSpec::new(
+            "checkpoint|help",
+            2,
+            ANY_TIME,
+            NONE,
+            GROUP,
+            "Lists the subcommands.",
+            command_info::help_request,
+        ),
     ]),
-    CommandSpec::new("export", -2, READ, NONE, GROUP, "Reads all keys as of one moment.", catalog::help_request)
+    CommandSpec::new("export", -2, READ, NONE, GROUP, "Reads all keys as of one moment.", command_info::help_request)
         .in_categories(&["read", "slow", "dangerous"])
         .with_subcommands(&[
             CommandSpec::new(
@@ -162,7 +185,15 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
             CommandSpec::new("export|end", 2, READ, NONE, GROUP, "Releases the snapshot.", |_| {
                 Ok(Request::Connection(ConnectionRequest::CursorClose))
             }),
-            CommandSpec::new("export|help", 2, ANY_TIME, NONE, GROUP, "Lists the subcommands.", catalog::help_request),
+            CommandSpec::new(
+                "export|help",
+                2,
+                ANY_TIME,
+                NONE,
+                GROUP,
+                "Lists the subcommands.",
+                command_info::help_request,
+            ),
         ]),
     CommandSpec::new("save", 1, ADMIN, NONE, GROUP, "Takes a checkpoint; same as CHECKPOINT.", |_| {
         Ok(Request::Connection(ConnectionRequest::Checkpoint))
@@ -195,7 +226,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         wait,
     )
     .in_categories(&["slow", "connection"]),
-    CommandSpec::new("slowlog", -2, ADMIN, NONE, GROUP, "The log of slow commands.", catalog::help_request)
+    CommandSpec::new("slowlog", -2, ADMIN, NONE, GROUP, "The log of slow commands.", command_info::help_request)
         .with_subcommands(&[
             CommandSpec::new(
                 "slowlog|get [count]",
@@ -212,9 +243,17 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
             CommandSpec::new("slowlog|reset", 2, ADMIN, NONE, GROUP, "Empties the log.", |_| {
                 Ok(Request::Connection(ConnectionRequest::SlowLogReset))
             }),
-            CommandSpec::new("slowlog|help", 2, ANY_TIME, NONE, GROUP, "Lists the subcommands.", catalog::help_request),
+            CommandSpec::new(
+                "slowlog|help",
+                2,
+                ANY_TIME,
+                NONE,
+                GROUP,
+                "Lists the subcommands.",
+                command_info::help_request,
+            ),
         ]),
-    CommandSpec::new("latency", -2, ADMIN, NONE, GROUP, "Latency monitoring commands.", catalog::help_request)
+    CommandSpec::new("latency", -2, ADMIN, NONE, GROUP, "Latency monitoring commands.", command_info::help_request)
         .with_subcommands(&[
             CommandSpec::new("latency|latest", 2, QUERY, NONE, GROUP, "Returns the latest latency spikes.", |_| {
                 Ok(Request::Connection(ConnectionRequest::LatencyLatest))
@@ -222,7 +261,15 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
             CommandSpec::new("latency|reset [event ...]", -2, ADMIN, NONE, GROUP, "Resets the latency data.", |_| {
                 Ok(Request::Connection(ConnectionRequest::LatencyReset))
             }),
-            CommandSpec::new("latency|help", 2, ANY_TIME, NONE, GROUP, "Lists the subcommands.", catalog::help_request),
+            CommandSpec::new(
+                "latency|help",
+                2,
+                ANY_TIME,
+                NONE,
+                GROUP,
+                "Lists the subcommands.",
+                command_info::help_request,
+            ),
         ]),
 ];
 

@@ -3,7 +3,7 @@
 use crate::redis::arguments::ArgumentReader;
 use crate::redis::key_specs::NONE;
 use crate::redis::table::{CommandSpec, Flags};
-use crate::redis::{BackupRequest, ConnectionRequest, FileRange, Request, RequestError, catalog};
+use crate::redis::{BackupRequest, ConnectionRequest, FileRange, Request, RequestError, command_info};
 use skink_engine::key::SegmentId;
 
 const ADMIN: Flags = Flags::ADMIN.and(Flags::LOADING);
@@ -12,7 +12,7 @@ const STEP: Flags = ADMIN.and(Flags::UNAUDITED);
 const GROUP: &str = "server";
 
 pub(super) static COMMANDS: &[CommandSpec] = &[
-    CommandSpec::new("backup", -2, ADMIN, NONE, GROUP, "Sends a checkpoint to the client.", catalog::help_request)
+    CommandSpec::new("backup", -2, ADMIN, NONE, GROUP, "Sends a checkpoint to the client.", command_info::help_request)
         .with_subcommands(&[
             CommandSpec::new(
                 "backup|begin",
@@ -66,7 +66,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
                 NONE,
                 GROUP,
                 "Lists the subcommands.",
-                catalog::help_request,
+                command_info::help_request,
             ),
         ]),
     CommandSpec::new("compact", 1, ADMIN, NONE, GROUP, "Frees this replica's dead space and waits for that.", |_| {

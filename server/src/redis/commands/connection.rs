@@ -6,7 +6,7 @@ use crate::redis::error::{invalid, quote};
 use crate::redis::key_specs::NONE;
 use crate::redis::request::{ClientAttribute, Credentials, Hello, Password};
 use crate::redis::table::{CommandSpec, Flags, Parsed};
-use crate::redis::{ConnectionRequest, Request, RequestError, catalog};
+use crate::redis::{ConnectionRequest, Request, RequestError, command_info};
 use crate::resp::{ProtocolVersion, parse_integer};
 use bytes::Bytes;
 
@@ -38,7 +38,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
     }),
     CommandSpec::new("readonly", 1, ANY_TIME, NONE, "cluster", "Accepted, but has no effect.", accept),
     CommandSpec::new("readwrite", 1, ANY_TIME, NONE, "cluster", "Accepted, but has no effect.", accept),
-    CommandSpec::new("client", -2, ANY_TIME, NONE, GROUP, "Client connection commands.", catalog::help_request)
+    CommandSpec::new("client", -2, ANY_TIME, NONE, GROUP, "Client connection commands.", command_info::help_request)
         .with_subcommands(&[
             CommandSpec::new("client|id", 2, ANY_TIME, NONE, GROUP, "Returns the connection's ID.", |_| {
                 Ok(Request::Connection(ConnectionRequest::ClientId))
@@ -106,7 +106,15 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
                 "Closes the client connections that match all filters.",
                 clients::kill,
             ),
-            CommandSpec::new("client|help", 2, ANY_TIME, NONE, GROUP, "Lists the subcommands.", catalog::help_request),
+            CommandSpec::new(
+                "client|help",
+                2,
+                ANY_TIME,
+                NONE,
+                GROUP,
+                "Lists the subcommands.",
+                command_info::help_request,
+            ),
         ]),
 ];
 

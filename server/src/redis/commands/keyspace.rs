@@ -8,7 +8,7 @@ use crate::redis::arguments::{ArgumentReader, expiry_of, integer, is_keyword, va
 use crate::redis::error::{invalid, quote};
 use crate::redis::key_specs::{KeySpec, NONE, READS_ALL, READS_FIRST, WRITES_ALL, WRITES_FIRST};
 use crate::redis::table::{CommandSpec, Flags, Parsed};
-use crate::redis::{RequestError, catalog};
+use crate::redis::{RequestError, command_info};
 use skink_engine::command::keyspace::{ExpiryRule, Property, TimeForm};
 use skink_engine::command::{Condition, Expiry, KeyspaceCommand, Unmet};
 
@@ -171,7 +171,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         |reader| expire(reader, TimeForm::AtMs),
     ),
     CommandSpec::new("persist key", 2, FAST_CHANGE, WRITES_FIRST, "generic", "Removes a key's expiry.", persist),
-    CommandSpec::new("object", -2, Flags::NONE, NONE, "generic", "How keys are stored.", catalog::help_request)
+    CommandSpec::new("object", -2, Flags::NONE, NONE, "generic", "How keys are stored.", command_info::help_request)
         .with_subcommands(&[
             CommandSpec::new(
                 "object|encoding key",
@@ -216,10 +216,10 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
                 NONE,
                 "generic",
                 "Lists the subcommands.",
-                catalog::help_request,
+                command_info::help_request,
             ),
         ]),
-    CommandSpec::new("memory", -2, Flags::NONE, NONE, "server", "The size of keys.", catalog::help_request)
+    CommandSpec::new("memory", -2, Flags::NONE, NONE, "server", "The size of keys.", command_info::help_request)
         .with_subcommands(&[
             CommandSpec::new(
                 "memory|usage key [SAMPLES count]",
@@ -237,7 +237,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
                 NONE,
                 "server",
                 "Lists the subcommands.",
-                catalog::help_request,
+                command_info::help_request,
             ),
         ]),
 ];

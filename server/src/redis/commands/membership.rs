@@ -4,14 +4,14 @@ use crate::redis::arguments::ArgumentReader;
 use crate::redis::error::invalid;
 use crate::redis::key_specs::NONE;
 use crate::redis::table::{CommandSpec, Flags, Parsed};
-use crate::redis::{ConnectionRequest, Request, RequestError, catalog};
+use crate::redis::{ConnectionRequest, Request, RequestError, command_info};
 use skink_replication::paxos::{MAX_ADDRESS_LEN, MembershipChange, ReplicaId};
 
 const ADMIN: Flags = Flags::ADMIN.and(Flags::LOADING);
 const GROUP: &str = "server";
 
 pub(super) static COMMANDS: &[CommandSpec] =
-    &[CommandSpec::new("replica", -2, ADMIN, NONE, GROUP, "The members of the cluster.", catalog::help_request)
+    &[CommandSpec::new("replica", -2, ADMIN, NONE, GROUP, "The members of the cluster.", command_info::help_request)
         .with_subcommands(&[
             CommandSpec::new("replica|add number host:port", 4, ADMIN, NONE, GROUP, "Adds a replica.", add),
             CommandSpec::new("replica|remove number", 3, ADMIN, NONE, GROUP, "Removes a replica.", remove),
@@ -22,7 +22,7 @@ pub(super) static COMMANDS: &[CommandSpec] =
                 NONE,
                 GROUP,
                 "Lists the subcommands.",
-                catalog::help_request,
+                command_info::help_request,
             ),
         ])];
 

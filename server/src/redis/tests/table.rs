@@ -1,7 +1,7 @@
 //! Tests of the command table and of the `COMMAND` and `HELP` replies built from it.
 
 use super::super::table::{all, lookup, with_subcommands};
-use super::super::{CommandQuery, Flags, catalog, key_specs, syntax};
+use super::super::{CommandQuery, Flags, command_info, key_specs, syntax};
 use crate::resp::Frame;
 
 #[test]
@@ -35,7 +35,7 @@ fn table_is_consistent() {
 #[test]
 fn command_describes_commands() {
     let count = i64::try_from(all().count()).unwrap();
-    assert_eq!(catalog::reply(&CommandQuery::Count), Frame::Integer(count));
+    assert_eq!(command_info::reply(&CommandQuery::Count), Frame::Integer(count));
     let statuses = |names: &[&'static str]| Frame::Set(names.iter().map(|name| Frame::simple(*name)).collect());
     let get = Frame::Array(vec![
         Frame::bulk("get"),
@@ -50,24 +50,27 @@ fn command_describes_commands() {
         Frame::Array(vec![]),
     ]);
     let names = vec!["GET".into(), "nope".into(), "client|nope".into()];
-    assert_eq!(catalog::reply(&CommandQuery::Info(names.clone())), Frame::Array(vec![get, Frame::Null, Frame::Null]));
+    assert_eq!(
+        command_info::reply(&CommandQuery::Info(names.clone())),
+        Frame::Array(vec![get, Frame::Null, Frame::Null])
+    );
     let docs = Frame::Map(vec![
         (Frame::bulk("summary"), Frame::bulk("Returns the value of a key.")),
         (Frame::bulk("since"), Frame::bulk("0.2.0")),
         (Frame::bulk("group"), Frame::bulk("string")),
         (Frame::bulk("arguments"), syntax::describe(&syntax::parse("key"), &mut (0..1))),
     ]);
-    assert_eq!(catalog::reply(&CommandQuery::Docs(names)), Frame::Map(vec![(Frame::bulk("get"), docs)]));
+    assert_eq!(command_info::reply(&CommandQuery::Docs(names)), Frame::Map(vec![(Frame::bulk("get"), docs)]));
     for query in [CommandQuery::All, CommandQuery::Info(vec![])] {
-        assert!(matches!(catalog::reply(&query), Frame::Array(commands) if commands.len() as i64 == count));
+        assert!(matches!(command_info::reply(&query), Frame::Array(commands) if commands.len() as i64 == count));
     }
-    let client_id = catalog::reply(&CommandQuery::Info(vec!["CLIENT|ID".into()]));
+    let client_id = command_info::reply(&CommandQuery::Info(vec!["CLIENT|ID".into()]));
     assert!(matches!(client_id, Frame::Array(infos) if matches!(infos[0], Frame::Array(_))));
 }
 
 #[test]
 fn help_lists_subcommands() {
-    let Frame::Array(lines) = catalog::help(lookup(b"config").unwrap()) else { panic!("help is an array") };
+    let Frame::Array(lines) = command_info::help(lookup(b"config").unwrap()) else { panic!("help is an array") };
     let expected = [
         "CONFIG <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
         "GET pattern [pattern ...]",

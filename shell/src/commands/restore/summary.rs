@@ -34,7 +34,7 @@ pub(super) fn text(arguments: &RestoreArguments, source: &Path, report: &Report,
         ("continues after instance", restored.instance.to_string()),
     ]);
     lines.extend(ownership::describe(&arguments.data).map(|owner| ("owner", owner)));
-    let result = match restored.damaged_images.len() {
+    let result = match restored.corrupt_images.len() {
         _ if arguments.on_demand => {
             "ready for skink serve, which copies the segments; keep the backup until then".into()
         }
@@ -108,7 +108,7 @@ fn clock_lines(reset: &ClockResetReport) -> Vec<Line> {
 /// Returns the warnings that the operator should see before starting a server on the result.
 pub(super) fn warnings(arguments: &RestoreArguments, report: &Report, now_ms: u64) -> Vec<String> {
     let mut warnings = Vec::new();
-    for damage in &report.restored.damaged_images {
+    for damage in &report.restored.corrupt_images {
         warnings.push(format!(
             "{damage}; the index image was skipped and no data is lost: the index is rebuilt when needed"
         ));

@@ -213,7 +213,7 @@ fn restore_gets_past_damage_that_it_does_not_need() {
     for point in [&revision.to_string(), time] {
         assert!(assert_restores(&first, "--until", point, early).contains("did not need it"));
     }
-    assert_refused(&first, "--until", points[1].0, "for the last state before the damage");
+    assert_refused(&first, "--until", points[1].0, "for the last state before the corruption");
     assert_eq!(verify(&first).text.matches("restorable").count(), 2, "{}", verify(&first).text);
     assert_restores(folder.path(), "--until", points[1].0, &points[1].2);
 

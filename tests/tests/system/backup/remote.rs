@@ -200,8 +200,8 @@ fn damage_is_reported_and_next_backup_is_whole() {
         |path: &Path| open(path).set_len(30).unwrap(),
         |path: &Path| fs::remove_file(path).unwrap(),
     );
-    type Damage<'a> = &'a dyn Fn(&Path);
-    let damages: [(&str, Damage<'_>); 5] =
+    type Corruption<'a> = &'a dyn Fn(&Path);
+    let damages: [(&str, Corruption<'_>); 5] =
         [(".seg", &flip), (".seg", &cut), (".seg", &remove), (".idx", &flip), ("MANIFEST", &cut)];
     for (suffix, damage) in damages {
         let path = ending(backups(&to).last().unwrap(), suffix).remove(0);

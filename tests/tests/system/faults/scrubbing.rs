@@ -54,7 +54,7 @@ fn scrubber_finds_unread_corruption() {
         let line = format!("{} is damaged at offset {record}", file.display());
         let is_found = || {
             let log = server.log();
-            log.lines().any(|found| found.contains("the scrubber found damage") && found.contains(&line))
+            log.lines().any(|found| found.contains("the scrubber found corruption") && found.contains(&line))
         };
         wait_until("the scrubber", is_found, || format!("{line}; the server's log:\n{}", server.log()));
         damaged.push((key, file));

@@ -1,7 +1,7 @@
 //! Restores interrupted by a power cut, a failed sync or a full disk leave either the complete state or a directory
 //! marked incomplete.
 
-use super::damage::expect_half_restored;
+use super::corruption::expect_half_restored;
 use super::{assert_restored, restore, target, with_backup};
 use crate::directory::{Directory, Stage};
 use crate::env::sim::Faults;

@@ -1,7 +1,7 @@
 //! On-demand restore: the state is available immediately, and segments are copied from the backup while in use.
 
 use super::super::model::{check, instance};
-use super::damage::remove_all;
+use super::corruption::remove_all;
 use super::{LOG_FILE_LEN, assert_restored, backup, open, target, with_backup};
 use crate::backup::verify::verify;
 use crate::command::{Command, Context, DatabaseCommand, Put, PutMode};

@@ -112,7 +112,7 @@ impl History {
             }
             let manifest = Manifest::read(environment.disk.as_ref(), &base.folder)?;
             let (files, from) = (Box::new(directory.log_files(environment, format)), manifest.log_position);
-            let (scan, scanned) = wal::salvage(&files, from, &files.outline_from(from));
+            let (scan, scanned) = wal::salvage(&files, from, &files.index_from(from));
             let (configuration, _) = membership(environment, directory, &manifest)?;
             let AcceptedLog { mut deliveries, certain, highest, end, .. } =
                 AcceptedLog::read(&files, &scan, &manifest, configuration);
@@ -120,7 +120,7 @@ impl History {
                 // A held checkpoint has no claim on the WAL.
                 (Err(Fault::Refused(_)), _) if next.is_some() => {}
                 (Err(fault @ (Fault::Corrupt { .. } | Fault::Refused(_))), _)
-                | (Ok(()), Some(Break::Damage(fault))) => {
+                | (Ok(()), Some(Break::Corruption(fault))) => {
                     self.damage.push(fault);
                 }
                 (scanned, _) => scanned?,
@@ -147,7 +147,7 @@ impl History {
     /// Leaves out the bases and spans in which `damage` was found. Backups share files, so other copies of such a span
     /// are read, and stay only if they are intact.
     pub fn exclude(&mut self, environment: &Environment, damage: &[Fault]) {
-        let files = || damage.iter().filter_map(damaged_file);
+        let files = || damage.iter().filter_map(corrupt_file);
         self.bases.retain(|base| !files().any(|file| is_needed_by(base, file)));
         self.pieces.retain(|piece| match piece {
             Piece::Span(span) if files().any(|file| file.file_name() == span.path.file_name()) => {
@@ -160,7 +160,7 @@ impl History {
     /// Leaves out the base in which `fault` was found. Returns whether there is one, and others still reach `target`.
     pub(super) fn reroute(&mut self, fault: &Fault, target: Target) -> bool {
         let count = self.bases.len();
-        self.bases.retain(|base| !damaged_file(fault).is_some_and(|file| is_needed_by(base, file)));
+        self.bases.retain(|base| !corrupt_file(fault).is_some_and(|file| is_needed_by(base, file)));
         self.bases.len() < count && self.route(target).is_ok()
     }
 
@@ -209,7 +209,7 @@ impl History {
     }
 }
 
-fn damaged_file(fault: &Fault) -> Option<&Path> {
+fn corrupt_file(fault: &Fault) -> Option<&Path> {
     match fault {
         Fault::Corrupt { path, .. } => Some(path),
         _ => None,

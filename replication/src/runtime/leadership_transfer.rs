@@ -16,14 +16,14 @@ enum State {
     Finished,
 }
 
-/// The progress of the handover.
+/// The progress of the leadership transfer.
 #[derive(Default)]
-pub(super) struct Handover {
+pub(super) struct LeadershipTransfer {
     state: Mutex<State>,
     changed: Condvar,
 }
 
-impl Handover {
+impl LeadershipTransfer {
     pub(super) fn begin(&self) {
         let mut state = self.state.lock();
         if *state == State::NotRequested {
@@ -42,8 +42,8 @@ impl Handover {
         *self.state.lock() != State::NotRequested
     }
 
-    /// Blocks until the handover has finished or timed out. The waiter keeps the time, because the replica thread may
-    /// be blocked on its disk.
+    /// Blocks until the leadership transfer has finished or timed out. The waiter keeps the time, because the replica
+    /// thread may be blocked on its disk.
     pub(super) fn wait(&self) {
         let mut state = self.state.lock();
         self.changed.wait_while(&mut state, |state| *state == State::NotRequested);

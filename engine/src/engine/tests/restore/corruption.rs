@@ -74,7 +74,7 @@ fn corruption_is_detected_in_every_file() {
             disk.flip_bit(&path, offset, bit).unwrap();
             if is_image(&path) {
                 let restored = restore(&environment).unwrap();
-                match restored.damaged_images.as_slice() {
+                match restored.corrupt_images.as_slice() {
                     [Fault::Corrupt { path: named, .. }] => assert_eq!(named, &path, "{label}"),
                     // The rest of the header page is never read.
                     [] => assert!((header_end..4096).contains(&offset), "{label}"),
@@ -107,7 +107,7 @@ fn missing_or_short_files_fail_up_front() {
         let label = path.display().to_string();
         disk.remove_file(&path).unwrap();
         if is_image(&path) {
-            assert!(restore(&environment).unwrap().damaged_images.is_empty(), "images are optional");
+            assert!(restore(&environment).unwrap().corrupt_images.is_empty(), "images are optional");
             assert_restored(&environment, &model, &label);
             remove_all(&disk, target());
             put_back();

@@ -1,4 +1,4 @@
-//! Parallel executors. They run delivered batches one time slice ("turn") at a time, with the same outcome as
+//! Parallel executors. They run delivered batches one time slice at a time, with the same outcome as
 //! sequential execution (E1).
 //!
 //! ```text

@@ -1,6 +1,6 @@
-//! Checks the outline against its WAL after kills, power cuts, torn writes and corruption.
+//! Checks the WAL index against its WAL after kills, power cuts, torn writes and corruption.
 
-use super::{LogPosition, Outline, encode_head, encode_record};
+use super::{LogPosition, WalIndex, encode_head, encode_record};
 use crate::env::sim::{SimDisk, environment};
 use crate::env::{BLOCK, Disk, Environment, Open};
 use crate::testing::watched::watched;
@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 fn files(environment: &Environment) -> Arc<LogFiles> {
     let options = LogOptions { file_len: 64 << 10, spares: 2 };
-    Arc::new(LogFiles::new(environment, Path::new("/log"), options, 7).with_outline(Path::new("/outline")))
+    Arc::new(LogFiles::new(environment, Path::new("/log"), options, 7).with_index(Path::new("/outline")))
 }
 
 fn first() -> LogPosition {
@@ -52,38 +52,38 @@ fn all_but_last_write_are_durable() {
     let (environment, disk, mut writer) = begin();
     (0..40).for_each(|number| write(&mut writer, number));
     let files = files(&environment);
-    let outline = files.outline();
+    let wal_index = files.wal_index();
     let alone = scan(&files, first(), false).unwrap();
-    let starts: Vec<LogPosition> = outline.writes.keys().copied().collect();
-    let behind = files.outline_from(starts[30]);
-    assert_eq!(behind.writes, outline.writes.range(starts[30]..).map(|(at, it)| (*at, it.clone())).collect());
-    assert_eq!(behind.known_end(alone.end), outline.known_end(alone.end));
-    // Outlines of earlier WAL files are not read at all.
+    let starts: Vec<LogPosition> = wal_index.writes.keys().copied().collect();
+    let behind = files.index_from(starts[30]);
+    assert_eq!(behind.writes, wal_index.writes.range(starts[30]..).map(|(at, it)| (*at, it.clone())).collect());
+    assert_eq!(behind.known_end(alone.end), wal_index.known_end(alone.end));
+    // WAL indexes of earlier WAL files are not read at all.
     disk.remove_file(outlines(&disk).iter().min().unwrap()).unwrap();
-    assert_eq!(files.outline_from(starts[30]).writes, behind.writes);
+    assert_eq!(files.index_from(starts[30]).writes, behind.writes);
     assert!(starts.len() > 40 && starts[0] == first());
-    let epoch = |position: LogPosition| outline.writes[&position].frames.first().map_or(0, |(head, _)| head.epoch);
-    let durable = |position: &&LogPosition| outline.durable(**position, epoch(**position)).is_some();
+    let epoch = |position: LogPosition| wal_index.writes[&position].frames.first().map_or(0, |(head, _)| head.epoch);
+    let durable = |position: &&LogPosition| wal_index.durable(**position, epoch(**position)).is_some();
     assert_eq!(starts.iter().filter(durable).count(), starts.len() - 1);
-    assert!(outline.durable(starts[1], epoch(starts[1]).wrapping_add(1)).is_none(), "epoch of a recycled file");
-    assert_eq!(outline.known_end(alone.end), Some(alone.end));
+    assert!(wal_index.durable(starts[1], epoch(starts[1]).wrapping_add(1)).is_none(), "epoch of a recycled file");
+    assert_eq!(wal_index.known_end(alone.end), Some(alone.end));
 }
 
 #[test]
 fn startup_skips_writes_in_outline() {
     let (environment, disk, mut writer) = begin();
     (0..12).for_each(|number| write(&mut writer, number));
-    // Durable writes in the outline are not read from the WAL.
+    // Durable writes in the WAL index are not read from the WAL.
     let log = Path::new("/log/0000000000000000.log");
     let file = disk.open(log, Open::ReadWrite).unwrap();
     file.write_all_at(&[0xee; BLOCK], 2 * BLOCK as u64).unwrap();
     let files = files(&environment);
     assert!(scan(&files, first(), false).is_err());
-    let found = scan_with(&files, first(), false, &files.outline()).unwrap();
+    let found = scan_with(&files, first(), false, &files.wal_index()).unwrap();
     assert_eq!(found.frames.iter().filter(|frame| frame.kind == FrameKind::Ordering).count(), 12);
     // A power cut may lose the last records, so the end of the WAL must be searched for.
     disk.power_cut();
-    assert!(files.outline().known_end(found.end).is_none());
+    assert!(files.wal_index().known_end(found.end).is_none());
 }
 
 #[test]
@@ -97,21 +97,21 @@ fn torn_end_is_truncated_and_writing_resumes() {
     disk.kill();
     for number in 6..9 {
         let files = files(&environment);
-        let found = scan_with(&files, first(), false, &files.outline()).unwrap();
+        let found = scan_with(&files, first(), false, &files.wal_index()).unwrap();
         let mut writer = LogWriter::resume(Arc::clone(&files), &found).unwrap();
         write(&mut writer, number);
         disk.kill();
     }
     let files = files(&environment);
     let (alone, noted) =
-        (scan(&files, first(), false).unwrap(), scan_with(&files, first(), false, &files.outline()).unwrap());
+        (scan(&files, first(), false).unwrap(), scan_with(&files, first(), false, &files.wal_index()).unwrap());
     let numbers = |scan: &crate::wal::LogScan| -> Vec<u8> {
         scan.frames.iter().filter(|frame| frame.kind == FrameKind::Ordering).map(|frame| frame.body[0]).collect()
     };
     assert_eq!((numbers(&alone), numbers(&noted)), (vec![0, 1, 2, 3, 4, 6, 7, 8], vec![0, 1, 2, 3, 4, 6, 7, 8]));
 }
 
-/// The scan's result is the same however the outline is corrupted.
+/// The scan's result is the same however the WAL index is corrupted.
 #[test]
 fn corrupt_outline_costs_only_time() {
     for seed in 0..300 {
@@ -122,7 +122,7 @@ fn corrupt_outline_costs_only_time() {
             if random.random_bool(0.1) {
                 disk.kill();
                 let files = files(&environment);
-                let found = scan_with(&files, first(), false, &files.outline()).unwrap();
+                let found = scan_with(&files, first(), false, &files.wal_index()).unwrap();
                 writer = LogWriter::resume(Arc::clone(&files), &found).unwrap();
             }
         }
@@ -143,7 +143,7 @@ fn corrupt_outline_costs_only_time() {
         }
         let files = files(&environment);
         let (alone, noted) =
-            (scan(&files, first(), false).unwrap(), scan_with(&files, first(), false, &files.outline()).unwrap());
+            (scan(&files, first(), false).unwrap(), scan_with(&files, first(), false, &files.wal_index()).unwrap());
         let ordering = |scan: &crate::wal::LogScan| -> Vec<crate::wal::Frame> {
             scan.frames.iter().filter(|frame| frame.kind == FrameKind::Ordering).cloned().collect()
         };
@@ -153,7 +153,7 @@ fn corrupt_outline_costs_only_time() {
             alone.frames.iter().filter(|frame| frame.kind == FrameKind::Payload).map(|frame| frame.position).collect();
         let from = starts.get(random.random_range(0..starts.len().max(1))).copied().unwrap_or(alone.end);
         let (alone, noted) =
-            (scan(&files, from, false).unwrap(), scan_with(&files, from, false, &files.outline_from(from)).unwrap());
+            (scan(&files, from, false).unwrap(), scan_with(&files, from, false, &files.index_from(from)).unwrap());
         assert_eq!((ordering(&alone), alone.end), (ordering(&noted), noted.end), "seed {seed} from {from}");
     }
 }
@@ -166,7 +166,7 @@ fn outlines_are_dropped_with_their_wal_files() {
     let files = files(&environment);
     files.drop_below(LogPosition::new(130 << 10)).unwrap();
     assert_eq!(outlines(&disk).len(), before - 2);
-    assert!(Outline::read(&disk, Path::new("/nowhere"), first()).writes.is_empty());
+    assert!(WalIndex::read(&disk, Path::new("/nowhere"), first()).writes.is_empty());
 }
 
 #[test]
@@ -196,7 +196,7 @@ fn extended_tail_equals_full_scan() {
 fn restart(environment: &Environment, disk: &SimDisk) -> LogWriter {
     disk.kill();
     let files = files(environment);
-    let found = scan_with(&files, first(), false, &files.outline()).unwrap();
+    let found = scan_with(&files, first(), false, &files.wal_index()).unwrap();
     LogWriter::resume(files, &found).unwrap()
 }
 
@@ -258,10 +258,10 @@ fn failed_outline_write_invalidates_known_end() {
     let (environment, disk, mut writer) = begin();
     write(&mut writer, 0);
     let (files, end) = (files(&environment), writer.durable());
-    let found = scan_with(&files, first(), false, &files.outline()).unwrap();
+    let found = scan_with(&files, first(), false, &files.wal_index()).unwrap();
     let mut writer = LogWriter::resume(Arc::clone(&files), &found).unwrap();
-    // The WAL file is preallocated, so only the outline runs out of space.
+    // The WAL file is preallocated, so only the WAL index runs out of space.
     disk.set_faults(crate::env::sim::Faults { capacity: 0, ..Default::default() });
     (1..4).for_each(|number| write(&mut writer, number));
-    assert_eq!(files.outline().known_end(end), None);
+    assert_eq!(files.wal_index().known_end(end), None);
 }

@@ -1,17 +1,17 @@
-//! The outline: a sidecar index that holds, contiguously, everything startup needs from the WAL.
+//! The WAL index: a sidecar file that holds, contiguously, everything startup needs from the WAL.
 //!
 //! The WAL bypasses the page cache and consists mostly of payloads, so scanning it at startup would take a disk read
 //! for each of tens of thousands of heads. Instead, each write is recorded in a small file before it starts, together
 //! with its non-payload frames. That file goes through the page cache, which survives a process kill.
 //!
 //! ```text
-//! outline:  | head | write 1 | write 2 | ... | write n |      write k + 1 is recorded once write k is durable
+//! index:    | head | write 1 | write 2 | ... | write n |      write k + 1 is recorded once write k is durable
 //! WAL:      | payloads .. ordering | payloads .. ordering | ...
 //! ```
 //!
 //! For each process, every recorded write except the last was durable, so the WAL has to be read only from that last
-//! write on. After a kill, nothing follows it. After a power cut the end of the outline may be lost, so it proves
-//! nothing about the end of the WAL; the boot id distinguishes the two cases. The outline is only an optimization: if
+//! write on. After a kill, nothing follows it. After a power cut the end of the WAL index may be lost, so it proves
+//! nothing about the end of the WAL; the boot id distinguishes the two cases. The WAL index is only an optimization: if
 //! it is missing or invalid, the WAL is scanned.
 //!
 //! Files are named `outline/<first position of the WAL file>-<process number>.out`. The file head holds the magic,
@@ -32,12 +32,12 @@ const VERSION: u32 = 1;
 const FILE_HEAD_LEN: usize = 24;
 /// CRC, length, start, end.
 const RECORD_HEAD_LEN: usize = 24;
-/// Maximum file length in bytes; a longer file cannot be the outline of one WAL file.
+/// Maximum file length in bytes; a longer file cannot be the WAL index of one WAL file.
 const MAX_LEN: u64 = 1 << 30;
 /// Read size in bytes when skipping records; small in tests, so that they need several reads.
 const WINDOW: u64 = if cfg!(test) { 200 } else { 64 << 10 };
 
-/// A write recorded in the outline.
+/// A write recorded in the WAL index.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct NotedWrite {
     /// Start of the next write, if that is in the same file.
@@ -51,19 +51,19 @@ pub(super) struct NotedWrite {
 
 /// The WAL's sidecar index, loaded into memory.
 #[derive(Debug, Default)]
-pub struct Outline {
+pub struct WalIndex {
     writes: BTreeMap<LogPosition, NotedWrite>,
     /// The most recent process with a recorded write.
     newest: Option<u64>,
-    /// The last write started, if no outline data can have been lost since.
+    /// The last write started, if no WAL index data can have been lost since.
     last: Option<(LogPosition, LogPosition)>,
     /// Number for the next process.
     next_process: u64,
 }
 
-impl Outline {
+impl WalIndex {
     /// Loads the recorded writes that end after `from`, skipping unusable data.
-    pub(crate) fn read(disk: &dyn Disk, folder: &Path, from: LogPosition) -> Outline {
+    pub(crate) fn read(disk: &dyn Disk, folder: &Path, from: LogPosition) -> WalIndex {
         let names = names(disk, folder);
         let next_process = names.last().map_or(0, |(process, ..)| process + 1);
         let mut newest_first = Vec::new();
@@ -76,14 +76,14 @@ impl Outline {
                 break;
             }
         }
-        let mut outline = Outline { next_process, ..Outline::default() };
+        let mut wal_index = WalIndex { next_process, ..WalIndex::default() };
         for (process, noted) in newest_first.into_iter().rev() {
             match noted {
-                Some(noted) => outline.take_file(noted, process, disk.boot(), from),
-                None => outline.last = None,
+                Some(noted) => wal_index.take_file(noted, process, disk.boot(), from),
+                None => wal_index.last = None,
             }
         }
-        outline
+        wal_index
     }
 
     fn take_file(&mut self, noted: NotedFile, process: u64, boot: Option<u64>, from: LogPosition) {
@@ -177,7 +177,7 @@ fn parse_name(name: &str) -> Option<(u64, u64)> {
     Some((u64::from_str_radix(first, 16).ok()?, process.parse().ok()?))
 }
 
-/// The relevant part of an outline file.
+/// The relevant part of a WAL index file.
 struct NotedFile {
     /// Boot id.
     written_in: u64,
@@ -187,8 +187,8 @@ struct NotedFile {
 }
 
 impl NotedFile {
-    /// Reads an outline file. Most of a long WAL is obsolete, so leading records are skipped unverified while `is_over`
-    /// accepts their start and end. The last record is always kept, because it tells where the WAL ends.
+    /// Reads a WAL index file. Most of a long WAL is obsolete, so leading records are skipped unverified while
+    /// `is_over` accepts their start and end. The last record is always kept, because it tells where the WAL ends.
     fn read(
         disk: &dyn Disk,
         path: &Path,
@@ -244,7 +244,7 @@ fn decode_head(bytes: &[u8]) -> Option<u64> {
     (head == encode_head(boot)).then_some(boot)
 }
 
-/// Wraps `data` (positions and frames) in a one-record outline file with valid checksums, for fuzzing.
+/// Wraps `data` (positions and frames) in a one-record WAL index file with valid checksums, for fuzzing.
 #[cfg(feature = "testing")]
 pub(crate) fn around(data: &[u8]) -> Vec<u8> {
     let mut record = vec![0; 8];
@@ -325,21 +325,21 @@ impl Record {
     }
 }
 
-/// Records the writes of one process. After an error it deletes the outline and stops, since nothing depends on it.
-pub(super) struct OutlineWriter {
+/// Records the writes of one process. After an error it deletes the WAL index and stops, since nothing depends on it.
+pub(super) struct WalIndexWriter {
     disk: Arc<dyn Disk>,
     folder: PathBuf,
     process: u64,
-    /// The WAL file being indexed, its outline file, and that file's length.
+    /// The WAL file being indexed, its WAL index file, and that file's length.
     file: Option<(LogPosition, Arc<dyn DiskFile>, u64)>,
     record: Vec<u8>,
     has_failed: bool,
 }
 
-impl OutlineWriter {
-    pub(super) fn new(disk: &Arc<dyn Disk>, folder: &Path, process: u64) -> OutlineWriter {
+impl WalIndexWriter {
+    pub(super) fn new(disk: &Arc<dyn Disk>, folder: &Path, process: u64) -> WalIndexWriter {
         let (disk, folder) = (Arc::clone(disk), folder.to_path_buf());
-        OutlineWriter { disk, folder, process, file: None, record: Vec::new(), has_failed: false }
+        WalIndexWriter { disk, folder, process, file: None, record: Vec::new(), has_failed: false }
     }
 
     /// Records a write that is about to start. All earlier writes must be durable.
@@ -348,7 +348,7 @@ impl OutlineWriter {
             return;
         }
         self.has_failed = true;
-        // The last record would now misstate the end of the WAL, and so would any earlier one: delete all outline
+        // The last record would now misstate the end of the WAL, and so would any earlier one: delete all WAL index
         // files.
         self.file = None;
         drop_below(self.disk.as_ref(), &self.folder, LogPosition::new(u64::MAX));
@@ -385,7 +385,7 @@ impl OutlineWriter {
     }
 }
 
-/// Removes the outlines of the dropped WAL files before `first`.
+/// Removes the WAL indexes of the dropped WAL files before `first`.
 pub(super) fn drop_below(disk: &dyn Disk, folder: &Path, first: LogPosition) {
     for name in disk.list(folder).unwrap_or_default() {
         if parse_name(&name).is_some_and(|(of, _)| of < first.get()) {

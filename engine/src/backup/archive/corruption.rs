@@ -15,7 +15,7 @@ impl Archive {
     /// # Errors
     /// Fails with `fault` if that is not the part's fault.
     pub(crate) fn set_aside(&self, part: &Path, fault: Fault) -> Result<Fault, Fault> {
-        let is_damage = match &fault {
+        let is_corruption = match &fault {
             Fault::Corrupt { path, .. } => path.starts_with(part),
             Fault::Io { path, source, .. } => {
                 path.starts_with(part)
@@ -23,7 +23,7 @@ impl Archive {
             }
             _ => false,
         };
-        if !is_damage {
+        if !is_corruption {
             return Err(fault);
         }
         tracing::warn!(%fault, "setting aside part of the archive, which leaves a gap in the restorable history");

@@ -1,8 +1,0 @@
-//! `cargo fuzz run outline`: see `skink_fuzz::TARGETS`.
-#![cfg_attr(fuzzing, no_main)]
-
-#[cfg(fuzzing)]
-libfuzzer_sys::fuzz_target!(|data: &[u8]| skink_fuzz::run("outline", data));
-
-#[cfg(not(fuzzing))]
-fn main() {}

@@ -56,7 +56,8 @@ impl Limit {
             ),
             Limit::Effects => format!(
                 "the command or transaction would change more than {max} keys, so it had no effect; to empty a large \
-                 database while others have keys, repeat DELETE WHERE KEY LIKE '%' LIMIT {MAX_RANGE_LIMIT}"
+                 database while others have keys, repeat \
+                 STATEMENT \"DELETE WHERE KEY LIKE '%' LIMIT {MAX_RANGE_LIMIT}\""
             ),
             Limit::RangeDeletions => format!(
                 "more than {max} keys match, so nothing was changed; add LIMIT {max}, and repeat until 0 keys \

@@ -205,9 +205,9 @@ impl Command {
             && self.parts().iter().all(|it| it.action.describe().effect() == Usage::Overwrite)
     }
 
-    /// Returns whether the command reads a range or scans. Returns `false` for a transaction.
+    /// Returns whether the command iterates over keys that it does not name. Returns `false` for a transaction.
     pub fn is_over_ranges(&self) -> bool {
-        matches!(self.action.describe().keys, Keys::Range(_) | Keys::Scan(_))
+        matches!(self.action.describe().keys, Keys::Range(_) | Keys::Scan(_) | Keys::Database)
     }
 
     /// Calls `visit` with every key that the command names and the kind of access.

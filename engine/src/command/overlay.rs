@@ -74,6 +74,11 @@ impl<'a> Overlay<'a> {
         Ok(effects)
     }
 
+    /// Returns the number of keys of a space that have been written or deleted.
+    pub(super) fn changed_keys(&self, space: Space) -> u64 {
+        self.changes(space).by_name.len() as u64
+    }
+
     fn changes(&self, space: Space) -> &Changes {
         static NONE: Changes = Changes { by_name: BTreeMap::new(), added: 0 };
         self.spaces.get(&space).unwrap_or(&NONE)

@@ -3,12 +3,15 @@
 use super::budget::Budget;
 use super::evaluation::evaluate_part;
 use super::overlay::Overlay;
-use super::{Action, Command, CommandError, Context, Keys, Outcome, Reply, View};
+use super::{Action, Command, CommandError, Context, Keys, Limit, Outcome, Reply, View};
 use crate::error::Fault;
 use crate::key::KeyBuf;
 use crate::position::Revision;
 use serde::{Deserialize, Deserializer, Serialize, de::Error};
 use std::cell::Cell;
+
+/// The work of iterating past a key that the transaction has changed.
+const WORK_PER_CHANGE: u64 = 256;
 
 /// A requirement on a key that is checked before a transaction starts (`WATCH`).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,6 +56,12 @@ impl Transaction {
         let mut budget = Budget::new(context.max_value_len);
         let mut scan_budget = budget.clone();
         for (index, command) in self.commands.iter().enumerate() {
+            // An iteration passes the keys that earlier commands have deleted, without seeing them.
+            if command.is_over_ranges()
+                && let Err(error) = budget.spend(Limit::Work, WORK_PER_CHANGE * overlay.changed_keys(command.database))
+            {
+                return Ok(Outcome::without_effect(Reply::Failed(error)));
+            }
             // Scan results differ between replicas, so they must not affect whether the transaction commits (E2).
             if let Keys::Scan(_) = command.action.describe().keys {
                 replies.push(evaluate_part(command, &overlay, context, &mut scan_budget)?.reply);

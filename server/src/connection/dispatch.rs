@@ -23,7 +23,7 @@ use skink_replication::batch::WriteError;
 use std::fmt::Display;
 
 const NO_DATABASE: &str = "ERR this connection's last SELECT failed; reads and writes are rejected until it selects a \
-    database from 0 to 15";
+    database from 0 to 15, or sends RESET";
 
 impl Connection {
     /// Handles a decoded request. Every request passes through here exactly once, even if it is queued or deferred.

@@ -40,8 +40,8 @@ impl Router<'_> {
             && command.parts().iter().filter(|it| it.is_over_ranges()).count() > MAX_RANGE_COMMANDS
         {
             return self.pipeline.error(format_args!(
-                "ERR a transaction has at most {MAX_RANGE_COMMANDS} of SCAN, KEYS, READ WHERE, DELETE WHERE, COUNT \
-                 and RANDOMKEY; nothing was executed"
+                "ERR a transaction has at most {MAX_RANGE_COMMANDS} of SCAN, KEYS, READ WHERE, DELETE WHERE, COUNT, \
+                 RANDOMKEY and FLUSHDB; nothing was executed"
             ));
         }
         let access = if command.is_read_only() { Access::Read } else { Access::Write };

@@ -136,3 +136,16 @@ fn check_charges(command: &Command, state: &MapState, context: Context) {
         assert_eq!(spent, produced, "{command:?}");
     }
 }
+
+#[test]
+fn passing_deleted_keys_again_counts_as_work() {
+    let mut session = Session::new();
+    session.run(Command::new(Space::database(1).unwrap(), Put::new(PutMode::Upsert, "other", "")));
+    for number in 0..5000 {
+        session.run(Put::new(PutMode::Upsert, number.to_string(), ""));
+    }
+    let flushes =
+        |count| transaction(vec![[put("x", "", Expiry::Never), DatabaseCommand::Flush.into()]; count].concat());
+    assert_eq!(session.run(flushes(250)), over(Limit::Work, crate::command::MAX_WORK as usize));
+    assert!(matches!(session.run(flushes(2)), Reply::Transaction(_)));
+}

@@ -101,6 +101,9 @@ fn update(mut reader: ArgumentReader) -> Parsed {
 }
 
 fn delete_records(mut reader: ArgumentReader) -> Parsed {
+    if (0..).zip(["WHERE", "KEY"]).all(|(at, word)| reader.peek(at).is_some_and(|it| is_keyword(it, word))) {
+        return Err(invalid("send DELETE WHERE as one argument of STATEMENT; delete a key named WHERE with DEL"));
+    }
     // Mistaking a condition for two keys would delete the key that it was meant to protect. So a later key that is
     // named like a condition is an error, unless it starts a condition on the first key.
     if reader.len() == 3 && reader.peek(1).is_some_and(|option| is_condition(option)) {

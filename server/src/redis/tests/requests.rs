@@ -353,6 +353,10 @@ fn errors_have_redis_texts() {
         ("UPDATE k v IFREVISION -1", not_an_integer),
         ("DELETE k IFREVISION x", not_an_integer),
         (
+            "DELETE WHERE KEY LIKE %",
+            "ERR send DELETE WHERE as one argument of STATEMENT; delete a key named WHERE with DEL",
+        ),
+        (
             "DELETE k l IFVALUE x",
             "ERR a condition needs exactly one key; delete keys that are named IFVALUE or IFREVISION with DEL",
         ),

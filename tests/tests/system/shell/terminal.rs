@@ -346,10 +346,10 @@ fn prompt_and_completion_follow_the_database() {
     terminal.send(".use 16\r", "skink[?]> ");
     assert_ne!(server.wire().say("CLIENT KILL TYPE normal"), ":0\\r\\n");
     // The connection closes after that reply.
-    let mut watcher = server.wire();
+    let watcher = std::cell::RefCell::new(server.wire());
     wait_until(
         "the shell's connection is closed",
-        || watcher.say("CLIENT LIST").matches(" addr=").count() == 1,
+        || watcher.borrow_mut().say("CLIENT LIST").matches(" addr=").count() == 1,
         String::new,
     );
     terminal.send("DEL key:three\r", "was not run").send("SELECT 3\rDBSIZE\r", "(integer) 2");

@@ -2,7 +2,6 @@
 
 use super::description::Cost;
 use super::evaluation::{Evaluated, Evaluation};
-use super::string::parse_integer;
 use super::{Action, CommandError, Condition, Description, Expiry, Keys, Reply, Stored, Unmet, Usage};
 use crate::key::{Key, Space, ValueType, record_len};
 use bytes::Bytes;
@@ -229,7 +228,7 @@ fn inspect(key: &[u8], stored: Option<Stored<'_>>, property: Property) -> Result
         (Property::Type, _) => Reply::Status(stored.map_or("none", |stored| stored.value_type.name())),
         (_, None) => Reply::Null,
         (Property::Encoding, Some(stored)) => Reply::Bytes(match stored.of_type(ValueType::String)?.value {
-            value if parse_integer(value).is_some() => "int".into(),
+            _ if stored.to_integer().is_some() => "int".into(),
             value if value.len() <= MAX_EMBEDDED_LEN => "embstr".into(),
             _ => "raw".into(),
         }),

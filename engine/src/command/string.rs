@@ -298,7 +298,7 @@ fn write_part(cx: &mut Evaluation<'_>, key: &Bytes, offset: Option<u64>, bytes: 
 
 fn increment(cx: &mut Evaluation<'_>, key: &Bytes, by: i64) -> Evaluated {
     let stored = string(cx, key)?;
-    let present = stored.map_or(Some(0), |stored| parse_integer(stored.value)).ok_or(CommandError::NotAnInteger)?;
+    let present = stored.map_or(Some(0), Stored::to_integer).ok_or(CommandError::NotAnInteger)?;
     let sum = present.checked_add(by).ok_or(CommandError::IntegerOverflow)?;
     replace(cx, key, stored, sum.to_string().into())?;
     Ok(Reply::Integer(sum))
@@ -326,15 +326,4 @@ fn part_of(value: &[u8], start: i64, end: i64) -> &[u8] {
     let start = from_start(start).max(0);
     let end = from_start(end).max(0).min(len - 1);
     if start > end { &[] } else { &value[start as usize..=end as usize] }
-}
-
-/// Parses a decimal 64-bit integer as Redis does: an optional minus, no plus, no spaces and no leading zeros.
-pub(super) fn parse_integer(text: &[u8]) -> Option<i64> {
-    // `i64::MIN` has 20 characters. Reject longer values early, since they may be megabytes long.
-    if text.len() > 20 {
-        return None;
-    }
-    let number: i64 = std::str::from_utf8(text).ok()?.parse().ok()?;
-    // The round trip rejects "+1", "-0" and "007".
-    (number.to_string().as_bytes() == text).then_some(number)
 }

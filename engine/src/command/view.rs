@@ -34,6 +34,16 @@ impl Stored<'_> {
         if self.value_type == value_type { Ok(self) } else { Err(CommandError::WrongType) }
     }
 
+    /// Parses the value as a decimal 64-bit integer, as Redis does: an optional minus, and no plus, spaces or leading
+    /// zeros.
+    pub(super) fn to_integer(self) -> Option<i64> {
+        // `i64::MIN` has 20 characters. Reject longer values early, since they may be megabytes long.
+        let text = Some(self.value).filter(|text| text.len() <= 20)?;
+        let number: i64 = std::str::from_utf8(text).ok()?.parse().ok()?;
+        // The round trip rejects "+1", "-0" and "007".
+        (number.to_string().as_bytes() == text).then_some(number)
+    }
+
     /// Returns an owned copy.
     pub fn to_versioned(self) -> Versioned {
         Versioned {

@@ -4,7 +4,7 @@
 //! while a name server is down. That must not end a session, so each lookup runs on a short-lived thread, with at most
 //! one lookup per name at a time.
 //!
-//! While lookups fail or hang, the last answer stands in. If it is outdated, the handshake rejects whoever answers.
+//! While lookups fail or hang, the last answer is used. If it leads to another host, the handshake fails.
 
 use super::Waker;
 use std::collections::{BTreeMap, BTreeSet};

@@ -79,7 +79,7 @@ impl Store {
         &self.layout
     }
 
-    /// Returns whether a [long-lived](Store::pin_lasting) pin exists.
+    /// Returns whether a [long-lived](Store::pin_long_lived) pin exists.
     pub(crate) fn has_long_lived_pin(&self) -> bool {
         self.pins.is_any_long_lived()
     }

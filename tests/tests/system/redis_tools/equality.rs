@@ -131,8 +131,10 @@ fn is_alike(name: &str, redis: &[String], skink: &[String]) -> bool {
             number(theirs).zip(number(seconds)).is_some_and(|(theirs, ours)| theirs.abs_diff(ours) < 60)
                 && number(micros).is_some_and(|micros| micros < 1_000_000)
         }
-        // Redis keeps a value `raw` once it has been modified.
-        ("object", [_, theirs, _], [_, ours, _]) => theirs == "raw" && ["int", "embstr"].contains(&ours.as_str()),
+        // Redis's encoding also depends on the command that wrote the value, and may be less compact than possible.
+        ("object", [_, theirs, _], [_, ours, _]) => {
+            matches!((theirs.as_str(), ours.as_str()), ("raw", "int" | "embstr") | ("embstr", "int"))
+        }
         ("object", [theirs, _], [ours, _]) if ours.contains("LFU") => {
             theirs.split('.').next() == ours.split('.').next()
         }

@@ -2,7 +2,6 @@
 //! work and reply bytes to the budget as they are produced.
 
 use super::budget::Budget;
-use super::overlay::Overlay;
 use super::{Action, Command, CommandError, Limit, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, Reply, Stored, View};
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf, Space, ValueType};
@@ -95,16 +94,6 @@ pub(super) fn evaluate_part(
         Err(Stop::Failed(error)) => Ok(Outcome::without_effect(Reply::Failed(error))),
         Err(Stop::Fault(fault)) => Err(*fault),
     }
-}
-
-/// Returns the keys that a [blind](Command::is_blind) command overwrites: all its keys, unless it fails, for example on
-/// an oversized value. Returns `None` if the command is not blind.
-pub fn overwritten_keys(command: &Command, context: Context) -> Option<impl Iterator<Item = KeyBuf> + use<>> {
-    let outcome = command.is_blind().then(|| evaluate(command, &Overlay::new(None, context.revision), context))?;
-    Some(outcome.expect("an empty view has no faults").effects.into_iter().filter_map(|effect| match effect {
-        Effect::Put { key, .. } => Some(key),
-        Effect::Delete { .. } | Effect::Flush => None,
-    }))
 }
 
 impl Command {

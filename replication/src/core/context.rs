@@ -34,12 +34,14 @@ pub(crate) struct Context {
     outputs: Vec<Output>,
     /// Something changed, so another cycle may find work.
     needs_cycle: bool,
+    /// The time after which paused work can continue.
+    pause: Option<Duration>,
 }
 
 impl Context {
     pub(crate) fn new(id: ReplicaId, incarnation: u64, options: NodeOptions, engine: Arc<Engine>) -> Context {
         let peers = Peers::default();
-        Context { id, incarnation, options, engine, now: 0, peers, outputs: Vec::new(), needs_cycle: true }
+        Context { id, incarnation, options, engine, now: 0, peers, outputs: Vec::new(), needs_cycle: true, pause: None }
     }
 
     pub(crate) fn clock(&self) -> &dyn Clock {
@@ -65,12 +67,21 @@ impl Context {
         self.needs_cycle |= condition;
     }
 
+    /// Requests a cycle after a pause, which may be shorter than a tick.
+    pub(crate) fn wake_in(&mut self, pause: Duration) {
+        self.pause = Some(pause);
+    }
+
+    pub(crate) fn pause(&self) -> Option<Duration> {
+        self.pause
+    }
+
     pub(crate) fn needs_cycle(&self) -> bool {
         self.needs_cycle
     }
 
     pub(crate) fn begin_cycle(&mut self) {
-        self.needs_cycle = false;
+        (self.needs_cycle, self.pause) = (false, None);
     }
 
     /// Queues an action for the runtime.

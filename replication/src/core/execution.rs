@@ -233,10 +233,10 @@ impl Execution {
         self.last_out_of_order
     }
 
-    /// Records that one command of a batch was executed out of order.
-    pub(crate) fn note_out_of_order(&mut self, instance: Instance) {
+    /// Records that a batch has become visible out of order, by executing `commands` of its commands.
+    pub(crate) fn note_out_of_order(&mut self, instance: Instance, commands: usize) {
         self.last_out_of_order = self.last_out_of_order.max(instance);
-        self.count(instance, 1);
+        self.count(instance, commands);
     }
 
     /// Records that commands with times up to `time_ms` may take effect before in-order execution reaches them.
@@ -322,9 +322,11 @@ impl Execution {
 
     /// Returns whether the backlog is large enough to execute the commands that clients wait for out of order.
     pub(crate) fn is_behind(&self, options: &NodeOptions, ordering: &Ordering) -> bool {
-        let is_far = self.backlog.len() > self.out_of_order_lag(options)
-            || self.backlog.is_heavy()
-            || self.snapshot_index.is_some();
+        // A replica that keeps up often has a few large batches, so only old ones are weighed.
+        let is_old = self.split.is_none_or(|split| self.executed() < split);
+        let batches = if is_old { self.backlog.weight() } else { self.backlog.len() };
+        let is_far =
+            batches > self.out_of_order_lag(options) || self.backlog.is_heavy() || self.snapshot_index.is_some();
         options.recovery.executes_ahead() && is_far && !self.is_standalone_replay_complete(ordering)
     }
 

@@ -13,6 +13,7 @@
 use crate::core::Core;
 use crate::core::context::output::{Output, ReadBatch, ReadCallback, ReadSet, ReadView, ReadyReads};
 use crate::paxos::ReadId;
+use skink_engine::command::PendingWrite;
 use skink_engine::error::Fault;
 use skink_engine::position::Instance;
 use skink_engine::wal::BodyReader;
@@ -21,10 +22,11 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 /// Whether a read may be answered.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Ready {
     /// The read is ready.
     Now,
+    /// The read is ready, and must see this write instead of the state.
+    Pending(Arc<PendingWrite>),
     /// The read is ready once everything up to this instance is executed, or earlier if its dependencies run out of
     /// order.
     At(Instance),
@@ -75,7 +77,8 @@ pub(crate) struct ReleasedReads {
     pub(crate) callback: ReadCallback,
     pub(crate) ready_reads: ReadyReads,
     /// Whether any of them reads several keys.
-    pub(crate) is_wide: bool,
+    is_wide: bool,
+    pending: Option<Arc<PendingWrite>>,
 }
 
 /// Reads that timed out before their dependencies were known.
@@ -88,11 +91,12 @@ pub(crate) struct LateReads {
 }
 
 impl Parked {
-    fn release(self) -> ReleasedReads {
+    fn release(self, pending: Option<Arc<PendingWrite>>) -> ReleasedReads {
         ReleasedReads {
             callback: self.callback,
             ready_reads: ReadyReads::Some(vec![self.number]),
             is_wide: self.read_set.is_wide(),
+            pending,
         }
     }
 }
@@ -136,7 +140,7 @@ impl WaitingReads {
                     Ready::At(index)
                 }),
             };
-            if ready == Ready::Now && keys.is_wide() {
+            if matches!(ready, Ready::Now) && keys.is_wide() {
                 guard.get_or_insert_with(|| core.execution.read_guard());
             }
             ready
@@ -148,7 +152,7 @@ impl WaitingReads {
         // A standalone server answers later reads without a read index, so even these must not overlap parallel
         // execution.
         let guards_all = core.paxos().is_standalone() && core.execution.workers.executor().is_some();
-        for ReleasedReads { callback, ready_reads, is_wide } in released {
+        for ReleasedReads { callback, ready_reads, is_wide, pending } in released {
             let view = match is_wide || guards_all {
                 // A checkpoint that replaces this state may be older than what the read must see.
                 _ if !is_in_order => ReadView::Now,
@@ -156,7 +160,7 @@ impl WaitingReads {
                 true if is_behind => ReadView::Now,
                 true => ReadView::Held(core.execution.read_guard()),
             };
-            core.cx.emit(Output::ReleaseReads(callback, ready_reads, Ok(view)));
+            core.cx.emit(Output::ReleaseReads(callback, ready_reads, Ok(pending.map_or(view, ReadView::Pending))));
         }
         result
     }
@@ -223,7 +227,8 @@ impl WaitingReads {
             let Some((_, parked)) = self.parked.pop_first() else { break };
             // A later batch may have been executed out of order meanwhile, so check again.
             match ready(&parked.read_set, parked.index) {
-                Ready::Now => released.push(parked.release()),
+                Ready::Now => released.push(parked.release(None)),
+                Ready::Pending(write) => released.push(parked.release(Some(write))),
                 Ready::At(instance) => self.park(instance.max(executed.next()), parked),
             }
         }
@@ -236,7 +241,7 @@ impl WaitingReads {
             }
             let index = group.index.unwrap_or(delivered);
             for batch in std::mem::take(&mut group.batches) {
-                released.push(self.split(batch, index, group.arrived, ready));
+                self.split(batch, index, group.arrived, &mut released, ready);
             }
             false
         });
@@ -249,10 +254,12 @@ impl WaitingReads {
         let from = self.tried.take().map_or(Bound::Unbounded, Bound::Excluded);
         let keys: Vec<_> = self.parked.range((from, Bound::Unbounded)).map(|(key, _)| *key).take(MAX_TRIES).collect();
         for key in &keys {
-            let is_ready = self.parked.get(key).is_some_and(|it| ready(&it.read_set, it.index) == Ready::Now);
-            if is_ready {
-                released.extend(self.parked.remove(key).map(Parked::release));
-            }
+            let pending = match self.parked.get(key).map(|it| ready(&it.read_set, it.index)) {
+                Some(Ready::Now) => None,
+                Some(Ready::Pending(write)) => Some(write),
+                Some(Ready::At(_)) | None => continue,
+            };
+            released.extend(self.parked.remove(key).map(|parked| parked.release(pending)));
         }
         self.tried = keys.last().copied().filter(|_| keys.len() == MAX_TRIES);
     }
@@ -268,25 +275,25 @@ impl WaitingReads {
         batch: ReadBatch,
         index: Instance,
         arrived: u64,
+        released: &mut Vec<ReleasedReads>,
         ready: &mut dyn FnMut(&ReadSet, Instance) -> Ready,
-    ) -> ReleasedReads {
+    ) {
         let ReadBatch { read_sets, callback, .. } = batch;
         let count = read_sets.len();
-        let mut released = Vec::new();
-        let mut is_any_wide = false;
+        let (mut numbers, mut is_wide) = (Vec::new(), false);
         for (number, read_set) in read_sets.into_iter().enumerate() {
+            let apart = |read_set| Parked { callback: Arc::clone(&callback), number, read_set, index, arrived };
             match ready(&read_set, index) {
                 Ready::Now => {
-                    released.push(number);
-                    is_any_wide |= read_set.is_wide();
+                    numbers.push(number);
+                    is_wide |= read_set.is_wide();
                 }
-                Ready::At(instance) => {
-                    self.park(instance, Parked { callback: Arc::clone(&callback), number, read_set, index, arrived });
-                }
+                Ready::Pending(write) => released.push(apart(read_set).release(Some(write))),
+                Ready::At(instance) => self.park(instance, apart(read_set)),
             }
         }
-        let ready_reads = if released.len() == count { ReadyReads::Rest } else { ReadyReads::Some(released) };
-        ReleasedReads { callback, ready_reads, is_wide: is_any_wide }
+        let ready_reads = if numbers.len() == count { ReadyReads::Rest } else { ReadyReads::Some(numbers) };
+        released.push(ReleasedReads { callback, ready_reads, is_wide, pending: None });
     }
 
     /// Returns the number of reads that are waiting for old commands.
@@ -319,7 +326,7 @@ impl WaitingReads {
     /// Removes and returns the reads that have waited `ticks` ticks for old commands.
     pub(crate) fn expired_parked(&mut self, now: u64, ticks: u64) -> Vec<ReleasedReads> {
         let late = self.parked.extract_if(.., |_, parked| now.saturating_sub(parked.arrived) >= ticks);
-        late.map(|(_, parked)| parked.release()).collect()
+        late.map(|(_, parked)| parked.release(None)).collect()
     }
 
     /// Removes all reads that are not parked, so that they can be rejected.
@@ -331,7 +338,7 @@ impl WaitingReads {
 
     /// Removes all parked reads, so that they can be rejected.
     pub(crate) fn drain_parked(&mut self) -> Vec<ReleasedReads> {
-        std::mem::take(&mut self.parked).into_values().map(Parked::release).collect()
+        std::mem::take(&mut self.parked).into_values().map(|parked| parked.release(None)).collect()
     }
 }
 

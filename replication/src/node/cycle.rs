@@ -21,6 +21,7 @@ use crate::types::header::Content;
 use skink_engine::error::Fault;
 use skink_engine::position::Instance;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// A step of the cycle. Every runtime drives a node in the same way:
 ///
@@ -76,6 +77,11 @@ impl Node {
     /// Returns whether another cycle should follow immediately.
     pub fn has_work(&self) -> bool {
         self.core.cx.needs_cycle() || self.is_write_due() || self.donor.handoff.has_work(&self.throttle)
+    }
+
+    /// Returns how long after the last cycle a paused replay can continue. Without a cycle then, it waits for a tick.
+    pub fn pause(&self) -> Option<Duration> {
+        self.core.cx.pause()
     }
 
     /// Returns whether there are outputs for the runtime to perform.
@@ -221,8 +227,7 @@ impl Node {
         }
         let (engine, is_awaited) =
             (Arc::clone(&core.cx.engine), core.ordering.batches.is_any_awaited() || reads.parked() > 0);
-        let Some(mut slice) =
-            core.execution.begin_slice(&engine, &core.cx.options, &core.ordering, arrived, is_awaited)
+        let Some(mut slice) = core.execution.begin_slice(&engine, &mut core.cx, &core.ordering, arrived, is_awaited)
         else {
             return Ok(());
         };

@@ -41,3 +41,4 @@ mod secondary_donors;
 mod standalone;
 mod takeover;
 mod upgrade;
+mod wide_writes;

@@ -278,6 +278,15 @@ impl Protocol {
         }
     }
 
+    /// Returns the total [weight](crate::types::header::Header::weight) of the `count` entries after `instance`, or
+    /// `None` if the log no longer holds them all.
+    pub(crate) fn weight_after(&self, instance: Instance, count: usize) -> Option<usize> {
+        let state = self.log.lock();
+        let from = self.configuration.len_at(instance).filter(|from| *from >= state.base())?;
+        let weight = |entry: &Entry| if let Entry::Header(header) = entry { header.weight() } else { 1 };
+        Some(state.entries_from(from).take(count).map(weight).sum())
+    }
+
     /// Returns the batches after `instance` in log order, whether decided or not.
     pub fn ids_after(&self, instance: Instance) -> Vec<BatchId> {
         let state = self.log.lock();

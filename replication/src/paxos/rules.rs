@@ -98,6 +98,8 @@ rules! {
     VoidPromise,
     /// 15: a configuration's instances continue from the preceding stop sign.
     ContinueInstances,
+    /// Recovery: a read takes its value from an unexecuted write only if that is the last command on its key.
+    PendingWriteIsLast,
     /// Reads: leadership is confirmed after the read arrived.
     ConfirmLeadership,
     /// Reads: the index isn't below what the leader had accepted when it became leader.

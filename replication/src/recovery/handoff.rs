@@ -339,7 +339,7 @@ impl Recovery {
         self.last_handoff = self.phase.state_is_complete().and_then(|handoff| handoff.finish(&mut core.cx));
         core.cx.engine.note_state_replaced(cut);
         self.set_snapshot_index(core, None);
-        self.search.handoff_finished(core.execution.backlog().len());
+        self.search.handoff_finished(core.execution.backlog().lag());
         checkpoints.handoff_finished(core);
         core.cx.wake();
         Ok(())

@@ -22,6 +22,7 @@ pub(crate) mod out_of_order;
 use super::OutOfOrderCounts;
 use crate::core::Core;
 use crate::core::execution::Execution;
+use crate::core::execution::budget::TimeSlice;
 use crate::core::execution::partial_batch::{LocalReads, PartialBatch};
 use crate::core::reads::WaitingReads;
 use crate::recovery::dependency_log::DependencyLog;
@@ -29,6 +30,7 @@ use crate::types::header::BatchId;
 use rustc_hash::FxHashMap;
 use skink_engine::position::Instance;
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 /// Headers entered into the dependency log per cycle (a few milliseconds). No request is answered until all are
 /// entered.
@@ -200,6 +202,10 @@ impl Speedy {
         let is_index_next = core.is_behind() && self.log.entered().is_none();
         // No request is answered before the leader's log sync arrives either, and indexing would delay that.
         let waits = core.ordering.wal.defers() || is_just_started && !core.paxos().accepts();
+        let engine = Arc::clone(&core.cx.engine);
+        let timer = TimeSlice::begin(&engine);
+        let yields = self.waits_for_index(core) && core.is_replaying();
+        let waits = waits || yields && core.execution.backoff.postpones(&timer, &mut core.cx);
         // Replay resumes as soon as indexing is done.
         core.cx.wake_if(!waits && self.waits_for_index(core));
         let Core { cx, ordering, execution, .. } = core;
@@ -223,6 +229,9 @@ impl Speedy {
         }
         execution.note_time_ahead(self.log.time_ms());
         let has_all = waits || !is_index_next && self.log.index(MAX_INDEXED, executed);
+        if yields && !waits {
+            execution.backoff.after(&timer);
+        }
         cx.wake_if(!has_all || self.log.entered() < Some(execution.delivered()));
     }
 }

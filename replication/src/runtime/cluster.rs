@@ -224,7 +224,7 @@ impl Runner {
             return Duration::ZERO;
         }
         let next = if self.is_idle() { self.next_tick + (IDLE_TICKS - 1) * TICK } else { self.next_tick };
-        next.saturating_duration_since(Instant::now())
+        next.saturating_duration_since(Instant::now()).min(self.node.pause().unwrap_or(Duration::MAX))
     }
 
     /// Waits for events and passes them to the node.

@@ -117,6 +117,11 @@ impl Header {
         self.payload_len().max(self.key_count() as u64 * KEY_COST).max(BATCH_COST)
     }
 
+    /// Returns the number of small batches that cost as much as this one, which is at least 1.
+    pub(crate) fn weight(&self) -> usize {
+        (self.cost() / BATCH_COST) as usize
+    }
+
     /// Returns the length of the encoded payload in bytes, or 0 if there is none.
     pub fn payload_len(&self) -> u64 {
         match self.content {

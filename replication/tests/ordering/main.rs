@@ -117,9 +117,9 @@ const COVERED: [Rule; 7] = [
     Rule::Probe,
 ];
 
-/// Rules tested elsewhere: the first needs partitions and has its own test, and the second needs membership changes,
-/// which only the whole-replica simulator has.
-const ELSEWHERE: [Rule; 2] = [Rule::VoidPromise, Rule::ContinueInstances];
+/// Rules tested elsewhere: the first needs partitions and has its own test, and the others need membership changes
+/// or execution, which only the whole-replica simulator has.
+const ELSEWHERE: [Rule; 3] = [Rule::VoidPromise, Rule::ContinueInstances, Rule::PendingWriteIsLast];
 
 #[test]
 #[ignore = "slow: searches for a failing seed for each rule"]

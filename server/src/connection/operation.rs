@@ -58,7 +58,7 @@ pub(super) fn read_barrier<T: Send + 'static>(
     replica: Arc<Replica>,
     read_set: ReadSet,
     allows_stale: bool,
-    read: impl Fn() -> T + Send + Sync + 'static,
+    read: impl Fn(&ReadView) -> T + Send + Sync + 'static,
 ) -> impl Future<Output = Result<Result<T, Refusal>, RecvError>> {
     let (sender, current) = oneshot::channel();
     let sender = Mutex::new(Some(sender));
@@ -67,7 +67,7 @@ pub(super) fn read_barrier<T: Send + 'static>(
         if ready != ReadyReads::Some(Vec::new())
             && let Some(sender) = sender.lock().take()
         {
-            let _ = sender.send(result.map(|_| read()));
+            let _ = sender.send(result.map(|view| read(&view)));
         }
     };
     match replica.keeps_clients_waiting() {
@@ -101,7 +101,7 @@ pub(super) fn confirm_ordered_time(replica: &Arc<Replica>, command: Command, sha
     Box::pin(async move {
         // A read of no keys waits for the headers of old batches, but not for their execution.
         let no_keys = ReadSet::keys(std::iter::empty(), |key| replica.engine().hash(key));
-        match read_barrier(Arc::clone(&replica), no_keys, false, || ()).await {
+        match read_barrier(Arc::clone(&replica), no_keys, false, |_| ()).await {
             Ok(Ok(())) => {
                 replica.confirm_ordered_time();
                 OperationResult::Retry(command, shape)
@@ -163,7 +163,7 @@ pub(super) async fn pin(replica: Arc<Replica>, is_stale: bool) -> Result<Result<
     } else {
         // Pin inside the barrier's callback, because commands may execute out of order afterwards.
         let pins = Arc::clone(&replica);
-        read_barrier(replica, ReadSet::Everything, false, move || pins.pin_here()).await
+        read_barrier(replica, ReadSet::Everything, false, move |_| pins.pin_here()).await
     }
 }
 
@@ -181,7 +181,7 @@ pub(super) fn read_through_log(
 /// Waits for the whole state before submitting a transaction that reads all of it. Waiting in the replicated log would
 /// block all later commands.
 pub(super) fn submit_when_recovered(replica: &Arc<Replica>, command: Command, shape: Shape) -> Operation {
-    let whole = read_barrier(Arc::clone(replica), ReadSet::Everything, false, || ());
+    let whole = read_barrier(Arc::clone(replica), ReadSet::Everything, false, |_| ());
     Box::pin(async move {
         match whole.await {
             Ok(Ok(())) => OperationResult::Submit(command, shape),
@@ -194,8 +194,9 @@ pub(super) fn submit_when_recovered(replica: &Arc<Replica>, command: Command, sh
 /// Counts the keys between two batches. Counting segment by segment at other times could observe half of a command.
 pub(super) fn count(replica: &Arc<Replica>, database: Space, shape: Shape, is_stale: bool) -> Operation {
     let counted_replica = Arc::clone(replica);
-    let count =
-        move || Reply::Integer(i64::try_from(counted_replica.engine().key_count_in(database)).unwrap_or(i64::MAX));
+    let count = move |_: &ReadView| {
+        Reply::Integer(i64::try_from(counted_replica.engine().key_count_in(database)).unwrap_or(i64::MAX))
+    };
     let counted = read_barrier(Arc::clone(replica), ReadSet::Everything, is_stale || replica.is_current(), count);
     Box::pin(async move {
         match counted.await {

@@ -19,7 +19,7 @@ use skink_engine::command::{
 use skink_engine::error::Fault;
 use skink_engine::key::{Key, KeyBuf, Space};
 use skink_engine::position::Revision;
-use skink_replication::node::ReadSet;
+use skink_replication::node::{ReadSet, ReadView};
 use skink_replication::runtime::Replica;
 use std::collections::HashSet;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
@@ -102,7 +102,10 @@ impl Watches {
         }
         let replica = &context.server.replica;
         let before = replica.time_slices().map(|turns| (turns, turns.look()));
-        let found = replica.is_current().then(|| revisions(replica, database, &keys, 0).transpose()).flatten();
+        let found = replica
+            .is_current()
+            .then(|| revisions(replica, &ReadView::Later, database, &keys, 0).transpose())
+            .flatten();
         // Discard partial results of running workers: a later read might see an older state.
         match found.filter(|_| before.is_none_or(|(turns, before)| turns.is_whole(before, None))) {
             Some(found) => self.finish(pipeline, found.map_err(|fault| report_fault(replica, &fault))),
@@ -174,7 +177,7 @@ fn read_revisions(context: &Rc<ThreadContext>, database: Space, keys: Vec<Bytes>
                 ReadSet::keys(keys.iter().map(|key| Key::new(database, key)), |key| replica.engine().hash(key));
             let read = {
                 let (replica, keys, settled_ms) = (Arc::clone(replica), keys.clone(), mailbox.settled_ms());
-                move || revisions(&replica, database, &keys, settled_ms).transpose()
+                move |view: &ReadView| revisions(&replica, view, database, &keys, settled_ms).transpose()
             };
             let refusal = match read_barrier(Arc::clone(replica), read_set, false, read).await {
                 Ok(Ok(Some(found))) => {
@@ -198,13 +201,15 @@ fn read_revisions(context: &Rc<ThreadContext>, database: Space, keys: Vec<Bytes>
 /// that the replicated log was advanced to for these keys; expiry is then evaluated at that time.
 fn revisions(
     replica: &Replica,
+    view: &ReadView,
     database: Space,
     keys: &[Bytes],
     settled_ms: u64,
 ) -> Result<Option<Vec<Precondition>>, Fault> {
     read_at_current_time(replica, false, settled_ms, |time| {
         let read = |key: &Bytes| {
-            replica.engine().read(Key::new(database, key), time.settled_ms, |stored| {
+            view.read(replica.engine(), Key::new(database, key), |stored| {
+                let stored = stored.filter(|stored| stored.is_visible_at(time.settled_ms));
                 let is_certain = settled_ms > 0 || !stored.is_some_and(|stored| time.doubts(&stored));
                 let key = KeyBuf::new(database, key.clone());
                 is_certain.then(|| Precondition { key, revision: stored.map(|stored| stored.revision) })
@@ -235,8 +240,9 @@ pub(super) fn read_while_absent(
             let read_set = ReadSet::of(&guarded, |key| replica.engine().hash(key));
             let read = {
                 let (replica, guarded, settled_ms) = (Arc::clone(replica), guarded.clone(), mailbox.settled_ms());
-                move || {
-                    read_at_current_time(&replica, false, settled_ms, |at| replica.engine().read_local(&guarded, at))
+                move |view: &ReadView| {
+                    let read = |at| view.read_local(replica.engine(), &guarded, at);
+                    read_at_current_time(&replica, false, settled_ms, read)
                 }
             };
             reply = match read_barrier(Arc::clone(replica), read_set, replica.is_current(), read).await {

@@ -286,15 +286,15 @@ impl Proxy {
         reads.unacknowledged += usize::from(!allows_stale);
         let (outcomes, held) = (self.outcomes.clone(), Arc::clone(&self.held));
         let replica = Arc::downgrade(&self.replica);
-        let tell = move |ready: ReadyReads, result| {
+        let tell = move |ready: ReadyReads, result: Result<ReadView, Refusal>| {
             let replies = match (&result, replica.upgrade()) {
-                (Ok(ReadView::Now), Some(replica)) => {
+                (Ok(view), Some(replica)) if view.is_immediate() => {
                     // In a cluster, only stale reads are served without consulting other replicas.
                     let is_stale = allows_stale && replica.is_clustered();
                     let work_of = |command: &Command| command.work(&|key| replica.engine().value_len(key));
                     reply_memory::execute(&inline, &ready, &held, work_of, |command, settled_ms| {
                         read_at_current_time(&replica, is_stale, settled_ms, |time| {
-                            replica.engine().read_local(command, time)
+                            view.read_local(replica.engine(), command, time)
                         })
                     })
                 }
@@ -339,7 +339,7 @@ impl Proxy {
                 let delivery = match (replies.next(), result) {
                     (Some((reply, held)), _) => Delivery::Read(reply, held),
                     // The callback skipped this read because there was no memory for its reply.
-                    (None, Ok(ReadView::Now)) => Delivery::Retry,
+                    (None, Ok(view)) if view.is_immediate() => Delivery::Retry,
                     (None, result) => Delivery::ReadReady(result.clone()),
                 };
                 owner.fill(position, delivery);

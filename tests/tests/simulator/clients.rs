@@ -11,6 +11,7 @@ use crate::process::PROXIES;
 use crate::world::{Next, Told, World};
 use skink_engine::command::Reply;
 use skink_replication::batch::{BatchOutcome, LocalBatch, Refusal, WriteError};
+use skink_replication::node::ReadView;
 use std::collections::BTreeMap;
 
 /// Maximum number of in-flight batches per proxy.
@@ -130,7 +131,7 @@ impl World {
         if self.plan.bug == Some(InjectedBug::ReadsDoNotWait)
             && self.clients.operations[&operation].request.read().is_some()
         {
-            return self.read(at, operation);
+            return self.read(at, operation, &ReadView::Now);
         }
         self.wake(at);
         Ok(())

@@ -13,6 +13,8 @@ pub enum InjectedBug {
     LogIsNotDurable,
     /// Reads execute immediately, however stale the state is.
     ReadsDoNotWait,
+    /// A read that was released with an unexecuted write reads the state instead.
+    ReadsIgnorePendingWrite,
     /// A checkpoint is reported as durable when it has only started.
     CheckpointIsDoneEarly,
     /// A client without a reply resubmits its commands as a new batch.
@@ -38,9 +40,10 @@ pub enum InjectedBug {
 }
 
 impl InjectedBug {
-    pub const ALL: [InjectedBug; 13] = [
+    pub const ALL: [InjectedBug; 14] = [
         InjectedBug::LogIsNotDurable,
         InjectedBug::ReadsDoNotWait,
+        InjectedBug::ReadsIgnorePendingWrite,
         InjectedBug::CheckpointIsDoneEarly,
         InjectedBug::RetriesAreNewBatches,
         InjectedBug::LostDiskStartsAsFounder,

@@ -228,7 +228,7 @@ fn fault_schedule_is_independent_of_other_streams() {
 
 /// The rules whose absence this simulator must detect. The others show rarely here, if at all, and are left to the
 /// consensus simulator.
-const SHOWN: [Rule; 16] = [
+const SHOWN: [Rule; 17] = [
     Rule::MarkGap,
     Rule::OneFrame,
     Rule::GapInSync,
@@ -243,6 +243,7 @@ const SHOWN: [Rule; 16] = [
     Rule::DurableFalls,
     Rule::Barrier,
     Rule::ContinueInstances,
+    Rule::PendingWriteIsLast,
     Rule::ConfirmLeadership,
     Rule::IndexFromStart,
 ];

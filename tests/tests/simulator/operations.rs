@@ -5,8 +5,8 @@ use crate::random::Random;
 use crate::random_commands::RandomCommands;
 use bytes::Bytes;
 use skink_engine::command::{
-    Command, CommandError, DatabaseCommand, KeyspaceCommand, Precondition, Put, PutMode, Range, RangeQuery, Reply,
-    StringCommand, Transaction,
+    Command, CommandError, DatabaseCommand, KeyspaceCommand, MAX_KEY_LEN, Precondition, Put, PutMode, Range,
+    RangeQuery, Reply, StringCommand, Transaction,
 };
 use skink_engine::key::Space;
 use skink_engine::position::Revision;
@@ -106,6 +106,22 @@ pub fn mostly_overwriting(random: &mut Random, known: &Model, number: u64) -> Re
         35..55 => {
             let object = format!("key/{}", random.below(24));
             (object.clone(), Action::Get, Command::from(StringCommand::Read { key: object.into() }))
+        }
+        // Writes of two keys, of which some fail, are overwritten in the same batch, or both; and reads of one key.
+        55..80 => {
+            let (is_read, mut key) = (random.percent(50), || Bytes::from(format!("pair/{}", random.below(6))));
+            let commands = match is_read {
+                true => vec![StringCommand::Read { key: key() }],
+                false => (0..2)
+                    .map(|turn| {
+                        let other =
+                            if (number + turn).is_multiple_of(16) { vec![0; MAX_KEY_LEN + 1].into() } else { key() };
+                        let entries = [key(), other].map(|key| (key, format!("{number}.{turn}").into())).into();
+                        StringCommand::PutMany { entries, only_if_none_exists: false }
+                    })
+                    .collect(),
+            };
+            return Request { tracked: None, commands: commands.into_iter().map(|it| ordered(it.into())).collect() };
         }
         _ => {
             let (object, value) = (format!("key/{}", random.below(24)), Bytes::from(number.to_string()));

@@ -67,18 +67,19 @@ impl World {
         for operation in told {
             match &result {
                 Err(_) => self.refused(operation),
-                Ok(view) if !matches!(view, ReadView::Now) && self.random.timing.percent(30) => {
+                Ok(view) if !view.is_immediate() && self.random.timing.percent(30) => {
                     let delay = self.random.timing.between(0, 3 * MS);
                     self.plan_in(delay, Next::Read { at, life, operation, view: view.clone() });
                 }
-                Ok(_) => self.read(at, operation)?,
+                Ok(view) => self.read(at, operation, view)?,
             }
         }
         Ok(())
     }
 
     /// Executes a read on the local state.
-    pub fn read(&mut self, at: usize, operation: u64) -> Result<(), String> {
+    pub fn read(&mut self, at: usize, operation: u64, view: &ReadView) -> Result<(), String> {
+        let view = if self.plan.bug == Some(InjectedBug::ReadsIgnorePendingWrite) { &ReadView::Now } else { view };
         let is_corrupt = self.machines[at].is_corrupt;
         let asked =
             self.clients.operations.get(&operation).and_then(|it| Some((it.request.read()?.clone(), it.invoked)));
@@ -88,7 +89,7 @@ impl World {
         let now_ms = clock_ms.max(settled_ms).max(process.node.read_time_ms());
         let uses_local_clock = self.plan.bug == Some(InjectedBug::ReadsUseLocalClock);
         let time = if uses_local_clock { ReadTime::at(now_ms) } else { ReadTime { now_ms, settled_ms } };
-        match process.engine.read_local(&command, time) {
+        match view.read_local(&process.engine, &command, time) {
             Ok(Some(reply)) => {
                 let returned = self.history.stamp();
                 self.checkers.heard.reads.push(Read { command, reply: reply.clone(), invoked, returned });

@@ -215,7 +215,7 @@ impl World {
                 Ok(())
             }
             Next::Read { at, life, operation, view } if self.is_alive(at, life) => {
-                let read = self.read(at, operation);
+                let read = self.read(at, operation, &view);
                 drop(view);
                 read
             }

@@ -287,6 +287,26 @@ fn replay_keeps_last_value_of_overwritten_keys() {
     }
 }
 
+/// The first request after a restart is answered from the payload of the last `MSET`.
+#[test]
+fn read_and_watch_see_unexecuted_multi_key_write() {
+    let _watchdog = Watchdog::minutes(5, "read_and_watch_see_unexecuted_multi_key_write");
+    let mut server = Server::start(&[]);
+    for (turn, (line, reply)) in [("GET k7", "$1\\r\\n0\\r\\n"), ("WATCH k7", "+OK\\r\\n")].into_iter().enumerate() {
+        let mut wire = server.wire();
+        for value in (turn..20).rev() {
+            let pairs: Vec<String> = (0..500).map(|key| format!("k{key} {value}")).collect();
+            assert_eq!(wire.say(&format!("MSET {}", pairs.join(" "))), "+OK\\r\\n");
+        }
+        server.kill9();
+        server.restart();
+        let mut wire = server.wire();
+        assert_eq!(wire.say(line), reply);
+        assert_eq!([wire.say("MULTI"), wire.say("INCR k7")], ["+OK\\r\\n", "+QUEUED\\r\\n"]);
+        assert_eq!(wire.say("EXEC"), format!("*1\\r\\n:{}\\r\\n", turn + 1));
+    }
+}
+
 /// The loss occurs before the first checkpoint, and the WAL index is missing, as after a power failure.
 #[test]
 fn zeroed_wal_start_is_not_treated_as_empty() {

@@ -3,8 +3,9 @@
 use crate::batch::{BatchOutcome, Refusal, WriteError};
 use crate::paxos::{Configuration, Heartbeat, Leadership, ReplicaId, SessionNumber};
 use bytes::Bytes;
-use skink_engine::command::{Command, Footprint, Reply};
-use skink_engine::engine::{CheckedIncoming, CheckpointInfo, Cut, Incoming};
+use skink_engine::command::{Command, Footprint, PendingWrite, ReadTime, Reply, Stored};
+use skink_engine::engine::{CheckedIncoming, CheckpointInfo, Cut, Engine, Incoming};
+use skink_engine::error::Fault;
 use skink_engine::key::{Key, KeyHash, Space};
 use skink_engine::position::Instance;
 use smallvec::SmallVec;
@@ -70,6 +71,37 @@ pub enum ReadView {
     /// Only the current state, during the callback. The state is ahead of in-order execution, so an older one may
     /// replace it.
     Now,
+    /// Not the state, but this unexecuted write of the read's only key.
+    Pending(Arc<PendingWrite>),
+}
+
+impl ReadView {
+    /// Returns whether the reads must be executed during the callback.
+    pub fn is_immediate(&self) -> bool {
+        matches!(self, ReadView::Now | ReadView::Pending(_))
+    }
+
+    /// Executes a released read, as [`Engine::read_local`] does.
+    ///
+    /// # Errors
+    /// Fails on corruption or an IO error.
+    pub fn read_local(&self, engine: &Engine, command: &Command, time: ReadTime) -> Result<Option<Reply>, Fault> {
+        match self {
+            ReadView::Later | ReadView::Held(_) | ReadView::Now => engine.read_local(command, time),
+            ReadView::Pending(write) => write.read_local(command, time),
+        }
+    }
+
+    /// Passes the version of a released key to `f`, even if it has expired.
+    ///
+    /// # Errors
+    /// Fails on corruption or an IO error.
+    pub fn read<T>(&self, engine: &Engine, key: Key<'_>, f: impl FnOnce(Option<Stored<'_>>) -> T) -> Result<T, Fault> {
+        match self {
+            ReadView::Later | ReadView::Held(_) | ReadView::Now => engine.read(key, 0, f),
+            ReadView::Pending(write) => Ok(f(write.stored(key))),
+        }
+    }
 }
 
 /// Read callback: receives which reads may be answered and from which states, or the reason why they are refused.

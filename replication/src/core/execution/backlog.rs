@@ -14,10 +14,12 @@ pub(crate) struct Backlog {
     entries: VecDeque<Delivered>,
     /// Total payload bytes.
     bytes: u64,
+    weight: usize,
 }
 impl Backlog {
     pub(super) fn extend(&mut self, delivered: Vec<Delivered>) {
         self.bytes += delivered.iter().map(Delivered::payload_len).sum::<u64>();
+        self.weight += delivered.iter().map(weight_of).sum::<usize>();
         if delivered.len() <= self.entries.capacity() {
             return self.entries.extend(delivered);
         }
@@ -30,6 +32,7 @@ impl Backlog {
     pub(super) fn pop_up_to(&mut self, last: Instance) -> Option<Delivered> {
         let next = self.entries.pop_front_if(|next| next.instance <= last)?;
         self.bytes -= next.payload_len();
+        self.weight -= weight_of(&next);
         Some(next)
     }
 
@@ -39,6 +42,16 @@ impl Backlog {
 
     pub(crate) fn len(&self) -> usize {
         self.entries.len()
+    }
+
+    /// Returns the total [weight](crate::types::header::Header::weight) of the entries.
+    pub(crate) fn weight(&self) -> usize {
+        self.weight
+    }
+
+    /// Returns the number of entries, or their weight if the backlog is [heavy](Backlog::is_heavy).
+    pub(crate) fn lag(&self) -> usize {
+        if self.is_heavy() { self.weight } else { self.len() }
     }
 
     pub(crate) fn get(&self, index: usize) -> Option<&Delivered> {
@@ -79,4 +92,8 @@ impl Backlog {
         };
         self.iter().take(batches).map(keys).sum()
     }
+}
+
+fn weight_of(delivered: &Delivered) -> usize {
+    if let DeliveredContent::Header { header, .. } = &delivered.content { header.weight() } else { 1 }
 }

@@ -5,6 +5,7 @@
 //! slices until it has caught up with the arrivals, unless a client waits for out-of-order execution, which needs short
 //! ones.
 
+use crate::core::context::Context;
 use skink_engine::engine::Engine;
 use skink_engine::env::Clock;
 use std::time::Duration;
@@ -25,8 +26,6 @@ const SLOW_COMMAND: Duration = Duration::from_micros(50);
 const SHORT_TIME_SLICE: Duration = Duration::from_micros(500);
 /// Commands given to the worker pool at once in a `SHORT_TIME_SLICE`, because the pool cannot be interrupted.
 pub(crate) const BRIEF_COMMANDS: u64 = 128;
-/// A shorter time slice causes no back-off: it may only have waited for a CPU.
-const MIN_BACKOFF: Duration = Duration::from_millis(5);
 /// Upper limit of the back-off. A longer time slice was delayed by something else.
 const MAX_BACKOFF: Duration = Duration::from_millis(200);
 /// Ticks without a request after which clients count as inactive.
@@ -50,29 +49,29 @@ impl TimeSlice<'_> {
     }
 }
 
-/// Replay back-off: disk-bound replay leaves half of the time to local clients, which would otherwise be served only
-/// once per time slice.
+/// Replay back-off: a request that had to wait for a time slice pauses the replay for as long as that slice took. A
+/// client would otherwise get one answer per slice, and a single command can make a slice long. Replay keeps at least
+/// half of the time.
 #[derive(Debug, Default)]
 pub(crate) struct ReplayBackoff {
     /// The tick of the last client request.
     asked: Option<u64>,
-    /// The end of the back-off, according to [`Clock::elapsed`].
+    /// The end of a back-off after the last time slice, according to [`Clock::elapsed`].
+    earned: Duration,
+    /// The end of the back-off in force.
     until: Duration,
 }
 
 impl ReplayBackoff {
     /// Records a client request in tick `now`.
     pub(crate) fn asked(&mut self, now: u64) {
-        self.asked = Some(now);
+        (self.asked, self.until) = (Some(now), self.earned);
     }
 
-    /// Ends a time slice of `commands` old commands, and starts a back-off if it was slow and clients are active.
-    pub(crate) fn after(&mut self, slice: &TimeSlice<'_>, commands: u64, now: u64) {
+    /// Ends a time slice of replay or indexing.
+    pub(crate) fn after(&mut self, slice: &TimeSlice<'_>) {
         let end = slice.clock.elapsed();
-        let taken = end.saturating_sub(slice.began);
-        if self.has_clients(now) && taken >= MIN_BACKOFF.max(SLOW_COMMAND.saturating_mul(commands as u32)) {
-            self.until = end + taken.min(MAX_BACKOFF);
-        }
+        self.earned = self.earned.max(end + end.saturating_sub(slice.began).min(MAX_BACKOFF));
     }
 
     /// Returns whether a time slice should end now because clients are active.
@@ -85,9 +84,14 @@ impl ReplayBackoff {
         self.asked.is_some_and(|asked| now.saturating_sub(asked) < QUIET_TICKS)
     }
 
-    /// Returns whether a time slice that is about to start falls within the back-off.
-    pub(crate) fn forbids(&self, slice: &TimeSlice<'_>) -> bool {
-        slice.began < self.until
+    /// Returns whether a time slice that is about to start falls within the back-off. If so, requests a cycle for its
+    /// end.
+    pub(crate) fn postpones(&self, slice: &TimeSlice<'_>, cx: &mut Context) -> bool {
+        let left = self.until.saturating_sub(slice.began);
+        if !left.is_zero() {
+            cx.wake_in(left);
+        }
+        !left.is_zero()
     }
 }
 

@@ -2,17 +2,19 @@
 
 use crate::batch::LocalCommand;
 use crate::core::context::Context;
+use crate::core::context::output::ReadKey;
 use crate::core::ordering::Ordering;
 use crate::parallelizer::work::Work;
 use crate::parallelizer::work::{Executor, ReplyBudget};
+use crate::paxos::Rule;
 use crate::types::header::Header;
-use skink_engine::command::{Command, Footprint, Reply};
+use skink_engine::command::{self, Command, Footprint, PendingWrite, Reply};
 use skink_engine::error::Fault;
 use skink_engine::key::{Key, KeyHash};
 use skink_engine::position::{Instance, LogPosition};
 use skink_engine::wal::BodyReader;
 use smallvec::SmallVec;
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 
 /// Looks up the batches in the backlog that have been loaded for out-of-order execution.
 pub(crate) trait PartialBatches {
@@ -57,6 +59,8 @@ pub(crate) struct Loaded {
     accessors: Vec<(u32, u32)>,
     /// Size in bytes, as charged to the memory budget.
     bytes: usize,
+    /// The commands that have been evaluated for reads, by index.
+    pending: BTreeMap<usize, PendingWrite>,
 }
 
 impl Loaded {
@@ -95,7 +99,7 @@ impl Loaded {
             index
         });
         let indexes = indexes.collect();
-        Loaded { commands, indexes, touches, accessors, bytes }
+        Loaded { commands, indexes, touches, accessors, bytes, pending: BTreeMap::new() }
     }
 
     pub(crate) fn bytes(&self) -> usize {
@@ -207,6 +211,24 @@ impl PartialBatch {
     /// Returns whether any command has been executed.
     pub(crate) fn is_begun(&self) -> bool {
         self.left < self.done.len()
+    }
+
+    /// Returns what the batch leaves in a key, if its last command on the key is a successful, unexecuted blind write
+    /// of several keys. A write of one key is cheaper to execute.
+    pub(crate) fn pending_write(&mut self, cx: &Context, work: &Work<'_>, key: &ReadKey) -> Option<PendingWrite> {
+        let loaded = self.loaded.as_mut()?;
+        let considered = if cx.options.order.rules.hold(Rule::PendingWriteIsLast) { usize::MAX } else { 1 };
+        let number = loaded.touching(key.hash.digest()).take(considered).last()?;
+        if self.done[number] || loaded.touches(number)?.len() == 1 {
+            return None;
+        }
+        let context = command::Context {
+            revision: work.instance.revision(loaded.indexes[number]),
+            now_ms: work.time_ms,
+            max_value_len: cx.engine.format().shape.max_value_len as usize,
+        };
+        let evaluate = || PendingWrite::of(&loaded.commands[number].command, context);
+        loaded.pending.entry(number).or_insert_with(evaluate).only(key.key())
     }
 
     /// Executes one command, unless it has already been executed.

@@ -13,7 +13,6 @@ use crate::core::execution::budget::{BRIEF_COMMANDS, ExecutionBudget, MAX_SLICE_
 use crate::core::execution::partial_batch::{Loaded, PartialBatch, PartialBatches};
 use crate::core::execution::read_ahead::OldBatch;
 use crate::core::execution::workers::InFlight;
-use crate::core::options::NodeOptions;
 use crate::core::ordering::Ordering;
 use crate::core::ordering::batches::Waiter;
 use crate::parallelizer::driver::OnEngine;
@@ -76,11 +75,12 @@ impl Execution {
     pub(crate) fn begin_slice<'e>(
         &self,
         engine: &'e Engine,
-        options: &NodeOptions,
+        cx: &mut Context,
         ordering: &Ordering,
         arrived: usize,
         is_awaited: bool,
     ) -> Option<Slice<'e>> {
+        let options = &cx.options;
         let has_many = self.backlog.len() > self.out_of_order_lag(options) || self.backlog.is_growing_heavy();
         // A request takes several round trips, and a long time slice would delay each of them.
         let may_be_long = has_many && !(is_awaited && options.recovery.executes_ahead());
@@ -93,7 +93,7 @@ impl Execution {
             durable: ordering.paxos.deliverable(),
             is_replay: self.is_replaying(options, ordering),
         };
-        (!(slice.is_replay && self.backoff.forbids(&slice.timer))).then_some(slice)
+        (!(slice.is_replay && self.backoff.postpones(&slice.timer, cx))).then_some(slice)
     }
 
     /// Executes decided batches whose payloads are available, until the time slice ends or a boundary is passed. After
@@ -166,7 +166,7 @@ impl Execution {
             }
         }
         if slice.is_replay {
-            self.backoff.after(&slice.timer, slice.budget.commands(), cx.now);
+            self.backoff.after(&slice.timer);
         }
         cx.wake_if(self.has_next());
         Ok(None)

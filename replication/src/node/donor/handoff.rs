@@ -220,7 +220,9 @@ impl HandoffDonor {
         if !is_complete || self.is_corrupt || start > request.executed.max(at_least) {
             return Some(Handoff::Refused);
         }
-        if missing < core.cx.options.handoff.lag as u64 && at_least == Instance::ZERO {
+        let lag = core.cx.options.handoff.lag;
+        let weight = core.paxos().weight_after(request.executed, lag.min(missing as usize));
+        if weight.is_some_and(|weight| weight < lag) && at_least == Instance::ZERO {
             // A replica that is itself recovering does not yet know how much was missed.
             return Some(if source.recovery.is_recovering() { Handoff::Refused } else { Handoff::SmallLag });
         }

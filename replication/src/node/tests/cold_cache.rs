@@ -91,17 +91,17 @@ fn replay_slice_is_short_with_clients() {
 }
 
 #[test]
-fn replay_backs_off_after_slow_slice_with_clients() {
+fn replay_backs_off_after_slice_that_delayed_request() {
     for has_clients in [false, true] {
         let mut cluster = rebooted(200);
         cluster.run(30);
-        if has_clients {
-            cluster.put(3, "one");
-        }
         let node = cluster.node(3);
         node.core.cx.engine.install_all().unwrap();
         node.recovery.begin_cycle(&mut node.core);
         let mut turn = || {
+            if has_clients {
+                node.core.execution.backoff.asked(node.core.cx.now);
+            }
             let before = node.executed();
             node.execute_in_order().unwrap();
             node.executed() > before
@@ -109,6 +109,7 @@ fn replay_backs_off_after_slow_slice_with_clients() {
         let turns: Vec<bool> = (0..10).map(|_| turn()).collect();
         assert_eq!(turns[..2], [true, !has_clients]);
         assert!(turns[2..].contains(&true), "{turns:?}");
+        assert_eq!(node.pause().is_some(), has_clients, "replay continues without another request");
     }
 }
 

@@ -196,7 +196,7 @@ impl Recovery {
 
     /// Looks for a donor if the backlog is large. Called in ticks without an active hand-off or donor request.
     pub(super) fn seek_donor_if_behind(&mut self, core: &mut Core) {
-        let (now, waiting, lag) = (core.cx.now, core.execution.backlog().len(), core.cx.options.handoff.lag);
+        let (now, waiting, lag) = (core.cx.now, core.execution.backlog().lag(), core.cx.options.handoff.lag);
         if waiting < lag {
             (self.search.next_backlog, self.held_batches.times) = (lag, 0);
         }
@@ -247,7 +247,7 @@ impl Recovery {
     /// then or when the hold times out.
     pub(crate) fn end_hold(&mut self, core: &mut Core) -> Vec<HeldBatch> {
         let Some(until) = self.held_batches.until else { return Vec::new() };
-        let (now, is_far) = (core.cx.now, core.execution.backlog().len() >= core.cx.options.handoff.lag);
+        let (now, is_far) = (core.cx.now, core.execution.backlog().lag() >= core.cx.options.handoff.lag);
         if is_far && now < until && self.wants_donor(core) && core.refusal().is_none() {
             if core.ordering.batches.is_any_awaited() {
                 return Vec::new();

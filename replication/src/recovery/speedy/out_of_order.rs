@@ -10,6 +10,7 @@ use crate::parallelizer::work::Work;
 use crate::paxos::Request;
 use crate::recovery::phase::Phase;
 use rustc_hash::FxHashSet;
+use skink_engine::command::PendingWrite;
 use skink_engine::error::Fault;
 use skink_engine::key::KeyHash;
 use skink_engine::position::Instance;
@@ -144,7 +145,13 @@ impl<'a> OutOfOrder<'a> {
         }
         let ready_at = |this: &Self| this.state.log.ready_at(read, upto, |key| this.last_written(key));
         let mut waits_for = ready_at(self);
-        if waits_for.is_some() && !self.state.has_barrier(upto) && self.is_allowed() {
+        if let Some(last) = waits_for.filter(|_| !self.state.has_barrier(upto) && self.is_allowed()) {
+            if let [key] = keys
+                && let Some(write) = self.pending_write(key, last, reader)?
+            {
+                self.state.counts.reads += 1;
+                return Ok(Ready::Pending(Arc::new(write)));
+            }
             // Continue past unsettled keys, so that the missing payloads of several keys are requested at once.
             let (mut unsettled, walked) = (0, self.state.walked);
             for key in keys {
@@ -157,6 +164,23 @@ impl<'a> OutOfOrder<'a> {
         }
         self.state.counts.reads += u64::from(waits_for.is_none());
         Ok(waits_for.map_or(Ready::Now, Ready::At))
+    }
+
+    /// Returns the value that the batch at `instance` gives to a key, if its payload alone determines that. Nothing is
+    /// applied: that would need the segments and dependencies of all the command's keys (E3).
+    fn pending_write(
+        &mut self,
+        key: &ReadKey,
+        instance: Instance,
+        reader: &mut BodyReader<'_>,
+    ) -> Result<Option<PendingWrite>, Fault> {
+        self.load(instance, reader)?;
+        let write = self.state.log.get_mut(instance).and_then(|entry| {
+            let work = Work { instance, time_ms: entry.time_ms, commands: &[] };
+            entry.part.as_mut()?.pending_write(&self.core.cx, &work, key)
+        });
+        // Later reads must treat the command as executed, and so may not take the state for a log prefix.
+        Ok(write.inspect(|_| self.core.execution.note_out_of_order(instance, 0)))
     }
 
     /// Returns the instance of a key's current version. Returns zero if it is unknown, or irrelevant because nothing
@@ -328,7 +352,7 @@ impl<'a> OutOfOrder<'a> {
             result => result?,
         }
         self.state.counts.commands += 1;
-        execution.note_out_of_order(instance);
+        execution.note_out_of_order(instance, 1);
         if let Some(replies) = part.take_replies()
             && let Some(reply) = ordering.batches.take(&id).and_then(|own| own.reply)
         {

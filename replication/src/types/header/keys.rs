@@ -148,10 +148,9 @@ impl KeyDigests {
     }
 
     fn search(&self, digest: u32, runs: &[Range<usize>]) -> Option<usize> {
-        runs.iter().filter(|run| !run.is_empty()).find_map(|run| {
-            let digests = &self.encoded.digests()[run.clone()];
-            Some(run.start + digests.binary_search_by_key(&digest, |bytes| u32::from_le_bytes(*bytes)).ok()?)
-        })
+        runs.iter()
+            .filter(|run| !run.is_empty())
+            .find_map(|run| Some(run.start + position_of(digest, &self.encoded.digests()[run.clone()])?))
     }
 
     /// Returns the digest at an index.
@@ -163,6 +162,25 @@ impl KeyDigests {
     pub fn iter(&self) -> impl Iterator<Item = u32> {
         self.encoded.digests().iter().copied().map(u32::from_le_bytes)
     }
+}
+
+/// Finds a digest among ascending ones. They are spread evenly, so two interpolations nearly always come within a few
+/// positions, and miss the CPU cache a third as often as a binary search.
+fn position_of(digest: u32, digests: &[[u8; 4]]) -> Option<usize> {
+    const NEAR: usize = 8;
+    let (len, at) = (digests.len(), |index: usize| u32::from_le_bytes(digests[index]));
+    let distance = |from: u32| (((i64::from(digest) - i64::from(from)) * len as i64) >> 32) as isize;
+    let guess = distance(0) as usize;
+    let guess = guess.saturating_add_signed(distance(at(guess))).min(len - 1);
+    let (low, high) = (guess.saturating_sub(NEAR), (guess + NEAR).min(len - 1));
+    let range = if digest < at(low) {
+        0..low
+    } else if digest > at(high) {
+        high..len
+    } else {
+        low..high + 1
+    };
+    Some(range.start + digests[range].binary_search_by_key(&digest, |bytes| u32::from_le_bytes(*bytes)).ok()?)
 }
 
 #[cfg(test)]
@@ -178,8 +196,11 @@ mod tests {
 
     proptest! {
         #[test]
-        fn keys_are_unique_and_classified_by_access(touches in vec((0_u32..60, select(&TOUCHES)), 0..100)) {
-            let touches = touches.into_iter().map(|(key, touch)| (key << 20, touch));
+        fn keys_are_unique_and_classified_by_access(
+            touches in vec((0_u32..256, select(&TOUCHES)), 0..400),
+            (shift, base) in (20..=24, any::<u32>()),
+        ) {
+            let touches = touches.into_iter().map(|(key, touch)| ((key << shift) ^ (base << 1), touch));
             let mut expected = BTreeMap::new();
             for (digest, touch) in touches.clone() {
                 if *expected.entry(digest).or_insert(touch) != touch {

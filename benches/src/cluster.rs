@@ -4,6 +4,7 @@
 //! not affect each other.
 
 mod contender;
+mod delay;
 mod endpoint;
 mod ports;
 mod sentinels;
@@ -27,7 +28,7 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 /// Timeout for every wait.
-pub const TIMEOUT: Duration = Duration::from_secs(90);
+pub const TIMEOUT: Duration = Duration::from_secs(150);
 /// Number of clients that send transactions to etcd instead of pipelines. More would only queue.
 const ETCD_TRANSACTION_CLIENTS: usize = 16;
 /// The most keys, and the most bytes of values, in one `MSET` or `DEL`.
@@ -82,11 +83,13 @@ impl Cluster {
     pub fn start_empty(contender: Contender, workload: Arc<Workload>, folder: TempDir) -> Result<Self> {
         let ports = ports::free_ports(2 * contender.replicas)?;
         let (client_ports, peer_ports) = ports.split_at(contender.replicas);
+        let dialed = |port: &u16| contender.round_trip.map_or(Ok(*port), |time| delay::proxy(*port, time / 2));
+        let dialed_ports = peer_ports.iter().map(dialed).collect::<std::io::Result<Vec<_>>>()?;
         let sentinels = Sentinels::new(&contender)?;
         let server = |(index, port): (usize, &u16)| {
             let data = folder.path().join(format!("replica-{}", index + 1));
             let endpoint = Endpoint { system: contender.system, address: (Ipv4Addr::LOCALHOST, *port).into() };
-            let mut arguments = contender.arguments(index, client_ports, peer_ports, &data);
+            let mut arguments = contender.arguments(index, client_ports, peer_ports[index], &dialed_ports, &data);
             arguments.extend(sentinels.server_arguments(index));
             Server { arguments, endpoint, data, process: None }
         };
@@ -220,9 +223,14 @@ impl Cluster {
     /// Stops a server, drops its files from the page cache, starts it, and waits until the cluster is ready.
     pub fn restart_cold(&mut self, server: usize) -> Result<()> {
         self.stop(server)?;
-        disk::evict(&self.servers[server].data)?;
+        self.evict(server)?;
         self.restart(server)?;
         self.wait_until_ready()
+    }
+
+    /// Drops the files of a server that is down from the page cache.
+    pub fn evict(&self, server: usize) -> Result<()> {
+        Ok(disk::evict(&self.servers[server].data)?)
     }
 
     /// Removes the data of a server that is down.

@@ -102,6 +102,8 @@ fn publish(sections: &Sections, repository: &Path, out: &Path) -> Result<()> {
     write(&out.join("README.md"), &readme)?;
     write(&out.join("docs/plots/recovery.svg"), &plot::recovery(&sections["recovery"]))?;
     write(&out.join("docs/plots/recovery-timeline.svg"), &plot::timeline(&sections["recovery"]))?;
+    let breakdown = plot::breakdown(&sections["paper-bitmap"], &sections["paper-defaults"]);
+    write(&out.join("docs/plots/recovery-breakdown.svg"), &breakdown)?;
     write(&out.join("docs/plots/sustained.svg"), &plot::sustained(&sections["sustained"]))?;
     write(&out.join("docs/plots/throughput.svg"), &plot::throughput(&sections["server"], &sections["cluster"]))
 }

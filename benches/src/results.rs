@@ -20,7 +20,7 @@ const COUNTS: [&str; 3] = ["writes", "errors", "kills"];
 pub struct Measurement {
     /// The name by which templates refer to the value.
     pub metric: String,
-    /// `ms`, `ns`, `/s`, `MB`, `bytes`, `%`, `million`, `writes`, `errors`, `kills`, or `x` for a ratio.
+    /// `ms`, `ns`, `/s`, `MB`, `GB`, `bytes`, `%`, `million`, `writes`, `errors`, `kills`, or `x` for a ratio.
     pub unit: &'static str,
     /// The value.
     pub value: f64,

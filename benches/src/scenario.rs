@@ -67,6 +67,23 @@ pub fn throughput(cluster: &mut Cluster, traffic: &[Traffic], window: Duration) 
     Ok(measurements)
 }
 
+/// Measures the median latency of reads and writes at the leader and at a follower, in round trips between replicas.
+pub fn round_trips(cluster: &mut Cluster, window: Duration) -> Result<Vec<Measurement>> {
+    let round_trip = cluster.contender().round_trip.ok_or("the links between the replicas are not delayed")?;
+    let mut measurements = Vec::new();
+    for (role, server) in [("leader", cluster.leader()?), ("follower", cluster.follower()?)] {
+        for (name, clients, read_share) in [("get", 1, 1.0), ("get", 32, 1.0), ("set", 1, 0.0), ("set", 32, 0.0)] {
+            // Clients that send as soon as they get a reply would fall into step with the server's batches.
+            let rate = clients as f64 / (5 * round_trip).as_secs_f64();
+            let load = cluster.updates(vec![cluster.endpoint(server).address]).connections(clients).rate(rate);
+            let load = Load { on_error: OnError::Retry, ..load.read_share(read_share).duration(window) };
+            let median = cluster.run(&load)?.latencies.quantile(0.5).div_duration_f64(round_trip);
+            measurements.push(Measurement::new(format!("{role}-{name}-{clients}"), "x", median));
+        }
+    }
+    Ok(measurements)
+}
+
 /// Starts a server that is down, and returns the time until it answers a read of this key number with a valid value.
 pub fn first_reply(cluster: &mut Cluster, server: usize, number: u64) -> Result<Duration> {
     let (workload, endpoint, start) = (cluster.workload(), cluster.endpoint(server), cluster.restart(server)?);

@@ -42,7 +42,7 @@ pub struct Settings {
     /// Duration of one throughput measurement, in milliseconds.
     #[arg(long, default_value_t = 1500, default_value_if("quick", "true", "100"), value_parser = value_parser!(u64).range(10..))]
     window_ms: u64,
-    /// Factor for the keys and durations of the sections sustained, restarts, larger-than-memory and many-keys.
+    /// Factor for the keys and durations of the long sections, from sustained on.
     #[arg(long, default_value_t = 1.0, default_value_if("quick", "true", "0.01"), value_parser = parse_scale)]
     scale: f64,
     /// Directory for temporary data, on the disk under test.
@@ -123,6 +123,8 @@ pub enum Section {
     Failures,
     /// Outage and lost writes of Sentinel clients when the primary is killed.
     Sentinel,
+    /// Latency in round trips between distant replicas.
+    RoundTrips,
     /// Rate and disk use under minutes of overwrites, and disk use after deleting all keys.
     Sustained,
     /// Restart times of a server that is killed again and again under load.
@@ -131,6 +133,12 @@ pub enum Section {
     LargerThanMemory,
     /// Memory, disk use and restart time with 50 million small keys.
     ManyKeys,
+    /// Restart times with 0.1 to 8 GB of data, with a warm and a cold page cache.
+    StateSize,
+    /// Recovery at the paper's size, with its parallelizer and worker threads.
+    PaperBitmap,
+    /// Recovery at the paper's size, with the default settings.
+    PaperDefaults,
 }
 
 impl Section {
@@ -156,10 +164,14 @@ impl Section {
                 run.failures(replicated.map(|(name, system)| contender(name, system, 3)));
             }
             Self::Sentinel => run.sentinel(),
+            Self::RoundTrips => run.round_trips(),
             Self::Sustained => run.sustained(),
             Self::Restarts => run.restarts(),
             Self::LargerThanMemory => run.larger_than_memory(),
             Self::ManyKeys => run.many_keys(),
+            Self::StateSize => run.state_size(),
+            Self::PaperBitmap => run.paper_size(&MODES[..3], "--parallelizer bitmap --workers 8"),
+            Self::PaperDefaults => run.paper_size(&["handoff"], ""),
         }
         let mut results = run.results;
         results.set_fact("machine", machine::describe());
@@ -174,6 +186,14 @@ impl Section {
     }
 }
 
+/// Returns the options of a recovery mode, without automatic checkpoints, which would discard the log to be replayed.
+fn replay_options(mode: &str, missed: u64) -> String {
+    // A checkpoint is also due when batch headers fill an eighth of a WAL file.
+    let log_file = if missed > 600_000 { "--log-file-mb 256" } else { "" };
+    let rate = if mode == "classic" { "--recovery-rate-mb 0" } else { "" };
+    format!("--recovery {mode} --checkpoint-log-mb 8192 {log_file} {rate}")
+}
+
 fn thousands(number: u64) -> String {
     if number < 1000 { number.to_string() } else { format!("{},{:03}", thousands(number / 1000), number % 1000) }
 }
@@ -183,7 +203,7 @@ pub fn compare(settings: &Settings, baseline: PathBuf) -> Results {
     let mut run = Run::new(settings);
     let builds =
         [Contender::new("baseline", System::Skink, baseline, 3), settings.contender("skink", System::Skink, 3)];
-    run.on_clusters(builds, VALUE_BYTES, |cluster| {
+    run.on_clusters(builds, settings.workload(), |cluster| {
         let restart = scenario::restart(cluster, settings.outage())?;
         Ok([restart, scenario::throughput(cluster, &TRAFFIC, settings.window())?].concat())
     });
@@ -241,10 +261,10 @@ impl<'a> Run<'a> {
     fn on_clusters(
         &mut self,
         contenders: impl IntoIterator<Item = Contender>,
-        value_bytes: usize,
+        workload: Workload,
         measure: impl FnMut(&mut Cluster) -> Result<Vec<Measurement>>,
     ) {
-        let workload = Arc::new(Workload::new(self.settings.keys, value_bytes, 1));
+        let workload = Arc::new(workload);
         let mut clusters = Vec::new();
         for (name, contender) in self.installed(contenders) {
             eprintln!("  loading {name}");
@@ -262,12 +282,13 @@ impl<'a> Run<'a> {
         // A rewrite of the append-only file would dominate a short window.
         let valkey = settings.contender("valkey", System::Valkey, replicas).options("--auto-aof-rewrite-percentage 0");
         let contenders = [settings.contender("skink", System::Skink, replicas), valkey, third];
-        self.on_clusters(contenders, value_bytes, |cluster| scenario::throughput(cluster, traffic, settings.window()));
+        let workload = Workload::new(settings.keys, value_bytes, 1);
+        self.on_clusters(contenders, workload, |cluster| scenario::throughput(cluster, traffic, settings.window()));
     }
 
     fn failures(&mut self, contenders: [Contender; 3]) {
         let settings = self.settings;
-        self.on_clusters(contenders, VALUE_BYTES, |cluster| {
+        self.on_clusters(contenders, settings.workload(), |cluster| {
             let mut measurements = scenario::restart(cluster, settings.outage())?;
             if cluster.contender().has_elections() {
                 measurements.push(scenario::failover(cluster, settings.window())?);
@@ -287,6 +308,14 @@ impl<'a> Run<'a> {
         });
     }
 
+    fn round_trips(&mut self) {
+        let (settings, round_trip) = (self.settings, Some(Duration::from_millis(40)));
+        let contenders = [("skink", System::Skink), ("etcd", System::Etcd)]
+            .map(|(name, system)| Contender { round_trip, ..settings.contender(name, system, 3) });
+        let workload = Workload::new(1000, 100, 1);
+        self.on_clusters(contenders, workload, |cluster| scenario::round_trips(cluster, settings.window() / 2));
+    }
+
     fn parallelizers(&mut self) {
         let settings = self.settings;
         let names = ["sequential", "graph", "bitmap", "table"];
@@ -295,7 +324,7 @@ impl<'a> Run<'a> {
         });
         let server =
             |name| settings.contender(name, System::Skink, 1).options(format!("--workers 2 --parallelizer {name}"));
-        self.on_clusters(names.map(server), VALUE_BYTES, |cluster| {
+        self.on_clusters(names.map(server), settings.workload(), |cluster| {
             scenario::throughput(cluster, &[PIPELINED], settings.window())
         });
     }
@@ -304,16 +333,8 @@ impl<'a> Run<'a> {
     /// disk (`MODE-empty`).
     fn recovery(&mut self) {
         let settings = self.settings;
-        // Each run gets a new cluster that takes no automatic checkpoint, which would discard the log to be replayed.
         let start = |mode: &str| {
-            let mut options = format!("--recovery {mode} --checkpoint-log-mb 2048");
-            // A checkpoint is also due when batch headers fill an eighth of a WAL file.
-            if settings.missed() > 600_000 {
-                options += " --log-file-mb 256";
-            }
-            if mode == "classic" {
-                options += " --recovery-rate-mb 0";
-            }
+            let options = replay_options(mode, settings.missed());
             settings.start(settings.contender(mode, System::Skink, 3).options(options))
         };
         let rate = match start("handoff").and_then(|mut cluster| recovery::peak(&mut cluster, 2 * settings.missed())) {
@@ -346,11 +367,13 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Adds the paper's recovery speedup for each round: how much sooner than `classic` the first reply came.
+    /// Adds the paper's recovery speedup for each round: how much sooner than `classic` the first reply came. Its
+    /// inverse is the paper's MTTF ratio.
     fn add_speedup(&mut self, case: &str, classic: &str) {
         let times = |case| self.results.get(case, "first-reply").map_or(Vec::new(), |it| it.values().to_vec());
         for (classic, time) in times(classic).into_iter().zip(times(case)) {
             self.results.add(case, Measurement::new("speedup", "x", classic / time));
+            self.results.add(case, Measurement::new("mttf-ratio", "%", 100.0 * time / classic));
         }
     }
 

@@ -5,6 +5,7 @@
 use crate::machine;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 /// A database server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,13 +37,15 @@ pub struct Contender {
     pub sentinels: usize,
     /// The `cgroup.procs` file of a cgroup that the servers join.
     pub cgroup: Option<PathBuf>,
+    /// The time that proxies add to a round trip between replicas of Skink or etcd.
+    pub round_trip: Option<Duration>,
 }
 
 impl Contender {
     /// Creates a contender without additional arguments.
     pub fn new(name: &str, system: System, program: impl Into<PathBuf>, replicas: usize) -> Self {
         let (name, program) = (name.to_owned(), program.into());
-        Self { name, system, program, replicas, options: String::new(), sentinels: 0, cgroup: None }
+        Self { name, system, program, replicas, options: String::new(), sentinels: 0, cgroup: None, round_trip: None }
     }
 
     /// Sets the additional arguments.
@@ -79,11 +82,19 @@ impl Contender {
         command
     }
 
-    /// Returns the arguments of the server with this index.
-    pub(super) fn arguments(&self, index: usize, client_ports: &[u16], peer_ports: &[u16], data: &Path) -> Vec<String> {
-        let (port, number) = (client_ports[index], index + 1);
+    /// Returns the arguments of the server with this index. It listens for its peers on the port `peer`, and
+    /// connects to them on the ports `dialed`.
+    pub(super) fn arguments(
+        &self,
+        index: usize,
+        clients: &[u16],
+        peer: u16,
+        dialed: &[u16],
+        data: &Path,
+    ) -> Vec<String> {
+        let (port, number) = (clients[index], index + 1);
         let members = |scheme: &str| {
-            let members = peer_ports.iter().zip(1..).map(|(port, number)| format!("{number}={scheme}127.0.0.1:{port}"));
+            let members = dialed.iter().zip(1..).map(|(port, number)| format!("{number}={scheme}127.0.0.1:{port}"));
             members.collect::<Vec<_>>().join(",")
         };
         let mut line = match self.system {
@@ -98,16 +109,18 @@ impl Contender {
             System::Etcd => format!(
                 "--name {number} --data-dir DATA --initial-cluster {members} --logger zap --log-level error \
                  --listen-client-urls {url}:{port} --advertise-client-urls {url}:{port} \
-                 --listen-peer-urls {url}:{peer} --initial-advertise-peer-urls {url}:{peer} \
+                 --listen-peer-urls {url}:{peer} --initial-advertise-peer-urls {url}:{advertised} \
                  --quota-backend-bytes 8589934592 --auto-compaction-mode revision --auto-compaction-retention 100000",
                 members = members("http://"),
                 url = "http://127.0.0.1",
-                peer = peer_ports[index],
+                advertised = dialed[index],
             ),
         };
         match self.system {
-            System::Skink if self.replicas > 1 => line += &format!(" --replica {number} --cluster {}", members("")),
-            System::Valkey if index > 0 => line += &format!(" --replicaof 127.0.0.1 {}", client_ports[0]),
+            System::Skink if self.replicas > 1 => {
+                line += &format!(" --replica {number} --peer-listen 127.0.0.1:{peer} --cluster {}", members(""));
+            }
+            System::Valkey if index > 0 => line += &format!(" --replicaof 127.0.0.1 {}", clients[0]),
             _ => {}
         }
         // These two arguments would not survive being split at spaces.

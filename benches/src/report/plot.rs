@@ -101,7 +101,7 @@ fn seconds(series: &Series) -> f64 {
     series.median() / 1e3
 }
 
-/// Plots how long a restarted replica is unavailable and how long it catches up, like the paper's figure 7.
+/// Plots how long a restarted replica is unavailable and how long it catches up.
 pub(super) fn recovery(results: &Results) -> String {
     let rows = MODES.map(|mode| {
         let metric = |name| results.get(&format!("{mode}-5"), name);
@@ -119,6 +119,27 @@ pub(super) fn recovery(results: &Results) -> String {
         let (x, y) = (plot.x(seconds(first).max(seconds(last))) + 8.0, plot.y(row, 0.5));
         plot.text(x, y - 3.0, "font-weight='bold'", &format!("first reply after {}", first.median_text()));
         plot.text(x, y + 13.0, "", &format!("up to date after {}", last.median_text()));
+    }
+    plot.finish()
+}
+
+/// Plots the steps of a recovery, like the paper's figure 7. They can overlap, so their bars are not stacked.
+pub(super) fn breakdown(bitmap: &Results, defaults: &Results) -> String {
+    let rows = MODES.map(|mode| {
+        let results = if mode == "handoff" { defaults } else { bitmap };
+        ["download", "installation", "last-old", "first-reply"].map(|metric| results.get(mode, metric))
+    });
+    let legend = [(GREY, "download"), (BLUE, "installation"), (LIGHT_BLUE, "old commands"), (RED, "first new command")];
+    let max = rows.into_iter().flatten().flatten().map(seconds).fold(0.0, f64::max);
+    let axis = Axis { label: "seconds", max, length: 480.0 };
+    let mut plot = Plot::new("Time taken by the steps of a recovery", &legend, &row_labels(), 75.0, axis);
+    for (row, steps) in rows.into_iter().enumerate() {
+        for ((series, (colour, _)), share) in steps.into_iter().zip(legend).zip([0.9, 0.7, 0.5, 0.3]) {
+            let Some(series) = series else { continue };
+            let (width, y) = ((seconds(series) * plot.scale).max(1.5), plot.y(row, share));
+            plot.rectangle(LEFT, y, width, 13.0, colour);
+            plot.text(LEFT + width + 8.0, y + 11.0, "", &series.to_string());
+        }
     }
     plot.finish()
 }

@@ -94,9 +94,10 @@ pub fn measure(cluster: &mut Cluster, outage: Outage) -> Result<Recovery> {
     let load = Load { keys: Keys::Halves(outage.dependency), ..main_load(cluster, follower).rate(outage.rate) };
     let (outcome, (start, first_write, first_read, progress, latencies)) =
         cluster.under_load(&load, |cluster, control| {
-            // To save time, only the last tenth of the old commands is rate-limited.
+            // To save time, only the last tenth of the old commands is rate-limited, and at most 20,000.
+            let unlimited = outage.missed - (outage.missed / 10).min(20_000);
             control.set_unlimited(true);
-            cluster.wait_for("the old commands", |_| control.answered() >= outage.missed / 10 * 9)?;
+            cluster.wait_for("the old commands", |_| control.answered() >= unlimited)?;
             control.set_unlimited(false);
             cluster.wait_for("the old commands", |_| control.answered() >= outage.missed)?;
             cluster.endpoint(leader).write(&workload, old_key, version)?;

@@ -1,4 +1,4 @@
-//! Kills one server again and again under full load, without waiting for it to finish its recovery.
+//! Kills one server again and again: under full load and during its recovery, or after a fixed number of writes.
 
 use super::first_reply;
 use crate::Result;
@@ -49,4 +49,26 @@ pub fn interrupt(cluster: &mut Cluster, kills: u32, time: Duration) -> Result<Ve
     measurements.extend(times.into_iter().map(|time| Measurement::time("first-reply", time)));
     measurements.push(Measurement::new("interrupted", "kills", interrupted.into()));
     Ok(measurements)
+}
+
+/// Kills a standalone Skink server `writes` writes after a checkpoint, and measures its restart.
+pub fn after_writes(cluster: &mut Cluster, writes: u64, is_cold: bool) -> Result<Vec<Measurement>> {
+    let (workload, endpoint, version) = (cluster.workload(), cluster.endpoint(0), cluster.new_version());
+    let key = Random::new(version).below(workload.keys());
+    let load = cluster.updates(vec![endpoint.address]).connections(CLIENTS).pipeline(50).count(writes);
+    let reads = cluster.updates(vec![endpoint.address]).read_share(1.0).count(1000);
+    cluster.checkpoint()?;
+    cluster.run(&load)?;
+    endpoint.write(&workload, key, version)?;
+    cluster.kill(0);
+    if is_cold {
+        cluster.evict(0)?;
+    }
+    let start = cluster.restart(0)?;
+    cluster.wait_for("a correct reply", |_| endpoint.read(&workload, key).is_ok_and(|it| it == Some(version)))?;
+    let first_reply = Measurement::time("first-reply", start.elapsed());
+    let next_reads = Measurement::time("next-reads", cluster.run(&reads)?.elapsed);
+    cluster.wait_until_ready()?;
+    let up_to_date = endpoint.info()?.get("recovery_up_to_date_ms").ok_or("INFO has no recovery time")?.parse()?;
+    Ok(vec![first_reply, next_reads, Measurement::new("up-to-date", "ms", up_to_date)])
 }

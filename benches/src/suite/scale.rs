@@ -1,12 +1,13 @@
-//! The sections with lasting load or large data. They are long, so each contender runs once, alone on the machine.
+//! The sections with lasting load or large data. They are long, so each contender is loaded once, and runs alone.
 //! A contender that fails keeps the figures of the steps that it completed.
 
-use super::{Run, VALUE_BYTES, thousands};
+use super::{LOAD_SHARE, Run, VALUE_BYTES, replay_options, thousands};
 use crate::Result;
 use crate::cgroup::MemoryLimit;
 use crate::cluster::{Cluster, Contender, System};
 use crate::machine::wait_until_idle;
 use crate::results::Measurement;
+use crate::scenario::recovery::{self, Outage};
 use crate::scenario::{self, GETS, SETS, restarts, sustained};
 use crate::workload::{VALUE_HEADER_BYTES, Workload};
 use std::sync::Arc;
@@ -146,6 +147,53 @@ impl Run<'_> {
             cluster.kill(0);
             Err("the kernel killed the server for exceeding the memory limit".into())
         });
+    }
+
+    /// Measures the recovery modes with the paper's numbers of keys and old commands, and 5% dependency probability.
+    pub(super) fn paper_size(&mut self, modes: &[&str], execution: &str) {
+        let (settings, keys, missed) = (self.settings, self.keys(KEYS), self.keys(2 * KEYS));
+        self.results.set_fact("old-commands", thousands(missed));
+        let contenders = modes.iter().map(|mode| {
+            let options = if *mode == "handoff" { String::new() } else { replay_options(mode, missed) };
+            settings.contender(mode, System::Skink, 3).options(format!("{options} {execution}"))
+        });
+        let mut shared_rate = None;
+        self.each_once(contenders, Workload::new(keys, VALUE_BYTES, 1), |cluster, figures| {
+            cluster.fill(None)?;
+            let rate = match shared_rate {
+                Some(rate) => rate,
+                None => *shared_rate.insert(LOAD_SHARE * recovery::peak(cluster, keys / 2)?),
+            };
+            figures.push(Measurement::new("rate", "/s", rate));
+            for round in 1..=settings.rounds {
+                eprintln!("    round {round}");
+                cluster.wait_until_ready()?;
+                let outage = Outage { rate, missed, dependency: 0.05, loses_disk: false };
+                figures.extend(recovery::measure(cluster, outage)?.measurements);
+            }
+            Ok(())
+        });
+        modes.iter().for_each(|mode| self.add_speedup(mode, "classic"));
+    }
+
+    pub(super) fn state_size(&mut self) {
+        let (settings, writes) = (self.settings, self.keys(10_000));
+        self.results.set_fact("writes", thousands(writes));
+        for (name, keys) in [("small", 100_000), ("medium", 500_000), ("large", 2_000_000), ("huge", 8_000_000)] {
+            let workload = Workload::new(self.keys(keys), VALUE_BYTES, 1).with_large_pool();
+            self.each_once([settings.contender(name, System::Skink, 1)], workload, |cluster, figures| {
+                figures.push(Measurement::new("data", "GB", cluster.workload().live_bytes() as f64 / 1e9));
+                cluster.fill(None)?;
+                // The warm rounds come first, while the page cache still holds what was loaded.
+                for cache in ["warm", "cold"] {
+                    for _ in 0..settings.rounds {
+                        let times = restarts::after_writes(cluster, writes, cache == "cold")?.into_iter();
+                        figures.extend(times.map(|it| Measurement { metric: format!("{cache}-{}", it.metric), ..it }));
+                    }
+                }
+                Ok(())
+            });
+        }
     }
 
     pub(super) fn many_keys(&mut self) {

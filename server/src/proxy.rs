@@ -9,10 +9,11 @@
 //! that waits for old commands delays only the later requests on its own connection.
 //!
 //! A batch is sent as soon as the pipeline has a free slot. When idle, a batch is a single command; under load it holds
-//! the commands that arrived while earlier batches were in flight. All state belongs to one thread, so there are no
-//! locks.
+//! the commands that arrived while earlier batches were in flight. On a slow network, more batches `overlap`. All
+//! state belongs to one thread, so there are no locks.
 
 mod active_connections;
+mod overlap;
 mod quota;
 mod reads;
 mod reply_memory;
@@ -23,6 +24,7 @@ pub use reply_memory::Charge;
 
 use crate::activity::counters::ThreadCounters;
 use active_connections::ActiveConnections;
+use overlap::Overlap;
 use quota::{InFlightTotals, Quota};
 use reads::{ReadQueue, Reads};
 use reply_memory::{ReplyAccount, UnitReplies};
@@ -182,6 +184,7 @@ struct InFlight {
     since: Instant,
     /// Arrival time of the last command.
     until: Instant,
+    sent: Instant,
 }
 
 /// A command that is not in a batch yet.
@@ -217,6 +220,7 @@ struct State {
     /// Batches without an outcome, by number.
     in_flight: BTreeMap<u64, InFlight>,
     last_batch: u64,
+    overlap: Overlap,
     encoder: BatchEncoder,
     /// Arrival time of the first command since the last flush.
     turn: Option<Instant>,
@@ -304,13 +308,33 @@ impl Proxy {
         self.state.borrow().bytes + self.held.load(Ordering::Relaxed)
     }
 
-    /// Returns whether another batch may be sent now.
-    fn has_capacity(&self, state: &State) -> bool {
+    /// Returns whether another batch may be sent at `time`.
+    fn has_capacity(&self, state: &State, time: Instant) -> bool {
         let parked = self.replica.statistics().parked_batches.load(Ordering::Relaxed) as usize;
         let bytes = state.in_flight.values().map(|batch| batch.bytes).sum();
         let payload_bytes = state.in_flight.values().map(|batch| batch.payload_bytes).sum();
         let in_flight_totals = InFlightTotals { batches: state.in_flight.len(), bytes, payload_bytes };
-        self.quota.has_capacity(in_flight_totals, parked, state.pending_bytes >= MAX_BATCH_BYTES)
+        let is_due = state.pending_bytes >= MAX_BATCH_BYTES || self.write_due(state).is_some_and(|due| due <= time);
+        self.quota.has_capacity(in_flight_totals, parked, is_due)
+    }
+
+    /// Returns when the pending commands stop waiting for a slot.
+    fn write_due(&self, state: &State) -> Option<Instant> {
+        let is_waiting = self.replica.is_clustered() && !state.pending.is_empty();
+        state.overlap.due(state.in_flight.len(), self.quota.slots).filter(|_| is_waiting)
+    }
+
+    /// Waits until a read batch or a write batch may be sent without a slot.
+    async fn overlap_due(&self) {
+        let due = {
+            let state = self.state.borrow();
+            let write = self.write_due(&state).filter(|due| self.has_capacity(&state, *due));
+            write.into_iter().chain(state.reads.due()).min()
+        };
+        match due {
+            Some(due) => tokio::time::sleep_until(due.into()).await,
+            None => std::future::pending().await,
+        }
     }
 
     /// Returns whether commands are waiting for a slot that may be freed by parking, which produces no outcome.
@@ -321,10 +345,11 @@ impl Proxy {
     fn flush(&self) {
         // Requests must not pile up at a stalled replica, only to execute after their clients have given up.
         self.fail_if_stalled();
-        self.flush_reads();
+        let now = Instant::now();
+        self.flush_reads(now);
         let mut state = self.state.borrow_mut();
         state.turn = None;
-        while !state.pending.is_empty() && self.has_capacity(&state) {
+        while !state.pending.is_empty() && self.has_capacity(&state, now) {
             let count = state.pending.len().min(MAX_BATCH_COMMANDS);
             let (mut commands, mut owners) = (Vec::with_capacity(count), Vec::with_capacity(count));
             let (mut len, mut bytes) = (0, 0);
@@ -356,7 +381,9 @@ impl Proxy {
                 && commands.iter().any(|local| local.is_ordered)
                 && payload.len() <= MAX_INLINE_WRITE
                 && !matches!(content, Content::Commands { digests: Digests::Everything, .. });
-            state.in_flight.insert(number, InFlight { owners, bytes, payload_bytes: payload.len(), since, until });
+            let in_flight = InFlight { owners, bytes, payload_bytes: payload.len(), since, until, sent: now };
+            state.in_flight.insert(number, in_flight);
+            state.overlap.sent(now);
             let outcomes = self.outcomes.clone();
             let batch = LocalBatch { proxy: self.id, time_ms, commands, content, payload };
             let reply = Box::new(move |outcome: BatchOutcome| {
@@ -383,11 +410,13 @@ impl Proxy {
     /// commands while the next does not.
     fn complete(&self, number: u64, outcome: BatchOutcome) {
         let state = &mut *self.state.borrow_mut();
-        let Some(InFlight { owners, bytes, since, .. }) = state.in_flight.remove(&number) else { return };
+        let Some(InFlight { owners, bytes, since, sent, .. }) = state.in_flight.remove(&number) else { return };
         state.bytes -= bytes;
         match outcome {
             Ok(replies) => {
-                self.counters.logged.record(since.elapsed(), owners.len() as u64);
+                let now = Instant::now();
+                state.overlap.answered(sent, now);
+                self.counters.logged.record(now - since, owners.len() as u64);
                 owners.iter().zip(replies).for_each(|((owner, position), reply)| {
                     owner.fill(*position, reply_memory::delivery(reply, &owner.account, &self.held));
                 });
@@ -417,6 +446,7 @@ impl Proxy {
                     tokio::task::yield_now().await;
                 }
                 () = self.has_pending.notified() => {}
+                () = self.overlap_due() => {}
                 () = tokio::time::sleep(SLOT_POLL_INTERVAL), if self.may_be_parked() => {}
                 _ = stall_checks.tick(), if self.replica.is_clustered() => {
                     self.fail_if_stalled();

@@ -144,6 +144,8 @@ pub enum Message {
     ReadRequest {
         /// The batch.
         read: ReadId,
+        /// The sender's promise after the batch arrived. It counts as a confirmation for this request only.
+        ballot: Ballot,
     },
     /// Asks a follower to confirm the sender's leadership.
     ConfirmRequest {
@@ -362,8 +364,8 @@ impl Message {
             Message::ReadAnswer { index, .. } => at(index),
             Message::Seed { ballot: b, .. } => leads(b),
             Message::ConfirmRequest { ballot: b, .. } => leads(b),
-            Message::Confirm { ballot: b, .. } => ballot(b),
-            Message::ReadRequest { .. } | Message::SeedRequest { .. } => true,
+            Message::Confirm { ballot: b, .. } | Message::ReadRequest { ballot: b, .. } => ballot(b),
+            Message::SeedRequest { .. } => true,
         }
     }
 }

@@ -7,13 +7,15 @@
 //!
 //! A replica that confirms has not promised a higher ballot. No higher ballot therefore had a quorum when the read
 //! arrived, and every write acknowledged by then is either decided at this leader or was in its log when it took over.
-//! The leader confirms in rounds; reads that arrive during a round wait for the next.
+//!
+//! The reads of one cycle share a confirmation round, and rounds overlap. If the quorum is two, a follower's request
+//! needs no round: it names the follower's promise after the read arrived, which is all that a confirmation says.
 
 use super::configuration::{Ballot, ReplicaId};
 use super::rules::{Rule, Rules};
 use serde::{Deserialize, Serialize};
 use skink_engine::position::Instance;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 
 /// Identifies a batch of reads. Unique within the lifetime of a replica's process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -33,6 +35,8 @@ impl ReadId {
 
 /// Maximum read batches waiting at a replica, and at the leader on behalf of one replica.
 const MAX_WAITING: usize = 1024;
+/// Unconfirmed rounds at which new reads wait for a confirmation or a timeout, and then share the next round.
+const MAX_ROUNDS: u64 = 64;
 
 /// A read waiting at the leader.
 #[derive(Debug, PartialEq, Eq)]
@@ -41,7 +45,8 @@ pub(super) struct Waiting {
     pub(super) from: Option<ReplicaId>,
     pub(super) read: ReadId,
     pub(super) index: Instance,
-    round: u64,
+    /// The first round that begins after the read arrived; `None` if its request has confirmed it.
+    round: Option<u64>,
 }
 
 /// The leader's state for confirming its leadership.
@@ -52,11 +57,10 @@ struct Leadership {
     start: Instance,
     /// The last round started.
     round: u64,
-    /// The last round that a quorum confirmed.
-    confirmed_round: u64,
+    /// The last round that each follower confirmed.
     confirmed: BTreeMap<ReplicaId, u64>,
-    waiting: VecDeque<Waiting>,
-    /// Ticks since the round began.
+    waiting: Vec<Waiting>,
+    /// Ticks since the last round began.
     age: u64,
 }
 
@@ -113,32 +117,32 @@ impl Reads {
             ballot,
             start: accepted,
             round: 0,
-            confirmed_round: 0,
             confirmed: BTreeMap::new(),
-            waiting: VecDeque::new(),
+            waiting: Vec::new(),
             age: 0,
         });
     }
 
-    /// Queues a read at the leader. Returns a confirmation round to start if none is in flight.
+    /// Queues a read at the leader. `is_confirmed` says that it needs no round.
     pub(super) fn arrived(
         &mut self,
         from: Option<ReplicaId>,
         read: ReadId,
+        is_confirmed: bool,
         decided: Instance,
         rules: Rules,
-    ) -> Option<(Ballot, u64)> {
-        let leadership = self.leadership.as_mut()?;
-        if leadership.waiting.iter().filter(|waiting| waiting.from == from).count() >= MAX_WAITING {
-            return None;
+    ) {
+        let Some(leadership) = &mut self.leadership else { return };
+        let mut earlier = leadership.waiting.iter().filter(|waiting| waiting.from == from);
+        if earlier.clone().count() >= MAX_WAITING || earlier.any(|waiting| waiting.read == read) {
+            return;
         }
-        if leadership.waiting.iter().any(|waiting| waiting.from == from && waiting.read == read) {
-            return None;
+        if is_confirmed && !rules.hold(Rule::ConfirmOwnRequest) {
+            leadership.waiting.iter_mut().for_each(|waiting| waiting.round = None);
         }
         let index = if rules.hold(Rule::IndexFromStart) { decided.max(leadership.start) } else { decided };
-        let round = leadership.round + 1;
-        leadership.waiting.push_back(Waiting { from, read, index, round });
-        (leadership.round == leadership.confirmed_round).then(|| leadership.begin())
+        let round = (!is_confirmed && rules.hold(Rule::ConfirmLeadership)).then_some(leadership.round + 1);
+        leadership.waiting.push(Waiting { from, read, index, round });
     }
 
     /// Drops a peer's waiting reads when it opens a new session. The peer resends those that it still needs. It may
@@ -149,7 +153,7 @@ impl Reads {
         }
     }
 
-    /// Records a follower's confirmation of a round.
+    /// Records a follower's confirmation of a round, and thereby of all earlier ones.
     pub(super) fn confirmed(&mut self, peer: ReplicaId, ballot: Ballot, round: u64) {
         let Some(leadership) = self.leadership.as_mut().filter(|leadership| leadership.ballot == ballot) else {
             return;
@@ -158,30 +162,27 @@ impl Reads {
         *last = round.min(leadership.round).max(*last);
     }
 
-    /// Returns the reads whose round a quorum has confirmed, and the next round to start, if any.
-    pub(super) fn ready(&mut self, majority: usize, rules: Rules) -> (Vec<Waiting>, Option<(Ballot, u64)>) {
+    /// Returns the reads that a quorum has confirmed, and the next round to start, if any.
+    pub(super) fn ready(&mut self, majority: usize) -> (Vec<Waiting>, Option<(Ballot, u64)>) {
         let Some(leadership) = self.leadership.as_mut() else { return (Vec::new(), None) };
         let mut rounds: Vec<u64> = leadership.confirmed.values().copied().collect();
         rounds.sort_unstable_by(|a, b| b.cmp(a));
         // The leader counts itself towards the quorum.
         let confirmed = match majority.checked_sub(2) {
             Some(others) => rounds.get(others).copied().unwrap_or(0),
-            None => leadership.round,
+            None => u64::MAX,
         };
-        leadership.confirmed_round = leadership.confirmed_round.max(confirmed);
-        let is_ready =
-            |waiting: &Waiting| waiting.round <= leadership.confirmed_round || !rules.hold(Rule::ConfirmLeadership);
-        let count = leadership.waiting.iter().take_while(|waiting| is_ready(waiting)).count();
-        let ready: Vec<Waiting> = leadership.waiting.drain(..count).collect();
-        let is_next = leadership.round == leadership.confirmed_round && !leadership.waiting.is_empty();
+        let ready = leadership.waiting.extract_if(.., |it| it.round.is_none_or(|round| round <= confirmed)).collect();
+        let is_next = leadership.waiting.last().is_some_and(|last| last.round > Some(leadership.round))
+            && leadership.round - confirmed < MAX_ROUNDS;
         (ready, is_next.then(|| leadership.begin()))
     }
 
-    /// Advances one tick on the leader. Returns a new round to start if the current one has timed out.
+    /// Advances one tick on the leader. Returns a new round to start if the last one has timed out.
     pub(super) fn tick_leader(&mut self, retry_ticks: u64) -> Option<(Ballot, u64)> {
         let leadership = self.leadership.as_mut()?;
         leadership.age += 1;
-        let is_late = leadership.age >= retry_ticks && leadership.round > leadership.confirmed_round;
+        let is_late = leadership.age >= retry_ticks && !leadership.waiting.is_empty();
         is_late.then(|| leadership.begin())
     }
 }
@@ -210,7 +211,8 @@ mod tests {
         let ballot = Ballot::new(3, replica(1));
         let mut reads = Reads::default();
         reads.observe(Some(ballot), at(10));
-        let round = reads.arrived(Some(replica(2)), ReadId::new(1), at(7), rules);
+        reads.arrived(Some(replica(2)), ReadId::new(1), false, at(7), rules);
+        let (_, round) = reads.ready(2);
         (reads, ballot, round)
     }
 
@@ -223,20 +225,33 @@ mod tests {
         let rules = Rules::default();
         let (mut reads, ballot, round) = leader(rules);
         assert_eq!(round, Some((ballot, 1)));
-        assert_eq!(reads.arrived(None, ReadId::new(2), at(12), rules), None, "round 1 is in flight");
-        assert!(reads.ready(3, rules).0.is_empty());
+        reads.arrived(None, ReadId::new(2), false, at(12), rules);
+        assert_eq!(reads.ready(3), (vec![], Some((ballot, 2))), "rounds overlap");
         reads.confirmed(replica(2), ballot, 1);
-        assert!(reads.ready(3, rules).0.is_empty(), "two of five");
+        assert!(reads.ready(3).0.is_empty(), "two of five");
         reads.confirmed(replica(3), Ballot::new(2, replica(1)), 1);
-        assert!(reads.ready(3, rules).0.is_empty(), "of another ballot");
+        assert!(reads.ready(3).0.is_empty(), "of another ballot");
         reads.confirmed(replica(3), ballot, 9);
-        let (ready, next) = reads.ready(3, rules);
-        assert_eq!((ids(&ready), next), (vec![1], Some((ballot, 2))), "the later one waits for the next round");
+        let (ready, next) = reads.ready(3);
+        assert_eq!((ids(&ready), next), (vec![1], None), "the later one waits for its own round");
         reads.confirmed(replica(2), ballot, 2);
         reads.confirmed(replica(4), ballot, 2);
-        let (ready, next) = reads.ready(3, rules);
+        let (ready, next) = reads.ready(3);
         assert_eq!((ids(&ready), next), (vec![2], None));
         assert_eq!(ready[0].index, at(12));
+    }
+
+    #[test]
+    fn rounds_are_shared_and_bounded() {
+        let rules = Rules::default();
+        let (mut reads, ballot, _) = leader(rules);
+        for cycle in 2..100 {
+            (0..3).for_each(|read| reads.arrived(None, ReadId::new(3 * cycle + read), false, at(10), rules));
+            assert_eq!(reads.ready(2).1, (cycle <= super::MAX_ROUNDS).then_some((ballot, cycle)));
+        }
+        reads.confirmed(replica(2), ballot, 2);
+        let (ready, next) = reads.ready(2);
+        assert_eq!((ids(&ready), next), (vec![1, 6, 7, 8], Some((ballot, super::MAX_ROUNDS + 1))));
     }
 
     #[test]
@@ -244,7 +259,7 @@ mod tests {
         let index = |rules| {
             let (mut reads, ballot, _) = leader(rules);
             reads.confirmed(replica(2), ballot, 1);
-            reads.ready(2, rules).0[0].index
+            reads.ready(2).0[0].index
         };
         assert_eq!(index(Rules::default()), at(10));
         assert_eq!(index(Rules::without(&[Rule::IndexFromStart])), at(7), "too low without the rule");
@@ -257,7 +272,7 @@ mod tests {
         assert_eq!((reads.tick_leader(2), reads.tick_leader(2)), (None, Some((ballot, 2))));
         reads.observe(None, at(10));
         reads.confirmed(replica(2), ballot, 2);
-        assert!(reads.ready(2, rules).0.is_empty());
+        assert!(reads.ready(2).0.is_empty());
     }
 
     #[test]

@@ -5,6 +5,7 @@ use super::event::Effect;
 use super::message::Message;
 use super::protocol::Protocol;
 use super::read_index::ReadId;
+use super::rules::Rule;
 
 impl Protocol {
     pub(super) fn read_arrived(&mut self, read: ReadId) {
@@ -16,19 +17,26 @@ impl Protocol {
     }
 
     /// Requests a read index from the leader. If no leader is known, the request is retried later.
+    ///
+    /// A replica that does not vote (rules 14 and 15) has no promise, so it can confirm nothing.
     fn ask_for_index(&mut self, read: ReadId) {
         match self.leader() {
-            Some(leader) => self.send_ungated(leader, Message::ReadRequest { read }),
-            None => self.read_requested(None, read),
+            Some(leader) => self.send_ungated(leader, Message::ReadRequest { read, ballot: self.role.promise }),
+            None => self.read_requested(None, read, false),
         }
     }
 
-    fn read_requested(&mut self, from: Option<ReplicaId>, read: ReadId) {
+    fn read_requested(&mut self, from: Option<ReplicaId>, read: ReadId, is_confirmed: bool) {
         // An entry decided by this leader's not-yet-durable vote cannot have been executed or acknowledged anywhere.
         let decided = self.configuration.instance(self.log.lock().deliverable());
-        if let Some(round) = self.reads.arrived(from, read, decided, self.options.rules) {
-            self.begin_round(round);
-        }
+        self.reads.arrived(from, read, is_confirmed, decided, self.options.rules);
+    }
+
+    /// Returns whether this leader and a follower that has promised `ballot` are a quorum for the current ballot.
+    fn is_quorum_with(&self, ballot: Ballot) -> bool {
+        let rules = self.options.rules;
+        (self.configuration.majority() == 2 || !rules.hold(Rule::QuorumOfTwo))
+            && (ballot == self.role.promise || !rules.hold(Rule::CurrentBallot))
     }
 
     fn begin_round(&mut self, (ballot, round): (Ballot, u64)) {
@@ -55,23 +63,31 @@ impl Protocol {
 
     /// Handles messages that bypass the gates because they depend on no durable state.
     pub(super) fn aside(&mut self, peer: ReplicaId, message: Message) {
+        let rules = self.options.rules;
         match message {
             Message::SeedRequest { incarnation } => self.seed_requested(peer, incarnation),
             Message::Seed { incarnation, ballot } => self.seeded(incarnation, ballot),
-            Message::ReadRequest { read } => self.read_requested(Some(peer), read),
+            Message::ReadRequest { read, ballot } => self.read_requested(Some(peer), read, self.is_quorum_with(ballot)),
             Message::ConfirmRequest { ballot, round } if ballot == self.role.promise => {
                 self.send_ungated(peer, Message::Confirm { ballot, round });
             }
-            Message::Confirm { ballot, round } => self.reads.confirmed(peer, ballot, round),
+            Message::Confirm { ballot, round } => {
+                self.reads.confirmed(peer, ballot, if rules.hold(Rule::ConfirmOwnRound) { round } else { u64::MAX });
+            }
             Message::ReadAnswer { read, index } if self.reads.answered(read) => {
                 self.effects.push(Effect::ReadIndex { read, index });
+                if !rules.hold(Rule::RequestAfterArrival)
+                    && let Some(read) = self.reads.all_own().pop()
+                {
+                    self.aside(peer, Message::ReadAnswer { read, index });
+                }
             }
             _ => {}
         }
     }
 
     pub(super) fn answer_reads(&mut self) {
-        let (ready, next) = self.reads.ready(self.configuration.majority(), self.options.rules);
+        let (ready, next) = self.reads.ready(self.configuration.majority());
         for waiting in ready {
             match waiting.from {
                 Some(peer) => {

@@ -102,6 +102,16 @@ rules! {
     ConfirmLeadership,
     /// Reads: the index isn't below what the leader had accepted when it became leader.
     IndexFromStart,
+    /// Reads: a confirmation does not count for later rounds that are in flight.
+    ConfirmOwnRound,
+    /// Reads: a follower's request confirms no other reads that wait at the leader.
+    ConfirmOwnRequest,
+    /// Reads: an answer serves only the reads that arrived before its request was sent.
+    RequestAfterArrival,
+    /// Reads: a request replaces a round only if the quorum is two.
+    QuorumOfTwo,
+    /// Reads: a request replaces a round only if it names the leader's current ballot.
+    CurrentBallot,
 }
 
 /// The set of enabled rules.

@@ -21,11 +21,12 @@ pub const FIRST_WITH_SPLITS: u64 = 1001;
 
 /// Derives a plan from a seed, which determines the cluster size, the gate and the fault rate.
 pub fn plan_of_seed(seed: u64, rules: Rules) -> Plan {
-    let members = if seed % 3 == 2 { 5 } else { 3 };
+    let founders = if seed % 3 == 2 { 5 } else { 3 };
+    let members = if seed % 13 == 7 { 5 } else { founders };
     let gate = if seed % 5 < 2 { Gate::Strict } else { Gate::Eager };
-    let has_splits = members == 5 && seed >= FIRST_WITH_SPLITS;
+    let has_splits = founders == 5 && seed >= FIRST_WITH_SPLITS;
     let (is_crowded, keeps_sessions) = (seed % 7 < 2, seed % 11 < 6);
-    Plan { members, gate, rules, seed, faulty_ms: 12_000, has_splits, is_crowded, keeps_sessions }
+    Plan { members, founders, gate, rules, seed, faulty_ms: 12_000, has_splits, is_crowded, keeps_sessions }
 }
 
 /// Runs one seed. A panic is returned as an error.

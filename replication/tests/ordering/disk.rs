@@ -20,6 +20,7 @@ pub enum Record {
 /// The state at an instance. The digest summarizes the executed entries.
 #[derive(Debug, Clone, Copy)]
 pub struct Checkpoint {
+    pub configuration: u32,
     pub instance: Instance,
     pub digest: u64,
     pub promise: Ballot,

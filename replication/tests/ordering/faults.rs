@@ -12,8 +12,9 @@ const MAX_TAKEOVERS: u64 = 36;
 
 impl World {
     pub fn start(&mut self, at: usize) -> Result<(), String> {
-        let (configuration, options) = (self.configuration(), self.options());
-        self.replicas[at].start(configuration, options)?;
+        let (initial, options) = (self.initial_state(&self.replicas[at].configuration), self.options());
+        self.replicas[at].disk.checkpoint = self.replicas[at].disk.checkpoint.or(initial);
+        self.replicas[at].start(options)?;
         for peer in (0..self.plan.members).filter(|peer| *peer != at) {
             let delay = self.random.network.between(1, 10);
             self.plan_at(self.now + delay, Next::Connect(at.min(peer), at.max(peer)));
@@ -52,14 +53,19 @@ impl World {
         Ok(())
     }
 
-    /// Returns whether a disk may be lost safely: all replicas are running, voting and nearly up to date.
-    fn may_lose_disk(&self, at: usize) -> bool {
+    pub fn replace_disk(&mut self, at: usize) -> Result<(), String> {
+        self.crash_for_a_while(at).map(|()| self.replicas[at].lose_disk())
+    }
+
+    /// Returns whether a disk may be lost safely: all members are running, voting and nearly up to date.
+    pub fn may_lose_disk(&self, at: usize) -> bool {
         let executed = self.agreement.len() as u64;
         let is_whole = |index: usize| {
             let running = self.replicas[index].running.as_ref();
-            running.is_some_and(|it| !it.protocol.is_silent() && it.executed.get() + 5 >= executed)
+            running.is_some_and(|it| it.executed.get() + 5 >= executed)
         };
-        is_whole(at) && (0..self.plan.members).filter(|other| *other != at).all(is_whole)
+        let members = self.members();
+        self.is_settled() && members.len() > 2 && members.contains(&at) && members.into_iter().all(is_whole)
     }
 
     /// Lets `candidate` campaign while it reaches only `other`, which then loses its disk. A third replica later joins
@@ -103,8 +109,7 @@ impl World {
         if !self.has_faults || self.replicas.iter().filter(is_lost).count() > self.plan.members / 2 {
             return Ok(());
         }
-        self.crash_for_a_while(at)?;
-        self.replicas[at].lose_disk();
+        self.replace_disk(at)?;
         self.part(at, apart_from);
         Ok(())
     }
@@ -180,7 +185,7 @@ impl World {
         Ok(())
     }
 
-    fn block(&mut self, from: usize, to: usize, long: u64) {
+    pub fn block(&mut self, from: usize, to: usize, long: u64) {
         if from != to {
             let until = self.now + long;
             let link = self.network.link(from, to);
@@ -246,6 +251,10 @@ impl World {
 
     /// Runs a whole simulation: a period of faults, then a healthy period in which all work must complete.
     pub fn run(&mut self) -> Result<(), String> {
+        if self.plan.founders < self.plan.members {
+            self.vary_members()?;
+            return self.run_until(2 * self.plan.faulty_ms);
+        }
         self.run_until(self.plan.faulty_ms)?;
         self.heal();
         let before = self.agreement.len();

@@ -1,7 +1,7 @@
 //! The simulated workload: batches and their payloads, proposals, retries, reads and occasional checkpoints.
 
 use crate::world::{Next, Side, World};
-use skink_replication::paxos::Event;
+use skink_replication::paxos::{Event, ReadId};
 use skink_replication::types::header::{BatchId, Content, Digests, Header, KeyDigests};
 use std::sync::Arc;
 
@@ -12,8 +12,7 @@ impl World {
         let members = self.plan.members as u64;
         let at = self.random.workload.below(members) as usize;
         if self.random.workload.percent(20) && self.replicas[at].running.is_some() {
-            let read = self.reads.arrive(self.agreement.len());
-            self.event(at, Event::ReadArrived { read })?;
+            self.read(at)?;
         }
         if self.has_load && self.pending.len() < 20 {
             self.sequence += 1;
@@ -34,6 +33,25 @@ impl World {
             self.plan_in(delay, Next::CheckpointDurable { at, life, checkpoint });
         }
         self.propose(at)
+    }
+
+    /// Starts a read at a replica.
+    pub fn read(&mut self, at: usize) -> Result<ReadId, String> {
+        let read = self.reads.arrive(at, self.agreement.len());
+        self.event(at, Event::ReadArrived { read }).map(|()| read)
+    }
+
+    /// Proposes a new batch at the leader and returns its number. Its payload takes `delay` ms to the other replicas.
+    pub fn submit(&mut self, leader: usize, delay: u64) -> Result<u64, String> {
+        self.sequence += 1;
+        let sequence = self.sequence;
+        for to in 0..self.plan.members {
+            let payload = Next::Side { from: leader, to, message: Side::Payload(id(sequence)) };
+            self.plan_in(if to == leader { 0 } else { delay }, payload);
+        }
+        self.run_until(self.now)?;
+        self.pending.push(sequence);
+        self.event(leader, Event::Proposed { header: header(sequence) }).map(|()| sequence)
     }
 
     /// Delivers an event between two repeated proposals, all in one cycle.

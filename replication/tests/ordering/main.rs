@@ -16,9 +16,11 @@ mod checkers;
 mod disk;
 mod faults;
 mod load;
+mod membership;
 mod network;
 mod random;
 mod replica;
+mod round_trips;
 mod world;
 
 use campaign::{number, one_run, plan_of_seed};
@@ -62,6 +64,25 @@ fn every_rule_on_upholds_invariants() {
         runs += 1;
     }
     println!("{runs} runs from seed {first} in {:.1} s", started.elapsed().as_secs_f64());
+}
+
+#[test]
+#[ignore = "slow: simulates a hundred seeds"]
+fn reads_survive_membership_changes_and_lost_disks() {
+    let plans = (1..).map(|seed| plan_of_seed(seed, Rules::default())).filter(|plan| plan.founders < plan.members);
+    let (mut changes, mut disks, mut reads) = (0, 0, 0);
+    for plan in plans.take(number("SKINK_SIM_COUNT").unwrap_or(100) as usize) {
+        let mut world = World::new(plan).unwrap();
+        world.run().unwrap_or_else(|what| panic!("seed {}: {what}", plan.seed));
+        let added = world.configurations.windows(2).filter(|it| it[0].members().len() < it[1].members().len());
+        // Adding a replica raises its incarnation by two, and losing a disk by one.
+        let raised: u64 = world.replicas.iter().map(|replica| replica.incarnation - 1).sum();
+        disks += raised.saturating_sub(2 * added.count() as u64);
+        changes += world.configurations.len() - 1;
+        reads += world.reads.without_round;
+    }
+    println!("{changes} membership changes, {disks} lost disks, {reads} reads without a round");
+    assert!(changes > 50 && disks > 20 && reads > 1000, "the runs cover too little");
 }
 
 #[test]
@@ -117,8 +138,8 @@ const COVERED: [Rule; 7] = [
     Rule::Probe,
 ];
 
-/// Rules tested elsewhere: the first needs partitions and has its own test, and the second needs membership changes,
-/// which only the whole-replica simulator has.
+/// Rules tested elsewhere: the first needs partitions and has its own test, and the second is applied by the node,
+/// which only the whole-replica simulator runs.
 const ELSEWHERE: [Rule; 2] = [Rule::VoidPromise, Rule::ContinueInstances];
 
 #[test]

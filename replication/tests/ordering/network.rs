@@ -37,6 +37,8 @@ pub struct Network {
     links: Vec<Vec<Link>>,
     sessions: Vec<Vec<Option<u64>>>,
     next_session: u64,
+    /// If set, every message of a session takes this many milliseconds, and disks and cycles take none.
+    pub fixed_delay: Option<u64>,
 }
 
 impl Network {
@@ -46,11 +48,17 @@ impl Network {
             links: (0..members).map(|_| row()).collect(),
             sessions: vec![vec![None; members]; members],
             next_session: 0,
+            fixed_delay: None,
         }
     }
 
     pub fn link(&mut self, from: usize, to: usize) -> &mut Link {
         &mut self.links[from][to]
+    }
+
+    /// Repairs both links between two replicas that have no session.
+    pub fn reset(&mut self, a: usize, b: usize) {
+        (self.links[a][b], self.links[b][a]) = Default::default();
     }
 
     pub fn session(&self, a: usize, b: usize) -> Option<u64> {
@@ -95,7 +103,8 @@ impl Network {
             return None;
         }
         let link = &mut self.links[from][to];
-        let at = (now + random.between(1, 4)).max(link.last).max(link.blocked_until);
+        let delay = self.fixed_delay.unwrap_or_else(|| random.between(1, 4));
+        let at = (now + delay).max(link.last).max(link.blocked_until);
         link.last = at;
         link.queue.push_back(Queued { at, session, item });
         Some(at)

@@ -13,6 +13,8 @@ use std::collections::{BTreeMap, VecDeque};
 #[derive(Debug)]
 pub struct Replica {
     pub index: usize,
+    /// The configuration that it has entered, in which a new disk starts too.
+    pub configuration: Configuration,
     pub disk: Disk,
     pub running: Option<Running>,
     /// Counts crashes, so that operations in flight before a crash never complete after it.
@@ -45,9 +47,10 @@ impl std::fmt::Debug for Running {
 }
 
 impl Replica {
-    pub fn new(index: usize) -> Replica {
+    pub fn new(index: usize, configuration: Configuration) -> Replica {
         Replica {
             index,
+            configuration,
             disk: Disk::default(),
             running: None,
             life: 0,
@@ -58,14 +61,10 @@ impl Replica {
     }
 
     /// Starts the replica from the contents of its disk.
-    pub fn start(&mut self, configuration: Configuration, options: Options) -> Result<(), String> {
-        let (state, cycles) = self.disk.recover(configuration, options.rules)?;
-        let start = match self.has_lost_disk {
-            true => Start::Lost { incarnation: self.incarnation },
-            false => Start::Known { incarnation: self.incarnation },
-        };
+    pub fn start(&mut self, options: Options) -> Result<(), String> {
+        let (state, cycles) = self.disk.recover(self.configuration.clone(), options.rules)?;
         let checkpoint = self.disk.checkpoint;
-        let mut protocol = Protocol::start(replica(self.index), start, state, options);
+        let mut protocol = Protocol::start(replica(self.index), self.start_mode(), state, options);
         protocol.learn_ahead(self.learns_ahead());
         self.running = Some(Running {
             protocol,
@@ -78,6 +77,30 @@ impl Replica {
             takes_checkpoint: false,
         });
         Ok(())
+    }
+
+    fn start_mode(&self) -> Start {
+        match self.has_lost_disk {
+            true => Start::Lost { incarnation: self.incarnation },
+            false => Start::Known { incarnation: self.incarnation },
+        }
+    }
+
+    /// Returns the protocol of a running replica.
+    pub fn protocol(&self) -> &Protocol {
+        &self.running.as_ref().unwrap().protocol
+    }
+
+    /// Replaces the protocol by one for the configuration just entered, which begins at `checkpoint`.
+    pub fn switch_configuration(&mut self, checkpoint: Checkpoint, options: Options) {
+        self.has_lost_disk = self.protocol().is_silent();
+        let state = self.protocol().successor(self.configuration.clone(), None);
+        let mut protocol = Protocol::start(replica(self.index), self.start_mode(), state, options);
+        protocol.learn_ahead(self.learns_ahead());
+        self.disk.checkpoint = Some(checkpoint);
+        let running = self.running.as_mut().unwrap();
+        (running.protocol, running.executed, running.digest) = (protocol, checkpoint.instance, checkpoint.digest);
+        running.delivered.clear();
     }
 
     /// Returns whether the replica may execute entries that its own disk lacks. This ignores its role; a real node does
@@ -183,7 +206,12 @@ impl Replica {
         }
         running.takes_checkpoint = true;
         let promise = running.protocol.manifest_promise();
-        Some(Checkpoint { instance: running.executed, digest: running.digest, promise })
+        Some(Checkpoint {
+            configuration: self.configuration.id(),
+            instance: running.executed,
+            digest: running.digest,
+            promise,
+        })
     }
 
     pub fn checkpoint_durable(&mut self, checkpoint: Checkpoint, drops_log: bool) -> Vec<Effect> {
@@ -212,7 +240,8 @@ impl Replica {
     /// Replaces the state with a donor's checkpoint, if that is newer.
     pub fn install(&mut self, checkpoint: Checkpoint) -> Vec<Effect> {
         let Some(running) = &mut self.running else { return Vec::new() };
-        if checkpoint.instance <= running.executed || running.protocol.is_silent() {
+        let is_foreign = checkpoint.configuration != self.configuration.id() || !running.protocol.is_member();
+        if is_foreign || checkpoint.instance <= running.executed || running.protocol.is_silent() {
             return Vec::new();
         }
         self.disk.checkpoint = Some(checkpoint);

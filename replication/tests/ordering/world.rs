@@ -26,7 +26,10 @@ const MAX_UNDECIDED: usize = 30;
 /// The parameters of a run.
 #[derive(Debug, Clone, Copy)]
 pub struct Plan {
+    /// The number of replicas that may be members.
     pub members: usize,
+    /// How many of them the first configuration has. If not all, the membership changes at random.
+    pub founders: usize,
     pub gate: Gate,
     pub rules: Rules,
     pub seed: u64,
@@ -79,6 +82,7 @@ pub enum Next {
     Start(usize),
     Load,
     Fault,
+    VaryMembers,
     /// Partitions two replicas for a while.
     Part(usize, usize),
     /// Loses a disk, and partitions its replica from another one for a while.
@@ -105,6 +109,8 @@ pub struct World {
     agenda: BinaryHeap<Reverse<(u64, u64)>>,
     nexts: BTreeMap<(u64, u64), Next>,
     pub replicas: Vec<Replica>,
+    /// The decided configurations, in order.
+    pub configurations: Vec<Configuration>,
     pub network: Network,
     pub agreement: Agreement,
     pub reads: Reads,
@@ -124,6 +130,7 @@ pub struct World {
 
 impl World {
     pub fn new(plan: Plan) -> Result<World, String> {
+        let first = Configuration::new(1, (0..plan.founders).map(replica).collect(), Instance::ZERO).unwrap();
         let mut world = World {
             plan,
             random: RandomStreams::new(plan.seed),
@@ -131,7 +138,8 @@ impl World {
             count: 0,
             agenda: BinaryHeap::new(),
             nexts: BTreeMap::new(),
-            replicas: (0..plan.members).map(Replica::new).collect(),
+            replicas: (0..plan.members).map(|at| Replica::new(at, first.clone())).collect(),
+            configurations: vec![first],
             network: Network::new(plan.members),
             agreement: Agreement::default(),
             reads: Reads::default(),
@@ -152,11 +160,6 @@ impl World {
         world.plan_at(20, Next::Load);
         world.plan_at(500, Next::Fault);
         Ok(world)
-    }
-
-    pub fn configuration(&self) -> Configuration {
-        let members = (0..self.plan.members).map(replica).collect();
-        Configuration::new(1, members, Instance::ZERO).unwrap()
     }
 
     pub fn options(&self) -> Options {
@@ -251,6 +254,7 @@ impl World {
             Next::Start(_) => Ok(()),
             Next::Load => self.load(),
             Next::Fault => self.fault(),
+            Next::VaryMembers => self.vary_members(),
             Next::Part(a, b) => {
                 self.part(a, b);
                 Ok(())
@@ -295,7 +299,7 @@ impl World {
     pub fn event(&mut self, at: usize, event: Event) -> Result<(), String> {
         // A runtime groups events that arrive together into one cycle. A tick always ends the cycle.
         let gathers = !matches!(event, Event::Tick | Event::Durable { .. }) && self.random.timing.percent(40);
-        let effects = self.replicas[at].event(event, gathers);
+        let effects = self.replicas[at].event(event, gathers && self.network.fixed_delay.is_none());
         self.perform(at, effects)
     }
 
@@ -312,6 +316,7 @@ impl World {
                 Effect::Send { peer, envelope } => {
                     self.unrest += u64::from(matches!(envelope.message, Message::Prepare { .. }));
                     check_sent(&envelope.message, &self.replicas[at].disk)?;
+                    self.reads.sent(at, self.replicas[at].protocol(), &envelope)?;
                     self.streams.sent(at, &envelope, MAX_UNDECIDED as u64)?;
                     let (to, session) = (usize::from(peer.get()) - 1, envelope.session.get());
                     let item = Item::Message(envelope.encode(WireVersion::NEWEST));
@@ -346,7 +351,7 @@ impl World {
                         running.delivered.extend(delivered);
                     }
                 }
-                Effect::ReadIndex { read, index } => self.reads.answer(read, index)?,
+                Effect::ReadIndex { read, index } => self.reads.answer(read, index, self.replicas[at].protocol())?,
                 Effect::Forgot { peer } if self.plan.rules == Rules::default() => {
                     return Err(format!("O2: {at} says that {peer} has forgotten something"));
                 }
@@ -359,6 +364,7 @@ impl World {
             }
         }
         self.execute(at)?;
+        self.note_stop_sign(at)?;
         self.write(at);
         Ok(())
     }
@@ -381,7 +387,9 @@ impl World {
         let Some(running) = replica.running.as_mut() else { return };
         if running.writing.is_none() && replica.disk.durable() < until {
             running.writing = Some(until);
-            let duration = if self.random.timing.percent(15) {
+            let duration = if self.network.fixed_delay.is_some() {
+                0
+            } else if self.random.timing.percent(15) {
                 self.random.timing.between(5, 60)
             } else {
                 self.random.timing.between(1, 6)
@@ -393,8 +401,10 @@ impl World {
 
     fn execute(&mut self, at: usize) -> Result<(), String> {
         while let Some((instance, entry)) = self.replicas[at].next_executable() {
-            let disks = self.replicas.iter().map(|replica| &replica.disk);
-            self.agreement.executed(instance, &entry, self.plan.members / 2 + 1, disks)?;
+            let configuration = &self.replicas[at].configuration;
+            let disks =
+                self.replicas.iter().filter(|it| configuration.has_member(replica(it.index))).map(|it| &it.disk);
+            self.agreement.executed(instance, &entry, configuration.majority(), disks)?;
             self.replicas[at].execute(instance, &entry)?;
             if let Some(id) = entry.payload() {
                 self.pending.retain(|sequence| *sequence != id.sequence);

@@ -8,7 +8,7 @@
 const MAX_SLOTS: usize = 64;
 /// The same in a cluster, where each batch costs more. Commands that arrive behind these form one larger batch.
 const CLUSTERED_SLOTS: usize = 4;
-/// In-flight bytes per proxy, including replies, below which a full batch needs no slot. Waiting would not enlarge it.
+/// In-flight bytes per proxy, including replies, below which a batch that is due needs no slot.
 const BYTES_WITHOUT_SLOT: usize = 4 << 20;
 /// Maximum in-flight batches and payload bytes over all proxies of a clustered replica. Each proxy gets at least one
 /// batch.
@@ -18,7 +18,7 @@ const REPLICA_BYTES: usize = 12 << 20;
 /// One proxy's quota.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Quota {
-    slots: usize,
+    pub(super) slots: usize,
     batches: usize,
     payload_bytes: usize,
 }
@@ -44,11 +44,11 @@ impl Quota {
     }
 
     /// Returns whether another batch may be sent. The replica's `parked` batches wait for old commands and do not
-    /// occupy slots.
-    pub(super) fn has_capacity(self, in_flight_totals: InFlightTotals, parked: usize, is_full: bool) -> bool {
+    /// occupy slots. A batch `is_due` if it is full, or if waiting would add much of a round trip.
+    pub(super) fn has_capacity(self, in_flight_totals: InFlightTotals, parked: usize, is_due: bool) -> bool {
         let InFlightTotals { batches, bytes, payload_bytes } = in_flight_totals;
         let has_slot = batches < self.slots.saturating_add(parked).min(MAX_SLOTS);
-        let needs_none = is_full && bytes < BYTES_WITHOUT_SLOT && batches < self.batches;
+        let needs_none = is_due && bytes < BYTES_WITHOUT_SLOT && batches < self.batches;
         (has_slot || needs_none) && payload_bytes < self.payload_bytes || has_slot && parked > 0
     }
 }

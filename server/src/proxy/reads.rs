@@ -8,6 +8,7 @@
 //! execute out of order or in parallel, so one key can be newer than another. A unit sees a single state, and the next
 //! unit is issued only after it is answered. Reads on a connection are therefore monotonic.
 
+use super::overlap::Overlap;
 use super::reply_memory::{InlineReads, UnitReplies};
 use super::{Delivery, Mailbox, Outcome, Proxy, reply_memory};
 use skink_engine::command::KeyspaceCommand;
@@ -23,9 +24,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Instant;
 
-/// Maximum number of read batches that the replica has not acknowledged yet.
-const MAX_READ_BATCHES: usize = 4;
+/// Slots for read batches that the replica has not acknowledged yet.
+const READ_SLOTS: usize = 4;
 /// Maximum number of reads in a unit. On a recovering replica they wait for each other.
 const MAX_UNIT: usize = 512;
 
@@ -108,8 +110,8 @@ struct IssuedBatch {
     /// An entry becomes `None` once its unit is released.
     units: Vec<Option<WaitingUnit>>,
     waiting: usize,
-    /// Whether the replica has acknowledged the batch, which allows issuing another.
-    is_acknowledged: bool,
+    /// When it was issued, until the replica acknowledges it, which allows issuing another.
+    unacknowledged_since: Option<Instant>,
 }
 
 /// The reads of an IO thread's connections.
@@ -124,9 +126,16 @@ pub(super) struct Reads {
     last_batch: u64,
     /// Number of read batches not yet acknowledged.
     unacknowledged: usize,
+    overlap: Overlap,
 }
 
 impl Reads {
+    /// Returns when the queued reads stop waiting for a slot.
+    pub(super) fn due(&self) -> Option<Instant> {
+        let is_waiting = !self.listed.is_empty() || !self.retries.is_empty();
+        self.overlap.due(self.unacknowledged, READ_SLOTS).filter(|_| is_waiting)
+    }
+
     /// Refuses all issued reads and the next unit of each listed connection. Returns the bytes charged for them.
     pub(super) fn refuse(&mut self, refusal: &Refusal) -> usize {
         self.unacknowledged = 0;
@@ -251,11 +260,11 @@ impl Proxy {
     }
 
     /// Issues the queued reads.
-    pub(super) fn flush_reads(&self) {
+    pub(super) fn flush_reads(&self, now: Instant) {
         let reads = &mut self.state.borrow_mut().reads;
         let (mut current, mut present) = (Units::default(), Units::default());
         // Reads that need no other replica are exempt from the limit on read batches.
-        let is_open = reads.unacknowledged < MAX_READ_BATCHES;
+        let is_open = reads.unacknowledged < READ_SLOTS || reads.due().is_some_and(|due| due <= now);
         let are_present = |unit: &[PendingRead]| unit.iter().all(|read| read.allows_stale);
         for (owner, unit) in reads.retries.extract_if(.., |(_, unit)| is_open || are_present(unit)) {
             let units = if are_present(&unit) { &mut present } else { &mut current };
@@ -272,18 +281,22 @@ impl Proxy {
         }
         for (units, allows_stale) in [(current, false), (present, true)] {
             if !units.waiting.is_empty() {
-                self.issue(reads, units, allows_stale);
+                self.issue(reads, units, allows_stale, now);
             }
         }
     }
 
-    fn issue(&self, reads: &mut Reads, units: Units, allows_stale: bool) {
+    fn issue(&self, reads: &mut Reads, units: Units, allows_stale: bool, now: Instant) {
         let Units { waiting: units, touches, inline } = units;
         reads.last_batch += 1;
         let number = reads.last_batch;
         let waiting = units.len();
-        reads.issued.insert(number, IssuedBatch { units, waiting, is_acknowledged: allows_stale });
-        reads.unacknowledged += usize::from(!allows_stale);
+        let unacknowledged_since = (!allows_stale).then_some(now);
+        reads.issued.insert(number, IssuedBatch { units, waiting, unacknowledged_since });
+        if !allows_stale {
+            reads.unacknowledged += 1;
+            reads.overlap.sent(now);
+        }
         let (outcomes, held) = (self.outcomes.clone(), Arc::clone(&self.held));
         let replica = Arc::downgrade(&self.replica);
         let tell = move |ready: ReadyReads, result| {
@@ -315,8 +328,11 @@ impl Proxy {
     ) {
         let state = &mut *self.state.borrow_mut();
         let Some(issued) = state.reads.issued.get_mut(&number) else { return };
-        if !std::mem::replace(&mut issued.is_acknowledged, true) {
+        if let Some(sent) = issued.unacknowledged_since.take() {
             state.reads.unacknowledged -= 1;
+            if result.is_ok() {
+                state.reads.overlap.answered(sent, Instant::now());
+            }
         }
         let mut released: Vec<(WaitingUnit, UnitReplies)> = Vec::new();
         for (unit, replies) in replies {

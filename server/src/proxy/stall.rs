@@ -105,7 +105,9 @@ mod tests {
         let (start, mailbox, mut state) = (Instant::now(), Rc::<Mailbox>::default(), State::default());
         let at = |seconds| start + Duration::from_secs(seconds);
         let owners = vec![(Rc::clone(&mailbox), mailbox.reserve())];
-        state.in_flight.insert(1, InFlight { owners, bytes: 10, payload_bytes: 5, since: at(0), until: at(1) });
+        state
+            .in_flight
+            .insert(1, InFlight { owners, bytes: 10, payload_bytes: 5, since: at(0), until: at(1), sent: at(1) });
         for since in [at(2), at(9)] {
             let local = LocalCommand { command: Command::from(DatabaseCommand::Flush), is_ordered: true };
             state.pending.push_back(Pending {

@@ -58,7 +58,7 @@ fn messages() -> Vec<Message> {
         Message::Decide { ballot, sequence, decided },
         Message::AcceptStopSign { ballot, sequence, stop_sign },
         Message::Probe { ballot, accepted, decided },
-        Message::ReadRequest { read },
+        Message::ReadRequest { read, ballot },
         Message::ConfirmRequest { ballot, round: 4 },
         Message::Confirm { ballot, round: 4 },
         Message::ReadAnswer { read, index: at(5) },

@@ -266,20 +266,22 @@ fn reads_get_index_on_every_replica() {
 /// Every process counts its reads from 1.
 #[test]
 fn restarted_replica_gets_no_stale_read_index() {
-    let mut cluster = Cluster::new(3, Options::default());
-    cluster.lead(0, &ALL);
-    cluster.write(0, 1, &ALL);
+    // With three members, the request would not wait at the leader.
+    let all = [0, 1, 2, 3];
+    let mut cluster = Cluster::new(4, Options::default());
+    cluster.lead(0, &all);
+    cluster.write(0, 1, &all);
     let read = crate::paxos::ReadId::new(1);
     cluster.event(2, Event::ReadArrived { read });
     assert!(matches!(cluster.pass(2, 0), Some(Message::ReadRequest { .. })));
     // The leader's confirmation request goes unanswered while another write is decided.
     let questions = cluster.drop_wire(0, 1);
     assert!(!questions.is_empty());
-    cluster.write(0, 2, &[0, 1]);
+    cluster.write(0, 2, &[0, 1, 3]);
     cluster.restart(2, None, None);
-    cluster.settle(&ALL);
+    cluster.settle(&all);
     cluster.event(2, Event::ReadArrived { read });
-    cluster.live(20, &ALL);
+    cluster.live(20, &all);
     let index = cluster.member(2).effects.iter().find_map(|effect| match effect {
         Effect::ReadIndex { index, .. } => Some(*index),
         _ => None,

@@ -8,7 +8,8 @@ use skink_replication::paxos::{Ballot, Entry};
 /// The replicated log, as seen by the first replica to execute each entry.
 #[derive(Debug, Default)]
 pub struct Agreement {
-    chosen: Vec<Entry>,
+    /// `None` is a stop sign.
+    chosen: Vec<Option<Entry>>,
     digests: Vec<u64>,
 }
 
@@ -27,7 +28,18 @@ impl Agreement {
 
     /// Returns whether `entry` is among the first `count` entries.
     pub fn has_within(&self, count: Instance, entry: &Entry) -> bool {
-        self.chosen.iter().take(count.get() as usize).any(|chosen| chosen == entry)
+        self.chosen.iter().take(count.get() as usize).flatten().any(|chosen| chosen == entry)
+    }
+
+    /// Appends a stop sign, which leaves the state unchanged.
+    pub fn stop_sign(&mut self) {
+        self.digests.push(self.digests.last().copied().unwrap_or_default());
+        self.chosen.push(None);
+    }
+
+    /// Returns the state digest after an executed instance.
+    pub fn digest(&self, instance: Instance) -> Option<u64> {
+        self.digests.get((instance.get() as usize).checked_sub(1)?).copied()
     }
 
     /// Checks an entry that a replica executes.
@@ -42,7 +54,7 @@ impl Agreement {
         if at == self.chosen.len() {
             let digest = self.digests.last().copied().unwrap_or_default();
             self.digests.push(digest_after(digest, entry));
-            self.chosen.push(entry.clone());
+            self.chosen.push(Some(entry.clone()));
             // A lost disk may have held the entry. Its replacement is exempt until it has a promise.
             let is_held = |disk: &&Disk| {
                 disk.is_new && disk.log.promise == Ballot::NONE
@@ -57,7 +69,7 @@ impl Agreement {
             }
         }
         match self.chosen.get(at) {
-            Some(chosen) if chosen == entry => Ok(()),
+            Some(Some(chosen)) if chosen == entry => Ok(()),
             chosen => Err(format!("DIVERGENCE at {instance}: {entry:?}, chosen was {chosen:?}")),
         }
     }

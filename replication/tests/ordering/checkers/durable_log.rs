@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 pub struct DurableLog {
     pub promise: Ballot,
     pub accepted_round: Ballot,
+    pub has_stop_sign: bool,
     entries: BTreeMap<Instance, Entry>,
     /// The number of copies of each payload.
     payloads: BTreeMap<BatchId, usize>,
@@ -27,6 +28,7 @@ impl DurableLog {
         };
         let frame = OrderingFrame::decode(bytes).map_err(|error| error.to_string())?;
         (self.promise, self.accepted_round) = (frame.promise, frame.accepted_round);
+        self.has_stop_sign = frame.stop_sign.is_some();
         let Some(suffix) = frame.suffix else { return Ok(()) };
         self.entries.retain(|instance, _| *instance <= suffix.after);
         let mut instance = suffix.after;

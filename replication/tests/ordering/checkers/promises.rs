@@ -21,7 +21,8 @@ pub fn check_sent(message: &Message, disk: &Disk) -> Result<(), String> {
         }
         Message::Accepted { ballot, accepted } => {
             // A higher round may since have overwritten the accepted entries.
-            let is_there = log.end() >= *accepted || covered >= Some(*accepted) || log.accepted_round > *ballot;
+            let end = log.end().max(covered.unwrap_or_default()).get() + u64::from(log.has_stop_sign);
+            let is_there = end >= accepted.get() || log.accepted_round > *ballot;
             if log.accepted_round < *ballot || !is_there {
                 return Err(format!("O2: {accepted} is accepted in {ballot}, on disk is {}", log.end()));
             }

@@ -16,14 +16,14 @@ struct Stream {
     syncs: u64,
 }
 
-/// The streams, keyed by sender, session and ballot.
+/// The streams, keyed by sender, session, configuration and ballot.
 #[derive(Debug, Default)]
-pub struct Streams(BTreeMap<(usize, u64, Ballot), Stream>);
+pub struct Streams(BTreeMap<(usize, u64, u32, Ballot), Stream>);
 
 impl Streams {
     /// Checks a message from a replica that may have up to `room` undecided entries.
     pub fn sent(&mut self, from: usize, envelope: &Envelope, room: u64) -> Result<(), String> {
-        let key = |ballot: &Ballot| (from, envelope.session.get(), *ballot);
+        let key = |ballot: &Ballot| (from, envelope.session.get(), envelope.configuration, *ballot);
         match &envelope.message {
             Message::Prepare { ballot, .. } => self.0.entry(key(ballot)).or_default().prepares += 1,
             Message::AcceptSync { ballot, sync, .. } => {

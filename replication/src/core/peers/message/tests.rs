@@ -40,7 +40,7 @@ fn samples() -> Vec<PeerMessage> {
         Condition::Stopped,
         Condition::Removed,
     ];
-    let message = Message::ReadRequest { read: ReadId::new(9) };
+    let message = Message::ReadRequest { read: ReadId::new(9), ballot: Ballot::NONE };
     let mut samples = vec![
         PeerMessage::Order(Envelope { configuration: 1, session: SessionNumber::new(2), message }),
         PeerMessage::Propose(vec![Arc::new(header.clone()), Arc::new(header)]),

@@ -338,7 +338,7 @@ impl Recovery {
         self.replace_state(core, Progress::at(&offer.manifest));
         self.segments.await_indexes(core, offer.manifest.files().map(|(_, cut)| cut.length).sum());
         self.abandon_handoff(core);
-        checkpoints.installed(offer.manifest.instance, core.ordering.wal.end());
+        checkpoints.installed(&offer.manifest, core.ordering.wal.end());
         Ok(Some(offer))
     }
 

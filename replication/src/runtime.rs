@@ -127,6 +127,8 @@ pub struct Statistics {
     pub checkpoint_stall_us: AtomicU64,
     /// Approximate time for which this replica, as leader, throttled writes because a member lagged, in milliseconds.
     pub flow_control_ms: AtomicU64,
+    /// [`Node::cluster_debt`](crate::node::Node::cluster_debt), in percent.
+    pub cluster_debt: AtomicU64,
 }
 
 pub(crate) struct Shared {

@@ -11,6 +11,7 @@ use crate::history::{History, Monitor};
 use crate::net::admission::Admission;
 use crate::net::peer_tls::PeerTlsFiles;
 use crate::net::tls::{NotAfter, Tls};
+use crate::proxy::throttle::Throttle;
 use crate::sentinel::Sentinel;
 use crate::util::log_limiter::LogLimiter;
 use parking_lot::Mutex;
@@ -57,6 +58,8 @@ pub struct ServerContext {
     pub warning_limiter: LogLimiter,
     /// Whether the last `BGSAVE` failed. Each pending `BGSAVE` holds a clone, so the reference count tracks them.
     pub saving: Arc<AtomicBool>,
+    /// Permits for heavy writes.
+    pub(crate) throttle: Throttle,
     /// Permits for range reads.
     pub range_reads: Arc<Semaphore>,
     /// Permits for exports in progress.
@@ -81,6 +84,11 @@ impl ServerContext {
     /// Returns the connection limit of each port.
     pub(crate) fn admissions(&self) -> impl Iterator<Item = &Arc<Admission>> {
         std::iter::once(&self.admission).chain(self.sentinel.iter().map(|sentinel| &sentinel.admission))
+    }
+
+    /// Returns the storage debt of the cluster, in percent.
+    pub(crate) fn cluster_debt(&self) -> u64 {
+        self.replica.statistics().cluster_debt.load(Ordering::Relaxed)
     }
 
     /// Returns the maximum size of a value, in bytes.

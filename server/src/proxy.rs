@@ -17,6 +17,7 @@ mod quota;
 mod reads;
 mod reply_memory;
 pub mod stall;
+pub(crate) mod throttle;
 
 pub use reads::{read_at_current_time, uses_local_clock};
 pub use reply_memory::Charge;

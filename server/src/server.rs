@@ -20,6 +20,7 @@ use crate::net::bootstrap_listener::BootstrapListener;
 use crate::net::peer_tls::PeerTlsFiles;
 use crate::net::tls::{CertificateError, Tls};
 use crate::observability::http::HttpServer;
+use crate::proxy::throttle::Throttle;
 use crate::sentinel::Sentinel;
 use crate::sentinel::topology::Topology;
 use crate::util::log_limiter::LogLimiter;
@@ -231,6 +232,7 @@ pub fn start_reporting(config: ServerConfig, on_waiting: fn()) -> Result<Running
         slow_log: SlowLog::default(),
         warning_limiter: LogLimiter::default(),
         access,
+        throttle: Throttle::new(),
         range_reads: Arc::new(tokio::sync::Semaphore::new(MAX_RANGE_READS)),
         exports: Arc::new(tokio::sync::Semaphore::new(MAX_EXPORTS)),
         cursors: Arc::new(tokio::sync::Semaphore::new(MAX_EXPORTS)),

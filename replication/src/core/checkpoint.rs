@@ -5,12 +5,14 @@
 //!                                                            '--> digest, to be compared (`digests.rs`)
 //! ```
 //!
-//! Some cuts are local to one replica: those that persist a hand-off, and those that free disk space.
+//! Some cuts are local to one replica: those that persist a hand-off, those that free disk space, and [`early`]
+//! ones that bound the replay for a hot key.
 //!
 //! A checkpoint allows the WAL before it to be trimmed, as far as Paxos permits. Its manifest holds the consensus state
 //! at the cut ([`OrderingMetadata`](crate::cluster::metadata::OrderingMetadata)).
 
 pub(crate) mod digests;
+mod early;
 
 use crate::batch::LocalBatch;
 use crate::core::Core;
@@ -25,6 +27,7 @@ use crate::types::deduplication::IdWindow;
 use crate::types::header::{BatchId, Content};
 use bytes::Bytes;
 use digests::StateDigests;
+use early::LastCut;
 use skink_engine::directory::manifest::Manifest;
 use skink_engine::engine::{CheckpointInfo, Cut};
 use skink_engine::position::{Instance, LogPosition};
@@ -83,8 +86,7 @@ pub(crate) struct Checkpoints {
     cut_frame_bytes: u64,
     /// Whether the last finished checkpoint failed.
     has_failed: bool,
-    /// The last cut.
-    last: Instance,
+    last: LastCut,
     /// The last cut that the peers are believed to have taken too. Later state has not been compared (S3).
     last_of_all: Instance,
     interval: IntervalStart,
@@ -116,7 +118,7 @@ impl Checkpoints {
             in_flight: 0,
             cut_frame_bytes: 0,
             has_failed: false,
-            last: manifest.instance,
+            last: LastCut { instance: manifest.instance, tick: 0, segments: manifest.segments.clone() },
             last_of_all: manifest.instance,
             interval: IntervalStart {
                 tick: 0,
@@ -176,7 +178,7 @@ impl Checkpoints {
             // Nothing, not even a marker, can be ordered until there is another cut.
             return self.cut_locally(core);
         }
-        let last = if core.paxos().is_standalone() { self.last } else { self.last_of_all };
+        let last = if core.paxos().is_standalone() { self.last.instance } else { self.last_of_all };
         let has_news = core.executed() > last || self.has_failed && !self.is_in_flight();
         let intervals = if core.statuses().is_any_catching_up(core.configuration()) { INTERVALS_DEFERRED } else { 1 };
         let is_due = has_news && self.is_interval_over(core, intervals) && !core.is_full();
@@ -185,6 +187,8 @@ impl Checkpoints {
         } else if !core.ordering.leads() && is_due && self.has_failed {
             // The leader's checkpoint succeeded, so it may not propose another marker for a long time.
             self.cut_if_possible(core);
+        } else if !self.is_wanted() && self.last.is_next_due(core) && !core.cx.engine.is_disk_full() {
+            self.cut_between_markers(core);
         }
         self.propose_marker(core, gate);
     }
@@ -227,7 +231,7 @@ impl Checkpoints {
         let since_cut = core.ordering.wal.frame_bytes();
         let is_long = frames_reach(core, FRAMES_FULL, since_cut)
             || frames_reach(core, FRAMES_UNSAVED, self.cut_frame_bytes + since_cut);
-        is_long && core.executed() > self.last
+        is_long && core.executed() > self.last.instance
     }
 
     fn propose_marker(&mut self, core: &mut Core, gate: ProposalGate) {
@@ -351,10 +355,11 @@ impl Checkpoints {
         self.cut_frame_bytes += core.ordering.wal.frame_bytes();
         let (tick, written) = (core.cx.now, core.cx.engine.written_bytes());
         self.interval = IntervalStart { tick, instance, log_position: core.ordering.wal.end(), written };
-        self.last = instance;
+        core.execution.note_cut();
         core.ordering.wal.forget_frame_bytes();
         let (progress, metadata) = (core.execution.progress(), core.ordering_metadata().encode());
         let cut = core.cx.engine.cut(instance, progress.time_ms, log_position, progress.ids.to_manifest(), metadata);
+        self.last = LastCut { instance, tick, segments: cut.segments.clone() };
         self.stall = core.cx.elapsed().saturating_sub(begun);
         cut
     }
@@ -443,8 +448,10 @@ impl Checkpoints {
     }
 
     /// Records that a checkpoint from another replica has replaced the state.
-    pub(crate) fn installed(&mut self, instance: Instance, log_position: LogPosition) {
-        (self.last, self.last_of_all) = (instance, instance);
+    pub(crate) fn installed(&mut self, manifest: &Manifest, log_position: LogPosition) {
+        let instance = manifest.instance;
+        self.last = LastCut { instance, tick: self.last.tick, segments: manifest.segments.clone() };
+        self.last_of_all = instance;
         self.interval = IntervalStart { instance, log_position, ..self.interval };
         (self.received, self.save_due) = (Instance::ZERO, None);
     }

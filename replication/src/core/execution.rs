@@ -8,6 +8,7 @@ pub(crate) mod backlog;
 pub(crate) mod budget;
 pub(crate) mod partial_batch;
 pub mod read_ahead;
+mod replay_estimate;
 pub(crate) mod slice;
 mod workers;
 
@@ -22,10 +23,12 @@ use crate::types::deduplication::Verdict;
 use backlog::Backlog;
 use budget::ReplayBackoff;
 use read_ahead::ReadAhead;
+use replay_estimate::ReplayEstimate;
 use skink_engine::command::Reply;
 use skink_engine::error::Fault;
 use skink_engine::position::Instance;
 use std::sync::Arc;
+use std::time::Duration;
 use workers::WorkerPool;
 
 /// Backlog of decided batches above which a node with a full disk stalls.
@@ -74,6 +77,7 @@ pub(crate) struct Execution {
     /// this replica rejoined, once known.
     split: Option<Instance>,
     totals: Totals,
+    replay: ReplayEstimate,
     read_ahead: Option<ReadAhead>,
     pub(crate) workers: WorkerPool,
     pub(crate) backoff: ReplayBackoff,
@@ -94,6 +98,7 @@ impl Execution {
             wal_end,
             split: None,
             totals: Totals::default(),
+            replay: ReplayEstimate::new(),
             read_ahead: None,
             workers: WorkerPool::default(),
             backoff: ReplayBackoff::default(),
@@ -123,6 +128,16 @@ impl Execution {
 
     pub(crate) fn totals(&self) -> Totals {
         self.totals
+    }
+
+    /// Estimates how long a request for one key could wait for the batches since the last cut, after a crash.
+    pub(crate) fn longest_replay(&self) -> Duration {
+        self.replay.longest()
+    }
+
+    /// Records that a cut covers all executed batches.
+    pub(crate) fn note_cut(&mut self) {
+        self.replay = ReplayEstimate::new();
     }
 
     pub(crate) fn backlog(&self) -> &Backlog {

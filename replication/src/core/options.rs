@@ -16,6 +16,8 @@ pub const DEFAULT_OUT_OF_ORDER_BYTES: usize = 32 << 20;
 /// Default number of payload bytes by which the replicated log may run ahead of the slowest member. This is more than
 /// proxies have in flight, and half the size of the payload cache.
 pub const DEFAULT_FLOW_WINDOW: u64 = 32 << 20;
+/// Default work, in bytes, after which the leader requests a checkpoint.
+pub const DEFAULT_CHECKPOINT_LOG_BYTES: u64 = 256 << 20;
 
 /// Configuration of a node.
 #[derive(Debug, Clone)]

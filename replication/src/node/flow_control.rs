@@ -39,6 +39,8 @@ const HOLD_PART: u32 = 4;
 pub(crate) struct FlowControl {
     window: Window,
     throttle: WriteThrottle,
+    /// See [`FlowControl::debt`].
+    debt: u16,
     /// Whether the last proposal examined since the previous tick was held back.
     is_holding: bool,
     /// Whether the throttle has held back a proposal since the previous tick.
@@ -135,15 +137,16 @@ impl FlowControl {
             Some(_) => statuses.of(*replica).debt,
             None => 0,
         };
-        let debt = match core.ordering.leads() && !is_recovering {
-            true => cluster_debt(
-                core.configuration().members().iter().map(debt_of).collect(),
-                core.configuration().majority(),
-            ),
-            false => 0,
-        };
+        let configuration = core.configuration();
+        self.debt = cluster_debt(configuration.members().iter().map(debt_of).collect(), configuration.majority());
+        let debt = if core.ordering.leads() && !is_recovering { self.debt } else { 0 };
         let max_hold = (core.cx.options.request_timeout / HOLD_PART).min(MAX_HOLD);
         self.throttle.tick(core.cx.elapsed(), engine.written_bytes(), debt, max_hold);
+    }
+
+    /// Returns the storage debt of the cluster at the last tick, in percent.
+    pub(crate) fn debt(&self) -> u16 {
+        self.debt
     }
 
     fn note_members(&mut self, core: &Core, recovery: &Recovery, checkpoints: &Checkpoints) {

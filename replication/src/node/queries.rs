@@ -334,4 +334,9 @@ impl Node {
     pub fn flow_control_ticks(&self) -> u64 {
         self.flow.held_ticks()
     }
+
+    /// Returns the storage debt of the cluster, in percent. Above 100, the leader throttles all writes.
+    pub fn cluster_debt(&self) -> u16 {
+        self.flow.debt()
+    }
 }

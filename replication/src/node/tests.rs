@@ -12,6 +12,7 @@ mod cycle;
 mod deferred_wal_scan;
 mod digests;
 mod divergence;
+mod early_checkpoints;
 mod fast_forward;
 mod fetch_requests;
 mod flow_control;

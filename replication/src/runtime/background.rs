@@ -27,6 +27,8 @@ const MAX_TURNS: Duration = Duration::from_secs(10);
 const URGENT_DEBT: u16 = 50;
 /// Assumed checkpoint speed, in live bytes per second, until one checkpoint has been timed.
 const CHECKPOINT_RATE: f64 = 5e8;
+/// Minimum time between log lines about local checkpoints. A hot key causes several of those per second.
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// Keys visited by one scan for expired keys.
 const SWEEP_LOOK: usize = 2000;
 /// Maximum consecutive scans while many keys have expired.
@@ -137,6 +139,7 @@ pub(crate) fn start(
             has_more_work: false,
             uninstallable: 0,
             checkpoint_time: None,
+            log_due: Instant::now(),
         };
         let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| worker.run())).unwrap_or_else(|_| {
             Err(Fault::Bug("the background thread panicked on a broken invariant; see the message above".into()))
@@ -167,8 +170,10 @@ struct Worker {
     uninstallable: usize,
     /// The last poll found work, so poll again immediately.
     has_more_work: bool,
-    /// Duration of the last checkpoint.
+    /// Duration of the last checkpoint that was not local.
     checkpoint_time: Option<Duration>,
+    /// The time from which the next local checkpoint is logged.
+    log_due: Instant,
 }
 
 impl Worker {
@@ -206,7 +211,8 @@ impl Worker {
                     if self.common.state.lock().leave_to_later(cut.instance, &mut replies) {
                         self.abandon(&cut);
                     } else {
-                        allow_denied(self.checkpoint(&cut, replies))?;
+                        let is_local = turn == 0 && replies.is_empty();
+                        allow_denied(self.checkpoint(&cut, replies, is_local))?;
                     }
                 }
                 Some(BackgroundJob::LastCheckpoint(_)) if engine.backup_backed_count() > 0 => {
@@ -230,7 +236,7 @@ impl Worker {
                         result => result?,
                     }
                     // A full disk is an error here: the operator may rely on the final checkpoint being complete.
-                    self.checkpoint(&cut, Vec::new())?;
+                    self.checkpoint(&cut, Vec::new(), false)?;
                 }
                 None if self.shared.must_stop.load(Ordering::Acquire) => self.has_more_work = false,
                 None => self.poll_for_work()?,
@@ -307,7 +313,7 @@ impl Worker {
         }
     }
 
-    fn checkpoint(&mut self, cut: &Cut, replies: Vec<CheckpointReply>) -> Result<(), Fault> {
+    fn checkpoint(&mut self, cut: &Cut, replies: Vec<CheckpointReply>, is_local: bool) -> Result<(), Fault> {
         let brought = self.bring_backup_backed();
         if brought.is_err() || self.shared.engine.backup_backed_count() > 0 {
             let why = match &brought {
@@ -324,16 +330,21 @@ impl Worker {
         let result = engine.checkpoint(cut, false);
         let answer: Result<CheckpointInfo, String> = match &result {
             Ok(info) => {
-                let ms = info.duration.as_millis() as u64;
-                tracing::info!(
-                    instance = info.instance.get(),
-                    keys = info.live_records,
-                    new_bytes = info.new_bytes,
-                    digest = format_args!("{:016x}", info.digest),
-                    ms,
-                    "checkpoint"
-                );
-                self.checkpoint_time = Some(info.duration);
+                if !is_local || Instant::now() >= self.log_due {
+                    let ms = info.duration.as_millis() as u64;
+                    tracing::info!(
+                        instance = info.instance.get(),
+                        keys = info.live_records,
+                        new_bytes = info.new_bytes,
+                        digest = format_args!("{:016x}", info.digest),
+                        ms,
+                        "checkpoint"
+                    );
+                    match is_local {
+                        true => self.log_due = Instant::now() + LOG_INTERVAL,
+                        false => self.checkpoint_time = Some(info.duration),
+                    }
+                }
                 self.shared.statistics.checkpoints.fetch_add(1, Ordering::Relaxed);
                 let now_ms = engine.environment().clock.now_ms();
                 self.shared.statistics.last_checkpoint_ms.store(now_ms, Ordering::Relaxed);

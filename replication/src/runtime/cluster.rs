@@ -465,6 +465,7 @@ impl Runner {
         let longest_ms = early.longest_wait.saturating_mul(TICK.as_millis() as u64);
         statistics.longest_wait_ms.store(longest_ms, Ordering::Relaxed);
         statistics.flow_control_ms.store(self.node.flow_control_ticks() * TICK.as_millis() as u64, Ordering::Relaxed);
+        statistics.cluster_debt.store(self.node.cluster_debt().into(), Ordering::Relaxed);
         shared.is_stalled.store(self.node.is_full(), Ordering::Relaxed);
         shared.lacks_disk_space.store(self.node.lacks_disk_space(), Ordering::Relaxed);
         if shared.options.cluster.is_none() && !shared.is_current.load(Ordering::Relaxed) {

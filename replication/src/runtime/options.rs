@@ -1,5 +1,6 @@
 //! Replica and cluster settings.
 
+use crate::core::options::DEFAULT_CHECKPOINT_LOG_BYTES;
 use crate::parallelizer::Kind;
 use crate::paxos::ReplicaId;
 use crate::recovery::RecoveryMode;
@@ -60,7 +61,7 @@ impl Default for ReplicaOptions {
     fn default() -> Self {
         ReplicaOptions {
             engine: EngineOptions::default(),
-            checkpoint_log_bytes: 256 << 20,
+            checkpoint_log_bytes: DEFAULT_CHECKPOINT_LOG_BYTES,
             checkpoint_interval: Duration::from_secs(300),
             retention: None,
             parallelizer: Kind::Table,

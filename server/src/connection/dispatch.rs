@@ -474,8 +474,9 @@ impl Connection {
                 pipeline.frame(&frame);
             }
             OperationResult::Frame(frame) => pipeline.frame(&frame),
-            OperationResult::Submit(command, shape) => pipeline.submit(command.size(), command, shape, Access::Read),
+            OperationResult::Submit(command, shape) => pipeline.submit_logged_read(command, shape),
             OperationResult::Retry(command, shape) => self.router().execute(command, shape),
+            OperationResult::Admitted(command, shape, permit) => self.router().write(command, shape, Some(permit)),
             OperationResult::WatchedKeyAppeared(command, shape) => {
                 self.watches.invalidate();
                 self.router().execute(command, shape);

@@ -4,6 +4,7 @@ use super::ThreadContext;
 use super::backup::Transfer;
 use super::export::Snapshot;
 use crate::proxy::stall::{CHECK_INTERVAL, StallErrors};
+use crate::proxy::throttle::Permit;
 use crate::proxy::{Mailbox, uses_local_clock};
 use crate::redis::Shape;
 use crate::resp::Frame;
@@ -21,7 +22,11 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::oneshot::{self, error::RecvError};
+
+/// The longest wait for the throttle on a standalone server, which has no request timeout.
+const THROTTLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// An operation in progress.
 pub(super) type Operation = Pin<Box<dyn Future<Output = OperationResult>>>;
@@ -46,6 +51,8 @@ pub(super) enum OperationResult {
     Submit(Command, Shape),
     /// A write has waited for the ordered time to be confirmed, and is checked again.
     Retry(Command, Shape),
+    /// A heavy write has waited for its permit, and is checked again.
+    Admitted(Command, Shape, Permit),
     /// The replica cannot serve an up-to-date state.
     Refused(Refusal),
     /// The replica has stopped.
@@ -109,6 +116,16 @@ pub(super) fn confirm_ordered_time(replica: &Arc<Replica>, command: Command, sha
             Ok(Err(refusal)) => OperationResult::Refused(refusal),
             Err(_) => OperationResult::Close,
         }
+    })
+}
+
+/// Waits for a permit of this weight for a heavy write.
+pub(super) fn await_permit(context: &ThreadContext, weight: u64, command: Command, shape: Shape) -> Operation {
+    let server = Arc::clone(&context.server);
+    Box::pin(async move {
+        let timeout = server.replica.request_timeout().unwrap_or(THROTTLE_TIMEOUT);
+        let permit = server.throttle.admit(weight, || server.cluster_debt(), timeout).await;
+        OperationResult::Admitted(command, shape, permit)
     })
 }
 

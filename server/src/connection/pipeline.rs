@@ -9,11 +9,12 @@ use super::calls::Calls;
 use super::operation::{self, Operation, OperationResult};
 use super::output::{MAX_OUTPUT, Output, refusal_text};
 use crate::activity::clients::Client;
-use crate::proxy::{Delivery, MAX_CONNECTION_BYTES, MAX_THREAD_BYTES, Mailbox, read_at_current_time};
+use crate::proxy::throttle::{Balance, Permit};
+use crate::proxy::{Delivery, MAX_CONNECTION_BYTES, MAX_THREAD_BYTES, Mailbox, Observer, read_at_current_time};
 use crate::redis::{Request, Shape};
 use crate::resp::{Frame, ReplyWriter};
 use bytes::{Bytes, BytesMut};
-use skink_engine::command::{Access, Action, Command, MAX_KEY_LEN, MAX_REPLY_LEN, Reply, StringCommand};
+use skink_engine::command::{Access, Action, Command, Estimate, MAX_KEY_LEN, MAX_REPLY_LEN, Reply, StringCommand};
 use skink_engine::key::{Key, ValueType};
 use skink_engine::position::Instance;
 use std::collections::VecDeque;
@@ -21,6 +22,7 @@ use std::fmt::Display;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Instant;
 
 /// Number of unanswered requests at which the server stops reading from a connection.
 const MAX_QUEUE_LEN: usize = 2048;
@@ -75,6 +77,7 @@ pub(super) struct Pipeline {
     /// Total bytes of the entries in `queue`.
     queued_bytes: usize,
     growth: Growth,
+    balance: Balance,
     /// The work of local reads since the connection last yielded because of it.
     work: u64,
     /// While an operation runs, no request starts and no queued request is answered.
@@ -94,6 +97,7 @@ impl Pipeline {
             logged: 0,
             queued_bytes: 0,
             growth: Growth::default(),
+            balance: Balance::default(),
             work: 0,
             operation: None,
             deferred: None,
@@ -235,13 +239,59 @@ impl Pipeline {
         self.reply(|writer| frame.write(writer));
     }
 
-    /// Sends a command of this [size](Command::size) through the proxy and the replicated log, behind the connection's
-    /// earlier ones.
-    pub(super) fn submit(&mut self, size: usize, command: Command, shape: Shape, access: Access) {
-        // What a command makes each replica examine and write, and its reply, can far exceed its own size. That depends
-        // on how pending writes grow the values.
-        let (engine, Growth { total, largest }) = (self.context.server.replica.engine(), self.growth);
-        let estimate = command.estimate(&|key| engine.value_len(key).max(largest));
+    /// Sends a write of this [size](Command::size) through the replicated log. If it needs a permit and none is
+    /// available, it waits for one and is then routed again.
+    pub(super) fn submit_write(
+        &mut self,
+        size: usize,
+        command: Command,
+        shape: Shape,
+        mut permit: Option<Permit>,
+        observer: Option<Observer>,
+    ) {
+        let (server, estimate) = (&self.context.server, self.estimate(&command));
+        let weight = estimate.rewritten_bytes as u64 + estimate.work;
+        if permit.is_none()
+            && let Some(due) = self.balance.charge(size as u64, weight, Instant::now)
+        {
+            permit = match server.throttle.try_admit(due, server.cluster_debt()) {
+                None if self.is_drained() => {
+                    return self.start(operation::await_permit(&self.context, due, command, shape));
+                }
+                None => return self.defer(Request::Execute { command, shape }),
+                permit => permit,
+            };
+        }
+        self.submit(size, estimate, command, shape, Access::Write);
+        if let Some(permit) = permit {
+            self.balance = Balance::default();
+            // The observer holds the permit, so its release does not depend on the client staying or reading.
+            self.context.proxy.observe_last(Box::new(move |outcome| {
+                drop(permit);
+                if let Some(observer) = observer {
+                    observer(outcome);
+                }
+            }));
+        } else if let Some(observer) = observer {
+            self.context.proxy.observe_last(observer);
+        }
+    }
+
+    /// Sends a read through the replicated log.
+    pub(super) fn submit_logged_read(&mut self, command: Command, shape: Shape) {
+        self.submit(command.size(), self.estimate(&command), command, shape, Access::Read);
+    }
+
+    /// Estimates what a command makes each replica examine and write, and its reply, which can far exceed its own size.
+    /// That depends on how pending writes grow the values.
+    fn estimate(&self, command: &Command) -> Estimate {
+        let engine = self.context.server.replica.engine();
+        command.estimate(&|key| engine.value_len(key).max(self.growth.largest))
+    }
+
+    /// Passes a command to the proxy, behind the connection's earlier ones.
+    fn submit(&mut self, size: usize, estimate: Estimate, command: Command, shape: Shape, access: Access) {
+        let Growth { total, largest } = self.growth;
         let reply = (total - largest).saturating_mul(estimate.returned_values).saturating_add(estimate.reply_bytes);
         let bytes = size + estimate.rewritten_bytes + estimate.work as usize + reply.min(MAX_REPLY_LEN);
         if access == Access::Write {

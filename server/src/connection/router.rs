@@ -12,6 +12,7 @@ use super::pipeline::{Freshness, Pipeline};
 use super::watch::{self, Watches};
 use super::{ThreadContext, audit, operation};
 use crate::activity::clients::Client;
+use crate::proxy::throttle::Permit;
 use crate::redis::{Request, Shape};
 use crate::sentinel::cut_off_refusal;
 use skink_engine::command::{Access, Command, DatabaseCommand, Footprint};
@@ -53,7 +54,7 @@ impl Router<'_> {
         if self.context.server.sentinel.as_ref().is_some_and(|sentinel| sentinel.is_full_alone()) {
             self.client.dismiss();
         }
-        if access == Access::Read { self.read(command, shape) } else { self.write(command, shape) }
+        if access == Access::Read { self.read(command, shape) } else { self.write(command, shape, None) }
     }
 
     /// Refuses a request because the replica is cut off, and ends the connection: only then do client libraries ask the
@@ -63,7 +64,8 @@ impl Router<'_> {
         self.pipeline.error(refusal_text(&cut_off_refusal()));
     }
 
-    fn write(&mut self, command: Command, shape: Shape) {
+    /// Routes a write, with the permit that it has waited for, if any.
+    pub(super) fn write(&mut self, command: Command, shape: Shape, permit: Option<Permit>) {
         if !command.is_flat() {
             return self.pipeline.error("ERR transactions cannot be nested");
         }
@@ -77,10 +79,7 @@ impl Router<'_> {
             self.pipeline.error(error);
         } else if !sets_expiry || replica.is_ordered_time_confirmed() {
             let observer = audit::mass_deletion(&self.context.server.history, || self.auth.actor(), &command);
-            self.pipeline.submit(size, command, shape, Access::Write);
-            if let Some(observer) = observer {
-                self.context.proxy.observe_last(observer);
-            }
+            self.pipeline.submit_write(size, command, shape, permit, observer);
         } else if self.pipeline.is_drained() {
             self.pipeline.start(operation::confirm_ordered_time(replica, command, shape));
         } else {
@@ -109,7 +108,7 @@ impl Router<'_> {
             }
             None if command.is_over_ranges() => operation::read_range(self.context, command, shape, is_stale),
             // What remains is a transaction that reads the whole state.
-            None if replica.is_current() => return self.pipeline.submit(command.size(), command, shape, Access::Read),
+            None if replica.is_current() => return self.pipeline.submit_logged_read(command, shape),
             None => operation::submit_when_recovered(replica, command, shape),
         };
         self.pipeline.start(operation);
@@ -117,7 +116,7 @@ impl Router<'_> {
 
     fn read_keys(&mut self, command: Command, shape: Shape, is_stale: bool) {
         if self.pipeline.has_logged_commands() {
-            return self.pipeline.submit(command.size(), command, shape, Access::Read);
+            return self.pipeline.submit_logged_read(command, shape);
         }
         let replica = &self.context.server.replica;
         let freshness = match is_stale {

@@ -5,13 +5,17 @@ use skink_engine::position::Instance;
 use skink_replication::paxos::ReplicaId;
 use skink_replication::recovery::{RecoveryReport, RecoveryState};
 use skink_replication::runtime::Replica;
-use std::time::Duration;
+use std::time::{Duration, Instant};
+
+/// Minimum time between checkpoint events. A hot key causes several checkpoints per second.
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The replica's state at the last poll.
 pub(crate) struct Monitor {
     leader: Option<ReplicaId>,
     configuration: u32,
     checkpoint: Instance,
+    checkpoint_due: Instant,
     /// The state of recovery, and its duration, which tells one finished recovery from the next.
     recovery: (RecoveryState, Option<Duration>),
 }
@@ -22,6 +26,7 @@ impl Monitor {
             leader: None,
             configuration: replica.status().configuration,
             checkpoint: replica.last_checkpoint(),
+            checkpoint_due: Instant::now(),
             recovery: Default::default(),
         }
     }
@@ -44,7 +49,8 @@ impl Monitor {
         {
             record(Kind::Recovery, detail);
         }
-        if changes(&mut self.checkpoint, replica.last_checkpoint()) {
+        if Instant::now() >= self.checkpoint_due && changes(&mut self.checkpoint, replica.last_checkpoint()) {
+            self.checkpoint_due = Instant::now() + CHECKPOINT_INTERVAL;
             record(Kind::Checkpoint, format!("durable at instance {}", self.checkpoint));
         }
         for (alarm, detail) in replica.alarms().take_changes() {

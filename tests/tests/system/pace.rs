@@ -1,4 +1,4 @@
-//! Automatic checkpoints, batching and group commit on a standalone server.
+//! Automatic checkpoints, batching, group commit and the connection throttle on a standalone server.
 
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -117,4 +117,32 @@ fn concurrent_commands_share_batches_and_wal_writes() {
     assert!(batches * 4 <= commands, "{commands} commands in {batches} batches");
     // Each I/O thread builds its own batches. Those that wait during one WAL write share the next.
     assert!(writes < batches, "{batches} batches in {writes} log writes");
+}
+
+/// A read behind a write shares its place in the log, so the value's length counts the `APPEND`s ahead of it.
+#[test]
+fn small_write_overtakes_heavy_writes_which_keep_their_order() {
+    const HEAVY: usize = 16;
+    const LEN: usize = 5 << 20;
+    let _watchdog = Watchdog::minutes(5, "small_write_overtakes_heavy_writes_which_keep_their_order");
+    let server = Server::start(&["--segments", "4", "--io-threads", "1"]);
+    let mut wires: Vec<Wire> = (0..=HEAVY).map(|_| server.wire()).collect();
+    assert_eq!(wires[0].call(&[b"SET", b"big", &vec![0; LEN]]), b"+OK\r\n");
+    wires.iter_mut().for_each(|wire| assert_eq!(wire.say("PING"), "+PONG\\r\\n"));
+    let strlen = request(&[b"STRLEN", b"big"]);
+    server.pause();
+    for wire in &mut wires[..HEAVY] {
+        wire.send(&[request(&[b"APPEND", b"big", b"x"]), strlen.clone()].concat());
+    }
+    wires[HEAVY].send(&[request(&[b"SET", b"small", b"1"]), strlen].concat());
+    server.resume();
+    let appended = |wire: &mut Wire| String::from_utf8_lossy(&wire.reply()[1..]).trim().parse::<usize>().unwrap() - LEN;
+    assert_eq!(wires[HEAVY].reply(), b"+OK\r\n");
+    let ahead = appended(&mut wires[HEAVY]);
+    assert!(ahead <= 2, "the small write waited for {ahead} heavy ones");
+    for wire in &mut wires[..HEAVY] {
+        let (written, read) = (appended(wire), appended(wire));
+        assert!(written <= read);
+    }
+    assert_eq!(wires[0].say("STRLEN big"), format!(":{}\\r\\n", LEN + HEAVY));
 }

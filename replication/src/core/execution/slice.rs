@@ -257,6 +257,7 @@ impl Execution {
     fn finish_batch(&mut self, ordering: &mut Ordering, instance: Instance, header: &Header, commands: usize) {
         self.progress.deliver(instance, header);
         ordering.payloads.forget(&header.id);
+        self.replay.add(header, commands);
         self.totals.cost += header.cost();
         self.totals.batches += 1;
         self.totals.commands += commands as u64;

@@ -1,0 +1,99 @@
+//! Estimates the longest replay that a request for one key would wait for after a crash.
+//!
+//! A request waits only for the old batches that access its keys, so evenly spread writes are no reason for a
+//! checkpoint, however many they are. A small table finds the hot keys: each slot holds a weighted majority vote among
+//! the keys that map to it.
+
+use crate::types::header::{Content, Digests, Header};
+use std::time::Duration;
+
+/// Nanoseconds to replay a batch, and each command or key in it. A payload byte takes one more.
+const BATCH_NS: u64 = 12_000;
+const COMMAND_NS: u64 = 1_250;
+const SLOTS: usize = 4096;
+/// A vote against a slot's key counts only as one part in this many, so that two hot keys do not cancel each other.
+const RIVAL_PART: u64 = 4;
+
+#[derive(Clone, Copy, Default)]
+struct Slot {
+    digest: u32,
+    ns: u64,
+}
+
+/// The replay work of the batches since the last cut.
+pub(crate) struct ReplayEstimate {
+    slots: Vec<Slot>,
+    /// The batches that access all keys. Those before them do not count: a checkpoint right after a mistaken `FLUSHALL`
+    /// would discard the state from which it can be undone.
+    barrier_ns: u64,
+    hottest_ns: u64,
+}
+
+impl ReplayEstimate {
+    pub(crate) fn new() -> ReplayEstimate {
+        ReplayEstimate { slots: vec![Slot::default(); SLOTS], barrier_ns: 0, hottest_ns: 0 }
+    }
+
+    /// Adds an executed batch. Each key is charged for all of it, because a payload is decoded as a whole.
+    pub(super) fn add(&mut self, header: &Header, commands: usize) {
+        let ns = BATCH_NS + COMMAND_NS * commands.max(header.key_count()) as u64 + header.payload_len();
+        let Content::Commands { digests: Digests::Keys(keys), .. } = &header.content else {
+            self.barrier_ns += ns;
+            return;
+        };
+        for (number, digest) in keys.iter().enumerate() {
+            let slot = &mut self.slots[digest as usize % SLOTS];
+            *slot = match slot.ns.checked_sub(ns / RIVAL_PART) {
+                _ if slot.digest == digest => Slot { digest, ns: slot.ns + ns },
+                Some(ns) => Slot { ns, ..*slot },
+                None => Slot { digest, ns },
+            };
+            // A read needs only the last of a series of overwrites, but any other batch needs them all.
+            if number >= keys.overwritten() && slot.digest == digest {
+                self.hottest_ns = self.hottest_ns.max(slot.ns);
+            }
+        }
+    }
+
+    /// Returns the longest wait for one key.
+    pub(crate) fn longest(&self) -> Duration {
+        Duration::from_nanos(self.barrier_ns + self.hottest_ns)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{BATCH_NS, COMMAND_NS, ReplayEstimate, SLOTS};
+    use crate::types::header::{BatchId, Content, Digests, Header, KeyDigests, Touch};
+
+    /// Returns the longest wait after 1,000 batches, in percent of their whole replay.
+    fn percent(digests_of: impl Fn(u32) -> Digests) -> u64 {
+        let (mut estimate, id) = (ReplayEstimate::new(), BatchId { proxy: 1, incarnation: 1, sequence: 1 });
+        for batch in 0..1000 {
+            let content = Content::Commands { payload_len: 0, payload_crc: 0, digests: digests_of(batch) };
+            estimate.add(&Header { id, time_ms: 0, content }, 600);
+        }
+        estimate.longest().as_nanos() as u64 * 100 / (1000 * (BATCH_NS + 600 * COMMAND_NS))
+    }
+
+    /// Returns the `hot` keys, and 500 of 100,000 others.
+    fn keys(batch: u32, hot: &[u32], touch: Touch) -> Digests {
+        let others = (0..500).map(|key| ((batch * 500 + key) % 100_000).wrapping_mul(0x9e37_79b9));
+        Digests::Keys(KeyDigests::new(others.chain(hot.iter().copied()).map(|digest| (digest, touch))))
+    }
+
+    #[test]
+    fn finds_hot_keys_among_uniform_writes() {
+        assert_eq!(percent(|batch| keys(batch, &[], Touch::Write)), 0);
+        assert!(percent(|batch| keys(batch, &[7], Touch::Write)) > 90);
+        assert!(percent(|batch| keys(batch, &[7, 7 + SLOTS as u32], Touch::Write)) > 65);
+    }
+
+    #[test]
+    fn overwrites_count_once_a_batch_depends_on_them() {
+        let overwrite = |batch| keys(batch, &[7], Touch::Overwrite);
+        assert_eq!(percent(overwrite), 0);
+        assert!(percent(|batch| if batch == 999 { keys(batch, &[7], Touch::Write) } else { overwrite(batch) }) > 90);
+        assert_eq!(percent(|batch| if batch >= 500 { Digests::Everything } else { overwrite(batch) }), 50);
+    }
+}

@@ -476,7 +476,11 @@ impl Connection {
             OperationResult::Frame(frame) => pipeline.frame(&frame),
             OperationResult::Submit(command, shape) => pipeline.submit_logged_read(command, shape),
             OperationResult::Retry(command, shape) => self.router().execute(command, shape),
-            OperationResult::Admitted(command, shape, permit) => self.router().write(command, shape, Some(permit)),
+            OperationResult::Admitted(command, shape, permit) => {
+                // Others were active during the wait, so the write must not run on this thread.
+                self.context.proxy.record_activity(self.session.id(), false);
+                self.router().write(command, shape, Some(permit));
+            }
             OperationResult::WatchedKeyAppeared(command, shape) => {
                 self.watches.invalidate();
                 self.router().execute(command, shape);

@@ -18,6 +18,8 @@ pub const DEFAULT_OUT_OF_ORDER_BYTES: usize = 32 << 20;
 pub const DEFAULT_FLOW_WINDOW: u64 = 32 << 20;
 /// Default work, in bytes, after which the leader requests a checkpoint.
 pub const DEFAULT_CHECKPOINT_LOG_BYTES: u64 = 256 << 20;
+/// Default replay for one key that justifies a checkpoint. It grows with a `checkpoint_log_bytes` above the default.
+pub const DEFAULT_CHECKPOINT_REPLAY: Duration = Duration::from_millis(100);
 
 /// Configuration of a node.
 #[derive(Debug, Clone)]
@@ -30,6 +32,8 @@ pub struct NodeOptions {
     pub checkpoint_log_bytes: u64,
     /// Time after which the leader requests a checkpoint if anything was written.
     pub checkpoint_interval: Duration,
+    /// Estimated replay for one key after which a replica takes a checkpoint on its own, if that is cheap enough.
+    pub checkpoint_replay: Duration,
     /// How long a request waits for a quorum.
     pub request_timeout: Duration,
     /// The recovery mode.

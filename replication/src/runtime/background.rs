@@ -27,8 +27,10 @@ const MAX_TURNS: Duration = Duration::from_secs(10);
 const URGENT_DEBT: u16 = 50;
 /// Assumed checkpoint speed, in live bytes per second, until one checkpoint has been timed.
 const CHECKPOINT_RATE: f64 = 5e8;
-/// Minimum time between log lines about local checkpoints. A hot key causes several of those per second.
+/// Minimum time between log lines about minor checkpoints: those that no one requested, with fewer than `MINOR_BYTES`
+/// new bytes. A hot key causes several of those per second.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
+const MINOR_BYTES: u64 = 16 << 20;
 /// Keys visited by one scan for expired keys.
 const SWEEP_LOOK: usize = 2000;
 /// Maximum consecutive scans while many keys have expired.
@@ -170,9 +172,9 @@ struct Worker {
     uninstallable: usize,
     /// The last poll found work, so poll again immediately.
     has_more_work: bool,
-    /// Duration of the last checkpoint that was not local.
+    /// Duration of the last checkpoint that was not minor.
     checkpoint_time: Option<Duration>,
-    /// The time from which the next local checkpoint is logged.
+    /// The time from which the next minor checkpoint is logged.
     log_due: Instant,
 }
 
@@ -211,8 +213,8 @@ impl Worker {
                     if self.common.state.lock().leave_to_later(cut.instance, &mut replies) {
                         self.abandon(&cut);
                     } else {
-                        let is_local = turn == 0 && replies.is_empty();
-                        allow_denied(self.checkpoint(&cut, replies, is_local))?;
+                        let is_requested = !replies.is_empty();
+                        allow_denied(self.checkpoint(&cut, replies, is_requested))?;
                     }
                 }
                 Some(BackgroundJob::LastCheckpoint(_)) if engine.backup_backed_count() > 0 => {
@@ -236,7 +238,7 @@ impl Worker {
                         result => result?,
                     }
                     // A full disk is an error here: the operator may rely on the final checkpoint being complete.
-                    self.checkpoint(&cut, Vec::new(), false)?;
+                    self.checkpoint(&cut, Vec::new(), true)?;
                 }
                 None if self.shared.must_stop.load(Ordering::Acquire) => self.has_more_work = false,
                 None => self.poll_for_work()?,
@@ -313,7 +315,7 @@ impl Worker {
         }
     }
 
-    fn checkpoint(&mut self, cut: &Cut, replies: Vec<CheckpointReply>, is_local: bool) -> Result<(), Fault> {
+    fn checkpoint(&mut self, cut: &Cut, replies: Vec<CheckpointReply>, is_requested: bool) -> Result<(), Fault> {
         let brought = self.bring_backup_backed();
         if brought.is_err() || self.shared.engine.backup_backed_count() > 0 {
             let why = match &brought {
@@ -330,7 +332,8 @@ impl Worker {
         let result = engine.checkpoint(cut, false);
         let answer: Result<CheckpointInfo, String> = match &result {
             Ok(info) => {
-                if !is_local || Instant::now() >= self.log_due {
+                let is_minor = !is_requested && info.new_bytes < MINOR_BYTES;
+                if !is_minor || Instant::now() >= self.log_due {
                     let ms = info.duration.as_millis() as u64;
                     tracing::info!(
                         instance = info.instance.get(),
@@ -340,7 +343,7 @@ impl Worker {
                         ms,
                         "checkpoint"
                     );
-                    match is_local {
+                    match is_minor {
                         true => self.log_due = Instant::now() + LOG_INTERVAL,
                         false => self.checkpoint_time = Some(info.duration),
                     }

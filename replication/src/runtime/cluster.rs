@@ -18,8 +18,8 @@ use super::{Job, ReplicaOptions, Shared, health};
 use crate::batch::Refusal;
 use crate::cluster::status::PublishedStatus;
 use crate::core::options::{
-    DEFAULT_FLOW_WINDOW, DEFAULT_OUT_OF_ORDER_BYTES, DEFAULT_OUT_OF_ORDER_LAG, DEFAULT_SLICE_BATCHES, HandoffOptions,
-    NodeOptions, max_sync_len,
+    DEFAULT_CHECKPOINT_LOG_BYTES, DEFAULT_CHECKPOINT_REPLAY, DEFAULT_FLOW_WINDOW, DEFAULT_OUT_OF_ORDER_BYTES,
+    DEFAULT_OUT_OF_ORDER_LAG, DEFAULT_SLICE_BATCHES, HandoffOptions, NodeOptions, max_sync_len,
 };
 use crate::node::{Node, Output, ReadyReads, Step};
 use crate::paxos::{self, Leadership, ReplicaId, SessionNumber, Ticks};
@@ -64,11 +64,13 @@ pub(super) fn node_options(options: &ReplicaOptions, log_file_len: u64) -> NodeO
     // Leave an eighth for the rest of the frame.
     let max_sync_bytes = (max_sync_len(log_file_len) / 8 * 7) as usize;
     let per_tick = options.recovery_rate.map_or(usize::MAX, |rate| (rate as f64 * TICK.as_secs_f64()) as usize);
+    let postponement = (options.checkpoint_log_bytes as f64 / DEFAULT_CHECKPOINT_LOG_BYTES as f64).max(1.0);
     NodeOptions {
         order: paxos::Options { kept_entries, kept_keys, max_sync_bytes, max_cycle_bytes, ..order },
         tick: TICK,
         checkpoint_log_bytes: options.checkpoint_log_bytes,
         checkpoint_interval: options.checkpoint_interval,
+        checkpoint_replay: DEFAULT_CHECKPOINT_REPLAY.mul_f64(postponement),
         request_timeout: options.cluster.as_ref().map_or(FULL_TIMEOUT, |cluster| cluster.request_timeout),
         recovery: options.recovery,
         slice_batches: DEFAULT_SLICE_BATCHES,

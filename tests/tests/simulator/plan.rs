@@ -156,6 +156,7 @@ impl Plan {
             tick: Duration::from_micros(TICK),
             checkpoint_log_bytes: [96 << 10, 256 << 10, 700 << 10][(self.seed / 5 % 3) as usize],
             checkpoint_interval: Duration::from_secs(2),
+            checkpoint_replay: Duration::from_micros(if self.seed % 11 < 3 { 200 } else { 100_000 }),
             request_timeout: Duration::from_millis([250, 600, 1500][(self.seed / 7 % 3) as usize]),
             recovery: self.recovery(index),
             // Small values, so that there often is a backlog to execute ahead of.

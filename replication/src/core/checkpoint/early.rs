@@ -3,13 +3,10 @@
 //! This module affects only timing, not correctness. See `docs/internals/pacing.md`.
 
 use crate::core::Core;
-use crate::core::options::DEFAULT_CHECKPOINT_LOG_BYTES;
 use skink_engine::SegmentCut;
 use skink_engine::position::Instance;
 use std::time::Duration;
 
-/// The replay for one key that justifies a checkpoint. It grows with a `checkpoint_log_bytes` above the default.
-const MAX_REPLAY: Duration = Duration::from_millis(100);
 /// Nanoseconds to link a segment's files into a checkpoint, and to sync a changed one. Each new byte takes one more,
 /// which includes its share of an index image.
 const LINK_NS: u64 = 40_000;
@@ -30,8 +27,7 @@ impl LastCut {
     /// Returns whether another cut would save enough replay to be worth its cost.
     pub(super) fn is_next_due(&self, core: &Core) -> bool {
         let (engine, options, replay) = (&core.cx.engine, &core.cx.options, core.execution.longest_replay());
-        let scale = (options.checkpoint_log_bytes as f64 / DEFAULT_CHECKPOINT_LOG_BYTES as f64).max(1.0);
-        if replay < MAX_REPLAY.mul_f64(scale) || core.is_replaying() || self.is_log_needed(core) {
+        if replay < options.checkpoint_replay || core.is_replaying() || self.is_log_needed(core) {
             return false;
         }
         let cost = cost(&self.segments, &engine.segment_cuts());

@@ -87,6 +87,7 @@ fn options() -> NodeOptions {
         tick: TICK,
         checkpoint_log_bytes: 64 << 10,
         checkpoint_interval: Duration::from_secs(5),
+        checkpoint_replay: crate::core::options::DEFAULT_CHECKPOINT_REPLAY,
         request_timeout: Duration::from_secs(10),
         recovery: RecoveryMode::OnDemand,
         slice_batches: 8,

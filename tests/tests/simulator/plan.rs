@@ -70,6 +70,8 @@ impl Plan {
         let is_storm = seed >= FIRST_STORM;
         let has_changes = if is_storm { !seed.is_multiple_of(3) } else { seed.is_multiple_of(6) };
         let is_about_changes = rules == Rules::without(&[Rule::ContinueInstances]);
+        let is_about_overwrites =
+            rules == Rules::without(&[Rule::PendingWriteIsLast]) || bug == Some(InjectedBug::ReadsIgnorePendingWrite);
         let spares = if has_changes && (is_usual || is_about_changes) { 2 } else { 0 };
         let loses_syncs = seed % 8 == 3 && is_usual && members > 1 && spares == 0;
         let pauses = match (is_storm, spares) {
@@ -84,7 +86,7 @@ impl Plan {
             loses_syncs,
             isolates_leader: seed % 3 == 1 && members > 1,
             clients: 4 + (seed / 3 % 3) as usize * 3,
-            overwrites: seed % 13 < 3 && is_usual,
+            overwrites: seed % 13 < 3 && is_usual || is_about_overwrites,
             flushes: seed % 13 == 5 && is_usual,
             retention: (seed % 23 == 2 && is_usual && !loses_syncs).then_some(RETENTION),
             gate: if seed % 5 < 2 { Gate::Strict } else { Gate::Eager },

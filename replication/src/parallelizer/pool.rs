@@ -12,7 +12,8 @@
 //!
 //! Waking a thread takes longer than executing tens of cheap commands. If recent commands were cheap, few arrive
 //! together and no other batch is in flight, `submit` therefore executes the batch inline and sequentially, bypassing
-//! the parallelizer.
+//! the parallelizer. It does the same for a while after the threads had to wait for a CPU, because each wake-up then
+//! costs milliseconds.
 //!
 //! A command that hits a full disk stays incomplete. Commands that conflict with it wait, and the others continue. It
 //! is retried when the pool's owner asks. Any other fault, or a panic, stops the pool.
@@ -46,7 +47,7 @@ pub struct Options {
     /// Whether to pin each thread to one CPU.
     pub pin: bool,
     /// If commands take less than this on average, in nanoseconds, `submit` executes batches inline, unless a batch is
-    /// in flight or many commands arrive together.
+    /// in flight or many commands arrive together. With 0, nothing is executed inline.
     pub inline_below_ns: u64,
 }
 
@@ -141,6 +142,12 @@ const HAND_OVER_NS: u64 = 50_000;
 /// The additional dispatch cost per command, in nanoseconds.
 const HAND_OVER_COMMAND_NS: u64 = 100;
 
+/// If a parallel time slice takes this many nanoseconds longer than one thread would have, the CPUs are busy.
+const BUSY_CPU_NS: u64 = 1_000_000;
+/// Batches are then executed inline for this multiple of the lost time, and for at most `MAX_INLINE_NS` nanoseconds.
+const INLINE_FACTOR: u64 = 16;
+const MAX_INLINE_NS: u64 = 1_000_000_000;
+
 /// Updates the moving average (EWMA) of the cost per command, in nanoseconds, with a new sample. 0 means no samples
 /// yet.
 fn learn_cost(cost_ns: u64, elapsed_ns: u64, commands: usize) -> u64 {
@@ -191,6 +198,10 @@ pub struct Pool {
     /// When the workers received the first batch of this time slice, and the commands submitted since.
     slice_begin_ns: u64,
     slice_commands: usize,
+    /// Time that the owner has spent in the work queue in this time slice, in nanoseconds.
+    queue_ns: u64,
+    /// Until when batches are executed inline because the CPUs are busy.
+    inline_until_ns: u64,
     /// The number of commands announced for this time slice.
     expected: usize,
     inline_batches: u64,
@@ -223,6 +234,8 @@ impl Pool {
             slice_cost_ns: 0,
             slice_begin_ns: 0,
             slice_commands: 0,
+            queue_ns: 0,
+            inline_until_ns: 0,
             expected: 0,
             inline_batches: 0,
             has_failed: false,
@@ -248,6 +261,9 @@ impl Pool {
 
     /// Returns whether parallel execution would save more time than waking the workers costs.
     fn is_worth_workers(&self) -> bool {
+        if self.inline_below_ns > 0 && sync::now_ns() < self.inline_until_ns {
+            return false;
+        }
         let threads = self.threads.len() as u64;
         let saved_ns =
             (self.cost_ns * threads / (threads + 1)).saturating_sub(HAND_OVER_COMMAND_NS) * self.expected as u64;
@@ -292,7 +308,9 @@ impl Pool {
         self.slice_commands += batch.work.commands.len();
         self.in_work_queue += 1;
         self.handed_over += 1;
+        let begin = sync::now_ns();
         self.work_queue.submit(batch, &self.footprints);
+        self.queue_ns += sync::now_ns() - begin;
     }
 
     /// Executes a batch inline.
@@ -325,17 +343,24 @@ impl Pool {
         if self.in_work_queue == 0 && !self.has_failed {
             return Ok(None);
         }
+        let begin = sync::now_ns();
         self.work_queue.work_along();
+        let end = sync::now_ns();
         let before = done.len();
         let outcome = self.work_queue.drain_completed(done);
         let drained = done.len() - before;
         self.in_work_queue -= drained;
         if drained > 0 && self.in_work_queue == 0 {
             self.slices.end();
-            let elapsed_ns = sync::now_ns() - self.slice_begin_ns;
+            let elapsed_ns = end - self.slice_begin_ns;
             self.slice_cost_ns = learn_cost(self.slice_cost_ns, elapsed_ns, self.slice_commands);
         }
-        self.cost_ns = outcome?;
+        let (cost_ns, work_ns) = outcome?;
+        self.cost_ns = cost_ns;
+        let lost_ns = (std::mem::take(&mut self.queue_ns) + end - begin).saturating_sub(work_ns);
+        if lost_ns >= BUSY_CPU_NS {
+            self.inline_until_ns = end + (INLINE_FACTOR * lost_ns).min(MAX_INLINE_NS);
+        }
         Ok(self.work_queue.stalled())
     }
 

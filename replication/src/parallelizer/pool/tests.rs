@@ -341,3 +341,19 @@ fn unawaited_long_replies_are_dropped() {
         assert_eq!((are_lost, bench.map.executed.load(Ordering::SeqCst)), (vec![false, true], 2));
     }
 }
+
+#[test]
+fn batches_run_inline_after_threads_waited_for_a_cpu() {
+    let mut bench = start(2, Kind::Bitmap { bits: 512 }, 1);
+    bench.pool.cost_ns = 10_000;
+    bench.submit(1, ordered([put(1)]));
+    bench.pool.queue_ns += TIMEOUT.as_nanos() as u64;
+    let before_ns = super::sync::now_ns();
+    bench.join();
+    assert!(bench.pool.inline_until_ns >= before_ns + super::MAX_INLINE_NS);
+    for (instance, until_ns, handed_over) in [(2, u64::MAX, 1), (3, 0, 2)] {
+        bench.pool.inline_until_ns = until_ns;
+        bench.submit(instance, ordered([put(1)]));
+        assert_eq!((bench.join().0.len(), bench.pool.handed_over()), (1, handed_over));
+    }
+}

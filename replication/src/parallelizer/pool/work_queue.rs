@@ -92,6 +92,8 @@ struct State {
     is_waking_left: bool,
     /// Moving average of the cost per command, in nanoseconds.
     cost_ns: u64,
+    /// Time that all workers have spent executing since the last drain, in nanoseconds.
+    work_ns: u64,
     is_closed: bool,
     fault: Option<Fault>,
     has_failed: bool,
@@ -251,6 +253,7 @@ impl WorkQueue {
             owner: Owner::Away,
             is_waking_left: false,
             cost_ns: 0,
+            work_ns: 0,
             is_closed: false,
             fault: None,
             has_failed: false,
@@ -298,8 +301,9 @@ impl WorkQueue {
         self.wake(Wake::All);
     }
 
-    /// Appends the finished batches to `done`. Returns the average cost per command, in nanoseconds.
-    pub(super) fn drain_completed(&self, done: &mut Vec<Done>) -> Result<u64, Fault> {
+    /// Appends the finished batches to `done`. Returns the average cost per command and the total execution time since
+    /// the last call, in nanoseconds.
+    pub(super) fn drain_completed(&self, done: &mut Vec<Done>) -> Result<(u64, u64), Fault> {
         let mut finished = Vec::new();
         let mut state = self.lock();
         while state.is_front_done() {
@@ -308,7 +312,7 @@ impl WorkQueue {
         let outcome = match state.fault.take() {
             Some(fault) => Err(fault),
             None if state.has_failed => Err(Fault::Refused("execution has stopped at an earlier fault".into())),
-            None => Ok(state.cost_ns),
+            None => Ok((state.cost_ns, std::mem::take(&mut state.work_ns))),
         };
         drop(state);
         done.extend(finished.into_iter().map(|slot| match Arc::into_inner(slot.batch) {
@@ -436,6 +440,7 @@ impl WorkQueue {
     fn settle(&self, state: &mut State, outcome: Outcome, runs: &mut VecDeque<Run>) -> Wake {
         let commands = outcome.executed.iter().map(|run| run.unit.commands().len()).sum();
         state.cost_ns = learn_cost(state.cost_ns, outcome.elapsed_ns, commands);
+        state.work_ns += outcome.elapsed_ns;
         outcome.executed.into_iter().for_each(|run| state.complete(run));
         match outcome.fault {
             Some(fault) if fault.is_transient() => {

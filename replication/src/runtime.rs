@@ -322,8 +322,12 @@ impl Replica {
                 agreement::agreement(&cluster_identity.founding, engine.log_file_len),
                 membership.incarnation,
             );
-            // Announce this replica to the peers that dial it.
-            options.cluster.iter().flat_map(|it| it.peers.keys()).for_each(|peer| transport.discover(*peer));
+            if cluster_identity.label.is_made {
+                transport.rejoin();
+            } else {
+                // The peers may still be waiting to hear that the cluster has been founded.
+                options.cluster.iter().flat_map(|it| it.peers.keys()).for_each(|peer| transport.discover(*peer));
+            }
         }
         let waker = transport.waker();
         let connector = StartupConnector::begin(transport)?;

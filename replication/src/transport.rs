@@ -168,6 +168,12 @@ impl Transport {
         self.host.agreed = Some(Agreed { agreement, incarnation });
     }
 
+    /// Dials every peer once, including those that normally dial this replica. Call this after a restart. Where no
+    /// session results, perhaps because the membership has changed, [discovery](Self::discover) follows.
+    pub fn rejoin(&mut self) {
+        self.peers.values_mut().for_each(Peer::rejoin);
+    }
+
     /// Sets the peers and their addresses. Sessions with any other replica end.
     pub fn set_peers(&mut self, mut addresses: BTreeMap<ReplicaId, String>) {
         addresses.remove(&self.host.own());

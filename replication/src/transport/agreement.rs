@@ -51,9 +51,6 @@ pub(super) fn admit<Peer>(
         let members = members.join(", ");
         return Err(format!("replica {from} is not a member: replica {own} knows of {members} besides itself"));
     }
-    if from < own {
-        return Err(format!("replica {from} may not dial replica {own}: the one with the higher number dials"));
-    }
     Ok(())
 }
 
@@ -101,7 +98,6 @@ mod tests {
         let mismatch = text(admit(3, Some(&theirs), Some(&ours)));
         assert!(mismatch.contains("replica 3 has cluster 8, replica 2 has cluster 7"), "{mismatch}");
         assert!(text(admit(4, Some(&ours), Some(&ours))).contains("4 is not a member: replica 2 knows of 1, 3"));
-        assert!(text(admit(1, Some(&ours), Some(&ours))).contains("the one with the higher number dials"));
         assert_ne!(Agreement::new(b"theirs", "cluster 7"), ours, "equal descriptions are not enough");
     }
 

@@ -1,12 +1,11 @@
 //! An outgoing connection up to the end of its handshake, and the backoff between attempts.
 
-use super::handshake::{Purpose, Terms};
+use super::handshake::Terms;
 use super::host::Host;
 use super::negotiation::{Failure, read_answer};
 use super::stream::{Stream, StreamError};
 use crate::types::wire::WireVersion;
 use bytes::Bytes;
-use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 use thiserror::Error;
 
@@ -28,40 +27,37 @@ pub(super) enum DialError {
 #[derive(Debug)]
 pub(super) struct Dial {
     stream: Stream,
-    purpose: Purpose,
+    welcome: Option<(Terms, WireVersion)>,
     deadline: Instant,
 }
 
 impl Dial {
     /// Wraps a connection on which the hello is queued.
-    pub(super) fn new(stream: Stream, purpose: Purpose, deadline: Instant) -> Dial {
-        Dial { stream, purpose, deadline }
-    }
-
-    pub(super) fn purpose(&self) -> Purpose {
-        self.purpose
+    pub(super) fn new(stream: Stream, deadline: Instant) -> Dial {
+        Dial { stream, welcome: None, deadline }
     }
 
     pub(super) fn deadline(&self) -> Instant {
         self.deadline
     }
 
-    pub(super) fn address(&self) -> SocketAddr {
-        self.stream.address()
-    }
-
     pub(super) fn stream_mut(&mut self) -> &mut Stream {
         &mut self.stream
     }
 
-    /// Advances the handshake. When it completes, returns the peer's terms and the negotiated version.
+    /// Advances the handshake. Once it is complete, returns the peer's terms and the negotiated version.
     pub(super) fn progress(
         &mut self,
         host: &mut Host,
         now: Instant,
     ) -> Result<Option<(Terms, WireVersion)>, DialError> {
-        if let Some(message) = self.receive(host)? {
-            return Ok(Some(read_answer(&message, host.options.versions)?));
+        if self.welcome.is_none()
+            && let Some(message) = self.receive(host)?
+        {
+            self.welcome = Some(read_answer(&message, host.options.versions)?);
+        }
+        if self.welcome.is_some() {
+            return Ok(self.welcome);
         }
         // Write after reading, because reading advances the TLS handshake.
         self.stream.flush(usize::MAX)?;

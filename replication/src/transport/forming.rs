@@ -1,7 +1,7 @@
-//! A session being established: its first connection has assigned the number, and the other two are being dialed.
+//! A session being accepted: its first connection has arrived, and the others are awaited.
 
-use super::dial::Dial;
 use super::event::Channel;
+use super::negotiation::Applicant;
 use super::stream::Stream;
 use crate::paxos::SessionNumber;
 use crate::types::wire::WireVersion;
@@ -10,7 +10,6 @@ use std::time::Instant;
 /// A partly established session. Only handshake messages are read from its connections.
 #[derive(Debug)]
 pub(super) struct Forming {
-    pub(super) number: SessionNumber,
     /// Identifies the peer's data directory.
     pub(super) incarnation: u64,
     /// The wire version of all its connections.
@@ -18,18 +17,25 @@ pub(super) struct Forming {
     pub(super) deadline: Instant,
     /// Indexed like [`Channel::ALL`].
     streams: [Option<Stream>; 3],
-    /// At the dialing end, the connections that are still in their handshake.
-    pub(super) dials: Vec<Dial>,
+    /// The number that the dialer proposed, which identifies its attempt.
+    proposed: SessionNumber,
 }
 
 impl Forming {
-    pub(super) fn new(number: SessionNumber, incarnation: u64, version: WireVersion, deadline: Instant) -> Forming {
-        Forming { number, incarnation, version, deadline, streams: [None, None, None], dials: Vec::new() }
+    pub(super) fn new(first: &Applicant, deadline: Instant) -> Forming {
+        let (proposed, incarnation) = (first.hello.session, first.hello.incarnation);
+        Forming { incarnation, version: first.version, deadline, streams: [None, None, None], proposed }
     }
 
-    /// Returns whether a channel has no connection yet.
-    pub(super) fn lacks(&self, channel: Channel) -> bool {
-        self.streams[channel as usize].is_none()
+    /// Returns whether a connection belongs to this session, and its channel has none yet.
+    pub(super) fn awaits(&self, Applicant { hello, version }: &Applicant, channel: Channel) -> bool {
+        (hello.session, hello.incarnation, *version) == (self.proposed, self.incarnation, self.version)
+            && self.streams[channel as usize].is_none()
+    }
+
+    /// Returns whether the dialer has given up.
+    pub(super) fn is_abandoned(&self) -> bool {
+        self.streams.iter().flatten().any(Stream::is_ending)
     }
 
     /// Adds an authenticated connection.
@@ -49,6 +55,6 @@ impl Forming {
     }
 
     pub(super) fn streams_mut(&mut self) -> impl Iterator<Item = &mut Stream> {
-        self.streams.iter_mut().flatten().chain(self.dials.iter_mut().map(Dial::stream_mut))
+        self.streams.iter_mut().flatten()
     }
 }

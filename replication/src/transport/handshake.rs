@@ -29,11 +29,11 @@ pub(super) const MAX_DESCRIPTION_LEN: usize = 384;
 /// The purpose of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Purpose {
-    /// A session's first connection, for control messages.
+    /// A session's connection for control messages.
     Control,
-    /// A session's second connection, for heartbeats.
+    /// A session's connection for heartbeats.
     Heartbeat,
-    /// A session's third connection, for payloads.
+    /// A session's connection for payloads.
     Payload,
     /// One discovery exchange.
     Discovery,
@@ -61,7 +61,7 @@ pub(super) struct Hello {
     pub(super) to: ReplicaId,
     /// Identifies the dialer's data directory.
     pub(super) incarnation: u64,
-    /// For a control connection, the lowest acceptable session number; for the others, the session's number.
+    /// The lowest acceptable session number; the same on all connections of a session.
     pub(super) session: SessionNumber,
     /// None for discovery.
     pub(super) agreement: Option<AgreementClaim>,

@@ -109,7 +109,7 @@ impl Host {
         let token = self.token();
         let mut stream = Stream::dial(&self.registry, token, address, self.encryption(PeerTls::dial)?)?;
         stream.push(&[&hello.encode(self.options.versions)]);
-        Ok(Dial::new(stream, purpose, now + self.options.handshake_deadline))
+        Ok(Dial::new(stream, now + self.options.handshake_deadline))
     }
 
     /// Takes over a connection from `address` that the listener has accepted.

@@ -1,9 +1,12 @@
 //! A peer: its address and the lifecycle of the session with it.
 //!
 //! ```text
-//! the higher id dials     Down -> Dialing (control) -> Forming (heartbeat, payload) -> Open
-//! the lower id accepts    Down ----------------------> Forming ----------------------> Open
+//! the dialer      Down -> Dialing (all three connections at once) -> Open
+//! the acceptor    Down -> Forming (until all three have arrived) --> Open
 //! ```
+//!
+//! The replica with the higher id dials. One that has just restarted also dials the others, once, so that it need not
+//! wait for their backoff. If both dial, the higher id's attempt wins.
 //!
 //! Any failure closes all connections of the session and returns to `Down`. At each end, a session's number is higher
 //! than any earlier one known to the process. The first number is taken from the clock.
@@ -11,7 +14,7 @@
 use super::dial::{Backoff, Dial};
 use super::event::{Channel, TransportEvent};
 use super::forming::Forming;
-use super::handshake::{Answer, Purpose, Terms};
+use super::handshake::{Answer, Purpose};
 use super::host::Host;
 use super::negotiation::{Applicant, Failure};
 use super::resolve::RoundRobin;
@@ -30,7 +33,8 @@ const GOOD: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 enum Link {
     Down,
-    Dialing(Dial),
+    /// Ordered like [`Channel::ALL`].
+    Dialing([Dial; 3]),
     Forming(Forming),
     Open(Session),
 }
@@ -41,9 +45,11 @@ pub(super) struct Peer {
     id: ReplicaId,
     pub(super) address: String,
     link: Link,
+    /// This replica has just restarted, and its first attempt to open a session has not ended.
+    is_rejoining: bool,
     /// The peer's incarnation in the open session.
     incarnation: u64,
-    /// The highest session number used with the peer.
+    /// The highest session number used with the peer, or proposed to it.
     last: SessionNumber,
     backoff: Backoff,
     /// The peer's host name is being resolved; the resolver wakes the poll when it is done.
@@ -62,6 +68,7 @@ impl Peer {
             id,
             address,
             link: Link::Down,
+            is_rejoining: false,
             incarnation: 0,
             last: SessionNumber::default(),
             backoff: Backoff::new(now),
@@ -97,7 +104,7 @@ impl Peer {
     pub(super) fn streams_mut(&mut self) -> Box<dyn Iterator<Item = &mut Stream> + '_> {
         match &mut self.link {
             Link::Down => Box::new(std::iter::empty()),
-            Link::Dialing(dial) => Box::new(std::iter::once(dial.stream_mut())),
+            Link::Dialing(dials) => Box::new(dials.iter_mut().map(Dial::stream_mut)),
             Link::Forming(forming) => Box::new(forming.streams_mut()),
             Link::Open(session) => Box::new(session.streams_mut().iter_mut()),
         }
@@ -136,7 +143,7 @@ impl Peer {
         refused.map(|(.., reason)| reason)
     }
 
-    /// Resets the backoff because the peer ran discovery, as a replica does right after starting.
+    /// Resets the backoff because the peer ran discovery or dialed, as a replica does right after starting.
     pub(super) fn is_there(&mut self, incarnation: u64, now: Instant) {
         if self.refusal(incarnation, now).is_none() {
             self.backoff = Backoff::new(now);
@@ -145,28 +152,35 @@ impl Peer {
 
     // ---- before a session is open ----
 
-    /// Returns whether this replica is the one that dials.
-    fn is_dialing_end(&self, host: &Host) -> bool {
-        host.agreed.is_some() && host.own() > self.id
+    /// Makes one attempt to dial the peer, even if it has the higher id.
+    pub(super) fn rejoin(&mut self) {
+        self.is_rejoining = true;
     }
 
-    /// Dials if the backoff has expired, and advances handshakes.
-    pub(super) fn serve_dials(&mut self, host: &mut Host, now: Instant) {
-        if let Err(error) = self.try_dials(host, now) {
-            self.fail("no session with", &error, host, now);
+    /// Returns whether this replica is the one that dials.
+    fn is_dialing_end(&self, host: &Host) -> bool {
+        host.agreed.is_some() && (host.own() > self.id || self.is_rejoining)
+    }
+
+    /// Dials if the backoff has expired, and advances handshakes. Returns whether the attempt to rejoin has failed.
+    pub(super) fn serve_dials(&mut self, host: &mut Host, now: Instant) -> bool {
+        let Err(error) = self.try_dials(host, now) else { return false };
+        match self.is_rejoining {
+            // No warning, because the peer may be dialing too.
+            true => self.end(host, now),
+            false => self.fail("no session with", &error, host, now),
         }
+        std::mem::take(&mut self.is_rejoining)
     }
 
     fn try_dials(&mut self, host: &mut Host, now: Instant) -> Result<(), String> {
         let is_time = self.is_dialing_end(host) && now >= self.backoff.next();
         match &mut self.link {
             Link::Down if is_time => self.dial(host, now),
-            Link::Dialing(dial) => {
-                let Some(answer) = dial.progress(host, now).map_err(|error| error.to_string())? else { return Ok(()) };
-                self.form(answer, host, now)
-            }
-            Link::Forming(_) => self.try_forming(host, now),
-            Link::Down | Link::Open(_) => Ok(()),
+            Link::Dialing(_) => self.await_welcomes(host, now),
+            Link::Forming(forming) if forming.is_abandoned() => Err(StreamError::Closed.to_string()),
+            Link::Forming(forming) if now >= forming.deadline => Err("session setup timed out".into()),
+            Link::Down | Link::Forming(_) | Link::Open(_) => Ok(()),
         }
     }
 
@@ -178,8 +192,9 @@ impl Peer {
         let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let clock = u64::try_from(since_1970.as_micros()).unwrap_or_default().min(MAX_NUMBER);
         let number = SessionNumber::new(self.next_number().get().max(clock));
-        let dial = host.dial(self.id, address, Purpose::Control, number, now).map_err(|error| error.to_string())?;
-        self.link = Link::Dialing(dial);
+        self.last = number;
+        let mut dial = |purpose| host.dial(self.id, address, purpose, number, now).map_err(|error| error.to_string());
+        self.link = Link::Dialing([dial(Purpose::Heartbeat)?, dial(Purpose::Control)?, dial(Purpose::Payload)?]);
         Ok(())
     }
 
@@ -187,86 +202,77 @@ impl Peer {
         SessionNumber::new(self.last.get() + 1)
     }
 
-    /// Dials the other two connections after the peer has accepted the first.
-    fn form(&mut self, (terms, version): (Terms, WireVersion), host: &mut Host, now: Instant) -> Result<(), String> {
-        let Link::Dialing(dial) = std::mem::replace(&mut self.link, Link::Down) else { return Ok(()) };
-        if terms.session <= self.last || terms.session.get() > MAX_NUMBER {
+    /// Opens the session once the peer has accepted all three connections.
+    fn await_welcomes(&mut self, host: &mut Host, now: Instant) -> Result<(), String> {
+        let Link::Dialing(dials) = &mut self.link else { return Ok(()) };
+        let welcomes: Result<Vec<_>, _> = dials.iter_mut().map(|dial| dial.progress(host, now)).collect();
+        let [Some(first), Some(second), Some(third)] = welcomes.map_err(|error| error.to_string())?[..] else {
+            return Ok(());
+        };
+        if first != second || first != third {
+            return Err("another attempt to connect has interrupted this one".into());
+        }
+        let (terms, version) = first;
+        if terms.session < self.last || terms.session.get() > MAX_NUMBER {
             return Err(Failure::Garbage.to_string());
         }
+        let Link::Dialing(dials) = std::mem::replace(&mut self.link, Link::Down) else { return Ok(()) };
         self.last = terms.session;
-        let address = dial.address();
-        let deadline = now + host.options.handshake_deadline;
-        let mut forming = Forming::new(terms.session, terms.incarnation, version, deadline);
-        let establish = |purpose| host.dial(self.id, address, purpose, terms.session, now);
-        let dials: Result<Vec<Dial>, _> = [Purpose::Heartbeat, Purpose::Payload].map(establish).into_iter().collect();
-        forming.dials = dials.map_err(|error| error.to_string())?;
-        forming.add(Channel::Control, established(dial.into_stream(), Channel::Control, host)?);
-        self.link = Link::Forming(forming);
+        self.open(dials.map(Dial::into_stream), terms.incarnation, version, host, now)
+    }
+
+    /// Opens the session with the last number.
+    fn open(
+        &mut self,
+        mut streams: [Stream; 3],
+        incarnation: u64,
+        version: WireVersion,
+        host: &mut Host,
+        now: Instant,
+    ) -> Result<(), String> {
+        for (stream, channel) in streams.iter_mut().zip(Channel::ALL) {
+            let max_body_len = host.options.limits(channel).max_body_len;
+            stream.establish(max_body_len, host.options.silence).map_err(|error| error.to_string())?;
+        }
+        self.link = Link::Open(Session::new(self.last, streams, now));
+        (self.incarnation, self.is_rejoining) = (incarnation, false);
+        host.connected(self.id, self.last, incarnation, version);
         Ok(())
     }
 
-    fn try_forming(&mut self, host: &mut Host, now: Instant) -> Result<(), String> {
-        let Link::Forming(forming) = &mut self.link else { return Ok(()) };
-        let mut index = 0;
-        while let Some(dial) = forming.dials.get_mut(index) {
-            let Some(answer) = dial.progress(host, now).map_err(|error| error.to_string())? else {
-                index += 1;
-                continue;
-            };
-            let dial = forming.dials.swap_remove(index);
-            let channel = dial.purpose().channel().filter(|channel| forming.lacks(*channel));
-            let terms = Terms { incarnation: forming.incarnation, session: forming.number };
-            let is_right = answer == (terms, forming.version);
-            let channel = channel.filter(|_| is_right).ok_or_else(|| Failure::Garbage.to_string())?;
-            forming.add(channel, established(dial.into_stream(), channel, host)?);
-        }
-        self.open_if_complete(host, now);
-        match &self.link {
-            Link::Forming(forming) if now >= forming.deadline => Err("session setup timed out".into()),
-            _ => Ok(()),
-        }
-    }
-
-    fn open_if_complete(&mut self, host: &mut Host, now: Instant) {
-        if let Link::Forming(forming) = &mut self.link
-            && let Some(streams) = forming.take_complete()
-        {
-            let (number, incarnation, version) = (forming.number, forming.incarnation, forming.version);
-            self.link = Link::Open(Session::new(number, streams, now));
-            self.incarnation = incarnation;
-            host.connected(self.id, number, incarnation, version);
-        }
-    }
-
     /// Accepts an authenticated connection that has passed the admission checks.
-    pub(super) fn accept(&mut self, mut stream: Stream, applicant: &Applicant, host: &mut Host, now: Instant) {
-        let answer = match applicant.hello.purpose {
-            Purpose::Control => self.accept_first(applicant, host, now),
-            _ => self.accept_next(applicant),
-        };
-        let number = match answer {
-            Ok(number) => number,
-            Err(text) => {
-                let address = stream.address().ip();
-                reject_connection(stream, &text);
-                host.warning(Some(self.id), format!("replica {} at {address} was refused: {text}", self.id), now);
-                return;
-            }
-        };
+    pub(super) fn accept(&mut self, stream: Stream, applicant: &Applicant, host: &mut Host, now: Instant) {
         let Some(channel) = applicant.hello.purpose.channel() else { return };
-        stream.push(&[&host.welcome(number)]);
-        let added = stream.flush(usize::MAX).map_err(|error: StreamError| error.to_string());
-        match (added.and_then(|()| established(stream, channel, host)), &mut self.link) {
-            (Ok(stream), Link::Forming(forming)) => forming.add(channel, stream),
-            (Err(error), _) => return self.fail("no session with", &error, host, now),
-            _ => {}
+        let answer = match &self.link {
+            Link::Forming(forming) if forming.awaits(applicant, channel) => Ok(()),
+            Link::Dialing(_) | Link::Open(_) if host.own() > self.id => {
+                self.is_there(applicant.hello.incarnation, now);
+                return reject_connection(stream, "it has dialed this replica already");
+            }
+            _ => self.accept_first(applicant, host, now),
+        };
+        if let Err(text) = answer {
+            let address = stream.address().ip();
+            reject_connection(stream, &text);
+            host.warning(Some(self.id), format!("replica {} at {address} was refused: {text}", self.id), now);
+        } else if let Err(error) = self.welcome(stream, channel, host, now) {
+            self.fail("no session with", &error, host, now);
         }
-        self.open_if_complete(host, now);
+    }
+
+    /// Adds a connection to the session that is being formed, and opens that session if it is complete.
+    fn welcome(&mut self, mut stream: Stream, channel: Channel, host: &mut Host, now: Instant) -> Result<(), String> {
+        let Link::Forming(forming) = &mut self.link else { return Ok(()) };
+        stream.push(&[&host.welcome(self.last)]);
+        stream.flush(usize::MAX).map_err(|error| error.to_string())?;
+        forming.add(channel, stream);
+        let (incarnation, version) = (forming.incarnation, forming.version);
+        forming.take_complete().map_or(Ok(()), |streams| self.open(streams, incarnation, version, host, now))
     }
 
     /// Accepts the first connection of a new session. The peer would not dial if the old session were alive, so that
     /// one ends. A different incarnation is a different process, however, and must not displace a live session.
-    fn accept_first(&mut self, applicant: &Applicant, host: &mut Host, now: Instant) -> Result<SessionNumber, String> {
+    fn accept_first(&mut self, applicant: &Applicant, host: &mut Host, now: Instant) -> Result<(), String> {
         let (proposed, incarnation) = (applicant.hello.session, applicant.hello.incarnation);
         if let Some(reason) = self.refusal(incarnation, now) {
             return Err(reason.clone());
@@ -282,26 +288,10 @@ impl Peer {
             ));
         }
         self.end(host, now);
-        let number = proposed.max(self.next_number());
-        self.last = number;
-        let deadline = now + host.options.handshake_deadline;
-        self.link = Link::Forming(Forming::new(number, incarnation, applicant.version, deadline));
-        Ok(number)
-    }
-
-    fn accept_next(&self, applicant: &Applicant) -> Result<SessionNumber, String> {
-        let hello = &applicant.hello;
-        match (&self.link, hello.purpose.channel()) {
-            (Link::Forming(forming), Some(channel))
-                if forming.number == hello.session
-                    && forming.incarnation == hello.incarnation
-                    && forming.version == applicant.version
-                    && forming.lacks(channel) =>
-            {
-                Ok(forming.number)
-            }
-            _ => Err("its session is not being formed".into()),
-        }
+        self.is_there(incarnation, now);
+        self.last = proposed.max(self.next_number());
+        self.link = Link::Forming(Forming::new(applicant, now + host.options.handshake_deadline));
+        Ok(())
     }
 
     // ---- the open session ----
@@ -342,19 +332,10 @@ impl Peer {
         match &self.link {
             Link::Down if self.is_looked_up => None,
             Link::Down => self.is_dialing_end(host).then(|| self.backoff.next()),
-            Link::Dialing(dial) => Some(dial.deadline()),
+            Link::Dialing([dial, ..]) => Some(dial.deadline()),
             Link::Forming(forming) => Some(forming.deadline),
             Link::Open(session) => Some(session.deadline(host.options.silence)),
         }
-    }
-}
-
-/// Configures a connection for use in a session.
-fn established(mut stream: Stream, channel: Channel, host: &Host) -> Result<Stream, String> {
-    let max_body_len = host.options.limits(channel).max_body_len;
-    match stream.establish(max_body_len, host.options.silence) {
-        Ok(()) => Ok(stream),
-        Err(error) => Err(error.to_string()),
     }
 }
 

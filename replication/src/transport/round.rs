@@ -79,10 +79,12 @@ impl Transport {
         for (stream, applicant) in self.pending_handshakes.progress(&mut self.host, now) {
             self.decide(stream, applicant, now);
         }
-        self.serve_discoveries(now);
-        for peer in self.peers.values_mut() {
-            peer.serve_dials(&mut self.host, now);
+        for (id, peer) in &mut self.peers {
+            if peer.serve_dials(&mut self.host, now) {
+                self.discoveries.entry(*id).or_insert(Discovery::Wanted);
+            }
         }
+        self.serve_discoveries(now);
         for channel in Channel::ALL {
             for peer in self.peers.values_mut() {
                 peer.receive(channel, &mut self.host, now);

@@ -145,6 +145,11 @@ impl Stream {
         self.has_spoken || self.encryption.as_ref().is_some_and(|encryption| encryption.has_received())
     }
 
+    /// Returns whether the peer has closed the connection, or it is broken.
+    pub(super) fn is_ending(&self) -> bool {
+        self.is_ending
+    }
+
     /// Returns whether there may be data to read.
     pub(super) fn is_readable(&self) -> bool {
         self.is_readable

@@ -65,7 +65,7 @@ fn captured_traffic_shows_values_only_without_tls() {
 fn tampered_frame_is_rejected_and_cluster_carries_on() {
     let _watchdog = Watchdog::minutes(5, "tampered_frame_is_rejected_and_cluster_carries_on");
     let cluster = Cluster::start_with_tls(SMALL);
-    // Replica 3 dials replica 1, so these are both directions of one session.
+    // These are both directions of one session.
     for (from, to) in [(1, 3), (3, 1)] {
         let value = random_value(3 * TAMPERED_LEN);
         cluster.network().tamper(from, to);

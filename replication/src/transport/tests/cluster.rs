@@ -142,8 +142,8 @@ pub(super) fn pair() -> (Member, Member) {
     pair_with(options(1), options(2))
 }
 
-/// Returns two replicas with an open session through a tap; the second is the dialer. The tap's links are the control
-/// connection, followed by the other two in either order.
+/// Returns two replicas with an open session through a tap; the second is the dialer. The tap's links are ordered
+/// like [`Channel::ALL`].
 pub(super) fn tapped(first: TransportOptions, second: TransportOptions) -> (Member, Member, Tap) {
     let (mut one, mut two) = (Member::new(first), Member::new(second));
     let mut tap = Tap::new(address(&one));

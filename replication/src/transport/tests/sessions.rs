@@ -1,6 +1,8 @@
 //! Tests of opening sessions, sending messages and closing sessions.
 
-use super::cluster::{Member, address, agreement, linger, open_all, options, pair, pair_with, replica, until};
+use super::cluster::{
+    Member, address, agreement, linger, open_all, options, pair, pair_with, plaintext, replica, until,
+};
 use super::tap::Tap;
 use crate::transport::{Channel, Sent, TransportEvent, TransportOptions};
 use crate::types::wire::{WireVersion, WireVersions};
@@ -211,4 +213,50 @@ fn waker_interrupts_poll() {
     let thread = std::thread::spawn(move || waker.wake().unwrap());
     one.transport.poll(Duration::from_secs(3600), &mut one.events).unwrap();
     thread.join().unwrap();
+}
+
+#[test]
+fn restarted_replica_needs_three_simultaneous_handshakes() {
+    for (own, peer) in [(1, 2), (2, 1)] {
+        let (mut restarted, mut other) = (Member::new(options(own)), Member::new(options(peer)));
+        let mut tap = Tap::new(address(&other));
+        // The peer's own attempts fail before they begin, as if it were waiting for its backoff.
+        other.transport.set_peers([(replica(own), "no port".into())].into());
+        restarted.transport.set_peers([(replica(peer), tap.address().to_string())].into());
+        other.transport.open_sessions(agreement(), 1);
+        restarted.transport.open_sessions(agreement(), 1);
+        restarted.transport.rejoin();
+        until(&mut [&mut restarted], |_| {
+            tap.step();
+            tap.links.len() >= 3
+        });
+        until(&mut [&mut restarted, &mut other], |members| {
+            tap.step();
+            members[0].session(peer).is_some() && members[1].session(own).is_some()
+        });
+        assert_eq!((tap.links.len(), restarted.warnings()), (3, vec![]));
+    }
+}
+
+#[test]
+fn replicas_that_dial_each_other_open_one_session() {
+    for (options, head_start) in [options, plaintext].into_iter().flat_map(|it| [0, 1].map(|first| (it, first))) {
+        let (mut one, mut two) = (Member::new(options(1)), Member::new(options(2)));
+        let members = &mut [&mut one, &mut two];
+        open_all(members, &[1, 2]);
+        members.iter_mut().for_each(|member| member.transport.rejoin());
+        members[head_start].poll();
+        until(members, |members| members[0].session(2).is_some() && members[0].session(2) == members[1].session(1));
+        linger(members, Duration::from_millis(50));
+        assert!(!members.iter().any(|it| it.has(|event| matches!(event, TransportEvent::Disconnected { .. }))));
+    }
+}
+
+#[test]
+fn restarted_replica_that_is_refused_runs_discovery() {
+    let (mut one, mut two) = (Member::new(options(1)), Member::new(options(2)));
+    open_all(&mut [&mut one, &mut two], &[1, 2]);
+    two.transport.set_peers(BTreeMap::new());
+    one.transport.rejoin();
+    until(&mut [&mut one, &mut two], |members| members[0].has(|it| matches!(it, TransportEvent::Discovered { .. })));
 }

@@ -210,7 +210,7 @@ impl Node {
         self.takeover.tick(core, recovery, &self.health);
         self.flow.tick(core, recovery, checkpoints);
         checkpoints.tick(core, gate);
-        throttle.tick(&core.cx.options, core.cx.elapsed());
+        throttle.tick(&core.cx.options, core.cx.elapsed(), core.ordering.wal.end());
         recovery.download.tick(core);
         checkpoints.save_received_state(core);
         donor.handoff.tick(core);
@@ -240,6 +240,10 @@ impl Node {
         if has_quorum_again || now.is_multiple_of(STATUS_TICKS) {
             let status = self.status_message();
             self.core.cx.broadcast(Channel::Control, &status);
+        }
+        // Startup inflates the first samples of the round-trip time, so take more of them.
+        if now < STATUS_TICKS || now.is_multiple_of(STATUS_TICKS) {
+            self.core.cx.broadcast(Channel::Control, &PeerMessage::Ping(time));
         }
     }
 
@@ -292,6 +296,7 @@ impl Node {
         core.cx.peers.open(peer, Session { since, opened, number: session, incarnation, version });
         core.ordering.divergence.forget(peer);
         core.cx.send(peer, PeerMessage::Summary(core.ordering.divergence.summary(&core.ordering.paxos)));
+        core.cx.send(peer, PeerMessage::Ping(opened));
         self.donor.session_ended(peer);
         recovery.session_ended(core, peer);
         recovery.session_opened(core, peer, session, incarnation);
@@ -408,6 +413,7 @@ impl Node {
             self.scan_wal()?;
         }
         let Node { core, checkpoints, recovery, members, .. } = self;
+        let time = core.cx.elapsed();
         let is_accepted = match &message {
             PeerMessage::Order(_) | PeerMessage::Summary(_) | PeerMessage::Diverged(_) => true,
             // These are sent only once, perhaps before the sender is known as a member here.
@@ -436,8 +442,13 @@ impl Node {
             PeerMessage::Users(users) => core.cx.peers.users.on_report(peer, users),
             PeerMessage::Overdue(members) => core.cx.peers.overdue.on_report(peer, members),
             PeerMessage::Addresses(addresses) => core.cx.peers.on_addresses(core.cx.id, peer, addresses),
+            PeerMessage::Ping(sent) => core.cx.send(peer, PeerMessage::Pong(sent)),
+            PeerMessage::Pong(sent) => core.cx.peers.link(peer).on_round_trip(time.saturating_sub(sent)),
             PeerMessage::Propose(headers) => core.ordering.enqueue(&mut core.cx, headers),
             PeerMessage::Payload { id, bytes } => {
+                if core.ordering.payloads.last_asked(&id).is_some() {
+                    core.cx.peers.link(peer).on_response(bytes.len(), time);
+                }
                 // A batch can appear twice in the Paxos log, and the second entry needs the payload too.
                 if !core.execution.progress().ids.is_over(&id) || core.ordering.payloads.is_wanted(&id) {
                     core.ordering.payload_arrived(id, bytes)?;
@@ -471,6 +482,7 @@ impl Node {
         match message {
             // Paxos messages are held together with their session.
             PeerMessage::Order(_) => false,
+            PeerMessage::Ping(_) | PeerMessage::Pong(_) => false,
             PeerMessage::Payload { .. } | PeerMessage::Status(..) | PeerMessage::Digest(_) => false,
             PeerMessage::Summary(_)
             | PeerMessage::Diverged(_)

@@ -251,9 +251,10 @@ impl Recovery {
 
     // ---- steps of the cycle ----
 
-    /// Notes what has changed since the last cycle: installed segments, and the split point.
+    /// Notes what has changed since the last cycle: installed segments, the fetch window and the split point.
     pub(crate) fn begin_cycle(&mut self, core: &mut Core) {
         self.segments.poll(core);
+        core.ordering.paxos.set_fetch_window(core.cx.peers.widest_window());
         let split = core.execution.split().or_else(|| core.known_decided());
         core.execution.set_split(split);
     }

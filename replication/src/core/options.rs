@@ -69,13 +69,23 @@ pub struct HandoffOptions {
     pub part: usize,
     /// The rate limit of all transfers to recovering peers, in bytes per tick (R4).
     pub per_tick: usize,
+    /// Maximum ticks for which transfers pause after large messages have exceeded that rate. The default pays for two
+    /// values of 16 MiB at the lowest rate, and is below the receivers' timeouts.
+    pub max_pause: u16,
     /// Ticks after a hand-off at which the received state is made durable, unless a checkpoint has done so already.
     pub cut_after: u64,
 }
 
 impl Default for HandoffOptions {
     fn default() -> HandoffOptions {
-        HandoffOptions { lag: 1024, busy_keys: 64 << 10, part: 128 << 10, per_tick: 2 << 20, cut_after: 100 }
+        HandoffOptions {
+            lag: 1024,
+            busy_keys: 64 << 10,
+            part: 128 << 10,
+            per_tick: 2 << 20,
+            max_pause: 400,
+            cut_after: 100,
+        }
     }
 }
 

@@ -283,7 +283,8 @@ impl Ordering {
         // Rotate peers here, because the protocol's rotation also advances for requests that were suppressed.
         let next = |last| cx.peers.next_after(Some(last), |peer| self.configuration().has_member(peer));
         let peer = self.payloads.last_asked(&id).and_then(next).unwrap_or(peer);
-        self.payloads.asks(peer, id, cx.now);
+        let round_trip = cx.peers.link(peer).round_trip().div_duration_f32(cx.options.tick) as u64;
+        self.payloads.asks(peer, id, cx.now + 2 * round_trip);
         match is_old && !self.leads() {
             true => cx.send(peer, PeerMessage::AskOld { id, instance }),
             false => cx.send(peer, Request::Payload { id, instance }),

@@ -2,6 +2,7 @@
 
 pub(crate) mod alarms;
 pub(crate) mod clocks;
+mod link;
 pub mod message;
 mod reports;
 pub(crate) mod statuses;
@@ -12,6 +13,7 @@ use crate::types::address::Advertised;
 use crate::types::wire::WireVersion;
 use alarms::PeerAlarms;
 use clocks::Clocks;
+use link::Link;
 use reports::Reports;
 use statuses::PeerStatuses;
 use std::collections::BTreeMap;
@@ -36,6 +38,7 @@ pub(crate) struct Session {
 #[derive(Default)]
 pub(crate) struct Peers {
     sessions: BTreeMap<ReplicaId, Session>,
+    links: BTreeMap<ReplicaId, Link>,
     /// Peers that are in a later configuration, with its id.
     ahead: BTreeMap<ReplicaId, u32>,
     pub(crate) statuses: PeerStatuses,
@@ -51,6 +54,7 @@ pub(crate) struct Peers {
 impl Peers {
     pub(crate) fn open(&mut self, peer: ReplicaId, session: Session) {
         self.sessions.insert(peer, session);
+        self.links.remove(&peer);
         self.alarms.on_connect(peer);
         self.users.forget(peer);
         self.overdue.forget(peer);
@@ -58,6 +62,7 @@ impl Peers {
 
     pub(crate) fn close(&mut self, peer: ReplicaId) {
         self.sessions.remove(&peer);
+        self.links.remove(&peer);
         self.statuses.lost(peer);
         self.alarms.on_disconnect(peer);
         self.users.forget(peer);
@@ -83,6 +88,16 @@ impl Peers {
 
     pub(crate) fn session(&self, peer: ReplicaId) -> Option<&Session> {
         self.sessions.get(&peer)
+    }
+
+    /// Returns the measurements of the session with a peer.
+    pub(crate) fn link(&mut self, peer: ReplicaId) -> &mut Link {
+        self.links.entry(peer).or_default()
+    }
+
+    /// Returns the largest [window](Link::window) of any link, in bytes.
+    pub(crate) fn widest_window(&self) -> usize {
+        self.links.values().map(Link::window).max().unwrap_or(0)
     }
 
     /// Returns whether this is the current session with a peer.

@@ -176,6 +176,11 @@ impl WaitingReads {
         Some(read)
     }
 
+    /// Returns the read batches that wait for a read index or for the headers up to it.
+    pub(crate) fn batches(&self) -> impl Iterator<Item = &ReadBatch> {
+        self.groups.iter().flat_map(|group| &group.batches).chain(&self.gathering)
+    }
+
     pub(crate) fn new_id(&mut self) -> ReadId {
         self.last_id += 1;
         ReadId::new(self.last_id)

@@ -95,6 +95,7 @@ impl Node {
     pub(super) fn begin_cycle(&mut self) -> Result<(), Fault> {
         let Node { core, recovery, .. } = self;
         core.cx.begin_cycle();
+        self.throttle.cycle_began(core.cx.elapsed());
         if core.ordering.has_unread_wal() {
             return Ok(());
         }
@@ -198,12 +199,14 @@ impl Node {
         out_of_order.execute_own_batches()?;
         out_of_order.execute_new_commands()?;
         reads.release(core, recovery)?;
+        recovery.prefetch_waiting(core, reads);
         // Writes and reads have now named the keys that they wait for.
         recovery.pull(core);
         for (proxy, batch, reply) in recovery.end_hold(core) {
             self.submit(proxy, batch, reply);
         }
 
+        self.throttle.cycle_ended(self.core.cx.elapsed());
         let (configuration, engine) = (self.core.configuration(), &self.core.cx.engine);
         self.core.ordering.divergence.check_majority(configuration, engine)?;
         self.checkpoints.digests.compare(configuration, engine)

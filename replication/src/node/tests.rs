@@ -28,6 +28,7 @@ mod learner;
 pub(crate) mod log_capture;
 mod members;
 mod membership_during_recovery;
+mod network_delay;
 mod out_of_order;
 mod overwrites;
 mod parallel;

@@ -8,7 +8,7 @@ use super::message::Request;
 use std::collections::BTreeMap;
 
 /// Maximum number of requests in flight.
-const MAX_ASKED: usize = 512;
+pub(super) const MAX_ASKED: usize = 512;
 
 #[derive(Debug)]
 struct Asked {
@@ -24,6 +24,8 @@ struct Asked {
 pub(super) struct Fetch {
     asked: BTreeMap<Request, Asked>,
     count: u64,
+    /// Bytes of decided payloads to keep in flight because of the network's delay.
+    pub(super) window: u64,
 }
 
 impl Fetch {

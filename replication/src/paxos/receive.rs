@@ -2,6 +2,7 @@
 
 use super::admission::{AdmissionState, Fit, Role, Verdict};
 use super::configuration::{Ballot, ReplicaId};
+use super::fetch::MAX_ASKED;
 use super::message::{Envelope, Heartbeat, Message, Request, Sign};
 use super::object::{self, Object};
 use super::protocol::Protocol;
@@ -14,8 +15,8 @@ use std::collections::BTreeMap;
 
 /// Maximum ballot increments per attempt to pre-empt a rival. A larger gap needs another message.
 const MAX_OUTBIDS: usize = 64;
-/// Maximum number of missing payloads of decided headers requested at a time. More would arrive in a burst that delays
-/// all other work on both sides.
+/// Maximum number of missing payloads of decided headers requested at a time, unless more fit in the fetch window. On
+/// a short link, more would arrive in a burst that delays all other work on both sides.
 const MAX_INCOMPLETE: usize = 32;
 /// Byte limit for those payloads. The first two are requested regardless.
 const MAX_INCOMPLETE_BYTES: u64 = 16 << 20;
@@ -275,6 +276,11 @@ impl Protocol {
         self.with_object(|object| object.handle_incoming(message));
     }
 
+    /// Sets how many bytes of missing payloads to keep in flight because of the network's delay.
+    pub fn set_fetch_window(&mut self, bytes: usize) {
+        self.fetch.window = bytes as u64;
+    }
+
     /// Requests the payloads and checkpoints that block this replica.
     pub(super) fn ask(&mut self) {
         let mut needs = Vec::new();
@@ -296,12 +302,14 @@ impl Protocol {
             urgent = needs.len();
             let first = self.role.promise.replica().filter(|leader| *leader != self.own);
             let is_here = |id: &BatchId| state.payload(id).is_some();
-            let oldest = first_incomplete(&mut self.incomplete, MAX_INCOMPLETE, is_here);
+            let most = if self.fetch.window > 0 { MAX_ASKED } else { MAX_INCOMPLETE };
+            let oldest = first_incomplete(&mut self.incomplete, most, is_here);
             let mut bytes = 0;
             for (number, (instance, id)) in oldest.into_iter().enumerate() {
                 let entry = self.configuration.len_at(instance).and_then(|len| state.entry(len.checked_sub(1)?));
                 bytes += entry.map_or(0, |(entry, _)| entry.payload_len());
-                if number >= 2 && bytes > MAX_INCOMPLETE_BYTES {
+                if number >= 2 && bytes > MAX_INCOMPLETE_BYTES || number >= MAX_INCOMPLETE && bytes > self.fetch.window
+                {
                     break;
                 }
                 needs.push((Request::Payload { id, instance }, first));

@@ -35,6 +35,7 @@ use crate::core::context::output::ReadSet;
 use crate::core::execution::partial_batch::keys_of_command;
 use crate::core::ordering::batches::STATE_REPLACED;
 use crate::core::peers::message::handoff::Handoff;
+use crate::core::reads::WaitingReads;
 use crate::paxos::{Delivered, DeliveredContent, ReplicaId, Request, SessionNumber};
 use crate::recovery::phase::{DonorRequest, Phase, Trigger};
 use crate::types::deduplication::Verdict;
@@ -104,6 +105,14 @@ impl Recovery {
         let Some(handoff) = self.phase.handoff_mut() else { return };
         let keys = reads.iter().flat_map(|read| if let ReadSet::Keys(keys) = read { &keys[..] } else { &[] });
         handoff.prefetch(keys.map(|key| key.hash), now);
+    }
+
+    /// At the start of a hand-off, requests the keys of the reads and batches that arrived before it.
+    pub(crate) fn prefetch_waiting(&mut self, core: &Core, reads: &WaitingReads) {
+        if self.phase.handoff_mut().is_some_and(ActiveHandoff::take_is_new) {
+            reads.batches().for_each(|batch| self.prefetch_reads(&batch.read_sets, core.cx.now));
+            core.ordering.batches.iter().for_each(|batch| self.prefetch_batch(&core.cx, &batch.commands));
+        }
     }
 
     /// Requests the keys of a new local batch while it is being ordered. Keys that it only overwrites are not needed.

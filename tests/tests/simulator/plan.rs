@@ -169,6 +169,7 @@ impl Plan {
                 busy_keys: 1,
                 part: [1, 512, 64 << 10][(self.seed / 17 % 3) as usize],
                 per_tick: [1, 4 << 10, 1 << 20][(self.seed / 19 % 3) as usize],
+                max_pause: 4,
                 cut_after: [1, 10, 1000][(self.seed / 23 % 3) as usize],
             },
         }

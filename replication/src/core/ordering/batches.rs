@@ -140,6 +140,10 @@ impl OwnBatches {
         self.outstanding.get(id)
     }
 
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Outstanding> {
+        self.outstanding.values()
+    }
+
     /// Removes a batch that is being executed.
     pub(crate) fn take(&mut self, id: &BatchId) -> Option<Outstanding> {
         self.outstanding.remove(id)

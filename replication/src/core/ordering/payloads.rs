@@ -23,7 +23,7 @@ const BUSY_GRACE: u64 = 200;
 
 /// An awaited payload.
 struct Want {
-    /// The tick at which the wait began, or of the last request.
+    /// The tick at which the wait began, or at which the response to the last request was due.
     since: u64,
     /// The peer that was asked last.
     asked: Option<ReplicaId>,
@@ -111,9 +111,9 @@ impl Payloads {
         self.wanted.get(&id).is_none_or(|want| !is_sent && want.asked.is_none() || now >= want.since + grace)
     }
 
-    /// Records that a payload is being requested from `peer`.
-    pub(crate) fn asks(&mut self, peer: ReplicaId, id: BatchId, now: u64) {
-        self.wanted.insert(id, Want { since: now, asked: Some(peer) });
+    /// Records that a payload is being requested from `peer`, and should arrive by the tick `due`.
+    pub(crate) fn asks(&mut self, peer: ReplicaId, id: BatchId, due: u64) {
+        self.wanted.insert(id, Want { since: due, asked: Some(peer) });
     }
 
     pub(crate) fn last_asked(&self, id: &BatchId) -> Option<ReplicaId> {

@@ -38,8 +38,8 @@ use skink_engine::wal;
 use skink_engine::wal::{FrameKind, LogFiles, LogScan};
 use std::collections::BTreeMap;
 
-/// Ticks to wait for a donor's answer before reading the whole WAL.
-const TIMEOUT: u64 = 3;
+/// Ticks to wait for a donor's answer before reading the whole WAL. With TCP and TLS, it takes four round trips.
+const TIMEOUT: u64 = 20;
 
 /// Which replica a data directory belongs to.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -29,6 +29,7 @@ use serde::{Deserialize, Serialize};
 use skink_engine::command;
 use skink_engine::position::Instance;
 use std::sync::Arc;
+use std::time::Duration;
 use thiserror::Error;
 
 /// Size in bytes from which the headers of a Paxos message borrow their digests from it instead of copying them. One
@@ -87,6 +88,10 @@ pub enum PeerMessage {
     Summary(LogSummary),
     /// The receiver's summary contradicts the sender's log at this instance; the last message of a session.
     Diverged(Instance),
+    /// Measures the round-trip time. Carries the sender's monotonic time.
+    Ping(Duration),
+    /// The response to `Ping`, with the same time.
+    Pong(Duration),
 }
 
 impl From<Handoff> for PeerMessage {
@@ -167,6 +172,8 @@ mod kind {
     pub const USERS: u8 = 19;
     pub const ADDRESSES: u8 = 20;
     pub const OVERDUE: u8 = 21;
+    pub const PING: u8 = 22;
+    pub const PONG: u8 = 23;
 }
 
 #[derive(Serialize, Deserialize)]
@@ -217,6 +224,8 @@ impl PeerMessage {
             }
             PeerMessage::Summary(summary) => (extend(head(kind::SUMMARY), summary), none),
             PeerMessage::Diverged(instance) => (extend(head(kind::DIVERGED), instance), none),
+            PeerMessage::Ping(sent) => (extend(head(kind::PING), sent), none),
+            PeerMessage::Pong(sent) => (extend(head(kind::PONG), sent), none),
             PeerMessage::Change(change) => (extend(head(kind::CHANGE), change), none),
             PeerMessage::ChangeRefused { configuration, why } => {
                 (extend(head(kind::CHANGE_REFUSED), &(configuration, why)), none)
@@ -280,6 +289,8 @@ impl PeerMessage {
             kind::HANDOFF => PeerMessage::Handoff(handoff(&rest)?),
             kind::SUMMARY => PeerMessage::Summary(whole(&rest)?),
             kind::DIVERGED => PeerMessage::Diverged(whole(&rest)?),
+            kind::PING => PeerMessage::Ping(whole(&rest)?),
+            kind::PONG => PeerMessage::Pong(whole(&rest)?),
             kind::CHANGE => PeerMessage::Change(whole(&rest)?),
             kind::CHANGE_REFUSED => {
                 let (configuration, why) = whole(&rest)?;

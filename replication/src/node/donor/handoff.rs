@@ -7,7 +7,7 @@ use super::Source;
 use crate::cluster::metadata::fast_forward::FastForward;
 use crate::core::checkpoint::Checkpoints;
 use crate::core::context::output::Channel;
-use crate::core::peers::message::handoff::{Handoff, MAX_ANSWERS, Versions, VersionsWriter};
+use crate::core::peers::message::handoff::{Handoff, MAX_ANSWERS, MAX_CHUNKS, Versions, VersionsWriter};
 use crate::core::{Core, SMALL_BACKLOG};
 use crate::node::donor::chunk_reader::{ChunkQuery, ChunkReader, ChunkResult};
 use crate::node::donor::throttle::RecoveryThrottle;
@@ -36,8 +36,6 @@ const SMALL_ANSWER: usize = 128 << 10;
 /// A response is split after the key that brings it to this size in bytes. Even with the largest value it then fits in
 /// one message.
 const LARGE_ANSWER: usize = 512 << 10;
-/// Maximum number of outstanding chunk requests per peer.
-const MAX_CHUNKS: usize = 64;
 /// Maximum number of chunks being read at once. Kept low because a chunk is charged to the throttle only once read.
 const MAX_BEGUN: usize = 2;
 

@@ -7,6 +7,8 @@
 
 use super::Source;
 use crate::core::Core;
+use crate::core::context::output::Channel;
+use crate::core::peers::message::PeerMessage;
 use crate::node::donor::payload_reader::{PayloadReader, Wanted};
 use crate::paxos::{Event, ReplicaId, Request};
 use crate::types::header::BatchId;
@@ -86,13 +88,13 @@ impl PayloadDonor {
         for need in [Need::Urgent, Need::Old] {
             for _ in 0..MAX_READ {
                 match self.reader(need).and_then(PayloadReader::take) {
-                    Some((wanted, Some(bytes))) => send(source, wanted, bytes),
-                    Some((wanted, None)) => read_and_send(source, wanted)?,
+                    Some((wanted, Some(bytes))) => send(source, wanted, bytes, need),
+                    Some((wanted, None)) => read_and_send(source, wanted, need)?,
                     None => break,
                 }
             }
         }
-        while source.throttle.has_capacity()
+        while source.throttle.has_replay_capacity()
             && self.reader(Need::Old).map_or(0, |reader| reader.in_flight()) < MAX_READING
             && let Some((peer, id, instance)) = self.queued.pop_front()
         {
@@ -115,21 +117,26 @@ impl PayloadDonor {
         } else if ordering.wal.is_written(wanted.position)
             && !self.reader(need).is_some_and(|reader| reader.ask(wanted))
         {
-            read_and_send(source, wanted)?;
+            read_and_send(source, wanted, need)?;
         }
         Ok(())
     }
 }
 
-fn send(source: &mut Source<'_>, wanted: Wanted, bytes: Bytes) {
-    source.throttle.charge(bytes.len());
-    source.core.cx.send_payload(wanted.peer, wanted.id, bytes);
+fn send(source: &mut Source<'_>, wanted: Wanted, bytes: Bytes, need: Need) {
+    source.throttle.charge_replay(bytes.len());
+    let (cx, Wanted { peer, id, .. }) = (&mut source.core.cx, wanted);
+    match need {
+        Need::Urgent => cx.send_payload(peer, id, bytes),
+        // However small they are, a window of them must not delay Paxos messages.
+        Need::Old => cx.send_on(Channel::Payload, peer, &PeerMessage::Payload { id, bytes }),
+    }
 }
 
-fn read_and_send(source: &mut Source<'_>, wanted: Wanted) -> Result<(), Fault> {
+fn read_and_send(source: &mut Source<'_>, wanted: Wanted, need: Need) -> Result<(), Fault> {
     let (files, Wanted { id, position, .. }) = (source.core.cx.engine.log_files(), wanted);
     match BodyReader::new(files).read(position) {
-        Ok(bytes) => send(source, wanted, bytes.into()),
+        Ok(bytes) => send(source, wanted, bytes.into(), need),
         // A background checkpoint has just trimmed the payload. The peer asks again and receives that checkpoint.
         Err(_) if position < files.start()? => {}
         // Another copy has replaced this one since the request.

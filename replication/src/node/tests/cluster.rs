@@ -21,7 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const TICK: Duration = Duration::from_millis(10);
-const ENGINE: EngineOptions = EngineOptions {
+pub(super) const ENGINE: EngineOptions = EngineOptions {
     segments: 2,
     log_file_len: 1 << 20,
     max_value_len: 1 << 10,
@@ -97,6 +97,7 @@ fn options() -> NodeOptions {
             lag: 100,
             part: 1 << 10,
             per_tick: 1 << 20,
+            max_pause: 4,
             cut_after: 20,
             ..HandoffOptions::default()
         },
@@ -258,6 +259,22 @@ impl Cluster {
                 return;
             }
         }
+    }
+
+    /// Like `tick`, but the clocks advance, and each message other than a heartbeat takes one tick to arrive.
+    pub(super) fn tick_with_delay(&mut self) {
+        for own in self.running() {
+            self.machines[&own].clock.advance(TICK.as_millis() as u64);
+            self.receive(own).unwrap();
+        }
+        let mut sent = BTreeMap::new();
+        self.wires.clear();
+        for own in self.running() {
+            self.node(own.get()).tick().unwrap();
+            (0..1000).find(|_| !self.cycle(own));
+            sent.append(&mut self.wires);
+        }
+        self.wires = sent;
     }
 
     /// Lets replicas that know no leader ask their peers for the configuration.

@@ -31,6 +31,8 @@ fn with_one_back() -> (Cluster, Vec<String>) {
 #[test]
 fn fast_forward_skips_deferred_wal_scan() {
     let (mut cluster, keys) = with_one_back();
+    // A distant donor takes a while to answer.
+    (0..10).for_each(|_| cluster.node(3).tick().unwrap());
     cluster.put(3, "new");
     let (here, there) =
         (cluster.node(3).core.ordering.wal.frame_bytes(), cluster.node(1).core.ordering.wal.frame_bytes());

@@ -78,7 +78,7 @@ fn full_scan_starts_at_last_fast_forward() {
         interrupt(&mut cluster, Cluster::kill);
         // The peers connect too late for the scan to be skipped.
         cluster.cut_off(3);
-        cluster.run(10);
+        cluster.run(25);
         assert!(!cluster.node(3).has_unread_wal());
         bytes.push(decoded(&mut cluster));
         assert!(bytes[round] <= bytes[0] * 3 / 2, "bytes of frames decoded by each start: {bytes:?}");

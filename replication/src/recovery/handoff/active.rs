@@ -4,12 +4,13 @@ mod apply;
 
 use super::RETRY_TICKS;
 use crate::core::context::Context;
-use crate::core::peers::message::handoff::{Handoff, MAX_ANSWERS};
+use crate::core::peers::message::handoff::{Handoff, MAX_ANSWERS, MAX_CHUNKS};
 use crate::paxos::ReplicaId;
 use crate::recovery::HandoffReport;
 use rustc_hash::FxHashSet;
 use skink_engine::key::KeyHash;
 use skink_engine::position::Instance;
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// Donor timeout: ticks of silence after which another replica is asked.
@@ -96,6 +97,8 @@ pub(crate) struct ActiveHandoff {
     asked: Vec<KeyRequest>,
     /// The tick at which a later cut was requested because the peers have trimmed the headers after this one.
     gap: Option<u64>,
+    /// Whether the requests that predate this hand-off have yet to name their keys.
+    is_new: bool,
     /// The tick of the last request from a local client.
     served: u64,
     /// The tick at which the hand-off began.
@@ -131,6 +134,7 @@ impl ActiveHandoff {
             newly_wanted: 0,
             asked: Vec::new(),
             gap: None,
+            is_new: true,
             served: now,
             opened: now,
             heard: now,
@@ -215,6 +219,11 @@ impl ActiveHandoff {
             }
         }
         has_all
+    }
+
+    /// Returns `true` on the first call.
+    pub(crate) fn take_is_new(&mut self) -> bool {
+        std::mem::take(&mut self.is_new)
     }
 
     /// Records a client request, and requests its keys.
@@ -386,6 +395,17 @@ impl ActiveHandoff {
         }
     }
 
+    /// Records the response to a chunk request, with `bytes` bytes of versions. A donor answers in order, so the
+    /// requests behind this one are not late.
+    fn chunk_arrived(&mut self, cx: &mut Context, segment: u16, bytes: usize) {
+        let Some(ChunkRequest { peer, since, .. }) = self.in_flight.remove(&segment) else { return };
+        let behind = self.in_flight.values_mut().filter(|request| request.peer == peer && request.since >= since);
+        behind.for_each(|request| request.heard = cx.now);
+        // Count a full chunk, because the next one may be full.
+        let time = cx.elapsed();
+        cx.peers.link(peer).on_response(bytes.max(cx.options.handoff.part), time);
+    }
+
     /// Queues timed-out requests again, and drops the secondary donors that failed to answer.
     fn forget_late(&mut self, now: u64) {
         let late = |request: &ChunkRequest| now.saturating_sub(request.heard) >= RETRY_TICKS;
@@ -424,12 +444,17 @@ impl ActiveHandoff {
         }
         // Background chunks would delay the first client requests, both here and on the donor.
         let may_begin = has_answered || now.saturating_sub(self.opened) >= FIRST_TICKS;
-        let window = if may_begin && accepts_chunks { self.window(now) } else { 0 };
-        let load = |peer| self.in_flight.values().filter(|request| request.peer == peer).count();
-        let mut donors: Vec<_> = self.all_donors().into_iter().map(|(peer, cut)| (load(peer), peer, cut)).collect();
+        if !may_begin || !accepts_chunks {
+            return;
+        }
+        let mut room = |peer| {
+            let window = cx.peers.link(peer).responses_in_window().clamp(self.window(now), MAX_CHUNKS);
+            window.saturating_sub(self.in_flight.values().filter(|request| request.peer == peer).count())
+        };
+        let mut donors: Vec<_> = self.all_donors().into_iter().map(|(peer, cut)| (room(peer), peer, cut)).collect();
         for (number, next) in self.segments.iter().enumerate() {
             let segment = number as u16;
-            if self.in_flight.len() >= window * donors.len() {
+            if donors.iter().all(|(room, ..)| *room == 0) {
                 break;
             }
             if *next >= END || self.in_flight.contains_key(&segment) {
@@ -438,9 +463,9 @@ impl ActiveHandoff {
             // Pick the least loaded replica, preferring the primary donor.
             let free = donors
                 .iter_mut()
-                .filter(|(load, peer, _)| *load < window && (*peer == donor || !self.primary_only.contains(&segment)));
-            let Some((load, peer, instance)) = free.min_by_key(|(load, ..)| *load) else { continue };
-            *load += 1;
+                .filter(|(room, peer, _)| *room > 0 && (*peer == donor || !self.primary_only.contains(&segment)));
+            let Some((room, peer, instance)) = free.min_by_key(|(room, ..)| Reverse(*room)) else { continue };
+            *room -= 1;
             self.in_flight.insert(segment, ChunkRequest { peer: *peer, since: now, heard: now });
             cx.send(
                 *peer,
@@ -449,8 +474,8 @@ impl ActiveHandoff {
         }
     }
 
-    /// Returns how many chunks may be in flight per donor. Local clients may have to wait for all of them, so the
-    /// window is one while clients are active. That halves throughput on a high-latency link, so it applies only for a
+    /// Returns how many chunks may be in flight per donor on a link without delay. Local clients may have to wait for
+    /// all of them, so the window is one while clients are active. That lowers throughput, so it applies only for a
     /// limited time.
     fn window(&self, now: u64) -> usize {
         let is_asked = now.saturating_sub(self.served) < QUIET_TICKS;

@@ -23,6 +23,8 @@ use skink_engine::position::{Instance, Revision};
 
 /// Bytes of versions at which the donor stops answering a key request. The receiver then requests the remaining keys.
 pub(crate) const MAX_ANSWERS: usize = 1 << 20;
+/// Maximum number of outstanding chunk requests per donor and receiver.
+pub(crate) const MAX_CHUNKS: usize = 128;
 /// Bytes that precede a version's key.
 const HEAD_LEN: usize = 24;
 

@@ -75,6 +75,7 @@ fn samples() -> Vec<PeerMessage> {
     samples.push(PeerMessage::Users(UsersFingerprint([1, 2, 3, 4, 5, 6, 7, 8])));
     samples.push(addresses("db.example"));
     samples.push(PeerMessage::Overdue(vec![crate::paxos::ReplicaId::new(3).unwrap()]));
+    samples.extend([PeerMessage::Ping, PeerMessage::Pong].map(|kind| kind(std::time::Duration::from_millis(1500))));
     samples
 }
 

@@ -130,7 +130,7 @@ impl ActiveHandoff {
             return Ok(());
         }
         self.segments[segment.index()] = end;
-        self.in_flight.remove(&segment.0);
+        self.chunk_arrived(&mut core.cx, segment.0, chunk.versions.len());
         let is_missing = |hash: &&KeyHash| u64::from(hash.digest()) < end && !self.pulled.contains(hash);
         let left_out: Vec<KeyHash> = left_out.iter().filter(is_missing).copied().collect();
         self.left_out.extend(&left_out);

@@ -148,9 +148,12 @@ impl KeyDigests {
     }
 
     fn search(&self, digest: u32, runs: &[Range<usize>]) -> Option<usize> {
-        runs.iter()
-            .filter(|run| !run.is_empty())
-            .find_map(|run| Some(run.start + position_of(digest, &self.encoded.digests()[run.clone()])?))
+        runs.iter().filter(|run| !run.is_empty()).find_map(|run| {
+            let digests = &self.encoded.digests()[run.clone()];
+            let near = narrow(digest, digests);
+            let at = digests[near.clone()].binary_search_by_key(&digest, |bytes| u32::from_le_bytes(*bytes)).ok()?;
+            Some(run.start + near.start + at)
+        })
     }
 
     /// Returns the digest at an index.
@@ -164,23 +167,26 @@ impl KeyDigests {
     }
 }
 
-/// Finds a digest among ascending ones. They are spread evenly, so two interpolations nearly always come within a few
-/// positions, and miss the CPU cache a third as often as a binary search.
-fn position_of(digest: u32, digests: &[[u8; 4]]) -> Option<usize> {
+/// Returns the part of these ascending digests that may hold `digest`. They are spread evenly, so two interpolations
+/// usually come within a few positions. For a thousand digests, that halves the time of a binary search.
+fn narrow(digest: u32, digests: &[[u8; 4]]) -> Range<usize> {
+    const FEW: usize = 128;
     const NEAR: usize = 8;
     let (len, at) = (digests.len(), |index: usize| u32::from_le_bytes(digests[index]));
+    if len < FEW {
+        return 0..len;
+    }
     let distance = |from: u32| (((i64::from(digest) - i64::from(from)) * len as i64) >> 32) as isize;
     let guess = distance(0) as usize;
     let guess = guess.saturating_add_signed(distance(at(guess))).min(len - 1);
     let (low, high) = (guess.saturating_sub(NEAR), (guess + NEAR).min(len - 1));
-    let range = if digest < at(low) {
+    if digest < at(low) {
         0..low
     } else if digest > at(high) {
         high..len
     } else {
         low..high + 1
-    };
-    Some(range.start + digests[range].binary_search_by_key(&digest, |bytes| u32::from_le_bytes(*bytes)).ok()?)
+    }
 }
 
 #[cfg(test)]
@@ -197,8 +203,8 @@ mod tests {
     proptest! {
         #[test]
         fn keys_are_unique_and_classified_by_access(
-            touches in vec((0_u32..256, select(&TOUCHES)), 0..400),
-            (shift, base) in (20..=24, any::<u32>()),
+            touches in vec((0_u32..1024, select(&TOUCHES)), 0..1500),
+            (shift, base) in (18..=22, any::<u32>()),
         ) {
             let touches = touches.into_iter().map(|(key, touch)| ((key << shift) ^ (base << 1), touch));
             let mut expected = BTreeMap::new();

@@ -59,19 +59,27 @@ impl Balance {
     }
 }
 
-/// Grants the permits of a server, first come, first served.
+/// Grants the permits of a server. Writes of similar weight queue together, and those classes take turns.
 pub(crate) struct Throttle {
+    /// One queue for each power of two from a quantum to `MAX_IN_FLIGHT`. Only its first write joins `queue`.
+    classes: [Mutex<()>; (MAX_IN_FLIGHT / QUANTUM).ilog2() as usize + 1],
     queue: Mutex<()>,
     in_flight: Arc<Semaphore>,
 }
 
 impl Throttle {
     pub(crate) fn new() -> Throttle {
-        Throttle { queue: Mutex::new(()), in_flight: Arc::new(Semaphore::new(MAX_IN_FLIGHT as usize)) }
+        let in_flight = Arc::new(Semaphore::new(MAX_IN_FLIGHT as usize));
+        Throttle { classes: Default::default(), queue: Mutex::new(()), in_flight }
+    }
+
+    fn class(&self, weight: u64) -> &Mutex<()> {
+        &self.classes[(weight.clamp(QUANTUM, MAX_IN_FLIGHT) / QUANTUM).ilog2() as usize]
     }
 
     /// Returns a permit for `weight` if that takes no waiting. `debt` is the storage debt in percent.
     pub(crate) fn try_admit(&self, weight: u64, debt: u64) -> Option<Permit> {
+        let _first_of_class = self.class(weight).try_lock().ok()?;
         let _first = self.queue.try_lock().ok().filter(|_| debt < MAX_DEBT)?;
         Arc::clone(&self.in_flight).try_acquire_many_owned(weight.min(MAX_IN_FLIGHT) as u32).ok()
     }
@@ -81,6 +89,7 @@ impl Throttle {
     pub(crate) async fn admit(&self, weight: u64, debt: impl Fn() -> u64, timeout: Duration) -> Permit {
         let acquire = |weight: u64| Arc::clone(&self.in_flight).acquire_many_owned(weight.min(MAX_IN_FLIGHT) as u32);
         let in_turn = async {
+            let _first_of_class = self.class(weight).lock().await;
             let _first = self.queue.lock().await;
             let (began, permit) = (Instant::now(), acquire(weight).await);
             // Small writes have waited as long, and must get through all replicas before this one blocks them again.
@@ -139,6 +148,19 @@ mod tests {
             drop(throttle.admit(quanta * QUANTUM, poll, Duration::from_secs(60)).await);
             assert_eq!(polls.get(), expected);
         }
+    }
+
+    #[tokio::test]
+    async fn lighter_write_waits_for_only_one_of_many_heavier_ones() {
+        let (throttle, admitted) = (Throttle::new(), Cell::new(0));
+        let first = throttle.try_admit(MAX_IN_FLIGHT, 0).unwrap();
+        let turn = async |weight| {
+            let _permit = throttle.admit(weight, || 0, Duration::from_secs(60)).await;
+            admitted.replace(admitted.get() + 1)
+        };
+        let heavy = || turn(2 * MAX_IN_FLIGHT);
+        let turns = tokio::join!(biased; heavy(), heavy(), heavy(), turn(QUANTUM), async { drop(first) });
+        assert_eq!(turns, (0, 2, 3, 1, ()));
     }
 
     #[tokio::test]

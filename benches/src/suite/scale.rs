@@ -210,7 +210,11 @@ impl Run<'_> {
                 figures.push(Measurement::new(format!("{name}-per-key"), "bytes", bytes as f64 / keys as f64));
             }
             cluster.kill(0);
-            figures.push(Measurement::time("first-reply", scenario::first_reply(cluster, 0, keys - 1)?));
+            let first_reply = scenario::first_reply(cluster, 0, keys - 1)?;
+            let start = std::time::Instant::now();
+            cluster.endpoint(0).request(&[b"APPEND", &cluster.workload().key(keys - 1), b"x"])?;
+            figures.push(Measurement::time("first-reply", first_reply));
+            figures.push(Measurement::time("first-update", first_reply + start.elapsed()));
             Ok(())
         });
     }

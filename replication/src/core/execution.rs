@@ -329,6 +329,11 @@ impl Execution {
         if self.are_installed { options.out_of_order_lag } else { options.out_of_order_lag / 32 }
     }
 
+    /// Returns whether every batch executed in order since startup was in the WAL by then.
+    pub(crate) fn has_only_replayed_wal(&self) -> bool {
+        self.totals.batches == 0 || self.executed() <= self.wal_end
+    }
+
     /// Returns whether this is a standalone replica that has finished replaying its WAL. With no peers it never falls
     /// behind again, and executes nothing out of order.
     pub(crate) fn is_standalone_replay_complete(&self, ordering: &Ordering) -> bool {

@@ -198,7 +198,7 @@ fn empty_replica_does_not_count_toward_quorum() {
 fn lagging_replica_receives_checkpoint() {
     let test = "lagging_replica_receives_checkpoint";
     let _watchdog = Watchdog::minutes(5, test);
-    let mut cluster = Cluster::start(&[SMALL, &["--checkpoint-log-mb", "1"]].concat());
+    let mut cluster = Cluster::start(&[SMALL, &["--checkpoint-log-mb", "1", "--recovery", "speedy"]].concat());
     let mut load = Load::new(&cluster, 2, seed(test));
     for round in 0..2 {
         let behind = if round == 0 { cluster.follower() } else { cluster.leader() };

@@ -57,6 +57,25 @@ fn first_read_takes_few_round_trips() {
 }
 
 #[test]
+fn replica_that_replays_its_wal_before_it_connects_still_asks_for_a_donor() {
+    let mut cluster = Cluster::of(3, RecoveryMode::Handoff);
+    (0..3).for_each(|_| cluster.put(1, "early"));
+    cluster.run(30);
+    cluster.kill(3);
+    cluster.cut_off(3);
+    for number in [1, 2] {
+        cluster.node(number).core.cx.options.checkpoint_log_bytes = u64::MAX;
+    }
+    write(&mut cluster, &busy(120));
+    cluster.start(3);
+    cluster.until("the WAL is replayed", |cluster| cluster.node(3).counts().0 == 3);
+    cluster.heal();
+    assert!(cluster.node(3).recovery.phase().is_seeking_donor());
+    cluster.check_equal(&[1, 2, 3]);
+    assert!(cluster.node(3).handoff().is_some());
+}
+
+#[test]
 fn keys_of_waiting_requests_are_fetched_as_soon_as_a_donor_answers() {
     let mut cluster = restarted(RecoveryMode::Handoff, 300);
     let read = cluster.touches("busy/1");

@@ -153,7 +153,7 @@ impl Recovery {
 
     /// Asks a newly connected peer to act as donor, if this replica has just started.
     pub(super) fn seek_donor_at(&mut self, core: &mut Core, peer: ReplicaId) {
-        let has_just_started = core.execution.totals().batches == 0 && !self.speedy.has_executed();
+        let has_just_started = core.execution.has_only_replayed_wal() && !self.speedy.has_executed();
         let lacks_donor = self.phase.handoff().is_some_and(|handoff| handoff.donor().is_none());
         let is_first = has_just_started && self.search.asked.is_none() && (lacks_donor || self.wants_donor(core));
         if is_first || self.phase.request().is_some_and(|request| request.peer.is_none()) {

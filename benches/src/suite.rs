@@ -337,7 +337,7 @@ impl<'a> Run<'a> {
             let options = replay_options(mode, settings.missed());
             settings.start(settings.contender(mode, System::Skink, 3).options(options))
         };
-        let rate = match start("handoff").and_then(|mut cluster| recovery::peak(&mut cluster, 2 * settings.missed())) {
+        let rate = match start("handoff").and_then(|mut cluster| recovery::peak(&mut cluster, settings.missed())) {
             Ok(peak) => LOAD_SHARE * peak,
             Err(error) => return self.results.add_failure("peak", &error),
         };

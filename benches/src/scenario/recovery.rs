@@ -63,15 +63,20 @@ fn main_load(cluster: &mut Cluster, follower: usize) -> Load {
     Load { on_error: OnError::Retry, ..load }
 }
 
-/// Measures the throughput of the main load without a rate limit, over a checkpoint and at least `commands` commands.
+/// Measures the throughput that the main load sustains without a rate limit: the lowest of three runs of `commands`
+/// commands, of which the first includes a checkpoint. A burst can be much faster, because compaction starts later.
 pub fn peak(cluster: &mut Cluster, commands: u64) -> Result<f64> {
     let follower = cluster.follower()?;
-    let load = main_load(cluster, follower);
-    let (outcome, ()) = cluster.under_load(&load, |cluster, control| {
-        cluster.checkpoint()?;
-        cluster.wait_for("the load", |_| control.answered() >= commands)
-    })?;
-    Ok(outcome.throughput())
+    (0..3).try_fold(f64::INFINITY, |lowest, run| {
+        let load = main_load(cluster, follower);
+        let (outcome, ()) = cluster.under_load(&load, |cluster, control| {
+            if run == 0 {
+                cluster.checkpoint()?;
+            }
+            cluster.wait_for("the load", |_| control.answered() >= commands)
+        })?;
+        Ok(lowest.min(outcome.throughput()))
+    })
 }
 
 /// Kills a follower, and measures its recovery.

@@ -69,6 +69,8 @@ pub fn after_writes(cluster: &mut Cluster, writes: u64, is_cold: bool) -> Result
     let first_reply = Measurement::time("first-reply", start.elapsed());
     let next_reads = Measurement::time("next-reads", cluster.run(&reads)?.elapsed);
     cluster.wait_until_ready()?;
-    let up_to_date = endpoint.info()?.get("recovery_up_to_date_ms").ok_or("INFO has no recovery time")?.parse()?;
+    let up_to_date = || endpoint.info().ok()?.get("recovery_up_to_date_ms")?.parse::<f64>().ok();
+    cluster.wait_for("the end of the replay", |_| up_to_date().is_some())?;
+    let up_to_date = up_to_date().ok_or("INFO has no recovery time")?;
     Ok(vec![first_reply, next_reads, Measurement::new("up-to-date", "ms", up_to_date)])
 }

@@ -18,12 +18,16 @@
 // The families.
 pub mod bitmap;
 pub mod database;
+pub mod hash;
 pub mod keyspace;
+pub mod list;
+pub mod set;
 pub mod string;
 mod transaction;
 
 // What they share.
 mod budget;
+pub mod collection;
 mod description;
 mod evaluation;
 mod float;
@@ -34,7 +38,10 @@ mod pattern;
 mod pending;
 mod range;
 mod reply;
+mod sequence;
 mod shared;
+mod tree;
+mod varint;
 mod view;
 
 #[cfg(test)]
@@ -43,10 +50,12 @@ mod tests;
 pub use bitmap::BitmapCommand;
 pub use budget::{Limit, MAX_EFFECTS, MAX_REPLY_LEN, MAX_WORK, MAX_WRITTEN_LEN};
 pub use database::DatabaseCommand;
-pub use description::{Access, Description, Estimate, Footprint, Keys, Usage};
+pub use description::{Access, Description, Estimate, Footprint, Keys, Size, Usage};
 pub use evaluation::{Context, Effect, Effects, Outcome, evaluate};
 pub use float::Float;
+pub use hash::HashCommand;
 pub use keyspace::KeyspaceCommand;
+pub use list::ListCommand;
 pub use local_read::ReadTime;
 pub(crate) use local_read::read_local;
 pub use options::{Condition, Expiry, Unmet};
@@ -54,9 +63,12 @@ pub use pattern::{Matcher, Pattern};
 pub use pending::PendingWrite;
 pub use range::{Order, Range, RangeQuery};
 pub use reply::{CommandError, Corruption, Entry, Reply, Versioned};
+pub use sequence::{Form, Item, Sequence};
+pub use set::SetCommand;
 pub use shared::{bytes as shared_bytes, share};
 pub use string::{Put, PutMode, StringCommand};
 pub use transaction::{Precondition, Transaction};
+pub use tree::{Head, TreeId, max_record_value_len};
 pub use view::{Stored, View, Walk};
 
 use crate::key::Space;
@@ -99,6 +111,12 @@ pub enum Action {
     String(StringCommand),
     /// A command on the bits of strings.
     Bitmap(BitmapCommand),
+    /// A command on a hash.
+    Hash(HashCommand),
+    /// A command on lists.
+    List(ListCommand),
+    /// A command on sets.
+    Set(SetCommand),
 }
 
 /// A transaction is described and evaluated through its parts, so here it stands for a nested one.
@@ -112,6 +130,9 @@ impl Action {
             Action::Keyspace(command) => command.describe(),
             Action::String(command) => command.describe(),
             Action::Bitmap(command) => command.describe(),
+            Action::Hash(command) => command.describe(),
+            Action::List(command) => command.describe(),
+            Action::Set(command) => command.describe(),
         }
     }
 
@@ -123,6 +144,9 @@ impl Action {
             Action::Keyspace(command) => command.evaluate(cx),
             Action::String(command) => command.evaluate(cx),
             Action::Bitmap(command) => command.evaluate(cx),
+            Action::Hash(command) => command.evaluate(cx),
+            Action::List(command) => command.evaluate(cx),
+            Action::Set(command) => command.evaluate(cx),
         }
     }
 }
@@ -151,6 +175,16 @@ impl Command {
     #[inline]
     pub fn preconditions(&self) -> &[Precondition] {
         if let Action::Transaction(it) = &self.action { &it.preconditions } else { &[] }
+    }
+
+    /// Returns whether the command may read or write the nodes and anchors of collections, which no footprint names.
+    #[inline]
+    pub fn reaches_nodes(&self) -> bool {
+        self.parts().iter().any(|part| match &part.action {
+            Action::Transaction(_) | Action::Database(_) | Action::String(_) | Action::Bitmap(_) => false,
+            Action::Keyspace(command) => matches!(command.describe().keys, Keys::Transfer { .. }),
+            _ => true,
+        })
     }
 
     /// Returns whether this is a transaction.

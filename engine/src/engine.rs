@@ -59,7 +59,7 @@ use crate::backup::archive::Archive;
 use crate::checkpoint::Checkpoints;
 use crate::checkpoint::transfer::Receiver;
 use crate::command::{Access, Command, Reply};
-use crate::command::{Context, ReadTime, Stored};
+use crate::command::{Context, ReadTime, Size, Stored};
 use crate::directory::manifest::{Manifest, ProxyPosition};
 use crate::directory::{self, Directory, Format, OpenDirectory};
 use crate::env::Environment;
@@ -156,11 +156,11 @@ impl Engine {
         self.store.read(key, now_ms, f)
     }
 
-    /// Returns the length of a key's value in bytes, even if it has expired, without reading the value. Returns 0 if
-    /// the key is absent or its record is corrupt, and the maximum value length if the segment's lock is not available
+    /// Returns the size of a key's value, even if it has expired, without verifying the value. The size is 0 if the key
+    /// is absent or its record is corrupt, and the maximum value length if the segment's lock is not available
     /// promptly.
-    pub fn value_len(&self, key: Key<'_>) -> usize {
-        self.store.value_len(key)
+    pub fn size_of(&self, key: Key<'_>) -> Size {
+        self.store.size_of(key)
     }
 
     /// Returns the revision of a key's newest version, even if it is expired or a tombstone. Returns `None` if there is

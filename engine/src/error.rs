@@ -3,6 +3,7 @@
 //! A fault is local to this replica. A deterministic error that every replica computes, such as an unmet condition, is
 //! a reply instead ([`CommandError`](crate::command::CommandError)).
 
+use crate::key::KeyBuf;
 use std::io;
 use std::path::{Path, PathBuf};
 use thiserror::Error;
@@ -42,6 +43,10 @@ pub enum Fault {
         /// A description of the corruption.
         what: String,
     },
+    /// A hand-off has not yet delivered these nodes or anchors of a collection, and the command had no effect. The
+    /// caller requests them from the donor and retries.
+    #[error("a part of the collection has not been recovered yet")]
+    Missing(Vec<KeyBuf>),
     /// The request or the data directory was rejected. The caller shows the message, which tells the operator what to
     /// do.
     #[error("{0}")]

@@ -18,7 +18,7 @@ pub fn record_len(key_len: usize, value_len: usize) -> u64 {
     ((RECORD_HEAD_LEN + key_len + value_len) as u64).next_multiple_of(RECORD_ALIGN)
 }
 
-/// A namespace of keys. Spaces 0 to 15 are the databases; the formats reserve the higher numbers.
+/// A namespace of keys. Spaces 0 to 15 are the databases; the higher ones are internal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 #[serde(try_from = "u8")]
 pub struct Space(u8);
@@ -28,8 +28,18 @@ impl Space {
     pub const DEFAULT: Space = Space(0);
     /// The number of databases.
     pub const DATABASE_COUNT: u8 = 16;
+    /// The nodes of large collections.
+    pub const NODES: Space = Space(16);
+    /// For each collection with nodes, a record that names its key.
+    pub const ANCHORS: Space = Space(17);
     /// The number of spaces.
-    pub(crate) const COUNT: usize = Space::DATABASE_COUNT as usize;
+    pub(crate) const COUNT: usize = 18;
+
+    /// Returns whether clients can select this space.
+    #[inline]
+    pub fn is_database(self) -> bool {
+        self.0 < Space::DATABASE_COUNT
+    }
 
     /// Returns the database with this number, if there is one.
     pub fn database(number: i64) -> Option<Space> {
@@ -253,7 +263,7 @@ mod tests {
     #[test]
     fn unknown_space_is_rejected() {
         assert_eq!(postcard::from_bytes(&[15]).ok(), Space::databases().last());
-        assert!(postcard::from_bytes::<Space>(&[16]).is_err());
+        assert!(postcard::from_bytes::<Space>(&[Space::COUNT as u8]).is_err());
         assert_eq!([-1, 0, 16, 256].map(Space::database), [None, Some(Space::DEFAULT), None, None]);
     }
 

@@ -192,7 +192,12 @@ impl Segment {
         self.length.load(Ordering::Acquire)
     }
 
-    /// Returns the number of keys.
+    /// Returns the number of keys in the databases.
+    pub fn keys(&self) -> u64 {
+        Space::databases().map(|database| u64::from(self.count(database).keys)).sum()
+    }
+
+    /// Returns the number of live records, including the nodes and anchors of collections.
     pub fn live_records(&self) -> u64 {
         self.live_records.load(Ordering::Acquire)
     }

@@ -10,6 +10,7 @@ mod layout;
 mod pins;
 mod prefetch;
 mod range;
+mod snapshot;
 mod view;
 
 pub use handoff::{Among, Found, Version};
@@ -102,12 +103,12 @@ impl Store {
 
     /// Returns the number of keys, including expired keys that have not been swept.
     pub(crate) fn key_count(&self) -> u64 {
-        self.segments.iter().map(Segment::live_records).sum()
+        self.segments.iter().map(Segment::keys).sum()
     }
 
     /// Like [`Store::key_count`], but counts installed segments only.
     pub(crate) fn installed_key_count(&self) -> u64 {
-        self.segments.iter().filter(|segment| segment.is_installed()).map(Segment::live_records).sum()
+        self.segments.iter().filter(|segment| segment.is_installed()).map(Segment::keys).sum()
     }
 
     /// Returns the number of keys that have an expiry.

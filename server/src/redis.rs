@@ -32,7 +32,7 @@ pub use commands::clients::ClientFilter;
 pub use commands::transaction::transaction;
 pub use error::RequestError;
 pub(crate) use error::quote;
-pub use key_specs::KeySpec;
+pub use key_specs::{KeySpec, Search};
 pub use request::{
     BackupRequest, ClientAttribute, CommandFilter, CommandQuery, ConnectionRequest, Credentials, FileRange, Hello,
     Password, Request, StatementReply,

@@ -99,7 +99,7 @@ impl BitmapCommand {
                 (Keys::one(key), (Usage::Read, Cost { work_on_values: Some(each_byte), ..Cost::SMALL }))
             }
             Self::Combine { destination, sources, .. } => {
-                let keys = Keys::Transfer { sources, destination, database: None };
+                let keys = Keys::transfer(sources, destination);
                 (keys, (Usage::Read, Cost { work_on_values: Some(each_byte), ..Cost::REWRITES }))
             }
         };

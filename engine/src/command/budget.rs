@@ -72,11 +72,13 @@ impl Limit {
 pub(super) struct Budget {
     max_value_len: usize,
     spent: [u64; 5],
+    /// The number of tree ids given out.
+    pub(super) trees: u32,
 }
 
 impl Budget {
     pub(super) fn new(max_value_len: usize) -> Budget {
-        Budget { max_value_len, spent: Default::default() }
+        Budget { max_value_len, spent: Default::default(), trees: 0 }
     }
 
     /// Adds to what is spent, and fails if the total is over the limit.

@@ -9,7 +9,7 @@ use super::{
     Action, CommandError, Description, Entry, Keys, Limit, MAX_EFFECTS, MAX_RANGE_LIMIT, Pattern, Range, RangeQuery,
     Reply, Stored, Usage, Walk,
 };
-use crate::key::{Key, KeyHash, Space, ValueType};
+use crate::key::{Key, KeyHash, Space};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -129,17 +129,15 @@ fn read_range(cx: &mut Evaluation<'_>, query: &RangeQuery) -> Evaluated<(Vec<Ent
             return Ok(Walk::Stop);
         }
         let Some(stored) = matched else { return Ok(Walk::On) };
-        let stored =
-            if query.with_values { stored.of_type(ValueType::String)? } else { Stored { value: &[], ..stored } };
         // A page that has entries must not grow past the limit on a reply with one more.
-        let len = key.len() + stored.value.len();
+        let len = key.len() + if query.with_values { stored.value.len() } else { 0 };
         let is_full = bytes >= MAX_PAGE_BYTES || bytes > 0 && len > MAX_PAGE_BYTES;
         is_truncated = is_full || entries.len() == MAX_RANGE_LIMIT as usize;
         if is_truncated {
             return Ok(Walk::Stop);
         }
         bytes += len;
-        entries.push(Entry { key: Bytes::copy_from_slice(key), version: stored.to_versioned() });
+        entries.push(stored.to_entry(key, query.with_values));
         Ok(Walk::On)
     })?;
     Ok((entries, is_truncated))

@@ -1,10 +1,16 @@
 //! What is known about a command before it is evaluated. Locks, key digests, permissions and admission all follow from
 //! its [`Description`], which has no defaults and does not allocate.
 
+use super::tree::WORK_PER_ENTRY;
 use super::{Command, MAX_REPLY_LEN, MAX_WORK, MAX_WRITTEN_LEN, Pattern, RangeQuery};
 use crate::key::{Key, Space};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+
+/// Visiting this many elements is too cheap to be worth looking up a collection's size.
+const FEW_ELEMENTS: u64 = 4;
+/// The bytes of a typical leaf of a collection.
+const LEAF_LEN: u64 = 768;
 
 /// The keys, flags and cost of a command other than a transaction.
 #[derive(Debug, Clone, Copy)]
@@ -93,13 +99,58 @@ pub(super) struct Cost {
     pub(super) work: u64,
     /// Computes its other work from the lengths of the values.
     pub(super) work_on_values: Option<fn(&[usize]) -> u64>,
+    /// The most elements that it visits in each collection. If there are any, they count as that key's value.
+    pub(super) elements: u64,
+    /// Whether it may rewrite another leaf for each of those elements.
+    pub(super) is_scattered: bool,
+}
+
+/// The size of a key's value, which estimates start from.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Size {
+    /// The bytes of a string, or of a collection's head.
+    pub value_len: usize,
+    /// The number of elements in a collection.
+    pub elements: u64,
+    /// Their bytes.
+    pub data_len: u64,
+}
+
+impl Size {
+    /// Returns the size of a string of `value_len` bytes.
+    pub fn of_string(value_len: usize) -> Size {
+        Size { value_len, ..Size::default() }
+    }
 }
 
 impl Cost {
     /// The cost follows from the command's own size.
-    pub(super) const SMALL: Cost = Cost { returns_values: false, rewrites: None, work: 0, work_on_values: None };
+    pub(super) const SMALL: Cost =
+        Cost { returns_values: false, rewrites: None, work: 0, work_on_values: None, elements: 0, is_scattered: false };
     pub(super) const RETURNS: Cost = Cost { returns_values: true, ..Cost::SMALL };
     pub(super) const REWRITES: Cost = Cost { rewrites: Some(0), ..Cost::SMALL };
+    /// It passes elements until it finds one, which is usually soon.
+    pub(super) const SEARCHES: Cost = Cost::examines(64);
+
+    /// It passes up to this many elements of each collection.
+    pub(super) const fn examines(elements: u64) -> Cost {
+        Cost { elements, ..Cost::SMALL }
+    }
+
+    /// Its reply holds up to this many elements of each collection.
+    pub(super) const fn returns(elements: u64) -> Cost {
+        Cost { elements, ..Cost::RETURNS }
+    }
+
+    /// It writes up to this many elements of each source to its destination.
+    pub(super) const fn copies(elements: u64) -> Cost {
+        Cost { elements, ..Cost::REWRITES }
+    }
+
+    /// It adds, changes or removes up to this many elements, anywhere in a collection.
+    pub(super) const fn changes(elements: u64) -> Cost {
+        Cost { elements, is_scattered: true, ..Cost::SMALL }
+    }
 }
 
 /// What a command is expected to cost beyond its own [size](Command::size), up to the limits of evaluation.
@@ -146,6 +197,11 @@ impl Usage {
 impl<'a> Keys<'a> {
     pub(super) fn one(key: &'a Bytes) -> Keys<'a> {
         Keys::Listed(std::slice::from_ref(key))
+    }
+
+    /// Sources and a destination in the command's database.
+    pub(super) fn transfer(sources: &'a [Bytes], destination: &'a Bytes) -> Keys<'a> {
+        Keys::Transfer { sources, destination, database: None }
     }
 }
 
@@ -232,23 +288,23 @@ impl Command {
         overhead + encoded.expect("every command has an encoding")
     }
 
-    /// Estimates the command's cost. `len_of` returns the bytes of a key's current value.
-    pub fn estimate(&self, len_of: &impl Fn(Key<'_>) -> usize) -> Estimate {
-        self.estimate_if(len_of, |cost| cost.returns_values || cost.rewrites.is_some())
+    /// Estimates the command's cost. `size_of` returns the size of a key's current value.
+    pub fn estimate(&self, size_of: &impl Fn(Key<'_>) -> Size) -> Estimate {
+        self.estimate_if(size_of, |cost| cost.returns_values || cost.rewrites.is_some())
     }
 
     /// Returns [`Estimate::work`], and looks up no lengths that it does not depend on.
-    pub fn work(&self, len_of: &impl Fn(Key<'_>) -> usize) -> u64 {
-        self.estimate_if(len_of, |_| false).work
+    pub fn work(&self, size_of: &impl Fn(Key<'_>) -> Size) -> u64 {
+        self.estimate_if(size_of, |_| false).work
     }
 
     #[inline]
-    fn estimate_if(&self, len_of: &impl Fn(Key<'_>) -> usize, matters: impl Fn(Cost) -> bool) -> Estimate {
+    fn estimate_if(&self, size_of: &impl Fn(Key<'_>) -> Size, matters: impl Fn(Cost) -> bool) -> Estimate {
         let mut estimate = Estimate::default();
         for part in self.parts() {
             let cost = part.action.describe().cost;
-            if matters(cost) || cost.work > 0 || cost.work_on_values.is_some() {
-                estimate.add(part, len_of);
+            if matters(cost) || cost.work > 0 || cost.elements > FEW_ELEMENTS || cost.work_on_values.is_some() {
+                estimate.add(part, size_of);
             }
         }
         estimate
@@ -256,15 +312,27 @@ impl Command {
 }
 
 impl Estimate {
-    fn add(&mut self, part: &Command, len_of: &dyn Fn(Key<'_>) -> usize) {
+    fn add(&mut self, part: &Command, size_of: &dyn Fn(Key<'_>) -> Size) {
         let mut description = part.action.describe();
         let (cost, mut has_destination) = (description.cost, false);
         if let Keys::Transfer { sources, .. } = description.keys {
             (description.keys, has_destination) = (Keys::Listed(sources), true);
         }
         let mut lens = smallvec::SmallVec::<[usize; 2]>::new();
-        description.named_keys(part.database, |key, _| lens.push(len_of(key)));
         let add = |total: &mut usize, more: usize, max| *total = total.saturating_add(more).min(max);
+        description.named_keys(part.database, |key, _| {
+            let Size { value_len, elements, data_len } = size_of(key);
+            let visited = cost.elements.min(elements);
+            lens.push(if visited == 0 { value_len } else { (data_len / elements * visited) as usize });
+            self.work = self.work.saturating_add(visited.saturating_mul(WORK_PER_ENTRY));
+            if cost.is_scattered {
+                add(
+                    &mut self.rewritten_bytes,
+                    visited.saturating_mul(LEAF_LEN).min(data_len) as usize,
+                    MAX_WRITTEN_LEN,
+                );
+            }
+        });
         if cost.returns_values {
             self.returned_values += lens.len();
             add(&mut self.reply_bytes, lens.iter().copied().fold(0, usize::saturating_add), MAX_REPLY_LEN);

@@ -2,7 +2,7 @@
 //! work and reply bytes to the budget as they are produced.
 
 use super::budget::Budget;
-use super::{Action, Command, CommandError, Limit, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, Reply, Stored, View};
+use super::{Action, Command, CommandError, Limit, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, Reply, Stored, TreeId, View};
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf, Space, ValueType};
 use crate::position::Revision;
@@ -184,15 +184,34 @@ impl<'a> Evaluation<'a> {
         value: Bytes,
         expires_at_ms: u64,
     ) -> Evaluated<()> {
-        self.check_value_len(value.len() as u64)?;
-        let key = self.pay_for_change(name, value.len())?;
+        if value_type == ValueType::String {
+            self.check_value_len(value.len() as u64)?;
+        }
+        self.put_record(KeyBuf::new(self.database, name.clone()), value_type, value, expires_at_ms)
+    }
+
+    /// Writes a record of any space and length.
+    #[inline]
+    pub(super) fn put_record(
+        &mut self,
+        key: KeyBuf,
+        value_type: ValueType,
+        value: Bytes,
+        expires_at_ms: u64,
+    ) -> Evaluated<()> {
+        self.pay_for_change(key.name.len() + value.len())?;
         self.effects.push(Effect::Put { key, value_type, value, expires_at_ms });
         Ok(())
     }
 
     /// Deletes a key that the view has.
     pub(super) fn delete(&mut self, name: &Bytes) -> Evaluated<()> {
-        let key = self.pay_for_change(name, 0)?;
+        self.delete_record(KeyBuf::new(self.database, name.clone()))
+    }
+
+    /// Deletes a record of any space that the view has.
+    pub(super) fn delete_record(&mut self, key: KeyBuf) -> Evaluated<()> {
+        self.pay_for_change(key.name.len())?;
         self.effects.push(Effect::Delete { key });
         Ok(())
     }
@@ -201,10 +220,15 @@ impl<'a> Evaluation<'a> {
         self.effects = smallvec::smallvec![Effect::Flush];
     }
 
+    /// Returns an id that no other tree has ever had.
+    pub(super) fn new_tree_id(&mut self) -> TreeId {
+        self.budget.trees += 1;
+        TreeId::new(self.context.revision, self.budget.trees)
+    }
+
     #[inline]
-    fn pay_for_change(&mut self, name: &Bytes, value_len: usize) -> Evaluated<KeyBuf> {
+    fn pay_for_change(&mut self, len: usize) -> Evaluated<()> {
         self.spend(Limit::Effects, 1)?;
-        self.spend(Limit::WrittenBytes, (name.len() + value_len) as u64)?;
-        Ok(KeyBuf::new(self.database, name.clone()))
+        self.spend(Limit::WrittenBytes, len as u64)
     }
 }

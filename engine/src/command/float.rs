@@ -40,6 +40,11 @@ impl Float {
         Some(Float::pack(if is_negative { -magnitude } else { magnitude }))
     }
 
+    /// Returns whether the number is not infinite.
+    pub fn is_finite(self) -> bool {
+        self.unpack().is_finite()
+    }
+
     /// Returns the sum, rounded to the nearest number with ties to even, or `None` if it is not finite.
     pub fn checked_add(self, other: Float) -> Option<Float> {
         let finite = |number: Extended| number.is_finite().then_some(number);

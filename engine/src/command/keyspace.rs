@@ -2,7 +2,8 @@
 
 use super::description::Cost;
 use super::evaluation::{Evaluated, Evaluation};
-use super::{Action, CommandError, Condition, Description, Expiry, Keys, Reply, Stored, Unmet, Usage};
+use super::tree::Tree;
+use super::{Action, CommandError, Condition, Description, Expiry, Head, Keys, Reply, Stored, Unmet, Usage};
 use crate::key::{Key, Space, ValueType, record_len};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -78,7 +79,7 @@ pub enum Property {
     IdleTime,
     /// Always an error.
     Frequency,
-    /// The bytes of its record.
+    /// The bytes of its record, and of the entries in its nodes.
     Size,
 }
 
@@ -107,7 +108,7 @@ impl KeyspaceCommand {
                 (transfer(source, destination, None), Usage::Take, Cost::REWRITES, false)
             }
             Self::Copy { source, destination, database, .. } => {
-                (transfer(source, destination, *database), Usage::Read, Cost::REWRITES, false)
+                (transfer(source, destination, *database), Usage::Read, Cost::copies(u64::MAX), false)
             }
             Self::Move { key, database } => (transfer(key, key, Some(*database)), Usage::Take, Cost::REWRITES, false),
             Self::Inspect { key, .. } => (Keys::one(key), Usage::Inspect, Cost::SMALL, false),
@@ -134,14 +135,15 @@ impl KeyspaceCommand {
             }
             Self::Rename { source, destination, replace } => {
                 cx.lookup(source)?.ok_or(CommandError::Other("no such key".into()))?;
-                let is_moved = source != destination && relocate(cx, source, (cx.database, destination), *replace)?;
+                let is_moved = source != destination
+                    && transfer(cx, source, (cx.database, destination), *replace, Source::Deleted)?;
                 if *replace { Reply::Written(cx.context.revision) } else { flag(is_moved) }
             }
             Self::Copy { source, destination, database, replace } => {
-                flag(copy(cx, source, (database.unwrap_or(cx.database), destination), *replace)?)
+                flag(transfer(cx, source, (database.unwrap_or(cx.database), destination), *replace, Source::Kept)?)
             }
-            Self::Move { key, database } => flag(relocate(cx, key, (*database, key), false)?),
-            Self::Inspect { key, property } => inspect(key, cx.lookup(key)?, *property)?,
+            Self::Move { key, database } => flag(transfer(cx, key, (*database, key), false, Source::Deleted)?),
+            Self::Inspect { key, property } => inspect(cx, key, *property)?,
         })
     }
 }
@@ -198,43 +200,72 @@ pub(super) fn set_expiry(
     Ok(true)
 }
 
-/// Returns whether the destination was written.
-fn copy(cx: &mut Evaluation<'_>, source: &Bytes, to: (Space, &Bytes), replace: bool) -> Evaluated<bool> {
-    if (cx.database, source) == to {
+/// What becomes of the key that a value comes from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Source {
+    Kept,
+    Deleted,
+}
+
+/// Copies or moves a value. Returns whether the destination was written.
+fn transfer(
+    cx: &mut Evaluation<'_>,
+    from: &Bytes,
+    to: (Space, &Bytes),
+    replace: bool,
+    source: Source,
+) -> Evaluated<bool> {
+    if (cx.database, from) == to {
         return Err(CommandError::Other("source and destination objects are the same".into()).into());
     }
-    let (Some(stored), (database, destination)) = (cx.lookup(source)?, to) else { return Ok(false) };
+    let (Some(stored), (database, destination)) = (cx.lookup(from)?, to) else { return Ok(false) };
+    if !replace && cx.in_database(database, |cx| cx.lookup(destination))?.is_some() {
+        return Ok(false);
+    }
     cx.in_database(database, |cx| {
-        let may_write = replace || cx.lookup(destination)?.is_none();
-        if may_write {
-            cx.put(destination, stored.value_type, Bytes::copy_from_slice(stored.value), stored.expires_at_ms)?;
+        match (Head::of(stored).and_then(|head| head.tree), source) {
+            (Some(_), Source::Kept) => return Tree::copy(cx, stored, destination),
+            (Some(tree), Source::Deleted) => tree.set_owner(cx, Key::new(database, destination))?,
+            (None, _) => {}
         }
-        Ok(may_write)
+        cx.put(destination, stored.value_type, Bytes::copy_from_slice(stored.value), stored.expires_at_ms)
+    })?;
+    if source == Source::Deleted { cx.delete(from).map(|()| true) } else { Ok(true) }
+}
+
+/// Returns the name of the encoding that Redis would probably use.
+fn encoding(cx: &mut Evaluation<'_>, key: &Bytes, stored: Stored<'_>) -> Evaluated<&'static str> {
+    /// The longest value that Redis embeds in its object header.
+    const MAX_EMBEDDED_LEN: usize = 44;
+    let is_compact = |max: u64| Head::of(stored).is_some_and(|head| head.tree.is_none() && head.elements <= max);
+    Ok(match stored.value_type {
+        ValueType::String if stored.to_integer().is_some() => "int",
+        ValueType::String if stored.value.len() <= MAX_EMBEDDED_LEN => "embstr",
+        ValueType::String => "raw",
+        ValueType::List => "quicklist",
+        ValueType::Set if is_compact(512) && super::set::has_only_integers(cx, key)? => "intset",
+        ValueType::Hash | ValueType::SortedSet if is_compact(128) => "listpack",
+        ValueType::Set | ValueType::Hash => "hashtable",
+        ValueType::SortedSet => "skiplist",
+        ValueType::Stream => "stream",
     })
 }
 
-/// Like [`copy`], but deletes the source.
-fn relocate(cx: &mut Evaluation<'_>, source: &Bytes, to: (Space, &Bytes), replace: bool) -> Evaluated<bool> {
-    if copy(cx, source, to, replace)? { cx.delete(source).map(|()| true) } else { Ok(false) }
-}
-
-fn inspect(key: &[u8], stored: Option<Stored<'_>>, property: Property) -> Result<Reply, CommandError> {
-    /// The longest value that Redis embeds in its object header.
-    const MAX_EMBEDDED_LEN: usize = 44;
+fn inspect(cx: &mut Evaluation<'_>, key: &Bytes, property: Property) -> Evaluated {
     /// Tools recognize the start of Redis's error.
     const NO_FREQUENCY: &str =
         "An LFU maxmemory policy is not selected, access frequency not tracked. Skink never evicts keys.";
+    let stored = cx.lookup(key)?;
     Ok(match (property, stored) {
         (Property::Type, _) => Reply::Status(stored.map_or("none", |stored| stored.value_type.name())),
         (_, None) => Reply::Null,
-        (Property::Encoding, Some(stored)) => Reply::Bytes(match stored.of_type(ValueType::String)?.value {
-            _ if stored.to_integer().is_some() => "int".into(),
-            value if value.len() <= MAX_EMBEDDED_LEN => "embstr".into(),
-            _ => "raw".into(),
-        }),
+        (Property::Encoding, Some(stored)) => Reply::Bytes(encoding(cx, key, stored)?.into()),
         (Property::References, _) => Reply::Integer(1),
         (Property::IdleTime, _) => Reply::Integer(0),
-        (Property::Frequency, _) => return Err(CommandError::Other(NO_FREQUENCY.into())),
-        (Property::Size, Some(stored)) => Reply::Integer(record_len(key.len(), stored.value.len()) as i64),
+        (Property::Frequency, _) => return Err(CommandError::Other(NO_FREQUENCY.into()).into()),
+        (Property::Size, Some(stored)) => {
+            let in_nodes = Head::of(stored).filter(|head| head.tree.is_some()).map_or(0, |head| head.data_len);
+            Reply::count(record_len(key.len(), stored.value.len()).saturating_add(in_nodes))
+        }
     })
 }

@@ -68,6 +68,10 @@ impl View for ObservedView<'_> {
         Ok(self.view.stored(key)?.map(|stored| self.show(stored)))
     }
 
+    fn fetch(&self, key: Key<'_>, visit: &mut dyn FnMut(Stored<'_>)) -> Result<(), Fault> {
+        self.view.fetch(key, visit)
+    }
+
     fn walk(
         &self,
         space: Space,

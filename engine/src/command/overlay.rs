@@ -49,7 +49,11 @@ impl<'a> Overlay<'a> {
     }
 
     fn change(&mut self, key: KeyBuf, change: Change) -> Result<(), Fault> {
-        let added = i64::from(self.shown(&change).is_some()) - i64::from(self.stored(key.as_key())?.is_some());
+        // No command counts the internal spaces.
+        let added = match key.space.is_database() {
+            true => i64::from(self.shown(&change).is_some()) - i64::from(self.contains(key.as_key())?),
+            false => 0,
+        };
         let changes = self.spaces.entry(key.space).or_default();
         changes.added += added;
         changes.by_name.insert(key.name, change);
@@ -66,7 +70,9 @@ impl<'a> Overlay<'a> {
                     Change::Put { value_type, value, expires_at_ms } => {
                         effects.push(Effect::Put { key, value_type, value, expires_at_ms });
                     }
-                    Change::Delete if self.in_base(key.as_key())?.is_some() => effects.push(Effect::Delete { key }),
+                    Change::Delete if self.base.map_or(Ok(false), |base| base.contains(key.as_key()))? => {
+                        effects.push(Effect::Delete { key })
+                    }
                     Change::Delete => {}
                 }
             }
@@ -100,6 +106,14 @@ impl View for Overlay<'_> {
             Some(change) => Ok(self.shown(change)),
             None => self.in_base(key),
         }
+    }
+
+    fn fetch(&self, key: Key<'_>, visit: &mut dyn FnMut(Stored<'_>)) -> Result<(), Fault> {
+        let Some(change) = self.changes(key.space).by_name.get(key.name) else {
+            return self.base.map_or(Ok(()), |base| base.fetch(key, visit));
+        };
+        self.shown(change).into_iter().for_each(visit);
+        Ok(())
     }
 
     fn walk(

@@ -1,6 +1,7 @@
 //! Replies to commands, and command errors.
 
-use super::Limit;
+use super::{Limit, Sequence};
+use crate::key::ValueType;
 use crate::position::Revision;
 use bytes::Bytes;
 use std::borrow::Cow;
@@ -22,8 +23,12 @@ pub struct Versioned {
 pub struct Entry {
     /// The key.
     pub key: Bytes,
-    /// The key's version. The value is empty if the query asked for keys only.
+    /// The key's version. The value is empty if the query asked for keys only, or if it is not a string.
     pub version: Versioned,
+    /// The value's type.
+    pub value_type: ValueType,
+    /// The bytes of a string, or the elements of a collection.
+    pub size: u64,
 }
 
 /// The reply to a command. Every replica computes the same reply to the same command, except for scans.
@@ -34,6 +39,8 @@ pub struct Entry {
 pub enum Reply {
     /// No value.
     Null,
+    /// No array.
+    NullArray,
     /// A short, fixed text.
     Status(&'static str),
     /// A count, a sum, a length, or a boolean as 1 or 0.
@@ -48,6 +55,8 @@ pub enum Reply {
     Set(Vec<Reply>),
     /// Keys and their values.
     Map(Vec<(Reply, Reply)>),
+    /// An array, set or map of many simple elements.
+    Sequence(Sequence),
     /// The command failed and had no effect.
     Failed(CommandError),
     /// `OK`: the write succeeded with this revision.
@@ -84,6 +93,11 @@ pub enum Reply {
 }
 
 impl Reply {
+    /// Returns a number of elements as an integer.
+    pub fn count(count: u64) -> Reply {
+        Reply::Integer(count as i64)
+    }
+
     /// Returns the bytes of the strings and numbers in the reply, which count toward [`Limit::ReplyBytes`].
     #[inline]
     pub fn data_len(&self) -> usize {
@@ -112,7 +126,9 @@ impl Reply {
             Reply::Entries { entries, .. } => {
                 entries.iter().map(|entry| 2 * overhead + entry.key.len() + entry.version.value.len()).sum()
             }
+            Reply::Sequence(sequence) => sequence.data_len(),
             Reply::Null
+            | Reply::NullArray
             | Reply::Status(_)
             | Reply::Failed(_)
             | Reply::Written(_)

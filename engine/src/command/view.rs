@@ -1,6 +1,6 @@
 //! Read access to the state, as evaluation needs it.
 
-use super::{CommandError, Order, Range, Versioned};
+use super::{CommandError, Entry, Head, Order, Range, Versioned};
 use crate::error::Fault;
 use crate::key::{Key, Space, ValueType};
 use crate::position::Revision;
@@ -34,14 +34,16 @@ impl Stored<'_> {
         if self.value_type == value_type { Ok(self) } else { Err(CommandError::WrongType) }
     }
 
-    /// Parses the value as a decimal 64-bit integer, as Redis does: an optional minus, and no plus, spaces or leading
-    /// zeros.
     pub(super) fn to_integer(self) -> Option<i64> {
-        // `i64::MIN` has 20 characters. Reject longer values early, since they may be megabytes long.
-        let text = Some(self.value).filter(|text| text.len() <= 20)?;
-        let number: i64 = std::str::from_utf8(text).ok()?.parse().ok()?;
-        // The round trip rejects "+1", "-0" and "007".
-        (number.to_string().as_bytes() == text).then_some(number)
+        parse_integer(self.value)
+    }
+
+    /// Returns the entry of a range read. It has the value only if that is wanted and a string.
+    pub fn to_entry(self, key: &[u8], with_value: bool) -> Entry {
+        let size = Head::of(self).map_or(self.value.len() as u64, |head| head.elements);
+        let value = if with_value && self.value_type == ValueType::String { self.value } else { &[] };
+        let version = Stored { value, ..self }.to_versioned();
+        Entry { key: Bytes::copy_from_slice(key), version, value_type: self.value_type, size }
     }
 
     /// Returns an owned copy.
@@ -52,6 +54,13 @@ impl Stored<'_> {
             expires_at_ms: self.expires_at_ms,
         }
     }
+}
+
+/// Parses a decimal 64-bit integer, as Redis does: an optional minus, and no plus, spaces or leading zeros.
+pub(super) fn parse_integer(text: &[u8]) -> Option<i64> {
+    // `i64::MIN` has 20 characters. Reject longer values early, since they may be megabytes long.
+    let is_canonical = text.len() <= 20 && matches!(text, [b'0'] | [b'1'..=b'9', ..] | [b'-', b'1'..=b'9', ..]);
+    std::str::from_utf8(Some(text).filter(|_| is_canonical)?).ok()?.parse().ok()
 }
 
 /// Tells a range iteration whether to continue.
@@ -67,6 +76,21 @@ pub enum Walk {
 pub trait View {
     /// Returns a key's version, even if it has expired.
     fn stored(&self, key: Key<'_>) -> Result<Option<Stored<'_>>, Fault>;
+
+    /// Visits a key's version if it has one. Unlike [`View::stored`], this can reach nodes and anchors, which are
+    /// outside the footprint.
+    fn fetch(&self, key: Key<'_>, visit: &mut dyn FnMut(Stored<'_>)) -> Result<(), Fault> {
+        self.stored(key).map(|stored| stored.into_iter().for_each(visit))
+    }
+
+    /// Returns whether a key has a version. It may be a node or an anchor.
+    fn contains(&self, key: Key<'_>) -> Result<bool, Fault> {
+        if key.space.is_database() {
+            return Ok(self.stored(key)?.is_some());
+        }
+        let mut is_found = false;
+        self.fetch(key, &mut |_| is_found = true).map(|()| is_found)
+    }
 
     /// Visits the keys of a range of one space in `order`.
     fn walk(

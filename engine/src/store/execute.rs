@@ -3,11 +3,11 @@
 use super::Store;
 use super::view::Locked;
 use crate::command::{Action, Command, DatabaseCommand, Footprint, Keys, KeyspaceCommand, Reply};
-use crate::command::{Context, Effect, Effects, ReadTime, Stored, evaluate, read_local};
+use crate::command::{Context, Effect, Effects, Head, Outcome, ReadTime, Size, Stored, View, evaluate, read_local};
 use crate::error::Fault;
 use crate::key::{Key, SegmentId, record_len};
 use crate::position::{Instance, Revision};
-use crate::segment::{Content, Installed};
+use crate::segment::{Content, Guard, Installed};
 use smallvec::SmallVec;
 use std::cell::RefCell;
 use std::sync::atomic::Ordering;
@@ -24,6 +24,13 @@ impl Store {
     pub(crate) fn execute(&self, command: &Command, context: Context) -> Result<Reply, Fault> {
         if let Action::Database(DatabaseCommand::Count) = command.action {
             return Ok(Reply::Integer(i64::try_from(self.key_count_in(command.database)).unwrap_or(i64::MAX)));
+        }
+        if command.reaches_nodes() {
+            let Outcome { reply, effects } = self.with_nodes(command, |view| evaluate(command, view, context))?;
+            if !effects.is_empty() {
+                self.apply(&mut self.lock_for_effects(command, &effects)?, &effects, context.revision)?;
+            }
+            return Ok(reply);
         }
         let mut locked = self.lock_for(command)?;
         let mut outcome = evaluate(command, &locked, context)?;
@@ -53,7 +60,8 @@ impl Store {
     /// # Panics
     /// Panics if the command writes.
     pub(crate) fn read_local(&self, command: &Command, time: ReadTime) -> Result<Option<Reply>, Fault> {
-        read_local(command, &self.lock_for(command)?, time, self.data.format.shape.max_value_len as usize)
+        let read = |view: &dyn View| read_local(command, view, time, self.data.format.shape.max_value_len as usize);
+        if command.reaches_nodes() { self.with_nodes(command, read) } else { read(&self.lock_for(command)?) }
     }
 
     /// Announces that a command of `instance` is about to execute out of order. [Blind](Command::is_blind) writes of
@@ -79,15 +87,17 @@ impl Store {
         Ok(f(stored.filter(|stored| stored.is_visible_at(now_ms))))
     }
 
-    /// Returns the length of a key's value in bytes, even if it has expired, without reading the value. Returns 0 if
-    /// the key is absent or its record is corrupt, and the maximum value length if the segment's lock is not available
+    /// Returns the size of a key's value, even if it has expired, without verifying the value. The size is 0 if the key
+    /// is absent or its record is corrupt, and the maximum value length if the segment's lock is not available
     /// promptly.
-    pub(crate) fn value_len(&self, key: Key<'_>) -> usize {
+    pub(crate) fn size_of(&self, key: Key<'_>) -> Size {
         let hash = self.hash(key);
         let segment = &self.segments[hash.segment(self.place.segments).index()];
-        let Ok(guard) = segment.lock_soon(&self.place) else { return 0 };
-        let Some(guard) = guard else { return self.data.format.shape.max_value_len as usize };
-        guard.installed().newest(hash, key).ok().flatten().map_or(0, |record| record.head.value_len as usize)
+        let Ok(guard) = segment.lock_soon(&self.place) else { return Size::default() };
+        let Some(guard) = guard else { return Size::of_string(self.data.format.shape.max_value_len as usize) };
+        let stored = guard.installed().newest(hash, key).ok().flatten().and_then(|record| record.stored_unverified());
+        let (elements, data_len) = stored.and_then(Head::of).map_or((0, 0), |head| (head.elements, head.data_len));
+        Size { value_len: stored.map_or(0, |stored| stored.value.len()), elements, data_len }
     }
 
     /// Returns the revision of a key's newest version, even if it is expired or a tombstone. Returns `None` if there is
@@ -98,7 +108,7 @@ impl Store {
         Some(guard.installed().newest(hash, key).ok()??.head.revision)
     }
 
-    fn lock_for(&self, command: &Command) -> Result<Locked<'_>, Fault> {
+    pub(super) fn lock_for(&self, command: &Command) -> Result<Locked<'_>, Fault> {
         let mut needed: SmallVec<[SegmentId; 4]> = SmallVec::new();
         let mut last = None;
         let footprint = command.footprint(&mut |key, _| {
@@ -106,36 +116,55 @@ impl Store {
             last = Some(hash);
             needed.push(hash.segment(self.place.segments));
         });
-        let mut guards = SmallVec::new();
-        match footprint {
-            Footprint::Keys => {
-                needed.sort_unstable();
-                needed.dedup();
-                if let (&[id], Some(hash)) = (needed.as_slice(), last) {
-                    let guard = self.lock_segment(id.index())?;
-                    // Prefetch the index slot, so that it loads while evaluation starts.
-                    if let Some(slot) = guard.installed().slot_of(hash) {
-                        slot.ask();
-                    }
-                    guards.push(guard);
-                } else {
-                    for id in needed {
-                        guards.push(self.lock_segment(id.index())?);
-                    }
+        match (footprint, needed.as_slice(), last) {
+            (Footprint::Everything, ..) => self.lock_all(command),
+            (Footprint::Keys, &[id], Some(hash)) => {
+                let guard = self.lock_segment(id.index())?;
+                // Prefetch the index slot, so that it loads while evaluation starts.
+                if let Some(slot) = guard.installed().slot_of(hash) {
+                    slot.ask();
                 }
+                Ok(self.locked(SmallVec::from_buf([guard])))
             }
-            Footprint::Everything => {
-                let needs_key_order = self.needs_key_order(command);
-                for index in 0..self.segments.len() {
-                    let mut guard = self.lock_segment(index)?;
-                    if needs_key_order {
-                        guard.installed_mut().sort()?;
-                    }
-                    guards.push(guard);
-                }
-            }
+            (Footprint::Keys, ..) => self.lock_each(&mut needed),
         }
-        Ok(Locked { guards, seed: self.place.seed, segments: self.place.segments, checked: RefCell::default() })
+    }
+
+    fn lock_for_effects(&self, command: &Command, effects: &Effects) -> Result<Locked<'_>, Fault> {
+        let segments = effects.iter().map(|effect| match effect {
+            Effect::Put { key, .. } | Effect::Delete { key } => {
+                Some(self.hash(key.as_key()).segment(self.place.segments))
+            }
+            Effect::Flush => None,
+        });
+        let segments: Option<SmallVec<[SegmentId; 16]>> = segments.collect();
+        segments.map_or_else(|| self.lock_all(command), |mut segments| self.lock_each(&mut segments))
+    }
+
+    fn lock_each(&self, segments: &mut [SegmentId]) -> Result<Locked<'_>, Fault> {
+        segments.sort_unstable();
+        let mut guards = SmallVec::with_capacity(segments.len().min(self.segments.len()));
+        for equal in segments.chunk_by(SegmentId::eq) {
+            guards.push(self.lock_segment(equal[0].index())?);
+        }
+        Ok(self.locked(guards))
+    }
+
+    pub(super) fn lock_all(&self, command: &Command) -> Result<Locked<'_>, Fault> {
+        let (mut guards, needs_key_order) = (SmallVec::new(), self.needs_key_order(command));
+        for index in 0..self.segments.len() {
+            let mut guard = self.lock_segment(index)?;
+            if needs_key_order {
+                guard.installed_mut().sort()?;
+            }
+            guards.push(guard);
+        }
+        Ok(self.locked(guards))
+    }
+
+    #[inline]
+    fn locked<'s>(&self, guards: SmallVec<[Guard<'s>; 1]>) -> Locked<'s> {
+        Locked { guards, seed: self.place.seed, segments: self.place.segments, checked: RefCell::default() }
     }
 
     /// Returns whether the command needs keys in sorted order. Sorting reads every key added since the last index

@@ -5,13 +5,13 @@ use super::view;
 use crate::command::{Command, Order, Range, Reply};
 use crate::command::{Context, ReadTime, Stored, View, Walk, evaluate, read_local};
 use crate::error::Fault;
-use crate::key::{Key, KeyHash, SegmentId, Space};
+use crate::key::{Key, SegmentId, Space};
 use crate::position::Instance;
 use crate::segment::{Reading, SegmentCut, SegmentFile, Totals};
 use bytes::Bytes;
 use std::cmp::Ordering;
 use std::collections::{BinaryHeap, VecDeque};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 /// The initial and the maximum number of keys fetched from a segment at a time.
 const FIRST_CHUNK: usize = 4;
@@ -106,17 +106,21 @@ pub struct PinnedCut {
     now_ms: u64,
     segments: Arc<[SegmentCut]>,
     is_long_lived: bool,
+    /// The files that single keys have been read from.
+    files: Vec<OnceLock<Option<SegmentFile>>>,
 }
 
 impl Drop for PinnedCut {
     fn drop(&mut self) {
+        self.files.clear();
         self.store.unpin(&self.segments, self.is_long_lived);
     }
 }
 
 impl PinnedCut {
     pub(super) fn new(store: &Arc<Store>, instance: Instance, now_ms: u64, is_long_lived: bool) -> PinnedCut {
-        PinnedCut { store: Arc::clone(store), instance, now_ms, segments: store.add_pin(is_long_lived), is_long_lived }
+        let (segments, files) = (store.add_pin(is_long_lived), vec![OnceLock::new(); store.segments.len()]);
+        PinnedCut { store: Arc::clone(store), instance, now_ms, segments, is_long_lived, files }
     }
 
     /// Returns the last instance included.
@@ -137,7 +141,7 @@ impl PinnedCut {
             now_ms: self.now_ms,
             max_value_len: self.store.data.format.shape.max_value_len as usize,
         };
-        let outcome = evaluate(command, self, context)?;
+        let outcome = evaluate(command, self, context).map_err(|fault| self.store.as_corruption(fault))?;
         assert!(outcome.effects.is_empty(), "a pinned cut is read-only");
         Ok(outcome.reply)
     }
@@ -152,6 +156,7 @@ impl PinnedCut {
     /// Panics if the command writes.
     pub fn read_local(&self, command: &Command, time: ReadTime) -> Result<Option<Reply>, Fault> {
         read_local(command, self, time, self.store.data.format.shape.max_value_len as usize)
+            .map_err(|fault| self.store.as_corruption(fault))
     }
 
     /// Returns the time of the cut, in milliseconds since the Unix epoch.
@@ -212,8 +217,19 @@ impl PinnedCut {
 }
 
 impl View for PinnedCut {
-    fn stored(&self, _key: Key<'_>) -> Result<Option<Stored<'_>>, Fault> {
-        unreachable!("single-key commands execute on the live state")
+    fn stored(&self, key: Key<'_>) -> Result<Option<Stored<'_>>, Fault> {
+        let hash = self.store.hash(key);
+        let segment = hash.segment(self.segment_count()).index();
+        let length = self.segments[segment].length;
+        if length == 0 {
+            return Ok(None);
+        }
+        let newest = self.with(segment, |installed| {
+            let file = self.files[segment].get_or_init(|| installed.share());
+            Ok(file.as_ref().zip(installed.newest(hash, key)?.map(|record| record.offset)))
+        })?;
+        let Some((file, offset)) = newest else { return Ok(None) };
+        file.version_at(file.record(offset)?, length)?.map_or(Ok(None), |record| file.stored(&record))
     }
 
     fn walk(
@@ -277,18 +293,6 @@ impl PinnedCut {
     /// # Errors
     /// Fails on corruption or an IO error.
     pub fn read_key<T>(&self, key: Key<'_>, f: impl FnOnce(Option<Stored<'_>>) -> T) -> Result<T, Fault> {
-        let hash = KeyHash::of(key, self.store.place.seed);
-        let segment = hash.segment(self.store.place.segments).index();
-        let (file, length) = self.file(segment)?;
-        let Some(file) = file else { return Ok(f(None)) };
-        let newest = self.with(segment, |installed| Ok(installed.newest(hash, key)?.map(|record| record.offset)))?;
-        let stored = match newest {
-            None => None,
-            Some(offset) => match file.version_at(file.record(offset)?, length)? {
-                None => None,
-                Some(record) => file.stored(&record)?,
-            },
-        };
-        Ok(f(stored.filter(|stored| stored.is_visible_at(self.now_ms))))
+        Ok(f(self.stored(key)?.filter(|stored| stored.is_visible_at(self.now_ms))))
     }
 }

@@ -6,19 +6,29 @@
 //! swept; only counting a database reveals them.
 
 mod bitmap;
+mod collection;
 mod database;
+mod hash;
 mod keyspace;
+mod list;
 mod matching;
+mod set;
 mod string;
 mod transaction;
 
 pub use matching::matches;
 
 use super::state::{Record, Records, scan_step};
+use crate::command::collection::Indexes;
+use crate::command::hash::{HashOperation, Parts};
+use crate::command::list::ListOperation;
+use crate::command::set::SetOperation;
 use crate::command::{
-    Action, Command, CommandError, Condition, Context, Expiry, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, Reply,
+    Action, Command, CommandError, Condition, Context, DatabaseCommand, Entry, Expiry, HashCommand, ListCommand,
+    MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, Range, RangeQuery, Reply, SetCommand, StringCommand,
 };
 use crate::key::{Key, KeyBuf, Space, ValueType};
+use crate::position::Revision;
 use bytes::Bytes;
 
 type Checked<T = Reply> = Result<T, CommandError>;
@@ -26,6 +36,8 @@ type Checked<T = Reply> = Result<T, CommandError>;
 /// Scan order is implementation-defined, so the model replies with one of these marks and every key that may appear.
 const SOME_OF: &str = "a scan step with some of";
 const ONE_OF: &str = "one of";
+/// The model's reply if the real one depends on how a collection is stored.
+const UNSPECIFIED: &str = "unspecified";
 
 /// The model's state.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -63,6 +75,9 @@ impl Model {
             Action::Keyspace(command) => execution.keyspace(command),
             Action::String(command) => execution.string(command),
             Action::Bitmap(command) => execution.bitmap(command),
+            Action::Hash(command) => execution.hash(command),
+            Action::List(command) => execution.lists(command),
+            Action::Set(command) => execution.sets(command),
         };
         result.unwrap_or_else(Reply::Failed)
     }
@@ -77,6 +92,36 @@ impl Model {
     pub fn get(&self, key: Key<'_>, now_ms: u64) -> Option<&Record> {
         self.entries.get(&key.to_buf()).filter(|record| is_visible(record, now_ms))
     }
+
+    /// Returns reads that show all keys of a database and their contents at `now_ms`, with the expected replies.
+    pub fn read_back(&self, database: Space, now_ms: u64) -> Vec<(Command, Reply)> {
+        let (mut copy, context) = (self.clone(), Context { revision: Revision::ZERO, now_ms, max_value_len: 0 });
+        let keys = DatabaseCommand::ReadRange(RangeQuery::new(Range::all(), u32::MAX)).into();
+        let contents = self.visible(database, now_ms).map(|(name, record)| read_all(name.clone(), record.value_type));
+        let reads = [keys].into_iter().chain(contents).map(|action| Command { database, action });
+        reads.map(|command| (command.clone(), copy.execute(&command, context))).collect()
+    }
+}
+
+/// Returns the read whose reply shows everything that a key of this type holds.
+pub fn read_all(key: Bytes, value_type: ValueType) -> Action {
+    match value_type {
+        ValueType::SortedSet => StringCommand::Read { key }.into(),
+        ValueType::String => StringCommand::Read { key }.into(),
+        ValueType::Hash => HashCommand { key, operation: HashOperation::GetAll(Parts::Both) }.into(),
+        ValueType::List => ListCommand::One { key, operation: ListOperation::Range(Indexes::ALL) }.into(),
+        ValueType::Set => SetCommand::One { key, operation: SetOperation::Members }.into(),
+        ValueType::Stream => StringCommand::Read { key }.into(),
+    }
+}
+
+/// Returns what a range read shows of one of the model's records.
+pub fn entry(name: &Bytes, record: &Record, with_value: bool) -> Entry {
+    let mut version = record.version();
+    if !with_value || record.value_type != ValueType::String {
+        version.value.clear();
+    }
+    Entry { key: name.clone(), version, value_type: record.value_type, size: collection::size(record) }
 }
 
 fn is_visible(record: &Record, now_ms: u64) -> bool {
@@ -89,6 +134,7 @@ fn is_visible(record: &Record, now_ms: u64) -> bool {
 /// that a random key may be any key.
 pub fn agree(model: &Reply, reply: &Reply) -> bool {
     match (model, reply) {
+        (Reply::Status(UNSPECIFIED), _) => matches!(reply, Reply::Bytes(_) | Reply::Integer(_)),
         (Reply::Array(parts), _) => match &parts[..] {
             [Reply::Status(SOME_OF), Reply::Set(all)] => {
                 scan_step(reply).is_some_and(|(_, keys)| keys.into_iter().all(|key| all.contains(&Reply::Bytes(key))))
@@ -111,6 +157,9 @@ fn names(command: &Command) -> Vec<&Bytes> {
         Action::Keyspace(command) => keyspace::names(command),
         Action::String(command) => string::names(command),
         Action::Bitmap(command) => bitmap::names(command),
+        Action::Hash(command) => vec![&command.key],
+        Action::List(command) => list::names(command),
+        Action::Set(command) => set::names(command),
     }
 }
 
@@ -155,7 +204,9 @@ impl Execution<'_> {
 
     /// Stores a record with the command's revision.
     fn store(&mut self, key: KeyBuf, record: Record) -> Checked<()> {
-        self.check_len(record.value.len())?;
+        if record.value_type == ValueType::String {
+            self.check_len(record.value.len())?;
+        }
         self.model.entries.insert(key, Record { revision: self.context.revision, ..record });
         Ok(())
     }

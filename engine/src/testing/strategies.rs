@@ -4,8 +4,12 @@
 //! times near the current one, values at the length limit, extreme integers, and text that is almost a number.
 
 mod bitmap;
+mod collection;
 mod database;
+mod hash;
 mod keyspace;
+mod list;
+mod set;
 mod string;
 mod transaction;
 
@@ -19,6 +23,7 @@ use bytes::Bytes;
 use proptest::collection::vec;
 use proptest::prelude::{BoxedStrategy, Just, Strategy, any, prop_oneof};
 use proptest::sample::select;
+use proptest::strategy::Union;
 use std::ops::RangeInclusive;
 
 /// The value length limit in most histories; the rest use half of it. It is small so that commands reach it.
@@ -38,10 +43,16 @@ pub struct Step {
 
 /// Generates a sequence of commands. The time between two commands varies from 0 to 300 ms.
 pub fn history(len: RangeInclusive<usize>) -> impl Strategy<Value = Vec<Step>> {
+    // Half of the histories favor one collection type, so that its collections grow and its commands meet.
+    let favoring = collection_commands().into_iter().map(|it| prop_oneof![5 => it, 1 => command()].boxed());
+    prop_oneof![history_of(command(), len.clone()), Union::new(favoring.map(|it| history_of(it, len.clone())))]
+}
+
+fn history_of(command: BoxedStrategy<Command>, len: RangeInclusive<usize>) -> impl Strategy<Value = Vec<Step>> {
     let advance_ms = prop_oneof![6 => Just(0_u64), 6 => 1..20_u64, 1 => 20..300_u64];
     // The smaller limit is shorter than the longest integer.
     let max_value_len = select(vec![MAX_VALUE_LEN, MAX_VALUE_LEN, MAX_VALUE_LEN / 2]);
-    (vec((advance_ms, command()), len), max_value_len).prop_map(|(commands, max_value_len)| {
+    (vec((advance_ms, command), len), max_value_len).prop_map(|(commands, max_value_len)| {
         let mut now_ms = START_MS;
         let steps = commands.into_iter().zip(1..).map(|((advance_ms, command), number)| {
             now_ms += advance_ms;
@@ -52,12 +63,11 @@ pub fn history(len: RangeInclusive<usize>) -> impl Strategy<Value = Vec<Step>> {
     })
 }
 
-/// Generates a state to start a history from. Some of its records are not strings.
+/// Generates strings to start a history from.
 pub fn records() -> impl Strategy<Value = Records> {
-    let value_type = (0..20_u8).prop_map(|number| ValueType::from_number(number).unwrap_or(ValueType::String));
     let expires_at_ms = prop_oneof![2 => Just(0), 1 => START_MS - 100..START_MS + 900];
-    let record = (value_type, value(), expires_at_ms)
-        .prop_map(|(value_type, value, expires_at_ms)| Record { expires_at_ms, ..Record::new(value_type, value) });
+    let record = (value(), expires_at_ms)
+        .prop_map(|(value, expires_at_ms)| Record { expires_at_ms, ..Record::new(ValueType::String, value) });
     vec((key_in_database(), record), 0..30).prop_map(Records::from_iter)
 }
 
@@ -78,8 +88,14 @@ pub fn single_command() -> BoxedStrategy<Command> {
         2 => in_database(bitmap::read()),
         1 => in_database(database::write()),
         4 => in_database(database::read()),
+        8 => Union::new(collection_commands()),
     ]
     .boxed()
+}
+
+/// Returns a strategy for the commands of each collection type.
+pub fn collection_commands() -> Vec<BoxedStrategy<Command>> {
+    vec![in_database(hash::command()), in_database(list::command()), in_database(set::command())]
 }
 
 fn in_database(action: impl Strategy<Value: Into<Action>> + 'static) -> BoxedStrategy<Command> {
@@ -104,11 +120,12 @@ fn unmet() -> impl Strategy<Value = Unmet> {
     select(vec![Unmet::Skip, Unmet::Fail])
 }
 
-/// Generates one of about a dozen keys, or rarely a key at or just above the length limit.
+/// Generates one of about twenty keys, or rarely a key at or just above the length limit.
 pub fn key() -> impl Strategy<Value = Bytes> {
     let usual = select(vec![&b""[..], b"a", b"aa", b"ab", b"b", b"ba", b"c", b"a*", b"a%", b"\xff", b"\xff\xff"]);
     prop_oneof![
         200 => usual.prop_map(Bytes::from_static),
+        60 => select(collection::KEYS).prop_map(Bytes::from),
         1 => (MAX_KEY_LEN..=MAX_KEY_LEN + 1).prop_map(|len| Bytes::from(vec![b'k'; len])),
     ]
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use rand::RngExt;
 use rand::rngs::StdRng;
 use skink_engine::backup::verify::verify;
-use skink_engine::command::{Command, DatabaseCommand, Entry, Range, RangeQuery, Reply};
+use skink_engine::command::{Command, Entry, Reply};
 use skink_engine::engine::{Cut, Engine, EngineOptions};
 use skink_engine::env::sim::{Faults, SimDisk, environment};
 use skink_engine::env::{Disk, Environment};
@@ -15,6 +15,7 @@ use skink_engine::error::Fault;
 use skink_engine::key::{Key, Space};
 use skink_engine::position::{Instance, LogPosition};
 use skink_engine::testing::model::agree;
+use skink_engine::testing::model::entry;
 use skink_engine::testing::state::scan_all;
 use skink_engine::testing::strategies::databases;
 use skink_engine::wal::{BodyReader, FrameKind, LogWriter, MAX_FRAME_OVERHEAD};
@@ -208,17 +209,15 @@ impl Replica {
     fn compare_database(&self, oracle: &Oracle, database: Space) -> Result<(), Fault> {
         // At time 0 nothing has expired.
         let (context, records) = (context(self.instance, 0, 0), oracle.model.visible(database, 0));
-        let expected: Vec<_> =
-            records.map(|(name, record)| Entry { key: name.clone(), version: record.version() }).collect();
-        let all = Command::new(database, DatabaseCommand::ReadRange(RangeQuery::new(Range::all(), u32::MAX)));
-        assert_eq!(
-            self.engine.execute(&all, context)?,
-            Reply::Entries { entries: expected.clone(), is_truncated: false }
-        );
+        let expected: Vec<_> = records.map(|(name, record)| entry(name, record, true)).collect();
+        for (read, reply) in oracle.model.read_back(database, 0) {
+            assert_eq!(self.engine.execute(&read, context)?, reply, "{read:?}");
+        }
         assert_eq!(self.engine.key_count_in(database), expected.len() as u64, "S3");
-        for Entry { key, version } in &expected {
-            let stored = self.engine.read(Key::new(database, key), 0, |stored| stored.map(|it| it.to_versioned()))?;
-            assert_eq!(stored.as_ref(), Some(version));
+        for entry @ Entry { key, .. } in &expected {
+            let stored =
+                self.engine.read(Key::new(database, key), 0, |stored| stored.map(|it| it.to_entry(key, true)))?;
+            assert_eq!(stored.as_ref(), Some(entry));
         }
         let mut fault = None;
         let mut scanned = scan_all(database, 3, |command| match self.engine.execute(command, context) {

@@ -67,7 +67,7 @@ impl Snapshot {
             let is_selected = stored.is_visible_at(self.now_ms) && matcher.as_ref().is_none_or(|it| it.matches(key));
             if is_selected && entries.len() < max_rows {
                 bytes += key.len() + stored.value.len();
-                entries.push(Entry { key: Bytes::copy_from_slice(key), version: stored.to_versioned() });
+                entries.push(stored.to_entry(key, true));
             }
             if entries.len() < max_rows && bytes < PAGE_BYTES { Walk::On } else { Walk::Stop }
         })?;

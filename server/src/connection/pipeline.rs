@@ -14,7 +14,9 @@ use crate::proxy::{Delivery, MAX_CONNECTION_BYTES, MAX_THREAD_BYTES, Mailbox, Ob
 use crate::redis::{Request, Shape};
 use crate::resp::{Frame, ReplyWriter};
 use bytes::{Bytes, BytesMut};
-use skink_engine::command::{Access, Action, Command, Estimate, MAX_KEY_LEN, MAX_REPLY_LEN, Reply, StringCommand};
+use skink_engine::command::{
+    Access, Action, Command, Estimate, MAX_KEY_LEN, MAX_REPLY_LEN, Reply, Size, StringCommand,
+};
 use skink_engine::key::{Key, ValueType};
 use skink_engine::position::Instance;
 use std::collections::VecDeque;
@@ -286,7 +288,10 @@ impl Pipeline {
     /// That depends on how pending writes grow the values.
     fn estimate(&self, command: &Command) -> Estimate {
         let engine = self.context.server.replica.engine();
-        command.estimate(&|key| engine.value_len(key).max(self.growth.largest))
+        command.estimate(&|key| {
+            let size = engine.size_of(key);
+            Size { value_len: size.value_len.max(self.growth.largest), ..size }
+        })
     }
 
     /// Passes a command to the proxy, behind the connection's earlier ones.
@@ -331,7 +336,7 @@ impl Pipeline {
     fn read_local(&mut self, command: &Command, shape: &Shape, freshness: Freshness) -> LocalRead {
         let (replica, output) = (&self.context.server.replica, &mut self.output);
         let (engine, start, is_stale) = (replica.engine(), output.len(), freshness == Freshness::Stale);
-        self.work += command.work(&|key| engine.value_len(key));
+        self.work += command.work(&|key| engine.size_of(key));
         let result =
             read_at_current_time(replica, is_stale, self.mailbox.settled_ms(), |time| match (&command.action, shape) {
                 // GET copies the value from the segment straight into the output.

@@ -212,7 +212,7 @@ impl Proxy {
     /// recorded in `owner`, for which no other read may be issued until this one returns.
     pub async fn read_through_log(&self, command: Command, owner: &Mailbox) -> Result<Reply, Refusal> {
         let now_ms = self.replica.read_time().now_ms;
-        let estimate = command.estimate(&|key| self.replica.engine().value_len(key));
+        let estimate = command.estimate(&|key| self.replica.engine().size_of(key));
         let (mailbox, size) = (Rc::<Mailbox>::default(), command.size());
         self.submit(command, false, size, (size + estimate.reply_bytes).min(MAX_REPLY_LEN), &mailbox);
         std::future::poll_fn(|context| mailbox.poll(context)).await;
@@ -304,7 +304,7 @@ impl Proxy {
                 (Ok(view), Some(replica)) if view.is_immediate() => {
                     // In a cluster, only stale reads are served without consulting other replicas.
                     let is_stale = allows_stale && replica.is_clustered();
-                    let work_of = |command: &Command| command.work(&|key| replica.engine().value_len(key));
+                    let work_of = |command: &Command| command.work(&|key| replica.engine().size_of(key));
                     reply_memory::execute(&inline, &ready, &held, work_of, |command, settled_ms| {
                         read_at_current_time(&replica, is_stale, settled_ms, |time| {
                             view.read_local(replica.engine(), command, time)

@@ -54,6 +54,37 @@ impl ArgumentReader {
         integer(&self.required()?)
     }
 
+    /// Takes the next argument as an integer of at least `min`, or fails with this text.
+    pub(super) fn at_least(&mut self, min: u32, error: &'static str) -> Result<u64, RequestError> {
+        let number = parse_integer(&self.required()?).filter(|number| *number >= min.into());
+        number.map(i64::unsigned_abs).ok_or(invalid(error))
+    }
+
+    /// Takes the next argument, which must be one of these keywords.
+    pub(super) fn one_of<T: Copy>(&mut self, meanings: &[(&str, T)]) -> Result<T, RequestError> {
+        keyword(&self.required()?, meanings).ok_or(RequestError::Syntax)
+    }
+
+    /// Takes the next argument if it is this keyword.
+    pub(super) fn take_keyword(&mut self, keyword: &str) -> bool {
+        self.peek(0).is_some_and(|next| is_keyword(next, keyword)) && self.next().is_some()
+    }
+
+    /// Takes this many arguments, or fails with a syntax error.
+    pub(super) fn take(&mut self, count: u64) -> Result<Vec<Bytes>, RequestError> {
+        (0..count).map(|_| self.required()).collect()
+    }
+
+    /// Returns all remaining arguments in pairs, or fails if one is left over.
+    pub(super) fn pairs(mut self) -> Result<Vec<(Bytes, Bytes)>, RequestError> {
+        if self.len() % 2 == 1 {
+            return Err(self.wrong_arity());
+        }
+        let mut pairs = Vec::with_capacity(self.len() / 2);
+        pairs.extend(std::iter::from_fn(|| self.next().zip(self.next())));
+        Ok(pairs)
+    }
+
     /// Takes the next argument as the number of a database.
     pub(super) fn database(&mut self) -> Result<Space, RequestError> {
         let number = i32::try_from(self.integer()?)

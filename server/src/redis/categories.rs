@@ -2,7 +2,7 @@
 
 use super::table::{self, CommandSpec, Flags};
 
-/// The categories of Redis 7, in its order. Those of other data types have no commands here.
+/// The categories of Redis 7, in its order.
 pub const CATEGORIES: [&str; 21] = [
     "keyspace",
     "read",
@@ -45,7 +45,9 @@ pub fn is_in_category(spec: &CommandSpec, category: &str) -> bool {
         "fast" => is_fast,
         "slow" => !is_fast,
         "keyspace" => spec.group == "generic",
-        "string" | "bitmap" => spec.group == category,
+        "string" | "bitmap" | "hash" | "list" | "set" | "stream" | "hyperloglog" | "geo" => spec.group == category,
+        "sortedset" => spec.group == "sorted-set",
+        "blocking" => spec.flags.has(Flags::BLOCKING),
         "connection" => matches!(spec.group, "connection" | "cluster"),
         "transaction" => spec.group == "transactions",
         _ => false,

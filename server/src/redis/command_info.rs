@@ -76,10 +76,12 @@ fn info(spec: &'static CommandSpec) -> Frame {
     Frame::Array(vec![
         Frame::bulk(spec.name),
         Frame::Integer(i64::from(spec.arity)),
-        statuses(spec.flags.names().map(str::to_string).collect()),
-        Frame::Integer(spec.keys.first().map_or(0, |keys| keys.first)),
-        Frame::Integer(spec.keys.last().map_or(0, |keys| keys.last)),
-        Frame::Integer(spec.keys.first().map_or(0, |keys| keys.step)),
+        statuses(
+            spec.flags.names().chain(key_specs::are_movable(spec).then_some("movablekeys")).map(String::from).collect(),
+        ),
+        Frame::Integer(key_specs::fixed(spec).next().map_or(0, |keys| keys.first)),
+        Frame::Integer(key_specs::fixed(spec).next_back().map_or(0, |keys| keys.last)),
+        Frame::Integer(key_specs::fixed(spec).next().map_or(0, |keys| keys.step)),
         statuses(categories_of(spec).map(|category| format!("@{category}")).collect()),
         Frame::Array(Vec::new()),
         key_specs::describe(spec),

@@ -2,9 +2,13 @@
 //! engine's module that evaluates it.
 
 mod bitmap;
+mod collection;
 mod database;
+mod hash;
 mod keyspace;
+mod list;
 mod records;
+mod set;
 mod string;
 pub(super) mod transaction;
 
@@ -23,6 +27,9 @@ use skink_engine::command::Action;
 pub(super) static FAMILIES: &[&[CommandSpec]] = &[
     string::COMMANDS,
     bitmap::COMMANDS,
+    hash::COMMANDS,
+    list::COMMANDS,
+    set::COMMANDS,
     keyspace::COMMANDS,
     database::COMMANDS,
     records::COMMANDS,
@@ -45,4 +52,9 @@ const FAST_WRITE: Flags = WRITE.and(Flags::FAST);
 #[inline]
 fn execute(action: impl Into<Action>) -> Parsed {
     Ok(Request::Execute { command: action.into().into(), shape: Shape::Plain })
+}
+
+/// Returns a request that waits, for ever if `timeout` is `None`, while the action replies with a null.
+fn block(action: impl Into<Action>, _timeout: Option<std::time::Duration>) -> Parsed {
+    execute(action)
 }

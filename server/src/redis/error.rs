@@ -69,6 +69,11 @@ pub(super) fn invalid(text: impl Into<Cow<'static, str>>) -> RequestError {
 }
 
 impl RequestError {
+    /// Returns the text after `ERR`, for an error that the engine reports once it has looked at the key.
+    pub(super) fn without_code(&self) -> String {
+        self.to_string().trim_start_matches("ERR ").into()
+    }
+
     pub(super) fn unknown_command(arguments: &Arguments) -> RequestError {
         let name = arguments.first().map_or_else(String::new, |name| quote(name));
         if !name.contains('|') && names::is_built_in(&name.to_ascii_lowercase()) {

@@ -18,6 +18,20 @@ pub struct KeySpec {
     pub step: i64,
     /// The most that the command may do to these keys.
     pub access: Access,
+    /// How the run depends on the arguments.
+    pub search: Search,
+}
+
+/// How a run of keys is found.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Search {
+    /// By its positions alone.
+    Fixed,
+    /// The first position has the number of keys, which follow it.
+    Counted,
+    /// It follows this keyword, which is at or after the first position. It is one key, or if the last position is -1,
+    /// half of the remaining arguments.
+    After(&'static str),
 }
 
 pub(super) const NONE: &[KeySpec] = &[];
@@ -28,11 +42,15 @@ pub(super) const WRITES_ALL: &[KeySpec] = &[KeySpec::writes(1, -1)];
 
 impl KeySpec {
     pub(super) const fn reads(first: i64, last: i64) -> KeySpec {
-        KeySpec { first, last, step: 1, access: Access::Read }
+        KeySpec { first, last, step: 1, access: Access::Read, search: Search::Fixed }
     }
 
     pub(super) const fn writes(first: i64, last: i64) -> KeySpec {
-        KeySpec { first, last, step: 1, access: Access::Write }
+        KeySpec { first, last, step: 1, access: Access::Write, search: Search::Fixed }
+    }
+
+    pub(super) const fn counted(self) -> KeySpec {
+        KeySpec { search: Search::Counted, ..self }
     }
 }
 
@@ -53,17 +71,21 @@ pub(super) fn indexes(spec: &CommandSpec) -> impl Iterator<Item = i64> {
 
 /// Returns a command's key specifications.
 pub(super) fn describe(spec: &CommandSpec) -> Frame {
-    let method = |kind: &'static str, numbers: &[(&'static str, i64)]| {
+    let method = |kind: &'static str, keyword: Option<&'static str>, numbers: &[(&'static str, i64)]| {
         let numbers = numbers.iter().map(|(name, number)| (Frame::bulk(*name), Frame::Integer(*number)));
-        Frame::Map(vec![(Frame::bulk("type"), Frame::bulk(kind)), (Frame::bulk("spec"), Frame::Map(numbers.collect()))])
+        let fields = keyword.map(|it| (Frame::bulk("keyword"), Frame::bulk(it))).into_iter().chain(numbers).collect();
+        Frame::Map(vec![(Frame::bulk("type"), Frame::bulk(kind)), (Frame::bulk("spec"), Frame::Map(fields))])
     };
-    let describe = |&KeySpec { first, last, step, access }| {
-        let last = if last < 0 { last } else { last - first };
-        Frame::Map(vec![
-            (Frame::bulk("flags"), flags(access)),
-            (Frame::bulk("begin_search"), method("index", &[("index", first)])),
-            (Frame::bulk("find_keys"), method("range", &[("lastkey", last), ("keystep", step), ("limit", 0)])),
-        ])
+    let describe = |&KeySpec { first, last, step, access, search }| {
+        let (index, last) = (method("index", None, &[("index", first)]), if last < 0 { last } else { last - first });
+        let range = |limit| method("range", None, &[("lastkey", last), ("keystep", step), ("limit", limit)]);
+        let (begin, find) = match search {
+            Search::Fixed => (index, range(0)),
+            Search::Counted => (index, method("keynum", None, &[("keynumidx", 0), ("firstkey", 1), ("keystep", 1)])),
+            Search::After(it) => (method("keyword", Some(it), &[("startfrom", first)]), range(-2 * last)),
+        };
+        let fields = [("flags", flags(access)), ("begin_search", begin), ("find_keys", find)];
+        Frame::Map(fields.map(|(name, value)| (Frame::bulk(name), value)).into())
     };
     Frame::Array(spec.keys.iter().map(describe).collect())
 }
@@ -79,20 +101,34 @@ pub(super) fn keys_of(arguments: &[Bytes], with_flags: bool) -> Frame {
         }
         Err(_) => return Frame::error("ERR Invalid command specified"),
     };
-    // Only the parsed command knows where its keys end, and whether it writes with these arguments.
-    let (mut count, mut most) = (usize::MAX, Access::Write);
+    // Only the parsed command knows where its keys are and end, and whether it writes with these arguments.
+    let (mut parsed, mut count, mut most) = (Vec::new(), usize::MAX, Access::Write);
     if let Ok(Request::Execute { command, .. }) = spec.parse(all) {
-        (count, most) = (0, Access::Read);
-        command.footprint(&mut |_, access| (count, most) = (count + 1, most.max(access)));
+        command.footprint(&mut |key, access| parsed.push((Bytes::copy_from_slice(key.name), access)));
+        (count, most) = (parsed.len(), if command.is_read_only() { Access::Read } else { Access::Write });
     }
-    let keys = spec.keys.iter().flat_map(|&KeySpec { first, last, step, access }| {
+    let fixed = fixed(spec).flat_map(|&KeySpec { first, last, step, access, .. }| {
         let last = if last < 0 { arguments.len() as i64 + last } else { last };
         let keys = arguments.iter().take(last as usize + 1).skip(first as usize).step_by(step as usize);
-        keys.map(move |key| (Frame::bulk(key.clone()), access.min(most)))
+        keys.map(move |key| (key.clone(), access.min(most)))
     });
-    Frame::Array(
-        keys.take(count)
-            .map(|(key, access)| if with_flags { Frame::Array(vec![key, flags(access)]) } else { key })
-            .collect(),
-    )
+    let keys = match spec.keys {
+        _ if !are_movable(spec) => fixed.take(count).collect(),
+        _ if parsed.is_empty() => return Frame::error("ERR Invalid arguments specified for command"),
+        // A destination that comes first is last in the footprint.
+        [KeySpec { access: Access::Write, .. }, _] => parsed.pop().into_iter().chain(parsed).collect(),
+        _ => parsed,
+    };
+    let keys = keys.into_iter().map(|(key, access)| (Frame::Bulk(key), access));
+    Frame::Array(keys.map(|(key, it)| if with_flags { Frame::Array(vec![key, flags(it)]) } else { key }).collect())
+}
+
+/// Returns the runs of keys that are at fixed positions.
+pub(super) fn fixed(spec: &CommandSpec) -> impl DoubleEndedIterator<Item = &KeySpec> {
+    spec.keys.iter().filter(|keys| keys.search == Search::Fixed)
+}
+
+/// Returns whether there are others.
+pub(super) fn are_movable(spec: &CommandSpec) -> bool {
+    fixed(spec).count() < spec.keys.len()
 }

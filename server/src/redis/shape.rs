@@ -29,7 +29,7 @@ impl Shape {
     pub fn present(&self, reply: Reply) -> Frame {
         match (self, reply) {
             (Shape::Rows, Reply::Entries { entries, is_truncated: false }) => {
-                Frame::Array(entries.into_iter().map(|Entry { key, version }| row(key, version)).collect())
+                Frame::Array(entries.into_iter().map(|Entry { key, version, .. }| row(key, version)).collect())
             }
             (Shape::RowsOf(keys), Reply::Array(replies)) => rows_of(keys, replies),
             (Shape::RowsOf(keys), reply @ (Reply::Value(_) | Reply::Missing)) => rows_of(keys, vec![reply]),
@@ -49,7 +49,8 @@ impl Shape {
 fn plain(reply: Reply) -> Frame {
     match reply {
         Reply::Null | Reply::Missing => Frame::Null,
-        Reply::Aborted => Frame::NullArray,
+        Reply::NullArray | Reply::Aborted => Frame::NullArray,
+        Reply::Sequence(sequence) => Frame::Sequence(Box::new(sequence)),
         Reply::Written(_) => Frame::OK,
         Reply::Status(text) => Frame::simple(text),
         Reply::Integer(number) => Frame::Integer(number),
@@ -67,7 +68,7 @@ fn plain(reply: Reply) -> Frame {
             ))
         }
         Reply::Entries { entries, is_truncated: false } => {
-            let pair = |Entry { key, version }| Frame::Array(vec![Frame::Bulk(key), Frame::Bulk(version.value)]);
+            let pair = |Entry { key, version, .. }| Frame::Array(vec![Frame::Bulk(key), Frame::Bulk(version.value)]);
             Frame::Array(entries.into_iter().map(pair).collect())
         }
         Reply::Failed(error) => Frame::error(format!("{} {error}", error.code())),

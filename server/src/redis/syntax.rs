@@ -69,11 +69,12 @@ impl Argument {
             Content::Alternatives(_) => "oneof",
             Content::Value(name @ ("key" | "pattern")) => name,
             Content::Value("destination" | "destkey" | "key1" | "key2" | "newkey" | "source") => "key",
-            Content::Value("float") => "double",
+            Content::Value("float" | "timeout") => "double",
             Content::Value("unix-time-seconds" | "unix-time-milliseconds") => "unix-time",
             Content::Value(
                 "bit" | "bits" | "count" | "cursor" | "decrement" | "end" | "id" | "increment" | "index" | "length"
-                | "milliseconds" | "number" | "offset" | "replicas" | "revision" | "seconds" | "start",
+                | "milliseconds" | "number" | "numkeys" | "offset" | "rank" | "replicas" | "revision" | "seconds"
+                | "start" | "stop",
             ) => "integer",
             Content::Value(_) => "string",
         }

@@ -5,7 +5,7 @@
 
 use super::arguments::ArgumentReader;
 use super::commands::FAMILIES;
-use super::key_specs::KeySpec;
+use super::key_specs::{KeySpec, READS_FIRST, WRITES_FIRST};
 use super::{Request, RequestError};
 use crate::resp::Arguments;
 use std::sync::LazyLock;
@@ -64,6 +64,8 @@ impl Flags {
     pub const NOT_QUEUED: Flags = Flags(1 << 6);
     /// The command is served at any stage of recovery.
     pub const LOADING: Flags = Flags(1 << 7);
+    /// The command may wait for a write by another client.
+    pub const BLOCKING: Flags = Flags(1 << 12);
     /// The command is administrative, but only reports or continues earlier work, so the history leaves it out.
     pub const UNAUDITED: Flags = Flags(1 << 14);
     /// The history records the command although it is not administrative.
@@ -81,11 +83,12 @@ impl Flags {
 
     /// Returns the Redis names of the flags, omitting those that Redis does not have.
     pub fn names(self) -> impl Iterator<Item = &'static str> {
-        const NAMES: [(Flags, &str); 7] = [
+        const NAMES: [(Flags, &str); 8] = [
             (Flags::WRITE, "write"),
             (Flags::READ_ONLY, "readonly"),
             (Flags::DENY_OOM, "denyoom"),
             (Flags::ADMIN, "admin"),
+            (Flags::BLOCKING, "blocking"),
             (Flags::LOADING, "loading"),
             (Flags::NO_AUTH, "no_auth"),
             (Flags::FAST, "fast"),
@@ -128,6 +131,24 @@ impl CommandSpec {
             words,
             fingerprint,
         }
+    }
+
+    /// Creates a command whose only key is its first argument.
+    pub(super) const fn on_key(
+        usage: &'static str,
+        arity: i32,
+        flags: Flags,
+        group: &'static str,
+        summary: &'static str,
+        parser: Parser,
+    ) -> CommandSpec {
+        let keys = if flags.has(Flags::WRITE) { WRITES_FIRST } else { READS_FIRST };
+        CommandSpec::new(usage, arity, flags, keys, group, summary, parser)
+    }
+
+    /// Sets which arguments are keys.
+    pub(super) const fn with_keys(self, keys: &'static [KeySpec]) -> CommandSpec {
+        CommandSpec { keys, ..self }
     }
 
     /// Returns the name as it is typed, followed by the syntax: `CLIENT SETNAME name`.

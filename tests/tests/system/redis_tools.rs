@@ -2,6 +2,7 @@
 
 mod benchmark;
 mod cli;
+mod collections;
 mod equality;
 mod libraries;
 mod random;

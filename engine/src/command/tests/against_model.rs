@@ -2,6 +2,7 @@
 
 use crate::command::{Command, Context, DatabaseCommand, Pattern, Range, RangeQuery, Reply};
 use crate::key::Space;
+use crate::position::Revision;
 use crate::testing::model::{self, Model};
 use crate::testing::state::{MapState, scan_all};
 use crate::testing::strategies::{self, Step, history, records};
@@ -19,7 +20,7 @@ proptest! {
             let expected = model.execute(command, *context);
             let reply = state.execute(command, *context);
             prop_assert!(model::agree(&expected, &reply), "{command:?} at {context:?}: {expected:?}, not {reply:?}");
-            prop_assert_eq!(model.entries(), state.entries(), "after {:?}", command);
+            assert_same(&model, &state, command);
         }
     }
 
@@ -58,11 +59,12 @@ proptest! {
         in_transactions in proptest::bool::ANY,
         limit in 1..3_u32,
     ) {
-        let (mut state, context) = after(&before);
+        let (mut state, mut context) = after(&before);
         let mut during = during.into_iter().filter(|command| !command.is_transaction());
         let mut present: BTreeSet<Bytes> = keys(&state, context);
         let mut ever = present.clone();
         let scanned = scan_all(Space::DEFAULT, limit, |scan| {
+            context.revision = Revision::from_raw(context.revision.get() + 1);
             let Some(other) = during.next() else {
                 return state.execute(scan, context);
             };
@@ -110,6 +112,14 @@ fn all_short_classes_match_model() {
                 assert_eq!(pattern.matches(key), model::matches(&pattern, key), "{pattern:?} and {key:?}");
             }
         }
+    }
+}
+
+/// Checks that both have the same keys and contents, including the expired ones.
+pub(super) fn assert_same(model: &Model, state: &MapState, after: &Command) {
+    let context = Context { revision: Revision::ZERO, now_ms: 0, max_value_len: 0 };
+    for (read, expected) in strategies::databases().into_iter().flat_map(|database| model.read_back(database, 0)) {
+        assert_eq!(state.evaluate(&read, context).reply, expected, "{read:?} after {after:?}");
     }
 }
 

@@ -114,6 +114,7 @@ fn changed_bits_count_as_rewritten() {
 #[test]
 fn estimates_follow_the_values() {
     let len_of = |key: Key<'_>| if key.name == b"long" { 5000 } else { 0 };
+    let len_of = |key: crate::key::Key<'_>| crate::command::Size::of_string(len_of(key));
     let weights = |command: Command| (command.estimate(&len_of).rewritten_bytes, command.work(&len_of));
     assert_eq!(weights(or("long", 3)), (5000, 15_000));
     assert_eq!(weights(fields("long", 0, FieldAction::Get, 2)), (0, 512));

@@ -4,10 +4,10 @@ use super::{read, transaction};
 use crate::command::keyspace::Property;
 use crate::command::{
     Access, Action, Command, Effect, Footprint, KeyspaceCommand, MAX_REPLY_LEN, MAX_WRITTEN_LEN, Order, Outcome, Put,
-    PutMode, Range, Reply, Stored, StringCommand, View, Walk, evaluate,
+    PutMode, Range, Reply, Size, Stored, StringCommand, View, Walk, evaluate, max_record_value_len,
 };
 use crate::error::Fault;
-use crate::key::{Key, KeyBuf, Space};
+use crate::key::{Key, KeyBuf, Space, ValueType};
 use crate::testing::state::{MapState, Records};
 use crate::testing::strategies::{Step, history, records};
 use proptest::prelude::{ProptestConfig, proptest};
@@ -29,13 +29,18 @@ proptest! {
     }
 }
 
-/// A view of the named keys, which panics on any other access.
-struct Confined<'a>(&'a MapState, &'a BTreeMap<KeyBuf, Access>);
+/// A view of a command's named keys and their nodes, which panics on any other access.
+struct Confined<'a>(&'a MapState, &'a BTreeMap<KeyBuf, Access>, &'a Command);
 
 impl View for Confined<'_> {
     fn stored(&self, key: Key<'_>) -> Result<Option<Stored<'_>>, Fault> {
         assert!(self.1.contains_key(&key.to_buf()), "{key:?} is not in the footprint");
         self.0.stored(key)
+    }
+
+    fn fetch(&self, key: Key<'_>, visit: &mut dyn FnMut(Stored<'_>)) -> Result<(), Fault> {
+        assert!(self.2.reaches_nodes() && !key.space.is_database(), "{key:?} is out of reach");
+        self.0.fetch(key, visit)
     }
 
     fn walk(&self, _: Space, _: &Range, _: Order, _: &mut dyn FnMut(&[u8], Stored<'_>) -> Walk) -> Result<(), Fault> {
@@ -58,14 +63,17 @@ fn check_footprint(Step { command, context }: &Step, state: &MapState) -> Outcom
         *strongest = access.max(*strongest);
     });
     let is_unconfined = footprint == Footprint::Everything;
-    let view: &dyn View = if is_unconfined { state } else { &Confined(state, &named) };
+    let view: &dyn View = if is_unconfined { state } else { &Confined(state, &named, command) };
     let (outcome, mut seen) = (evaluate(command, view, *context).unwrap(), BTreeSet::new());
-    let is_written = |key: &KeyBuf| named.get(key) == Some(&Access::Write);
+    let is_written =
+        |key: &KeyBuf| named.get(key) == Some(&Access::Write) || !key.space.is_database() && command.reaches_nodes();
     for (index, effect) in outcome.effects.iter().enumerate() {
         match effect {
             Effect::Flush => assert!(index == 0 && is_unconfined, "a flush is the first effect, on everything"),
-            Effect::Put { key, value, .. } => {
-                assert!(value.len() <= context.max_value_len, "a value of {} bytes", value.len());
+            Effect::Put { key, value, value_type, .. } => {
+                let max = context.max_value_len;
+                let max = if is_string(key, *value_type) { max } else { max_record_value_len(max) };
+                assert!(value.len() <= max, "a value of {} bytes", value.len());
                 assert!(seen.insert(key) && is_written(key), "one effect for a key, in the footprint");
             }
             Effect::Delete { key } => {
@@ -85,8 +93,9 @@ fn check_flags(Step { command, context }: &Step, state: &MapState, outcome: &Out
         assert_eq!(*outcome, MapState::new().evaluate(command, *context), "{command:?} is not blind");
     }
     for effect in &outcome.effects {
-        let Effect::Put { expires_at_ms, .. } = *effect else { continue };
-        assert!(!command.only_deletes(), "{command:?} does not only delete");
+        let Effect::Put { ref key, value_type, expires_at_ms, .. } = *effect else { continue };
+        let shrinks = !is_string(key, value_type) && state.entries().contains_key(key);
+        assert!(shrinks || !command.only_deletes(), "{command:?} does not only delete");
         if command.sets_expiry() {
             assert!(expires_at_ms != 0 || command.is_transaction(), "{command:?} sets no expiry");
         } else {
@@ -96,7 +105,7 @@ fn check_flags(Step { command, context }: &Step, state: &MapState, outcome: &Out
     }
 }
 
-/// Changes the bytes of every value that the command may not reveal, and expects the same reply.
+/// Changes the bytes of every string that the command may not reveal, and expects the same reply.
 fn check_secrecy(Step { command, context }: &Step, state: &MapState, reply: &Reply) {
     let mut revealed = BTreeSet::new();
     for (part, description) in command.parts().iter().zip(command.descriptions()) {
@@ -111,10 +120,16 @@ fn check_secrecy(Step { command, context }: &Step, state: &MapState, reply: &Rep
         }
     }
     let mut changed: Records = state.entries().clone();
-    for (_, record) in changed.iter_mut().filter(|(key, _)| !revealed.contains(&key.as_key())) {
+    for (_, record) in
+        changed.iter_mut().filter(|(key, it)| is_string(key, it.value_type) && !revealed.contains(&key.as_key()))
+    {
         record.value = record.value.iter().map(|byte| !byte).collect();
     }
     assert_eq!(MapState::from(changed).evaluate(command, *context).reply, *reply, "{command:?} reveals a value");
+}
+
+fn is_string(key: &KeyBuf, value_type: ValueType) -> bool {
+    key.space.is_database() && value_type == ValueType::String
 }
 
 fn check_size(command: &Command) {
@@ -127,12 +142,12 @@ fn check_size(command: &Command) {
 #[test]
 fn estimate_counts_returned_values_and_growth() {
     let estimate = |command: &Command| {
-        let it = command.estimate(&|key| key.name.len());
+        let it = command.estimate(&|key| Size::of_string(key.name.len()));
         [it.returned_values, it.reply_bytes, it.rewritten_bytes, it.growth_bytes]
     };
     let many = StringCommand::ReadMany { keys: vec!["a".into(), "bb".into(), "a".into()] }.into();
     assert_eq!(estimate(&many), [3, 4, 0, 0]);
-    assert_eq!(many.estimate(&|_| usize::MAX).reply_bytes, MAX_REPLY_LEN);
+    assert_eq!(many.estimate(&|_| Size::of_string(usize::MAX)).reply_bytes, MAX_REPLY_LEN);
     assert_eq!(estimate(&read("key")), [1, 3, 0, 0]);
     let put = Put::new(PutMode::Upsert, "k", vec![1; 1000]);
     assert_eq!(estimate(&put.clone().into()), [0; 4]);
@@ -141,7 +156,7 @@ fn estimate_counts_returned_values_and_growth() {
     assert!((1000..1100).contains(&swap.size()));
     let write_at = |offset| Command::from(StringCommand::WritePart { key: "k".into(), offset, bytes: "x".into() });
     assert_eq!(estimate(&write_at(1 << 20)), [0, 0, 1 << 20, 1 << 20]);
-    assert_eq!(write_at(1 << 20).estimate(&|_| 1 << 21).rewritten_bytes, 1 << 21);
+    assert_eq!(write_at(1 << 20).estimate(&|_| Size::of_string(1 << 21)).rewritten_bytes, 1 << 21);
     let copy =
         KeyspaceCommand::Copy { source: "long".into(), destination: "longer".into(), database: None, replace: true };
     assert_eq!(estimate(&copy.into()), [0, 0, 4, 4]);

@@ -4,6 +4,8 @@
 //! followed by the number of values that decode in its place, so a new variant changes the file even without a sample.
 //! `SKINK_REGENERATE_GOLDEN=1` creates the file of a new version, and never overwrites one.
 
+mod collections;
+
 use crate::command::bitmap::{BitOperator, BitRange, BitUnit, Field, FieldAction, FieldEncoding, Overflow};
 use crate::command::keyspace::{ExpiryRule, Property, TimeForm};
 use crate::command::string::SubsequenceOutput;
@@ -43,6 +45,9 @@ pub(super) fn samples() -> Vec<Command> {
     all.extend(keyspace(other).into_iter().map(Command::from));
     all.extend(string().into_iter().map(Command::from));
     all.extend(bitmap().into_iter().map(Command::from));
+    all.extend(collections::hash().into_iter().map(Command::from));
+    all.extend(collections::list().into_iter().map(Command::from));
+    all.extend(collections::set().into_iter().map(Command::from));
     all
 }
 

@@ -103,7 +103,13 @@ fn every_kind_of_reply_counts_its_data() {
         (2000, array.clone()),
         (700, Reply::Set(vec![bytes.clone()])),
         (1700, Reply::Map(vec![(bytes, value.clone())])),
-        (1003, Reply::Entries { entries: vec![Entry { key: "key".into(), version }], is_truncated: false }),
+        (
+            1003,
+            Reply::Entries {
+                entries: vec![Entry { value_type: crate::key::ValueType::String, size: 1, key: "key".into(), version }],
+                is_truncated: false,
+            },
+        ),
         (3000, Reply::Transaction(vec![value, array, Reply::Null])),
     ] {
         assert_eq!(reply.data_len(), len, "{reply:?}");

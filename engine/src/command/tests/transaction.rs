@@ -49,7 +49,15 @@ fn commands_see_earlier_writes() {
         Reply::Value(b.clone()),
         Reply::Integer(1),
         Reply::Missing,
-        Reply::Entries { entries: vec![crate::command::Entry { key: "b".into(), version: b }], is_truncated: false },
+        Reply::Entries {
+            entries: vec![crate::command::Entry {
+                value_type: crate::key::ValueType::String,
+                size: 2,
+                key: "b".into(),
+                version: b,
+            }],
+            is_truncated: false,
+        },
     ];
     assert_eq!(replies(reply), expected);
     assert_eq!((session.value("a"), session.value("b")), (None, Some(&b"42"[..])));

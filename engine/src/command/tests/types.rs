@@ -1,46 +1,51 @@
 //! Tests of the commands on a key that does not hold a string.
 
+use super::against_model::assert_same;
 use super::encoding::samples;
-use super::{Session, put};
+use super::{Session, put, transaction};
+use crate::command::hash::HashOperation;
 use crate::command::keyspace::{ExpiryRule, Property};
-use crate::command::{Action, CommandError, Condition, DatabaseCommand, Expiry, KeyspaceCommand, Reply, StringCommand};
+use crate::command::{Action, CommandError, Condition, Expiry, HashCommand, KeyspaceCommand, Reply, StringCommand};
 use crate::key::{Space, ValueType};
 use crate::testing::model::{Model, agree};
-use crate::testing::state::{Record, Records};
 
-fn with_hash() -> Session {
-    let record = Record { expires_at_ms: 5_000, ..Record::new(ValueType::Hash, "1") };
-    Session { state: Records::from([("key".into(), record)]).into(), ..Session::new() }
+/// Returns a session and a model in which `key` is a hash with nodes and an expiry.
+fn with_hash() -> (Session, Model) {
+    let entries = (0..20).map(|field| (field.to_string().into(), "value".into())).collect();
+    let fill = HashCommand { key: "key".into(), operation: HashOperation::Set { entries, counts: true } };
+    let expire =
+        KeyspaceCommand::SetExpiry { key: "key".into(), expiry: Expiry::AtMs(5_000), rule: ExpiryRule::Always };
+    let (mut session, mut model) = (Session::new(), Model::new());
+    let both = transaction(vec![fill.into(), expire.into()]);
+    assert_eq!(session.run(both.clone()), model.execute(&both, session.context));
+    (session, model)
 }
 
 #[test]
-fn only_commands_that_need_a_string_fail() {
+fn only_commands_that_need_another_type_fail() {
     let compares_value = |condition: &Condition| !matches!(condition, Condition::RevisionIs(_));
     for command in samples() {
-        let needs_string = match &command.action {
+        let needs_other = match &command.action {
             Action::String(StringCommand::Put(put)) => put.return_previous || put.condition.iter().any(compares_value),
             // `LCS` has an error of its own.
             Action::String(
                 StringCommand::PutMany { .. } | StringCommand::ReadMany { .. } | StringCommand::Subsequence { .. },
             ) => false,
-            Action::String(_) | Action::Bitmap(_) => true,
+            Action::String(_) | Action::Bitmap(_) | Action::List(_) | Action::Set(_) => true,
             Action::Keyspace(KeyspaceCommand::DeleteIf { condition, .. }) => compares_value(condition),
-            Action::Keyspace(KeyspaceCommand::Inspect { property, .. }) => *property == Property::Encoding,
-            Action::Database(DatabaseCommand::ReadRange(query)) => query.with_values,
-            Action::Keyspace(_) | Action::Database(_) | Action::Transaction(_) => false,
+            Action::Keyspace(_) | Action::Database(_) | Action::Transaction(_) | Action::Hash(_) => false,
         };
-        let mut session = with_hash();
-        let mut model = Model::from(session.state.entries().clone());
+        let (mut session, mut model) = with_hash();
         let reply = session.run(command.clone());
-        assert_eq!(reply == Reply::Failed(CommandError::WrongType), needs_string, "{command:?}: {reply:?}");
+        assert_eq!(reply == Reply::Failed(CommandError::WrongType), needs_other, "{command:?}: {reply:?}");
         assert!(agree(&model.execute(&command, session.context), &reply), "{command:?}: {reply:?}");
-        assert_eq!(model.entries(), session.state.entries(), "{command:?}");
+        assert_same(&model, &session.state, &command);
     }
 }
 
 #[test]
 fn type_is_carried_until_key_is_overwritten() {
-    let (mut session, database) = (with_hash(), Space::database(1).unwrap());
+    let (mut session, database) = (with_hash().0, Space::database(1).unwrap());
     for command in [
         KeyspaceCommand::SetExpiry { key: "key".into(), expiry: Expiry::AtMs(9_000), rule: ExpiryRule::Always },
         KeyspaceCommand::Copy { source: "key".into(), destination: "copy".into(), database: None, replace: false },
@@ -55,6 +60,7 @@ fn type_is_carried_until_key_is_overwritten() {
     );
     assert_eq!(session.run(StringCommand::ReadMany { keys: vec!["key".into()] }), Reply::Array(vec![Reply::Missing]));
     session.run(put("key", "v", Expiry::Keep));
-    let records: Vec<_> = session.state.entries().values().map(|it| (it.value_type, it.expires_at_ms)).collect();
+    let heads = session.state.entries().iter().filter(|(key, _)| key.space.is_database());
+    let records: Vec<_> = heads.map(|(_, it)| (it.value_type, it.expires_at_ms)).collect();
     assert_eq!(records, [(ValueType::String, 9_000), (ValueType::Hash, 9_000)]);
 }

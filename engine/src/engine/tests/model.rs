@@ -2,15 +2,15 @@
 //! histories, interleaved with maintenance, checkpoints, crashes and pinned cuts.
 
 use crate::backup::verify::verify;
-use crate::command::{Command, Context, DatabaseCommand, Entry, Range, RangeQuery, Reply};
+use crate::command::{Command, Context, DatabaseCommand, Reply};
 use crate::engine::{Engine, EngineOptions, PinnedCut};
 use crate::env::Environment;
 use crate::env::sim::{SimDisk, environment};
 use crate::key::record_len;
 use crate::position::{Instance, LogPosition};
 use crate::segment::{Content, Totals, compact, content_digest};
-use crate::testing::model::{Model, agree};
-use crate::testing::state::{Record, scan_all};
+use crate::testing::model::{Model, agree, entry};
+use crate::testing::state::{MapState, scan_all};
 use crate::testing::strategies::{MAX_VALUE_LEN, Step, databases, history};
 use crate::wal::LogWriter;
 use proptest::collection::vec;
@@ -51,8 +51,10 @@ struct World {
     engine: Arc<Engine>,
     writer: LogWriter,
     model: Model,
+    /// The records that the commands must have written, including the nodes of collections.
+    records: MapState,
     done: Vec<Step>,
-    cut: Option<(crate::engine::Cut, usize, Model)>,
+    cut: Option<(crate::engine::Cut, usize, MapState)>,
     /// Number of steps covered by the newest checkpoint.
     checkpointed: usize,
     pins: Vec<(PinnedCut, Model, u64)>,
@@ -75,7 +77,18 @@ impl World {
         let (environment, disk, _) = environment(3, 4 << 20);
         let (engine, writer, _) = open(&environment);
         let (model, done, pins) = (Model::new(), Vec::new(), Vec::new());
-        World { environment, disk, engine, writer, model, done, cut: None, checkpointed: 0, pins }
+        World {
+            environment,
+            disk,
+            engine,
+            writer,
+            model,
+            records: MapState::new(),
+            done,
+            cut: None,
+            checkpointed: 0,
+            pins,
+        }
     }
 
     fn now_ms(&self) -> u64 {
@@ -88,6 +101,7 @@ impl World {
         self.engine.prefetch([&step.command].into_iter());
         let reply = self.engine.execute(&step.command, step.context).unwrap();
         assert!(agree(&expected, &reply), "{:?}\nexpected {expected:?}\nbut got {reply:?}", step.command);
+        self.records.execute(&step.command, step.context);
         self.done.push(step);
     }
 
@@ -102,7 +116,7 @@ impl World {
             Between::Cut => {
                 let end = self.writer.end();
                 let cut = self.engine.cut(instance(self.done.len()), self.now_ms(), end, Vec::new(), Vec::new());
-                self.cut = Some((cut, self.done.len(), self.model.clone()));
+                self.cut = Some((cut, self.done.len(), self.records.clone()));
             }
             Between::Checkpoint => self.checkpoint(),
             Between::Reopen => self.reopen(),
@@ -148,7 +162,7 @@ impl World {
     }
 
     /// Computes each segment's totals from the model.
-    fn totals(&self, model: &Model) -> Vec<Totals> {
+    fn totals(&self, model: &MapState) -> Vec<Totals> {
         let mut all = vec![Totals::default(); 3];
         for (key, version) in model.entries() {
             let hash = self.engine.hash(key.as_key());
@@ -189,7 +203,7 @@ impl World {
         check(&self.model, 0, |command| self.engine.execute(command, context).unwrap());
         assert_eq!(
             self.engine.segment_cuts().iter().map(|cut| cut.totals).collect::<Vec<_>>(),
-            self.totals(&self.model)
+            self.totals(&self.records)
         );
         for segment in 0..3 {
             self.engine.scrub(segment).unwrap();
@@ -200,10 +214,11 @@ impl World {
         for (pin, model, now_ms) in &self.pins {
             check(model, *now_ms, |command| pin.read(command).unwrap());
             for (key, _) in self.model.entries().iter().chain(model.entries()) {
-                let found = pin.read_key(key.as_key(), |stored| stored.map(|stored| stored.to_versioned())).unwrap();
+                let found =
+                    pin.read_key(key.as_key(), |stored| stored.map(|stored| stored.to_entry(&key.name, true))).unwrap();
                 assert_eq!(
                     found,
-                    model.get(key.as_key(), *now_ms).map(Record::version),
+                    model.get(key.as_key(), *now_ms).map(|record| entry(&key.name, record, true)),
                     "{key:?} at {:?}",
                     pin.instance()
                 );
@@ -215,11 +230,10 @@ impl World {
 /// Checks that ranges, scans and counts match the model at `now_ms`.
 pub(super) fn check(model: &Model, now_ms: u64, mut execute: impl FnMut(&Command) -> Reply) {
     for database in databases() {
-        let reply =
-            execute(&Command::new(database, DatabaseCommand::ReadRange(RangeQuery::new(Range::all(), u32::MAX))));
+        for (read, expected) in model.read_back(database, now_ms) {
+            assert_eq!(execute(&read), expected, "{read:?}");
+        }
         let visible = || model.visible(database, now_ms);
-        let entries = visible().map(|(name, record)| Entry { key: name.clone(), version: record.version() }).collect();
-        assert_eq!(reply, Reply::Entries { entries, is_truncated: false });
         let mut scanned = scan_all(database, 2, &mut execute);
         scanned.sort();
         assert_eq!(scanned, visible().map(|(name, _)| name.clone()).collect::<Vec<_>>());

@@ -77,7 +77,8 @@ fn value_len_times_out_on_locked_segment() {
     let (environment, ..) = crate::env::sim::environment(1, 16 << 20);
     let (engine, _) = Engine::open(environment, std::path::Path::new("/data"), options()).unwrap();
     put(&engine, 1, "key", "value");
-    let lengths =
-        engine.read(b"key".into(), 0, |_| [engine.value_len(b"key".into()), engine.value_len(b"key".into())]).unwrap();
-    assert_eq!((lengths, engine.value_len(b"key".into())), ([options().max_value_len as usize; 2], 5));
+    let lengths = engine
+        .read(b"key".into(), 0, |_| [engine.size_of(b"key".into()).value_len, engine.size_of(b"key".into()).value_len])
+        .unwrap();
+    assert_eq!((lengths, engine.size_of(b"key".into()).value_len), ([options().max_value_len as usize; 2], 5));
 }

@@ -1,8 +1,7 @@
 //! The model's commands on whole databases and on ranges. Every range fits one page.
 
-use super::{Checked, Execution, ONE_OF, SOME_OF, matches};
+use super::{Checked, Execution, ONE_OF, SOME_OF, entry, matches};
 use crate::command::{CommandError, DatabaseCommand, Entry, Limit, MAX_RANGE_LIMIT, Order, Range, RangeQuery, Reply};
-use crate::key::ValueType;
 use crate::testing::state::Record;
 use bytes::Bytes;
 use std::ops::RangeBounds;
@@ -15,10 +14,10 @@ impl Execution<'_> {
         let (all, revision) = (RangeQuery::new(Range::all(), u32::MAX), self.context.revision);
         Ok(match command {
             DatabaseCommand::ReadRange(query) => {
-                Reply::Entries { entries: self.read_range(query)?, is_truncated: false }
+                Reply::Entries { entries: self.read_range(query), is_truncated: false }
             }
             DatabaseCommand::ListRange(query) => {
-                Reply::Array(self.read_range(query)?.into_iter().map(|entry| Reply::Bytes(entry.key)).collect())
+                Reply::Array(self.read_range(query).into_iter().map(|entry| Reply::Bytes(entry.key)).collect())
             }
             DatabaseCommand::CountRange(query) => Reply::Integer(self.selected(query).count() as i64),
             DatabaseCommand::DeleteRange(query) => {
@@ -63,17 +62,9 @@ impl Execution<'_> {
         selected.into_iter()
     }
 
-    fn read_range(&self, query: &RangeQuery) -> Checked<Vec<Entry>> {
-        let entries = self.selected(query).take(query.limit as usize).map(|(name, record)| {
-            let mut version = record.version();
-            if !query.with_values {
-                version.value = Bytes::new();
-            } else if record.value_type != ValueType::String {
-                return Err(CommandError::WrongType);
-            }
-            Ok(Entry { key: name.clone(), version })
-        });
-        entries.collect()
+    fn read_range(&self, query: &RangeQuery) -> Vec<Entry> {
+        let selected = self.selected(query).take(query.limit as usize);
+        selected.map(|(name, record)| entry(name, record, query.with_values)).collect()
     }
 }
 

@@ -1,10 +1,10 @@
 //! The model's commands on keys of any type.
 
 use super::string::integer;
-use super::{Checked, Execution, fail};
+use super::{Checked, Execution, UNSPECIFIED, fail};
 use crate::command::keyspace::{ExpiryRule, Property, TimeForm};
 use crate::command::{Expiry, KeyspaceCommand, Reply, Unmet};
-use crate::key::{KeyBuf, record_len};
+use crate::key::{KeyBuf, ValueType, record_len};
 use crate::testing::state::Record;
 use bytes::Bytes;
 
@@ -95,6 +95,7 @@ impl Execution<'_> {
         };
         Ok(match property {
             Property::Type => Reply::Status(record.value_type.name()),
+            Property::Encoding | Property::Size if record.value_type != ValueType::String => Reply::Status(UNSPECIFIED),
             Property::Encoding if integer(&self.value(key)?).is_some() => Reply::Bytes("int".into()),
             Property::Encoding => Reply::Bytes(if record.value.len() < 45 { "embstr" } else { "raw" }.into()),
             Property::References => Reply::Integer(1),

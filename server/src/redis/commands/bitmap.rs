@@ -143,7 +143,7 @@ fn unit(argument: Option<&Bytes>) -> Result<BitUnit, RequestError> {
 
 /// Returns the request for an invalid range, which Redis checks only if the key exists.
 fn invalid_range(key: Bytes, error: &RequestError, if_missing: i64) -> Parsed {
-    execute(BitmapCommand::InvalidRange { key, if_missing, error: error.to_string().trim_start_matches("ERR ").into() })
+    execute(BitmapCommand::InvalidRange { key, if_missing, error: error.without_code() })
 }
 
 fn bitfield(mut reader: ArgumentReader) -> Parsed {

@@ -57,29 +57,44 @@ fn random_key(_: ArgumentReader) -> Parsed {
 const DEFAULT_SCAN_COUNT: u32 = 10;
 
 fn scan(mut reader: ArgumentReader) -> Parsed {
-    let cursor = std::str::from_utf8(&reader.required()?)
-        .ok()
-        .filter(|cursor| cursor.bytes().all(|byte| byte.is_ascii_digit()))
-        .and_then(|cursor| cursor.parse().ok())
-        .ok_or(invalid("invalid cursor"))?;
-    let (mut limit, mut pattern, mut type_name) = (DEFAULT_SCAN_COUNT, None, None);
-    while let Some(option) = reader.next() {
-        let value = reader.required()?;
-        if is_keyword(&option, "MATCH") {
-            pattern = glob(value);
-        } else if is_keyword(&option, "COUNT") {
-            let count = parse_integer(&value).ok_or(RequestError::NotAnInteger)?;
-            if count < 1 {
+    let cursor = cursor(&reader.required()?)?;
+    let ScanOptions { limit, pattern, type_name } = ScanOptions::parse(reader)?;
+    execute(DatabaseCommand::Scan { cursor, limit, pattern, type_name })
+}
+
+pub(super) fn cursor(argument: &[u8]) -> Result<u64, RequestError> {
+    let digits = std::str::from_utf8(argument).ok().filter(|cursor| cursor.bytes().all(|byte| byte.is_ascii_digit()));
+    digits.and_then(|cursor| cursor.parse().ok()).ok_or(invalid("invalid cursor"))
+}
+
+/// The options of `SCAN`, and of its relatives for collections.
+pub(super) struct ScanOptions {
+    pub(super) limit: u32,
+    pub(super) pattern: Option<Pattern>,
+    type_name: Option<Bytes>,
+}
+
+impl ScanOptions {
+    pub(super) fn parse(mut reader: ArgumentReader) -> Result<ScanOptions, RequestError> {
+        let (mut limit, mut pattern, mut type_name) = (DEFAULT_SCAN_COUNT, None, None);
+        while let Some(option) = reader.next() {
+            let value = reader.required()?;
+            if is_keyword(&option, "MATCH") {
+                pattern = glob(value);
+            } else if is_keyword(&option, "COUNT") {
+                let count = parse_integer(&value).ok_or(RequestError::NotAnInteger)?;
+                if count < 1 {
+                    return Err(RequestError::Syntax);
+                }
+                limit = u32::try_from(count).map_or(MAX_RANGE_LIMIT, |count| count.min(MAX_RANGE_LIMIT));
+            } else if is_keyword(&option, "TYPE") && reader.spec().keys.is_empty() {
+                type_name = Some(value);
+            } else {
                 return Err(RequestError::Syntax);
             }
-            limit = u32::try_from(count).map_or(MAX_RANGE_LIMIT, |count| count.min(MAX_RANGE_LIMIT));
-        } else if is_keyword(&option, "TYPE") {
-            type_name = Some(value);
-        } else {
-            return Err(RequestError::Syntax);
         }
+        Ok(ScanOptions { limit, pattern, type_name })
     }
-    execute(DatabaseCommand::Scan { cursor, limit, pattern, type_name })
 }
 
 fn keys(mut reader: ArgumentReader) -> Parsed {

@@ -262,12 +262,8 @@ impl ExpiryOption {
     }
 }
 
-fn put_many(mut reader: ArgumentReader, only_if_none_exists: bool) -> Parsed {
-    let mut entries = Vec::with_capacity(reader.len() / 2);
-    while let Some(key) = reader.next() {
-        entries.push((key, reader.next().ok_or_else(|| reader.wrong_arity())?));
-    }
-    execute(StringCommand::PutMany { entries, only_if_none_exists })
+fn put_many(reader: ArgumentReader, only_if_none_exists: bool) -> Parsed {
+    execute(StringCommand::PutMany { entries: reader.pairs()?, only_if_none_exists })
 }
 
 fn increment(mut reader: ArgumentReader, by: i64) -> Parsed {

@@ -4,6 +4,7 @@ use super::super::{Shape, transaction};
 use crate::resp::{Frame, ProtocolVersion, ReplyWriter};
 use bytes::BytesMut;
 use skink_engine::command::{CommandError, DatabaseCommand, Entry, Reply, Versioned};
+use skink_engine::key::ValueType;
 use skink_engine::position::Revision;
 
 fn encode(reply: &Reply, shape: &Shape, version: ProtocolVersion) -> String {
@@ -18,8 +19,8 @@ fn version(value: &'static str, revision: u64, expires_at_ms: u64) -> Versioned 
 
 fn entries(is_truncated: bool) -> Reply {
     let entries = vec![
-        Entry { key: "a".into(), version: version("1", 7, 0) },
-        Entry { key: "b".into(), version: version("2", 8, 99) },
+        Entry { key: "a".into(), version: version("1", 7, 0), value_type: ValueType::String, size: 1 },
+        Entry { key: "b".into(), version: version("2", 8, 99), value_type: ValueType::String, size: 1 },
     ];
     Reply::Entries { entries, is_truncated }
 }

@@ -1,7 +1,8 @@
 //! Replies as owned values.
 
-use super::ReplyWriter;
+use super::{ProtocolVersion, ReplyWriter};
 use bytes::Bytes;
+use skink_engine::command::{Form, Item, Sequence};
 use std::borrow::Cow;
 
 /// A reply.
@@ -29,6 +30,8 @@ pub enum Frame {
     Map(Vec<(Frame, Frame)>),
     /// An unordered set of replies.
     Set(Vec<Frame>),
+    /// The elements of a collection.
+    Sequence(Box<Sequence>),
 }
 
 impl Frame {
@@ -73,10 +76,33 @@ impl Frame {
                     value.write(writer);
                 }
             }
+            Frame::Sequence(sequence) => write_sequence(sequence, writer),
             Frame::Set(elements) => {
                 writer.set(elements.len());
                 elements.iter().for_each(|element| element.write(writer));
             }
+        }
+    }
+}
+
+fn write_sequence(sequence: &Sequence, writer: &mut ReplyWriter<'_>) {
+    let len = sequence.elements();
+    let is_paired = (sequence.form(), writer.version) == (Form::Pairs, ProtocolVersion::Resp3);
+    match sequence.form() {
+        Form::Array | Form::Pairs => writer.array(if is_paired { len / 2 } else { len }),
+        Form::Set => writer.set(len),
+        Form::Map => writer.map(len / 2),
+    }
+    for (index, item) in sequence.items().enumerate() {
+        if is_paired && index % 2 == 0 {
+            writer.array(2);
+        }
+        match item {
+            Item::Null => writer.null(),
+            Item::Bytes(bytes) => writer.bulk(bytes),
+            Item::Integer(number) => writer.integer(number),
+            Item::Double(number) => writer.double(number),
+            Item::Array(len) => writer.array(len),
         }
     }
 }

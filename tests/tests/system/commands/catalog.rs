@@ -1,5 +1,7 @@
 //! Runs every command at least once.
 
+mod collections;
+
 use super::{check, say};
 use redis::Value;
 use skink_tests::{Server, Watchdog};
@@ -300,12 +302,23 @@ const SERVER: &[(&str, &str)] = &[
 /// These run last, because they leave the connection in a state that the client does not expect.
 const LAST: &[(&str, &str)] = &[("RESET", "+RESET"), ("QUIT", "+OK")];
 
+const DIALOGUES: &[&[(&str, &str)]] = &[
+    // Each collection type leaves no keys behind.
+    collections::HASHES,
+    collections::LISTS,
+    collections::SETS,
+    VALUES,
+    KEYS,
+    SERVER,
+    LAST,
+];
+
 #[test]
 fn every_command_works_in_resp2_and_resp3() {
     let _watchdog = Watchdog::minutes(5, "every_command_works_in_resp2_and_resp3");
     for mut connection in [Server::start(&[])].iter().flat_map(|server| [server.connect(), server.connect_resp3()]) {
         say(&mut connection, "FLUSHALL");
-        for dialogue in [VALUES, KEYS, SERVER, LAST] {
+        for dialogue in DIALOGUES {
             check(&mut connection, dialogue);
         }
     }
@@ -333,7 +346,7 @@ fn catalog_covers_every_command() {
         }
     }
     assert!(names.len() > 80, "{names:?}");
-    for (line, _) in [VALUES, KEYS, SERVER, LAST].concat() {
+    for (line, _) in DIALOGUES.concat() {
         let words: Vec<String> = line.split(' ').take(2).map(str::to_lowercase).collect();
         names.remove(&words[0]);
         names.remove(&words.join(" "));

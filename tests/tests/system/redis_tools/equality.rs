@@ -373,7 +373,7 @@ fn every_shared_command_is_compared() {
         &["acl", "backup", "compact", "export", "readonly", "readwrite", "info", "lastsave", "role", "quit"],
     ]
     .concat();
-    let compared: BTreeSet<&str> = random::names().collect();
+    let compared: BTreeSet<String> = random::names().map(String::from).chain(super::collections::names()).collect();
     let missing: Vec<&String> = all
         .iter()
         .filter(|name| {

@@ -1,0 +1,295 @@
+//! The B+tree that holds every collection. Its entries are pairs of byte strings, found by key or by rank.
+//!
+//! ```text
+//! head (the user's key): root --> node (tree id, number) --> ... --> leaf        anchor (tree id): the user's key
+//! ```
+//!
+//! A small collection is only a head. Nodes and anchors are ordinary records in spaces of their own, so they are spread
+//! over the segments, compacted, copied and recovered like any key. A command [opens](Tree::open) a tree, changes it in
+//! memory, and [saves](Tree::save) it, which turns each changed node into one effect.
+//!
+//! - **T1.** Only commands with the owner in their footprint touch its nodes.
+//! - **T2.** Every change rewrites the head and the path to it. A link names the revision of its node, so a node that
+//!   is too old or too new is detected ([`Fault::Missing`]). Only heads expire.
+//! - **T3.** Node bytes are a function of the commands. Replies never depend on tree ids.
+//! - **T4.** At most one head names a tree, and a tree that has lost its head never regains one. The anchor exists as
+//!   long as the tree has nodes.
+
+mod node;
+mod records;
+#[cfg(test)]
+mod tests;
+
+pub use records::{Head, TreeId, max_record_value_len};
+
+use super::evaluation::{Evaluated, Evaluation};
+use super::{CommandError, Limit, MAX_KEY_LEN, Order, Stored, Walk};
+use crate::error::Fault;
+use crate::key::{KeyBuf, ValueType};
+use bytes::Bytes;
+use node::{Edges, Node, Place};
+use records::{Nodes, malformed};
+use std::ops::Range;
+
+/// The work of searching one node that is in memory.
+const WORK_PER_LEVEL: u64 = 96;
+/// The work of passing one entry.
+pub(super) const WORK_PER_ENTRY: u64 = 32;
+/// A tree of more than about this many leaves is cleared by leaving its nodes to the reaper.
+const MAX_CLEARED_LEAVES: u64 = 64;
+
+/// One command's working copy of a collection. A command must open a key only once if it changes it.
+///
+/// All methods charge their work to the command, and fail if that exceeds a limit or if a node cannot be read. Either
+/// all keys of a tree are distinct and in ascending order, or all are empty, as in a list.
+pub(super) struct Tree {
+    owner: KeyBuf,
+    value_type: ValueType,
+    expires_at_ms: u64,
+    /// Whether the owner has a visible record.
+    exists: bool,
+    metadata: Vec<u8>,
+    len: u64,
+    data_len: u64,
+    root: Node,
+    nodes: Nodes,
+}
+
+impl Tree {
+    /// Opens the collection under a key, or an empty one if there is none. Fails if the key holds another type.
+    pub(super) fn open(cx: &mut Evaluation<'_>, name: &Bytes, value_type: ValueType) -> Evaluated<Tree> {
+        match cx.typed(name, value_type)? {
+            Some(stored) => Tree::decode(cx, name, stored),
+            None => Ok(Tree::empty(cx, name, value_type)),
+        }
+    }
+
+    /// Creates an empty collection without an expiry. Saving it replaces whatever the key holds.
+    pub(super) fn replacing(cx: &mut Evaluation<'_>, name: &Bytes, value_type: ValueType) -> Evaluated<Tree> {
+        let mut tree = Tree { exists: cx.lookup(name)?.is_some(), ..Tree::empty(cx, name, value_type) };
+        tree.touch();
+        Ok(tree)
+    }
+
+    fn empty(cx: &Evaluation<'_>, name: &Bytes, value_type: ValueType) -> Tree {
+        Tree {
+            owner: KeyBuf::new(cx.database, name.clone()),
+            value_type,
+            expires_at_ms: 0,
+            exists: false,
+            metadata: Vec::new(),
+            len: 0,
+            data_len: 0,
+            root: Node::default(),
+            nodes: Nodes::default(),
+        }
+    }
+
+    fn decode(cx: &mut Evaluation<'_>, name: &Bytes, stored: Stored<'_>) -> Evaluated<Tree> {
+        let head = Head::decode(stored.value).ok_or_else(|| malformed(name))?;
+        let root = Node::decode(head.root).filter(|root| root.is_leaf() == head.tree.is_none());
+        let root = root.ok_or_else(|| malformed(name))?;
+        cx.spend(Limit::Work, root.work())?;
+        Ok(Tree {
+            expires_at_ms: stored.expires_at_ms,
+            exists: true,
+            metadata: head.metadata.to_vec(),
+            len: root.count(),
+            data_len: head.data_len,
+            root,
+            nodes: Nodes::of(&head),
+            ..Tree::empty(cx, name, stored.value_type)
+        })
+    }
+
+    /// Writes a copy of a collection, including its nodes and its expiry, under `name`.
+    pub(super) fn copy(cx: &mut Evaluation<'_>, stored: Stored<'_>, name: &Bytes) -> Evaluated<()> {
+        let mut tree = Tree::decode(cx, name, stored)?;
+        tree.root.detach(cx, &tree.nodes)?;
+        tree.nodes = Nodes::default();
+        tree.save_counting(cx, Head::of(stored).map_or(0, |head| head.elements))
+    }
+
+    /// Returns whether the key existed when it was opened.
+    pub(super) fn exists(&self) -> bool {
+        self.exists
+    }
+
+    /// Returns the number of entries.
+    pub(super) fn len(&self) -> u64 {
+        self.len
+    }
+
+    /// Returns the bytes of all keys and values.
+    pub(super) fn data_len(&self) -> u64 {
+        self.data_len
+    }
+
+    /// Returns the few bytes that the collection's type keeps in the head. They are empty at first.
+    pub(super) fn metadata(&self) -> &[u8] {
+        &self.metadata
+    }
+
+    pub(super) fn set_metadata(&mut self, metadata: Vec<u8>) {
+        self.metadata = metadata;
+        self.touch();
+    }
+
+    /// Makes saving rewrite the head, which `WATCH` notices, even if nothing changes.
+    pub(super) fn touch(&mut self) {
+        self.root.is_changed = true;
+    }
+
+    /// Returns the fault for an entry or metadata that the collection's type cannot decode.
+    pub(super) fn malformed(&self) -> Fault {
+        malformed(&self.owner.name)
+    }
+
+    fn pay_for_descent(&self, cx: &mut Evaluation<'_>, key: &[u8]) -> Evaluated<()> {
+        cx.spend(Limit::Work, self.root.levels() * (WORK_PER_LEVEL + key.len() as u64 / 4))
+    }
+
+    /// Returns the rank of a key, or as an error the number of smaller keys, like `slice::binary_search`.
+    pub(super) fn search(&mut self, cx: &mut Evaluation<'_>, key: &[u8]) -> Evaluated<Result<u64, u64>> {
+        self.pay_for_descent(cx, key)?;
+        self.root.rank(cx, &self.nodes, key)
+    }
+
+    /// Returns the number of keys that are smaller than `key`.
+    pub(super) fn rank(&mut self, cx: &mut Evaluation<'_>, key: &[u8]) -> Evaluated<u64> {
+        self.search(cx, key).map(|(Ok(rank) | Err(rank))| rank)
+    }
+
+    /// Returns the value of a key.
+    pub(super) fn get(&mut self, cx: &mut Evaluation<'_>, key: &[u8]) -> Evaluated<Option<&[u8]>> {
+        self.pay_for_descent(cx, key)?;
+        self.root.get(cx, &self.nodes, key)
+    }
+
+    /// Returns the key and value at a rank, which must exist.
+    pub(super) fn at(&mut self, cx: &mut Evaluation<'_>, rank: u64) -> Evaluated<(&[u8], &[u8])> {
+        if rank >= self.len {
+            return Err(self.malformed().into());
+        }
+        self.pay_for_descent(cx, &[])?;
+        self.root.at(cx, &self.nodes, rank)
+    }
+
+    /// Visits the key and value at each of these ranks that exists.
+    pub(super) fn walk(
+        &mut self,
+        cx: &mut Evaluation<'_>,
+        ranks: Range<u64>,
+        order: Order,
+        mut visit: impl FnMut(&mut Evaluation<'_>, &[u8], &[u8]) -> Evaluated<Walk>,
+    ) -> Evaluated<()> {
+        self.pay_for_descent(cx, &[])?;
+        self.root.walk(cx, &self.nodes, ranks, order, &mut visit).map(drop)
+    }
+
+    /// Sets the value of a key. Returns whether the key is new.
+    pub(super) fn put(&mut self, cx: &mut Evaluation<'_>, key: &[u8], value: &[u8]) -> Evaluated<bool> {
+        self.write(cx, Place::ByKey, key, value)
+    }
+
+    /// Appends an entry, whose key must be greater than all others, or empty. This is much cheaper than [`Tree::put`].
+    pub(super) fn push(&mut self, cx: &mut Evaluation<'_>, key: &[u8], value: &[u8]) -> Evaluated<()> {
+        self.write(cx, Place::Last, key, value).map(drop)
+    }
+
+    /// Inserts an entry with an empty key at a rank of at most [`Tree::len`].
+    pub(super) fn insert_at(&mut self, cx: &mut Evaluation<'_>, rank: u64, value: &[u8]) -> Evaluated<()> {
+        let place = if rank < self.len { Place::Before(rank) } else { Place::Last };
+        self.write(cx, place, &[], value).map(drop)
+    }
+
+    /// Replaces the entry at a rank below [`Tree::len`] by one with an empty key.
+    pub(super) fn replace_at(&mut self, cx: &mut Evaluation<'_>, rank: u64, value: &[u8]) -> Evaluated<()> {
+        self.write(cx, Place::At(rank), &[], value).map(drop)
+    }
+
+    fn write(&mut self, cx: &mut Evaluation<'_>, place: Place, key: &[u8], value: &[u8]) -> Evaluated<bool> {
+        let len = key.len() + value.len();
+        check_entry(cx.context.max_value_len, key.len(), len)?;
+        match place {
+            Place::Last | Place::Before(0) => cx.spend(Limit::Work, WORK_PER_LEVEL + len as u64)?,
+            _ => self.pay_for_descent(cx, key).and_then(|()| cx.spend(Limit::Work, len as u64))?,
+        }
+        let replaced_len = self.root.write(cx, &self.nodes, place, (key, value), Edges::BOTH)?;
+        self.root.grow(cx);
+        self.len += u64::from(replaced_len.is_none());
+        self.data_len = self.data_len.saturating_add_signed(len as i64 - replaced_len.unwrap_or(0) as i64);
+        Ok(replaced_len.is_none())
+    }
+
+    /// Removes a key. Returns whether it existed.
+    pub(super) fn remove(&mut self, cx: &mut Evaluation<'_>, key: &[u8]) -> Evaluated<bool> {
+        let Ok(rank) = self.search(cx, key)? else { return Ok(false) };
+        self.remove_ranks(cx, rank..rank + 1).map(|()| true)
+    }
+
+    /// Removes the entries at those of these ranks that exist.
+    pub(super) fn remove_ranks(&mut self, cx: &mut Evaluation<'_>, ranks: Range<u64>) -> Evaluated<()> {
+        let is_large = self.len.min(self.data_len / node::max_len(cx) as u64) > MAX_CLEARED_LEAVES;
+        if is_large && ranks.start == 0 && ranks.end >= self.len {
+            (self.root, self.nodes, self.len, self.data_len) = Default::default();
+            self.touch();
+            return Ok(());
+        }
+        self.remove_if(cx, ranks, |_, _, _| Ok(true)).map(drop)
+    }
+
+    /// Visits these ranks in ascending order, and removes the entries that `select` picks. Returns their number. This
+    /// takes one pass, so it is much cheaper than removing many neighbors one by one.
+    pub(super) fn remove_if(
+        &mut self,
+        cx: &mut Evaluation<'_>,
+        ranks: Range<u64>,
+        mut select: impl FnMut(&mut Evaluation<'_>, &[u8], &[u8]) -> Evaluated<bool>,
+    ) -> Evaluated<u64> {
+        self.pay_for_descent(cx, &[])?;
+        let removed = self.root.remove_if(cx, &mut self.nodes, ranks, &mut |cx, key, value| {
+            let is_removed = select(cx, key, value)?;
+            self.data_len = self.data_len.saturating_sub(u64::from(is_removed) * (key.len() + value.len()) as u64);
+            Ok(is_removed)
+        })?;
+        if removed > 0 {
+            self.len -= removed;
+            self.root.shrink(cx, &mut self.nodes)?;
+        }
+        Ok(removed)
+    }
+
+    /// Writes what has changed, if anything. An empty collection is deleted, unless it is a stream.
+    pub(super) fn save(self, cx: &mut Evaluation<'_>) -> Evaluated<()> {
+        let elements = self.len;
+        self.save_counting(cx, elements)
+    }
+
+    /// Like [`Tree::save`], for a type whose entries are not its [elements](Head::elements).
+    pub(super) fn save_counting(mut self, cx: &mut Evaluation<'_>, elements: u64) -> Evaluated<()> {
+        if !self.root.is_changed {
+            return Ok(());
+        }
+        self.nodes.delete_removed(cx, self.root.is_leaf())?;
+        if self.len == 0 && self.value_type != ValueType::Stream {
+            return if self.exists { cx.delete_record(self.owner) } else { Ok(()) };
+        }
+        self.root.save_children(cx, &mut self.nodes, &self.owner)?;
+        let head = self.nodes.encode_head(elements, self.data_len, &self.metadata, &self.root);
+        cx.put_record(self.owner, self.value_type, head, self.expires_at_ms)
+    }
+}
+
+/// Checks that an entry fits in a leaf of its own, and that two separators as long as its key fit in a branch. The
+/// margins are for the field of a value of the maximum length, and for what a type adds to its elements.
+fn check_entry(max: usize, key_len: usize, len: usize) -> Result<(), CommandError> {
+    if len > max + MAX_KEY_LEN {
+        return Err(CommandError::ValueTooLong { len: len as u64, max });
+    }
+    if key_len > (max + MAX_KEY_LEN) / 4 {
+        let text = format!("a field, member or name may have at most {} bytes (a quarter of --max-value-mb)", max / 4);
+        return Err(CommandError::Other(text.into()));
+    }
+    Ok(())
+}

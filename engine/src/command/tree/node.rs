@@ -1,0 +1,524 @@
+//! The nodes of a tree in memory, and the algorithms on them.
+//!
+//! An entry is a key and a value, each prefixed with its length. Entries stay encoded, so loading and saving a node are
+//! copies. In a branch, the key is a lower bound of a child's keys, and empty for the first child. The value is a link:
+//! the child's number (6 bytes), its count of entries in leaves (6 bytes), and its revision (8 bytes).
+//!
+//! Nodes split when they outgrow [`max_len`], and are removed when they are empty. They never merge: a sparse node is
+//! only as long as its entries.
+
+use super::WORK_PER_ENTRY;
+use super::records::Nodes;
+use crate::command::evaluation::{Evaluated, Evaluation};
+use crate::command::{Limit, Order, Walk, varint};
+use crate::key::KeyBuf;
+use crate::position::Revision;
+use std::ops::Range;
+
+/// The work of finding and verifying a record, apart from its bytes.
+const WORK_PER_RECORD: u64 = 768;
+/// The most bytes that the height and the length of the entries take.
+const HEADER_LEN: usize = 6;
+const LINK_LEN: usize = 20;
+
+type Visitor<'v, T> = dyn FnMut(&mut Evaluation<'_>, &[u8], &[u8]) -> Evaluated<T> + 'v;
+
+/// Returns the bytes above which a node splits: 1 KiB. Only tests limit values to less than 1 MiB, and so get deep
+/// trees from a few entries.
+pub(super) fn max_len(cx: &Evaluation<'_>) -> usize {
+    (cx.context.max_value_len >> 10).clamp(32, 1 << 10)
+}
+
+/// A branch's reference to a child.
+#[derive(Clone, Copy)]
+pub(super) struct Link {
+    pub(super) number: u64,
+    pub(super) count: u64,
+    pub(super) revision: Revision,
+}
+
+impl Link {
+    /// The number of a node that has no record yet.
+    pub(super) const UNSAVED: u64 = 0;
+
+    fn encode(self) -> [u8; LINK_LEN] {
+        let mut bytes = [0; LINK_LEN];
+        bytes[..6].copy_from_slice(&self.number.to_be_bytes()[2..]);
+        bytes[6..12].copy_from_slice(&self.count.to_be_bytes()[2..]);
+        bytes[12..].copy_from_slice(&self.revision.get().to_be_bytes());
+        bytes
+    }
+}
+
+/// Where an entry is written.
+#[derive(Clone, Copy)]
+pub(super) enum Place {
+    /// In key order, replacing an equal key.
+    ByKey,
+    /// Before the entry with this rank.
+    Before(u64),
+    /// Instead of the entry with this rank.
+    At(u64),
+    Last,
+}
+
+/// Whether a node is the first or the last of its level.
+#[derive(Clone, Copy)]
+pub(super) struct Edges {
+    is_first: bool,
+    is_last: bool,
+}
+
+impl Edges {
+    pub(super) const BOTH: Edges = Edges { is_first: true, is_last: true };
+}
+
+/// A leaf or a branch. The default is an empty leaf.
+#[derive(Default)]
+pub(super) struct Node {
+    height: u8,
+    data: Vec<u8>,
+    /// The offset in `data` at which each entry ends.
+    ends: Vec<u32>,
+    /// In a branch, each entry's child if it is in memory.
+    children: Vec<Option<Box<Node>>>,
+    /// Whether it must be saved. If so, its parent must be saved too.
+    pub(super) is_changed: bool,
+}
+
+/// The entries of one node.
+impl Node {
+    pub(super) fn decode(mut value: &[u8]) -> Option<Node> {
+        let (height, data) = (*value.split_off_first()?, varint::take_bytes(&mut value)?);
+        let (mut rest, mut ends) = (data, Vec::with_capacity(64));
+        while !rest.is_empty() {
+            varint::take_bytes(&mut rest)?;
+            varint::take_bytes(&mut rest).filter(|value| height == 0 || value.len() == LINK_LEN)?;
+            ends.push((data.len() - rest.len()) as u32);
+        }
+        let children = std::iter::repeat_with(|| None).take(if height == 0 { 0 } else { ends.len() }).collect();
+        let node = Node { height, data: data.to_vec(), ends, children, is_changed: false };
+        let has_entries_below = || node.len() > 0 && (0..node.len()).all(|index| node.link(index).count > 0);
+        (node.is_leaf() || height < u8::MAX / 2 && has_entries_below()).then_some(node)
+    }
+
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+        out.push(self.height);
+        varint::put_bytes(out, &self.data);
+    }
+
+    /// Returns an upper bound.
+    pub(super) fn encoded_len(&self) -> usize {
+        HEADER_LEN + self.data.len()
+    }
+
+    /// Returns the work of loading or saving it.
+    pub(super) fn work(&self) -> u64 {
+        WORK_PER_RECORD + (self.data.len() / 2 + 4 * self.len()) as u64
+    }
+
+    pub(super) fn is_leaf(&self) -> bool {
+        self.height == 0
+    }
+
+    pub(super) fn levels(&self) -> u64 {
+        u64::from(self.height) + 1
+    }
+
+    fn len(&self) -> usize {
+        self.ends.len()
+    }
+
+    /// Returns the number of entries in the leaves below.
+    pub(super) fn count(&self) -> u64 {
+        self.count_before(self.len())
+    }
+
+    fn count_before(&self, index: usize) -> u64 {
+        if self.is_leaf() { index as u64 } else { (0..index).map(|index| self.link(index).count).sum() }
+    }
+
+    #[inline]
+    fn start(&self, index: usize) -> usize {
+        index.checked_sub(1).map_or(0, |before| self.ends[before] as usize)
+    }
+
+    #[inline]
+    fn entry(&self, index: usize) -> (&[u8], &[u8]) {
+        let mut rest = &self.data[self.start(index)..];
+        varint::take_bytes(&mut rest).zip(varint::take_bytes(&mut rest)).expect("decoding has checked the entries")
+    }
+
+    #[inline]
+    fn link(&self, index: usize) -> Link {
+        let bytes = &self.data[self.ends[index] as usize - LINK_LEN..][..LINK_LEN];
+        let at = |at: usize| u64::from_be_bytes(std::array::from_fn(|byte| bytes[at + byte]));
+        Link { number: at(0) >> 16, count: at(6) >> 16, revision: Revision::from_raw(at(12)) }
+    }
+
+    fn set_link(&mut self, index: usize, link: Link) {
+        self.data[self.ends[index] as usize - LINK_LEN..][..LINK_LEN].copy_from_slice(&link.encode());
+        self.is_changed = true;
+    }
+
+    fn add_to_count(&mut self, index: usize, added: i64) {
+        let link = self.link(index);
+        self.set_link(index, Link { count: link.count.wrapping_add_signed(added), ..link });
+    }
+
+    fn insert(&mut self, index: usize, (key, value): (&[u8], &[u8])) {
+        let (start, before) = (self.start(index), self.data.len());
+        varint::put_bytes(&mut self.data, key);
+        varint::put_bytes(&mut self.data, value);
+        let len = self.data.len() - before;
+        self.data[start..].rotate_right(len);
+        self.ends.insert(index, start as u32);
+        self.ends[index..].iter_mut().for_each(|end| *end += len as u32);
+        self.is_changed = true;
+    }
+
+    fn remove(&mut self, indexes: Range<usize>) {
+        let len = self.data.drain(self.start(indexes.start)..self.start(indexes.end)).len();
+        self.ends[indexes.end..].iter_mut().for_each(|end| *end -= len as u32);
+        self.ends.drain(indexes);
+        self.is_changed = true;
+    }
+
+    /// Replaces the key of a link, and returns the old one.
+    fn replace_key(&mut self, index: usize, key: &[u8]) -> Vec<u8> {
+        let (old, link) = (self.entry(index).0.to_vec(), self.link(index));
+        self.remove(index..index + 1);
+        self.insert(index, (key, &link.encode()));
+        old
+    }
+
+    fn adopt(&mut self, index: usize, key: &[u8], child: Node) {
+        let link = Link { number: Link::UNSAVED, count: child.count(), revision: Revision::ZERO };
+        self.insert(index, (key, &link.encode()));
+        self.children.insert(index, Some(Box::new(Node { is_changed: true, ..child })));
+    }
+
+    fn search(&self, key: &[u8]) -> Result<usize, usize> {
+        let (mut low, mut high) = (0, self.len());
+        while low < high {
+            let middle = low.midpoint(high);
+            match self.entry(middle).0.cmp(key) {
+                std::cmp::Ordering::Less => low = middle + 1,
+                std::cmp::Ordering::Equal => return Ok(middle),
+                std::cmp::Ordering::Greater => high = middle,
+            }
+        }
+        Err(low)
+    }
+
+    /// Returns the index of the child for a key.
+    fn route(&self, key: &[u8]) -> usize {
+        self.search(key).unwrap_or_else(|after| after.saturating_sub(1))
+    }
+
+    /// Returns the index of the child that has a rank, and the rank within that child.
+    fn route_rank(&self, mut rank: u64) -> (usize, u64) {
+        let mut index = 0;
+        while let Some(rest) = rank.checked_sub(self.link(index).count) {
+            (index, rank) = (index + 1, rest);
+        }
+        (index, rank)
+    }
+
+    /// Returns the index of each child that has some of these ranks, and those ranks within that child.
+    fn route_ranks(&self, ranks: &Range<u64>) -> smallvec::SmallVec<[(usize, Range<u64>); 2]> {
+        let (mut parts, mut first) = (smallvec::SmallVec::new(), 0);
+        for index in 0..self.len() {
+            let count = self.link(index).count;
+            let part = ranks.start.saturating_sub(first)..(ranks.end - first).min(count);
+            if !part.is_empty() {
+                parts.push((index, part));
+            }
+            first += count;
+            if first >= ranks.end {
+                break;
+            }
+        }
+        parts
+    }
+
+    /// Returns the indexes of those ranks that a leaf has.
+    fn indexes(&self, ranks: &Range<u64>) -> Range<usize> {
+        let end = (ranks.end as usize).min(self.len());
+        (ranks.start as usize).min(end)..end
+    }
+
+    /// Returns the index of the leaf's entry to replace, or as an error the index at which to insert.
+    fn position(&self, place: Place, key: &[u8]) -> Result<usize, usize> {
+        match place {
+            Place::ByKey => self.search(key),
+            Place::Before(rank) => Err(rank as usize),
+            Place::At(rank) => Ok(rank as usize),
+            Place::Last => Err(self.len()),
+        }
+    }
+}
+
+/// The subtree below a node.
+impl Node {
+    fn child(&mut self, cx: &mut Evaluation<'_>, nodes: &Nodes, index: usize) -> Evaluated<&mut Node> {
+        let child = match self.children[index].take() {
+            Some(child) => child,
+            None => Box::new(nodes.load(cx, self.link(index), self.height.into())?),
+        };
+        Ok(self.children[index].insert(child))
+    }
+
+    /// Frees a child that a pass over many entries has left unchanged.
+    fn evict(&mut self, index: usize, visited: &Range<u64>) {
+        if *visited == (0..self.link(index).count.max(2)) {
+            self.children[index].take_if(|child| !child.is_changed);
+        }
+    }
+
+    pub(super) fn rank(&mut self, cx: &mut Evaluation<'_>, nodes: &Nodes, key: &[u8]) -> Evaluated<Result<u64, u64>> {
+        if self.is_leaf() {
+            return Ok(self.search(key).map(|index| index as u64).map_err(|index| index as u64));
+        }
+        let index = self.route(key);
+        let before = self.count_before(index);
+        Ok(self.child(cx, nodes, index)?.rank(cx, nodes, key)?.map(|it| before + it).map_err(|it| before + it))
+    }
+
+    pub(super) fn get(&mut self, cx: &mut Evaluation<'_>, nodes: &Nodes, key: &[u8]) -> Evaluated<Option<&[u8]>> {
+        if self.is_leaf() {
+            return Ok(self.search(key).ok().map(|index| self.entry(index).1));
+        }
+        self.child(cx, nodes, self.route(key))?.get(cx, nodes, key)
+    }
+
+    pub(super) fn at(&mut self, cx: &mut Evaluation<'_>, nodes: &Nodes, rank: u64) -> Evaluated<(&[u8], &[u8])> {
+        if self.is_leaf() {
+            return Ok(self.entry(rank as usize));
+        }
+        let (index, rank) = self.route_rank(rank);
+        self.child(cx, nodes, index)?.at(cx, nodes, rank)
+    }
+
+    pub(super) fn walk(
+        &mut self,
+        cx: &mut Evaluation<'_>,
+        nodes: &Nodes,
+        ranks: Range<u64>,
+        order: Order,
+        visit: &mut Visitor<'_, Walk>,
+    ) -> Evaluated<Walk> {
+        if self.is_leaf() {
+            for (key, value) in order.arrange(self.indexes(&ranks)).map(|index| self.entry(index)) {
+                cx.spend(Limit::Work, WORK_PER_ENTRY)?;
+                if visit(cx, key, value)? == Walk::Stop {
+                    return Ok(Walk::Stop);
+                }
+            }
+            return Ok(Walk::On);
+        }
+        for (index, part) in order.arrange(self.route_ranks(&ranks).into_iter()) {
+            if self.child(cx, nodes, index)?.walk(cx, nodes, part.clone(), order, visit)? == Walk::Stop {
+                return Ok(Walk::Stop);
+            }
+            self.evict(index, &part);
+        }
+        Ok(Walk::On)
+    }
+
+    /// Writes an entry, and returns the bytes of the one that it replaces. This node may become too long.
+    pub(super) fn write(
+        &mut self,
+        cx: &mut Evaluation<'_>,
+        nodes: &Nodes,
+        mut place: Place,
+        entry @ (key, value): (&[u8], &[u8]),
+        edges: Edges,
+    ) -> Evaluated<Option<usize>> {
+        if self.is_leaf() {
+            let position @ (Ok(index) | Err(index)) = self.position(place, key);
+            let replaced_len = position.ok().map(|index| self.entry(index)).map(|(key, value)| key.len() + value.len());
+            if position.is_ok() {
+                self.remove(index..index + 1);
+            }
+            self.insert(index, entry);
+            return Ok(replaced_len);
+        }
+        let index;
+        match &mut place {
+            Place::ByKey => index = self.route(key),
+            Place::Before(rank) | Place::At(rank) => (index, *rank) = self.route_rank(*rank),
+            Place::Last => index = self.len() - 1,
+        }
+        let edges = Edges { is_first: edges.is_first && index == 0, is_last: edges.is_last && index == self.len() - 1 };
+        let child = self.child(cx, nodes, index)?;
+        // Start a new leaf beside a full one at either end of the tree, so that appends leave full leaves behind, and
+        // beside a leaf with one entry, which may be huge and must not be rewritten.
+        if child.is_leaf() && child.encoded_len() + key.len() + value.len() + 4 > max_len(cx) {
+            let leaf = || {
+                let mut leaf = Node::default();
+                leaf.insert(0, entry);
+                leaf
+            };
+            match child.position(place, key) {
+                Err(0) if edges.is_first || child.len() == 1 => {
+                    let separator = separator(key, child.entry(0).0).to_vec();
+                    let bound = self.replace_key(index, &separator);
+                    self.adopt(index, &bound, leaf());
+                    return Ok(None);
+                }
+                Err(at) if at == child.len() && (edges.is_last || at == 1) => {
+                    let separator = separator(child.entry(at - 1).0, key);
+                    self.adopt(index + 1, separator, leaf());
+                    return Ok(None);
+                }
+                _ => {}
+            }
+        }
+        let replaced_len = child.write(cx, nodes, place, entry, edges)?;
+        self.add_to_count(index, replaced_len.is_none().into());
+        self.split_child(index, max_len(cx));
+        Ok(replaced_len)
+    }
+
+    /// Halves a child until each part fits or is as small as its kind allows: one entry, or fewer than four links.
+    fn split_child(&mut self, index: usize, max_len: usize) {
+        let Some(left) = &mut self.children[index] else { return };
+        let min = if left.is_leaf() { 1 } else { 2 };
+        if left.encoded_len() <= max_len || left.len() < 2 * min {
+            return;
+        }
+        let at = left.ends.partition_point(|end| *end as usize <= left.data.len() / 2).clamp(min, left.len() - min);
+        let start = left.start(at);
+        let mut right = Node {
+            height: left.height,
+            data: left.data.split_off(start),
+            ends: left.ends.drain(at..).map(|end| end - start as u32).collect(),
+            children: left.children.split_off(at.min(left.children.len())),
+            is_changed: true,
+        };
+        left.data.shrink_to(2 * max_len);
+        let key = match left.is_leaf() {
+            true => separator(left.entry(at - 1).0, right.entry(0).0).to_vec(),
+            false => right.replace_key(0, &[]),
+        };
+        self.add_to_count(index, -(right.count() as i64));
+        self.adopt(index + 1, &key, right);
+        self.split_child(index + 1, max_len);
+        self.split_child(index, max_len);
+    }
+
+    /// Returns the number of entries removed. This node may become empty.
+    pub(super) fn remove_if(
+        &mut self,
+        cx: &mut Evaluation<'_>,
+        nodes: &mut Nodes,
+        ranks: Range<u64>,
+        select: &mut Visitor<'_, bool>,
+    ) -> Evaluated<u64> {
+        if self.is_leaf() {
+            return self.remove_from_leaf(cx, self.indexes(&ranks), select);
+        }
+        let (mut removed, len) = (0, self.len());
+        for (index, part) in self.route_ranks(&ranks) {
+            let index = index - (len - self.len());
+            let child = self.child(cx, nodes, index)?;
+            let count = child.remove_if(cx, nodes, part.clone(), select)?;
+            removed += count;
+            if child.len() == 0 {
+                nodes.remove(self.link(index));
+                self.remove(index..index + 1);
+                self.children.remove(index);
+            } else if count > 0 {
+                self.add_to_count(index, -(count as i64));
+            } else {
+                self.evict(index, &part);
+            }
+        }
+        if (1..len).contains(&self.len()) {
+            self.replace_key(0, &[]);
+        }
+        Ok(removed)
+    }
+
+    fn remove_from_leaf(
+        &mut self,
+        cx: &mut Evaluation<'_>,
+        indexes: Range<usize>,
+        select: &mut Visitor<'_, bool>,
+    ) -> Evaluated<u64> {
+        cx.spend(Limit::Work, WORK_PER_ENTRY * indexes.len() as u64)?;
+        let (mut runs, len) = (smallvec::SmallVec::<[Range<usize>; 8]>::new(), self.len());
+        for index in indexes {
+            let (key, value) = self.entry(index);
+            match (select(cx, key, value)?, runs.last_mut()) {
+                (false, _) => {}
+                (true, Some(run)) if run.end == index => run.end += 1,
+                (true, _) => runs.push(index..index + 1),
+            }
+        }
+        runs.into_iter().rev().for_each(|run| self.remove(run));
+        Ok((len - self.len()) as u64)
+    }
+
+    /// Returns whether the head has room for it: 4 KiB for a leaf, which saves small collections all other records.
+    fn fits_in_head(&self, cx: &Evaluation<'_>) -> bool {
+        match self.is_leaf() {
+            true => self.encoded_len() <= (cx.context.max_value_len >> 8).clamp(32, 4 << 10),
+            false => self.encoded_len() <= max_len(cx).max(4 * LINK_LEN),
+        }
+    }
+
+    /// Adds levels above a root until it fits in the head.
+    pub(super) fn grow(&mut self, cx: &Evaluation<'_>) {
+        while !self.fits_in_head(cx) {
+            let child = std::mem::replace(self, Node { height: self.height + 1, ..Node::default() });
+            self.adopt(0, &[], child);
+            self.split_child(0, max_len(cx));
+        }
+    }
+
+    /// Removes the levels that a root no longer needs.
+    pub(super) fn shrink(&mut self, cx: &mut Evaluation<'_>, nodes: &mut Nodes) -> Evaluated<()> {
+        while self.children.len() == 1 && self.child(cx, nodes, 0)?.fits_in_head(cx) {
+            nodes.remove(self.link(0));
+            *self = Node { is_changed: true, ..std::mem::take(self.child(cx, nodes, 0)?) };
+        }
+        if self.len() == 0 {
+            self.height = 0;
+        }
+        Ok(())
+    }
+
+    /// Loads all nodes and forgets their records, so that saving writes a copy.
+    pub(super) fn detach(&mut self, cx: &mut Evaluation<'_>, nodes: &Nodes) -> Evaluated<()> {
+        self.is_changed = true;
+        for index in 0..self.children.len() {
+            self.child(cx, nodes, index)?.detach(cx, nodes)?;
+            self.set_link(index, Link { number: Link::UNSAVED, ..self.link(index) });
+        }
+        Ok(())
+    }
+
+    /// Writes the changed nodes below this one, and updates the links.
+    pub(super) fn save_children(
+        &mut self,
+        cx: &mut Evaluation<'_>,
+        nodes: &mut Nodes,
+        owner: &KeyBuf,
+    ) -> Evaluated<()> {
+        for index in 0..self.children.len() {
+            if let Some(mut child) = self.children[index].take_if(|child| child.is_changed) {
+                child.save_children(cx, nodes, owner)?;
+                self.set_link(index, nodes.save(cx, owner, self.link(index), &child)?);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the shortest prefix of `right` that is greater than `left`, or all of it if there is none.
+fn separator<'k>(left: &[u8], right: &'k [u8]) -> &'k [u8] {
+    let common = left.iter().zip(right).take_while(|(left, right)| left == right).count();
+    right.get(..=common).unwrap_or(right)
+}

@@ -1,0 +1,182 @@
+//! The records of a tree: its head, its nodes and its anchor.
+//!
+//! | record | space | key | value |
+//! | --- | --- | --- | --- |
+//! | head | a database | the user's | 0, or 1, tree id, last node number; elements, data length, metadata, root node |
+//! | node | 16 | tree id, number (6 bytes) | height (1 byte, 0 for a leaf), entries |
+//! | anchor | 17 | tree id | the head's database (1 byte) and name |
+//!
+//! Numbers are varints, or big-endian where a size is given. The metadata and the entries are prefixed with their
+//! length in bytes. Heads and nodes are padded with zeros, because only a record of equal length is updated in place.
+
+use super::node::{Link, Node};
+use crate::command::evaluation::{Evaluated, Evaluation};
+use crate::command::{Limit, MAX_KEY_LEN, Stored, varint};
+use crate::error::Fault;
+use crate::key::{Key, KeyBuf, Space, ValueType};
+use crate::position::Revision;
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use std::path::Path;
+
+/// Records are padded to a power of two up to this length, and beyond it to a multiple of it.
+const PADDING_STEP: usize = 256;
+
+/// Returns the length in bytes that no record's value exceeds. A node holds more than its longest element.
+pub const fn max_record_value_len(max_value_len: usize) -> usize {
+    max_value_len + 2 * MAX_KEY_LEN
+}
+
+/// Identifies a tree with nodes: the revision that wrote its first node (8 bytes), and an ordinal within that revision
+/// (4 bytes). It is the anchor's key, and the prefix of the nodes' keys.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct TreeId([u8; 12]);
+
+impl TreeId {
+    pub(in crate::command) fn new(revision: Revision, ordinal: u32) -> TreeId {
+        let [_, _, _, _, id @ ..] = (u128::from(revision.get()) << 32 | u128::from(ordinal)).to_be_bytes();
+        TreeId(id)
+    }
+
+    /// Returns the key of the anchor.
+    pub fn anchor(&self) -> Key<'_> {
+        Key::new(Space::ANCHORS, &self.0)
+    }
+
+    fn node_name(self, number: u64) -> [u8; 18] {
+        let mut name = [0; 18];
+        name[..12].copy_from_slice(&self.0);
+        name[12..].copy_from_slice(&number.to_be_bytes()[2..]);
+        name
+    }
+
+    fn node(self, number: u64) -> KeyBuf {
+        Key::new(Space::NODES, &self.node_name(number)).to_buf()
+    }
+
+    /// Writes the anchor.
+    pub(in crate::command) fn set_owner(self, cx: &mut Evaluation<'_>, owner: Key<'_>) -> Evaluated<()> {
+        let value = [&[owner.space.get()], owner.name].concat();
+        cx.put_record(self.anchor().to_buf(), ValueType::String, value.into(), 0)
+    }
+}
+
+/// The record under a collection's key.
+#[derive(Debug, Clone, Copy)]
+pub struct Head<'a> {
+    /// The tree, if the collection has nodes.
+    pub tree: Option<TreeId>,
+    last_number: u64,
+    /// The size that users see: the number of elements, members, fields or stream entries.
+    pub elements: u64,
+    /// The bytes of all keys and values in the tree.
+    pub data_len: u64,
+    pub(super) metadata: &'a [u8],
+    pub(super) root: &'a [u8],
+}
+
+impl<'a> Head<'a> {
+    /// Decodes a version. Returns `None` if it is a string or malformed.
+    #[inline]
+    pub fn of(stored: Stored<'a>) -> Option<Head<'a>> {
+        if stored.value_type == ValueType::String { None } else { Head::decode(stored.value) }
+    }
+
+    pub(super) fn decode(mut value: &'a [u8]) -> Option<Head<'a>> {
+        let (tree, last_number) = match value.split_off_first()? {
+            0 => (None, 0),
+            1 => (Some(TreeId(value.split_off(..12)?.try_into().ok()?)), varint::take(&mut value)?),
+            _ => return None,
+        };
+        let (elements, data_len) = (varint::take(&mut value)?, varint::take(&mut value)?);
+        Some(Head { tree, last_number, elements, data_len, metadata: varint::take_bytes(&mut value)?, root: value })
+    }
+}
+
+/// Reads and writes the nodes of one tree.
+#[derive(Default)]
+pub(super) struct Nodes {
+    /// `None` until a node is saved.
+    tree: Option<TreeId>,
+    /// Numbers start at 1 and are never reused.
+    last_number: u64,
+    /// The stored nodes that are no longer linked. Each has been loaded, so this replica has it.
+    removed: Vec<u64>,
+}
+
+impl Nodes {
+    pub(super) fn of(head: &Head<'_>) -> Nodes {
+        Nodes { tree: head.tree, last_number: head.last_number, removed: Vec::new() }
+    }
+
+    /// Reads the node that a link names, which must have this many levels.
+    pub(super) fn load(&self, cx: &mut Evaluation<'_>, link: Link, levels: u64) -> Evaluated<Node> {
+        let name = self.tree.expect("a tree with stored links has an id").node_name(link.number);
+        let (key, mut found) = (Key::new(Space::NODES, &name), None);
+        cx.view.fetch(key, &mut |it| found = (it.revision == link.revision).then(|| Node::decode(it.value)))?;
+        let node = found.ok_or_else(|| Fault::Missing(vec![key.to_buf()]))?;
+        let node = node.filter(|it| (it.levels(), it.count()) == (levels, link.count));
+        let node = node.ok_or_else(|| malformed(&name))?;
+        cx.spend(Limit::Work, node.work())?;
+        Ok(node)
+    }
+
+    pub(super) fn remove(&mut self, link: Link) {
+        self.removed.extend(Some(link.number).filter(|number| *number != Link::UNSAVED));
+    }
+
+    /// Deletes the removed nodes, and the anchor if `were_all`.
+    pub(super) fn delete_removed(&mut self, cx: &mut Evaluation<'_>, were_all: bool) -> Evaluated<()> {
+        let Some(tree) = self.tree else { return Ok(()) };
+        self.removed.drain(..).try_for_each(|number| cx.delete_record(tree.node(number)))?;
+        if !were_all {
+            return Ok(());
+        }
+        *self = Nodes::default();
+        // Deleting an absent record leaves no tombstone, so a hand-off would bring it back.
+        match cx.view.contains(tree.anchor())? {
+            true => cx.delete_record(tree.anchor().to_buf()),
+            false => Err(Fault::Missing(vec![tree.anchor().to_buf()]).into()),
+        }
+    }
+
+    /// Writes a node, and the anchor if it is the first. Returns the updated link.
+    pub(super) fn save(&mut self, cx: &mut Evaluation<'_>, owner: &KeyBuf, link: Link, node: &Node) -> Evaluated<Link> {
+        let tree = self.tree.unwrap_or_else(|| cx.new_tree_id());
+        if self.tree.replace(tree).is_none() {
+            tree.set_owner(cx, owner.as_key())?;
+        }
+        self.last_number += u64::from(link.number == Link::UNSAVED);
+        let number = if link.number == Link::UNSAVED { self.last_number } else { link.number };
+        cx.spend(Limit::Work, node.work())?;
+        cx.put_record(tree.node(number), ValueType::String, padded(&[], node), 0)?;
+        Ok(Link { number, revision: cx.context.revision, ..link })
+    }
+
+    pub(super) fn encode_head(&self, elements: u64, data_len: u64, metadata: &[u8], root: &Node) -> Bytes {
+        let mut start = smallvec::SmallVec::<[u8; 128]>::from_slice(&[self.tree.is_some().into()]);
+        if let Some(TreeId(id)) = self.tree {
+            start.extend_from_slice(&id);
+            varint::put(&mut start, self.last_number);
+        }
+        [elements, data_len, metadata.len() as u64].into_iter().for_each(|number| varint::put(&mut start, number));
+        start.extend_from_slice(metadata);
+        padded(&start, root)
+    }
+}
+
+fn padded(start: &[u8], node: &Node) -> Bytes {
+    let len = start.len() + node.encoded_len();
+    let len = len.next_power_of_two().min(len.next_multiple_of(PADDING_STEP));
+    let mut value = Vec::with_capacity(len);
+    value.extend_from_slice(start);
+    node.encode(&mut value);
+    value.resize(len, 0);
+    value.into()
+}
+
+/// Returns the fault for a record that has valid checksums but cannot be decoded.
+pub(super) fn malformed(name: &[u8]) -> Fault {
+    let record = format!("the record '{}'", name.escape_ascii());
+    Fault::corrupt(Path::new(&record), 0, "it is not a valid part of a collection")
+}

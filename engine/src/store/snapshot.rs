@@ -1,0 +1,120 @@
+//! The view of a command on collections, which holds no lock while it is evaluated.
+//!
+//! The nodes of a tree are in segments that are not known in advance, so locking them on top of the footprint could
+//! deadlock. Instead, the command takes a snapshot of its footprint's records, releases their locks, and locks each
+//! node's segment only to copy that node.
+//!
+//! - A command of the log needs no more: nothing that conflicts with it runs at the same time (E1, T1). Its effects are
+//!   applied with all their segments locked.
+//! - A local read may be overtaken by a write. It then finds a node missing or at another revision (T2), and starts
+//!   again.
+
+use super::Store;
+use super::view::Locked;
+use crate::command::{Command, Footprint, Order, Range, Stored, View, Walk};
+use crate::error::Fault;
+use crate::key::{Key, KeyBuf, Space};
+use crate::position::Revision;
+use crate::segment::SegmentFile;
+use smallvec::SmallVec;
+use std::cell::Cell;
+
+/// A read that has been overtaken this many times locks all segments, so that it cannot starve.
+const MAX_ATTEMPTS: usize = 3;
+
+/// The newest record of a key in the footprint. The handle keeps it from being updated in place.
+struct Held<'c> {
+    key: Key<'c>,
+    file: SegmentFile,
+    offset: u64,
+    revision: Revision,
+    is_verified: Cell<bool>,
+}
+
+struct Snapshot<'a> {
+    store: &'a Store,
+    /// In key order.
+    records: SmallVec<[Held<'a>; 1]>,
+}
+
+impl Store {
+    /// Calls `evaluate` with a consistent view of a command's keys and their nodes, more than once if necessary.
+    ///
+    /// # Errors
+    /// [`Fault::Missing`] during a hand-off. At any other time, a missing node is corruption.
+    pub(super) fn with_nodes<T>(
+        &self,
+        command: &Command,
+        evaluate: impl Fn(&dyn View) -> Result<T, Fault>,
+    ) -> Result<T, Fault> {
+        let (was_adopting, mut attempts) = (self.is_adopting(), 0);
+        let result = loop {
+            if attempts == MAX_ATTEMPTS || command.footprint(&mut |_, _| ()) == Footprint::Everything {
+                break evaluate(&self.lock_all(command)?);
+            }
+            let snapshot = Snapshot::take(self, command, &self.lock_for(command)?)?;
+            match evaluate(&snapshot) {
+                Err(Fault::Missing(_)) if snapshot.is_outdated() => attempts += 1,
+                result => break result,
+            }
+        };
+        result.map_err(|fault| if was_adopting || self.is_adopting() { fault } else { self.as_corruption(fault) })
+    }
+
+    /// Turns [`Fault::Missing`] into corruption of the segment that lacks the record.
+    pub(super) fn as_corruption(&self, fault: Fault) -> Fault {
+        let Fault::Missing(keys) = &fault else { return fault };
+        let Some(key) = keys.first().map(KeyBuf::as_key) else { return fault };
+        let segment = &self.segments[self.hash(key).segment(self.place.segments).index()];
+        let what = format!("T2: the record '{}' of a collection is missing or outdated", key.name.escape_ascii());
+        Fault::corrupt(&self.place.segment_path(segment.id(), segment.generation()), segment.length(), what)
+    }
+}
+
+impl<'a> Snapshot<'a> {
+    fn take(store: &'a Store, command: &'a Command, locked: &Locked<'_>) -> Result<Snapshot<'a>, Fault> {
+        let (mut keys, mut records) = (SmallVec::<[Key<'a>; 2]>::new(), SmallVec::new());
+        command.footprint(&mut |key, _| keys.push(key));
+        keys.sort_unstable();
+        keys.dedup();
+        for key in keys {
+            let hash = store.hash(key);
+            let installed = locked.guard(hash).installed();
+            if let Some((record, file)) = installed.newest(hash, key)?.and_then(|it| Some((it, installed.share()?))) {
+                let (offset, revision) = (record.offset, record.head.revision);
+                records.push(Held { key, file, offset, revision, is_verified: Cell::new(false) });
+            }
+        }
+        Ok(Snapshot { store, records })
+    }
+
+    fn is_outdated(&self) -> bool {
+        self.records.iter().any(|held| self.store.revision_of(held.key) != Some(held.revision))
+    }
+}
+
+impl View for Snapshot<'_> {
+    fn stored(&self, key: Key<'_>) -> Result<Option<Stored<'_>>, Fault> {
+        let Ok(index) = self.records.binary_search_by_key(&key, |held| held.key) else { return Ok(None) };
+        let Held { file, offset, is_verified, .. } = &self.records[index];
+        let record = file.record(*offset)?;
+        // A failed check aborts the command.
+        if is_verified.replace(true) { Ok(record.stored_unverified()) } else { file.stored(&record) }
+    }
+
+    fn fetch(&self, key: Key<'_>, visit: &mut dyn FnMut(Stored<'_>)) -> Result<(), Fault> {
+        self.store.read(key, 0, |stored| stored.into_iter().for_each(visit))
+    }
+
+    fn walk(&self, _: Space, _: &Range, _: Order, _: &mut dyn FnMut(&[u8], Stored<'_>) -> Walk) -> Result<(), Fault> {
+        unreachable!("a whole-keyspace command must lock all segments")
+    }
+
+    fn scan(&self, _: Space, _: u64, _: usize, _: &mut dyn FnMut(&[u8], Stored<'_>)) -> Result<u64, Fault> {
+        unreachable!("a whole-keyspace command must lock all segments")
+    }
+
+    fn count(&self, _: Space) -> Result<u64, Fault> {
+        unreachable!("a whole-keyspace command must lock all segments")
+    }
+}

@@ -1,0 +1,137 @@
+//! Commands on lists, such as `LPUSH`, `LRANGE` and `BLMOVE`.
+
+use super::{CHANGE, FAST_CHANGE, FAST_READ, FAST_WRITE, READ, WRITE, block, execute};
+use crate::redis::RequestError;
+use crate::redis::arguments::{ArgumentReader, is_keyword};
+use crate::redis::error::invalid;
+use crate::redis::key_specs::KeySpec;
+use crate::redis::table::{CommandSpec, Flags, Parsed, Parser};
+use skink_engine::command::ListCommand;
+use skink_engine::command::list::ListOperation as Op;
+use skink_engine::command::list::Side::{self, Left, Right};
+
+const SIDES: &[(&str, Side)] = &[("LEFT", Left), ("RIGHT", Right)];
+const WRITES_TWO: &[KeySpec] = &[KeySpec::writes(1, 2)];
+const WAITS_TO_POP: Flags = CHANGE.and(Flags::BLOCKING);
+const WAITS_TO_MOVE: Flags = WRITE.and(Flags::BLOCKING);
+
+const fn row(usage: &'static str, arity: i32, flags: Flags, summary: &'static str, parser: Parser) -> CommandSpec {
+    CommandSpec::on_key(usage, arity, flags, "list", summary, parser)
+}
+
+pub(super) static COMMANDS: &[CommandSpec] = &[
+    row("lpush key element [element ...]", -3, FAST_WRITE, "Prepends elements.", |it| push(it, Left, false)),
+    row("rpush key element [element ...]", -3, FAST_WRITE, "Appends elements.", |it| push(it, Right, false)),
+    row("lpushx key element [element ...]", -3, FAST_WRITE, "Prepends to an existing list.", |it| push(it, Left, true)),
+    row("rpushx key element [element ...]", -3, FAST_WRITE, "Appends to an existing list.", |it| push(it, Right, true)),
+    row("lpop key [count]", -2, FAST_CHANGE, "Removes and returns the first elements.", |it| pop(it, Left)),
+    row("rpop key [count]", -2, FAST_CHANGE, "Removes and returns the last elements.", |it| pop(it, Right)),
+    row(
+        "lmpop numkeys key [key ...] <LEFT|RIGHT> [COUNT count]",
+        -4,
+        CHANGE,
+        "Pops from one of several lists.",
+        |it| execute(pop_first(it)?),
+    )
+    .with_keys(&[KeySpec::writes(1, 1).counted()]),
+    row("lmove source destination <LEFT|RIGHT> <LEFT|RIGHT>", 5, WRITE, "Moves an element.", lmove)
+        .with_keys(WRITES_TWO),
+    row("rpoplpush source destination", 3, WRITE, "Moves the last element to the start of a list.", lmove)
+        .with_keys(WRITES_TWO),
+    row("blpop key [key ...] timeout", -3, WAITS_TO_POP, "Like LPOP, but waits.", |it| wait_and_pop(it, Left))
+        .with_keys(&[KeySpec::writes(1, -2)]),
+    row("brpop key [key ...] timeout", -3, WAITS_TO_POP, "Like RPOP, but waits.", |it| wait_and_pop(it, Right))
+        .with_keys(&[KeySpec::writes(1, -2)]),
+    row(
+        "blmpop timeout numkeys key [key ...] <LEFT|RIGHT> [COUNT count]",
+        -5,
+        WAITS_TO_POP,
+        "Like LMPOP, but waits.",
+        |mut it| {
+            let timeout = it.timeout();
+            block(pop_first(it)?, timeout?)
+        },
+    )
+    .with_keys(&[KeySpec::writes(2, 2).counted()]),
+    row(
+        "blmove source destination <LEFT|RIGHT> <LEFT|RIGHT> timeout",
+        6,
+        WAITS_TO_MOVE,
+        "Like LMOVE, but waits.",
+        lmove,
+    )
+    .with_keys(WRITES_TWO),
+    row("brpoplpush source destination timeout", 4, WAITS_TO_MOVE, "Like RPOPLPUSH, but waits.", lmove)
+        .with_keys(WRITES_TWO),
+    row("linsert key <BEFORE|AFTER> pivot element", 5, WRITE, "Inserts an element beside another.", |it| {
+        let sides = &[("BEFORE", Left), ("AFTER", Right)];
+        on_key(it, |mut it| Ok(Op::Insert { side: it.one_of(sides)?, pivot: it.required()?, element: it.required()? }))
+    }),
+    row("lset key index element", 4, WRITE, "Replaces an element.", |it| {
+        on_key(it, |mut it| Ok(Op::Set { index: it.integer().ok(), element: it.required()? }))
+    }),
+    row("lrem key count element", 4, CHANGE, "Removes occurrences of an element.", |it| {
+        on_key(it, |mut it| Ok(Op::Remove { count: it.integer()?, element: it.required()? }))
+    }),
+    row("ltrim key start stop", 4, CHANGE, "Keeps only a range.", |it| on_key(it, |mut it| it.indexes().map(Op::Trim))),
+    row("lrange key start stop", 4, READ, "Returns a range.", |it| on_key(it, |mut it| it.indexes().map(Op::Range))),
+    row("lindex key index", 3, READ, "Returns an element.", |it| {
+        on_key(it, |mut it| Ok(Op::Get { index: it.integer().ok() }))
+    }),
+    row("lpos key element [RANK rank] [COUNT count] [MAXLEN length]", -3, READ, "Finds an element.", |it| {
+        on_key(it, lpos)
+    }),
+    row("llen key", 2, FAST_READ, "Returns the number of elements.", |it| on_key(it, |_| Ok(Op::Length))),
+];
+
+fn on_key(mut reader: ArgumentReader, parse: impl FnOnce(ArgumentReader) -> Result<Op, RequestError>) -> Parsed {
+    execute(ListCommand::One { key: reader.required()?, operation: parse(reader)? })
+}
+
+fn push(reader: ArgumentReader, side: Side, only_if_exists: bool) -> Parsed {
+    on_key(reader, |reader| Ok(Op::Push { side, elements: reader.all(), only_if_exists }))
+}
+
+fn pop(reader: ArgumentReader, side: Side) -> Parsed {
+    on_key(reader, |mut reader| match reader.len() {
+        0 => Ok(Op::Pop { side, count: None }),
+        1 => Ok(Op::Pop { side, count: Some(reader.pop_count()?) }),
+        _ => Err(reader.wrong_arity()),
+    })
+}
+
+fn pop_first(reader: ArgumentReader) -> Result<ListCommand, RequestError> {
+    reader.multi_pop(SIDES).map(|(keys, side, count)| ListCommand::PopFirst { keys, side, count: Some(count) })
+}
+
+fn wait_and_pop(mut reader: ArgumentReader, side: Side) -> Parsed {
+    let keys = reader.take(reader.len() as u64 - 1)?;
+    block(ListCommand::PopFirst { keys, side, count: None }, reader.timeout()?)
+}
+
+/// Parses the four commands that move an element. Their arities tell them apart.
+fn lmove(mut reader: ArgumentReader) -> Parsed {
+    let (source, destination) = (reader.required()?, reader.required()?);
+    let (from, to) = if reader.len() < 2 { (Right, Left) } else { (reader.one_of(SIDES)?, reader.one_of(SIDES)?) };
+    let command = ListCommand::Move { source, from, destination, to };
+    if reader.len() == 0 { execute(command) } else { block(command, reader.timeout()?) }
+}
+
+fn lpos(mut reader: ArgumentReader) -> Result<Op, RequestError> {
+    const ZERO_RANK: &str = "RANK can't be zero: use 1 to start from the first match, 2 from the second ... or use \
+                             negative to start from the end of the list";
+    let (element, mut rank, mut count, mut max_len) = (reader.required()?, 1, None, 0);
+    while let Some(option) = reader.next() {
+        if is_keyword(&option, "RANK") {
+            rank = Some(reader.negatable()?).filter(|rank| *rank != 0).ok_or(invalid(ZERO_RANK))?;
+        } else if is_keyword(&option, "COUNT") {
+            count = Some(reader.at_least(0, "COUNT can't be negative")?);
+        } else if is_keyword(&option, "MAXLEN") {
+            max_len = reader.at_least(0, "MAXLEN can't be negative")?;
+        } else {
+            return Err(RequestError::Syntax);
+        }
+    }
+    let (side, or_all) = (if rank < 0 { Right } else { Left }, |limit| if limit == 0 { u64::MAX } else { limit });
+    Ok(Op::Find { element, side, skip: rank.unsigned_abs() - 1, count: count.map(or_all), max_len: or_all(max_len) })
+}

@@ -36,6 +36,7 @@ mod options;
 mod overlay;
 mod pattern;
 mod pending;
+mod preview;
 mod range;
 mod reply;
 mod sequence;
@@ -182,6 +183,7 @@ impl Command {
     pub fn reaches_nodes(&self) -> bool {
         self.parts().iter().any(|part| match &part.action {
             Action::Transaction(_) | Action::Database(_) | Action::String(_) | Action::Bitmap(_) => false,
+            Action::Keyspace(KeyspaceCommand::Read { types, .. }) => !types.is_empty(),
             Action::Keyspace(command) => matches!(command.describe().keys, Keys::Transfer { .. }),
             _ => true,
         })

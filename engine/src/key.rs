@@ -158,6 +158,10 @@ pub enum ValueType {
 }
 
 impl ValueType {
+    /// All types but strings.
+    pub const COLLECTIONS: [ValueType; 5] =
+        [ValueType::List, ValueType::Set, ValueType::SortedSet, ValueType::Hash, ValueType::Stream];
+
     /// Returns the type with this number, if there is one.
     #[inline]
     pub fn from_number(number: u8) -> Option<ValueType> {

@@ -4,6 +4,7 @@
 //! it never reuses the connection. Error replies from the server are ordinary [`Reply`] values.
 
 mod access;
+mod collection;
 mod connector;
 mod decode;
 mod error;
@@ -16,6 +17,7 @@ mod socket;
 mod stream;
 
 pub use access::{Access, AccessArguments, AccessError};
+pub use collection::{Collection, elements_of};
 pub use connector::{ConnectArguments, Connector};
 pub use decode::DecodeError;
 pub use error::ClientError;

@@ -1,22 +1,27 @@
-//! The files of `skink export` and `skink import`: one row per key, as JSON lines or CSV.
+//! The files of `skink export` and `skink import`: JSON lines or CSV, with one row per key, or several for a large
+//! collection.
 //!
 //! `docs/guide/export.md` specifies the fields. Every row has the same shape, so that other tools need not skip a
 //! trailer. Instead, each row carries a running checksum, and the last one is marked. That locates corruption, and
 //! reveals a file that was cut between two rows.
 
 mod csv;
+mod elements;
 mod json;
 mod lines;
 mod reader;
+mod rebuild;
 mod row;
 mod writer;
 
+pub use elements::{CHUNK_WEIGHT, Element, weight};
+pub use rebuild::{Rebuild, Request, StreamId, owned, parse_id};
 pub use lines::ReadError;
 pub use reader::{ReadOptions, Reader};
 pub use writer::Writer;
 
 use clap::ValueEnum;
-use skink_engine::key::Space;
+use skink_engine::key::{Space, ValueType};
 
 /// The syntax of a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -36,9 +41,58 @@ pub struct Record {
     /// The key.
     pub key: Vec<u8>,
     /// The value.
-    pub value: Vec<u8>,
+    pub value: Value,
     /// The expiry in milliseconds since the Unix epoch, from 1 to `i64::MAX`.
     pub expires_at_ms: Option<u64>,
+}
+
+impl Record {
+    /// Returns whether the key has expired at a time in milliseconds since the Unix epoch.
+    pub fn has_expired(&self, now_ms: u64) -> bool {
+        self.expires_at_ms.is_some_and(|at_ms| at_ms <= now_ms)
+    }
+}
+
+/// What one row holds of a key's value.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Value {
+    /// A whole string.
+    String(Vec<u8>),
+    /// Some or all of a collection.
+    Part(Part),
+}
+
+/// Consecutive elements of a collection.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Part {
+    /// The collection's type.
+    pub value_type: ValueType,
+    /// The part's position, counted from 1.
+    pub number: u64,
+    /// Whether the collection ends here.
+    pub is_last: bool,
+    /// At least one element.
+    pub elements: Vec<Element>,
+}
+
+impl Value {
+    /// Returns whether this is its key's first row.
+    pub fn is_first(&self) -> bool {
+        matches!(self, Value::String(_) | Value::Part(Part { number: 1, .. }))
+    }
+
+    /// Returns whether this is its key's last row.
+    pub fn is_last(&self) -> bool {
+        matches!(self, Value::String(_) | Value::Part(Part { is_last: true, .. }))
+    }
+
+    /// Returns about how many bytes of memory it takes.
+    pub fn weight(&self) -> usize {
+        match self {
+            Value::String(bytes) => bytes.len(),
+            Value::Part(part) => part.elements.iter().map(weight).sum(),
+        }
+    }
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use super::description::Cost;
 use super::evaluation::{Evaluated, Evaluation};
 use super::tree::Tree;
-use super::{Action, CommandError, Condition, Description, Expiry, Head, Keys, Reply, Stored, Unmet, Usage};
+use super::{Action, CommandError, Condition, Description, Expiry, Head, Keys, Reply, Stored, Unmet, Usage, preview};
 use crate::key::{Key, Space, ValueType, record_len};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -34,6 +34,9 @@ pub enum KeyspaceCommand {
     Move { key: Bytes, database: Space },
     /// Replies with a property of a key, or with null if the key does not exist.
     Inspect { key: Bytes, property: Property },
+    /// Replies with an array of [`Reply::Value`], [`Reply::Missing`] or [`Reply::Collection`]. Collections of these
+    /// `types` come with their first elements: about 1000, or fewer if they are long.
+    Read { keys: Vec<Bytes>, types: Vec<ValueType> },
 }
 
 /// How a number gives a time. Replies are rounded to the nearest second.
@@ -101,6 +104,7 @@ impl KeyspaceCommand {
         let (keys, usage, cost, sets_expiry) = match self {
             Self::Delete { keys } | Self::Sweep { keys } => (Keys::Listed(keys), Usage::Delete, Cost::SMALL, false),
             Self::DeleteIf { key, .. } => (Keys::one(key), Usage::Take, Cost::SMALL, false),
+            Self::Read { keys, .. } => (Keys::Listed(keys), Usage::Read, Cost::returns(preview::MAX_ELEMENTS), false),
             Self::Exists { keys } => (Keys::Listed(keys), Usage::Inspect, Cost::SMALL, false),
             Self::TimeToLive { key, .. } => (Keys::one(key), Usage::Read, Cost::SMALL, false),
             Self::SetExpiry { key, expiry, .. } => (Keys::one(key), Usage::Write, Cost::REWRITES, expiry.is_time()),
@@ -126,6 +130,7 @@ impl KeyspaceCommand {
                 (Some(_), Unmet::Skip) => flag(false),
                 (Some(error), Unmet::Fail) => return Err(error.into()),
             },
+            Self::Read { keys, types } => Reply::Array(keys.iter().map(|key| preview::read(cx, key, types)).collect::<Evaluated<_>>()?),
             Self::Exists { keys } => {
                 Reply::Integer(keys.iter().map(|key| Ok(i64::from(cx.lookup(key)?.is_some()))).sum::<Evaluated<_>>()?)
             }

@@ -65,6 +65,13 @@ pub enum Reply {
     Value(Versioned),
     /// Null: the key whose value was asked for does not exist.
     Missing,
+    /// An array of type, size and any elements: a key holds a collection.
+    Collection {
+        /// The key.
+        entry: Box<Entry>,
+        /// Its first elements, if they were asked for.
+        elements: Option<Box<Reply>>,
+    },
     /// An integer: a range was deleted.
     RangeDeleted {
         /// The number of keys deleted.
@@ -126,6 +133,7 @@ impl Reply {
             Reply::Entries { entries, .. } => {
                 entries.iter().map(|entry| 2 * overhead + entry.key.len() + entry.version.value.len()).sum()
             }
+            Reply::Collection { elements, .. } => 2 * overhead + elements.as_ref().map_or(0, |it| it.weigh(overhead)),
             Reply::Sequence(sequence) => sequence.data_len(),
             Reply::Null
             | Reply::NullArray

@@ -68,7 +68,7 @@ pub enum StringCommand {
 pub enum PutMode {
     /// Only if the key does not exist.
     Create,
-    /// Only if the key exists.
+    /// Only if the key exists. With [`Unmet::Fail`], it must also hold a string.
     Update,
     /// In either case.
     Upsert,
@@ -240,7 +240,7 @@ fn reply_with(cx: &mut Evaluation<'_>, stored: Option<Stored<'_>>) -> Evaluated 
 
 fn put(cx: &mut Evaluation<'_>, put: &Put) -> Evaluated {
     cx.check_value_len(put.value.len() as u64)?;
-    let stored = match put.return_previous {
+    let stored = match put.return_previous || (put.mode, put.unmet) == (PutMode::Update, Unmet::Fail) {
         true => string(cx, &put.key)?,
         // The current version is irrelevant, and verifying it would cost as much as the write.
         false if put.is_blind() => None,

@@ -5,17 +5,20 @@ use super::view;
 use crate::command::{Command, Order, Range, Reply};
 use crate::command::{Context, ReadTime, Stored, View, Walk, evaluate, read_local};
 use crate::error::Fault;
-use crate::key::{Key, SegmentId, Space};
+use crate::key::{Key, KeyBuf, SegmentId, Space};
 use crate::position::Instance;
 use crate::segment::{Reading, SegmentCut, SegmentFile, Totals};
 use bytes::Bytes;
+use parking_lot::Mutex;
 use std::cmp::Ordering;
-use std::collections::{BinaryHeap, VecDeque};
+use std::collections::{BinaryHeap, HashMap, VecDeque};
 use std::sync::{Arc, OnceLock};
 
 /// The initial and the maximum number of keys fetched from a segment at a time.
 const FIRST_CHUNK: usize = 4;
 const MAX_CHUNK: usize = 256;
+/// The most keys whose pinned versions a cut remembers.
+const MAX_REMEMBERED: usize = 4096;
 
 /// Maps `(segment, range, limit)` to the offsets of the newest records in the range, in the order of the walk.
 type ChunkOf<'a> = dyn Fn(usize, &Range, usize) -> Result<Vec<u64>, Fault> + 'a;
@@ -108,6 +111,9 @@ pub struct PinnedCut {
     is_long_lived: bool,
     /// The files that single keys have been read from.
     files: Vec<OnceLock<Option<SegmentFile>>>,
+    /// The offsets of pinned versions that have been overwritten. Each page of a busy collection starts at the same
+    /// records, and would otherwise pass all their later versions again.
+    remembered: Mutex<HashMap<KeyBuf, u64>>,
 }
 
 impl Drop for PinnedCut {
@@ -120,7 +126,7 @@ impl Drop for PinnedCut {
 impl PinnedCut {
     pub(super) fn new(store: &Arc<Store>, instance: Instance, now_ms: u64, is_long_lived: bool) -> PinnedCut {
         let (segments, files) = (store.add_pin(is_long_lived), vec![OnceLock::new(); store.segments.len()]);
-        PinnedCut { store: Arc::clone(store), instance, now_ms, segments, is_long_lived, files }
+        PinnedCut { store: Arc::clone(store), instance, now_ms, segments, is_long_lived, files, remembered: Mutex::default() }
     }
 
     /// Returns the last instance included.
@@ -229,7 +235,16 @@ impl View for PinnedCut {
             Ok(file.as_ref().zip(installed.newest(hash, key)?.map(|record| record.offset)))
         })?;
         let Some((file, offset)) = newest else { return Ok(None) };
-        file.version_at(file.record(offset)?, length)?.map_or(Ok(None), |record| file.stored(&record))
+        let known = if offset < length { Some(offset) } else { self.remembered.lock().get(&key.to_buf()).copied() };
+        let Some(record) = file.version_at(file.record(known.unwrap_or(offset))?, length)? else { return Ok(None) };
+        if known.is_none() {
+            let mut remembered = self.remembered.lock();
+            if remembered.len() == MAX_REMEMBERED {
+                remembered.clear();
+            }
+            remembered.insert(key.to_buf(), record.offset);
+        }
+        file.stored(&record)
     }
 
     fn walk(

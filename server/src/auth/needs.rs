@@ -87,7 +87,7 @@ impl<'a> Needs<'a> {
                 needs
             }
             // These copy all data, or show the arguments of other clients.
-            R::ExportBegin | R::ExportNext(..) | R::Backup(_) | R::Hold(_) | R::SlowLogGet(_) => {
+            R::ExportBegin | R::ExportNext(..) | R::ExportRead(_) | R::ExportTime | R::Backup(_) | R::Hold(_) | R::SlowLogGet(_) => {
                 needs.and_read_all_keys()
             }
             // Sentinel clients check the role of the master, and the reply is constant.
@@ -204,7 +204,8 @@ impl<'a> Needs<'a> {
         self
     }
 
-    fn and_keys_of(mut self, command: &'a Command) -> Needs<'a> {
+    /// Adds the keys that a command can reach.
+    pub(crate) fn and_keys_of(mut self, command: &'a Command) -> Needs<'a> {
         for description in command.descriptions() {
             description.named_keys(command.database, |key, usage| self.keys.push((Keys::One(key.name), usage.into())));
             let unnamed = match description.keys {

@@ -169,6 +169,8 @@ impl Connection {
             | R::CursorClose
             | R::ExportBegin
             | R::ExportNext(..)
+            | R::ExportRead(_)
+            | R::ExportTime
                 if !pipeline.is_drained() =>
             {
                 pipeline.defer(Request::Connection(request));
@@ -243,7 +245,7 @@ impl Connection {
             R::Statement { text, reply } => self.execute_statements(text, reply),
             // The user or its rules may have changed since the cursor was opened.
             R::CursorNext => match self.auth.authorize(|| self.export.get().map(|it| Needs::of_cursor(it.query()))) {
-                Ok(()) => export::advance(&mut self.export, &self.context, pipeline),
+                Ok(()) => export::read(&mut self.export, &self.context, pipeline, export::Snapshot::cursor_page),
                 Err(denial) => {
                     self.record_denial(&denial);
                     self.pipeline.error(denial);
@@ -255,7 +257,11 @@ impl Connection {
             }
 
             R::ExportBegin => export::begin(&mut self.export, &self.context, pipeline, Selection::Everything),
-            R::ExportNext(database, after) => export::next(&mut self.export, &self.context, pipeline, database, after),
+            R::ExportNext(database, after) => export::read(&mut self.export, &self.context, pipeline, move |it| it.export_page(database, after)),
+            R::ExportRead(command) => {
+                export::read(&mut self.export, &self.context, pipeline, move |it| Ok((it.read(&command)?, Shape::Plain)))
+            }
+            R::ExportTime => export::read(&mut self.export, &self.context, pipeline, |it| Ok((it.time(), Shape::Plain))),
 
             R::Checkpoint => pipeline.start(admin::checkpoint(&server.replica)),
             R::Hold(timeout) => pipeline.start(admin::hold(server, self.socket.client, timeout)),
@@ -411,7 +417,7 @@ impl Connection {
                     return self.pipeline.error(OUT_OF_REQUEST_MEMORY);
                 }
                 self.pipeline.reply(|writer| writer.array(statements.len()));
-                self.statements = PendingStatements::new(statements, rows);
+                self.statements = PendingStatements::new(statements, rows, &self.auth);
             }
         }
     }
@@ -419,8 +425,8 @@ impl Connection {
     fn execute_statement(&mut self, statement: Statement, rows: bool) {
         audit::statement(&self.context.server.history, || self.auth.actor(), &statement);
         match statement {
-            Statement::Command { command, is_stale, .. } => {
-                let (shape, mut router) = (statements::shape_of(&command, rows), self.router());
+            Statement::Command { mut command, is_stale, .. } => {
+                let (shape, mut router) = (statements::prepare(&mut command, rows, &self.auth), self.router());
                 router.wants_stale |= is_stale;
                 router.execute(command, shape);
             }

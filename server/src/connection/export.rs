@@ -11,10 +11,10 @@ use crate::proxy::uses_local_clock;
 use crate::redis::Shape;
 use crate::resp::Frame;
 use bytes::Bytes;
-use skink_engine::command::{Entry, Pattern, Range, RangeQuery, Reply, View, Walk};
+use skink_engine::command::{Command, Entry, Head, KeyspaceCommand, Pattern, Range, RangeQuery, ReadTime, Reply, View, Walk};
 use skink_engine::engine::PinnedCut;
 use skink_engine::error::Fault;
-use skink_engine::key::Space;
+use skink_engine::key::{Key, Space, ValueType};
 use std::rc::Rc;
 use std::sync::Arc;
 use tokio::sync::OwnedSemaphorePermit;
@@ -54,6 +54,45 @@ impl Snapshot {
     /// Returns the keys that the export reads.
     pub(super) fn query(&self) -> &RangeQuery {
         &self.query
+    }
+
+    /// Evaluates a read-only command.
+    pub(super) fn read(&self, command: &Command) -> Result<Reply, Fault> {
+        let reply = self.cut.read_local(command, ReadTime { now_ms: self.now_ms, settled_ms: self.now_ms })?;
+        Ok(reply.expect("no expiry is uncertain at a settled time"))
+    }
+
+    /// Returns the time of its reads, as `TIME` does.
+    pub(super) fn time(&self) -> Reply {
+        let parts = [self.now_ms / 1000, self.now_ms % 1000 * 1000];
+        Reply::Array(parts.map(|number| Reply::Bytes(number.to_string().into())).into())
+    }
+
+    /// Answers `STATEMENT NEXT`.
+    pub(super) fn cursor_page(&mut self) -> Result<(Reply, Shape), Fault> {
+        let entries = self.page(self.database.unwrap_or_default(), self.position.clone())?;
+        Ok((Reply::Entries { entries, is_truncated: false }, Shape::Rows))
+    }
+
+    /// Answers `EXPORT NEXT`. A collection without nodes comes with its elements, which saves a round trip, unless it
+    /// is a stream, which has more than its entries.
+    pub(super) fn export_page(&mut self, database: Space, after: Option<Bytes>) -> Result<(Reply, Shape), Fault> {
+        let (mut keys, mut replies) = (Vec::new(), Vec::new());
+        for entry in self.page(database, after)? {
+            keys.push(entry.key.clone());
+            if entry.value_type == ValueType::String {
+                replies.push(Reply::Value(entry.version));
+                continue;
+            }
+            let head = self.cut.stored(Key::new(database, &entry.key))?.and_then(Head::of);
+            let is_inline = entry.value_type != ValueType::Stream && head.is_some_and(|head| head.tree.is_none());
+            let types = Vec::from_iter(is_inline.then_some(entry.value_type));
+            match self.read(&Command::new(database, KeyspaceCommand::Read { keys: vec![entry.key], types }))? {
+                Reply::Array(collection) => replies.extend(collection),
+                error => return Ok((error, Shape::Plain)),
+            }
+        }
+        Ok((Reply::Array(replies), Shape::RowsOf(keys)))
     }
 
     /// Returns the entries after a key, or none at the end.
@@ -100,27 +139,6 @@ pub(super) fn begin(
     }
 }
 
-/// Handles `EXPORT NEXT`.
-pub(super) fn next(
-    lease: &mut Lease<Snapshot>,
-    context: &Rc<ThreadContext>,
-    pipeline: &mut Pipeline,
-    database: Space,
-    after: Option<Bytes>,
-) {
-    match lease.take() {
-        Ok(snapshot) => pipeline.start(read_page(Rc::clone(context), snapshot, database, after)),
-        Err(Absent::Closed) => pipeline.error(NOT_OPEN),
-        Err(Absent::TimedOut) => pipeline.error(TIMED_OUT),
-    }
-}
-
-/// Handles `STATEMENT NEXT`.
-pub(super) fn advance(lease: &mut Lease<Snapshot>, context: &Rc<ThreadContext>, pipeline: &mut Pipeline) {
-    let (database, after) = lease.get().map(|it| (it.database, it.position.clone())).unwrap_or_default();
-    next(lease, context, pipeline, database.unwrap_or_default(), after);
-}
-
 /// Pins a cut that includes every acknowledged write, unless it may be stale. Answers an export with its key counts.
 fn pin(context: Rc<ThreadContext>, selection: Selection, permit: OwnedSemaphorePermit) -> Operation {
     Box::pin(async move {
@@ -149,26 +167,31 @@ fn pin(context: Rc<ThreadContext>, selection: Selection, permit: OwnedSemaphoreP
     })
 }
 
-/// Reads a page on a blocking thread. An error ends the export, and an empty page ends a cursor.
-fn read_page(
-    context: Rc<ThreadContext>,
-    mut snapshot: Box<Snapshot>,
-    database: Space,
-    after: Option<Bytes>,
-) -> Operation {
-    Box::pin(async move {
-        let permit = Arc::clone(&context.server.range_reads).acquire_owned().await;
+/// Reads from the snapshot on a blocking thread. A fault ends the export, and an empty page ends a cursor.
+pub(super) fn read(
+    lease: &mut Lease<Snapshot>,
+    context: &ThreadContext,
+    pipeline: &mut Pipeline,
+    read: impl FnOnce(&mut Snapshot) -> Result<(Reply, Shape), Fault> + Send + 'static,
+) {
+    let mut snapshot = match lease.take() {
+        Ok(snapshot) => snapshot,
+        Err(Absent::Closed) => return pipeline.error(NOT_OPEN),
+        Err(Absent::TimedOut) => return pipeline.error(TIMED_OUT),
+    };
+    let permits = Arc::clone(&context.server.range_reads);
+    pipeline.start(Box::pin(async move {
+        let permit = permits.acquire_owned().await;
         let page = run_blocking(move || {
             let _permit = permit;
-            let entries = snapshot.page(database, after)?;
-            let continues = !entries.is_empty() || snapshot.database.is_none();
-            Ok((continues.then_some(snapshot), Reply::Entries { entries, is_truncated: false }))
+            let (reply, shape) = read(&mut snapshot)?;
+            let is_empty = matches!(&reply, Reply::Entries { entries, .. } if entries.is_empty());
+            Ok(((!is_empty || snapshot.database.is_none()).then_some(snapshot), reply, shape))
         });
-        let shape = Shape::Rows;
         match page.await {
-            Ok(Ok((Some(snapshot), reply))) => OperationResult::Exported(snapshot, reply, shape),
-            Ok(last) => OperationResult::LocalRead(last.map(|(_, reply)| reply), shape),
+            Ok(Ok((Some(snapshot), reply, shape))) => OperationResult::Exported(snapshot, reply, shape),
+            Ok(last) => OperationResult::LocalRead(last.map(|(_, reply, _)| reply), Shape::Rows),
             Err(error) => OperationResult::Frame(Frame::error(format!("ERR the export failed: {error}"))),
         }
-    })
+    }));
 }

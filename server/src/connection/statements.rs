@@ -3,13 +3,15 @@
 //! A request with one statement returns its result; one with several returns an array of results. Results
 //! have the format of the equivalent Redis commands. With `ROWS`, reads return rows of key, value, revision and expiry.
 
+use super::auth::Auth;
+use crate::auth::needs::Needs;
 use super::input::ENTRY_OVERHEAD;
 use super::watch::Watches;
 use crate::redis::Shape;
-use crate::statement::{self, Limits, Statement, StatementKind};
+use crate::statement::{self, Limits, Statement, StatementKind, read_command};
 use bytes::Bytes;
-use skink_engine::command::{Action, Command, StringCommand};
-use skink_engine::key::Space;
+use skink_engine::command::{Action, Command, KeyspaceCommand, StringCommand};
+use skink_engine::key::{Space, ValueType};
 use std::collections::VecDeque;
 
 /// The statements of a request that have not started yet. They start one by one like separate requests, so that unread
@@ -23,11 +25,11 @@ pub(super) struct PendingStatements {
 
 impl PendingStatements {
     /// Queues the result of [`parse`].
-    pub(super) fn new(statements: Vec<Statement>, rows: bool) -> PendingStatements {
+    pub(super) fn new(statements: Vec<Statement>, rows: bool, auth: &Auth) -> PendingStatements {
         let bytes = estimate_bytes(&statements);
         let commands = statements.into_iter().filter_map(|statement| {
-            let Statement::Command { command, .. } = statement else { return None };
-            let shape = shape_of(&command, rows);
+            let Statement::Command { mut command, .. } = statement else { return None };
+            let shape = prepare(&mut command, rows, auth);
             Some((command, shape))
         });
         PendingStatements { commands: commands.collect(), bytes }
@@ -97,15 +99,22 @@ fn one_line(text: &str) -> String {
     text.lines().map(str::trim_end).filter(|line| !line.is_empty()).collect::<Vec<_>>().join(" | ")
 }
 
-/// Returns the reply shape of a statement.
-pub(super) fn shape_of(command: &Command, rows: bool) -> Shape {
-    match &command.action {
-        _ if !rows => Shape::Plain,
-        Action::String(StringCommand::Read { key }) => Shape::RowsOf(vec![key.clone()]),
-        Action::String(StringCommand::ReadMany { keys }) => Shape::RowsOf(keys.clone()),
-        Action::Transaction(_) => Shape::Transaction(command.parts().iter().map(|it| shape_of(it, rows)).collect()),
-        _ => Shape::Rows,
-    }
+/// Extends a statement's reads of named keys to collections, and returns its reply shape. Only rows have elements, and
+/// only of the types that the user may read.
+pub(super) fn prepare(command: &mut Command, rows: bool, auth: &Auth) -> Shape {
+    let keys = match &mut command.action {
+        Action::String(StringCommand::Read { key }) if rows => vec![key.clone()],
+        Action::String(StringCommand::ReadMany { keys }) => keys.clone(),
+        Action::Transaction(transaction) => {
+            return Shape::Transaction(transaction.commands.iter_mut().map(|it| prepare(it, rows, auth)).collect());
+        }
+        _ => return if rows { Shape::Rows } else { Shape::Plain },
+    };
+    let may_read = |it| auth.authorize(|| [Needs::commands(&[read_command(it)]).and_keys_of(command)]).is_ok();
+    let types = ValueType::COLLECTIONS.into_iter().filter(|it| rows && may_read(*it)).collect();
+    let shape = if rows { Shape::RowsOf(keys.clone()) } else { Shape::Plain };
+    command.action = KeyspaceCommand::Read { keys, types }.into();
+    shape
 }
 
 fn set_database(statement: &mut Statement, database: Space) {

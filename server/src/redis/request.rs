@@ -103,6 +103,10 @@ pub enum ConnectionRequest {
     ExportBegin,
     /// `EXPORT NEXT`: answer with a database's next [rows](Shape::Rows) after this key, or from the start.
     ExportNext(Space, Option<Bytes>),
+    /// `EXPORT READ`: evaluate a read-only command on the pinned cut.
+    ExportRead(Box<Command>),
+    /// `EXPORT READ db TIME`: answer with the time of the pinned cut.
+    ExportTime,
     /// `CHECKPOINT` or `SAVE`: take one now, answer with OK when it is durable.
     Checkpoint,
     /// `CHECKPOINT HOLD`: take a checkpoint, keep it for at most this long, and answer with its folder.

@@ -5,6 +5,7 @@ use crate::resp::Frame;
 use crate::statement::Literal;
 use bytes::Bytes;
 use skink_engine::command::{Entry, Reply, Versioned};
+use skink_engine::key::ValueType;
 
 /// The start of the error for a range that does not fit in one reply.
 pub const RESULT_TOO_LARGE: &str = "ERR result exceeds the reply limit of 65536 rows or 32 MiB";
@@ -14,7 +15,8 @@ pub const RESULT_TOO_LARGE: &str = "ERR result exceeds the reply limit of 65536 
 pub enum Shape {
     /// As Redis replies.
     Plain,
-    /// A range as an array of [key, value, revision, expiry in milliseconds since 1970 or nil].
+    /// A range as an array of [key, value, revision, expiry in milliseconds since 1970 or nil]. In all shapes, the
+    /// value of a collection is [type, size], or [type, size, first elements].
     Rows,
     /// Like [`Shape::Rows`], for a read of these keys. Missing keys have no row.
     RowsOf(Vec<Bytes>),
@@ -29,10 +31,9 @@ impl Shape {
     pub fn present(&self, reply: Reply) -> Frame {
         match (self, reply) {
             (Shape::Rows, Reply::Entries { entries, is_truncated: false }) => {
-                Frame::Array(entries.into_iter().map(|Entry { key, version, .. }| row(key, version)).collect())
+                Frame::Array(entries.into_iter().map(|it| row(it.key.clone(), value_of(&it, None), &it.version)).collect())
             }
             (Shape::RowsOf(keys), Reply::Array(replies)) => rows_of(keys, replies),
-            (Shape::RowsOf(keys), reply @ (Reply::Value(_) | Reply::Missing)) => rows_of(keys, vec![reply]),
             (Shape::Transaction(shapes), Reply::Transaction(replies)) => {
                 let mut replies = replies.into_iter();
                 let frames = shapes.iter().filter_map(|shape| match shape {
@@ -68,9 +69,10 @@ fn plain(reply: Reply) -> Frame {
             ))
         }
         Reply::Entries { entries, is_truncated: false } => {
-            let pair = |Entry { key, version, .. }| Frame::Array(vec![Frame::Bulk(key), Frame::Bulk(version.value)]);
+            let pair = |entry: Entry| Frame::Array(vec![Frame::Bulk(entry.key.clone()), value_of(&entry, None)]);
             Frame::Array(entries.into_iter().map(pair).collect())
         }
+        Reply::Collection { entry, elements } => value_of(&entry, elements),
         Reply::Failed(error) => Frame::error(format!("{} {error}", error.code())),
         Reply::RolledBack { index, error } => {
             Frame::error(format!("{} transaction rolled back at command {}: {error}", error.code(), index + 1))
@@ -79,13 +81,24 @@ fn plain(reply: Reply) -> Frame {
 }
 
 fn rows_of(keys: &[Bytes], replies: Vec<Reply>) -> Frame {
-    let found =
-        |(key, reply): (&Bytes, Reply)| if let Reply::Value(it) = reply { Some(row(key.clone(), it)) } else { None };
+    let found = |(key, reply): (&Bytes, Reply)| match reply {
+        Reply::Value(version) => Some(row(key.clone(), Frame::Bulk(version.value.clone()), &version)),
+        Reply::Collection { entry, elements } => Some(row(key.clone(), value_of(&entry, elements), &entry.version)),
+        _ => None,
+    };
     Frame::Array(keys.iter().zip(replies).filter_map(found).collect())
 }
 
-fn row(key: Bytes, Versioned { value, revision, expires_at_ms }: Versioned) -> Frame {
+fn value_of(entry: &Entry, elements: Option<Box<Reply>>) -> Frame {
+    if entry.value_type == ValueType::String {
+        return Frame::Bulk(entry.version.value.clone());
+    }
+    let summary = [Frame::simple(entry.value_type.name()), Frame::Integer(entry.size as i64)];
+    Frame::Array(summary.into_iter().chain(elements.map(|it| plain(*it))).collect())
+}
+
+fn row(key: Bytes, value: Frame, &Versioned { revision, expires_at_ms, .. }: &Versioned) -> Frame {
     let integer = |number: u64| Frame::Integer(i64::try_from(number).unwrap_or(i64::MAX));
     let expiry = if expires_at_ms == 0 { Frame::Null } else { integer(expires_at_ms) };
-    Frame::Array(vec![Frame::Bulk(key), Frame::Bulk(value), integer(revision.get()), expiry])
+    Frame::Array(vec![Frame::Bulk(key), value, integer(revision.get()), expiry])
 }

@@ -33,6 +33,25 @@ pub enum Reply {
     Push(Vec<Reply>),
 }
 
+impl Reply {
+    /// Returns the items of an array or a set.
+    pub fn items(&self) -> Option<&[Reply]> {
+        if let Reply::Array(items) | Reply::Set(items) = self { Some(items) } else { None }
+    }
+
+    /// Parses a string of digits.
+    pub fn number(&self) -> Option<u64> {
+        let Reply::Bulk(digits) = self else { return None };
+        std::str::from_utf8(digits).ok()?.parse().ok()
+    }
+
+    /// Converts the reply to `TIME` to milliseconds since the Unix epoch.
+    pub fn time_ms(&self) -> Option<u64> {
+        let [seconds, microseconds] = self.items()? else { return None };
+        seconds.number()?.checked_mul(1000)?.checked_add(microseconds.number()? / 1000)
+    }
+}
+
 impl fmt::Display for Reply {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -1,10 +1,11 @@
 //! `skink export`: writes all keys of one consistent cut as JSON lines or CSV, holding one page in memory at a time.
 
 mod output;
+mod pages;
 
-use crate::client::{AccessError, Client, ClientError, Reply, Timeouts};
+use crate::client::{AccessError, Client, ClientError, Collection, Reply, Timeouts};
 use crate::config::cli::ExportArguments;
-use crate::dump::{Format, Record, Writer};
+use crate::dump::{CHUNK_WEIGHT, Element, Format, Part, Record, Value, Writer, weight};
 use crate::terminal::progress::{self, Unit};
 use indicatif::ProgressBar;
 use output::Output;
@@ -82,7 +83,11 @@ fn export(arguments: &ExportArguments) -> Result<(), ExportError> {
             let Some(last) = page.last() else { break };
             after = Some(last.key.clone());
             count += page.len() as u64;
-            page.into_iter().try_for_each(|it| writer.add(Record { database: named, ..it })).map_err(unwritable)?;
+            for Row { key, value, expires_at_ms } in page {
+                read_value(&mut client, database, &key, value, &mut |value| {
+                    writer.add(Record { database: named, key: key.clone(), value, expires_at_ms }).map_err(unwritable)
+                })?;
+            }
             bar.set_position(count);
         }
     }
@@ -104,17 +109,55 @@ fn begin(client: &mut Client) -> Result<Vec<(Space, u64)>, ExportError> {
     (0..).zip(counts).map(entry).collect()
 }
 
-/// Returns the next records of a database after a key, or none at its end.
-fn read_page(client: &mut Client, database: Space, after: Option<&[u8]>) -> Result<Vec<Record>, ExportError> {
+/// Passes on the value of a row: a string as it is, and a collection in parts.
+fn read_value(
+    client: &mut Client,
+    database: Space,
+    key: &[u8],
+    value: Reply,
+    write: &mut dyn FnMut(Value) -> Result<(), ExportError>,
+) -> Result<(), ExportError> {
+    let Collection { value_type, size, elements: first } = match value {
+        Reply::Bulk(string) => return write(Value::String(string)),
+        other => Collection::of(&other).ok_or(ExportError::Unexpected)?,
+    };
+    let (mut elements, mut bytes, mut number) = (Vec::new(), 0, 1);
+    let mut sink = |element: Element| {
+        if bytes > 0 && bytes + weight(&element) > CHUNK_WEIGHT {
+            write(Value::Part(Part { value_type, number, is_last: false, elements: std::mem::take(&mut elements) }))?;
+            (bytes, number) = (0, number + 1);
+        }
+        bytes += weight(&element);
+        elements.push(element);
+        Ok(())
+    };
+    let database = database.to_string();
+    let prefix: &[&[u8]] = &[b"EXPORT", b"READ", database.as_bytes()];
+    match first.filter(|first| first.len() as u64 == size) {
+        Some(all) => all.into_iter().try_for_each(sink)?,
+        None => pages::read(&mut |it| request(client, &[prefix, it].concat()), key, value_type, size, &mut sink)?,
+    }
+    write(Value::Part(Part { value_type, number, is_last: true, elements }))
+}
+
+/// A key as `EXPORT NEXT` returns it.
+struct Row {
+    key: Vec<u8>,
+    value: Reply,
+    expires_at_ms: Option<u64>,
+}
+
+/// Returns the next keys of a database after a key, or none at its end.
+fn read_page(client: &mut Client, database: Space, after: Option<&[u8]>) -> Result<Vec<Row>, ExportError> {
     let number = database.to_string();
     let arguments: Vec<&[u8]> = [b"EXPORT", b"NEXT".as_slice(), number.as_bytes()].into_iter().chain(after).collect();
     let Reply::Array(rows) = request(client, &arguments)? else { return Err(ExportError::Unexpected) };
-    rows.into_iter().map(|row| record_of(row).ok_or(ExportError::Unexpected)).collect()
+    rows.into_iter().map(|row| decode_row(row).ok_or(ExportError::Unexpected)).collect()
 }
 
-fn record_of(row: Reply) -> Option<Record> {
+fn decode_row(row: Reply) -> Option<Row> {
     let Reply::Array(fields) = row else { return None };
-    let Ok([Reply::Bulk(key), Reply::Bulk(value), _revision, expiry]) = <[Reply; 4]>::try_from(fields) else {
+    let Ok([Reply::Bulk(key), value, _revision, expiry]) = <[Reply; 4]>::try_from(fields) else {
         return None;
     };
     let expires_at_ms = match expiry {
@@ -122,7 +165,7 @@ fn record_of(row: Reply) -> Option<Record> {
         Reply::Integer(at_ms @ 1..) => Some(at_ms.unsigned_abs()),
         _ => return None,
     };
-    Some(Record { database: None, key, value, expires_at_ms })
+    Some(Row { key, value, expires_at_ms })
 }
 
 fn request(client: &mut Client, arguments: &[&[u8]]) -> Result<Reply, ExportError> {

@@ -5,6 +5,7 @@
 
 mod input;
 mod target;
+mod writes;
 
 use crate::client::{AccessError, ClientError, Timeouts};
 use crate::config::cli::{Existing, ImportArguments};
@@ -18,6 +19,7 @@ use std::path::Path;
 use std::process::ExitCode;
 use target::{Batch, Target, TargetError};
 use thiserror::Error;
+use writes::{Totals, Writes};
 
 /// Maximum number of records in a batch. Their writes share WAL syncs.
 const BATCH_RECORDS: usize = 2000;
@@ -47,7 +49,7 @@ pub enum ImportError {
     /// The import failed while it was writing.
     #[error("the import stopped partway, at or after line {line}; to finish it, run it again with --existing {mode}")]
     Incomplete {
-        /// All rows before this line are done.
+        /// All keys that end before this line are done.
         line: u64,
         /// The `--existing` mode that continues this import.
         mode: &'static str,
@@ -77,15 +79,6 @@ pub enum Cause {
     /// The server failed, or has one of the keys.
     #[error(transparent)]
     Target(#[from] TargetError),
-}
-
-/// What became of the records.
-#[derive(Default)]
-struct Totals {
-    written: u64,
-    expired: u64,
-    kept: u64,
-    first_kept_line: Option<u64>,
 }
 
 /// Runs the import, and reports the numbers of keys on stderr.
@@ -141,11 +134,10 @@ fn check(
 ) -> Result<(), Cause> {
     let bar = progress::bar("checking", Unit::Bytes, size);
     while let Some(batches) = read_batches(reader)? {
-        for (database, mut batch) in batches {
+        for (database, batch) in batches {
             target.select(database)?;
             if existing == Existing::Fail {
-                target.remove_expired(&mut batch);
-                target.check_absent(&batch)?;
+                target.check_absent(batch)?;
             }
         }
         bar.set_position(reader.offset());
@@ -162,18 +154,14 @@ fn write(
 ) -> Result<Totals, ImportError> {
     let bar = progress::bar("importing", Unit::Bytes, Some(size));
     let mode = if existing == Existing::Replace { "replace" } else { "keep" };
-    let mut totals = Totals::default();
+    let mut writes = Writes::new(existing);
     loop {
         let line = reader.line();
         let incomplete = |source| ImportError::Incomplete { line, mode, source };
-        let Some(batches) = read_batches(reader).map_err(|error| incomplete(error.into()))? else { return Ok(totals) };
-        for (database, mut batch) in batches {
+        let Some(batches) = read_batches(reader).map_err(|error| incomplete(error.into()))? else { return Ok(writes.totals) };
+        for (database, batch) in batches {
             target.select(database).map_err(|error| incomplete(error.into()))?;
-            totals.expired += target.remove_expired(&mut batch);
-            let kept = target.write(&batch, existing).map_err(|error| incomplete(error.into()))?;
-            totals.written += (batch.len() - kept.len()) as u64;
-            totals.kept += kept.len() as u64;
-            totals.first_kept_line = kept.into_iter().chain(totals.first_kept_line).min();
+            target.write(&batch, &mut writes).map_err(|error| incomplete(error.into()))?;
         }
         bar.set_position(reader.offset());
     }
@@ -186,7 +174,7 @@ fn read_batches(reader: &mut Reader<impl BufRead>) -> Result<Option<BTreeMap<Spa
         && bytes < BATCH_BYTES
         && let Some(record) = reader.read()?
     {
-        bytes += record.key.len() + record.value.len();
+        bytes += record.key.len() + record.value.weight();
         count += 1;
         batches.entry(record.database.unwrap_or_default()).or_default().push((reader.line(), record));
     }

@@ -31,6 +31,8 @@ impl Columns {
             let name = match chosen.get(index) {
                 Some(name) => name.unwrap_or(field),
                 None if chosen.contains(&Some(field)) => continue,
+                // Other files often have columns with these names.
+                None if chosen != [None, None] && matches!(field, "type" | "part") => continue,
                 None => field,
             };
             let mut found = (0..names.len()).filter(|at| names[*at] == name);
@@ -53,7 +55,7 @@ impl Columns {
 
     /// Returns whether there is a `checksum` column.
     pub fn has_checksum(&self) -> bool {
-        let [.., checksum] = self.positions;
+        let [.., checksum, _, _] = self.positions;
         checksum.is_some()
     }
 
@@ -75,8 +77,8 @@ impl Columns {
             let not_text = |_| lines.invalid(format!("field {} is not UTF-8; {advice}", at + 1));
             field.push_str(std::str::from_utf8(&found[at]).map_err(not_text)?);
         }
-        let [key, value, expires_at_ms, base64, database, checksum] = fields;
-        Ok(Row { key, value, expires_at_ms, base64, database, checksum })
+        let [key, value, expires_at_ms, base64, database, checksum, value_type, part] = fields;
+        Ok(Row { key, value, expires_at_ms, base64, database, checksum, value_type, part })
     }
 }
 
@@ -143,5 +145,5 @@ pub fn write(output: &mut impl Write, row: &Row) -> io::Result<()> {
             write!(output, "{field},")?;
         }
     }
-    writeln!(output, "{},{},{},{}", row.expires_at_ms, row.base64, row.database, row.checksum)
+    writeln!(output, "{},{},{},{},{},{}", row.expires_at_ms, row.base64, row.database, row.checksum, row.value_type, row.part)
 }

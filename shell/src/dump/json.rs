@@ -1,6 +1,8 @@
 //! Rows as JSON objects, one per line.
 
+use super::elements::check_value_count;
 use super::row::Row;
+use serde_json::Value;
 use serde::Deserialize;
 use serde::de::{Deserializer, Visitor};
 use std::fmt;
@@ -16,7 +18,10 @@ const SHAPE: &str =
 #[serde(deny_unknown_fields)]
 struct Object {
     key: String,
-    value: String,
+    value: Value,
+    #[serde(rename = "type")]
+    value_type: Option<String>,
+    part: Option<String>,
     #[serde(default, deserialize_with = "expiry")]
     expires_at_ms: String,
     base64: Option<String>,
@@ -61,11 +66,17 @@ pub fn parse(line: &[u8]) -> Result<Row, String> {
     if !line.trim_ascii_start().starts_with(b"{") {
         return Err(format!("expected a JSON object; {SHAPE}"));
     }
-    let Object { key, value, expires_at_ms, base64, database, checksum } =
+    check_value_count(line)?;
+    let Object { key, value, value_type, part, expires_at_ms, base64, database, checksum } =
         serde_json::from_slice(line.trim_ascii_end()).map_err(|error| describe(&error))?;
-    let [base64, database, checksum] =
-        [base64, database.map(|it| it.to_string()), checksum].map(Option::unwrap_or_default);
-    Ok(Row { key, value, expires_at_ms, base64, database, checksum })
+    let [base64, database, checksum, value_type, part] =
+        [base64, database.map(|it| it.to_string()), checksum, value_type, part].map(Option::unwrap_or_default);
+    let value = match (value, value_type.as_str()) {
+        (Value::String(text), _) => text,
+        (_, "" | "string") => return Err(format!("`value` is not a string, and `type` names no collection; {SHAPE}")),
+        (elements, _) => elements.to_string(),
+    };
+    Ok(Row { key, value, expires_at_ms, base64, database, checksum, value_type, part })
 }
 
 fn describe(error: &serde_json::Error) -> String {
@@ -82,8 +93,15 @@ fn describe(error: &serde_json::Error) -> String {
 pub fn write(output: &mut impl Write, row: &Row) -> io::Result<()> {
     output.write_all(br#"{"key":"#)?;
     serde_json::to_writer(&mut *output, &row.key)?;
-    output.write_all(br#","value":"#)?;
-    serde_json::to_writer(&mut *output, &row.value)?;
+    if row.value_type.is_empty() {
+        output.write_all(br#","value":"#)?;
+        serde_json::to_writer(&mut *output, &row.value)?;
+    } else {
+        write!(output, r#","type":"{}","value":{}"#, row.value_type, row.value)?;
+    }
+    if !row.part.is_empty() {
+        write!(output, r#","part":"{}""#, row.part)?;
+    }
     match row.expires_at_ms.parse::<u64>() {
         Ok(at_ms @ ..=MAX_EXACT_INTEGER) => write!(output, r#","expires_at_ms":{at_ms}"#)?,
         Ok(at_ms) => write!(output, r#","expires_at_ms":"{at_ms}""#)?,

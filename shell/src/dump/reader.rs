@@ -3,15 +3,18 @@
 use super::csv::Columns;
 use super::lines::{Lines, ReadError};
 use super::row::{Checksum, EMPTY, LAST, Row};
-use super::{Format, Record, json};
+use super::{Format, Rebuild, Record, Value, json};
 use skink_engine::command::MAX_KEY_LEN;
-use skink_engine::key::Space;
+use skink_engine::key::{Space, ValueType};
+use skink_server::resp::MAX_ARGUMENTS;
 use std::io::BufRead;
 
 /// JSON needs up to six bytes for one (`\u0000`).
 const MAX_EXPANSION: u64 = 6;
 /// Bytes allowed in a row besides its key and value.
 const ROW_OVERHEAD: u64 = 4096;
+/// Bytes allowed around each string of a stream entry.
+const STRING_OVERHEAD: u64 = 24;
 
 /// September 2001. Times in seconds, and times to live of up to 31 years, are below this.
 const MIN_EXPIRY_MS: u64 = 1_000_000_000_000;
@@ -19,6 +22,8 @@ const MIN_EXPIRY_MS: u64 = 1_000_000_000_000;
 const MAX_EXPIRY_MS: u64 = 1000 * MIN_EXPIRY_MS;
 
 const IF_EDITED: &str = "if you edited it on purpose, pass --ignore-checksums";
+const MISSING_PART: &str = "a part of a collection is missing; its rows must follow each other in order, with the same \
+    key, type, expiry and database";
 
 /// How to read a file.
 #[derive(Debug, Clone)]
@@ -53,6 +58,9 @@ enum State {
     AfterLastRow,
 }
 
+/// Identifies a part by its database, key, expiry, type and number.
+type PartId = (Option<Space>, Vec<u8>, Option<u64>, ValueType, u64);
+
 /// Reads a file of either format, in memory proportional to one row.
 pub struct Reader<R> {
     lines: Lines<R>,
@@ -61,14 +69,17 @@ pub struct Reader<R> {
     syntax: Option<Syntax>,
     state: State,
     checksum: Checksum,
+    /// Within a collection: the part that must come next, and the state of its elements.
+    unfinished: Option<(PartId, Rebuild)>,
 }
 
 impl<R: BufRead> Reader<R> {
     /// Creates a reader at the start of `input`.
     pub fn new(input: R, options: ReadOptions) -> Reader<R> {
         let data_len = options.max_value_len.saturating_add(MAX_KEY_LEN) as u64;
-        let lines = Lines::new(input, data_len.saturating_mul(MAX_EXPANSION).saturating_add(ROW_OVERHEAD));
-        Reader { lines, options, syntax: None, state: State::BeforeFirstRow, checksum: Checksum::default() }
+        let overhead = ROW_OVERHEAD + STRING_OVERHEAD * data_len.min(MAX_ARGUMENTS as u64);
+        let lines = Lines::new(input, data_len.saturating_mul(MAX_EXPANSION).saturating_add(overhead));
+        Reader { lines, options, syntax: None, state: State::BeforeFirstRow, checksum: Checksum::default(), unfinished: None }
     }
 
     /// Returns the next record, or `None` at the end of a complete file.
@@ -87,6 +98,7 @@ impl<R: BufRead> Reader<R> {
                 check_expiry_unit(*at_ms, !stated.is_empty()).map_err(|what| self.lines.invalid(what))?;
             }
             let Some(record) = record else { continue };
+            self.check_part(&record).map_err(|what| self.lines.invalid(what))?;
             return match (record.database, self.options.database) {
                 (Some(own), Some(only)) if own != only => Err(self.lines.invalid(format!(
                     "the row is for database {own}, but the URL names database {only}; remove /{only} from the URL, \
@@ -96,6 +108,7 @@ impl<R: BufRead> Reader<R> {
             };
         }
         match self.state {
+            State::Plain | State::AfterLastRow if self.unfinished.is_some() => Err(self.lines.invalid(MISSING_PART)),
             State::Plain | State::AfterLastRow => Ok(None),
             State::BeforeFirstRow => Err(self.lines.invalid("the input has no rows; it is empty or truncated")),
             State::Checked => {
@@ -133,6 +146,23 @@ impl<R: BufRead> Reader<R> {
             };
         }
         Ok(None)
+    }
+
+    /// Checks that collections are valid and whole, even in a file without checksums.
+    fn check_part(&mut self, record: &Record) -> Result<(), String> {
+        let id = |value_type, number| (record.database, record.key.clone(), record.expires_at_ms, value_type, number);
+        let (part, mut rebuild) = match (&record.value, self.unfinished.take()) {
+            (Value::String(_), None) => return Ok(()),
+            (Value::Part(part), None) if part.number == 1 => (part, Rebuild::default()),
+            (Value::Part(part), Some((next, rebuild))) if next == id(part.value_type, part.number) => (part, rebuild),
+            _ => return Err(MISSING_PART.into()),
+        };
+        rebuild.add(b"", part.value_type, &part.elements)?;
+        if part.is_last && !rebuild.is_complete(part.value_type) {
+            return Err(r#"a stream's last element must be ["end", last id, entries added, highest deleted id]"#.into());
+        }
+        self.unfinished = (!part.is_last).then(|| (id(part.value_type, part.number + 1), rebuild));
+        Ok(())
     }
 
     /// Checks the checksum that a row states, and returns the state after that row.

@@ -1,14 +1,16 @@
 //! The fields of a row, which both formats share, and the running checksum.
 
-use super::Record;
+use super::{Element, Part, Record, Value, elements};
 use crate::client::parse_database;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use skink_engine::command::MAX_KEY_LEN;
+use skink_engine::key::ValueType;
+use std::borrow::Cow;
 
 /// The names of the fields, in the order in which they are written.
-pub const FIELDS: [&str; 6] = ["key", "value", "expires_at_ms", "base64", "database", "checksum"];
-/// Precedes the checksum of the last row.
+pub const FIELDS: [&str; 8] = ["key", "value", "expires_at_ms", "base64", "database", "checksum", "type", "part"];
+/// Precedes the checksum of the last row, and the number of a collection's last part.
 pub const LAST: &str = "last:";
 /// The checksum of the only row in an export of no keys. That row is not a record.
 pub const EMPTY: &str = "empty";
@@ -23,12 +25,26 @@ pub struct Row {
     pub base64: String,
     pub database: String,
     pub checksum: String,
+    /// The type of a collection, whose value is then JSON.
+    pub value_type: String,
+    pub part: String,
 }
 
 impl Row {
     /// Encodes a record, leaving the checksum empty.
     pub fn encode(record: Record) -> Row {
-        let ((key, is_key_binary), (value, is_value_binary)) = (to_text(record.key), to_text(record.value));
+        let (key, is_key_binary) = to_text(record.key);
+        let ((value, is_value_binary), value_type, part) = match record.value {
+            Value::String(bytes) => (to_text(bytes), String::new(), String::new()),
+            Value::Part(Part { value_type, number, is_last, elements }) => {
+                let part = match (number, is_last) {
+                    (1, true) => String::new(),
+                    (_, true) => format!("{LAST}{number}"),
+                    (_, false) => number.to_string(),
+                };
+                ((elements::encode(elements), false), value_type.name().into(), part)
+            }
+        };
         let base64 = match (is_key_binary, is_value_binary) {
             (false, false) => "",
             (true, false) => "key",
@@ -37,7 +53,7 @@ impl Row {
         };
         let expires_at_ms = record.expires_at_ms.map(|at_ms| at_ms.to_string()).unwrap_or_default();
         let database = record.database.map(|database| database.to_string()).unwrap_or_default();
-        Row { key, value, expires_at_ms, base64: base64.into(), database, checksum: String::new() }
+        Row { key, value, expires_at_ms, base64: base64.into(), database, checksum: String::new(), value_type, part }
     }
 
     /// Decodes the record, whose value may have up to `max_value_len` bytes. The error says what is wrong.
@@ -50,7 +66,11 @@ impl Row {
             _ => return Err("`base64` must be `key`, `value`, `both` or empty".into()),
         };
         let key = to_bytes("key", self.key, is_key_binary, MAX_KEY_LEN)?;
-        let value = to_bytes("value", self.value, is_value_binary, max_value_len)?;
+        let value = match (self.value_type.as_str(), self.part.as_str()) {
+            ("" | "string", "") => Value::String(to_bytes("value", self.value, is_value_binary, max_value_len)?),
+            _ if is_value_binary => return Err("in a collection, `base64` applies only to the key".into()),
+            (name, part) => Value::Part(decode_part(name, part, &self.value, max_value_len)?),
+        };
         let expires_at_ms = match self.expires_at_ms.parse::<i64>() {
             _ if self.expires_at_ms.is_empty() => None,
             Ok(at_ms @ 1..) => Some(at_ms.unsigned_abs()),
@@ -64,9 +84,32 @@ impl Row {
     }
 }
 
+fn decode_part(name: &str, part: &str, value: &str, max_value_len: usize) -> Result<Part, String> {
+    let value_type = ValueType::COLLECTIONS.into_iter().find(|it| it.name() == name);
+    let value_type = value_type.ok_or("a collection's `type` must be `list`, `set`, `zset`, `hash` or `stream`")?;
+    let number = if part.is_empty() { Ok(1) } else { part.strip_prefix(LAST).unwrap_or(part).parse() };
+    let number = number.map_err(|_| "`part` must be a number, `last:` and a number, or empty")?;
+    let elements = elements::decode(value)?;
+    // The server's limits have these margins for what it stores with an element.
+    let max_len = max_value_len + MAX_KEY_LEN;
+    let max_first_len = if value_type == ValueType::List { max_len } else { max_len / 4 };
+    let is_too_long = |element: &Element| {
+        let lens = || element.iter().map(Vec::len);
+        lens().next() > Some(max_first_len) || lens().max() > Some(max_value_len) || lens().sum::<usize>() > max_len + 64
+    };
+    match elements.iter().position(is_too_long) {
+        Some(index) => Err(format!(
+            "element {} is too long: the server allows at most {max_value_len} bytes, and a quarter of that for a field \
+             or member",
+            index + 1
+        )),
+        None => Ok(Part { value_type, number, is_last: part.is_empty() || part.starts_with(LAST), elements }),
+    }
+}
+
 /// Returns the bytes as text, and whether that took Base64. Control characters do, because many CSV readers stop at a
 /// NUL and terminals interpret escape sequences.
-fn to_text(bytes: Vec<u8>) -> (String, bool) {
+pub fn to_text(bytes: Vec<u8>) -> (String, bool) {
     match String::from_utf8(bytes) {
         Ok(text) if !text.chars().any(|c| c.is_control() && !matches!(c, '\t' | '\n' | '\r')) => (text, false),
         Ok(text) => (STANDARD.encode(text), true),
@@ -92,12 +135,27 @@ pub struct Checksum(crc32fast::Hasher);
 impl Checksum {
     /// Adds a record, and returns the checksum as eight hexadecimal digits.
     pub fn add(&mut self, record: &Record) -> String {
-        for number in [record.key.len() as u64, record.value.len() as u64, record.expires_at_ms.unwrap_or(0)] {
+        let (value, value_type) = match &record.value {
+            Value::String(bytes) => (Cow::from(bytes), ""),
+            Value::Part(part) => {
+                let mut bytes = Vec::new();
+                for element in &part.elements {
+                    bytes.extend((element.len() as u64).to_le_bytes());
+                    for string in element {
+                        bytes.extend((string.len() as u64).to_le_bytes());
+                        bytes.extend_from_slice(string);
+                    }
+                }
+                (bytes.into(), part.value_type.name())
+            }
+        };
+        for number in [record.key.len() as u64, value.len() as u64, record.expires_at_ms.unwrap_or(0)] {
             self.0.update(&number.to_le_bytes());
         }
         self.0.update(&record.key);
-        self.0.update(&record.value);
+        self.0.update(&value);
         self.0.update(record.database.map(|database| database.get()).as_slice());
+        self.0.update(value_type.as_bytes());
         format!("{:08x}", self.0.clone().finalize())
     }
 }

@@ -6,7 +6,7 @@ use skink_server::redis::table::{self, CommandSpec};
 const HELP: &str = "\
 Statements end with a semicolon. Keywords are case-insensitive; strings are 'quoted' or hex, as in X'00ff':
   CREATE 'user:1' = 'Ann' [EXPIRE 60s];       fails if the key exists
-  READ 'user:1', 'user:2';
+  READ 'user:1', 'user:2';                    shows strings, hashes, lists, sets, sorted sets and streams
   READ WHERE KEY LIKE 'user:%' LIMIT 10;      in key order; also =, <, <=, >, >=, BETWEEN, joined by AND
   READ WHERE KEY < 'user:5' ORDER BY KEY DESC;
   READ STALE 'user:1';                        reads this replica's local state, which may lag
@@ -22,7 +22,7 @@ Statements end with a semicolon. Keywords are case-insensitive; strings are 'quo
   CHECKPOINT [HOLD <seconds> | RELEASE];
   COMPACT;                                    frees the space of overwritten and deleted values
   BACKUP TO 'name';                           creates a backup in the server's backup directory
-Any other line is a Redis command: GET user:1, INFO, SCAN 0, ...
+Any other line is a Redis command: GET user:1, HSET cart:1 apples 3, INFO, SCAN 0, ...
 Tab completes keywords, commands and keys.
 Shell commands:
   .mode table|vertical|list|csv|json          sets the output format

@@ -9,6 +9,7 @@ use super::script::{self, Source};
 use super::split::{Splitter, Unit};
 use super::{ShellError, cursor, help, transaction};
 use crate::client::Reply;
+use crate::terminal::report;
 use crate::terminal::sanitize::sanitize;
 use bytes::Bytes;
 use skink_server::redis::{self, Flags, RESULT_TOO_LARGE, table};
@@ -193,8 +194,10 @@ impl Session {
         let statements: Vec<Statement> = parsed.unwrap_or_default();
         let mut outcome = Outcome::Done;
         for view in views(&statements, &reply) {
-            if let View::Error(error) = &view {
-                outcome = origin.failed(error);
+            match &view {
+                View::Error(error) => outcome = origin.failed(error),
+                View::Warning(text) => out.flush().map(|()| report::warn(text)).map_err(ShellError::Output)?,
+                _ => {}
             }
             self.printer().view(&view, out).map_err(ShellError::Output)?;
         }

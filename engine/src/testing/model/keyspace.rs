@@ -20,6 +20,7 @@ pub(super) fn names(command: &KeyspaceCommand) -> Vec<&Bytes> {
         KeyspaceCommand::Rename { source, destination, .. } | KeyspaceCommand::Copy { source, destination, .. } => {
             vec![source, destination]
         }
+        KeyspaceCommand::Read { keys, .. } => keys.iter().collect(),
         KeyspaceCommand::Move { key, .. } => vec![key, key],
     }
 }
@@ -39,6 +40,14 @@ impl Execution<'_> {
                 keys.iter().filter(sweep).count() as i64
             }
             KeyspaceCommand::Exists { keys } => keys.iter().filter_map(|key| self.get(key)).count() as i64,
+            KeyspaceCommand::Read { keys, .. } => {
+                let read = |key| match self.get(key) {
+                    Some(record) if record.value_type == ValueType::String => Reply::Value(record.version()),
+                    Some(_) => Reply::Status(UNSPECIFIED),
+                    None => Reply::Missing,
+                };
+                return Ok(Reply::Array(keys.iter().map(read).collect()));
+            }
             KeyspaceCommand::TimeToLive { key, form } => self.time_to_live(key, *form),
             KeyspaceCommand::SetExpiry { key, expiry, rule } => return self.set_expiry(key, *expiry, *rule),
             KeyspaceCommand::Rename { source, .. } if self.get(source).is_none() => return fail("no such key"),

@@ -3,6 +3,7 @@
 use super::{condition, database, expiry, key, keys, unmet};
 use crate::command::KeyspaceCommand;
 use crate::command::keyspace::{ExpiryRule, Property, TimeForm};
+use crate::key::ValueType;
 use proptest::option::of;
 use proptest::prelude::{Strategy, any, prop_oneof};
 use proptest::sample::select;
@@ -30,6 +31,7 @@ pub(super) fn read() -> impl Strategy<Value = KeyspaceCommand> {
     let form = select(vec![TimeForm::InSeconds, TimeForm::InMs, TimeForm::AtSeconds, TimeForm::AtMs]);
     prop_oneof![
         1 => keys().prop_map(|keys| KeyspaceCommand::Exists { keys }),
+        1 => keys().prop_map(|keys| KeyspaceCommand::Read { keys, types: ValueType::COLLECTIONS.into() }),
         2 => (key(), form).prop_map(|(key, form)| KeyspaceCommand::TimeToLive { key, form }),
         2 => (key(), property).prop_map(|(key, property)| KeyspaceCommand::Inspect { key, property }),
     ]

@@ -182,6 +182,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
                 "Returns a database's rows after a key.",
                 export_next,
             ),
+            CommandSpec::new("export|read db command [argument ...]", -4, READ, NONE, GROUP, "Runs a read of keys, or TIME, on the snapshot.", export_read),
             CommandSpec::new("export|end", 2, READ, NONE, GROUP, "Releases the snapshot.", |_| {
                 Ok(Request::Connection(ConnectionRequest::CursorClose))
             }),
@@ -320,6 +321,21 @@ fn hold(mut reader: ArgumentReader) -> Parsed {
 fn export_next(mut reader: ArgumentReader) -> Parsed {
     let (database, after) = (reader.database()?, reader.next());
     reader.end().map(|()| Request::Connection(ConnectionRequest::ExportNext(database, after)))
+}
+
+fn export_read(mut reader: ArgumentReader) -> Parsed {
+    let (database, arguments) = (reader.database()?, crate::resp::Arguments::from(reader.all()));
+    let spec = crate::redis::find(&arguments)?;
+    // This also rules out nesting, with which a request could overflow the stack.
+    let reads_keys = spec.flags.has(Flags::READ_ONLY) && !spec.keys.is_empty();
+    match reads_keys.then(|| spec.parse(arguments)).transpose()? {
+        Some(Request::Execute { mut command, .. }) if command.is_read_only() => {
+            command.database = database;
+            Ok(Request::Connection(ConnectionRequest::ExportRead(Box::new(command))))
+        }
+        _ if spec.name == "time" => Ok(Request::Connection(ConnectionRequest::ExportTime)),
+        _ => Err(invalid("EXPORT READ runs only TIME and commands that read named keys")),
+    }
 }
 
 fn bgsave(mut reader: ArgumentReader) -> Parsed {

@@ -77,10 +77,10 @@ fn create(mut reader: ArgumentReader) -> Parsed {
 }
 
 fn read(mut reader: ArgumentReader) -> Parsed {
-    execute(match reader.len() {
-        1 => StringCommand::Read { key: reader.required()? },
-        _ => StringCommand::ReadMany { keys: reader.all() },
-    })
+    match reader.len() {
+        1 => execute(StringCommand::Read { key: reader.required()? }),
+        _ => execute(KeyspaceCommand::Read { keys: reader.all(), types: Vec::new() }),
+    }
 }
 
 fn update(mut reader: ArgumentReader) -> Parsed {

@@ -51,8 +51,6 @@ fn replies_match_golden_bytes() {
             "*2 *4 $1 a $1 1 :7 $-1 *4 $1 b $1 2 :8 :99",
             Some("*2 *4 $1 a $1 1 :7 _ *4 $1 b $1 2 :8 :99"),
         ),
-        (Reply::Missing, rows_of(&["a"]), "*0", None),
-        (value(), rows_of(&["a"]), "*1 *4 $1 a $1 1 :7 $-1", Some("*1 *4 $1 a $1 1 :7 _")),
         (
             Reply::Array(vec![Reply::Missing, value()]),
             rows_of(&["a", "b"]),

@@ -138,7 +138,7 @@ fn parses_data_commands() {
         ("CREATE k v", create(Expiry::Never)),
         ("CREATE k v PX 5", create(Expiry::InMs(5))),
         ("READ k", Command::from(StringCommand::Read { key: key() })),
-        ("READ k l", Command::from(StringCommand::ReadMany { keys: keys() })),
+        ("READ k l", Command::from(KeyspaceCommand::Read { keys: keys(), types: Vec::new() })),
         ("UPDATE k v", update(Expiry::Keep, None)),
         ("UPDATE k v EX 1 IFVALUE w", update(Expiry::InMs(1000), Some(Condition::ValueIs("w".into())))),
         (

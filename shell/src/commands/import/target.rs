@@ -1,7 +1,7 @@
 //! The server that an import writes to. Reads move to the next server after a failure; writes are never resent.
 
 use crate::client::{Client, ClientError, Connector, Reply};
-use crate::config::cli::Existing;
+use super::writes::Writes;
 use crate::dump::Record;
 use skink_engine::command::DEFAULT_MAX_VALUE_LEN;
 use skink_engine::key::Space;
@@ -24,6 +24,12 @@ pub enum TargetError {
         request: String,
         /// The reply.
         reply: Reply,
+    },
+    /// A collection's staging key has not stayed as this import left it.
+    #[error("line {line}: another client changed or deleted the unfinished collection; run one import at a time")]
+    Disturbed {
+        /// The line at which that was noticed.
+        line: u64,
     },
     /// A key of the input exists.
     #[error(
@@ -52,14 +58,14 @@ impl Target {
     pub fn new(connector: Connector, mut client: Client) -> Result<Target, TargetError> {
         let reply = connector.read(&mut client, &[b"CONFIG", b"GET", b"proto-max-bulk-len"])?;
         let limit = match &reply {
-            Reply::Map(settings) => settings.first().and_then(|it| number(&it.1)),
+            Reply::Map(settings) => settings.first().and_then(|it| it.1.number()),
             // Writing keys must not require an administrative permission.
             Reply::Error(error) if error.starts_with("NOPERM ") => Some(DEFAULT_MAX_VALUE_LEN as u64),
             _ => None,
         };
         let max_value_len = limit.ok_or_else(|| refused("CONFIG GET", reply))? as usize;
         let reply = connector.read(&mut client, &[b"TIME"])?;
-        let now_ms = time_ms(&reply).ok_or_else(|| refused("TIME", reply))?;
+        let now_ms = reply.time_ms().ok_or_else(|| refused("TIME", reply))?;
         Ok(Target { connector, client, max_value_len, clock: (now_ms, Instant::now()) })
     }
 
@@ -79,19 +85,18 @@ impl Target {
         Ok(())
     }
 
-    /// Removes the records that have expired, and returns their number. Writing one would delete an existing key.
-    pub fn remove_expired(&self, batch: &mut Batch) -> u64 {
-        let (len, now_ms) = (batch.len(), self.clock.0.saturating_add(self.clock.1.elapsed().as_millis() as u64));
-        batch.retain(|(_, record)| record.expires_at_ms.is_none_or(|at_ms| at_ms > now_ms));
-        (len - batch.len()) as u64
+    fn now_ms(&self) -> u64 {
+        self.clock.0.saturating_add(self.clock.1.elapsed().as_millis() as u64)
     }
 
-    /// Fails with [`TargetError::Exists`] for the first key of the batch that exists.
-    pub fn check_absent(&mut self, batch: &Batch) -> Result<(), TargetError> {
-        if batch.is_empty() || !self.any_exists(batch)? {
+    /// Fails with [`TargetError::Exists`] for the first unexpired key of the batch that exists.
+    pub fn check_absent(&mut self, mut batch: Batch) -> Result<(), TargetError> {
+        let now_ms = self.now_ms();
+        batch.retain(|(_, record)| record.value.is_first() && !record.has_expired(now_ms));
+        if batch.is_empty() || !self.any_exists(&batch)? {
             return Ok(());
         }
-        for entry @ (line, record) in batch {
+        for entry @ (line, record) in &batch {
             if self.any_exists(std::slice::from_ref(entry))? {
                 return Err(TargetError::Exists { line: *line, key: record.key.clone() });
             }
@@ -108,42 +113,14 @@ impl Target {
         }
     }
 
-    /// Writes the batch durably. Returns the lines of the records that were skipped because their keys exist.
-    pub fn write(&mut self, batch: &Batch, existing: Existing) -> Result<Vec<u64>, TargetError> {
-        let expiries: Vec<_> = batch.iter().map(|(_, it)| it.expires_at_ms.map(|at_ms| at_ms.to_string())).collect();
-        let requests = batch.iter().zip(&expiries).map(|((_, record), expiry)| {
-            let mut request: Vec<&[u8]> = vec![b"SET", &record.key, &record.value];
-            if let Some(at_ms) = expiry {
-                request.extend([b"PXAT", at_ms.as_bytes()]);
-            }
-            if existing != Existing::Replace {
-                request.push(b"NX");
-            }
-            request
-        });
-        let mut kept = Vec::new();
-        for (reply, (line, _)) in self.client.pipeline(requests)?.into_iter().zip(batch) {
-            match reply {
-                Reply::Status(_) => {}
-                Reply::Null => kept.push(*line),
-                reply => return Err(refused(&format!("the write of line {line}"), reply)),
-            }
-        }
-        Ok(kept)
+    /// Writes the batch durably.
+    pub fn write(&mut self, batch: &Batch, writes: &mut Writes) -> Result<(), TargetError> {
+        let now_ms = self.now_ms();
+        batch.iter().try_for_each(|(line, record)| writes.add(&mut self.client, *line, record, now_ms))?;
+        writes.flush(&mut self.client)
     }
 }
 
-fn refused(request: &str, reply: Reply) -> TargetError {
+pub fn refused(request: &str, reply: Reply) -> TargetError {
     TargetError::Refused { request: request.into(), reply }
-}
-
-fn number(reply: &Reply) -> Option<u64> {
-    let Reply::Bulk(digits) = reply else { return None };
-    std::str::from_utf8(digits).ok()?.parse().ok()
-}
-
-/// Converts the reply to `TIME`, which has seconds and microseconds.
-fn time_ms(reply: &Reply) -> Option<u64> {
-    let Reply::Array(parts) = reply else { return None };
-    number(parts.first()?)?.checked_mul(1000)?.checked_add(number(parts.get(1)?)? / 1000)
 }

@@ -39,8 +39,11 @@ impl Printer {
             (View::Message(text), Mode::Csv) => list::write_csv_row(&[Cell::Text(text.clone())], self.in_terminal, out),
             (View::Message(text), _) => writeln!(out, "{text}"),
             (View::Error(text), Mode::Json) => writeln!(out, "{{\"error\":{}}}", json_string(text)),
-            // The session prints errors on stderr.
-            (View::Error(_), _) => Ok(()),
+            (View::Caption(..), Mode::Csv | Mode::Json | Mode::List) => Ok(()),
+            (View::Caption(text, Cell::Expires(None)), _) => writeln!(out, "{text}"),
+            (View::Caption(text, expiry), _) => writeln!(out, "{text}, expires in {}", expiry.to_text(None, self.now_ms)),
+            // The session prints these on stderr.
+            (View::Error(_) | View::Warning(_), _) => Ok(()),
         }
     }
 

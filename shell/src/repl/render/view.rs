@@ -4,9 +4,14 @@
 
 use super::cell::Cell;
 use super::redis;
-use crate::client::Reply;
+use crate::client::{Collection, Reply};
+use crate::terminal::numbers::thousands;
+use skink_engine::key::ValueType;
 use crate::terminal::sanitize::sanitize;
-use skink_server::statement::{Statement, StatementKind};
+use skink_server::statement::{Literal, Statement, StatementKind, read_command};
+
+/// The columns of a range. A read of named strings has the first four.
+const RECORD_COLUMNS: [&str; 6] = ["key", "value", "revision", "expires in", "type", "size"];
 
 /// The displayable result of one statement.
 #[derive(Debug, Clone, PartialEq)]
@@ -15,6 +20,10 @@ pub enum View {
     Grid(Grid),
     /// A status or other text.
     Message(String),
+    /// A line above a collection's table, and the key's expiry. The modes for programs omit it.
+    Caption(String, Cell),
+    /// A note on stderr that the preceding table is incomplete.
+    Warning(String),
     /// An error.
     Error(String),
 }
@@ -31,6 +40,10 @@ pub struct Grid {
 }
 
 impl Grid {
+    fn counted(columns: &[&str], rows: Vec<Vec<Cell>>) -> Grid {
+        Grid { columns: columns.iter().map(|name| name.to_string()).collect(), rows, counted: true }
+    }
+
     fn one(column: &str, cell: Cell) -> View {
         View::Grid(Grid { columns: vec![column.to_string()], rows: vec![vec![cell]], counted: false })
     }
@@ -42,9 +55,9 @@ pub fn views(statements: &[Statement], reply: &Reply) -> Vec<View> {
         ([Statement::Command { kind: StatementKind::Transaction(kinds), .. }], Reply::Array(replies))
             if kinds.len() == replies.len() && !kinds.is_empty() =>
         {
-            kinds.iter().zip(replies).map(|(kind, reply)| view(Some(kind), reply)).collect()
+            kinds.iter().zip(replies).flat_map(|(kind, reply)| views_of_kind(kind, reply)).collect()
         }
-        ([Statement::Command { kind, .. }], reply) => vec![view(Some(kind), reply)],
+        ([Statement::Command { kind, .. }], reply) => views_of_kind(kind, reply),
         ([Statement::Show(_)], Reply::Array(rows)) if let Some(grid) = shown_grid(rows) => vec![View::Grid(grid)],
         ([Statement::Backup { .. } | Statement::Compact], Reply::Array(fields)) if fields.len().is_multiple_of(2) => {
             let pairs = fields.chunks_exact(2).map(|pair| (pair[0].clone(), pair[1].clone()));
@@ -57,11 +70,28 @@ pub fn views(statements: &[Statement], reply: &Reply) -> Vec<View> {
     }
 }
 
+fn views_of_kind(kind: &StatementKind, reply: &Reply) -> Vec<View> {
+    let (StatementKind::Read | StatementKind::ReadMany, Some(records)) = (kind, records(reply)) else {
+        return vec![view(Some(kind), reply)];
+    };
+    let (mut rows, mut views) = (Vec::new(), Vec::new());
+    for record in &records {
+        match Collection::of(record.value) {
+            Some(collection) => views.extend(record.views(collection, *kind == StatementKind::ReadMany)),
+            None => rows.push(record.cells(cell(record.value))),
+        }
+    }
+    if views.is_empty() || !rows.is_empty() {
+        views.insert(0, View::Grid(Grid::counted(&RECORD_COLUMNS[..4], rows)));
+    }
+    views
+}
+
 fn view(kind: Option<&StatementKind>, reply: &Reply) -> View {
     match (kind, reply) {
         (_, Reply::Error(text)) => View::Error(text.clone()),
         (_, Reply::Status(text)) => View::Message(sanitize(text)),
-        (Some(StatementKind::Read | StatementKind::ReadMany | StatementKind::ReadWhere), reply)
+        (Some(StatementKind::ReadWhere), reply)
             if let Some(grid) = page_of_records(reply) =>
         {
             View::Grid(grid)
@@ -84,25 +114,96 @@ fn view(kind: Option<&StatementKind>, reply: &Reply) -> View {
     }
 }
 
-/// Converts rows of key, value, revision and expiry to a table. Returns `None` for any other reply.
+/// Converts the rows of a range to a table. Returns `None` for any other reply.
 pub fn page_of_records(reply: &Reply) -> Option<Grid> {
-    let Reply::Array(rows) = reply else { return None };
-    let columns = ["key", "value", "revision", "expires in"].map(str::to_string).to_vec();
-    Some(Grid { columns, rows: rows.iter().map(record).collect::<Option<_>>()?, counted: true })
+    let row = |record: &Record<'_>| {
+        let (value, value_type, size) = match record.value {
+            Reply::Bulk(bytes) => (cell(record.value), ValueType::String, bytes.len() as u64),
+            other => Collection::of(other).map(|it| (Cell::Text(format!("({})", amount(&it))), it.value_type, it.size))?,
+        };
+        let mut cells = record.cells(value);
+        cells.extend([Cell::Text(value_type.name().into()), Cell::Integer(size as i64)]);
+        Some(cells)
+    };
+    Some(Grid::counted(&RECORD_COLUMNS, records(reply)?.iter().map(row).collect::<Option<_>>()?))
 }
 
-/// Returns the cells of a `[key, value, revision, expiry]` reply, or `None` for any other shape.
-fn record(reply: &Reply) -> Option<Vec<Cell>> {
-    let Reply::Array(fields) = reply else { return None };
-    let [key @ Reply::Bulk(_), value @ Reply::Bulk(_), revision @ Reply::Integer(_), expiry] = fields.as_slice() else {
-        return None;
+/// A row of a read.
+struct Record<'a> {
+    key: &'a [u8],
+    value: &'a Reply,
+    revision: i64,
+    expires_at_ms: Option<i64>,
+}
+
+fn records(reply: &Reply) -> Option<Vec<Record<'_>>> {
+    let records = reply.items()?.iter().map(|row| {
+        let [Reply::Bulk(key), value, Reply::Integer(revision), expiry] = row.items()? else { return None };
+        let expires_at_ms = match expiry {
+            Reply::Integer(at_ms) => Some(*at_ms),
+            Reply::Null => None,
+            _ => return None,
+        };
+        Some(Record { key, value, revision: *revision, expires_at_ms })
+    });
+    records.collect()
+}
+
+impl Record<'_> {
+    fn cells(&self, value: Cell) -> Vec<Cell> {
+        vec![Cell::Bytes(self.key.into()), value, Cell::Integer(self.revision), Cell::Expires(self.expires_at_ms)]
+    }
+
+    /// Shows the key's collection as a table, which starts with a column for the key if `names_key`.
+    fn views(&self, collection: Collection, names_key: bool) -> Vec<View> {
+        let (key, value_type, amount) = (Literal(self.key), collection.value_type, amount(&collection));
+        let name = value_type.name();
+        let Some(elements) = collection.elements else {
+            let command = read_command(value_type);
+            return vec![View::Error(format!("NOPERM reading the {name} {key} needs permission to run '{command}'"))];
+        };
+        let (columns, pager): (&[&str], _) = match value_type {
+            ValueType::String | ValueType::List => (&["key", "index", "value"], "LRANGE"),
+            ValueType::Set => (&["key", "member"], "SSCAN"),
+            ValueType::SortedSet => (&["key", "member", "score"], "ZRANGE"),
+            ValueType::Hash => (&["key", "field", "value"], "HSCAN"),
+            ValueType::Stream => (&["key", "id", "field", "value"], "XRANGE"),
+        };
+        let mut rows = Vec::new();
+        let mut add = |first: Option<Cell>, strings: &[Vec<u8>]| {
+            let start = names_key.then(|| Cell::Bytes(self.key.into())).into_iter().chain(first);
+            rows.push(start.chain(strings.iter().cloned().map(Cell::Bytes)).collect());
+        };
+        for (index, element) in (0..).zip(&elements) {
+            match (value_type, element.split_first()) {
+                (_, None) => {}
+                (ValueType::List, _) => add(Some(Cell::Integer(index)), element),
+                (ValueType::Stream, Some((id, fields))) => {
+                    fields.chunks_exact(2).for_each(|pair| add(Some(Cell::Bytes(id.clone())), pair));
+                }
+                _ => add(None, element),
+            }
+        }
+        let caption = sanitize(&format!("{key}: {name}, {amount}, revision {}", self.revision));
+        let grid = Grid::counted(&columns[usize::from(!names_key)..], rows);
+        let mut views = vec![View::Caption(caption, Cell::Expires(self.expires_at_ms)), View::Grid(grid)];
+        if (elements.len() as u64) < collection.size {
+            let shown = thousands(elements.len() as u64);
+            views.push(View::Warning(format!("showing {shown} of the {amount} of {key}; use {pager} to read all")));
+        }
+        views
+    }
+}
+
+/// Returns a size such as `3 fields`.
+fn amount(collection: &Collection) -> String {
+    let (one, many) = match collection.value_type {
+        ValueType::String | ValueType::List => ("element", "elements"),
+        ValueType::Set | ValueType::SortedSet => ("member", "members"),
+        ValueType::Hash => ("field", "fields"),
+        ValueType::Stream => ("entry", "entries"),
     };
-    let expiry = match expiry {
-        Reply::Integer(at_ms) => Cell::Expires(Some(*at_ms)),
-        Reply::Null => Cell::Expires(None),
-        _ => return None,
-    };
-    Some(vec![cell(key), cell(value), cell(revision), expiry])
+    format!("{} {}", thousands(collection.size), if collection.size == 1 { one } else { many })
 }
 
 /// Builds a table from a `SHOW` reply, whose first row holds the column names.

@@ -1,0 +1,46 @@
+//! Decodes collections in replies.
+
+use super::Reply;
+use skink_engine::key::ValueType;
+
+/// What a row of a statement or an export has in place of a string value.
+pub struct Collection {
+    /// The type.
+    pub value_type: ValueType,
+    /// The number of elements.
+    pub size: u64,
+    /// The first [elements](elements_of), if the reply has any.
+    pub elements: Option<Vec<Vec<Vec<u8>>>>,
+}
+
+impl Collection {
+    /// Decodes `[type, size]` or `[type, size, elements]`.
+    pub fn of(reply: &Reply) -> Option<Collection> {
+        let [Reply::Status(name), Reply::Integer(size @ 0..), elements @ ..] = reply.items()? else { return None };
+        let value_type = ValueType::COLLECTIONS.into_iter().find(|it| it.name() == name)?;
+        let elements = elements.first().and_then(|it| elements_of(value_type, it));
+        Some(Collection { value_type, size: size.unsigned_abs(), elements })
+    }
+}
+
+/// Returns the strings of each element in a reply such as that of `HGETALL`, `ZRANGE WITHSCORES` or `XRANGE`.
+pub fn elements_of(value_type: ValueType, reply: &Reply) -> Option<Vec<Vec<Vec<u8>>>> {
+    let width = match value_type {
+        ValueType::Stream => return reply.items()?.iter().map(strings).collect(),
+        ValueType::Hash | ValueType::SortedSet => 2,
+        ValueType::String | ValueType::List | ValueType::Set => 1,
+    };
+    let mut strings = strings(reply).filter(|all| all.len().is_multiple_of(width))?.into_iter();
+    Some((0..strings.len() / width).map(|_| strings.by_ref().take(width).collect()).collect())
+}
+
+/// Flattens a reply. A score becomes the shortest text that parses to the same number.
+fn strings(reply: &Reply) -> Option<Vec<Vec<u8>>> {
+    let nested: Option<Vec<_>> = match reply {
+        Reply::Bulk(bytes) => return Some(vec![bytes.clone()]),
+        Reply::Double(score) => return Some(vec![format!("{score:?}").trim_end_matches(".0").into()]),
+        Reply::Map(pairs) => pairs.iter().flat_map(|(key, value)| [key, value]).map(strings).collect(),
+        other => other.items()?.iter().map(strings).collect(),
+    };
+    Some(nested?.into_iter().flatten().collect())
+}

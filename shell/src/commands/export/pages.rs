@@ -1,0 +1,168 @@
+//! Reads a collection of any size in pages, with ordinary Redis commands in RESP3. It must not change meanwhile.
+
+use super::ExportError::{self, Refused, Unexpected};
+use crate::client::{Reply, elements_of};
+use crate::dump::{Element, StreamId, owned, parse_id, weight};
+use skink_engine::key::ValueType;
+use std::collections::BTreeMap;
+
+/// Up to this many fields, `HGETALL` keeps the order of insertion, which a scan does not.
+const SMALL_HASH_LEN: u64 = 512;
+/// The number of elements in the first page, and the most in any.
+const FIRST_COUNT: usize = 128;
+const MAX_COUNT: usize = 8192;
+/// The bytes that a page should have.
+const PAGE_WEIGHT: usize = 1 << 20;
+
+/// Sends a command. An error reply is [`Refused`].
+pub type Source<'a> = dyn FnMut(&[&[u8]]) -> Result<Reply, ExportError> + 'a;
+/// Receives the elements in the order of a file.
+pub type Sink<'a> = dyn FnMut(Element) -> Result<(), ExportError> + 'a;
+
+/// Reads a collection of `size` elements.
+pub fn read(
+    source: &mut Source<'_>,
+    key: &[u8],
+    value_type: ValueType,
+    size: u64,
+    sink: &mut Sink<'_>,
+) -> Result<(), ExportError> {
+    if value_type == ValueType::Stream {
+        return read_stream(source, key, sink);
+    }
+    if value_type == ValueType::Hash && size <= SMALL_HASH_LEN {
+        match source(&[b"HGETALL", key]) {
+            Err(Refused(_)) => {}
+            reply => return elements_of(value_type, &reply?).ok_or(Unexpected)?.into_iter().try_for_each(sink),
+        }
+    }
+    let (mut count, mut done, mut cursor) = (FIRST_COUNT, 0, Some(b"0".to_vec()));
+    while done < size {
+        let page = sized(&mut count, MAX_COUNT, |count| {
+            let [start, stop, count] = [done, done + count - 1, count].map(|it| it.to_string().into_bytes());
+            let elements = match value_type {
+                ValueType::List => elements_of(value_type, &source(&[b"LRANGE", key, &start, &stop])?),
+                ValueType::SortedSet => {
+                    elements_of(value_type, &source(&[b"ZRANGE", key, &start, &stop, b"WITHSCORES"])?)
+                }
+                _ => {
+                    let name = if value_type == ValueType::Hash { b"HSCAN" } else { b"SSCAN" };
+                    let reply = source(&[name, key, cursor.as_deref().ok_or(Unexpected)?, b"COUNT", &count])?;
+                    let Some([Reply::Bulk(next), elements]) = reply.items() else { return Err(Unexpected) };
+                    cursor = (next != b"0").then(|| next.clone());
+                    return elements_of(value_type, elements).ok_or(Unexpected);
+                }
+            };
+            elements.filter(|page| !page.is_empty()).ok_or(Unexpected)
+        })?;
+        done += page.len() as u64;
+        page.into_iter().try_for_each(&mut *sink)?;
+    }
+    Ok(())
+}
+
+/// Reads a page of `count` elements, and adapts that number to their size.
+fn sized(
+    count: &mut usize,
+    max_count: usize,
+    mut read: impl FnMut(u64) -> Result<Vec<Element>, ExportError>,
+) -> Result<Vec<Element>, ExportError> {
+    let page = match read((*count).min(max_count) as u64) {
+        // The page may exceed the server's limits, but one element does not.
+        Err(Refused(text)) if text.starts_with("ERR ") => read(1).or(Err(Refused(text)))?,
+        page => page?,
+    };
+    let fitting = page.len() * PAGE_WEIGHT / page.iter().map(weight).sum::<usize>().max(1);
+    *count = fitting.min(2 * page.len()).max(1);
+    Ok(page)
+}
+
+/// The entries of a stream, or the pending entries of one group.
+struct Lane {
+    group: Option<Vec<u8>>,
+    /// The number of elements that have not been read.
+    left: usize,
+    last_read: StreamId,
+    count: usize,
+}
+
+fn read_stream(source: &mut Source<'_>, key: &[u8], sink: &mut Sink<'_>) -> Result<(), ExportError> {
+    let info = source(&[b"XINFO", b"STREAM", key, b"FULL", b"COUNT", b"1"])?;
+    let lane = |group, left: &Reply| match left {
+        Reply::Integer(left @ 0..) => Ok(Lane { group, left: *left as usize, last_read: (0, 0), count: FIRST_COUNT }),
+        _ => Err(Unexpected),
+    };
+    let mut lanes = vec![lane(None, field(&info, "length")?)?];
+    for group in field(&info, "groups")?.items().ok_or(Unexpected)? {
+        let name = text(group, "name")?;
+        sink(owned(&[b"group", &name, &text(group, "last-delivered-id")?, &text(group, "entries-read")?]))?;
+        for consumer in field(group, "consumers")?.items().ok_or(Unexpected)? {
+            sink(owned(&[b"consumer", &name, &text(consumer, "name")?]))?;
+        }
+        lanes.push(lane(Some(name), field(group, "pel-count")?)?);
+    }
+    // Merge the lanes by id. Each has one page in memory.
+    let max_count = MAX_COUNT.div_ceil(lanes.iter().filter(|lane| lane.left > 0).count().max(1));
+    let (mut merged, mut drained) = (BTreeMap::new(), Vec::from_iter(0..lanes.len()));
+    loop {
+        while let Some(index) = drained.pop() {
+            let lane = &mut lanes[index];
+            for element in lane.read(source, key, max_count)? {
+                let id = element.get(1).and_then(|id| parse_id(id));
+                lane.last_read = id.filter(|id| *id > lane.last_read).ok_or(Unexpected)?;
+                merged.insert((lane.last_read, index), element);
+            }
+        }
+        let Some(((id, index), element)) = merged.pop_first() else { break };
+        drained.extend((id == lanes[index].last_read).then_some(index));
+        sink(element)?;
+    }
+    let [id, added, deleted] = ["last-generated-id", "entries-added", "max-deleted-entry-id"].map(|it| text(&info, it));
+    sink(vec![b"end".into(), id?, added?, deleted?])
+}
+
+impl Lane {
+    fn read(&mut self, source: &mut Source<'_>, key: &[u8], max_count: usize) -> Result<Vec<Element>, ExportError> {
+        if self.left == 0 {
+            return Ok(Vec::new());
+        }
+        let after = format!("({}-{}", self.last_read.0, self.last_read.1).into_bytes();
+        let page = sized(&mut self.count, max_count, |count| {
+            let count = count.to_string().into_bytes();
+            let Some(group) = &self.group else {
+                let reply = source(&[b"XRANGE", key, &after, b"+", b"COUNT", &count])?;
+                let mut entries = elements_of(ValueType::Stream, &reply).ok_or(Unexpected)?;
+                entries.iter_mut().for_each(|entry| entry.insert(0, b"entry".into()));
+                return Ok(entries);
+            };
+            let now_ms = source(&[b"TIME"])?.time_ms().ok_or(Unexpected)?;
+            let reply = source(&[b"XPENDING", key, group, &after, b"+", &count])?;
+            let pending = |row: &Reply| match row.items()? {
+                [Reply::Bulk(id), Reply::Bulk(consumer), Reply::Integer(idle_ms), Reply::Integer(count)] => {
+                    let time = now_ms.saturating_sub_signed(*idle_ms).to_string();
+                    Some(owned(&[b"pending", id, group, consumer, time.as_bytes(), count.to_string().as_bytes()]))
+                }
+                _ => None,
+            };
+            reply.items().and_then(|rows| rows.iter().map(pending).collect()).ok_or(Unexpected)
+        })?;
+        self.left = self.left.checked_sub(page.len()).filter(|_| !page.is_empty()).ok_or(Unexpected)?;
+        Ok(page)
+    }
+}
+
+fn field<'a>(map: &'a Reply, name: &str) -> Result<&'a Reply, ExportError> {
+    let Reply::Map(pairs) = map else { return Err(Unexpected) };
+    let found = pairs.iter().find(|(key, _)| matches!(key, Reply::Bulk(key) if key == name.as_bytes()));
+    found.map(|(_, value)| value).ok_or(Unexpected)
+}
+
+/// Returns a field as text. A number that is not known is -1.
+fn text(map: &Reply, name: &str) -> Result<Vec<u8>, ExportError> {
+    match field(map, name)? {
+        Reply::Bulk(bytes) => Ok(bytes.clone()),
+        Reply::Integer(number) => Ok(number.to_string().into()),
+        Reply::Null => Ok(b"-1".into()),
+        _ => Err(Unexpected),
+    }
+}

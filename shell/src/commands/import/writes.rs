@@ -1,0 +1,166 @@
+//! The writes of an import. They are pipelined, and never resent.
+//!
+//! A collection is built under a staging key, and renamed once it is complete. If one command builds it, all of that is
+//! one transaction. Otherwise the rename waits until every earlier write is known to have succeeded.
+//!
+//! The staging key's name follows from the final one, so a repeated import removes what an interrupted one has left.
+//! Its expiry time is random and marks its owner: each transaction reads it first and sets it last. That reveals a key
+//! that has expired, was deleted, or was written by another import, including late by one whose server failed.
+
+use super::target::{TargetError, refused};
+use crate::client::{Client, Reply};
+use crate::config::cli::Existing;
+use crate::dump::{CHUNK_WEIGHT, Part, Rebuild, Record, Request, Value, owned, weight};
+use skink_engine::command::MAX_KEY_LEN;
+use skink_engine::key::{Space, ValueType};
+use std::collections::BTreeMap;
+use std::hash::{BuildHasher, RandomState};
+
+/// A staging key expires after one to two times this long, which is a day.
+const STAGING_MS: u64 = 24 * 3_600_000;
+/// The pipeline is flushed at this many requests, so that their replies fit in the connection's buffers.
+const MAX_REQUESTS: usize = 4000;
+
+/// What became of the keys.
+#[derive(Default)]
+pub struct Totals {
+    pub written: u64,
+    pub expired: u64,
+    pub kept: u64,
+    pub first_kept_line: Option<u64>,
+}
+
+/// What a reply tells, unless it is an error.
+#[derive(Clone, Copy)]
+enum Meaning {
+    Nothing,
+    /// Whether a string was written.
+    Set,
+    /// The staging key's expiry, which must be this one. In a transaction, it comes first.
+    Owner(u64),
+    /// The replies of a transaction that ends with the commands of [`Writes::publish`].
+    Published,
+}
+
+/// The writes in progress.
+pub struct Writes {
+    existing: Existing,
+    /// The requests that have not been sent, each with the line of its row.
+    queue: Vec<(Request, Meaning, u64)>,
+    /// The unfinished collection of each database, and the expiry of its staging key.
+    staged: BTreeMap<Space, (Rebuild, u64)>,
+    pub totals: Totals,
+}
+
+impl Writes {
+    pub fn new(existing: Existing) -> Writes {
+        Writes { existing, queue: Vec::new(), staged: BTreeMap::new(), totals: Totals::default() }
+    }
+
+    /// Adds the writes of a record that a reader has checked. `now_ms` is the server's time.
+    pub fn add(&mut self, client: &mut Client, line: u64, record: &Record, now_ms: u64) -> Result<(), TargetError> {
+        match &record.value {
+            // Writing it would delete an existing key, or be in vain.
+            value if value.is_first() && value.is_last() && record.has_expired(now_ms) => self.totals.expired += 1,
+            Value::String(value) => {
+                let mut request = owned(&[b"SET", &record.key, value]);
+                request.extend(record.expires_at_ms.iter().flat_map(|at_ms| ["PXAT".into(), at_ms.to_string().into()]));
+                request.extend((self.existing != Existing::Replace).then(|| "NX".into()));
+                self.queue.push((request, Meaning::Set, line));
+            }
+            Value::Part(part) => return self.add_part(client, line, record, part, now_ms),
+        }
+        Ok(())
+    }
+
+    fn add_part(
+        &mut self,
+        client: &mut Client,
+        line: u64,
+        record: &Record,
+        part: &Part,
+        now_ms: u64,
+    ) -> Result<(), TargetError> {
+        let (database, staging) = (record.database.unwrap_or_default(), staging_key(&record.key));
+        let start = || (Rebuild::default(), now_ms + STAGING_MS + RandomState::new().hash_one(line) % STAGING_MS);
+        let (mut rebuild, owner) = self.staged.remove(&database).unwrap_or_else(start);
+        let (mut rest, mut is_first) = (&part.elements[..], part.number == 1);
+        while !rest.is_empty() {
+            if self.queue.len() >= MAX_REQUESTS {
+                self.flush(client)?;
+            }
+            let fitting = rest.iter().scan(CHUNK_WEIGHT, |room, it| room.checked_sub(weight(it)).map(|it| *room = it));
+            let (chunk, after) = rest.split_at(fitting.count().max(1));
+            let (name, meaning) = if is_first { ("DEL", Meaning::Nothing) } else { ("PEXPIRETIME", Meaning::Owner(owner)) };
+            let mut requests = vec![owned(&[name.as_bytes(), &staging])];
+            requests.extend(rebuild.add(&staging, part.value_type, chunk).expect("the reader checks all elements"));
+            if is_first && after.is_empty() && part.is_last && part.value_type != ValueType::Stream {
+                self.publish(requests, line, record, &staging);
+                return Ok(());
+            }
+            requests.push(owned(&[b"PEXPIREAT", &staging, owner.to_string().as_bytes()]));
+            self.transaction(requests, meaning, line);
+            (rest, is_first) = (after, false);
+        }
+        if part.is_last {
+            self.queue.push((owned(&[b"WATCH", &staging]), Meaning::Nothing, line));
+            self.queue.push((owned(&[b"PEXPIRETIME", &staging]), Meaning::Owner(owner), line));
+            self.flush(client)?;
+            self.publish(Vec::new(), line, record, &staging);
+        } else {
+            self.staged.insert(database, (rebuild, owner));
+        }
+        Ok(())
+    }
+
+    /// Adds a transaction that runs `requests`, and then gives a collection its expiry and its name.
+    fn publish(&mut self, mut requests: Vec<Request>, line: u64, record: &Record, staging: &[u8]) {
+        requests.push(match record.expires_at_ms {
+            Some(at_ms) => owned(&[b"PEXPIREAT", staging, at_ms.to_string().as_bytes()]),
+            None => owned(&[b"PERSIST", staging]),
+        });
+        let rename = if self.existing == Existing::Replace { "RENAME" } else { "RENAMENX" };
+        requests.extend([owned(&[rename.as_bytes(), staging, &record.key]), owned(&[b"DEL", staging])]);
+        self.transaction(requests, Meaning::Published, line);
+    }
+
+    fn transaction(&mut self, requests: Vec<Request>, meaning: Meaning, line: u64) {
+        let queued = [owned(&[b"MULTI"])].into_iter().chain(requests);
+        self.queue.extend(queued.map(|request| (request, Meaning::Nothing, line)));
+        self.queue.push((owned(&[b"EXEC"]), meaning, line));
+    }
+
+    /// Sends the requests, and waits until they are durable.
+    pub fn flush(&mut self, client: &mut Client) -> Result<(), TargetError> {
+        let requests = self.queue.iter().map(|(request, ..)| request.iter().map(Vec::as_slice).collect());
+        for (reply, (_, meaning, line)) in client.pipeline(requests)?.into_iter().zip(self.queue.drain(..)) {
+            let replies = reply.items().unwrap_or(std::slice::from_ref(&reply));
+            match (meaning, replies) {
+                (Meaning::Owner(owner), [Reply::Integer(at_ms), ..]) if at_ms.unsigned_abs() != owner => {
+                    return Err(TargetError::Disturbed { line });
+                }
+                (Meaning::Published, [Reply::Null]) => return Err(TargetError::Disturbed { line }),
+                // Setting the expiry has deleted the staging key.
+                (Meaning::Published, [.., Reply::Integer(1), Reply::Error(_), Reply::Integer(0)]) => {
+                    self.totals.expired += 1;
+                }
+                _ if let Some(error) = replies.iter().find(|it| matches!(it, Reply::Error(_))) => {
+                    return Err(refused(&format!("the write of line {line}"), error.clone()));
+                }
+                (Meaning::Set, [Reply::Null]) | (Meaning::Published, [.., Reply::Integer(0), _]) => {
+                    self.totals.kept += 1;
+                    self.totals.first_kept_line = Some(self.totals.first_kept_line.map_or(line, |it| it.min(line)));
+                }
+                (Meaning::Set | Meaning::Published, _) => self.totals.written += 1,
+                (Meaning::Nothing | Meaning::Owner(_), _) => {}
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The name starts with the key, so that a permission for a prefix covers it.
+fn staging_key(key: &[u8]) -> Vec<u8> {
+    let suffix = format!(":skink-import:{:08x}", crc32fast::hash(key));
+    [&key[..key.len().min(MAX_KEY_LEN - suffix.len())], suffix.as_bytes()].concat()
+}

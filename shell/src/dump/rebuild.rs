@@ -1,0 +1,130 @@
+//! Checks the elements of a collection, and turns them into the Redis commands that build it under an unused key.
+//!
+//! Only an entry that exists can be made pending. A stream therefore lists its entries and pending entries together, in
+//! the order of their ids, and a placeholder stands in for a deleted entry until all groups have claimed it.
+
+use super::Element;
+use skink_engine::key::ValueType;
+use std::collections::HashSet;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::str::FromStr;
+
+/// The name and arguments of a command.
+pub type Request = Vec<Vec<u8>>;
+/// The milliseconds and the sequence number of a stream entry.
+pub type StreamId = (u64, u64);
+
+/// Copies the words of a command or an element.
+pub fn owned(words: &[&[u8]]) -> Vec<Vec<u8>> {
+    words.iter().map(|word| word.to_vec()).collect()
+}
+
+/// Parses an id such as `1700000000000-0`.
+pub fn parse_id(text: &[u8]) -> Option<StreamId> {
+    let (ms, sequence) = std::str::from_utf8(text).ok()?.split_once('-')?;
+    Some((integer(ms.as_bytes())?, integer(sequence.as_bytes())?))
+}
+
+/// Parses an integer without a plus or leading zeros.
+fn integer<T: FromStr + ToString>(text: &[u8]) -> Option<T> {
+    std::str::from_utf8(text).ok()?.parse().ok().filter(|number: &T| number.to_string().as_bytes() == text)
+}
+
+/// What the elements so far mean for the next ones. Only streams have any such state.
+#[derive(Default)]
+pub struct Rebuild {
+    /// The hashes of the groups' names.
+    groups: HashSet<u64>,
+    entries: u64,
+    last_entry: StreamId,
+    /// The id of the latest entry or placeholder.
+    last_added: StreamId,
+    placeholder: Option<Vec<u8>>,
+    has_ended: bool,
+}
+
+impl Rebuild {
+    /// Returns the commands that add the next elements. It is a single command unless the type is a stream.
+    ///
+    /// # Errors
+    /// Says which element is invalid, and why.
+    pub fn add(&mut self, key: &[u8], value_type: ValueType, elements: &[Element]) -> Result<Vec<Request>, String> {
+        let (name, shape) = match value_type {
+            ValueType::String | ValueType::List => ("RPUSH", "a string"),
+            ValueType::Set => ("SADD", "a string"),
+            ValueType::Hash => ("HSET", "a field and a value"),
+            ValueType::SortedSet => ("ZADD", "a member and a score"),
+            ValueType::Stream => ("", "a valid part of a stream, in the order of an export"),
+        };
+        let (mut single, mut several) = (owned(&[name.as_bytes(), key]), Vec::new());
+        for (number, element) in (1_u64..).zip(elements) {
+            let invalid = || format!("element {number} of the {} must be {shape}", value_type.name());
+            match (value_type, element.as_slice()) {
+                (ValueType::List | ValueType::Set, [_]) | (ValueType::Hash, [_, _]) => single.extend_from_slice(element),
+                (ValueType::SortedSet, [member, score]) => {
+                    let score = String::from_utf8_lossy(score).parse::<f64>().ok().filter(|score| !score.is_nan());
+                    single.extend([format!("{:?}", score.ok_or_else(invalid)?).into(), member.clone()]);
+                }
+                (ValueType::Stream, _) => self.add_to_stream(key, element, &mut several).ok_or_else(invalid)?,
+                _ => return Err(invalid()),
+            }
+        }
+        Ok(if value_type == ValueType::Stream { several } else { vec![single] })
+    }
+
+    /// Returns whether the collection may end here.
+    pub(super) fn is_complete(&self, value_type: ValueType) -> bool {
+        value_type != ValueType::Stream || self.has_ended
+    }
+
+    fn add_to_stream(&mut self, key: &[u8], element: &Element, out: &mut Vec<Request>) -> Option<()> {
+        let hash = |name: &[u8]| BuildHasherDefault::<DefaultHasher>::new().hash_one(name);
+        let at_least = |min: i64, text: &[u8]| integer(text).filter(|number: &i64| *number >= min);
+        let words: Vec<&[u8]> = element.iter().map(Vec::as_slice).collect();
+        let request = match words[..] {
+            _ if self.has_ended => return None,
+            [b"group", name, id, read] if self.groups.insert(hash(name)) => {
+                parse_id(id).and(at_least(-1, read))?;
+                owned(&[b"XGROUP", b"CREATE", key, name, id, b"MKSTREAM", b"ENTRIESREAD", read])
+            }
+            [b"consumer", group, name] if self.groups.contains(&hash(group)) => {
+                owned(&[b"XGROUP", b"CREATECONSUMER", key, group, name])
+            }
+            [b"entry", id, _, _, ..] if words.len().is_multiple_of(2) => {
+                self.last_added = parse_id(id).filter(|id| *id > self.last_added)?;
+                out.extend(self.remove_placeholder(key));
+                (self.entries, self.last_entry) = (self.entries + 1, self.last_added);
+                owned(&[&[b"XADD", key], &words[1..]].concat())
+            }
+            [b"pending", id, group, consumer, time, count] if self.groups.contains(&hash(group)) => {
+                at_least(0, time).and(at_least(0, count))?;
+                let parsed = parse_id(id).filter(|id| *id >= self.last_added.max((0, 1)))?;
+                if parsed > self.last_added {
+                    out.extend(self.remove_placeholder(key));
+                    out.push(owned(&[b"XADD", key, id, b"", b""]));
+                    (self.last_added, self.placeholder) = (parsed, Some(id.to_vec()));
+                }
+                let options: [&[u8]; 6] = [b"TIME", time, b"RETRYCOUNT", count, b"FORCE", b"JUSTID"];
+                owned(&[[b"XCLAIM", key, group, consumer, b"0", id], options].concat())
+            }
+            [b"end", id, added, deleted] if parse_id(id)? >= self.last_entry.max(parse_id(deleted)?) => {
+                at_least(self.entries as i64, added)?;
+                out.extend(self.remove_placeholder(key));
+                if self.last_added == (0, 0) {
+                    out.push(owned(&[b"XADD", key, b"MAXLEN", b"0", b"0-1", b"", b""]));
+                }
+                self.has_ended = true;
+                owned(&[b"XSETID", key, id, b"ENTRIESADDED", added, b"MAXDELETEDID", deleted])
+            }
+            _ => return None,
+        };
+        out.push(request);
+        Some(())
+    }
+
+    /// `XSETID` cannot reset the highest deleted id to 0-0, so what may have been trimmed is trimmed again.
+    fn remove_placeholder(&mut self, key: &[u8]) -> Option<Request> {
+        let id = self.placeholder.take()?;
+        Some(if self.entries == 0 { owned(&[b"XTRIM", key, b"MAXLEN", b"0"]) } else { owned(&[b"XDEL", key, &id]) })
+    }
+}

@@ -38,7 +38,7 @@ pub struct BackupInfo {
     /// The last instance included.
     pub instance: Instance,
     /// The number of keys.
-    pub live_records: u64,
+    pub keys: u64,
     /// The total size of the segment files, in bytes.
     pub bytes: u64,
     /// Corrupt parts of the archive, which leave gaps in the history.
@@ -158,7 +158,7 @@ impl Backups {
         let left_out = self.copy_history(manifest.instance, claim)?;
         claim.finish(encode_manifest(self.data.disk(), folder, &Manifest { images, ..manifest.clone() })?)?;
         Directory::at(folder).sync_names_above(&self.data.environment)?;
-        Ok(BackupInfo { instance: manifest.instance, live_records: manifest.live_records(), bytes, left_out })
+        Ok(BackupInfo { instance: manifest.instance, keys: manifest.keys(), bytes, left_out })
     }
 
     /// Copies the history before `instance`, and returns the corruption that it met. A backup of the current state

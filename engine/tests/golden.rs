@@ -267,7 +267,7 @@ fn check_directory(name: &str, keys: u64) {
     disk.create_folder(&root().join("segments")).unwrap();
     let report = verify(&environment, root()).unwrap();
     assert!(report.is_clean(), "{:?}", report.damage);
-    assert_eq!((report.segment_files, report.live_records), (2, keys));
+    assert_eq!((report.segment_files, report.keys), (2, keys));
 
     upgrade(&environment);
     let (engine, opened) = Engine::open(environment, root(), EngineOptions::default()).unwrap();
@@ -275,7 +275,7 @@ fn check_directory(name: &str, keys: u64) {
     assert_eq!(opened.manifest.proxies, PROXIES);
     assert_eq!(opened.manifest.ordering, ORDERING);
     assert!(opened.manifest.is_clean_stop && opened.log.frames.is_empty() && opened.log.torn == 0);
-    assert_eq!(opened.manifest.live_records(), keys);
+    assert_eq!(opened.manifest.keys(), keys);
     assert_eq!((engine.key_count_in(Space::DEFAULT), engine.expiring_count_in(Space::DEFAULT)), (65, 3));
     let found = entries(&engine);
     assert_eq!(found, expected);

@@ -15,9 +15,9 @@ mod row;
 mod writer;
 
 pub use elements::{CHUNK_WEIGHT, Element, weight};
-pub use rebuild::{Rebuild, Request, StreamId, owned, parse_id};
 pub use lines::ReadError;
 pub use reader::{ReadOptions, Reader};
+pub use rebuild::{Rebuild, Request, StreamId, owned, parse_id};
 pub use writer::Writer;
 
 use clap::ValueEnum;

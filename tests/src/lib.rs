@@ -20,6 +20,7 @@ pub mod browser;
 pub mod certificates;
 pub mod cgroup;
 pub mod cluster;
+pub mod collections;
 pub mod forwarder;
 pub mod limited;
 pub mod redis_server;

@@ -25,7 +25,7 @@ pub struct VerifyReport {
     /// How many of those files are still only in the backup of an on-demand restore.
     pub backup_backed_files: usize,
     /// The number of keys in the newest checkpoint.
-    pub live_records: u64,
+    pub keys: u64,
     /// The number of WAL frames after the oldest checkpoint.
     pub log_frames: usize,
     /// The number of batches in the archive.
@@ -89,7 +89,7 @@ fn look(environment: &Environment, root: &Path, progress: &dyn Fn(u64, u64)) -> 
     let disk = environment.disk.as_ref();
     if disk.metadata(&Manifest::path(root)).is_ok() {
         if let Some(manifest) = verify_checkpoint(environment, root, None, &mut report, progress)? {
-            report.live_records = manifest.live_records();
+            report.keys = manifest.keys();
             verify_complete(disk, root, &manifest, &mut report)?;
         }
         verify_archive(environment, &Directory::at(root).archive(), &mut report)?;
@@ -126,7 +126,7 @@ fn look(environment: &Environment, root: &Path, progress: &dyn Fn(u64, u64)) -> 
             && let Some(manifest) =
                 verify_checkpoint(environment, &checkpoints.join(name), lazy_restore.as_deref(), &mut report, progress)?
         {
-            report.live_records = manifest.live_records();
+            report.keys = manifest.keys();
             manifests.push(manifest);
         }
     }

@@ -60,7 +60,7 @@ pub struct CheckpointInfo {
     /// Bytes appended to segment files since the previous checkpoint.
     pub new_bytes: u64,
     /// The number of keys.
-    pub live_records: u64,
+    pub keys: u64,
     /// Sum of the segments' digests.
     pub digest: u64,
     /// The time taken.
@@ -69,8 +69,8 @@ pub struct CheckpointInfo {
 
 impl CheckpointInfo {
     pub(super) fn new(manifest: &Manifest, new_bytes: u64, duration: Duration) -> CheckpointInfo {
-        let (live_records, digest) = (manifest.live_records(), manifest.digest());
-        CheckpointInfo { instance: manifest.instance, new_bytes, live_records, digest, duration }
+        let (keys, digest) = (manifest.keys(), manifest.digest());
+        CheckpointInfo { instance: manifest.instance, new_bytes, keys, digest, duration }
     }
 }
 

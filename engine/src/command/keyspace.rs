@@ -130,7 +130,9 @@ impl KeyspaceCommand {
                 (Some(_), Unmet::Skip) => flag(false),
                 (Some(error), Unmet::Fail) => return Err(error.into()),
             },
-            Self::Read { keys, types } => Reply::Array(keys.iter().map(|key| preview::read(cx, key, types)).collect::<Evaluated<_>>()?),
+            Self::Read { keys, types } => {
+                Reply::Array(keys.iter().map(|key| preview::read(cx, key, types)).collect::<Evaluated<_>>()?)
+            }
             Self::Exists { keys } => {
                 Reply::Integer(keys.iter().map(|key| Ok(i64::from(cx.lookup(key)?.is_some()))).sum::<Evaluated<_>>()?)
             }

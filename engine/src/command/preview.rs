@@ -5,7 +5,9 @@ use super::evaluation::{Evaluated, Evaluation};
 use super::hash::{HashOperation, Parts};
 use super::list::ListOperation;
 use super::set::SetOperation;
-use super::{Action, HashCommand, Head, ListCommand, Reply, SetCommand, StringCommand};
+use super::sorted_set::{Output, Page, Selection, SortedSetCommand};
+use super::stream::{Interval, StreamCommand, StreamOperation};
+use super::{Action, HashCommand, Head, ListCommand, Order, Reply, SetCommand, StringCommand};
 use crate::key::ValueType;
 use bytes::Bytes;
 
@@ -30,7 +32,14 @@ pub(super) fn read(cx: &mut Evaluation<'_>, key: &Bytes, types: &[ValueType]) ->
         Some(ValueType::Set) => SetCommand::One { key, operation: SetOperation::Scan(scan) }.into(),
         Some(ValueType::Hash) if is_whole => HashCommand { key, operation: HashOperation::GetAll(Parts::Both) }.into(),
         Some(ValueType::Hash) => HashCommand { key, operation: HashOperation::Scan(scan) }.into(),
-        ZSTREAM
+        Some(ValueType::SortedSet) => {
+            let (selection, output) = (Selection::Indexes(first), Output::WithScores);
+            SortedSetCommand::Range { key, selection, order: Order::Ascending, page: Page::ALL, output }.into()
+        }
+        Some(ValueType::Stream) => {
+            let operation = Box::new(StreamOperation::Range { ids: Interval::ALL, order: Order::Ascending, count });
+            StreamCommand::One { key, operation }.into()
+        }
     };
     let elements = match action.evaluate(cx)? {
         // A scan's cursor precedes its elements.

@@ -185,8 +185,8 @@ impl Manifest {
     }
 
     /// Returns the number of keys in the checkpoint.
-    pub fn live_records(&self) -> u64 {
-        self.segments.iter().map(|cut| cut.totals.live_records).sum()
+    pub fn keys(&self) -> u64 {
+        self.segments.iter().map(|cut| cut.totals.spaces.keys()).sum()
     }
 
     /// Returns the highest incarnation in the deduplication window, or 0 if the window is empty.

@@ -46,7 +46,7 @@ pub struct RestoreInfo {
     /// The ordered time of that instance, in milliseconds since the Unix epoch.
     pub time_ms: u64,
     /// The number of keys.
-    pub live_records: u64,
+    pub keys: u64,
     /// The number of segment files.
     pub segment_files: usize,
     /// The total size of the segment files, in bytes.
@@ -224,7 +224,7 @@ impl RestoreSource {
         Ok(RestoreInfo {
             instance: result.instance,
             time_ms: result.time_ms,
-            live_records: result.live_records(),
+            keys: result.keys(),
             segment_files: result.files().count(),
             bytes: result.segment_bytes(),
             corrupt_images,

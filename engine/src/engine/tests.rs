@@ -342,7 +342,7 @@ fn flushed_files_are_removed_unless_cut_needs_them() {
     }
     while engine.maintain(&|_| ()).unwrap() {}
     assert_eq!(std::fs::read_dir(engine.directory().segments()).unwrap().count(), 2 * 4);
-    assert_eq!(engine.checkpoint(&cut, false).unwrap().live_records, 99);
+    assert_eq!(engine.checkpoint(&cut, false).unwrap().keys, 99);
 }
 
 #[test]

@@ -8,7 +8,7 @@ use std::fmt;
 /// Totals over a segment's live records (S3).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Totals {
-    /// Number of keys, excluding tombstones.
+    /// Number of keys, nodes and anchors, excluding tombstones.
     pub live_records: u64,
     /// Size of their records in bytes, including padding.
     pub live_bytes: u64,
@@ -112,6 +112,11 @@ impl SpaceCount {
 pub struct SpaceCounts(pub(crate) [SpaceCount; Space::COUNT]);
 
 impl SpaceCounts {
+    /// Returns the number of keys in all databases, which excludes the nodes and anchors of collections.
+    pub fn keys(&self) -> u64 {
+        Space::databases().map(|database| u64::from(self.of(database).keys)).sum()
+    }
+
     /// Returns a space's count.
     #[inline]
     pub fn of(&self, space: Space) -> SpaceCount {

@@ -126,7 +126,15 @@ impl Drop for PinnedCut {
 impl PinnedCut {
     pub(super) fn new(store: &Arc<Store>, instance: Instance, now_ms: u64, is_long_lived: bool) -> PinnedCut {
         let (segments, files) = (store.add_pin(is_long_lived), vec![OnceLock::new(); store.segments.len()]);
-        PinnedCut { store: Arc::clone(store), instance, now_ms, segments, is_long_lived, files, remembered: Mutex::default() }
+        PinnedCut {
+            store: Arc::clone(store),
+            instance,
+            now_ms,
+            segments,
+            is_long_lived,
+            files,
+            remembered: Mutex::default(),
+        }
     }
 
     /// Returns the last instance included.

@@ -134,12 +134,17 @@ fn is_visible(record: &Record, now_ms: u64) -> bool {
 /// that a random key may be any key.
 pub fn agree(model: &Reply, reply: &Reply) -> bool {
     match (model, reply) {
-        (Reply::Status(UNSPECIFIED), _) => matches!(reply, Reply::Bytes(_) | Reply::Integer(_)),
+        (Reply::Status(UNSPECIFIED), _) => {
+            matches!(reply, Reply::Bytes(_) | Reply::Integer(_) | Reply::Collection { .. })
+        }
         (Reply::Array(parts), _) => match &parts[..] {
             [Reply::Status(SOME_OF), Reply::Set(all)] => {
                 scan_step(reply).is_some_and(|(_, keys)| keys.into_iter().all(|key| all.contains(&Reply::Bytes(key))))
             }
             [Reply::Status(ONE_OF), Reply::Set(all)] => all.contains(reply) || all.is_empty() && *reply == Reply::Null,
+            _ if let Reply::Array(replies) = reply => {
+                parts.len() == replies.len() && parts.iter().zip(replies).all(|(model, reply)| agree(model, reply))
+            }
             _ => model == reply,
         },
         (Reply::Transaction(model), Reply::Transaction(replies)) => {

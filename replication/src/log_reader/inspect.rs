@@ -7,6 +7,7 @@ use skink_engine::directory::Directory;
 use skink_engine::directory::manifest::Manifest;
 use skink_engine::env::Environment;
 use skink_engine::error::Fault;
+use skink_engine::key::Space;
 use skink_engine::position::Instance;
 use skink_engine::wal::{self, Frame, FrameKind, LogFiles, LogOptions};
 use std::collections::{BTreeMap, HashMap};
@@ -43,6 +44,8 @@ pub struct OldBatch {
 pub struct DependencyLogReport {
     /// The newest checkpoint.
     pub checkpoint: Instance,
+    /// Its numbers of keys, of collections with nodes, and of nodes. The last two include those still to be freed.
+    pub contents: [u64; 3],
     /// The batches in the WAL after the checkpoint, in order. The last ones may be undecided.
     pub batches: Vec<OldBatch>,
     /// The number of batches that access each key, by digest.
@@ -73,7 +76,14 @@ impl DependencyLogReport {
                 keys.iter().for_each(|key| *touches.entry(*key).or_default() += 1);
             }
         }
-        Ok(DependencyLogReport { checkpoint: manifest.instance, batches: found.into_values().collect(), touches })
+        let count = |space| manifest.files().map(|(_, cut)| u64::from(cut.totals.spaces.of(space).keys)).sum();
+        let contents = [manifest.keys(), count(Space::ANCHORS), count(Space::NODES)];
+        Ok(DependencyLogReport {
+            checkpoint: manifest.instance,
+            contents,
+            batches: found.into_values().collect(),
+            touches,
+        })
     }
 
     /// Returns the total size of the headers, and the size that the paper's bitmaps of `bits` bits would have, in

@@ -337,7 +337,7 @@ impl Worker {
                     let ms = info.duration.as_millis() as u64;
                     tracing::info!(
                         instance = info.instance.get(),
-                        keys = info.live_records,
+                        keys = info.keys,
                         new_bytes = info.new_bytes,
                         digest = format_args!("{:016x}", info.digest),
                         ms,

@@ -87,9 +87,13 @@ impl<'a> Needs<'a> {
                 needs
             }
             // These copy all data, or show the arguments of other clients.
-            R::ExportBegin | R::ExportNext(..) | R::ExportRead(_) | R::ExportTime | R::Backup(_) | R::Hold(_) | R::SlowLogGet(_) => {
-                needs.and_read_all_keys()
-            }
+            R::ExportBegin
+            | R::ExportNext(..)
+            | R::ExportRead(_)
+            | R::ExportTime
+            | R::Backup(_)
+            | R::Hold(_)
+            | R::SlowLogGet(_) => needs.and_read_all_keys(),
             // Sentinel clients check the role of the master, and the reply is constant.
             R::Role => Needs::default(),
             R::Ping(_)

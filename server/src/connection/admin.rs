@@ -149,7 +149,7 @@ fn run_backup(
             server.history.record(Event::new(Kind::Backup, format_args!("failed: {error}")));
             error.to_string()
         })?;
-        let (instance, keys, bytes) = (info.instance.get(), info.live_records, info.bytes);
+        let (instance, keys, bytes) = (info.instance.get(), info.keys, info.bytes);
         let ms = started.elapsed().as_millis() as u64;
         tracing::info!(%client, folder = %shown, instance, keys, bytes, ms, "backup finished");
         let detail = format!("finished in {ms} ms: {keys} keys, {bytes} bytes, instance {instance}, in {shown}");

@@ -75,8 +75,7 @@ impl Drop for Transfer {
             Outcome::Failed(error) => report_failure(history, client, error),
             Outcome::Finished => {
                 let (manifest, ms) = (self.source.manifest(), self.started.elapsed().as_millis() as u64);
-                let (instance, keys, bytes) =
-                    (manifest.instance.get(), manifest.live_records(), manifest.segment_bytes());
+                let (instance, keys, bytes) = (manifest.instance.get(), manifest.keys(), manifest.segment_bytes());
                 tracing::info!(%client, instance, keys, bytes, sent_bytes, ms, "remote backup finished");
                 let detail = format!(
                     "finished in {ms} ms: {keys} keys, {bytes} bytes, instance {instance}, sent {sent_bytes} bytes to \

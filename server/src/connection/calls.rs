@@ -197,7 +197,7 @@ impl Lookups {
     /// Counts the keys whose value a reply holds or lacks.
     pub(super) fn count_reply(&mut self, reply: &Reply) {
         match reply {
-            Reply::Value(_) => self.count(true),
+            Reply::Value(_) | Reply::Collection { .. } => self.count(true),
             Reply::Missing => self.count(false),
             Reply::Array(replies) | Reply::Transaction(replies) => replies.iter().for_each(|it| self.count_reply(it)),
             _ => {}

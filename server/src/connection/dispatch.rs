@@ -257,11 +257,15 @@ impl Connection {
             }
 
             R::ExportBegin => export::begin(&mut self.export, &self.context, pipeline, Selection::Everything),
-            R::ExportNext(database, after) => export::read(&mut self.export, &self.context, pipeline, move |it| it.export_page(database, after)),
-            R::ExportRead(command) => {
-                export::read(&mut self.export, &self.context, pipeline, move |it| Ok((it.read(&command)?, Shape::Plain)))
+            R::ExportNext(database, after) => {
+                export::read(&mut self.export, &self.context, pipeline, move |it| it.export_page(database, after))
             }
-            R::ExportTime => export::read(&mut self.export, &self.context, pipeline, |it| Ok((it.time(), Shape::Plain))),
+            R::ExportRead(command) => export::read(&mut self.export, &self.context, pipeline, move |it| {
+                Ok((it.read(&command)?, Shape::Plain))
+            }),
+            R::ExportTime => {
+                export::read(&mut self.export, &self.context, pipeline, |it| Ok((it.time(), Shape::Plain)))
+            }
 
             R::Checkpoint => pipeline.start(admin::checkpoint(&server.replica)),
             R::Hold(timeout) => pipeline.start(admin::hold(server, self.socket.client, timeout)),

@@ -11,7 +11,9 @@ use crate::proxy::uses_local_clock;
 use crate::redis::Shape;
 use crate::resp::Frame;
 use bytes::Bytes;
-use skink_engine::command::{Command, Entry, Head, KeyspaceCommand, Pattern, Range, RangeQuery, ReadTime, Reply, View, Walk};
+use skink_engine::command::{
+    Command, Entry, Head, KeyspaceCommand, Pattern, Range, RangeQuery, ReadTime, Reply, View, Walk,
+};
 use skink_engine::engine::PinnedCut;
 use skink_engine::error::Fault;
 use skink_engine::key::{Key, Space, ValueType};

@@ -4,9 +4,9 @@
 //! have the format of the equivalent Redis commands. With `ROWS`, reads return rows of key, value, revision and expiry.
 
 use super::auth::Auth;
-use crate::auth::needs::Needs;
 use super::input::ENTRY_OVERHEAD;
 use super::watch::Watches;
+use crate::auth::needs::Needs;
 use crate::redis::Shape;
 use crate::statement::{self, Limits, Statement, StatementKind, read_command};
 use bytes::Bytes;

@@ -345,7 +345,7 @@ pub(crate) fn show(server: &ServerContext, topic: ShowTopic) -> Vec<Vec<String>>
                     number.to_string(),
                     cut.generation.to_string(),
                     cut.length.to_string(),
-                    cut.totals.live_records.to_string(),
+                    cut.totals.spaces.keys().to_string(),
                     cut.totals.live_bytes.to_string(),
                     format!("{:016x}", cut.totals.digest),
                 ]

@@ -30,9 +30,9 @@ impl Shape {
     /// Returns the value to send for a reply.
     pub fn present(&self, reply: Reply) -> Frame {
         match (self, reply) {
-            (Shape::Rows, Reply::Entries { entries, is_truncated: false }) => {
-                Frame::Array(entries.into_iter().map(|it| row(it.key.clone(), value_of(&it, None), &it.version)).collect())
-            }
+            (Shape::Rows, Reply::Entries { entries, is_truncated: false }) => Frame::Array(
+                entries.into_iter().map(|it| row(it.key.clone(), value_of(&it, None), &it.version)).collect(),
+            ),
             (Shape::RowsOf(keys), Reply::Array(replies)) => rows_of(keys, replies),
             (Shape::Transaction(shapes), Reply::Transaction(replies)) => {
                 let mut replies = replies.into_iter();

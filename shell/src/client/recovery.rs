@@ -87,7 +87,9 @@ impl Recovery {
             why => format!("on-demand ({why})"),
         };
         let keys = self.number("keys").map_or(String::new(), |all| {
-            format!(", {} of {} keys installed", thousands(number("keys_installed")), thousands(all))
+            // A hand-off also counts the nodes of collections.
+            let unit = if self.number("handoff_from").is_some() { "records" } else { "keys" };
+            format!(", {} of {} {unit} installed", thousands(number("keys_installed")), thousands(all))
         });
         let executed = || {
             let (left, old) = (thousands(number("left_batches")), thousands(number("old_batches")));
@@ -145,7 +147,7 @@ impl Recovery {
     fn handoff_summary(&self) -> Option<String> {
         let donor = self.number("handoff_from")?;
         Some(format!(
-            "{} of {} segments from replica {donor}, {} keys ({} MiB)",
+            "{} of {} segments from replica {donor}, {} records ({} MiB)",
             self.text("handoff_segments"),
             self.text("segments"),
             thousands(self.number("handoff_versions")?),
@@ -230,7 +232,7 @@ pub(crate) mod tests {
         assert!(!recovery.goes_on());
         assert_eq!(
             recovery.summary(),
-            "via handoff: 256 of 256 segments from replica 1, 43,210 keys (50 MiB), 12 of them fetched on demand, \
+            "via handoff: 256 of 256 segments from replica 1, 43,210 records (50 MiB), 12 of them fetched on demand, \
              0 reads and 0 commands executed ahead of older commands, longest request wait 0 ms"
         );
     }

@@ -151,5 +151,5 @@ fn fetch(repository: &Repository, (address, access): &(String, Access)) -> Resul
     let bar = progress::bar("backing up", Unit::Bytes, Some(manifest.segment_bytes()));
     let added = repository.add(&manifest, &mut remote, &progress::follow(&bar))?;
     remote.end();
-    Ok((added, manifest.live_records()))
+    Ok((added, manifest.keys()))
 }

@@ -133,9 +133,15 @@ fn read_value(
     };
     let database = database.to_string();
     let prefix: &[&[u8]] = &[b"EXPORT", b"READ", database.as_bytes()];
+    let mut source = |read: &[&[u8]]| match request(client, &[prefix, read].concat()) {
+        Err(ExportError::Refused(text)) => {
+            Err(ExportError::Refused(format!("{text} (key \"{}\")", key.escape_ascii())))
+        }
+        reply => reply,
+    };
     match first.filter(|first| first.len() as u64 == size) {
         Some(all) => all.into_iter().try_for_each(sink)?,
-        None => pages::read(&mut |it| request(client, &[prefix, it].concat()), key, value_type, size, &mut sink)?,
+        None => pages::read(&mut source, key, value_type, size, &mut sink)?,
     }
     write(Value::Part(Part { value_type, number, is_last: true, elements }))
 }

@@ -158,7 +158,9 @@ fn write(
     loop {
         let line = reader.line();
         let incomplete = |source| ImportError::Incomplete { line, mode, source };
-        let Some(batches) = read_batches(reader).map_err(|error| incomplete(error.into()))? else { return Ok(writes.totals) };
+        let Some(batches) = read_batches(reader).map_err(|error| incomplete(error.into()))? else {
+            return Ok(writes.totals);
+        };
         for (database, batch) in batches {
             target.select(database).map_err(|error| incomplete(error.into()))?;
             target.write(&batch, &mut writes).map_err(|error| incomplete(error.into()))?;

@@ -43,8 +43,12 @@ fn text(found: &DependencyLogReport, limit: usize) -> String {
     let last = found.batches.last().map_or(found.checkpoint, |batch| batch.instance);
     let busiest: Vec<String> =
         found.busiest(BUSIEST).into_iter().map(|(digest, batches)| format!("{digest:08x} ({batches})")).collect();
+    let [keys, trees, nodes] = found.contents.map(|count| count.to_string());
     let lines = [
         ("newest checkpoint", found.checkpoint.to_string()),
+        ("  keys", keys),
+        ("  large collections", trees),
+        ("  their tree nodes", nodes),
         ("last instance in the log", last.to_string()),
         ("old batches", found.batches.len().to_string()),
         ("  that access all keys", count(|touched| *touched == Touched::Everything).to_string()),
@@ -102,7 +106,7 @@ mod tests {
             batch(10, Touched::Nothing),
         ];
         let touches = HashMap::from([(1, 1), (2, 1), (0xabc, 7)]);
-        let found = DependencyLogReport { checkpoint: at(7), batches, touches };
+        let found = DependencyLogReport { checkpoint: at(7), contents: [0; 3], batches, touches };
         let shown = text(&found, 2);
         for part in [
             "newest checkpoint              7\n",
@@ -116,7 +120,7 @@ mod tests {
         ] {
             assert!(shown.contains(part), "{part:?} in\n{shown}");
         }
-        assert_eq!(text(&found, 0).lines().count(), 10, "only the summary");
+        assert_eq!(text(&found, 0).lines().count(), 13, "only the summary");
         let with_hole = DependencyLogReport { checkpoint: at(4), ..found };
         assert!(text(&with_hole, 0).ends_with("missing from this log          5 to 7\n"));
     }

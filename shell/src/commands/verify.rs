@@ -65,7 +65,7 @@ fn summary(
     let checkpoints = if checkpoints.is_empty() { "none".to_string() } else { checkpoints.join(", ") };
     let mut lines = vec![
         ("checkpoints, by instance", checkpoints),
-        ("keys in the newest checkpoint", found.live_records.to_string()),
+        ("keys in the newest checkpoint", found.keys.to_string()),
         ("segment files", format!("{} ({})", found.segment_files, bytes(found.segment_bytes))),
         ("WAL frames", found.log_frames.to_string()),
     ];
@@ -124,7 +124,7 @@ mod tests {
         let clean = VerifyReport {
             segment_files: 2,
             segment_bytes: 3 << 20,
-            live_records: 7,
+            keys: 7,
             log_frames: 5,
             ..VerifyReport::default()
         };

@@ -145,5 +145,9 @@ pub fn write(output: &mut impl Write, row: &Row) -> io::Result<()> {
             write!(output, "{field},")?;
         }
     }
-    writeln!(output, "{},{},{},{},{},{}", row.expires_at_ms, row.base64, row.database, row.checksum, row.value_type, row.part)
+    writeln!(
+        output,
+        "{},{},{},{},{},{}",
+        row.expires_at_ms, row.base64, row.database, row.checksum, row.value_type, row.part
+    )
 }

@@ -2,9 +2,9 @@
 
 use super::elements::check_value_count;
 use super::row::Row;
-use serde_json::Value;
 use serde::Deserialize;
 use serde::de::{Deserializer, Visitor};
+use serde_json::Value;
 use std::fmt;
 use std::io::{self, Write};
 

@@ -79,7 +79,14 @@ impl<R: BufRead> Reader<R> {
         let data_len = options.max_value_len.saturating_add(MAX_KEY_LEN) as u64;
         let overhead = ROW_OVERHEAD + STRING_OVERHEAD * data_len.min(MAX_ARGUMENTS as u64);
         let lines = Lines::new(input, data_len.saturating_mul(MAX_EXPANSION).saturating_add(overhead));
-        Reader { lines, options, syntax: None, state: State::BeforeFirstRow, checksum: Checksum::default(), unfinished: None }
+        Reader {
+            lines,
+            options,
+            syntax: None,
+            state: State::BeforeFirstRow,
+            checksum: Checksum::default(),
+            unfinished: None,
+        }
     }
 
     /// Returns the next record, or `None` at the end of a complete file.

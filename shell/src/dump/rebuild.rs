@@ -60,7 +60,9 @@ impl Rebuild {
         for (number, element) in (1_u64..).zip(elements) {
             let invalid = || format!("element {number} of the {} must be {shape}", value_type.name());
             match (value_type, element.as_slice()) {
-                (ValueType::List | ValueType::Set, [_]) | (ValueType::Hash, [_, _]) => single.extend_from_slice(element),
+                (ValueType::List | ValueType::Set, [_]) | (ValueType::Hash, [_, _]) => {
+                    single.extend_from_slice(element)
+                }
                 (ValueType::SortedSet, [member, score]) => {
                     let score = String::from_utf8_lossy(score).parse::<f64>().ok().filter(|score| !score.is_nan());
                     single.extend([format!("{:?}", score.ok_or_else(invalid)?).into(), member.clone()]);

@@ -95,7 +95,9 @@ fn decode_part(name: &str, part: &str, value: &str, max_value_len: usize) -> Res
     let max_first_len = if value_type == ValueType::List { max_len } else { max_len / 4 };
     let is_too_long = |element: &Element| {
         let lens = || element.iter().map(Vec::len);
-        lens().next() > Some(max_first_len) || lens().max() > Some(max_value_len) || lens().sum::<usize>() > max_len + 64
+        lens().next() > Some(max_first_len)
+            || lens().max() > Some(max_value_len)
+            || lens().sum::<usize>() > max_len + 64
     };
     match elements.iter().position(is_too_long) {
         Some(index) => Err(format!(

@@ -1,8 +1,8 @@
 //! Round trips, the documented formats, and damaged input.
 
-use super::{Format, ReadError, ReadOptions, Reader, Record, Writer};
+use super::{Format, Part, ReadError, ReadOptions, Reader, Record, Value, Writer, owned};
 use proptest::prelude::{Strategy, any, prop, prop_assert_eq, prop_oneof, proptest};
-use skink_engine::key::Space;
+use skink_engine::key::{Space, ValueType};
 use std::io::{BufRead, BufReader};
 
 const FORMATS: [Format; 2] = [Format::Jsonl, Format::Csv];
@@ -16,7 +16,7 @@ const OPTIONS: ReadOptions = ReadOptions {
 };
 
 fn record(key: &[u8], value: &[u8], expires_at_ms: Option<u64>) -> Record {
-    Record { database: None, key: key.into(), value: value.into(), expires_at_ms }
+    Record { database: None, key: key.into(), value: Value::String(value.into()), expires_at_ms }
 }
 
 fn samples() -> Vec<Record> {
@@ -25,6 +25,15 @@ fn samples() -> Vec<Record> {
         record(b"b", b"say \"hi\",\r\nbye", Some(1_900_000_000_000)),
         Record { database: Space::database(15), ..record(b"c", b"\0\xff", Some(i64::MAX as u64)) },
     ]
+}
+
+fn parts() -> Vec<Record> {
+    let part = |number| {
+        let elements = vec![owned(&[b"f", b"\xff"]), owned(&[b"", b"\""])];
+        let value = Value::Part(Part { value_type: ValueType::Hash, number, is_last: number == 2, elements });
+        Record { value, ..record(b"h", b"", None) }
+    };
+    vec![part(1), part(2)]
 }
 
 fn written(records: &[Record], format: Format) -> Vec<u8> {
@@ -67,15 +76,15 @@ fn formats_are_stable() {
 {"key":"b","value":"say \"hi\",\r\nbye","expires_at_ms":1900000000000,"checksum":"a62c37d0"}
 {"key":"c","value":"AP8=","expires_at_ms":"9223372036854775807","base64":"value","database":15,"checksum":"last:d4335691"}
 "#;
-    let csv = "key,value,expires_at_ms,base64,database,checksum\na,1,,,,8a9bf498\n\
-               b,\"say \"\"hi\"\",\r\nbye\",1900000000000,,,a62c37d0\n\
-               c,AP8=,9223372036854775807,value,15,last:d4335691\n";
+    let csv = "key,value,expires_at_ms,base64,database,checksum,type,part\na,1,,,,8a9bf498,,\n\
+               b,\"say \"\"hi\"\",\r\nbye\",1900000000000,,,a62c37d0,,\n\
+               c,AP8=,9223372036854775807,value,15,last:d4335691,,\n";
     assert_eq!(FORMATS.map(|format| String::from_utf8(written(&samples(), format)).unwrap()), [json, csv]);
 }
 
 #[test]
 fn every_truncation_is_rejected() {
-    for (records, format) in [samples(), Vec::new()].iter().flat_map(|it| FORMATS.map(|format| (it, format))) {
+    for (records, format) in [samples(), parts(), Vec::new()].iter().flat_map(|it| FORMATS.map(|format| (it, format))) {
         let bytes = written(records, format);
         // Only the final line break is optional.
         for len in 0..bytes.len() - 1 {
@@ -86,12 +95,14 @@ fn every_truncation_is_rejected() {
 
 #[test]
 fn no_flipped_bit_changes_the_records() {
+    let records = [samples(), parts()].concat();
     for format in FORMATS {
-        let bytes = written(&samples(), format);
+        let bytes = written(&records, format);
+        assert_eq!(read(&bytes[..], OPTIONS).unwrap(), records);
         for bit in 0..bytes.len() * 8 {
             let mut damaged = bytes.clone();
             damaged[bit / 8] ^= 1 << (bit % 8);
-            assert!(read(&damaged[..], OPTIONS).ok().is_none_or(|it| it == samples()), "{format:?}, bit {bit}");
+            assert!(read(&damaged[..], OPTIONS).ok().is_none_or(|it| it == records), "{format:?}, bit {bit}");
         }
     }
 }

@@ -269,7 +269,7 @@ impl World {
                     let info = CheckpointInfo {
                         instance: cut.instance,
                         new_bytes: 0,
-                        live_records: 0,
+                        keys: 0,
                         digest: 0,
                         duration: Duration::ZERO,
                     };

@@ -1,5 +1,6 @@
 //! Online backups and restores: a restored directory holds the state at the backup's cut and supports a working server.
 
+mod collections;
 mod compact;
 mod copies;
 mod hard_links;

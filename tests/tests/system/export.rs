@@ -1,5 +1,7 @@
 //! `skink export`, `skink import` and the `EXPORT` command.
 
+mod collections;
+
 use skink_tests::cluster::wait_until;
 use skink_tests::{Server, Watchdog, binary};
 use std::io::{BufRead, BufReader, Read, Write};
@@ -188,7 +190,7 @@ fn expiry_in_wrong_unit_is_refused() {
 fn columns_are_picked_from_wider_csv() {
     let _watchdog = Watchdog::minutes(5, "columns_are_picked_from_wider_csv");
     let server = Server::start(&[]);
-    let input = "key,x,x,Part No,expires_at_ms,checksum,value\n1,2,3,p7,9000000000000,\"a,b\",4\n";
+    let input = "key,x,x,Part No,expires_at_ms,checksum,value,type\n1,2,3,p7,9000000000000,\"a,b\",4,5\n";
     let picking = ["import", "--key-column", "Part No", "--value-column", "checksum"];
     assert!(fail(&server, &["import"], input).contains("unknown column `x`"));
     assert!(fail(&server, &["import", "--value-column", "y"], input).contains("no column `y`"));

@@ -1,5 +1,6 @@
 //! `skink shell` with input from `-c` or a pipe, and with a private server or a remote one.
 
+mod collections;
 mod connect;
 mod hung;
 mod input;

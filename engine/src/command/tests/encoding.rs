@@ -84,7 +84,10 @@ fn keyspace(database: Space) -> Vec<KeyspaceCommand> {
     all.extend(forms.map(|form| KeyspaceCommand::TimeToLive { key: key(), form }));
     let rules = [Always, IfNone, IfSome, IfLater, IfEarlier, IfSomeAndEarlier];
     all.extend(rules.map(|rule| KeyspaceCommand::SetExpiry { key: key(), expiry: Expiry::InMs(500), rule }));
-    all.push(KeyspaceCommand::Read { keys: vec![key()], types: (0..).map_while(crate::key::ValueType::from_number).collect() });
+    all.push(KeyspaceCommand::Read {
+        keys: vec![key()],
+        types: (0..).map_while(crate::key::ValueType::from_number).collect(),
+    });
     let properties = [Type, Encoding, References, IdleTime, Frequency, Size];
     all.extend(properties.map(|property| KeyspaceCommand::Inspect { key: key(), property }));
     all

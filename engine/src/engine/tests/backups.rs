@@ -27,7 +27,7 @@ fn with_keys(on: Environment, root: &str, count: u64) -> Engine {
 
 fn keys_in_backup(environment: &Environment) -> u64 {
     let how = RestoreOptions { log_file_len: Some(128 << 10), ..RestoreOptions::default() };
-    Engine::restore(environment, folder(), Path::new("/restored"), how).unwrap().live_records
+    Engine::restore(environment, folder(), Path::new("/restored"), how).unwrap().keys
 }
 
 #[test]

@@ -200,7 +200,7 @@ fn checkpoints_continue_during_backup() {
     opened.checkpoint(&cut, false).unwrap();
     let engine = engine.get_or_init(|| opened);
     let made = engine.backup(Path::new("/backup")).unwrap();
-    assert_eq!((made.instance.get(), made.live_records), (9, 9));
+    assert_eq!((made.instance.get(), made.keys), (9, 9));
     assert!(taken.load(Ordering::Relaxed) >= 2, "the checkpoint that is copied is no longer kept by then");
     let how = RestoreOptions { log_file_len: Some(128 << 10), ..RestoreOptions::default() };
     let restored = Engine::restore(&environment, Path::new("/backup"), Path::new("/restored"), how).unwrap();

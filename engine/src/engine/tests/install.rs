@@ -177,8 +177,8 @@ fn donor_checkpoint_replaces_state() {
     (receiver.model, receiver.done) = (donor.model.clone(), donor.done);
 
     let theirs = pinned.manifest();
-    let of_theirs = (theirs.instance, theirs.digest(), theirs.live_records());
-    assert_eq!((info.instance, info.digest, info.live_records), of_theirs);
+    let of_theirs = (theirs.instance, theirs.digest(), theirs.keys());
+    assert_eq!((info.instance, info.digest, info.keys), of_theirs);
     assert_eq!(info.new_bytes, pinned.files().iter().map(|(_, length)| length).sum::<u64>());
     assert_eq!((receiver.engine.last_checkpoint(), receiver.engine.installed_count()), (theirs.instance, 0));
     assert!(receiver.disk.metadata(&root().join("incoming")).is_err());

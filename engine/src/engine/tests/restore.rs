@@ -116,7 +116,7 @@ fn restore_creates_independent_directory_at_backup_cut() {
     let original = open(&environment, data()).unwrap();
     let restored = restore(&environment).unwrap();
     assert_eq!((restored.instance, restored.segment_files), (instance(50), 3));
-    assert_eq!(restored.live_records, model.entries().len() as u64);
+    assert_eq!(restored.keys, model.entries().len() as u64);
     assert!(restored.bytes > 3 * 4096 && restored.corrupt_images.is_empty());
     assert_restored(&environment, &model, "restored");
 

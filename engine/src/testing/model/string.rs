@@ -90,6 +90,9 @@ impl Execution<'_> {
         self.check_len(put.value.len())?;
         let before = self.get(&put.key);
         let previous = if put.return_previous { Some(self.read(&put.key)?) } else { None };
+        if put.mode == PutMode::Update && put.unmet == Unmet::Fail {
+            self.read(&put.key)?;
+        }
         let unmet = match put.mode {
             PutMode::Create if before.is_some() => Some(CommandError::KeyExists),
             PutMode::Update if before.is_none() => Some(CommandError::KeyMissing),

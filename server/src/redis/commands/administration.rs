@@ -182,7 +182,15 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
                 "Returns a database's rows after a key.",
                 export_next,
             ),
-            CommandSpec::new("export|read db command [argument ...]", -4, READ, NONE, GROUP, "Runs a read of keys, or TIME, on the snapshot.", export_read),
+            CommandSpec::new(
+                "export|read db command [argument ...]",
+                -4,
+                READ,
+                NONE,
+                GROUP,
+                "Runs a read of keys, or TIME, on the snapshot.",
+                export_read,
+            ),
             CommandSpec::new("export|end", 2, READ, NONE, GROUP, "Releases the snapshot.", |_| {
                 Ok(Request::Connection(ConnectionRequest::CursorClose))
             }),

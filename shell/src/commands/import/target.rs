@@ -1,7 +1,7 @@
 //! The server that an import writes to. Reads move to the next server after a failure; writes are never resent.
 
-use crate::client::{Client, ClientError, Connector, Reply};
 use super::writes::Writes;
+use crate::client::{Client, ClientError, Connector, Reply};
 use crate::dump::Record;
 use skink_engine::command::DEFAULT_MAX_VALUE_LEN;
 use skink_engine::key::Space;

@@ -91,7 +91,8 @@ impl Writes {
             }
             let fitting = rest.iter().scan(CHUNK_WEIGHT, |room, it| room.checked_sub(weight(it)).map(|it| *room = it));
             let (chunk, after) = rest.split_at(fitting.count().max(1));
-            let (name, meaning) = if is_first { ("DEL", Meaning::Nothing) } else { ("PEXPIRETIME", Meaning::Owner(owner)) };
+            let (name, meaning) =
+                if is_first { ("DEL", Meaning::Nothing) } else { ("PEXPIRETIME", Meaning::Owner(owner)) };
             let mut requests = vec![owned(&[name.as_bytes(), &staging])];
             requests.extend(rebuild.add(&staging, part.value_type, chunk).expect("the reader checks all elements"));
             if is_first && after.is_empty() && part.is_last && part.value_type != ValueType::Stream {

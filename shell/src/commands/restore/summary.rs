@@ -28,7 +28,7 @@ pub(super) fn text(arguments: &RestoreArguments, source: &Path, report: &Report,
         steps => format!("advanced by {steps} step(s) of {REVISION_STEP} instances"),
     };
     lines.extend([
-        ("keys", restored.live_records.to_string()),
+        ("keys", restored.keys.to_string()),
         ("segment files", format!("{} ({})", restored.segment_files, bytes(restored.bytes))),
         ("revisions", revisions),
         ("continues after instance", restored.instance.to_string()),

@@ -41,7 +41,9 @@ impl Printer {
             (View::Error(text), Mode::Json) => writeln!(out, "{{\"error\":{}}}", json_string(text)),
             (View::Caption(..), Mode::Csv | Mode::Json | Mode::List) => Ok(()),
             (View::Caption(text, Cell::Expires(None)), _) => writeln!(out, "{text}"),
-            (View::Caption(text, expiry), _) => writeln!(out, "{text}, expires in {}", expiry.to_text(None, self.now_ms)),
+            (View::Caption(text, expiry), _) => {
+                writeln!(out, "{text}, expires in {}", expiry.to_text(None, self.now_ms))
+            }
             // The session prints these on stderr.
             (View::Error(_) | View::Warning(_), _) => Ok(()),
         }

@@ -6,8 +6,8 @@ use super::cell::Cell;
 use super::redis;
 use crate::client::{Collection, Reply};
 use crate::terminal::numbers::thousands;
-use skink_engine::key::ValueType;
 use crate::terminal::sanitize::sanitize;
+use skink_engine::key::ValueType;
 use skink_server::statement::{Literal, Statement, StatementKind, read_command};
 
 /// The columns of a range. A read of named strings has the first four.
@@ -91,11 +91,7 @@ fn view(kind: Option<&StatementKind>, reply: &Reply) -> View {
     match (kind, reply) {
         (_, Reply::Error(text)) => View::Error(text.clone()),
         (_, Reply::Status(text)) => View::Message(sanitize(text)),
-        (Some(StatementKind::ReadWhere), reply)
-            if let Some(grid) = page_of_records(reply) =>
-        {
-            View::Grid(grid)
-        }
+        (Some(StatementKind::ReadWhere), reply) if let Some(grid) = page_of_records(reply) => View::Grid(grid),
         (Some(StatementKind::Create | StatementKind::Update | StatementKind::Upsert), Reply::Integer(number)) => {
             Grid::one("revision", Cell::Integer(*number))
         }
@@ -119,7 +115,9 @@ pub fn page_of_records(reply: &Reply) -> Option<Grid> {
     let row = |record: &Record<'_>| {
         let (value, value_type, size) = match record.value {
             Reply::Bulk(bytes) => (cell(record.value), ValueType::String, bytes.len() as u64),
-            other => Collection::of(other).map(|it| (Cell::Text(format!("({})", amount(&it))), it.value_type, it.size))?,
+            other => {
+                Collection::of(other).map(|it| (Cell::Text(format!("({})", amount(&it))), it.value_type, it.size))?
+            }
         };
         let mut cells = record.cells(value);
         cells.extend([Cell::Text(value_type.name().into()), Cell::Integer(size as i64)]);

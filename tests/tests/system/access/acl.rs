@@ -299,3 +299,15 @@ fn transaction_changes_the_connection_only_if_it_commits() {
         &[("AUTH admin admin", "+QUEUED"), ("EXEC", "too many wrong passwords"), ("ACL WHOAMI", "ann")],
     );
 }
+
+#[test]
+fn statements_show_only_the_types_that_the_user_may_read() {
+    let folder = tempfile::tempdir().unwrap();
+    let server = start(folder.path(), "user app on >app ~* +@all -hgetall\n");
+    let mut wire = server.wire();
+    check(&mut wire, &[("AUTH app app", OK), ("HSET h f secret", ":1"), ("RPUSH l public", ":1")]);
+    for text in ["READ 'h', 'l'", "READ 'h'; READ 'l'", "BEGIN; READ 'h'; READ 'l'; COMMIT"] {
+        let reply = String::from_utf8(wire.call(&[b"STATEMENT", b"ROWS", text.as_bytes()])).unwrap();
+        assert!(reply.contains("public") && !reply.contains("secret"), "{reply}");
+    }
+}

@@ -30,7 +30,7 @@ fn large_range_streams_from_one_state() {
     let [(mut whole, whole_lines), (cut, cut_lines)] = [(); 2].map(|()| {
         let mut shell = start(&["--connect", &address, "-c", ".mode csv\nREAD WHERE KEY LIKE 'key:%'"]);
         let mut lines = BufReader::new(shell.stdout.take().unwrap()).lines();
-        assert_eq!(lines.next().unwrap().unwrap(), "key,value,revision,expires_at_ms");
+        assert_eq!(lines.next().unwrap().unwrap(), "key,value,revision,expires_at_ms,type,size");
         (shell, lines)
     });
     assert_eq!(server.wire().say("FLUSHALL"), "+OK\\r\\n");

@@ -34,11 +34,11 @@ pub fn elements_of(value_type: ValueType, reply: &Reply) -> Option<Vec<Vec<Vec<u
     Some((0..strings.len() / width).map(|_| strings.by_ref().take(width).collect()).collect())
 }
 
-/// Flattens a reply. A score becomes the shortest text that parses to the same number.
+/// Flattens a reply.
 fn strings(reply: &Reply) -> Option<Vec<Vec<u8>>> {
     let nested: Option<Vec<_>> = match reply {
         Reply::Bulk(bytes) => return Some(vec![bytes.clone()]),
-        Reply::Double(score) => return Some(vec![format!("{score:?}").trim_end_matches(".0").into()]),
+        Reply::Double(_) => return Some(vec![reply.to_string().into()]),
         Reply::Map(pairs) => pairs.iter().flat_map(|(key, value)| [key, value]).map(strings).collect(),
         other => other.items()?.iter().map(strings).collect(),
     };

@@ -60,7 +60,8 @@ impl fmt::Display for Reply {
             Reply::Bulk(bytes) | Reply::Verbatim(bytes) => write!(f, "\"{}\"", bytes.escape_ascii()),
             Reply::Null => f.write_str("(nil)"),
             Reply::Boolean(value) => write!(f, "{value}"),
-            Reply::Double(number) => write!(f, "{number}"),
+            // This is exact, and has an exponent instead of hundreds of zeros.
+            Reply::Double(number) => f.write_str(format!("{number:?}").trim_end_matches(".0")),
             Reply::Array(items) | Reply::Set(items) | Reply::Push(items) => {
                 let items: Vec<String> = items.iter().map(Reply::to_string).collect();
                 write!(f, "[{}]", items.join(", "))

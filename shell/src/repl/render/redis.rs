@@ -37,7 +37,7 @@ pub fn reply_json(reply: &Reply) -> String {
         Reply::Bulk(bytes) | Reply::Verbatim(bytes) => Cell::Bytes(bytes.clone()).to_json(),
         Reply::Null => "null".to_string(),
         Reply::Boolean(value) => value.to_string(),
-        Reply::Double(number) if number.is_finite() => number.to_string(),
+        Reply::Double(number) if number.is_finite() => reply.to_string(),
         Reply::Double(number) => json_string(&number.to_string()),
         Reply::Array(values) | Reply::Set(values) | Reply::Push(values) => list(values),
         // Map keys can have any type, but JSON requires strings.
@@ -82,7 +82,7 @@ fn write_tree(reply: &Reply, indent: usize, text: &mut String) {
         Reply::Bulk(bytes) | Reply::Verbatim(bytes) => line(text, &quoted(bytes)),
         Reply::Null => line(text, "(nil)"),
         Reply::Boolean(value) => line(text, &format!("({value})")),
-        Reply::Double(number) => line(text, &format!("(double) {number}")),
+        Reply::Double(_) => line(text, &format!("(double) {reply}")),
         Reply::BigNumber(number) => line(text, &format!("(big number) {}", sanitize(number))),
         Reply::Array(values) if values.is_empty() => line(text, "(empty array)"),
         Reply::Set(values) if values.is_empty() => line(text, "(empty set)"),
@@ -178,7 +178,7 @@ fn write_raw(reply: &Reply, out: &mut dyn Write) -> io::Result<()> {
         Reply::Bulk(bytes) | Reply::Verbatim(bytes) => out.write_all(bytes),
         Reply::Status(text) | Reply::Error(text) | Reply::BigNumber(text) => out.write_all(text.as_bytes()),
         Reply::Integer(number) => write!(out, "{number}"),
-        Reply::Double(number) => write!(out, "{number}"),
+        Reply::Double(_) => write!(out, "{reply}"),
         Reply::Boolean(value) => write!(out, "{value}"),
         Reply::Null => Ok(()),
     }
@@ -207,6 +207,7 @@ mod tests {
             (bulk("a\"\n\x01"), "\"a\\\"\\n\\x01\"\n", "a\"\n\x01\n"),
             (Reply::Null, "(nil)\n", "\n"),
             (Reply::Boolean(true), "(true)\n", "true\n"),
+            (Reply::Double(1e300), "(double) 1e300\n", "1e300\n"),
             (Reply::Double(1.5), "(double) 1.5\n", "1.5\n"),
             (Reply::Array(vec![]), "(empty array)\n", "\n"),
         ];

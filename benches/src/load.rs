@@ -78,6 +78,9 @@ pub enum Writes {
     MultiSet,
     /// One `DEL` per batch, otherwise like `MultiSet`.
     Delete,
+    /// Any commands per key, as [templates](Workload::expand) separated by `;`. Each counts as a request, and must
+    /// return a string or an integer: nil fails the run. [`Wait`] has no effect.
+    Template(&'static str),
 }
 
 /// Whether a write counts when the server answers it, or when Redis confirms (`WAIT 1`) that a replica has it too.

@@ -3,6 +3,7 @@
 //! Contenders take turns within each round, because a machine's speed drifts. A contender that fails is left out of the
 //! remaining rounds, and the others continue.
 
+mod commands;
 mod scale;
 
 use crate::cluster::{Cluster, Contender, System};
@@ -42,7 +43,7 @@ pub struct Settings {
     /// Duration of one throughput measurement, in milliseconds.
     #[arg(long, default_value_t = 1500, default_value_if("quick", "true", "100"), value_parser = value_parser!(u64).range(10..))]
     window_ms: u64,
-    /// Factor for the keys and durations of the long sections, from sustained on.
+    /// Factor for the keys and durations of the long sections, from collection-size on.
     #[arg(long, default_value_t = 1.0, default_value_if("quick", "true", "0.01"), value_parser = parse_scale)]
     scale: f64,
     /// Directory for temporary data, on the disk under test.
@@ -101,6 +102,14 @@ impl Settings {
         Contender::new(name, system, program, replicas)
     }
 
+    /// Returns Skink, Valkey and a third system, all with its number of replicas.
+    fn compared_with(&self, third: Contender) -> [Contender; 3] {
+        let replicas = third.replicas;
+        // A rewrite of the append-only file would dominate a short window.
+        let valkey = self.contender("valkey", System::Valkey, replicas).options("--auto-aof-rewrite-percentage 0");
+        [self.contender("skink", System::Skink, replicas), valkey, third]
+    }
+
     fn start(&self, contender: Contender) -> Result<Cluster> {
         Cluster::start(contender, Arc::new(self.workload()), self.folder()?)
     }
@@ -125,6 +134,12 @@ pub enum Section {
     Sentinel,
     /// Latency in round trips between distant replicas.
     RoundTrips,
+    /// Throughput of one server on lists, sets, hashes and sorted sets.
+    Collections,
+    /// Point operations on a thousand and on a million elements.
+    CollectionSize,
+    /// What a second worker gains on one server.
+    Workers,
     /// Rate and disk use under minutes of overwrites, and disk use after deleting all keys.
     Sustained,
     /// Restart times of a server that is killed again and again under load.
@@ -165,6 +180,9 @@ impl Section {
             }
             Self::Sentinel => run.sentinel(),
             Self::RoundTrips => run.round_trips(),
+            Self::Collections => run.collections(),
+            Self::CollectionSize => run.collection_size(),
+            Self::Workers => run.workers(),
             Self::Sustained => run.sustained(),
             Self::Restarts => run.restarts(),
             Self::LargerThanMemory => run.larger_than_memory(),
@@ -276,12 +294,9 @@ impl<'a> Run<'a> {
         self.rounds(clusters, measure);
     }
 
-    /// Compares Skink and Valkey with a third system, all with its number of replicas.
+    /// Compares Skink and Valkey with a third system.
     fn throughput(&mut self, third: Contender, value_bytes: usize, traffic: &[Traffic]) {
-        let (settings, replicas) = (self.settings, third.replicas);
-        // A rewrite of the append-only file would dominate a short window.
-        let valkey = settings.contender("valkey", System::Valkey, replicas).options("--auto-aof-rewrite-percentage 0");
-        let contenders = [settings.contender("skink", System::Skink, replicas), valkey, third];
+        let (settings, contenders) = (self.settings, self.settings.compared_with(third));
         let workload = Workload::new(settings.keys, value_bytes, 1);
         self.on_clusters(contenders, workload, |cluster| scenario::throughput(cluster, traffic, settings.window()));
     }

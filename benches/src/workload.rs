@@ -138,6 +138,21 @@ impl Workload {
         out.extend_from_slice(self.body(number, version));
     }
 
+    /// Returns the arguments of a command, from a template of words. `#` becomes `number`, `?` a random number below
+    /// 2^40 that depends only on `version`, and the word `VALUE` the value for both.
+    pub fn expand(&self, template: &str, number: u64, version: u64) -> Vec<Vec<u8>> {
+        let text = template.replace('#', &number.to_string()).replace('?', &(scramble(version) >> 24).to_string());
+        let argument = |word: &str| {
+            let mut bytes = Vec::new();
+            match word {
+                "VALUE" => self.append_value(number, version, &mut bytes),
+                word => bytes.extend_from_slice(word.as_bytes()),
+            }
+            bytes
+        };
+        text.split_ascii_whitespace().map(argument).collect()
+    }
+
     /// Returns the version in `value`, if it is an intact value of key `number`.
     pub fn check_value(&self, number: u64, value: &[u8]) -> Option<u64> {
         let version = self.check_header(number, value)?;

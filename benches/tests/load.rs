@@ -115,6 +115,18 @@ fn server(behaviour: Behaviour) -> (SocketAddr, Store) {
 }
 
 #[test]
+fn templates_are_expanded_and_fail_on_errors_and_nil() {
+    let (address, store) = server(Behaviour::Correct);
+    let workload = Workload::new(10, 64, 5);
+    let send = |text| run(&Load { writes: Writes::Template(text), ..Load::updates(address).count(200) }, &workload);
+    assert_eq!(send("SET key:# VALUE; SET new:? 1; GET new:?").unwrap().requests, 600);
+    assert_eq!(store.lock().unwrap().len(), 210);
+    assert!(workload.check_value(7, &store.lock().unwrap()[&b"key:7"[..]]).is_some());
+    assert!(matches!(send("GET key:#; UNKNOWN"), Err(LoadError::Refused(_))));
+    assert!(matches!(send("GET absent"), Err(LoadError::Unexpected(_))));
+}
+
+#[test]
 fn fill_writes_every_key_once() {
     let (address, store) = server(Behaviour::Correct);
     let workload = Workload::new(1_003, 200, 5);

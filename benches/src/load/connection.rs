@@ -29,6 +29,8 @@ enum Expected {
     Value {
         number: u64,
     },
+    /// Any string or integer.
+    Scalar,
 }
 
 /// The result of one socket read.
@@ -124,6 +126,14 @@ impl Connection {
         let arguments: Vec<&[u8]> = [&b"DEL"[..]].into_iter().chain(keys.iter().map(|key| &key[..])).collect();
         resp::append_request(&mut self.out, &arguments);
         self.expected.push_back(Expected::Deleted { keys: keys.len() as u64 });
+    }
+
+    pub fn append_template(&mut self, workload: &Workload, template: &str, number: u64, version: u64) {
+        for command in template.split(';') {
+            let arguments = workload.expand(command, number, version);
+            resp::append_request(&mut self.out, &arguments.iter().map(Vec::as_slice).collect::<Vec<_>>());
+            self.expected.push_back(Expected::Scalar);
+        }
     }
 
     /// Appends a WAIT, so that the preceding writes count once a replica has them. Does nothing if there are none.
@@ -229,6 +239,7 @@ fn take_replies(
                 workload.check_header(number, value).ok_or(LoadError::WrongValue(number))?;
                 1
             }
+            (Some(Expected::Scalar), Reply::Simple(_) | Reply::Integer(_) | Reply::Bulk(_)) => 1,
             (Some(_), Reply::Error(text)) => {
                 return Err(LoadError::Refused(String::from_utf8_lossy(text).into_owned()));
             }

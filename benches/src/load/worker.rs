@@ -297,6 +297,7 @@ impl<'a> Worker<'a> {
             }
             match self.load.writes {
                 Writes::Set => connection.append_set(self.workload, number, self.next_version, self.load.wait),
+                Writes::Template(text) => connection.append_template(self.workload, text, number, self.next_version),
                 Writes::MultiSet | Writes::Delete => grouped.push((number, self.next_version)),
             }
             self.next_version += self.version_step;

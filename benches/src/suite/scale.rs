@@ -23,7 +23,7 @@ const KVROCKS_MEMORY: &str = "--rocksdb.block_cache_size 128 --rocksdb.write_buf
 
 impl Run<'_> {
     /// Scales a number of keys.
-    fn keys(&self, keys: u64) -> u64 {
+    pub(super) fn keys(&self, keys: u64) -> u64 {
         (keys as f64 * self.settings.scale).ceil() as u64
     }
 

@@ -217,6 +217,7 @@ pub fn start_reporting(config: ServerConfig, on_waiting: fn()) -> Result<Running
     let history = History::open(replica.engine().directory().history());
     let (version, process) = (env!("CARGO_PKG_VERSION"), std::process::id());
     history.record(Event::new(Kind::Server, format_args!("started: version {version}, process {process}")));
+    let throttle = Throttle::new(config.replica.workers);
     let context = Arc::new(ServerContext {
         replica: Arc::clone(&replica),
         config,
@@ -232,7 +233,7 @@ pub fn start_reporting(config: ServerConfig, on_waiting: fn()) -> Result<Running
         slow_log: SlowLog::default(),
         warning_limiter: LogLimiter::default(),
         access,
-        throttle: Throttle::new(),
+        throttle,
         range_reads: Arc::new(tokio::sync::Semaphore::new(MAX_RANGE_READS)),
         exports: Arc::new(tokio::sync::Semaphore::new(MAX_EXPORTS)),
         cursors: Arc::new(tokio::sync::Semaphore::new(MAX_EXPORTS)),

@@ -4,7 +4,7 @@ use super::ThreadContext;
 use super::backup::Transfer;
 use super::export::Snapshot;
 use crate::proxy::stall::{CHECK_INTERVAL, StallErrors};
-use crate::proxy::throttle::Permit;
+use crate::proxy::throttle::{Demand, Permit};
 use crate::proxy::{Mailbox, uses_local_clock};
 use crate::redis::Shape;
 use crate::resp::Frame;
@@ -119,12 +119,12 @@ pub(super) fn confirm_ordered_time(replica: &Arc<Replica>, command: Command, sha
     })
 }
 
-/// Waits for a permit of this weight for a heavy write.
-pub(super) fn await_permit(context: &ThreadContext, weight: u64, command: Command, shape: Shape) -> Operation {
+/// Waits for a permit for a heavy write.
+pub(super) fn await_permit(context: &ThreadContext, demand: Demand, command: Command, shape: Shape) -> Operation {
     let server = Arc::clone(&context.server);
     Box::pin(async move {
         let timeout = server.replica.request_timeout().unwrap_or(THROTTLE_TIMEOUT);
-        let permit = server.throttle.admit(weight, || server.cluster_debt(), timeout).await;
+        let permit = server.throttle.admit(demand, || server.cluster_debt(), timeout).await;
         OperationResult::Admitted(command, shape, permit)
     })
 }

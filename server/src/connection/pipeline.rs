@@ -9,7 +9,7 @@ use super::calls::Calls;
 use super::operation::{self, Operation, OperationResult};
 use super::output::{MAX_OUTPUT, Output, refusal_text};
 use crate::activity::clients::Client;
-use crate::proxy::throttle::{Balance, Permit};
+use crate::proxy::throttle::{Balance, Demand, Permit};
 use crate::proxy::{Delivery, MAX_CONNECTION_BYTES, MAX_THREAD_BYTES, Mailbox, Observer, read_at_current_time};
 use crate::redis::{Request, Shape};
 use crate::resp::{Frame, ReplyWriter};
@@ -254,9 +254,10 @@ impl Pipeline {
         if permit.is_none()
             && let Some(due) = self.balance.charge(size as u64, weight, Instant::now)
         {
-            permit = match server.throttle.try_admit(due, server.cluster_debt()) {
+            let demand = Demand { weight: due, rewritten: estimate.rewritten_bytes as u64 };
+            permit = match server.throttle.try_admit(demand, server.cluster_debt()) {
                 None if self.is_drained() => {
-                    return self.start(operation::await_permit(&self.context, due, command, shape));
+                    return self.start(operation::await_permit(&self.context, demand, command, shape));
                 }
                 None => return self.defer(Request::Execute { command, shape }),
                 permit => permit,

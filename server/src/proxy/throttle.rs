@@ -9,6 +9,7 @@
 //! A write's *weight* is the bytes that it rewrites or computes on without carrying them. Numbered batches are never
 //! reordered (O3). See `docs/internals/pacing.md`.
 
+use skink_engine::command::MAX_WORK;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
@@ -18,7 +19,7 @@ const FREE_PER_WRITE: u64 = 4 << 10;
 const FREE_PER_MS: u64 = 1 << 10;
 /// The balance at which a connection needs a permit.
 const QUANTUM: u64 = 256 << 10;
-/// The weight in flight per server: about 10 ms of execution. A heavier write runs alone.
+/// The weight in flight per worker: about 10 ms of execution. A heavier write has a worker to itself.
 const MAX_IN_FLIGHT: u64 = 4 << 20;
 /// The longest pause after a permit has waited for the writes in flight.
 const MAX_GAP: Duration = Duration::from_millis(50);
@@ -59,45 +60,62 @@ impl Balance {
     }
 }
 
+/// What a permit must cover.
+#[derive(Clone, Copy)]
+pub(crate) struct Demand {
+    pub(crate) weight: u64,
+    /// The bytes that the write rewrites.
+    pub(crate) rewritten: u64,
+}
+
 /// Grants the permits of a server. Writes of similar weight queue together, and those classes take turns.
 pub(crate) struct Throttle {
     /// One queue for each power of two from a quantum to `MAX_IN_FLIGHT`. Only its first write joins `queue`.
     classes: [Mutex<()>; (MAX_IN_FLIGHT / QUANTUM).ilog2() as usize + 1],
     queue: Mutex<()>,
     in_flight: Arc<Semaphore>,
+    workers: u64,
 }
 
 impl Throttle {
-    pub(crate) fn new() -> Throttle {
+    /// Creates the throttle of a server with this many workers. 0 counts as 1.
+    pub(crate) fn new(workers: usize) -> Throttle {
         let in_flight = Arc::new(Semaphore::new(MAX_IN_FLIGHT as usize));
-        Throttle { classes: Default::default(), queue: Mutex::new(()), in_flight }
+        Throttle { classes: Default::default(), queue: Mutex::new(()), in_flight, workers: workers.max(1) as u64 }
+    }
+
+    /// Returns a write's share of `in_flight`. Workers divide the computation, but not the disk. Writes may also
+    /// conflict or reach a replica without workers, so together they must not exceed the work of one command.
+    fn share(&self, Demand { weight, rewritten }: Demand) -> u32 {
+        let alone = weight.min(MAX_IN_FLIGHT);
+        (alone / self.workers).max(rewritten).max(weight / (MAX_WORK / MAX_IN_FLIGHT)).min(alone) as u32
     }
 
     fn class(&self, weight: u64) -> &Mutex<()> {
         &self.classes[(weight.clamp(QUANTUM, MAX_IN_FLIGHT) / QUANTUM).ilog2() as usize]
     }
 
-    /// Returns a permit for `weight` if that takes no waiting. `debt` is the storage debt in percent.
-    pub(crate) fn try_admit(&self, weight: u64, debt: u64) -> Option<Permit> {
-        let _first_of_class = self.class(weight).try_lock().ok()?;
+    /// Returns a permit if that takes no waiting. `debt` is the storage debt in percent.
+    pub(crate) fn try_admit(&self, demand: Demand, debt: u64) -> Option<Permit> {
+        let _first_of_class = self.class(demand.weight).try_lock().ok()?;
         let _first = self.queue.try_lock().ok().filter(|_| debt < MAX_DEBT)?;
-        Arc::clone(&self.in_flight).try_acquire_many_owned(weight.min(MAX_IN_FLIGHT) as u32).ok()
+        Arc::clone(&self.in_flight).try_acquire_many_owned(self.share(demand)).ok()
     }
 
-    /// Waits for a permit for `weight`. After `timeout` it returns an empty one: without a quorum, each write in the
+    /// Waits for a permit for `demand`. After `timeout` it returns an empty one: without a quorum, each write in the
     /// queue would otherwise wait for all before it to time out.
-    pub(crate) async fn admit(&self, weight: u64, debt: impl Fn() -> u64, timeout: Duration) -> Permit {
-        let acquire = |weight: u64| Arc::clone(&self.in_flight).acquire_many_owned(weight.min(MAX_IN_FLIGHT) as u32);
+    pub(crate) async fn admit(&self, demand: Demand, debt: impl Fn() -> u64, timeout: Duration) -> Permit {
+        let acquire = |share| Arc::clone(&self.in_flight).acquire_many_owned(share);
         let in_turn = async {
-            let _first_of_class = self.class(weight).lock().await;
+            let _first_of_class = self.class(demand.weight).lock().await;
             let _first = self.queue.lock().await;
-            let (began, permit) = (Instant::now(), acquire(weight).await);
+            let (began, permit) = (Instant::now(), acquire(self.share(demand)).await);
             // Small writes have waited as long, and must get through all replicas before this one blocks them again.
             let gap = MAX_GAP.min(began.elapsed() / 2);
             if gap >= POLL_INTERVAL {
                 tokio::time::sleep(gap).await;
             }
-            for _ in (0..MAX_POLLS.min(weight / QUANTUM)).take_while(|_| debt() >= MAX_DEBT) {
+            for _ in (0..MAX_POLLS.min(demand.weight / QUANTUM)).take_while(|_| debt() >= MAX_DEBT) {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
             permit
@@ -112,8 +130,12 @@ impl Throttle {
 
 #[cfg(test)]
 mod tests {
-    use super::{Balance, Duration, Instant, MAX_DEBT, MAX_IN_FLIGHT, QUANTUM, Throttle};
+    use super::{Balance, Demand, Duration, Instant, MAX_DEBT, MAX_IN_FLIGHT, MAX_WORK, QUANTUM, Throttle};
     use std::cell::Cell;
+
+    fn work(weight: u64) -> Demand {
+        Demand { weight, rewritten: 0 }
+    }
 
     /// Returns the permits that 1,000 writes need, which repeat these sizes and weights at an interval.
     fn permits(writes: &[(u64, u64)], interval_ms: u64) -> usize {
@@ -135,27 +157,42 @@ mod tests {
         assert_eq!(permits(&[(40, 8 << 20)], 60_000), 1000);
     }
 
+    #[test]
+    fn workers_admit_more_computation_but_no_more_rewriting() {
+        let in_flight = |demand| {
+            [0, 1, 2, 3, 8].map(|workers| {
+                let throttle = Throttle::new(workers);
+                Vec::from_iter(std::iter::from_fn(|| throttle.try_admit(demand, 0))).len()
+            })
+        };
+        assert_eq!(in_flight(work(MAX_IN_FLIGHT / 4)), [4, 4, 8, 12, 32]);
+        assert_eq!(in_flight(work(2 * MAX_IN_FLIGHT)), [1, 1, 2, 3, 8]);
+        assert_eq!(in_flight(work(MAX_WORK / 4)), [1, 1, 2, 3, 4]);
+        assert_eq!(in_flight(work(2 * MAX_WORK)), [1; 5]);
+        assert_eq!(in_flight(Demand { weight: MAX_IN_FLIGHT, rewritten: MAX_IN_FLIGHT }), [1; 5]);
+    }
+
     #[tokio::test]
     async fn debt_delays_a_permit_in_proportion_to_its_weight() {
-        let throttle = Throttle::new();
-        assert!(throttle.try_admit(QUANTUM, MAX_DEBT).is_none());
+        let throttle = Throttle::new(1);
+        assert!(throttle.try_admit(work(QUANTUM), MAX_DEBT).is_none());
         for (debt, quanta, expected) in [(0, 8, 1), (MAX_DEBT, 2, 2), (MAX_DEBT, 8, 8)] {
             let polls = Cell::new(0);
             let poll = || {
                 polls.set(polls.get() + 1);
                 debt
             };
-            drop(throttle.admit(quanta * QUANTUM, poll, Duration::from_secs(60)).await);
+            drop(throttle.admit(work(quanta * QUANTUM), poll, Duration::from_secs(60)).await);
             assert_eq!(polls.get(), expected);
         }
     }
 
     #[tokio::test]
     async fn lighter_write_waits_for_only_one_of_many_heavier_ones() {
-        let (throttle, admitted) = (Throttle::new(), Cell::new(0));
-        let first = throttle.try_admit(MAX_IN_FLIGHT, 0).unwrap();
+        let (throttle, admitted) = (Throttle::new(1), Cell::new(0));
+        let first = throttle.try_admit(work(MAX_IN_FLIGHT), 0).unwrap();
         let turn = async |weight| {
-            let _permit = throttle.admit(weight, || 0, Duration::from_secs(60)).await;
+            let _permit = throttle.admit(work(weight), || 0, Duration::from_secs(60)).await;
             admitted.replace(admitted.get() + 1)
         };
         let heavy = || turn(2 * MAX_IN_FLIGHT);
@@ -165,11 +202,11 @@ mod tests {
 
     #[tokio::test]
     async fn heaviest_write_runs_alone_until_others_time_out() {
-        let throttle = Throttle::new();
-        let first = throttle.try_admit(10 * MAX_IN_FLIGHT, 0).unwrap();
-        assert!(throttle.try_admit(QUANTUM, 0).is_none());
-        assert_eq!(throttle.admit(QUANTUM, || 0, Duration::from_millis(1)).await.num_permits(), 0);
+        let throttle = Throttle::new(1);
+        let first = throttle.try_admit(work(10 * MAX_IN_FLIGHT), 0).unwrap();
+        assert!(throttle.try_admit(work(QUANTUM), 0).is_none());
+        assert_eq!(throttle.admit(work(QUANTUM), || 0, Duration::from_millis(1)).await.num_permits(), 0);
         drop(first);
-        assert!(throttle.try_admit(MAX_IN_FLIGHT, 0).is_some());
+        assert!(throttle.try_admit(work(MAX_IN_FLIGHT), 0).is_some());
     }
 }

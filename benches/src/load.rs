@@ -78,8 +78,8 @@ pub enum Writes {
     MultiSet,
     /// One `DEL` per batch, otherwise like `MultiSet`.
     Delete,
-    /// Any commands per key, as [templates](Workload::expand) separated by `;`. Each counts as a request, and must
-    /// return a string or an integer: nil fails the run. [`Wait`] has no effect.
+    /// Any commands per key, as [templates](Workload::expand) separated by `;`. Together they count as one request.
+    /// A reply that contains nil or an empty array fails the run. [`Wait`] has no effect.
     Template(&'static str),
 }
 

@@ -1,4 +1,4 @@
-//! The parts of the Redis protocol that the benchmarks need: requests as arrays of bulk strings, scalar replies, and a
+//! The parts of the Redis protocol that the benchmarks need: requests as arrays of bulk strings, flat replies, and a
 //! blocking client for single requests.
 
 use std::io::{self, Read, Write};
@@ -29,6 +29,8 @@ pub enum Reply<'a> {
     Bulk(&'a [u8]),
     /// `$-1` or `_`
     Null,
+    /// `*2`: the start of an array, whose elements follow as replies of their own
+    Array(i64),
 }
 
 /// Appends a request.
@@ -51,7 +53,7 @@ pub fn append_length(out: &mut Vec<u8>, kind: u8, length: usize) {
 /// Parses the reply at the start of `input`. Returns it with its length, or `None` if it is incomplete.
 pub fn parse_reply(input: &[u8]) -> Result<Option<(Reply<'_>, usize)>, Malformed> {
     let Some((kind, rest)) = input.split_first() else { return Ok(None) };
-    if !b"+-:$_".contains(kind) {
+    if !b"+-:$_*".contains(kind) {
         return Err(Malformed(format!("starts with byte {kind:#04x}")));
     }
     let Some(end) = rest.windows(2).take(MAX_LINE_BYTES).position(|pair| pair == b"\r\n") else {
@@ -64,6 +66,7 @@ pub fn parse_reply(input: &[u8]) -> Result<Option<(Reply<'_>, usize)>, Malformed
         b'+' => Reply::Simple(line),
         b'-' => Reply::Error(line),
         b':' => Reply::Integer(parse_integer(line)?),
+        b'*' => Reply::Array(parse_integer(line)?),
         b'_' => Reply::Null,
         _ => {
             let length = parse_integer(line)?;
@@ -146,13 +149,14 @@ mod tests {
 
     #[test]
     fn every_prefix_of_a_reply_is_incomplete() {
-        let replies: [(&[u8], Reply<'_>); 7] = [
+        let replies: [(&[u8], Reply<'_>); 8] = [
             (b"+OK\r\n", Reply::Simple(b"OK")),
             (b"-ERR no\r\n", Reply::Error(b"ERR no")),
             (b":-12\r\n", Reply::Integer(-12)),
             (b"$4\r\na\r\nb\r\n", Reply::Bulk(b"a\r\nb")),
             (b"$0\r\n\r\n", Reply::Bulk(b"")),
             (b"$-1\r\n", Reply::Null),
+            (b"*2\r\n", Reply::Array(2)),
             (b"_\r\n", Reply::Null),
         ];
         for (bytes, reply) in replies {

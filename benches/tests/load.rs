@@ -89,6 +89,7 @@ fn serve(stream: TcpStream, store: Store, behaviour: Behaviour) {
                     None => b"$-1\r\n".to_vec(),
                 }
             }
+            (_, [name, last]) if name == b"ARRAY" => [&b"*2\r\n+OK\r\n"[..], last, b"\r\n"].concat(),
             _ => b"-ERR unknown\r\n".to_vec(),
         };
         drop(store);
@@ -119,10 +120,10 @@ fn templates_are_expanded_and_fail_on_errors_and_nil() {
     let (address, store) = server(Behaviour::Correct);
     let workload = Workload::new(10, 64, 5);
     let send = |text| run(&Load { writes: Writes::Template(text), ..Load::updates(address).count(200) }, &workload);
-    assert_eq!(send("SET key:# VALUE; SET new:? 1; GET new:?").unwrap().requests, 600);
+    assert_eq!(send("SET key:# VALUE; SET new:? 1; GET new:?; ARRAY :1").unwrap().requests, 200);
     assert_eq!(store.lock().unwrap().len(), 210);
     assert!(workload.check_value(7, &store.lock().unwrap()[&b"key:7"[..]]).is_some());
-    assert!(matches!(send("GET key:#; UNKNOWN"), Err(LoadError::Refused(_))));
+    assert!(matches!(send("GET key:#; ARRAY -ERR"), Err(LoadError::Refused(_))));
     assert!(matches!(send("GET absent"), Err(LoadError::Unexpected(_))));
 }
 

@@ -29,8 +29,10 @@ enum Expected {
     Value {
         number: u64,
     },
-    /// Any string or integer.
-    Scalar,
+    /// Strings or integers. The last reply to a template counts as its request.
+    Any {
+        is_last: bool,
+    },
 }
 
 /// The result of one socket read.
@@ -129,10 +131,11 @@ impl Connection {
     }
 
     pub fn append_template(&mut self, workload: &Workload, template: &str, number: u64, version: u64) {
-        for command in template.split(';') {
+        let mut commands = template.split(';').peekable();
+        while let Some(command) = commands.next() {
             let arguments = workload.expand(command, number, version);
             resp::append_request(&mut self.out, &arguments.iter().map(Vec::as_slice).collect::<Vec<_>>());
-            self.expected.push_back(Expected::Scalar);
+            self.expected.push_back(Expected::Any { is_last: commands.peek().is_none() });
         }
     }
 
@@ -239,7 +242,11 @@ fn take_replies(
                 workload.check_header(number, value).ok_or(LoadError::WrongValue(number))?;
                 1
             }
-            (Some(Expected::Scalar), Reply::Simple(_) | Reply::Integer(_) | Reply::Bulk(_)) => 1,
+            (Some(Expected::Any { is_last }), Reply::Simple(_) | Reply::Integer(_) | Reply::Bulk(_)) => is_last.into(),
+            (Some(Expected::Any { is_last }), Reply::Array(len @ 1..=1000)) => {
+                (0..len).for_each(|from_end| expected.push_front(Expected::Any { is_last: is_last && from_end == 0 }));
+                0
+            }
             (Some(_), Reply::Error(text)) => {
                 return Err(LoadError::Refused(String::from_utf8_lossy(text).into_owned()));
             }

@@ -95,6 +95,7 @@ impl Run<'_> {
         compare(100_000, 0, 100, &[], &[("set", "SET key:# VALUE", 1), ("pipeline", "SET key:# VALUE", 16)]);
         let strings = [("SET a:#", "VALUE"), ("SET b:#", "VALUE")];
         compare(500, 1, 64 << 10, &strings, &[("bitop", "BITOP XOR out:# a:# b:#", 1)]);
+        compare(500, 1, 8 << 10, &strings, &[("lcs", "MULTI; LCS a:# b:# LEN; INCR count:#; EXEC", 1)]);
         let sets = [("SADD a:#", "element:#"), ("SADD b:#", "element:#0")];
         compare(200, 1000, VALUE_HEADER_BYTES, &sets, &[("sinterstore", "SINTERSTORE out:# a:# b:#", 1)]);
         let removal = ("lrem", "RPUSH list:# VALUE; LREM list:# 1 VALUE", 1);
@@ -148,7 +149,7 @@ impl Run<'_> {
     }
 }
 
-/// Measures the commands per second of each operation.
+/// Measures the rate of each operation.
 fn measure(cluster: &mut Cluster, operations: &[Operation], window: Duration) -> Result<Vec<Measurement>> {
     let (mut measurements, mut previous) = (Vec::new(), 0);
     for &(metric, template, pipeline) in operations {

@@ -1,11 +1,12 @@
-//! The heartbeat responder, which answers heartbeats while the replica thread waits for disk reads.
+//! The heartbeat responder, which answers heartbeats while the replica thread is busy with commands.
 //!
-//! When the state is not in memory, one batch can cause thousands of page faults, and a local read holds its segments'
-//! locks during its own. Neither can be interrupted. An election would not help, because the next leader executes the
-//! same commands on an equally cold cache.
+//! A command on a million elements computes for longer than the election timeout. When the state is not in memory, one
+//! batch can cause thousands of page faults, and a local read holds its segments' locks during its own. None of these
+//! can be interrupted. An election would not help, because the next leader executes the same commands.
 //!
-//! The responder acts only while page faults keep completing, and never during a WAL write, so a replica whose disk
-//! has stalled still falls silent (rule 13). Heartbeats affect only who leads, not safety.
+//! The responder acts only while there is progress: page faults complete, or a thread that executes commands is
+//! running. It never acts during a WAL write, so a replica whose disk has stalled still falls silent (rule 13).
+//! Heartbeats affect only who leads, not safety.
 
 use super::cluster::STALL_THRESHOLD;
 use crate::paxos::{Heartbeat, ReplicaId, SessionNumber, Sign};
@@ -24,8 +25,8 @@ use std::time::{Duration, Instant};
 /// How often the responder looks, and for how long the replica thread must have been busy. A reply takes at most two
 /// steps, a third of the election timeout.
 const STEP: Duration = Duration::from_millis(30);
-/// Time without a completed page fault after which the replica thread must be waiting for something else.
-const MAX_READ: Duration = Duration::from_secs(1);
+/// Time without progress after which the replica thread must be waiting for something else.
+const MAX_WAIT: Duration = Duration::from_secs(1);
 /// The longest turn that is covered. Other threads' reads can continue while the replica thread is stuck on a write.
 const MAX_TURN: Duration = Duration::from_secs(10);
 /// Bytes of messages kept for the replica thread, above which the responder stops.
@@ -65,13 +66,13 @@ struct Turn {
 }
 
 impl Turn {
-    /// Returns whether the responder should act, if a page fault last completed at `last_read`.
-    fn needs_cover(&self, now: Instant, last_read: Instant) -> bool {
+    /// Returns whether the responder should act, if there last was progress at `last_progress`.
+    fn needs_cover(&self, now: Instant, last_progress: Instant) -> bool {
         let since = |then| now.saturating_duration_since(then);
         // After a gap, the peers may have moved on, and the replica thread must notice the stall.
         (STEP..MAX_TURN).contains(&since(self.began))
             && since(self.covered.unwrap_or(self.began)) < STALL_THRESHOLD
-            && since(last_read) < MAX_READ
+            && since(last_progress) < MAX_WAIT
     }
 }
 
@@ -139,8 +140,8 @@ impl State {
     }
 
     /// Answers the pending requests, if the replica thread needs that. Polling also sends the keepalives.
-    fn respond(&mut self, now: Instant, last_read: Instant) {
-        let Some(reply) = self.reply.filter(|_| self.turn.needs_cover(now, last_read)) else { return };
+    fn respond(&mut self, now: Instant, last_progress: Instant) {
+        let Some(reply) = self.reply.filter(|_| self.turn.needs_cover(now, last_progress)) else { return };
         // The replica thread reports a failure at its next poll.
         if self.buffered() > MAX_BUFFERED || self.poll(Duration::ZERO).is_err() {
             return;
@@ -177,19 +178,27 @@ fn note(peers: &mut BTreeMap<ReplicaId, Peer>, events: &[TransportEvent]) {
 }
 
 fn run(state: &Mutex<State>, stop: &mpsc::Receiver<()>) {
-    let (mut faults, mut last_read) = (major_faults(), None);
+    let (mut faults, mut last_progress) = (major_faults(), None);
     while stop.recv_timeout(STEP) == Err(RecvTimeoutError::Timeout) {
         let (before, now) = (std::mem::replace(&mut faults, major_faults()), Instant::now());
-        if faults != before {
-            last_read = Some(now);
-        }
         // The replica thread holds the lock while it waits for events, and then needs no help.
-        if let Some(last_read) = last_read
+        let is_turn_long = state.try_lock().is_some_and(|state| state.turn.began + STEP <= now);
+        if faults != before || is_turn_long && is_executing() {
+            last_progress = Some(now);
+        }
+        if let Some(last_progress) = last_progress
             && let Some(mut state) = state.try_lock()
         {
-            state.respond(now, last_read);
+            state.respond(now, last_progress);
         }
     }
+}
+
+/// Returns whether the replica thread or a worker is running, or waiting only for a CPU.
+fn is_executing() -> bool {
+    let threads = std::fs::read_dir("/proc/self/task").into_iter().flatten().flatten();
+    let mut states = threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("stat")).ok());
+    states.any(|stat| stat.contains(") R ") && (stat.contains("(skink-replica)") || stat.contains("(worker-")))
 }
 
 /// Returns the number of this process's page faults that have waited for the disk.
@@ -204,11 +213,11 @@ mod tests {
     use std::time::{Duration, Instant};
 
     #[test]
-    fn turn_is_covered_only_while_reads_progress() {
+    fn turn_is_covered_only_while_there_is_progress() {
         let began = Instant::now();
         let at = |ms| began + Duration::from_millis(ms);
-        let needs_cover = |now, covered: Option<u64>, last_read| {
-            Turn { began, covered: covered.map(at) }.needs_cover(at(now), at(last_read))
+        let needs_cover = |now, covered: Option<u64>, last_progress| {
+            Turn { began, covered: covered.map(at) }.needs_cover(at(now), at(last_progress))
         };
         assert!(!needs_cover(10, None, 10), "an ordinary turn");
         assert!(needs_cover(40, None, 0));

@@ -21,6 +21,7 @@ mod hostile;
 mod kills;
 mod libraries;
 mod load;
+mod long_commands;
 mod majority;
 mod members;
 mod memory;

@@ -137,8 +137,8 @@ impl Engine {
         self.store.execute(command, context)
     }
 
-    /// Executes a read-only command locally, outside the replicated log. Returns `None` if it reads a version whose
-    /// expiry is [uncertain](ReadTime::doubts).
+    /// Executes a read-only command locally, outside the replicated log. Returns `None` if only the log can answer:
+    /// an expiry is [uncertain](ReadTime::doubts), or writes to a collection keep overtaking the read.
     #[inline]
     pub fn read_local(&self, command: &Command, time: ReadTime) -> Result<Option<Reply>, Fault> {
         self.store.read_local(command, time)

@@ -47,9 +47,11 @@ impl Limit {
         match self {
             Limit::Work => format!(
                 "the command or transaction needs more than {max} units of work, so it had no effect; use shorter \
-                 values or ranges, or fewer keys, fields or commands at a time"
+                 values or ranges, or fewer keys, elements or commands at a time"
             ),
-            Limit::ReplyBytes => format!("the reply would have more than {max} bytes; ask for fewer keys at a time"),
+            Limit::ReplyBytes => {
+                format!("the reply would have more than {max} bytes; ask for fewer keys or elements at a time")
+            }
             Limit::WrittenBytes => format!(
                 "the command or transaction would write more than {max} bytes, so it had no effect; split it, and \
                  note that commands such as APPEND, EXPIRE and COPY each rewrite the whole value"

@@ -1,8 +1,9 @@
 //! What the collection types share above the tree: index ranges, members in hash order, scans and random choices.
 
+use super::description::Cost;
 use super::evaluation::{Evaluated, Evaluation};
 use super::tree::Tree;
-use super::{CommandError, Form, Item, Limit, Order, Pattern, Reply, Sequence, Walk};
+use super::{CommandError, Form, Item, Limit, MAX_KEY_LEN, Order, Pattern, Reply, Sequence, Walk};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
@@ -134,7 +135,10 @@ impl MemberScan {
             return Err(CommandError::Other(error.into()).into());
         }
         let pattern_len = self.pattern.as_ref().map_or(0, Pattern::len) as u64;
-        cx.spend(Limit::Work, 64 * pattern_len)?;
+        if pattern_len > MAX_KEY_LEN as u64 {
+            return Err(CommandError::Other(format!("a pattern may have at most {MAX_KEY_LEN} bytes").into()).into());
+        }
+        cx.spend(Limit::Work, 512 * pattern_len)?;
         let (matcher, mut found) = (self.pattern.as_ref().map(Pattern::matcher), Sequence::new(Form::Array));
         let mut visit = |cx: &mut Evaluation<'_>, key: &[u8], value: &[u8]| {
             let Some(member) = key.strip_prefix(prefix).map(member_of) else { return Ok(()) };
@@ -181,6 +185,12 @@ impl Sample {
     /// Returns the most elements that it chooses.
     pub(super) fn max_len(self) -> u64 {
         self.count.map_or(1, i64::unsigned_abs)
+    }
+
+    /// Returns the cost of replying with the choice, which may be longer than the collection.
+    pub(super) fn cost(self) -> Cost {
+        let repeated = self.count.map_or(0, |count| count.min(0).unsigned_abs());
+        Cost { work: repeated.saturating_mul(2 * WORK_PER_DRAW), ..Cost::returns(self.max_len()) }
     }
 
     /// Returns whether it asks for an array with each of `len` elements once.

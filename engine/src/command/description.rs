@@ -9,6 +9,9 @@ use serde::{Deserialize, Serialize};
 
 /// Visiting this many elements is too cheap to be worth looking up a collection's size.
 const FEW_ELEMENTS: u64 = 4;
+/// The least work of a command that visits a whole collection. Writes in flight may have made it much larger, so a
+/// batch must not hold thousands of such commands.
+const MIN_LINEAR_WORK: u64 = 2 << 10;
 /// The bytes of a typical leaf of a collection.
 const LEAF_LEN: u64 = 768;
 
@@ -129,8 +132,6 @@ impl Cost {
         Cost { returns_values: false, rewrites: None, work: 0, work_on_values: None, elements: 0, is_scattered: false };
     pub(super) const RETURNS: Cost = Cost { returns_values: true, ..Cost::SMALL };
     pub(super) const REWRITES: Cost = Cost { rewrites: Some(0), ..Cost::SMALL };
-    /// It passes elements until it finds one, which is usually soon.
-    pub(super) const SEARCHES: Cost = Cost::examines(64);
 
     /// It passes up to this many elements of each collection.
     pub(super) const fn examines(elements: u64) -> Cost {
@@ -343,6 +344,7 @@ impl Estimate {
             add(&mut self.growth_bytes, if has_destination { written } else { padded }, MAX_WRITTEN_LEN);
         }
         let work = cost.work.saturating_add(cost.work_on_values.map_or(0, |of| of(&lens)));
+        let work = work.max(if cost.elements == u64::MAX { MIN_LINEAR_WORK } else { 0 });
         self.work = self.work.saturating_add(work).min(MAX_WORK);
     }
 }

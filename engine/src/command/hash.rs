@@ -89,7 +89,7 @@ impl HashCommand {
             Op::GetMany { fields } => (Usage::Read, Cost::returns(fields.len() as u64)),
             Op::GetAll(_) => (Usage::Read, Cost::returns(u64::MAX)),
             Op::Exists { .. } | Op::ValueLength { .. } | Op::Length => (Usage::Inspect, Cost::SMALL),
-            Op::Random { sample, .. } => (Usage::Read, Cost::returns(sample.max_len())),
+            Op::Random { sample, .. } => (Usage::Read, sample.cost()),
             Op::Scan(scan) => (Usage::Read, Cost::returns(scan.limit.into())),
         };
         Description { keys: Keys::one(&self.key), usage, sets_expiry: false, cost }
@@ -98,8 +98,8 @@ impl HashCommand {
     pub(super) fn evaluate(&self, cx: &mut Evaluation<'_>) -> Evaluated {
         use HashOperation as Op;
         // As in Redis, an invalid amount is reported before a wrong type.
-        if let Op::IncrementFloat { field, by } = &self.operation {
-            return increment_float(cx, &self.key, field, by);
+        if let Op::IncrementFloat { by, .. } = &self.operation {
+            amount(cx, by)?;
         }
         let mut hash = Hash::open(cx, &self.key)?;
         let reply = match &self.operation {
@@ -122,7 +122,7 @@ impl HashCommand {
                 hash.set(cx, field, sum.to_string().as_bytes())?;
                 Reply::Integer(sum)
             }
-            Op::IncrementFloat { .. } => unreachable!("handled above"),
+            Op::IncrementFloat { field, by } => increment_float(cx, &mut hash, field, by)?,
             Op::Get { field } => hash.get(cx, field)?.map_or(Ok(Reply::Null), |value| reply_with(cx, value))?,
             Op::GetMany { fields } => {
                 let mut values = Sequence::new(Form::Array);
@@ -148,21 +148,20 @@ impl HashCommand {
     }
 }
 
-fn increment_float(cx: &mut Evaluation<'_>, key: &Bytes, field: &[u8], by: &[u8]) -> Evaluated {
-    cx.spend(Limit::Work, Float::work_to_parse(by))?;
-    let by = Float::parse(by).ok_or(CommandError::NotAFloat)?;
-    if !by.is_finite() {
-        return Err(CommandError::Other("value is NaN or Infinity".into()).into());
-    }
-    let mut hash = Hash::open(cx, key)?;
+fn amount(cx: &mut Evaluation<'_>, text: &[u8]) -> Evaluated<Float> {
+    cx.spend(Limit::Work, Float::work_to_parse(text))?;
+    let amount = Float::parse(text).ok_or(CommandError::NotAFloat)?;
+    if amount.is_finite() { Ok(amount) } else { Err(CommandError::Other("value is NaN or Infinity".into()).into()) }
+}
+
+fn increment_float(cx: &mut Evaluation<'_>, hash: &mut Hash, field: &[u8], by: &[u8]) -> Evaluated {
     let text = hash.get(cx, field)?.unwrap_or(b"0");
     cx.spend(Limit::Work, Float::work_to_parse(text))?;
     let present = Float::parse(text).ok_or(CommandError::Other("hash value is not a float".into()))?;
-    let sum = present.checked_add(by).ok_or(CommandError::FloatOverflow)?;
+    let sum = present.checked_add(amount(cx, by)?).ok_or(CommandError::FloatOverflow)?;
     cx.spend(Limit::Work, sum.work_to_show())?;
     let sum = Bytes::from(sum.to_string());
-    hash.set(cx, field, &sum)?;
-    hash.0.save(cx).map(|()| Reply::Bytes(sum))
+    hash.set(cx, field, &sum).map(|()| Reply::Bytes(sum))
 }
 
 /// Splits an entry's value into the field's position and its value.

@@ -126,9 +126,8 @@ impl ListOperation {
         match self {
             Self::Push { .. } | Self::Set { .. } => (Usage::Write, Cost::SMALL),
             Self::Pop { count, .. } => (Usage::Take, Cost::returns(count.unwrap_or(1))),
-            Self::Insert { .. } => (Usage::Write, Cost::SEARCHES),
-            Self::Remove { count: 0, .. } => (Usage::Delete, Cost::examines(u64::MAX)),
-            Self::Remove { .. } => (Usage::Delete, Cost::SEARCHES),
+            Self::Insert { .. } => (Usage::Write, Cost::examines(u64::MAX)),
+            Self::Remove { .. } => (Usage::Delete, Cost::examines(u64::MAX)),
             // An element can be trimmed only once, so pushing it has paid for that.
             Self::Trim(_) => (Usage::Delete, Cost::SMALL),
             Self::Get { .. } => (Usage::Read, Cost::returns(1)),

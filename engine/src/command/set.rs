@@ -129,7 +129,7 @@ impl SetOperation {
             Self::Contains(_) | Self::Length => (Usage::Inspect, Cost::SMALL),
             Self::ContainsEach(members) => (Usage::Read, Cost::examines(members.len() as u64)),
             Self::Members => (Usage::Read, Cost::returns(u64::MAX)),
-            Self::Random(sample) => (Usage::Read, Cost::returns(sample.max_len())),
+            Self::Random(sample) => (Usage::Read, sample.cost()),
             Self::Scan(scan) => (Usage::Read, Cost::returns(scan.limit.into())),
         }
     }

@@ -26,7 +26,8 @@ impl Store {
             return Ok(Reply::Integer(i64::try_from(self.key_count_in(command.database)).unwrap_or(i64::MAX)));
         }
         if command.reaches_nodes() {
-            let Outcome { reply, effects } = self.with_nodes(command, |view| evaluate(command, view, context))?;
+            let outcome = self.with_nodes(command, |view| evaluate(command, view, context))?;
+            let Outcome { reply, effects } = outcome.expect("E1: no conflicting command runs at the same time");
             if !effects.is_empty() {
                 self.apply(&mut self.lock_for_effects(command, &effects)?, &effects, context.revision)?;
             }
@@ -51,8 +52,8 @@ impl Store {
         self.expired.load(Ordering::Relaxed)
     }
 
-    /// Executes a read-only command locally, outside the replicated log. Returns `None` if it reads a version whose
-    /// expiry is [uncertain](ReadTime::doubts).
+    /// Executes a read-only command locally, outside the replicated log. Returns `None` if only the log can answer:
+    /// an expiry is [uncertain](ReadTime::doubts), or writes to a collection keep overtaking the read.
     ///
     /// # Errors
     /// Fails on corruption or an IO error.
@@ -61,7 +62,11 @@ impl Store {
     /// Panics if the command writes.
     pub(crate) fn read_local(&self, command: &Command, time: ReadTime) -> Result<Option<Reply>, Fault> {
         let read = |view: &dyn View| read_local(command, view, time, self.data.format.shape.max_value_len as usize);
-        if command.reaches_nodes() { self.with_nodes(command, read) } else { read(&self.lock_for(command)?) }
+        if command.reaches_nodes() {
+            self.with_nodes(command, read).map(Option::flatten)
+        } else {
+            read(&self.lock_for(command)?)
+        }
     }
 
     /// Announces that a command of `instance` is about to execute out of order. [Blind](Command::is_blind) writes of

@@ -7,7 +7,7 @@
 //! - A command of the log needs no more: nothing that conflicts with it runs at the same time (E1, T1). Its effects are
 //!   applied with all their segments locked.
 //! - A local read may be overtaken by a write. It then finds a node missing or at another revision (T2), and starts
-//!   again.
+//!   again. If that keeps happening, it must go through the log.
 
 use super::Store;
 use super::view::Locked;
@@ -19,7 +19,7 @@ use crate::segment::SegmentFile;
 use smallvec::SmallVec;
 use std::cell::Cell;
 
-/// A read that has been overtaken this many times locks all segments, so that it cannot starve.
+/// A read gives up when it has been overtaken this many times.
 const MAX_ATTEMPTS: usize = 3;
 
 /// The newest record of a key in the footprint. The handle keeps it from being updated in place.
@@ -39,6 +39,7 @@ struct Snapshot<'a> {
 
 impl Store {
     /// Calls `evaluate` with a consistent view of a command's keys and their nodes, more than once if necessary.
+    /// Returns `None` if writes keep overtaking it.
     ///
     /// # Errors
     /// [`Fault::Missing`] during a hand-off. At any other time, a missing node is corruption.
@@ -46,16 +47,19 @@ impl Store {
         &self,
         command: &Command,
         evaluate: impl Fn(&dyn View) -> Result<T, Fault>,
-    ) -> Result<T, Fault> {
+    ) -> Result<Option<T>, Fault> {
         let (was_adopting, mut attempts) = (self.is_adopting(), 0);
         let result = loop {
-            if attempts == MAX_ATTEMPTS || command.footprint(&mut |_, _| ()) == Footprint::Everything {
-                break evaluate(&self.lock_all(command)?);
+            if attempts == MAX_ATTEMPTS {
+                return Ok(None);
+            }
+            if command.footprint(&mut |_, _| ()) == Footprint::Everything {
+                break evaluate(&self.lock_all(command)?).map(Some);
             }
             let snapshot = Snapshot::take(self, command, &self.lock_for(command)?)?;
             match evaluate(&snapshot) {
                 Err(Fault::Missing(_)) if snapshot.is_outdated() => attempts += 1,
-                result => break result,
+                result => break result.map(Some),
             }
         };
         result.map_err(|fault| if was_adopting || self.is_adopting() { fault } else { self.as_corruption(fault) })

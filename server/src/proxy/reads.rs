@@ -36,7 +36,7 @@ pub fn uses_local_clock(replica: &Replica, is_stale: bool) -> bool {
     is_stale || replica.lacks_disk_space()
 }
 
-/// Runs `read` at the current time. `None`, from `read` or from this function, means that a key's expiry is in doubt.
+/// Runs `read` at the current time. `None`, from `read` or from this function, means that only the log can answer.
 /// `settled_ms` is an ordered time that the log had reached before the read was issued.
 pub fn read_at_current_time<T>(
     replica: &Replica,

@@ -1,10 +1,12 @@
 //! Checks that what a command's description says is true of its evaluation.
 
 use super::{read, transaction};
+use crate::command::collection::Indexes;
 use crate::command::keyspace::Property;
+use crate::command::list::ListOperation;
 use crate::command::{
-    Access, Action, Command, Effect, Footprint, KeyspaceCommand, MAX_REPLY_LEN, MAX_WRITTEN_LEN, Order, Outcome, Put,
-    PutMode, Range, Reply, Size, Stored, StringCommand, View, Walk, evaluate, max_record_value_len,
+    Access, Action, Command, Effect, Footprint, KeyspaceCommand, ListCommand, MAX_REPLY_LEN, MAX_WRITTEN_LEN, Order,
+    Outcome, Put, PutMode, Range, Reply, Size, Stored, StringCommand, View, Walk, evaluate, max_record_value_len,
 };
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf, Space, ValueType};
@@ -162,4 +164,20 @@ fn estimate_counts_returned_values_and_growth() {
     assert_eq!(estimate(&copy.into()), [0, 0, 4, 4]);
     let all = transaction(vec![many, swap, write_at(1 << 20), write_at(u64::MAX)]);
     assert_eq!(estimate(&all), [4, 5, MAX_WRITTEN_LEN, MAX_WRITTEN_LEN]);
+}
+
+#[test]
+fn estimate_of_a_collection_follows_the_elements_visited() {
+    let estimate = |command: Command| {
+        let it = command.estimate(&|_| Size { value_len: 256, elements: 1_000_000, data_len: 10_000_000 });
+        (it.reply_bytes, it.rewritten_bytes, it.work > 1_000_000)
+    };
+    let list = |operation| ListCommand::One { key: "k".into(), operation }.into();
+    assert_eq!(estimate(list(ListOperation::Range(Indexes { start: -5, stop: -1 }))), (50, 0, false));
+    assert_eq!(estimate(list(ListOperation::Range(Indexes::ALL))), (10_000_000, 0, true));
+    assert_eq!(estimate(list(ListOperation::Remove { element: "e".into(), count: 1 })), (0, 0, true));
+    let rename = KeyspaceCommand::Rename { source: "k".into(), destination: "l".into(), replace: true };
+    assert_eq!(estimate(rename.into()), (0, 256, false));
+    let copy = KeyspaceCommand::Copy { source: "k".into(), destination: "l".into(), database: None, replace: true };
+    assert_eq!(estimate(copy.into()), (0, 10_000_000, true));
 }

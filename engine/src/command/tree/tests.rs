@@ -1,1 +1,242 @@
-//! Tests of the tree.
+//! Tests of the tree: its records after random histories, and the records that single commands read and write.
+
+use super::{Head, max_record_value_len};
+use crate::command::collection::Indexes;
+use crate::command::hash::{HashOperation, Parts};
+use crate::command::list::{ListOperation, Side};
+use crate::command::{
+    Command, Context, Effect, HashCommand, KeyspaceCommand, ListCommand, Order, Range, Reply, Stored, View, Walk,
+    evaluate,
+};
+use crate::error::Fault;
+use crate::key::{Key, KeyBuf, Space, ValueType};
+use crate::position::Revision;
+use crate::testing::model::read_all;
+use crate::testing::state::MapState;
+use crate::testing::strategies::history;
+use bytes::Bytes;
+use proptest::prelude::{any, proptest};
+use proptest::sample::Index;
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+
+const MAX_VALUE_LEN: usize = 1 << 20;
+
+/// A view that records which keys are read.
+struct Recorded<'a>(&'a MapState, RefCell<BTreeSet<KeyBuf>>);
+
+impl View for Recorded<'_> {
+    fn stored(&self, key: Key<'_>) -> Result<Option<Stored<'_>>, Fault> {
+        self.1.borrow_mut().insert(key.to_buf());
+        self.0.stored(key)
+    }
+
+    fn walk(&self, _: Space, _: &Range, _: Order, _: &mut dyn FnMut(&[u8], Stored<'_>) -> Walk) -> Result<(), Fault> {
+        unreachable!()
+    }
+
+    fn scan(&self, _: Space, _: u64, _: usize, _: &mut dyn FnMut(&[u8], Stored<'_>)) -> Result<u64, Fault> {
+        unreachable!()
+    }
+
+    fn count(&self, _: Space) -> Result<u64, Fault> {
+        unreachable!()
+    }
+}
+
+/// A state with nodes of the real size.
+#[derive(Default)]
+struct Session {
+    state: MapState,
+    revision: u64,
+}
+
+/// A command's reply, and the records and bytes that it took.
+#[derive(Debug)]
+struct Run {
+    reply: Reply,
+    read: usize,
+    changed: usize,
+    written_len: usize,
+}
+
+impl Session {
+    fn context(&self) -> Context {
+        Context { revision: Revision::from_raw(self.revision), now_ms: 0, max_value_len: MAX_VALUE_LEN }
+    }
+
+    fn run(&mut self, command: impl Into<Command>) -> Run {
+        self.revision += 1;
+        let (view, context) = (Recorded(&self.state, RefCell::default()), self.context());
+        let outcome = evaluate(&command.into(), &view, context).unwrap();
+        let (read, changed, mut written_len) = (view.1.into_inner().len(), outcome.effects.len(), 0);
+        for effect in outcome.effects {
+            if let Effect::Put { value, .. } = &effect {
+                assert!(value.len() <= max_record_value_len(MAX_VALUE_LEN));
+                written_len += value.len();
+            }
+            self.state.apply(effect, context);
+        }
+        Run { reply: outcome.reply, read, changed, written_len }
+    }
+}
+
+fn list(operation: ListOperation) -> Command {
+    ListCommand::One { key: "list".into(), operation }.into()
+}
+
+fn push(side: Side, elements: impl IntoIterator<Item = Bytes>) -> Command {
+    list(ListOperation::Push { side, elements: elements.into_iter().collect(), only_if_exists: false })
+}
+
+fn hash(operation: HashOperation) -> Command {
+    HashCommand { key: "hash".into(), operation }.into()
+}
+
+fn set(fields: impl IntoIterator<Item = Bytes>, value: &Bytes) -> Command {
+    hash(HashOperation::Set { entries: fields.into_iter().map(|field| (field, value.clone())).collect(), counts: true })
+}
+
+fn elements(numbers: std::ops::Range<u32>) -> impl Iterator<Item = Bytes> {
+    numbers.map(|number| format!("{number:030}").into())
+}
+
+#[test]
+fn point_operations_touch_one_path() {
+    let (mut session, value) = (Session::default(), Bytes::from("value"));
+    session.run(push(Side::Right, elements(0..20_000)));
+    session.run(set(elements(0..20_000), &value));
+    for (field, index) in elements(19_950..20_050).zip((0..20_000).step_by(200)) {
+        for command in [
+            set([field.clone()], &value),
+            hash(HashOperation::Get { field: field.clone() }),
+            hash(HashOperation::Delete { fields: vec![field.clone()] }),
+            push(Side::Left, [field.clone()]),
+            list(ListOperation::Pop { side: Side::Right, count: None }),
+            list(ListOperation::Set { index: Some(index), element: field.clone() }),
+        ] {
+            let run = session.run(command);
+            assert!((3..=4).contains(&run.read) && run.changed <= 6 && run.written_len <= 5 << 10, "{run:?}");
+        }
+    }
+    let run = session.run(KeyspaceCommand::Rename { source: "hash".into(), destination: "list".into(), replace: true });
+    assert_eq!((run.read, run.changed), (1, 3));
+    let run = session.run(KeyspaceCommand::Delete { keys: vec!["list".into()] });
+    assert_eq!((run.read, run.changed), (1, 1));
+}
+
+#[test]
+fn pushes_fill_leaves_and_pops_leave_no_record() {
+    for side in [Side::Left, Side::Right] {
+        let mut session = Session::default();
+        elements(0..3000).for_each(|element| drop(session.run(push(side, [element]))));
+        let stored: usize = session.state.entries().values().map(|record| record.value.len()).sum();
+        assert!(stored < 3000 * 37, "{stored} bytes");
+        (0..300).for_each(|_| drop(session.run(list(ListOperation::Pop { side: Side::Left, count: Some(10) }))));
+        assert_eq!(session.state, MapState::new());
+    }
+}
+
+#[test]
+fn large_elements_are_not_rewritten_by_their_neighbors() {
+    let (mut session, large) = (Session::default(), Bytes::from(vec![1; MAX_VALUE_LEN]));
+    assert_eq!(session.run(push(Side::Left, [large.clone(), large.clone()])).reply, Reply::Integer(2));
+    assert_eq!(session.run(set(elements(0..2), &large)).reply, Reply::Integer(2));
+    for small in elements(2..40) {
+        let between = ListOperation::Insert { side: Side::Right, pivot: large.clone(), element: small.clone() };
+        let delete = HashOperation::Delete { fields: vec![small.clone()] };
+        for command in [push(Side::Left, [small.clone()]), list(between), set([small.clone()], &small), hash(delete)] {
+            let run = session.run(command);
+            assert!((1..8 << 10).contains(&run.written_len), "{run:?}");
+        }
+    }
+}
+
+#[test]
+fn oversized_elements_fail_without_effect() {
+    let (mut session, long) = (Session::default(), |len| Bytes::from(vec![1; len]));
+    for command in [push(Side::Left, [long(1), long(2 * MAX_VALUE_LEN)]), set([long(MAX_VALUE_LEN / 2)], &long(1))] {
+        let run = session.run(command);
+        assert!(run.reply.is_failure() && run.changed == 0, "{run:?}");
+    }
+    assert_eq!(session.run(set([long(MAX_VALUE_LEN / 4)], &long(1))).reply, Reply::Integer(1));
+}
+
+#[test]
+fn outdated_or_absent_node_is_reported() {
+    let mut session = Session::default();
+    session.run(set(elements(0..500), &"old".into()));
+    let before = session.state.entries().clone();
+    session.run(set(elements(0..500), &"new".into()));
+    for (key, record) in before.into_iter().filter(|(key, _)| key.space == Space::NODES) {
+        let [mut outdated, mut absent] = [(); 2].map(|()| session.state.entries().clone());
+        outdated.insert(key.clone(), record);
+        absent.remove(&key);
+        for state in [outdated, absent].map(MapState::from) {
+            let result = evaluate(&hash(HashOperation::GetAll(Parts::Values)), &state, session.context());
+            assert!(matches!(&result, Err(Fault::Missing(keys)) if keys[..] == [key.clone()]), "{result:?}");
+        }
+    }
+}
+
+#[test]
+#[ignore = "builds collections of a million elements"]
+fn a_million_small_elements_are_within_the_limits() {
+    let (mut session, value) = (Session::default(), Bytes::from("0123456789"));
+    for start in (0..1_000_000).step_by(50_000) {
+        session.run(push(Side::Right, elements(start..start + 50_000)));
+        session.run(set(elements(start..start + 50_000), &value));
+    }
+    for (key, value_type, len) in [("list", ValueType::List, 1_000_000), ("hash", ValueType::Hash, 2_000_000)] {
+        let reply = session.run(read_all(key.into(), value_type)).reply;
+        assert!(matches!(&reply, Reply::Sequence(all) if all.elements() == len), "{key}");
+        let copy =
+            KeyspaceCommand::Copy { source: key.into(), destination: "to".into(), database: None, replace: true };
+        assert_eq!(session.run(copy).reply, Reply::Integer(1));
+    }
+    session.run(list(ListOperation::Trim(Indexes { start: -1, stop: -1 })));
+    assert_eq!(session.run(list(ListOperation::Length)).reply, Reply::Integer(1));
+}
+
+proptest! {
+    /// T4, and that no command leaks a node of a tree that still has its head.
+    #[test]
+    fn every_node_is_reachable_or_has_an_orphaned_anchor(steps in history(1..=60)) {
+        let mut state = MapState::new();
+        steps.iter().for_each(|step| drop(state.execute(&step.command, step.context)));
+        let (view, mut owned) = (Recorded(&state, RefCell::default()), BTreeSet::new());
+        for key in state.entries().keys() {
+            let stored = state.stored(key.as_key()).unwrap().unwrap();
+            let Some(tree) = Head::of(stored).and_then(|head| head.tree) else { continue };
+            assert!(owned.insert(tree.anchor().to_buf()), "two heads name {tree:?}");
+            assert_eq!(state.stored(tree.anchor()).unwrap().unwrap().value, [&[key.space.get()], &key.name[..]].concat());
+            let (source, destination) = (key.name.clone(), "copy".into());
+            let copy = KeyspaceCommand::Copy { source, destination, database: None, replace: true };
+            evaluate(&Command::new(key.space, copy), &view, Session::default().context()).unwrap();
+        }
+        for node in state.entries().keys().filter(|key| key.space == Space::NODES) {
+            let anchor = KeyBuf::new(Space::ANCHORS, node.name.slice(..12));
+            assert!(state.entries().contains_key(&anchor), "{node:?} has no anchor");
+            assert_eq!(view.1.borrow().contains(node), owned.contains(&anchor), "{node:?}");
+        }
+    }
+
+    /// Records may come from a forged backup, so even valid checksums prove nothing.
+    #[test]
+    fn malformed_records_cause_no_panic(steps in history(20..=40), changes in any::<[(Index, Index, u8); 8]>()) {
+        let mut state = MapState::new();
+        steps.iter().for_each(|step| drop(state.execute(&step.command, step.context)));
+        for (record, offset, byte) in changes {
+            let mut records = state.entries().clone();
+            let mut values: Vec<_> = records.values_mut().map(|it| &mut it.value).filter(|it| !it.is_empty()).collect();
+            if !values.is_empty() {
+                let value = record.get_mut(&mut values);
+                let mut bytes = value.to_vec();
+                *offset.get_mut(&mut bytes) = byte;
+                **value = bytes.into();
+            }
+            let forged = MapState::from(records);
+            steps.iter().for_each(|step| drop(evaluate(&step.command, &forged, step.context)));
+        }
+    }
+}

@@ -1,7 +1,9 @@
 //! Commands, maintenance and pins on several threads.
 
 use super::{context, options, put};
-use crate::command::{Command, DatabaseCommand, Range, RangeQuery, Reply};
+use crate::command::collection::Indexes;
+use crate::command::list::{ListOperation, Side};
+use crate::command::{Command, DatabaseCommand, Item, ListCommand, Range, RangeQuery, ReadTime, Reply};
 use crate::engine::Engine;
 use crate::env::Environment;
 use crate::position::Instance;
@@ -81,4 +83,35 @@ fn value_len_times_out_on_locked_segment() {
         .read(b"key".into(), 0, |_| [engine.size_of(b"key".into()).value_len, engine.size_of(b"key".into()).value_len])
         .unwrap();
     assert_eq!((lengths, engine.size_of(b"key".into()).value_len), ([options().max_value_len as usize; 2], 5));
+}
+
+/// Each list has nodes in every segment, so holding one segment's lock while waiting for another would deadlock.
+#[test]
+fn concurrent_commands_on_trees_see_whole_states() {
+    const LEN: u8 = 200;
+    let folder = tempfile::tempdir().unwrap();
+    let (engine, _) = Engine::open(Environment::real(), &folder.path().join("data"), options()).unwrap();
+    let run = |key: &'static str, first: u64| {
+        let on_list = |operation| Command::from(ListCommand::One { key: key.into(), operation });
+        let elements = (0..LEN).map(|number| vec![number; 8].into()).collect();
+        let fill = on_list(ListOperation::Push { side: Side::Right, elements, only_if_exists: false });
+        engine.execute(&fill, context(first)).unwrap();
+        let rotate =
+            ListCommand::Move { source: key.into(), from: Side::Left, destination: key.into(), to: Side::Right };
+        let write = |number| drop(engine.execute(&rotate.clone().into(), context(first + number)).unwrap());
+        let read = || {
+            let reply = engine.read_local(&on_list(ListOperation::Range(Indexes::ALL)), ReadTime::at(0)).unwrap();
+            let Some(Reply::Sequence(all)) = reply else { return reply.is_some() };
+            let Some(Item::Bytes(&[start, ..])) = all.items().next() else { panic!("{all:?}") };
+            let expected: Vec<_> = (start..LEN).chain(0..start).map(|number| [number; 8]).collect();
+            assert!(all.items().eq(expected.iter().map(|it| Item::Bytes(it))), "{all:?}");
+            true
+        };
+        meanwhile(|| (1..3000).for_each(write), || _ = read());
+        assert!(read(), "nothing overtakes this read");
+    };
+    std::thread::scope(|scope| {
+        scope.spawn(|| run("one", 1));
+        run("other", 10_000);
+    });
 }

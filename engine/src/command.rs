@@ -22,6 +22,7 @@ pub mod hash;
 pub mod keyspace;
 pub mod list;
 pub mod set;
+pub mod sorted_set;
 pub mod string;
 mod transaction;
 
@@ -29,6 +30,7 @@ mod transaction;
 mod budget;
 pub mod collection;
 mod description;
+mod double;
 mod evaluation;
 mod float;
 mod local_read;
@@ -51,6 +53,7 @@ pub use bitmap::BitmapCommand;
 pub use budget::{Limit, MAX_EFFECTS, MAX_REPLY_LEN, MAX_WORK, MAX_WRITTEN_LEN};
 pub use database::DatabaseCommand;
 pub use description::{Access, Description, Estimate, Footprint, Keys, Size, Usage};
+pub use double::Double;
 pub use evaluation::{Context, Effect, Effects, Outcome, evaluate};
 pub use float::Float;
 pub use hash::HashCommand;
@@ -66,6 +69,7 @@ pub use reply::{CommandError, Corruption, Entry, Reply, Versioned};
 pub use sequence::{Form, Item, Sequence};
 pub use set::SetCommand;
 pub use shared::{bytes as shared_bytes, share};
+pub use sorted_set::SortedSetCommand;
 pub use string::{Put, PutMode, StringCommand};
 pub use transaction::{Precondition, Transaction};
 pub use tree::{Head, TreeId, max_record_value_len};
@@ -117,6 +121,8 @@ pub enum Action {
     List(ListCommand),
     /// A command on sets.
     Set(SetCommand),
+    /// A command on sorted sets.
+    SortedSet(SortedSetCommand),
 }
 
 /// A transaction is described and evaluated through its parts, so here it stands for a nested one.
@@ -133,6 +139,7 @@ impl Action {
             Action::Hash(command) => command.describe(),
             Action::List(command) => command.describe(),
             Action::Set(command) => command.describe(),
+            Action::SortedSet(command) => command.describe(),
         }
     }
 
@@ -147,6 +154,7 @@ impl Action {
             Action::Hash(command) => command.evaluate(cx),
             Action::List(command) => command.evaluate(cx),
             Action::Set(command) => command.evaluate(cx),
+            Action::SortedSet(command) => command.evaluate(cx),
         }
     }
 }

@@ -92,6 +92,11 @@ pub(super) fn reply_with(cx: &mut Evaluation<'_>, element: &[u8]) -> Evaluated {
     Ok(Reply::Bytes(Bytes::copy_from_slice(element)))
 }
 
+/// Pays for sorting `len` elements with `data_len` bytes in all, which form at most `runs` ascending runs.
+pub(super) fn pay_for_sort(cx: &mut Evaluation<'_>, len: usize, data_len: usize, runs: usize) -> Evaluated<()> {
+    cx.spend(Limit::Work, (12 * len + data_len / 8) as u64 * u64::from(runs.next_power_of_two().ilog2()))
+}
+
 /// Visits all entries in ascending order, or if the collection is small, in the order of `sort_key`.
 pub(super) fn walk_as_redis<K: Ord>(
     cx: &mut Evaluation<'_>,

@@ -104,15 +104,19 @@ impl fmt::Display for Float {
         }
         // The product has at most 64 + 57 bits, so a shift by 127 gives zero, as any longer one would.
         let scaled = u128::from(self.significand) * SCALE;
-        let shift = self.exponent().unsigned_abs().min(127);
-        // Adding just under a half, or a half if the quotient is odd, rounds ties to even.
-        let rounded = (scaled + (1 << (shift - 1)) - 1 + (scaled >> shift & 1)) >> shift;
+        let rounded = shift_rounding(scaled, self.exponent().unsigned_abs().min(127));
         if rounded == 0 {
             return formatter.write_str("0");
         }
         let text = format!("{sign}{}.{:017}", rounded / SCALE, rounded % SCALE);
         formatter.write_str(text.trim_end_matches('0').trim_end_matches('.'))
     }
+}
+
+/// Returns `number >> shift`, rounded to the nearest integer. The shift must not be 0.
+pub(super) fn shift_rounding(number: u128, shift: u32) -> u128 {
+    // Adding just under a half, or a half if the quotient is odd, rounds ties to even.
+    (number + (1 << (shift - 1)) - 1 + (number >> shift & 1)) >> shift
 }
 
 /// Writes all decimal digits of `significand << shift`.
@@ -137,19 +141,19 @@ fn write_shifted(formatter: &mut fmt::Formatter<'_>, significand: u64, shift: u3
 
 /// The parts of a number's text. `rustc_apfloat` checks the digits, but its exponents differ from those of C's
 /// `strtold`: it accepts `1e` and refuses `0x1`.
-struct Literal<'a> {
-    is_negative: bool,
-    is_hexadecimal: bool,
+pub(super) struct Literal<'a> {
+    pub(super) is_negative: bool,
+    pub(super) is_hexadecimal: bool,
     /// Everything between the sign and the exponent.
-    digits: &'a str,
-    exponent: Option<i32>,
+    pub(super) digits: &'a str,
+    pub(super) exponent: Option<i32>,
 }
 
 impl Literal<'_> {
     /// Larger exponents are reduced to this one, which no digits bring back into range: 4 * 5,119 + 16,446 is less.
     const MAX_EXPONENT: u32 = 40_000;
 
-    fn split(text: &[u8]) -> Option<Literal<'_>> {
+    pub(super) fn split(text: &[u8]) -> Option<Literal<'_>> {
         if text.len() > Float::MAX_TEXT_LEN {
             return None;
         }

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use std::ops::Range;
 
 /// Searching a set for one member costs about as much as passing this many.
-const ENTRIES_PER_SEARCH: u64 = 16;
+pub(super) const ENTRIES_PER_SEARCH: u64 = 16;
 
 /// A command on sets. A missing key is an empty set, and a key of another type is an error.
 #[allow(missing_docs, reason = "each variant describes its fields")]

@@ -13,6 +13,7 @@ mod keyspace;
 mod list;
 mod matching;
 mod set;
+mod sorted_set;
 mod string;
 mod transaction;
 
@@ -78,6 +79,7 @@ impl Model {
             Action::Hash(command) => execution.hash(command),
             Action::List(command) => execution.lists(command),
             Action::Set(command) => execution.sets(command),
+            Action::SortedSet(command) => execution.sorted_sets(command),
         };
         result.unwrap_or_else(Reply::Failed)
     }
@@ -106,7 +108,7 @@ impl Model {
 /// Returns the read whose reply shows everything that a key of this type holds.
 pub fn read_all(key: Bytes, value_type: ValueType) -> Action {
     match value_type {
-        ValueType::SortedSet => StringCommand::Read { key }.into(),
+        ValueType::SortedSet => sorted_set::read_all(key).into(),
         ValueType::String => StringCommand::Read { key }.into(),
         ValueType::Hash => HashCommand { key, operation: HashOperation::GetAll(Parts::Both) }.into(),
         ValueType::List => ListCommand::One { key, operation: ListOperation::Range(Indexes::ALL) }.into(),
@@ -160,6 +162,7 @@ fn names(command: &Command) -> Vec<&Bytes> {
         Action::Hash(command) => vec![&command.key],
         Action::List(command) => list::names(command),
         Action::Set(command) => set::names(command),
+        Action::SortedSet(command) => sorted_set::names(command),
     }
 }
 

@@ -69,7 +69,9 @@ impl Argument {
             Content::Alternatives(_) => "oneof",
             Content::Value(name @ ("key" | "pattern")) => name,
             Content::Value("destination" | "destkey" | "key1" | "key2" | "newkey" | "source") => "key",
-            Content::Value("float" | "timeout") => "double",
+            Content::Value(
+                "float" | "height" | "latitude" | "longitude" | "radius" | "score" | "timeout" | "weight" | "width",
+            ) => "double",
             Content::Value("unix-time-seconds" | "unix-time-milliseconds") => "unix-time",
             Content::Value(
                 "bit" | "bits" | "count" | "cursor" | "decrement" | "end" | "id" | "increment" | "index" | "length"

@@ -23,6 +23,7 @@ mod tests;
 pub use frame::Frame;
 
 use bytes::BytesMut;
+use skink_engine::command::Double;
 use std::fmt::{self, Write};
 
 /// The version of the protocol that a connection speaks; `HELLO` changes it.
@@ -152,16 +153,10 @@ impl<'a> ReplyWriter<'a> {
 
     /// Writes a floating-point number.
     pub fn double(&mut self, number: f64) {
-        let text = if number.is_nan() {
-            "nan".to_string()
-        } else if number.is_infinite() {
-            if number > 0.0 { "inf" } else { "-inf" }.to_string()
-        } else {
-            number.to_string()
-        };
+        let text = Double(number).text();
         match self.version {
-            ProtocolVersion::Resp2 => self.bulk(text.as_bytes()),
-            ProtocolVersion::Resp3 => self.line(b',', text),
+            ProtocolVersion::Resp2 => self.bulk(&text),
+            ProtocolVersion::Resp3 => [b",", &text[..], b"\r\n"].iter().for_each(|it| self.out.extend_from_slice(it)),
         }
     }
 

@@ -54,7 +54,7 @@ fn seen_by_resp2(frame: &Frame) -> resp2::types::BytesFrame {
         Frame::Bulk(bytes) => Seen::BulkString(bytes.clone()),
         Frame::Null | Frame::NullArray => Seen::Null,
         Frame::Boolean(value) => Seen::Integer(i64::from(*value)),
-        Frame::Double(number) => Seen::BulkString(text(&number.to_string())),
+        Frame::Double(number) => Seen::BulkString(skink_engine::command::Double(*number).text().to_vec().into()),
         Frame::Sequence(_) => unreachable!("the comparison with Redis covers sequences"),
         Frame::Array(elements) | Frame::Set(elements) => Seen::Array(elements.iter().map(seen_by_resp2).collect()),
         Frame::Map(pairs) => {

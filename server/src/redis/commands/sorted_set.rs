@@ -1,0 +1,339 @@
+//! Commands on sorted sets, such as `ZADD`, `ZRANGE` and `ZUNIONSTORE`.
+
+use super::{CHANGE, FAST_CHANGE, FAST_READ, FAST_WRITE, READ, WRITE, block, execute};
+use crate::redis::RequestError;
+use crate::redis::arguments::{ArgumentReader, integer};
+use crate::redis::error::invalid;
+use crate::redis::key_specs::KeySpec;
+use crate::redis::table::{CommandSpec, Flags, Parsed, Parser};
+use bytes::Bytes;
+use skink_engine::command::Order::{self, Ascending, Descending};
+use skink_engine::command::collection::Indexes;
+use skink_engine::command::set::SetOperator::{self, Difference, Intersection, Union};
+use skink_engine::command::sorted_set::SortedSetOperation as Op;
+use skink_engine::command::sorted_set::{Aggregate, Edge, Output, Page, Rule, Selection, Updates};
+use skink_engine::command::{Double, SortedSetCommand};
+
+pub(super) const NOT_A_FLOAT: &str = "value is not a valid float";
+pub(super) const STORES_ONE: &[KeySpec] = &[KeySpec::writes(1, 1), KeySpec::reads(2, 2)];
+const READS_MANY: &[KeySpec] = &[KeySpec::reads(1, 1).counted()];
+const STORES_MANY: &[KeySpec] = &[KeySpec::writes(1, 1), KeySpec::reads(2, 2).counted()];
+const WAITS: Flags = FAST_CHANGE.and(Flags::BLOCKING);
+
+const fn row(usage: &'static str, arity: i32, flags: Flags, summary: &'static str, parser: Parser) -> CommandSpec {
+    CommandSpec::on_key(usage, arity, flags, "sorted-set", summary, parser)
+}
+
+pub(super) static COMMANDS: &[CommandSpec] = &[
+    row("zadd key [NX|XX] [GT|LT] [CH] [INCR] score member [score member ...]", -4, FAST_WRITE, "Sets scores.", |it| {
+        on_key(it, zadd)
+    }),
+    row("zincrby key float member", 4, FAST_WRITE, "Adds a number to a score.", |it| {
+        on_key(it, |it| increment(it, Rule::ALWAYS))
+    }),
+    row("zrem key member [member ...]", -3, FAST_CHANGE, "Removes members.", |it| {
+        on_key(it, |it| Ok(Op::Remove(it.all())))
+    }),
+    row("zremrangebyrank key start stop", 4, CHANGE, "Removes a range of ranks.", |it| on_range(it, By::Rank)),
+    row("zremrangebyscore key min max", 4, CHANGE, "Removes a range of scores.", |it| on_range(it, By::Score)),
+    row("zremrangebylex key min max", 4, CHANGE, "Removes a range of members.", |it| on_range(it, By::Member)),
+    row("zpopmin key [count]", -2, FAST_CHANGE, "Removes and returns the lowest members.", |it| pop(it, Ascending)),
+    row("zpopmax key [count]", -2, FAST_CHANGE, "Removes and returns the highest members.", |it| pop(it, Descending)),
+    row("zmpop numkeys key [key ...] <MIN|MAX> [COUNT count]", -4, CHANGE, "Pops from one of several keys.", |it| {
+        execute(pop_first(it)?)
+    })
+    .with_keys(&[KeySpec::writes(1, 1).counted()]),
+    row("bzpopmin key [key ...] timeout", -3, WAITS, "Like ZPOPMIN, but waits.", |it| wait_and_pop(it, Ascending))
+        .with_keys(&[KeySpec::writes(1, -2)]),
+    row("bzpopmax key [key ...] timeout", -3, WAITS, "Like ZPOPMAX, but waits.", |it| wait_and_pop(it, Descending))
+        .with_keys(&[KeySpec::writes(1, -2)]),
+    row(
+        "bzmpop timeout numkeys key [key ...] <MIN|MAX> [COUNT count]",
+        -5,
+        CHANGE.and(Flags::BLOCKING),
+        "Like ZMPOP, but waits.",
+        |mut it| {
+            let timeout = it.timeout();
+            block(pop_first(it)?, timeout?)
+        },
+    )
+    .with_keys(&[KeySpec::writes(2, 2).counted()]),
+    row("zscore key member", 3, FAST_READ, "Returns a score.", |it| on_key(it, |mut it| it.required().map(Op::Score))),
+    row("zmscore key member [member ...]", -3, FAST_READ, "Returns scores.", |it| {
+        on_key(it, |it| Ok(Op::Scores(it.all())))
+    }),
+    row("zrank key member", 3, FAST_READ, "Returns a member's rank from the lowest.", |it| rank(it, Ascending)),
+    row("zrevrank key member", 3, FAST_READ, "Returns a member's rank from the highest.", |it| rank(it, Descending)),
+    row("zcard key", 2, FAST_READ, "Returns the number of members.", |it| on_key(it, |_| Ok(Op::Length))),
+    row("zcount key min max", 4, FAST_READ, "Counts a range of scores.", |it| on_range(it, By::Score)),
+    row("zlexcount key min max", 4, FAST_READ, "Counts a range of members.", |it| on_range(it, By::Member)),
+    row(
+        "zrange key min max [BYSCORE|BYLEX] [REV] [LIMIT offset count] [WITHSCORES]",
+        -4,
+        READ,
+        "Returns a range.",
+        |it| range(it, None),
+    ),
+    row(
+        "zrangestore destination source min max [BYSCORE|BYLEX] [REV] [LIMIT offset count]",
+        -5,
+        WRITE,
+        "Stores a range.",
+        |it| range(it, None),
+    )
+    .with_keys(STORES_ONE),
+    row("zrevrange key start stop [WITHSCORES]", -4, READ, "Like ZRANGE REV.", |it| {
+        range(it, Some((By::Rank, Descending)))
+    }),
+    row("zrangebyscore key min max [WITHSCORES] [LIMIT offset count]", -4, READ, "Like ZRANGE BYSCORE.", |it| {
+        range(it, Some((By::Score, Ascending)))
+    }),
+    row("zrevrangebyscore key max min [WITHSCORES] [LIMIT offset count]", -4, READ, "Like ZRANGE BYSCORE REV.", |it| {
+        range(it, Some((By::Score, Descending)))
+    }),
+    row("zrangebylex key min max [LIMIT offset count]", -4, READ, "Like ZRANGE BYLEX.", |it| {
+        range(it, Some((By::Member, Ascending)))
+    }),
+    row("zrevrangebylex key max min [LIMIT offset count]", -4, READ, "Like ZRANGE BYLEX REV.", |it| {
+        range(it, Some((By::Member, Descending)))
+    }),
+    row("zrandmember key [count [WITHSCORES]]", -2, READ, "Returns random members.", |it| {
+        on_key(it, |it| it.sample_with("WITHSCORES").map(|(sample, with_scores)| Op::Random { sample, with_scores }))
+    }),
+    row("zscan key cursor [MATCH pattern] [COUNT count]", -3, READ, "Iterates over the members.", |it| {
+        on_key(it, |it| it.member_scan().map(Op::Scan))
+    }),
+    row(
+        "zunion numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM|MIN|MAX>] [WITHSCORES]",
+        -3,
+        READ,
+        "Returns a union.",
+        |it| combine(it, Union),
+    )
+    .with_keys(READS_MANY),
+    row(
+        "zinter numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM|MIN|MAX>] [WITHSCORES]",
+        -3,
+        READ,
+        "Returns an intersection.",
+        |it| combine(it, Intersection),
+    )
+    .with_keys(READS_MANY),
+    row("zdiff numkeys key [key ...] [WITHSCORES]", -3, READ, "Returns a difference.", |it| combine(it, Difference))
+        .with_keys(READS_MANY),
+    row(
+        "zunionstore destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM|MIN|MAX>]",
+        -4,
+        WRITE,
+        "Stores a union.",
+        |it| combine(it, Union),
+    )
+    .with_keys(STORES_MANY),
+    row(
+        "zinterstore destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM|MIN|MAX>]",
+        -4,
+        WRITE,
+        "Stores an intersection.",
+        |it| combine(it, Intersection),
+    )
+    .with_keys(STORES_MANY),
+    row("zdiffstore destination numkeys key [key ...]", -4, WRITE, "Stores a difference.", |it| {
+        combine(it, Difference)
+    })
+    .with_keys(STORES_MANY),
+    row("zintercard numkeys key [key ...] [LIMIT count]", -3, READ, "Returns the size of an intersection.", zintercard)
+        .with_keys(READS_MANY),
+];
+
+impl ArgumentReader {
+    /// Takes a number, or fails with this text.
+    pub(super) fn double(&mut self, error: &'static str) -> Result<Double, RequestError> {
+        Double::parse(&self.required()?).ok_or(invalid(error))
+    }
+
+    /// Takes the next argument if it is this keyword and at least `values` more follow.
+    pub(super) fn take_option(&mut self, keyword: &str, values: usize) -> bool {
+        self.len() > values && self.take_keyword(keyword)
+    }
+
+    /// Takes any of these keywords in any order, and returns which were there.
+    pub(super) fn switches<const N: usize>(&mut self, keywords: [&str; N]) -> [bool; N] {
+        let mut found = [false; N];
+        while let Some(index) = keywords.iter().position(|keyword| self.take_keyword(keyword)) {
+            found[index] = true;
+        }
+        found
+    }
+
+    /// Takes the destination of a command that writes. Other commands output members.
+    fn output(&mut self) -> Result<Output, RequestError> {
+        if self.spec().flags.has(Flags::WRITE) { self.required().map(Output::Store) } else { Ok(Output::Members) }
+    }
+}
+
+pub(super) fn on_key(
+    mut reader: ArgumentReader,
+    parse: impl FnOnce(ArgumentReader) -> Result<Op, RequestError>,
+) -> Parsed {
+    execute(SortedSetCommand::One { key: reader.required()?, operation: parse(reader)? })
+}
+
+fn zadd(mut reader: ArgumentReader) -> Result<Op, RequestError> {
+    let [nx, xx, gt, lt, counts_changes, increments] = reader.switches(["NX", "XX", "GT", "LT", "CH", "INCR"]);
+    let updates = match (nx, gt, lt) {
+        _ if reader.len() == 0 || reader.len() % 2 == 1 => return Err(RequestError::Syntax),
+        (true, ..) if xx => return Err(invalid("XX and NX options at the same time are not compatible")),
+        (false, false, false) => Updates::Always,
+        (true, false, false) => Updates::Never,
+        (false, true, false) => Updates::IfGreater,
+        (false, false, true) => Updates::IfLess,
+        _ => return Err(invalid("GT, LT, and/or NX options at the same time are not compatible")),
+    };
+    let rule = Rule { adds: !xx, updates };
+    if increments {
+        return increment(reader, rule);
+    }
+    let entries = (0..reader.len() / 2).map(|_| Ok((reader.double(NOT_A_FLOAT)?, reader.required()?)));
+    entries.collect::<Result<_, _>>().map(|entries| Op::Add { entries, rule, counts_changes })
+}
+
+fn increment(mut reader: ArgumentReader, rule: Rule) -> Result<Op, RequestError> {
+    if reader.len() > 2 {
+        return Err(invalid("INCR option supports a single increment-element pair"));
+    }
+    Ok(Op::Increment { by: reader.double(NOT_A_FLOAT)?, member: reader.required()?, rule })
+}
+
+fn rank(reader: ArgumentReader, order: Order) -> Parsed {
+    on_key(reader, |mut reader| Ok(Op::Rank { member: reader.required()?, order }))
+}
+
+fn pop(reader: ArgumentReader, order: Order) -> Parsed {
+    on_key(reader, |mut reader| {
+        let count = (reader.len() == 1).then(|| reader.pop_count()).transpose()?;
+        reader.end().map(|()| Op::Pop { order, count })
+    })
+}
+
+fn pop_first(reader: ArgumentReader) -> Result<SortedSetCommand, RequestError> {
+    let (keys, order, count) = reader.multi_pop(&[("MIN", Ascending), ("MAX", Descending)])?;
+    Ok(SortedSetCommand::PopFirst { keys, order, count: Some(count) })
+}
+
+fn wait_and_pop(mut reader: ArgumentReader, order: Order) -> Parsed {
+    let keys = reader.take(reader.len() as u64 - 1)?;
+    block(SortedSetCommand::PopFirst { keys, order, count: None }, reader.timeout()?)
+}
+
+/// What the bounds of a range are.
+#[derive(Clone, Copy)]
+enum By {
+    Rank,
+    Score,
+    Member,
+}
+
+impl By {
+    fn selection(self, min: &Bytes, max: &Bytes) -> Result<Selection, RequestError> {
+        Ok(match self {
+            By::Rank => Selection::Indexes(Indexes { start: integer(min)?, stop: integer(max)? }),
+            By::Score => Selection::Scores([score_edge(min, false)?, score_edge(max, true)?]),
+            By::Member => Selection::Members(Box::new([member_edge(min, false)?, member_edge(max, true)?])),
+        })
+    }
+}
+
+fn edge<T>(value: T, bound: &[u8], is_upper: bool) -> Edge<T> {
+    if bound.starts_with(b"(") == is_upper { Edge::Before(value) } else { Edge::After(value) }
+}
+
+fn score_edge(bound: &[u8], is_upper: bool) -> Result<Edge<Double>, RequestError> {
+    let score = Double::parse_saturating(Double::lenient(bound.strip_prefix(b"(").unwrap_or(bound)));
+    score.map(|score| edge(score, bound, is_upper)).ok_or(invalid("min or max is not a float"))
+}
+
+fn member_edge(bound: &Bytes, is_upper: bool) -> Result<Edge<Bytes>, RequestError> {
+    match bound[..] {
+        [b'-'] => Ok(Edge::Start),
+        [b'+'] => Ok(Edge::End),
+        [b'(' | b'[', ..] => Ok(edge(bound.slice(1..), bound, is_upper)),
+        _ => Err(invalid("min or max not valid string range item")),
+    }
+}
+
+/// Parses a command that removes or counts a range.
+fn on_range(reader: ArgumentReader, by: By) -> Parsed {
+    let operation = if reader.spec().flags.has(Flags::WRITE) { Op::RemoveRange } else { Op::Count };
+    on_key(reader, |mut reader| by.selection(&reader.required()?, &reader.required()?).map(operation))
+}
+
+/// Parses a command that returns or stores a range. The names of the older ones imply two of the options.
+fn range(mut reader: ArgumentReader, implied: Option<(By, Order)>) -> Parsed {
+    const NO_LIMIT: &str = "syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX";
+    const NO_SCORES: &str = "syntax error, WITHSCORES not supported in combination with BYLEX";
+    let (mut output, key, from, to) = (reader.output()?, reader.required()?, reader.required()?, reader.required()?);
+    let ((mut by, mut order), mut offset, mut count) = (implied.unzip(), 0, -1);
+    while reader.len() > 0 {
+        if !matches!(output, Output::Store(_)) && reader.take_keyword("WITHSCORES") {
+            output = Output::WithScores;
+        } else if reader.take_option("LIMIT", 2) {
+            (offset, count) = (reader.integer()?, reader.integer()?);
+        } else if order.is_none() && reader.take_keyword("REV") {
+            order = Some(Descending);
+        } else if by.replace(reader.one_of(&[("BYSCORE", By::Score), ("BYLEX", By::Member)])?).is_some() {
+            return Err(RequestError::Syntax);
+        }
+    }
+    // A negative offset skips everything, and a negative count takes everything.
+    let (page, order) = (Page { offset: offset as u64, count: count as u64 }, order.unwrap_or(Ascending));
+    let (selection, page) = match by.unwrap_or(By::Rank) {
+        By::Rank if count != -1 => return Err(invalid(NO_LIMIT)),
+        By::Member if output == Output::WithScores => return Err(invalid(NO_SCORES)),
+        By::Rank => (By::Rank.selection(&from, &to)?, Page::ALL),
+        by if order == Descending => (by.selection(&to, &from)?, page),
+        by => (by.selection(&from, &to)?, page),
+    };
+    execute(SortedSetCommand::Range { key, selection, order, page, output })
+}
+
+/// Takes `numkeys key [key ...]`, and leaves the options to `parse`.
+fn on_sources(mut reader: ArgumentReader, parse: impl FnOnce(ArgumentReader, Vec<Bytes>) -> Parsed) -> Parsed {
+    let keys = match reader.integer()? {
+        ..1 => return Err(invalid(format!("at least 1 input key is needed for '{}' command", reader.spec().name))),
+        count => reader.take(count as u64)?,
+    };
+    parse(reader, keys.clone())
+        .or_else(|error| execute(SortedSetCommand::Reject { keys, accepts_sets: true, error: error.without_code() }))
+}
+
+fn combine(mut reader: ArgumentReader, operator: SetOperator) -> Parsed {
+    const AGGREGATES: &[(&str, Aggregate)] =
+        &[("SUM", Aggregate::Sum), ("MIN", Aggregate::Min), ("MAX", Aggregate::Max)];
+    let (mut output, mut weights, mut aggregate) = (reader.output()?, Vec::new(), Aggregate::Sum);
+    on_sources(reader, |mut reader, sources| {
+        while reader.len() > 0 {
+            if operator != Difference && reader.take_option("WEIGHTS", sources.len()) {
+                let each = sources.iter().map(|_| reader.double("weight value is not a float"));
+                weights = each.collect::<Result<_, _>>()?;
+            } else if operator != Difference && reader.take_keyword("AGGREGATE") {
+                aggregate = reader.one_of(AGGREGATES)?;
+            } else if !matches!(output, Output::Store(_)) && reader.take_keyword("WITHSCORES") {
+                output = Output::WithScores;
+            } else {
+                return Err(RequestError::Syntax);
+            }
+        }
+        execute(SortedSetCommand::Combine { operator, sources, weights, aggregate, output })
+    })
+}
+
+fn zintercard(reader: ArgumentReader) -> Parsed {
+    on_sources(reader, |mut reader, keys| {
+        let mut limit = 0;
+        while reader.take_keyword("LIMIT") {
+            limit = reader.at_least(0, "LIMIT can't be negative")?;
+        }
+        reader.end()?;
+        execute(SortedSetCommand::CountCommon { keys, limit: if limit == 0 { u64::MAX } else { limit } })
+    })
+}

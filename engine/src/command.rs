@@ -22,6 +22,7 @@ pub mod hash;
 pub mod keyspace;
 pub mod list;
 pub mod set;
+pub mod stream;
 pub mod string;
 mod transaction;
 
@@ -66,6 +67,7 @@ pub use reply::{CommandError, Corruption, Entry, Reply, Versioned};
 pub use sequence::{Form, Item, Sequence};
 pub use set::SetCommand;
 pub use shared::{bytes as shared_bytes, share};
+pub use stream::StreamCommand;
 pub use string::{Put, PutMode, StringCommand};
 pub use transaction::{Precondition, Transaction};
 pub use tree::{Head, TreeId, max_record_value_len};
@@ -117,6 +119,8 @@ pub enum Action {
     List(ListCommand),
     /// A command on sets.
     Set(SetCommand),
+    /// A command on streams.
+    Stream(StreamCommand),
 }
 
 /// A transaction is described and evaluated through its parts, so here it stands for a nested one.
@@ -133,6 +137,7 @@ impl Action {
             Action::Hash(command) => command.describe(),
             Action::List(command) => command.describe(),
             Action::Set(command) => command.describe(),
+            Action::Stream(command) => command.describe(),
         }
     }
 
@@ -147,6 +152,7 @@ impl Action {
             Action::Hash(command) => command.evaluate(cx),
             Action::List(command) => command.evaluate(cx),
             Action::Set(command) => command.evaluate(cx),
+            Action::Stream(command) => command.evaluate(cx),
         }
     }
 }

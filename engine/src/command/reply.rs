@@ -55,6 +55,8 @@ pub enum Reply {
     Set(Vec<Reply>),
     /// Keys and their values.
     Map(Vec<(Reply, Reply)>),
+    /// A map that RESP2 presents as an array of pairs, instead of a flat one.
+    PairMap(Vec<(Reply, Reply)>),
     /// An array, set or map of many simple elements.
     Sequence(Sequence),
     /// The command failed and had no effect.
@@ -122,7 +124,9 @@ impl Reply {
             Reply::Array(all) | Reply::Set(all) | Reply::Transaction(all) => {
                 all.iter().map(|it| it.weigh(overhead)).sum()
             }
-            Reply::Map(pairs) => pairs.iter().map(|(key, value)| key.weigh(overhead) + value.weigh(overhead)).sum(),
+            Reply::Map(pairs) | Reply::PairMap(pairs) => {
+                pairs.iter().map(|(key, value)| key.weigh(overhead) + value.weigh(overhead)).sum()
+            }
             Reply::Entries { entries, .. } => {
                 entries.iter().map(|entry| 2 * overhead + entry.key.len() + entry.version.value.len()).sum()
             }
@@ -240,6 +244,15 @@ pub enum CommandError {
     /// A transaction inside a transaction.
     #[error("transactions cannot be nested")]
     NestedTransaction,
+    /// A consumer group does not exist.
+    #[error("{0}")]
+    NoGroup(Box<str>),
+    /// A consumer group cannot be created again.
+    #[error("Consumer Group name already exists")]
+    GroupExists,
+    /// The stream for which a consumer waits has been deleted or replaced.
+    #[error("the stream key no longer exists")]
+    StreamGone,
 }
 
 impl CommandError {
@@ -251,6 +264,9 @@ impl CommandError {
             CommandError::KeyMissing => "NOTFOUND",
             CommandError::ConditionFailed { .. } => "CONDITIONFAILED",
             CommandError::ReplyLost => "UNCERTAIN",
+            CommandError::NoGroup(_) => "NOGROUP",
+            CommandError::GroupExists => "BUSYGROUP",
+            CommandError::StreamGone => "UNBLOCKED",
             _ => "ERR",
         }
     }

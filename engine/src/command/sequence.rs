@@ -26,6 +26,8 @@ pub enum Form {
 pub enum Item<'a> {
     /// No value.
     Null,
+    /// No array.
+    NullArray,
     /// A binary-safe string.
     Bytes(&'a [u8]),
     /// A number.
@@ -77,6 +79,7 @@ impl Sequence {
             Item::Integer(number) => (2, 8, &number.to_le_bytes()),
             Item::Double(number) => (3, 8, &number.to_le_bytes()),
             Item::Array(len) => (4, len, &[]),
+            Item::NullArray => (5, 0, &[]),
         };
         varint::put(&mut self.packed, (len as u64) << 3 | kind);
         self.packed.extend_from_slice(bytes);
@@ -109,7 +112,8 @@ impl Sequence {
                 1 => Item::Bytes(rest.split_off(..len)?),
                 2 => Item::Integer(i64::from_le_bytes(rest.split_off(..len)?.try_into().ok()?)),
                 3 => Item::Double(f64::from_le_bytes(rest.split_off(..len)?.try_into().ok()?)),
-                _ => Item::Array(len),
+                4 => Item::Array(len),
+                _ => Item::NullArray,
             })
         })
     }

@@ -78,6 +78,7 @@ impl Model {
             Action::Hash(command) => execution.hash(command),
             Action::List(command) => execution.lists(command),
             Action::Set(command) => execution.sets(command),
+            Action::Stream(_) => fail("not modeled"),
         };
         result.unwrap_or_else(Reply::Failed)
     }
@@ -160,6 +161,7 @@ fn names(command: &Command) -> Vec<&Bytes> {
         Action::Hash(command) => vec![&command.key],
         Action::List(command) => list::names(command),
         Action::Set(command) => set::names(command),
+        Action::Stream(_) => vec![],
     }
 }
 

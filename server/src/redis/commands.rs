@@ -9,6 +9,7 @@ mod keyspace;
 mod list;
 mod records;
 mod set;
+mod stream;
 mod string;
 pub(super) mod transaction;
 
@@ -30,6 +31,7 @@ pub(super) static FAMILIES: &[&[CommandSpec]] = &[
     hash::COMMANDS,
     list::COMMANDS,
     set::COMMANDS,
+    stream::COMMANDS,
     keyspace::COMMANDS,
     database::COMMANDS,
     records::COMMANDS,

@@ -60,6 +60,7 @@ fn plain(reply: Reply) -> Frame {
         Reply::Array(replies) | Reply::Transaction(replies) => Frame::Array(replies.into_iter().map(plain).collect()),
         Reply::Set(replies) => Frame::Set(replies.into_iter().map(plain).collect()),
         Reply::Map(pairs) => Frame::Map(pairs.into_iter().map(|(key, value)| (plain(key), plain(value))).collect()),
+        Reply::PairMap(pairs) => Frame::PairMap(pairs.into_iter().map(|(key, it)| (plain(key), plain(it))).collect()),
         // A truncated result would be mistaken for a complete one.
         Reply::Entries { entries, is_truncated: true } => {
             let (count, last) = (entries.len(), Literal(entries.last().map_or(&[], |entry| &entry.key)));

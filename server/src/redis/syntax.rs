@@ -130,7 +130,7 @@ fn sequence(tokens: &mut Peekable<impl Iterator<Item = &'static str>>) -> Vec<Ar
                     None => parts.push(Argument { is_optional: true, ..group }),
                 }
             }
-            _ if token.starts_with(|first: char| first.is_ascii_uppercase()) => {
+            _ if token.starts_with(|first: char| first.is_ascii_uppercase() || "=~*$".contains(first)) => {
                 parts.extend(keyword.replace(token).map(alone));
             }
             _ => parts.push(Argument { keyword: keyword.take(), ..Argument::new(Content::Value(token)) }),

@@ -28,6 +28,8 @@ pub enum Frame {
     Array(Vec<Frame>),
     /// A map of key-value pairs.
     Map(Vec<(Frame, Frame)>),
+    /// A map that is an array of pairs in RESP2, instead of a flat one.
+    PairMap(Vec<(Frame, Frame)>),
     /// An unordered set of replies.
     Set(Vec<Frame>),
     /// The elements of a collection.
@@ -69,7 +71,15 @@ impl Frame {
                 writer.array(elements.len());
                 elements.iter().for_each(|element| element.write(writer));
             }
-            Frame::Map(pairs) => {
+            Frame::PairMap(pairs) if writer.version == ProtocolVersion::Resp2 => {
+                writer.array(pairs.len());
+                for (key, value) in pairs {
+                    writer.array(2);
+                    key.write(writer);
+                    value.write(writer);
+                }
+            }
+            Frame::Map(pairs) | Frame::PairMap(pairs) => {
                 writer.map(pairs.len());
                 for (key, value) in pairs {
                     key.write(writer);
@@ -99,6 +109,7 @@ fn write_sequence(sequence: &Sequence, writer: &mut ReplyWriter<'_>) {
         }
         match item {
             Item::Null => writer.null(),
+            Item::NullArray => writer.null_array(),
             Item::Bytes(bytes) => writer.bulk(bytes),
             Item::Integer(number) => writer.integer(number),
             Item::Double(number) => writer.double(number),

@@ -23,6 +23,7 @@ pub mod keyspace;
 pub mod list;
 pub mod set;
 pub mod sorted_set;
+pub mod stream;
 pub mod string;
 mod transaction;
 
@@ -71,6 +72,7 @@ pub use sequence::{Form, Item, Sequence};
 pub use set::SetCommand;
 pub use shared::{bytes as shared_bytes, share};
 pub use sorted_set::SortedSetCommand;
+pub use stream::StreamCommand;
 pub use string::{Put, PutMode, StringCommand};
 pub use transaction::{Precondition, Transaction};
 pub use tree::{Head, TreeId, max_record_value_len};
@@ -124,6 +126,8 @@ pub enum Action {
     Set(SetCommand),
     /// A command on sorted sets.
     SortedSet(SortedSetCommand),
+    /// A command on streams.
+    Stream(StreamCommand),
 }
 
 /// A transaction is described and evaluated through its parts, so here it stands for a nested one.
@@ -141,6 +145,7 @@ impl Action {
             Action::List(command) => command.describe(),
             Action::Set(command) => command.describe(),
             Action::SortedSet(command) => command.describe(),
+            Action::Stream(command) => command.describe(),
         }
     }
 
@@ -156,6 +161,7 @@ impl Action {
             Action::List(command) => command.evaluate(cx),
             Action::Set(command) => command.evaluate(cx),
             Action::SortedSet(command) => command.evaluate(cx),
+            Action::Stream(command) => command.evaluate(cx),
         }
     }
 }

@@ -80,6 +80,7 @@ impl Model {
             Action::List(command) => execution.lists(command),
             Action::Set(command) => execution.sets(command),
             Action::SortedSet(command) => execution.sorted_sets(command),
+            Action::Stream(_) => fail("not modeled"),
         };
         result.unwrap_or_else(Reply::Failed)
     }
@@ -168,6 +169,7 @@ fn names(command: &Command) -> Vec<&Bytes> {
         Action::List(command) => list::names(command),
         Action::Set(command) => set::names(command),
         Action::SortedSet(command) => sorted_set::names(command),
+        Action::Stream(_) => vec![],
     }
 }
 

@@ -10,6 +10,7 @@ mod list;
 mod records;
 mod set;
 mod sorted_set;
+mod stream;
 mod string;
 pub(super) mod transaction;
 
@@ -32,6 +33,7 @@ pub(super) static FAMILIES: &[&[CommandSpec]] = &[
     list::COMMANDS,
     set::COMMANDS,
     sorted_set::COMMANDS,
+    stream::COMMANDS,
     keyspace::COMMANDS,
     database::COMMANDS,
     records::COMMANDS,

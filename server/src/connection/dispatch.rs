@@ -13,7 +13,7 @@ use crate::auth::needs::Needs;
 use crate::context::reconfigure;
 use crate::net::Port;
 use crate::observability::info;
-use crate::redis::{self, ClientFilter, ConnectionRequest, Flags, Hello, Request, RequestError, StatementReply};
+use crate::redis::{self, ClientFilter, ConnectionRequest, Flags, Hello, Request, RequestError, Shape, StatementReply};
 use crate::resp::{Arguments, Frame, ProtocolVersion, ReplyWriter};
 use crate::statement::{ShowTopic, Statement};
 use bytes::Bytes;

@@ -17,7 +17,7 @@ use crate::redis::{self, ClientFilter, ConnectionRequest, Flags, Hello, Request,
 use crate::resp::{Arguments, Frame, ProtocolVersion, ReplyWriter};
 use crate::statement::{ShowTopic, Statement};
 use bytes::Bytes;
-use skink_engine::command::{Access, Action, Command, DatabaseCommand};
+use skink_engine::command::{Access, Action, Command, CommandError, DatabaseCommand};
 use skink_engine::key::Space;
 use skink_replication::batch::WriteError;
 use std::fmt::Display;
@@ -43,6 +43,7 @@ impl Connection {
         self.pipeline.calls_mut().capture(&arguments);
         let is_queued = self.transaction.is_open() && !spec.flags.has(Flags::NOT_QUEUED);
         let queued_lens = is_queued.then(|| transaction::detach(&mut arguments));
+        let (longest, max) = (arguments.iter().map(Bytes::len).max().unwrap_or(0), self.context.server.max_value_len());
         let mut request = spec.parse(arguments);
         match &mut request {
             Ok(Request::Execute { command, .. }) => command.database = self.database().unwrap_or_default(),
@@ -62,6 +63,10 @@ impl Connection {
                     Ok(()) => self.pipeline.reply(|writer| writer.simple("QUEUED")),
                     Err(error) => self.reject(error),
                 }
+            }
+            // A tree has room for a slightly longer element, but no transaction or import could write it again.
+            Ok(Request::Execute { command, .. }) if longest > max && command.reaches_nodes() => {
+                self.pipeline.error(format_args!("ERR {}", CommandError::ValueTooLong { len: longest as u64, max }));
             }
             Ok(request) => {
                 audit::command(&self.context.server, || self.auth.actor(), spec, &request);

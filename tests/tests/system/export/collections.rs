@@ -42,6 +42,7 @@ fn every_type_round_trips() {
     ] {
         assert!(!source.wire().call(request).starts_with(b"-"));
     }
+    assert!(source.wire().call(&[b"RPUSH", b"k", &vec![0; longest.len() + 1]]).starts_with(b"-ERR the value"));
     let expected = contents(&source);
     // The second import replaces the keys of the first.
     for format in ["jsonl", "csv"] {

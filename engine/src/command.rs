@@ -19,6 +19,7 @@
 pub mod bitmap;
 pub mod database;
 pub mod keyspace;
+mod publish;
 pub mod string;
 mod transaction;
 
@@ -52,6 +53,7 @@ pub(crate) use local_read::read_local;
 pub use options::{Condition, Expiry, Unmet};
 pub use pattern::{Matcher, Pattern};
 pub use pending::PendingWrite;
+pub use publish::Publish;
 pub use range::{Order, Range, RangeQuery};
 pub use reply::{CommandError, Corruption, Entry, Reply, Versioned};
 pub use shared::{bytes as shared_bytes, share};
@@ -99,6 +101,8 @@ pub enum Action {
     String(StringCommand),
     /// A command on the bits of strings.
     Bitmap(BitmapCommand),
+    /// A message for subscribers.
+    Publish(Publish),
 }
 
 /// A transaction is described and evaluated through its parts, so here it stands for a nested one.
@@ -112,6 +116,7 @@ impl Action {
             Action::Keyspace(command) => command.describe(),
             Action::String(command) => command.describe(),
             Action::Bitmap(command) => command.describe(),
+            Action::Publish(command) => command.describe(),
         }
     }
 
@@ -123,6 +128,7 @@ impl Action {
             Action::Keyspace(command) => command.evaluate(cx),
             Action::String(command) => command.evaluate(cx),
             Action::Bitmap(command) => command.evaluate(cx),
+            Action::Publish(command) => command.evaluate(cx),
         }
     }
 }

@@ -39,6 +39,7 @@
 //! All other locks guard one list, path or counter, and none of the above is taken while one of them is held.
 
 mod open;
+mod outbox;
 mod restore;
 
 #[cfg(test)]
@@ -52,6 +53,7 @@ pub use crate::maintenance::{Compaction, CompactionStatus};
 pub use crate::pacing::debt::Gauges;
 pub use crate::store::{Among, Found, PinnedCut, Version};
 pub use open::Opened;
+pub use outbox::Published;
 pub use restore::{Interrupt, Lineage, RestoreError, RestoreInfo, RestoreOptions, RestoreSource, Rewrite};
 
 use crate::backup::Backups;
@@ -73,6 +75,8 @@ use crate::position::{Instance, LogPosition, Revision};
 use crate::segment::SegmentCut;
 use crate::store::{self, Store};
 use crate::wal::LogFiles;
+use outbox::Outbox;
+use parking_lot::Mutex;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -90,6 +94,7 @@ pub struct Engine {
     archive: Arc<Archive>,
     backups: Arc<Backups>,
     maintenance: Maintenance,
+    outbox: Mutex<Outbox>,
 }
 
 impl Engine {
@@ -134,7 +139,18 @@ impl Engine {
     /// [`Engine::note_ahead`] for an exception.
     #[inline]
     pub fn execute(&self, command: &Command, context: Context) -> Result<Reply, Fault> {
-        self.store.execute(command, context)
+        if command.messages().next().is_none() {
+            return self.store.execute(command, context);
+        }
+        self.store
+            .execute(command, context)
+            .inspect(|reply| self.outbox.lock().record(command, reply, context.revision))
+    }
+
+    /// Takes the messages that have been published up to `executed`. Every command up to there must have been executed
+    /// here, except for those up to `skipped`, whose effects may have come from another replica.
+    pub fn take_published(&self, executed: Instance, skipped: Instance) -> Published {
+        self.outbox.lock().release(executed, skipped)
     }
 
     /// Executes a read-only command locally, outside the replicated log. Returns `None` if it reads a version whose

@@ -72,7 +72,7 @@ use crate::types::wire::WireVersion;
 use bytes::Bytes;
 use skink_engine::command::{Command, KeyspaceCommand};
 use skink_engine::directory::manifest::Manifest;
-use skink_engine::engine::{CheckedIncoming, CheckpointInfo, Cut, Engine, Opened};
+use skink_engine::engine::{CheckedIncoming, CheckpointInfo, Cut, Engine, Opened, Published};
 use skink_engine::error::Fault;
 use skink_engine::key::KeyBuf;
 use skink_engine::position::Instance;
@@ -442,6 +442,7 @@ impl Node {
             PeerMessage::Users(users) => core.cx.peers.users.on_report(peer, users),
             PeerMessage::Overdue(members) => core.cx.peers.overdue.on_report(peer, members),
             PeerMessage::Addresses(addresses) => core.cx.peers.on_addresses(core.cx.id, peer, addresses),
+            PeerMessage::Note(bytes) => core.cx.emit(Output::Note(peer, bytes)),
             PeerMessage::Ping(sent) => core.cx.send(peer, PeerMessage::Pong(sent)),
             PeerMessage::Pong(sent) => core.cx.peers.link(peer).on_round_trip(time.saturating_sub(sent)),
             PeerMessage::Propose(headers) => core.ordering.enqueue(&mut core.cx, headers),
@@ -482,7 +483,7 @@ impl Node {
         match message {
             // Paxos messages are held together with their session.
             PeerMessage::Order(_) => false,
-            PeerMessage::Ping(_) | PeerMessage::Pong(_) => false,
+            PeerMessage::Ping(_) | PeerMessage::Pong(_) | PeerMessage::Note(_) => false,
             PeerMessage::Payload { .. } | PeerMessage::Status(..) | PeerMessage::Digest(_) => false,
             PeerMessage::Summary(_)
             | PeerMessage::Diverged(_)
@@ -578,6 +579,21 @@ impl Node {
             self.reads.add(batch);
             core.cx.wake();
         }
+    }
+
+    /// Takes the messages that have been published since the last call, as far as the log is executed in order.
+    pub fn take_published(&mut self) -> Published {
+        self.core.cx.engine.take_published(self.core.executed(), self.core.execution.skipped())
+    }
+
+    /// Returns a decided instance that is at least the read index of every read released so far.
+    pub fn horizon(&self) -> Instance {
+        self.core.execution.delivered().max(self.core.execution.skipped())
+    }
+
+    /// Sends a note to the server of a peer, if a session with it is open.
+    pub(crate) fn send_note(&mut self, peer: ReplicaId, bytes: Bytes) {
+        self.core.cx.send_on(Channel::Payload, peer, &PeerMessage::Note(bytes));
     }
 
     // ---- checkpoints and storage ----

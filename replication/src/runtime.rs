@@ -26,6 +26,7 @@ mod joining;
 mod leadership_transfer;
 mod log_preparation;
 mod members;
+mod notices;
 mod options;
 mod probe;
 mod recovery_tracker;
@@ -38,6 +39,7 @@ mod startup_connector;
 
 pub use crate::core::context::output::{BatchReply, CheckpointReply};
 pub use expiry_guard::ClockAhead;
+pub use notices::Notice;
 pub use options::{ClusterOptions, ReplicaOptions};
 pub(crate) use restored::is_unused_restore;
 
@@ -65,6 +67,7 @@ use job::{Queue, SHUTTING_DOWN};
 use joining::Joined;
 use leadership_transfer::LeadershipTransfer;
 use log_preparation::LogPreparation;
+use notices::Notices;
 use parking_lot::Mutex;
 use responder::SharedTransport;
 use skink_engine::backup::archive::{Extent, Mark};
@@ -167,6 +170,7 @@ pub(crate) struct Shared {
     expiry_guard: ExpiryGuard,
     room: Mutex<DiskSpaceCheck>,
     pulse: Pulse,
+    notices: Notices,
     leadership_transfer: LeadershipTransfer,
     clock: Arc<AgreedClock>,
     turns: Option<Arc<TimeSlices>>,
@@ -198,6 +202,7 @@ impl Shared {
             expiry_guard: ExpiryGuard::new(node.ordered_time()),
             room: Mutex::default(),
             pulse: Pulse::default(),
+            notices: Notices::default(),
             leadership_transfer: LeadershipTransfer::default(),
             clock,
             turns: node.time_slices(),

@@ -27,6 +27,7 @@ mod local;
 mod operation;
 mod output;
 mod pipeline;
+mod pubsub;
 mod router;
 mod sentinel;
 mod session;
@@ -43,6 +44,7 @@ use crate::net::Port;
 use crate::net::admission::Slot;
 use crate::net::socket::Socket;
 use crate::proxy::Proxy;
+use crate::pubsub::subscriptions::Subscriptions;
 use auth::Auth;
 use drain::{Drain, Stage};
 use input::{Input, InputBudget, OUT_OF_REQUEST_MEMORY};
@@ -104,6 +106,9 @@ pub(crate) struct Connection {
     /// What the running `EXEC` changes if it commits. No later request starts before that is known.
     uncommitted: Option<local::Changes>,
     watches: Watches,
+    subscriptions: Subscriptions,
+    /// Present while requests about subscriptions are being answered.
+    prepared: Option<pubsub::Prepared>,
     statements: PendingStatements,
     export: Lease<export::Snapshot>,
     backup: Lease<backup::Transfer>,
@@ -123,6 +128,8 @@ impl Connection {
             transaction: Transaction::default(),
             uncommitted: None,
             watches: Watches::default(),
+            subscriptions: context.server.broker.subscriptions(client.id()),
+            prepared: None,
             statements: PendingStatements::default(),
             export: Lease::default(),
             backup: Lease::default(),
@@ -210,6 +217,7 @@ impl Connection {
             protocol: self.pipeline.output().version(),
             database: self.session.database().unwrap_or_default(),
             stale_reads: self.session.stale_reads(),
+            subscriptions: self.subscriptions.counts(),
         };
         self.client.set_usage(usage, self.auth.user().map(|user| user.name()));
     }
@@ -224,10 +232,8 @@ impl Connection {
 
     /// Starts the next complete request. Returns `false` if there is none.
     fn start_next(&mut self) -> bool {
-        if let Some(changes) = self.uncommitted.take_if(|_| !self.pipeline.has_deferred())
-            && self.pipeline.has_answered_with_array()
-        {
-            self.apply(changes);
+        if let Some(changes) = self.uncommitted.take_if(|_| !self.pipeline.has_deferred()) {
+            if self.pipeline.has_answered_with_array() { self.apply(changes) } else { self.subscriptions.roll_back() }
         }
         if !self.auth.follow_users() {
             return false;
@@ -272,6 +278,10 @@ impl Connection {
         }
         if let Poll::Ready(finished) = polled {
             if let Some(result) = finished {
+                if let OperationResult::Prepared(_) = result {
+                    // A subscription's messages precede the confirmation of its end.
+                    self.deliver_messages(cx, usize::MAX)?;
+                }
                 let reply_start = self.pipeline.output().len();
                 self.pipeline.calls_mut().forget_time();
                 self.finish_operation(result);
@@ -289,6 +299,7 @@ impl Connection {
         if self.auth.poll_revoked(cx).is_ready() {
             return Poll::Ready(Err(io::ErrorKind::PermissionDenied.into()));
         }
+        progressed |= self.deliver_messages(cx, pubsub::MESSAGE_OUTPUT)?;
         self.pipeline.output_mut().shrink();
         if has_more {
             cx.waker().wake_by_ref();

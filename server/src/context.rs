@@ -12,6 +12,7 @@ use crate::net::admission::Admission;
 use crate::net::peer_tls::PeerTlsFiles;
 use crate::net::tls::{NotAfter, Tls};
 use crate::proxy::throttle::Throttle;
+use crate::pubsub::Broker;
 use crate::sentinel::Sentinel;
 use crate::util::log_limiter::LogLimiter;
 use parking_lot::Mutex;
@@ -44,6 +45,8 @@ pub struct ServerContext {
     pub clients: Arc<Clients>,
     /// The Sentinel port, if it is enabled.
     pub(crate) sentinel: Option<Arc<Sentinel>>,
+    /// Publish and subscribe.
+    pub(crate) broker: Arc<Broker>,
     /// Statistics of client requests.
     pub counters: Counters,
     /// The latest slow requests.

@@ -10,6 +10,7 @@
 //! | `context` | State shared by all threads, and `CONFIG SET` |
 //! | `sentinel` | The master that the Sentinel port names, its replies and its events |
 //! | `proxy`, `auth`, `config` | Batching of commands and reads; access control; settings |
+//! | `pubsub` | Subscriptions, and the messages on their way to subscribers |
 //! | `history` | The event history |
 //! | `activity` | What clients do: open connections, request counters and the slow log |
 //! | `net`, [`redis`] | Sockets, TLS and the connection limit; Redis commands |
@@ -25,6 +26,7 @@ mod history;
 mod net;
 mod observability;
 mod proxy;
+mod pubsub;
 pub mod redis;
 pub mod resp;
 mod sentinel;

@@ -28,7 +28,8 @@ mod tests;
 
 pub use categories::{CATEGORIES, categories_of, is_in_category};
 pub use commands::acl::AclRequest;
-pub use commands::clients::ClientFilter;
+pub use commands::clients::{ClientFilter, ClientType};
+pub use commands::pubsub::{PubSubRequest, Question, SubscriptionKind};
 pub use commands::transaction::transaction;
 pub use error::RequestError;
 pub(crate) use error::quote;

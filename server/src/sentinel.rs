@@ -11,12 +11,15 @@
 
 pub(crate) mod reply;
 pub(crate) mod request;
-pub(crate) mod subscriptions;
 pub(crate) mod topology;
 
 use crate::activity::clients::Clients;
 use crate::net::admission::Admission;
+use crate::pubsub::registry::{Limits, Registry};
+use crate::pubsub::subscriptions::Subscriptions;
 use parking_lot::Mutex;
+use skink_engine::command::Publish;
+use skink_engine::position::Instance;
 use skink_replication::batch::{Refusal, WriteError};
 use skink_replication::runtime::Replica;
 use skink_replication::types::address::Endpoint;
@@ -24,21 +27,14 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use tokio::sync::{Notify, broadcast};
+use tokio::sync::Notify;
 use topology::Topology;
 
 /// Interval at which the replica's status is checked for changes. It equals the replica's tick.
 const CHECK_INTERVAL: Duration = Duration::from_millis(10);
-/// Events that a connection may fall behind by before it is closed.
-const MAX_PENDING_EVENTS: usize = 64;
+/// Redis Sentinel has about 50 channels.
+const LIMITS: Limits = Limits { subscriptions: 128, name_len: 128, queue_bytes: 128 << 10, total_bytes: 256 << 20 };
 const CUT_OFF: &str = "this replica is cut off from the cluster";
-
-/// A message for subscribers.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Event {
-    pub(crate) channel: &'static str,
-    pub(crate) message: Arc<str>,
-}
 
 /// What subscribers have been told.
 #[derive(Default)]
@@ -58,7 +54,7 @@ pub(crate) struct Sentinel {
     pub(crate) admission: Arc<Admission>,
     /// The port's connections, which have no idle timeout.
     pub(crate) clients: Arc<Clients>,
-    events: broadcast::Sender<Event>,
+    registry: Arc<Mutex<Registry>>,
     announced: Mutex<Announced>,
     /// Whether the replica was cut off at the last check.
     was_cut_off: AtomicBool,
@@ -74,7 +70,7 @@ impl Sentinel {
             address,
             admission,
             clients: Arc::default(),
-            events: broadcast::Sender::new(MAX_PENDING_EVENTS),
+            registry: Registry::shared(LIMITS),
             announced: Mutex::default(),
             was_cut_off: AtomicBool::new(false),
             was_full_alone: AtomicBool::new(false),
@@ -82,9 +78,9 @@ impl Sentinel {
         }
     }
 
-    /// Returns a receiver of all later events.
-    pub(crate) fn events(&self) -> broadcast::Receiver<Event> {
-        self.events.subscribe()
+    /// Returns the empty subscriptions of the connection with this ID.
+    pub(crate) fn subscriptions(&self, id: u64) -> Subscriptions {
+        Subscriptions::new(Arc::clone(&self.registry), id)
     }
 
     /// Returns whether clients must use another replica. While the replica works, this costs one atomic load.
@@ -149,8 +145,9 @@ impl Sentinel {
     }
 
     fn publish(&self, channel: &'static str, message: String) {
-        // This fails only if there are no connections.
-        let _ = self.events.send(Event { channel, message: message.into() });
+        // Events are not in the log, so they count as later than every subscription.
+        let event = Publish { channel: channel.into(), message: message.into(), is_sharded: false };
+        self.registry.lock().publish(Instance::MAX, event);
     }
 }
 

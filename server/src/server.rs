@@ -21,6 +21,7 @@ use crate::net::peer_tls::PeerTlsFiles;
 use crate::net::tls::{CertificateError, Tls};
 use crate::observability::http::HttpServer;
 use crate::proxy::throttle::Throttle;
+use crate::pubsub::Broker;
 use crate::sentinel::Sentinel;
 use crate::sentinel::topology::Topology;
 use crate::util::log_limiter::LogLimiter;
@@ -228,6 +229,7 @@ pub fn start_reporting(config: ServerConfig, on_waiting: fn()) -> Result<Running
         connection_capacity,
         clients: Arc::default(),
         sentinel,
+        broker: Broker::attach(&replica),
         counters: Counters::new(io_threads),
         slow_log: SlowLog::default(),
         warning_limiter: LogLimiter::default(),

@@ -151,8 +151,20 @@ impl Engine {
             backups: backups.clone(),
         };
         let maintenance = Maintenance::new(components, obsolete_files);
-        let engine =
-            Engine { data, store, space, debt, writeback, checkpoints, receiver, archive, backups, maintenance };
+        let outbox = Default::default();
+        let engine = Engine {
+            data,
+            store,
+            space,
+            debt,
+            writeback,
+            checkpoints,
+            receiver,
+            archive,
+            backups,
+            maintenance,
+            outbox,
+        };
         Ok((engine, Opened { manifest, log, writer }))
     }
 }

@@ -12,7 +12,7 @@ mod transaction;
 pub use database::{order, pattern, range};
 
 use super::state::{Record, Records};
-use crate::command::{Action, Command, Condition, Context, Expiry, MAX_KEY_LEN, Unmet};
+use crate::command::{Action, Command, Condition, Context, Expiry, MAX_KEY_LEN, Publish, Unmet};
 use crate::key::{KeyBuf, Space, ValueType};
 use crate::position::Revision;
 use bytes::Bytes;
@@ -70,6 +70,7 @@ pub fn command() -> BoxedStrategy<Command> {
 pub fn single_command() -> BoxedStrategy<Command> {
     // Favor writes: the resulting state is compared even without reads.
     prop_oneof![
+        1 => in_database(publish()),
         9 => in_database(string::write()),
         3 => in_database(string::read()),
         6 => in_database(keyspace::write()),
@@ -98,6 +99,10 @@ pub fn database() -> impl Strategy<Value = Space> {
 
 fn key_in_database() -> impl Strategy<Value = KeyBuf> {
     (database(), key()).prop_map(|(database, name)| KeyBuf::new(database, name))
+}
+
+fn publish() -> impl Strategy<Value = Publish> {
+    (key(), value(), any::<bool>()).prop_map(|(channel, message, is_sharded)| Publish { channel, message, is_sharded })
 }
 
 fn unmet() -> impl Strategy<Value = Unmet> {

@@ -65,6 +65,8 @@ pub(crate) struct Execution {
     are_installed: bool,
     /// During a hand-off, the instance of the donor's cut. In-order execution is paused while this is set.
     snapshot_index: Option<Instance>,
+    /// The last instance whose effects have come, or are coming, from another replica.
+    skipped: Instance,
     /// The last instance with a command that was executed out of order.
     last_out_of_order: Instance,
     /// The latest time of any command that may have been executed out of order or by a donor.
@@ -92,6 +94,7 @@ impl Execution {
             blocked_by: None,
             are_installed: false,
             snapshot_index: None,
+            skipped: Instance::ZERO,
             last_out_of_order: Instance::ZERO,
             ahead_ms: 0,
             read_guard: Arc::default(),
@@ -274,6 +277,12 @@ impl Execution {
     /// Sets the instance up to which the state is being handed off, or clears it with `None`.
     pub(crate) fn set_snapshot_index(&mut self, snapshot_index: Option<Instance>) {
         self.snapshot_index = snapshot_index;
+        self.skipped = self.skipped.max(snapshot_index.unwrap_or_default());
+    }
+
+    /// Returns the last instance that this replica may pass without executing it.
+    pub(crate) fn skipped(&self) -> Instance {
+        self.skipped
     }
 
     /// Advances over the next delivered entry up to `last` without executing it, because a hand-off has supplied its
@@ -294,6 +303,7 @@ impl Execution {
     pub(crate) fn install(&mut self, progress: Progress) {
         assert!(!self.is_within_a_batch(), "E3: state replaced in the middle of a batch");
         self.backlog.drop_up_to(progress.instance);
+        self.skipped = self.skipped.max(progress.instance);
         // The new state lacks the effects of out-of-order execution beyond its own instance.
         (self.progress, self.last_out_of_order, self.blocked_by) = (progress, Instance::ZERO, None);
     }

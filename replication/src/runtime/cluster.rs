@@ -14,7 +14,7 @@ use super::log_preparation::LogPreparation;
 use super::members::Roster;
 use super::recovery_tracker::RecoveryTracker;
 use super::responder::SharedTransport;
-use super::{Job, ReplicaOptions, Shared, health};
+use super::{Job, Notice, ReplicaOptions, Shared, health};
 use crate::batch::Refusal;
 use crate::cluster::status::PublishedStatus;
 use crate::core::options::{
@@ -328,6 +328,7 @@ impl Runner {
             Job::CheckpointDone(info) => self.node.checkpoint_done(info.as_ref()),
             Job::IncomingChecked(checked) => self.node.incoming_checked(checked)?,
             Job::ChangeMembers(change, reply) => self.change_members(change, reply),
+            Job::Note(peer, bytes) => self.node.send_note(peer, bytes),
             Job::BeginShutdown => self.node.begin_shutdown(),
             Job::Stop => {
                 self.is_stopping.get_or_insert_with(Instant::now);
@@ -352,6 +353,7 @@ impl Runner {
             }
             if step == Step::End || step == Step::AnswerDecided && self.node.has_outputs() {
                 self.publish_progress();
+                self.shared.notices.collect(&mut self.node);
             }
             if matches!(step, Step::Begin | Step::End) || self.node.has_outputs() {
                 self.send();
@@ -402,6 +404,7 @@ impl Runner {
                      directory was probably rolled back to an older copy. The two do not work together; the one that differs from a \
                      majority will stop"
                 ),
+                Output::Note(peer, bytes) => self.shared.notices.send(Notice::Note(peer, bytes)),
                 Output::Answer(reply, outcome) => {
                     if outcome.is_ok() {
                         self.watch.answered();

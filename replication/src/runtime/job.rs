@@ -3,7 +3,8 @@
 use crate::batch::{LocalBatch, Refusal};
 use crate::core::context::output::{BatchReply, CheckpointReply};
 use crate::node::{ChangeReply, ReadBatch, ReadyReads};
-use crate::paxos::MembershipChange;
+use crate::paxos::{MembershipChange, ReplicaId};
+use bytes::Bytes;
 use skink_engine::engine::{CheckedIncoming, CheckpointInfo, PinnedCut};
 use skink_engine::error::Fault;
 use skink_engine::key::KeyBuf;
@@ -31,6 +32,8 @@ pub(crate) enum Job {
     /// A read or a background task found corruption.
     Damaged(Fault),
     ChangeMembers(MembershipChange, ChangeReply),
+    /// A note to send to a peer.
+    Note(ReplicaId, Bytes),
     BeginShutdown,
     Stop,
 }
@@ -48,6 +51,7 @@ impl Job {
             | Job::IncomingChecked(_)
             | Job::Sweep(_)
             | Job::Damaged(_)
+            | Job::Note(..)
             | Job::BeginShutdown
             | Job::Stop => {}
         }

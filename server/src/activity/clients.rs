@@ -1,6 +1,6 @@
 //! The registry of open client connections, through which any thread can list and close them.
 
-use crate::redis::{ClientAttribute, ClientFilter, CommandSpec};
+use crate::redis::{ClientAttribute, ClientFilter, ClientType, CommandSpec};
 use crate::resp::ProtocolVersion;
 use crate::util::signal::Signal;
 use bytes::Bytes;
@@ -34,6 +34,14 @@ pub(crate) struct Usage {
     pub(crate) protocol: ProtocolVersion,
     pub(crate) database: Space,
     pub(crate) stale_reads: bool,
+    /// The numbers of its channels, patterns and shard channels.
+    pub(crate) subscriptions: [usize; 3],
+}
+
+impl Usage {
+    fn client_type(&self) -> ClientType {
+        if self.subscriptions == [0; 3] { ClientType::Normal } else { ClientType::Subscriber }
+    }
 }
 
 #[derive(Clone)]
@@ -140,14 +148,19 @@ impl Client {
         let Client { id, address, local_address, descriptor, .. } = self;
         let details = self.details.lock().clone();
         let (user, usage) = (details.user(), details.usage);
-        let Usage { queued_bytes, input_bytes, output_bytes, .. } = usage;
+        let Usage { queued_bytes, input_bytes, output_bytes, subscriptions: [sub, psub, ssub], .. } = usage;
         let [name, library_name, library_version] =
             [&details.name, &details.library_name, &details.library_version].map(|text| String::from_utf8_lossy(text));
-        let flags = [(usage.queued.is_some(), 'x'), (usage.stale_reads, 'r')];
+        let flags = [
+            (usage.client_type() == ClientType::Subscriber, 'P'),
+            (usage.queued.is_some(), 'x'),
+            (usage.stale_reads, 'r'),
+        ];
         let flags: String = flags.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag)).collect();
         format!(
             "id={id} addr={address} laddr={local_address} fd={descriptor} name={name} age={age} idle={idle} \
-             flags={flags} db={db} sub=0 psub=0 ssub=0 multi={multi} qbuf={input_bytes} qbuf-free=0 argv-mem=0 \
+             flags={flags} db={db} sub={sub} psub={psub} ssub={ssub} multi={multi} \
+             qbuf={input_bytes} qbuf-free=0 argv-mem=0 \
              multi-mem={queued_bytes} rbs=0 rbp=0 obl=0 oll=0 omem={output_bytes} tot-mem={total} events={events} \
              cmd={command} user={user} redir=-1 resp={protocol} lib-name={library_name} lib-ver={library_version}\n",
             db = usage.database,
@@ -164,7 +177,7 @@ impl Client {
 
     fn matches(&self, filter: &ClientFilter) -> bool {
         let is = |wanted: &Option<Bytes>, own: &[u8]| wanted.as_ref().is_none_or(|wanted| wanted == own);
-        !filter.is_other_type
+        filter.client_type.is_none_or(|wanted| wanted == self.details.lock().usage.client_type())
             && filter.ids.as_ref().is_none_or(|ids| ids.contains(&self.id))
             && is(&filter.address, self.address.as_bytes())
             && is(&filter.local_address, self.local_address.as_bytes())
@@ -174,7 +187,8 @@ impl Client {
 
     fn is_idle_for(&self, timeout: Duration) -> bool {
         let usage = self.details.lock().usage;
-        !usage.is_waiting && usage.output_bytes == 0 && usage.active_at.elapsed() > timeout
+        let is_waiting = usage.is_waiting || usage.client_type() == ClientType::Subscriber;
+        !is_waiting && usage.output_bytes == 0 && usage.active_at.elapsed() > timeout
     }
 }
 
@@ -221,6 +235,7 @@ impl Clients {
             protocol: ProtocolVersion::default(),
             database: Space::DEFAULT,
             stale_reads: false,
+            subscriptions: [0; 3],
         };
         let [name, library_name, library_version] = [const { Bytes::new() }; 3];
         let client = Arc::new(Client {

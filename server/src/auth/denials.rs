@@ -30,11 +30,18 @@ pub(crate) enum Denial {
     Range,
     #[error("NOPERM this request needs permission to {} all keys", if *.write { "write" } else { "read" })]
     AllKeys { write: bool },
+    /// Holds the start of the channel or pattern.
+    #[error("NOPERM this user has no permissions to access one of the channels used as arguments")]
+    Channel(Bytes),
 }
 
 impl Denial {
     pub(super) fn key(key: &[u8]) -> Denial {
         Denial::Key(start_of(key))
+    }
+
+    pub(super) fn channel(name: &[u8]) -> Denial {
+        Denial::Channel(start_of(name))
     }
 
     /// Returns the reason as `ACL LOG` names it.
@@ -43,6 +50,7 @@ impl Denial {
             Denial::Login => "auth",
             Denial::Command(_) => "command",
             Denial::Key(_) | Denial::Range | Denial::AllKeys { .. } => "key",
+            Denial::Channel(_) => "channel",
         }
     }
 }
@@ -71,6 +79,7 @@ pub(crate) struct DenialCounts {
     pub(crate) logins: u64,
     pub(crate) commands: u64,
     pub(crate) keys: u64,
+    pub(crate) channels: u64,
 }
 
 /// The recent denials, in bounded memory.
@@ -94,6 +103,7 @@ impl DenialLog {
             Denial::Login => state.counts.logins += 1,
             Denial::Command(_) => state.counts.commands += 1,
             Denial::Key(_) | Denial::Range | Denial::AllKeys { .. } => state.counts.keys += 1,
+            Denial::Channel(_) => state.counts.channels += 1,
         }
         let repeated = state.entries.iter().position(|it| {
             (&it.denial, &it.user, it.in_transaction) == (denial, &user, in_transaction)

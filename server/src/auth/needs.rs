@@ -3,8 +3,9 @@
 //! Keys are taken from the description of the command that will execute, not from the arguments, so a parser cannot
 //! reach a key that is not checked. No match here has a catch-all arm: a new request or statement needs a decision.
 
-use crate::redis::{CommandSpec, ConnectionRequest, Flags, Request, table};
+use crate::redis::{CommandSpec, ConnectionRequest, Flags, PubSubRequest, Request, SubscriptionKind, table};
 use crate::statement::{ShowTopic, Statement, StatementKind};
+use bytes::Bytes;
 use skink_engine::command::{self, Access, Command, Pattern, Range, RangeQuery, Usage};
 use smallvec::SmallVec;
 
@@ -49,18 +50,25 @@ impl<'a> Keys<'a> {
     }
 }
 
-/// Commands and keys that one selector of a user must allow together.
+/// Commands, keys and channels that one selector of a user must allow together.
 #[derive(Debug, Default)]
 pub(crate) struct Needs<'a> {
     /// Names from the command table.
     pub(super) commands: SmallVec<[&'static str; 2]>,
     pub(super) keys: SmallVec<[(Keys<'a>, KeyAccess); 2]>,
+    pub(super) channels: Vec<(SubscriptionKind, &'a [u8])>,
 }
 
 impl<'a> Needs<'a> {
     /// Needs these commands, given by their names in the command table, and no keys.
     pub(crate) fn commands(names: &[&'static str]) -> Needs<'a> {
-        Needs { commands: names.into(), keys: SmallVec::new() }
+        Needs { commands: names.into(), ..Needs::default() }
+    }
+
+    /// Needs access to these channels or patterns too.
+    pub(crate) fn and_channels(mut self, kind: SubscriptionKind, names: impl IntoIterator<Item = &'a Bytes>) -> Self {
+        self.channels.extend(names.into_iter().map(|name| (kind, &name[..])));
+        self
     }
 
     /// Needs read access to all keys, and no command.
@@ -86,6 +94,8 @@ impl<'a> Needs<'a> {
                 needs.keys.extend(keys.iter().map(|key| (Keys::One(key), Usage::Inspect.into())));
                 needs
             }
+            R::PubSub(PubSubRequest::Subscribe(kind, names)) => needs.and_channels(*kind, names),
+            R::PubSub(PubSubRequest::Unsubscribe(..) | PubSubRequest::Ask(_)) => needs,
             // These copy all data, or show the arguments of other clients.
             R::ExportBegin | R::ExportNext(..) | R::Backup(_) | R::Hold(_) | R::SlowLogGet(_) => {
                 needs.and_read_all_keys()
@@ -217,6 +227,6 @@ impl<'a> Needs<'a> {
             };
             self.keys.push((unnamed, description.usage.into()));
         }
-        self
+        self.and_channels(SubscriptionKind::Channel, command.messages().map(|message| &message.channel))
     }
 }

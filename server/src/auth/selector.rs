@@ -1,9 +1,11 @@
-//! A selector: a set of commands, and the keys on which they are allowed.
+//! A selector: a set of commands, and the keys and channels on which they are allowed.
 
 use super::denials::Denial;
 use super::key_pattern::KeyPattern;
 use super::needs::{KeyAccess, Keys, Needs};
-use crate::redis::{self, CATEGORIES, CommandSpec, names, table};
+use crate::redis::{self, CATEGORIES, CommandSpec, SubscriptionKind, names, table};
+use bytes::Bytes;
+use skink_engine::command::{Matcher, Pattern};
 use std::collections::HashSet;
 
 /// The commands and keys that a list of rules allows. The default allows none.
@@ -14,8 +16,8 @@ pub(crate) struct Selector {
     /// The rules that produced `commands`, from the last `+@all` or `-@all` on.
     command_rules: Vec<String>,
     keys: Vec<KeyPattern>,
-    /// Channel rules are only displayed, since Skink has no publish and subscribe.
-    channel_rules: Vec<Vec<u8>>,
+    /// The globs of the allowed channels.
+    channels: Vec<(Bytes, Matcher)>,
 }
 
 impl Default for Selector {
@@ -26,7 +28,7 @@ impl Default for Selector {
             commands: carriers.map(|spec| spec.name).collect(),
             command_rules: vec!["-@all".into()],
             keys: Vec::new(),
-            channel_rules: Vec::new(),
+            channels: Vec::new(),
         }
     }
 }
@@ -34,13 +36,17 @@ impl Default for Selector {
 impl Selector {
     /// Returns a selector that allows everything.
     pub(super) fn unrestricted() -> Selector {
-        let mut selector = Selector { channel_rules: vec![b"&*".into()], ..Selector::default() };
+        let mut selector = Selector { channels: vec![channel_rule(b"*")], ..Selector::default() };
         selector.allow_all_commands();
         selector.add_keys(b"*", KeyAccess::READ_WRITE);
         selector
     }
 
     pub(super) fn is_unrestricted(&self) -> bool {
+        self.has_all_commands_and_keys() && self.grants_channel(SubscriptionKind::Pattern, b"*")
+    }
+
+    pub(super) fn has_all_commands_and_keys(&self) -> bool {
         table::with_subcommands().all(|spec| self.commands.contains(spec.name))
             && self.grants(&Keys::All, KeyAccess::READ_WRITE)
     }
@@ -49,6 +55,9 @@ impl Selector {
     pub(super) fn check(&self, needs: &Needs<'_>) -> Result<(), Denial> {
         if let Some(name) = needs.commands.iter().find(|name| !self.commands.contains(**name)) {
             return Err(Denial::Command(name));
+        }
+        if let Some((_, name)) = needs.channels.iter().find(|(kind, name)| !self.grants_channel(*kind, name)) {
+            return Err(Denial::channel(name));
         }
         match needs.keys.iter().find(|(keys, access)| !self.grants(keys, *access)) {
             None => Ok(()),
@@ -62,6 +71,14 @@ impl Selector {
         self.keys.iter().any(|pattern| pattern.grants(keys, access))
     }
 
+    /// As in Redis, a subscription to a pattern needs that very pattern, or all channels.
+    fn grants_channel(&self, kind: SubscriptionKind, name: &[u8]) -> bool {
+        self.channels.iter().any(|(glob, matcher)| match kind {
+            SubscriptionKind::Pattern => glob == name || glob == "*",
+            SubscriptionKind::Channel | SubscriptionKind::Shard => matcher.matches(name),
+        })
+    }
+
     /// Applies a rule about commands, keys or channels. The error says what is wrong. It quotes only rules about
     /// commands, because any other word might be part of a password.
     pub(super) fn apply(&mut self, rule: &[u8]) -> Result<(), String> {
@@ -73,9 +90,9 @@ impl Selector {
             }
             ("allkeys", _) => self.add_keys(b"*", KeyAccess::READ_WRITE),
             ("resetkeys", _) => self.keys.clear(),
-            ("allchannels", _) => self.channel_rules = vec![b"&*".into()],
-            ("resetchannels", _) => self.channel_rules.clear(),
-            (_, [b'&', ..]) => self.channel_rules.push(rule.into()),
+            ("allchannels", _) => self.channels = vec![channel_rule(b"*")],
+            ("resetchannels", _) => self.channels.clear(),
+            (_, [b'&', glob @ ..]) => self.channels.push(channel_rule(glob)),
             (_, [b'~', glob @ ..]) => self.add_keys(glob, KeyAccess::READ_WRITE),
             (_, [b'%', ..]) => {
                 let letters = lower[1..].split_once('~').map_or("", |(letters, _)| letters);
@@ -127,7 +144,7 @@ impl Selector {
 
     /// Returns the rules about channels, separated by spaces.
     pub(crate) fn channel_rules(&self) -> Vec<u8> {
-        self.channel_rules.join(&b' ')
+        self.channels.iter().map(|(glob, _)| [b"&", &glob[..]].concat()).collect::<Vec<_>>().join(&b' ')
     }
 
     /// Returns all rules, in the order in which Redis lists them.
@@ -138,6 +155,11 @@ impl Selector {
         parts.retain(|part| !part.is_empty());
         parts.join(&b' ')
     }
+}
+
+fn channel_rule(glob: &[u8]) -> (Bytes, Matcher) {
+    let glob = Bytes::copy_from_slice(glob);
+    (glob.clone(), Pattern::Glob(glob).matcher())
 }
 
 /// Returns the commands that `@category`, `command` or `command|subcommand` stands for.
@@ -154,6 +176,8 @@ fn named_commands(name: &str) -> Result<Vec<&'static CommandSpec>, String> {
     match table::lookup(container.as_bytes()) {
         None if names::is_command(container) => Ok(found),
         Some(_) if !found.is_empty() || names::is_command(name) => Ok(found),
+        // Files written for Redis 6.0 name channels as in `+publish|news`. Such a rule has no effect.
+        Some(spec) if spec.group == "pubsub" && spec.subcommands.is_empty() => Ok(found),
         Some(spec) if spec.subcommands.is_empty() => {
             Err(format!("'{shown}' restricts a command's first argument, which is not supported; name the command"))
         }

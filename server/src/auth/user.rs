@@ -60,12 +60,14 @@ pub(crate) struct User {
     /// The rules outside parentheses, then each group in parentheses. A request needs one selector that allows it.
     selectors: Vec<Selector>,
     is_unrestricted: bool,
+    has_all_commands_and_keys: bool,
 }
 
 impl User {
     pub(super) fn new(name: &str, is_enabled: bool, passwords: Passwords, selectors: Vec<Selector>) -> User {
         let is_unrestricted = selectors.iter().any(Selector::is_unrestricted);
-        User { name: name.into(), is_enabled, passwords, selectors, is_unrestricted }
+        let has_all_commands_and_keys = selectors.iter().any(Selector::has_all_commands_and_keys);
+        User { name: name.into(), is_enabled, passwords, selectors, is_unrestricted, has_all_commands_and_keys }
     }
 
     /// Returns the name, which has no spaces or control characters.
@@ -76,6 +78,11 @@ impl User {
     /// Returns whether every request is allowed, so that its needs do not have to be worked out.
     pub(crate) fn is_unrestricted(&self) -> bool {
         self.is_unrestricted
+    }
+
+    /// Like [`User::is_unrestricted`], for the requests that name no channel.
+    pub(crate) fn has_all_commands_and_keys(&self) -> bool {
+        self.has_all_commands_and_keys
     }
 
     /// Returns whether anyone can log in as this user.

@@ -80,6 +80,7 @@ fn log_entry(entry: Entry, shows_keys: bool) -> Frame {
         Denial::Command(name) => Frame::bulk(*name),
         Denial::Key(key) if shows_keys => Frame::bulk(key.clone()),
         Denial::Key(_) => Frame::bulk("(hidden)"),
+        Denial::Channel(name) => Frame::bulk(name.clone()),
         Denial::Range => Frame::bulk("(range)"),
         Denial::AllKeys { .. } => Frame::bulk("(all keys)"),
     };

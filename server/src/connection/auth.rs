@@ -68,6 +68,8 @@ pub(super) struct Auth {
     address: Option<IpAddr>,
     client: Arc<Client>,
     state: State,
+    /// Whether the user or its rules have changed since [`Auth::take_change`].
+    has_changed: bool,
     users: watch::Receiver<Arc<Users>>,
     /// Wakes the connection when the users change. It is polled only once, because polling takes a shared lock.
     wakeup: Option<Pin<Box<dyn Future<Output = ()>>>>,
@@ -85,7 +87,7 @@ impl Auth {
     ) -> Auth {
         let users = server.access.subscribe();
         let state = State::initial(&server.access.users(), &slot);
-        Auth { state, server, port, slot, address, client, users, wakeup: None, delay: None }
+        Auth { state, has_changed: false, server, port, slot, address, client, users, wakeup: None, delay: None }
     }
 
     /// Returns the connection's user, or `None` if it has not authenticated.
@@ -121,17 +123,27 @@ impl Auth {
         needs().into_iter().try_for_each(|needs| user.check(&needs))
     }
 
+    /// Returns whether the user may send this command with any arguments. Many users lack nothing but channels.
+    pub(super) fn always_allows(&self, spec: &CommandSpec) -> bool {
+        !spec.flags.has(Flags::PUBSUB) && self.user().is_some_and(|user| user.has_all_commands_and_keys())
+    }
+
     /// Adopts the user's current rules. Returns `false` if it was removed or disabled. Unless the users have changed,
     /// this costs one atomic load.
     pub(super) fn follow_users(&mut self) -> bool {
         if self.users.has_changed().unwrap_or(false) {
             let users = Arc::clone(&self.users.borrow_and_update());
-            self.wakeup = None;
+            (self.wakeup, self.has_changed) = (None, true);
             if let State::Authenticated(user) = &self.state {
                 self.state = State::of_user(&users, user);
             }
         }
         !matches!(self.state, State::Revoked)
+    }
+
+    /// Returns whether the user or its rules have changed since the last call.
+    pub(super) fn take_change(&mut self) -> bool {
+        std::mem::take(&mut self.has_changed)
     }
 
     /// Returns `Ready` if the user was removed or disabled. Always call it from the same task.
@@ -194,6 +206,7 @@ impl Auth {
     /// Switches to a verified user, with the rules that it has now.
     pub(super) fn log_in(&mut self, user: &User, input: &mut Input) {
         let state = State::of_user(&self.server.access.users(), user);
+        self.has_changed = true;
         if !matches!(std::mem::replace(&mut self.state, state), State::Authenticated(_)) {
             self.slot.mark_authenticated();
             input.set_limits(self.request_limits());

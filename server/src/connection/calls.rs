@@ -73,6 +73,11 @@ impl Calls {
         (self.latest_command, self.clock.0)
     }
 
+    /// Returns the command that is answered next.
+    pub(super) fn oldest(&self) -> Option<&'static CommandSpec> {
+        self.calls.front()?.spec
+    }
+
     pub(super) fn is_waiting(&self) -> bool {
         !self.calls.is_empty()
     }

@@ -13,6 +13,7 @@ use crate::auth::needs::Needs;
 use crate::context::reconfigure;
 use crate::net::Port;
 use crate::observability::info;
+use crate::pubsub::subscriptions;
 use crate::redis::{self, ClientFilter, ConnectionRequest, Flags, Hello, Request, RequestError, StatementReply};
 use crate::resp::{Arguments, Frame, ProtocolVersion, ReplyWriter};
 use crate::statement::{ShowTopic, Statement};
@@ -40,6 +41,13 @@ impl Connection {
         if self.database().is_none() && (spec.flags.has(Flags::READ_ONLY) || spec.flags.has(Flags::WRITE)) {
             return self.reject(NO_DATABASE);
         }
+        if self.subscriptions.restrict(self.pipeline.output().version()) && !spec.changes_subscriptions() {
+            match spec.name {
+                "ping" | "quit" | "reset" => {}
+                "exec" => return self.abort_exec(subscriptions::refusal("exec")),
+                name => return self.reject(format_args!("ERR {}", subscriptions::refusal(name))),
+            }
+        }
         self.pipeline.calls_mut().capture(&arguments);
         let is_queued = self.transaction.is_open() && !spec.flags.has(Flags::NOT_QUEUED);
         let queued_lens = is_queued.then(|| transaction::detach(&mut arguments));
@@ -53,7 +61,9 @@ impl Connection {
             _ => {}
         }
         let needs = || [request.as_ref().map_or(Needs::of_spec(spec), |request| Needs::of_request(spec, request))];
-        if let Err(denial) = self.auth.authorize(needs) {
+        if !self.auth.always_allows(spec)
+            && let Err(denial) = self.auth.authorize(needs)
+        {
             return self.deny(&request, &denial);
         }
         match request {
@@ -161,6 +171,7 @@ impl Connection {
             | R::ChangeMembers(_)
             | R::Wait { .. }
             | R::Reset
+            | R::PubSub(_)
             | R::ConfigResetStat
             | R::SlowLogGet(_)
             | R::SlowLogLen
@@ -174,6 +185,10 @@ impl Connection {
                 pipeline.defer(Request::Connection(request));
             }
 
+            R::PubSub(_) if self.prepared.is_none() => self.prepare_pubsub(request),
+            R::Ping(text) if self.subscriptions.restrict(pipeline.output().version()) => {
+                pipeline.frame(&subscriptions::pong(text))
+            }
             R::Hello(hello) => self.hello(hello),
             R::Reset => self.reset(),
             R::Quit => {
@@ -202,6 +217,9 @@ impl Connection {
             // Local replies must reflect earlier requests, and only one transaction's may be held in memory.
             R::Exec if self.transaction.has_local_requests() && !pipeline.is_drained() => {
                 pipeline.defer(Request::Connection(request));
+            }
+            R::Exec if self.prepared.is_none() && self.transaction.pubsub_requests().next().is_some() => {
+                self.prepare_pubsub(request)
             }
             R::Exec => {
                 // The user or its rules may have changed since the commands were queued.
@@ -285,6 +303,7 @@ impl Connection {
             }
             R::Auth(_)
             | R::Acl(_)
+            | R::PubSub(_)
             | R::Select(_)
             | R::Time
             | R::Info(_)
@@ -335,6 +354,7 @@ impl Connection {
         self.transaction.discard(&mut self.watches);
         self.export.close();
         self.backup.close();
+        self.subscriptions.clear();
         self.pipeline.reply(|writer| writer.simple("RESET"));
         self.pipeline.output_mut().set_version(ProtocolVersion::default());
     }
@@ -474,6 +494,12 @@ impl Connection {
                 pipeline.frame(&frame);
             }
             OperationResult::Frame(frame) => pipeline.frame(&frame),
+            OperationResult::Prepared(both) => {
+                let (request, prepared) = *both;
+                self.prepared = Some(prepared);
+                self.execute_local(request);
+                self.prepared = None;
+            }
             OperationResult::Submit(command, shape) => pipeline.submit_logged_read(command, shape),
             OperationResult::Retry(command, shape) => self.router().execute(command, shape),
             OperationResult::Admitted(command, shape, permit) => {

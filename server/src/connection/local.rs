@@ -36,6 +36,8 @@ pub(super) fn reply_length(request: &R) -> Option<ReplyLength> {
     match request {
         R::Acl(AclRequest::Load | AclRequest::ResetLog) => None,
         R::Auth(_) | R::Select(_) | R::ClientSetName(_) | R::ClientSetInfo { .. } => Some(ReplyLength::Short),
+        // These have limits of their own.
+        R::PubSub(_) => Some(ReplyLength::Short),
         R::Time | R::ClientId | R::LastSave | R::Role | R::SlowLogLen => Some(ReplyLength::Short),
         R::Info(_) | R::ConfigGet(_) | R::SlowLogGet(_) | R::Command(_) | R::Help(_) => Some(ReplyLength::Unbounded),
         R::Acl(_) | R::ClientGetName | R::ClientInfo | R::ClientList(_) => Some(ReplyLength::Unbounded),
@@ -54,6 +56,7 @@ impl Connection {
             R::Select(database) => changes.database = Some(database),
             R::ClientSetName(name) => changes.name = Some(name),
             R::ClientSetInfo { attribute, value } => changes.library.push((attribute, value)),
+            R::PubSub(request) => return self.answer_pubsub(request),
             query => return self.inspect(query, changes),
         }
         Frame::OK
@@ -93,6 +96,7 @@ impl Connection {
     }
 
     pub(super) fn apply(&mut self, changes: Changes) {
+        self.subscriptions.commit();
         if let Some(user) = changes.user {
             self.auth.log_in(&user, &mut self.input);
         }

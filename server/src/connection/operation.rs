@@ -3,10 +3,11 @@
 use super::ThreadContext;
 use super::backup::Transfer;
 use super::export::Snapshot;
+use super::pubsub::Prepared;
 use crate::proxy::stall::{CHECK_INTERVAL, StallErrors};
 use crate::proxy::throttle::Permit;
 use crate::proxy::{Mailbox, uses_local_clock};
-use crate::redis::Shape;
+use crate::redis::{ConnectionRequest, Shape};
 use crate::resp::Frame;
 use parking_lot::Mutex;
 use skink_engine::command::ReadTime;
@@ -43,13 +44,15 @@ pub(super) enum OperationResult {
     Transferred(Box<Transfer>, Frame),
     /// A reply.
     Frame(Frame),
+    /// A request about subscriptions, or `EXEC`, has what it waited for.
+    Prepared(Box<(ConnectionRequest, Prepared)>),
     /// The current revisions of the keys to watch, or the error reply.
     Watch(Result<Vec<Precondition>, String>),
     /// A key watched as absent now exists. The read that detected this must still be executed.
     WatchedKeyAppeared(Command, Shape),
     /// The whole state is available, so this read can be submitted to the replicated log.
     Submit(Command, Shape),
-    /// A write has waited for the ordered time to be confirmed, and is checked again.
+    /// A write has waited for the ordered time to be confirmed or for messages to be routed, and is checked again.
     Retry(Command, Shape),
     /// A heavy write has waited for its permit, and is checked again.
     Admitted(Command, Shape, Permit),
@@ -116,6 +119,15 @@ pub(super) fn confirm_ordered_time(replica: &Arc<Replica>, command: Command, sha
             Ok(Err(refusal)) => OperationResult::Refused(refusal),
             Err(_) => OperationResult::Close,
         }
+    })
+}
+
+/// Holds back a command that publishes until the earlier messages are routed.
+pub(super) fn await_routing(context: &ThreadContext, command: Command, shape: Shape) -> Operation {
+    let broker = Arc::clone(&context.server.broker);
+    Box::pin(async move {
+        broker.routed().await;
+        OperationResult::Retry(command, shape)
     })
 }
 

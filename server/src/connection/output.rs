@@ -147,10 +147,15 @@ impl Output {
         self.writer().error(error);
     }
 
+    /// Returns whether the output stays within the hard limit with `more` bytes.
+    pub(super) fn can_hold(&self, more: usize) -> bool {
+        let (len, others) = (self.len() + more, self.charged_to_others());
+        len <= MAX_OUTPUT || others == 0 || others + len <= HARD_LIMIT
+    }
+
     /// Replaces the reply at offset `start` with `error` if it exceeds the memory limit.
     fn enforce_hard_limit(&mut self, start: usize, error: &str) {
-        let others = self.charged_to_others();
-        if self.len() > start + MAX_OUTPUT && others > 0 && others + self.len() > HARD_LIMIT {
+        if self.len() > start + MAX_OUTPUT && !self.can_hold(0) {
             // Copy, so that the reply's memory is freed.
             self.buffer = BytesMut::from(&self.buffer[..start]);
             self.writer().error(error);

@@ -187,6 +187,11 @@ impl Pipeline {
         self.work >= MAX_SLICE_WORK
     }
 
+    /// Counts other work on this thread toward the slice.
+    pub(super) fn add_work(&mut self, work: u64) {
+        self.work += work;
+    }
+
     /// Records that other connections have had their turn.
     pub(super) fn begin_slice(&mut self) {
         self.work = 0;

@@ -65,13 +65,26 @@ impl Router<'_> {
     }
 
     /// Routes a write, with the permit that it has waited for, if any.
-    pub(super) fn write(&mut self, command: Command, shape: Shape, permit: Option<Permit>) {
+    pub(super) fn write(&mut self, command: Command, mut shape: Shape, permit: Option<Permit>) {
         if !command.is_flat() {
             return self.pipeline.error("ERR transactions cannot be nested");
         }
         if !self.pipeline.has_logged_commands() && !self.pipeline.is_drained() {
             // Earlier reads that are still pending must not see this write.
             return self.defer(command, shape);
+        }
+        if command.messages().next().is_some() {
+            let broker = &self.context.server.broker;
+            if broker.is_busy() {
+                return match self.pipeline.is_drained() {
+                    true => self.pipeline.start(operation::await_routing(self.context, command, shape)),
+                    false => self.defer(command, shape),
+                };
+            }
+            match broker.count_receivers(&command, &mut shape) {
+                Ok(work) => self.pipeline.add_work(work),
+                Err(error) => return self.pipeline.error(error),
+            }
         }
         let replica = &self.context.server.replica;
         let (size, sets_expiry) = (command.size(), command.sets_expiry());

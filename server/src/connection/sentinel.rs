@@ -12,23 +12,22 @@ use crate::net::Port;
 use crate::net::admission::Slot;
 use crate::net::socket::Socket;
 use crate::observability::info;
-use crate::redis::{ConnectionRequest, Hello, quote};
+use crate::pubsub::subscriptions::{self, Subscriptions};
+use crate::redis::{ConnectionRequest, Hello, PubSubRequest, quote};
 use crate::resp::{Arguments, Frame, ProtocolVersion, ReplyWriter};
 use crate::sentinel::Sentinel;
 use crate::sentinel::reply::Report;
 use crate::sentinel::request::{self, SentinelRequest};
-use crate::sentinel::subscriptions::Subscriptions;
 use crate::sentinel::topology::Topology;
 use bytes::BytesMut;
+use skink_engine::position::Instance;
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll, Waker, ready};
 
 /// Bytes of unread replies at which the server stops reading from a client.
 const MAX_OUTPUT: usize = 16 << 10;
-/// Bytes of unread replies at which an event closes the connection instead of being added.
-const MAX_SUBSCRIBER_OUTPUT: usize = 128 << 10;
 
 /// A client's connection to the Sentinel port.
 pub(crate) struct SentinelConnection {
@@ -56,6 +55,7 @@ impl SentinelConnection {
         let server = Arc::clone(&context.server);
         let auth = Auth::new(Arc::clone(&server), Port::Sentinel, slot, socket.client, Arc::clone(&client));
         SentinelConnection {
+            subscriptions: sentinel.subscriptions(client.id()),
             server,
             sentinel,
             client,
@@ -65,7 +65,6 @@ impl SentinelConnection {
             output: BytesMut::new(),
             version: ProtocolVersion::default(),
             auth,
-            subscriptions: Subscriptions::default(),
         }
     }
 
@@ -74,7 +73,6 @@ impl SentinelConnection {
     /// A shutdown closes it last. node-redis reacts to that by dropping its data connection, with any requests in
     /// flight.
     pub(crate) async fn run(mut self, drain: &Drain) {
-        let mut events = self.sentinel.events();
         drain.mark_answered();
         loop {
             while self.can_start() && self.answer_next() {}
@@ -87,12 +85,11 @@ impl SentinelConnection {
             }
             tokio::select! {
                 biased;
-                event = events.recv() => {
-                    // A client that would miss an event must reconnect and ask.
-                    let Some(event) = event.ok().filter(|_| self.output.len() < MAX_SUBSCRIBER_OUTPUT) else { return };
-                    self.subscriptions.deliver(&event, &mut ReplyWriter::new(&mut self.output, self.version));
+                () = drain.ending(), if self.state == State::Open => {
+                    // The last events name the new master.
+                    drop(self.deliver_events(usize::MAX, Waker::noop()));
+                    self.state = State::Draining;
                 }
-                () = drain.ending(), if self.state == State::Open => self.state = State::Draining,
                 result = std::future::poll_fn(|cx| self.poll_socket(cx)) => {
                     if result.is_err() {
                         return;
@@ -111,6 +108,9 @@ impl SentinelConnection {
         if self.auth.poll_timeout(cx).is_ready() || self.auth.poll_revoked(cx).is_ready() {
             return Poll::Ready(Err(io::ErrorKind::PermissionDenied.into()));
         }
+        if self.state == State::Open {
+            self.deliver_events(MAX_OUTPUT.saturating_sub(self.output.len()), cx.waker())?;
+        }
         if self.auth.poll_delay_end(cx).is_ready()
             || !self.auth.is_delayed() && self.socket.poll_send(cx, &mut self.output)?.is_ready()
         {
@@ -127,6 +127,13 @@ impl SentinelConnection {
         Poll::Ready(Ok(()))
     }
 
+    /// Moves about `bytes` of events to the output. A client that has missed one must reconnect and ask.
+    fn deliver_events(&mut self, bytes: usize, waker: &Waker) -> io::Result<()> {
+        let events = self.subscriptions.take(bytes, waker).map_err(io::Error::other)?;
+        events.iter().for_each(|event| event.write(&mut ReplyWriter::new(&mut self.output, self.version)));
+        Ok(())
+    }
+
     /// Answers the next complete request. Returns `false` if there is none.
     fn answer_next(&mut self) -> bool {
         if !self.auth.follow_users() {
@@ -137,57 +144,48 @@ impl SentinelConnection {
             Ok(Some(arguments)) => self.dispatch(arguments),
             Err(error) => {
                 self.state = State::Lingering;
-                Some(Frame::error(error.to_string()))
+                Frame::error(error.to_string())
             }
         };
-        reply.inspect(|reply| reply.write(&mut ReplyWriter::new(&mut self.output, self.version)));
+        self.subscriptions.commit();
+        reply.write(&mut ReplyWriter::new(&mut self.output, self.version));
         true
     }
 
-    /// Executes a request. Returns its reply, unless that is already written.
-    fn dispatch(&mut self, arguments: Arguments) -> Option<Frame> {
+    /// Executes a request, and returns its reply.
+    fn dispatch(&mut self, arguments: Arguments) -> Frame {
         use ConnectionRequest as R;
-        use SentinelRequest::{Query, Shared, Subscribe, Unsubscribe};
+        use SentinelRequest::{Query, Shared};
         let command = arguments.first().map_or_else(String::new, |name| quote(name)).to_ascii_lowercase();
         let request = match request::parse(arguments) {
             Ok(request) => request,
-            Err(error) => return Some(Frame::error(error)),
+            Err(error) => return Frame::error(error),
         };
         if !self.auth.is_authenticated() && !matches!(request, Shared(R::Auth(_) | R::Hello(_) | R::Quit | R::Reset)) {
-            return Some(Frame::error(NO_AUTH));
+            return Frame::error(NO_AUTH);
         }
-        // In RESP2, a client could not tell an ordinary reply from a message.
-        let is_restricted = self.version == ProtocolVersion::Resp2 && !self.subscriptions.is_empty();
-        let writer = &mut ReplyWriter::new(&mut self.output, self.version);
-        Some(match request {
-            Subscribe(kind, names) => {
-                self.subscriptions.add(kind, &names, writer);
-                return None;
+        let is_restricted = self.subscriptions.restrict(self.version);
+        match request {
+            Shared(R::PubSub(PubSubRequest::Subscribe(kind, names))) => {
+                self.subscriptions.add(kind, &names, Instance::ZERO)
             }
-            Unsubscribe(kind, names) => {
-                self.subscriptions.remove(kind, names, writer);
-                return None;
-            }
+            Shared(R::PubSub(PubSubRequest::Unsubscribe(kind, names))) => self.subscriptions.remove(kind, names),
             Shared(R::Quit) => {
-                (self.state, self.subscriptions) = (State::Closing, Subscriptions::default());
+                self.state = State::Closing;
                 Frame::OK
             }
             Shared(R::Reset) => {
                 self.auth.reset(&mut self.input);
                 self.client.set_name(b"");
-                (self.version, self.subscriptions) = Default::default();
+                self.subscriptions.clear();
+                self.version = ProtocolVersion::default();
                 Frame::simple("RESET")
             }
-            Shared(R::Ping(text)) if is_restricted => {
-                Frame::Array(vec![Frame::bulk("pong"), Frame::bulk(text.unwrap_or_default())])
-            }
-            _ if is_restricted => Frame::error(format!(
-                "ERR Can't execute '{command}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET \
-                 are allowed in this context"
-            )),
+            Shared(R::Ping(text)) if is_restricted => subscriptions::pong(text),
+            _ if is_restricted => Frame::error(format!("ERR {}", subscriptions::refusal(&command))),
             Query(query) => self.report().reply(&query),
             Shared(request) => self.execute(request),
-        })
+        }
     }
 
     /// Executes a command that the data port also has.

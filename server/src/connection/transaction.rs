@@ -6,7 +6,7 @@ use super::pipeline::Pipeline;
 use super::watch::Watches;
 use crate::auth::needs::Needs;
 use crate::context::ServerContext;
-use crate::redis::{CommandSpec, ConnectionRequest, Request, RequestError};
+use crate::redis::{CommandSpec, ConnectionRequest, PubSubRequest, Request, RequestError};
 use crate::resp::{Arguments, Frame, ProtocolVersion, ReplyWriter};
 use bytes::{Bytes, BytesMut};
 use skink_engine::command::{Command, CommandError, Precondition};
@@ -107,6 +107,15 @@ impl Transaction {
         matches!(&self.0, State::Queuing { commands, .. } if commands.iter().any(is_local))
     }
 
+    /// Returns the queued requests about subscriptions.
+    pub(super) fn pubsub_requests(&self) -> impl Iterator<Item = &PubSubRequest> {
+        let commands: &[Queued] = if let State::Queuing { commands, .. } = &self.0 { commands } else { &[] };
+        commands.iter().filter_map(|queued| match &queued.request {
+            Ok(Request::Connection(ConnectionRequest::PubSub(request))) => Some(request),
+            _ => None,
+        })
+    }
+
     /// Handles `MULTI`.
     pub(super) fn begin(&mut self, pipeline: &mut Pipeline) {
         if self.is_open() {
@@ -146,6 +155,9 @@ impl Transaction {
             }
             Ok(Request::Execute { command, shape }) => (command.size(), Ok(Request::Execute { command, shape })),
             Ok(Request::Connection(ConnectionRequest::Unwatch)) => (0, Err(Frame::OK)),
+            Ok(_) if spec.name == "ssubscribe" => {
+                (0, Err(Frame::error("ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client")))
+            }
             Ok(Request::Connection(request)) => {
                 local::reply_length(&request).ok_or("ERR Command not allowed inside a transaction")?;
                 if let (ConnectionRequest::Select(new), State::Queuing { database, .. }) = (&request, &mut self.0) {

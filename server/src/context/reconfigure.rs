@@ -101,7 +101,11 @@ pub(crate) fn valid_pairs(server: &ServerContext, pairs: &[(Bytes, Bytes)]) -> S
 fn advice(name: &str) -> String {
     let flag = match name {
         "appendfsync" | "appendonly" | "save" => return "it cannot change: every write is durable".into(),
-        "databases" | "maxmemory" | "maxmemory-policy" | "notify-keyspace-events" => {
+        "notify-keyspace-events" => {
+            return "it cannot change: Skink has no keyspace notifications; send PUBLISH with the write, in MULTI"
+                .into();
+        }
+        "databases" | "maxmemory" | "maxmemory-policy" => {
             return "it cannot change: Skink lacks this feature of Redis".into();
         }
         "segments" => return "it is fixed when the data directory is created, by --segments".into(),

@@ -13,6 +13,7 @@ use crate::context::ServerContext;
 use crate::context::reconfigure;
 use crate::history::Event;
 use crate::observability::process;
+use crate::redis::SubscriptionKind;
 use crate::resp::Frame;
 use crate::statement::ShowTopic;
 use bytes::Bytes;
@@ -134,6 +135,10 @@ fn sections(server: &ServerContext) -> Vec<(&'static str, Fields)> {
                 ("acl_access_denied_auth", server.access.denials.counts().logins.to_string()),
                 ("acl_access_denied_cmd", server.access.denials.counts().commands.to_string()),
                 ("acl_access_denied_key", server.access.denials.counts().keys.to_string()),
+                ("acl_access_denied_channel", server.access.denials.counts().channels.to_string()),
+                ("pubsub_channels", server.broker.name_count(SubscriptionKind::Channel).to_string()),
+                ("pubsub_patterns", server.broker.name_count(SubscriptionKind::Pattern).to_string()),
+                ("pubsubshard_channels", server.broker.name_count(SubscriptionKind::Shard).to_string()),
                 ("ordered_commands", count(&statistics.commands)),
                 ("ordered_batches", count(&statistics.batches)),
                 ("parallel_batches", count(&statistics.parallel_batches)),

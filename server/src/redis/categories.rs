@@ -42,6 +42,7 @@ pub fn is_in_category(spec: &CommandSpec, category: &str) -> bool {
         "read" => spec.flags.has(Flags::READ_ONLY),
         "write" => spec.flags.has(Flags::WRITE),
         "admin" | "dangerous" => spec.flags.has(Flags::ADMIN),
+        "pubsub" => spec.flags.has(Flags::PUBSUB),
         "fast" => is_fast,
         "slow" => !is_fast,
         "keyspace" => spec.group == "generic",

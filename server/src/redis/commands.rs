@@ -15,6 +15,7 @@ mod backup;
 pub(super) mod clients;
 mod connection;
 mod membership;
+pub(super) mod pubsub;
 
 use super::table::{CommandSpec, Flags, Parsed};
 use super::{Request, Shape};
@@ -27,6 +28,7 @@ pub(super) static FAMILIES: &[&[CommandSpec]] = &[
     database::COMMANDS,
     records::COMMANDS,
     transaction::COMMANDS,
+    pubsub::COMMANDS,
     connection::COMMANDS,
     administration::COMMANDS,
     backup::COMMANDS,

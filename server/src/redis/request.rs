@@ -1,6 +1,6 @@
 //! Parsed client requests.
 
-use super::{AclRequest, ClientFilter, CommandSpec, RequestError, Shape};
+use super::{AclRequest, ClientFilter, CommandSpec, PubSubRequest, RequestError, Shape};
 use crate::resp::{Frame, ProtocolVersion};
 use bytes::Bytes;
 use skink_engine::command::Command;
@@ -35,6 +35,8 @@ pub enum ConnectionRequest {
     Auth(Credentials),
     /// `ACL`.
     Acl(AclRequest),
+    /// `SUBSCRIBE`, its relatives, and `PUBSUB`.
+    PubSub(PubSubRequest),
     /// `SELECT`.
     Select(Space),
     /// `QUIT`: answer with OK and close.

@@ -1,5 +1,5 @@
-//! Turns the engine's replies into the values that clients get. Every reply has a plain form; only statements and
-//! transactions ask for another shape.
+//! Turns the engine's replies into the values that clients get. Every reply has a plain form; only statements,
+//! messages and transactions ask for another shape.
 
 use crate::resp::Frame;
 use crate::statement::Literal;
@@ -18,6 +18,8 @@ pub enum Shape {
     Rows,
     /// Like [`Shape::Rows`], for a read of these keys. Missing keys have no row.
     RowsOf(Vec<Bytes>),
+    /// For a published message: this number of subscribers.
+    Receivers(usize),
     /// An array with one element for each shape.
     Transaction(Vec<Shape>),
     /// In a transaction: a fixed reply, for an entry that is not an engine command.
@@ -41,6 +43,7 @@ impl Shape {
                 });
                 Frame::Array(frames.collect())
             }
+            (Shape::Receivers(count), Reply::Integer(_)) => Frame::Integer(*count as i64),
             (_, reply) => plain(reply),
         }
     }

@@ -64,6 +64,8 @@ impl Flags {
     pub const NOT_QUEUED: Flags = Flags(1 << 6);
     /// The command is served at any stage of recovery.
     pub const LOADING: Flags = Flags(1 << 7);
+    /// The command concerns channels.
+    pub const PUBSUB: Flags = Flags(1 << 12);
     /// The command is administrative, but only reports or continues earlier work, so the history leaves it out.
     pub const UNAUDITED: Flags = Flags(1 << 14);
     /// The history records the command although it is not administrative.
@@ -81,11 +83,12 @@ impl Flags {
 
     /// Returns the Redis names of the flags, omitting those that Redis does not have.
     pub fn names(self) -> impl Iterator<Item = &'static str> {
-        const NAMES: [(Flags, &str); 7] = [
+        const NAMES: [(Flags, &str); 8] = [
             (Flags::WRITE, "write"),
             (Flags::READ_ONLY, "readonly"),
             (Flags::DENY_OOM, "denyoom"),
             (Flags::ADMIN, "admin"),
+            (Flags::PUBSUB, "pubsub"),
             (Flags::LOADING, "loading"),
             (Flags::NO_AUTH, "no_auth"),
             (Flags::FAST, "fast"),
@@ -166,6 +169,11 @@ impl CommandSpec {
     /// Returns whether `name`, in lower case, is the name of this command or of its parent.
     pub fn is_named_by(&self, name: &str) -> bool {
         self.name.strip_prefix(name).is_some_and(|rest| rest.is_empty() || rest.starts_with('|'))
+    }
+
+    /// Returns whether this is `SUBSCRIBE`, `UNSUBSCRIBE` or a relative, which have one reply for each name.
+    pub fn changes_subscriptions(&self) -> bool {
+        self.name.ends_with("subscribe")
     }
 
     /// Returns whether the event history records who runs this command.

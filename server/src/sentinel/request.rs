@@ -1,12 +1,11 @@
 //! Parses the requests of the Sentinel port. Those that the data port also has go through its command table.
 
-use super::subscriptions::Kind;
 use crate::redis::{self, ConnectionRequest, Request, RequestError, quote};
 use crate::resp::Arguments;
 use bytes::Bytes;
 
 /// The commands that are parsed as on the data port.
-const SHARED: [&str; 8] = ["auth", "client", "hello", "info", "ping", "quit", "reset", "role"];
+const SHARED: &str = "auth client hello info ping psubscribe punsubscribe quit reset role subscribe unsubscribe";
 /// The subcommands with which Redis Sentinel is reconfigured.
 const RECONFIGURING: [&str; 7] = ["config", "failover", "flushconfig", "monitor", "remove", "reset", "set"];
 
@@ -14,9 +13,6 @@ const RECONFIGURING: [&str; 7] = ["config", "failover", "flushconfig", "monitor"
 pub(crate) enum SentinelRequest {
     Shared(ConnectionRequest),
     Query(Query),
-    Subscribe(Kind, Vec<Bytes>),
-    /// Without names, ends all subscriptions of the kind.
-    Unsubscribe(Kind, Vec<Bytes>),
 }
 
 /// A subcommand of `SENTINEL`.
@@ -49,15 +45,12 @@ pub(crate) fn parse(arguments: Arguments) -> Result<SentinelRequest, String> {
     let rest = arguments.get(1..).unwrap_or_default();
     match command.to_ascii_lowercase().as_str() {
         "sentinel" => query(rest).map(SentinelRequest::Query),
-        name @ ("subscribe" | "psubscribe") if rest.is_empty() => Err(wrong_arity(name)),
-        "subscribe" => Ok(SentinelRequest::Subscribe(Kind::Channel, rest.to_vec())),
-        "psubscribe" => Ok(SentinelRequest::Subscribe(Kind::Pattern, rest.to_vec())),
-        "unsubscribe" => Ok(SentinelRequest::Unsubscribe(Kind::Channel, rest.to_vec())),
-        "punsubscribe" => Ok(SentinelRequest::Unsubscribe(Kind::Pattern, rest.to_vec())),
-        name if SHARED.contains(&name) => match redis::parse(arguments).map_err(|error| error.to_string())? {
-            Request::Connection(request) => Ok(SentinelRequest::Shared(request)),
-            Request::Execute { .. } => Err(unknown(&command)),
-        },
+        name if SHARED.split(' ').any(|it| it == name) => {
+            match redis::parse(arguments).map_err(|error| error.to_string())? {
+                Request::Connection(request) => Ok(SentinelRequest::Shared(request)),
+                Request::Execute { .. } => Err(unknown(&command)),
+            }
+        }
         _ => Err(unknown(&command)),
     }
 }

@@ -55,6 +55,8 @@ pub fn run(
         if proxy == 1 {
             tokio::task::spawn_local(alarms::watch(Arc::clone(&server)));
             tokio::task::spawn_local(Arc::clone(&server.clients).close_idle());
+let (broker, replica) = (Arc::clone(&server.broker), Arc::clone(&server.replica));
+tokio::task::spawn_local(async move { broker.run(&replica).await });
             // A standalone server is always the master.
             if let Some(sentinel) = server.sentinel.clone().filter(|_| server.replica.is_clustered()) {
                 let server = Arc::clone(&server);

@@ -22,6 +22,8 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 /// Maximum depth of files that `.read` each other.
 const MAX_READ_DEPTH: usize = 16;
 
+const NO_SUBSCRIPTIONS: &str = "ERR the shell cannot subscribe\nhint: use redis-cli to watch a channel";
+
 const COMMAND_IN_BLOCK: &str = "SYNTAX only statements are allowed between BEGIN and COMMIT, so the transaction has \
     failed\nhint: end it with ROLLBACK; then use statements such as UPSERT 'key' = 'value'; or MULTI for commands";
 const STATEMENT_IN_MULTI: &str = "ERR only Redis commands are allowed between MULTI and EXEC, so the transaction has \
@@ -145,6 +147,9 @@ impl Session {
                 Ok(_) if self.block.is_open() => {
                     let misspelled = statement_syntax_error(line, origin.line);
                     return self.refuse(misspelled.as_deref().unwrap_or(COMMAND_IN_BLOCK), origin);
+                }
+                Ok(words) if redis::find(&words).is_ok_and(|command| command.changes_subscriptions()) => {
+                    return self.refuse(NO_SUBSCRIPTIONS, origin);
                 }
                 Ok(words) => self.command(&words, line, &origin, out)?,
             },

@@ -9,7 +9,7 @@ use crate::command::keyspace::{ExpiryRule, Property, TimeForm};
 use crate::command::string::SubsequenceOutput;
 use crate::command::{
     BitmapCommand, COMMANDS_VERSION, Command, Condition, DatabaseCommand, Expiry, KeyspaceCommand, Order, Pattern,
-    Precondition, Put, PutMode, Range, RangeQuery, StringCommand, Transaction, Unmet,
+    Precondition, Publish, Put, PutMode, Range, RangeQuery, StringCommand, Transaction, Unmet,
 };
 use crate::key::{KeyBuf, Space};
 use crate::position::Revision;
@@ -39,6 +39,7 @@ pub(super) fn samples() -> Vec<Command> {
     ];
     let commands = vec![Command::new(other, DatabaseCommand::Count)];
     let mut all = vec![Transaction { preconditions, commands, all_or_nothing: true }.into()];
+    all.push(Publish { channel: key(), message: "text".into(), is_sharded: true }.into());
     all.extend(database().into_iter().map(Command::from));
     all.extend(keyspace(other).into_iter().map(Command::from));
     all.extend(string().into_iter().map(Command::from));

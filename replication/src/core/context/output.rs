@@ -220,6 +220,8 @@ pub enum Output {
         /// The peer.
         peer: ReplicaId,
     },
+    /// Pass a peer's note to the server.
+    Note(ReplicaId, Bytes),
     /// Answer a batch.
     Answer(BatchReply, BatchOutcome),
     /// Invoke a read callback.

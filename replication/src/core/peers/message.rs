@@ -92,6 +92,8 @@ pub enum PeerMessage {
     Ping(Duration),
     /// The response to `Ping`, with the same time.
     Pong(Duration),
+    /// Bytes for the server on top of the receiver. They are not ordered, and may be lost.
+    Note(Bytes),
 }
 
 impl From<Handoff> for PeerMessage {
@@ -174,6 +176,7 @@ mod kind {
     pub const OVERDUE: u8 = 21;
     pub const PING: u8 = 22;
     pub const PONG: u8 = 23;
+    pub const NOTE: u8 = 24;
 }
 
 #[derive(Serialize, Deserialize)]
@@ -226,6 +229,7 @@ impl PeerMessage {
             PeerMessage::Diverged(instance) => (extend(head(kind::DIVERGED), instance), none),
             PeerMessage::Ping(sent) => (extend(head(kind::PING), sent), none),
             PeerMessage::Pong(sent) => (extend(head(kind::PONG), sent), none),
+            PeerMessage::Note(bytes) => (head(kind::NOTE), bytes.clone()),
             PeerMessage::Change(change) => (extend(head(kind::CHANGE), change), none),
             PeerMessage::ChangeRefused { configuration, why } => {
                 (extend(head(kind::CHANGE_REFUSED), &(configuration, why)), none)
@@ -291,6 +295,7 @@ impl PeerMessage {
             kind::DIVERGED => PeerMessage::Diverged(whole(&rest)?),
             kind::PING => PeerMessage::Ping(whole(&rest)?),
             kind::PONG => PeerMessage::Pong(whole(&rest)?),
+            kind::NOTE => PeerMessage::Note(rest),
             kind::CHANGE => PeerMessage::Change(whole(&rest)?),
             kind::CHANGE_REFUSED => {
                 let (configuration, why) = whole(&rest)?;

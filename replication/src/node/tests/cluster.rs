@@ -375,6 +375,7 @@ impl Cluster {
                     self.refused.insert(peer);
                     self.cut_off(peer.get());
                 }
+                Output::Note(..) => {}
                 Output::Answer(reply, outcome) => reply(outcome),
                 Output::ReleaseReads(tell, passes, result) => tell(passes, result),
                 Output::Checkpoint { cut, replies, turn } => {

@@ -1,6 +1,6 @@
 //! The arguments of `CLIENT LIST` and `CLIENT KILL`.
 
-use crate::redis::arguments::{ArgumentReader, is_keyword};
+use crate::redis::arguments::{ArgumentReader, is_keyword, keyword};
 use crate::redis::error::{invalid, quote};
 use crate::redis::table::Parsed;
 use crate::redis::{ConnectionRequest, Request, RequestError};
@@ -22,10 +22,21 @@ pub struct ClientFilter {
     pub user: Option<Bytes>,
     /// The connection has been open at least this long.
     pub min_age: Duration,
-    /// Whether a type other than `normal` is wanted, which no connection has.
-    pub is_other_type: bool,
+    /// The connection's type.
+    pub client_type: Option<ClientType>,
     /// Whether the connection that sent the request is left out.
     pub skips_caller: bool,
+}
+
+/// The type of a connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ClientType {
+    /// It has no subscriptions.
+    Normal,
+    /// It has some.
+    Subscriber,
+    /// A link of Redis's replication, which no connection is.
+    Replica,
 }
 
 pub(super) fn list(mut reader: ArgumentReader) -> Parsed {
@@ -33,7 +44,7 @@ pub(super) fn list(mut reader: ArgumentReader) -> Parsed {
     match reader.next() {
         None => {}
         Some(option) if is_keyword(&option, "TYPE") && reader.len() == 1 => {
-            filter.is_other_type = is_other_type(&reader.required()?)?;
+            filter.client_type = Some(client_type(&reader.required()?)?);
         }
         Some(option) if is_keyword(&option, "ID") && reader.len() > 0 => {
             // No connection has the ID 0.
@@ -57,7 +68,7 @@ pub(super) fn kill(mut reader: ArgumentReader) -> Parsed {
             b"ADDR" => filter.address = Some(value),
             b"LADDR" => filter.local_address = Some(value),
             b"USER" => filter.user = Some(value),
-            b"TYPE" => filter.is_other_type = is_other_type(&value)?,
+            b"TYPE" => filter.client_type = Some(client_type(&value)?),
             b"MAXAGE" => filter.min_age = Duration::from_secs(positive(&value, "maxage")?),
             b"SKIPME" if is_keyword(&value, "YES") => filter.skips_caller = true,
             b"SKIPME" if is_keyword(&value, "NO") => filter.skips_caller = false,
@@ -74,7 +85,9 @@ fn positive(text: &[u8], name: &'static str) -> Result<u64, RequestError> {
         .ok_or_else(|| invalid(format!("{name} should be greater than 0")))
 }
 
-fn is_other_type(name: &[u8]) -> Result<bool, RequestError> {
-    let position = ["normal", "master", "replica", "slave", "pubsub"].iter().position(|known| is_keyword(name, known));
-    position.map(|position| position > 0).ok_or_else(|| invalid(format!("Unknown client type '{}'", quote(name))))
+fn client_type(name: &[u8]) -> Result<ClientType, RequestError> {
+    use ClientType::{Normal, Replica, Subscriber};
+    let types =
+        [("normal", Normal), ("pubsub", Subscriber), ("master", Replica), ("replica", Replica), ("slave", Replica)];
+    keyword(name, &types).ok_or_else(|| invalid(format!("Unknown client type '{}'", quote(name))))
 }

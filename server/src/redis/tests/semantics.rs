@@ -162,7 +162,9 @@ proptest! {
 fn check_table(line: &str) {
     let Ok(Request::Execute { command, .. }) = parse(arguments(line)) else { return };
     let flags = find(&arguments(line)).unwrap().flags;
-    assert!(flags.has(Flags::WRITE) || flags.has(Flags::READ_ONLY) && command.is_read_only(), "{line}");
+    assert_eq!(flags.has(Flags::PUBSUB), command.message().is_some(), "{line}");
+    let is_logged = flags.has(Flags::WRITE) || flags.has(Flags::PUBSUB);
+    assert!(is_logged || flags.has(Flags::READ_ONLY) && command.is_read_only(), "{line}");
     let mut named = BTreeSet::new();
     command.footprint(&mut |key, _| named.extend([Bytes::copy_from_slice(key.name)]));
     let listed = if let Frame::Array(keys) = key_specs::keys_of(&arguments(line), false) { keys } else { Vec::new() };

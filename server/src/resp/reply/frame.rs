@@ -29,6 +29,8 @@ pub enum Frame {
     Map(Vec<(Frame, Frame)>),
     /// An unordered set of replies.
     Set(Vec<Frame>),
+    /// Consecutive push frames that together answer one request.
+    Pushes(Vec<[Frame; 3]>),
 }
 
 impl Frame {
@@ -65,6 +67,12 @@ impl Frame {
             Frame::Array(elements) => {
                 writer.array(elements.len());
                 elements.iter().for_each(|element| element.write(writer));
+            }
+            Frame::Pushes(pushes) => {
+                for elements in pushes {
+                    writer.push(elements.len());
+                    elements.iter().for_each(|element| element.write(writer));
+                }
             }
             Frame::Map(pairs) => {
                 writer.map(pairs.len());

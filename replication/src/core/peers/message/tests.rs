@@ -76,6 +76,7 @@ fn samples() -> Vec<PeerMessage> {
     samples.push(addresses("db.example"));
     samples.push(PeerMessage::Overdue(vec![crate::paxos::ReplicaId::new(3).unwrap()]));
     samples.extend([PeerMessage::Ping, PeerMessage::Pong].map(|kind| kind(std::time::Duration::from_millis(1500))));
+    samples.push(PeerMessage::Note(Bytes::from_static(b"note")));
     samples
 }
 
@@ -138,7 +139,8 @@ fn rejects_truncated_messages_and_other_versions() {
     let (version, other) = (WireVersion::NEWEST, WireVersion::new(2));
     for message in samples() {
         let bytes = bytes_of(&message, version);
-        let carries_bytes = matches!(message, PeerMessage::Payload { .. } | PeerMessage::Transfer(_));
+        let carries_bytes =
+            matches!(message, PeerMessage::Payload { .. } | PeerMessage::Transfer(_) | PeerMessage::Note(_));
         for len in 0..bytes.len() {
             let decoded = PeerMessage::decode(&Bytes::copy_from_slice(&bytes[..len]), version);
             // Raw bytes take their length from the frame, so truncation is not detectable here.

@@ -1,0 +1,129 @@
+//! Puts published messages back into log order.
+//!
+//! ```text
+//! commands, in any order --record--> held, by revision --release: all earlier commands have executed--> subscribers
+//! ```
+//!
+//! Each instance is released at most once: either with all of its messages, or as part of a gap.
+
+use crate::command::{Command, Publish, Reply};
+use crate::position::{Instance, Revision};
+use bytes::Bytes;
+use std::collections::BTreeMap;
+
+/// The bytes of held messages beyond which they become a gap. Only out-of-order execution holds them for long.
+const MAX_HELD_BYTES: usize = 128 << 20;
+
+/// The next part of the sequence of published messages.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Published {
+    /// The instance up to which messages may be missing. The gap precedes `messages`.
+    pub gap: Option<Instance>,
+    /// The messages with their instances, in log order.
+    pub messages: Vec<(Instance, Publish)>,
+}
+
+/// The messages of executed commands that have not been released.
+#[derive(Default)]
+pub(super) struct Outbox {
+    /// By revision, and then by position in the transaction.
+    held: BTreeMap<(Revision, usize), Publish>,
+    bytes: usize,
+    released: Instance,
+    /// The last instance with a message that there was no room for.
+    dropped: Instance,
+}
+
+impl Outbox {
+    /// Holds the messages of an executed command. A replica whose state is replaced may execute a command again.
+    pub(super) fn record(&mut self, command: &Command, reply: &Reply, revision: Revision) {
+        if self.bytes > MAX_HELD_BYTES {
+            self.dropped = self.dropped.max(revision.instance());
+        } else if revision.instance() > self.released {
+            for (position, published) in command.published(reply).enumerate() {
+                self.held.entry((revision, position)).or_insert_with(|| {
+                    self.bytes += published.size();
+                    // Copy, so that a short message does not pin the payload of its batch.
+                    let [channel, message] =
+                        [&published.channel, &published.message].map(|it| Bytes::copy_from_slice(it));
+                    Publish { channel, message, ..*published }
+                });
+            }
+        }
+    }
+
+    /// See [`Engine::take_published`](super::Engine::take_published).
+    pub(super) fn release(&mut self, executed: Instance, skipped: Instance) -> Published {
+        let missing = skipped.max(self.dropped);
+        let mut published = Published { gap: (missing > self.released).then_some(missing), messages: Vec::new() };
+        self.released = self.released.max(executed).max(missing);
+        while let Some(first) = self.held.first_entry().filter(|it| it.key().0.instance() <= self.released) {
+            let ((revision, _), message) = first.remove_entry();
+            self.bytes -= message.size();
+            if revision.instance() > missing {
+                published.messages.push((revision.instance(), message));
+            }
+        }
+        published
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{MAX_HELD_BYTES, Outbox};
+    use crate::command::{Command, CommandError, Publish, Reply, Transaction};
+    use crate::position::Instance;
+
+    fn at(number: u64) -> Instance {
+        Instance::new(number).unwrap()
+    }
+
+    fn publish(text: &str) -> Command {
+        Publish { channel: "c".into(), message: text.to_owned().into(), is_sharded: false }.into()
+    }
+
+    fn record(outbox: &mut Outbox, messages: &[(u64, u16, &str)]) {
+        for (instance, index, text) in messages {
+            outbox.record(&publish(text), &Reply::Integer(0), at(*instance).revision(*index));
+        }
+    }
+
+    /// Returns the gap's instance, followed by the messages.
+    fn release(outbox: &mut Outbox, executed: u64, skipped: u64) -> String {
+        let published = outbox.release(at(executed), at(skipped));
+        let texts = published.messages.iter().map(|(_, it)| it.message.escape_ascii().to_string());
+        published.gap.map(|gap| gap.to_string()).into_iter().chain(texts).collect()
+    }
+
+    #[test]
+    fn messages_leave_once_and_in_log_order() {
+        let outbox = &mut Outbox::default();
+        record(outbox, &[(3, 0, "c"), (2, 1, "b"), (2, 0, "a")]);
+        assert_eq!([release(outbox, 1, 0), release(outbox, 2, 0)], ["", "ab"]);
+        record(outbox, &[(2, 1, "b"), (3, 0, "c")]);
+        assert_eq!((release(outbox, 3, 0), outbox.bytes), ("c".into(), 0));
+    }
+
+    #[test]
+    fn skipped_instances_and_overflow_are_gaps() {
+        let outbox = &mut Outbox::default();
+        record(outbox, &[(2, 0, "a"), (6, 0, "b")]);
+        assert_eq!([release(outbox, 1, 5), release(outbox, 6, 5)], ["5", "b"]);
+        record(outbox, &[(8, 0, &"x".repeat(MAX_HELD_BYTES)), (9, 0, "c")]);
+        assert_eq!((release(outbox, 6, 5), outbox.bytes), ("9".into(), 0));
+        record(outbox, &[(7, 0, "d"), (10, 0, "e")]);
+        assert_eq!(release(outbox, 10, 5), "e");
+    }
+
+    #[test]
+    fn only_successful_parts_of_committed_transactions_publish() {
+        let commands = ["a", "b", "c"].map(publish).into();
+        let command = Transaction { preconditions: Vec::new(), commands, all_or_nothing: false }.into();
+        let (outbox, error) = (&mut Outbox::default(), || CommandError::KeyExists);
+        let committed = Reply::Transaction(vec![Reply::Integer(0), Reply::Failed(error()), Reply::Integer(0)]);
+        let replies =
+            [Reply::Aborted, Reply::Failed(error()), Reply::RolledBack { index: 1, error: error() }, committed];
+        replies.iter().zip(0..).for_each(|(reply, index)| outbox.record(&command, reply, at(1).revision(index)));
+        assert_eq!(release(outbox, 1, 0), "ac");
+    }
+}

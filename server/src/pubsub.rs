@@ -1,0 +1,204 @@
+//! Publish and subscribe: takes messages from the replica to the connections that subscribe to them.
+//!
+//! ```text
+//! replica thread --notice--> inbox --Broker::run, on an IO thread--> Registry --> a queue for each subscriber
+//!                                                                       ^                  |
+//!                                                        connection: Subscriptions <-------'
+//! ```
+//!
+//! The replica thread only appends to the inbox, so subscribers and their patterns cannot delay it. Every queue is
+//! bounded, and a subscriber that would miss a message is disconnected instead.
+
+pub(crate) mod registry;
+pub(crate) mod subscriptions;
+mod survey;
+#[cfg(test)]
+mod tests;
+
+use crate::redis::{Shape, SubscriptionKind};
+use bytes::Bytes;
+use parking_lot::Mutex;
+use registry::{Limits, Loss, Registry};
+use skink_engine::command::{Command, MAX_WORK, Publish};
+use skink_engine::engine::Published;
+use skink_engine::position::Instance;
+use skink_replication::paxos::ReplicaId;
+use skink_replication::runtime::{Notice, Replica};
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+use subscriptions::Subscriptions;
+use survey::Surveys;
+use tokio::sync::{Notify, oneshot};
+
+const LIMITS: Limits = Limits { subscriptions: 1 << 18, name_len: 1024, queue_bytes: 32 << 20, total_bytes: 256 << 20 };
+/// The bytes in the inbox beyond which this replica's publishers wait.
+const BUSY_INBOX_BYTES: usize = 1 << 20;
+/// The bytes in the inbox beyond which messages become a gap, and notes are dropped.
+const MAX_INBOX_BYTES: usize = 128 << 20;
+/// How long routing runs before the connections of its thread have a turn.
+const TIME_SLICE: Duration = Duration::from_millis(1);
+const HEALTH_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+enum Event {
+    Message(Instance, Publish),
+    Gap(Instance),
+    Note(ReplicaId, Bytes),
+    /// Dropped once the earlier events are handled.
+    Marker(oneshot::Sender<()>),
+}
+
+impl Event {
+    fn size(&self) -> usize {
+        match self {
+            Event::Message(_, message) => message.size(),
+            Event::Note(_, bytes) => size_of::<Event>() + bytes.len(),
+            Event::Gap(_) | Event::Marker(_) => 0,
+        }
+    }
+}
+
+#[derive(Default)]
+struct Inbox {
+    events: VecDeque<Event>,
+    bytes: usize,
+}
+
+impl Inbox {
+    fn push(&mut self, event: Event) {
+        match event {
+            Event::Note(..) if self.bytes > MAX_INBOX_BYTES => return,
+            Event::Message(instance, _) if self.bytes > MAX_INBOX_BYTES => {
+                // Every subscriber must go, so routing the backlog would only delay that.
+                self.events.retain(|event| matches!(event, Event::Marker(_)));
+                self.bytes = 0;
+                return self.events.push_front(Event::Gap(instance));
+            }
+            _ => {}
+        }
+        self.bytes += event.size();
+        self.events.push_back(event);
+    }
+
+    fn pop(&mut self) -> Option<Event> {
+        self.events.pop_front().inspect(|event| self.bytes -= event.size())
+    }
+}
+
+/// The subscriptions of the data port, and the messages on their way to them.
+pub(crate) struct Broker {
+    registry: Arc<Mutex<Registry>>,
+    inbox: Mutex<Inbox>,
+    has_events: Notify,
+    surveys: Surveys,
+}
+
+impl Broker {
+    /// Creates the broker that listens to `replica`.
+    pub(crate) fn attach(replica: &Replica) -> Arc<Broker> {
+        let (registry, surveys) = (Registry::shared(LIMITS), Surveys::new());
+        let broker = Arc::new(Broker { registry, inbox: Mutex::default(), has_events: Notify::new(), surveys });
+        let listener = Arc::clone(&broker);
+        replica.listen(move |notice| match notice {
+            Notice::Note(peer, bytes) => listener.push([Event::Note(peer, bytes)]),
+            Notice::Published(Published { gap, messages }) => {
+                let messages = messages.into_iter().map(|(instance, message)| Event::Message(instance, message));
+                listener.push(gap.map(Event::Gap).into_iter().chain(messages));
+            }
+        });
+        broker
+    }
+
+    fn push(&self, events: impl IntoIterator<Item = Event>) {
+        let mut inbox = self.inbox.lock();
+        events.into_iter().for_each(|event| inbox.push(event));
+        drop(inbox);
+        self.has_events.notify_one();
+    }
+
+    /// Returns the empty subscriptions of the connection with this ID.
+    pub(crate) fn subscriptions(&self, id: u64) -> Subscriptions {
+        Subscriptions::new(Arc::clone(&self.registry), id)
+    }
+
+    /// Returns the number of names that have subscribers at this replica.
+    pub(crate) fn name_count(&self, kind: SubscriptionKind) -> usize {
+        self.registry.lock().names(kind).len()
+    }
+
+    /// Returns whether messages arrive faster than they are routed.
+    pub(crate) fn is_busy(&self) -> bool {
+        self.inbox.lock().bytes > BUSY_INBOX_BYTES
+    }
+
+    /// Completes when the messages that the replica has released so far are in their subscribers' queues.
+    pub(crate) async fn routed(&self) {
+        let (marker, handled) = oneshot::channel();
+        self.push([Event::Marker(marker)]);
+        let _ = handled.await;
+    }
+
+    /// Puts the number of local subscribers of each of the command's messages into the shape of its reply. Returns the
+    /// units of [work](MAX_WORK) that this took at most. The error is the reply.
+    pub(crate) fn count_receivers(&self, command: &Command, shape: &mut Shape) -> Result<u64, &'static str> {
+        let registry = self.registry.lock();
+        let work = command.messages().map(|message| registry.matching_work(message)).sum();
+        if work > MAX_WORK {
+            return Err("ERR the transaction has too many messages to match with all patterns, so it had no effect; \
+                        publish fewer at a time");
+        }
+        let shapes = match shape {
+            Shape::Transaction(shapes) => &mut shapes[..],
+            shape => std::slice::from_mut(shape),
+        };
+        for (shape, part) in shapes.iter_mut().filter(|it| !matches!(it, Shape::Answer(_))).zip(command.parts()) {
+            if let Some(message) = part.message() {
+                *shape = Shape::Receivers(registry.receivers(message));
+            }
+        }
+        Ok(work)
+    }
+
+    /// Routes messages and answers the questions of peers, until the event loop ends.
+    pub(crate) async fn run(&self, replica: &Replica) {
+        tokio::join!(self.route(replica), self.disconnect_when_cut_off(replica));
+    }
+
+    async fn route(&self, replica: &Replica) {
+        let mut began = Instant::now();
+        loop {
+            let event = self.inbox.lock().pop();
+            match event {
+                Some(Event::Message(instance, message)) => self.registry.lock().publish(instance, message),
+                Some(Event::Gap(instance)) => self.registry.lock().disconnect_before(instance, Loss::Gap),
+                Some(Event::Note(peer, bytes)) => self.on_note(replica, peer, &bytes).await,
+                Some(Event::Marker(marker)) => drop(marker),
+                None => {
+                    self.has_events.notified().await;
+                    began = Instant::now();
+                }
+            }
+            if began.elapsed() >= TIME_SLICE {
+                tokio::task::yield_now().await;
+                began = Instant::now();
+            }
+        }
+    }
+
+    /// A subscriber sends no requests that could time out, so it could not tell an outage from a quiet channel.
+    async fn disconnect_when_cut_off(&self, replica: &Replica) {
+        let Some(timeout) = replica.request_timeout() else { return };
+        let mut served = Instant::now();
+        loop {
+            tokio::time::sleep(HEALTH_CHECK_INTERVAL).await;
+            let is_stalled = replica.keeps_clients_waiting().is_some();
+            if replica.statistics().is_serving.load(Ordering::Relaxed) && !is_stalled {
+                served = Instant::now();
+            } else if served.elapsed() > timeout {
+                self.registry.lock().disconnect_before(Instance::MAX, Loss::CutOff);
+                served = Instant::now();
+            }
+        }
+    }
+}

@@ -1,0 +1,134 @@
+//! `PUBSUB`: asks every reachable replica about its subscriptions, and adds up the answers.
+//!
+//! A note between replicas is the postcard encoding of [`Note`], so changing that type needs a new wire version.
+
+use super::Broker;
+use crate::redis::{Question, SubscriptionKind};
+use crate::resp::Frame;
+use bytes::Bytes;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use skink_engine::command::Pattern;
+use skink_replication::cluster::status::Condition;
+use skink_replication::paxos::ReplicaId;
+use skink_replication::runtime::Replica;
+use std::collections::{BTreeMap, HashMap};
+use std::time::Duration;
+use tokio::sync::{Semaphore, oneshot};
+use tokio::time::{Instant, timeout_at};
+
+/// The time after which a replica that has not answered is left out.
+const TIMEOUT: Duration = Duration::from_secs(2);
+/// The most bytes in a question or in one replica's answer.
+const MAX_NOTE_BYTES: usize = 8 << 20;
+/// The most surveys in progress, which bounds the memory of their notes.
+const MAX_SURVEYS: usize = 16;
+/// The channels that are matched with a glob before other tasks have a turn.
+const SLICE_NAMES: usize = 256;
+
+const TOO_LARGE: &str = "ERR the names of the channels exceed 8 MiB; name fewer channels, or use a narrower pattern";
+
+/// Names with their numbers of subscribers, or `None` if there are too many. Only [`Question::Subscribers`] counts.
+type Answer = Option<BTreeMap<Bytes, u32>>;
+
+/// A question or its answer. The ID is random, so that an answer to an earlier process is ignored.
+#[derive(Serialize, Deserialize)]
+pub(super) enum Note {
+    Question(u64, Question),
+    Answer(u64, Answer),
+}
+
+impl Note {
+    pub(super) fn encode(&self) -> Bytes {
+        postcard::to_stdvec(self).expect("every note has an encoding").into()
+    }
+}
+
+/// The questions that wait for the answer of a peer.
+pub(super) struct Surveys {
+    permits: Semaphore,
+    waiting: Mutex<HashMap<(ReplicaId, u64), oneshot::Sender<Answer>>>,
+}
+
+impl Surveys {
+    pub(super) fn new() -> Surveys {
+        Surveys { permits: Semaphore::new(MAX_SURVEYS), waiting: Mutex::default() }
+    }
+
+    /// Sends a question to the reachable peers.
+    fn send(&self, replica: &Replica, question: &Question) -> Vec<oneshot::Receiver<Answer>> {
+        let (status, id) = (replica.status(), rand::random());
+        let note = Note::Question(id, question.clone()).encode();
+        let mut waiting = self.waiting.lock();
+        waiting.retain(|_, sender| !sender.is_closed());
+        let ask = |peer| {
+            let (sender, receiver) = oneshot::channel();
+            waiting.insert((peer, id), sender);
+            replica.send_note(peer, note.clone());
+            receiver
+        };
+        let reachable = status.replicas.iter().filter(|it| it.condition != Condition::Unreachable);
+        reachable.map(|it| it.replica).filter(|peer| *peer != status.own).map(ask).collect()
+    }
+}
+
+fn fit_in_note(names: &[Bytes]) -> bool {
+    names.iter().map(|name| name.len() + 8).sum::<usize>() <= MAX_NOTE_BYTES
+}
+
+impl Broker {
+    /// Returns the reply to a question.
+    pub(crate) async fn survey(&self, replica: &Replica, question: Question) -> Frame {
+        let _permit = self.surveys.permits.acquire().await;
+        let Some(mut total) = self.answer(&question).await else { return Frame::error(TOO_LARGE) };
+        let deadline = Instant::now() + TIMEOUT;
+        for answer in self.surveys.send(replica, &question) {
+            let Ok(Ok(answer)) = timeout_at(deadline, answer).await else { continue };
+            let Some(counts) = answer else { return Frame::error(TOO_LARGE) };
+            for (name, count) in counts {
+                total.entry(name).and_modify(|sum| *sum = sum.saturating_add(count)).or_insert(count);
+            }
+        }
+        match question {
+            Question::Names(..) => Frame::Array(total.into_keys().map(Frame::Bulk).collect()),
+            Question::PatternCount => Frame::Integer(total.len() as i64),
+            Question::Subscribers(_, names) => {
+                let pair = |name: &Bytes| [Frame::Bulk(name.clone()), Frame::Integer(total[name].into())];
+                Frame::Array(names.iter().flat_map(pair).collect())
+            }
+        }
+    }
+
+    /// Answers for this replica.
+    async fn answer(&self, question: &Question) -> Answer {
+        let (kind, matcher) = match question {
+            Question::Subscribers(kind, names) => {
+                let registry = self.registry.lock();
+                let count = |name: &Bytes| (name.clone(), registry.subscriber_count(*kind, name) as u32);
+                return fit_in_note(names).then(|| names.iter().map(count).collect());
+            }
+            Question::Names(kind, glob) => (*kind, glob.clone().map(|glob| Pattern::Glob(glob).matcher())),
+            Question::PatternCount => (SubscriptionKind::Pattern, None),
+        };
+        let (all, mut names) = (self.registry.lock().names(kind).cloned().collect::<Vec<_>>(), Vec::new());
+        for slice in all.chunks(SLICE_NAMES) {
+            names.extend(slice.iter().filter(|name| matcher.as_ref().is_none_or(|it| it.matches(name))).cloned());
+            tokio::task::yield_now().await;
+        }
+        fit_in_note(&names).then(|| names.into_iter().map(|name| (name, 0)).collect())
+    }
+
+    pub(super) async fn on_note(&self, replica: &Replica, peer: ReplicaId, bytes: &[u8]) {
+        match postcard::from_bytes(bytes) {
+            Ok(Note::Question(id, question)) => {
+                replica.send_note(peer, Note::Answer(id, self.answer(&question).await).encode());
+            }
+            Ok(Note::Answer(id, answer)) => {
+                if let Some(sender) = self.surveys.waiting.lock().remove(&(peer, id)) {
+                    drop(sender.send(answer));
+                }
+            }
+            Err(error) => tracing::debug!(%peer, %error, "ignored an undecodable note"),
+        }
+    }
+}

@@ -129,6 +129,29 @@ impl Wire {
         self.call(&words).escape_ascii().to_string()
     }
 
+    /// Reads the next reply, and returns its lines joined by spaces, without the lengths of strings.
+    ///
+    /// # Panics
+    /// Panics if the connection is closed or broken.
+    pub fn words(&mut self) -> String {
+        let reply = String::from_utf8_lossy(&self.reply()).into_owned();
+        reply.lines().filter(|line| !line.starts_with('$')).collect::<Vec<_>>().join(" ")
+    }
+
+    /// Sends requests, and checks how the [words](Wire::words) of the next replies start. Both lists are separated by
+    /// `; `, and may be empty.
+    ///
+    /// # Panics
+    /// Panics on any other reply.
+    #[track_caller]
+    pub fn exchange(&mut self, requests: &str, replies: &str) {
+        self.send(&pipeline(&requests.split_terminator("; ").collect::<Vec<_>>()));
+        for expected in replies.split_terminator("; ") {
+            let reply = self.words();
+            assert!(reply.starts_with(expected), "{requests}: {reply}, not {expected}");
+        }
+    }
+
     /// Like [`Wire::call`], but retries after the transient errors that a busy machine causes. The command must be safe
     /// to execute twice.
     ///

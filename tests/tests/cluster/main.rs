@@ -29,6 +29,7 @@ mod parallelizers;
 mod partitions;
 mod pauses;
 mod point_in_time;
+mod pubsub;
 mod recovery;
 mod restarts;
 mod restored;

@@ -6,6 +6,7 @@ pub mod e1;
 pub mod e2;
 pub mod e3;
 pub mod linearizability;
+pub mod messages;
 pub mod o1;
 pub mod o2;
 pub mod o3;

@@ -1,5 +1,6 @@
 //! The client workload: generates commands and their history actions, and interprets the replies.
 
+use crate::checkers::messages;
 use crate::history::{Action, Outcome};
 use crate::random::Random;
 use crate::random_commands::RandomCommands;
@@ -69,7 +70,10 @@ pub fn random_request(random: &mut Random, known: &Model, number: u64) -> Reques
         40..46 => on_long_value(random, number),
         46..70 => on_accounts(random, number),
         70 => on_everything(),
-        _ => Request { tracked: None, commands: vec![ordered(RandomCommands::new(random, known, number).command())] },
+        _ => {
+            let command = RandomCommands::new(random, known, number).command();
+            Request { tracked: None, commands: vec![ordered(messages::mixed_in(command, number))] }
+        }
     }
 }
 

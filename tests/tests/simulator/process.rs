@@ -88,6 +88,8 @@ pub struct Process {
     pub came_with: Instance,
     /// The last instance that was seen to be executed.
     pub executed: Instance,
+    /// The last instance whose messages the node has released.
+    pub released: Instance,
     /// Whether reads can skip the read barrier.
     pub is_current: bool,
     /// The node's latest lower bound on the time of all commands still to be executed.
@@ -102,6 +104,7 @@ impl Process {
     pub fn new(engine: Arc<Engine>, node: Node) -> Process {
         Process {
             settled_ms: node.settled_time_ms().unwrap_or_default(),
+            released: node.executed(),
             gathered_at: None,
             wants_space: false,
             engine,

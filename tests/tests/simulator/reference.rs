@@ -3,12 +3,13 @@
 
 use crate::batches::{Batches, batch_of};
 use crate::checkers::agreement::check_same;
+use crate::checkers::messages;
 use crate::checkers::o3::Once;
 use crate::disk_log::Slot;
 use crate::plan::MAX_VALUE_LEN;
 use bytes::Bytes;
-use skink_engine::command::Context;
 use skink_engine::command::{Access, Command, Footprint, Reply, Versioned};
+use skink_engine::command::{Context, Publish};
 use skink_engine::key::{Key, KeyBuf};
 use skink_engine::position::{Instance, Revision};
 use skink_engine::testing::model::Model;
@@ -51,6 +52,7 @@ pub struct Reference {
     executed: BTreeMap<u64, Executed>,
     barriers: Vec<Barrier>,
     steps: Vec<Step>,
+    messages: Vec<(Instance, Publish)>,
 }
 
 /// Returns a key's and version's contribution to the state digest.
@@ -73,6 +75,7 @@ impl Reference {
             executed: BTreeMap::new(),
             barriers: Vec::new(),
             steps: Vec::new(),
+            messages: Vec::new(),
         }
     }
 
@@ -130,6 +133,11 @@ impl Reference {
     /// Returns the model's latest state.
     pub fn model(&self) -> &Model {
         &self.model
+    }
+
+    /// Returns the published messages, in order.
+    pub fn messages(&self) -> &[(Instance, Publish)] {
+        &self.messages
     }
 
     /// Returns one step per header.
@@ -214,6 +222,7 @@ impl Reference {
             step.writes.extend((!command.is_read_only()).then(|| (command.clone(), revision)));
             replies.push(self.model.execute(command, context));
             digest = digest.wrapping_sub(before).wrapping_add(sum(&self.model));
+            self.messages.extend(messages::published(command, &replies[at]).map(|message| (instance, message)));
             if *is_ordered && at + 1 < local.len() {
                 index += 1;
             }

@@ -253,7 +253,7 @@ impl World {
             {
                 return Err(format!("O2: {at} reports that {peer} has lost durable state"));
             }
-            Output::Forgot { .. } => {}
+            Output::Forgot { .. } | Output::Note(..) => {}
             Output::Diverged { peer, instance } => {
                 return Err(format!("AGREEMENT: {at} finds that the log of {peer} differs at {instance}"));
             }

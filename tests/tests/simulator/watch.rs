@@ -108,6 +108,7 @@ impl World {
         if let Err(fault) = self.look_at_order(at, Instance::ZERO)? {
             return Ok(Err(fault));
         }
+        crate::checkers::messages::check(self, at)?;
         let machine = &mut self.machines[at];
         let Some(process) = &mut machine.process else { return Ok(Ok(())) };
         process.settled_ms = process.node.settled_time_ms().unwrap_or(process.settled_ms);

@@ -4,6 +4,7 @@ mod acl;
 mod acl_walk;
 mod attacks;
 mod certificates;
+mod channels;
 mod console;
 pub mod monitoring;
 mod passwords;

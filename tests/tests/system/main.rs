@@ -15,6 +15,7 @@ mod introspection;
 mod larger_than_memory;
 mod pace;
 mod packaging;
+mod pubsub;
 mod redis_tools;
 mod sentinel;
 mod shell;

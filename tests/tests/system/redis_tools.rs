@@ -4,5 +4,6 @@ mod benchmark;
 mod cli;
 mod equality;
 mod libraries;
+mod pubsub;
 mod random;
 mod random_bits;

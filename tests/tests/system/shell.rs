@@ -264,3 +264,14 @@ fn closed_stdout_stops_script() {
     assert_eq!((child.wait().unwrap().code(), err.as_str()), (Some(128 + 13), ""), "the script did not finish");
     assert_eq!(server.wire().say("GET after"), "$-1\\r\\n");
 }
+
+#[test]
+fn subscriptions_are_refused() {
+    let _watchdog = Watchdog::minutes(5, "subscriptions_are_refused");
+    let folder = tempfile::tempdir().unwrap();
+    for line in ["SUBSCRIBE a b", "punsubscribe a b"] {
+        let Said { code, out, err } =
+            said(&["--data", folder.path().join("data").to_str().unwrap(), "--create", "-c", line]);
+        assert!(code == Some(1) && out.is_empty() && err.contains("use redis-cli"), "{out}{err}");
+    }
+}

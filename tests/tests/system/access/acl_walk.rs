@@ -36,6 +36,9 @@ const SHARED: &[(Needs, &str)] = &[
     (NoKey, "COMMAND GETKEYS GET k, COMMAND GETKEYSANDFLAGS GET k"),
     (NoKey, "SLOWLOG LEN, SLOWLOG RESET, SLOWLOG HELP, LATENCY LATEST, LATENCY RESET, LATENCY HELP"),
     (NoKey, "ACL WHOAMI, ACL USERS, ACL LIST, ACL GETUSER x, ACL CAT, ACL LOG, ACL LOAD, ACL GENPASS, ACL HELP"),
+    (NoKey, "PUBLISH c x, SPUBLISH c x, SUBSCRIBE c, PSUBSCRIBE c, SSUBSCRIBE c, UNSUBSCRIBE, PUNSUBSCRIBE"),
+    (NoKey, "SUNSUBSCRIBE, PUBSUB CHANNELS, PUBSUB NUMSUB c, PUBSUB NUMPAT, PUBSUB HELP"),
+    (NoKey, "PUBSUB SHARDCHANNELS, PUBSUB SHARDNUMSUB c"),
     (NoKey, "ACL DRYRUN admin PING, ACL SETUSER x, ACL DELUSER x, ACL SAVE"),
     (Either, "EXISTS rw:2 KEY, TOUCH KEY, TYPE KEY, STRLEN KEY, WATCH rw:2 KEY"),
     (NoKey, "OBJECT HELP, MEMORY HELP"),
@@ -119,9 +122,9 @@ const KEYS: [&str; 4] = ["rw:1", "r:1", "w:1", "secret:1"];
 const USERS: &str = "\
 user admin on >admin ~* +@all
 user powerless on >powerless ~*
-user limited on >limited ~rw:* %R~r:* %W~w:* +@all
-user reader on >reader %R~* ~rw:2 +@all
-user writer on >writer %W~* ~rw:2 +@all
+user limited on >limited ~rw:* %R~r:* %W~w:* &c +@all
+user reader on >reader %R~* ~rw:2 &c +@all
+user writer on >writer %W~* ~rw:2 &c +@all
 ";
 
 impl Needs {

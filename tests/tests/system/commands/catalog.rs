@@ -290,6 +290,14 @@ const SERVER: &[(&str, &str)] = &[
     ("REPLICA HELP", "[..."),
     ("REPLICA ADD 4 127.0.0.1:1", "-ERR..."),
     ("REPLICA REMOVE 4", "-ERR..."),
+    ("PUBLISH c x", ":0"),
+    ("SPUBLISH c x", ":0"),
+    ("PUBSUB CHANNELS", "[]"),
+    ("PUBSUB SHARDCHANNELS *", "[]"),
+    ("PUBSUB NUMSUB c", "[\"c\" :0]"),
+    ("PUBSUB SHARDNUMSUB", "[]"),
+    ("PUBSUB NUMPAT", ":0"),
+    ("PUBSUB HELP", "[..."),
     ("LATENCY LATEST", "[]"),
     ("LATENCY RESET", ":0"),
     ("LATENCY HELP", "[..."),
@@ -338,6 +346,8 @@ fn catalog_covers_every_command() {
         names.remove(&words[0]);
         names.remove(&words.join(" "));
     }
+    // These are answered with push frames, and have tests of their own.
+    names.retain(|name| !name.ends_with("subscribe"));
     assert!(names.is_empty(), "not tried: {names:?}");
 }
 

@@ -7,11 +7,12 @@ use std::fmt::Write;
 const REFERENCE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/commands.md");
 const BEGIN: &str = "<!-- generated from the command table: begin -->\n";
 const END: &str = "<!-- generated from the command table: end -->\n";
-const GROUPS: [(&str, &[&str]); 6] = [
+const GROUPS: [(&str, &[&str]); 7] = [
     ("Values", &["string"]),
     ("Bits", &["bitmap"]),
     ("Keys", &["generic"]),
     ("Transaction control", &["transactions"]),
+    ("Publish and subscribe", &["pubsub"]),
     ("Connections", &["connection"]),
     ("Administration", &["server", "cluster"]),
 ];

@@ -373,7 +373,7 @@ fn every_shared_command_is_compared() {
         &["acl", "backup", "compact", "export", "readonly", "readwrite", "info", "lastsave", "role", "quit"],
     ]
     .concat();
-    let compared: BTreeSet<&str> = random::names().collect();
+    let compared: BTreeSet<&str> = random::names().chain(super::pubsub::names()).collect();
     let missing: Vec<&String> = all
         .iter()
         .filter(|name| {

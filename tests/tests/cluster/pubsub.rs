@@ -1,0 +1,100 @@
+//! Publish and subscribe across replicas.
+
+use crate::SMALL;
+use skink_tests::cluster::{others, wait_until};
+use skink_tests::{Cluster, Watchdog, Wire};
+
+/// With these options, a busy machine neither fails a request nor disconnects a subscriber.
+const PATIENT: &[&str] = &["--request-timeout-ms", "60000", "--workers", "2"];
+
+fn subscriber(cluster: &Cluster, replica: usize) -> Wire {
+    let mut wire = cluster.wire(replica);
+    assert!(wire.insist_on("SUBSCRIBE c").starts_with("*3"));
+    wire
+}
+
+/// `PUBSUB` leaves out a replica that answers late, so it is repeated.
+fn wait_for_reply(cluster: &Cluster, replica: usize, request: &str, expected: &str) {
+    let reply = || {
+        let mut wire = cluster.wire(replica);
+        wire.exchange(request, "");
+        wire.words()
+    };
+    wait_until(request, || reply() == expected, reply);
+}
+
+#[test]
+fn all_subscribers_see_one_order_and_the_writes_before_it() {
+    let _watchdog = Watchdog::minutes(5, "all_subscribers_see_one_order_and_the_writes_before_it");
+    const EACH: usize = 100;
+    let cluster = Cluster::start(&[SMALL, PATIENT].concat());
+    cluster.assert_states_equal();
+    let mut wire = cluster.wire(cluster.follower());
+    wire.exchange("SUBSCRIBE c; PING; GET k", "*3 subscribe c :1; *2 pong ; -ERR Can't execute 'get'");
+    wire.exchange("UNSUBSCRIBE; PING", "*3 unsubscribe c :0; +PONG");
+    wire.exchange("PUBLISH c early", ":0");
+    let mut subscribers = [1, 2, 3].map(|replica| subscriber(&cluster, replica));
+    let mut seen = [const { Vec::new() }; 3];
+    std::thread::scope(|scope| {
+        for (replica, mut wire) in [1, 2, 3].map(|replica| (replica, cluster.wire(replica))) {
+            scope.spawn(move || {
+                for key in (0..EACH).map(|number| format!("{replica}.{number}")) {
+                    let requests = format!("MULTI; SET {key} v; PUBLISH c {key}; EXEC; PUBLISH c {key}");
+                    wire.exchange(&requests, "+OK; +QUEUED; +QUEUED; *2 +OK :1; :1");
+                }
+            });
+        }
+        for _ in 0..6 * EACH {
+            for (subscriber, seen) in subscribers.iter_mut().zip(&mut seen) {
+                seen.push(subscriber.words().replace("*3 message c ", ""));
+            }
+            wire.exchange(&format!("GET {}", seen[0].last().unwrap()), "v");
+        }
+    });
+    assert!(seen[0] == seen[1] && seen[0] == seen[2], "{seen:?}");
+    for prefix in ["1.", "2.", "3."] {
+        let numbers = seen[0].iter().filter_map(|key| key.strip_prefix(prefix)?.parse::<usize>().ok());
+        assert!(numbers.eq((0..2 * EACH).map(|number| number / 2)), "{seen:?}");
+    }
+}
+
+#[test]
+fn subscriptions_are_counted_everywhere_and_outlive_the_leader() {
+    let _watchdog = Watchdog::minutes(5, "subscriptions_are_counted_everywhere_and_outlive_the_leader");
+    let mut cluster = Cluster::start(&[SMALL, PATIENT].concat());
+    cluster.assert_states_equal();
+    let mut subscribers = [1, 2, 3].map(|replica| subscriber(&cluster, replica));
+    for (wire, replica) in subscribers.iter_mut().zip(1..) {
+        wire.exchange(&format!("PSUBSCRIBE p p{replica}; SSUBSCRIBE s{replica}"), "*3; *3; *3");
+    }
+    wait_for_reply(&cluster, 1, "PUBSUB NUMSUB c d c", "*6 c :3 d :0 c :3");
+    wait_for_reply(&cluster, 2, "PUBSUB NUMPAT", ":4");
+    wait_for_reply(&cluster, 3, "PUBSUB SHARDCHANNELS s[12]", "*2 s1 s2");
+    let old = cluster.leader();
+    cluster.kill9(old);
+    let new = cluster.leader_of(&others(old));
+    wait_for_reply(&cluster, new, "PUBSUB NUMSUB c", "*2 c :2");
+    cluster.wire(new).exchange("PUBLISH c missed", ":1");
+    others(old).iter().for_each(|replica| subscribers[replica - 1].exchange("", "*3 message c missed"));
+    cluster.restart(old);
+    subscribers[old - 1] = subscriber(&cluster, old);
+    cluster.wire(new).exchange("PUBLISH c next", ":1");
+    // The restarted replica may still skip this message, but not silently.
+    if let Ok(reply) = subscribers[old - 1].try_reply() {
+        assert!(reply.ends_with(b"next\r\n"));
+    }
+    subscribers[new - 1].exchange("", "*3 message c next");
+}
+
+#[test]
+#[ignore = "waits for two request timeouts"]
+fn replica_that_is_cut_off_disconnects_its_subscribers() {
+    let _watchdog = Watchdog::minutes(5, "replica_that_is_cut_off_disconnects_its_subscribers");
+    let cluster = Cluster::start_with_network(SMALL);
+    let alone = cluster.follower();
+    let mut wire = subscriber(&cluster, alone);
+    cluster.network().cut_off(alone);
+    cluster.wire(others(alone)[0]).exchange("PUBSUB NUMSUB c", "*2 c :");
+    assert_eq!(wire.rest(), b"");
+    cluster.wire(alone).exchange("SUBSCRIBE c; PING", "-CLUSTERDOWN; +PONG");
+}

@@ -24,6 +24,7 @@ fn only_commands_that_need_a_string_fail() {
                 StringCommand::PutMany { .. } | StringCommand::ReadMany { .. } | StringCommand::Subsequence { .. },
             ) => false,
             Action::String(_) | Action::Bitmap(_) => true,
+            Action::Publish(_) => false,
             Action::Keyspace(KeyspaceCommand::DeleteIf { condition, .. }) => compares_value(condition),
             Action::Keyspace(KeyspaceCommand::Inspect { property, .. }) => *property == Property::Encoding,
             Action::Database(DatabaseCommand::ReadRange(query)) => query.with_values,

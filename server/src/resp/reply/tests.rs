@@ -48,6 +48,7 @@ fn seen_by_resp2(frame: &Frame) -> resp2::types::BytesFrame {
     use resp2::types::BytesFrame as Seen;
     let text = |text: &str| Bytes::copy_from_slice(text.as_bytes());
     match frame {
+        Frame::Pushes(_) => unreachable!("only single frames are generated"),
         Frame::Simple(simple) => Seen::SimpleString(text(simple)),
         Frame::Error(error) => Seen::Error(error.as_ref().into()),
         Frame::Integer(number) => Seen::Integer(*number),
@@ -67,6 +68,7 @@ fn seen_by_resp3(frame: &Frame) -> resp3::types::BytesFrame {
     use resp3::types::BytesFrame as Seen;
     let attributes = None;
     match frame {
+        Frame::Pushes(_) => unreachable!("only single frames are generated"),
         Frame::Simple(simple) => Seen::SimpleString { data: Bytes::copy_from_slice(simple.as_bytes()), attributes },
         Frame::Error(error) => Seen::SimpleError { data: error.as_ref().into(), attributes },
         Frame::Integer(number) => Seen::Number { data: *number, attributes },

@@ -51,7 +51,7 @@ pub use crate::checkpoint::{CheckpointInfo, Cut, MAX_HOLD, PinnedCheckpoint, Spa
 pub use crate::directory::create::{EngineOptions, Identity};
 pub use crate::maintenance::{Compaction, CompactionStatus};
 pub use crate::pacing::debt::Gauges;
-pub use crate::store::{Among, Found, PinnedCut, Version};
+pub use crate::store::{Among, ChangeFeed, Found, PinnedCut, Version};
 pub use open::Opened;
 pub use outbox::Published;
 pub use restore::{Interrupt, Lineage, RestoreError, RestoreInfo, RestoreOptions, RestoreSource, Rewrite};
@@ -151,6 +151,11 @@ impl Engine {
     /// here, except for those up to `skipped`, whose effects may have come from another replica.
     pub fn take_published(&self, executed: Instance, skipped: Instance) -> Published {
         self.outbox.lock().release(executed, skipped)
+    }
+
+    /// Returns the feed of changes to watched keys.
+    pub fn changes(&self) -> &Arc<ChangeFeed> {
+        self.store.changes()
     }
 
     /// Executes a read-only command locally, outside the replicated log. Returns `None` if it reads a version whose

@@ -3,6 +3,7 @@
 //! [`Store`] executes commands (`execute`), serves and receives hand-offs (`handoff`), and takes cuts and replaces
 //! segment files (`generations`). It knows which files cuts still reference, but nothing about checkpoints.
 
+mod changes;
 mod execute;
 mod generations;
 mod handoff;
@@ -13,6 +14,7 @@ mod range;
 mod snapshot;
 mod view;
 
+pub use changes::ChangeFeed;
 pub use handoff::{Among, Found, Version};
 pub(crate) use prefetch::{prefetch, prefetch_keys};
 pub use range::PinnedCut;
@@ -36,6 +38,7 @@ pub(crate) struct Store {
     segments: Vec<Segment>,
     layout: Layout,
     pins: Pins,
+    changes: Arc<ChangeFeed>,
     /// The highest instance with a command that was executed out of order. See [`Store::note_ahead`].
     ahead: AtomicU64,
     /// Whether a hand-off is being received. See [`Store::set_adopting`].
@@ -61,6 +64,7 @@ impl Store {
             segments: cuts.map(|(number, cut)| Segment::waiting(SegmentId(number as u16), *cut)).collect(),
             layout: Layout::new(next_generation),
             pins: Pins::default(),
+            changes: Arc::default(),
             ahead: AtomicU64::new(0),
             expired: AtomicU64::new(0),
             is_adopting: AtomicBool::new(false),
@@ -74,6 +78,10 @@ impl Store {
 
     pub(crate) fn segments(&self) -> &[Segment] {
         &self.segments
+    }
+
+    pub(crate) fn changes(&self) -> &Arc<ChangeFeed> {
+        &self.changes
     }
 
     pub(crate) fn layout(&self) -> &Layout {

@@ -15,6 +15,7 @@ mod admin;
 mod audit;
 mod auth;
 mod backup;
+mod blocking;
 mod calls;
 mod dispatch;
 pub(crate) mod drain;
@@ -106,6 +107,7 @@ pub(crate) struct Connection {
     /// What the running `EXEC` changes if it commits. No later request starts before that is known.
     uncommitted: Option<local::Changes>,
     watches: Watches,
+    blocking: Option<Box<blocking::Blocking>>,
     subscriptions: Subscriptions,
     /// Present while requests about subscriptions are being answered.
     prepared: Option<pubsub::Prepared>,
@@ -128,6 +130,7 @@ impl Connection {
             transaction: Transaction::default(),
             uncommitted: None,
             watches: Watches::default(),
+            blocking: None,
             subscriptions: context.server.broker.subscriptions(client.id()),
             prepared: None,
             statements: PendingStatements::default(),
@@ -172,7 +175,7 @@ impl Connection {
     /// Returns whether every request that will run has been answered, and its reply written to the socket.
     fn is_answered(&self) -> bool {
         let has_more = self.runs_requests() && (self.pipeline.has_deferred() || !self.statements.is_finished());
-        !has_more && self.pipeline.is_finished() && !self.socket.needs_flush()
+        !has_more && self.blocking.is_none() && self.pipeline.is_finished() && !self.socket.needs_flush()
     }
 
     fn runs_requests(&self) -> bool {
@@ -210,6 +213,7 @@ impl Connection {
             command,
             active_at,
             is_waiting: self.pipeline.calls().is_waiting(),
+            is_blocked: self.blocking.as_ref().is_some_and(|it| it.waiter.is_blocked()),
             queued: self.transaction.queued(),
             queued_bytes: self.transaction.bytes(),
             input_bytes: self.input.buffered(),
@@ -225,6 +229,7 @@ impl Connection {
     fn can_start(&self) -> bool {
         self.runs_requests()
             && !self.client.is_killed()
+            && self.blocking.is_none()
             && self.pipeline.can_accept()
             && (self.uncommitted.is_none() || self.pipeline.is_drained())
             && self.auth.allows_requests(self.pipeline.output().len())
@@ -289,6 +294,7 @@ impl Connection {
             }
             progressed = true;
         }
+        progressed |= self.blocking.is_some() && self.advance_blocking(cx)?;
         progressed |= self.auth.poll_delay_end(cx).is_ready();
         if !self.auth.is_delayed() {
             let unsent = self.pipeline.output().len();
@@ -355,7 +361,7 @@ impl Connection {
     fn retained_bytes(&self) -> Option<usize> {
         let bytes =
             self.session.name().len() + self.transaction.bytes() + self.watches.bytes() + self.statements.bytes();
-        self.auth.is_authenticated().then_some(bytes)
+        self.auth.is_authenticated().then_some(bytes + self.blocking.as_ref().map_or(0, |it| it.bytes))
     }
 
     /// Closes the connection after its last reply.

@@ -6,6 +6,7 @@ use crate::activity::clients::Clients;
 use crate::activity::counters::Counters;
 use crate::activity::slow_log::SlowLog;
 use crate::auth::control::AccessControl;
+use crate::blocking::registry::Registry;
 use crate::config::ServerConfig;
 use crate::history::{History, Monitor};
 use crate::net::admission::Admission;
@@ -47,6 +48,8 @@ pub struct ServerContext {
     pub(crate) sentinel: Option<Arc<Sentinel>>,
     /// Publish and subscribe.
     pub(crate) broker: Arc<Broker>,
+    /// The clients that wait in blocking commands.
+    pub(crate) waiters: Arc<Mutex<Registry>>,
     /// Statistics of client requests.
     pub counters: Counters,
     /// The latest slow requests.

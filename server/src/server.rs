@@ -12,6 +12,7 @@ use crate::activity::counters::Counters;
 use crate::activity::slow_log::SlowLog;
 use crate::auth::control::AccessControl;
 use crate::auth::file::UserFileError;
+use crate::blocking::registry::Registry;
 use crate::config::ServerConfig;
 use crate::context::ServerContext;
 use crate::history::{Event, History, Kind, Monitor};
@@ -230,6 +231,7 @@ pub fn start_reporting(config: ServerConfig, on_waiting: fn()) -> Result<Running
         clients: Arc::default(),
         sentinel,
         broker: Broker::attach(&replica),
+        waiters: Registry::shared(Arc::clone(replica.engine().changes())),
         counters: Counters::new(io_threads),
         slow_log: SlowLog::default(),
         warning_limiter: LogLimiter::default(),

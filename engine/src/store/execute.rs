@@ -212,6 +212,7 @@ impl Store {
             };
             let hash = locked.hash(key.as_key());
             locked.guard_mut(hash).append(hash, key.as_key(), &content)?;
+            self.changes.record(key);
         }
         Ok(())
     }

@@ -156,6 +156,7 @@ impl Store {
         self.layout.clear_cuts();
         *self.place.checkpoint.lock() = Some(folder.to_path_buf());
         drop((no_cut, held));
+        self.changes.record_all();
         // Unmap the old files without holding the locks.
         drop(old_generations);
         replaced

@@ -245,6 +245,7 @@ impl Store {
     /// Records that the state was replaced as of `instance`, so deletions up to that instance have no tombstones.
     pub(crate) fn note_state_replaced(&self, instance: Instance) {
         self.tombstone_horizon.fetch_max(instance.get(), Ordering::AcqRel);
+        self.changes.record_all();
     }
 
     /// Marks the start or end of receiving a hand-off. In between, write-behind is deferred and compaction is

@@ -26,6 +26,8 @@ pub(crate) struct Usage {
     pub(crate) active_at: Instant,
     /// Whether a request is unanswered.
     pub(crate) is_waiting: bool,
+    /// Whether that is a blocking command that has found nothing so far.
+    pub(crate) is_blocked: bool,
     /// The number of commands in the open transaction.
     pub(crate) queued: Option<usize>,
     pub(crate) queued_bytes: usize,
@@ -154,6 +156,7 @@ impl Client {
         let flags = [
             (usage.client_type() == ClientType::Subscriber, 'P'),
             (usage.queued.is_some(), 'x'),
+            (usage.is_blocked, 'b'),
             (usage.stale_reads, 'r'),
         ];
         let flags: String = flags.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag)).collect();
@@ -228,6 +231,7 @@ impl Clients {
             command: None,
             active_at: now,
             is_waiting: false,
+            is_blocked: false,
             queued: None,
             queued_bytes: 0,
             input_bytes: 0,
@@ -261,6 +265,11 @@ impl Clients {
         let mut clients = self.all();
         clients.retain(|client| client.matches(filter) && !(filter.skips_caller && client.id == caller.id));
         clients
+    }
+
+    /// Returns the number of clients that wait in a blocking command.
+    pub(crate) fn blocked_count(&self) -> usize {
+        self.all().iter().filter(|client| client.details.lock().usage.is_blocked).count()
     }
 
     /// Calls [`Client::dismiss`] for every connection.

@@ -119,6 +119,7 @@ impl<'a> Needs<'a> {
             | R::ClientList(_)
             | R::ClientKill(_)
             | R::ClientKillAddress(_)
+            | R::ClientUnblock { .. }
             | R::ClientStaleReads(_)
             | R::Command(_)
             | R::Help(_)

@@ -107,6 +107,15 @@ impl Calls {
         self.calls.push_back(Call { spec, started, captured_len: None, access: None, ends_at: None });
     }
 
+    /// Measures the newest request from now on, because it has slept.
+    pub(super) fn restart(&mut self) {
+        self.forget_time();
+        let now = self.now();
+        if let Some(call) = self.calls.back_mut() {
+            call.started = now;
+        }
+    }
+
     /// Keeps the arguments of the newest request. Without this, it counts as denied.
     pub(super) fn capture(&mut self, arguments: &[Bytes]) {
         let Some(Call { spec: Some(spec), captured_len, .. }) = self.calls.back_mut() else { return };

@@ -14,7 +14,7 @@ use crate::context::reconfigure;
 use crate::net::Port;
 use crate::observability::info;
 use crate::pubsub::subscriptions;
-use crate::redis::{self, ClientFilter, ConnectionRequest, Flags, Hello, Request, RequestError, StatementReply};
+use crate::redis::{self, ClientFilter, ConnectionRequest, Flags, Hello, Request, RequestError, Shape, StatementReply};
 use crate::resp::{Arguments, Frame, ProtocolVersion, ReplyWriter};
 use crate::statement::{ShowTopic, Statement};
 use bytes::Bytes;
@@ -83,7 +83,7 @@ impl Connection {
 
     /// Rejects a request that the user may not send. The client may ignore the error, so this has the same effects as
     /// any other failure of the request.
-    fn deny(&mut self, request: &Result<Request, RequestError>, denial: &Denial) {
+    pub(super) fn deny(&mut self, request: &Result<Request, RequestError>, denial: &Denial) {
         self.record_denial(denial);
         match request {
             Ok(Request::Connection(ConnectionRequest::Exec)) => return self.abort_exec(denial),
@@ -139,6 +139,7 @@ impl Connection {
     /// Executes a request that has passed all checks. A deferred request comes here a second time.
     pub(super) fn execute(&mut self, request: Request) {
         match request {
+            Request::Execute { command, shape: Shape::Blocking(timeout) } => self.block(command, timeout),
             Request::Execute { command, shape } => self.router().execute(command, shape),
             Request::Connection(request) => self.execute_local(request),
         }
@@ -207,6 +208,9 @@ impl Connection {
                     0 => self.pipeline.error("ERR No such client"),
                     _ => self.pipeline.ok(),
                 }
+            }
+            R::ClientUnblock { id, with_error } => {
+                pipeline.frame(&Frame::Integer(server.waiters.lock().unblock(id, with_error).into()));
             }
             R::ClientStaleReads(stale_reads) => {
                 self.session.set_stale_reads(stale_reads);

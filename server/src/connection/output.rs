@@ -40,6 +40,13 @@ pub(super) struct OutputBudget {
     waiters: RefCell<Vec<Waker>>,
 }
 
+/// Whether the next reply belongs to a blocking command.
+enum Mode {
+    Plain,
+    /// With the latest reply that is meant for its waiter.
+    Blocking(Option<Reply>),
+}
+
 /// Encoded replies that have not been sent yet.
 pub(super) struct Output {
     buffer: BytesMut,
@@ -51,6 +58,7 @@ pub(super) struct Output {
     was_full: bool,
     /// The lookups behind the reply that is being written.
     lookups: Lookups,
+    mode: Mode,
 }
 
 impl Output {
@@ -62,6 +70,7 @@ impl Output {
             charged: 0,
             was_full: false,
             lookups: Lookups::default(),
+            mode: Mode::Plain,
         }
     }
 
@@ -73,6 +82,24 @@ impl Output {
     pub(super) fn truncate(&mut self, len: usize) {
         self.buffer.truncate(len);
         self.lookups = Lookups::default();
+        self.take_withheld();
+    }
+
+    /// Starts to [withhold](Shape::withholds) replies for a waiter.
+    pub(super) fn begin_blocking(&mut self) {
+        self.mode = Mode::Blocking(None);
+    }
+
+    pub(super) fn end_blocking(&mut self) {
+        self.mode = Mode::Plain;
+    }
+
+    pub(super) fn is_blocking(&self) -> bool {
+        matches!(self.mode, Mode::Blocking(_))
+    }
+
+    pub(super) fn take_withheld(&mut self) -> Option<Reply> {
+        if let Mode::Blocking(withheld) = &mut self.mode { withheld.take() } else { None }
     }
 
     /// Returns the bytes written at offset `start` and after it, and the lookups behind them.
@@ -103,6 +130,12 @@ impl Output {
     }
 
     pub(super) fn encode(&mut self, reply: Reply, shape: &Shape) {
+        if let Mode::Blocking(withheld) = &mut self.mode
+            && shape.withholds(&reply)
+        {
+            *withheld = Some(reply);
+            return;
+        }
         self.lookups.count_reply(&reply);
         shape.present(reply).write(&mut self.writer());
     }
@@ -179,9 +212,12 @@ impl Output {
         self.budget.used.get() - self.charged
     }
 
-    /// Returns whether the connection's or the thread's budget allows more unread replies.
+    /// Returns whether the connection's or the thread's budget allows more unread replies. A waiter may always
+    /// finish, or a client that does not read would hold up the waiters behind it.
     pub(super) fn has_capacity(&self) -> bool {
-        self.len() < MAX_OUTPUT || self.charged_to_others() + self.len().max(self.charged) < OUTPUT_BUDGET
+        self.len() < MAX_OUTPUT
+            || self.is_blocking()
+            || self.charged_to_others() + self.len().max(self.charged) < OUTPUT_BUDGET
     }
 
     /// Call before yielding, so that [`Output::take_regained_capacity`] detects memory that is freed in the meantime.

@@ -121,13 +121,17 @@ impl Pipeline {
     /// Accounts for the reply that was written at `reply_start`, if any. `is_last` tells that the newest request has no
     /// more commands to start.
     pub(super) fn end_step(&mut self, reply_start: usize, is_last: bool) {
-        if is_last && self.operation.is_none() && self.deferred.is_none() {
+        if is_last && self.operation.is_none() && self.deferred.is_none() && !self.output.is_blocking() {
             self.calls.place(self.queue.len());
         }
         self.account(reply_start);
     }
 
     fn account(&mut self, reply_start: usize) {
+        if self.output.is_blocking() && self.output.len() > reply_start {
+            self.output.end_blocking();
+            self.calls.place(0);
+        }
         let (reply, lookups) = self.output.take_written(reply_start);
         lookups.add_to(&self.context.counters);
         // An operation still owes the reply of the request that started it.
@@ -160,9 +164,14 @@ impl Pipeline {
         self.queue.is_empty()
     }
 
+    /// Returns whether the queue is empty and no operation runs.
+    pub(super) fn is_idle(&self) -> bool {
+        self.is_drained() && self.operation.is_none()
+    }
+
     /// Returns whether every started request is answered and its reply is sent.
     pub(super) fn is_finished(&self) -> bool {
-        self.is_drained() && self.operation.is_none() && self.output.len() == 0
+        self.is_idle() && self.output.len() == 0
     }
 
     /// Returns whether a command that goes through the replicated log is unanswered.

@@ -95,8 +95,7 @@ fn sections(server: &ServerContext) -> Vec<(&'static str, Fields)> {
             vec![
                 ("connected_clients", server.admission.counts().open.to_string()),
                 ("maxclients", server.admission.limit().to_string()),
-                // There are no blocking commands.
-                ("blocked_clients", "0".to_string()),
+                ("blocked_clients", server.clients.blocked_count().to_string()),
             ],
         ),
         ("Memory", memory()),

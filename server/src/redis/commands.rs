@@ -57,6 +57,6 @@ fn execute(action: impl Into<Action>) -> Parsed {
 }
 
 /// Returns a request that waits, for ever if `timeout` is `None`, while the action replies with a null.
-fn block(action: impl Into<Action>, _timeout: Option<std::time::Duration>) -> Parsed {
-    execute(action)
+fn block(action: impl Into<Action>, timeout: Option<std::time::Duration>) -> Parsed {
+    Ok(Request::Execute { command: action.into().into(), shape: Shape::Blocking(timeout) })
 }

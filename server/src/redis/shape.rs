@@ -5,6 +5,7 @@ use crate::resp::Frame;
 use crate::statement::Literal;
 use bytes::Bytes;
 use skink_engine::command::{Entry, Reply, Versioned};
+use std::time::Duration;
 
 /// The start of the error for a range that does not fit in one reply.
 pub const RESULT_TOO_LARGE: &str = "ERR result exceeds the reply limit of 65536 rows or 32 MiB";
@@ -14,6 +15,13 @@ pub const RESULT_TOO_LARGE: &str = "ERR result exceeds the reply limit of 65536 
 pub enum Shape {
     /// As Redis replies.
     Plain,
+    /// Like [`Shape::Plain`], but instead of sending a null, a connection waits this long for another reply. `None` is
+    /// for ever.
+    Blocking(Option<Duration>),
+    /// For one execution of a blocking command.
+    Attempt,
+    /// For a read that tells a blocking command when to execute.
+    Probe,
     /// A range as an array of [key, value, revision, expiry in milliseconds since 1970 or nil].
     Rows,
     /// Like [`Shape::Rows`], for a read of these keys. Missing keys have no row.
@@ -27,6 +35,15 @@ pub enum Shape {
 }
 
 impl Shape {
+    /// Returns whether a reply goes to the connection's waiter instead of the client. Its command has had no effect.
+    pub(crate) fn withholds(&self, reply: &Reply) -> bool {
+        match (self, reply) {
+            (Shape::Probe, _) | (Shape::Attempt, Reply::Null | Reply::NullArray) => true,
+            (Shape::Attempt, Reply::Failed(error)) => matches!(error.code(), "WRONGTYPE" | "NOGROUP"),
+            _ => false,
+        }
+    }
+
     /// Returns the value to send for a reply.
     pub fn present(&self, reply: Reply) -> Frame {
         match (self, reply) {

@@ -2,6 +2,7 @@
 
 use super::listener::Accepted;
 use crate::activity::clients::Client;
+use crate::blocking;
 use crate::connection::drain::Stage;
 use crate::connection::{Connection, SentinelConnection, ThreadContext};
 use crate::context::ServerContext;
@@ -57,6 +58,8 @@ pub fn run(
             tokio::task::spawn_local(Arc::clone(&server.clients).close_idle());
 let (broker, replica) = (Arc::clone(&server.broker), Arc::clone(&server.replica));
 tokio::task::spawn_local(async move { broker.run(&replica).await });
+            let shared = Arc::clone(&server);
+            tokio::task::spawn_local(async move { blocking::run(&shared.waiters, &shared.replica).await });
             // A standalone server is always the master.
             if let Some(sentinel) = server.sentinel.clone().filter(|_| server.replica.is_clustered()) {
                 let server = Arc::clone(&server);

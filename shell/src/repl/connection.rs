@@ -10,6 +10,7 @@ use super::transaction::{Admission, Transaction};
 use crate::client::{Client, ClientError, Connector, Reply, Timeouts};
 use crate::terminal::report;
 use skink_engine::key::Space;
+use skink_server::redis::{Flags, table};
 use std::net::Shutdown;
 use std::time::Duration;
 
@@ -156,6 +157,11 @@ impl Connection {
 
     /// Sends a request, and keeps the client if it is answered.
     fn send(&mut self, mut client: Client, arguments: &[&[u8]]) -> Result<Reply, ShellError> {
+        let mut timeouts = Timeouts::default();
+        if arguments.first().and_then(|name| table::lookup(name)).is_some_and(|it| it.flags.has(Flags::BLOCKING)) {
+            timeouts.silence = Duration::MAX;
+        }
+        client.set_timeouts(timeouts)?;
         let (reply, client) = match &self.interrupt {
             None => (client.request(arguments), client),
             Some(interrupt) => {

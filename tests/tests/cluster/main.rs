@@ -4,6 +4,7 @@
 
 mod amplification;
 mod applications;
+mod blocking;
 mod client;
 mod commands;
 mod configuration;

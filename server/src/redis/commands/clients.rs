@@ -1,4 +1,4 @@
-//! The arguments of `CLIENT LIST` and `CLIENT KILL`.
+//! The arguments of `CLIENT LIST`, `CLIENT KILL` and `CLIENT UNBLOCK`.
 
 use crate::redis::arguments::{ArgumentReader, is_keyword, keyword};
 use crate::redis::error::{invalid, quote};
@@ -76,6 +76,17 @@ pub(super) fn kill(mut reader: ArgumentReader) -> Parsed {
         }
     }
     Ok(Request::Connection(ConnectionRequest::ClientKill(Box::new(filter))))
+}
+
+pub(super) fn unblock(mut reader: ArgumentReader) -> Parsed {
+    let id = reader.integer();
+    let with_error = match reader.len() {
+        0 => false,
+        1 => keyword(&reader.required()?, &[("TIMEOUT", false), ("ERROR", true)])
+            .ok_or(invalid("CLIENT UNBLOCK reason should be TIMEOUT or ERROR"))?,
+        _ => return Err(invalid("unknown subcommand or wrong number of arguments for 'unblock'. Try CLIENT HELP.")),
+    };
+    Ok(Request::Connection(ConnectionRequest::ClientUnblock { id: id?.max(0) as u64, with_error }))
 }
 
 fn positive(text: &[u8], name: &'static str) -> Result<u64, RequestError> {

@@ -107,6 +107,15 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
                 clients::kill,
             ),
             CommandSpec::new(
+                "client|unblock id [TIMEOUT|ERROR]",
+                -3,
+                ADMIN,
+                NONE,
+                GROUP,
+                "Ends a client's wait in a blocking command.",
+                clients::unblock,
+            ),
+            CommandSpec::new(
                 "client|help",
                 2,
                 ANY_TIME,

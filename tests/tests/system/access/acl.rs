@@ -299,3 +299,19 @@ fn transaction_changes_the_connection_only_if_it_commits() {
         &[("AUTH admin admin", "+QUEUED"), ("EXEC", "too many wrong passwords"), ("ACL WHOAMI", "ann")],
     );
 }
+
+#[test]
+fn blocked_client_needs_its_permissions_when_it_is_woken() {
+    let _watchdog = Watchdog::minutes(5, "blocked_client_needs_its_permissions_when_it_is_woken");
+    let folder = tempfile::tempdir().unwrap();
+    let server = start(folder.path(), &format!("{ADMIN}user app on >app ~l +@all\nuser old on >old ~l +@all\n"));
+    let [mut admin, mut app, mut old] = ["admin", "app", "old"].map(|user| login(server.wire(), user));
+    [&mut app, &mut old].into_iter().for_each(|wire| wire.exchange("BLPOP l m 0; BLPOP l 0", "-NOPERM"));
+    let info = || login(server.wire(), "admin").say("INFO clients");
+    wait_until("both to block", || info().contains("blocked_clients:2"), info);
+    secret(folder.path(), "users", &format!("{ADMIN}user app on >app ~m +@all\n"));
+    admin.exchange("ACL LOAD; RPUSH l a", "+OK; :1");
+    app.exchange("PING", "-NOPERM; +PONG");
+    assert_eq!(old.rest(), b"");
+    admin.exchange("BLPOP l 0", "*2 l a");
+}

@@ -226,6 +226,8 @@ const SERVER: &[(&str, &str)] = &[
     ("CLIENT LIST", "\"id=..."),
     ("CLIENT LIST ID x", "-ERR Invalid client ID"),
     ("CLIENT LIST TYPE x", "-ERR Unknown client type 'x'"),
+    ("CLIENT UNBLOCK x", "-ERR value is not an integer or out of range"),
+    ("CLIENT UNBLOCK x y", "-ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR"),
     ("CLIENT KILL x", "-ERR No such client"),
     ("CLIENT KILL ID 0", "-ERR client-id should be greater than 0"),
     ("CLIENT KILL ID 1 SKIPME", "-ERR syntax error"),

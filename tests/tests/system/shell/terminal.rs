@@ -205,6 +205,20 @@ fn destructive_commands_ask_first() {
 }
 
 #[test]
+fn interrupt_ends_blocking_command_without_effect() {
+    let _watchdog = Watchdog::minutes(5, "interrupt_ends_blocking_command_without_effect");
+    let (server, home) = (Server::start(&[]), tempdir().unwrap());
+    let mut terminal = Terminal::open(&server, home.path(), &[]);
+    terminal.send("BLPOP l 0\r", "\n");
+    server.wait_for_info("blocked_clients", |count| count == 1);
+    kill_process(Pid::from_child(&terminal.shell), Signal::INT).unwrap();
+    terminal.send("", "cancelled").send("", "skink> ");
+    server.wait_for_info("blocked_clients", |count| count == 0);
+    server.wire().exchange("RPUSH l job", ":1");
+    terminal.send("BLPOP l 0\r", "job");
+}
+
+#[test]
 fn interrupt_cancels_request_and_keeps_shell() {
     let _watchdog = Watchdog::minutes(5, "interrupt_cancels_request_and_keeps_shell");
     let (server, home) = (Server::start(&[]), tempdir().unwrap());

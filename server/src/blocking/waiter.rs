@@ -1,0 +1,211 @@
+//! The state machine of one blocking command.
+//!
+//! ```text
+//!  .------ the local state has an element to claim ------.
+//!  |                                                     v
+//! New --> Probing ------- one to claim ------------> Attempting --> an element, or an error
+//!          ^   '-- none --> Asleep <------ null ------'  ^
+//!          '--- behind ----'  |  '--- one to claim ------'
+//!                             '--> timeout, or release
+//! ```
+//!
+//! The local state may be stale, so it only decides when to make an attempt. A waiter is not advanced while a probe or
+//! an attempt is in flight, and so cannot time out then.
+
+use super::registry::{Registry, Signal, Ticket};
+use super::sources;
+use crate::redis::Shape;
+use crate::resp::Frame;
+use parking_lot::Mutex;
+use skink_engine::command::{Command, CommandError, Reply};
+use skink_engine::key::Key;
+use std::sync::Arc;
+use std::task::Waker;
+
+const OUTAGE: &str =
+    "CLUSTERDOWN this replica is cut off or far behind; the request was not executed: use another replica";
+const SHUTDOWN: &str = "TRYAGAIN the server is shutting down; the request was not executed";
+const UNBLOCKED: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
+
+/// What has happened since a waiter was last advanced.
+#[derive(Default)]
+pub(crate) struct Events {
+    /// The [withheld](Shape::withholds) reply to its probe or attempt.
+    pub(crate) reply: Option<Reply>,
+    /// A signal that does not come from the registry.
+    pub(crate) signal: Option<Signal>,
+    /// Whether its timeout has passed.
+    pub(crate) is_overdue: bool,
+}
+
+/// What a waiter's connection must do next.
+#[derive(Debug, PartialEq)]
+pub(crate) enum Step {
+    /// Execute a linearizable read.
+    Probe(Command),
+    /// Execute the command. Unless the reply is withheld, send it and drop the waiter.
+    Attempt(Command),
+    /// Send this reply and drop the waiter. It has had no effect.
+    Answer(Frame),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    New,
+    Probing,
+    Attempting,
+    Asleep,
+}
+
+/// What a waiter knows for certain about its sources.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Seen {
+    Nothing,
+    /// They had the right type, but their elements were due to earlier waiters.
+    Claimed,
+    /// They were all empty, which justifies a null.
+    Empty,
+}
+
+/// A client that waits in a blocking command.
+pub(crate) struct Waiter {
+    command: Command,
+    ticket: Ticket,
+    phase: Phase,
+    seen: Seen,
+    /// Whether the last attempt failed, and the waiter has not slept since.
+    has_failed: bool,
+}
+
+impl Waiter {
+    /// Registers a waiter. Returns `None` if the command never has to wait.
+    pub(crate) fn new(
+        registry: &Arc<Mutex<Registry>>,
+        client: u64,
+        command: &Command,
+        needs_quorum: bool,
+    ) -> Option<Waiter> {
+        let (keys, class, demand) = sources::of(command, client)?;
+        let keys = keys.iter().map(|key| Key::new(command.database, key).to_buf()).collect();
+        let ticket = Ticket::new(registry, client, needs_quorum, keys, class, demand);
+        Some(Waiter { command: command.clone(), ticket, phase: Phase::New, seen: Seen::Nothing, has_failed: false })
+    }
+
+    pub(crate) fn is_new(&self) -> bool {
+        self.phase == Phase::New
+    }
+
+    pub(crate) fn is_asleep(&self) -> bool {
+        self.phase == Phase::Asleep
+    }
+
+    /// Returns whether the command has found that it must wait.
+    pub(crate) fn is_blocked(&self) -> bool {
+        self.seen != Seen::Nothing
+    }
+
+    /// Returns the next step, or `None` to sleep until `waker` is woken or there is another event. `read` evaluates a
+    /// probe on the local state, if it can.
+    pub(crate) fn advance(
+        &mut self,
+        events: Events,
+        waker: &Waker,
+        read: impl Fn(&Command) -> Option<Reply>,
+    ) -> Option<Step> {
+        let step = self.next_step(events, waker, read);
+        self.phase = match step {
+            Some(Step::Probe(_)) => Phase::Probing,
+            Some(Step::Attempt(_)) => Phase::Attempting,
+            Some(Step::Answer(_)) | None => Phase::Asleep,
+        };
+        step
+    }
+
+    fn next_step(&mut self, events: Events, waker: &Waker, read: impl Fn(&Command) -> Option<Reply>) -> Option<Step> {
+        match self.phase {
+            Phase::New => return self.look(read).or_else(|| Some(self.probe())),
+            Phase::Attempting => self.ticket.requeue(),
+            Phase::Probing | Phase::Asleep => {}
+        }
+        // Take the signal before looking, so that a later change raises it again.
+        let signal = self.ticket.take_signal(waker).max(events.signal);
+        if let Some(step) = signal.and_then(release).map(Step::Answer).or_else(|| self.on_reply(events.reply?)) {
+            return Some(step);
+        }
+        self.has_failed = false;
+        match signal {
+            _ if events.is_overdue && self.seen == Seen::Empty => Some(Step::Answer(Frame::NullArray)),
+            // The earlier waiters may leave the elements there. This attempt is final, whatever it finds.
+            _ if events.is_overdue => {
+                self.seen = Seen::Empty;
+                Some(Step::Attempt(self.command.clone()))
+            }
+            Some(Signal::Behind) => self.look(read).or_else(|| Some(self.probe())),
+            Some(_) => self.look(read),
+            None => None,
+        }
+    }
+
+    fn on_reply(&mut self, reply: Reply) -> Option<Step> {
+        match reply {
+            _ if self.phase == Phase::Probing => {
+                let probed = sources::split(reply);
+                sources::resolve(&mut self.command, &probed);
+                if let Some(step) = self.judge(&probed) {
+                    return Some(step);
+                }
+                let is_empty = probed.iter().all(|reply| sources::supply(reply) == 0);
+                self.seen = self.seen.max(if is_empty { Seen::Empty } else { Seen::Claimed });
+            }
+            // Only a probe tells a source that has just been replaced from a destination of the wrong type.
+            Reply::Failed(_) if self.is_blocked() && !self.has_failed => {
+                self.has_failed = true;
+                return Some(self.probe());
+            }
+            Reply::Failed(_) => return Some(Step::Answer(Shape::Plain.present(reply))),
+            _ => self.seen = Seen::Empty,
+        }
+        None
+    }
+
+    /// Examines the local state.
+    fn look(&self, read: impl Fn(&Command) -> Option<Reply>) -> Option<Step> {
+        let probe = sources::probe(&self.command);
+        match read(&probe).map(sources::split) {
+            Some(probed) if !sources::is_unresolved(&self.command) => match self.judge(&probed) {
+                Some(Step::Answer(_)) => Some(Step::Probe(probe)),
+                step => step,
+            },
+            _ => Some(Step::Probe(probe)),
+        }
+    }
+
+    /// Decides what follows from each source's reply to a probe.
+    fn judge(&self, probed: &[Reply]) -> Option<Step> {
+        let mut failures = probed.iter().filter(|reply| reply.is_failure());
+        if !self.is_blocked() && failures.next().is_some() {
+            // The command has its own errors, and may find an element first.
+            return Some(Step::Attempt(self.command.clone()));
+        }
+        if let Some(gone) = failures.find(|reply| **reply != Reply::Failed(CommandError::WrongType)) {
+            return Some(Step::Answer(Shape::Plain.present(gone.clone())));
+        }
+        let has_claim = self.ticket.claim(probed.iter().map(sources::supply));
+        has_claim.then(|| Step::Attempt(sources::without_failed(self.command.clone(), probed)))
+    }
+
+    fn probe(&self) -> Step {
+        Step::Probe(sources::probe(&self.command))
+    }
+}
+
+/// Returns the reply if a signal ends the wait.
+fn release(signal: Signal) -> Option<Frame> {
+    match signal {
+        Signal::Changed | Signal::Behind => None,
+        Signal::Outage => Some(Frame::error(OUTAGE)),
+        Signal::Shutdown => Some(Frame::error(SHUTDOWN)),
+        Signal::Unblocked { with_error: true } => Some(Frame::error(UNBLOCKED)),
+        Signal::Unblocked { with_error: false } => Some(Frame::NullArray),
+    }
+}

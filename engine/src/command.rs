@@ -18,10 +18,12 @@
 // The families.
 pub mod bitmap;
 pub mod database;
+pub mod geo;
 pub mod hash;
 pub mod keyspace;
 pub mod list;
 pub mod set;
+pub mod sort;
 pub mod sorted_set;
 pub mod string;
 mod transaction;
@@ -56,6 +58,7 @@ pub use description::{Access, Description, Estimate, Footprint, Keys, Size, Usag
 pub use double::Double;
 pub use evaluation::{Context, Effect, Effects, Outcome, evaluate};
 pub use float::Float;
+pub use geo::GeoCommand;
 pub use hash::HashCommand;
 pub use keyspace::KeyspaceCommand;
 pub use list::ListCommand;
@@ -69,6 +72,7 @@ pub use reply::{CommandError, Corruption, Entry, Reply, Versioned};
 pub use sequence::{Form, Item, Sequence};
 pub use set::SetCommand;
 pub use shared::{bytes as shared_bytes, share};
+pub use sort::SortCommand;
 pub use sorted_set::SortedSetCommand;
 pub use string::{Put, PutMode, StringCommand};
 pub use transaction::{Precondition, Transaction};
@@ -123,6 +127,10 @@ pub enum Action {
     Set(SetCommand),
     /// A command on sorted sets.
     SortedSet(SortedSetCommand),
+    /// A command on a geospatial index.
+    Geo(GeoCommand),
+    /// Sorts a collection.
+    Sort(Box<SortCommand>),
 }
 
 /// A transaction is described and evaluated through its parts, so here it stands for a nested one.
@@ -140,6 +148,8 @@ impl Action {
             Action::List(command) => command.describe(),
             Action::Set(command) => command.describe(),
             Action::SortedSet(command) => command.describe(),
+            Action::Geo(command) => command.describe(),
+            Action::Sort(command) => command.describe(),
         }
     }
 
@@ -155,6 +165,8 @@ impl Action {
             Action::List(command) => command.evaluate(cx),
             Action::Set(command) => command.evaluate(cx),
             Action::SortedSet(command) => command.evaluate(cx),
+            Action::Geo(command) => command.evaluate(cx),
+            Action::Sort(command) => command.evaluate(cx),
         }
     }
 }

@@ -45,6 +45,8 @@ impl RedisServer {
             let free = TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr());
             let address = free.expect("there are free ports");
             let mut child = Command::new(program)
+                // `SORT ALPHA` depends on the locale.
+                .env("LC_ALL", "C")
                 .args(["--bind", "127.0.0.1", "--port", &address.port().to_string()])
                 .args(["--save", "", "--appendonly", "no", "--slowlog-log-slower-than", "-1", "--dir"])
                 .arg(folder.path())

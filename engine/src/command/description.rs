@@ -43,6 +43,13 @@ pub enum Keys<'a> {
         /// The destination's database, or `None` for the command's.
         database: Option<Space>,
     },
+    /// A source, and any keys that its contents lead to. The description's usage applies to all of them.
+    Indirect {
+        /// The key that is read first.
+        source: &'a Bytes,
+        /// A key with the usage [`Usage::Write`].
+        destination: Option<&'a Bytes>,
+    },
     /// The keys that match a query, in key order.
     Range(&'a RangeQuery),
     /// The keys that match a pattern, in an order that may differ between replicas.
@@ -221,6 +228,11 @@ impl<'a> Description<'a> {
                 sources.iter().for_each(own);
                 visit(Key::new(other.unwrap_or(database), destination), Usage::Write);
             }
+            Keys::Indirect { source, destination } => {
+                own(source);
+                destination.into_iter().for_each(|name| visit(Key::new(database, name), Usage::Write));
+                return Footprint::Everything;
+            }
             Keys::Range(_) | Keys::Scan(_) | Keys::Database | Keys::All => return Footprint::Everything,
         }
         Footprint::Keys
@@ -229,7 +241,10 @@ impl<'a> Description<'a> {
     /// Returns the usage that decides how the command changes the state.
     #[inline]
     fn effect(&self) -> Usage {
-        if let Keys::Transfer { .. } = self.keys { Usage::Write } else { self.usage }
+        match self.keys {
+            Keys::Transfer { .. } | Keys::Indirect { destination: Some(_), .. } => Usage::Write,
+            _ => self.usage,
+        }
     }
 }
 
@@ -318,6 +333,8 @@ impl Estimate {
         let (cost, mut has_destination) = (description.cost, false);
         if let Keys::Transfer { sources, .. } = description.keys {
             (description.keys, has_destination) = (Keys::Listed(sources), true);
+        } else if let Keys::Indirect { source, destination } = description.keys {
+            (description.keys, has_destination) = (Keys::one(source), destination.is_some());
         }
         let mut lens = smallvec::SmallVec::<[usize; 2]>::new();
         let add = |total: &mut usize, more: usize, max| *total = total.saturating_add(more).min(max);

@@ -3,8 +3,8 @@
 //! Redis computes with C's `long double`, which has 80 bits on x86-64. This module gives the same results with integer
 //! arithmetic, so they do not depend on the platform or a locale (invariant E2).
 
-use rustc_apfloat::ieee::X87DoubleExtended as Extended;
-use rustc_apfloat::{Float as _, Round, Status};
+use rustc_apfloat::ieee::{Double, X87DoubleExtended as Extended};
+use rustc_apfloat::{Float as _, FloatConvert, Round, Status};
 use std::fmt;
 
 /// An x87 80-bit float. Two are equal if their bits are.
@@ -86,6 +86,12 @@ impl Float {
     /// Returns the power of two that scales the significand, read as an integer. The bias is 16,383.
     fn exponent(self) -> i32 {
         i32::from(self.sign_and_exponent & 0x7fff).max(1) - 16_383 - 63
+    }
+}
+
+impl From<f64> for Float {
+    fn from(number: f64) -> Float {
+        Float::pack(Double::from_bits(number.to_bits().into()).convert(&mut false).value)
     }
 }
 

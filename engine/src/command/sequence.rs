@@ -32,6 +32,8 @@ pub enum Item<'a> {
     Integer(i64),
     /// A floating-point number.
     Double(f64),
+    /// A floating-point number that is already formatted.
+    Decimal(&'a [u8]),
     /// An array of the next so many elements.
     Array(usize),
 }
@@ -74,6 +76,7 @@ impl Sequence {
         let (kind, len, bytes): (u64, usize, &[u8]) = match item {
             Item::Null => (0, 0, &[]),
             Item::Bytes(bytes) => (1, bytes.len(), bytes),
+            Item::Decimal(text) => (7, text.len(), text),
             Item::Integer(number) => (2, 8, &number.to_le_bytes()),
             Item::Double(number) => (3, 8, &number.to_le_bytes()),
             Item::Array(len) => (4, len, &[]),
@@ -107,6 +110,7 @@ impl Sequence {
             Some(match kind {
                 0 => Item::Null,
                 1 => Item::Bytes(rest.split_off(..len)?),
+                7 => Item::Decimal(rest.split_off(..len)?),
                 2 => Item::Integer(i64::from_le_bytes(rest.split_off(..len)?.try_into().ok()?)),
                 3 => Item::Double(f64::from_le_bytes(rest.split_off(..len)?.try_into().ok()?)),
                 _ => Item::Array(len),

@@ -258,7 +258,7 @@ impl SortedSetOperation {
             Self::Score(_) | Self::Rank { .. } | Self::Count(_) => (Usage::Read, Cost::SMALL),
             Self::Scores(members) => (Usage::Read, Cost::examines(members.len() as u64)),
             Self::Length => (Usage::Inspect, Cost::SMALL),
-            Self::Random { sample, .. } => (Usage::Read, Cost::returns(sample.max_len())),
+            Self::Random { sample, .. } => (Usage::Read, sample.cost()),
             Self::Scan(scan) => (Usage::Read, Cost::returns(scan.limit.into())),
         }
     }

@@ -9,6 +9,7 @@ mod expiry;
 mod keys;
 mod limits;
 mod partial;
+mod sorted_sets;
 mod transaction;
 mod types;
 

@@ -8,11 +8,13 @@
 mod bitmap;
 mod collection;
 mod database;
+mod geo;
 mod hash;
 mod keyspace;
 mod list;
 mod matching;
 mod set;
+mod sort;
 mod sorted_set;
 mod string;
 mod transaction;
@@ -80,6 +82,8 @@ impl Model {
             Action::List(command) => execution.lists(command),
             Action::Set(command) => execution.sets(command),
             Action::SortedSet(command) => execution.sorted_sets(command),
+            Action::Geo(command) => execution.geo(command),
+            Action::Sort(command) => execution.sort(command),
         };
         result.unwrap_or_else(Reply::Failed)
     }
@@ -163,6 +167,8 @@ fn names(command: &Command) -> Vec<&Bytes> {
         Action::List(command) => list::names(command),
         Action::Set(command) => set::names(command),
         Action::SortedSet(command) => sorted_set::names(command),
+        Action::Geo(command) => geo::names(command),
+        Action::Sort(command) => command.destination.iter().chain([&command.key]).collect(),
     }
 }
 

@@ -6,10 +6,12 @@
 mod bitmap;
 mod collection;
 mod database;
+mod geo;
 mod hash;
 mod keyspace;
 mod list;
 mod set;
+mod sort;
 mod sorted_set;
 mod string;
 mod transaction;
@@ -101,6 +103,8 @@ pub fn collection_commands() -> Vec<BoxedStrategy<Command>> {
         in_database(list::command()),
         in_database(set::command()),
         in_database(sorted_set::command()),
+        in_database(geo::command()),
+        in_database(sort::command()),
     ]
 }
 

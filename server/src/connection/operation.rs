@@ -195,7 +195,7 @@ pub(super) fn read_through_log(
     Box::pin(async move { OperationResult::LoggedRead(proxy.read_through_log(command, &mailbox).await, shape) })
 }
 
-/// Waits for the whole state before submitting a transaction that reads all of it. Waiting in the replicated log would
+/// Waits for the whole state before submitting a command that may read all of it. Waiting in the replicated log would
 /// block all later commands.
 pub(super) fn submit_when_recovered(replica: &Arc<Replica>, command: Command, shape: Shape) -> Operation {
     let whole = read_barrier(Arc::clone(replica), ReadSet::Everything, false, |_| ());

@@ -107,7 +107,7 @@ impl Router<'_> {
                 operation::count(replica, command.database, shape, is_stale)
             }
             None if command.is_over_ranges() => operation::read_range(self.context, command, shape, is_stale),
-            // What remains is a transaction that reads the whole state.
+            // What remains is a transaction or a `SORT` that may read any key.
             None if replica.is_current() => return self.pipeline.submit_logged_read(command, shape),
             None => operation::submit_when_recovered(replica, command, shape),
         };

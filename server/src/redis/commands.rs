@@ -4,11 +4,13 @@
 mod bitmap;
 mod collection;
 mod database;
+mod geo;
 mod hash;
 mod keyspace;
 mod list;
 mod records;
 mod set;
+mod sort;
 mod sorted_set;
 mod string;
 pub(super) mod transaction;
@@ -32,7 +34,9 @@ pub(super) static FAMILIES: &[&[CommandSpec]] = &[
     list::COMMANDS,
     set::COMMANDS,
     sorted_set::COMMANDS,
+    geo::COMMANDS,
     keyspace::COMMANDS,
+    sort::COMMANDS,
     database::COMMANDS,
     records::COMMANDS,
     transaction::COMMANDS,

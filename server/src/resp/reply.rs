@@ -153,10 +153,13 @@ impl<'a> ReplyWriter<'a> {
 
     /// Writes a floating-point number.
     pub fn double(&mut self, number: f64) {
-        let text = Double(number).text();
+        self.decimal(&Double(number).text());
+    }
+
+    fn decimal(&mut self, text: &[u8]) {
         match self.version {
-            ProtocolVersion::Resp2 => self.bulk(&text),
-            ProtocolVersion::Resp3 => [b",", &text[..], b"\r\n"].iter().for_each(|it| self.out.extend_from_slice(it)),
+            ProtocolVersion::Resp2 => self.bulk(text),
+            ProtocolVersion::Resp3 => [b",", text, b"\r\n"].iter().for_each(|it| self.out.extend_from_slice(it)),
         }
     }
 

@@ -45,6 +45,7 @@ fn shown(value: &Value) -> String {
         Value::Int(number) => format!(":{number}"),
         Value::BulkString(bytes) => format!("\"{}\"", bytes.escape_ascii()),
         Value::SimpleString(text) => format!("+{text}"),
+        Value::Double(number) => format!("\"{number}\""),
         Value::Okay => "+OK".to_string(),
         Value::Array(values) | Value::Set(values) => format!("[{}]", list(values)),
         Value::Map(pairs) => {

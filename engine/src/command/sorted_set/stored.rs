@@ -18,7 +18,7 @@ const ENTRIES_PER_REMOVAL: u64 = 24;
 const SIGN: u64 = 1 << 63;
 
 /// Maps scores to integers of the same order.
-pub(in crate::command) fn encode(score: f64) -> u64 {
+pub(super) fn encode(score: f64) -> u64 {
     if score < 0.0 { !score.to_bits() } else { score.to_bits() | SIGN }
 }
 

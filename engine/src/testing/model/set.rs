@@ -22,7 +22,7 @@ pub(super) fn names(command: &SetCommand) -> Vec<&Bytes> {
 }
 
 /// Returns the members in the order of a complete reply.
-fn listed(set: &Set) -> Vec<(Bytes, Option<Bytes>)> {
+pub(super) fn listed(set: &Set) -> Vec<(Bytes, Option<Bytes>)> {
     let mut members = Vec::from_iter(set.iter().map(|member| (member.clone(), None)));
     members.sort_by_key(|(member, _)| (integer(member), member_hash(member)));
     members

@@ -102,6 +102,7 @@ fn write_sequence(sequence: &Sequence, writer: &mut ReplyWriter<'_>) {
             Item::Bytes(bytes) => writer.bulk(bytes),
             Item::Integer(number) => writer.integer(number),
             Item::Double(number) => writer.double(number),
+            Item::Decimal(text) => writer.decimal(text),
             Item::Array(len) => writer.array(len),
         }
     }

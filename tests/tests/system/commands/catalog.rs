@@ -1,6 +1,7 @@
 //! Runs every command at least once.
 
 mod collections;
+mod sorted_set;
 
 use super::{check, say};
 use redis::Value;
@@ -307,6 +308,9 @@ const DIALOGUES: &[&[(&str, &str)]] = &[
     collections::HASHES,
     collections::LISTS,
     collections::SETS,
+    sorted_set::SORTED_SETS,
+    sorted_set::GEO,
+    sorted_set::SORT,
     VALUES,
     KEYS,
     SERVER,

@@ -13,6 +13,8 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Hashes", &["hash"]),
     ("Lists", &["list"]),
     ("Sets", &["set"]),
+    ("Sorted sets", &["sorted-set"]),
+    ("Geospatial indexes", &["geo"]),
     ("Keys", &["generic"]),
     ("Transaction control", &["transactions"]),
     ("Connections", &["connection"]),

@@ -10,9 +10,12 @@
 //! | `[ a b ]` | optional |
 //! | `{ a b }` | repeated |
 
+mod geo;
 mod hash;
 mod list;
 mod set;
+mod sort;
+mod sorted_set;
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -20,7 +23,15 @@ use rand::{RngExt, SeedableRng};
 use skink_tests::{RedisServer, Server, Watchdog, Wire, seed};
 use std::collections::BTreeSet;
 
-const FAMILIES: &[&Family] = &[&hash::FAMILY, &list::FAMILY, &set::FAMILY];
+const FAMILIES: &[&Family] = &[
+    &hash::FAMILY,
+    &list::FAMILY,
+    &set::FAMILY,
+    &sorted_set::FAMILY,
+    &sorted_set::EQUAL_SCORES,
+    &geo::FAMILY,
+    &sort::FAMILY,
+];
 
 const KEYS: [&str; 3] = ["k0", "k1", "k2"];
 /// Keys that start each round with another type, or without a value.
@@ -133,6 +144,12 @@ struct Generator {
 impl Generator {
     fn is_large(&self) -> bool {
         self.size > 100
+    }
+
+    /// Returns the texts in a normalized reply.
+    fn texts(&self, words: &[String], mut reply: Value) -> Vec<String> {
+        (self.family.normalize)(self, words, &mut reply);
+        reply.texts()
     }
 
     fn one_of(&mut self, words: &[&str]) -> String {
@@ -311,7 +328,7 @@ impl Pair {
         let [mut redis, skink] = [&mut self.redis, &mut self.skink].map(|wire| {
             let (mut words, mut found) = (words.to_vec(), Vec::new());
             loop {
-                let mut texts = call(wire, &words).texts();
+                let mut texts = self.generator.texts(&words, call(wire, &words));
                 words[2] = texts.remove(0);
                 found.extend(texts.chunks(width).map(|group| Value::Text('$', group.join(" "))));
                 if words[2] == "0" {
@@ -331,8 +348,8 @@ impl Pair {
         self.assert_same(&[redis.shape(), skink.shape()]);
         if !skink.is_error() {
             let read_all = read_all.replace("<key>", &words[1]);
-            let (all, chosen) =
-                (call(&mut self.redis, &read_all.split(' ').collect::<Vec<_>>()).texts(), skink.texts());
+            let all = call(&mut self.redis, &read_all.split(' ').collect::<Vec<_>>());
+            let (all, chosen) = (self.generator.texts(words, all), skink.texts());
             let distinct: BTreeSet<_> = chosen.chunks(width).collect();
             assert!(distinct.is_subset(&all.chunks(width).collect()), "{words:?}: {chosen:?}");
             assert!(distinct.len() * width == chosen.len() || words[2].starts_with('-'), "{words:?}: {chosen:?}");

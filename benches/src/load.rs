@@ -78,6 +78,9 @@ pub enum Writes {
     MultiSet,
     /// One `DEL` per batch, otherwise like `MultiSet`.
     Delete,
+    /// Any commands per key, as [templates](Workload::expand) separated by `;`. Together they count as one request.
+    /// A reply that contains nil or an empty array fails the run. [`Wait`] has no effect.
+    Template(&'static str),
 }
 
 /// Whether a write counts when the server answers it, or when Redis confirms (`WAIT 1`) that a replica has it too.

@@ -22,6 +22,7 @@ pub mod geo;
 pub mod hash;
 pub mod keyspace;
 pub mod list;
+mod publish;
 pub mod set;
 pub mod sort;
 pub mod sorted_set;
@@ -67,6 +68,7 @@ pub(crate) use local_read::read_local;
 pub use options::{Condition, Expiry, Unmet};
 pub use pattern::{Matcher, Pattern};
 pub use pending::PendingWrite;
+pub use publish::Publish;
 pub use range::{Order, Range, RangeQuery};
 pub use reply::{CommandError, Corruption, Entry, Reply, Versioned};
 pub use sequence::{Form, Item, Sequence};
@@ -131,6 +133,8 @@ pub enum Action {
     Geo(GeoCommand),
     /// Sorts a collection.
     Sort(Box<SortCommand>),
+    /// A message for subscribers.
+    Publish(Publish),
 }
 
 /// A transaction is described and evaluated through its parts, so here it stands for a nested one.
@@ -150,6 +154,7 @@ impl Action {
             Action::SortedSet(command) => command.describe(),
             Action::Geo(command) => command.describe(),
             Action::Sort(command) => command.describe(),
+            Action::Publish(command) => command.describe(),
         }
     }
 
@@ -167,6 +172,7 @@ impl Action {
             Action::SortedSet(command) => command.evaluate(cx),
             Action::Geo(command) => command.evaluate(cx),
             Action::Sort(command) => command.evaluate(cx),
+            Action::Publish(command) => command.evaluate(cx),
         }
     }
 }

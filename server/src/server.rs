@@ -21,6 +21,7 @@ use crate::net::peer_tls::PeerTlsFiles;
 use crate::net::tls::{CertificateError, Tls};
 use crate::observability::http::HttpServer;
 use crate::proxy::throttle::Throttle;
+use crate::pubsub::Broker;
 use crate::sentinel::Sentinel;
 use crate::sentinel::topology::Topology;
 use crate::util::log_limiter::LogLimiter;
@@ -217,6 +218,7 @@ pub fn start_reporting(config: ServerConfig, on_waiting: fn()) -> Result<Running
     let history = History::open(replica.engine().directory().history());
     let (version, process) = (env!("CARGO_PKG_VERSION"), std::process::id());
     history.record(Event::new(Kind::Server, format_args!("started: version {version}, process {process}")));
+    let throttle = Throttle::new(config.replica.workers);
     let context = Arc::new(ServerContext {
         replica: Arc::clone(&replica),
         config,
@@ -228,11 +230,12 @@ pub fn start_reporting(config: ServerConfig, on_waiting: fn()) -> Result<Running
         connection_capacity,
         clients: Arc::default(),
         sentinel,
+        broker: Broker::attach(&replica),
         counters: Counters::new(io_threads),
         slow_log: SlowLog::default(),
         warning_limiter: LogLimiter::default(),
         access,
-        throttle: Throttle::new(),
+        throttle,
         range_reads: Arc::new(tokio::sync::Semaphore::new(MAX_RANGE_READS)),
         exports: Arc::new(tokio::sync::Semaphore::new(MAX_EXPORTS)),
         cursors: Arc::new(tokio::sync::Semaphore::new(MAX_EXPORTS)),

@@ -17,6 +17,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Geospatial indexes", &["geo"]),
     ("Keys", &["generic"]),
     ("Transaction control", &["transactions"]),
+    ("Publish and subscribe", &["pubsub"]),
     ("Connections", &["connection"]),
     ("Administration", &["server", "cluster"]),
 ];

@@ -54,6 +54,10 @@ pub(super) const GEO: &[(&str, &str)] = &[
     ("GEORADIUS_RO geo 1 1 inf m COUNT 1", r#"["origin"]"#),
     ("GEORADIUS geo 180 0 20 km STORE geo", ":2"),
     ("GEOSEARCHSTORE geo geo FROMLONLAT 0 0 BYRADIUS 1 mi", ":0"),
+    // Without an order, the cell of the center comes first, as in Redis.
+    ("GEOADD geo 0.1 0.1 ne -0.1 0.1 nw 0.1 -0.1 se -0.1 -0.1 sw", ":4"),
+    ("GEORADIUS geo 0.01 -0.01 50 km", r#"["se" "ne" "sw" "nw"]"#),
+    ("DEL geo", ":1"),
 ];
 
 pub(super) const SORT: &[(&str, &str)] = &[

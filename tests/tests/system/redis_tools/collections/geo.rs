@@ -30,7 +30,6 @@ pub(super) const FAMILY: Family = Family {
     },
     normalize: |_, words, reply| match reply {
         // The order of a search is unspecified unless it asks for one, and so is the choice of `ANY`.
-        _ if std::env::var("STRICT").is_ok() => {}
         _ if has(words, &["ANY"]) => *reply = reply.shape(),
         _ if has(words, &["SEARCH", "RADIUS"]) && !has(words, &["ASC", "DESC", "COUNT"]) => reply.sort(1),
         _ => {}

@@ -18,11 +18,14 @@
 // The families.
 pub mod bitmap;
 pub mod database;
+pub mod geo;
 pub mod hash;
 pub mod keyspace;
 pub mod list;
 mod publish;
 pub mod set;
+pub mod sort;
+pub mod sorted_set;
 pub mod string;
 mod transaction;
 
@@ -30,6 +33,7 @@ mod transaction;
 mod budget;
 pub mod collection;
 mod description;
+mod double;
 mod evaluation;
 mod float;
 mod local_read;
@@ -52,8 +56,10 @@ pub use bitmap::BitmapCommand;
 pub use budget::{Limit, MAX_EFFECTS, MAX_REPLY_LEN, MAX_WORK, MAX_WRITTEN_LEN};
 pub use database::DatabaseCommand;
 pub use description::{Access, Description, Estimate, Footprint, Keys, Size, Usage};
+pub use double::Double;
 pub use evaluation::{Context, Effect, Effects, Outcome, evaluate};
 pub use float::Float;
+pub use geo::GeoCommand;
 pub use hash::HashCommand;
 pub use keyspace::KeyspaceCommand;
 pub use list::ListCommand;
@@ -68,6 +74,8 @@ pub use reply::{CommandError, Corruption, Entry, Reply, Versioned};
 pub use sequence::{Form, Item, Sequence};
 pub use set::SetCommand;
 pub use shared::{bytes as shared_bytes, share};
+pub use sort::SortCommand;
+pub use sorted_set::SortedSetCommand;
 pub use string::{Put, PutMode, StringCommand};
 pub use transaction::{Precondition, Transaction};
 pub use tree::{Head, TreeId, max_record_value_len};
@@ -119,6 +127,12 @@ pub enum Action {
     List(ListCommand),
     /// A command on sets.
     Set(SetCommand),
+    /// A command on sorted sets.
+    SortedSet(SortedSetCommand),
+    /// A command on a geospatial index.
+    Geo(GeoCommand),
+    /// Sorts a collection.
+    Sort(Box<SortCommand>),
     /// A message for subscribers.
     Publish(Publish),
 }
@@ -137,6 +151,9 @@ impl Action {
             Action::Hash(command) => command.describe(),
             Action::List(command) => command.describe(),
             Action::Set(command) => command.describe(),
+            Action::SortedSet(command) => command.describe(),
+            Action::Geo(command) => command.describe(),
+            Action::Sort(command) => command.describe(),
             Action::Publish(command) => command.describe(),
         }
     }
@@ -152,6 +169,9 @@ impl Action {
             Action::Hash(command) => command.evaluate(cx),
             Action::List(command) => command.evaluate(cx),
             Action::Set(command) => command.evaluate(cx),
+            Action::SortedSet(command) => command.evaluate(cx),
+            Action::Geo(command) => command.evaluate(cx),
+            Action::Sort(command) => command.evaluate(cx),
             Action::Publish(command) => command.evaluate(cx),
         }
     }

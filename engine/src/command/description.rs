@@ -9,6 +9,9 @@ use serde::{Deserialize, Serialize};
 
 /// Visiting this many elements is too cheap to be worth looking up a collection's size.
 const FEW_ELEMENTS: u64 = 4;
+/// The least work of a command that visits a whole collection. Writes in flight may have made it much larger, so a
+/// batch must not hold thousands of such commands.
+const MIN_LINEAR_WORK: u64 = 2 << 10;
 /// The bytes of a typical leaf of a collection.
 const LEAF_LEN: u64 = 768;
 
@@ -39,6 +42,13 @@ pub enum Keys<'a> {
         destination: &'a Bytes,
         /// The destination's database, or `None` for the command's.
         database: Option<Space>,
+    },
+    /// A source, and any keys that its contents lead to. The description's usage applies to all of them.
+    Indirect {
+        /// The key that is read first.
+        source: &'a Bytes,
+        /// A key with the usage [`Usage::Write`].
+        destination: Option<&'a Bytes>,
     },
     /// The keys that match a query, in key order.
     Range(&'a RangeQuery),
@@ -129,8 +139,6 @@ impl Cost {
         Cost { returns_values: false, rewrites: None, work: 0, work_on_values: None, elements: 0, is_scattered: false };
     pub(super) const RETURNS: Cost = Cost { returns_values: true, ..Cost::SMALL };
     pub(super) const REWRITES: Cost = Cost { rewrites: Some(0), ..Cost::SMALL };
-    /// It passes elements until it finds one, which is usually soon.
-    pub(super) const SEARCHES: Cost = Cost::examines(64);
 
     /// It passes up to this many elements of each collection.
     pub(super) const fn examines(elements: u64) -> Cost {
@@ -220,6 +228,11 @@ impl<'a> Description<'a> {
                 sources.iter().for_each(own);
                 visit(Key::new(other.unwrap_or(database), destination), Usage::Write);
             }
+            Keys::Indirect { source, destination } => {
+                own(source);
+                destination.into_iter().for_each(|name| visit(Key::new(database, name), Usage::Write));
+                return Footprint::Everything;
+            }
             Keys::Range(_) | Keys::Scan(_) | Keys::Database | Keys::All => return Footprint::Everything,
         }
         Footprint::Keys
@@ -228,7 +241,10 @@ impl<'a> Description<'a> {
     /// Returns the usage that decides how the command changes the state.
     #[inline]
     fn effect(&self) -> Usage {
-        if let Keys::Transfer { .. } = self.keys { Usage::Write } else { self.usage }
+        match self.keys {
+            Keys::Transfer { .. } | Keys::Indirect { destination: Some(_), .. } => Usage::Write,
+            _ => self.usage,
+        }
     }
 }
 
@@ -317,6 +333,8 @@ impl Estimate {
         let (cost, mut has_destination) = (description.cost, false);
         if let Keys::Transfer { sources, .. } = description.keys {
             (description.keys, has_destination) = (Keys::Listed(sources), true);
+        } else if let Keys::Indirect { source, destination } = description.keys {
+            (description.keys, has_destination) = (Keys::one(source), destination.is_some());
         }
         let mut lens = smallvec::SmallVec::<[usize; 2]>::new();
         let add = |total: &mut usize, more: usize, max| *total = total.saturating_add(more).min(max);
@@ -343,6 +361,7 @@ impl Estimate {
             add(&mut self.growth_bytes, if has_destination { written } else { padded }, MAX_WRITTEN_LEN);
         }
         let work = cost.work.saturating_add(cost.work_on_values.map_or(0, |of| of(&lens)));
+        let work = work.max(if cost.elements == u64::MAX { MIN_LINEAR_WORK } else { 0 });
         self.work = self.work.saturating_add(work).min(MAX_WORK);
     }
 }

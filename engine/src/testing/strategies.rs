@@ -6,10 +6,13 @@
 mod bitmap;
 mod collection;
 mod database;
+mod geo;
 mod hash;
 mod keyspace;
 mod list;
 mod set;
+mod sort;
+mod sorted_set;
 mod string;
 mod transaction;
 
@@ -96,7 +99,14 @@ pub fn single_command() -> BoxedStrategy<Command> {
 
 /// Returns a strategy for the commands of each collection type.
 pub fn collection_commands() -> Vec<BoxedStrategy<Command>> {
-    vec![in_database(hash::command()), in_database(list::command()), in_database(set::command())]
+    vec![
+        in_database(hash::command()),
+        in_database(list::command()),
+        in_database(set::command()),
+        in_database(sorted_set::command()),
+        in_database(geo::command()),
+        in_database(sort::command()),
+    ]
 }
 
 fn in_database(action: impl Strategy<Value: Into<Action>> + 'static) -> BoxedStrategy<Command> {

@@ -5,7 +5,7 @@ use super::backup::Transfer;
 use super::export::Snapshot;
 use super::pubsub::Prepared;
 use crate::proxy::stall::{CHECK_INTERVAL, StallErrors};
-use crate::proxy::throttle::Permit;
+use crate::proxy::throttle::{Demand, Permit};
 use crate::proxy::{Mailbox, uses_local_clock};
 use crate::redis::{ConnectionRequest, Shape};
 use crate::resp::Frame;
@@ -131,12 +131,12 @@ pub(super) fn await_routing(context: &ThreadContext, command: Command, shape: Sh
     })
 }
 
-/// Waits for a permit of this weight for a heavy write.
-pub(super) fn await_permit(context: &ThreadContext, weight: u64, command: Command, shape: Shape) -> Operation {
+/// Waits for a permit for a heavy write.
+pub(super) fn await_permit(context: &ThreadContext, demand: Demand, command: Command, shape: Shape) -> Operation {
     let server = Arc::clone(&context.server);
     Box::pin(async move {
         let timeout = server.replica.request_timeout().unwrap_or(THROTTLE_TIMEOUT);
-        let permit = server.throttle.admit(weight, || server.cluster_debt(), timeout).await;
+        let permit = server.throttle.admit(demand, || server.cluster_debt(), timeout).await;
         OperationResult::Admitted(command, shape, permit)
     })
 }
@@ -207,7 +207,7 @@ pub(super) fn read_through_log(
     Box::pin(async move { OperationResult::LoggedRead(proxy.read_through_log(command, &mailbox).await, shape) })
 }
 
-/// Waits for the whole state before submitting a transaction that reads all of it. Waiting in the replicated log would
+/// Waits for the whole state before submitting a command that may read all of it. Waiting in the replicated log would
 /// block all later commands.
 pub(super) fn submit_when_recovered(replica: &Arc<Replica>, command: Command, shape: Shape) -> Operation {
     let whole = read_barrier(Arc::clone(replica), ReadSet::Everything, false, |_| ());

@@ -4,11 +4,14 @@
 mod bitmap;
 mod collection;
 mod database;
+mod geo;
 mod hash;
 mod keyspace;
 mod list;
 mod records;
 mod set;
+mod sort;
+mod sorted_set;
 mod string;
 pub(super) mod transaction;
 
@@ -31,7 +34,10 @@ pub(super) static FAMILIES: &[&[CommandSpec]] = &[
     hash::COMMANDS,
     list::COMMANDS,
     set::COMMANDS,
+    sorted_set::COMMANDS,
+    geo::COMMANDS,
     keyspace::COMMANDS,
+    sort::COMMANDS,
     database::COMMANDS,
     records::COMMANDS,
     transaction::COMMANDS,

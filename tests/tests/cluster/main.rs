@@ -22,6 +22,7 @@ mod hostile;
 mod kills;
 mod libraries;
 mod load;
+mod long_commands;
 mod majority;
 mod members;
 mod memory;

@@ -144,6 +144,11 @@ impl Engine {
         self.store.read_local(command, time)
     }
 
+    /// Returns the units of [work](crate::command::MAX_WORK) of the commands on collections executed since the start.
+    pub fn collection_work(&self) -> u64 {
+        self.store.collection_work()
+    }
+
     /// Announces that a command of `instance` is about to execute out of order. [Blind](Command::is_blind) writes of
     /// earlier instances may then follow it on the same keys, and leave newer versions unchanged (Thomas' write rule).
     pub fn note_ahead(&self, instance: Instance) {
@@ -280,6 +285,16 @@ impl Engine {
     /// [retained](Engine::set_adopting).
     pub fn adopt(&self, version: &Version<'_>) -> Result<(), Fault> {
         self.store.adopt(version)
+    }
+
+    /// Evaluates a command without any effect, to learn from [`Fault::Missing`] which records it needs.
+    pub fn dry_run(&self, command: &Command, context: Context) -> Result<(), Fault> {
+        self.store.dry_run(command, context)
+    }
+
+    /// Turns [`Fault::Missing`] into corruption, for a record that the donor did not supply either.
+    pub fn as_corruption(&self, fault: Fault) -> Fault {
+        self.store.as_corruption(fault)
     }
 
     /// Deletes keys by writing tombstones with the given revision.

@@ -44,7 +44,7 @@ pub enum Fault {
         what: String,
     },
     /// A hand-off has not yet delivered these nodes or anchors of a collection, and the command had no effect. The
-    /// caller requests them from the donor and retries.
+    /// caller requests them from the donor and retries. The command needs the first, and probably the others.
     #[error("a part of the collection has not been recovered yet")]
     Missing(Vec<KeyBuf>),
     /// The request or the data directory was rejected. The caller shows the message, which tells the operator what to

@@ -44,6 +44,8 @@ pub(crate) struct Store {
     tombstone_horizon: AtomicU64,
     /// Expired keys removed since the start.
     expired: AtomicU64,
+    /// The units of work of the commands on collections since the start.
+    collection_work: AtomicU64,
 }
 
 impl Store {
@@ -63,6 +65,7 @@ impl Store {
             pins: Pins::default(),
             ahead: AtomicU64::new(0),
             expired: AtomicU64::new(0),
+            collection_work: AtomicU64::new(0),
             is_adopting: AtomicBool::new(false),
             tombstone_horizon: AtomicU64::new(manifest.instance.get()),
         }

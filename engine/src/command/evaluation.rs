@@ -66,10 +66,31 @@ pub struct Context {
 /// # Errors
 /// Fails only on a fault of the view. A command error is returned as [`Reply::Failed`].
 pub fn evaluate(command: &Command, view: &dyn View, context: Context) -> Result<Outcome, Fault> {
+    evaluate_within(command, view, context, &mut Budget::new(context.max_value_len))
+}
+
+/// Like [`evaluate`], but also returns the units of [work](Limit::Work) done.
+pub(crate) fn evaluate_with_work(
+    command: &Command,
+    view: &dyn View,
+    context: Context,
+) -> Result<(Outcome, u64), Fault> {
+    let mut budget = Budget::new(context.max_value_len);
+    let outcome = evaluate_within(command, view, context, &mut budget)?;
+    Ok((outcome, budget.spent(Limit::Work).min(super::MAX_WORK)))
+}
+
+#[inline(always)]
+fn evaluate_within(
+    command: &Command,
+    view: &dyn View,
+    context: Context,
+    budget: &mut Budget,
+) -> Result<Outcome, Fault> {
     match (command.check_keys(), &command.action) {
         (Err(error), _) => Ok(Outcome::without_effect(Reply::Failed(error))),
-        (Ok(()), Action::Transaction(transaction)) => transaction.evaluate(view, context),
-        (Ok(()), _) => evaluate_part(command, view, context, &mut Budget::new(context.max_value_len)),
+        (Ok(()), Action::Transaction(transaction)) => transaction.evaluate(view, context, budget),
+        (Ok(()), _) => evaluate_part(command, view, context, budget),
     }
 }
 

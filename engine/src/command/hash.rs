@@ -6,6 +6,7 @@
 use super::collection::{MemberScan, Sample, member_key, member_of, reply_with, walk_as_redis};
 use super::description::Cost;
 use super::evaluation::{Evaluated, Evaluation};
+use super::missing::TryEach;
 use super::tree::Tree;
 use super::view::parse_integer;
 use super::{Action, CommandError, Description, Float, Form, Item, Keys, Limit, Reply, Sequence, Usage};
@@ -105,14 +106,14 @@ impl HashCommand {
         let reply = match &self.operation {
             Op::Set { entries, counts } => {
                 let before = hash.0.len();
-                entries.iter().try_for_each(|(field, value)| hash.set(cx, field, value))?;
+                entries.iter().try_each(|(field, value)| hash.set(cx, field, value))?;
                 if *counts { Reply::count(hash.0.len() - before) } else { Reply::Written(cx.context.revision) }
             }
             Op::Create { field, .. } if hash.get(cx, field)?.is_some() => Reply::Integer(0),
             Op::Create { field, value } => hash.set(cx, field, value).map(|()| Reply::Integer(1))?,
             Op::Delete { fields } => {
                 let before = hash.0.len();
-                fields.iter().try_for_each(|field| hash.0.remove(cx, &member_key(&[], field)).map(drop))?;
+                fields.iter().try_each(|field| hash.0.remove(cx, &member_key(&[], field)).map(drop))?;
                 Reply::count(before - hash.0.len())
             }
             Op::Increment { field, by } => {
@@ -126,10 +127,10 @@ impl HashCommand {
             Op::Get { field } => hash.get(cx, field)?.map_or(Ok(Reply::Null), |value| reply_with(cx, value))?,
             Op::GetMany { fields } => {
                 let mut values = Sequence::new(Form::Array);
-                for field in fields {
+                fields.iter().try_each(|field| {
                     let value = hash.get(cx, field)?;
-                    values.push(cx, value.map_or(Item::Null, Item::Bytes))?;
-                }
+                    values.push(cx, value.map_or(Item::Null, Item::Bytes))
+                })?;
                 values.into()
             }
             Op::GetAll(Parts::Both) => hash.all(cx, Form::Map, Parts::Both)?,
@@ -218,10 +219,10 @@ impl Hash {
             return self.all(cx, form, parts);
         }
         let mut chosen = Sequence::new(form);
-        for rank in sample.draw(cx, self.0.len())? {
+        sample.draw(cx, self.0.len())?.into_iter().try_each(|rank| {
             let (key, value) = self.0.at(cx, rank)?;
-            parts.push(cx, &mut chosen, key, value)?;
-        }
+            parts.push(cx, &mut chosen, key, value)
+        })?;
         Ok(sample.reply(chosen))
     }
 }

@@ -225,7 +225,10 @@ fn transfer(
     cx.in_database(database, |cx| {
         match (Head::of(stored).and_then(|head| head.tree), source) {
             (Some(_), Source::Kept) => return Tree::copy(cx, stored, destination),
-            (Some(tree), Source::Deleted) => tree.set_owner(cx, Key::new(database, destination))?,
+            (Some(tree), Source::Deleted) => {
+                tree.require_anchor(cx)?;
+                tree.set_owner(cx, Key::new(database, destination))?;
+            }
             (None, _) => {}
         }
         cx.put(destination, stored.value_type, Bytes::copy_from_slice(stored.value), stored.expires_at_ms)

@@ -206,7 +206,15 @@ fn pop(cx: &mut Evaluation<'_>, list: &mut Tree, side: Side, count: Option<u64>)
     let reply = match (list.exists(), count) {
         (false, None) => Reply::Null,
         (false, Some(_)) => Reply::NullArray,
-        (true, None) => get(cx, list, ranks.start)?,
+        (true, None) => {
+            // Unlike a lookup, a walk reads ahead during a hand-off.
+            let mut reply = Reply::Null;
+            list.walk(cx, ranks.clone(), order, |cx, _, element| {
+                reply = reply_with(cx, element)?;
+                Ok(Walk::Stop)
+            })?;
+            reply
+        }
         (true, Some(_)) => range(cx, list, ranks.clone(), order)?,
     };
     list.remove_ranks(cx, ranks).map(|()| reply)

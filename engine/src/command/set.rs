@@ -4,6 +4,7 @@
 use super::collection::{MemberScan, Sample, member_key, member_of, walk_as_redis};
 use super::description::Cost;
 use super::evaluation::{Evaluated, Evaluation};
+use super::missing::TryEach;
 use super::tree::{Tree, WORK_PER_ENTRY};
 use super::view::parse_integer;
 use super::{Action, Description, Form, Item, Keys, Limit, Order, Reply, Sequence, Usage, Walk};
@@ -138,11 +139,11 @@ impl SetOperation {
         let len = set.len();
         Ok(match self {
             Self::Add(members) => {
-                members.iter().try_for_each(|member| add(cx, set, member))?;
+                members.iter().try_each(|member| add(cx, set, member))?;
                 Reply::count(set.len() - len)
             }
             Self::Remove(members) => {
-                members.iter().try_for_each(|member| set.remove(cx, &member_key(&[], member)).map(drop))?;
+                members.iter().try_each(|member| set.remove(cx, &member_key(&[], member)).map(drop))?;
                 Reply::count(len - set.len())
             }
             Self::Pop(sample) if sample.is_all_of(len) => {
@@ -158,10 +159,10 @@ impl SetOperation {
             Self::Contains(member) => Reply::Integer(contains(cx, set, member)?.into()),
             Self::ContainsEach(members) => {
                 let mut flags = Sequence::new(Form::Array);
-                for member in members {
+                members.iter().try_each(|member| {
                     let is_member = contains(cx, set, member)?;
-                    flags.push(cx, Item::Integer(is_member.into()))?;
-                }
+                    flags.push(cx, Item::Integer(is_member.into()))
+                })?;
                 flags.into()
             }
             Self::Members => all(cx, set, Form::Set)?,
@@ -231,10 +232,10 @@ fn all(cx: &mut Evaluation<'_>, set: &mut Tree, form: Form) -> Evaluated {
 
 fn at_ranks(cx: &mut Evaluation<'_>, set: &mut Tree, ranks: &[u64], form: Form) -> Evaluated<Sequence> {
     let mut members = Sequence::new(form);
-    for rank in ranks {
+    ranks.iter().try_each(|rank| {
         let (key, _) = set.at(cx, *rank)?;
-        members.push(cx, Item::Bytes(member_of(key)))?;
-    }
+        members.push(cx, Item::Bytes(member_of(key)))
+    })?;
     Ok(members)
 }
 
@@ -295,7 +296,7 @@ impl Members {
         let mut is_common = Vec::with_capacity(self.spans.len());
         cx.spend(Limit::Work, WORK_PER_ENTRY / 2 * self.len())?;
         if ranks.end.saturating_sub(ranks.start) > ENTRIES_PER_SEARCH * self.len() {
-            self.keys().try_for_each(|key| set.get(cx, key).map(|found| is_common.push(found.is_some())))?;
+            self.keys().try_each(|key| set.get(cx, key).map(|found| is_common.push(found.is_some())))?;
         } else {
             let mut keys = self.keys().peekable();
             set.walk(cx, ranks, Order::Ascending, |_, other, _| {

@@ -2,6 +2,7 @@
 
 use super::budget::Budget;
 use super::evaluation::evaluate_part;
+use super::missing::add_missing;
 use super::overlay::Overlay;
 use super::{Action, Command, CommandError, Context, Keys, Limit, Outcome, Reply, View};
 use crate::error::Fault;
@@ -44,7 +45,7 @@ impl From<Transaction> for Action {
 
 impl Transaction {
     /// Returns the replies and the combined effects, or no effects if the transaction does not commit.
-    pub(super) fn evaluate(&self, view: &dyn View, context: Context) -> Result<Outcome, Fault> {
+    pub(super) fn evaluate(&self, view: &dyn View, context: Context, budget: &mut Budget) -> Result<Outcome, Fault> {
         for Precondition { key, revision } in &self.preconditions {
             let visible = view.stored(key.as_key())?.filter(|stored| stored.is_visible_at(context.now_ms));
             if visible.map(|stored| stored.revision) != *revision {
@@ -53,7 +54,6 @@ impl Transaction {
         }
         let mut overlay = Overlay::new(Some(view), context.revision);
         let mut replies = Vec::with_capacity(self.commands.len());
-        let mut budget = Budget::new(context.max_value_len);
         let mut scan_budget = budget.clone();
         for (index, command) in self.commands.iter().enumerate() {
             // An iteration passes the keys that earlier commands have deleted, without seeing them.
@@ -67,7 +67,15 @@ impl Transaction {
                 replies.push(evaluate_part(command, &overlay, context, &mut scan_budget)?.reply);
                 continue;
             }
-            let Outcome { reply, effects } = evaluate_part(command, &overlay, context, &mut budget)?;
+            let Outcome { reply, effects } =
+                evaluate_part(command, &overlay, context, budget).map_err(|mut fault| {
+                    let rest = self.commands[index + 1..].iter().filter(|it| it.reaches_nodes());
+                    add_missing(
+                        &mut fault,
+                        &mut rest.map(|it| Ok(evaluate_part(it, &overlay, context, budget).map(drop)?)),
+                    );
+                    fault
+                })?;
             let error = match reply {
                 // The limits are the transaction's, so they cancel all commands in both modes.
                 Reply::Failed(CommandError::OverLimit { .. }) => return Ok(Outcome::without_effect(reply)),

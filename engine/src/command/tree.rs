@@ -22,7 +22,8 @@ mod tests;
 
 pub use records::{Head, TreeId, max_record_value_len};
 
-use super::evaluation::{Evaluated, Evaluation};
+use super::evaluation::{Evaluated, Evaluation, Stop};
+use super::missing::add_missing;
 use super::{CommandError, Limit, MAX_KEY_LEN, Order, Stored, Walk};
 use crate::error::Fault;
 use crate::key::{KeyBuf, ValueType};
@@ -37,6 +38,10 @@ const WORK_PER_LEVEL: u64 = 96;
 pub(super) const WORK_PER_ENTRY: u64 = 32;
 /// A tree of more than about this many leaves is cleared by leaving its nodes to the reaper.
 const MAX_CLEARED_LEAVES: u64 = 64;
+/// A walk that misses a node also asks for this many times the entries that it has passed, and for this many bytes
+/// beyond, which the next pops or pages will need.
+const READ_AHEAD_FACTOR: u64 = 8;
+const READ_AHEAD_LEN: u64 = 32 << 10;
 
 /// One command's working copy of a collection. A command must open a key only once if it changes it.
 ///
@@ -184,7 +189,21 @@ impl Tree {
         mut visit: impl FnMut(&mut Evaluation<'_>, &[u8], &[u8]) -> Evaluated<Walk>,
     ) -> Evaluated<()> {
         self.pay_for_descent(cx, &[])?;
-        self.root.walk(cx, &self.nodes, ranks, order, &mut visit).map(drop)
+        let (mut passed, start, end) = (0, ranks.start, ranks.end.min(self.len));
+        let mut result = self.root.walk(cx, &self.nodes, ranks, order, &mut |cx, key, value| {
+            passed += 1;
+            visit(cx, key, value)
+        });
+        if let Err(Stop::Fault(fault)) = &mut result {
+            let beyond = READ_AHEAD_LEN / (self.data_len / self.len + 1);
+            let reach = (passed * (1 + READ_AHEAD_FACTOR)).min(end - start) + beyond;
+            let ahead = match order {
+                Order::Ascending => start + passed..start + reach,
+                Order::Descending => end.saturating_sub(reach)..end - passed,
+            };
+            add_missing(fault, &mut std::iter::once_with(|| self.root.load_ranks(cx, &self.nodes, ahead)));
+        }
+        result.map(drop)
     }
 
     /// Sets the value of a key. Returns whether the key is new.

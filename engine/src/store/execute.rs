@@ -2,7 +2,7 @@
 
 use super::Store;
 use super::view::Locked;
-use crate::command::{Action, Command, DatabaseCommand, Footprint, Keys, KeyspaceCommand, Reply};
+use crate::command::{Action, Command, DatabaseCommand, Footprint, Keys, KeyspaceCommand, Reply, evaluate_with_work};
 use crate::command::{Context, Effect, Effects, Head, Outcome, ReadTime, Size, Stored, View, evaluate, read_local};
 use crate::error::Fault;
 use crate::key::{Key, SegmentId, record_len};
@@ -26,7 +26,9 @@ impl Store {
             return Ok(Reply::Integer(i64::try_from(self.key_count_in(command.database)).unwrap_or(i64::MAX)));
         }
         if command.reaches_nodes() {
-            let Outcome { reply, effects } = self.with_nodes(command, |view| evaluate(command, view, context))?;
+            let (Outcome { reply, effects }, work) =
+                self.with_nodes(command, |view| evaluate_with_work(command, view, context))?;
+            self.collection_work.fetch_add(work, Ordering::Relaxed);
             if !effects.is_empty() {
                 self.apply(&mut self.lock_for_effects(command, &effects)?, &effects, context.revision)?;
             }
@@ -44,6 +46,14 @@ impl Store {
             self.expired.fetch_add(outcome.effects.len() as u64, Ordering::Relaxed);
         }
         Ok(outcome.reply)
+    }
+
+    pub(crate) fn dry_run(&self, command: &Command, context: Context) -> Result<(), Fault> {
+        self.with_nodes(command, |view| evaluate(command, view, context)).map(drop)
+    }
+
+    pub(crate) fn collection_work(&self) -> u64 {
+        self.collection_work.load(Ordering::Relaxed)
     }
 
     /// Returns the number of expired keys removed since the start.

@@ -144,7 +144,7 @@ impl PinnedCut {
         Ok(since_start.max(self.store().tombstone_horizon()))
     }
 
-    /// Returns the number of keys in a segment, including expired keys.
+    /// Returns the number of keys in a segment, including expired keys and those of nodes and anchors.
     pub fn key_count(&self, segment: SegmentId) -> u64 {
         self.totals(segment).live_records
     }

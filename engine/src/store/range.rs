@@ -106,6 +106,8 @@ pub struct PinnedCut {
     now_ms: u64,
     segments: Arc<[SegmentCut]>,
     is_long_lived: bool,
+    /// Whether it was pinned during a hand-off, so that nodes may be missing.
+    is_partial: bool,
     /// The files that single keys have been read from.
     files: Vec<OnceLock<Option<SegmentFile>>>,
 }
@@ -120,7 +122,19 @@ impl Drop for PinnedCut {
 impl PinnedCut {
     pub(super) fn new(store: &Arc<Store>, instance: Instance, now_ms: u64, is_long_lived: bool) -> PinnedCut {
         let (segments, files) = (store.add_pin(is_long_lived), vec![OnceLock::new(); store.segments.len()]);
-        PinnedCut { store: Arc::clone(store), instance, now_ms, segments, is_long_lived, files }
+        PinnedCut {
+            store: Arc::clone(store),
+            instance,
+            now_ms,
+            segments,
+            is_long_lived,
+            is_partial: store.is_adopting(),
+            files,
+        }
+    }
+
+    fn classify(&self, fault: Fault) -> Fault {
+        if self.is_partial { fault } else { self.store.as_corruption(fault) }
     }
 
     /// Returns the last instance included.
@@ -141,7 +155,7 @@ impl PinnedCut {
             now_ms: self.now_ms,
             max_value_len: self.store.data.format.shape.max_value_len as usize,
         };
-        let outcome = evaluate(command, self, context).map_err(|fault| self.store.as_corruption(fault))?;
+        let outcome = evaluate(command, self, context).map_err(|fault| self.classify(fault))?;
         assert!(outcome.effects.is_empty(), "a pinned cut is read-only");
         Ok(outcome.reply)
     }
@@ -156,7 +170,7 @@ impl PinnedCut {
     /// Panics if the command writes.
     pub fn read_local(&self, command: &Command, time: ReadTime) -> Result<Option<Reply>, Fault> {
         read_local(command, self, time, self.store.data.format.shape.max_value_len as usize)
-            .map_err(|fault| self.store.as_corruption(fault))
+            .map_err(|fault| self.classify(fault))
     }
 
     /// Returns the time of the cut, in milliseconds since the Unix epoch.

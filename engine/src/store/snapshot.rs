@@ -14,7 +14,6 @@ use super::view::Locked;
 use crate::command::{Command, Footprint, Order, Range, Stored, View, Walk};
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf, Space};
-use crate::position::Revision;
 use crate::segment::SegmentFile;
 use smallvec::SmallVec;
 use std::cell::Cell;
@@ -27,7 +26,6 @@ struct Held<'c> {
     key: Key<'c>,
     file: SegmentFile,
     offset: u64,
-    revision: Revision,
     is_verified: Cell<bool>,
 }
 
@@ -47,22 +45,21 @@ impl Store {
         command: &Command,
         evaluate: impl Fn(&dyn View) -> Result<T, Fault>,
     ) -> Result<T, Fault> {
-        let (was_adopting, mut attempts) = (self.is_adopting(), 0);
-        let result = loop {
-            if attempts == MAX_ATTEMPTS || command.footprint(&mut |_, _| ()) == Footprint::Everything {
-                break evaluate(&self.lock_all(command)?);
-            }
+        let attempts = if command.footprint(&mut |_, _| ()) == Footprint::Everything { 0 } else { MAX_ATTEMPTS };
+        for _ in 0..attempts {
             let snapshot = Snapshot::take(self, command, &self.lock_for(command)?)?;
             match evaluate(&snapshot) {
-                Err(Fault::Missing(_)) if snapshot.is_outdated() => attempts += 1,
-                result => break result,
+                Err(Fault::Missing(_)) if !self.is_adopting() => {}
+                result => return result,
             }
-        };
-        result.map_err(|fault| if was_adopting || self.is_adopting() { fault } else { self.as_corruption(fault) })
+        }
+        // While all segments are locked, no hand-off can change the state, so only this proves corruption.
+        let locked = self.lock_all(command)?;
+        evaluate(&locked).map_err(|fault| if self.is_adopting() { fault } else { self.as_corruption(fault) })
     }
 
     /// Turns [`Fault::Missing`] into corruption of the segment that lacks the record.
-    pub(super) fn as_corruption(&self, fault: Fault) -> Fault {
+    pub(crate) fn as_corruption(&self, fault: Fault) -> Fault {
         let Fault::Missing(keys) = &fault else { return fault };
         let Some(key) = keys.first().map(KeyBuf::as_key) else { return fault };
         let segment = &self.segments[self.hash(key).segment(self.place.segments).index()];
@@ -81,15 +78,10 @@ impl<'a> Snapshot<'a> {
             let hash = store.hash(key);
             let installed = locked.guard(hash).installed();
             if let Some((record, file)) = installed.newest(hash, key)?.and_then(|it| Some((it, installed.share()?))) {
-                let (offset, revision) = (record.offset, record.head.revision);
-                records.push(Held { key, file, offset, revision, is_verified: Cell::new(false) });
+                records.push(Held { key, file, offset: record.offset, is_verified: Cell::new(false) });
             }
         }
         Ok(Snapshot { store, records })
-    }
-
-    fn is_outdated(&self) -> bool {
-        self.records.iter().any(|held| self.store.revision_of(held.key) != Some(held.revision))
     }
 }
 

@@ -23,7 +23,7 @@ use crate::types::deduplication::Verdict;
 use backlog::Backlog;
 use budget::ReplayBackoff;
 use read_ahead::ReadAhead;
-use replay_estimate::ReplayEstimate;
+use replay_estimate::{RecentWork, ReplayEstimate};
 use skink_engine::command::Reply;
 use skink_engine::error::Fault;
 use skink_engine::position::Instance;
@@ -78,6 +78,7 @@ pub(crate) struct Execution {
     split: Option<Instance>,
     totals: Totals,
     replay: ReplayEstimate,
+    pub(crate) recent_work: RecentWork,
     read_ahead: Option<ReadAhead>,
     pub(crate) workers: WorkerPool,
     pub(crate) backoff: ReplayBackoff,
@@ -99,6 +100,7 @@ impl Execution {
             split: None,
             totals: Totals::default(),
             replay: ReplayEstimate::new(),
+            recent_work: RecentWork::default(),
             read_ahead: None,
             workers: WorkerPool::default(),
             backoff: ReplayBackoff::default(),

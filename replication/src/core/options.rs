@@ -67,7 +67,7 @@ impl NodeOptions {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HandoffOptions {
     /// Number of missed batches from which hand-off is preferred to replay. A large batch counts once for every 8 KiB
-    /// of its payload or every 16 keys, whichever gives more.
+    /// of its payload or every 16 keys, whichever gives more. Work on collections adds one for every 32 µs.
     pub lag: usize,
     /// Number of keys that those batches must also access if a running replica has to pause its clients to start a
     /// hand-off. The default is about half a second of replay.

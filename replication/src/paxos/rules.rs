@@ -100,6 +100,10 @@ rules! {
     ContinueInstances,
     /// Recovery: a read takes its value from an unexecuted write only if that is the last command on its key.
     PendingWriteIsLast,
+    /// Recovery: a command that lacks nodes holds back the later commands on its keys.
+    MissBlocksKeys,
+    /// Recovery: the keys of a command that lacks nodes stay unsettled.
+    MissLeavesUnsettled,
     /// Reads: leadership is confirmed after the read arrived.
     ConfirmLeadership,
     /// Reads: the index isn't below what the leader had accepted when it became leader.

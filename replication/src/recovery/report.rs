@@ -76,7 +76,7 @@ pub struct HandoffReport {
     pub instance: Instance,
     /// The number of segments received, and the total.
     pub segments: (u64, u64),
-    /// Keys covered by the received chunks, whether changed or not.
+    /// Keys covered by the received chunks, whether changed or not. Each node of a collection counts as a key.
     pub keys: u64,
     /// Keys fetched individually because a client was waiting for them.
     pub pulled_keys: u64,
@@ -138,6 +138,8 @@ pub struct OutOfOrderCounts {
     pub reads: u64,
     /// Commands executed out of order since startup.
     pub commands: u64,
+    /// Attempts to execute one that lacked nodes of a collection.
+    pub misses: u64,
     /// The longest wait of a request since startup, in ticks, while old commands were outstanding.
     pub longest_wait: u64,
 }

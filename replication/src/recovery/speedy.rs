@@ -16,6 +16,7 @@
 //! that accesses all keys is executed in order, and no later command overtakes it. While any command has run out of
 //! order, no cut is taken (R3), and multi-key reads see the log at least up to the last such command.
 
+mod missing_nodes;
 mod new_commands;
 pub(crate) mod out_of_order;
 
@@ -28,6 +29,7 @@ use crate::core::reads::WaitingReads;
 use crate::recovery::dependency_log::DependencyLog;
 use crate::types::header::BatchId;
 use rustc_hash::FxHashMap;
+use skink_engine::key::KeyHash;
 use skink_engine::position::Instance;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -44,6 +46,8 @@ const LOADS_FOR_READS: usize = 32;
 
 /// A unit of work: the commands of one batch that access one key digest.
 type Goal = (Instance, u32);
+/// A batch, and the index of a command in it.
+type CommandId = (Instance, usize);
 
 /// The state of speedy recovery.
 #[derive(Default)]
@@ -68,6 +72,8 @@ pub(crate) struct Speedy {
     long_chains: FxHashMap<u32, Vec<Instance>>,
     /// Postponed closures that were too large, keyed by their first goal, with the tick at which to retry.
     deferred: FxHashMap<Goal, u64>,
+    /// The nodes that were requested for a command at its last evaluation. None if a dry run found all of them.
+    awaited_nodes: FxHashMap<CommandId, Vec<KeyHash>>,
     /// Goals visited without result since startup.
     walked: u64,
     /// Whether the disk was found full in this cycle.
@@ -165,6 +171,7 @@ impl Speedy {
     fn forget_chains(&mut self) {
         self.long_chains.clear();
         self.deferred.clear();
+        self.awaited_nodes.clear();
     }
 
     /// Sets the instance up to which the state is being handed off, or clears it with `None`.

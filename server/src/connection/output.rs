@@ -226,6 +226,7 @@ impl Drop for Output {
 pub(super) fn report_fault(replica: &Replica, fault: &Fault) -> String {
     match fault {
         Fault::Full { .. } => format!("DISKFULL {fault}"),
+        Fault::Missing(_) => format!("TRYAGAIN {fault}; use another replica, or try again later"),
         Fault::Corrupt { .. } => {
             replica.on_corruption(fault);
             format!("DAMAGED {fault}")

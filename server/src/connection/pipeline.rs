@@ -57,8 +57,8 @@ pub(super) enum Freshness {
 enum LocalRead {
     /// The reply was written. For a single-key read that found a value, holds the instance that wrote it.
     Answered(Option<Instance>),
-    /// The read found a key that has expired by the local clock but not by the ordered time.
-    ExpiryInDoubt,
+    /// The read lacks nodes, or found a key that has expired by the local clock but not by the ordered time.
+    NeedsLog,
 }
 
 /// Bytes by which writes may have grown values since the queue was last empty.
@@ -358,16 +358,16 @@ impl Pipeline {
                 })),
             });
         let (outcome, fault) = match result {
-            Ok(answer) => (answer.map_or(LocalRead::ExpiryInDoubt, LocalRead::Answered), None),
+            Ok(answer) => (answer.map_or(LocalRead::NeedsLog, LocalRead::Answered), None),
             Err(fault) => (LocalRead::Answered(None), Some(fault)),
         };
         output.finish_read(replica, start, fault);
         outcome
     }
 
-    /// Sends the oldest unanswered read through the log, because it found a key that has just expired. Only the log can
-    /// decide whether an in-flight write still sees that key. Later reads must not see an older state, so they are
-    /// reissued afterwards.
+    /// Sends the oldest unanswered read through the log, because it lacks nodes or found a key that has just expired.
+    /// Only the log can decide whether an in-flight write still sees that key. Later reads must not see an older state,
+    /// so they are reissued afterwards.
     fn read_through_log(&mut self, command: Command, shape: Shape) {
         self.mailbox.invalidate_reads();
         self.start(operation::read_through_log(&self.context, &self.mailbox, command, shape));
@@ -411,7 +411,7 @@ impl Pipeline {
                 self.logged -= 1;
             }
             (Some(Entry::Read { command, shape, freshness, .. }), Some(Delivery::ReadReady(Ok(_view)))) => {
-                if self.read_local(&command, &shape, freshness) == LocalRead::ExpiryInDoubt {
+                if self.read_local(&command, &shape, freshness) == LocalRead::NeedsLog {
                     self.read_through_log(command, shape);
                 }
             }

@@ -36,7 +36,8 @@ pub fn uses_local_clock(replica: &Replica, is_stale: bool) -> bool {
     is_stale || replica.lacks_disk_space()
 }
 
-/// Runs `read` at the current time. `None`, from `read` or from this function, means that a key's expiry is in doubt.
+/// Runs `read` at the current time. `None` means that the read must go through the log: `read` has found a key's expiry
+/// in doubt, or lacks nodes of a collection, which a hand-off fetches for the log's commands.
 /// `settled_ms` is an ordered time that the log had reached before the read was issued.
 pub fn read_at_current_time<T>(
     replica: &Replica,
@@ -46,9 +47,10 @@ pub fn read_at_current_time<T>(
 ) -> Result<Option<T>, Fault> {
     let time = replica.read_time();
     let time = ReadTime { now_ms: time.now_ms.max(settled_ms), settled_ms: time.settled_ms.max(settled_ms) };
-    match read(time)? {
-        None if uses_local_clock(replica, is_stale) => read(ReadTime::at(time.now_ms)),
-        found => Ok(found),
+    match read(time) {
+        Ok(None) if uses_local_clock(replica, is_stale) => read(ReadTime::at(time.now_ms)),
+        Err(Fault::Missing(_)) if !uses_local_clock(replica, is_stale) => Ok(None),
+        result => result,
     }
 }
 

@@ -10,6 +10,7 @@
 use super::WORK_PER_ENTRY;
 use super::records::Nodes;
 use crate::command::evaluation::{Evaluated, Evaluation};
+use crate::command::missing::TryEach;
 use crate::command::{Limit, Order, Walk, varint};
 use crate::key::KeyBuf;
 use crate::position::Revision;
@@ -326,6 +327,12 @@ impl Node {
         Ok(Walk::On)
     }
 
+    /// Loads the nodes that hold these ranks.
+    pub(super) fn load_ranks(&mut self, cx: &mut Evaluation<'_>, nodes: &Nodes, ranks: Range<u64>) -> Evaluated<()> {
+        let parts = if self.is_leaf() { Default::default() } else { self.route_ranks(&ranks) };
+        parts.into_iter().try_each(|(index, part)| self.child(cx, nodes, index)?.load_ranks(cx, nodes, part))
+    }
+
     /// Writes an entry, and returns the bytes of the one that it replaces. This node may become too long.
     pub(super) fn write(
         &mut self,
@@ -420,7 +427,7 @@ impl Node {
             return self.remove_from_leaf(cx, self.indexes(&ranks), select);
         }
         let (mut removed, len) = (0, self.len());
-        for (index, part) in self.route_ranks(&ranks) {
+        self.route_ranks(&ranks).into_iter().try_each(|(index, part)| {
             let index = index - (len - self.len());
             let child = self.child(cx, nodes, index)?;
             let count = child.remove_if(cx, nodes, part.clone(), select)?;
@@ -434,7 +441,8 @@ impl Node {
             } else {
                 self.evict(index, &part);
             }
-        }
+            Ok(())
+        })?;
         if (1..len).contains(&self.len()) {
             self.replace_key(0, &[]);
         }
@@ -493,11 +501,11 @@ impl Node {
     /// Loads all nodes and forgets their records, so that saving writes a copy.
     pub(super) fn detach(&mut self, cx: &mut Evaluation<'_>, nodes: &Nodes) -> Evaluated<()> {
         self.is_changed = true;
-        for index in 0..self.children.len() {
+        (0..self.children.len()).try_each(|index| {
             self.child(cx, nodes, index)?.detach(cx, nodes)?;
             self.set_link(index, Link { number: Link::UNSAVED, ..self.link(index) });
-        }
-        Ok(())
+            Ok(())
+        })
     }
 
     /// Writes the changed nodes below this one, and updates the links.

@@ -54,6 +54,12 @@ impl TreeId {
         Key::new(Space::NODES, &self.node_name(number)).to_buf()
     }
 
+    /// Fails unless this replica has the anchor. Deleting an absent record leaves no tombstone, even if the same
+    /// transaction has written it, so a hand-off would bring it back.
+    pub(in crate::command) fn require_anchor(self, cx: &Evaluation<'_>) -> Result<(), Fault> {
+        if cx.view.contains(self.anchor())? { Ok(()) } else { Err(Fault::Missing(vec![self.anchor().to_buf()])) }
+    }
+
     /// Writes the anchor.
     pub(in crate::command) fn set_owner(self, cx: &mut Evaluation<'_>, owner: Key<'_>) -> Evaluated<()> {
         let value = [&[owner.space.get()], owner.name].concat();
@@ -133,11 +139,8 @@ impl Nodes {
             return Ok(());
         }
         *self = Nodes::default();
-        // Deleting an absent record leaves no tombstone, so a hand-off would bring it back.
-        match cx.view.contains(tree.anchor())? {
-            true => cx.delete_record(tree.anchor().to_buf()),
-            false => Err(Fault::Missing(vec![tree.anchor().to_buf()]).into()),
-        }
+        tree.require_anchor(cx)?;
+        cx.delete_record(tree.anchor().to_buf())
     }
 
     /// Writes a node, and the anchor if it is the first. Returns the updated link.

@@ -40,9 +40,10 @@ impl LastCut {
         let (options, statuses) = (&core.cx.options, core.statuses());
         core.configuration().members().iter().filter(|member| **member != core.cx.id).any(|&peer| {
             let executed = statuses.executed(peer);
+            let missed = core.executed().get().saturating_sub(executed.get()) as usize;
             let returns_by_handoff = options.recovery.uses_handoff()
                 && statuses.recent_condition(peer).is_none()
-                && core.executed().get().saturating_sub(executed.get()) >= options.handoff.lag as u64;
+                && missed + core.execution.recent_work.weight_after(executed) >= options.handoff.lag;
             executed < self.instance && !returns_by_handoff
         })
     }

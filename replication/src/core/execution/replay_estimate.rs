@@ -5,9 +5,12 @@
 //! the keys that map to it.
 
 use crate::types::header::{Content, Digests, Header};
+use skink_engine::position::Instance;
+use std::collections::VecDeque;
 use std::time::Duration;
 
-/// Nanoseconds to replay a batch, and each command or key in it. A payload byte takes one more.
+/// Nanoseconds to replay a batch, and each command or key in it. A payload byte takes one more, and so does a unit of
+/// work on collections.
 const BATCH_NS: u64 = 12_000;
 const COMMAND_NS: u64 = 1_250;
 const SLOTS: usize = 4096;
@@ -35,8 +38,8 @@ impl ReplayEstimate {
     }
 
     /// Adds an executed batch. Each key is charged for all of it, because a payload is decoded as a whole.
-    pub(super) fn add(&mut self, header: &Header, commands: usize) {
-        let ns = BATCH_NS + COMMAND_NS * commands.max(header.key_count()) as u64 + header.payload_len();
+    pub(super) fn add(&mut self, header: &Header, commands: usize, work: u64) {
+        let ns = BATCH_NS + COMMAND_NS * commands.max(header.key_count()) as u64 + header.payload_len() + work;
         let Content::Commands { digests: Digests::Keys(keys), .. } = &header.content else {
             self.barrier_ns += ns;
             return;
@@ -61,6 +64,36 @@ impl ReplayEstimate {
     }
 }
 
+/// The work that the latest batches did on collections. Their headers do not show it.
+#[derive(Default)]
+pub(crate) struct RecentWork {
+    batches: VecDeque<(Instance, u64)>,
+    /// The engine's count after the last batch.
+    total: u64,
+}
+
+impl RecentWork {
+    /// The units of work that take as long to replay as a batch of [weight](Header::weight) 1 with its 16 keys.
+    const PER_WEIGHT: u64 = BATCH_NS + 16 * COMMAND_NS;
+
+    /// Charges a batch with the growth of the engine's count to `total`, and returns it. Of batches that run in
+    /// parallel, the first is charged for all. Only the last `kept` batches are remembered.
+    pub(super) fn add(&mut self, instance: Instance, total: u64, kept: usize) -> u64 {
+        let work = total - std::mem::replace(&mut self.total, total);
+        if work > 0 {
+            self.batches.push_back((instance, work));
+            self.batches.drain(..self.batches.len().saturating_sub(kept));
+        }
+        work
+    }
+
+    /// Returns what the work after an instance adds to the [weight](Header::weight) of those batches.
+    pub(crate) fn weight_after(&self, instance: Instance) -> usize {
+        let work: u64 = self.batches.iter().filter(|(at, _)| *at > instance).map(|(_, work)| work).sum();
+        (work / Self::PER_WEIGHT) as usize
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::{BATCH_NS, COMMAND_NS, ReplayEstimate, SLOTS};
@@ -71,7 +104,7 @@ mod tests {
         let (mut estimate, id) = (ReplayEstimate::new(), BatchId { proxy: 1, incarnation: 1, sequence: 1 });
         for batch in 0..1000 {
             let content = Content::Commands { payload_len: 0, payload_crc: 0, digests: digests_of(batch) };
-            estimate.add(&Header { id, time_ms: 0, content }, 600);
+            estimate.add(&Header { id, time_ms: 0, content }, 600, 0);
         }
         estimate.longest().as_nanos() as u64 * 100 / (1000 * (BATCH_NS + 600 * COMMAND_NS))
     }

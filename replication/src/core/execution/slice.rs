@@ -210,7 +210,7 @@ impl Execution {
         self.blocked_by = None;
         let Current { commands, replies, waiter } = current;
         self.count(batch.instance, commands.len());
-        self.finish_batch(ordering, batch.instance, batch.header, commands.len());
+        self.finish_batch(cx, ordering, batch.instance, batch.header, commands.len());
         if let Some(waiter) = waiter {
             cx.emit(waiter.reply.executed(replies));
         }
@@ -244,7 +244,7 @@ impl Execution {
             self.blocked_by = None;
         }
         let reply = ordering.batches.take(&header.id).and_then(|own| own.reply);
-        self.finish_batch(ordering, instance, header, part.len());
+        self.finish_batch(cx, ordering, instance, header, part.len());
         if let Some(reply) = reply
             && let Some(replies) = part.take_replies()
         {
@@ -254,10 +254,18 @@ impl Execution {
     }
 
     /// Records that a batch and all earlier batches are fully executed.
-    fn finish_batch(&mut self, ordering: &mut Ordering, instance: Instance, header: &Header, commands: usize) {
+    fn finish_batch(
+        &mut self,
+        cx: &Context,
+        ordering: &mut Ordering,
+        instance: Instance,
+        header: &Header,
+        commands: usize,
+    ) {
         self.progress.deliver(instance, header);
         ordering.payloads.forget(&header.id);
-        self.replay.add(header, commands);
+        let work = self.recent_work.add(instance, cx.engine.collection_work(), cx.options.handoff.lag);
+        self.replay.add(header, commands, work);
         self.totals.cost += header.cost();
         self.totals.batches += 1;
         self.totals.commands += commands as u64;
@@ -307,7 +315,7 @@ impl Execution {
         let blocked_by = self.workers.join();
         while let Some((InFlight { instance, header, commands, waiter }, replies)) = self.workers.take_finished() {
             self.count(instance, commands);
-            self.finish_batch(ordering, instance, &header, commands);
+            self.finish_batch(cx, ordering, instance, &header, commands);
             self.backlog.pop_up_to(instance);
             if let Some(waiter) = waiter {
                 cx.emit(waiter.reply.executed(replies));

@@ -220,7 +220,8 @@ impl HandoffDonor {
         }
         let lag = core.cx.options.handoff.lag;
         let weight = core.paxos().weight_after(request.executed, lag.min(missing as usize));
-        if weight.is_some_and(|weight| weight < lag) && at_least == Instance::ZERO {
+        let work = core.execution.recent_work.weight_after(request.executed);
+        if weight.is_some_and(|weight| weight + work < lag) && at_least == Instance::ZERO {
             // A replica that is itself recovering does not yet know how much was missed.
             return Some(if source.recovery.is_recovering() { Handoff::Refused } else { Handoff::SmallLag });
         }

@@ -16,6 +16,7 @@ use crate::core::peers::message::handoff::Handoff;
 use crate::paxos::ReplicaId;
 use crate::recovery::phase::{DonorRequest, Phase, Trigger};
 use crate::recovery::{Fallback, Recovery};
+use skink_engine::key::Space;
 use skink_engine::position::Instance;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -218,7 +219,8 @@ impl Recovery {
     fn is_worth_holding(&self, core: &Core) -> bool {
         let backlog = core.execution.backlog();
         let keys = backlog.expected_commands(SAMPLE).saturating_mul(backlog.len()) / backlog.len().clamp(1, SAMPLE);
-        let is_much = keys >= core.cx.options.handoff.busy_keys && keys as u64 >= core.cx.engine.key_count() / 2;
+        let records = core.cx.engine.key_count() + core.cx.engine.key_count_in(Space::NODES);
+        let is_much = keys >= core.cx.options.handoff.busy_keys && keys as u64 >= records / 2;
         // Batches behind a barrier would not be answered in time. A leader would have to step down for a hand-off (R3).
         let can_be_answered = !self.speedy.has_barrier(core.execution.delivered());
         is_much && can_be_answered && !core.ordering.leads() && self.search.next_serving(&core.cx.peers).is_some()

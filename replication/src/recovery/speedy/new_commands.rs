@@ -5,11 +5,12 @@
 //! ```text
 //! after the split point, in order:  batch --> batch --> batch ...        each visited once
 //!   a command is executed if all earlier conflicting commands are, and
-//!     it is a blind write or its keys have been handed over
+//!     it is a blind write or its keys and the nodes that it needs have been handed over
 //!   the remaining commands are executed once the state is complete
 //! ```
 
-use super::stays_in_order;
+use super::missing_nodes::Demand;
+use super::{CommandId, stays_in_order};
 use crate::core::execution::budget::TimeSlice;
 use crate::core::execution::partial_batch::{Loaded, PartialBatch};
 use crate::parallelizer::work::PREFETCH_COUNT;
@@ -28,7 +29,7 @@ const MAX_BYTES: usize = 256 << 10;
 /// The commands of a batch that are ready to execute.
 #[derive(Default)]
 struct ReadyCommands {
-    commands: Vec<usize>,
+    commands: Vec<CommandId>,
     /// Digests of the keys on which the batch has no commands left afterwards.
     settled: Vec<u32>,
 }
@@ -94,18 +95,17 @@ impl OutOfOrder<'_> {
             return Ok(None);
         }
         let Some((ready, size)) = self.ready_commands(instance) else { return Ok(None) };
-        for numbers in ready.commands.chunks(PREFETCH_COUNT) {
+        let mut blocked = FxHashSet::default();
+        for commands in ready.commands.chunks(PREFETCH_COUNT) {
             if let Some(loaded) = self.state.log.partial(instance).and_then(PartialBatch::loaded) {
-                self.core.cx.engine.prefetch(numbers.iter().filter_map(|number| loaded.command(*number)));
+                self.core.cx.engine.prefetch(commands.iter().filter_map(|(_, number)| loaded.command(*number)));
             }
-            for number in numbers {
-                if !self.execute_one(instance, *number)? {
-                    return Ok(None);
-                }
+            if !self.execute_all(commands, Demand::Background, &mut blocked)? {
+                return Ok(None);
             }
         }
         if let Some(part) = self.state.log.partial_mut(instance) {
-            ready.settled.into_iter().for_each(|digest| part.settle(digest));
+            ready.settled.into_iter().filter(|digest| !blocked.contains(digest)).for_each(|digest| part.settle(digest));
             if part.is_whole() {
                 part.unload();
                 let last = self.state.loaded.pop_back_if(|(last, _)| *last == instance);
@@ -138,7 +138,7 @@ impl OutOfOrder<'_> {
             }
             ready_commands.settled.extend(keys.iter().map(|key| key.digest()));
             if !is_done {
-                ready_commands.commands.push(number);
+                ready_commands.commands.push((instance, number));
             }
         }
         ready_commands.settled.retain(|digest| !left.contains(digest));

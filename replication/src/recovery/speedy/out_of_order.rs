@@ -1,8 +1,10 @@
 //! Executes what a waiting read or write depends on, and then the write itself.
 
-use super::{Goal, MAX_LOADS, Speedy};
+use super::missing_nodes::Demand;
+use super::{CommandId, Goal, MAX_LOADS, Speedy};
 use crate::core::Core;
 use crate::core::context::output::{ReadKey, ReadSet};
+use crate::core::execution::budget::TimeSlice;
 use crate::core::execution::partial_batch::{Loaded, PartialBatch};
 use crate::core::reads::Ready;
 use crate::parallelizer::driver::OnEngine;
@@ -60,7 +62,7 @@ impl<'a> OutOfOrder<'a> {
     }
 
     /// Returns whether the hand-off, if there is one, has delivered these keys. Requests all that are missing.
-    fn has_keys(&mut self, keys: impl IntoIterator<Item = KeyHash>) -> bool {
+    pub(super) fn has_keys(&mut self, keys: impl IntoIterator<Item = KeyHash>) -> bool {
         self.phase.handoff_mut().is_none_or(|handoff| handoff.require(keys))
     }
 
@@ -215,6 +217,8 @@ impl<'a> OutOfOrder<'a> {
 
     /// Executes all old commands on a key up to `upto`, oldest first. Returns whether none remain.
     fn settle_chain(&mut self, digest: u32, upto: Instance, reader: &mut BodyReader<'_>) -> Result<bool, Fault> {
+        let engine = Arc::clone(&self.core.cx.engine);
+        let (timer, misses, work) = (TimeSlice::begin(&engine), self.state.counts.misses, engine.collection_work());
         while self.state.loads_left > 0 && !self.state.is_full {
             let known = self.state.long_chains.remove(&digest);
             let is_new = known.is_none();
@@ -229,6 +233,13 @@ impl<'a> OutOfOrder<'a> {
                 if is_settled {
                     chain.pop();
                 }
+                // The number of batches does not bound the time that commands on collections take.
+                if engine.collection_work() > work && timer.is_slow(0) {
+                    (is_settled, self.state.loads_left) = (false, 0);
+                }
+            }
+            if self.state.counts.misses > misses {
+                self.prefetch_chain(digest, &chain, reader)?;
             }
             // If a cached chain is used up, loop to look for batches that were added after it.
             if is_new || !chain.is_empty() {
@@ -242,14 +253,14 @@ impl<'a> OutOfOrder<'a> {
     }
 
     /// Executes `goals`, preceded by their transitive dependencies on other keys. Returns whether it succeeded.
-    /// Executes nothing unless all dependencies are available.
+    /// Executes nothing unless the payloads and keys of all dependencies are available.
     fn settle(&mut self, goals: &[Goal], reader: &mut BodyReader<'_>) -> Result<bool, Fault> {
         if goals.first().is_some_and(|goal| self.state.deferred.get(goal).is_some_and(|end| self.core.cx.now < *end)) {
             return Ok(false);
         }
         let mut heap: BinaryHeap<Goal> = goals.iter().copied().collect();
         let mut seen: FxHashSet<Goal> = goals.iter().copied().collect();
-        let mut commands: BTreeSet<(Instance, usize)> = BTreeSet::new();
+        let mut commands: BTreeSet<CommandId> = BTreeSet::new();
         let mut most = MAX_CLOSURE.max(2 * goals.len());
         let mut keys: Vec<KeyHash> = Vec::new();
         let (mut is_complete, mut bytes, mut last) = (true, 0, Instance::ZERO);
@@ -305,17 +316,16 @@ impl<'a> OutOfOrder<'a> {
             self.state.walked += seen.len() as u64;
             return Ok(false);
         }
-        for (instance, number) in commands {
-            if !self.execute_one(instance, number)? {
-                return Ok(false);
-            }
+        let mut blocked = FxHashSet::default();
+        if !self.execute_all(&Vec::from_iter(commands), Demand::Client, &mut blocked)? {
+            return Ok(false);
         }
-        for (instance, digest) in seen {
+        for (instance, digest) in seen.into_iter().filter(|(_, digest)| !blocked.contains(digest)) {
             if let Some(part) = self.state.log.partial_mut(instance) {
                 part.settle(digest);
             }
         }
-        Ok(true)
+        Ok(blocked.is_empty())
     }
 
     /// Postpones goals whose closure is too large, after `walked` goals were visited and `bytes` bytes loaded. Retrying

@@ -352,7 +352,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn versions_round_trip(versions in proptest::collection::vec((0..16_u8, 0..6_u8, proptest::collection::vec(any::<u8>(), 0..40), proptest::collection::vec(any::<u8>(), 0..300), any::<u64>(), any::<u64>()), 0..5)) {
+        fn versions_round_trip(versions in proptest::collection::vec((0..18_u8, 0..6_u8, proptest::collection::vec(any::<u8>(), 0..40), proptest::collection::vec(any::<u8>(), 0..300), any::<u64>(), any::<u64>()), 0..5)) {
             let bytes = written(&versions);
             prop_assert_eq!(read(&bytes), Some(versions));
             for len in 0..bytes.0.len() {

@@ -7,6 +7,7 @@ mod chunk_reader;
 mod clocks;
 mod cluster;
 mod cold_cache;
+mod collections;
 mod concurrent_recovery;
 mod cycle;
 mod deferred_wal_scan;

@@ -2,7 +2,7 @@
 
 use crate::SMALL;
 use skink_tests::cluster::{others, wait_until};
-use skink_tests::wire::request;
+use skink_tests::wire::{pipeline, request};
 use skink_tests::{Cluster, Watchdog, Wire};
 
 /// Number of keys.
@@ -95,6 +95,56 @@ fn speedy_recovery_replies_correctly() {
 #[ignore = "slow: takes several seconds"]
 fn classic_recovery_replies_correctly() {
     run("classic_recovery_replies_correctly", "classic");
+}
+
+/// Adds a thousand elements of 100 bytes to a collection of each type.
+fn add_elements(wire: &mut Wire, round: usize) {
+    let numbers = 1000 * round + 1..=1000 * (round + 1);
+    let each = |words: fn(usize) -> String| numbers.clone().map(words).collect::<Vec<_>>();
+    let (single, pairs) = (each(|it| format!("{it:0100}")).join(" "), each(|it| format!("{it} {it:0100}")).join(" "));
+    let mut lines = each(|it| format!("XADD stream {it}-0 field {it:0100}"));
+    lines.extend(["HSET hash", "ZADD sorted"].map(|command| format!("{command} {pairs}")));
+    lines.extend(["RPUSH list", "SADD set"].map(|command| format!("{command} {single}")));
+    wire.send(&pipeline(&lines.iter().map(String::as_str).collect::<Vec<_>>()));
+    lines.iter().for_each(|line| assert_ne!(wire.reply()[0], b'-', "{line:.20}"));
+}
+
+#[test]
+#[ignore = "slow: throttles a hand-off for several seconds"]
+fn collections_are_served_during_a_handoff() {
+    let _watchdog = Watchdog::minutes(5, "collections_are_served_during_a_handoff");
+    let mut cluster = Cluster::start(&[SMALL, &["--recovery-rate-mb", "8"]].concat());
+    add_elements(&mut cluster.wire(1), 0);
+    cluster.assert_states_equal();
+    let late = cluster.follower();
+    cluster.kill9(late);
+    let mut healthy = cluster.wire(others(late)[0]);
+    (1..4).for_each(|round| add_elements(&mut healthy, round));
+    // These batches ensure a hand-off, and make it last.
+    (0..1100).for_each(|key| assert_eq!(healthy.say(&format!("SETRANGE key/{key} 39999 x")), ":40000\\r\\n"));
+    cluster.restart(late);
+    let mut wire = cluster.wire(late);
+    assert_eq!(wire.insist_on("HLEN hash"), ":4000\\r\\n");
+    assert_eq!(wire.say("CLIENT STALE-READS ON"), "+OK\\r\\n");
+    let stale = wire.say("HKEYS hash");
+    assert!(stale.starts_with("-TRYAGAIN") || stale.starts_with("*4000"), "{stale:.100}");
+    let mut wire = cluster.wire(late);
+    for (write, read) in [
+        ("HLEN hash", "HGET hash 2500"),
+        ("HDEL hash 1 2000 4000", "HGETALL hash"),
+        ("LPOP list 1500", "LRANGE list 0 -1"),
+        ("SPOP set 100", "SMEMBERS set"),
+        ("ZREMRANGEBYSCORE sorted 900 1100", "ZRANGE sorted 0 -1 WITHSCORES"),
+        ("XTRIM stream MAXLEN 2500", "XRANGE stream - +"),
+        ("RENAME list hash", "LINDEX hash 2000"),
+    ] {
+        assert!(!wire.say(write).starts_with('-'), "{write}");
+        let reply = wire.insist_on(read);
+        assert!(!reply.starts_with('-') && reply == healthy.insist_on(read), "{read}: {reply:.100}");
+    }
+    wait_until("it to be up to date", || row(&cluster, late, "state") == "up to date", || row(&cluster, late, "state"));
+    assert!(!row(&cluster, late, "handoff_from").is_empty(), "{}", row(&cluster, late, "fallback"));
+    cluster.finish();
 }
 
 /// Two replicas recover, and their donor is killed during both hand-offs. Together they have all the data, but neither

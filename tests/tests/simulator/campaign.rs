@@ -1,5 +1,6 @@
 //! Runs simulations and collects their results.
 
+use crate::checkers::t4::{self, Trees};
 use crate::computing_commands::Kinds;
 use crate::injected_bugs::InjectedBug;
 use crate::plan::Plan;
@@ -34,8 +35,11 @@ pub struct Done {
     pub stops: u64,
     /// Reads that went through the replicated log because a key had expired only by the local clock.
     pub doubts: u64,
+    /// Reads that went through the replicated log because they lacked nodes.
+    pub read_misses: u64,
     /// Commands that point-in-time restores replayed.
     pub restored_commands: u64,
+    pub trees: Trees,
     pub recoveries: Recoveries,
     /// The kinds of commands that were executed as a write or as part of one.
     pub computing_commands: Kinds,
@@ -54,6 +58,8 @@ pub struct Recoveries {
     pub out_of_order_reads: u64,
     /// Commands that were executed before older ones.
     pub out_of_order_commands: u64,
+    /// Attempts to execute one that lacked nodes.
+    pub misses: u64,
 }
 
 impl Recoveries {
@@ -64,6 +70,7 @@ impl Recoveries {
             transfers: node.transfer().is_some_and(|it| it.installation.is_some()).into(),
             out_of_order_reads: counts.reads,
             out_of_order_commands: counts.commands,
+            misses: counts.misses,
         });
     }
 
@@ -73,6 +80,7 @@ impl Recoveries {
             transfers: self.transfers + other.transfers,
             out_of_order_reads: self.out_of_order_reads + other.out_of_order_reads,
             out_of_order_commands: self.out_of_order_commands + other.out_of_order_commands,
+            misses: self.misses + other.misses,
         }
     }
 }
@@ -93,10 +101,12 @@ pub fn run_plan(plan: Plan) -> Result<Done, String> {
             std::fs::write(path, trace).unwrap();
         }
         result.unwrap_or_else(|panic| resume_unwind(panic))?;
+        let trees = if plan.collections { t4::check(&world)? } else { Trees::default() };
         (0..world.machines.len()).for_each(|at| world.machines[at].end_process());
         let restored_commands = plan.retention.map_or(Ok(0), |_| crate::checkers::point_in_time::check(&mut world))?;
         let done = Done {
             restored_commands,
+            trees,
             instances: world.last().get(),
             batches: world.reference.batches_executed() as u64,
             operations: world.clients.answered,
@@ -104,6 +114,7 @@ pub fn run_plan(plan: Plan) -> Result<Done, String> {
             sync_losses: world.sync_losses,
             stops: world.stops,
             doubts: world.clients.doubts,
+            read_misses: world.clients.read_misses,
             computing_commands: Kinds::of(world.reference.steps().iter().flat_map(|step| &step.writes).map(|it| &it.0)),
             trace_hash: world.trace_hash(),
             recoveries: world.machines.iter().fold(Recoveries::default(), |sum, it| sum.plus(it.recoveries)),

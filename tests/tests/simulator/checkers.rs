@@ -15,6 +15,7 @@ pub mod reads;
 pub mod refused;
 pub mod s2;
 pub mod s3;
+pub mod t4;
 
 /// The state that the checkers keep during a run.
 #[derive(Debug, Default)]

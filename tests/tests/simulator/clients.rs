@@ -60,6 +60,8 @@ pub struct Clients {
     pub passed_early: u64,
     /// Reads that went through the replicated log because a key had expired only by the local clock.
     pub doubts: u64,
+    /// Reads that went through the replicated log because they lacked nodes.
+    pub read_misses: u64,
     pub have_stopped: bool,
 }
 
@@ -80,6 +82,7 @@ impl Clients {
             answered: 0,
             passed_early: 0,
             doubts: 0,
+            read_misses: 0,
             have_stopped: false,
         }
     }
@@ -113,6 +116,7 @@ impl World {
         self.clients.last += 1;
         let operation = self.clients.last;
         let choose = match (self.plan.overwrites, self.plan.flushes) {
+            _ if self.plan.collections && self.random.workload.percent(75) => crate::collections::request,
             (true, _) => mostly_overwriting,
             (_, true) => with_flushes,
             _ => random_request,

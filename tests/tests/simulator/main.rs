@@ -20,6 +20,7 @@ mod campaign;
 mod checkers;
 mod clients;
 mod clock;
+mod collections;
 mod computing_commands;
 mod disk_log;
 mod faults;
@@ -51,6 +52,7 @@ use plan::{FIRST_STORM, Plan};
 use random::{Random, RandomStreams};
 use skink_replication::paxos::{Rule, Rules};
 use skink_replication::recovery::RecoveryMode;
+use std::collections::HashSet;
 use std::time::{Duration, Instant};
 use world::World;
 
@@ -81,7 +83,8 @@ fn run_or_panic(seed: u64, rules: Rules, bug: Option<InjectedBug>) -> Done {
 
 #[test]
 fn few_seeds_uphold_invariants() {
-    for seed in 1..=2 {
+    // The last one uses collections.
+    for seed in [1, 2, 8] {
         run_or_panic(seed, Rules::default(), None);
     }
 }
@@ -187,6 +190,32 @@ fn computing_commands_occur_under_every_recovery_mode() {
 }
 
 #[test]
+#[ignore = "slow: simulates seeds for each recovery mode"]
+fn deep_trees_occur_under_every_recovery_mode_and_parallelizer() {
+    for mode in RecoveryMode::ALL {
+        let plans = (1..=MAX_SEEDS).map(|seed| Plan::of_seed(seed, Rules::default(), None));
+        let mut plans =
+            plans.filter(|it| it.collections && it.members > 1 && (0..it.members).all(|at| it.recovery(at) == mode));
+        let (mut parallelizers, mut recoveries, mut read_misses) = (HashSet::new(), Recoveries::default(), 0);
+        let is_covered = plans.any(|plan| {
+            let done = run_or_panic(plan.seed, Rules::default(), None);
+            if done.trees.deep_types.count_ones() == 5 && done.trees.reaped > 0 {
+                let executors = (0..plan.members).filter_map(|at| plan.parallel_executor(at));
+                parallelizers.extend(executors.map(|(kind, _)| std::mem::discriminant(&kind)));
+                (recoveries, read_misses) = (recoveries.plus(done.recoveries), read_misses + done.read_misses);
+            }
+            let has_recovered = match mode {
+                RecoveryMode::Classic => recoveries.transfers > 0,
+                RecoveryMode::Speedy | RecoveryMode::OnDemand => recoveries.out_of_order_commands > 0,
+                RecoveryMode::Handoff => ![recoveries.handoffs, recoveries.misses, read_misses].contains(&0),
+            };
+            has_recovered && parallelizers.len() == 4
+        });
+        assert!(is_covered, "{mode:?}: {parallelizers:?}, {recoveries:?}, {read_misses} reads lacked nodes");
+    }
+}
+
+#[test]
 fn same_seed_gives_same_trace() {
     let trace = || {
         let mut world = World::new(Plan::of_seed(3, Rules::default(), None));
@@ -228,7 +257,7 @@ fn fault_schedule_is_independent_of_other_streams() {
 
 /// The rules whose absence this simulator must detect. The others show rarely here, if at all, and are left to the
 /// consensus simulator.
-const SHOWN: [Rule; 17] = [
+const SHOWN: [Rule; 19] = [
     Rule::MarkGap,
     Rule::OneFrame,
     Rule::GapInSync,
@@ -244,6 +273,8 @@ const SHOWN: [Rule; 17] = [
     Rule::Barrier,
     Rule::ContinueInstances,
     Rule::PendingWriteIsLast,
+    Rule::MissBlocksKeys,
+    Rule::MissLeavesUnsettled,
     Rule::ConfirmLeadership,
     Rule::IndexFromStart,
 ];

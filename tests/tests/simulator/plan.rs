@@ -44,6 +44,8 @@ pub struct Plan {
     pub overwrites: bool,
     /// Whether clients occasionally delete all keys.
     pub flushes: bool,
+    /// Whether most requests are on collections.
+    pub collections: bool,
     /// How much history the replicas archive.
     pub retention: Option<Duration>,
     pub gate: Gate,
@@ -72,6 +74,8 @@ impl Plan {
         let is_about_changes = rules == Rules::without(&[Rule::ContinueInstances]);
         let is_about_overwrites =
             rules == Rules::without(&[Rule::PendingWriteIsLast]) || bug == Some(InjectedBug::ReadsIgnorePendingWrite);
+        let is_about_nodes =
+            [Rule::MissBlocksKeys, Rule::MissLeavesUnsettled].iter().any(|rule| rules == Rules::without(&[*rule]));
         let spares = if has_changes && (is_usual || is_about_changes) { 2 } else { 0 };
         let loses_syncs = seed % 8 == 3 && is_usual && members > 1 && spares == 0;
         let pauses = match (is_storm, spares) {
@@ -88,6 +92,7 @@ impl Plan {
             clients: 4 + (seed / 3 % 3) as usize * 3,
             overwrites: seed % 13 < 3 && is_usual || is_about_overwrites,
             flushes: seed % 13 == 5 && is_usual,
+            collections: (matches!(seed % 13, 7..11) || seed % 26 == 18) && is_usual || is_about_nodes,
             retention: (seed % 23 == 2 && is_usual && !loses_syncs).then_some(RETENTION),
             gate: if seed % 5 < 2 { Gate::Strict } else { Gate::Eager },
             rules,
@@ -153,6 +158,8 @@ impl Plan {
             rules: self.rules,
             ..paxos::Options::default()
         };
+        // Trees have too many records to hand off one at a time.
+        let least = if self.collections { 1 << 10 } else { 1 };
         NodeOptions {
             order,
             tick: Duration::from_micros(TICK),
@@ -170,8 +177,8 @@ impl Plan {
             handoff: HandoffOptions {
                 lag: [1, 3, 20][(self.seed / 13 % 3) as usize],
                 busy_keys: 1,
-                part: [1, 512, 64 << 10][(self.seed / 17 % 3) as usize],
-                per_tick: [1, 4 << 10, 1 << 20][(self.seed / 19 % 3) as usize],
+                part: [least, 512, 64 << 10][(self.seed / 17 % 3) as usize],
+                per_tick: [least, 4 << 10, 1 << 20][(self.seed / 19 % 3) as usize],
                 max_pause: 4,
                 cut_after: [1, 10, 1000][(self.seed / 23 % 3) as usize],
             },

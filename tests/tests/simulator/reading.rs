@@ -1,5 +1,5 @@
 //! Reads, handled as in the server: batched, executed locally once the node releases them, or sent through the
-//! replicated log if a key's expiry is in doubt.
+//! replicated log if a key's expiry is in doubt or a node is missing.
 
 use crate::checkers::reads::Read;
 use crate::injected_bugs::InjectedBug;
@@ -95,7 +95,14 @@ impl World {
                 self.checkers.heard.reads.push(Read { command, reply: reply.clone(), invoked, returned });
                 return self.answered(operation, &[reply]);
             }
-            Ok(None) => self.read_in_order(at, operation),
+            Ok(None) => {
+                self.clients.doubts += 1;
+                self.read_in_order(at, operation);
+            }
+            Err(Fault::Missing(_)) => {
+                self.clients.read_misses += 1;
+                self.read_in_order(at, operation);
+            }
             // The replica keeps running until the others can do without it.
             Err(fault @ Fault::Corrupt { .. }) if is_corrupt => {
                 process.node.on_corruption(fault);
@@ -110,7 +117,6 @@ impl World {
         let Some(operation) = self.clients.operations.get_mut(&number) else { return };
         operation.request.commands.iter_mut().for_each(|local| local.is_ordered = false);
         let (client, request) = (operation.client, operation.request.clone());
-        self.clients.doubts += 1;
         self.queue(at, self.clients.proxy_of(client), number, &request);
         self.wake(at);
     }

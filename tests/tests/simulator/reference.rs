@@ -8,15 +8,20 @@ use crate::disk_log::Slot;
 use crate::plan::MAX_VALUE_LEN;
 use bytes::Bytes;
 use skink_engine::command::Context;
-use skink_engine::command::{Access, Command, Footprint, Reply, Versioned};
-use skink_engine::key::{Key, KeyBuf};
+use skink_engine::command::{self, Access, Command, Footprint, Reply};
+use skink_engine::key::{KeyBuf, Space, ValueType};
 use skink_engine::position::{Instance, Revision};
-use skink_engine::testing::model::Model;
+use skink_engine::testing::model::{self, Model};
+use skink_engine::testing::state::{Record, Records};
 use skink_replication::batch::{self, LocalCommand};
 use skink_replication::paxos::{Barrier, Configuration, Entry, ReplicaId};
 use skink_replication::types::header::Content;
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::hash::{DefaultHasher, Hash, Hasher};
+
+/// The context for reading a whole state: at time 0 nothing has expired.
+pub const UNEXPIRED: Context = Context { revision: Revision::ZERO, now_ms: 0, max_value_len: 1 << 20 };
 
 /// The model's result for a batch.
 #[derive(Debug)]
@@ -53,11 +58,27 @@ pub struct Reference {
     steps: Vec<Step>,
 }
 
-/// Returns a key's and version's contribution to the state digest.
-pub fn version_digest(key: Key<'_>, version: &Versioned) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    (key, &version.value[..], version.revision.get(), version.expires_at_ms).hash(&mut hasher);
-    hasher.finish()
+/// Returns a key's contribution to the state digest. `read` executes the command that shows a collection's contents.
+pub fn entry_digest<E>(
+    database: Space,
+    entry: &command::Entry,
+    read: impl FnOnce(&Command) -> Result<Reply, E>,
+) -> Result<u64, E> {
+    let (mut hasher, version) = (DefaultHasher::new(), &entry.version);
+    (database, &entry.key, &version.value, version.revision.get(), version.expires_at_ms, entry.size).hash(&mut hasher);
+    if entry.value_type != ValueType::String {
+        let contents = read(&Command::new(database, model::read_all(entry.key.clone(), entry.value_type)))?;
+        format!("{contents:?}").hash(&mut hasher);
+    }
+    Ok(hasher.finish())
+}
+
+/// Returns the [`entry_digest`] of one of the model's records.
+pub fn record_digest(key: &KeyBuf, record: &Record) -> u64 {
+    let alone = || Model::from(Records::from([(key.clone(), record.clone())]));
+    let read = |command: &Command| Ok::<_, Infallible>(alone().execute(command, UNEXPIRED));
+    let Ok(digest) = entry_digest(key.space, &model::entry(&key.name, record, true), read);
+    digest
 }
 
 impl Reference {
@@ -199,7 +220,7 @@ impl Reference {
                 let mut sum = 0_u64;
                 let add = |key: &KeyBuf| {
                     let record = model.entries().get(key);
-                    sum = sum.wrapping_add(record.map_or(0, |record| version_digest(key.as_key(), &record.version())));
+                    sum = sum.wrapping_add(record.map_or(0, |record| record_digest(key, record)));
                 };
                 if footprint == Footprint::Everything {
                     model.entries().keys().for_each(add);

@@ -32,7 +32,7 @@ fn restarted(mode: RecoveryMode, batches: usize) -> Cluster {
 }
 
 /// Counts the round trips until the condition holds. Sending the first message takes no time.
-fn round_trips(cluster: &mut Cluster, mut holds: impl FnMut(&mut Cluster) -> bool) -> usize {
+pub(super) fn round_trips(cluster: &mut Cluster, mut holds: impl FnMut(&mut Cluster) -> bool) -> usize {
     let delays = (0..4000).position(|_| {
         cluster.tick_with_delay();
         holds(cluster)

@@ -3,7 +3,7 @@
 use super::s2;
 use crate::machine::root;
 use crate::plan::MAX_VALUE_LEN;
-use crate::reference::{Reference, version_digest};
+use crate::reference::{Reference, record_digest};
 use crate::world::World;
 use skink_engine::command::Context;
 use skink_engine::engine::{Engine, EngineOptions, Interrupt, RestoreOptions};
@@ -63,7 +63,7 @@ fn check_target(
             model.execute(command, context);
         }
     }
-    let digests = model.entries().iter().map(|(key, record)| version_digest(key.as_key(), &record.version()));
+    let digests = model.entries().iter().map(|(key, record)| record_digest(key, record));
     let (engine, _) = Engine::open(environment.clone(), &folder, EngineOptions::default())?;
     if s2::digest(&engine)?? != digests.fold(0, u64::wrapping_add) {
         return Err("the state differs from the model's".into());

@@ -1,25 +1,24 @@
 //! S2: a segment is exactly at its stated instance: it reflects every command up to it, and none after.
 
-use crate::reference::{Reference, version_digest};
-use skink_engine::command::{Command, Context, DatabaseCommand, Range, RangeQuery, Reply};
+use crate::reference::{Reference, UNEXPIRED, entry_digest};
+use skink_engine::command::{Command, DatabaseCommand, Range, RangeQuery, Reply};
 use skink_engine::engine::Engine;
 use skink_engine::error::Fault;
-use skink_engine::key::{Key, Space};
+use skink_engine::key::Space;
 use skink_engine::position::Instance;
 use skink_engine::testing::strategies::databases;
 
 /// Computes the state's digest by reading every key.
 pub fn digest(engine: &Engine) -> Result<Result<u64, String>, Fault> {
-    // At time 0 nothing has expired.
-    let context = Context { revision: Instance::ZERO.revision(0), now_ms: 0, max_value_len: 1 << 20 };
     let mut sum = 0_u64;
     // Keys in any other database are wrong, and must show in the digest.
     for database in Space::databases().filter(|it| databases().contains(it) || engine.key_count_in(*it) > 0) {
         let all = DatabaseCommand::ReadRange(RangeQuery::new(Range::all(), u32::MAX));
-        let reply = engine.execute(&Command::new(database, all), context)?;
+        let reply = engine.execute(&Command::new(database, all), UNEXPIRED)?;
         let Reply::Entries { entries, is_truncated: false } = reply else { return Ok(Err(format!("S2: {reply:?}"))) };
-        let digests = entries.iter().map(|entry| version_digest(Key::new(database, &entry.key), &entry.version));
-        sum = digests.fold(sum, u64::wrapping_add);
+        for entry in &entries {
+            sum = sum.wrapping_add(entry_digest(database, entry, |read| engine.execute(read, UNEXPIRED))?);
+        }
     }
     Ok(Ok(sum))
 }

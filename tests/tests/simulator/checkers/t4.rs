@@ -1,0 +1,58 @@
+//! T4: every node has an anchor, however reaping is lost or repeated. Each replica must also have as many nodes and
+//! anchors as executing the log on a map gives, because the model has none.
+
+use crate::plan::MAX_VALUE_LEN;
+use crate::world::World;
+use skink_engine::command::{Context, Effect};
+use skink_engine::key::{KeyBuf, Space, ValueType};
+use skink_engine::testing::state::MapState;
+
+/// The bytes of a tree id, with which a node's name begins.
+const TREE_ID_LEN: usize = 12;
+
+/// What a run did with trees.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Trees {
+    /// One bit for each type that had a tree of at least three levels.
+    pub deep_types: u8,
+    /// The nodes and anchors that were reaped.
+    pub reaped: usize,
+}
+
+/// Checks the end of a run.
+pub fn check(world: &World) -> Result<Trees, String> {
+    let (mut state, mut trees) = (MapState::new(), Trees::default());
+    for step in world.reference.steps() {
+        for (command, revision) in &step.writes {
+            let context = Context { revision: *revision, now_ms: step.time_ms, max_value_len: MAX_VALUE_LEN as usize };
+            let (mut types, mut has_branch) = (0, false);
+            for effect in state.evaluate(command, context).effects {
+                match &effect {
+                    Effect::Put { key, value, .. } if key.space == Space::NODES => has_branch |= value[0] > 0,
+                    Effect::Put { value_type, .. } if *value_type != ValueType::String => {
+                        types = 1 << *value_type as u8
+                    }
+                    Effect::Delete { key } if step.batch.is_none() && !key.space.is_database() => trees.reaped += 1,
+                    _ => {}
+                }
+                state.apply(effect, context);
+            }
+            trees.deep_types |= if has_branch { types } else { 0 };
+        }
+    }
+    let keys = |space| state.entries().keys().filter(move |key| key.space == space);
+    let anchor = |node: &KeyBuf| KeyBuf::new(Space::ANCHORS, node.name.slice(..TREE_ID_LEN));
+    if let Some(node) = keys(Space::NODES).find(|node| !state.entries().contains_key(&anchor(node))) {
+        return Err(format!("T4: {node:?} has no anchor"));
+    }
+    let processes = world.members().into_iter().filter_map(|at| world.machines[at].process.as_ref());
+    for process in processes.filter(|it| it.node.executed() == world.last() && it.node.is_in_order()) {
+        for space in [Space::NODES, Space::ANCHORS] {
+            let (found, expected) = (process.engine.key_count_in(space), keys(space).count() as u64);
+            if found != expected {
+                return Err(format!("T4: space {space} has {found} records, expected {expected}"));
+            }
+        }
+    }
+    Ok(trees)
+}

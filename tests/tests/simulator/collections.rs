@@ -1,0 +1,72 @@
+//! The workload on collections: the engine's generators for each type, and commands that move, replace or delete whole
+//! trees. The model checks them like other [random commands](crate::random_commands).
+
+use crate::operations::Request;
+use crate::random::Random;
+use bytes::Bytes;
+use proptest::strategy::{BoxedStrategy, Strategy, ValueTree};
+use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
+use skink_engine::command::keyspace::ExpiryRule;
+use skink_engine::command::{Command, Expiry, KeyspaceCommand, Put, PutMode, StringCommand, Transaction};
+use skink_engine::key::{KeyBuf, ValueType};
+use skink_engine::testing::model::Model;
+use skink_engine::testing::strategies::{collection_commands, databases};
+use skink_replication::batch::LocalCommand;
+
+thread_local! {
+    static FAMILIES: Vec<BoxedStrategy<Command>> = collection_commands();
+}
+
+/// Generates a command, a pipeline or a transaction, on collections of one type.
+pub fn request(random: &mut Random, known: &Model, number: u64) -> Request {
+    let family = FAMILIES.with(|all| all[random.below(all.len() as u64) as usize].clone());
+    let seed = [random.below(u64::MAX), number].map(u64::to_le_bytes).concat();
+    let mut runner = TestRunner::new_with_rng(Config::default(), TestRng::from_seed(RngAlgorithm::XorShift, &seed));
+    let count = if random.percent(70) { 1 } else { random.between(2, 4) };
+    let generate = |_| on_key(random, known, family.new_tree(&mut runner).unwrap().current());
+    let mut commands: Vec<Command> = (0..count).map(generate).collect();
+    if count > 1 && random.percent(50) {
+        commands = vec![Transaction { preconditions: Vec::new(), commands, all_or_nothing: random.percent(20) }.into()];
+    }
+    let local = |command: Command| LocalCommand { is_ordered: count == 1 || !command.is_read_only(), command };
+    Request { tracked: None, commands: commands.into_iter().map(local).collect() }
+}
+
+/// Sometimes replaces a command by one on its key as a whole.
+fn on_key(random: &mut Random, known: &Model, command: Command) -> Command {
+    let mut first: Option<KeyBuf> = None;
+    command.footprint(&mut |key, _| _ = first.get_or_insert_with(|| key.to_buf()));
+    let Some(first) = first else { return command };
+    let (key, database) = (first.name.clone(), databases()[random.below(2) as usize]);
+    // Each type has two keys, with the same initial. Do not let a value of another type keep one for long.
+    let &[initial, digit @ (b'0' | b'1')] = &key[..] else { return command };
+    let twin = Bytes::from(vec![initial, digit ^ 1]);
+    let is_taken = known.entries().get(&first).is_some_and(|it| initial_of(it.value_type) != Some(initial));
+    let action = match random.below(100) {
+        draw if draw == 0 || is_taken && draw < 50 => KeyspaceCommand::Delete { keys: vec![key] }.into(),
+        1 | 2 => KeyspaceCommand::Rename { source: key, destination: twin, replace: true }.into(),
+        3 | 4 => {
+            KeyspaceCommand::Copy { source: key, destination: twin, database: Some(database), replace: true }.into()
+        }
+        5 => KeyspaceCommand::Move { key, database }.into(),
+        6 => {
+            let expiry = Expiry::InMs(random.between(1, 300) as i64);
+            KeyspaceCommand::SetExpiry { key, expiry, rule: ExpiryRule::Always }.into()
+        }
+        7 => Put::new(PutMode::Upsert, key, "text").into(),
+        8 => {
+            let entries = [key, "other".into()].map(|key| (key, "text".into())).into();
+            StringCommand::PutMany { entries, only_if_none_exists: false }.into()
+        }
+        _ => command.action,
+    };
+    Command { action, ..command }
+}
+
+fn initial_of(value_type: ValueType) -> Option<u8> {
+    match value_type {
+        ValueType::String => None,
+        ValueType::Stream => Some(b'x'),
+        _ => value_type.name().bytes().next(),
+    }
+}

@@ -21,6 +21,7 @@ pub mod database;
 pub mod hash;
 pub mod keyspace;
 pub mod list;
+mod publish;
 pub mod set;
 pub mod string;
 mod transaction;
@@ -63,6 +64,7 @@ pub(crate) use local_read::read_local;
 pub use options::{Condition, Expiry, Unmet};
 pub use pattern::{Matcher, Pattern};
 pub use pending::PendingWrite;
+pub use publish::Publish;
 pub use range::{Order, Range, RangeQuery};
 pub use reply::{CommandError, Corruption, Entry, Reply, Versioned};
 pub use sequence::{Form, Item, Sequence};
@@ -119,6 +121,8 @@ pub enum Action {
     List(ListCommand),
     /// A command on sets.
     Set(SetCommand),
+    /// A message for subscribers.
+    Publish(Publish),
 }
 
 /// A transaction is described and evaluated through its parts, so here it stands for a nested one.
@@ -135,6 +139,7 @@ impl Action {
             Action::Hash(command) => command.describe(),
             Action::List(command) => command.describe(),
             Action::Set(command) => command.describe(),
+            Action::Publish(command) => command.describe(),
         }
     }
 
@@ -149,6 +154,7 @@ impl Action {
             Action::Hash(command) => command.evaluate(cx),
             Action::List(command) => command.evaluate(cx),
             Action::Set(command) => command.evaluate(cx),
+            Action::Publish(command) => command.evaluate(cx),
         }
     }
 }

@@ -29,6 +29,10 @@ enum Expected {
     Value {
         number: u64,
     },
+    /// Strings or integers. The last reply to a template counts as its request.
+    Any {
+        is_last: bool,
+    },
 }
 
 /// The result of one socket read.
@@ -124,6 +128,15 @@ impl Connection {
         let arguments: Vec<&[u8]> = [&b"DEL"[..]].into_iter().chain(keys.iter().map(|key| &key[..])).collect();
         resp::append_request(&mut self.out, &arguments);
         self.expected.push_back(Expected::Deleted { keys: keys.len() as u64 });
+    }
+
+    pub fn append_template(&mut self, workload: &Workload, template: &str, number: u64, version: u64) {
+        let mut commands = template.split(';').peekable();
+        while let Some(command) = commands.next() {
+            let arguments = workload.expand(command, number, version);
+            resp::append_request(&mut self.out, &arguments.iter().map(Vec::as_slice).collect::<Vec<_>>());
+            self.expected.push_back(Expected::Any { is_last: commands.peek().is_none() });
+        }
     }
 
     /// Appends a WAIT, so that the preceding writes count once a replica has them. Does nothing if there are none.
@@ -228,6 +241,11 @@ fn take_replies(
             (Some(Expected::Value { number }), Reply::Bulk(value)) => {
                 workload.check_header(number, value).ok_or(LoadError::WrongValue(number))?;
                 1
+            }
+            (Some(Expected::Any { is_last }), Reply::Simple(_) | Reply::Integer(_) | Reply::Bulk(_)) => is_last.into(),
+            (Some(Expected::Any { is_last }), Reply::Array(len @ 1..=1000)) => {
+                (0..len).for_each(|from_end| expected.push_front(Expected::Any { is_last: is_last && from_end == 0 }));
+                0
             }
             (Some(_), Reply::Error(text)) => {
                 return Err(LoadError::Refused(String::from_utf8_lossy(text).into_owned()));

@@ -7,18 +7,19 @@
 //! - A command of the log needs no more: nothing that conflicts with it runs at the same time (E1, T1). Its effects are
 //!   applied with all their segments locked.
 //! - A local read may be overtaken by a write. It then finds a node missing or at another revision (T2), and starts
-//!   again.
+//!   again. If that keeps happening, it must go through the log.
 
 use super::Store;
 use super::view::Locked;
 use crate::command::{Command, Footprint, Order, Range, Stored, View, Walk};
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf, Space};
+use crate::position::Revision;
 use crate::segment::SegmentFile;
 use smallvec::SmallVec;
 use std::cell::Cell;
 
-/// A read that has been overtaken this many times locks all segments, so that it cannot starve.
+/// A read gives up when it has been overtaken this many times.
 const MAX_ATTEMPTS: usize = 3;
 
 /// The newest record of a key in the footprint. The handle keeps it from being updated in place.
@@ -26,6 +27,7 @@ struct Held<'c> {
     key: Key<'c>,
     file: SegmentFile,
     offset: u64,
+    revision: Revision,
     is_verified: Cell<bool>,
 }
 
@@ -37,6 +39,7 @@ struct Snapshot<'a> {
 
 impl Store {
     /// Calls `evaluate` with a consistent view of a command's keys and their nodes, more than once if necessary.
+    /// Returns `None` if writes keep overtaking it.
     ///
     /// # Errors
     /// [`Fault::Missing`] during a hand-off. At any other time, a missing node is corruption.
@@ -44,18 +47,22 @@ impl Store {
         &self,
         command: &Command,
         evaluate: impl Fn(&dyn View) -> Result<T, Fault>,
-    ) -> Result<T, Fault> {
-        let attempts = if command.footprint(&mut |_, _| ()) == Footprint::Everything { 0 } else { MAX_ATTEMPTS };
-        for _ in 0..attempts {
+    ) -> Result<Option<T>, Fault> {
+        let mut attempts = 0;
+        while command.footprint(&mut |_, _| ()) == Footprint::Keys {
+            if attempts == MAX_ATTEMPTS {
+                return Ok(None);
+            }
             let snapshot = Snapshot::take(self, command, &self.lock_for(command)?)?;
             match evaluate(&snapshot) {
-                Err(Fault::Missing(_)) if !self.is_adopting() => {}
-                result => return result,
+                Err(Fault::Missing(_)) if snapshot.is_outdated() => attempts += 1,
+                // A hand-off may have just ended. Only a state that cannot change proves corruption.
+                Err(Fault::Missing(_)) if !self.is_adopting() => break,
+                result => return result.map(Some),
             }
         }
-        // While all segments are locked, no hand-off can change the state, so only this proves corruption.
         let locked = self.lock_all(command)?;
-        evaluate(&locked).map_err(|fault| if self.is_adopting() { fault } else { self.as_corruption(fault) })
+        evaluate(&locked).map(Some).map_err(|fault| if self.is_adopting() { fault } else { self.as_corruption(fault) })
     }
 
     /// Turns [`Fault::Missing`] into corruption of the segment that lacks the record.
@@ -78,10 +85,15 @@ impl<'a> Snapshot<'a> {
             let hash = store.hash(key);
             let installed = locked.guard(hash).installed();
             if let Some((record, file)) = installed.newest(hash, key)?.and_then(|it| Some((it, installed.share()?))) {
-                records.push(Held { key, file, offset: record.offset, is_verified: Cell::new(false) });
+                let (offset, revision) = (record.offset, record.head.revision);
+                records.push(Held { key, file, offset, revision, is_verified: Cell::new(false) });
             }
         }
         Ok(Snapshot { store, records })
+    }
+
+    fn is_outdated(&self) -> bool {
+        self.records.iter().any(|held| self.store.revision_of(held.key) != Some(held.revision))
     }
 }
 

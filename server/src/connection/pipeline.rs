@@ -9,7 +9,7 @@ use super::calls::Calls;
 use super::operation::{self, Operation, OperationResult};
 use super::output::{MAX_OUTPUT, Output, refusal_text};
 use crate::activity::clients::Client;
-use crate::proxy::throttle::{Balance, Permit};
+use crate::proxy::throttle::{Balance, Demand, Permit};
 use crate::proxy::{Delivery, MAX_CONNECTION_BYTES, MAX_THREAD_BYTES, Mailbox, Observer, read_at_current_time};
 use crate::redis::{Request, Shape};
 use crate::resp::{Frame, ReplyWriter};
@@ -57,7 +57,8 @@ pub(super) enum Freshness {
 enum LocalRead {
     /// The reply was written. For a single-key read that found a value, holds the instance that wrote it.
     Answered(Option<Instance>),
-    /// The read lacks nodes, or found a key that has expired by the local clock but not by the ordered time.
+    /// The read found a key that has expired by the local clock but not by the ordered time, or writes to its
+    /// collection kept overtaking it, or it lacks nodes.
     NeedsLog,
 }
 
@@ -189,6 +190,11 @@ impl Pipeline {
         self.work >= MAX_SLICE_WORK
     }
 
+    /// Counts other work on this thread toward the slice.
+    pub(super) fn add_work(&mut self, work: u64) {
+        self.work += work;
+    }
+
     /// Records that other connections have had their turn.
     pub(super) fn begin_slice(&mut self) {
         self.work = 0;
@@ -256,9 +262,10 @@ impl Pipeline {
         if permit.is_none()
             && let Some(due) = self.balance.charge(size as u64, weight, Instant::now)
         {
-            permit = match server.throttle.try_admit(due, server.cluster_debt()) {
+            let demand = Demand { weight: due, rewritten: estimate.rewritten_bytes as u64 };
+            permit = match server.throttle.try_admit(demand, server.cluster_debt()) {
                 None if self.is_drained() => {
-                    return self.start(operation::await_permit(&self.context, due, command, shape));
+                    return self.start(operation::await_permit(&self.context, demand, command, shape));
                 }
                 None => return self.defer(Request::Execute { command, shape }),
                 permit => permit,
@@ -365,9 +372,8 @@ impl Pipeline {
         outcome
     }
 
-    /// Sends the oldest unanswered read through the log, because it lacks nodes or found a key that has just expired.
-    /// Only the log can decide whether an in-flight write still sees that key. Later reads must not see an older state,
-    /// so they are reissued afterwards.
+    /// Sends the oldest unanswered read through the log, for example to decide whether an in-flight write still sees a
+    /// key that has just expired. Later reads must not see an older state, so they are reissued afterwards.
     fn read_through_log(&mut self, command: Command, shape: Shape) {
         self.mailbox.invalidate_reads();
         self.start(operation::read_through_log(&self.context, &self.mailbox, command, shape));

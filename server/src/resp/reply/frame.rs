@@ -32,6 +32,8 @@ pub enum Frame {
     Set(Vec<Frame>),
     /// The elements of a collection.
     Sequence(Box<Sequence>),
+    /// Consecutive push frames that together answer one request.
+    Pushes(Vec<[Frame; 3]>),
 }
 
 impl Frame {
@@ -68,6 +70,12 @@ impl Frame {
             Frame::Array(elements) => {
                 writer.array(elements.len());
                 elements.iter().for_each(|element| element.write(writer));
+            }
+            Frame::Pushes(pushes) => {
+                for elements in pushes {
+                    writer.push(elements.len());
+                    elements.iter().for_each(|element| element.write(writer));
+                }
             }
             Frame::Map(pairs) => {
                 writer.map(pairs.len());

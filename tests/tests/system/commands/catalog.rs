@@ -217,7 +217,7 @@ const SERVER: &[(&str, &str)] = &[
     ("CLIENT PAUSE 1", "-ERR unknown subcommand 'PAUSE': Skink does not support this Redis subcommand; see..."),
     ("CLIENT PAWS 1", "-ERR unknown subcommand 'PAWS'. Try CLIENT HELP."),
     ("MEMORY DOCTOR", "-ERR unknown subcommand 'DOCTOR': Skink does not support..."),
-    ("HSET h f v", "-ERR unknown command 'HSET': Skink does not support this Redis command; see..."),
+    ("DUMP k", "-ERR unknown command 'DUMP': Skink does not support this Redis command; see..."),
     ("json.get k", "-ERR unknown command 'json.get': Skink does not support..."),
     ("client|pause", "-ERR unknown command 'client|pause', with args..."),
     ("COMMAND GETKEYS COPY a b DB 0 REPLACE", "[\"a\" \"b\"]"),
@@ -292,6 +292,14 @@ const SERVER: &[(&str, &str)] = &[
     ("REPLICA HELP", "[..."),
     ("REPLICA ADD 4 127.0.0.1:1", "-ERR..."),
     ("REPLICA REMOVE 4", "-ERR..."),
+    ("PUBLISH c x", ":0"),
+    ("SPUBLISH c x", ":0"),
+    ("PUBSUB CHANNELS", "[]"),
+    ("PUBSUB SHARDCHANNELS *", "[]"),
+    ("PUBSUB NUMSUB c", "[\"c\" :0]"),
+    ("PUBSUB SHARDNUMSUB", "[]"),
+    ("PUBSUB NUMPAT", ":0"),
+    ("PUBSUB HELP", "[..."),
     ("LATENCY LATEST", "[]"),
     ("LATENCY RESET", ":0"),
     ("LATENCY HELP", "[..."),
@@ -351,6 +359,8 @@ fn catalog_covers_every_command() {
         names.remove(&words[0]);
         names.remove(&words.join(" "));
     }
+    // These are answered with push frames, and have tests of their own.
+    names.retain(|name| !name.ends_with("subscribe"));
     assert!(names.is_empty(), "not tried: {names:?}");
 }
 

@@ -15,6 +15,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Sets", &["set"]),
     ("Keys", &["generic"]),
     ("Transaction control", &["transactions"]),
+    ("Publish and subscribe", &["pubsub"]),
     ("Connections", &["connection"]),
     ("Administration", &["server", "cluster"]),
 ];

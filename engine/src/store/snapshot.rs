@@ -48,25 +48,25 @@ impl Store {
         command: &Command,
         evaluate: impl Fn(&dyn View) -> Result<T, Fault>,
     ) -> Result<Option<T>, Fault> {
-        let (was_adopting, mut attempts) = (self.is_adopting(), 0);
-        let result = loop {
+        let mut attempts = 0;
+        while command.footprint(&mut |_, _| ()) == Footprint::Keys {
             if attempts == MAX_ATTEMPTS {
                 return Ok(None);
-            }
-            if command.footprint(&mut |_, _| ()) == Footprint::Everything {
-                break evaluate(&self.lock_all(command)?).map(Some);
             }
             let snapshot = Snapshot::take(self, command, &self.lock_for(command)?)?;
             match evaluate(&snapshot) {
                 Err(Fault::Missing(_)) if snapshot.is_outdated() => attempts += 1,
-                result => break result.map(Some),
+                // A hand-off may have just ended. Only a state that cannot change proves corruption.
+                Err(Fault::Missing(_)) if !self.is_adopting() => break,
+                result => return result.map(Some),
             }
-        };
-        result.map_err(|fault| if was_adopting || self.is_adopting() { fault } else { self.as_corruption(fault) })
+        }
+        let locked = self.lock_all(command)?;
+        evaluate(&locked).map(Some).map_err(|fault| if self.is_adopting() { fault } else { self.as_corruption(fault) })
     }
 
     /// Turns [`Fault::Missing`] into corruption of the segment that lacks the record.
-    pub(super) fn as_corruption(&self, fault: Fault) -> Fault {
+    pub(crate) fn as_corruption(&self, fault: Fault) -> Fault {
         let Fault::Missing(keys) = &fault else { return fault };
         let Some(key) = keys.first().map(KeyBuf::as_key) else { return fault };
         let segment = &self.segments[self.hash(key).segment(self.place.segments).index()];

@@ -58,7 +58,7 @@ enum LocalRead {
     /// The reply was written. For a single-key read that found a value, holds the instance that wrote it.
     Answered(Option<Instance>),
     /// The read found a key that has expired by the local clock but not by the ordered time, or writes to its
-    /// collection kept overtaking it.
+    /// collection kept overtaking it, or it lacks nodes.
     NeedsLog,
 }
 

@@ -9,6 +9,7 @@ mod expiry;
 mod keys;
 mod limits;
 mod partial;
+mod streams;
 mod transaction;
 mod types;
 

@@ -13,6 +13,7 @@ mod keyspace;
 mod list;
 mod matching;
 mod set;
+mod stream;
 mod string;
 mod transaction;
 
@@ -23,6 +24,7 @@ use crate::command::collection::Indexes;
 use crate::command::hash::{HashOperation, Parts};
 use crate::command::list::ListOperation;
 use crate::command::set::SetOperation;
+use crate::command::stream::{StreamCommand, StreamOperation};
 use crate::command::{
     Action, Command, CommandError, Condition, Context, DatabaseCommand, Entry, Expiry, HashCommand, ListCommand,
     MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, Range, RangeQuery, Reply, SetCommand, StringCommand,
@@ -78,7 +80,7 @@ impl Model {
             Action::Hash(command) => execution.hash(command),
             Action::List(command) => execution.lists(command),
             Action::Set(command) => execution.sets(command),
-            Action::Stream(_) => fail("not modeled"),
+            Action::Stream(command) => execution.streams(command),
         };
         result.unwrap_or_else(Reply::Failed)
     }
@@ -112,7 +114,7 @@ pub fn read_all(key: Bytes, value_type: ValueType) -> Action {
         ValueType::Hash => HashCommand { key, operation: HashOperation::GetAll(Parts::Both) }.into(),
         ValueType::List => ListCommand::One { key, operation: ListOperation::Range(Indexes::ALL) }.into(),
         ValueType::Set => SetCommand::One { key, operation: SetOperation::Members }.into(),
-        ValueType::Stream => StringCommand::Read { key }.into(),
+        ValueType::Stream => StreamCommand::one(key, StreamOperation::Info(Ok(Some(u64::MAX)))).into(),
     }
 }
 
@@ -161,7 +163,7 @@ fn names(command: &Command) -> Vec<&Bytes> {
         Action::Hash(command) => vec![&command.key],
         Action::List(command) => list::names(command),
         Action::Set(command) => set::names(command),
-        Action::Stream(_) => vec![],
+        Action::Stream(command) => stream::names(command),
     }
 }
 

@@ -10,6 +10,7 @@ mod hash;
 mod keyspace;
 mod list;
 mod set;
+mod stream;
 mod string;
 mod transaction;
 
@@ -95,7 +96,12 @@ pub fn single_command() -> BoxedStrategy<Command> {
 
 /// Returns a strategy for the commands of each collection type.
 pub fn collection_commands() -> Vec<BoxedStrategy<Command>> {
-    vec![in_database(hash::command()), in_database(list::command()), in_database(set::command())]
+    vec![
+        in_database(hash::command()),
+        in_database(list::command()),
+        in_database(set::command()),
+        in_database(stream::command()),
+    ]
 }
 
 fn in_database(action: impl Strategy<Value: Into<Action>> + 'static) -> BoxedStrategy<Command> {

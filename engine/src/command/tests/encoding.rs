@@ -5,6 +5,7 @@
 //! `SKINK_REGENERATE_GOLDEN=1` creates the file of a new version, and never overwrites one.
 
 mod collections;
+mod stream;
 
 use crate::command::bitmap::{BitOperator, BitRange, BitUnit, Field, FieldAction, FieldEncoding, Overflow};
 use crate::command::keyspace::{ExpiryRule, Property, TimeForm};
@@ -48,6 +49,7 @@ pub(super) fn samples() -> Vec<Command> {
     all.extend(collections::hash().into_iter().map(Command::from));
     all.extend(collections::list().into_iter().map(Command::from));
     all.extend(collections::set().into_iter().map(Command::from));
+    all.extend(stream::samples().into_iter().map(Command::from));
     all
 }
 

@@ -5,7 +5,9 @@ use super::encoding::samples;
 use super::{Session, put, transaction};
 use crate::command::hash::HashOperation;
 use crate::command::keyspace::{ExpiryRule, Property};
-use crate::command::{Action, CommandError, Condition, Expiry, HashCommand, KeyspaceCommand, Reply, StringCommand};
+use crate::command::{
+    Action, CommandError, Condition, Expiry, HashCommand, KeyspaceCommand, Reply, StreamCommand, StringCommand,
+};
 use crate::key::{Space, ValueType};
 use crate::testing::model::{Model, agree};
 
@@ -26,6 +28,7 @@ fn only_commands_that_need_another_type_fail() {
     let compares_value = |condition: &Condition| !matches!(condition, Condition::RevisionIs(_));
     for command in samples() {
         let needs_other = match &command.action {
+            Action::Stream(command) => !matches!(command, StreamCommand::Probe { .. }),
             Action::String(StringCommand::Put(put)) => put.return_previous || put.condition.iter().any(compares_value),
             // `LCS` has an error of its own.
             Action::String(

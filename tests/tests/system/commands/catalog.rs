@@ -1,6 +1,7 @@
 //! Runs every command at least once.
 
 mod collections;
+mod stream;
 
 use super::{check, say};
 use redis::Value;
@@ -307,6 +308,7 @@ const DIALOGUES: &[&[(&str, &str)]] = &[
     collections::HASHES,
     collections::LISTS,
     collections::SETS,
+    stream::STREAMS,
     VALUES,
     KEYS,
     SERVER,

@@ -13,6 +13,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Hashes", &["hash"]),
     ("Lists", &["list"]),
     ("Sets", &["set"]),
+    ("Streams", &["stream"]),
     ("Keys", &["generic"]),
     ("Transaction control", &["transactions"]),
     ("Connections", &["connection"]),

@@ -13,6 +13,7 @@
 mod hash;
 mod list;
 mod set;
+mod stream;
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -20,7 +21,7 @@ use rand::{RngExt, SeedableRng};
 use skink_tests::{RedisServer, Server, Watchdog, Wire, seed};
 use std::collections::BTreeSet;
 
-const FAMILIES: &[&Family] = &[&hash::FAMILY, &list::FAMILY, &set::FAMILY];
+const FAMILIES: &[&Family] = &[&hash::FAMILY, &list::FAMILY, &set::FAMILY, &stream::FAMILY];
 
 const KEYS: [&str; 3] = ["k0", "k1", "k2"];
 /// Keys that start each round with another type, or without a value.
@@ -44,6 +45,8 @@ struct Family {
     forms: &'static [&'static str],
     /// Adds elements to `<key>`. It is repeated until the collection has about the size of the round.
     fill: &'static str,
+    /// Commands that each `<key>` gets once after that.
+    prepare: &'static [&'static str],
     /// Reads that together show everything in `<key>`.
     read_all: &'static [&'static str],
     /// Generates a word of a kind that only this family has.
@@ -60,6 +63,7 @@ impl Family {
     const PLAIN: Family = Family {
         forms: &[],
         fill: "",
+        prepare: &[],
         read_all: &[],
         word: |_, kind| panic!("unknown kind of word: {kind}"),
         normalize: |_, _, _| {},
@@ -278,6 +282,7 @@ impl Pair {
             self.say(form);
         }
         self.for_keys(&KEYS, &vec![family.fill; if family.fill.contains('{') { 4 } else { size as usize / 4 }]);
+        self.for_keys(&KEYS, family.prepare);
         for step in 0..100 {
             let words = self.generator.command();
             match (family.special)(&words) {

@@ -28,6 +28,7 @@ pub(super) const FAMILY: Family = Family {
         ("HRANDFIELD", _) => Some(|pair, words| pair.choice(words, "HKEYS <key>", 1)),
         _ => None,
     },
+    ..Family::PLAIN
 };
 
 #[test]

@@ -1,0 +1,92 @@
+//! Tests of what commands on streams cost, and of what waiting clients rely on.
+
+use super::Session;
+use crate::command::budget::Budget;
+use crate::command::evaluation::evaluate_part;
+use crate::command::stream::{
+    Claim, GroupOperation as GroupOp, Interval, Keep, NewId, Progress, Reader, StreamId, StreamOperation as Op, Trim,
+};
+use crate::command::{CommandError, DEFAULT_MAX_VALUE_LEN, Limit, MAX_WORK, Order, Reply, StreamCommand};
+
+const NOW_MS: u64 = 1_800_000_000_000;
+const LEN: u64 = 5_000;
+
+fn one(operation: Op) -> StreamCommand {
+    StreamCommand::one("key".into(), operation)
+}
+
+fn on_group(operation: GroupOp) -> StreamCommand {
+    one(Op::Group { name: "group".into(), operation })
+}
+
+fn add(trim: Option<Trim>) -> StreamCommand {
+    one(Op::Add { id: NewId::Automatic, fields: vec![("field".into(), "value".into())], trim, only_if_exists: false })
+}
+
+fn read(consumer: Option<&'static str>, count: u64) -> StreamCommand {
+    let reader = consumer.map(|it| Box::new(Reader { group: "group".into(), consumer: it.into(), acknowledges: true }));
+    StreamCommand::Read { keys: vec!["key".into()], after: vec![Ok(None)], count, reader }
+}
+
+fn with_entries(len: u64) -> Session {
+    let (mut session, progress) = (Session::new(), Ok(Progress { last_id: None, entries_read: None }));
+    (session.context.now_ms, session.context.max_value_len) = (NOW_MS, DEFAULT_MAX_VALUE_LEN);
+    session.run(one(Op::CreateGroup { name: "group".into(), progress, creates_stream: true }));
+    (0..len).for_each(|_| drop(session.run(add(None))));
+    session
+}
+
+/// Asserts that the work limit allows for this many times the command's work.
+fn assert_fits(session: &Session, times: u64, command: StreamCommand) {
+    let (command, mut budget) = (command.into(), Budget::new(DEFAULT_MAX_VALUE_LEN));
+    assert!(!evaluate_part(&command, &session.state, session.context, &mut budget).unwrap().reply.is_failure());
+    let work = budget.spent(Limit::Work);
+    eprintln!("WORK {work} {} {command:?}", MAX_WORK / times);
+    assert!(work * times <= MAX_WORK * 100, "{work} units for {command:?}");
+}
+
+#[test]
+fn work_follows_the_entries_touched() {
+    let (mut session, keep) = (with_entries(LEN), |len| Trim { keep: Keep::Newest(len), limit: None });
+    assert_fits(&session, 1_000_000 / LEN, one(Op::Range { ids: Interval::ALL, order: Order::Ascending, count: LEN }));
+    assert_fits(&session, 1_000_000 / LEN, one(Op::Trim(keep(1))));
+    assert_fits(&session, 100_000 / LEN, read(Some("busy"), LEN));
+    session.run(read(Some("busy"), LEN - 2));
+    session.run(read(Some("other"), 1));
+    assert_fits(&session, 1_000_000 / LEN, on_group(GroupOp::Destroy));
+    assert_fits(&session, 1_000_000 / LEN, on_group(GroupOp::DeleteConsumer("busy".into())));
+    let middle = StreamId { ms: NOW_MS, sequence: LEN / 2 };
+    for command in [
+        add(Some(keep(LEN))),
+        read(Some("other"), 1),
+        one(Op::Groups),
+        on_group(GroupOp::Acknowledge(Ok(vec![middle]))),
+        on_group(GroupOp::AutoClaim { claim: Claim::default(), start: middle, count: 1 }),
+        on_group(GroupOp::PendingSummary),
+        on_group(GroupOp::Pending { ids: Interval::ALL, count: 9, consumer: Some("other".into()), min_idle_ms: 0 }),
+        on_group(GroupOp::DeleteConsumer("other".into())),
+    ] {
+        assert_fits(&session, 5_000, command);
+    }
+}
+
+#[test]
+fn resolved_read_returns_only_later_entries() {
+    let (mut session, mut command) = (with_entries(1), read(None, 9));
+    command.resolve(&session.run(command.last_ids().unwrap()));
+    assert_eq!((command.last_ids(), session.run(command.clone())), (None, Reply::NullArray));
+    session.run(add(None));
+    assert!(matches!(session.run(command), Reply::PairMap(_)));
+}
+
+#[test]
+fn probe_is_null_while_the_read_is() {
+    let (mut session, command) = (with_entries(1), read(Some("consumer"), 9));
+    let probe = command.probe().unwrap();
+    assert_eq!(session.run(probe.clone()), Reply::Integer(1));
+    session.run(one(Op::Delete(Ok(vec![StreamId { ms: NOW_MS, sequence: 0 }]))));
+    assert_eq!((session.run(probe.clone()), session.run(command)), (Reply::NullArray, Reply::NullArray));
+    session.run(on_group(GroupOp::Destroy));
+    assert!(matches!(session.run(probe.clone()), Reply::Failed(CommandError::NoGroup(_))));
+    assert_eq!(Session::with("key", "string").run(probe), Reply::Failed(CommandError::StreamGone));
+}

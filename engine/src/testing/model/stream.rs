@@ -1,0 +1,410 @@
+//! The model's streams. A command works on copies, which are stored if it succeeds and they differ.
+
+use super::{Checked, Execution, fail};
+use crate::command::stream::{
+    Claim, Deferred, DeliveryTime, GroupOperation as GroupOp, Keep, NewId, Reader, StreamId as Id,
+    StreamOperation as Op, Trim,
+};
+use crate::command::{CommandError, Context, Form, Item, Order, Reply, Sequence, StreamCommand};
+use crate::key::ValueType;
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+const KEY_REQUIRED: &str = "The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use \
+                            the MKSTREAM option to create an empty stream automatically.";
+
+#[derive(Default, PartialEq, Serialize, Deserialize)]
+struct Stream {
+    entries: BTreeMap<Id, Vec<Bytes>>,
+    groups: BTreeMap<Bytes, Group>,
+    last: Id,
+    max_deleted: Id,
+    added: u64,
+}
+
+#[derive(Default, PartialEq, Serialize, Deserialize)]
+struct Group {
+    last: Id,
+    read: Option<u64>,
+    /// When each consumer was last seen.
+    consumers: BTreeMap<Bytes, u64>,
+    pending: BTreeMap<Id, Pending>,
+}
+
+#[derive(PartialEq, Serialize, Deserialize)]
+struct Pending {
+    owner: Bytes,
+    at_ms: u64,
+    count: u64,
+}
+
+pub(super) fn names(command: &StreamCommand) -> Vec<&Bytes> {
+    match command {
+        StreamCommand::One { key, .. } => vec![key],
+        StreamCommand::Read { keys, .. } | StreamCommand::LastIds { keys } | StreamCommand::Probe { keys, .. } => {
+            keys.iter().collect()
+        }
+    }
+}
+
+fn valid<T>(arguments: &Deferred<T>) -> Checked<&T> {
+    arguments.as_ref().or_else(fail)
+}
+
+fn text(id: Id) -> Reply {
+    Reply::Bytes(format!("{}-{}", id.ms, id.sequence).into())
+}
+
+fn len(items: impl IntoIterator) -> Reply {
+    Reply::Integer(items.into_iter().count() as i64)
+}
+
+/// Returns a map with these names, which are separated by spaces.
+fn report(names: &str, values: impl IntoIterator<Item = Reply>) -> Reply {
+    Reply::Map(names.split(' ').map(|name| Reply::Bytes(name.to_string().into())).zip(values).collect())
+}
+
+/// Returns up to `count` elements as a sequence.
+fn packed(elements: impl IntoIterator<Item = Reply>, count: u64) -> Reply {
+    fn items(reply: &Reply) -> Vec<Item<'_>> {
+        match reply {
+            Reply::Bytes(bytes) => vec![Item::Bytes(bytes)],
+            Reply::Integer(number) => vec![Item::Integer(*number)],
+            Reply::Array(all) => [Item::Array(all.len())].into_iter().chain(all.iter().flat_map(items)).collect(),
+            _ => vec![Item::NullArray],
+        }
+    }
+    let elements: Vec<_> = elements.into_iter().take(count as usize).collect();
+    Sequence::of(Form::Array, elements.iter().flat_map(items)).into()
+}
+
+fn no_group<T>(template: &str, key: &[u8], group: &[u8]) -> Checked<T> {
+    let [key, group] = [key, group].map(|name| String::from_utf8_lossy(&name[..name.len().min(256)]));
+    Err(CommandError::NoGroup(template.replace("<group>", &group).replace("<key>", &key).into()))
+}
+
+impl Execution<'_> {
+    pub(super) fn streams(&mut self, command: &StreamCommand) -> Checked {
+        let (load, mut copies) = (|key: &Bytes| self.load::<Stream>(key, ValueType::Stream), BTreeMap::new());
+        let reply = match command {
+            StreamCommand::One { key, operation } => copies.entry(key).or_insert(load(key)?).execute(
+                key,
+                self.get(key).is_some(),
+                operation,
+                self.context,
+            )?,
+            StreamCommand::Read { keys, after, count, reader } => {
+                let mut found = Vec::new();
+                for (key, after) in keys.iter().zip(after) {
+                    let stream = copies.entry(key).or_insert(load(key)?);
+                    let ids = match reader {
+                        None => stream.after(valid(after)?.unwrap_or(stream.last), *count),
+                        Some(reader) if stream.groups.contains_key(&reader.group) => {
+                            stream.deliver(reader, *valid(after)?, *count, self.context.now_ms)
+                        }
+                        Some(reader) => {
+                            let error =
+                                "No such key '<key>' or consumer group '<group>' in XREADGROUP with GROUP option";
+                            return no_group(error, key, &reader.group);
+                        }
+                    };
+                    found.extend(ids.map(|ids| (Reply::Bytes(key.clone()), stream.show(&ids, *count))));
+                }
+                if found.is_empty() { Reply::NullArray } else { Reply::PairMap(found) }
+            }
+            StreamCommand::LastIds { keys } => {
+                Reply::Array(keys.iter().map(|key| Ok(text(load(key)?.last))).collect::<Checked<_>>()?)
+            }
+            StreamCommand::Probe { keys, group } => keys.iter().try_fold(Reply::NullArray, |reply, key| {
+                let stream = self.get(key).and(load(key).ok()).ok_or(CommandError::StreamGone)?;
+                match stream.groups.get(group) {
+                    Some(group) => Ok(stream.after(group.last, 1).map_or(reply, len)),
+                    None => no_group("the consumer group this client was blocked on no longer exists", key, group),
+                }
+            })?,
+        };
+        copies.retain(|key, copy| load(key).is_ok_and(|stored| stored != *copy));
+        copies.iter().for_each(|(key, copy)| self.save(key, ValueType::Stream, copy.entries.len(), copy));
+        Ok(reply)
+    }
+}
+
+impl Stream {
+    fn execute(&mut self, key: &Bytes, exists: bool, operation: &Op, context: Context) -> Checked {
+        Ok(match operation {
+            Op::Add { only_if_exists: true, .. } if !exists => Reply::Null,
+            Op::Add { id, fields, trim, .. } => {
+                (self.last, self.added) = (self.new_id(*id, context.now_ms)?, self.added + 1);
+                self.entries.insert(self.last, fields.iter().cloned().flat_map(<[Bytes; 2]>::from).collect());
+                trim.iter().for_each(|trim| drop(self.trim(*trim)));
+                text(self.last)
+            }
+            Op::Trim(trim) => self.trim(*trim),
+            Op::Delete(_) if !exists => Reply::Integer(0),
+            Op::Delete(ids) => {
+                let deleted = valid(ids)?.iter().filter(|id| self.entries.remove(id).is_some());
+                len(deleted.inspect(|id| self.max_deleted = self.max_deleted.max(**id)))
+            }
+            Op::SetId { .. } | Op::Info(_) | Op::Groups | Op::Group { operation: GroupOp::Consumers, .. }
+                if !exists =>
+            {
+                fail("no such key")?
+            }
+            &Op::SetId { last_id, entries_added, max_deleted_id } => {
+                (self.last, self.added) = (last_id, entries_added.unwrap_or(self.added));
+                if last_id < self.max_deleted {
+                    return fail("The ID specified in XSETID is smaller than current max_deleted_entry_id");
+                } else if self.after(last_id, 1).is_some() {
+                    return fail("The ID specified in XSETID is smaller than the target stream top item");
+                } else if self.added < self.entries.len() as u64 {
+                    return fail("The entries_added specified in XSETID is smaller than the target stream length");
+                } else if max_deleted_id != Id::ZERO {
+                    self.max_deleted = max_deleted_id;
+                }
+                Reply::Written(context.revision)
+            }
+            Op::Length => len(&self.entries),
+            Op::Range { count: 0, .. } if exists => Reply::NullArray,
+            Op::Range { ids, order, count } => {
+                let ids = self.entries.keys().filter(|id| (ids.first..=ids.last).contains(id));
+                if *order == Order::Ascending { self.show(ids, *count) } else { self.show(ids.rev(), *count) }
+            }
+            Op::Info(full) => self.info(*valid(full)?),
+            Op::Groups => self.groups_info(None),
+            Op::CreateGroup { creates_stream: false, .. } if !exists => fail(KEY_REQUIRED)?,
+            Op::CreateGroup { name, progress, .. } => {
+                let mut group = Group::default();
+                let reply = group.execute(self, &GroupOp::SetId(progress.clone()), context);
+                reply.and_then(|it| {
+                    self.groups.insert(name.clone(), group).map_or(Ok(it), |_| Err(CommandError::GroupExists))
+                })?
+            }
+            Op::Group { name, operation } => match (self.groups.remove(name), operation) {
+                (Some(mut group), _) => {
+                    let reply = group.execute(self, operation, context)?;
+                    self.groups.extend((*operation != GroupOp::Destroy).then_some((name.clone(), group)));
+                    reply
+                }
+                (_, GroupOp::Acknowledge(_)) => Reply::Integer(0),
+                (
+                    _,
+                    GroupOp::Claim(_) | GroupOp::AutoClaim { .. } | GroupOp::PendingSummary | GroupOp::Pending { .. },
+                ) => no_group("No such key '<key>' or consumer group '<group>'", key, name)?,
+                _ if !exists => fail(KEY_REQUIRED)?,
+                (_, GroupOp::Destroy) => Reply::Integer(0),
+                _ => no_group("No such consumer group '<group>' for key name '<key>'", key, name)?,
+            },
+        })
+    }
+
+    fn new_id(&self, id: NewId, now_ms: u64) -> Checked<Id> {
+        let in_ms = |ms| Id { ms, sequence: if ms == self.last.ms { self.last.sequence.wrapping_add(1) } else { 0 } };
+        let id = match id {
+            _ if self.last == Id::MAX => {
+                fail("The stream has exhausted the last possible ID, unable to add more items")?
+            }
+            NewId::Automatic => in_ms(now_ms.max(self.last.ms + u64::from(self.last.sequence == u64::MAX))),
+            NewId::InMs(ms) => in_ms(ms),
+            NewId::Exact(id) => id,
+        };
+        if id > self.last {
+            Ok(id)
+        } else {
+            fail("The ID specified in XADD is equal or smaller than the target stream top item")
+        }
+    }
+
+    fn trim(&mut self, trim: Trim) -> Reply {
+        let (ids, mut removed): (Vec<_>, _) = (self.entries.keys().copied().collect(), 0);
+        for block in ids.chunks(if trim.limit.is_some() { 100 } else { 1 }) {
+            let is_needed = match trim.keep {
+                Keep::Newest(count) => ((self.entries.len() - block.len()) as u64) < count,
+                Keep::From(first) => block.iter().any(|id| *id >= first),
+            };
+            if is_needed || trim.limit.is_some_and(|limit| removed + block.len() as u64 > limit) {
+                break;
+            }
+            removed += block.iter().filter_map(|id| self.entries.remove(id)).count() as u64;
+        }
+        Reply::count(removed)
+    }
+
+    /// Returns up to `count` of the higher ids, if there are any.
+    fn after(&self, id: Id, count: u64) -> Option<Vec<Id>> {
+        let mut higher = self.entries.keys().copied().filter(|other| *other > id).peekable();
+        higher.peek().is_some().then(|| higher.take(count as usize).collect())
+    }
+
+    fn entry(&self, id: Id) -> Vec<Reply> {
+        let fields = self.entries.get(&id).map(|fields| fields.iter().cloned().map(Reply::Bytes).collect());
+        vec![text(id), fields.map_or(Reply::NullArray, Reply::Array)]
+    }
+
+    fn show<'a>(&self, ids: impl IntoIterator<Item = &'a Id>, count: u64) -> Reply {
+        packed(ids.into_iter().map(|id| Reply::Array(self.entry(*id))), count)
+    }
+
+    fn entries_read(&self, id: Id, counted: Option<u64>) -> Option<u64> {
+        let trimmed = self.added - self.entries.len() as u64;
+        let at_end = (id == self.last).then_some(self.added);
+        match self.entries.keys().next().copied() {
+            _ if self.added == 0 => Some(0),
+            None => counted.or((id <= self.last).then_some(self.added)),
+            Some(first) if first <= self.max_deleted => counted.filter(|_| id > self.max_deleted).or(at_end),
+            Some(first) => {
+                counted.or(at_end).or((id < first).then_some(trimmed)).or((id == first).then_some(trimmed + 1))
+            }
+        }
+    }
+
+    fn deliver(&mut self, reader: &Reader, after: Option<Id>, count: u64, at_ms: u64) -> Option<Vec<Id>> {
+        let group = &self.groups[&reader.group];
+        let own = || group.owned(Some(&reader.consumer)).map(|(id, _)| *id);
+        let ids = match after {
+            Some(after) => own().filter(|id| *id > after).take(count as usize).collect(),
+            None => self.after(group.last, count)?,
+        };
+        let mut group = self.groups.remove(&reader.group)?;
+        group.consumers.insert(reader.consumer.clone(), at_ms);
+        for &id in ids.iter().filter(|id| self.entries.contains_key(id)) {
+            if after.is_none() {
+                (group.last, group.read) = (id, self.entries_read(id, group.read.map(|read| read + 1)));
+            }
+            if after.is_some() || reader.acknowledges {
+                let count = after.map_or(1, |_| group.pending[&id].count + 1);
+                group.pending.insert(id, Pending { owner: reader.consumer.clone(), at_ms, count });
+            }
+        }
+        self.groups.insert(reader.group.clone(), group);
+        Some(ids)
+    }
+
+    fn info(&self, full: Option<u64>) -> Reply {
+        const NAMES: &str = "length radix-tree-keys radix-tree-nodes last-generated-id max-deleted-entry-id \
+                             entries-added recorded-first-entry-id";
+        let (blocks, ids) = (self.entries.len().div_ceil(100), || self.entries.keys().copied());
+        let mut values = vec![len(ids()), len(0..blocks), len(0..=blocks), text(self.last), text(self.max_deleted)];
+        values.extend([Reply::count(self.added), text(ids().min().unwrap_or_default())]);
+        let [first, last] = [ids().min(), ids().max()].map(|id| id.map_or(Reply::Null, |id| packed(self.entry(id), 2)));
+        let (names, more) = match full {
+            Some(count) => ("entries groups", vec![self.show(self.entries.keys(), count), self.groups_info(full)]),
+            None => ("groups first-entry last-entry", vec![len(&self.groups), first, last]),
+        };
+        report(&format!("{NAMES} {names}"), [values, more].concat())
+    }
+
+    fn groups_info(&self, full: Option<u64>) -> Reply {
+        let reports = self.groups.iter().map(|(name, group)| {
+            let (name, read) = (Reply::Bytes(name.clone()), group.read.map_or(Reply::Null, Reply::count));
+            let lag = self.entries_read(group.last, group.read);
+            let lag = lag.map_or(Reply::Null, |read| Reply::Integer(self.added as i64 - read as i64));
+            let Some(count) = full else {
+                let values = [name, len(&group.consumers), len(&group.pending), text(group.last), read, lag];
+                return report("name consumers pending last-delivered-id entries-read lag", values);
+            };
+            let rows = |owner| packed(group.owned(owner).map(|(id, it)| it.row(*id, owner.is_none(), it.at_ms)), count);
+            let consumers = group.consumers.iter().map(|(it, seen)| {
+                let values =
+                    [Reply::Bytes(it.clone()), Reply::count(*seen), len(group.owned(Some(it))), rows(Some(it))];
+                report("name seen-time pel-count pending", values)
+            });
+            let consumers = Reply::Array(consumers.collect());
+            let values = [name, text(group.last), read, lag, len(&group.pending), rows(None), consumers];
+            report("name last-delivered-id entries-read lag pel-count pending consumers", values)
+        });
+        Reply::Array(reports.collect())
+    }
+}
+
+impl Pending {
+    fn row(&self, id: Id, with_owner: bool, time: u64) -> Reply {
+        let owner = with_owner.then(|| Reply::Bytes(self.owner.clone()));
+        Reply::Array([text(id)].into_iter().chain(owner).chain([time, self.count].map(Reply::count)).collect())
+    }
+}
+
+impl Group {
+    fn owned(&self, owner: Option<&Bytes>) -> impl Iterator<Item = (&Id, &Pending)> {
+        self.pending.iter().filter(move |(_, it)| owner.is_none_or(|owner| it.owner == owner))
+    }
+
+    fn execute(&mut self, stream: &Stream, operation: &GroupOp, Context { revision, now_ms, .. }: Context) -> Checked {
+        Ok(match operation {
+            GroupOp::SetId(progress) => {
+                (self.last, self.read) =
+                    valid(progress).map(|it| (it.last_id.unwrap_or(stream.last), it.entries_read))?;
+                Reply::Written(revision)
+            }
+            GroupOp::Destroy => Reply::Integer(1),
+            GroupOp::CreateConsumer(name) => {
+                len((!self.consumers.contains_key(name)).then(|| self.consumers.insert(name.clone(), now_ms)))
+            }
+            GroupOp::DeleteConsumer(name) => {
+                self.consumers.remove(name);
+                len(self.pending.extract_if(.., |_, it| it.owner == name))
+            }
+            GroupOp::Acknowledge(ids) => len(valid(ids)?.iter().filter_map(|id| self.pending.remove(id))),
+            GroupOp::Claim(arguments) => {
+                let (claim, ids, last) = valid(arguments)?;
+                self.last = self.last.max(*last);
+                packed(ids.iter().filter_map(|id| self.claim(stream, claim, *id, now_ms)), u64::MAX)
+            }
+            &GroupOp::AutoClaim { ref claim, start, count } => {
+                let (mut next, mut claimed, mut dropped) = (Id::ZERO, Vec::new(), Vec::new());
+                for (examined, id) in (0..).zip(Vec::from_iter(self.pending.range(start..).map(|(id, _)| *id))) {
+                    if examined / 10 == count || (claimed.len() + dropped.len()) as u64 == count {
+                        next = id;
+                        break;
+                    }
+                    claimed.extend(self.claim(stream, claim, id, now_ms));
+                    dropped.extend((!self.pending.contains_key(&id)).then(|| text(id)));
+                }
+                Reply::Array(vec![text(next), packed(claimed, count), packed(dropped, count)])
+            }
+            GroupOp::PendingSummary => {
+                let mut shares = BTreeMap::new();
+                self.pending.values().for_each(|it| *shares.entry(it.owner.clone()).or_insert(0_u64) += 1);
+                let row =
+                    |(name, count): (_, u64)| Reply::Array([name, count.to_string().into()].map(Reply::Bytes).into());
+                let (rows, ids) =
+                    (Reply::Array(shares.into_iter().map(row).collect()), || self.pending.keys().copied());
+                let [first, last] = [ids().min(), ids().max()].map(|id| id.map_or(Reply::Null, text));
+                Reply::Array(vec![
+                    len(ids()),
+                    first,
+                    last,
+                    if self.pending.is_empty() { Reply::NullArray } else { rows },
+                ])
+            }
+            GroupOp::Pending { ids, count, consumer, min_idle_ms } => {
+                let all = self.owned(consumer.as_ref()).map(|(id, it)| (*id, it, now_ms.saturating_sub(it.at_ms)));
+                let all = all.filter(|(id, _, idle_ms)| (ids.first..=ids.last).contains(id) && idle_ms >= min_idle_ms);
+                packed(all.map(|(id, it, idle_ms)| it.row(id, true, idle_ms)), *count)
+            }
+            GroupOp::Consumers => Reply::Array(Vec::from_iter(self.consumers.iter().map(|(name, seen)| {
+                let idle = Reply::count(now_ms.saturating_sub(*seen));
+                report("name pending idle", [Reply::Bytes(name.clone()), len(self.owned(Some(name))), idle])
+            }))),
+        })
+    }
+
+    fn claim(&mut self, stream: &Stream, claim: &Claim, id: Id, now_ms: u64) -> Option<Reply> {
+        if !stream.entries.contains_key(&id) {
+            return self.pending.remove(&id).and(None);
+        }
+        let count = match self.pending.get(&id) {
+            Some(old) => (now_ms.saturating_sub(old.at_ms) >= claim.min_idle_ms).then_some(old.count)?,
+            None => claim.is_forced.then_some(1)?,
+        };
+        let at_ms = match claim.time {
+            Some(DeliveryTime::AgoMs(ms)) if (0..=now_ms as i64).contains(&ms) => now_ms - ms as u64,
+            Some(DeliveryTime::AtMs(ms)) if (0..=now_ms as i64).contains(&ms) => ms as u64,
+            _ => now_ms,
+        };
+        let count = claim.deliveries.unwrap_or(count + u64::from(!claim.only_ids));
+        self.pending.insert(id, Pending { owner: claim.consumer.clone(), at_ms, count });
+        self.consumers.insert(claim.consumer.clone(), now_ms);
+        Some(if claim.only_ids { text(id) } else { Reply::Array(stream.entry(id)) })
+    }
+}

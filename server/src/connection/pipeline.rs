@@ -9,7 +9,7 @@ use super::calls::Calls;
 use super::operation::{self, Operation, OperationResult};
 use super::output::{MAX_OUTPUT, Output, refusal_text};
 use crate::activity::clients::Client;
-use crate::proxy::throttle::{Balance, Permit};
+use crate::proxy::throttle::{Balance, Demand, Permit};
 use crate::proxy::{Delivery, MAX_CONNECTION_BYTES, MAX_THREAD_BYTES, Mailbox, Observer, read_at_current_time};
 use crate::redis::{Request, Shape};
 use crate::resp::{Frame, ReplyWriter};
@@ -57,8 +57,9 @@ pub(super) enum Freshness {
 enum LocalRead {
     /// The reply was written. For a single-key read that found a value, holds the instance that wrote it.
     Answered(Option<Instance>),
-    /// The read found a key that has expired by the local clock but not by the ordered time.
-    ExpiryInDoubt,
+    /// The read found a key that has expired by the local clock but not by the ordered time, or writes to its
+    /// collection kept overtaking it.
+    NeedsLog,
 }
 
 /// Bytes by which writes may have grown values since the queue was last empty.
@@ -256,9 +257,10 @@ impl Pipeline {
         if permit.is_none()
             && let Some(due) = self.balance.charge(size as u64, weight, Instant::now)
         {
-            permit = match server.throttle.try_admit(due, server.cluster_debt()) {
+            let demand = Demand { weight: due, rewritten: estimate.rewritten_bytes as u64 };
+            permit = match server.throttle.try_admit(demand, server.cluster_debt()) {
                 None if self.is_drained() => {
-                    return self.start(operation::await_permit(&self.context, due, command, shape));
+                    return self.start(operation::await_permit(&self.context, demand, command, shape));
                 }
                 None => return self.defer(Request::Execute { command, shape }),
                 permit => permit,
@@ -358,16 +360,15 @@ impl Pipeline {
                 })),
             });
         let (outcome, fault) = match result {
-            Ok(answer) => (answer.map_or(LocalRead::ExpiryInDoubt, LocalRead::Answered), None),
+            Ok(answer) => (answer.map_or(LocalRead::NeedsLog, LocalRead::Answered), None),
             Err(fault) => (LocalRead::Answered(None), Some(fault)),
         };
         output.finish_read(replica, start, fault);
         outcome
     }
 
-    /// Sends the oldest unanswered read through the log, because it found a key that has just expired. Only the log can
-    /// decide whether an in-flight write still sees that key. Later reads must not see an older state, so they are
-    /// reissued afterwards.
+    /// Sends the oldest unanswered read through the log, for example to decide whether an in-flight write still sees a
+    /// key that has just expired. Later reads must not see an older state, so they are reissued afterwards.
     fn read_through_log(&mut self, command: Command, shape: Shape) {
         self.mailbox.invalidate_reads();
         self.start(operation::read_through_log(&self.context, &self.mailbox, command, shape));
@@ -411,7 +412,7 @@ impl Pipeline {
                 self.logged -= 1;
             }
             (Some(Entry::Read { command, shape, freshness, .. }), Some(Delivery::ReadReady(Ok(_view)))) => {
-                if self.read_local(&command, &shape, freshness) == LocalRead::ExpiryInDoubt {
+                if self.read_local(&command, &shape, freshness) == LocalRead::NeedsLog {
                     self.read_through_log(command, shape);
                 }
             }

@@ -258,7 +258,7 @@ impl StreamOperation {
             Self::Range { ids, .. } if ids.first >= ids.last => (Usage::Read, Cost::returns(1)),
             Self::Range { count, .. } | Self::Info(Ok(Some(count))) => (Usage::Read, Cost::returns(*count)),
             Self::Info(_) => (Usage::Read, Cost::returns(2)),
-            Self::Groups => (Usage::Read, Cost::SEARCHES),
+            Self::Groups => (Usage::Read, Cost::examines(64)),
             Self::Group { operation, .. } => operation.describe(),
         }
     }
@@ -307,7 +307,7 @@ impl GroupOperation {
                 (Usage::Update, Cost { returns_values: true, ..Cost::changes(count) })
             }
             Self::AutoClaim { count, .. } => (Usage::Update, Cost { returns_values: true, ..Cost::changes(*count) }),
-            Self::PendingSummary | Self::Consumers => (Usage::Read, Cost::SEARCHES),
+            Self::PendingSummary | Self::Consumers => (Usage::Read, Cost::examines(64)),
             Self::Pending { count, min_idle_ms: 0, .. } => (Usage::Read, Cost::examines(*count)),
             Self::Pending { .. } => (Usage::Read, Cost::examines(u64::MAX)),
         }

@@ -132,9 +132,7 @@ impl Stream {
         max_deleted_id: StreamId,
     ) -> Evaluated<()> {
         let (old, entries_added) = (self.counters, entries_added.unwrap_or(self.counters.entries_added));
-        if last_id < old.max_deleted_id {
-            return fail("The ID specified in XSETID is smaller than current max_deleted_entry_id");
-        } else if last_id < self.first_id(cx, Order::Descending)? {
+        if last_id < self.first_id(cx, Order::Descending)? {
             return fail("The ID specified in XSETID is smaller than the target stream top item");
         } else if entries_added < old.len {
             return fail("The entries_added specified in XSETID is smaller than the target stream length");

@@ -41,8 +41,7 @@ fn assert_fits(session: &Session, times: u64, command: StreamCommand) {
     let (command, mut budget) = (command.into(), Budget::new(DEFAULT_MAX_VALUE_LEN));
     assert!(!evaluate_part(&command, &session.state, session.context, &mut budget).unwrap().reply.is_failure());
     let work = budget.spent(Limit::Work);
-    eprintln!("WORK {work} {} {command:?}", MAX_WORK / times);
-    assert!(work * times <= MAX_WORK * 100, "{work} units for {command:?}");
+    assert!(work * times <= MAX_WORK, "{work} units for {command:?}");
 }
 
 #[test]

@@ -153,9 +153,7 @@ impl Stream {
             }
             &Op::SetId { last_id, entries_added, max_deleted_id } => {
                 (self.last, self.added) = (last_id, entries_added.unwrap_or(self.added));
-                if last_id < self.max_deleted {
-                    return fail("The ID specified in XSETID is smaller than current max_deleted_entry_id");
-                } else if self.after(last_id, 1).is_some() {
+                if self.after(last_id, 1).is_some() {
                     return fail("The ID specified in XSETID is smaller than the target stream top item");
                 } else if self.added < self.entries.len() as u64 {
                     return fail("The entries_added specified in XSETID is smaller than the target stream length");

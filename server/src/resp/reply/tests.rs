@@ -55,7 +55,7 @@ fn seen_by_resp2(frame: &Frame) -> resp2::types::BytesFrame {
         Frame::Null | Frame::NullArray => Seen::Null,
         Frame::Boolean(value) => Seen::Integer(i64::from(*value)),
         Frame::Double(number) => Seen::BulkString(text(&number.to_string())),
-        Frame::Sequence(_) => unreachable!("the comparison with Redis covers sequences"),
+        Frame::Sequence(_) | Frame::PairMap(_) => unreachable!("the comparison with Redis covers these"),
         Frame::Array(elements) | Frame::Set(elements) => Seen::Array(elements.iter().map(seen_by_resp2).collect()),
         Frame::Map(pairs) => {
             Seen::Array(pairs.iter().flat_map(|(key, value)| [seen_by_resp2(key), seen_by_resp2(value)]).collect())
@@ -76,7 +76,7 @@ fn seen_by_resp3(frame: &Frame) -> resp3::types::BytesFrame {
         Frame::Boolean(value) => Seen::Boolean { data: *value, attributes },
         Frame::Double(number) => Seen::Double { data: *number, attributes },
         Frame::Array(elements) => Seen::Array { data: elements.iter().map(seen_by_resp3).collect(), attributes },
-        Frame::Sequence(_) => unreachable!("the comparison with Redis covers sequences"),
+        Frame::Sequence(_) | Frame::PairMap(_) => unreachable!("the comparison with Redis covers these"),
         Frame::Set(elements) => Seen::Set { data: elements.iter().map(seen_by_resp3).collect(), attributes },
         Frame::Map(pairs) => Seen::Map {
             data: pairs.iter().map(|(key, value)| (seen_by_resp3(key), seen_by_resp3(value))).collect(),

@@ -26,6 +26,7 @@ mod publish;
 pub mod set;
 pub mod sort;
 pub mod sorted_set;
+pub mod stream;
 pub mod string;
 mod transaction;
 
@@ -78,6 +79,7 @@ pub use set::SetCommand;
 pub use shared::{bytes as shared_bytes, share};
 pub use sort::SortCommand;
 pub use sorted_set::SortedSetCommand;
+pub use stream::StreamCommand;
 pub use string::{Put, PutMode, StringCommand};
 pub use transaction::{Precondition, Transaction};
 pub use tree::{Head, TreeId, max_record_value_len};
@@ -137,6 +139,8 @@ pub enum Action {
     Sort(Box<SortCommand>),
     /// A message for subscribers.
     Publish(Publish),
+    /// A command on streams.
+    Stream(StreamCommand),
 }
 
 /// A transaction is described and evaluated through its parts, so here it stands for a nested one.
@@ -157,6 +161,7 @@ impl Action {
             Action::Geo(command) => command.describe(),
             Action::Sort(command) => command.describe(),
             Action::Publish(command) => command.describe(),
+            Action::Stream(command) => command.describe(),
         }
     }
 
@@ -175,6 +180,7 @@ impl Action {
             Action::Geo(command) => command.evaluate(cx),
             Action::Sort(command) => command.evaluate(cx),
             Action::Publish(command) => command.evaluate(cx),
+            Action::Stream(command) => command.evaluate(cx),
         }
     }
 }

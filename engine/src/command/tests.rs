@@ -10,6 +10,7 @@ mod keys;
 mod limits;
 mod partial;
 mod sorted_sets;
+mod streams;
 mod transaction;
 mod types;
 

@@ -16,6 +16,7 @@ mod matching;
 mod set;
 mod sort;
 mod sorted_set;
+mod stream;
 mod string;
 mod transaction;
 
@@ -26,6 +27,7 @@ use crate::command::collection::Indexes;
 use crate::command::hash::{HashOperation, Parts};
 use crate::command::list::ListOperation;
 use crate::command::set::SetOperation;
+use crate::command::stream::{StreamCommand, StreamOperation};
 use crate::command::{
     Action, Command, CommandError, Condition, Context, DatabaseCommand, Entry, Expiry, HashCommand, ListCommand,
     MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, Range, RangeQuery, Reply, SetCommand, StringCommand,
@@ -85,6 +87,7 @@ impl Model {
             Action::SortedSet(command) => execution.sorted_sets(command),
             Action::Geo(command) => execution.geo(command),
             Action::Sort(command) => execution.sort(command),
+            Action::Stream(command) => execution.streams(command),
         };
         result.unwrap_or_else(Reply::Failed)
     }
@@ -118,7 +121,7 @@ pub fn read_all(key: Bytes, value_type: ValueType) -> Action {
         ValueType::Hash => HashCommand { key, operation: HashOperation::GetAll(Parts::Both) }.into(),
         ValueType::List => ListCommand::One { key, operation: ListOperation::Range(Indexes::ALL) }.into(),
         ValueType::Set => SetCommand::One { key, operation: SetOperation::Members }.into(),
-        ValueType::Stream => StringCommand::Read { key }.into(),
+        ValueType::Stream => StreamCommand::one(key, StreamOperation::Info(Ok(Some(u64::MAX)))).into(),
     }
 }
 
@@ -170,6 +173,7 @@ fn names(command: &Command) -> Vec<&Bytes> {
         Action::SortedSet(command) => sorted_set::names(command),
         Action::Geo(command) => geo::names(command),
         Action::Sort(command) => command.destination.iter().chain([&command.key]).collect(),
+        Action::Stream(command) => stream::names(command),
     }
 }
 

@@ -13,6 +13,7 @@ mod list;
 mod set;
 mod sort;
 mod sorted_set;
+mod stream;
 mod string;
 mod transaction;
 
@@ -106,6 +107,7 @@ pub fn collection_commands() -> Vec<BoxedStrategy<Command>> {
         in_database(sorted_set::command()),
         in_database(geo::command()),
         in_database(sort::command()),
+        in_database(stream::command()),
     ]
 }
 

@@ -12,6 +12,7 @@ mod records;
 mod set;
 mod sort;
 mod sorted_set;
+mod stream;
 mod string;
 pub(super) mod transaction;
 
@@ -36,6 +37,7 @@ pub(super) static FAMILIES: &[&[CommandSpec]] = &[
     set::COMMANDS,
     sorted_set::COMMANDS,
     geo::COMMANDS,
+    stream::COMMANDS,
     keyspace::COMMANDS,
     sort::COMMANDS,
     database::COMMANDS,

@@ -6,6 +6,7 @@
 
 mod collections;
 mod sorted_set;
+mod stream;
 
 use crate::command::bitmap::{BitOperator, BitRange, BitUnit, Field, FieldAction, FieldEncoding, Overflow};
 use crate::command::keyspace::{ExpiryRule, Property, TimeForm};
@@ -53,6 +54,7 @@ pub(super) fn samples() -> Vec<Command> {
     all.extend(sorted_set::sorted_set().into_iter().map(Command::from));
     all.extend(sorted_set::geo().map(Command::from));
     all.push(sorted_set::sort().into());
+    all.extend(stream::samples().into_iter().map(Command::from));
     all
 }
 

@@ -2,6 +2,7 @@
 
 mod collections;
 mod sorted_set;
+mod stream;
 
 use super::{check, say};
 use redis::Value;
@@ -321,6 +322,7 @@ const DIALOGUES: &[&[(&str, &str)]] = &[
     sorted_set::SORTED_SETS,
     sorted_set::GEO,
     sorted_set::SORT,
+    stream::STREAMS,
     VALUES,
     KEYS,
     SERVER,

@@ -15,6 +15,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Sets", &["set"]),
     ("Sorted sets", &["sorted-set"]),
     ("Geospatial indexes", &["geo"]),
+    ("Streams", &["stream"]),
     ("Keys", &["generic"]),
     ("Transaction control", &["transactions"]),
     ("Publish and subscribe", &["pubsub"]),

@@ -16,6 +16,7 @@ mod list;
 mod set;
 mod sort;
 mod sorted_set;
+mod stream;
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -31,6 +32,7 @@ const FAMILIES: &[&Family] = &[
     &sorted_set::EQUAL_SCORES,
     &geo::FAMILY,
     &sort::FAMILY,
+    &stream::FAMILY,
 ];
 
 const KEYS: [&str; 3] = ["k0", "k1", "k2"];
@@ -55,6 +57,8 @@ struct Family {
     forms: &'static [&'static str],
     /// Adds elements to `<key>`. It is repeated until the collection has about the size of the round.
     fill: &'static str,
+    /// Commands that each `<key>` gets once after that.
+    prepare: &'static [&'static str],
     /// Reads that together show everything in `<key>`.
     read_all: &'static [&'static str],
     /// Generates a word of a kind that only this family has.
@@ -71,6 +75,7 @@ impl Family {
     const PLAIN: Family = Family {
         forms: &[],
         fill: "",
+        prepare: &[],
         read_all: &[],
         word: |_, kind| panic!("unknown kind of word: {kind}"),
         normalize: |_, _, _| {},
@@ -295,6 +300,7 @@ impl Pair {
             self.say(form);
         }
         self.for_keys(&KEYS, &vec![family.fill; if family.fill.contains('{') { 4 } else { size as usize / 4 }]);
+        self.for_keys(&KEYS, family.prepare);
         for step in 0..100 {
             let words = self.generator.command();
             match (family.special)(&words) {

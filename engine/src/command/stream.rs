@@ -43,8 +43,8 @@ pub enum StreamCommand {
     Read { keys: Vec<Bytes>, after: Vec<Deferred<Option<StreamId>>>, count: u64, reader: Option<Box<Reader>> },
     /// Replies with an array of each stream's last id, which is `0-0` if it does not exist.
     LastIds { keys: Vec<Bytes> },
-    /// Replies with 1 if any stream has new entries for the group, or else with a null array. If a stream or its group
-    /// is gone, fails with the error for a client that was waiting for it.
+    /// Replies with an array of each stream's number of entries that are new to the group. If a stream or its group is
+    /// gone, fails with the error for a client that was waiting for it.
     Probe { keys: Vec<Bytes>, group: Bytes },
 }
 
@@ -194,25 +194,7 @@ impl StreamCommand {
         StreamCommand::One { key, operation: Box::new(operation) }
     }
 
-    /// If this is a read with `$`, returns the read-only command whose reply [`StreamCommand::resolve`] takes.
-    pub fn last_ids(&self) -> Option<StreamCommand> {
-        let Self::Read { keys, after, reader: None, .. } = self else { return None };
-        after.contains(&Ok(None)).then(|| Self::LastIds { keys: keys.clone() })
-    }
-
-    /// Replaces each `$` by its stream's last id, so that repeating the read returns the entries added since. Does
-    /// nothing if the reply is an error.
-    pub fn resolve(&mut self, last_ids: &Reply) {
-        let (Self::Read { after, .. }, Reply::Array(last_ids)) = (self, last_ids) else { return };
-        for pair in after.iter_mut().zip(last_ids) {
-            if let (Ok(after @ None), Reply::Bytes(text)) = pair {
-                *after = StreamId::parse(text, 0);
-            }
-        }
-    }
-
-    /// For a group's read that has found nothing, returns the read-only [probe](Self::Probe), which replies with a null
-    /// array for as long as the read would.
+    /// Returns the [probe](Self::Probe) for a group's read.
     pub fn probe(&self) -> Option<StreamCommand> {
         let Self::Read { keys, reader: Some(reader), .. } = self else { return None };
         Some(Self::Probe { keys: keys.clone(), group: reader.group.clone() })

@@ -2,6 +2,7 @@
 
 use super::entries::Stream;
 use super::groups::{Deliveries, Group};
+use super::id::Path;
 use super::{Claim, Deferred, DeliveryTime, Interval, Progress, Reader, StreamId, checked, no_key_or_group};
 use crate::command::collection::reply_with;
 use crate::command::evaluation::{Evaluated, Evaluation};
@@ -51,14 +52,15 @@ pub(super) fn read(
 
 pub(super) fn probe(cx: &mut Evaluation<'_>, keys: &[Bytes], group: &[u8]) -> Evaluated {
     let gone = || CommandError::NoGroup("the consumer group this client was blocked on no longer exists".into());
-    let mut is_ready = false;
+    let mut counts = Vec::new();
     for key in keys {
         cx.lookup(key)?.filter(|it| it.value_type == ValueType::Stream).ok_or(CommandError::StreamGone)?;
         let mut stream = Stream::open(cx, key)?;
         let last_id = Group::open(cx, &mut stream, group)?.ok_or_else(gone)?.last_id();
-        is_ready |= stream.has_entries_after(cx, last_id)?;
+        let new = Path::entries().ranks_of(cx, &mut stream.tree, Interval::after(last_id))?;
+        counts.push(Reply::count(new.end - new.start));
     }
-    Ok(if is_ready { Reply::Integer(1) } else { Reply::NullArray })
+    Ok(Reply::Array(counts))
 }
 
 impl Reader {

@@ -70,21 +70,15 @@ fn work_follows_the_entries_touched() {
 }
 
 #[test]
-fn resolved_read_returns_only_later_entries() {
-    let (mut session, mut command) = (with_entries(1), read(None, 9));
-    command.resolve(&session.run(command.last_ids().unwrap()));
-    assert_eq!((command.last_ids(), session.run(command.clone())), (None, Reply::NullArray));
-    session.run(add(None));
-    assert!(matches!(session.run(command), Reply::PairMap(_)));
-}
-
-#[test]
-fn probe_is_null_while_the_read_is() {
+fn probe_counts_what_the_read_would_return() {
     let (mut session, command) = (with_entries(1), read(Some("consumer"), 9));
     let probe = command.probe().unwrap();
-    assert_eq!(session.run(probe.clone()), Reply::Integer(1));
+    assert_eq!(session.run(probe.clone()), Reply::Array(vec![Reply::Integer(1)]));
     session.run(one(Op::Delete(Ok(vec![StreamId { ms: NOW_MS, sequence: 0 }]))));
-    assert_eq!((session.run(probe.clone()), session.run(command)), (Reply::NullArray, Reply::NullArray));
+    assert_eq!(
+        (session.run(probe.clone()), session.run(command)),
+        (Reply::Array(vec![Reply::Integer(0)]), Reply::NullArray)
+    );
     session.run(on_group(GroupOp::Destroy));
     assert!(matches!(session.run(probe.clone()), Reply::Failed(CommandError::NoGroup(_))));
     assert_eq!(Session::with("key", "string").run(probe), Reply::Failed(CommandError::StreamGone));

@@ -116,13 +116,16 @@ impl Execution<'_> {
             StreamCommand::LastIds { keys } => {
                 Reply::Array(keys.iter().map(|key| Ok(text(load(key)?.last))).collect::<Checked<_>>()?)
             }
-            StreamCommand::Probe { keys, group } => keys.iter().try_fold(Reply::NullArray, |reply, key| {
-                let stream = self.get(key).and(load(key).ok()).ok_or(CommandError::StreamGone)?;
-                match stream.groups.get(group) {
-                    Some(group) => Ok(stream.after(group.last, 1).map_or(reply, len)),
-                    None => no_group("the consumer group this client was blocked on no longer exists", key, group),
-                }
-            })?,
+            StreamCommand::Probe { keys, group } => {
+                let counts = keys.iter().map(|key| {
+                    let stream = self.get(key).and(load(key).ok()).ok_or(CommandError::StreamGone)?;
+                    match stream.groups.get(group) {
+                        Some(group) => Ok(len(stream.after(group.last, u64::MAX).unwrap_or_default())),
+                        None => no_group("the consumer group this client was blocked on no longer exists", key, group),
+                    }
+                });
+                Reply::Array(counts.collect::<Checked<_>>()?)
+            }
         };
         copies.retain(|key, copy| load(key).is_ok_and(|stored| stored != *copy));
         copies.iter().for_each(|(key, copy)| self.save(key, ValueType::Stream, copy.entries.len(), copy));

@@ -18,10 +18,13 @@
 // The families.
 pub mod bitmap;
 pub mod database;
+pub mod geo;
 pub mod hash;
 pub mod keyspace;
 pub mod list;
+mod publish;
 pub mod set;
+pub mod sort;
 pub mod sorted_set;
 pub mod stream;
 pub mod string;
@@ -35,6 +38,7 @@ mod double;
 mod evaluation;
 mod float;
 mod local_read;
+mod missing;
 mod options;
 mod overlay;
 mod pattern;
@@ -56,8 +60,10 @@ pub use budget::{Limit, MAX_EFFECTS, MAX_REPLY_LEN, MAX_WORK, MAX_WRITTEN_LEN};
 pub use database::DatabaseCommand;
 pub use description::{Access, Description, Estimate, Footprint, Keys, Size, Usage};
 pub use double::Double;
+pub(crate) use evaluation::evaluate_with_work;
 pub use evaluation::{Context, Effect, Effects, Outcome, evaluate};
 pub use float::Float;
+pub use geo::GeoCommand;
 pub use hash::HashCommand;
 pub use keyspace::KeyspaceCommand;
 pub use list::ListCommand;
@@ -66,11 +72,13 @@ pub(crate) use local_read::read_local;
 pub use options::{Condition, Expiry, Unmet};
 pub use pattern::{Matcher, Pattern};
 pub use pending::PendingWrite;
+pub use publish::Publish;
 pub use range::{Order, Range, RangeQuery};
 pub use reply::{CommandError, Corruption, Entry, Reply, Versioned};
 pub use sequence::{Form, Item, Sequence};
 pub use set::SetCommand;
 pub use shared::{bytes as shared_bytes, share};
+pub use sort::SortCommand;
 pub use sorted_set::SortedSetCommand;
 pub use stream::StreamCommand;
 pub use string::{Put, PutMode, StringCommand};
@@ -126,6 +134,12 @@ pub enum Action {
     Set(SetCommand),
     /// A command on sorted sets.
     SortedSet(SortedSetCommand),
+    /// A command on a geospatial index.
+    Geo(GeoCommand),
+    /// Sorts a collection.
+    Sort(Box<SortCommand>),
+    /// A message for subscribers.
+    Publish(Publish),
     /// A command on streams.
     Stream(StreamCommand),
 }
@@ -145,6 +159,9 @@ impl Action {
             Action::List(command) => command.describe(),
             Action::Set(command) => command.describe(),
             Action::SortedSet(command) => command.describe(),
+            Action::Geo(command) => command.describe(),
+            Action::Sort(command) => command.describe(),
+            Action::Publish(command) => command.describe(),
             Action::Stream(command) => command.describe(),
         }
     }
@@ -161,6 +178,9 @@ impl Action {
             Action::List(command) => command.evaluate(cx),
             Action::Set(command) => command.evaluate(cx),
             Action::SortedSet(command) => command.evaluate(cx),
+            Action::Geo(command) => command.evaluate(cx),
+            Action::Sort(command) => command.evaluate(cx),
+            Action::Publish(command) => command.evaluate(cx),
             Action::Stream(command) => command.evaluate(cx),
         }
     }

@@ -39,6 +39,7 @@
 //! All other locks guard one list, path or counter, and none of the above is taken while one of them is held.
 
 mod open;
+mod outbox;
 mod restore;
 
 #[cfg(test)]
@@ -50,8 +51,9 @@ pub use crate::checkpoint::{CheckpointInfo, Cut, MAX_HOLD, PinnedCheckpoint, Spa
 pub use crate::directory::create::{EngineOptions, Identity};
 pub use crate::maintenance::{Compaction, CompactionStatus};
 pub use crate::pacing::debt::Gauges;
-pub use crate::store::{Among, Found, PinnedCut, Version};
+pub use crate::store::{Among, ChangeFeed, Found, PinnedCut, Version};
 pub use open::Opened;
+pub use outbox::Published;
 pub use restore::{Interrupt, Lineage, RestoreError, RestoreInfo, RestoreOptions, RestoreSource, Rewrite};
 
 use crate::backup::Backups;
@@ -73,6 +75,8 @@ use crate::position::{Instance, LogPosition, Revision};
 use crate::segment::SegmentCut;
 use crate::store::{self, Store};
 use crate::wal::LogFiles;
+use outbox::Outbox;
+use parking_lot::Mutex;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -90,6 +94,7 @@ pub struct Engine {
     archive: Arc<Archive>,
     backups: Arc<Backups>,
     maintenance: Maintenance,
+    outbox: Mutex<Outbox>,
 }
 
 impl Engine {
@@ -134,7 +139,23 @@ impl Engine {
     /// [`Engine::note_ahead`] for an exception.
     #[inline]
     pub fn execute(&self, command: &Command, context: Context) -> Result<Reply, Fault> {
-        self.store.execute(command, context)
+        if command.messages().next().is_none() {
+            return self.store.execute(command, context);
+        }
+        self.store
+            .execute(command, context)
+            .inspect(|reply| self.outbox.lock().record(command, reply, context.revision))
+    }
+
+    /// Takes the messages that have been published up to `executed`. Every command up to there must have been executed
+    /// here, except for those up to `skipped`, whose effects may have come from another replica.
+    pub fn take_published(&self, executed: Instance, skipped: Instance) -> Published {
+        self.outbox.lock().release(executed, skipped)
+    }
+
+    /// Returns the feed of changes to watched keys.
+    pub fn changes(&self) -> &Arc<ChangeFeed> {
+        self.store.changes()
     }
 
     /// Executes a read-only command locally, outside the replicated log. Returns `None` if only the log can answer:
@@ -142,6 +163,11 @@ impl Engine {
     #[inline]
     pub fn read_local(&self, command: &Command, time: ReadTime) -> Result<Option<Reply>, Fault> {
         self.store.read_local(command, time)
+    }
+
+    /// Returns the units of [work](crate::command::MAX_WORK) of the commands on collections executed since the start.
+    pub fn collection_work(&self) -> u64 {
+        self.store.collection_work()
     }
 
     /// Announces that a command of `instance` is about to execute out of order. [Blind](Command::is_blind) writes of
@@ -280,6 +306,16 @@ impl Engine {
     /// [retained](Engine::set_adopting).
     pub fn adopt(&self, version: &Version<'_>) -> Result<(), Fault> {
         self.store.adopt(version)
+    }
+
+    /// Evaluates a command without any effect, to learn from [`Fault::Missing`] which records it needs.
+    pub fn dry_run(&self, command: &Command, context: Context) -> Result<(), Fault> {
+        self.store.dry_run(command, context)
+    }
+
+    /// Turns [`Fault::Missing`] into corruption, for a record that the donor did not supply either.
+    pub fn as_corruption(&self, fault: Fault) -> Fault {
+        self.store.as_corruption(fault)
     }
 
     /// Deletes keys by writing tombstones with the given revision.

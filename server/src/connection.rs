@@ -15,6 +15,7 @@ mod admin;
 mod audit;
 mod auth;
 mod backup;
+mod blocking;
 mod calls;
 mod dispatch;
 pub(crate) mod drain;
@@ -27,6 +28,7 @@ mod local;
 mod operation;
 mod output;
 mod pipeline;
+mod pubsub;
 mod router;
 mod sentinel;
 mod session;
@@ -43,6 +45,7 @@ use crate::net::Port;
 use crate::net::admission::Slot;
 use crate::net::socket::Socket;
 use crate::proxy::Proxy;
+use crate::pubsub::subscriptions::Subscriptions;
 use auth::Auth;
 use drain::{Drain, Stage};
 use input::{Input, InputBudget, OUT_OF_REQUEST_MEMORY};
@@ -104,6 +107,10 @@ pub(crate) struct Connection {
     /// What the running `EXEC` changes if it commits. No later request starts before that is known.
     uncommitted: Option<local::Changes>,
     watches: Watches,
+    blocking: Option<Box<blocking::Blocking>>,
+    subscriptions: Subscriptions,
+    /// Present while requests about subscriptions are being answered.
+    prepared: Option<pubsub::Prepared>,
     statements: PendingStatements,
     export: Lease<export::Snapshot>,
     backup: Lease<backup::Transfer>,
@@ -123,6 +130,9 @@ impl Connection {
             transaction: Transaction::default(),
             uncommitted: None,
             watches: Watches::default(),
+            blocking: None,
+            subscriptions: context.server.broker.subscriptions(client.id()),
+            prepared: None,
             statements: PendingStatements::default(),
             export: Lease::default(),
             backup: Lease::default(),
@@ -165,7 +175,7 @@ impl Connection {
     /// Returns whether every request that will run has been answered, and its reply written to the socket.
     fn is_answered(&self) -> bool {
         let has_more = self.runs_requests() && (self.pipeline.has_deferred() || !self.statements.is_finished());
-        !has_more && self.pipeline.is_finished() && !self.socket.needs_flush()
+        !has_more && self.blocking.is_none() && self.pipeline.is_finished() && !self.socket.needs_flush()
     }
 
     fn runs_requests(&self) -> bool {
@@ -203,6 +213,7 @@ impl Connection {
             command,
             active_at,
             is_waiting: self.pipeline.calls().is_waiting(),
+            is_blocked: self.blocking.as_ref().is_some_and(|it| it.waiter.is_blocked()),
             queued: self.transaction.queued(),
             queued_bytes: self.transaction.bytes(),
             input_bytes: self.input.buffered(),
@@ -210,6 +221,7 @@ impl Connection {
             protocol: self.pipeline.output().version(),
             database: self.session.database().unwrap_or_default(),
             stale_reads: self.session.stale_reads(),
+            subscriptions: self.subscriptions.counts(),
         };
         self.client.set_usage(usage, self.auth.user().map(|user| user.name()));
     }
@@ -217,6 +229,7 @@ impl Connection {
     fn can_start(&self) -> bool {
         self.runs_requests()
             && !self.client.is_killed()
+            && self.blocking.is_none()
             && self.pipeline.can_accept()
             && (self.uncommitted.is_none() || self.pipeline.is_drained())
             && self.auth.allows_requests(self.pipeline.output().len())
@@ -224,10 +237,8 @@ impl Connection {
 
     /// Starts the next complete request. Returns `false` if there is none.
     fn start_next(&mut self) -> bool {
-        if let Some(changes) = self.uncommitted.take_if(|_| !self.pipeline.has_deferred())
-            && self.pipeline.has_answered_with_array()
-        {
-            self.apply(changes);
+        if let Some(changes) = self.uncommitted.take_if(|_| !self.pipeline.has_deferred()) {
+            if self.pipeline.has_answered_with_array() { self.apply(changes) } else { self.subscriptions.roll_back() }
         }
         if !self.auth.follow_users() {
             return false;
@@ -272,6 +283,10 @@ impl Connection {
         }
         if let Poll::Ready(finished) = polled {
             if let Some(result) = finished {
+                if let OperationResult::Prepared(_) = result {
+                    // A subscription's messages precede the confirmation of its end.
+                    self.deliver_messages(cx, usize::MAX)?;
+                }
                 let reply_start = self.pipeline.output().len();
                 self.pipeline.calls_mut().forget_time();
                 self.finish_operation(result);
@@ -279,6 +294,7 @@ impl Connection {
             }
             progressed = true;
         }
+        progressed |= self.blocking.is_some() && self.advance_blocking(cx)?;
         progressed |= self.auth.poll_delay_end(cx).is_ready();
         if !self.auth.is_delayed() {
             let unsent = self.pipeline.output().len();
@@ -289,6 +305,7 @@ impl Connection {
         if self.auth.poll_revoked(cx).is_ready() {
             return Poll::Ready(Err(io::ErrorKind::PermissionDenied.into()));
         }
+        progressed |= self.deliver_messages(cx, pubsub::MESSAGE_OUTPUT)?;
         self.pipeline.output_mut().shrink();
         if has_more {
             cx.waker().wake_by_ref();
@@ -344,7 +361,7 @@ impl Connection {
     fn retained_bytes(&self) -> Option<usize> {
         let bytes =
             self.session.name().len() + self.transaction.bytes() + self.watches.bytes() + self.statements.bytes();
-        self.auth.is_authenticated().then_some(bytes)
+        self.auth.is_authenticated().then_some(bytes + self.blocking.as_ref().map_or(0, |it| it.bytes))
     }
 
     /// Closes the connection after its last reply.

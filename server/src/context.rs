@@ -6,12 +6,14 @@ use crate::activity::clients::Clients;
 use crate::activity::counters::Counters;
 use crate::activity::slow_log::SlowLog;
 use crate::auth::control::AccessControl;
+use crate::blocking::registry::Registry;
 use crate::config::ServerConfig;
 use crate::history::{History, Monitor};
 use crate::net::admission::Admission;
 use crate::net::peer_tls::PeerTlsFiles;
 use crate::net::tls::{NotAfter, Tls};
 use crate::proxy::throttle::Throttle;
+use crate::pubsub::Broker;
 use crate::sentinel::Sentinel;
 use crate::util::log_limiter::LogLimiter;
 use parking_lot::Mutex;
@@ -44,6 +46,10 @@ pub struct ServerContext {
     pub clients: Arc<Clients>,
     /// The Sentinel port, if it is enabled.
     pub(crate) sentinel: Option<Arc<Sentinel>>,
+    /// Publish and subscribe.
+    pub(crate) broker: Arc<Broker>,
+    /// The clients that wait in blocking commands.
+    pub(crate) waiters: Arc<Mutex<Registry>>,
     /// Statistics of client requests.
     pub counters: Counters,
     /// The latest slow requests.

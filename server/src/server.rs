@@ -12,6 +12,7 @@ use crate::activity::counters::Counters;
 use crate::activity::slow_log::SlowLog;
 use crate::auth::control::AccessControl;
 use crate::auth::file::UserFileError;
+use crate::blocking::registry::Registry;
 use crate::config::ServerConfig;
 use crate::context::ServerContext;
 use crate::history::{Event, History, Kind, Monitor};
@@ -21,6 +22,7 @@ use crate::net::peer_tls::PeerTlsFiles;
 use crate::net::tls::{CertificateError, Tls};
 use crate::observability::http::HttpServer;
 use crate::proxy::throttle::Throttle;
+use crate::pubsub::Broker;
 use crate::sentinel::Sentinel;
 use crate::sentinel::topology::Topology;
 use crate::util::log_limiter::LogLimiter;
@@ -229,6 +231,8 @@ pub fn start_reporting(config: ServerConfig, on_waiting: fn()) -> Result<Running
         connection_capacity,
         clients: Arc::default(),
         sentinel,
+        broker: Broker::attach(&replica),
+        waiters: Registry::shared(Arc::clone(replica.engine().changes())),
         counters: Counters::new(io_threads),
         slow_log: SlowLog::default(),
         warning_limiter: LogLimiter::default(),

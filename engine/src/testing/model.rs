@@ -8,12 +8,15 @@
 mod bitmap;
 mod collection;
 mod database;
+mod geo;
 mod hash;
 mod keyspace;
 mod list;
 mod matching;
 mod set;
+mod sort;
 mod sorted_set;
+mod stream;
 mod string;
 mod transaction;
 
@@ -24,6 +27,7 @@ use crate::command::collection::Indexes;
 use crate::command::hash::{HashOperation, Parts};
 use crate::command::list::ListOperation;
 use crate::command::set::SetOperation;
+use crate::command::stream::{StreamCommand, StreamOperation};
 use crate::command::{
     Action, Command, CommandError, Condition, Context, DatabaseCommand, Entry, Expiry, HashCommand, ListCommand,
     MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, Range, RangeQuery, Reply, SetCommand, StringCommand,
@@ -72,6 +76,7 @@ impl Model {
             _ if longest > MAX_KEY_LEN => Err(CommandError::KeyTooLong { len: longest, max: MAX_KEY_LEN }),
             _ if names.len() > MAX_KEYS_PER_COMMAND => Err(CommandError::TooManyKeys { max: MAX_KEYS_PER_COMMAND }),
             Action::Transaction(transaction) => self.transaction(transaction, context),
+            Action::Publish(command) => execution.check_len(command.message.len()).map(|()| Reply::Integer(0)),
             Action::Database(command) => execution.database(command),
             Action::Keyspace(command) => execution.keyspace(command),
             Action::String(command) => execution.string(command),
@@ -80,7 +85,9 @@ impl Model {
             Action::List(command) => execution.lists(command),
             Action::Set(command) => execution.sets(command),
             Action::SortedSet(command) => execution.sorted_sets(command),
-            Action::Stream(_) => fail("not modeled"),
+            Action::Geo(command) => execution.geo(command),
+            Action::Sort(command) => execution.sort(command),
+            Action::Stream(command) => execution.streams(command),
         };
         result.unwrap_or_else(Reply::Failed)
     }
@@ -114,7 +121,7 @@ pub fn read_all(key: Bytes, value_type: ValueType) -> Action {
         ValueType::Hash => HashCommand { key, operation: HashOperation::GetAll(Parts::Both) }.into(),
         ValueType::List => ListCommand::One { key, operation: ListOperation::Range(Indexes::ALL) }.into(),
         ValueType::Set => SetCommand::One { key, operation: SetOperation::Members }.into(),
-        ValueType::Stream => StringCommand::Read { key }.into(),
+        ValueType::Stream => StreamCommand::one(key, StreamOperation::Info(Ok(Some(u64::MAX)))).into(),
     }
 }
 
@@ -161,7 +168,7 @@ pub fn agree(model: &Reply, reply: &Reply) -> bool {
 fn names(command: &Command) -> Vec<&Bytes> {
     match &command.action {
         Action::Transaction(transaction) => transaction::names(transaction),
-        Action::Database(_) => vec![],
+        Action::Database(_) | Action::Publish(_) => vec![],
         Action::Keyspace(command) => keyspace::names(command),
         Action::String(command) => string::names(command),
         Action::Bitmap(command) => bitmap::names(command),
@@ -169,7 +176,9 @@ fn names(command: &Command) -> Vec<&Bytes> {
         Action::List(command) => list::names(command),
         Action::Set(command) => set::names(command),
         Action::SortedSet(command) => sorted_set::names(command),
-        Action::Stream(_) => vec![],
+        Action::Geo(command) => geo::names(command),
+        Action::Sort(command) => command.destination.iter().chain([&command.key]).collect(),
+        Action::Stream(command) => stream::names(command),
     }
 }
 

@@ -73,6 +73,11 @@ impl Calls {
         (self.latest_command, self.clock.0)
     }
 
+    /// Returns the command that is answered next.
+    pub(super) fn oldest(&self) -> Option<&'static CommandSpec> {
+        self.calls.front()?.spec
+    }
+
     pub(super) fn is_waiting(&self) -> bool {
         !self.calls.is_empty()
     }
@@ -100,6 +105,15 @@ impl Calls {
         self.latest_command = spec;
         let started = self.now();
         self.calls.push_back(Call { spec, started, captured_len: None, access: None, ends_at: None });
+    }
+
+    /// Measures the newest request from now on, because it has slept.
+    pub(super) fn restart(&mut self) {
+        self.forget_time();
+        let now = self.now();
+        if let Some(call) = self.calls.back_mut() {
+            call.started = now;
+        }
     }
 
     /// Keeps the arguments of the newest request. Without this, it counts as denied.

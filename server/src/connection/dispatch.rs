@@ -13,6 +13,7 @@ use crate::auth::needs::Needs;
 use crate::context::reconfigure;
 use crate::net::Port;
 use crate::observability::info;
+use crate::pubsub::subscriptions;
 use crate::redis::{self, ClientFilter, ConnectionRequest, Flags, Hello, Request, RequestError, Shape, StatementReply};
 use crate::resp::{Arguments, Frame, ProtocolVersion, ReplyWriter};
 use crate::statement::{ShowTopic, Statement};
@@ -40,6 +41,13 @@ impl Connection {
         if self.database().is_none() && (spec.flags.has(Flags::READ_ONLY) || spec.flags.has(Flags::WRITE)) {
             return self.reject(NO_DATABASE);
         }
+        if self.subscriptions.restrict(self.pipeline.output().version()) && !spec.changes_subscriptions() {
+            match spec.name {
+                "ping" | "quit" | "reset" => {}
+                "exec" => return self.abort_exec(subscriptions::refusal("exec")),
+                name => return self.reject(format_args!("ERR {}", subscriptions::refusal(name))),
+            }
+        }
         self.pipeline.calls_mut().capture(&arguments);
         let is_queued = self.transaction.is_open() && !spec.flags.has(Flags::NOT_QUEUED);
         let queued_lens = is_queued.then(|| transaction::detach(&mut arguments));
@@ -54,7 +62,9 @@ impl Connection {
             _ => {}
         }
         let needs = || [request.as_ref().map_or(Needs::of_spec(spec), |request| Needs::of_request(spec, request))];
-        if let Err(denial) = self.auth.authorize(needs) {
+        if !self.auth.always_allows(spec)
+            && let Err(denial) = self.auth.authorize(needs)
+        {
             return self.deny(&request, &denial);
         }
         match request {
@@ -78,7 +88,7 @@ impl Connection {
 
     /// Rejects a request that the user may not send. The client may ignore the error, so this has the same effects as
     /// any other failure of the request.
-    fn deny(&mut self, request: &Result<Request, RequestError>, denial: &Denial) {
+    pub(super) fn deny(&mut self, request: &Result<Request, RequestError>, denial: &Denial) {
         self.record_denial(denial);
         match request {
             Ok(Request::Connection(ConnectionRequest::Exec)) => return self.abort_exec(denial),
@@ -134,6 +144,7 @@ impl Connection {
     /// Executes a request that has passed all checks. A deferred request comes here a second time.
     pub(super) fn execute(&mut self, request: Request) {
         match request {
+            Request::Execute { command, shape: Shape::Blocking(timeout) } => self.block(command, timeout),
             Request::Execute { command, shape } => self.router().execute(command, shape),
             Request::Connection(request) => self.execute_local(request),
         }
@@ -166,6 +177,7 @@ impl Connection {
             | R::ChangeMembers(_)
             | R::Wait { .. }
             | R::Reset
+            | R::PubSub(_)
             | R::ConfigResetStat
             | R::SlowLogGet(_)
             | R::SlowLogLen
@@ -181,6 +193,10 @@ impl Connection {
                 pipeline.defer(Request::Connection(request));
             }
 
+            R::PubSub(_) if self.prepared.is_none() => self.prepare_pubsub(request),
+            R::Ping(text) if self.subscriptions.restrict(pipeline.output().version()) => {
+                pipeline.frame(&subscriptions::pong(text))
+            }
             R::Hello(hello) => self.hello(hello),
             R::Reset => self.reset(),
             R::Quit => {
@@ -200,6 +216,9 @@ impl Connection {
                     _ => self.pipeline.ok(),
                 }
             }
+            R::ClientUnblock { id, with_error } => {
+                pipeline.frame(&Frame::Integer(server.waiters.lock().unblock(id, with_error).into()));
+            }
             R::ClientStaleReads(stale_reads) => {
                 self.session.set_stale_reads(stale_reads);
                 pipeline.ok();
@@ -209,6 +228,9 @@ impl Connection {
             // Local replies must reflect earlier requests, and only one transaction's may be held in memory.
             R::Exec if self.transaction.has_local_requests() && !pipeline.is_drained() => {
                 pipeline.defer(Request::Connection(request));
+            }
+            R::Exec if self.prepared.is_none() && self.transaction.pubsub_requests().next().is_some() => {
+                self.prepare_pubsub(request)
             }
             R::Exec => {
                 // The user or its rules may have changed since the commands were queued.
@@ -300,6 +322,7 @@ impl Connection {
             }
             R::Auth(_)
             | R::Acl(_)
+            | R::PubSub(_)
             | R::Select(_)
             | R::Time
             | R::Info(_)
@@ -350,6 +373,7 @@ impl Connection {
         self.transaction.discard(&mut self.watches);
         self.export.close();
         self.backup.close();
+        self.subscriptions.clear();
         self.pipeline.reply(|writer| writer.simple("RESET"));
         self.pipeline.output_mut().set_version(ProtocolVersion::default());
     }
@@ -489,6 +513,12 @@ impl Connection {
                 pipeline.frame(&frame);
             }
             OperationResult::Frame(frame) => pipeline.frame(&frame),
+            OperationResult::Prepared(both) => {
+                let (request, prepared) = *both;
+                self.prepared = Some(prepared);
+                self.execute_local(request);
+                self.prepared = None;
+            }
             OperationResult::Submit(command, shape) => pipeline.submit_logged_read(command, shape),
             OperationResult::Retry(command, shape) => self.router().execute(command, shape),
             OperationResult::Admitted(command, shape, permit) => {

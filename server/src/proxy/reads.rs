@@ -46,9 +46,11 @@ pub fn read_at_current_time<T>(
 ) -> Result<Option<T>, Fault> {
     let time = replica.read_time();
     let time = ReadTime { now_ms: time.now_ms.max(settled_ms), settled_ms: time.settled_ms.max(settled_ms) };
-    match read(time)? {
-        None if uses_local_clock(replica, is_stale) => read(ReadTime::at(time.now_ms)),
-        found => Ok(found),
+    match read(time) {
+        Ok(None) if uses_local_clock(replica, is_stale) => read(ReadTime::at(time.now_ms)),
+        // A hand-off fetches the nodes that the log's commands lack.
+        Err(Fault::Missing(_)) if !uses_local_clock(replica, is_stale) => Ok(None),
+        result => result,
     }
 }
 

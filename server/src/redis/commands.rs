@@ -4,11 +4,13 @@
 mod bitmap;
 mod collection;
 mod database;
+mod geo;
 mod hash;
 mod keyspace;
 mod list;
 mod records;
 mod set;
+mod sort;
 mod sorted_set;
 mod stream;
 mod string;
@@ -21,6 +23,7 @@ mod backup;
 pub(super) mod clients;
 mod connection;
 mod membership;
+pub(super) mod pubsub;
 
 use super::table::{CommandSpec, Flags, Parsed};
 use super::{Request, Shape};
@@ -33,11 +36,14 @@ pub(super) static FAMILIES: &[&[CommandSpec]] = &[
     list::COMMANDS,
     set::COMMANDS,
     sorted_set::COMMANDS,
+    geo::COMMANDS,
     stream::COMMANDS,
     keyspace::COMMANDS,
+    sort::COMMANDS,
     database::COMMANDS,
     records::COMMANDS,
     transaction::COMMANDS,
+    pubsub::COMMANDS,
     connection::COMMANDS,
     administration::COMMANDS,
     backup::COMMANDS,
@@ -59,6 +65,6 @@ fn execute(action: impl Into<Action>) -> Parsed {
 }
 
 /// Returns a request that waits, for ever if `timeout` is `None`, while the action replies with a null.
-fn block(action: impl Into<Action>, _timeout: Option<std::time::Duration>) -> Parsed {
-    execute(action)
+fn block(action: impl Into<Action>, timeout: Option<std::time::Duration>) -> Parsed {
+    Ok(Request::Execute { command: action.into().into(), shape: Shape::Blocking(timeout) })
 }

@@ -1,6 +1,6 @@
 //! Parsed client requests.
 
-use super::{AclRequest, ClientFilter, CommandSpec, RequestError, Shape};
+use super::{AclRequest, ClientFilter, CommandSpec, PubSubRequest, RequestError, Shape};
 use crate::resp::{Frame, ProtocolVersion};
 use bytes::Bytes;
 use skink_engine::command::Command;
@@ -35,6 +35,8 @@ pub enum ConnectionRequest {
     Auth(Credentials),
     /// `ACL`.
     Acl(AclRequest),
+    /// `SUBSCRIBE`, its relatives, and `PUBSUB`.
+    PubSub(PubSubRequest),
     /// `SELECT`.
     Select(Space),
     /// `QUIT`: answer with OK and close.
@@ -64,6 +66,13 @@ pub enum ConnectionRequest {
     ClientKill(Box<ClientFilter>),
     /// `CLIENT KILL` with only an address: answer with OK, or an error if there is no such client.
     ClientKillAddress(Bytes),
+    /// `CLIENT UNBLOCK`: answer with 1 if the client was waiting in a blocking command, and otherwise with 0.
+    ClientUnblock {
+        /// The client's ID.
+        id: u64,
+        /// Whether it gets an error instead of the reply to a timeout.
+        with_error: bool,
+    },
     /// `CLIENT STALE-READS`: whether this connection's reads may be served from the possibly stale local state.
     ClientStaleReads(bool),
     /// `COMMAND`: [`command_info::reply`](super::command_info::reply) answers it.

@@ -1,11 +1,12 @@
-//! Turns the engine's replies into the values that clients get. Every reply has a plain form; only statements and
-//! transactions ask for another shape.
+//! Turns the engine's replies into the values that clients get. Every reply has a plain form; only statements,
+//! messages and transactions ask for another shape.
 
 use crate::resp::Frame;
 use crate::statement::Literal;
 use bytes::Bytes;
 use skink_engine::command::{Entry, Reply, Versioned};
 use skink_engine::key::ValueType;
+use std::time::Duration;
 
 /// The start of the error for a range that does not fit in one reply.
 pub const RESULT_TOO_LARGE: &str = "ERR result exceeds the reply limit of 65536 rows or 32 MiB";
@@ -15,11 +16,20 @@ pub const RESULT_TOO_LARGE: &str = "ERR result exceeds the reply limit of 65536 
 pub enum Shape {
     /// As Redis replies.
     Plain,
+    /// Like [`Shape::Plain`], but instead of sending a null, a connection waits this long for another reply. `None` is
+    /// for ever.
+    Blocking(Option<Duration>),
+    /// For one execution of a blocking command.
+    Attempt,
+    /// For a read that tells a blocking command when to execute.
+    Probe,
     /// A range as an array of [key, value, revision, expiry in milliseconds since 1970 or nil]. In all shapes, the
     /// value of a collection is [type, size], or [type, size, first elements].
     Rows,
     /// Like [`Shape::Rows`], for a read of these keys. Missing keys have no row.
     RowsOf(Vec<Bytes>),
+    /// For a published message: this number of subscribers.
+    Receivers(usize),
     /// An array with one element for each shape.
     Transaction(Vec<Shape>),
     /// In a transaction: a fixed reply, for an entry that is not an engine command.
@@ -27,6 +37,15 @@ pub enum Shape {
 }
 
 impl Shape {
+    /// Returns whether a reply goes to the connection's waiter instead of the client. Its command has had no effect.
+    pub(crate) fn withholds(&self, reply: &Reply) -> bool {
+        match (self, reply) {
+            (Shape::Probe, _) | (Shape::Attempt, Reply::Null | Reply::NullArray) => true,
+            (Shape::Attempt, Reply::Failed(error)) => matches!(error.code(), "WRONGTYPE" | "NOGROUP"),
+            _ => false,
+        }
+    }
+
     /// Returns the value to send for a reply.
     pub fn present(&self, reply: Reply) -> Frame {
         match (self, reply) {
@@ -42,6 +61,7 @@ impl Shape {
                 });
                 Frame::Array(frames.collect())
             }
+            (Shape::Receivers(count), Reply::Integer(_)) => Frame::Integer(*count as i64),
             (_, reply) => plain(reply),
         }
     }

@@ -4,6 +4,7 @@
 
 mod amplification;
 mod applications;
+mod blocking;
 mod client;
 mod commands;
 mod configuration;
@@ -30,6 +31,7 @@ mod parallelizers;
 mod partitions;
 mod pauses;
 mod point_in_time;
+mod pubsub;
 mod recovery;
 mod restarts;
 mod restored;

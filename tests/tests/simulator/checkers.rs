@@ -6,6 +6,7 @@ pub mod e1;
 pub mod e2;
 pub mod e3;
 pub mod linearizability;
+pub mod messages;
 pub mod o1;
 pub mod o2;
 pub mod o3;
@@ -15,6 +16,7 @@ pub mod reads;
 pub mod refused;
 pub mod s2;
 pub mod s3;
+pub mod t4;
 
 /// The state that the checkers keep during a run.
 #[derive(Debug, Default)]

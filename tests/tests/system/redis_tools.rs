@@ -5,5 +5,6 @@ mod cli;
 mod collections;
 mod equality;
 mod libraries;
+mod pubsub;
 mod random;
 mod random_bits;

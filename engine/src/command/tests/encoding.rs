@@ -5,13 +5,15 @@
 //! `SKINK_REGENERATE_GOLDEN=1` creates the file of a new version, and never overwrites one.
 
 mod collections;
+mod sorted_set;
+mod stream;
 
 use crate::command::bitmap::{BitOperator, BitRange, BitUnit, Field, FieldAction, FieldEncoding, Overflow};
 use crate::command::keyspace::{ExpiryRule, Property, TimeForm};
 use crate::command::string::SubsequenceOutput;
 use crate::command::{
     BitmapCommand, COMMANDS_VERSION, Command, Condition, DatabaseCommand, Expiry, KeyspaceCommand, Order, Pattern,
-    Precondition, Put, PutMode, Range, RangeQuery, StringCommand, Transaction, Unmet,
+    Precondition, Publish, Put, PutMode, Range, RangeQuery, StringCommand, Transaction, Unmet,
 };
 use crate::key::{KeyBuf, Space};
 use crate::position::Revision;
@@ -41,6 +43,7 @@ pub(super) fn samples() -> Vec<Command> {
     ];
     let commands = vec![Command::new(other, DatabaseCommand::Count)];
     let mut all = vec![Transaction { preconditions, commands, all_or_nothing: true }.into()];
+    all.push(Publish { channel: key(), message: "text".into(), is_sharded: true }.into());
     all.extend(database().into_iter().map(Command::from));
     all.extend(keyspace(other).into_iter().map(Command::from));
     all.extend(string().into_iter().map(Command::from));
@@ -48,6 +51,10 @@ pub(super) fn samples() -> Vec<Command> {
     all.extend(collections::hash().into_iter().map(Command::from));
     all.extend(collections::list().into_iter().map(Command::from));
     all.extend(collections::set().into_iter().map(Command::from));
+    all.extend(sorted_set::sorted_set().into_iter().map(Command::from));
+    all.extend(sorted_set::geo().map(Command::from));
+    all.push(sorted_set::sort().into());
+    all.extend(stream::samples().into_iter().map(Command::from));
     all
 }
 

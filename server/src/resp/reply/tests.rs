@@ -48,6 +48,7 @@ fn seen_by_resp2(frame: &Frame) -> resp2::types::BytesFrame {
     use resp2::types::BytesFrame as Seen;
     let text = |text: &str| Bytes::copy_from_slice(text.as_bytes());
     match frame {
+        Frame::Pushes(_) => unreachable!("only single frames are generated"),
         Frame::Simple(simple) => Seen::SimpleString(text(simple)),
         Frame::Error(error) => Seen::Error(error.as_ref().into()),
         Frame::Integer(number) => Seen::Integer(*number),
@@ -55,7 +56,7 @@ fn seen_by_resp2(frame: &Frame) -> resp2::types::BytesFrame {
         Frame::Null | Frame::NullArray => Seen::Null,
         Frame::Boolean(value) => Seen::Integer(i64::from(*value)),
         Frame::Double(number) => Seen::BulkString(skink_engine::command::Double(*number).text().to_vec().into()),
-        Frame::Sequence(_) => unreachable!("the comparison with Redis covers sequences"),
+        Frame::Sequence(_) | Frame::PairMap(_) => unreachable!("the comparison with Redis covers these"),
         Frame::Array(elements) | Frame::Set(elements) => Seen::Array(elements.iter().map(seen_by_resp2).collect()),
         Frame::Map(pairs) => {
             Seen::Array(pairs.iter().flat_map(|(key, value)| [seen_by_resp2(key), seen_by_resp2(value)]).collect())
@@ -68,6 +69,7 @@ fn seen_by_resp3(frame: &Frame) -> resp3::types::BytesFrame {
     use resp3::types::BytesFrame as Seen;
     let attributes = None;
     match frame {
+        Frame::Pushes(_) => unreachable!("only single frames are generated"),
         Frame::Simple(simple) => Seen::SimpleString { data: Bytes::copy_from_slice(simple.as_bytes()), attributes },
         Frame::Error(error) => Seen::SimpleError { data: error.as_ref().into(), attributes },
         Frame::Integer(number) => Seen::Number { data: *number, attributes },
@@ -76,7 +78,7 @@ fn seen_by_resp3(frame: &Frame) -> resp3::types::BytesFrame {
         Frame::Boolean(value) => Seen::Boolean { data: *value, attributes },
         Frame::Double(number) => Seen::Double { data: *number, attributes },
         Frame::Array(elements) => Seen::Array { data: elements.iter().map(seen_by_resp3).collect(), attributes },
-        Frame::Sequence(_) => unreachable!("the comparison with Redis covers sequences"),
+        Frame::Sequence(_) | Frame::PairMap(_) => unreachable!("the comparison with Redis covers these"),
         Frame::Set(elements) => Seen::Set { data: elements.iter().map(seen_by_resp3).collect(), attributes },
         Frame::Map(pairs) => Seen::Map {
             data: pairs.iter().map(|(key, value)| (seen_by_resp3(key), seen_by_resp3(value))).collect(),

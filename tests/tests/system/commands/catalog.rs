@@ -1,6 +1,8 @@
 //! Runs every command at least once.
 
 mod collections;
+mod sorted_set;
+mod stream;
 
 use super::{check, say};
 use redis::Value;
@@ -226,6 +228,8 @@ const SERVER: &[(&str, &str)] = &[
     ("CLIENT LIST", "\"id=..."),
     ("CLIENT LIST ID x", "-ERR Invalid client ID"),
     ("CLIENT LIST TYPE x", "-ERR Unknown client type 'x'"),
+    ("CLIENT UNBLOCK x", "-ERR value is not an integer or out of range"),
+    ("CLIENT UNBLOCK x y", "-ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR"),
     ("CLIENT KILL x", "-ERR No such client"),
     ("CLIENT KILL ID 0", "-ERR client-id should be greater than 0"),
     ("CLIENT KILL ID 1 SKIPME", "-ERR syntax error"),
@@ -295,6 +299,14 @@ const SERVER: &[(&str, &str)] = &[
     ("REPLICA HELP", "[..."),
     ("REPLICA ADD 4 127.0.0.1:1", "-ERR..."),
     ("REPLICA REMOVE 4", "-ERR..."),
+    ("PUBLISH c x", ":0"),
+    ("SPUBLISH c x", ":0"),
+    ("PUBSUB CHANNELS", "[]"),
+    ("PUBSUB SHARDCHANNELS *", "[]"),
+    ("PUBSUB NUMSUB c", "[\"c\" :0]"),
+    ("PUBSUB SHARDNUMSUB", "[]"),
+    ("PUBSUB NUMPAT", ":0"),
+    ("PUBSUB HELP", "[..."),
     ("LATENCY LATEST", "[]"),
     ("LATENCY RESET", ":0"),
     ("LATENCY HELP", "[..."),
@@ -310,6 +322,10 @@ const DIALOGUES: &[&[(&str, &str)]] = &[
     collections::HASHES,
     collections::LISTS,
     collections::SETS,
+    sorted_set::SORTED_SETS,
+    sorted_set::GEO,
+    sorted_set::SORT,
+    stream::STREAMS,
     VALUES,
     KEYS,
     SERVER,
@@ -354,6 +370,8 @@ fn catalog_covers_every_command() {
         names.remove(&words[0]);
         names.remove(&words.join(" "));
     }
+    // These are answered with push frames, and have tests of their own.
+    names.retain(|name| !name.ends_with("subscribe"));
     assert!(names.is_empty(), "not tried: {names:?}");
 }
 

@@ -13,8 +13,12 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Hashes", &["hash"]),
     ("Lists", &["list"]),
     ("Sets", &["set"]),
+    ("Sorted sets", &["sorted-set"]),
+    ("Geospatial indexes", &["geo"]),
+    ("Streams", &["stream"]),
     ("Keys", &["generic"]),
     ("Transaction control", &["transactions"]),
+    ("Publish and subscribe", &["pubsub"]),
     ("Connections", &["connection"]),
     ("Administration", &["server", "cluster"]),
 ];

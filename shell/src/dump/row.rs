@@ -101,8 +101,8 @@ fn decode_part(name: &str, part: &str, value: &str, max_value_len: usize) -> Res
     };
     match elements.iter().position(is_too_long) {
         Some(index) => Err(format!(
-            "element {} is too long: the server allows at most {max_value_len} bytes, and a quarter of that for a field \
-             or member",
+            "element {} is too long: the server allows at most {max_value_len} bytes, and a quarter of that for a \
+             field or member",
             index + 1
         )),
         None => Ok(Part { value_type, number, is_last: part.is_empty() || part.starts_with(LAST), elements }),

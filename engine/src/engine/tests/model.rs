@@ -155,7 +155,8 @@ impl World {
         self.checkpointed = done;
         let totals = self.totals(&model);
         let sum = totals.iter().fold(0_u64, |sum, totals| sum.wrapping_add(totals.digest));
-        assert_eq!((info.digest, info.keys), (sum, model.entries().len() as u64), "S3");
+        let keys = model.entries().keys().filter(|key| key.space.is_database()).count();
+        assert_eq!((info.digest, info.keys), (sum, keys as u64), "S3");
         assert_eq!(cut.segments.iter().map(|cut| cut.totals).collect::<Vec<_>>(), totals, "S3");
         let report = verify(&self.environment, Path::new("/data")).unwrap();
         assert!(report.is_clean(), "{:?}", report.damage);

@@ -68,7 +68,7 @@ pub use set::SetCommand;
 pub use shared::{bytes as shared_bytes, share};
 pub use string::{Put, PutMode, StringCommand};
 pub use transaction::{Precondition, Transaction};
-pub use tree::{Head, TreeId, max_record_value_len};
+pub use tree::{Head, NodeId, OrphanPart, TreeId, max_record_value_len};
 pub use view::{Stored, View, Walk};
 
 use crate::key::Space;

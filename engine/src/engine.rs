@@ -50,7 +50,7 @@ pub use crate::checkpoint::{CheckpointInfo, Cut, MAX_HOLD, PinnedCheckpoint, Spa
 pub use crate::directory::create::{EngineOptions, Identity};
 pub use crate::maintenance::{Compaction, CompactionStatus};
 pub use crate::pacing::debt::Gauges;
-pub use crate::store::{Among, Found, PinnedCut, Version};
+pub use crate::store::{Among, Found, OrphanCursor, PinnedCut, Version};
 pub use open::Opened;
 pub use restore::{Interrupt, Lineage, RestoreError, RestoreInfo, RestoreOptions, RestoreSource, Rewrite};
 
@@ -528,6 +528,31 @@ impl Engine {
     /// expiring keys. Returns the expired keys and the next cursor, which is 0 at the end.
     pub fn expired_keys(&self, cursor: u64, now_ms: u64, limit: usize) -> Result<(Vec<KeyBuf>, u64), Fault> {
         self.maintenance.expired_keys(cursor, now_ms, limit)
+    }
+
+    /// Returns the number of deleted collections whose nodes have not all been freed. Takes no lock.
+    pub fn orphan_count(&self) -> u64 {
+        self.store.orphan_count()
+    }
+
+    /// Continues the search for the nodes of deleted collections by about `limit` records (at least 1), and returns the
+    /// commands that free them, to be ordered in this sequence. They may be lost, delayed or repeated.
+    ///
+    /// The cursor returns to its default at the end of a pass or after a fault. Nothing is read while there are no
+    /// orphans, during a hand-off, or while the disk is too full even for deletions.
+    pub fn find_orphans(&self, cursor: &mut OrphanCursor, limit: usize) -> Result<Vec<Command>, Fault> {
+        let found = match self.orphan_count() > 0 && self.check_disk_space(true).is_ok() {
+            true => self.store.find_orphans(*cursor, limit),
+            false => Ok(Default::default()),
+        };
+        *cursor = found.as_ref().map(|(_, next)| *next).unwrap_or_default();
+        self.debt.set_reaper_behind(cursor.is_in_orphan());
+        found.map(|(commands, _)| commands)
+    }
+
+    /// Notes that this replica does not [search for orphans](Engine::find_orphans), so that they cause no debt here.
+    pub fn stop_reaping(&self) {
+        self.debt.set_reaper_behind(false);
     }
 
     /// Returns the latest corruption skipped since the previous call, by the expiry scan or by a compaction that ran

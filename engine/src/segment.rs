@@ -121,6 +121,7 @@ pub(crate) struct Segment {
     digest: AtomicU64,
     /// The bits of a [`SpaceCount`] per space. A write publishes only that of its own space.
     spaces: [AtomicU64; Space::COUNT],
+    trees: AtomicU32,
     /// Bytes of the current generation below this offset belong to a cut and never change (S1).
     frozen: AtomicU64,
     unwritten: AtomicU64,
@@ -147,6 +148,7 @@ impl Segment {
             expiring_records: AtomicU64::default(),
             digest: AtomicU64::default(),
             spaces: Default::default(),
+            trees: AtomicU32::default(),
             frozen: AtomicU64::new(cut.length),
             unwritten: AtomicU64::default(),
             written: AtomicU64::default(),
@@ -162,7 +164,7 @@ impl Segment {
 
     fn publish(&self, cut: &SegmentCut) {
         self.generation.store(cut.generation.0, Ordering::Release);
-        for (bits, count) in self.spaces.iter().zip(cut.totals.spaces.0) {
+        for (bits, count) in self.spaces.iter().zip(cut.totals.spaces.each) {
             bits.store(count.to_bits(), Ordering::Release);
         }
         self.publish_sums(cut.length, &cut.totals);
@@ -175,6 +177,7 @@ impl Segment {
         self.live_bytes.store(totals.live_bytes, Ordering::Release);
         self.expiring_records.store(totals.expiring_records, Ordering::Release);
         self.digest.store(totals.digest, Ordering::Release);
+        self.trees.store(totals.spaces.trees, Ordering::Release);
     }
 
     /// Returns the segment's id.
@@ -217,6 +220,11 @@ impl Segment {
         self.length().saturating_sub(crate::files::page::PAGE_LEN as u64 + self.live_bytes())
     }
 
+    /// Returns the number of heads with nodes.
+    pub fn trees(&self) -> u64 {
+        self.trees.load(Ordering::Acquire).into()
+    }
+
     /// Returns the count of one space.
     pub fn count(&self, space: Space) -> SpaceCount {
         SpaceCount::from_bits(self.spaces[space.index()].load(Ordering::Acquire))
@@ -232,9 +240,10 @@ impl Segment {
                 live_bytes: self.live_bytes(),
                 expiring_records: self.expiring_records(),
                 digest: self.digest.load(Ordering::Acquire),
-                spaces: SpaceCounts(
-                    self.spaces.each_ref().map(|bits| SpaceCount::from_bits(bits.load(Ordering::Acquire))),
-                ),
+                spaces: SpaceCounts {
+                    each: self.spaces.each_ref().map(|bits| SpaceCount::from_bits(bits.load(Ordering::Acquire))),
+                    trees: self.trees.load(Ordering::Acquire),
+                },
             },
         }
     }

@@ -7,6 +7,7 @@ mod execute;
 mod generations;
 mod handoff;
 mod layout;
+mod orphans;
 mod pins;
 mod prefetch;
 mod range;
@@ -14,6 +15,7 @@ mod snapshot;
 mod view;
 
 pub use handoff::{Among, Found, Version};
+pub use orphans::OrphanCursor;
 pub(crate) use prefetch::{prefetch, prefetch_keys};
 pub use range::PinnedCut;
 pub(crate) use view::scan;

@@ -545,19 +545,25 @@ impl Node {
 
     /// Proposes the deletion of expired keys. Does nothing unless this replica leads.
     pub fn sweep(&mut self, keys: Vec<KeyBuf>) {
+        // One command per key, so that executing one out of order does not depend on the other keys.
+        let commands = keys
+            .into_iter()
+            .map(|key| Command::new(key.space, KeyspaceCommand::Sweep { keys: vec![key.name] }))
+            .collect();
+        self.propose_cleanup(commands, None);
+    }
+
+    /// Proposes commands that sweep expired keys or reap orphans. Drops them, and `reply`, unless this replica leads and
+    /// has capacity.
+    pub fn propose_cleanup(&mut self, commands: Vec<Command>, reply: Option<BatchReply>) {
         let core = &mut self.core;
         // With a full disk or without a quorum, the same keys would be proposed again and again.
         let (count, bytes) = core.ordering.batches.unawaited();
         let has_capacity = !core.lacks_disk_space() && count < MAX_SWEEPS && bytes < MAX_SWEEP_BYTES;
         // During replay, keys that have expired in the old state are removed by the sweeps among the old commands.
         if core.ordering.leads() && core.refusal().is_none() && has_capacity && !core.is_replaying() {
-            // One command per key, so that executing one out of order does not depend on the other keys.
-            let commands = keys
-                .into_iter()
-                .map(|key| Command::new(key.space, KeyspaceCommand::Sweep { keys: vec![key.name] }))
-                .collect();
             let batch = core.ordering.own_batch(&core.cx, commands);
-            self.propose(OWN_PROXY, batch, None);
+            self.propose(OWN_PROXY, batch, reply);
         }
     }
 

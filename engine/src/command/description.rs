@@ -1,7 +1,7 @@
 //! What is known about a command before it is evaluated. Locks, key digests, permissions and admission all follow from
 //! its [`Description`], which has no defaults and does not allocate.
 
-use super::tree::WORK_PER_ENTRY;
+use super::tree::{OrphanPart, WORK_PER_ENTRY};
 use super::{Command, MAX_REPLY_LEN, MAX_WORK, MAX_WRITTEN_LEN, Pattern, RangeQuery};
 use crate::key::{Key, Space};
 use bytes::Bytes;
@@ -40,6 +40,8 @@ pub enum Keys<'a> {
         /// The destination's database, or `None` for the command's.
         database: Option<Space>,
     },
+    /// The owners, anchors and nodes of these orphans, in any space.
+    Orphans(&'a [OrphanPart]),
     /// The keys that match a query, in key order.
     Range(&'a RangeQuery),
     /// The keys that match a pattern, in an order that may differ between replicas.
@@ -216,6 +218,7 @@ impl<'a> Description<'a> {
         match self.keys {
             Keys::Listed(names) => names.iter().for_each(own),
             Keys::Entries(entries) => entries.iter().for_each(|(name, _)| own(name)),
+            Keys::Orphans(parts) => visit_orphans(parts, &mut |key| visit(key, self.usage)),
             Keys::Transfer { sources, destination, database: other } => {
                 sources.iter().for_each(own);
                 visit(Key::new(other.unwrap_or(database), destination), Usage::Write);
@@ -230,6 +233,12 @@ impl<'a> Description<'a> {
     fn effect(&self) -> Usage {
         if let Keys::Transfer { .. } = self.keys { Usage::Write } else { self.usage }
     }
+}
+
+/// Kept out of line, because [`Description::named_keys`] is inlined into the path of every command.
+#[cold]
+fn visit_orphans<'a>(parts: &'a [OrphanPart], visit: &mut dyn FnMut(Key<'a>)) {
+    parts.iter().flat_map(OrphanPart::keys).for_each(visit);
 }
 
 impl Command {

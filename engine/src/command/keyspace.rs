@@ -2,7 +2,7 @@
 
 use super::description::Cost;
 use super::evaluation::{Evaluated, Evaluation};
-use super::tree::Tree;
+use super::tree::{OrphanPart, Tree, reap};
 use super::{Action, CommandError, Condition, Description, Expiry, Head, Keys, Reply, Stored, Unmet, Usage};
 use crate::key::{Key, Space, ValueType, record_len};
 use bytes::Bytes;
@@ -34,6 +34,9 @@ pub enum KeyspaceCommand {
     Move { key: Bytes, database: Space },
     /// Replies with a property of a key, or with null if the key does not exist.
     Inspect { key: Bytes, property: Property },
+    /// Frees nodes of deleted collections, which clients cannot observe. Replies with null. Only the leader's
+    /// [search](crate::engine::Engine::find_orphans) creates it.
+    Reap { parts: Vec<OrphanPart> },
 }
 
 /// How a number gives a time. Replies are rounded to the nearest second.
@@ -112,6 +115,7 @@ impl KeyspaceCommand {
             }
             Self::Move { key, database } => (transfer(key, key, Some(*database)), Usage::Take, Cost::REWRITES, false),
             Self::Inspect { key, .. } => (Keys::one(key), Usage::Inspect, Cost::SMALL, false),
+            Self::Reap { parts } => (Keys::Orphans(parts), Usage::Delete, Cost::SMALL, false),
         };
         Description { keys, usage, sets_expiry, cost }
     }
@@ -144,6 +148,7 @@ impl KeyspaceCommand {
             }
             Self::Move { key, database } => flag(transfer(cx, key, (*database, key), false, Source::Deleted)?),
             Self::Inspect { key, property } => inspect(cx, key, *property)?,
+            Self::Reap { parts } => reap(cx, parts).map(|()| Reply::Null)?,
         })
     }
 }

@@ -16,11 +16,14 @@
 //!   long as the tree has nodes.
 
 mod node;
+mod orphan;
 mod records;
 #[cfg(test)]
 mod tests;
 
-pub use records::{Head, TreeId, max_record_value_len};
+pub use orphan::OrphanPart;
+pub(super) use orphan::reap;
+pub use records::{Head, NodeId, TreeId, max_record_value_len};
 
 use super::evaluation::{Evaluated, Evaluation};
 use super::{CommandError, Limit, MAX_KEY_LEN, Order, Stored, Walk};

@@ -6,7 +6,7 @@
 //!        and less for the WAL              admits fewer and fewer writes
 //! ```
 //!
-//! Three gauges each measure an excess over a target, as a percentage of an allowance. The debt is the highest of them.
+//! Four gauges each measure an excess over a target, as a percentage of an allowance. The debt is the highest of them.
 //! See `docs/internals/pacing.md`.
 
 use crate::directory::OpenDirectory;
@@ -63,12 +63,14 @@ pub struct Gauges {
     pub dead: u16,
     /// Bytes written while a checkpoint is waiting, being written, or removing the files that it replaces.
     pub checkpoint: u16,
+    /// Growth of the live bytes while the reaper has more nodes to free than fit in a batch.
+    pub orphans: u16,
 }
 
 impl Gauges {
     /// Returns the storage debt in percent. Above 100, writes should be throttled.
     pub fn debt(self) -> u16 {
-        self.dirty.max(self.dead).max(self.checkpoint)
+        self.dirty.max(self.dead).max(self.checkpoint).max(self.orphans)
     }
 }
 
@@ -94,6 +96,8 @@ struct State {
     dead: Baseline,
     checkpoint: Baseline,
     is_checkpointing: bool,
+    /// `None` unless the reaper is behind.
+    orphans: Option<Baseline>,
     /// The bytes written to segments and the gauges, as of the last measurement.
     written: u64,
     gauges: Gauges,
@@ -117,6 +121,7 @@ impl Debt {
             dead: Baseline::FORGIVEN,
             checkpoint: Baseline::FORGIVEN,
             is_checkpointing: false,
+            orphans: None,
             written: 0,
             gauges: Gauges::default(),
             sample: (data.now(), 0, data.log_files.writes().0),
@@ -159,6 +164,7 @@ impl Debt {
             dirty: state.dirty.measure(store.unwritten_bytes(), dirty_target, dirty_allowance, repaid),
             dead: state.dead.measure(store.file_bytes(), live + tolerated, dead_allowance, repaid),
             checkpoint: state.checkpoint.measure(written, 0, checkpoint_allowance, 0),
+            orphans: state.orphans.as_mut().map_or(0, |it| it.measure(live, 0, checkpoint_allowance, repaid)),
         };
         state.gauges
     }
@@ -172,6 +178,13 @@ impl Debt {
     pub(crate) fn forgive(&self) {
         let state = &mut *self.state.lock();
         [state.dirty, state.dead, state.checkpoint] = [Baseline::FORGIVEN; 3];
+        state.orphans = None;
+    }
+
+    /// The size of the orphans is unknown, so the state must shrink for as long as the reaper is behind.
+    pub(crate) fn set_reaper_behind(&self, is_behind: bool) {
+        let state = &mut *self.state.lock();
+        state.orphans = is_behind.then(|| state.orphans.unwrap_or(Baseline::FORGIVEN));
     }
 
     /// Forgives the current dead bytes, because compaction cannot reclaim them and throttling would not help.

@@ -94,14 +94,15 @@ impl Delta {
         self.order.len() - self.sorted_len
     }
 
-    /// Sorts the keys. `key_at` reads the key of the record at an offset.
-    pub fn sort<'k, E>(&mut self, mut key_at: impl FnMut(u64) -> Result<Key<'k>, E>) -> Result<(), E> {
+    /// Sorts up to `limit` of the unsorted keys. `key_at` reads the key of the record at an offset.
+    pub fn sort<'k, E>(&mut self, limit: usize, mut key_at: impl FnMut(u64) -> Result<Key<'k>, E>) -> Result<(), E> {
         if self.sorted_len == self.order.len() {
             return Ok(());
         }
         let mut key_of = |number: u32| key_at(u64::from(self.entries[number as usize].newest) * RECORD_ALIGN);
-        let mut new = Vec::with_capacity(self.order.len() - self.sorted_len);
-        for &number in &self.order[self.sorted_len..] {
+        let end = self.sorted_len + self.unsorted().min(limit);
+        let mut new = Vec::with_capacity(end - self.sorted_len);
+        for &number in &self.order[self.sorted_len..end] {
             new.push((key_of(number)?, number));
         }
         new.sort_unstable_by_key(|&(key, _)| key);
@@ -123,7 +124,8 @@ impl Delta {
             merged.push(number);
         }
         merged.extend_from_slice(&self.order[taken..self.sorted_len]);
-        self.sorted_len = merged.len();
+        merged.extend_from_slice(&self.order[end..]);
+        self.sorted_len = end;
         self.order = merged;
         Ok(())
     }

@@ -274,7 +274,7 @@ impl Installed {
         self.file.record(offset)
     }
 
-    pub(super) fn damaged(&self, offset: u64, what: &str) -> Fault {
+    pub(crate) fn damaged(&self, offset: u64, what: &str) -> Fault {
         self.file.damaged(offset, what).unwrap_or_else(|| Fault::corrupt(&self.place.folder, offset, what))
     }
 

@@ -11,7 +11,8 @@
 //! | 20 | 4 | value_len | |
 //! | 24 | 4 | value_crc | CRC-32 over the value |
 //! | 28 | 1 | space | |
-//! | 29 | 3 | reserved | 0 |
+//! | 29 | 1 | has_nodes | 1 for the head of a collection with nodes, otherwise 0 |
+//! | 30 | 2 | reserved | 0 |
 //! | 32 | 8 | revision | of the command that wrote the record |
 //! | 40 | 8 | expires_at_ms | 0 for never |
 //! | 48 | | key, value, zeros | |
@@ -44,6 +45,8 @@ pub struct Head {
     pub value_type: ValueType,
     /// The key's space.
     pub space: Space,
+    /// Whether the value names a tree. This keeps the totals from depending on values.
+    pub has_nodes: bool,
     /// Total length in bytes, including padding.
     pub record_len: u32,
     /// Offset of the previous version; 0 for none.
@@ -81,6 +84,7 @@ impl Head {
             kind,
             value_type: content.value_type,
             space,
+            has_nodes: crate::command::Head::has_nodes(content.value_type, value),
             record_len: record_len(key.len(), value.len()) as u32,
             previous,
             key_len: key.len() as u16,
@@ -102,6 +106,7 @@ impl Head {
             kind,
             value_type: ValueType::from_number(bytes[17])?,
             space: Space::try_from(bytes[28]).ok()?,
+            has_nodes: bytes[29] != 0,
             record_len: u32_at(bytes, 4),
             previous: u64_at(bytes, 8),
             key_len: u16::from_le_bytes([bytes[18], bytes[19]]),
@@ -130,7 +135,7 @@ impl Head {
         head[18..20].copy_from_slice(&self.key_len.to_le_bytes());
         head[20..24].copy_from_slice(&self.value_len.to_le_bytes());
         head[24..28].copy_from_slice(&self.value_crc.to_le_bytes());
-        head[28..32].copy_from_slice(&u32::from(self.space.get()).to_le_bytes());
+        head[28..32].copy_from_slice(&[self.space.get(), self.has_nodes.into(), 0, 0]);
         head[32..40].copy_from_slice(&self.revision.get().to_le_bytes());
         head[40..48].copy_from_slice(&self.expires_at_ms.to_le_bytes());
         let crc = head_crc(&head[4..], key);
@@ -340,7 +345,7 @@ mod tests {
         assert_ne!(head.content_digest(1), Head { value_type: ValueType::String, ..head }.content_digest(1));
         for at in [17, 28] {
             let mut unknown = bytes;
-            unknown[at] += 1;
+            unknown[at] = u8::MAX;
             assert_eq!(read(&unknown).err(), Some("invalid record header"));
         }
     }

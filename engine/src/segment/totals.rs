@@ -29,9 +29,10 @@ impl fmt::Display for Totals {
             "{live_records} live records ({live_bytes} bytes, {expiring_records} expiring, digest {digest:016x}"
         )?;
         if *spaces != self.in_default_space() {
-            for (space, SpaceCount { keys, expiring }) in Vec::from(*spaces) {
+            for (space, SpaceCount { keys, expiring }) in spaces.used() {
                 write!(f, "; space {space}: {keys} records, {expiring} expiring")?;
             }
+            write!(f, "; {} heads with nodes", spaces.trees)?;
         }
         write!(f, ")")
     }
@@ -45,11 +46,13 @@ impl Totals {
         self.digest = self.digest.wrapping_sub(old.digest).wrapping_add(new.digest);
         let keys = i32::from(new.is_live) - i32::from(old.is_live);
         let expiring = i32::from(new.expires) - i32::from(old.expires);
+        let trees = i32::from(new.has_nodes) - i32::from(old.has_nodes);
         // Most overwrites change no count.
-        if keys != 0 || expiring != 0 {
+        if keys != 0 || expiring != 0 || trees != 0 {
+            self.spaces.trees = self.spaces.trees.wrapping_add_signed(trees);
             self.live_records = self.live_records.wrapping_add_signed(keys.into());
             self.expiring_records = self.expiring_records.wrapping_add_signed(expiring.into());
-            let count = &mut self.spaces.0[space.index()];
+            let count = &mut self.spaces.each[space.index()];
             count.keys = count.keys.wrapping_add_signed(keys);
             count.expiring = count.expiring.wrapping_add_signed(expiring);
         }
@@ -57,8 +60,8 @@ impl Totals {
 
     /// Returns the counts per space if all keys are in space 0, as in the format versions that have no such counts.
     pub(crate) fn in_default_space(&self) -> SpaceCounts {
-        vec![(Space::DEFAULT, SpaceCount { keys: self.live_records as u32, expiring: self.expiring_records as u32 })]
-            .into()
+        let count = SpaceCount { keys: self.live_records as u32, expiring: self.expiring_records as u32 };
+        (vec![(Space::DEFAULT, count)], 0).into()
     }
 }
 
@@ -69,6 +72,7 @@ pub(super) struct Contribution {
     bytes: u32,
     is_live: bool,
     expires: bool,
+    has_nodes: bool,
 }
 
 impl Contribution {
@@ -81,6 +85,7 @@ impl Contribution {
                 bytes: head.record_len,
                 is_live: true,
                 expires: head.expires_at_ms != 0,
+                has_nodes: head.has_nodes,
             },
         }
     }
@@ -108,28 +113,38 @@ impl SpaceCount {
 
 /// A count for each space. Only spaces with keys are encoded, so the encoding is independent of how many exist.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(from = "Vec<(Space, SpaceCount)>", into = "Vec<(Space, SpaceCount)>")]
-pub struct SpaceCounts(pub(crate) [SpaceCount; Space::COUNT]);
+#[serde(from = "EncodedCounts", into = "EncodedCounts")]
+pub struct SpaceCounts {
+    pub(crate) each: [SpaceCount; Space::COUNT],
+    /// The number of heads with nodes, in all databases. Over all segments, anchors beyond it belong to orphans.
+    pub(crate) trees: u32,
+}
+
+type EncodedCounts = (Vec<(Space, SpaceCount)>, u32);
 
 impl SpaceCounts {
     /// Returns a space's count.
     #[inline]
     pub fn of(&self, space: Space) -> SpaceCount {
-        self.0[space.index()]
+        self.each[space.index()]
+    }
+
+    fn used(&self) -> impl Iterator<Item = (Space, SpaceCount)> {
+        let spaces = (0..=u8::MAX).flat_map(Space::try_from);
+        spaces.zip(self.each).filter(|(_, count)| *count != SpaceCount::default())
     }
 }
 
-impl From<Vec<(Space, SpaceCount)>> for SpaceCounts {
-    fn from(list: Vec<(Space, SpaceCount)>) -> SpaceCounts {
-        let mut counts = SpaceCounts::default();
-        list.into_iter().for_each(|(space, count)| counts.0[space.index()] = count);
+impl From<EncodedCounts> for SpaceCounts {
+    fn from((list, trees): EncodedCounts) -> SpaceCounts {
+        let mut counts = SpaceCounts { trees, ..SpaceCounts::default() };
+        list.into_iter().for_each(|(space, count)| counts.each[space.index()] = count);
         counts
     }
 }
 
-impl From<SpaceCounts> for Vec<(Space, SpaceCount)> {
+impl From<SpaceCounts> for EncodedCounts {
     fn from(counts: SpaceCounts) -> Self {
-        let spaces = (0..=u8::MAX).flat_map(Space::try_from);
-        spaces.zip(counts.0).filter(|(_, count)| *count != SpaceCount::default()).collect()
+        (counts.used().collect(), counts.trees)
     }
 }

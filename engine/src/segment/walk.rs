@@ -30,9 +30,15 @@ pub(crate) enum Reading {
 impl Installed {
     /// Sorts the delta by key, as [`Installed::range_offsets`] requires.
     pub(crate) fn sort(&mut self) -> Result<(), Fault> {
+        self.sort_some(usize::MAX).map(drop)
+    }
+
+    /// Like [`Installed::sort`], for at most `limit` keys. Returns whether all keys are sorted.
+    pub(crate) fn sort_some(&mut self, limit: usize) -> Result<bool, Fault> {
         let file = &self.file;
         let _read_around = (self.delta.unsorted() > FEW_READS).then(|| file.read_around());
-        self.delta.sort(|offset| Ok(file.record(offset)?.key))
+        self.delta.sort(limit, |offset| Ok(file.record(offset)?.key))?;
+        Ok(self.delta.unsorted() == 0)
     }
 
     /// Returns, in `order`, up to `limit` offsets of the newest records in a range of one space, including tombstones.

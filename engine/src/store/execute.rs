@@ -176,7 +176,12 @@ impl Store {
             Keys::Database => {
                 command.is_transaction() || (1..self.key_count()).contains(&self.key_count_in(command.database))
             }
-            Keys::Listed(_) | Keys::Entries(_) | Keys::Transfer { .. } | Keys::Scan(_) | Keys::All => false,
+            Keys::Listed(_)
+            | Keys::Entries(_)
+            | Keys::Transfer { .. }
+            | Keys::Orphans(_)
+            | Keys::Scan(_)
+            | Keys::All => false,
         })
     }
 

@@ -5,7 +5,7 @@ use crate::command::{Order, Range};
 use crate::command::{Stored, View, Walk};
 use crate::error::Fault;
 use crate::key::{Key, KeyHash, SegmentId, Space};
-use crate::segment::Guard;
+use crate::segment::{Guard, Kind};
 use smallvec::SmallVec;
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -64,6 +64,11 @@ impl View for Locked<'_> {
         guard.installed().stored_unless(hash, key, |record| {
             record.head.value_len >= LONG_VALUE && !self.checked.borrow_mut().insert((guard.id(), record.offset))
         })
+    }
+
+    fn contains(&self, key: Key<'_>) -> Result<bool, Fault> {
+        let hash = self.hash(key);
+        Ok(self.guard(hash).installed().newest(hash, key)?.is_some_and(|record| record.head.kind == Kind::Put))
     }
 
     fn walk(

@@ -1,5 +1,6 @@
-//! The background thread: checkpoints, archiving, write-behind, compaction, index images, expiry sweeps and scrubbing.
+//! The background thread: checkpoints, archiving, write-behind, compaction, index images, expiry, reaping and scrubbing.
 
+mod reaper;
 mod scrubber;
 mod space;
 
@@ -8,6 +9,7 @@ use crate::paxos::Configuration;
 use crate::runtime::{CheckpointReply, Job, Shared};
 use crate::thread::spawn;
 use parking_lot::{Condvar, Mutex};
+use reaper::Reaper;
 use skink_engine::engine::{CheckedIncoming, CheckpointInfo, Cut, Incoming, disown_linked_copies};
 use skink_engine::error::Fault;
 use skink_engine::position::Instance;
@@ -135,6 +137,7 @@ pub(crate) fn start(
             first_configuration,
             sweep_cursor: 0,
             sweep_due: Instant::now(),
+            reaper: Reaper::new(),
             scrub_segment: 0,
             scrub_due: Instant::now(),
             space: SpaceWatch::new(Instant::now()),
@@ -165,6 +168,7 @@ struct Worker {
     first_configuration: Configuration,
     sweep_cursor: u64,
     sweep_due: Instant,
+    reaper: Reaper,
     scrub_segment: usize,
     scrub_due: Instant,
     space: SpaceWatch,
@@ -192,7 +196,7 @@ impl Worker {
             let job = {
                 let mut state = self.common.state.lock();
                 if state.jobs.is_empty() && !state.is_closed && !self.has_more_work {
-                    self.common.wake.wait_for(&mut state, STEP);
+                    self.common.wake.wait_for(&mut state, self.reaper.interval());
                 }
                 if state.jobs.is_empty() && state.is_closed {
                     break;
@@ -305,12 +309,13 @@ impl Worker {
                 return Ok(());
             }
             let has_worked = self.tend()?;
+            allow_full(self.reaper.step(&self.shared))?;
             let mut state = self.common.state.lock();
             if state.is_closed || !state.jobs.is_empty() {
                 return Ok(());
             }
             if !has_worked {
-                self.common.wake.wait_until(&mut state, end.min(Instant::now() + STEP));
+                self.common.wake.wait_until(&mut state, end.min(Instant::now() + self.reaper.interval()));
             }
         }
     }
@@ -424,6 +429,10 @@ impl Worker {
         }
         // Sweep even while compaction has work left, which can last for hours.
         allow_full(self.sweep())?;
+        // On a full disk, tombstones must not take the space that compaction needs.
+        if !(self.has_more_work && engine.is_disk_full()) {
+            allow_full(self.reaper.step(&self.shared))?;
+        }
         if self.has_more_work { Ok(()) } else { self.scrub() }
     }
 

@@ -323,6 +323,7 @@ impl Runner {
             Job::Current(batch) => self.node.when_current(batch),
             Job::Pin(reply) => reply(self.shared.engine.pin(self.node.executed(), self.node.time_ms())),
             Job::Sweep(keys) => self.node.sweep(keys),
+            Job::Reap(commands, reply) => self.node.propose_cleanup(commands, Some(reply)),
             Job::Damaged(fault) => self.node.on_corruption(fault),
             Job::Checkpoint(reply) => self.node.checkpoint(reply),
             Job::CheckpointDone(info) => self.node.checkpoint_done(info.as_ref()),

@@ -4,6 +4,7 @@ use crate::batch::{LocalBatch, Refusal};
 use crate::core::context::output::{BatchReply, CheckpointReply};
 use crate::node::{ChangeReply, ReadBatch, ReadyReads};
 use crate::paxos::MembershipChange;
+use skink_engine::command::Command;
 use skink_engine::engine::{CheckedIncoming, CheckpointInfo, PinnedCut};
 use skink_engine::error::Fault;
 use skink_engine::key::KeyBuf;
@@ -28,6 +29,7 @@ pub(crate) enum Job {
     /// A checkpoint received from another replica has been verified.
     IncomingChecked(Result<Box<CheckedIncoming>, Fault>),
     Sweep(Vec<KeyBuf>),
+    Reap(Vec<Command>, BatchReply),
     /// A read or a background task found corruption.
     Damaged(Fault),
     ChangeMembers(MembershipChange, ChangeReply),
@@ -47,6 +49,7 @@ impl Job {
             | Job::CheckpointDone(_)
             | Job::IncomingChecked(_)
             | Job::Sweep(_)
+            | Job::Reap(..)
             | Job::Damaged(_)
             | Job::BeginShutdown
             | Job::Stop => {}

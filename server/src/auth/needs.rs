@@ -213,7 +213,7 @@ impl<'a> Needs<'a> {
                 command::Keys::Scan(pattern) => {
                     Keys::Some(Range::prefix(&pattern.map(Pattern::literal_prefix).unwrap_or_default()), pattern)
                 }
-                command::Keys::Database | command::Keys::All => Keys::All,
+                command::Keys::Orphans(_) | command::Keys::Database | command::Keys::All => Keys::All,
             };
             self.keys.push((unnamed, description.usage.into()));
         }

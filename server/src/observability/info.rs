@@ -176,7 +176,13 @@ fn sections(server: &ServerContext) -> Vec<(&'static str, Fields)> {
                 ("segments_in_backup", engine.backup_backed_count().to_string()),
                 ("live_bytes", engine.live_bytes().to_string()),
                 ("unwritten_bytes", engine.unwritten_bytes().to_string()),
-                ("storage_debt", format!("dirty={},dead={},checkpoint={}", debt.dirty, debt.dead, debt.checkpoint)),
+                (
+                    "storage_debt",
+                    format!(
+                        "dirty={},dead={},checkpoint={},orphans={}",
+                        debt.dirty, debt.dead, debt.checkpoint, debt.orphans
+                    ),
+                ),
             ],
         ),
         ("Commandstats", Vec::new()),

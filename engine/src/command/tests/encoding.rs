@@ -10,8 +10,8 @@ use crate::command::bitmap::{BitOperator, BitRange, BitUnit, Field, FieldAction,
 use crate::command::keyspace::{ExpiryRule, Property, TimeForm};
 use crate::command::string::SubsequenceOutput;
 use crate::command::{
-    BitmapCommand, COMMANDS_VERSION, Command, Condition, DatabaseCommand, Expiry, KeyspaceCommand, Order, Pattern,
-    Precondition, Put, PutMode, Range, RangeQuery, StringCommand, Transaction, Unmet,
+    BitmapCommand, COMMANDS_VERSION, Command, Condition, DatabaseCommand, Expiry, KeyspaceCommand, Order, OrphanPart,
+    Pattern, Precondition, Put, PutMode, Range, RangeQuery, StringCommand, Transaction, TreeId, Unmet,
 };
 use crate::key::{KeyBuf, Space};
 use crate::position::Revision;
@@ -86,6 +86,9 @@ fn keyspace(database: Space) -> Vec<KeyspaceCommand> {
     all.extend(rules.map(|rule| KeyspaceCommand::SetExpiry { key: key(), expiry: Expiry::InMs(500), rule }));
     let properties = [Type, Encoding, References, IdleTime, Frequency, Size];
     all.extend(properties.map(|property| KeyspaceCommand::Inspect { key: key(), property }));
+    let tree = TreeId::new(Revision::from_raw(7), 1);
+    let (owner, previous, nodes) = (KeyBuf::new(database, key()), Some(tree.node(2)), vec![tree.node(3)]);
+    all.push(KeyspaceCommand::Reap { parts: vec![OrphanPart { tree, owner, previous, nodes, is_last: true }] });
     all
 }
 

@@ -43,21 +43,57 @@ impl TreeId {
         Key::new(Space::ANCHORS, &self.0)
     }
 
-    fn node_name(self, number: u64) -> [u8; 18] {
+    /// Returns the id of the node with this number.
+    pub fn node(self, number: u64) -> NodeId {
         let mut name = [0; 18];
         name[..12].copy_from_slice(&self.0);
         name[12..].copy_from_slice(&number.to_be_bytes()[2..]);
-        name
+        NodeId(name)
     }
 
-    fn node(self, number: u64) -> KeyBuf {
-        Key::new(Space::NODES, &self.node_name(number)).to_buf()
+    /// Decodes the value of an anchor.
+    pub(crate) fn owner(anchor: &[u8]) -> Option<Key<'_>> {
+        let (database, name) = anchor.split_first()?;
+        Some(Key::new(Space::database((*database).into())?, name))
     }
 
     /// Writes the anchor.
     pub(in crate::command) fn set_owner(self, cx: &mut Evaluation<'_>, owner: Key<'_>) -> Evaluated<()> {
         let value = [&[owner.space.get()], owner.name].concat();
         cx.put_record(self.anchor().to_buf(), ValueType::String, value.into(), 0)
+    }
+}
+
+/// Identifies a node: its tree, and its number (6 bytes).
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct NodeId([u8; 18]);
+
+impl NodeId {
+    /// Decodes the key of a node, or that of an anchor as number 0.
+    pub(crate) fn of(key: Key<'_>) -> Option<NodeId> {
+        match key.space {
+            Space::NODES => key.name.try_into().ok().map(NodeId),
+            Space::ANCHORS => key.name.try_into().ok().map(|id| TreeId(id).node(0)),
+            _ => None,
+        }
+    }
+
+    /// Returns the key of the node.
+    pub fn key(&self) -> Key<'_> {
+        Key::new(Space::NODES, &self.0)
+    }
+
+    pub(crate) fn tree(self) -> TreeId {
+        let [id @ .., _, _, _, _, _, _] = self.0;
+        TreeId(id)
+    }
+
+    pub(crate) fn number(self) -> u64 {
+        self.0[12..].iter().fold(0, |number, byte| number << 8 | u64::from(*byte))
+    }
+
+    pub(crate) fn next(self) -> NodeId {
+        self.tree().node(self.number() + 1)
     }
 }
 
@@ -80,6 +116,17 @@ impl<'a> Head<'a> {
     #[inline]
     pub fn of(stored: Stored<'a>) -> Option<Head<'a>> {
         if stored.value_type == ValueType::String { None } else { Head::decode(stored.value) }
+    }
+
+    /// Returns whether a value is the head of a collection with nodes.
+    #[inline]
+    pub(crate) fn has_nodes(value_type: ValueType, value: &[u8]) -> bool {
+        value_type != ValueType::String && value.first() == Some(&1)
+    }
+
+    /// Returns whether a version is the head of this tree.
+    pub(crate) fn names(stored: Stored<'_>, tree: TreeId) -> bool {
+        Head::has_nodes(stored.value_type, stored.value) && stored.value[1..].starts_with(&tree.0)
     }
 
     pub(super) fn decode(mut value: &'a [u8]) -> Option<Head<'a>> {
@@ -111,7 +158,7 @@ impl Nodes {
 
     /// Reads the node that a link names, which must have this many levels.
     pub(super) fn load(&self, cx: &mut Evaluation<'_>, link: Link, levels: u64) -> Evaluated<Node> {
-        let name = self.tree.expect("a tree with stored links has an id").node_name(link.number);
+        let name = self.tree.expect("a tree with stored links has an id").node(link.number).0;
         let (key, mut found) = (Key::new(Space::NODES, &name), None);
         cx.view.fetch(key, &mut |it| found = (it.revision == link.revision).then(|| Node::decode(it.value)))?;
         let node = found.ok_or_else(|| Fault::Missing(vec![key.to_buf()]))?;
@@ -128,7 +175,7 @@ impl Nodes {
     /// Deletes the removed nodes, and the anchor if `were_all`.
     pub(super) fn delete_removed(&mut self, cx: &mut Evaluation<'_>, were_all: bool) -> Evaluated<()> {
         let Some(tree) = self.tree else { return Ok(()) };
-        self.removed.drain(..).try_for_each(|number| cx.delete_record(tree.node(number)))?;
+        self.removed.drain(..).try_for_each(|number| cx.delete_record(tree.node(number).key().to_buf()))?;
         if !were_all {
             return Ok(());
         }
@@ -149,7 +196,7 @@ impl Nodes {
         self.last_number += u64::from(link.number == Link::UNSAVED);
         let number = if link.number == Link::UNSAVED { self.last_number } else { link.number };
         cx.spend(Limit::Work, node.work())?;
-        cx.put_record(tree.node(number), ValueType::String, padded(&[], node), 0)?;
+        cx.put_record(tree.node(number).key().to_buf(), ValueType::String, padded(&[], node), 0)?;
         Ok(Link { number, revision: cx.context.revision, ..link })
     }
 

@@ -2,7 +2,7 @@
 //! histories, interleaved with maintenance, checkpoints, crashes and pinned cuts.
 
 use crate::backup::verify::verify;
-use crate::command::{Command, Context, DatabaseCommand, Reply};
+use crate::command::{Command, Context, DatabaseCommand, Head, Reply};
 use crate::engine::{Engine, EngineOptions, PinnedCut};
 use crate::env::Environment;
 use crate::env::sim::{SimDisk, environment};
@@ -177,7 +177,8 @@ impl World {
             totals.live_bytes += record_len(key.name.len(), version.value.len());
             totals.expiring_records += u64::from(version.expires_at_ms != 0);
             totals.digest = totals.digest.wrapping_add(content_digest(key.as_key(), &content, hash.get()));
-            let count = &mut totals.spaces.0[key.space.index()];
+            totals.spaces.trees += u32::from(Head::has_nodes(version.value_type, &version.value));
+            let count = &mut totals.spaces.each[key.space.index()];
             count.keys += 1;
             count.expiring += u32::from(version.expires_at_ms != 0);
         }

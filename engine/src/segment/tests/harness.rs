@@ -212,8 +212,8 @@ impl Harness {
     pub(super) fn check_totals(&self) {
         let totals = self.written.state.iter().fold(Totals::default(), |mut sum, (key, (value, revision))| {
             let (key, content) = (key.as_key(), content(value, *revision));
-            sum.spaces.0[key.space.index()].keys += 1;
-            sum.spaces.0[key.space.index()].expiring += u32::from(content.expires_at_ms != 0);
+            sum.spaces.each[key.space.index()].keys += 1;
+            sum.spaces.each[key.space.index()].expiring += u32::from(content.expires_at_ms != 0);
             let digest = Head::new(key, &content, 0).content_digest(KeyHash::of(key, SEED).get());
             Totals {
                 live_records: sum.live_records + 1,

@@ -21,6 +21,7 @@ pub(super) fn names(command: &KeyspaceCommand) -> Vec<&Bytes> {
             vec![source, destination]
         }
         KeyspaceCommand::Move { key, .. } => vec![key, key],
+        KeyspaceCommand::Reap { .. } => vec![],
     }
 }
 
@@ -62,6 +63,7 @@ impl Execution<'_> {
                 }
             }
             KeyspaceCommand::Inspect { key, property } => return self.inspect(key, *property),
+            KeyspaceCommand::Reap { .. } => return Ok(Reply::Null),
         }))
     }
 

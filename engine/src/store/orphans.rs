@@ -1,0 +1,180 @@
+//! The search for orphans: the trees of deleted collections, whose nodes still take space.
+//!
+//! A pass goes through the anchors in the order of their tree ids, a step at a time, and lists the nodes of each orphan.
+//! It reads the live state with one segment locked at a time. It needs no cut, because an orphan stays one and gains no
+//! nodes (T4).
+
+use super::Store;
+use crate::command::{Command, Head, KeyspaceCommand, NodeId, Order, OrphanPart, Range, TreeId};
+use crate::error::Fault;
+use crate::key::{KeyBuf, Space};
+use crate::segment::{Kind, Segment};
+use bytes::Bytes;
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
+/// The records of one command, which holds the locks of all their segments.
+const RECORDS_PER_COMMAND: usize = 500;
+/// An orphan counts as this many records besides its nodes, and as one more for every so many bytes of its owner's name.
+const RECORDS_PER_TREE: usize = 2;
+const NAME_BYTES_PER_RECORD: usize = 32;
+/// The keys that are listed, and the new keys that are sorted, each time that a segment is locked.
+const LISTED_PER_LOCK: usize = 12;
+const SORTED_PER_LOCK: usize = 512;
+
+/// Where the search for orphans continues. The default is the start of a pass.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct OrphanCursor {
+    next: NodeId,
+    /// The last node of that tree that was put into a command.
+    previous: Option<NodeId>,
+}
+
+impl OrphanCursor {
+    /// Returns whether the last step ran out of its limit while it was listing nodes.
+    pub(crate) fn is_in_orphan(self) -> bool {
+        self.next.number() > 0
+    }
+}
+
+impl Store {
+    /// Returns the number of orphans, without a lock. It is exact while no command is in flight.
+    pub(crate) fn orphan_count(&self) -> u64 {
+        self.key_count_in(Space::ANCHORS).saturating_sub(self.segments.iter().map(Segment::trees).sum())
+    }
+
+    /// See [`Engine::find_orphans`](crate::engine::Engine::find_orphans).
+    pub(crate) fn find_orphans(
+        &self,
+        cursor: OrphanCursor,
+        limit: usize,
+    ) -> Result<(Vec<Command>, OrphanCursor), Fault> {
+        // During a hand-off, heads, anchors and nodes are from different times.
+        if self.is_adopting() {
+            return Ok(Default::default());
+        }
+        let (mut anchors, mut orphans) = (Listing::new(self, Space::ANCHORS), Vec::new());
+        let mut anchor = anchors.first_from(cursor.next.tree().node(0))?;
+        for _ in 0..=limit / RECORDS_PER_TREE {
+            let Some((id, _)) = anchor else { break };
+            match self.owner_of_orphan(id.tree()) {
+                // The scrubber reports it. It must not keep other trees from being reaped.
+                Err(Fault::Corrupt { .. }) => {}
+                owner => orphans.extend(owner?.map(|owner| (id.tree(), owner))),
+            }
+            anchor = anchors.first_from(id.next())?;
+        }
+        let (commands, unfinished) = self.list_nodes(orphans, cursor, limit)?;
+        let cursor = unfinished.or(anchor.map(|(next, _)| OrphanCursor { next, previous: None })).unwrap_or_default();
+        Ok(if self.is_adopting() { Default::default() } else { (commands, cursor) })
+    }
+
+    /// Returns the key that a tree's anchor names, if the tree is an orphan.
+    fn owner_of_orphan(&self, tree: TreeId) -> Result<Option<KeyBuf>, Fault> {
+        let anchor = self.read(tree.anchor(), 0, |it| Some((TreeId::owner(it?.value)?.to_buf(), it?.revision)))?;
+        let Some((owner, revision)) = anchor else { return Ok(None) };
+        let is_named = self.read(owner.as_key(), 0, |stored| stored.is_some_and(|it| Head::names(it, tree)))?;
+        // The collection may have been renamed between the two reads.
+        Ok((!is_named && self.revision_of(tree.anchor()) == Some(revision)).then_some(owner))
+    }
+
+    /// Returns the commands that reap these orphans, and where to continue if they have more than `limit` records.
+    fn list_nodes(
+        &self,
+        orphans: Vec<(TreeId, KeyBuf)>,
+        mut cursor: OrphanCursor,
+        limit: usize,
+    ) -> Result<(Vec<Command>, Option<OrphanCursor>), Fault> {
+        let (mut listing, mut orphans) = (Listing::new(self, Space::NODES), orphans.into_iter().peekable());
+        let (mut commands, mut parts, mut passed) = (Vec::new(), Vec::new(), 0);
+        let mut command_end = RECORDS_PER_COMMAND.min(limit);
+        while let Some((tree, owner)) = orphans.peek().cloned() {
+            if cursor.next < tree.node(1) {
+                cursor = OrphanCursor { next: tree.node(1), previous: None };
+            }
+            if passed >= limit {
+                return Ok((commands, Some(cursor)));
+            }
+            let mut nodes = Vec::new();
+            let is_last = loop {
+                match listing.first_from(cursor.next)?.filter(|(node, _)| node.tree() == tree) {
+                    None => break true,
+                    Some(_) if passed >= command_end => break false,
+                    Some((node, kind)) => {
+                        nodes.extend((kind == Kind::Put).then_some(node));
+                        (cursor.next, passed) = (node.next(), passed + 1);
+                    }
+                }
+            };
+            passed += RECORDS_PER_TREE + owner.name.len() / NAME_BYTES_PER_RECORD;
+            let previous = cursor.previous;
+            cursor.previous = nodes.last().copied().or(previous);
+            parts.extend((is_last || !nodes.is_empty()).then_some(OrphanPart {
+                tree,
+                owner,
+                previous,
+                nodes,
+                is_last,
+            }));
+            orphans.next_if(|_| is_last);
+            if passed >= command_end || orphans.peek().is_none() {
+                let parts = std::mem::take(&mut parts);
+                commands.extend((!parts.is_empty()).then(|| KeyspaceCommand::Reap { parts }.into()));
+                command_end = (passed + RECORDS_PER_COMMAND).min(limit);
+            }
+        }
+        Ok((commands, None))
+    }
+}
+
+/// The nodes or the anchors of all segments, in ascending order. An anchor appears as node 0 of its tree.
+///
+/// Unlike a range read, it yields tombstones, so that its caller can bound the work, and it skips ahead without
+/// searching every segment again.
+struct Listing<'s> {
+    store: &'s Store,
+    space: Space,
+    /// The next few keys of each segment. The last of them has the segment's number if there may be more.
+    fetched: BTreeMap<NodeId, (Kind, Option<usize>)>,
+    /// The segments whose next keys must be fetched.
+    drained: Vec<usize>,
+}
+
+impl<'s> Listing<'s> {
+    fn new(store: &'s Store, space: Space) -> Listing<'s> {
+        let drained = (0..store.segments.len()).filter(|index| store.segments[*index].count(space).keys > 0).collect();
+        Listing { store, space, fetched: BTreeMap::new(), drained }
+    }
+
+    /// Returns the first key at or after `from`, which must not decrease between calls.
+    fn first_from(&mut self, from: NodeId) -> Result<Option<(NodeId, Kind)>, Fault> {
+        while let Some(passed) = self.fetched.first_entry().filter(|first| *first.key() < from) {
+            self.drained.extend(passed.remove().1);
+        }
+        while let Some(segment) = self.drained.pop() {
+            self.fetch(segment, from)?;
+        }
+        Ok(self.fetched.first_key_value().map(|(id, (kind, _))| (*id, *kind)))
+    }
+
+    fn fetch(&mut self, segment: usize, from: NodeId) -> Result<(), Fault> {
+        let guard = loop {
+            let mut guard = self.store.lock_segment(segment)?;
+            if guard.installed_mut().sort_some(SORTED_PER_LOCK)? {
+                break guard;
+            }
+        };
+        let (installed, tree) = (guard.installed(), from.tree());
+        let start = if from.number() == 0 { tree.anchor() } else { from.key() };
+        let range = Range { start: Bound::Included(Bytes::copy_from_slice(start.name)), end: Bound::Unbounded };
+        for (count, offset) in
+            (1..).zip(installed.range_offsets(self.space, &range, Order::Ascending, LISTED_PER_LOCK)?)
+        {
+            let record = installed.record(offset)?;
+            let id =
+                NodeId::of(record.key).ok_or_else(|| installed.damaged(offset, "invalid key of a node or anchor"))?;
+            self.fetched.insert(id, (record.head.kind, (count == LISTED_PER_LOCK).then_some(segment)));
+        }
+        Ok(())
+    }
+}

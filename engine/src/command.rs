@@ -19,6 +19,7 @@
 pub mod bitmap;
 pub mod database;
 pub mod hash;
+pub mod hyperloglog;
 pub mod keyspace;
 pub mod list;
 pub mod set;
@@ -54,6 +55,7 @@ pub use description::{Access, Description, Estimate, Footprint, Keys, Size, Usag
 pub use evaluation::{Context, Effect, Effects, Outcome, evaluate};
 pub use float::Float;
 pub use hash::HashCommand;
+pub use hyperloglog::HyperLogLogCommand;
 pub use keyspace::KeyspaceCommand;
 pub use list::ListCommand;
 pub use local_read::ReadTime;
@@ -68,6 +70,7 @@ pub use set::SetCommand;
 pub use shared::{bytes as shared_bytes, share};
 pub use string::{Put, PutMode, StringCommand};
 pub use transaction::{Precondition, Transaction};
+pub(crate) use tree::{CheckError, check_collection};
 pub use tree::{Head, NodeId, OrphanPart, TreeId, max_record_value_len};
 pub use view::{Stored, View, Walk};
 
@@ -111,6 +114,8 @@ pub enum Action {
     String(StringCommand),
     /// A command on the bits of strings.
     Bitmap(BitmapCommand),
+    /// A command on strings that are HyperLogLogs.
+    HyperLogLog(HyperLogLogCommand),
     /// A command on a hash.
     Hash(HashCommand),
     /// A command on lists.
@@ -130,6 +135,7 @@ impl Action {
             Action::Keyspace(command) => command.describe(),
             Action::String(command) => command.describe(),
             Action::Bitmap(command) => command.describe(),
+            Action::HyperLogLog(command) => command.describe(),
             Action::Hash(command) => command.describe(),
             Action::List(command) => command.describe(),
             Action::Set(command) => command.describe(),
@@ -144,6 +150,7 @@ impl Action {
             Action::Keyspace(command) => command.evaluate(cx),
             Action::String(command) => command.evaluate(cx),
             Action::Bitmap(command) => command.evaluate(cx),
+            Action::HyperLogLog(command) => command.evaluate(cx),
             Action::Hash(command) => command.evaluate(cx),
             Action::List(command) => command.evaluate(cx),
             Action::Set(command) => command.evaluate(cx),
@@ -183,6 +190,7 @@ impl Command {
         self.parts().iter().any(|part| match &part.action {
             Action::Transaction(_) | Action::Database(_) | Action::String(_) | Action::Bitmap(_) => false,
             Action::Keyspace(command) => matches!(command.describe().keys, Keys::Transfer { .. }),
+            Action::HyperLogLog(_) => false,
             _ => true,
         })
     }

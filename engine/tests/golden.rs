@@ -8,17 +8,18 @@
 
 use bytes::Bytes;
 use skink_engine::backup::verify::verify;
+use skink_engine::command::hash::HashOperation;
 use skink_engine::command::keyspace::ExpiryRule;
 use skink_engine::command::{
-    Command, Condition, Context, DatabaseCommand, Expiry, KeyspaceCommand, Put, PutMode, Range, RangeQuery, Reply,
-    StringCommand, Unmet,
+    Command, Condition, Context, DatabaseCommand, Expiry, HashCommand, KeyspaceCommand, Put, PutMode, Range,
+    RangeQuery, Reply, StringCommand, Unmet,
 };
 use skink_engine::directory::Directory;
 use skink_engine::directory::manifest::{Manifest, ProxyPosition};
-use skink_engine::engine::{Engine, EngineOptions, Version};
+use skink_engine::engine::{Engine, EngineOptions};
 use skink_engine::env::sim::{SimClock, SimDisk};
 use skink_engine::env::{Disk, Environment, Open};
-use skink_engine::key::{Key, Space, ValueType};
+use skink_engine::key::Space;
 use skink_engine::position::{Instance, LogPosition};
 use skink_engine::wal::{BodyReader, FrameKind, LogFiles, LogOptions, LogWriter, scan};
 use std::collections::BTreeMap;
@@ -200,14 +201,27 @@ const PROXIES: [ProxyPosition; 2] = [
 ];
 const ORDERING: &[u8] = b"what the order keeps";
 
+/// The database and size of a hash that fits in its head, and of one with nodes.
+const HASHES: [(i64, i64); 2] = [(1, 2), (15, 50)];
+
+fn on_hash(engine: &Engine, index: u16, database: i64, operation: HashOperation) -> Reply {
+    let command = Command::new(Space::database(database).unwrap(), HashCommand { key: "a".into(), operation });
+    // This value length gives nodes their real size.
+    let context =
+        Context { revision: Instance::new(67).unwrap().revision(index), now_ms: TIME_MS, max_value_len: 1 << 20 };
+    engine.execute(&command, context).unwrap()
+}
+
 /// Creates the data directory that the fixtures capture and returns its entries.
 fn make_directory(environment: &Environment) -> Vec<(Bytes, Bytes, u64, u64)> {
     let (engine, opened) = Engine::open(environment.clone(), root(), OPTIONS).unwrap();
     let next = execute(&engine, &before_images(), 1);
-    for (database, value_type, expires_at_ms) in [(1, ValueType::Hash, 0), (15, ValueType::Stream, 2 * TIME_MS)] {
-        let (key, revision) =
-            (Key::new(Space::database(database).unwrap(), b"a"), Instance::new(1).unwrap().revision(4));
-        engine.adopt(&Version { key, value_type, value: b"typed", revision, expires_at_ms }).unwrap();
+    for (index, (database, fields)) in (4..).zip(HASHES) {
+        let entries = (0..fields).map(|field| (format!("field:{field}").into(), vec![b'v'; 100].into())).collect();
+        assert_eq!(
+            on_hash(&engine, index, database, HashOperation::Set { entries, counts: true }),
+            Reply::Integer(fields)
+        );
     }
     engine.refresh_images(0).unwrap();
     let next = execute(&engine, &after_images(), next);
@@ -275,7 +289,16 @@ fn check_directory(name: &str, keys: u64) {
     assert_eq!(opened.manifest.proxies, PROXIES);
     assert_eq!(opened.manifest.ordering, ORDERING);
     assert!(opened.manifest.is_clean_stop && opened.log.frames.is_empty() && opened.log.torn == 0);
-    assert_eq!(opened.manifest.live_records(), keys);
+    assert_eq!((engine.key_count(), engine.orphan_count()), (keys, 0));
+    if name == DIRECTORY {
+        assert_eq!(engine.key_count_in(Space::ANCHORS), 1);
+        for (database, _) in HASHES {
+            assert_eq!(
+                on_hash(&engine, 0, database, HashOperation::Get("field:1".into())),
+                Reply::Bytes(vec![b'v'; 100].into())
+            );
+        }
+    }
     assert_eq!((engine.key_count_in(Space::DEFAULT), engine.expiring_count_in(Space::DEFAULT)), (65, 3));
     let found = entries(&engine);
     assert_eq!(found, expected);

@@ -1,4 +1,6 @@
-//! Verifies every checksum in a data directory or a backup, without relying on any index.
+//! Verifies every checksum and collection in a data directory or a backup, without relying on any index.
+
+mod collections;
 
 use crate::backup::archive::{Span, Timeline};
 use crate::backup::lazy_restore::lazy_restore_of;
@@ -11,6 +13,7 @@ use crate::error::Fault;
 use crate::position::Instance;
 use crate::segment::{Place, check_image_file, check_segment_file};
 use crate::wal::{self, LogFiles, LogOptions};
+use collections::Collections;
 use std::path::Path;
 
 /// The result of a verification.
@@ -176,13 +179,14 @@ fn verify_checkpoint(
     report.checkpoints.push(manifest.instance);
     let place: Place = place(environment, &Directory::at(folder), &manifest.shape);
     let (before, total) = (report.segment_bytes, manifest.segment_bytes());
+    let (mut collections, mut is_whole) = (Collections::new(&place, &manifest), true);
     for (id, cut) in manifest.files() {
         let name = Place::segment_name(id, cut.generation);
         let lazy_restore = lazy_restore.filter(|_| environment.disk.metadata(&folder.join(&name)).is_err());
         report.backup_backed_files += usize::from(lazy_restore.is_some());
         let folder = lazy_restore.unwrap_or(folder);
         let path = folder.join(name);
-        note(readable(check_segment_file(&place, id, &cut, &path, &mut |_| Ok(())), &path), report)?;
+        is_whole &= note(readable(collections.add_file(id, cut, &path), &path), report)?.is_some();
         report.segment_files += 1;
         report.segment_bytes += cut.length;
         progress(report.segment_bytes - before, total);
@@ -190,6 +194,9 @@ fn verify_checkpoint(
             let image = folder.join(Place::image_name(id, cut.generation));
             note(check_image_file(&place, id, cut.generation, &image), report)?;
         }
+    }
+    if is_whole {
+        note(collections.check_trees(), report)?;
     }
     Ok(Some(manifest))
 }

@@ -196,6 +196,12 @@ pub enum CommandError {
     /// The sum of two floats is not finite.
     #[error("increment would produce NaN or Infinity")]
     FloatOverflow,
+    /// The string lacks the header of a HyperLogLog.
+    #[error("Key is not a valid HyperLogLog string value.")]
+    NotAHyperLogLog,
+    /// The runs of a sparse HyperLogLog do not add up to its registers.
+    #[error("Corrupted HLL object detected")]
+    CorruptHyperLogLog,
     /// A key is too long.
     #[error("the key has {len} bytes; at most {max} are allowed")]
     KeyTooLong {
@@ -246,7 +252,8 @@ impl CommandError {
     /// Returns the error code: the first word of an error reply, which clients use to classify it.
     pub fn code(&self) -> &'static str {
         match self {
-            CommandError::WrongType => "WRONGTYPE",
+            CommandError::WrongType | CommandError::NotAHyperLogLog => "WRONGTYPE",
+            CommandError::CorruptHyperLogLog => "INVALIDOBJ",
             CommandError::KeyExists => "KEYEXISTS",
             CommandError::KeyMissing => "NOTFOUND",
             CommandError::ConditionFailed { .. } => "CONDITIONFAILED",

@@ -15,12 +15,14 @@
 //! - **T4.** At most one head names a tree, and a tree that has lost its head never regains one. The anchor exists as
 //!   long as the tree has nodes.
 
+mod check;
 mod node;
 mod orphan;
 mod records;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use check::{CheckError, check_collection};
 pub use orphan::OrphanPart;
 pub(super) use orphan::reap;
 pub use records::{Head, NodeId, TreeId, max_record_value_len};

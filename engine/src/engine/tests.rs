@@ -2,6 +2,7 @@
 
 mod backups;
 mod checkpoints;
+mod collection_defects;
 mod compaction;
 mod full_disk;
 mod handoff;
@@ -10,6 +11,7 @@ mod images;
 mod install;
 mod model;
 mod obsolete_files;
+mod reaping;
 mod restore;
 mod scrub;
 mod syncs;

@@ -6,11 +6,11 @@
 use super::image::Image;
 use super::install::{Place, SEGMENT_MAGIC, SegmentFileHeader, open_image};
 use super::totals::Contribution;
-use super::{Record, SegmentCut, Totals};
+use super::{Kind, Record, SegmentCut, Totals};
 use crate::env::{DiskFile, Open};
 use crate::error::Fault;
 use crate::files::page::{self, PAGE_LEN};
-use crate::key::{Generation, KeyBuf, KeyHash, RECORD_HEAD_LEN, SegmentId};
+use crate::key::{Generation, KeyBuf, KeyHash, RECORD_HEAD_LEN, SegmentId, Space, ValueType};
 use hashbrown::HashMap;
 use std::hash::RandomState;
 use std::path::Path;
@@ -97,15 +97,31 @@ pub(crate) fn check_and_index(
     file: (&Path, Arc<dyn DiskFile>),
 ) -> Result<Vec<u8>, Fault> {
     let newest = newest_versions(place, id, cut, file, &mut |_| Ok(()))?;
-    let mut keys: Vec<(KeyBuf, u64)> = newest.into_iter().map(|(key, (offset, _))| (key, offset)).collect();
+    let mut keys: Vec<(KeyBuf, u64)> = newest.into_iter().map(|(key, (offset, ..))| (key, offset)).collect();
     keys.sort_unstable();
     let entries: Vec<(u32, u64)> =
         keys.into_iter().map(|(key, offset)| (KeyHash::of(key.as_key(), place.seed).digest(), offset)).collect();
     Ok(Image::build(&entries).encode(id, cut.generation, place.seed, cut.length, cut.totals))
 }
 
-/// Maps each key to the offset of its newest version and that version's contribution to the totals.
-type Newest = HashMap<KeyBuf, (u64, Contribution), RandomState>;
+/// Verifies a segment file, and returns the offsets and keys of its live heads, nodes and anchors, in file order.
+pub(crate) fn check_and_list_collections(
+    place: &Place,
+    id: SegmentId,
+    cut: &SegmentCut,
+    path: &Path,
+) -> Result<Vec<(u64, KeyBuf)>, Fault> {
+    let file = place.environment.disk.open(path, Open::Read).map_err(Fault::io("opening", path))?;
+    let newest = newest_versions(place, id, cut, (path, file), &mut |_| Ok(()))?.into_iter();
+    let mut listed: Vec<_> =
+        newest.filter_map(|(key, (offset, _, is_part))| is_part.then_some((offset, key))).collect();
+    listed.sort_unstable();
+    Ok(listed)
+}
+
+/// Maps each key to its newest version: the offset, the contribution to the totals, and whether it is part of a
+/// collection.
+type Newest = HashMap<KeyBuf, (u64, Contribution, bool), RandomState>;
 
 fn newest_versions(
     place: &Place,
@@ -145,7 +161,9 @@ fn newest_versions(
         }
         let adds = Contribution::of(&record.head, hash);
         totals.replace(record.key.space, known.1, adds);
-        *known = (offset, adds);
+        let is_part =
+            record.head.value_type != ValueType::String || matches!(record.key.space, Space::NODES | Space::ANCHORS);
+        *known = (offset, adds, is_part && record.head.kind == Kind::Put);
         offset = record.end();
     }
     if offset != cut.length || totals != cut.totals {

@@ -164,8 +164,7 @@ impl<'s> Listing<'s> {
                 break guard;
             }
         };
-        let (installed, tree) = (guard.installed(), from.tree());
-        let start = if from.number() == 0 { tree.anchor() } else { from.key() };
+        let (installed, start) = (guard.installed(), from.key_or_anchor());
         let range = Range { start: Bound::Included(Bytes::copy_from_slice(start.name)), end: Bound::Unbounded };
         for (count, offset) in
             (1..).zip(installed.range_offsets(self.space, &range, Order::Ascending, LISTED_PER_LOCK)?)

@@ -9,6 +9,7 @@ mod bitmap;
 mod collection;
 mod database;
 mod hash;
+mod hyperloglog;
 mod keyspace;
 mod list;
 mod matching;
@@ -75,6 +76,7 @@ impl Model {
             Action::Keyspace(command) => execution.keyspace(command),
             Action::String(command) => execution.string(command),
             Action::Bitmap(command) => execution.bitmap(command),
+            Action::HyperLogLog(command) => execution.hyperloglog(command),
             Action::Hash(command) => execution.hash(command),
             Action::List(command) => execution.lists(command),
             Action::Set(command) => execution.sets(command),
@@ -157,6 +159,7 @@ fn names(command: &Command) -> Vec<&Bytes> {
         Action::Keyspace(command) => keyspace::names(command),
         Action::String(command) => string::names(command),
         Action::Bitmap(command) => bitmap::names(command),
+        Action::HyperLogLog(command) => hyperloglog::names(command),
         Action::Hash(command) => vec![&command.key],
         Action::List(command) => list::names(command),
         Action::Set(command) => set::names(command),

@@ -7,6 +7,7 @@ mod bitmap;
 mod collection;
 mod database;
 mod hash;
+mod hyperloglog;
 mod keyspace;
 mod list;
 mod set;
@@ -86,6 +87,7 @@ pub fn single_command() -> BoxedStrategy<Command> {
         2 => in_database(keyspace::read()),
         2 => in_database(bitmap::write()),
         2 => in_database(bitmap::read()),
+        2 => in_database(hyperloglog::command()),
         1 => in_database(database::write()),
         4 => in_database(database::read()),
         8 => Union::new(collection_commands()),

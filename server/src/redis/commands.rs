@@ -5,6 +5,7 @@ mod bitmap;
 mod collection;
 mod database;
 mod hash;
+mod hyperloglog;
 mod keyspace;
 mod list;
 mod records;
@@ -27,6 +28,7 @@ use skink_engine::command::Action;
 pub(super) static FAMILIES: &[&[CommandSpec]] = &[
     string::COMMANDS,
     bitmap::COMMANDS,
+    hyperloglog::COMMANDS,
     hash::COMMANDS,
     list::COMMANDS,
     set::COMMANDS,

@@ -105,3 +105,41 @@ fn disk_use_falls_after_mass_deletion() {
     server.stop();
     server.assert_verifies();
 }
+
+#[test]
+#[ignore = "slow: takes several seconds"]
+fn disk_use_falls_after_large_collection_is_deleted() {
+    let _watchdog = Watchdog::minutes(5, "disk_use_falls_after_large_collection_is_deleted");
+    let mut server = start("256");
+    let (mut wire, element) = (server.wire(), [b'x'; 4000]);
+    for removal in ["DEL list", "PEXPIRE list 1"] {
+        (0..200).for_each(|_| drop(wire.call(&[&[&b"RPUSH"[..], b"list"][..], &[&element[..]; 128]].concat())));
+        assert!(wire.say("CHECKPOINT").starts_with(['*', '+', ':']));
+        assert!(disk_use(&server.data().join("segments")) > 100 * MIB);
+        assert_eq!(wire.say(removal), ":1\\r\\n");
+        server.wait_for_info("live_bytes", |bytes| bytes == 0);
+        while disk_use(server.data()) > 40 * MIB + disk_use(&server.data().join("log")) {
+            std::thread::sleep(Duration::from_millis(50));
+        }
+    }
+    server.stop();
+    server.assert_verifies();
+}
+
+#[test]
+fn replaced_collections_are_freed_without_disturbing_watch() {
+    let _watchdog = Watchdog::minutes(5, "replaced_collections_are_freed_without_disturbing_watch");
+    let mut server = start("256");
+    let mut wire = server.wire();
+    wire.say(&(0..500).fold("SADD source".to_string(), |words, member| format!("{words} {member:0100}")));
+    let one_set = server.info("live_bytes");
+    for (last, rest) in [("SET copy 1", 56), ("DEL copy", 0)] {
+        (0..10).for_each(|_| assert_eq!(wire.say("SUNIONSTORE copy source"), ":500\\r\\n"));
+        wire.say(last);
+        wire.say("WATCH copy");
+        server.wait_for_info("live_bytes", |bytes| bytes == one_set + rest);
+        assert_eq!(["MULTI", "SCARD source", "EXEC"].map(|words| wire.say(words))[2], "*1\\r\\n:500\\r\\n");
+    }
+    server.stop();
+    server.assert_verifies();
+}

@@ -3,8 +3,9 @@
 use super::{read, transaction};
 use crate::command::keyspace::Property;
 use crate::command::{
-    Access, Action, Command, Effect, Footprint, KeyspaceCommand, MAX_REPLY_LEN, MAX_WRITTEN_LEN, Order, Outcome, Put,
-    PutMode, Range, Reply, Size, Stored, StringCommand, View, Walk, evaluate, max_record_value_len,
+    Access, Action, Command, Effect, Footprint, HyperLogLogCommand, KeyspaceCommand, MAX_REPLY_LEN, MAX_WRITTEN_LEN,
+    Order, Outcome, Put, PutMode, Range, Reply, Size, Stored, StringCommand, View, Walk, evaluate,
+    max_record_value_len,
 };
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf, Space, ValueType};
@@ -112,8 +113,10 @@ fn check_secrecy(Step { command, context }: &Step, state: &MapState, reply: &Rep
         // As in Redis, the encoding tells whether a value is an integer.
         let is_encoding =
             matches!(part.action, Action::Keyspace(KeyspaceCommand::Inspect { property: Property::Encoding, .. }));
+        // `PFADD` tells whether an element is new, like `SADD`.
+        let is_exempt = is_encoding || matches!(part.action, Action::HyperLogLog(HyperLogLogCommand::Add { .. }));
         let footprint = description.named_keys(part.database, |key, usage| {
-            revealed.extend((usage.reveals() || is_encoding).then_some(key));
+            revealed.extend((usage.reveals() || is_exempt).then_some(key));
         });
         if footprint == Footprint::Everything && description.usage.reveals() {
             revealed.extend(state.entries().keys().map(KeyBuf::as_key).filter(|key| key.space == part.database));

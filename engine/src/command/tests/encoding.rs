@@ -10,8 +10,9 @@ use crate::command::bitmap::{BitOperator, BitRange, BitUnit, Field, FieldAction,
 use crate::command::keyspace::{ExpiryRule, Property, TimeForm};
 use crate::command::string::SubsequenceOutput;
 use crate::command::{
-    BitmapCommand, COMMANDS_VERSION, Command, Condition, DatabaseCommand, Expiry, KeyspaceCommand, Order, OrphanPart,
-    Pattern, Precondition, Put, PutMode, Range, RangeQuery, StringCommand, Transaction, TreeId, Unmet,
+    BitmapCommand, COMMANDS_VERSION, Command, Condition, DatabaseCommand, Expiry, HyperLogLogCommand, KeyspaceCommand,
+    Order, OrphanPart, Pattern, Precondition, Put, PutMode, Range, RangeQuery, StringCommand, Transaction, TreeId,
+    Unmet,
 };
 use crate::key::{KeyBuf, Space};
 use crate::position::Revision;
@@ -45,6 +46,9 @@ pub(super) fn samples() -> Vec<Command> {
     all.extend(keyspace(other).into_iter().map(Command::from));
     all.extend(string().into_iter().map(Command::from));
     all.extend(bitmap().into_iter().map(Command::from));
+    all.push(HyperLogLogCommand::Add { key: key(), elements: keys() }.into());
+    all.push(HyperLogLogCommand::Count { keys: keys() }.into());
+    all.push(HyperLogLogCommand::Merge { keys: keys() }.into());
     all.extend(collections::hash().into_iter().map(Command::from));
     all.extend(collections::list().into_iter().map(Command::from));
     all.extend(collections::set().into_iter().map(Command::from));

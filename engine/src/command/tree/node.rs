@@ -125,7 +125,7 @@ impl Node {
         u64::from(self.height) + 1
     }
 
-    fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.ends.len()
     }
 
@@ -144,13 +144,13 @@ impl Node {
     }
 
     #[inline]
-    fn entry(&self, index: usize) -> (&[u8], &[u8]) {
+    pub(super) fn entry(&self, index: usize) -> (&[u8], &[u8]) {
         let mut rest = &self.data[self.start(index)..];
         varint::take_bytes(&mut rest).zip(varint::take_bytes(&mut rest)).expect("decoding has checked the entries")
     }
 
     #[inline]
-    fn link(&self, index: usize) -> Link {
+    pub(super) fn link(&self, index: usize) -> Link {
         let bytes = &self.data[self.ends[index] as usize - LINK_LEN..][..LINK_LEN];
         let at = |at: usize| u64::from_be_bytes(std::array::from_fn(|byte| bytes[at + byte]));
         Link { number: at(0) >> 16, count: at(6) >> 16, revision: Revision::from_raw(at(12)) }

@@ -83,6 +83,11 @@ impl NodeId {
         Key::new(Space::NODES, &self.0)
     }
 
+    /// The inverse of [`NodeId::of`].
+    pub(crate) fn key_or_anchor(&self) -> Key<'_> {
+        if self.number() == 0 { Key::new(Space::ANCHORS, &self.0[..12]) } else { self.key() }
+    }
+
     pub(crate) fn tree(self) -> TreeId {
         let [id @ .., _, _, _, _, _, _] = self.0;
         TreeId(id)
@@ -102,7 +107,7 @@ impl NodeId {
 pub struct Head<'a> {
     /// The tree, if the collection has nodes.
     pub tree: Option<TreeId>,
-    last_number: u64,
+    pub(super) last_number: u64,
     /// The size that users see: the number of elements, members, fields or stream entries.
     pub elements: u64,
     /// The bytes of all keys and values in the tree.

@@ -65,6 +65,14 @@ const VALUES: &[(&str, &str)] = &[
     ("BITCOUNT bits 4 -1 BIT", ":11"),
     ("BITFIELD bits INCRBY u8 0 2 OVERFLOW FAIL INCRBY u8 #1 100", "[:1 nil]"),
     ("BITFIELD_RO bits GET i8 8", "[:-65]"),
+    ("PFADD visitors a b c", ":1"),
+    ("PFADD visitors b", ":0"),
+    ("PFADD buyers c d", ":1"),
+    ("PFMERGE buyers visitors", "+OK"),
+    ("PFCOUNT buyers", ":4"),
+    ("PFCOUNT bits", "-WRONGTYPE Key is not a valid HyperLogLog string value."),
+    ("APPEND buyers hello", ":35"),
+    ("PFCOUNT buyers", "-INVALIDOBJ Corrupted HLL object detected"),
 ];
 
 const KEYS: &[(&str, &str)] = &[

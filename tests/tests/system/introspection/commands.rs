@@ -10,6 +10,7 @@ const END: &str = "<!-- generated from the command table: end -->\n";
 const GROUPS: &[(&str, &[&str])] = &[
     ("Values", &["string"]),
     ("Bits", &["bitmap"]),
+    ("HyperLogLog", &["hyperloglog"]),
     ("Hashes", &["hash"]),
     ("Lists", &["list"]),
     ("Sets", &["set"]),

@@ -11,6 +11,7 @@
 //! | `{ a b }` | repeated |
 
 mod hash;
+mod hyperloglog;
 mod list;
 mod set;
 
@@ -20,7 +21,7 @@ use rand::{RngExt, SeedableRng};
 use skink_tests::{RedisServer, Server, Watchdog, Wire, seed};
 use std::collections::BTreeSet;
 
-const FAMILIES: &[&Family] = &[&hash::FAMILY, &list::FAMILY, &set::FAMILY];
+const FAMILIES: &[&Family] = &[&hash::FAMILY, &hyperloglog::FAMILY, &list::FAMILY, &set::FAMILY];
 
 const KEYS: [&str; 3] = ["k0", "k1", "k2"];
 /// Keys that start each round with another type, or without a value.

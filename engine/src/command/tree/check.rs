@@ -1,0 +1,77 @@
+//! Checks the structure of one collection, with one path of its tree in memory.
+
+use super::node::Node;
+use super::records::{Head, NodeId, TreeId};
+use crate::command::{Stored, Versioned};
+use crate::error::Fault;
+use crate::key::{Key, ValueType};
+
+/// Why a check has failed.
+pub(crate) enum CheckError {
+    /// What is wrong with the collection.
+    Defect(String),
+    /// A record could not be read.
+    Fault(Fault),
+}
+
+/// Reads a node, or the anchor as number 0. Yields each record only once.
+type Take<'t> = dyn FnMut(NodeId) -> Result<Option<Versioned>, Fault> + 't;
+
+struct Check<'t, 'f> {
+    take: &'t mut Take<'f>,
+    tree: Option<TreeId>,
+    last_number: u64,
+    has_keys: bool,
+    data_len: u64,
+}
+
+/// Checks the collection under `owner`, and takes all its records.
+pub(crate) fn check_collection(owner: Key<'_>, stored: Stored<'_>, take: &mut Take<'_>) -> Result<(), CheckError> {
+    let defect = |what: &str| Err(CheckError::Defect(what.into()));
+    let decoded = Head::of(stored).and_then(|head| Some((head, Node::decode(head.root)?)));
+    let Some((head, root)) = decoded.filter(|(head, root)| root.is_leaf() == head.tree.is_none()) else {
+        return defect("its head cannot be decoded");
+    };
+    if let Some(tree) = head.tree
+        && take(tree.node(0)).map_err(CheckError::Fault)?.is_none_or(|it| TreeId::owner(&it.value) != Some(owner))
+    {
+        return defect("its anchor is missing or names another key");
+    }
+    let has_keys = stored.value_type != ValueType::List;
+    let mut check = Check { take, tree: head.tree, last_number: head.last_number, has_keys, data_len: 0 };
+    check.subtree(&root, &[], None)?;
+    let has_other_entries = matches!(stored.value_type, ValueType::SortedSet | ValueType::Stream);
+    let is_counted = head.elements == root.count() || has_other_entries && head.elements < root.count();
+    if is_counted && check.data_len == head.data_len { Ok(()) } else { defect("the sizes in its head are wrong") }
+}
+
+impl Check<'_, '_> {
+    /// Checks a node whose keys must be at least `start`, and below `end`.
+    fn subtree(&mut self, node: &Node, start: &[u8], end: Option<&[u8]>) -> Result<(), CheckError> {
+        for index in 0..node.len() {
+            let (key, value) = node.entry(index);
+            let next = (index + 1 < node.len()).then(|| node.entry(index + 1).0).or(end);
+            let is_keyed = self.has_keys && (index > 0 || node.is_leaf());
+            let is_ordered = if is_keyed { start <= key && next.is_none_or(|next| key < next) } else { key.is_empty() };
+            if !is_ordered {
+                return Err(CheckError::Defect("its entries are out of order".into()));
+            }
+            let Some(tree) = self.tree.filter(|_| !node.is_leaf()) else {
+                self.data_len += (key.len() + value.len()) as u64;
+                continue;
+            };
+            let link = node.link(index);
+            let defect = |what| CheckError::Defect(format!("its node {} {what}", link.number));
+            let record = (self.take)(tree.node(link.number)).map_err(CheckError::Fault)?;
+            let record = record.ok_or_else(|| defect("is missing, or linked twice"))?;
+            match Node::decode(&record.value).ok_or_else(|| defect("cannot be decoded"))? {
+                _ if link.number > self.last_number => return Err(defect("has a number that is still to be assigned")),
+                _ if record.revision != link.revision => return Err(defect("has the wrong revision")),
+                child if child.levels() + 1 != node.levels() => return Err(defect("has the wrong height")),
+                child if child.count() != link.count => return Err(defect("has the wrong count")),
+                child => self.subtree(&child, start.max(key), next)?,
+            }
+        }
+        Ok(())
+    }
+}

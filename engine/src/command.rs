@@ -23,6 +23,7 @@ pub mod hyperloglog;
 pub mod keyspace;
 pub mod list;
 pub mod set;
+pub mod sorted_set;
 pub mod string;
 mod transaction;
 
@@ -30,6 +31,7 @@ mod transaction;
 mod budget;
 pub mod collection;
 mod description;
+mod double;
 mod evaluation;
 mod float;
 mod local_read;
@@ -52,6 +54,7 @@ pub use bitmap::BitmapCommand;
 pub use budget::{Limit, MAX_EFFECTS, MAX_REPLY_LEN, MAX_WORK, MAX_WRITTEN_LEN};
 pub use database::DatabaseCommand;
 pub use description::{Access, Description, Estimate, Footprint, Keys, Size, Usage};
+pub use double::Double;
 pub use evaluation::{Context, Effect, Effects, Outcome, evaluate};
 pub use float::Float;
 pub use hash::HashCommand;
@@ -68,6 +71,7 @@ pub use reply::{CommandError, Corruption, Entry, Reply, Versioned};
 pub use sequence::{Form, Item, Sequence};
 pub use set::SetCommand;
 pub use shared::{bytes as shared_bytes, share};
+pub use sorted_set::SortedSetCommand;
 pub use string::{Put, PutMode, StringCommand};
 pub use transaction::{Precondition, Transaction};
 pub(crate) use tree::{CheckError, check_collection};
@@ -122,6 +126,8 @@ pub enum Action {
     List(ListCommand),
     /// A command on sets.
     Set(SetCommand),
+    /// A command on sorted sets.
+    SortedSet(SortedSetCommand),
 }
 
 /// A transaction is described and evaluated through its parts, so here it stands for a nested one.
@@ -139,6 +145,7 @@ impl Action {
             Action::Hash(command) => command.describe(),
             Action::List(command) => command.describe(),
             Action::Set(command) => command.describe(),
+            Action::SortedSet(command) => command.describe(),
         }
     }
 
@@ -154,6 +161,7 @@ impl Action {
             Action::Hash(command) => command.evaluate(cx),
             Action::List(command) => command.evaluate(cx),
             Action::Set(command) => command.evaluate(cx),
+            Action::SortedSet(command) => command.evaluate(cx),
         }
     }
 }

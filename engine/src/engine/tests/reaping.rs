@@ -5,7 +5,10 @@ use super::options;
 use crate::backup::verify::verify;
 use crate::command::keyspace::ExpiryRule;
 use crate::command::list::{ListOperation, Side};
-use crate::command::{Command, Context, Expiry, Head, KeyspaceCommand, ListCommand, OrphanPart, Reply};
+use crate::command::sorted_set::{Rule, SortedSetOperation};
+use crate::command::{
+    Command, Context, Double, Expiry, Head, KeyspaceCommand, ListCommand, OrphanPart, Reply, SortedSetCommand,
+};
 use crate::engine::{Engine, OrphanCursor};
 use crate::env::sim::environment;
 use crate::error::Fault;
@@ -196,4 +199,39 @@ fn disk_use_of_a_queue_levels_off() {
             assert!(live <= 130 * backlog as u64 && files < 400_000, "round {round}: {live} bytes of {files}");
         }
     }
+}
+
+/// Replaces random members of a sorted set, 16 times as many as it holds. `score` gets a serial and a random number.
+fn churn_sorted_set(score: fn(u64, u64) -> u64) {
+    const SIZE: u64 = 5000;
+    const BATCH: u64 = 100;
+    let random = |number: u64| xxhash_rust::xxh3::xxh3_64(&number.to_le_bytes());
+    let on_set = |operation| SortedSetCommand::One { key: "set".into(), operation };
+    let (mut bench, mut members, mut sizes) = (Bench::new(REAL_NODES), Vec::new(), Vec::new());
+    for first in (0..17 * SIZE).step_by(BATCH as usize) {
+        let entry = |it| (Double(score(it, random(it)) as f64), Bytes::from(format!("member:{it:09}")));
+        let entries: Vec<_> = (first..first + BATCH).map(entry).collect();
+        members.extend(entries.iter().map(|(_, member)| member.clone()));
+        bench.run(on_set(SortedSetOperation::Add { entries, rule: Rule::ALWAYS, counts_changes: false }));
+        let excess =
+            (SIZE..members.len() as u64).map(|it| members.swap_remove((random(!(first + it)) % SIZE) as usize));
+        bench.run(on_set(SortedSetOperation::Remove(excess.collect())));
+        let files = bench.file_bytes();
+        sizes.extend((first + BATCH).is_multiple_of(SIZE).then(|| (bench.engine.live_bytes() / SIZE, files / SIZE)));
+    }
+    println!("live and file bytes per member, fresh and after each turnover: {sizes:?}");
+    let (fresh, halfway, last) = (sizes[0].0, sizes[8].0, sizes[16].0);
+    assert!(last <= halfway + halfway / 20 && last < 2 * fresh && sizes.iter().all(|(_, files)| *files < 3 * fresh));
+    assert!(bench.damage().is_empty());
+}
+
+#[test]
+fn disk_use_of_a_sorted_set_with_random_scores_levels_off() {
+    churn_sorted_set(|_, random| random);
+}
+
+/// Nodes never merge, and here no insertion refills an old leaf.
+#[test]
+fn disk_use_of_a_sorted_set_with_rising_scores_levels_off() {
+    churn_sorted_set(|serial, _| serial);
 }

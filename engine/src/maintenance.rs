@@ -138,13 +138,17 @@ impl Maintenance {
         if deadest.is_none() {
             self.debt.forgive_dead();
         }
+        let is_reaping_on_full_disk = is_full && self.store.orphan_count() > 0;
         for step in 0..self.store.segments().len() {
             let index = (start + step) % self.store.segments().len();
             let segment = &self.store.segments()[index];
             let Some(guard) = segment.lock_installed().filter(|_| !damaged.contains(&index)) else { continue };
             let installed = guard.installed();
             let (dead, live) = (installed.dead_bytes(), installed.cut().totals.live_bytes);
-            let tolerated = if is_full || installed.is_nearly_full() {
+            let tolerated = if is_reaping_on_full_disk {
+                // A tombstone takes a tenth of what it frees, and tombstones may use only half of the reserve.
+                (live / 7).min(2 * self.space.disk_space_reserve() / self.store.segments().len() as u64)
+            } else if is_full || installed.is_nearly_full() {
                 live / 7
             } else if self.store.has_long_lived_pin() {
                 // The pin keeps the old file, so compaction frees only what was written since.

@@ -294,7 +294,7 @@ fn check_directory(name: &str, keys: u64) {
         assert_eq!(engine.key_count_in(Space::ANCHORS), 1);
         for (database, _) in HASHES {
             assert_eq!(
-                on_hash(&engine, 0, database, HashOperation::Get("field:1".into())),
+                on_hash(&engine, 0, database, HashOperation::Get { field: "field:1".into() }),
                 Reply::Bytes(vec![b'v'; 100].into())
             );
         }

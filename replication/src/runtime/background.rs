@@ -430,7 +430,7 @@ impl Worker {
         // Sweep even while compaction has work left, which can last for hours.
         allow_full(self.sweep())?;
         // On a full disk, tombstones must not take the space that compaction needs.
-        if !(self.has_more_work && engine.is_disk_full()) {
+        if !(engine.orphan_count() > 0 && engine.is_disk_full() && (self.has_more_work || wants_space())) {
             allow_full(self.reaper.step(&self.shared))?;
         }
         if self.has_more_work { Ok(()) } else { self.scrub() }

@@ -31,7 +31,12 @@ fn only_commands_that_need_another_type_fail() {
             Action::String(
                 StringCommand::PutMany { .. } | StringCommand::ReadMany { .. } | StringCommand::Subsequence { .. },
             ) => false,
-            Action::String(_) | Action::Bitmap(_) | Action::HyperLogLog(_) | Action::SortedSet(_) | Action::List(_) | Action::Set(_) => true,
+            Action::String(_)
+            | Action::Bitmap(_)
+            | Action::HyperLogLog(_)
+            | Action::SortedSet(_)
+            | Action::List(_)
+            | Action::Set(_) => true,
             Action::Keyspace(KeyspaceCommand::DeleteIf { condition, .. }) => compares_value(condition),
             Action::Keyspace(_) | Action::Database(_) | Action::Transaction(_) | Action::Hash(_) => false,
         };

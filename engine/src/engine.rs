@@ -530,6 +530,11 @@ impl Engine {
         self.maintenance.expired_keys(cursor, now_ms, limit)
     }
 
+    /// Returns the total length of the current segment files, in bytes.
+    pub fn file_bytes(&self) -> u64 {
+        self.store.file_bytes()
+    }
+
     /// Returns the number of deleted collections whose nodes have not all been freed. Takes no lock.
     pub fn orphan_count(&self) -> u64 {
         self.store.orphan_count()

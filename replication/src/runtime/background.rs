@@ -420,8 +420,12 @@ impl Worker {
             self.has_more_work = true;
             return Ok(());
         }
+        let file_bytes = engine.file_bytes();
         // Run one step only, so that queued jobs keep priority.
         self.has_more_work = self.tend()?;
+        if engine.file_bytes() < file_bytes && engine.is_disk_full() {
+            self.space.note_compaction(Instant::now());
+        }
         let wants_space = || engine.backup_backed_count() == 0 && engine.wants_space();
         if !self.common.wants_checkpoint.load(Ordering::Relaxed) && self.space.check(Instant::now(), wants_space) {
             self.common.wants_checkpoint.store(true, Ordering::Relaxed);

@@ -1,8 +1,9 @@
 //! Full disks: rejected operations have no effect and leave no files, and background work terminates.
 
 use super::{context, get, put};
-use crate::command::{Command, DatabaseCommand, KeyspaceCommand, Put, PutMode, Transaction};
-use crate::engine::{Engine, EngineOptions};
+use crate::command::list::{ListOperation, Side};
+use crate::command::{Command, DatabaseCommand, KeyspaceCommand, ListCommand, Put, PutMode, Transaction};
+use crate::engine::{Engine, EngineOptions, OrphanCursor};
 use crate::env::sim::{Faults, SimDisk, environment};
 use crate::env::{Disk, Open};
 use crate::position::{Instance, LogPosition};
@@ -221,4 +222,22 @@ fn oversized_backup_is_rejected_up_front() {
     );
     disk.set_faults(Faults::default());
     engine.backup(Path::new("/backup")).unwrap();
+}
+
+/// Waiting for the usual share of dead bytes would let the tombstones use up the space that compaction needs.
+#[test]
+fn reaped_nodes_are_compacted_early() {
+    let (engine, disk) = open(2);
+    let elements = vec![vec![1; 100_000].into(); 1000];
+    let operation = ListOperation::Push { side: Side::Right, elements, only_if_exists: false };
+    engine.execute(&ListCommand::One { key: "list".into(), operation }.into(), context(1)).unwrap();
+    fill(&disk, engine.segment_cuts().iter().map(|cut| cut.length).max().unwrap() - (3 << 19));
+    engine.execute(&KeyspaceCommand::Delete { keys: vec!["list".into()] }.into(), context(2)).unwrap();
+    let (before, mut cursor) = (engine.file_bytes(), OrphanCursor::default());
+    while engine.live_bytes() > before - (9 << 20) {
+        engine.execute(&engine.find_orphans(&mut cursor, 1).unwrap()[0], context(3)).unwrap();
+    }
+    assert!(engine.is_disk_full());
+    while engine.maintain(&|_| ()).unwrap() {}
+    assert!(engine.file_bytes() < before);
 }

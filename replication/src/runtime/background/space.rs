@@ -17,6 +17,11 @@ impl SpaceWatch {
         SpaceWatch { due: now, step: STEP }
     }
 
+    /// Ends the backoff, because a compaction has replaced a file that the next checkpoint will free.
+    pub(super) fn note_compaction(&mut self, now: Instant) {
+        (self.step, self.due) = (STEP, self.due.min(now + STEP));
+    }
+
     /// Returns whether to request a checkpoint. Calls `wants_space` only if a check is due, and backs off while the
     /// answer stays yes: if one checkpoint did not help, the next is unlikely to.
     pub(super) fn check(&mut self, now: Instant, wants_space: impl FnOnce() -> bool) -> bool {
@@ -44,6 +49,15 @@ mod tests {
     #[test]
     fn requests_back_off_to_one_minute() {
         assert_eq!(requests(200, |_| true), [0, 1, 2, 4, 8, 16, 32, 64, 124, 184]);
+    }
+
+    #[test]
+    fn compaction_resets_backoff() {
+        let start = Instant::now();
+        let (mut watch, at) = (SpaceWatch::new(start), |seconds| start + Duration::from_secs(seconds));
+        (0..70).for_each(|seconds| _ = watch.check(at(seconds), || true));
+        watch.note_compaction(at(70));
+        assert!(watch.check(at(71), || true));
     }
 
     #[test]

@@ -18,11 +18,14 @@
 // The families.
 pub mod bitmap;
 pub mod database;
+pub mod geo;
 pub mod hash;
 pub mod hyperloglog;
 pub mod keyspace;
 pub mod list;
+mod publish;
 pub mod set;
+pub mod sort;
 pub mod sorted_set;
 pub mod string;
 mod transaction;
@@ -57,6 +60,7 @@ pub use description::{Access, Description, Estimate, Footprint, Keys, Size, Usag
 pub use double::Double;
 pub use evaluation::{Context, Effect, Effects, Outcome, evaluate};
 pub use float::Float;
+pub use geo::GeoCommand;
 pub use hash::HashCommand;
 pub use hyperloglog::HyperLogLogCommand;
 pub use keyspace::KeyspaceCommand;
@@ -66,11 +70,13 @@ pub(crate) use local_read::read_local;
 pub use options::{Condition, Expiry, Unmet};
 pub use pattern::{Matcher, Pattern};
 pub use pending::PendingWrite;
+pub use publish::Publish;
 pub use range::{Order, Range, RangeQuery};
 pub use reply::{CommandError, Corruption, Entry, Reply, Versioned};
 pub use sequence::{Form, Item, Sequence};
 pub use set::SetCommand;
 pub use shared::{bytes as shared_bytes, share};
+pub use sort::SortCommand;
 pub use sorted_set::SortedSetCommand;
 pub use string::{Put, PutMode, StringCommand};
 pub use transaction::{Precondition, Transaction};
@@ -128,6 +134,12 @@ pub enum Action {
     Set(SetCommand),
     /// A command on sorted sets.
     SortedSet(SortedSetCommand),
+    /// A command on a geospatial index.
+    Geo(GeoCommand),
+    /// Sorts a collection.
+    Sort(Box<SortCommand>),
+    /// A message for subscribers.
+    Publish(Publish),
 }
 
 /// A transaction is described and evaluated through its parts, so here it stands for a nested one.
@@ -146,6 +158,9 @@ impl Action {
             Action::List(command) => command.describe(),
             Action::Set(command) => command.describe(),
             Action::SortedSet(command) => command.describe(),
+            Action::Geo(command) => command.describe(),
+            Action::Sort(command) => command.describe(),
+            Action::Publish(command) => command.describe(),
         }
     }
 
@@ -162,6 +177,9 @@ impl Action {
             Action::List(command) => command.evaluate(cx),
             Action::Set(command) => command.evaluate(cx),
             Action::SortedSet(command) => command.evaluate(cx),
+            Action::Geo(command) => command.evaluate(cx),
+            Action::Sort(command) => command.evaluate(cx),
+            Action::Publish(command) => command.evaluate(cx),
         }
     }
 }

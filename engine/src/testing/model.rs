@@ -8,12 +8,14 @@
 mod bitmap;
 mod collection;
 mod database;
+mod geo;
 mod hash;
 mod hyperloglog;
 mod keyspace;
 mod list;
 mod matching;
 mod set;
+mod sort;
 mod sorted_set;
 mod string;
 mod transaction;
@@ -73,6 +75,7 @@ impl Model {
             _ if longest > MAX_KEY_LEN => Err(CommandError::KeyTooLong { len: longest, max: MAX_KEY_LEN }),
             _ if names.len() > MAX_KEYS_PER_COMMAND => Err(CommandError::TooManyKeys { max: MAX_KEYS_PER_COMMAND }),
             Action::Transaction(transaction) => self.transaction(transaction, context),
+            Action::Publish(command) => execution.check_len(command.message.len()).map(|()| Reply::Integer(0)),
             Action::Database(command) => execution.database(command),
             Action::Keyspace(command) => execution.keyspace(command),
             Action::String(command) => execution.string(command),
@@ -82,6 +85,8 @@ impl Model {
             Action::List(command) => execution.lists(command),
             Action::Set(command) => execution.sets(command),
             Action::SortedSet(command) => execution.sorted_sets(command),
+            Action::Geo(command) => execution.geo(command),
+            Action::Sort(command) => execution.sort(command),
         };
         result.unwrap_or_else(Reply::Failed)
     }
@@ -157,7 +162,7 @@ pub fn agree(model: &Reply, reply: &Reply) -> bool {
 fn names(command: &Command) -> Vec<&Bytes> {
     match &command.action {
         Action::Transaction(transaction) => transaction::names(transaction),
-        Action::Database(_) => vec![],
+        Action::Database(_) | Action::Publish(_) => vec![],
         Action::Keyspace(command) => keyspace::names(command),
         Action::String(command) => string::names(command),
         Action::Bitmap(command) => bitmap::names(command),
@@ -166,6 +171,8 @@ fn names(command: &Command) -> Vec<&Bytes> {
         Action::List(command) => list::names(command),
         Action::Set(command) => set::names(command),
         Action::SortedSet(command) => sorted_set::names(command),
+        Action::Geo(command) => geo::names(command),
+        Action::Sort(command) => command.destination.iter().chain([&command.key]).collect(),
     }
 }
 

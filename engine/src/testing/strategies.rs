@@ -6,11 +6,13 @@
 mod bitmap;
 mod collection;
 mod database;
+mod geo;
 mod hash;
 mod hyperloglog;
 mod keyspace;
 mod list;
 mod set;
+mod sort;
 mod sorted_set;
 mod string;
 mod transaction;
@@ -18,7 +20,7 @@ mod transaction;
 pub use database::{order, pattern, range};
 
 use super::state::{Record, Records};
-use crate::command::{Action, Command, Condition, Context, Expiry, MAX_KEY_LEN, Unmet};
+use crate::command::{Action, Command, Condition, Context, Expiry, MAX_KEY_LEN, Publish, Unmet};
 use crate::key::{KeyBuf, Space, ValueType};
 use crate::position::Revision;
 use bytes::Bytes;
@@ -82,6 +84,7 @@ pub fn command() -> BoxedStrategy<Command> {
 pub fn single_command() -> BoxedStrategy<Command> {
     // Favor writes: the resulting state is compared even without reads.
     prop_oneof![
+        1 => in_database(publish()),
         9 => in_database(string::write()),
         3 => in_database(string::read()),
         6 => in_database(keyspace::write()),
@@ -103,6 +106,8 @@ pub fn collection_commands() -> Vec<BoxedStrategy<Command>> {
         in_database(list::command()),
         in_database(set::command()),
         in_database(sorted_set::command()),
+        in_database(geo::command()),
+        in_database(sort::command()),
     ]
 }
 
@@ -122,6 +127,10 @@ pub fn database() -> impl Strategy<Value = Space> {
 
 fn key_in_database() -> impl Strategy<Value = KeyBuf> {
     (database(), key()).prop_map(|(database, name)| KeyBuf::new(database, name))
+}
+
+fn publish() -> impl Strategy<Value = Publish> {
+    (key(), value(), any::<bool>()).prop_map(|(channel, message, is_sharded)| Publish { channel, message, is_sharded })
 }
 
 fn unmet() -> impl Strategy<Value = Unmet> {

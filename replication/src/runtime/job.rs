@@ -3,7 +3,8 @@
 use crate::batch::{LocalBatch, Refusal};
 use crate::core::context::output::{BatchReply, CheckpointReply};
 use crate::node::{ChangeReply, ReadBatch, ReadyReads};
-use crate::paxos::MembershipChange;
+use crate::paxos::{MembershipChange, ReplicaId};
+use bytes::Bytes;
 use skink_engine::command::Command;
 use skink_engine::engine::{CheckedIncoming, CheckpointInfo, PinnedCut};
 use skink_engine::error::Fault;
@@ -33,6 +34,8 @@ pub(crate) enum Job {
     /// A read or a background task found corruption.
     Damaged(Fault),
     ChangeMembers(MembershipChange, ChangeReply),
+    /// A note to send to a peer.
+    Note(ReplicaId, Bytes),
     BeginShutdown,
     Stop,
 }
@@ -51,6 +54,7 @@ impl Job {
             | Job::Sweep(_)
             | Job::Reap(..)
             | Job::Damaged(_)
+            | Job::Note(..)
             | Job::BeginShutdown
             | Job::Stop => {}
         }

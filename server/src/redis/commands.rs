@@ -4,12 +4,14 @@
 mod bitmap;
 mod collection;
 mod database;
+mod geo;
 mod hash;
 mod hyperloglog;
 mod keyspace;
 mod list;
 mod records;
 mod set;
+mod sort;
 mod sorted_set;
 mod string;
 pub(super) mod transaction;
@@ -21,6 +23,7 @@ mod backup;
 pub(super) mod clients;
 mod connection;
 mod membership;
+pub(super) mod pubsub;
 
 use super::table::{CommandSpec, Flags, Parsed};
 use super::{Request, Shape};
@@ -34,10 +37,13 @@ pub(super) static FAMILIES: &[&[CommandSpec]] = &[
     list::COMMANDS,
     set::COMMANDS,
     sorted_set::COMMANDS,
+    geo::COMMANDS,
     keyspace::COMMANDS,
+    sort::COMMANDS,
     database::COMMANDS,
     records::COMMANDS,
     transaction::COMMANDS,
+    pubsub::COMMANDS,
     connection::COMMANDS,
     administration::COMMANDS,
     backup::COMMANDS,

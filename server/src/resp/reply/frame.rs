@@ -32,6 +32,8 @@ pub enum Frame {
     Set(Vec<Frame>),
     /// The elements of a collection.
     Sequence(Box<Sequence>),
+    /// Consecutive push frames that together answer one request.
+    Pushes(Vec<[Frame; 3]>),
 }
 
 impl Frame {
@@ -69,6 +71,12 @@ impl Frame {
                 writer.array(elements.len());
                 elements.iter().for_each(|element| element.write(writer));
             }
+            Frame::Pushes(pushes) => {
+                for elements in pushes {
+                    writer.push(elements.len());
+                    elements.iter().for_each(|element| element.write(writer));
+                }
+            }
             Frame::Map(pairs) => {
                 writer.map(pairs.len());
                 for (key, value) in pairs {
@@ -102,6 +110,7 @@ fn write_sequence(sequence: &Sequence, writer: &mut ReplyWriter<'_>) {
             Item::Bytes(bytes) => writer.bulk(bytes),
             Item::Integer(number) => writer.integer(number),
             Item::Double(number) => writer.double(number),
+            Item::Decimal(text) => writer.decimal(text),
             Item::Array(len) => writer.array(len),
         }
     }

@@ -36,6 +36,9 @@ const SHARED: &[(Needs, &str)] = &[
     (NoKey, "COMMAND GETKEYS GET k, COMMAND GETKEYSANDFLAGS GET k"),
     (NoKey, "SLOWLOG LEN, SLOWLOG RESET, SLOWLOG HELP, LATENCY LATEST, LATENCY RESET, LATENCY HELP"),
     (NoKey, "ACL WHOAMI, ACL USERS, ACL LIST, ACL GETUSER x, ACL CAT, ACL LOG, ACL LOAD, ACL GENPASS, ACL HELP"),
+    (NoKey, "PUBLISH c x, SPUBLISH c x, SUBSCRIBE c, PSUBSCRIBE c, SSUBSCRIBE c, UNSUBSCRIBE, PUNSUBSCRIBE"),
+    (NoKey, "SUNSUBSCRIBE, PUBSUB CHANNELS, PUBSUB NUMSUB c, PUBSUB NUMPAT, PUBSUB HELP"),
+    (NoKey, "PUBSUB SHARDCHANNELS, PUBSUB SHARDNUMSUB c"),
     (NoKey, "ACL DRYRUN admin PING, ACL SETUSER x, ACL DELUSER x, ACL SAVE"),
     (Either, "EXISTS rw:2 KEY, TOUCH KEY, TYPE KEY, STRLEN KEY, WATCH rw:2 KEY"),
     (NoKey, "OBJECT HELP, MEMORY HELP"),
@@ -70,6 +73,21 @@ const SHARED: &[(Needs, &str)] = &[
     (Read, "SUNION rw:2 KEY, SINTER KEY, SDIFF KEY, SUNIONSTORE rw:2 KEY"),
     (Write, "SADD KEY m, SREM KEY m, SMOVE rw:2 KEY m, SINTERSTORE KEY rw:2, SDIFFSTORE KEY rw:2"),
     (Both, "SPOP KEY, SMOVE KEY rw:2 m"),
+    (Either, "ZCARD KEY"),
+    (Read, "ZSCORE KEY m, ZMSCORE KEY m, ZRANK KEY m, ZREVRANK KEY m, ZCOUNT KEY 0 1, ZLEXCOUNT KEY - +, ZSCAN KEY 0"),
+    (Read, "ZRANGE KEY 0 1, ZREVRANGE KEY 0 1, ZRANGEBYSCORE KEY 0 1, ZREVRANGEBYSCORE KEY 1 0, ZRANDMEMBER KEY"),
+    (Read, "ZRANGEBYLEX KEY - +, ZREVRANGEBYLEX KEY + -, ZRANGESTORE rw:2 KEY 0 1, ZUNIONSTORE rw:2 1 KEY"),
+    (Read, "ZUNION 2 rw:2 KEY, ZUNION 1 KEY x, ZINTER 1 KEY, ZDIFF 1 KEY, ZINTERCARD 1 KEY"),
+    (Write, "ZADD KEY 1 m, ZREM KEY m, ZREMRANGEBYRANK KEY 0 1, ZREMRANGEBYSCORE KEY 0 1, ZREMRANGEBYLEX KEY - +"),
+    (Write, "ZRANGESTORE KEY rw:2 0 1, ZINTERSTORE KEY 1 rw:2, ZDIFFSTORE KEY 1 rw:2"),
+    (Both, "ZINCRBY KEY 1 m, ZPOPMIN KEY, ZPOPMAX KEY, ZMPOP 2 rw:2 KEY MIN"),
+    (Both, "BZPOPMIN rw:2 KEY 0.01, BZPOPMAX KEY 0.01, BZMPOP 0.01 1 KEY MIN"),
+    (Read, "GEOPOS KEY m, GEOHASH KEY m, GEODIST KEY m m, GEOSEARCH KEY FROMMEMBER m BYRADIUS 1 m"),
+    (Read, "GEORADIUS KEY 0 0 1 m, GEORADIUS_RO KEY 0 0 1 m, GEORADIUSBYMEMBER_RO KEY m 1 m"),
+    (Write, "GEOADD KEY 0 0 m, GEOSEARCHSTORE KEY rw:2 FROMMEMBER m BYRADIUS 1 m"),
+    (Write, "GEORADIUSBYMEMBER rw:2 m 1 m STOREDIST KEY, SORT rw:2 STORE KEY"),
+    (Read, "SORT KEY, SORT KEY STORE rw:2, SORT_RO KEY BY nosort GET #"),
+    (ReadAll, "SORT rw:2 BY rw:*, SORT_RO rw:2 GET secret:*, SORT rw:2 GET secret:* STORE rw:2"),
     (ReadRange, "KEYS KEY*, SCAN 0 MATCH KEY* COUNT 1000"),
     (ReadAll, "KEYS *, KEYS *:1, KEYS r*, SCAN 0 COUNT 1000, SCAN 0 MATCH rw:* MATCH *, DBSIZE, SLOWLOG GET"),
     (ReadAll, "RANDOMKEY"),
@@ -87,7 +105,7 @@ const OWN: &[(Needs, &str)] = &[
     (Read, "READ KEY, READ rw:2 KEY"),
     (Write, "CREATE KEY 1, UPDATE KEY 1, DELETE KEY, DELEX KEY"),
     (Both, "SET KEY 1 IFEQ 2, DELEX KEY IFEQ 2, UPDATE KEY 1 IFVALUE 2, DELETE KEY IFREVISION 2"),
-    (Both, "SET KEY 1 IFNE 2, DELEX KEY IFNE 2, DELIFEQ KEY 2"),
+    (Both, "SET KEY 1 IFNE 2, DELEX KEY IFNE 2, DELIFEQ KEY 2, ZADD KEY INCR 1 m"),
     (ReadAll, "EXPORT BEGIN, EXPORT NEXT 0, EXPORT NEXT 1, CHECKPOINT HOLD 1"),
     (ReadAll, "BACKUP BEGIN, BACKUP HASH 0 0 1, BACKUP READ 0 0 1, BACKUP ARCHIVE, BACKUP OPEN 0, BACKUP END"),
 ];
@@ -135,9 +153,9 @@ const KEYS: [&str; 4] = ["rw:1", "r:1", "w:1", "secret:1"];
 const USERS: &str = "\
 user admin on >admin ~* +@all
 user powerless on >powerless ~*
-user limited on >limited ~rw:* %R~r:* %W~w:* +@all
-user reader on >reader %R~* ~rw:2 +@all
-user writer on >writer %W~* ~rw:2 +@all
+user limited on >limited ~rw:* %R~r:* %W~w:* &c +@all
+user reader on >reader %R~* ~rw:2 &c +@all
+user writer on >writer %W~* ~rw:2 &c +@all
 ";
 
 impl Needs {

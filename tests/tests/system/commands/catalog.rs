@@ -1,6 +1,7 @@
 //! Runs every command at least once.
 
 mod collections;
+mod sorted_set;
 
 use super::{check, say};
 use redis::Value;
@@ -300,6 +301,14 @@ const SERVER: &[(&str, &str)] = &[
     ("REPLICA HELP", "[..."),
     ("REPLICA ADD 4 127.0.0.1:1", "-ERR..."),
     ("REPLICA REMOVE 4", "-ERR..."),
+    ("PUBLISH c x", ":0"),
+    ("SPUBLISH c x", ":0"),
+    ("PUBSUB CHANNELS", "[]"),
+    ("PUBSUB SHARDCHANNELS *", "[]"),
+    ("PUBSUB NUMSUB c", "[\"c\" :0]"),
+    ("PUBSUB SHARDNUMSUB", "[]"),
+    ("PUBSUB NUMPAT", ":0"),
+    ("PUBSUB HELP", "[..."),
     ("LATENCY LATEST", "[]"),
     ("LATENCY RESET", ":0"),
     ("LATENCY HELP", "[..."),
@@ -315,6 +324,9 @@ const DIALOGUES: &[&[(&str, &str)]] = &[
     collections::HASHES,
     collections::LISTS,
     collections::SETS,
+    sorted_set::SORTED_SETS,
+    sorted_set::GEO,
+    sorted_set::SORT,
     VALUES,
     KEYS,
     SERVER,
@@ -359,6 +371,8 @@ fn catalog_covers_every_command() {
         names.remove(&words[0]);
         names.remove(&words.join(" "));
     }
+    // These are answered with push frames, and have tests of their own.
+    names.retain(|name| !name.ends_with("subscribe"));
     assert!(names.is_empty(), "not tried: {names:?}");
 }
 

@@ -14,8 +14,11 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Hashes", &["hash"]),
     ("Lists", &["list"]),
     ("Sets", &["set"]),
+    ("Sorted sets", &["sorted-set"]),
+    ("Geospatial indexes", &["geo"]),
     ("Keys", &["generic"]),
     ("Transaction control", &["transactions"]),
+    ("Publish and subscribe", &["pubsub"]),
     ("Connections", &["connection"]),
     ("Administration", &["server", "cluster"]),
 ];

@@ -20,7 +20,6 @@ fn work_allows_a_million_small_members() {
         let mut budget = Budget::new(DEFAULT_MAX_VALUE_LEN);
         let outcome = evaluate_part(&command.into(), &session.state, session.context, &mut budget).unwrap();
         assert!(!outcome.reply.is_failure());
-        eprintln!("WORK {}", budget.spent(Limit::Work) as f64 / LEN as f64);
         budget.spent(Limit::Work)
     };
     let scores = || Selection::Scores([Edge::After(Double(0.0)), Edge::Before(Double(1e9))]);

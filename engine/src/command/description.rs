@@ -1,7 +1,7 @@
 //! What is known about a command before it is evaluated. Locks, key digests, permissions and admission all follow from
 //! its [`Description`], which has no defaults and does not allocate.
 
-use super::tree::WORK_PER_ENTRY;
+use super::tree::{OrphanPart, WORK_PER_ENTRY};
 use super::{Command, MAX_REPLY_LEN, MAX_WORK, MAX_WRITTEN_LEN, Pattern, RangeQuery};
 use crate::key::{Key, Space};
 use bytes::Bytes;
@@ -43,6 +43,8 @@ pub enum Keys<'a> {
         /// The destination's database, or `None` for the command's.
         database: Option<Space>,
     },
+    /// The owners, anchors and nodes of these orphans, in any space.
+    Orphans(&'a [OrphanPart]),
     /// A source, and any keys that its contents lead to. The description's usage applies to all of them.
     Indirect {
         /// The key that is read first.
@@ -224,6 +226,7 @@ impl<'a> Description<'a> {
         match self.keys {
             Keys::Listed(names) => names.iter().for_each(own),
             Keys::Entries(entries) => entries.iter().for_each(|(name, _)| own(name)),
+            Keys::Orphans(parts) => visit_orphans(parts, &mut |key| visit(key, self.usage)),
             Keys::Transfer { sources, destination, database: other } => {
                 sources.iter().for_each(own);
                 visit(Key::new(other.unwrap_or(database), destination), Usage::Write);
@@ -246,6 +249,12 @@ impl<'a> Description<'a> {
             _ => self.usage,
         }
     }
+}
+
+/// Kept out of line, because [`Description::named_keys`] is inlined into the path of every command.
+#[cold]
+fn visit_orphans<'a>(parts: &'a [OrphanPart], visit: &mut dyn FnMut(Key<'a>)) {
+    parts.iter().flat_map(OrphanPart::keys).for_each(visit);
 }
 
 impl Command {

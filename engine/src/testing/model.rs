@@ -10,6 +10,7 @@ mod collection;
 mod database;
 mod geo;
 mod hash;
+mod hyperloglog;
 mod keyspace;
 mod list;
 mod matching;
@@ -81,6 +82,7 @@ impl Model {
             Action::Keyspace(command) => execution.keyspace(command),
             Action::String(command) => execution.string(command),
             Action::Bitmap(command) => execution.bitmap(command),
+            Action::HyperLogLog(command) => execution.hyperloglog(command),
             Action::Hash(command) => execution.hash(command),
             Action::List(command) => execution.lists(command),
             Action::Set(command) => execution.sets(command),
@@ -172,6 +174,7 @@ fn names(command: &Command) -> Vec<&Bytes> {
         Action::Keyspace(command) => keyspace::names(command),
         Action::String(command) => string::names(command),
         Action::Bitmap(command) => bitmap::names(command),
+        Action::HyperLogLog(command) => hyperloglog::names(command),
         Action::Hash(command) => vec![&command.key],
         Action::List(command) => list::names(command),
         Action::Set(command) => set::names(command),

@@ -22,6 +22,7 @@ pub(super) fn names(command: &KeyspaceCommand) -> Vec<&Bytes> {
         }
         KeyspaceCommand::Read { keys, .. } => keys.iter().collect(),
         KeyspaceCommand::Move { key, .. } => vec![key, key],
+        KeyspaceCommand::Reap { .. } => vec![],
     }
 }
 
@@ -71,6 +72,7 @@ impl Execution<'_> {
                 }
             }
             KeyspaceCommand::Inspect { key, property } => return self.inspect(key, *property),
+            KeyspaceCommand::Reap { .. } => return Ok(Reply::Null),
         }))
     }
 

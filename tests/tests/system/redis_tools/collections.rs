@@ -12,6 +12,7 @@
 
 mod geo;
 mod hash;
+mod hyperloglog;
 mod list;
 mod set;
 mod sort;
@@ -26,6 +27,7 @@ use std::collections::BTreeSet;
 
 const FAMILIES: &[&Family] = &[
     &hash::FAMILY,
+    &hyperloglog::FAMILY,
     &list::FAMILY,
     &set::FAMILY,
     &sorted_set::FAMILY,

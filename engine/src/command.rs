@@ -21,6 +21,7 @@ pub mod database;
 pub mod hash;
 pub mod keyspace;
 pub mod list;
+mod publish;
 pub mod set;
 pub mod stream;
 pub mod string;
@@ -62,6 +63,7 @@ pub(crate) use local_read::read_local;
 pub use options::{Condition, Expiry, Unmet};
 pub use pattern::{Matcher, Pattern};
 pub use pending::PendingWrite;
+pub use publish::Publish;
 pub use range::{Order, Range, RangeQuery};
 pub use reply::{CommandError, Corruption, Entry, Reply, Versioned};
 pub use sequence::{Form, Item, Sequence};
@@ -121,6 +123,8 @@ pub enum Action {
     Set(SetCommand),
     /// A command on streams.
     Stream(StreamCommand),
+    /// A message for subscribers.
+    Publish(Publish),
 }
 
 /// A transaction is described and evaluated through its parts, so here it stands for a nested one.
@@ -138,6 +142,7 @@ impl Action {
             Action::List(command) => command.describe(),
             Action::Set(command) => command.describe(),
             Action::Stream(command) => command.describe(),
+            Action::Publish(command) => command.describe(),
         }
     }
 
@@ -153,6 +158,7 @@ impl Action {
             Action::List(command) => command.evaluate(cx),
             Action::Set(command) => command.evaluate(cx),
             Action::Stream(command) => command.evaluate(cx),
+            Action::Publish(command) => command.evaluate(cx),
         }
     }
 }

@@ -34,6 +34,8 @@ pub enum Frame {
     Set(Vec<Frame>),
     /// The elements of a collection.
     Sequence(Box<Sequence>),
+    /// Consecutive push frames that together answer one request.
+    Pushes(Vec<[Frame; 3]>),
 }
 
 impl Frame {
@@ -70,6 +72,12 @@ impl Frame {
             Frame::Array(elements) => {
                 writer.array(elements.len());
                 elements.iter().for_each(|element| element.write(writer));
+            }
+            Frame::Pushes(pushes) => {
+                for elements in pushes {
+                    writer.push(elements.len());
+                    elements.iter().for_each(|element| element.write(writer));
+                }
             }
             Frame::PairMap(pairs) if writer.version == ProtocolVersion::Resp2 => {
                 writer.array(pairs.len());

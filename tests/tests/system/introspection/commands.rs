@@ -16,6 +16,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Streams", &["stream"]),
     ("Keys", &["generic"]),
     ("Transaction control", &["transactions"]),
+    ("Publish and subscribe", &["pubsub"]),
     ("Connections", &["connection"]),
     ("Administration", &["server", "cluster"]),
 ];

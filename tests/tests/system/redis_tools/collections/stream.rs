@@ -48,6 +48,10 @@ pub(super) const FAMILY: Family = Family {
     normalize: |_, words, reply| {
         if ["XINFO", "XPENDING"].contains(&&*words[0]) {
             round_times(reply);
+        } else if reply.texts() == ["ERR Elements are too large to be stored"] {
+            // Redis sometimes reports this by mistake when a millisecond has no sequence numbers left.
+            let error = "ERR The ID specified in XADD is equal or smaller than the target stream top item";
+            *reply = Value::Text('-', error.into());
         }
     },
     special: |words| match &*words[0] {

@@ -18,11 +18,15 @@
 // The families.
 pub mod bitmap;
 pub mod database;
+pub mod geo;
 pub mod hash;
+pub mod hyperloglog;
 pub mod keyspace;
 pub mod list;
 mod publish;
 pub mod set;
+pub mod sort;
+pub mod sorted_set;
 pub mod stream;
 pub mod string;
 mod transaction;
@@ -31,6 +35,7 @@ mod transaction;
 mod budget;
 pub mod collection;
 mod description;
+mod double;
 mod evaluation;
 mod float;
 mod local_read;
@@ -53,9 +58,12 @@ pub use bitmap::BitmapCommand;
 pub use budget::{Limit, MAX_EFFECTS, MAX_REPLY_LEN, MAX_WORK, MAX_WRITTEN_LEN};
 pub use database::DatabaseCommand;
 pub use description::{Access, Description, Estimate, Footprint, Keys, Size, Usage};
+pub use double::Double;
 pub use evaluation::{Context, Effect, Effects, Outcome, evaluate};
 pub use float::Float;
+pub use geo::GeoCommand;
 pub use hash::HashCommand;
+pub use hyperloglog::HyperLogLogCommand;
 pub use keyspace::KeyspaceCommand;
 pub use list::ListCommand;
 pub use local_read::ReadTime;
@@ -69,10 +77,13 @@ pub use reply::{CommandError, Corruption, Entry, Reply, Versioned};
 pub use sequence::{Form, Item, Sequence};
 pub use set::SetCommand;
 pub use shared::{bytes as shared_bytes, share};
+pub use sort::SortCommand;
+pub use sorted_set::SortedSetCommand;
 pub use stream::StreamCommand;
 pub use string::{Put, PutMode, StringCommand};
 pub use transaction::{Precondition, Transaction};
-pub use tree::{Head, TreeId, max_record_value_len};
+pub(crate) use tree::{CheckError, check_collection};
+pub use tree::{Head, NodeId, OrphanPart, TreeId, max_record_value_len};
 pub use view::{Stored, View, Walk};
 
 use crate::key::Space;
@@ -115,12 +126,20 @@ pub enum Action {
     String(StringCommand),
     /// A command on the bits of strings.
     Bitmap(BitmapCommand),
+    /// A command on strings that are HyperLogLogs.
+    HyperLogLog(HyperLogLogCommand),
     /// A command on a hash.
     Hash(HashCommand),
     /// A command on lists.
     List(ListCommand),
     /// A command on sets.
     Set(SetCommand),
+    /// A command on sorted sets.
+    SortedSet(SortedSetCommand),
+    /// A command on a geospatial index.
+    Geo(GeoCommand),
+    /// Sorts a collection.
+    Sort(Box<SortCommand>),
     /// A command on streams.
     Stream(StreamCommand),
     /// A message for subscribers.
@@ -138,9 +157,13 @@ impl Action {
             Action::Keyspace(command) => command.describe(),
             Action::String(command) => command.describe(),
             Action::Bitmap(command) => command.describe(),
+            Action::HyperLogLog(command) => command.describe(),
             Action::Hash(command) => command.describe(),
             Action::List(command) => command.describe(),
             Action::Set(command) => command.describe(),
+            Action::SortedSet(command) => command.describe(),
+            Action::Geo(command) => command.describe(),
+            Action::Sort(command) => command.describe(),
             Action::Stream(command) => command.describe(),
             Action::Publish(command) => command.describe(),
         }
@@ -154,9 +177,13 @@ impl Action {
             Action::Keyspace(command) => command.evaluate(cx),
             Action::String(command) => command.evaluate(cx),
             Action::Bitmap(command) => command.evaluate(cx),
+            Action::HyperLogLog(command) => command.evaluate(cx),
             Action::Hash(command) => command.evaluate(cx),
             Action::List(command) => command.evaluate(cx),
             Action::Set(command) => command.evaluate(cx),
+            Action::SortedSet(command) => command.evaluate(cx),
+            Action::Geo(command) => command.evaluate(cx),
+            Action::Sort(command) => command.evaluate(cx),
             Action::Stream(command) => command.evaluate(cx),
             Action::Publish(command) => command.evaluate(cx),
         }
@@ -195,6 +222,7 @@ impl Command {
         self.parts().iter().any(|part| match &part.action {
             Action::Transaction(_) | Action::Database(_) | Action::String(_) | Action::Bitmap(_) => false,
             Action::Keyspace(command) => matches!(command.describe().keys, Keys::Transfer { .. }),
+            Action::HyperLogLog(_) => false,
             _ => true,
         })
     }

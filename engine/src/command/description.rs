@@ -1,7 +1,7 @@
 //! What is known about a command before it is evaluated. Locks, key digests, permissions and admission all follow from
 //! its [`Description`], which has no defaults and does not allocate.
 
-use super::tree::WORK_PER_ENTRY;
+use super::tree::{OrphanPart, WORK_PER_ENTRY};
 use super::{Command, MAX_REPLY_LEN, MAX_WORK, MAX_WRITTEN_LEN, Pattern, RangeQuery};
 use crate::key::{Key, Space};
 use bytes::Bytes;
@@ -42,6 +42,15 @@ pub enum Keys<'a> {
         destination: &'a Bytes,
         /// The destination's database, or `None` for the command's.
         database: Option<Space>,
+    },
+    /// The owners, anchors and nodes of these orphans, in any space.
+    Orphans(&'a [OrphanPart]),
+    /// A source, and any keys that its contents lead to. The description's usage applies to all of them.
+    Indirect {
+        /// The key that is read first.
+        source: &'a Bytes,
+        /// A key with the usage [`Usage::Write`].
+        destination: Option<&'a Bytes>,
     },
     /// The keys that match a query, in key order.
     Range(&'a RangeQuery),
@@ -217,9 +226,15 @@ impl<'a> Description<'a> {
         match self.keys {
             Keys::Listed(names) => names.iter().for_each(own),
             Keys::Entries(entries) => entries.iter().for_each(|(name, _)| own(name)),
+            Keys::Orphans(parts) => visit_orphans(parts, &mut |key| visit(key, self.usage)),
             Keys::Transfer { sources, destination, database: other } => {
                 sources.iter().for_each(own);
                 visit(Key::new(other.unwrap_or(database), destination), Usage::Write);
+            }
+            Keys::Indirect { source, destination } => {
+                own(source);
+                destination.into_iter().for_each(|name| visit(Key::new(database, name), Usage::Write));
+                return Footprint::Everything;
             }
             Keys::Range(_) | Keys::Scan(_) | Keys::Database | Keys::All => return Footprint::Everything,
         }
@@ -229,8 +244,17 @@ impl<'a> Description<'a> {
     /// Returns the usage that decides how the command changes the state.
     #[inline]
     fn effect(&self) -> Usage {
-        if let Keys::Transfer { .. } = self.keys { Usage::Write } else { self.usage }
+        match self.keys {
+            Keys::Transfer { .. } | Keys::Indirect { destination: Some(_), .. } => Usage::Write,
+            _ => self.usage,
+        }
     }
+}
+
+/// Kept out of line, because [`Description::named_keys`] is inlined into the path of every command.
+#[cold]
+fn visit_orphans<'a>(parts: &'a [OrphanPart], visit: &mut dyn FnMut(Key<'a>)) {
+    parts.iter().flat_map(OrphanPart::keys).for_each(visit);
 }
 
 impl Command {
@@ -318,6 +342,8 @@ impl Estimate {
         let (cost, mut has_destination) = (description.cost, false);
         if let Keys::Transfer { sources, .. } = description.keys {
             (description.keys, has_destination) = (Keys::Listed(sources), true);
+        } else if let Keys::Indirect { source, destination } = description.keys {
+            (description.keys, has_destination) = (Keys::one(source), destination.is_some());
         }
         let mut lens = smallvec::SmallVec::<[usize; 2]>::new();
         let add = |total: &mut usize, more: usize, max| *total = total.saturating_add(more).min(max);

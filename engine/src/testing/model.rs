@@ -8,11 +8,15 @@
 mod bitmap;
 mod collection;
 mod database;
+mod geo;
 mod hash;
+mod hyperloglog;
 mod keyspace;
 mod list;
 mod matching;
 mod set;
+mod sort;
+mod sorted_set;
 mod stream;
 mod string;
 mod transaction;
@@ -78,9 +82,13 @@ impl Model {
             Action::Keyspace(command) => execution.keyspace(command),
             Action::String(command) => execution.string(command),
             Action::Bitmap(command) => execution.bitmap(command),
+            Action::HyperLogLog(command) => execution.hyperloglog(command),
             Action::Hash(command) => execution.hash(command),
             Action::List(command) => execution.lists(command),
             Action::Set(command) => execution.sets(command),
+            Action::SortedSet(command) => execution.sorted_sets(command),
+            Action::Geo(command) => execution.geo(command),
+            Action::Sort(command) => execution.sort(command),
             Action::Stream(command) => execution.streams(command),
         };
         result.unwrap_or_else(Reply::Failed)
@@ -110,7 +118,7 @@ impl Model {
 /// Returns the read whose reply shows everything that a key of this type holds.
 pub fn read_all(key: Bytes, value_type: ValueType) -> Action {
     match value_type {
-        ValueType::SortedSet => StringCommand::Read { key }.into(),
+        ValueType::SortedSet => sorted_set::read_all(key).into(),
         ValueType::String => StringCommand::Read { key }.into(),
         ValueType::Hash => HashCommand { key, operation: HashOperation::GetAll(Parts::Both) }.into(),
         ValueType::List => ListCommand::One { key, operation: ListOperation::Range(Indexes::ALL) }.into(),
@@ -161,9 +169,13 @@ fn names(command: &Command) -> Vec<&Bytes> {
         Action::Keyspace(command) => keyspace::names(command),
         Action::String(command) => string::names(command),
         Action::Bitmap(command) => bitmap::names(command),
+        Action::HyperLogLog(command) => hyperloglog::names(command),
         Action::Hash(command) => vec![&command.key],
         Action::List(command) => list::names(command),
         Action::Set(command) => set::names(command),
+        Action::SortedSet(command) => sorted_set::names(command),
+        Action::Geo(command) => geo::names(command),
+        Action::Sort(command) => command.destination.iter().chain([&command.key]).collect(),
         Action::Stream(command) => stream::names(command),
     }
 }

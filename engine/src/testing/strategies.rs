@@ -6,10 +6,14 @@
 mod bitmap;
 mod collection;
 mod database;
+mod geo;
 mod hash;
+mod hyperloglog;
 mod keyspace;
 mod list;
 mod set;
+mod sort;
+mod sorted_set;
 mod stream;
 mod string;
 mod transaction;
@@ -88,6 +92,7 @@ pub fn single_command() -> BoxedStrategy<Command> {
         2 => in_database(keyspace::read()),
         2 => in_database(bitmap::write()),
         2 => in_database(bitmap::read()),
+        2 => in_database(hyperloglog::command()),
         1 => in_database(database::write()),
         4 => in_database(database::read()),
         8 => Union::new(collection_commands()),
@@ -101,6 +106,9 @@ pub fn collection_commands() -> Vec<BoxedStrategy<Command>> {
         in_database(hash::command()),
         in_database(list::command()),
         in_database(set::command()),
+        in_database(sorted_set::command()),
+        in_database(geo::command()),
+        in_database(sort::command()),
         in_database(stream::command()),
     ]
 }

@@ -4,11 +4,15 @@
 mod bitmap;
 mod collection;
 mod database;
+mod geo;
 mod hash;
+mod hyperloglog;
 mod keyspace;
 mod list;
 mod records;
 mod set;
+mod sort;
+mod sorted_set;
 mod stream;
 mod string;
 pub(super) mod transaction;
@@ -29,11 +33,15 @@ use skink_engine::command::Action;
 pub(super) static FAMILIES: &[&[CommandSpec]] = &[
     string::COMMANDS,
     bitmap::COMMANDS,
+    hyperloglog::COMMANDS,
     hash::COMMANDS,
     list::COMMANDS,
     set::COMMANDS,
+    sorted_set::COMMANDS,
+    geo::COMMANDS,
     stream::COMMANDS,
     keyspace::COMMANDS,
+    sort::COMMANDS,
     database::COMMANDS,
     records::COMMANDS,
     transaction::COMMANDS,

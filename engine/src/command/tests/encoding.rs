@@ -5,14 +5,16 @@
 //! `SKINK_REGENERATE_GOLDEN=1` creates the file of a new version, and never overwrites one.
 
 mod collections;
+mod sorted_set;
 mod stream;
 
 use crate::command::bitmap::{BitOperator, BitRange, BitUnit, Field, FieldAction, FieldEncoding, Overflow};
 use crate::command::keyspace::{ExpiryRule, Property, TimeForm};
 use crate::command::string::SubsequenceOutput;
 use crate::command::{
-    BitmapCommand, COMMANDS_VERSION, Command, Condition, DatabaseCommand, Expiry, KeyspaceCommand, Order, Pattern,
-    Precondition, Publish, Put, PutMode, Range, RangeQuery, StringCommand, Transaction, Unmet,
+    BitmapCommand, COMMANDS_VERSION, Command, Condition, DatabaseCommand, Expiry, HyperLogLogCommand, KeyspaceCommand,
+    Order, OrphanPart, Pattern, Precondition, Publish, Put, PutMode, Range, RangeQuery, StringCommand, Transaction,
+    TreeId, Unmet,
 };
 use crate::key::{KeyBuf, Space};
 use crate::position::Revision;
@@ -47,9 +49,15 @@ pub(super) fn samples() -> Vec<Command> {
     all.extend(keyspace(other).into_iter().map(Command::from));
     all.extend(string().into_iter().map(Command::from));
     all.extend(bitmap().into_iter().map(Command::from));
+    all.push(HyperLogLogCommand::Add { key: key(), elements: keys() }.into());
+    all.push(HyperLogLogCommand::Count { keys: keys() }.into());
+    all.push(HyperLogLogCommand::Merge { keys: keys() }.into());
     all.extend(collections::hash().into_iter().map(Command::from));
     all.extend(collections::list().into_iter().map(Command::from));
     all.extend(collections::set().into_iter().map(Command::from));
+    all.extend(sorted_set::sorted_set().into_iter().map(Command::from));
+    all.extend(sorted_set::geo().map(Command::from));
+    all.push(sorted_set::sort().into());
     all.extend(stream::samples().into_iter().map(Command::from));
     all
 }
@@ -89,6 +97,9 @@ fn keyspace(database: Space) -> Vec<KeyspaceCommand> {
     all.extend(rules.map(|rule| KeyspaceCommand::SetExpiry { key: key(), expiry: Expiry::InMs(500), rule }));
     let properties = [Type, Encoding, References, IdleTime, Frequency, Size];
     all.extend(properties.map(|property| KeyspaceCommand::Inspect { key: key(), property }));
+    let tree = TreeId::new(Revision::from_raw(7), 1);
+    let (owner, previous, nodes) = (KeyBuf::new(database, key()), Some(tree.node(2)), vec![tree.node(3)]);
+    all.push(KeyspaceCommand::Reap { parts: vec![OrphanPart { tree, owner, previous, nodes, is_last: true }] });
     all
 }
 

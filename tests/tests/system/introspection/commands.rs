@@ -10,9 +10,12 @@ const END: &str = "<!-- generated from the command table: end -->\n";
 const GROUPS: &[(&str, &[&str])] = &[
     ("Values", &["string"]),
     ("Bits", &["bitmap"]),
+    ("HyperLogLog", &["hyperloglog"]),
     ("Hashes", &["hash"]),
     ("Lists", &["list"]),
     ("Sets", &["set"]),
+    ("Sorted sets", &["sorted-set"]),
+    ("Geospatial indexes", &["geo"]),
     ("Streams", &["stream"]),
     ("Keys", &["generic"]),
     ("Transaction control", &["transactions"]),

@@ -10,9 +10,13 @@
 //! | `[ a b ]` | optional |
 //! | `{ a b }` | repeated |
 
+mod geo;
 mod hash;
+mod hyperloglog;
 mod list;
 mod set;
+mod sort;
+mod sorted_set;
 mod stream;
 
 use rand::rngs::StdRng;
@@ -21,7 +25,17 @@ use rand::{RngExt, SeedableRng};
 use skink_tests::{RedisServer, Server, Watchdog, Wire, seed};
 use std::collections::BTreeSet;
 
-const FAMILIES: &[&Family] = &[&hash::FAMILY, &list::FAMILY, &set::FAMILY, &stream::FAMILY];
+const FAMILIES: &[&Family] = &[
+    &hash::FAMILY,
+    &hyperloglog::FAMILY,
+    &list::FAMILY,
+    &set::FAMILY,
+    &stream::FAMILY,
+    &sorted_set::FAMILY,
+    &sorted_set::EQUAL_SCORES,
+    &geo::FAMILY,
+    &sort::FAMILY,
+];
 
 const KEYS: [&str; 3] = ["k0", "k1", "k2"];
 /// Keys that start each round with another type, or without a value.
@@ -137,6 +151,12 @@ struct Generator {
 impl Generator {
     fn is_large(&self) -> bool {
         self.size > 100
+    }
+
+    /// Returns the texts in a normalized reply.
+    fn texts(&self, words: &[String], mut reply: Value) -> Vec<String> {
+        (self.family.normalize)(self, words, &mut reply);
+        reply.texts()
     }
 
     fn one_of(&mut self, words: &[&str]) -> String {
@@ -316,7 +336,7 @@ impl Pair {
         let [mut redis, skink] = [&mut self.redis, &mut self.skink].map(|wire| {
             let (mut words, mut found) = (words.to_vec(), Vec::new());
             loop {
-                let mut texts = call(wire, &words).texts();
+                let mut texts = self.generator.texts(&words, call(wire, &words));
                 words[2] = texts.remove(0);
                 found.extend(texts.chunks(width).map(|group| Value::Text('$', group.join(" "))));
                 if words[2] == "0" {
@@ -336,8 +356,8 @@ impl Pair {
         self.assert_same(&[redis.shape(), skink.shape()]);
         if !skink.is_error() {
             let read_all = read_all.replace("<key>", &words[1]);
-            let (all, chosen) =
-                (call(&mut self.redis, &read_all.split(' ').collect::<Vec<_>>()).texts(), skink.texts());
+            let all = call(&mut self.redis, &read_all.split(' ').collect::<Vec<_>>());
+            let (all, chosen) = (self.generator.texts(words, all), skink.texts());
             let distinct: BTreeSet<_> = chosen.chunks(width).collect();
             assert!(distinct.is_subset(&all.chunks(width).collect()), "{words:?}: {chosen:?}");
             assert!(distinct.len() * width == chosen.len() || words[2].starts_with('-'), "{words:?}: {chosen:?}");

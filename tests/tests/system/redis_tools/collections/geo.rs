@@ -19,6 +19,7 @@ pub(super) const FAMILY: Family = Family {
         "GEORADIUSBYMEMBER|GEORADIUSBYMEMBER_RO <key> <member> <size> <unit> [ <option> ] [ [ STORE none ] ]",
     ],
     fill: "GEOADD <key> { <east> <north> <member> }",
+    prepare: &[],
     read_all: &["ZRANGE <key> 0 -1 WITHSCORES"],
     word: |it, kind| match kind {
         "east" => it.word("0|-0|2|179|-179") + &it.word("<decimals>"),

@@ -31,6 +31,7 @@ pub(super) const FAMILY: Family = Family {
         "ZINTERCARD 2|2|2|0|1|9 <key> <key> [ LIMIT <count> ]",
     ],
     fill: "ZADD <key> { <score> <member> }",
+    prepare: &[],
     read_all: &["ZRANGE <key> 0 -1 WITHSCORES"],
     word,
     normalize: |_, words, reply| normalize(words, reply),

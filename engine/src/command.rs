@@ -143,10 +143,10 @@ pub enum Action {
     Geo(GeoCommand),
     /// Sorts a collection.
     Sort(Box<SortCommand>),
-    /// A message for subscribers.
-    Publish(Publish),
     /// A command on streams.
     Stream(StreamCommand),
+    /// A message for subscribers.
+    Publish(Publish),
 }
 
 /// A transaction is described and evaluated through its parts, so here it stands for a nested one.
@@ -167,8 +167,8 @@ impl Action {
             Action::SortedSet(command) => command.describe(),
             Action::Geo(command) => command.describe(),
             Action::Sort(command) => command.describe(),
-            Action::Publish(command) => command.describe(),
             Action::Stream(command) => command.describe(),
+            Action::Publish(command) => command.describe(),
         }
     }
 
@@ -187,8 +187,8 @@ impl Action {
             Action::SortedSet(command) => command.evaluate(cx),
             Action::Geo(command) => command.evaluate(cx),
             Action::Sort(command) => command.evaluate(cx),
-            Action::Publish(command) => command.evaluate(cx),
             Action::Stream(command) => command.evaluate(cx),
+            Action::Publish(command) => command.evaluate(cx),
         }
     }
 }

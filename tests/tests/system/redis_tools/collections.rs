@@ -30,11 +30,11 @@ const FAMILIES: &[&Family] = &[
     &hyperloglog::FAMILY,
     &list::FAMILY,
     &set::FAMILY,
+    &stream::FAMILY,
     &sorted_set::FAMILY,
     &sorted_set::EQUAL_SCORES,
     &geo::FAMILY,
     &sort::FAMILY,
-    &stream::FAMILY,
 ];
 
 const KEYS: [&str; 3] = ["k0", "k1", "k2"];

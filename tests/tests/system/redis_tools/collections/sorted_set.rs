@@ -31,6 +31,7 @@ pub(super) const FAMILY: Family = Family {
         "ZINTERCARD 2|2|2|0|1|9 <key> <key> [ LIMIT <count> ]",
     ],
     fill: "ZADD <key> { <score> <member> }",
+    prepare: &[],
     read_all: &["ZRANGE <key> 0 -1 WITHSCORES"],
     word,
     normalize: |_, words, reply| normalize(words, reply),
@@ -40,7 +41,6 @@ pub(super) const FAMILY: Family = Family {
         ("ZRANDMEMBER", _) => Some(|pair, words| pair.choice(words, "ZRANGE <key> 0 -1", 1)),
         _ => None,
     },
-    ..Family::PLAIN
 };
 
 pub(super) const EQUAL_SCORES: Family = Family {

@@ -36,7 +36,8 @@ pub(crate) fn content_digest(key: Key<'_>, content: &Content<'_>, key_hash: u64)
 
 pub(crate) use backup_backed::{BackupBacked, backup_backed_len};
 pub(crate) use check::{
-    check_and_index, check_image_file, check_open_file, check_segment_file, covered_by_image, too_short,
+    check_and_index, check_and_list_collections, check_image_file, check_open_file, check_segment_file,
+    covered_by_image, too_short,
 };
 pub(crate) use compaction::{CompactionStep, Replaced, compact};
 pub(crate) use file::SegmentFile;
@@ -121,6 +122,7 @@ pub(crate) struct Segment {
     digest: AtomicU64,
     /// The bits of a [`SpaceCount`] per space. A write publishes only that of its own space.
     spaces: [AtomicU64; Space::COUNT],
+    trees: AtomicU32,
     /// Bytes of the current generation below this offset belong to a cut and never change (S1).
     frozen: AtomicU64,
     unwritten: AtomicU64,
@@ -147,6 +149,7 @@ impl Segment {
             expiring_records: AtomicU64::default(),
             digest: AtomicU64::default(),
             spaces: Default::default(),
+            trees: AtomicU32::default(),
             frozen: AtomicU64::new(cut.length),
             unwritten: AtomicU64::default(),
             written: AtomicU64::default(),
@@ -162,7 +165,7 @@ impl Segment {
 
     fn publish(&self, cut: &SegmentCut) {
         self.generation.store(cut.generation.0, Ordering::Release);
-        for (bits, count) in self.spaces.iter().zip(cut.totals.spaces.0) {
+        for (bits, count) in self.spaces.iter().zip(cut.totals.spaces.each) {
             bits.store(count.to_bits(), Ordering::Release);
         }
         self.publish_sums(cut.length, &cut.totals);
@@ -175,6 +178,7 @@ impl Segment {
         self.live_bytes.store(totals.live_bytes, Ordering::Release);
         self.expiring_records.store(totals.expiring_records, Ordering::Release);
         self.digest.store(totals.digest, Ordering::Release);
+        self.trees.store(totals.spaces.trees, Ordering::Release);
     }
 
     /// Returns the segment's id.
@@ -217,6 +221,11 @@ impl Segment {
         self.length().saturating_sub(crate::files::page::PAGE_LEN as u64 + self.live_bytes())
     }
 
+    /// Returns the number of heads with nodes.
+    pub fn trees(&self) -> u64 {
+        self.trees.load(Ordering::Acquire).into()
+    }
+
     /// Returns the count of one space.
     pub fn count(&self, space: Space) -> SpaceCount {
         SpaceCount::from_bits(self.spaces[space.index()].load(Ordering::Acquire))
@@ -232,9 +241,10 @@ impl Segment {
                 live_bytes: self.live_bytes(),
                 expiring_records: self.expiring_records(),
                 digest: self.digest.load(Ordering::Acquire),
-                spaces: SpaceCounts(
-                    self.spaces.each_ref().map(|bits| SpaceCount::from_bits(bits.load(Ordering::Acquire))),
-                ),
+                spaces: SpaceCounts {
+                    each: self.spaces.each_ref().map(|bits| SpaceCount::from_bits(bits.load(Ordering::Acquire))),
+                    trees: self.trees.load(Ordering::Acquire),
+                },
             },
         }
     }

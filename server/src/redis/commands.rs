@@ -6,6 +6,7 @@ mod collection;
 mod database;
 mod geo;
 mod hash;
+mod hyperloglog;
 mod keyspace;
 mod list;
 mod records;
@@ -32,6 +33,7 @@ use skink_engine::command::Action;
 pub(super) static FAMILIES: &[&[CommandSpec]] = &[
     string::COMMANDS,
     bitmap::COMMANDS,
+    hyperloglog::COMMANDS,
     hash::COMMANDS,
     list::COMMANDS,
     set::COMMANDS,

@@ -17,6 +17,7 @@ pub(super) use stored::SortedSet;
 use super::collection::{Indexes, MemberScan, Sample};
 use super::description::Cost;
 use super::evaluation::{Evaluated, Evaluation};
+use super::missing::TryEach;
 use super::set::SetOperator;
 use super::{Action, CommandError, Description, Double, Form, Item, Keys, Order, Reply, Sequence, Usage, Walk};
 use bytes::Bytes;
@@ -268,10 +269,11 @@ impl SortedSetOperation {
         Ok(match self {
             Self::Add { entries, rule, counts_changes } => {
                 let mut changes = 0;
-                for (Double(score), member) in entries {
+                entries.iter().try_each(|(Double(score), member)| {
                     let old = set.score(cx, member)?;
                     changes += u64::from(rule.allows(old, *score)? && set.replace(cx, member, old, *score)?);
-                }
+                    Ok(())
+                })?;
                 Reply::count(if *counts_changes { changes } else { set.len() - len })
             }
             Self::Increment { member, by: Double(by), rule } => {
@@ -283,7 +285,7 @@ impl SortedSetOperation {
                 }
             }
             Self::Remove(members) => {
-                members.iter().try_for_each(|member| set.remove(cx, member))?;
+                members.iter().try_each(|member| set.remove(cx, member))?;
                 Reply::count(len - set.len())
             }
             Self::RemoveRange(selection) => {
@@ -295,10 +297,10 @@ impl SortedSetOperation {
             Self::Score(member) => set.score(cx, member)?.map_or(Reply::Null, Reply::Double),
             Self::Scores(members) => {
                 let mut scores = Sequence::new(Form::Array);
-                for member in members {
+                members.iter().try_each(|member| {
                     let score = set.score(cx, member)?;
-                    scores.push(cx, score.map_or(Item::Null, Item::Double))?;
-                }
+                    scores.push(cx, score.map_or(Item::Null, Item::Double))
+                })?;
                 scores.into()
             }
             Self::Rank { member, order } => match set.rank(cx, member)? {
@@ -312,10 +314,10 @@ impl SortedSetOperation {
             }
             Self::Random { sample, with_scores } => {
                 let mut chosen = listing(*with_scores);
-                for index in sample.draw(cx, len)? {
+                sample.draw(cx, len)?.into_iter().try_each(|index| {
                     let (member, score) = set.in_hash_order(cx, index)?;
-                    push(cx, &mut chosen, member, score)?;
-                }
+                    push(cx, &mut chosen, member, score)
+                })?;
                 sample.reply(chosen)
             }
             Self::Scan(scan) => set.scan(cx, scan)?,

@@ -22,6 +22,7 @@ pub use id::{Interval, StreamId};
 
 use super::description::Cost;
 use super::evaluation::{Evaluated, Evaluation};
+use super::missing::TryEach;
 use super::{Action, CommandError, Description, Keys, Order, Reply, Usage};
 use bytes::Bytes;
 use entries::Stream;
@@ -359,5 +360,7 @@ fn quote(name: &[u8]) -> std::borrow::Cow<'_, str> {
 
 /// Replies with the number of ids for which `change` returns true.
 fn count_if(ids: &Deferred<Vec<StreamId>>, mut change: impl FnMut(StreamId) -> Evaluated<bool>) -> Evaluated {
-    checked(ids)?.iter().map(|id| change(*id).map(u64::from)).sum::<Evaluated<_>>().map(Reply::count)
+    let mut count = 0;
+    checked(ids)?.iter().try_each(|id| change(*id).map(|is_changed| count += u64::from(is_changed)))?;
+    Ok(Reply::count(count))
 }

@@ -80,10 +80,27 @@ impl World {
         let life = self.machines[at].life;
         let pause = self.random.timing.between(10 * MS, 60 * MS);
         self.plan_in(pause, Next::Maintain { at, life });
-        match self.try_maintain(at) {
+        match self.try_maintain(at).and_then(|()| self.reap(at)) {
             Err(fault) if !fault.is_transient() => self.failed(at, &fault),
             _ => Ok(()),
         }
+    }
+
+    /// Runs a step of the reaper. Its proposals may be lost, late or repeated.
+    fn reap(&mut self, at: usize) -> Result<(), Fault> {
+        let Some(process) = self.machines[at].process.as_mut().filter(|_| self.plan.collections) else { return Ok(()) };
+        let limit = self.random.timing.between(1, 80) as usize;
+        let mut commands = process.engine.find_orphans(&mut process.orphan_cursor, limit)?;
+        match self.random.timing.below(10) {
+            0 => commands.clear(),
+            1 => process.late_reaps.clone_from(&commands),
+            2 | 3 => std::mem::swap(&mut commands, &mut process.late_reaps),
+            _ => {}
+        }
+        if !commands.is_empty() {
+            self.input(at, Input::Reap(commands));
+        }
+        Ok(())
     }
 
     fn try_maintain(&mut self, at: usize) -> Result<(), Fault> {

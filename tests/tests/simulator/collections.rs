@@ -7,7 +7,10 @@ use bytes::Bytes;
 use proptest::strategy::{BoxedStrategy, Strategy, ValueTree};
 use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 use skink_engine::command::keyspace::ExpiryRule;
-use skink_engine::command::{Command, Expiry, KeyspaceCommand, Put, PutMode, StringCommand, Transaction};
+use skink_engine::command::stream::{GroupOperation, StreamOperation};
+use skink_engine::command::{
+    Action, Command, Expiry, Footprint, KeyspaceCommand, Put, PutMode, StreamCommand, StringCommand, Transaction,
+};
 use skink_engine::key::{KeyBuf, ValueType};
 use skink_engine::testing::model::Model;
 use skink_engine::testing::strategies::{collection_commands, databases};
@@ -23,13 +26,29 @@ pub fn request(random: &mut Random, known: &Model, number: u64) -> Request {
     let seed = [random.below(u64::MAX), number].map(u64::to_le_bytes).concat();
     let mut runner = TestRunner::new_with_rng(Config::default(), TestRng::from_seed(RngAlgorithm::XorShift, &seed));
     let count = if random.percent(70) { 1 } else { random.between(2, 4) };
-    let generate = |_| on_key(random, known, family.new_tree(&mut runner).unwrap().current());
+    let generate = |_| loop {
+        let command = family.new_tree(&mut runner).unwrap().current();
+        // Keep commands on all keys rare, because nothing can overtake them during a recovery.
+        if command.footprint(&mut |_, _| ()) == Footprint::Keys || random.percent(2) {
+            break on_key(random, known, command);
+        }
+    };
     let mut commands: Vec<Command> = (0..count).map(generate).collect();
     if count > 1 && random.percent(50) {
         commands = vec![Transaction { preconditions: Vec::new(), commands, all_or_nothing: random.percent(20) }.into()];
     }
-    let local = |command: Command| LocalCommand { is_ordered: count == 1 || !command.is_read_only(), command };
+    let may_be_local = commands.len() == 1 && !commands[0].parts().iter().any(shows_idle_times);
+    let local = |command: Command| LocalCommand { is_ordered: may_be_local || !command.is_read_only(), command };
     Request { tracked: None, commands: commands.into_iter().map(local).collect() }
+}
+
+/// Returns whether a local read's reply would depend on the replica's clock, which the model does not know.
+fn shows_idle_times(command: &Command) -> bool {
+    let Action::Stream(StreamCommand::One { operation, .. }) = &command.action else { return false };
+    matches!(
+        **operation,
+        StreamOperation::Group { operation: GroupOperation::Consumers | GroupOperation::Pending { .. }, .. }
+    )
 }
 
 /// Sometimes replaces a command by one on its key as a whole.

@@ -158,8 +158,11 @@ impl Plan {
             rules: self.rules,
             ..paxos::Options::default()
         };
-        // Trees have too many records to hand off one at a time.
-        let least = if self.collections { 1 << 10 } else { 1 };
+        // Trees have too many records to hand off one at a time, but a hand-off must last for commands to lack nodes.
+        let (parts, rates) = match self.collections {
+            true => ([512, 1 << 10, 64 << 10], [512, 1 << 10, 4 << 10]),
+            false => ([1, 512, 64 << 10], [1, 4 << 10, 1 << 20]),
+        };
         NodeOptions {
             order,
             tick: Duration::from_micros(TICK),
@@ -177,8 +180,8 @@ impl Plan {
             handoff: HandoffOptions {
                 lag: [1, 3, 20][(self.seed / 13 % 3) as usize],
                 busy_keys: 1,
-                part: [least, 512, 64 << 10][(self.seed / 17 % 3) as usize],
-                per_tick: [least, 4 << 10, 1 << 20][(self.seed / 19 % 3) as usize],
+                part: parts[(self.seed / 17 % 3) as usize],
+                per_tick: rates[(self.seed / 19 % 3) as usize],
                 max_pause: 4,
                 cut_after: [1, 10, 1000][(self.seed / 23 % 3) as usize],
             },

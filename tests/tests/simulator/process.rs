@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use skink_engine::command::Command;
-use skink_engine::engine::{CheckedIncoming, CheckpointInfo, Cut, Engine, Incoming};
+use skink_engine::engine::{CheckedIncoming, CheckpointInfo, Cut, Engine, Incoming, OrphanCursor};
 use skink_engine::error::Fault;
 use skink_engine::key::KeyBuf;
 use skink_engine::position::Instance;
@@ -39,6 +39,7 @@ pub enum Input {
     CheckpointDone(Option<CheckpointInfo>),
     IncomingChecked(Result<Box<CheckedIncoming>, Fault>),
     Sweep(Vec<KeyBuf>),
+    Reap(Vec<Command>),
     Change(MembershipChange),
     /// A peer reported its configuration.
     Discovered {
@@ -84,6 +85,9 @@ pub struct Process {
     pub jobs: VecDeque<Job>,
     /// The cursor for the next scan for expired keys.
     pub sweep_cursor: u64,
+    pub orphan_cursor: OrphanCursor,
+    /// Earlier commands of the reaper, which it will propose late or again.
+    pub late_reaps: Vec<Command>,
     /// The snapshot index: the last instance received as part of a whole state, at startup or from a donor.
     pub came_with: Instance,
     /// The last instance that was seen to be executed.
@@ -118,6 +122,8 @@ impl Process {
             encoder: BatchEncoder::default(),
             jobs: VecDeque::new(),
             sweep_cursor: 0,
+            orphan_cursor: OrphanCursor::default(),
+            late_reaps: Vec::new(),
             came_with: Instance::ZERO,
             executed: Instance::ZERO,
             is_current: false,

@@ -153,6 +153,7 @@ impl World {
                 }
                 Input::IncomingChecked(checked) => node.incoming_checked(checked)?,
                 Input::Sweep(keys) => node.sweep(keys),
+                Input::Reap(commands) => node.propose_cleanup(commands, None),
                 Input::Change(change) => {
                     let (teller, whose) = (self.teller.clone(), index(change.replica()));
                     let is_removal = matches!(change, MembershipChange::Remove { .. });

@@ -4,6 +4,7 @@ use super::stored::{BY_MEMBER, encode, score_key, score_of};
 use super::{Aggregate, count, listing, on, push};
 use crate::command::collection::{member_hash, member_key, member_of, pay_for_sort};
 use crate::command::evaluation::{Evaluated, Evaluation};
+use crate::command::missing::TryEach;
 use crate::command::set::{ENTRIES_PER_SEARCH, SetOperator};
 use crate::command::tree::{Tree, WORK_PER_ENTRY};
 use crate::command::{Double, Limit, Order, Reply, Walk};
@@ -173,8 +174,12 @@ impl Computed {
         let ranks = operand.tree.rank(cx, &key(first))?..operand.tree.rank(cx, &key(last))? + 1;
         cx.spend(Limit::Work, WORK_PER_ENTRY / 2 * self.len())?;
         if count(&ranks) > ENTRIES_PER_SEARCH * self.len() {
-            let search = |entry| Ok(operand.tree.get(cx, &key(entry))?.map(|value| weighted(value, operand.weight)));
-            return self.entries.iter().map(search).collect();
+            let mut scores = Vec::new();
+            self.entries.iter().try_each(|entry| {
+                scores.push(operand.tree.get(cx, &key(entry))?.map(|value| weighted(value, operand.weight)));
+                Ok(())
+            })?;
+            return Ok(scores);
         }
         let (mut scores, mut own) = (Vec::new(), self.entries.iter().map(|it| it.by_hash(&self.data)).peekable());
         operand.walk(cx, ranks, |_, member, score| {

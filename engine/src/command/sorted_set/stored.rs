@@ -3,6 +3,7 @@
 use super::{Edge, Page, Selection, count};
 use crate::command::collection::{MemberScan, member_key, member_of};
 use crate::command::evaluation::{Evaluated, Evaluation};
+use crate::command::missing::TryEach;
 use crate::command::tree::Tree;
 use crate::command::{Double, Item, Limit, Order, Walk};
 use crate::key::ValueType;
@@ -196,7 +197,7 @@ impl SortedSet {
                 keys.push(member_key(BY_MEMBER, split(unprefixed(key)).1));
                 Ok(true)
             })?;
-            return keys.iter().try_for_each(|key| self.0.remove(cx, key).map(drop));
+            return keys.iter().try_each(|key| self.0.remove(cx, key).map(drop));
         }
         let (first, last) = (self.0.at(cx, entries.start)?.0.to_vec(), self.0.at(cx, entries.end - 1)?.0.to_vec());
         let range = split(unprefixed(&first))..=split(unprefixed(&last));

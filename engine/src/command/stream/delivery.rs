@@ -6,6 +6,7 @@ use super::id::Path;
 use super::{Claim, Deferred, DeliveryTime, Interval, Progress, Reader, StreamId, checked, no_key_or_group};
 use crate::command::collection::reply_with;
 use crate::command::evaluation::{Evaluated, Evaluation};
+use crate::command::missing::TryEach;
 use crate::command::{CommandError, Form, Item, Order, Reply, Sequence, Walk};
 use crate::key::ValueType;
 use bytes::Bytes;
@@ -114,7 +115,7 @@ impl Claim {
         let last_id = Some(last_id.max(group.last_id()));
         group.set_progress(cx, Progress { last_id, entries_read: group.entries_read() })?;
         let mut claimed = Sequence::new(Form::Array);
-        ids.iter().try_for_each(|id| self.attempt(cx, group, *id, &mut claimed).map(drop))?;
+        ids.iter().try_each(|id| self.attempt(cx, group, *id, &mut claimed).map(drop))?;
         Ok(claimed.into())
     }
 

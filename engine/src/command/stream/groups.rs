@@ -4,6 +4,7 @@ use super::entries::{Stream, encode};
 use super::id::Path;
 use super::{Interval, Progress, StreamId};
 use crate::command::evaluation::{Evaluated, Evaluation};
+use crate::command::missing::TryEach;
 use crate::command::tree::Tree;
 use crate::command::{CommandError, Limit, Order, Walk};
 use bytes::Bytes;
@@ -148,7 +149,7 @@ impl<'a> Group<'a> {
             let mut ids = ids.into_iter().map(Some).peekable();
             tree.remove_if(cx, ranks, |_, key, _| Ok(ids.next_if_eq(&all.id_in(key)).is_some()))?;
         } else {
-            ids.into_iter().try_for_each(|id| tree.remove(cx, &all.id(id)).map(drop))?;
+            ids.into_iter().try_each(|id| tree.remove(cx, &all.id(id)).map(drop))?;
         }
         tree.remove(cx, &key).map(|_| count)
     }

@@ -17,6 +17,9 @@ use std::sync::Arc;
 const FILLED: [(i64, u64, ValueType); 4] =
     [(0, 40, ValueType::String), (1, 8000, ValueType::Hash), (2, 0, ValueType::Set), (15, 2, ValueType::List)];
 
+/// The head of a collection with one empty entry.
+const HEAD: &[u8] = &[0, 1, 0, 0, 0, 2, 0, 0];
+
 fn at(number: u64) -> Instance {
     Instance::new(number).unwrap()
 }
@@ -32,7 +35,7 @@ fn fill(engine: &Engine) {
         for number in 0..count {
             let name = number.to_be_bytes();
             let (key, revision) = (Key::new(Space::database(database).unwrap(), &name), at(1).revision(0));
-            engine.adopt(&Version { key, value_type, value: b"v", revision, expires_at_ms: number % 2 }).unwrap();
+            engine.adopt(&Version { key, value_type, value: HEAD, revision, expires_at_ms: number % 2 }).unwrap();
         }
     }
 }

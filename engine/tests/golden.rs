@@ -289,6 +289,7 @@ fn check_directory(name: &str, keys: u64) {
     assert_eq!(opened.manifest.proxies, PROXIES);
     assert_eq!(opened.manifest.ordering, ORDERING);
     assert!(opened.manifest.is_clean_stop && opened.log.frames.is_empty() && opened.log.torn == 0);
+    assert_eq!(opened.manifest.keys(), keys);
     assert_eq!((engine.key_count(), engine.orphan_count()), (keys, 0));
     if name == DIRECTORY {
         assert_eq!(engine.key_count_in(Space::ANCHORS), 1);

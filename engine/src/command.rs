@@ -20,6 +20,7 @@ pub mod bitmap;
 pub mod database;
 pub mod geo;
 pub mod hash;
+pub mod hyperloglog;
 pub mod keyspace;
 pub mod list;
 mod publish;
@@ -43,6 +44,7 @@ mod options;
 mod overlay;
 mod pattern;
 mod pending;
+mod preview;
 mod range;
 mod reply;
 mod sequence;
@@ -64,6 +66,7 @@ pub use evaluation::{Context, Effect, Effects, Outcome, evaluate};
 pub use float::Float;
 pub use geo::GeoCommand;
 pub use hash::HashCommand;
+pub use hyperloglog::HyperLogLogCommand;
 pub use keyspace::KeyspaceCommand;
 pub use list::ListCommand;
 pub use local_read::ReadTime;
@@ -82,7 +85,8 @@ pub use sorted_set::SortedSetCommand;
 pub use stream::StreamCommand;
 pub use string::{Put, PutMode, StringCommand};
 pub use transaction::{Precondition, Transaction};
-pub use tree::{Head, TreeId, max_record_value_len};
+pub(crate) use tree::{CheckError, check_collection};
+pub use tree::{Head, NodeId, OrphanPart, TreeId, max_record_value_len};
 pub use view::{Stored, View, Walk};
 
 use crate::key::Space;
@@ -125,6 +129,8 @@ pub enum Action {
     String(StringCommand),
     /// A command on the bits of strings.
     Bitmap(BitmapCommand),
+    /// A command on strings that are HyperLogLogs.
+    HyperLogLog(HyperLogLogCommand),
     /// A command on a hash.
     Hash(HashCommand),
     /// A command on lists.
@@ -154,6 +160,7 @@ impl Action {
             Action::Keyspace(command) => command.describe(),
             Action::String(command) => command.describe(),
             Action::Bitmap(command) => command.describe(),
+            Action::HyperLogLog(command) => command.describe(),
             Action::Hash(command) => command.describe(),
             Action::List(command) => command.describe(),
             Action::Set(command) => command.describe(),
@@ -173,6 +180,7 @@ impl Action {
             Action::Keyspace(command) => command.evaluate(cx),
             Action::String(command) => command.evaluate(cx),
             Action::Bitmap(command) => command.evaluate(cx),
+            Action::HyperLogLog(command) => command.evaluate(cx),
             Action::Hash(command) => command.evaluate(cx),
             Action::List(command) => command.evaluate(cx),
             Action::Set(command) => command.evaluate(cx),
@@ -216,7 +224,9 @@ impl Command {
     pub fn reaches_nodes(&self) -> bool {
         self.parts().iter().any(|part| match &part.action {
             Action::Transaction(_) | Action::Database(_) | Action::String(_) | Action::Bitmap(_) => false,
+            Action::Keyspace(KeyspaceCommand::Read { types, .. }) => !types.is_empty(),
             Action::Keyspace(command) => matches!(command.describe().keys, Keys::Transfer { .. }),
+            Action::HyperLogLog(_) => false,
             _ => true,
         })
     }

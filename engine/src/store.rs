@@ -8,6 +8,7 @@ mod execute;
 mod generations;
 mod handoff;
 mod layout;
+mod orphans;
 mod pins;
 mod prefetch;
 mod range;
@@ -16,6 +17,7 @@ mod view;
 
 pub use changes::ChangeFeed;
 pub use handoff::{Among, Found, Version};
+pub use orphans::OrphanCursor;
 pub(crate) use prefetch::{prefetch, prefetch_keys};
 pub use range::PinnedCut;
 pub(crate) use view::scan;

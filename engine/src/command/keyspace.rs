@@ -2,8 +2,8 @@
 
 use super::description::Cost;
 use super::evaluation::{Evaluated, Evaluation};
-use super::tree::Tree;
-use super::{Action, CommandError, Condition, Description, Expiry, Head, Keys, Reply, Stored, Unmet, Usage};
+use super::tree::{OrphanPart, Tree, reap};
+use super::{Action, CommandError, Condition, Description, Expiry, Head, Keys, Reply, Stored, Unmet, Usage, preview};
 use crate::key::{Key, Space, ValueType, record_len};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -34,6 +34,12 @@ pub enum KeyspaceCommand {
     Move { key: Bytes, database: Space },
     /// Replies with a property of a key, or with null if the key does not exist.
     Inspect { key: Bytes, property: Property },
+    /// Replies with an array of [`Reply::Value`], [`Reply::Missing`] or [`Reply::Collection`]. Collections of these
+    /// `types` come with their first elements: about 1000, or fewer if they are long.
+    Read { keys: Vec<Bytes>, types: Vec<ValueType> },
+    /// Frees nodes of deleted collections, which clients cannot observe. Replies with null. Only the leader's
+    /// [search](crate::engine::Engine::find_orphans) creates it.
+    Reap { parts: Vec<OrphanPart> },
 }
 
 /// How a number gives a time. Replies are rounded to the nearest second.
@@ -101,6 +107,7 @@ impl KeyspaceCommand {
         let (keys, usage, cost, sets_expiry) = match self {
             Self::Delete { keys } | Self::Sweep { keys } => (Keys::Listed(keys), Usage::Delete, Cost::SMALL, false),
             Self::DeleteIf { key, .. } => (Keys::one(key), Usage::Take, Cost::SMALL, false),
+            Self::Read { keys, .. } => (Keys::Listed(keys), Usage::Read, Cost::returns(preview::MAX_ELEMENTS), false),
             Self::Exists { keys } => (Keys::Listed(keys), Usage::Inspect, Cost::SMALL, false),
             Self::TimeToLive { key, .. } => (Keys::one(key), Usage::Read, Cost::SMALL, false),
             Self::SetExpiry { key, expiry, .. } => (Keys::one(key), Usage::Write, Cost::REWRITES, expiry.is_time()),
@@ -112,6 +119,7 @@ impl KeyspaceCommand {
             }
             Self::Move { key, database } => (transfer(key, key, Some(*database)), Usage::Take, Cost::REWRITES, false),
             Self::Inspect { key, .. } => (Keys::one(key), Usage::Inspect, Cost::SMALL, false),
+            Self::Reap { parts } => (Keys::Orphans(parts), Usage::Delete, Cost::SMALL, false),
         };
         Description { keys, usage, sets_expiry, cost }
     }
@@ -126,6 +134,9 @@ impl KeyspaceCommand {
                 (Some(_), Unmet::Skip) => flag(false),
                 (Some(error), Unmet::Fail) => return Err(error.into()),
             },
+            Self::Read { keys, types } => {
+                Reply::Array(keys.iter().map(|key| preview::read(cx, key, types)).collect::<Evaluated<_>>()?)
+            }
             Self::Exists { keys } => {
                 Reply::Integer(keys.iter().map(|key| Ok(i64::from(cx.lookup(key)?.is_some()))).sum::<Evaluated<_>>()?)
             }
@@ -144,6 +155,7 @@ impl KeyspaceCommand {
             }
             Self::Move { key, database } => flag(transfer(cx, key, (*database, key), false, Source::Deleted)?),
             Self::Inspect { key, property } => inspect(cx, key, *property)?,
+            Self::Reap { parts } => reap(cx, parts).map(|()| Reply::Null)?,
         })
     }
 }

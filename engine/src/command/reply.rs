@@ -67,6 +67,13 @@ pub enum Reply {
     Value(Versioned),
     /// Null: the key whose value was asked for does not exist.
     Missing,
+    /// An array of type, size and any elements: a key holds a collection.
+    Collection {
+        /// The key.
+        entry: Box<Entry>,
+        /// Its first elements, if they were asked for.
+        elements: Option<Box<Reply>>,
+    },
     /// An integer: a range was deleted.
     RangeDeleted {
         /// The number of keys deleted.
@@ -130,6 +137,7 @@ impl Reply {
             Reply::Entries { entries, .. } => {
                 entries.iter().map(|entry| 2 * overhead + entry.key.len() + entry.version.value.len()).sum()
             }
+            Reply::Collection { elements, .. } => 2 * overhead + elements.as_ref().map_or(0, |it| it.weigh(overhead)),
             Reply::Sequence(sequence) => sequence.data_len(),
             Reply::Null
             | Reply::NullArray
@@ -200,6 +208,12 @@ pub enum CommandError {
     /// The sum of two floats is not finite.
     #[error("increment would produce NaN or Infinity")]
     FloatOverflow,
+    /// The string lacks the header of a HyperLogLog.
+    #[error("Key is not a valid HyperLogLog string value.")]
+    NotAHyperLogLog,
+    /// The runs of a sparse HyperLogLog do not add up to its registers.
+    #[error("Corrupted HLL object detected")]
+    CorruptHyperLogLog,
     /// A key is too long.
     #[error("the key has {len} bytes; at most {max} are allowed")]
     KeyTooLong {
@@ -259,7 +273,8 @@ impl CommandError {
     /// Returns the error code: the first word of an error reply, which clients use to classify it.
     pub fn code(&self) -> &'static str {
         match self {
-            CommandError::WrongType => "WRONGTYPE",
+            CommandError::WrongType | CommandError::NotAHyperLogLog => "WRONGTYPE",
+            CommandError::CorruptHyperLogLog => "INVALIDOBJ",
             CommandError::KeyExists => "KEYEXISTS",
             CommandError::KeyMissing => "NOTFOUND",
             CommandError::ConditionFailed { .. } => "CONDITIONFAILED",

@@ -2,6 +2,7 @@
 
 mod backups;
 mod checkpoints;
+mod collection_defects;
 mod compaction;
 mod full_disk;
 mod handoff;
@@ -10,6 +11,7 @@ mod images;
 mod install;
 mod model;
 mod obsolete_files;
+mod reaping;
 mod restore;
 mod scrub;
 mod syncs;
@@ -342,7 +344,7 @@ fn flushed_files_are_removed_unless_cut_needs_them() {
     }
     while engine.maintain(&|_| ()).unwrap() {}
     assert_eq!(std::fs::read_dir(engine.directory().segments()).unwrap().count(), 2 * 4);
-    assert_eq!(engine.checkpoint(&cut, false).unwrap().live_records, 99);
+    assert_eq!(engine.checkpoint(&cut, false).unwrap().keys, 99);
 }
 
 #[test]

@@ -10,6 +10,7 @@ mod collection;
 mod database;
 mod geo;
 mod hash;
+mod hyperloglog;
 mod keyspace;
 mod list;
 mod matching;
@@ -81,6 +82,7 @@ impl Model {
             Action::Keyspace(command) => execution.keyspace(command),
             Action::String(command) => execution.string(command),
             Action::Bitmap(command) => execution.bitmap(command),
+            Action::HyperLogLog(command) => execution.hyperloglog(command),
             Action::Hash(command) => execution.hash(command),
             Action::List(command) => execution.lists(command),
             Action::Set(command) => execution.sets(command),
@@ -144,12 +146,17 @@ fn is_visible(record: &Record, now_ms: u64) -> bool {
 /// that a random key may be any key.
 pub fn agree(model: &Reply, reply: &Reply) -> bool {
     match (model, reply) {
-        (Reply::Status(UNSPECIFIED), _) => matches!(reply, Reply::Bytes(_) | Reply::Integer(_)),
+        (Reply::Status(UNSPECIFIED), _) => {
+            matches!(reply, Reply::Bytes(_) | Reply::Integer(_) | Reply::Collection { .. })
+        }
         (Reply::Array(parts), _) => match &parts[..] {
             [Reply::Status(SOME_OF), Reply::Set(all)] => {
                 scan_step(reply).is_some_and(|(_, keys)| keys.into_iter().all(|key| all.contains(&Reply::Bytes(key))))
             }
             [Reply::Status(ONE_OF), Reply::Set(all)] => all.contains(reply) || all.is_empty() && *reply == Reply::Null,
+            _ if let Reply::Array(replies) = reply => {
+                parts.len() == replies.len() && parts.iter().zip(replies).all(|(model, reply)| agree(model, reply))
+            }
             _ => model == reply,
         },
         (Reply::Transaction(model), Reply::Transaction(replies)) => {
@@ -167,6 +174,7 @@ fn names(command: &Command) -> Vec<&Bytes> {
         Action::Keyspace(command) => keyspace::names(command),
         Action::String(command) => string::names(command),
         Action::Bitmap(command) => bitmap::names(command),
+        Action::HyperLogLog(command) => hyperloglog::names(command),
         Action::Hash(command) => vec![&command.key],
         Action::List(command) => list::names(command),
         Action::Set(command) => set::names(command),

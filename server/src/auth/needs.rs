@@ -97,9 +97,13 @@ impl<'a> Needs<'a> {
             R::PubSub(PubSubRequest::Subscribe(kind, names)) => needs.and_channels(*kind, names),
             R::PubSub(PubSubRequest::Unsubscribe(..) | PubSubRequest::Ask(_)) => needs,
             // These copy all data, or show the arguments of other clients.
-            R::ExportBegin | R::ExportNext(..) | R::Backup(_) | R::Hold(_) | R::SlowLogGet(_) => {
-                needs.and_read_all_keys()
-            }
+            R::ExportBegin
+            | R::ExportNext(..)
+            | R::ExportRead(_)
+            | R::ExportTime
+            | R::Backup(_)
+            | R::Hold(_)
+            | R::SlowLogGet(_) => needs.and_read_all_keys(),
             // Sentinel clients check the role of the master, and the reply is constant.
             R::Role => Needs::default(),
             R::Ping(_)
@@ -215,11 +219,13 @@ impl<'a> Needs<'a> {
         self
     }
 
-    fn and_keys_of(mut self, command: &'a Command) -> Needs<'a> {
+    /// Adds the keys that a command can reach.
+    pub(crate) fn and_keys_of(mut self, command: &'a Command) -> Needs<'a> {
         for description in command.descriptions() {
             description.named_keys(command.database, |key, usage| self.keys.push((Keys::One(key.name), usage.into())));
             let unnamed = match description.keys {
                 command::Keys::Listed(_) | command::Keys::Entries(_) | command::Keys::Transfer { .. } => continue,
+                command::Keys::Orphans(_) => Keys::All,
                 command::Keys::Range(query) => Keys::of_query(query),
                 command::Keys::Scan(pattern) => {
                     Keys::Some(Range::prefix(&pattern.map(Pattern::literal_prefix).unwrap_or_default()), pattern)

@@ -18,7 +18,7 @@ use crate::redis::{self, ClientFilter, ConnectionRequest, Flags, Hello, Request,
 use crate::resp::{Arguments, Frame, ProtocolVersion, ReplyWriter};
 use crate::statement::{ShowTopic, Statement};
 use bytes::Bytes;
-use skink_engine::command::{Access, Action, Command, DatabaseCommand};
+use skink_engine::command::{Access, Action, Command, CommandError, DatabaseCommand};
 use skink_engine::key::Space;
 use skink_replication::batch::WriteError;
 use std::fmt::Display;
@@ -51,6 +51,7 @@ impl Connection {
         self.pipeline.calls_mut().capture(&arguments);
         let is_queued = self.transaction.is_open() && !spec.flags.has(Flags::NOT_QUEUED);
         let queued_lens = is_queued.then(|| transaction::detach(&mut arguments));
+        let (longest, max) = (arguments.iter().map(Bytes::len).max().unwrap_or(0), self.context.server.max_value_len());
         let mut request = spec.parse(arguments);
         match &mut request {
             Ok(Request::Execute { command, .. }) => command.database = self.database().unwrap_or_default(),
@@ -72,6 +73,10 @@ impl Connection {
                     Ok(()) => self.pipeline.reply(|writer| writer.simple("QUEUED")),
                     Err(error) => self.reject(error),
                 }
+            }
+            // A tree has room for a slightly longer element, but no transaction or import could write it again.
+            Ok(Request::Execute { command, .. }) if longest > max && command.reaches_nodes() => {
+                self.pipeline.error(format_args!("ERR {}", CommandError::ValueTooLong { len: longest as u64, max }));
             }
             Ok(request) => {
                 audit::command(&self.context.server, || self.auth.actor(), spec, &request);
@@ -181,6 +186,8 @@ impl Connection {
             | R::CursorClose
             | R::ExportBegin
             | R::ExportNext(..)
+            | R::ExportRead(_)
+            | R::ExportTime
                 if !pipeline.is_drained() =>
             {
                 pipeline.defer(Request::Connection(request));
@@ -265,7 +272,7 @@ impl Connection {
             R::Statement { text, reply } => self.execute_statements(text, reply),
             // The user or its rules may have changed since the cursor was opened.
             R::CursorNext => match self.auth.authorize(|| self.export.get().map(|it| Needs::of_cursor(it.query()))) {
-                Ok(()) => export::advance(&mut self.export, &self.context, pipeline),
+                Ok(()) => export::read(&mut self.export, &self.context, pipeline, export::Snapshot::cursor_page),
                 Err(denial) => {
                     self.record_denial(&denial);
                     self.pipeline.error(denial);
@@ -277,7 +284,15 @@ impl Connection {
             }
 
             R::ExportBegin => export::begin(&mut self.export, &self.context, pipeline, Selection::Everything),
-            R::ExportNext(database, after) => export::next(&mut self.export, &self.context, pipeline, database, after),
+            R::ExportNext(database, after) => {
+                export::read(&mut self.export, &self.context, pipeline, move |it| it.export_page(database, after))
+            }
+            R::ExportRead(command) => export::read(&mut self.export, &self.context, pipeline, move |it| {
+                Ok((it.read(&command)?, Shape::Plain))
+            }),
+            R::ExportTime => {
+                export::read(&mut self.export, &self.context, pipeline, |it| Ok((it.time(), Shape::Plain)))
+            }
 
             R::Checkpoint => pipeline.start(admin::checkpoint(&server.replica)),
             R::Hold(timeout) => pipeline.start(admin::hold(server, self.socket.client, timeout)),
@@ -435,7 +450,7 @@ impl Connection {
                     return self.pipeline.error(OUT_OF_REQUEST_MEMORY);
                 }
                 self.pipeline.reply(|writer| writer.array(statements.len()));
-                self.statements = PendingStatements::new(statements, rows);
+                self.statements = PendingStatements::new(statements, rows, &self.auth);
             }
         }
     }
@@ -443,8 +458,8 @@ impl Connection {
     fn execute_statement(&mut self, statement: Statement, rows: bool) {
         audit::statement(&self.context.server.history, || self.auth.actor(), &statement);
         match statement {
-            Statement::Command { command, is_stale, .. } => {
-                let (shape, mut router) = (statements::shape_of(&command, rows), self.router());
+            Statement::Command { mut command, is_stale, .. } => {
+                let (shape, mut router) = (statements::prepare(&mut command, rows, &self.auth), self.router());
                 router.wants_stale |= is_stale;
                 router.execute(command, shape);
             }

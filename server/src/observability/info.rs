@@ -180,7 +180,13 @@ fn sections(server: &ServerContext) -> Vec<(&'static str, Fields)> {
                 ("segments_in_backup", engine.backup_backed_count().to_string()),
                 ("live_bytes", engine.live_bytes().to_string()),
                 ("unwritten_bytes", engine.unwritten_bytes().to_string()),
-                ("storage_debt", format!("dirty={},dead={},checkpoint={}", debt.dirty, debt.dead, debt.checkpoint)),
+                (
+                    "storage_debt",
+                    format!(
+                        "dirty={},dead={},checkpoint={},orphans={}",
+                        debt.dirty, debt.dead, debt.checkpoint, debt.orphans
+                    ),
+                ),
             ],
         ),
         ("Commandstats", Vec::new()),
@@ -349,7 +355,7 @@ pub(crate) fn show(server: &ServerContext, topic: ShowTopic) -> Vec<Vec<String>>
                     number.to_string(),
                     cut.generation.to_string(),
                     cut.length.to_string(),
-                    cut.totals.live_records.to_string(),
+                    cut.totals.spaces.keys().to_string(),
                     cut.totals.live_bytes.to_string(),
                     format!("{:016x}", cut.totals.digest),
                 ]

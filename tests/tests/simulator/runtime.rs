@@ -153,6 +153,7 @@ impl World {
                 }
                 Input::IncomingChecked(checked) => node.incoming_checked(checked)?,
                 Input::Sweep(keys) => node.sweep(keys),
+                Input::Reap(commands) => node.propose_cleanup(commands, None),
                 Input::Change(change) => {
                     let (teller, whose) = (self.teller.clone(), index(change.replica()));
                     let is_removal = matches!(change, MembershipChange::Remove { .. });
@@ -269,7 +270,7 @@ impl World {
                     let info = CheckpointInfo {
                         instance: cut.instance,
                         new_bytes: 0,
-                        live_records: 0,
+                        keys: 0,
                         digest: 0,
                         duration: Duration::ZERO,
                     };

@@ -2,11 +2,11 @@
 
 pub(crate) mod reconfigure;
 
+use crate::activity::blocking::registry::Registry;
 use crate::activity::clients::Clients;
 use crate::activity::counters::Counters;
 use crate::activity::slow_log::SlowLog;
 use crate::auth::control::AccessControl;
-use crate::blocking::registry::Registry;
 use crate::config::ServerConfig;
 use crate::history::{History, Monitor};
 use crate::net::admission::Admission;

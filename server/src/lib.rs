@@ -11,16 +11,14 @@
 //! | `sentinel` | The master that the Sentinel port names, its replies and its events |
 //! | `proxy`, `auth`, `config` | Batching of commands and reads; access control; settings |
 //! | `pubsub` | Subscriptions, and the messages on their way to subscribers |
-//! | `blocking` | The waiters of blocking commands |
 //! | `history` | The event history |
-//! | `activity` | What clients do: open connections, request counters and the slow log |
+//! | `activity` | What clients do: open connections, blocked clients, request counters and the slow log |
 //! | `net`, [`redis`] | Sockets, TLS and the connection limit; Redis commands |
 //! | [`resp`], [`statement`] | The wire protocol; the statement language |
 //! | `util` | Utilities |
 
 mod activity;
 mod auth;
-mod blocking;
 mod config;
 mod connection;
 mod context;

@@ -8,11 +8,11 @@ mod io_thread;
 pub(crate) mod limits;
 mod listener;
 
+use crate::activity::blocking::registry::Registry;
 use crate::activity::counters::Counters;
 use crate::activity::slow_log::SlowLog;
 use crate::auth::control::AccessControl;
 use crate::auth::file::UserFileError;
-use crate::blocking::registry::Registry;
 use crate::config::ServerConfig;
 use crate::context::ServerContext;
 use crate::history::{Event, History, Kind, Monitor};

@@ -6,9 +6,9 @@
 use super::Connection;
 use super::drain::Stage;
 use super::input::{ENTRY_OVERHEAD, OUT_OF_REQUEST_MEMORY};
+use crate::activity::blocking::registry::Signal;
+use crate::activity::blocking::waiter::{Events, Step, Waiter};
 use crate::auth::needs::Needs;
-use crate::blocking::registry::Signal;
-use crate::blocking::waiter::{Events, Step, Waiter};
 use crate::redis::{Request, Shape};
 use skink_engine::command::Command;
 use std::io;

@@ -1,8 +1,8 @@
 //! IO threads: each runs its connections and its proxy on an event loop of its own.
 
 use super::listener::Accepted;
+use crate::activity::blocking;
 use crate::activity::clients::Client;
-use crate::blocking;
 use crate::connection::drain::Stage;
 use crate::connection::{Connection, SentinelConnection, ThreadContext};
 use crate::context::ServerContext;

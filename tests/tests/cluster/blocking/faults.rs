@@ -50,7 +50,7 @@ fn lost_quorum_releases_all_but_stale_readers() {
 #[ignore = "slow: a replica misses many writes"]
 fn waiter_is_served_by_a_replica_that_skips_the_push() {
     let _watchdog = Watchdog::minutes(10, "waiter_is_served_by_a_replica_that_skips_the_push");
-    for (mode, evidence) in [("handoff", "hand-off complete"), ("classic", "sending a checkpoint")] {
+    for (mode, small_writes) in [("handoff", 1100), ("classic", 0)] {
         let options = ["--recovery", mode, "--request-timeout-ms", "60000"];
         let cluster = Cluster::start_with_network(&[SMALL, &options].concat());
         cluster.assert_states_equal();
@@ -61,6 +61,8 @@ fn waiter_is_served_by_a_replica_that_skips_the_push() {
         cluster.network().cut_off(late);
         cluster.network().break_all();
         wire.exchange("RPUSH l a; DEL s", ":1; :1");
+        (0..small_writes).for_each(|_| drop(wire.insist_on("SET k v")));
+        // These make the others trim their logs.
         let mut noise = vec![0_u8; 512 << 10];
         StdRng::seed_from_u64(1).fill(&mut noise[..]);
         for _ in 0..4 {
@@ -70,8 +72,10 @@ fn waiter_is_served_by_a_replica_that_skips_the_push() {
         cluster.network().heal();
         waiter.exchange("", "*2 l a");
         consumer.exchange("", "-UNBLOCKED");
-        let logs = || REPLICAS.map(|replica| cluster.server(replica).log()).concat();
-        wait_until(evidence, || logs().contains(evidence), logs);
+        let log = || cluster.server(late).log();
+        let skip = || ["hand-off complete", "installed checkpoint"].into_iter().find(|line| log().contains(line));
+        wait_until("the push to be skipped", || skip().is_some(), log);
+        println!("{mode}: {:?}", skip());
     }
 }
 

@@ -40,7 +40,6 @@ pub(super) const FAMILY: Family = Family {
         () if has(words, &["STOREDIST"]) => Some(store_distances),
         () => None,
     },
-    ..Family::PLAIN
 };
 
 fn has(words: &[String], parts: &[&str]) -> bool {

@@ -41,7 +41,6 @@ pub(super) const FAMILY: Family = Family {
         ("ZRANDMEMBER", _) => Some(|pair, words| pair.choice(words, "ZRANGE <key> 0 -1", 1)),
         _ => None,
     },
-    ..Family::PLAIN
 };
 
 pub(super) const EQUAL_SCORES: Family = Family {

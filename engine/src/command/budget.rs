@@ -3,9 +3,8 @@
 
 use super::{CommandError, MAX_KEY_LEN, MAX_RANGE_LIMIT};
 
-/// The most work, or the maximum value length if that is larger. One unit takes well under a nanosecond, about as long
-/// as examining one byte.
-pub const MAX_WORK: u64 = 1 << 28;
+/// The most work. One unit takes about a nanosecond or less. It is at least the longest value that can be configured.
+pub const MAX_WORK: u64 = 1 << 29;
 /// The most bytes of data in a reply, or the maximum length of a key and a value if that is larger.
 pub const MAX_REPLY_LEN: usize = 64 << 20;
 /// The most key and value bytes in the effects, not counting one value of the maximum length. Every replica holds them
@@ -34,7 +33,7 @@ impl Limit {
     #[inline]
     pub fn max(self, max_value_len: usize) -> u64 {
         match self {
-            Limit::Work => MAX_WORK.max(max_value_len as u64),
+            Limit::Work => MAX_WORK,
             Limit::ReplyBytes => MAX_REPLY_LEN.max(max_value_len + MAX_KEY_LEN) as u64,
             Limit::WrittenBytes => (MAX_WRITTEN_LEN + max_value_len) as u64,
             Limit::Effects => MAX_EFFECTS as u64,

@@ -205,8 +205,9 @@ impl StreamCommand {
         let (keys, (usage, cost)) = match self {
             Self::One { key, operation } => (Keys::one(key), operation.describe()),
             Self::Read { keys, count, reader, .. } => {
-                let usage = if reader.is_some() { Usage::Update } else { Usage::Read };
-                (Keys::Listed(keys), (usage, Cost::returns(*count)))
+                // A consumer is usually near the end, so the length of the stream must not throttle it.
+                let (usage, most) = if reader.is_some() { (Usage::Update, 1024) } else { (Usage::Read, u64::MAX) };
+                (Keys::Listed(keys), (usage, Cost::returns(most.min(*count))))
             }
             Self::LastIds { keys } | Self::Probe { keys, .. } => (Keys::Listed(keys), (Usage::Read, Cost::SMALL)),
         };

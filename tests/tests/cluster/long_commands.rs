@@ -26,7 +26,10 @@ fn commands_near_the_limits_cause_no_election() {
     let before = elections();
     for (command, reply) in [
         ("SUNIONSTORE union set", ":1000000"),
-        ("SUNIONSTORE union set set set set set set set set", "-ERR the command or transaction needs more than"),
+        (
+            "SUNIONSTORE union set set set set set set set set set set",
+            "-ERR the command or transaction needs more than",
+        ),
         ("SRANDMEMBER set -9999999999", "-ERR the command or transaction needs more than"),
         ("COPY union copy DB 1", ":1"),
         ("SCARD union", ":1000000"),

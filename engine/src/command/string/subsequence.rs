@@ -2,7 +2,7 @@
 //!
 //! Let `L(i, j)` be its length for the first `i` bytes of the first value and the first `j` of the second. Along a row
 //! of that table, `L` rises by 0 or 1, so one bit holds a cell, and one addition computes 64 cells (Crochemore,
-//! Iliopoulos, Pinzon and Reid, 2001). The largest table that the limit on work allows takes about 32 MiB.
+//! Iliopoulos, Pinzon and Reid, 2001). The largest table that the limit on work allows takes about 64 MiB.
 //!
 //! Among equally long subsequences, the result is the one found by going back from the ends of both values: take equal
 //! bytes, otherwise skip a byte of the second value unless that shortens the result.

@@ -69,14 +69,15 @@ proptest! {
 #[test]
 fn work_of_one_command_is_limited() {
     let mut session = large_session();
-    session.run(set("square", vec![1; 16_384]));
-    session.run(set("longer", vec![1; 16_385]));
-    session.run(set("long", vec![1; (1 << 20) + 1]));
-    assert_eq!(session.run(subsequence("square", "square", SubsequenceOutput::Length)), Reply::Integer(16_384));
-    assert_eq!(session.run(subsequence("square", "longer", SubsequenceOutput::Length)), TOO_MUCH);
+    session.run(set("short", vec![1; 16_384]));
+    session.run(set("double", vec![1; 32_768]));
+    session.run(set("longer", vec![1; 32_769]));
+    session.run(set("long", vec![1; (2 << 20) + 1]));
+    assert_eq!(session.run(subsequence("short", "double", SubsequenceOutput::Length)), Reply::Integer(16_384));
+    assert_eq!(session.run(subsequence("short", "longer", SubsequenceOutput::Length)), TOO_MUCH);
     assert_eq!(session.run(subsequence("missing", "long", SubsequenceOutput::Length)), TOO_MUCH);
     assert_eq!(session.run(or("long", 256)), TOO_MUCH);
-    assert_eq!(session.run(fields("result", 0, FieldAction::Set(1, Overflow::Wrap), (1 << 20) + 1)), TOO_MUCH);
+    assert_eq!(session.run(fields("result", 0, FieldAction::Set(1, Overflow::Wrap), (2 << 20) + 1)), TOO_MUCH);
     assert_eq!(session.value("result"), None);
 }
 
@@ -84,7 +85,7 @@ fn work_of_one_command_is_limited() {
 fn transaction_shares_one_limit_and_fails_whole() {
     let mut session = large_session();
     // Each comparison of two missing keys costs 256 * 256, which leaves that much for the last command.
-    let mut commands = vec![subsequence("x", "y", SubsequenceOutput::Length); 4095];
+    let mut commands = vec![subsequence("x", "y", SubsequenceOutput::Length); 8191];
     commands.push(set("k", vec![1; 65_537]));
     let with = |last: Command| transaction([commands.clone(), vec![last]].concat());
     let count = |range| Command::from(BitmapCommand::Count { key: "k".into(), range });

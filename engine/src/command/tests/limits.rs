@@ -152,6 +152,6 @@ fn passing_deleted_keys_again_counts_as_work() {
     }
     let flushes =
         |count| transaction(vec![[put("x", "", Expiry::Never), DatabaseCommand::Flush.into()]; count].concat());
-    assert_eq!(session.run(flushes(250)), over(Limit::Work, crate::command::MAX_WORK as usize));
+    assert_eq!(session.run(flushes(500)), over(Limit::Work, crate::command::MAX_WORK as usize));
     assert!(matches!(session.run(flushes(2)), Reply::Transaction(_)));
 }

@@ -38,7 +38,7 @@ fn work_allows_a_million_small_members() {
         assert!(work(trim(removed)) < share, "{removed}");
     }
     let (sources, output) = (vec!["z".into()], Output::Store("to".into()));
-    assert!(work(SortedSetCommand::Combine { operator, sources, weights: vec![], aggregate, output }) < 3 * share);
+    assert!(work(SortedSetCommand::Combine { operator, sources, weights: vec![], aggregate, output }) < 2 * share);
     for command in [read(Page { offset: 15_000, count: 2 }), one(Op::Count(scores())), trim(2)] {
         assert!(work(command) < share / 100);
     }

@@ -113,9 +113,9 @@ impl Node {
         HEADER_LEN + self.data.len()
     }
 
-    /// Returns the work of loading or saving it.
+    /// Returns the work of loading or saving it. Bytes beyond the usual cost double, which bounds a command's memory.
     pub(super) fn work(&self) -> u64 {
-        WORK_PER_RECORD + (self.data.len() / 2 + 4 * self.len()) as u64
+        WORK_PER_RECORD + (self.data.len() - self.data.len().min(4 << 10) / 2 + 4 * self.len()) as u64
     }
 
     pub(super) fn is_leaf(&self) -> bool {
@@ -272,7 +272,7 @@ impl Node {
 
     /// Frees a child that a pass over many entries has left unchanged.
     fn evict(&mut self, index: usize, visited: &Range<u64>) {
-        if *visited == (0..self.link(index).count.max(2)) {
+        if *visited == (0..self.link(index).count) {
             self.children[index].take_if(|child| !child.is_changed);
         }
     }

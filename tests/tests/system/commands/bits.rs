@@ -34,8 +34,8 @@ fn only_a_changed_bit_aborts_a_watch() {
 
 #[test]
 fn commands_beyond_a_limit_change_nothing() {
-    let too_much = "-ERR the command or transaction needs more than 268435456 units of work, so it had no effect...";
-    let combine = format!("BITOP OR new{}", " long".repeat(269));
+    let too_much = "-ERR the command or transaction needs more than 536870912 units of work, so it had no effect...";
+    let combine = format!("BITOP OR new{}", " long".repeat(537));
     let dialogue = [
         ("SETBIT new 134217728 1", "-ERR the value would have 16777217 bytes..."),
         ("BITFIELD new SET u8 0 1 INCRBY i64 4294967295 1", "-ERR the value would have 536870920 bytes..."),

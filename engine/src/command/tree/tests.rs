@@ -221,6 +221,30 @@ proptest! {
         }
     }
 
+    /// Evaluation goes on after a miss, on a tree that may be half changed.
+    #[test]
+    fn fetching_missing_records_leads_to_the_same_outcome(steps in history(1..=60), absent in any::<[u64; 2]>()) {
+        let mut state = MapState::new();
+        for step in &steps {
+            let (mut records, mut bits) = (state.entries().clone(), absent[0] & absent[1]);
+            records.retain(|key, _| {
+                bits = bits.rotate_left(1);
+                key.space.is_database() || bits & 1 == 0
+            });
+            let outcome = loop {
+                match evaluate(&step.command, &MapState::from(records.clone()), step.context) {
+                    Err(Fault::Missing(keys)) => {
+                        assert!(!records.contains_key(&keys[0]), "{step:?} asks for a record that it has");
+                        records.extend(keys.into_iter().map(|key| (key.clone(), state.entries()[&key].clone())));
+                    }
+                    result => break result.unwrap(),
+                }
+            };
+            assert_eq!(outcome, state.evaluate(&step.command, step.context), "{step:?}");
+            state.execute(&step.command, step.context);
+        }
+    }
+
     /// Records may come from a forged backup, so even valid checksums prove nothing.
     #[test]
     fn malformed_records_cause_no_panic(steps in history(20..=40), changes in any::<[(Index, Index, u8); 8]>()) {

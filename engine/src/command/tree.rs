@@ -37,8 +37,9 @@ use node::{Edges, Node, Place};
 use records::{Nodes, malformed};
 use std::ops::Range;
 
-/// The work of searching one node that is in memory.
-const WORK_PER_LEVEL: u64 = 96;
+/// The work of searching one node that is in memory, and of adding an entry at either end without a search.
+const WORK_PER_LEVEL: u64 = 160;
+const WORK_PER_PUSH: u64 = 96;
 /// The work of passing one entry.
 pub(super) const WORK_PER_ENTRY: u64 = 32;
 /// A tree of more than about this many leaves is cleared by leaving its nodes to the reaper.
@@ -236,7 +237,7 @@ impl Tree {
         let len = key.len() + value.len();
         check_entry(cx.context.max_value_len, key.len(), len)?;
         match place {
-            Place::Last | Place::Before(0) => cx.spend(Limit::Work, WORK_PER_LEVEL + len as u64)?,
+            Place::Last | Place::Before(0) => cx.spend(Limit::Work, WORK_PER_PUSH + len as u64)?,
             _ => self.pay_for_descent(cx, key).and_then(|()| cx.spend(Limit::Work, len as u64))?,
         }
         let replaced_len = self.root.write(cx, &self.nodes, place, (key, value), Edges::BOTH)?;

@@ -365,3 +365,8 @@ fn count_if(ids: &Deferred<Vec<StreamId>>, mut change: impl FnMut(StreamId) -> E
     checked(ids)?.iter().try_each(|id| change(*id).map(|is_changed| count += u64::from(is_changed)))?;
     Ok(Reply::count(count))
 }
+
+/// Adds to a counter that clients can set. It stops at the highest integer that a reply or an export can hold.
+fn add(counter: u64, amount: u64) -> u64 {
+    counter.saturating_add(amount).min(i64::MAX as u64)
+}

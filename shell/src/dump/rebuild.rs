@@ -109,14 +109,17 @@ impl Rebuild {
                 let options: [&[u8]; 6] = [b"TIME", time, b"RETRYCOUNT", count, b"FORCE", b"JUSTID"];
                 owned(&[[b"XCLAIM", key, group, consumer, b"0", id], options].concat())
             }
-            [b"end", id, added, deleted] if parse_id(id)? >= self.last_entry.max(parse_id(deleted)?) => {
+            [b"end", id, added, deleted] if parse_id(id)? >= self.last_entry => {
                 at_least(self.entries as i64, added)?;
                 out.extend(self.remove_placeholder(key));
                 if self.last_added == (0, 0) {
                     out.push(owned(&[b"XADD", key, b"MAXLEN", b"0", b"0-1", b"", b""]));
                 }
                 self.has_ended = true;
-                owned(&[b"XSETID", key, id, b"ENTRIESADDED", added, b"MAXDELETEDID", deleted])
+                // The last id can be below the highest deleted one, but only after a command of its own.
+                let highest = if parse_id(deleted)? > parse_id(id)? { deleted } else { id };
+                out.push(owned(&[b"XSETID", key, highest, b"ENTRIESADDED", added, b"MAXDELETEDID", deleted]));
+                owned(&[b"XSETID", key, id])
             }
             _ => return None,
         };

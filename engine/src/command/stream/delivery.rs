@@ -72,7 +72,7 @@ impl Reader {
         }
         let (positions, mut pending) = (group.stream.positions(cx)?, Vec::new());
         let entries = group.stream.range(cx, Interval::after(last_id), Order::Ascending, count, |id| {
-            (last_id, entries_read) = (id, positions.of(id, entries_read.map(|read| read.saturating_add(1))));
+            (last_id, entries_read) = (id, positions.of(id, entries_read.map(|read| super::add(read, 1))));
             pending.extend(self.acknowledges.then_some(id));
         })?;
         group.set_progress(cx, Progress { last_id: Some(last_id), entries_read })?;
@@ -90,7 +90,7 @@ impl Reader {
     ) -> Evaluated<Sequence> {
         let (consumer, mut pending) = (group.see_consumer(cx, &self.consumer)?, Vec::new());
         group.walk_pending(cx, Some(consumer), Interval::after(after), |_, id, (_, deliveries)| {
-            pending.push((id, deliveries.count.saturating_add(1)));
+            pending.push((id, super::add(deliveries.count, 1)));
             Ok(if (pending.len() as u64) < count { Walk::On } else { Walk::Stop })
         })?;
         let mut entries = Sequence::new(Form::Array);
@@ -166,7 +166,7 @@ impl Claim {
         });
         let deliveries = Deliveries {
             last_at_ms: at_ms.unwrap_or(now_ms).min(now_ms),
-            count: self.deliveries.unwrap_or(old.count.saturating_add((!self.only_ids).into())),
+            count: self.deliveries.unwrap_or(super::add(old.count, (!self.only_ids).into())),
         };
         let consumer = group.see_consumer(cx, &self.consumer)?;
         group.assign(cx, id, (&self.consumer, consumer), deliveries)?;

@@ -93,7 +93,7 @@ impl Stream {
         strings.for_each(|string| varint::put_bytes(&mut value, string));
         self.tree.push(cx, &Path::entries().id(id), &value)?;
         self.counters.len += 1;
-        self.counters.entries_added = self.counters.entries_added.saturating_add(1);
+        self.counters.entries_added = super::add(self.counters.entries_added, 1);
         self.counters.last_id = id;
         Ok(id)
     }

@@ -29,6 +29,15 @@ fn every_type_round_trips() {
         XGROUP CREATE new a $ MKSTREAM
         XADD emptied MAXLEN 0 5-5 f v
         XADD full 18446744073709551615-18446744073709551615 f 1 f 2
+        XGROUP CREATE extreme a 0 MKSTREAM ENTRIESREAD 9223372036854775807
+        XSETID extreme 1 ENTRIESADDED 9223372036854775807
+        XADD extreme 5 f v
+        XADD extreme 6 f v
+        XREADGROUP GROUP a ann COUNT 1 STREAMS extreme >
+        XCLAIM extreme a bob 0 5 RETRYCOUNT 9223372036854775807
+        XCLAIM extreme a bob 0 5
+        XDEL extreme 6
+        XSETID extreme 5
         EXPIRE large:list 100000
         EXPIRE small:set 100000
         MOVE large:zset 3";

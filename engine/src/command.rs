@@ -151,8 +151,12 @@ pub enum Action {
 
 /// A transaction is described and evaluated through its parts, so here it stands for a nested one.
 impl Action {
-    // Descriptions are inlined, so that each caller computes only the part that it uses.
+    /// Passes the description to `examine`. For strings, both are inlined, so only the part that it uses is computed.
     #[inline(always)]
+    fn examine<'a, T>(&'a self, examine: impl FnOnce(Description<'a>) -> T) -> T {
+        if let Action::String(command) = self { examine(command.describe()) } else { examine(self.describe()) }
+    }
+
     fn describe(&self) -> Description<'_> {
         match self {
             Action::Transaction(_) => Description::NOTHING,

@@ -89,7 +89,6 @@ impl From<BitmapCommand> for Action {
 }
 
 impl BitmapCommand {
-    #[inline(always)]
     pub(super) fn describe(&self) -> Description<'_> {
         let each_byte = |lens: &[usize]| lens.iter().copied().fold(0, usize::saturating_add) as u64;
         let (keys, (usage, cost)) = match self {

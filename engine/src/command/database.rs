@@ -57,7 +57,6 @@ impl From<DatabaseCommand> for Action {
 }
 
 impl DatabaseCommand {
-    #[inline(always)]
     pub(super) fn describe(&self) -> Description<'_> {
         let (keys, usage) = match self {
             Self::ReadRange(query) | Self::ListRange(query) | Self::CountRange(query) => {

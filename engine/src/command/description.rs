@@ -220,7 +220,7 @@ impl<'a> Description<'a> {
         Description { keys: Keys::Listed(&[]), usage: Usage::Inspect, sets_expiry: false, cost: Cost::SMALL };
 
     /// Calls `visit` with each key that a command on `database` names, in the order of the sources and the destination.
-    #[inline]
+    #[inline(always)]
     pub fn named_keys(&self, database: Space, mut visit: impl FnMut(Key<'a>, Usage)) -> Footprint {
         let mut own = |name: &'a Bytes| visit(Key::new(database, name), self.usage);
         match self.keys {
@@ -266,24 +266,24 @@ impl Command {
 
     /// Returns whether the command cannot change the state.
     pub fn is_read_only(&self) -> bool {
-        self.parts().iter().all(|it| it.action.describe().effect().access() == Access::Read)
+        self.parts().iter().all(|part| part.action.examine(|it| it.effect().access() == Access::Read))
     }
 
     /// Returns whether the command cannot grow the state. Such commands are accepted on a nearly full disk.
     pub fn only_deletes(&self) -> bool {
-        !self.parts().iter().any(|it| it.action.describe().effect().may_grow())
+        !self.parts().iter().any(|part| part.action.examine(|it| it.effect().may_grow()))
     }
 
     /// Returns whether the command gives a key a new expiry. Keeping or removing one does not count.
     pub fn sets_expiry(&self) -> bool {
-        self.parts().iter().any(|it| it.action.describe().sets_expiry)
+        self.parts().iter().any(|part| part.action.examine(|it| it.sets_expiry))
     }
 
     /// Returns whether this is a blind write: neither its effect nor its reply depends on the state. It can execute
     /// without knowing the current versions of its keys.
     pub fn is_blind(&self) -> bool {
         self.preconditions().is_empty()
-            && self.parts().iter().all(|it| it.action.describe().effect() == Usage::Overwrite)
+            && self.parts().iter().all(|part| part.action.examine(|it| it.effect() == Usage::Overwrite))
     }
 
     /// Returns whether the command iterates over keys that it does not name. Returns `false` for a transaction.
@@ -296,7 +296,10 @@ impl Command {
         self.preconditions().iter().for_each(|it| visit(it.key.as_key(), Access::Read));
         let mut whole = Footprint::Keys;
         for part in self.parts() {
-            let footprint = part.action.describe().named_keys(part.database, |key, usage| visit(key, usage.access()));
+            let footprint = part.action.examine(
+                #[inline(always)]
+                |it| it.named_keys(part.database, |key, usage| visit(key, usage.access())),
+            );
             if footprint == Footprint::Everything {
                 whole = footprint;
             }
@@ -327,7 +330,7 @@ impl Command {
     fn estimate_if(&self, size_of: &impl Fn(Key<'_>) -> Size, matters: impl Fn(Cost) -> bool) -> Estimate {
         let mut estimate = Estimate::default();
         for part in self.parts() {
-            let cost = part.action.describe().cost;
+            let cost = part.action.examine(|it| it.cost);
             if matters(cost) || cost.work > 0 || cost.elements > FEW_ELEMENTS || cost.work_on_values.is_some() {
                 estimate.add(part, size_of);
             }

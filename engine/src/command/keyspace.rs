@@ -97,7 +97,6 @@ impl From<KeyspaceCommand> for Action {
 }
 
 impl KeyspaceCommand {
-    #[inline(always)]
     pub(super) fn describe(&self) -> Description<'_> {
         let transfer = |source, destination, database| Keys::Transfer {
             sources: std::slice::from_ref(source),

@@ -114,12 +114,11 @@ fn changed_bits_count_as_rewritten() {
 
 #[test]
 fn estimates_follow_the_values() {
-    let len_of = |key: Key<'_>| if key.name == b"long" { 5000 } else { 0 };
-    let len_of = |key: crate::key::Key<'_>| crate::command::Size::of_string(len_of(key));
+    let len_of = |key: Key<'_>| crate::command::Size::of_string(if key.name == b"long" { 5000 } else { 0 });
     let weights = |command: Command| (command.estimate(&len_of).rewritten_bytes, command.work(&len_of));
     assert_eq!(weights(or("long", 3)), (5000, 15_000));
     assert_eq!(weights(fields("long", 0, FieldAction::Get, 2)), (0, 512));
     assert_eq!(weights(fields("long", 0, FieldAction::Set(1, Overflow::Wrap), 1)), (5000, 256));
     assert_eq!(weights(fields("new", 800, FieldAction::Set(1, Overflow::Wrap), 1)), (101, 256));
-    assert_eq!(weights(transaction(vec![subsequence("long", "long", SubsequenceOutput::Bytes); 20])), (0, MAX_WORK));
+    assert_eq!(weights(transaction(vec![subsequence("long", "long", SubsequenceOutput::Bytes); 22])), (0, MAX_WORK));
 }

@@ -225,7 +225,7 @@ proptest! {
 
     #[test]
     fn restored_state_continues_from_cut(
-        before in history(1..=60), after in history(1..=30), with_images in proptest::bool::ANY
+        before in history(1..=60), mut after in history(1..=30), with_images in proptest::bool::ANY
     ) {
         let (environment, disk, _) = environment(5, 1 << 20);
         let (engine, opened) = Engine::open(
@@ -233,6 +233,8 @@ proptest! {
             data(),
             EngineOptions { segments: 3, log_file_len: LOG_FILE_LEN, max_value_len: MAX_VALUE_LEN as u32, ..EngineOptions::default() },
         ).unwrap();
+        // A revision is never used twice.
+        after.iter_mut().zip(61..).for_each(|(step, number)| step.context.revision = instance(number).revision(0));
         let mut model = Model::new();
         for Step { command, context } in &before {
             model.execute(command, *context);

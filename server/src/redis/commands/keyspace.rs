@@ -59,7 +59,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         FAST_READ,
         READS_FIRST,
         "generic",
-        "Returns the type of a key's value: string, or none.",
+        "Returns the type of a key's value, or none.",
         |reader| inspect(reader, Property::Type),
     ),
     CommandSpec::new(

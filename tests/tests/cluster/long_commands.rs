@@ -1,6 +1,7 @@
 //! Commands near the limits compute for several election timeouts, and the leader stays.
 
 use skink_tests::cluster::REPLICAS;
+use skink_tests::small_disk::SmallDisk;
 use skink_tests::{Cluster, Watchdog};
 use std::path::Path;
 use std::time::Duration;
@@ -9,13 +10,13 @@ const ELEMENTS: usize = 1_000_000;
 const PART: usize = 50_000;
 
 #[test]
-#[ignore = "builds collections of a million elements on three replicas"]
+#[ignore = "needs root to mount a file system, and builds a set of a million members"]
 fn commands_near_the_limits_cause_no_election() {
     let _watchdog = Watchdog::minutes(10, "commands_near_the_limits_cause_no_election");
     // A slow WAL write does cause an election, so keep the disk out of this.
-    let folder = tempfile::tempdir_in("/dev/shm").unwrap();
+    let disk = SmallDisk::mount(8 << 10);
     let options = ["--segments", "16", "--request-timeout-ms", "60000"];
-    let cluster = Cluster::start_on(&options, |_: &Path, replica| folder.path().join(format!("data-{replica}")));
+    let cluster = Cluster::start_on(&options, |_: &Path, replica| disk.path(&format!("data-{replica}")));
     let mut wire = cluster.wire(cluster.leader());
     for start in (0..ELEMENTS).step_by(PART) {
         let members: String = (start..start + PART).map(|number| format!(" {number}")).collect();

@@ -54,7 +54,8 @@ fn waiter_is_served_by_a_replica_that_skips_the_push() {
         let options = ["--recovery", mode, "--request-timeout-ms", "60000"];
         let cluster = Cluster::start_with_network(&[SMALL, &options].concat());
         cluster.assert_states_equal();
-        let (late, mut wire) = (cluster.follower(), cluster.wire(cluster.leader()));
+        let late = cluster.follower();
+        let mut wire = cluster.wire(others(late)[0]);
         wire.exchange("XGROUP CREATE s g 0 MKSTREAM", "+OK");
         let mut waiter = blocked(cluster.wire(late), "BLPOP l 0");
         let mut consumer = blocked(cluster.wire(late), "XREADGROUP GROUP g c BLOCK 0 STREAMS s >");

@@ -554,8 +554,8 @@ impl Node {
         self.propose_cleanup(commands, None);
     }
 
-    /// Proposes commands that sweep expired keys or reap orphans. Drops them, and `reply`, unless this replica leads and
-    /// has capacity.
+    /// Proposes commands that sweep expired keys or reap orphans. Drops them, and `reply`, unless this replica leads
+    /// and has capacity.
     pub fn propose_cleanup(&mut self, commands: Vec<Command>, reply: Option<BatchReply>) {
         let core = &mut self.core;
         // With a full disk or without a quorum, the same keys would be proposed again and again.

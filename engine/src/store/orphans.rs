@@ -1,8 +1,8 @@
 //! The search for orphans: the trees of deleted collections, whose nodes still take space.
 //!
-//! A pass goes through the anchors in the order of their tree ids, a step at a time, and lists the nodes of each orphan.
-//! It reads the live state with one segment locked at a time. It needs no cut, because an orphan stays one and gains no
-//! nodes (T4).
+//! A pass goes through the anchors in the order of their tree ids, a step at a time, and lists the nodes of each
+//! orphan. It reads the live state with one segment locked at a time. It needs no cut, because an orphan stays one and
+//! gains no nodes (T4).
 
 use super::Store;
 use crate::command::{Command, Head, KeyspaceCommand, NodeId, Order, OrphanPart, Range, TreeId};
@@ -15,7 +15,8 @@ use std::ops::Bound;
 
 /// The records of one command, which holds the locks of all their segments.
 const RECORDS_PER_COMMAND: usize = 500;
-/// An orphan counts as this many records besides its nodes, and as one more for every so many bytes of its owner's name.
+/// An orphan counts as this many records besides its nodes, and as one more for every so many bytes of its owner's
+/// name.
 const RECORDS_PER_TREE: usize = 2;
 const NAME_BYTES_PER_RECORD: usize = 32;
 /// The keys that are listed, and the new keys that are sorted, each time that a segment is locked.

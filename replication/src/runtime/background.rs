@@ -1,4 +1,5 @@
-//! The background thread: checkpoints, archiving, write-behind, compaction, index images, expiry, reaping and scrubbing.
+//! The background thread: checkpoints, archiving, write-behind, compaction, index images, expiry, reaping and
+//! scrubbing.
 
 mod reaper;
 mod scrubber;

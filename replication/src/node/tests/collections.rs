@@ -1,4 +1,4 @@
-//! Collections on a recovering replica: the round trips for their nodes, and the records that must not come back.
+//! Collections on a recovering replica: the round trips for their nodes, and the records that must not reappear.
 
 use super::cluster::{Cluster, ENGINE};
 use super::handoff::{busy, report, write};

@@ -1,6 +1,6 @@
 //! Commands on hashes.
 //!
-//! An entry's key is the field's [`member_key`]. Its value is the field's position in the order of insertion, as a
+//! An entry's key is the field's `member_key`. Its value is the field's position in the order of insertion, as a
 //! varint, and then the field's value. The tree's metadata is the last position given out.
 
 use super::collection::{MemberScan, Sample, member_key, member_of, reply_with, walk_as_redis};

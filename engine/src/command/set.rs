@@ -1,4 +1,4 @@
-//! Commands on sets. An entry's key is the [`member_key`], and its value is empty. All sets are therefore in the same
+//! Commands on sets. An entry's key is the `member_key`, and its value is empty. All sets are therefore in the same
 //! order, which makes combining them a matter of merging.
 
 use super::collection::{MemberScan, Sample, member_key, member_of, walk_as_redis};

@@ -56,7 +56,7 @@ fn every_type_round_trips() {
     // The second import replaces the keys of the first.
     for format in ["jsonl", "csv"] {
         let text = succeed(&source, &["export", "--format", format], "").out;
-        assert_eq!(succeed(&target, &["import", "--existing", "replace"], &text).err, "imported 23 keys\n");
+        assert_eq!(succeed(&target, &["import", "--existing", "replace"], &text).err, "imported 24 keys\n");
         let actual = contents(&target);
         assert_eq!(actual.len(), expected.len());
         actual.iter().zip(&expected).for_each(|(a, b)| assert!(a == b, "{format}: {}", b.1.escape_ascii()));

@@ -178,7 +178,12 @@ fn ranges_are_ordered_deleted_and_paged() {
     assert!(found.into_iter().eq(keys(9000..19_000).rev()));
     assert!(ask(&["NEXT"]).is_err() && ask(&["CURSOR", "DELETE WHERE KEY > ''"]).is_err());
     for _ in 0..20 {
-        ask(&["CURSOR", "READ STALE WHERE KEY > ''"]).and_then(|_| ask(&["CLOSE"])).unwrap();
+        // A closed cursor counts until another thread has released its cut.
+        while let Err(error) = ask(&["CURSOR", "READ STALE WHERE KEY > ''"]) {
+            assert_eq!(error.code(), Some("TRYAGAIN"));
+            std::thread::sleep(std::time::Duration::from_millis(10));
+        }
+        ask(&["CLOSE"]).unwrap();
     }
     assert_eq!(run("COUNT"), r":9001\r\n");
 }

@@ -47,8 +47,10 @@ mod pending;
 mod preview;
 mod range;
 mod reply;
+pub(crate) mod script_index;
 mod sequence;
 mod shared;
+mod stepwise;
 mod tree;
 mod varint;
 mod view;
@@ -82,9 +84,10 @@ pub use set::SetCommand;
 pub use shared::{bytes as shared_bytes, share};
 pub use sort::SortCommand;
 pub use sorted_set::SortedSetCommand;
+pub(crate) use stepwise::Stepwise;
 pub use stream::StreamCommand;
 pub use string::{Put, PutMode, StringCommand};
-pub use transaction::{Precondition, Transaction};
+pub use transaction::{Guard, Precondition, Transaction};
 pub(crate) use tree::{CheckError, check_collection};
 pub use tree::{Head, NodeId, OrphanPart, TreeId, max_record_value_len};
 pub use view::{Stored, View, Walk};
@@ -221,6 +224,12 @@ impl Command {
     #[inline]
     pub fn preconditions(&self) -> &[Precondition] {
         if let Action::Transaction(it) = &self.action { &it.preconditions } else { &[] }
+    }
+
+    /// Returns the guard of a transaction. Other commands have none.
+    #[inline]
+    pub fn guard(&self) -> Option<Guard> {
+        if let Action::Transaction(it) = &self.action { it.guard } else { None }
     }
 
     /// Returns whether the command may read or write the nodes and anchors of collections, which no footprint names.

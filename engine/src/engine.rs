@@ -38,6 +38,7 @@
 //!
 //! All other locks guard one list, path or counter, and none of the above is taken while one of them is held.
 
+mod draft;
 mod open;
 mod outbox;
 mod restore;
@@ -52,6 +53,7 @@ pub use crate::directory::create::{EngineOptions, Identity};
 pub use crate::maintenance::{Compaction, CompactionStatus};
 pub use crate::pacing::debt::Gauges;
 pub use crate::store::{Among, ChangeFeed, Found, OrphanCursor, PinnedCut, Version};
+pub use draft::{Draft, DraftError};
 pub use open::Opened;
 pub use outbox::Published;
 pub use restore::{Interrupt, Lineage, RestoreError, RestoreInfo, RestoreOptions, RestoreSource, Rewrite};

@@ -32,8 +32,10 @@ impl Space {
     pub const NODES: Space = Space(16);
     /// For each collection with nodes, a record that names its key.
     pub const ANCHORS: Space = Space(17);
+    /// The sources of Lua scripts, and their index.
+    pub const SCRIPTS: Space = Space(18);
     /// The number of spaces.
-    pub(crate) const COUNT: usize = 18;
+    pub(crate) const COUNT: usize = 19;
 
     /// Returns whether clients can select this space.
     #[inline]

@@ -5,12 +5,15 @@
 
 mod compression;
 pub(crate) mod progress;
+pub mod round;
 
 use crate::types::encoding::extend;
 use crate::types::header::{Content, Digests, Header};
 use bytes::Bytes;
 use compression::Compression;
+use serde::{Deserialize, Serialize};
 use skink_engine::command::{self, COMMANDS_VERSION, Command, Reply};
+use skink_engine::engine::Engine;
 use skink_engine::error::{Fault, UNRECORDED_COMMANDS_VERSION, release_with};
 use skink_engine::key::{Key, KeyHash};
 use skink_engine::position::Revision;
@@ -30,10 +33,10 @@ const USUAL_COMMANDS: usize = 512;
 /// Maximum bytes that a batch's header and framing take in the WAL.
 const HEADER_RESERVE: usize = 1024;
 
-/// Returns the maximum total [`Command::size`] of a batch, given the maximum body length of a WAL frame in bytes. A
-/// batch within this limit fits in the WAL and can be decoded.
-pub fn max_len(max_body_len: usize) -> usize {
-    max_body_len.min(MAX_PLAIN_LEN) - HEADER_RESERVE
+/// Returns the maximum total [`Command::size`] of a batch. A batch within this limit can be decoded, and fits in the
+/// WAL and in a message of `max_message_len` bytes.
+pub fn max_len(engine: &Engine, max_message_len: Option<usize>) -> usize {
+    engine.log_files().max_body_len().min(max_message_len.unwrap_or(MAX_PLAIN_LEN)) - HEADER_RESERVE
 }
 
 const PLAIN: u16 = 2 * COMMANDS_VERSION;
@@ -158,7 +161,7 @@ fn decode_plain(plain: &Bytes) -> Result<Vec<Command>, PayloadError> {
 }
 
 /// Why a request was not executed. It never will be, so a client may safely send it again.
-#[derive(Debug, Clone, PartialEq, Eq, Error)]
+#[derive(Debug, Clone, PartialEq, Eq, Error, Serialize, Deserialize)]
 pub enum Refusal {
     /// The disk is full.
     #[error("{0}")]
@@ -178,7 +181,7 @@ pub enum Refusal {
 }
 
 /// Why a write has no reply. The variant, not the text, says whether it may take effect.
-#[derive(Debug, Clone, PartialEq, Eq, Error)]
+#[derive(Debug, Clone, PartialEq, Eq, Error, Serialize, Deserialize)]
 pub enum WriteError {
     /// The write was not executed, and never will be.
     #[error(transparent)]

@@ -14,6 +14,7 @@
 //! | `checkpoint`, `reads` | Markers, cuts and state digests; pending reads |
 //! | [`recovery`](crate::recovery) | The recovery phase, the dependency log, incoming state |
 //! | `health`, `membership`, `flow_control` | Leader eligibility; membership changes; the leader's window |
+//! | `scripts` | Script calls on their way to the leader; the leader's script rounds |
 //! | `donor` | Transfers to recovering peers |
 
 mod cycle;
@@ -23,6 +24,7 @@ pub(crate) mod health;
 pub(crate) mod membership;
 mod queries;
 pub(crate) mod requests;
+mod scripts;
 #[cfg(test)]
 pub(crate) mod tests;
 
@@ -63,6 +65,8 @@ use crate::node::flow_control::FlowControl;
 use crate::node::health::Health;
 use crate::node::health::takeover::Takeover;
 use crate::node::membership::{Discovery, Members};
+use crate::batch::round::GroupReply;
+use crate::node::scripts::Scripts;
 use crate::parallelizer::driver::ParallelExecutor;
 use crate::paxos::{CheckpointMetadata, Configuration, Event, MembershipChange, ReplicaId, SessionNumber};
 use crate::recovery::{Recovery, install_all_segments};
@@ -95,6 +99,7 @@ pub struct Node {
     takeover: Takeover,
     members: Members,
     flow: FlowControl,
+    scripts: Scripts,
     donor: Donor,
     throttle: RecoveryThrottle,
 }
@@ -145,6 +150,7 @@ impl Node {
             takeover: Takeover::default(),
             members: Members::default(),
             flow: FlowControl::default(),
+scripts: Scripts::default(),
             donor: Donor::default(),
             throttle: RecoveryThrottle::default(),
         })
@@ -208,7 +214,8 @@ impl Node {
         let gate = self.gate();
         let Node { core, checkpoints, recovery, donor, throttle, .. } = self;
         self.takeover.tick(core, recovery, &self.health);
-        self.flow.tick(core, recovery, checkpoints);
+        self.scripts.tick(core);
+self.flow.tick(core, recovery, checkpoints, self.scripts.waiting());
         checkpoints.tick(core, gate);
         throttle.tick(&core.cx.options, core.cx.elapsed(), core.ordering.wal.end());
         recovery.download.tick(core);
@@ -420,6 +427,8 @@ impl Node {
             PeerMessage::Alarms(_) | PeerMessage::Users(_) | PeerMessage::Addresses(_) | PeerMessage::Overdue(_) => {
                 true
             }
+            // A call must be answered, even if either end has just been removed.
+            PeerMessage::Script(_) => true,
             PeerMessage::Transfer(_) if core.cx.peers.is_ahead(peer) => true,
             PeerMessage::Digest(_) if checkpoints.digests.has_cut_with(peer) => true,
             // A non-member is joining or leaving. If it stays, it repeats its request.
@@ -443,6 +452,7 @@ impl Node {
             PeerMessage::Overdue(members) => core.cx.peers.overdue.on_report(peer, members),
             PeerMessage::Addresses(addresses) => core.cx.peers.on_addresses(core.cx.id, peer, addresses),
             PeerMessage::Note(bytes) => core.cx.emit(Output::Note(peer, bytes)),
+            PeerMessage::Script(message) => self.scripts.received(core, peer, message),
             PeerMessage::Ping(sent) => core.cx.send(peer, PeerMessage::Pong(sent)),
             PeerMessage::Pong(sent) => core.cx.peers.link(peer).on_round_trip(time.saturating_sub(sent)),
             PeerMessage::Propose(headers) => core.ordering.enqueue(&mut core.cx, headers),
@@ -483,7 +493,7 @@ impl Node {
         match message {
             // Paxos messages are held together with their session.
             PeerMessage::Order(_) => false,
-            PeerMessage::Ping(_) | PeerMessage::Pong(_) | PeerMessage::Note(_) => false,
+            PeerMessage::Ping(_) | PeerMessage::Pong(_) | PeerMessage::Note(_) | PeerMessage::Script(_) => false,
             PeerMessage::Payload { .. } | PeerMessage::Status(..) | PeerMessage::Digest(_) => false,
             PeerMessage::Summary(_)
             | PeerMessage::Diverged(_)
@@ -535,6 +545,12 @@ impl Node {
             None if self.recovery.holds_batches() => self.recovery.hold_batch((proxy, batch, reply)),
             None => self.propose(proxy, batch, Some(reply)),
         }
+    }
+
+    /// Submits consecutive script calls of one client, within the limits in [`round`](crate::batch::round). They are
+    /// not ordered with any other request that is still unanswered.
+    pub fn submit_calls(&mut self, calls: Vec<Bytes>, reply: GroupReply) {
+        self.scripts.submit(&mut self.core, calls, reply);
     }
 
     /// Proposes a local batch. During a hand-off, also requests its keys from the donor.
@@ -704,6 +720,12 @@ impl Node {
         self.core.cx.wake();
     }
 
+    /// Asks the peers to send no more script calls. Each counts as [outstanding](Node::outstanding) until all its calls
+    /// are answered.
+    pub fn close_calls(&mut self) {
+        self.scripts.close(&mut self.core);
+    }
+
     /// Seals the WAL for a graceful shutdown. Otherwise, corruption of the last write before the next start would be
     /// mistaken for a torn write.
     ///
@@ -722,6 +744,7 @@ impl Node {
     pub fn shut_down(&mut self) {
         let cause = "the server is shutting down";
         requests::fail_all(&mut self.core, &mut self.reads, &mut self.recovery, &Refusal::ShuttingDown, cause);
+        self.scripts.shut_down(&mut self.core, cause);
         self.checkpoints.refuse(cause);
         self.members.answer(&mut self.core.cx, Err(WriteError::Uncertain(cause.into())));
     }

@@ -32,6 +32,7 @@ mod probe;
 mod recovery_tracker;
 mod responder;
 mod restored;
+mod script_threads;
 mod sessions;
 mod stall;
 mod standalone;
@@ -41,6 +42,7 @@ pub use crate::core::context::output::{BatchReply, CheckpointReply};
 pub use expiry_guard::ClockAhead;
 pub use notices::Notice;
 pub use options::{ClusterOptions, ReplicaOptions};
+pub use script_threads::Interpreter;
 pub(crate) use restored::is_unused_restore;
 
 pub(crate) use job::Job;
@@ -77,6 +79,7 @@ use skink_engine::engine::PinnedCut;
 use skink_engine::env::Environment;
 use skink_engine::error::{Fault, disk_space_advice};
 use skink_engine::position::Instance;
+use script_threads::ScriptThreads;
 use stall::Pulse;
 use standalone::Standalone;
 use startup_connector::StartupConnector;
@@ -171,6 +174,7 @@ pub(crate) struct Shared {
     room: Mutex<DiskSpaceCheck>,
     pulse: Pulse,
     notices: Notices,
+script_threads: ScriptThreads,
     leadership_transfer: LeadershipTransfer,
     clock: Arc<AgreedClock>,
     turns: Option<Arc<TimeSlices>>,
@@ -203,6 +207,7 @@ impl Shared {
             room: Mutex::default(),
             pulse: Pulse::default(),
             notices: Notices::default(),
+script_threads: ScriptThreads::default(),
             leadership_transfer: LeadershipTransfer::default(),
             clock,
             turns: node.time_slices(),
@@ -500,8 +505,7 @@ impl Replica {
     /// Returns the maximum total size of a batch's commands, so that the batch fits in a WAL file and, in a cluster, in
     /// a message.
     pub fn max_batch_len(&self) -> usize {
-        let longest = if self.is_clustered() { crate::transport::MAX_BODY_LEN } else { usize::MAX };
-        crate::batch::max_len(self.engine().log_files().max_body_len().min(longest))
+        crate::batch::max_len(self.engine(), self.is_clustered().then_some(crate::transport::MAX_BODY_LEN))
     }
 
     /// Starts a linearizable read barrier. The callback of `batch` is invoked for each read, like a reply callback,

@@ -1,8 +1,9 @@
-//! What clients do: the open connections, blocked clients, request counters and the slow log.
+//! What clients do: the open connections, blocked clients, subscriptions, request counters and the slow log.
 //!
 //! IO threads record here on the request path, so a fast request touches nothing that another thread writes.
 
 pub(crate) mod blocking;
 pub(crate) mod clients;
 pub(crate) mod counters;
+pub(crate) mod pubsub;
 pub(crate) mod slow_log;

@@ -8,7 +8,7 @@
 //!
 //! Users belong to this process and are not replicated state, so no command, recovery or restore can change them.
 
-mod acl_file;
+pub(crate) mod acl_file;
 pub(crate) mod control;
 pub(crate) mod denials;
 pub(crate) mod file;

@@ -30,6 +30,7 @@ mod output;
 mod pipeline;
 mod pubsub;
 mod router;
+mod scripts;
 mod sentinel;
 mod session;
 mod statements;
@@ -45,7 +46,7 @@ use crate::net::Port;
 use crate::net::admission::Slot;
 use crate::net::socket::Socket;
 use crate::proxy::Proxy;
-use crate::pubsub::subscriptions::Subscriptions;
+use crate::activity::pubsub::subscriptions::Subscriptions;
 use auth::Auth;
 use drain::{Drain, Stage};
 use input::{Input, InputBudget, OUT_OF_REQUEST_MEMORY};
@@ -107,6 +108,7 @@ pub(crate) struct Connection {
     /// What the running `EXEC` changes if it commits. No later request starts before that is known.
     uncommitted: Option<local::Changes>,
     watches: Watches,
+    scripts: scripts::ScriptCalls,
     blocking: Option<Box<blocking::Blocking>>,
     subscriptions: Subscriptions,
     /// Present while requests about subscriptions are being answered.
@@ -130,6 +132,7 @@ impl Connection {
             transaction: Transaction::default(),
             uncommitted: None,
             watches: Watches::default(),
+scripts: scripts::ScriptCalls::default(),
             blocking: None,
             subscriptions: context.server.broker.subscriptions(client.id()),
             prepared: None,
@@ -294,6 +297,7 @@ impl Connection {
             }
             progressed = true;
         }
+        progressed |= self.pipeline.has_script_calls() && self.advance_scripts(cx);
         progressed |= self.blocking.is_some() && self.advance_blocking(cx)?;
         progressed |= self.auth.poll_delay_end(cx).is_ready();
         if !self.auth.is_delayed() {
@@ -361,7 +365,7 @@ impl Connection {
     fn retained_bytes(&self) -> Option<usize> {
         let bytes =
             self.session.name().len() + self.transaction.bytes() + self.watches.bytes() + self.statements.bytes();
-        self.auth.is_authenticated().then_some(bytes + self.blocking.as_ref().map_or(0, |it| it.bytes))
+        self.auth.is_authenticated().then_some(bytes + self.scripts.bytes() + self.blocking.as_ref().map_or(0, |it| it.bytes))
     }
 
     /// Closes the connection after its last reply.

@@ -13,7 +13,7 @@ use crate::net::admission::Admission;
 use crate::net::peer_tls::PeerTlsFiles;
 use crate::net::tls::{NotAfter, Tls};
 use crate::proxy::throttle::Throttle;
-use crate::pubsub::Broker;
+use crate::activity::pubsub::Broker;
 use crate::sentinel::Sentinel;
 use crate::util::log_limiter::LogLimiter;
 use parking_lot::Mutex;

@@ -6,13 +6,13 @@
 //! | --- | --- |
 //! | `server` | Startup, shutdown, the listeners and the IO threads |
 //! | `connection` | One client: decodes and dispatches its requests, and writes the replies in order |
+//! | [`script`] | Lua scripts: the calls that connections send, and how the leader runs them |
 //! | `observability` | `INFO`, `SHOW`, alarms, metrics, health checks and the web console |
 //! | `context` | State shared by all threads, and `CONFIG SET` |
 //! | `sentinel` | The master that the Sentinel port names, its replies and its events |
 //! | `proxy`, `auth`, `config` | Batching of commands and reads; access control; settings |
-//! | `pubsub` | Subscriptions, and the messages on their way to subscribers |
 //! | `history` | The event history |
-//! | `activity` | What clients do: open connections, blocked clients, request counters and the slow log |
+//! | `activity` | What clients do: open connections, blocked clients, subscriptions, counters and the slow log |
 //! | `net`, [`redis`] | Sockets, TLS and the connection limit; Redis commands |
 //! | [`resp`], [`statement`] | The wire protocol; the statement language |
 //! | `util` | Utilities |
@@ -26,9 +26,9 @@ mod history;
 mod net;
 mod observability;
 mod proxy;
-mod pubsub;
 pub mod redis;
 pub mod resp;
+pub mod script;
 mod sentinel;
 mod server;
 pub mod statement;

@@ -30,6 +30,7 @@ pub use categories::{CATEGORIES, categories_of, is_in_category};
 pub use commands::acl::AclRequest;
 pub use commands::clients::{ClientFilter, ClientType};
 pub use commands::pubsub::{PubSubRequest, Question, SubscriptionKind};
+pub use commands::script::{ScriptName, ScriptRequest};
 pub use commands::transaction::transaction;
 pub use error::RequestError;
 pub(crate) use error::quote;

@@ -15,8 +15,8 @@ pub(crate) mod topology;
 
 use crate::activity::clients::Clients;
 use crate::net::admission::Admission;
-use crate::pubsub::registry::{Limits, Registry};
-use crate::pubsub::subscriptions::Subscriptions;
+use crate::activity::pubsub::registry::{Limits, Registry};
+use crate::activity::pubsub::subscriptions::Subscriptions;
 use parking_lot::Mutex;
 use skink_engine::command::Publish;
 use skink_engine::position::Instance;

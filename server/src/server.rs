@@ -22,7 +22,7 @@ use crate::net::peer_tls::PeerTlsFiles;
 use crate::net::tls::{CertificateError, Tls};
 use crate::observability::http::HttpServer;
 use crate::proxy::throttle::Throttle;
-use crate::pubsub::Broker;
+use crate::activity::pubsub::Broker;
 use crate::sentinel::Sentinel;
 use crate::sentinel::topology::Topology;
 use crate::util::log_limiter::LogLimiter;
@@ -246,6 +246,7 @@ pub fn start_reporting(config: ServerConfig, on_waiting: fn()) -> Result<Running
         peer_tls,
         saving: Arc::default(),
     });
+    crate::script::interpreter::attach(&context);
     http.iter().for_each(|http| http.attach(&context));
     let mut threads = Vec::new();
     let mut senders = Vec::new();

@@ -98,7 +98,7 @@ impl DatabaseCommand {
             Self::Count => Ok(Reply::Integer(cx.view.count(cx.database)? as i64)),
             Self::Flush => flush(cx),
             Self::FlushAll => {
-                cx.flush_all();
+                cx.flush_all()?;
                 Ok(Reply::Written(cx.context.revision))
             }
         }
@@ -169,7 +169,7 @@ fn delete_range(cx: &mut Evaluation<'_>, query: &RangeQuery) -> Evaluated {
 fn flush(cx: &mut Evaluation<'_>) -> Evaluated {
     let own = cx.view.count(cx.database)?;
     if own == Space::databases().map(|it| cx.view.count(it)).sum::<Result<u64, _>>()? {
-        cx.flush_all();
+        cx.flush_all()?;
     } else if own > MAX_EFFECTS as u64 {
         cx.spend(Limit::Effects, own)?;
     } else if own > 0 {

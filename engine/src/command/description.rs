@@ -282,7 +282,7 @@ impl Command {
     /// Returns whether this is a blind write: neither its effect nor its reply depends on the state. It can execute
     /// without knowing the current versions of its keys.
     pub fn is_blind(&self) -> bool {
-        self.preconditions().is_empty()
+        self.preconditions().is_empty() && self.guard().is_none()
             && self.parts().iter().all(|part| part.action.examine(|it| it.effect() == Usage::Overwrite))
     }
 

@@ -28,7 +28,7 @@ pub enum Effect {
         /// The key.
         key: KeyBuf,
     },
-    /// Deletes all keys of all databases. If present, this is always the first effect.
+    /// Deletes all records of all spaces. If present, this is always the first effect.
     Flush,
 }
 
@@ -237,8 +237,10 @@ impl<'a> Evaluation<'a> {
         Ok(())
     }
 
-    pub(super) fn flush_all(&mut self) {
+    /// Deletes the keys of all databases. As in Redis, scripts stay loaded.
+    pub(super) fn flush_all(&mut self) -> Evaluated<()> {
         self.effects = smallvec::smallvec![Effect::Flush];
+        super::script_index::rewrite(self)
     }
 
     /// Returns an id that no other tree has ever had.

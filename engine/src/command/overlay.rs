@@ -10,8 +10,15 @@ use std::ops::Bound;
 
 /// The latest change to a key.
 enum Change {
-    Put { value_type: ValueType, value: Bytes, expires_at_ms: u64 },
+    Put { value_type: ValueType, value: Bytes, revision: Revision, expires_at_ms: u64 },
     Delete,
+}
+
+impl Change {
+    fn shown(&self) -> Option<Stored<'_>> {
+        let &Change::Put { value_type, ref value, revision, expires_at_ms } = self else { return None };
+        Some(Stored { value_type, value, revision, expires_at_ms })
+    }
 }
 
 /// The changes to one space.
@@ -21,6 +28,20 @@ struct Changes {
     /// The net number of keys added. The base is counted only on request, because a transaction on individual keys
     /// cannot access the rest of it.
     added: i64,
+}
+
+/// The changes of an overlay without its base, which need not stay locked between two commands.
+#[derive(Default)]
+pub(super) struct Layer {
+    hides_base: bool,
+    spaces: BTreeMap<Space, Changes>,
+}
+
+impl Layer {
+    /// Returns an overlay whose further changes have this revision.
+    pub(super) fn over(self, base: &dyn View, revision: Revision) -> Overlay<'_> {
+        Overlay { base: Some(base).filter(|_| !self.hides_base), revision, spaces: self.spaces }
+    }
 }
 
 pub(super) struct Overlay<'a> {
@@ -35,11 +56,15 @@ impl<'a> Overlay<'a> {
         Overlay { base, revision, spaces: BTreeMap::new() }
     }
 
+    pub(super) fn into_layer(self) -> Layer {
+        Layer { hides_base: self.base.is_none(), spaces: self.spaces }
+    }
+
     pub(super) fn apply(&mut self, effects: Effects) -> Result<(), Fault> {
         for effect in effects {
             match effect {
                 Effect::Put { key, value_type, value, expires_at_ms } => {
-                    self.change(key, Change::Put { value_type, value, expires_at_ms })?;
+                    self.change(key, Change::Put { value_type, value, revision: self.revision, expires_at_ms })?;
                 }
                 Effect::Delete { key } => self.change(key, Change::Delete)?,
                 Effect::Flush => *self = Overlay::new(None, self.revision),
@@ -51,7 +76,7 @@ impl<'a> Overlay<'a> {
     fn change(&mut self, key: KeyBuf, change: Change) -> Result<(), Fault> {
         // No command counts the internal spaces.
         let added = match key.space.is_database() {
-            true => i64::from(self.shown(&change).is_some()) - i64::from(self.contains(key.as_key())?),
+            true => i64::from(change.shown().is_some()) - i64::from(self.contains(key.as_key())?),
             false => 0,
         };
         let changes = self.spaces.entry(key.space).or_default();
@@ -67,7 +92,7 @@ impl<'a> Overlay<'a> {
             for (name, change) in changes.by_name {
                 let key = KeyBuf::new(space, name);
                 match change {
-                    Change::Put { value_type, value, expires_at_ms } => {
+                    Change::Put { value_type, value, expires_at_ms, .. } => {
                         effects.push(Effect::Put { key, value_type, value, expires_at_ms });
                     }
                     Change::Delete if self.base.map_or(Ok(false), |base| base.contains(key.as_key()))? => {
@@ -93,17 +118,12 @@ impl<'a> Overlay<'a> {
     fn in_base(&self, key: Key<'_>) -> Result<Option<Stored<'a>>, Fault> {
         self.base.map_or(Ok(None), |base| base.stored(key))
     }
-
-    fn shown<'c>(&self, change: &'c Change) -> Option<Stored<'c>> {
-        let &Change::Put { value_type, ref value, expires_at_ms } = change else { return None };
-        Some(Stored { value_type, value, revision: self.revision, expires_at_ms })
-    }
 }
 
 impl View for Overlay<'_> {
     fn stored(&self, key: Key<'_>) -> Result<Option<Stored<'_>>, Fault> {
         match self.changes(key.space).by_name.get(key.name) {
-            Some(change) => Ok(self.shown(change)),
+            Some(change) => Ok(change.shown()),
             None => self.in_base(key),
         }
     }
@@ -112,7 +132,7 @@ impl View for Overlay<'_> {
         let Some(change) = self.changes(key.space).by_name.get(key.name) else {
             return self.base.map_or(Ok(()), |base| base.fetch(key, visit));
         };
-        self.shown(change).into_iter().for_each(visit);
+        change.shown().into_iter().for_each(visit);
         Ok(())
     }
 
@@ -141,7 +161,7 @@ impl View for Overlay<'_> {
             base.walk(space, range, order, &mut |key, stored| {
                 while let Some((changed, change)) = changes.next_if(|(changed, _)| order.compare(changed, key).is_lt())
                 {
-                    if let Some(stored) = self.shown(change)
+                    if let Some(stored) = change.shown()
                         && visit(changed, stored) == Walk::Stop
                     {
                         stopped = true;
@@ -150,7 +170,7 @@ impl View for Overlay<'_> {
                 }
                 let walk = match changes.next_if(|(changed, _)| changed.as_ref() == key) {
                     None => visit(key, stored),
-                    Some((_, change)) => self.shown(change).map_or(Walk::On, |stored| visit(key, stored)),
+                    Some((_, change)) => change.shown().map_or(Walk::On, |stored| visit(key, stored)),
                 };
                 stopped = walk == Walk::Stop;
                 walk
@@ -160,7 +180,7 @@ impl View for Overlay<'_> {
             if stopped {
                 break;
             }
-            if let Some(stored) = self.shown(change) {
+            if let Some(stored) = change.shown() {
                 stopped = visit(changed, stored) == Walk::Stop;
             }
         }
@@ -178,7 +198,7 @@ impl View for Overlay<'_> {
         // Keys created by the transaction are returned in the first step. Overwritten keys are returned at their
         // position in the base, so that a scan begun before the transaction still sees them.
         for (name, change) in changes.iter().take_while(|_| cursor == 0) {
-            if let Some(stored) = self.shown(change)
+            if let Some(stored) = change.shown()
                 && self.in_base(Key::new(space, name))?.is_none()
             {
                 visit(name, stored);
@@ -186,7 +206,7 @@ impl View for Overlay<'_> {
         }
         let Some(base) = self.base else { return Ok(0) };
         base.scan(space, cursor, limit, &mut |name, stored| {
-            if let Some(stored) = changes.get(name).map_or(Some(stored), |change| self.shown(change)) {
+            if let Some(stored) = changes.get(name).map_or(Some(stored), |change| change.shown()) {
                 visit(name, stored);
             }
         })

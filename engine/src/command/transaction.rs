@@ -12,7 +12,7 @@ use serde::{Deserialize, Deserializer, Serialize, de::Error};
 use std::cell::Cell;
 
 /// The work of iterating past a key that the transaction has changed.
-const WORK_PER_CHANGE: u64 = 256;
+pub(super) const WORK_PER_CHANGE: u64 = 256;
 
 /// A requirement on a key that is checked before a transaction starts (`WATCH`).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,6 +21,16 @@ pub struct Precondition {
     pub key: KeyBuf,
     /// The revision that must have last written the key, or `None` if the key must not exist.
     pub revision: Option<Revision>,
+}
+
+/// The only position and time at which a transaction applies. The log before that position was decided when the
+/// transaction was [drafted](crate::engine::Draft), so there it meets exactly the state that its script read (L2).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Guard {
+    /// The transaction's revision.
+    pub revision: Revision,
+    /// The log's time at that revision, in milliseconds since the Unix epoch.
+    pub now_ms: u64,
 }
 
 /// Several commands that execute atomically.
@@ -34,6 +44,8 @@ pub struct Transaction {
     /// Whether a failing command rolls back the transaction ([`Reply::RolledBack`]). Otherwise the other commands still
     /// take effect, as in Redis.
     pub all_or_nothing: bool,
+    /// If this differs from where the transaction executes, it has no effect and the reply is [`Reply::Aborted`].
+    pub guard: Option<Guard>,
 }
 
 impl From<Transaction> for Action {
@@ -44,8 +56,16 @@ impl From<Transaction> for Action {
 }
 
 impl Transaction {
+    /// Creates a transaction that applies only where `guard` says.
+    pub fn guarded(guard: Guard, commands: Vec<Command>) -> Transaction {
+        Transaction { preconditions: Vec::new(), commands, all_or_nothing: false, guard: Some(guard) }
+    }
+
     /// Returns the replies and the combined effects, or no effects if the transaction does not commit.
     pub(super) fn evaluate(&self, view: &dyn View, context: Context, budget: &mut Budget) -> Result<Outcome, Fault> {
+        if self.guard.is_some_and(|guard| guard != Guard { revision: context.revision, now_ms: context.now_ms }) {
+            return Ok(Outcome::without_effect(Reply::Aborted));
+        }
         for Precondition { key, revision } in &self.preconditions {
             let visible = view.stored(key.as_key())?.filter(|stored| stored.is_visible_at(context.now_ms));
             if visible.map(|stored| stored.revision) != *revision {
@@ -125,7 +145,7 @@ mod tests {
     use crate::command::{Command, DatabaseCommand, Transaction};
 
     fn transaction(commands: Vec<Command>) -> Command {
-        Command::from(Transaction { preconditions: Vec::new(), commands, all_or_nothing: true })
+        Command::from(Transaction { preconditions: Vec::new(), commands, all_or_nothing: true, guard: None })
     }
 
     #[test]

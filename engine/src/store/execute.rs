@@ -49,6 +49,8 @@ impl Store {
     }
 
     pub(crate) fn dry_run(&self, command: &Command, context: Context) -> Result<(), Fault> {
+        // The caller's context is only an estimate, which no guard would accept.
+        let context = command.guard().map_or(context, |it| Context { revision: it.revision, now_ms: it.now_ms, ..context });
         self.with_nodes(command, |view| evaluate(command, view, context)).map(drop)
     }
 

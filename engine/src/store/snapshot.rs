@@ -65,6 +65,11 @@ impl Store {
         evaluate(&locked).map(Some).map_err(|fault| if self.is_adopting() { fault } else { self.as_corruption(fault) })
     }
 
+    /// Returns a view of a command's keys and their nodes. It is consistent only while nothing writes to those keys.
+    pub(crate) fn snapshot<'a>(&'a self, command: &'a Command) -> Result<impl View + 'a, Fault> {
+        Snapshot::take(self, command, &self.lock_for(command)?)
+    }
+
     /// Turns [`Fault::Missing`] into corruption of the segment that lacks the record.
     pub(crate) fn as_corruption(&self, fault: Fault) -> Fault {
         let Fault::Missing(keys) = &fault else { return fault };

@@ -20,6 +20,8 @@ pub const DEFAULT_FLOW_WINDOW: u64 = 32 << 20;
 pub const DEFAULT_CHECKPOINT_LOG_BYTES: u64 = 256 << 20;
 /// Default replay for one key that justifies a checkpoint. It grows with a `checkpoint_log_bytes` above the default.
 pub const DEFAULT_CHECKPOINT_REPLAY: Duration = Duration::from_millis(100);
+/// Default time for which a script may run, and so hold back other writes.
+pub const DEFAULT_SCRIPT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Configuration of a node.
 #[derive(Debug, Clone)]
@@ -36,6 +38,8 @@ pub struct NodeOptions {
     pub checkpoint_replay: Duration,
     /// How long a request waits for a quorum.
     pub request_timeout: Duration,
+    /// How long a script may run.
+    pub script_timeout: Duration,
     /// The recovery mode.
     pub recovery: RecoveryMode,
     /// Maximum number of batches executed before messages are handled again.

@@ -46,12 +46,12 @@ pub enum Step {
     Vote,
     /// Emits the messages that waited for the write, executes decided batches and answers clients.
     End,
-    /// Sends parts of checkpoints to recovering peers. Skipped if there are none.
+    /// Sends large script messages, and parts of checkpoints to recovering peers. Skipped if there are none.
     Donate,
 }
 impl Node {
     /// Runs one step of the cycle, and returns the next. The runtime must perform the outputs in between.
-    /// `link_capacity` tells how many more bytes of a checkpoint may be queued for a peer.
+    /// `link_capacity` tells how many more bytes of bulk data may be queued for a peer.
     ///
     /// # Errors
     /// Returns disk faults, or an error if the state has diverged from the other replicas. The replica must then stop.
@@ -63,8 +63,12 @@ impl Node {
                 Ok(Some(if self.is_write_due() && self.core.ordering.write()? { Step::Vote } else { Step::End }))
             }
             Step::Vote => self.vote().map(|()| Some(Step::End)),
-            Step::End => self.end_cycle().map(|()| (!self.donations().is_empty()).then_some(Step::Donate)),
+            Step::End => {
+                self.end_cycle()?;
+                Ok((!self.donations().is_empty() || self.scripts.has_large_messages()).then_some(Step::Donate))
+            }
             Step::Donate => {
+                self.scripts.send_large_messages(&mut self.core, link_capacity);
                 let (peers, (donor, mut source)) = (self.donations(), self.donor());
                 peers
                     .into_iter()
@@ -76,7 +80,7 @@ impl Node {
 
     /// Returns whether another cycle should follow immediately.
     pub fn has_work(&self) -> bool {
-        self.core.cx.needs_cycle() || self.is_write_due() || self.donor.handoff.has_work(&self.throttle)
+        self.core.cx.needs_cycle() || self.is_write_due() || self.donor.handoff.has_work(&self.throttle) || self.scripts.has_work(&self.core)
     }
 
     /// Returns how long after the last cycle a paused replay can continue. Without a cycle then, it waits for a tick.
@@ -111,7 +115,9 @@ impl Node {
         if let Some(read) = self.reads.close_group(core.cx.now) {
             core.ordering.paxos.handle(Event::ReadArrived { read });
         }
-        self.flow.order_proposals(core, recovery, &self.checkpoints)?;
+        self.scripts.advance(core, recovery);
+        let has_turn = !self.scripts.holds_proposals() && self.flow.order_proposals(core, recovery, &self.checkpoints)?;
+        self.scripts.begin_round(core, recovery, has_turn);
         self.perform_effects()?;
         let (donor, mut source) = self.donor();
         donor.handoff.serve_before_write(&mut source)

@@ -14,10 +14,12 @@ use crate::cluster::status::Condition;
 use crate::core::Core;
 use crate::core::checkpoint::Checkpoints;
 use crate::core::options::NodeOptions;
-use crate::core::ordering::proposals::{Ordered, is_own_proxy};
+use crate::core::ordering::proposals::{Ordered, ROUND_PROXY, is_own_proxy};
 use crate::paxos::ReplicaId;
 use crate::recovery::Recovery;
 use skink_engine::error::Fault;
+use crate::types::header::Header;
+use std::sync::Arc;
 use std::time::Duration;
 use throttle::{WriteThrottle, cluster_debt};
 use window::{Stage, Standing, Window};
@@ -60,22 +62,28 @@ impl FlowControl {
     }
 
     /// On the leader, appends queued proposals to the replicated log, while the members keep up and it has capacity.
+    /// Returns whether there was room for new work, which gives a script round its turn.
     pub(crate) fn order_proposals(
         &mut self,
         core: &mut Core,
         recovery: &Recovery,
         checkpoints: &Checkpoints,
-    ) -> Result<(), Fault> {
+    ) -> Result<bool, Fault> {
         if !core.ordering.leads()
             || core.ordering.wal.is_blocked()
             || checkpoints.has_long_log(core)
             || core.lacks_initial_state()
         {
-            return Ok(());
+            return Ok(false);
         }
         if core.ordering.begin_ballot(core.execution.progress(), core.execution.backlog().batches()) {
             self.clear();
         }
+        // A round had its turn when it began, and its batch is useless anywhere but at the next instance.
+        if let Some(header) = core.ordering.queue().next(core.ordering.global_proxy(ROUND_PROXY)).cloned() {
+            self.order(core, &header)?;
+        }
+        let had_room = !self.throttle.is_holding() && self.is_window_open(core, recovery, checkpoints);
         let mut proxies = core.ordering.queue().proxies();
         while let Some(proxy) = proxies.pop_front() {
             let Some(header) = core.ordering.queue().next(proxy).cloned() else { continue };
@@ -84,27 +92,40 @@ impl FlowControl {
                 self.is_throttling = true;
                 continue;
             }
-            if self.window.is_shut() {
-                self.note_members(core, recovery, checkpoints);
-            }
-            self.is_holding = self.window.is_shut();
+            self.is_holding = !self.is_window_open(core, recovery, checkpoints);
             if self.is_holding {
                 break;
             }
-            match core.ordering.order(&mut core.cx, &header)? {
+            match self.order(core, &header)? {
                 Ordered::Appended => proxies.push_back(proxy),
-                Ordered::LacksPayload => continue,
+                Ordered::LacksPayload => {}
                 Ordered::LogIsFull => break,
             }
-            // On a standalone replica, its own proxies already bound the backlog.
-            if !core.paxos().is_standalone() {
-                self.window.push(core.paxos().accepted(), header.cost(), core.cx.options.flow_window);
-            }
         }
-        Ok(())
+        Ok(had_room)
     }
 
-    pub(crate) fn tick(&mut self, core: &Core, recovery: &Recovery, checkpoints: &Checkpoints) {
+    fn is_window_open(&mut self, core: &Core, recovery: &Recovery, checkpoints: &Checkpoints) -> bool {
+        if self.window.is_shut() {
+            self.note_members(core, recovery, checkpoints);
+        }
+        !self.window.is_shut()
+    }
+
+    fn order(&mut self, core: &mut Core, header: &Arc<Header>) -> Result<Ordered, Fault> {
+        let ordered = core.ordering.order(&mut core.cx, header)?;
+        // On a standalone replica, its own proxies already bound the backlog.
+        if matches!(ordered, Ordered::Appended) && !core.paxos().is_standalone() {
+            self.window.push(core.paxos().accepted(), header.cost(), core.cx.options.flow_window);
+        }
+        Ok(ordered)
+    }
+
+    pub(crate) fn tick(&mut self, core: &Core, recovery: &Recovery, checkpoints: &Checkpoints, waiting_calls: usize) {
+        if waiting_calls > 0 {
+ self.is_throttling |= self.throttle.is_holding();
+ self.is_holding |= self.window.is_shut();
+ }
         self.update_throttle(core, checkpoints);
         let is_throttling = std::mem::take(&mut self.is_throttling);
         self.held_ticks += u64::from(is_throttling || self.is_holding);
@@ -114,7 +135,7 @@ impl FlowControl {
         self.note_members(core, recovery, checkpoints);
         let is_holding = std::mem::take(&mut self.is_holding);
         let in_flight = core.paxos().accepted().get().saturating_sub(core.executed().get());
-        let is_idle = is_holding && in_flight.saturating_mul(IDLE_RATIO) < core.ordering.queue().waiting() as u64;
+        let is_idle = is_holding && in_flight.saturating_mul(IDLE_RATIO) < (core.ordering.queue().waiting() + waiting_calls) as u64;
         for replica in self.window.tick(is_idle, core.cx.now) {
             tracing::warn!(
                 "replica {replica} is far slower than the leader: writes no longer wait for it, and it will fall \

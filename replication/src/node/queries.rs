@@ -221,9 +221,9 @@ impl Node {
         self.core.has_heavy_backlog()
     }
 
-    /// Returns the number of local batches that are not yet executed.
+    /// Returns the number of local batches that are not yet executed, and of unanswered groups of script calls.
     pub fn outstanding(&self) -> usize {
-        self.core.ordering.batches.len() + self.recovery.held_batches()
+        self.core.ordering.batches.len() + self.recovery.held_batches() + self.scripts.outstanding()
     }
 
     /// Returns the time of the last executed instance, in milliseconds since the Unix epoch.

@@ -135,7 +135,7 @@ mod tests {
         let read = |key: &'static str| Command::from(StringCommand::Read { key: key.into() });
         let write = |key: &'static str| Command::from(Put::new(PutMode::Upsert, key, "1"));
         let transaction =
-            |commands| Command::from(Transaction { preconditions: Vec::new(), commands, all_or_nothing: true });
+            |commands| Command::from(Transaction { preconditions: Vec::new(), commands, all_or_nothing: true, guard: None });
         let commands = [
             write("a"),
             transaction(vec![read("a"), read("b"), write("a"), read("a"), read("b")]),

@@ -118,6 +118,8 @@ rules! {
     QuorumOfTwo,
     /// Reads: a request replaces a round only if it names the leader's current ballot.
     CurrentBallot,
+    /// Scripts: the transactions of a round apply only at the revision and time for which they were computed.
+    GuardRounds,
 }
 
 /// The set of enabled rules.

@@ -15,7 +15,6 @@ use super::members::Roster;
 use super::recovery_tracker::RecoveryTracker;
 use super::responder::SharedTransport;
 use super::{Job, Notice, ReplicaOptions, Shared, health};
-use crate::batch::Refusal;
 use crate::cluster::status::PublishedStatus;
 use crate::core::options::{
     DEFAULT_CHECKPOINT_LOG_BYTES, DEFAULT_CHECKPOINT_REPLAY, DEFAULT_FLOW_WINDOW, DEFAULT_OUT_OF_ORDER_BYTES,
@@ -72,6 +71,7 @@ pub(super) fn node_options(options: &ReplicaOptions, log_file_len: u64) -> NodeO
         checkpoint_interval: options.checkpoint_interval,
         checkpoint_replay: DEFAULT_CHECKPOINT_REPLAY.mul_f64(postponement),
         request_timeout: options.cluster.as_ref().map_or(FULL_TIMEOUT, |cluster| cluster.request_timeout),
+        script_timeout: options.effective_script_timeout(),
         recovery: options.recovery,
         slice_batches: DEFAULT_SLICE_BATCHES,
         out_of_order_lag: DEFAULT_OUT_OF_ORDER_LAG,
@@ -312,12 +312,10 @@ impl Runner {
 
     fn job(&mut self, job: Job) -> Result<(), Fault> {
         match job {
-            Job::Batch(batch, reply) if self.is_stopping.is_some() => {
-                drop(batch);
-                reply(Err(Refusal::ShuttingDown.into()));
-            }
+            Job::Batch(..) | Job::Calls(..) if self.is_stopping.is_some() => job.refuse(),
+            Job::Calls(calls, reply) => self.node.submit_calls(calls, reply),
             Job::Batch(batch, reply) => {
-                let proxy = u16::try_from(batch.proxy).unwrap_or(u16::MAX);
+                let proxy = u16::try_from(batch.proxy).expect("a server has few proxies");
                 self.node.submit(proxy, *batch, reply);
             }
             Job::Current(batch) => self.node.when_current(batch),
@@ -331,8 +329,10 @@ impl Runner {
             Job::ChangeMembers(change, reply) => self.change_members(change, reply),
             Job::Note(peer, bytes) => self.node.send_note(peer, bytes),
             Job::BeginShutdown => self.node.begin_shutdown(),
+            Job::Stop if self.is_stopping.is_some() => {}
             Job::Stop => {
-                self.is_stopping.get_or_insert_with(Instant::now);
+                self.is_stopping = Some(Instant::now());
+                self.node.close_calls();
                 self.shared.statistics.is_serving.store(false, Ordering::Relaxed);
                 self.shared.queue.lock().is_closed = true;
             }
@@ -412,6 +412,13 @@ impl Runner {
                     }
                     reply(outcome);
                 }
+                Output::AnswerCalls(reply, outcomes) => {
+                    if outcomes.iter().any(Result::is_ok) {
+                        self.watch.answered();
+                    }
+                    reply(outcomes);
+                }
+                Output::RunRound(round) => self.shared.script_threads.run(round),
                 Output::ReleaseReads(callback, ready_reads, result) => {
                     if result.is_ok() && ready_reads != ReadyReads::Some(Vec::new()) {
                         self.watch.answered();

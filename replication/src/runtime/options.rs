@@ -1,6 +1,6 @@
 //! Replica and cluster settings.
 
-use crate::core::options::DEFAULT_CHECKPOINT_LOG_BYTES;
+use crate::core::options::{DEFAULT_CHECKPOINT_LOG_BYTES, DEFAULT_SCRIPT_TIMEOUT};
 use crate::parallelizer::Kind;
 use crate::paxos::ReplicaId;
 use crate::recovery::RecoveryMode;
@@ -36,10 +36,20 @@ pub struct ReplicaOptions {
     pub recovery_rate: Option<u64>,
     /// The scrubber's read rate in bytes per second; 0 disables it.
     pub scrub_bytes_per_second: u64,
+    /// How long a script may run; see [`ReplicaOptions::effective_script_timeout`].
+    pub script_timeout: Duration,
     /// The cluster settings; `None` for a standalone server.
     pub cluster: Option<ClusterOptions>,
     /// The addresses at which clients reach this replica; `None` if it serves none over the network.
     pub advertised: Option<Advertised>,
+}
+
+impl ReplicaOptions {
+    /// Returns the time limit of a script. In a cluster it is at most half the request timeout, or the writes that wait
+    /// for a script would become uncertain.
+    pub fn effective_script_timeout(&self) -> Duration {
+        self.script_timeout.min(self.cluster.as_ref().map_or(Duration::MAX, |cluster| cluster.request_timeout / 2))
+    }
 }
 
 /// The settings of a cluster member.
@@ -70,6 +80,7 @@ impl Default for ReplicaOptions {
             recovery: RecoveryMode::default(),
             recovery_rate: Some(200 << 20),
             scrub_bytes_per_second: 4 << 20,
+            script_timeout: DEFAULT_SCRIPT_TIMEOUT,
             cluster: None,
             advertised: None,
         }

@@ -43,11 +43,13 @@ pub enum Alarm {
     MajorityLost = 11,
     /// All replicas are reachable, and none has the complete state.
     StateLost = 12,
+    /// A script has passed its deadline, and cannot be interrupted.
+    ScriptStuck = 13,
 }
 
 impl Alarm {
     /// Every alarm.
-    pub const ALL: [Alarm; 13] = [
+    pub const ALL: [Alarm; 14] = [
         Alarm::Corruption,
         Alarm::Divergence,
         Alarm::DiskFull,
@@ -61,6 +63,7 @@ impl Alarm {
         Alarm::LowDisk,
         Alarm::MajorityLost,
         Alarm::StateLost,
+Alarm::ScriptStuck,
     ];
 
     /// The name used in logs, metrics and `skink status`.
@@ -79,6 +82,7 @@ impl Alarm {
             Alarm::LowDisk => "low_disk",
             Alarm::MajorityLost => "majority_lost",
             Alarm::StateLost => "state_lost",
+Alarm::ScriptStuck => "script_stuck",
         }
     }
 
@@ -98,6 +102,7 @@ impl Alarm {
             Alarm::LowDisk => "disk space is running out",
             Alarm::MajorityLost => "too many replicas have new, empty disks, so the cluster cannot form a quorum",
             Alarm::StateLost => "no replica has the complete state, so none can recover from another",
+Alarm::ScriptStuck => "a script cannot be interrupted, and occupies a core",
         }
     }
 
@@ -125,6 +130,7 @@ impl Alarm {
                 "renew the certificate in the --tls-cert or --peer-cert file; no restart is needed"
             }
             Alarm::UsersDiffer => "give every replica the same --acl-file or --password-file",
+            Alarm::ScriptStuck => "find its client with SLOWLOG GET and stop it, then restart this replica",
             Alarm::UsersInvalid => "correct the file; no restart is needed",
             Alarm::MajorityLost => {
                 "erase no other disk, and follow \"Lost majority\" in the disaster recovery guide \

@@ -107,7 +107,7 @@ impl AccessControl {
         let password = PasswordHash::of(credentials.password.reveal());
         let user = self.users().enabled(name).filter(|user| user.accepts(password)).cloned();
         if user.is_none() {
-            self.denials.record(&Denial::Login, name, false, describe());
+            self.denials.record(&Denial::Login, name, "toplevel", describe());
             if self.log_limiter.may_log() {
                 let client = client.map_or_else(|| "a client".to_string(), |address| address.to_string());
                 tracing::warn!(refused = self.denials.counts().logins, "{client} sent a wrong password");

@@ -2,6 +2,8 @@
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::time::{Duration, SystemTime};
 use thiserror::Error;
@@ -14,12 +16,12 @@ const GROUPING_TIME: Duration = Duration::from_secs(60);
 const MAX_QUOTED_LEN: usize = 128;
 
 /// Why a request is denied. The error's text is the reply.
-#[derive(Debug, Clone, PartialEq, Eq, Error)]
+#[derive(Debug, Clone, PartialEq, Eq, Error, Serialize, Deserialize)]
 pub(crate) enum Denial {
     #[error("WRONGPASS invalid username-password pair or user is disabled.")]
     Login,
     #[error("NOPERM this user has no permissions to run the '{0}' command")]
-    Command(&'static str),
+    Command(Cow<'static, str>),
     /// Holds the start of the key.
     #[error("NOPERM this user has no permissions to access one of the keys used as arguments")]
     Key(Bytes),
@@ -65,7 +67,8 @@ pub(crate) struct Entry {
     pub(crate) id: u64,
     pub(crate) count: u64,
     pub(crate) denial: Denial,
-    pub(crate) in_transaction: bool,
+    /// `toplevel`, `multi` or `lua`.
+    pub(crate) context: &'static str,
     pub(crate) user: Bytes,
     /// The latest client, as `CLIENT INFO` describes it.
     pub(crate) client: String,
@@ -96,7 +99,7 @@ struct State {
 
 impl DenialLog {
     /// Records that `user` was denied on the connection that `client` describes.
-    pub(crate) fn record(&self, denial: &Denial, user: &[u8], in_transaction: bool, client: String) {
+    pub(crate) fn record(&self, denial: &Denial, user: &[u8], context: &'static str, client: String) {
         let (user, now) = (start_of(user), SystemTime::now());
         let mut state = self.0.lock();
         match denial {
@@ -106,7 +109,7 @@ impl DenialLog {
             Denial::Channel(_) => state.counts.channels += 1,
         }
         let repeated = state.entries.iter().position(|it| {
-            (&it.denial, &it.user, it.in_transaction) == (denial, &user, in_transaction)
+            (&it.denial, &it.user, it.context) == (denial, &user, context)
                 && now.duration_since(it.last).unwrap_or_default() < GROUPING_TIME
         });
         let entry = match repeated.and_then(|index| state.entries.remove(index)) {
@@ -114,7 +117,7 @@ impl DenialLog {
             None => {
                 let id = state.next_id;
                 state.next_id += 1;
-                Entry { id, count: 1, denial: denial.clone(), in_transaction, user, client, first: now, last: now }
+                Entry { id, count: 1, denial: denial.clone(), context, user, client, first: now, last: now }
             }
         };
         state.entries.truncate(MAX_ENTRIES - 1);

@@ -3,7 +3,7 @@
 //! Keys are taken from the description of the command that will execute, not from the arguments, so a parser cannot
 //! reach a key that is not checked. No match here has a catch-all arm: a new request or statement needs a decision.
 
-use crate::redis::{CommandSpec, ConnectionRequest, Flags, PubSubRequest, Request, SubscriptionKind, table};
+use crate::redis::{CommandSpec, ConnectionRequest, Flags, PubSubRequest, Request, ScriptRequest, SubscriptionKind, table};
 use crate::statement::{ShowTopic, Statement, StatementKind};
 use bytes::Bytes;
 use skink_engine::command::{self, Access, Command, Pattern, Range, RangeQuery, Usage};
@@ -87,6 +87,13 @@ impl<'a> Needs<'a> {
         let mut needs = Needs::of_spec(spec);
         let request = match request {
             Request::Execute { command, .. } => return needs.and_keys_of(command),
+            // As in Redis, the declared keys are checked now. The leader checks each command that the script runs.
+            Request::Script { request: ScriptRequest::Run { keys, access, .. }, .. } => {
+                let access = KeyAccess { read: true, write: *access == Access::Write };
+                needs.keys.extend(keys.iter().map(|key| (Keys::One(key), access)));
+                return needs;
+            }
+            Request::Script { .. } => return needs,
             Request::Connection(request) => request,
         };
         match request {

@@ -54,7 +54,7 @@ impl Selector {
     /// Checks that this selector meets all of the needs.
     pub(super) fn check(&self, needs: &Needs<'_>) -> Result<(), Denial> {
         if let Some(name) = needs.commands.iter().find(|name| !self.commands.contains(**name)) {
-            return Err(Denial::Command(name));
+            return Err(Denial::Command((*name).into()));
         }
         if let Some((_, name)) = needs.channels.iter().find(|(kind, name)| !self.grants_channel(*kind, name)) {
             return Err(Denial::channel(name));

@@ -165,7 +165,7 @@ fn invalid_password_file_is_rejected() {
 fn denial_log_groups_repetitions_and_is_bounded() {
     let log = DenialLog::default();
     for number in (0..200).chain([150]) {
-        log.record(&Denial::key(format!("{number},").repeat(1000).as_bytes()), b"ann", false, String::new());
+        log.record(&Denial::key(format!("{number},").repeat(1000).as_bytes()), b"ann", "toplevel", String::new());
     }
     let entries = log.latest(usize::MAX);
     assert_eq!((entries.len(), entries[0].id, entries[0].count, entries[1].id), (128, 150, 2, 199));

@@ -6,6 +6,7 @@
 use super::denials::Denial;
 use super::needs::Needs;
 use super::selector::Selector;
+use bytes::Bytes;
 use sha2::{Digest, Sha256};
 use skink_replication::runtime::UsersFingerprint;
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,9 +28,7 @@ impl PasswordHash {
 
     /// Parses 64 hexadecimal digits.
     pub(super) fn parse(text: &[u8]) -> Option<PasswordHash> {
-        let digits: Vec<u32> = text.iter().map(|byte| char::from(*byte).to_digit(16)).collect::<Option<_>>()?;
-        (digits.len() == 64)
-            .then(|| PasswordHash(std::array::from_fn(|at| (digits[2 * at] << 4 | digits[2 * at + 1]) as u8)))
+        crate::util::parse_hex(text).map(PasswordHash)
     }
 
     fn to_hex(self) -> String {
@@ -61,13 +60,25 @@ pub(crate) struct User {
     selectors: Vec<Selector>,
     is_unrestricted: bool,
     has_all_commands_and_keys: bool,
+    /// The selectors, as an ACL file has them.
+    rules: Bytes,
 }
 
 impl User {
     pub(super) fn new(name: &str, is_enabled: bool, passwords: Passwords, selectors: Vec<Selector>) -> User {
         let is_unrestricted = selectors.iter().any(Selector::is_unrestricted);
         let has_all_commands_and_keys = selectors.iter().any(Selector::has_all_commands_and_keys);
-        User { name: name.into(), is_enabled, passwords, selectors, is_unrestricted, has_all_commands_and_keys }
+        let rules = selectors.iter().enumerate().map(|(index, selector)| match index {
+            0 => selector.rules(),
+            _ => [&b"("[..], &selector.rules(), b")"].concat(),
+        });
+        let rules = rules.collect::<Vec<_>>().join(&b' ').into();
+        User { name: name.into(), is_enabled, passwords, selectors, is_unrestricted, has_all_commands_and_keys, rules }
+    }
+
+    /// Returns the user's permissions as text, without its name or passwords.
+    pub(crate) fn rules(&self) -> &Bytes {
+        &self.rules
     }
 
     /// Returns the name, which has no spaces or control characters.
@@ -137,10 +148,7 @@ impl User {
         let mut words: Vec<Vec<u8>> = ["user", &self.name].into_iter().map(Vec::from).collect();
         words.extend(self.flags().map(Vec::from));
         words.extend(self.password_hashes().into_iter().map(|hash| format!("#{hash}").into()));
-        words.extend(self.selectors.iter().enumerate().map(|(index, selector)| match index {
-            0 => selector.rules(),
-            _ => [&b"("[..], &selector.rules(), b")"].concat(),
-        }));
+        words.push(self.rules.to_vec());
         words.join(&b' ')
     }
 }

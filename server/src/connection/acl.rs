@@ -77,7 +77,7 @@ fn log_entry(entry: Entry, shows_keys: bool) -> Frame {
     let unix_ms = |time: SystemTime| time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as i64;
     let object = match &entry.denial {
         Denial::Login => Frame::bulk("AUTH"),
-        Denial::Command(name) => Frame::bulk(*name),
+        Denial::Command(name) => Frame::bulk(name.to_string()),
         Denial::Key(key) if shows_keys => Frame::bulk(key.clone()),
         Denial::Key(_) => Frame::bulk("(hidden)"),
         Denial::Channel(name) => Frame::bulk(name.clone()),
@@ -87,7 +87,7 @@ fn log_entry(entry: Entry, shows_keys: bool) -> Frame {
     map([
         ("count", Frame::Integer(entry.count as i64)),
         ("reason", Frame::bulk(entry.denial.reason())),
-        ("context", Frame::bulk(if entry.in_transaction { "multi" } else { "toplevel" })),
+        ("context", Frame::bulk(entry.context)),
         ("object", object),
         ("username", Frame::bulk(entry.user)),
         ("age-seconds", Frame::Double(entry.last.elapsed().unwrap_or_default().as_millis() as f64 / 1000.0)),

@@ -4,7 +4,7 @@
 //! and are logged even if the client disconnects.
 
 use super::operation::{Operation, OperationResult, run_blocking, unless_stalled};
-use super::output::write_error_text;
+use crate::proxy::errors::{write_error_text};
 use super::pipeline::Pipeline;
 use crate::config::backup_dir;
 use crate::context::ServerContext;

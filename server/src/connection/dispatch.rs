@@ -3,7 +3,7 @@
 use super::export::Selection;
 use super::input::OUT_OF_REQUEST_MEMORY;
 use super::operation::OperationResult;
-use super::output::refusal_text;
+use crate::proxy::errors::{refusal_text};
 use super::router::Router;
 use super::session::Session;
 use super::statements::{self, PendingStatements};
@@ -13,9 +13,10 @@ use crate::auth::needs::Needs;
 use crate::context::reconfigure;
 use crate::net::Port;
 use crate::observability::info;
-use crate::pubsub::subscriptions;
+use crate::activity::pubsub::subscriptions;
 use crate::redis::{self, ClientFilter, ConnectionRequest, Flags, Hello, Request, RequestError, Shape, StatementReply};
 use crate::resp::{Arguments, Frame, ProtocolVersion, ReplyWriter};
+use crate::script::call::{Body, Step};
 use crate::statement::{ShowTopic, Statement};
 use bytes::Bytes;
 use skink_engine::command::{Access, Action, Command, CommandError, DatabaseCommand};
@@ -38,7 +39,8 @@ impl Connection {
         if let Err(error) = self.auth.require_login(spec) {
             return self.reject(error);
         }
-        if self.database().is_none() && (spec.flags.has(Flags::READ_ONLY) || spec.flags.has(Flags::WRITE)) {
+        let uses_keys = || spec.flags.has(Flags::READ_ONLY) || spec.flags.has(Flags::WRITE) || spec.group == "scripting";
+        if self.database().is_none() && uses_keys() {
             return self.reject(NO_DATABASE);
         }
         if self.subscriptions.restrict(self.pipeline.output().version()) && !spec.changes_subscriptions() {
@@ -54,7 +56,7 @@ impl Connection {
         let (longest, max) = (arguments.iter().map(Bytes::len).max().unwrap_or(0), self.context.server.max_value_len());
         let mut request = spec.parse(arguments);
         match &mut request {
-            Ok(Request::Execute { command, .. }) => command.database = self.database().unwrap_or_default(),
+            Ok(Request::Execute { command: Command { database, .. }, .. } | Request::Script { database, .. }) => *database = self.database().unwrap_or_default(),
             Err(error) if spec.name == "select" => {
                 self.select_failed();
                 return self.reject(error);
@@ -106,9 +108,13 @@ impl Connection {
     /// Counts the newest request as rejected, and adds it to `ACL LOG`.
     fn record_denial(&mut self, denial: &Denial) {
         self.pipeline.calls_mut().deny();
+        self.log_denial(denial, if self.transaction.is_open() { "multi" } else { "toplevel" });
+    }
+
+    pub(super) fn log_denial(&self, denial: &Denial, context: &'static str) {
         self.publish_usage();
         let user = self.auth.user().map_or("", |user| user.name()).as_bytes();
-        self.context.server.access.denials.record(denial, user, self.transaction.is_open(), self.client.describe());
+        self.context.server.access.denials.record(denial, user, context, self.client.describe());
     }
 
     /// Returns the database of the next command, or `None` after a failed `SELECT`.
@@ -145,6 +151,13 @@ impl Connection {
     pub(super) fn execute(&mut self, request: Request) {
         match request {
             Request::Execute { command, shape: Shape::Blocking(timeout) } => self.block(command, timeout),
+            Request::Script { .. } if !self.pipeline.accepts_script_calls() => self.pipeline.defer(request),
+            Request::Script { database, request } => {
+                self.call(Body::One(Step::Script(database, request)), self.watches.absences())
+            }
+            Request::Execute { command, shape: Shape::Plain } if self.follows_script(&command) => {
+                self.call(Body::One(Step::Command(command)), Vec::new())
+            }
             Request::Execute { command, shape } => self.router().execute(command, shape),
             Request::Connection(request) => self.execute_local(request),
         }
@@ -229,6 +242,13 @@ impl Connection {
             R::Exec if self.transaction.has_local_requests() && !pipeline.is_drained() => {
                 pipeline.defer(Request::Connection(request));
             }
+            // An earlier script may still find that a watched key has appeared.
+            R::Exec
+                if pipeline.has_script_calls() && !self.watches.is_empty()
+                    || !pipeline.accepts_script_calls() && self.transaction.has_scripts() =>
+            {
+                pipeline.defer(Request::Connection(request));
+            }
             R::Exec if self.prepared.is_none() && self.transaction.pubsub_requests().next().is_some() => {
                 self.prepare_pubsub(request)
             }
@@ -238,11 +258,19 @@ impl Connection {
                     self.record_denial(&denial);
                     return self.abort_exec(denial);
                 }
+                let has_scripts = self.transaction.has_scripts();
                 if let Some((queued, watched)) = self.transaction.exec(&mut self.watches, pipeline) {
                     let mut changes = None;
                     let entries = transaction::resolve(queued, |it| self.answer(it, changes.get_or_insert_default()));
-                    let (command, shape) = redis::transaction(entries, watched);
                     self.uncommitted = changes;
+                    if has_scripts {
+                        return self.call_exec(entries, watched);
+                    }
+                    let commands = entries.into_iter().map(|entry| match entry? {
+                        Request::Execute { command, .. } => Ok(command),
+                        _ => unreachable!("only commands on keys remain"),
+                    });
+                    let (command, shape) = redis::transaction(commands.collect(), watched);
                     self.router().execute(command, shape);
                 }
             }

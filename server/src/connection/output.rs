@@ -2,12 +2,13 @@
 
 use super::calls::Lookups;
 use crate::net::socket::Socket;
+use crate::proxy::errors::{refusal_text, report_fault, write_error_text};
 use crate::redis::Shape;
 use crate::resp::{ProtocolVersion, ReplyWriter};
 use bytes::BytesMut;
 use skink_engine::command::{Access, CommandError, Reply};
 use skink_engine::error::Fault;
-use skink_replication::batch::{Refusal, WriteError};
+use skink_replication::batch::WriteError;
 use skink_replication::runtime::Replica;
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -163,21 +164,29 @@ impl Output {
         shape: &Shape,
         access: Access,
     ) {
-        let reply_lost = if access == Access::Write { REPLY_LOST } else { OUT_OF_REPLY_MEMORY };
-        let error = match result {
-            Ok(Reply::Failed(CommandError::Corrupt(found))) => {
-                report_fault(replica, &Fault::corrupt(&found.path, found.offset, found.what))
+        self.write_outcome(result, access, |output, reply| match reply {
+            Reply::Failed(CommandError::Corrupt(found)) => {
+                output.writer().error(report_fault(replica, &Fault::corrupt(&found.path, found.offset, found.what)))
             }
-            Ok(Reply::Failed(CommandError::ReplyLost)) => reply_lost.to_owned(),
-            Ok(reply) => {
-                let start = self.len();
-                self.encode(reply, shape);
-                return self.enforce_hard_limit(start, reply_lost);
-            }
-            Err(error) if access == Access::Write => write_error_text(&error),
-            Err(error) => refusal_text(&error.for_read()),
-        };
-        self.writer().error(error);
+            Reply::Failed(CommandError::ReplyLost) => output.writer().error(reply_lost(access)),
+            reply => output.encode(reply, shape),
+        });
+    }
+
+    /// Writes a reply within the memory limit, or the error for a request that has none.
+    pub(super) fn write_outcome<T>(
+        &mut self,
+        result: Result<T, WriteError>,
+        access: Access,
+        write: impl FnOnce(&mut Output, T),
+    ) {
+        let start = self.len();
+        match result {
+            Ok(reply) => write(self, reply),
+            Err(error) if access == Access::Write => self.writer().error(write_error_text(&error)),
+            Err(error) => self.writer().error(refusal_text(&error.for_read())),
+        }
+        self.enforce_hard_limit(start, reply_lost(access));
     }
 
     /// Returns whether the output stays within the hard limit with `more` bytes.
@@ -262,38 +271,6 @@ impl Drop for Output {
     }
 }
 
-/// Reports a failed read to the replica or the log, and returns the error reply. The file and offset in it help the
-/// administrator and reveal nothing secret.
-pub(super) fn report_fault(replica: &Replica, fault: &Fault) -> String {
-    match fault {
-        Fault::Full { .. } => format!("DISKFULL {fault}"),
-        Fault::Missing(_) => format!("TRYAGAIN {fault}; use another replica, or try again later"),
-        Fault::Corrupt { .. } => {
-            replica.on_corruption(fault);
-            format!("DAMAGED {fault}")
-        }
-        _ => {
-            tracing::error!(%fault, "a read failed");
-            format!("ERR {fault}")
-        }
-    }
-}
-
-/// The error reply for a request that was not executed. Client libraries retry some of these codes by themselves.
-pub(super) fn refusal_text(refusal: &Refusal) -> String {
-    let code = match refusal {
-        Refusal::DiskFull(_) => "DISKFULL",
-        Refusal::NoMajority(_) => "CLUSTERDOWN",
-        Refusal::CatchingUp(_) => "TRYAGAIN",
-        Refusal::Rejected(_) | Refusal::ShuttingDown => "ERR",
-    };
-    format!("{code} {refusal}")
-}
-
-/// The error reply for a write. Its first word is `UNCERTAIN` if the write may take effect, and only then.
-pub(super) fn write_error_text(error: &WriteError) -> String {
-    match error {
-        WriteError::Refused(refusal) => refusal_text(refusal),
-        WriteError::Uncertain(_) => format!("UNCERTAIN {error}"),
-    }
+fn reply_lost(access: Access) -> &'static str {
+    if access == Access::Write { REPLY_LOST } else { OUT_OF_REPLY_MEMORY }
 }

@@ -7,7 +7,8 @@
 use super::ThreadContext;
 use super::calls::Calls;
 use super::operation::{self, Operation, OperationResult};
-use super::output::{MAX_OUTPUT, Output, refusal_text};
+use super::output::{MAX_OUTPUT, Output};
+use crate::proxy::errors::{refusal_text};
 use crate::activity::clients::Client;
 use crate::proxy::throttle::{Balance, Demand, Permit};
 use crate::proxy::{Delivery, MAX_CONNECTION_BYTES, MAX_THREAD_BYTES, Mailbox, Observer, read_at_current_time};
@@ -19,6 +20,7 @@ use skink_engine::command::{
 };
 use skink_engine::key::{Key, ValueType};
 use skink_engine::position::Instance;
+use skink_replication::batch::round::CallOutcome;
 use std::collections::VecDeque;
 use std::fmt::Display;
 use std::rc::Rc;
@@ -37,6 +39,8 @@ enum Entry {
     Logged { shape: Shape, bytes: usize, access: Access },
     /// A read that executes when the mailbox reports that it is ready.
     Read { command: Command, shape: Shape, bytes: usize, freshness: Freshness },
+    /// A script call, with the bytes of its request. The queue then has no logged commands or reads.
+    Script { bytes: usize, access: Access },
     /// An encoded reply that is queued behind an unanswered request.
     Encoded(Bytes),
 }
@@ -77,6 +81,8 @@ pub(super) struct Pipeline {
     queue: VecDeque<Entry>,
     /// Number of `Entry::Logged` in `queue`.
     logged: usize,
+    /// Number of `Entry::Script` in `queue`.
+    script_calls: usize,
     /// Total bytes of the entries in `queue`.
     queued_bytes: usize,
     growth: Growth,
@@ -98,6 +104,7 @@ impl Pipeline {
             mailbox: Rc::default(),
             queue: VecDeque::new(),
             logged: 0,
+script_calls: 0,
             queued_bytes: 0,
             growth: Growth::default(),
             balance: Balance::default(),
@@ -178,6 +185,39 @@ impl Pipeline {
     /// Returns whether a command that goes through the replicated log is unanswered.
     pub(super) fn has_logged_commands(&self) -> bool {
         self.logged > 0
+    }
+
+    pub(super) fn has_script_calls(&self) -> bool {
+        self.script_calls > 0
+    }
+
+    /// Returns whether a script call could overtake no earlier request.
+    pub(super) fn accepts_script_calls(&self) -> bool {
+        self.is_drained() || self.has_script_calls()
+    }
+
+    /// Reserves the place of a script call's reply.
+    pub(super) fn add_script_call(&mut self, bytes: usize, access: Access) {
+        (self.script_calls, self.queued_bytes) = (self.script_calls + 1, self.queued_bytes + bytes);
+        self.queue.push_back(Entry::Script { bytes, access });
+    }
+
+    /// Answers the oldest script call. The reply is already in memory, so it does not wait for capacity.
+    pub(super) fn answer_script_call(&mut self, outcome: CallOutcome) {
+        while self.answer_oldest() {}
+        let Some(Entry::Script { bytes, access }) = self.queue.pop_front() else { unreachable!("a call is queued") };
+        (self.script_calls, self.queued_bytes) = (self.script_calls - 1, self.queued_bytes - bytes);
+        let reply_start = self.output.len();
+        self.output.write_outcome(outcome, access, |output, reply| output.write_encoded(&reply));
+        self.output.update_charge();
+        self.calls.advance();
+        self.account(reply_start);
+    }
+
+    /// Returns whether a command is far from the time and reply limits of a script call.
+    pub(super) fn is_cheap(&self, command: &Command) -> bool {
+        let Estimate { work, reply_bytes, rewritten_bytes, .. } = self.estimate(command);
+        work as usize + reply_bytes + rewritten_bytes + command.size() <= MAX_OUTPUT
     }
 
     /// Returns whether another request may start.
@@ -407,7 +447,7 @@ impl Pipeline {
     /// Answers the request at the head of the queue. Returns `false` if there is none or its result has not arrived.
     fn answer_oldest(&mut self) -> bool {
         let (bytes, delivery) = match self.queue.front() {
-            None => return false,
+            None | Some(Entry::Script { .. }) => return false,
             Some(Entry::Encoded(reply)) => (reply.len(), None),
             Some(Entry::Logged { bytes, .. } | Entry::Read { bytes, .. }) => match self.mailbox.take() {
                 None => return false,
@@ -473,7 +513,7 @@ impl Pipeline {
             }
         } else if has_capacity {
             is_ready |= match self.queue.front() {
-                None => false,
+                None | Some(Entry::Script { .. }) => false,
                 Some(Entry::Encoded(_)) => true,
                 Some(_) => self.mailbox.poll(cx).is_ready(),
             };

@@ -4,10 +4,10 @@
 //! are then answered at once, like other [local](super::local) requests.
 
 use super::operation::{self, OperationResult};
-use super::output::refusal_text;
+use crate::proxy::errors::{refusal_text};
 use super::{Connection, State};
 use crate::auth::needs::Needs;
-use crate::pubsub::registry::Loss;
+use crate::activity::pubsub::registry::Loss;
 use crate::redis::{ConnectionRequest, PubSubRequest};
 use crate::resp::Frame;
 use skink_engine::position::Instance;

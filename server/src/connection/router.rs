@@ -7,7 +7,7 @@
 //! | Range read or count | An operation, once earlier requests are answered |
 
 use super::auth::Auth;
-use super::output::refusal_text;
+use crate::proxy::errors::{refusal_text, admit};
 use super::pipeline::{Freshness, Pipeline};
 use super::watch::{self, Watches};
 use super::{ThreadContext, audit, operation};
@@ -17,7 +17,6 @@ use crate::redis::{Request, Shape};
 use crate::sentinel::cut_off_refusal;
 use skink_engine::command::{Access, Command, DatabaseCommand, Footprint};
 use skink_replication::runtime::Replica;
-use skink_replication::types::alarm::Alarm;
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
 
@@ -37,6 +36,9 @@ pub(super) struct Router<'a> {
 
 impl Router<'_> {
     pub(super) fn execute(&mut self, command: Command, shape: Shape) {
+        if self.pipeline.has_script_calls() {
+ return self.defer(command, shape);
+}
         if command.is_transaction()
             && command.parts().iter().filter(|it| it.is_over_ranges()).count() > MAX_RANGE_COMMANDS
         {
@@ -47,14 +49,23 @@ impl Router<'_> {
         }
         let access = if command.is_read_only() { Access::Read } else { Access::Write };
         self.pipeline.calls_mut().note_access(access);
-        if self.context.server.sends_clients_elsewhere() && !(access == Access::Read && self.may_read_stale()) {
-            return self.send_elsewhere();
+        if self.redirects(access == Access::Read && self.may_read_stale()) {
+            return;
+        }
+        if access == Access::Read { self.read(command, shape) } else { self.write(command, shape, None) }
+    }
+
+    /// Sends the client to another replica if the sentinels would. Returns whether that has answered the request.
+    pub(super) fn redirects(&mut self, is_stale_read: bool) -> bool {
+        if self.context.server.sends_clients_elsewhere() && !is_stale_read {
+            self.send_elsewhere();
+            return true;
         }
         // The request gets its usual reply, but the end of the connection makes the client ask the sentinels again.
         if self.context.server.sentinel.as_ref().is_some_and(|sentinel| sentinel.is_full_alone()) {
             self.client.dismiss();
-        }
-        if access == Access::Read { self.read(command, shape) } else { self.write(command, shape, None) }
+}
+false
     }
 
     /// Refuses a request because the replica is cut off, and ends the connection: only then do client libraries ask the
@@ -168,9 +179,5 @@ fn admit_write(replica: &Replica, command: &Command, size: usize, sets_expiry: b
     }
     // Reject it here: it would fail on every replica, after replicating a header of several megabytes.
     command.check_keys().map_err(|error| format!("ERR {error}"))?;
-    replica.admit(command.only_deletes()).map_err(|refusal| refusal_text(&refusal))?;
-    if sets_expiry && let Err(ahead) = replica.admit_expiry() {
-        return Err(format!("CLOCKAHEAD nothing was executed: {ahead}; {}", Alarm::ClockAhead.action()));
-    }
-    Ok(())
+    admit(replica, command, sets_expiry)
 }

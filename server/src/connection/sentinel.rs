@@ -12,7 +12,7 @@ use crate::net::Port;
 use crate::net::admission::Slot;
 use crate::net::socket::Socket;
 use crate::observability::info;
-use crate::pubsub::subscriptions::{self, Subscriptions};
+use crate::activity::pubsub::subscriptions::{self, Subscriptions};
 use crate::redis::{ConnectionRequest, Hello, PubSubRequest, quote};
 use crate::resp::{Arguments, Frame, ProtocolVersion, ReplyWriter};
 use crate::sentinel::Sentinel;

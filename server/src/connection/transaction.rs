@@ -9,7 +9,7 @@ use crate::context::ServerContext;
 use crate::redis::{CommandSpec, ConnectionRequest, PubSubRequest, Request, RequestError};
 use crate::resp::{Arguments, Frame, ProtocolVersion, ReplyWriter};
 use bytes::{Bytes, BytesMut};
-use skink_engine::command::{Command, CommandError, Precondition};
+use skink_engine::command::{CommandError, Precondition};
 use skink_engine::key::Space;
 
 /// Maximum number of commands in a transaction.
@@ -29,7 +29,7 @@ const LOCAL_REPLIES_TOO_LONG: &str =
 /// A queued request.
 pub(super) struct Queued {
     spec: &'static CommandSpec,
-    /// A command on keys or a [local] request, or else the reply that is already known.
+    /// A command on keys, a script or a [local] request, or else the reply that is already known.
     request: Result<Request, Frame>,
 }
 
@@ -107,6 +107,12 @@ impl Transaction {
         matches!(&self.0, State::Queuing { commands, .. } if commands.iter().any(is_local))
     }
 
+    /// Returns whether `EXEC` must be a script call.
+    pub(super) fn has_scripts(&self) -> bool {
+        let is_script = |queued: &Queued| matches!(queued.request, Ok(Request::Script { .. }));
+        matches!(&self.0, State::Queuing { commands, .. } if commands.iter().any(is_script))
+    }
+
     /// Returns the queued requests about subscriptions.
     pub(super) fn pubsub_requests(&self) -> impl Iterator<Item = &PubSubRequest> {
         let commands: &[Queued] = if let State::Queuing { commands, .. } = &self.0 { commands } else { &[] };
@@ -154,6 +160,7 @@ impl Transaction {
                 return Err(format!("ERR {error}"));
             }
             Ok(Request::Execute { command, shape }) => (command.size(), Ok(Request::Execute { command, shape })),
+            Ok(request @ Request::Script { .. }) => (lens.total, Ok(request)),
             Ok(Request::Connection(ConnectionRequest::Unwatch)) => (0, Err(Frame::OK)),
             Ok(_) if spec.name == "ssubscribe" => {
                 (0, Err(Frame::error("ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client")))
@@ -212,14 +219,14 @@ impl Transaction {
     }
 }
 
-/// Answers the local requests, and returns the entries for [`transaction`](crate::redis::transaction).
+/// Answers the local requests, and returns each request that remains, or else its reply.
 pub(super) fn resolve(
     queued: Vec<Queued>,
     mut answer: impl FnMut(ConnectionRequest) -> Frame,
-) -> Vec<Result<Command, Frame>> {
+) -> Vec<Result<Request, Frame>> {
     let mut replies_len = 0;
     let entries = queued.into_iter().map(|queued| match queued.request? {
-        Request::Execute { command, .. } => Ok(command),
+        request @ (Request::Execute { .. } | Request::Script { .. }) => Ok(request),
         Request::Connection(request) if local::reply_length(&request) == Some(ReplyLength::Short) => {
             Err(answer(request))
         }

@@ -8,7 +8,7 @@
 use super::ThreadContext;
 use super::input::ENTRY_OVERHEAD;
 use super::operation::{Operation, OperationResult, read_barrier};
-use super::output::{refusal_text, report_fault};
+use crate::proxy::errors::{refusal_text, report_fault};
 use super::pipeline::Pipeline;
 use crate::proxy::{Mailbox, read_at_current_time};
 use crate::redis::{ConnectionRequest, Request, Shape};
@@ -141,6 +141,11 @@ impl Watches {
         self.failure = Some(if is_only { this } else { Failure::Several });
     }
 
+    /// Returns the preconditions that all keys watched as absent still are, for a script, which may read any of them.
+    pub(super) fn absences(&self) -> Vec<Precondition> {
+        self.absent.iter().map(|key| Precondition { key: key.clone(), revision: None }).collect()
+    }
+
     /// Returns the guard for a read; `None` if it reads a range or none of its keys is watched as absent.
     pub(super) fn absence_guard(&self, command: &Command) -> Option<AbsenceGuard> {
         if self.absent.is_empty() {
@@ -230,7 +235,7 @@ pub(super) fn read_while_absent(
     let (context, mailbox) = (Rc::clone(context), Rc::clone(mailbox));
     let guarded = Command::from(match command.action.clone() {
         Action::Transaction(transaction) => Transaction { preconditions, ..transaction },
-        _ => Transaction { preconditions, commands: vec![command.clone()], all_or_nothing: false },
+        _ => Transaction { preconditions, commands: vec![command.clone()], all_or_nothing: false, guard: None },
     });
     Box::pin(async move {
         let replica = &context.server.replica;

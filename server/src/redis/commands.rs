@@ -10,6 +10,7 @@ mod hyperloglog;
 mod keyspace;
 mod list;
 mod records;
+pub(super) mod script;
 mod set;
 mod sort;
 mod sorted_set;
@@ -45,6 +46,7 @@ pub(super) static FAMILIES: &[&[CommandSpec]] = &[
     database::COMMANDS,
     records::COMMANDS,
     transaction::COMMANDS,
+    script::COMMANDS,
     pubsub::COMMANDS,
     connection::COMMANDS,
     administration::COMMANDS,

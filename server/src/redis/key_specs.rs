@@ -1,7 +1,7 @@
 //! Which arguments of a command are keys: the key specifications of `COMMAND INFO`, and `COMMAND GETKEYS`.
 
 use super::table::{self, CommandSpec};
-use super::{Request, RequestError};
+use super::{Request, RequestError, ScriptRequest};
 use crate::resp::{Arguments, Frame};
 use bytes::Bytes;
 use skink_engine::command::Access;
@@ -103,7 +103,8 @@ pub(super) fn keys_of(arguments: &[Bytes], with_flags: bool) -> Frame {
     };
     // Only the parsed command knows where its keys are and end, and whether it writes with these arguments.
     let (mut parsed, mut count, mut most) = (Vec::new(), usize::MAX, Access::Write);
-    if let Ok(Request::Execute { command, .. }) = spec.parse(all) {
+    let request = spec.parse(all);
+    if let Ok(Request::Execute { command, .. }) = &request {
         command.footprint(&mut |key, access| parsed.push((Bytes::copy_from_slice(key.name), access)));
         (count, most) = (parsed.len(), if command.is_read_only() { Access::Read } else { Access::Write });
     }
@@ -114,6 +115,9 @@ pub(super) fn keys_of(arguments: &[Bytes], with_flags: bool) -> Frame {
     });
     let keys = match spec.keys {
         _ if !are_movable(spec) => fixed.take(count).collect(),
+        _ if let Ok(Request::Script { request: ScriptRequest::Run { keys, access, .. }, .. }) = &request => {
+            keys.iter().map(|key| (key.clone(), *access)).collect()
+        }
         _ if parsed.is_empty() => return Frame::error("ERR Invalid arguments specified for command"),
         // A destination that comes first is last in the footprint.
         [KeySpec { access: Access::Write, .. }, _] => parsed.pop().into_iter().chain(parsed).collect(),

@@ -1,6 +1,6 @@
 //! Parsed client requests.
 
-use super::{AclRequest, ClientFilter, CommandSpec, PubSubRequest, RequestError, Shape};
+use super::{AclRequest, ClientFilter, CommandSpec, PubSubRequest, RequestError, ScriptRequest, Shape};
 use crate::resp::{Frame, ProtocolVersion};
 use bytes::Bytes;
 use skink_engine::command::Command;
@@ -17,6 +17,13 @@ pub enum Request {
         command: Command,
         /// How its reply is presented.
         shape: Shape,
+    },
+    /// A request about scripts.
+    Script {
+        /// The database that a script starts in.
+        database: Space,
+        /// The request.
+        request: ScriptRequest,
     },
     /// A request about the connection or the server.
     Connection(ConnectionRequest),

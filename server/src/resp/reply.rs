@@ -23,11 +23,12 @@ mod tests;
 pub use frame::Frame;
 
 use bytes::BytesMut;
+use serde::{Deserialize, Serialize};
 use skink_engine::command::Double;
 use std::fmt::{self, Write};
 
 /// The version of the protocol that a connection speaks; `HELLO` changes it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum ProtocolVersion {
     /// The default for a new connection.
     #[default]

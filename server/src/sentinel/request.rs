@@ -48,7 +48,7 @@ pub(crate) fn parse(arguments: Arguments) -> Result<SentinelRequest, String> {
         name if SHARED.split(' ').any(|it| it == name) => {
             match redis::parse(arguments).map_err(|error| error.to_string())? {
                 Request::Connection(request) => Ok(SentinelRequest::Shared(request)),
-                Request::Execute { .. } => Err(unknown(&command)),
+                Request::Execute { .. } | Request::Script { .. } => Err(unknown(&command)),
             }
         }
         _ => Err(unknown(&command)),

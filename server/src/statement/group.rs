@@ -73,7 +73,7 @@ pub fn group(statements: Vec<Statement>) -> Result<Vec<Statement>, GroupError> {
             }
             (Some(begun), Statement::Commit) => {
                 let transaction =
-                    Transaction { preconditions: Vec::new(), commands: begun.commands, all_or_nothing: true };
+                    Transaction { preconditions: Vec::new(), commands: begun.commands, all_or_nothing: true, guard: None };
                 grouped.push(Statement::Command {
                     command: Command::from(transaction),
                     kind: StatementKind::Transaction(begun.kinds),

@@ -25,7 +25,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let transaction = Command::from(Transaction {
         preconditions: Vec::new(),
         commands: vec![put.clone(), Command::from(DatabaseCommand::Count)],
-        all_or_nothing: true,
+        all_or_nothing: true, guard: None,
     });
     vec![
         encode(std::slice::from_ref(&put)).to_vec(),

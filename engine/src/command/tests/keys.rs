@@ -13,7 +13,7 @@ use std::cell::Cell;
 use std::collections::BTreeSet;
 
 fn transaction(commands: Vec<Command>) -> Command {
-    Command::from(Transaction { preconditions: Vec::new(), commands, all_or_nothing: true })
+    Command::from(Transaction { preconditions: Vec::new(), commands, all_or_nothing: true, guard: None })
 }
 
 fn picks(count: u64) -> impl Iterator<Item = Command> {

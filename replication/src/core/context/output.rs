@@ -1,5 +1,6 @@
 //! The outputs of a node, which its runtime must perform in order.
 
+use crate::batch::round::{CallOutcome, GroupReply, Round};
 use crate::batch::{BatchOutcome, Refusal, WriteError};
 use crate::paxos::{Configuration, Heartbeat, Leadership, ReplicaId, SessionNumber};
 use bytes::Bytes;
@@ -224,6 +225,10 @@ pub enum Output {
     Note(ReplicaId, Bytes),
     /// Answer a batch.
     Answer(BatchReply, BatchOutcome),
+    /// Answer a group of script calls.
+    AnswerCalls(GroupReply, Vec<CallOutcome>),
+    /// Run a script round, now or later, and drop it.
+    RunRound(Box<Round>),
     /// Invoke a read callback.
     ReleaseReads(ReadCallback, ReadyReads, Result<ReadView, Refusal>),
     /// Make a cut durable, then call [`Node::checkpoint_done`](crate::node::Node::checkpoint_done).

@@ -17,9 +17,11 @@ use std::sync::Arc;
 
 /// The proxy number of the node's own batches: expiry sweeps and checkpoint markers.
 pub(crate) const OWN_PROXY: u16 = 0;
+/// The proxy number of script rounds.
+pub(crate) const ROUND_PROXY: u16 = u16::MAX;
 /// Maximum size in bytes of a new payload that is sent on the control channel. It is higher than for other payloads
 /// because new ones are few and consensus waits for them anyway.
-const SMALL_NEW_PAYLOAD: usize = 64 << 10;
+pub(crate) const SMALL_NEW_PAYLOAD: usize = 64 << 10;
 /// Ticks after which an unanswered batch is proposed again.
 const REPEAT_TICKS: u64 = 30;
 
@@ -64,9 +66,24 @@ impl Ordering {
     ) -> Option<BatchId> {
         self.compare_clocks(cx, gate);
         let batch = LocalBatch { time_ms: cx.peers.clocks.checked_time(batch.time_ms, cx.clock()), ..batch };
-        // Proxy numbers are unique across the cluster.
-        let proxy = u32::from(self.id.get()) << 16 | u32::from(proxy);
-        let id = self.batches.add(proxy, batch, reply, cx.now)?;
+        self.submit_with_checked_time(cx, gate, proxy, batch, reply)
+    }
+
+    /// Returns a number for a local proxy that is unique across the cluster.
+    pub(crate) fn global_proxy(&self, proxy: u16) -> u32 {
+        u32::from(self.id.get()) << 16 | u32::from(proxy)
+    }
+
+    /// Like `submit`, but keeps the batch's time, however long ago it was checked.
+    pub(crate) fn submit_with_checked_time(
+        &mut self,
+        cx: &mut Context,
+        gate: ProposalGate,
+        proxy: u16,
+        batch: LocalBatch,
+        reply: Option<BatchReply>,
+    ) -> Option<BatchId> {
+        let id = self.batches.add(self.global_proxy(proxy), batch, reply, cx.now)?;
         if let Some(own) = self.batches.get(&id) {
             self.broadcast_payload(cx, &own.header, &own.payload);
             self.propose(cx, gate, vec![Arc::clone(&own.header)]);

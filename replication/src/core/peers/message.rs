@@ -17,7 +17,8 @@ pub mod handoff;
 use super::users::UsersFingerprint;
 use crate::cluster::metadata::LogSummary;
 use crate::cluster::status::ReplicaStatus;
-use crate::paxos::{Envelope, MembershipChange, ReplicaId, Request};
+use crate::batch::round::CallOutcome;
+use crate::paxos::{Ballot, Envelope, MembershipChange, ReplicaId, Request};
 use crate::types::address::Advertised;
 use crate::types::alarm::AlarmSet;
 use crate::types::encoding::extend;
@@ -94,6 +95,33 @@ pub enum PeerMessage {
     Pong(Duration),
     /// Bytes for the server on top of the receiver. They are not ordered, and may be lost.
     Note(Bytes),
+    /// A message about script calls.
+    Script(ScriptMessage),
+}
+
+/// A message between the leader and a replica whose clients call scripts.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ScriptMessage {
+    /// Asks the leader to run a group of calls, in order.
+    Run {
+        /// Identifies the group within the session.
+        id: u64,
+        /// The only ballot in which they may run.
+        ballot: Ballot,
+        /// The calls.
+        calls: Vec<Bytes>,
+    },
+    /// The response to `Run`.
+    Ran {
+        /// The group.
+        id: u64,
+        /// The outcomes of its first calls. The others had no effect. Empty if the sender no longer leads.
+        outcomes: Vec<CallOutcome>,
+    },
+    /// The sender is about to stop, and wants no more calls in this session.
+    Closing,
+    /// The response to `Closing`: all calls that the sender has sent are answered.
+    Closed,
 }
 
 impl From<Handoff> for PeerMessage {
@@ -177,6 +205,7 @@ mod kind {
     pub const PING: u8 = 22;
     pub const PONG: u8 = 23;
     pub const NOTE: u8 = 24;
+    pub const SCRIPT: u8 = 25;
 }
 
 #[derive(Serialize, Deserialize)]
@@ -230,6 +259,7 @@ impl PeerMessage {
             PeerMessage::Ping(sent) => (extend(head(kind::PING), sent), none),
             PeerMessage::Pong(sent) => (extend(head(kind::PONG), sent), none),
             PeerMessage::Note(bytes) => (head(kind::NOTE), bytes.clone()),
+            PeerMessage::Script(message) => (extend(head(kind::SCRIPT), message), none),
             PeerMessage::Change(change) => (extend(head(kind::CHANGE), change), none),
             PeerMessage::ChangeRefused { configuration, why } => {
                 (extend(head(kind::CHANGE_REFUSED), &(configuration, why)), none)
@@ -296,6 +326,7 @@ impl PeerMessage {
             kind::PING => PeerMessage::Ping(whole(&rest)?),
             kind::PONG => PeerMessage::Pong(whole(&rest)?),
             kind::NOTE => PeerMessage::Note(rest),
+            kind::SCRIPT => PeerMessage::Script(whole(&rest)?),
             kind::CHANGE => PeerMessage::Change(whole(&rest)?),
             kind::CHANGE_REFUSED => {
                 let (configuration, why) = whole(&rest)?;

@@ -53,7 +53,7 @@ fn secondary_donor_without_tombstones_sends_nothing() {
     let if_it_is_gone = Command::from(Transaction {
         preconditions: vec![Precondition { key: last.clone().into(), revision: None }],
         commands: vec![Command::from(Put::new(PutMode::Upsert, "witness", "it was gone"))],
-        all_or_nothing: true,
+        all_or_nothing: true, guard: None,
     });
     let mut answers = vec![cluster.execute(donor, if_it_is_gone)];
     answers.push(cluster.execute(donor, Command::from(KeyspaceCommand::Delete { keys: vec![last.clone().into()] })));

@@ -95,7 +95,7 @@ fn command(random: &mut StdRng) -> LocalCommand {
         0 => Command::from(DatabaseCommand::FlushAll),
         1..10 => {
             let commands = (0..random.random_range(0..10)).map(|_| single_command(random)).collect();
-            Command::from(Transaction { preconditions: Vec::new(), commands, all_or_nothing: true })
+            Command::from(Transaction { preconditions: Vec::new(), commands, all_or_nothing: true, guard: None })
         }
         _ => single_command(random),
     };
@@ -331,7 +331,7 @@ fn faster_slices_get_more_commands() {
 #[test]
 fn unawaited_long_replies_are_dropped() {
     let commands = (0..100).map(put).collect();
-    let long = ordered([Command::from(Transaction { preconditions: Vec::new(), commands, all_or_nothing: true })]);
+    let long = ordered([Command::from(Transaction { preconditions: Vec::new(), commands, all_or_nothing: true, guard: None })]);
     // Execute on workers, and then inline.
     for workers in [2, 1] {
         let mut bench = start(workers, Kind::Table, 0);

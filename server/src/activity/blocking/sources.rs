@@ -46,7 +46,7 @@ pub(super) fn probe(command: &Command) -> Command {
         }
     };
     let commands = keys.iter().cloned().enumerate().map(|it| Command::new(command.database, part(it))).collect();
-    Transaction { preconditions: Vec::new(), commands, all_or_nothing: false }.into()
+    Transaction { preconditions: Vec::new(), commands, all_or_nothing: false, guard: None }.into()
 }
 
 /// Splits the reply to a probe into one for each source, unless it has failed as a whole.

@@ -1,0 +1,93 @@
+//! Drafts: the transactions of a future batch, computed from the current state without changing it.
+
+mod scripts;
+
+use super::Engine;
+use crate::command::{Command, CommandError, Context, Footprint, Guard, MAX_KEYS_PER_COMMAND, Reply, Stepwise, Transaction};
+use crate::error::Fault;
+use std::sync::{Arc, Weak};
+use thiserror::Error;
+
+/// An upper bound on the bytes that a transaction adds to the [sizes](Command::size) of its commands.
+const TRANSACTION_OVERHEAD: usize = 64;
+
+/// Why the open transaction of a [`Draft`] must not be closed. If it has commands, the draft is then unusable.
+#[derive(Debug, Error)]
+pub enum DraftError {
+    /// It exceeds a limit.
+    #[error("{0}")]
+    OverLimit(String),
+    /// The state cannot be read. This proves corruption only if nothing has executed since the draft began.
+    #[error(transparent)]
+    Fault(#[from] Fault),
+}
+
+/// A sequence of guarded transactions, of which the last is open. Each command sees the effects of all earlier ones.
+///
+/// Between two commands, a draft holds no lock and does not keep the engine open. If anything executes in the meantime,
+/// its replies are meaningless, and its guards fail.
+pub struct Draft {
+    engine: Weak<Engine>,
+    steps: Stepwise,
+    max_size: usize,
+    /// The bytes and the keys of the open transaction's commands.
+    size: usize,
+    keys: usize,
+}
+
+impl Draft {
+    /// Begins a draft whose first transaction has the guard `first`. The [size](Command::size) of each is at most
+    /// `max_size` bytes.
+    pub fn new(engine: &Arc<Engine>, first: Guard, max_size: usize) -> Draft {
+        let max_value_len = engine.format().shape.max_value_len as usize;
+        let steps = Stepwise::new(Context { revision: first.revision, now_ms: first.now_ms, max_value_len });
+        Draft { engine: Arc::downgrade(engine), steps, max_size, size: 0, keys: 0 }
+    }
+
+    /// Returns the context in which the open transaction will execute.
+    pub fn context(&self) -> Context {
+        self.steps.context()
+    }
+
+    /// Returns the commands of the open transaction: those that had effects or published a message.
+    pub fn commands(&self) -> &[Command] {
+        self.steps.commands()
+    }
+
+    /// Evaluates the next command, which may be a transaction only if it is read-only.
+    ///
+    /// # Errors
+    /// Fails at a limit or on a fault. Any other failure is a [`Reply::Failed`], and has no effect.
+    pub fn evaluate(&mut self, command: &Command) -> Result<Reply, DraftError> {
+        let engine = self.engine.upgrade().ok_or_else(|| Fault::Superseded("the replica has stopped".into()))?;
+        let (Context { revision, now_ms, .. }, kept, mut keys) = (self.context(), self.commands().len(), 0);
+        let reply = match command.footprint(&mut |_, _| keys += 1) {
+            Footprint::Keys => self.steps.evaluate(command, &engine.store.snapshot(command)?),
+            // Locking all segments would stop other clients' reads.
+            Footprint::Everything => self.steps.evaluate(command, &engine.pin(revision.instance(), now_ms)),
+        };
+        if self.commands().len() > kept {
+            (self.size, self.keys) = (self.size + command.size(), self.keys + keys);
+        }
+        let over = |what| Err(DraftError::OverLimit(format!("the writes {what}, so they had no effect; split them")));
+        match reply.map_err(|fault| engine.as_corruption(fault))? {
+            Reply::Failed(error @ CommandError::OverLimit { .. }) => Err(DraftError::OverLimit(error.to_string())),
+            _ if self.keys.max(self.commands().len()) > MAX_KEYS_PER_COMMAND => {
+                over(format!("have more than {MAX_KEYS_PER_COMMAND} keys or commands"))
+            }
+            _ if self.size + TRANSACTION_OVERHEAD > self.max_size => {
+                over(format!("take more than {} bytes in the log", self.max_size))
+            }
+            reply => Ok(reply),
+        }
+    }
+
+    /// Closes the open transaction and returns it, unless it has no commands.
+    ///
+    /// # Panics
+    /// Panics if there are more transactions than a batch holds.
+    pub fn close(&mut self) -> Option<Transaction> {
+        (self.size, self.keys) = (0, 0);
+        (!self.commands().is_empty()).then(|| self.steps.close())
+    }
+}

@@ -1,0 +1,163 @@
+//! A script round: the calls that the leader runs on one state, and the batch of their writes.
+//!
+//! Calls and replies are opaque here. The node keeps a handle, and its runtime runs the [`Round`], possibly on
+//! a thread that never returns. The node can therefore end a round at any time, and keep the calls that are complete.
+
+use super::{Refusal, WriteError};
+use bytes::Bytes;
+use parking_lot::Mutex;
+use skink_engine::command::{Command, Guard};
+use skink_engine::engine::{Draft, Engine};
+use skink_engine::env::Clock;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+/// The most calls that may be submitted together.
+pub const MAX_GROUP_CALLS: usize = 128;
+/// The most bytes in such a group, and in the replies of a round. Either fits in a message on a link that is in use.
+pub const MAX_CALL_LEN: usize = 60 << 20;
+/// A round starts no further call after this time, because other writes wait for it.
+pub(crate) const TIME_SLICE: Duration = Duration::from_millis(5);
+
+/// The reply to a call, or why there is none.
+pub type CallOutcome = Result<Bytes, WriteError>;
+
+/// Receives the outcomes of the first calls of a group. There is at least one, and the other calls did not run.
+pub type GroupReply = Box<dyn FnOnce(Vec<CallOutcome>) + Send>;
+
+/// How a call has ended.
+pub enum Ending {
+    /// Its writes stand, and this is its reply.
+    Commit(Bytes),
+    /// Its writes are discarded, and this is its reply.
+    Discard(Bytes),
+    /// Its writes are discarded, and it has no reply.
+    Refuse(Refusal),
+}
+
+/// A call that has run. Its reply is valid only once the round's guard has passed (L3).
+pub(crate) struct Completed {
+    pub(crate) reply: Result<Bytes, Refusal>,
+    pub(crate) has_writes: bool,
+}
+
+#[derive(Default, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Stage {
+    #[default]
+    BetweenCalls,
+    InCall,
+    Finished,
+}
+
+/// What a round has produced so far.
+#[derive(Default)]
+pub(crate) struct Results {
+    pub(crate) stage: Stage,
+    pub(crate) calls: Vec<Completed>,
+    pub(crate) transactions: Vec<Command>,
+}
+
+/// The node's end of a round. Dropping it cancels the round.
+pub(crate) struct RoundHandle {
+    results: Arc<Mutex<Results>>,
+    is_cancelled: Arc<AtomicBool>,
+}
+
+impl RoundHandle {
+    pub(crate) fn is_finished(&self) -> bool {
+        self.results.lock().stage == Stage::Finished
+    }
+
+    /// Ends the round. The results are taken before it is cancelled, so none of them comes from an interrupted call.
+    pub(crate) fn end(self) -> Results {
+        std::mem::take(&mut self.results.lock())
+    }
+}
+
+impl Drop for RoundHandle {
+    fn drop(&mut self) {
+        self.is_cancelled.store(true, Ordering::SeqCst);
+    }
+}
+
+/// Calls to run in order. Dropping the round finishes it, after which the node has work.
+pub struct Round {
+    calls: std::vec::IntoIter<Bytes>,
+    draft: Draft,
+    /// The bytes left for transactions, and for replies.
+    batch_room: usize,
+    reply_room: usize,
+    clock: Arc<dyn Clock>,
+    /// When the first call began.
+    began: Option<Duration>,
+    results: Arc<Mutex<Results>>,
+    is_cancelled: Arc<AtomicBool>,
+}
+
+impl Round {
+    pub(crate) fn new(engine: &Arc<Engine>, guard: Guard, max_len: usize, calls: Vec<Bytes>) -> (Round, RoundHandle) {
+        let handle = RoundHandle { results: Arc::default(), is_cancelled: Arc::default() };
+        let round = Round {
+            calls: calls.into_iter(),
+            draft: Draft::new(engine, guard, max_len),
+            batch_room: max_len,
+            reply_room: MAX_CALL_LEN,
+            clock: Arc::clone(&engine.environment().clock),
+            began: None,
+            results: Arc::clone(&handle.results),
+            is_cancelled: Arc::clone(&handle.is_cancelled),
+        };
+        (round, handle)
+    }
+
+    /// Returns the flag that is set at the deadline, and before the state changes. Later results are ignored.
+    pub fn cancel_flag(&self) -> &Arc<AtomicBool> {
+        &self.is_cancelled
+    }
+
+    /// Runs the next call, and returns `false` if there is none. A call may run again in a later round, so `run` must
+    /// have no effects outside the draft.
+    pub fn run_next(&mut self, run: impl FnOnce(&Bytes, &mut Draft) -> Ending) -> bool {
+        let now = self.clock.elapsed();
+        let is_over = now >= *self.began.get_or_insert(now) + TIME_SLICE || self.is_cancelled.load(Ordering::SeqCst);
+        let Some(call) = self.calls.next().filter(|_| !is_over) else { return false };
+        self.results.lock().stage = Stage::InCall;
+        let (reply, transaction) = match run(&call, &mut self.draft) {
+            Ending::Commit(reply) | Ending::Discard(reply) if reply.len() > MAX_CALL_LEN => {
+                (Err(reply_too_long()), None)
+            }
+            Ending::Commit(reply) => (Ok(reply), self.draft.close().map(Command::from)),
+            Ending::Discard(reply) => (Ok(reply), None),
+            Ending::Refuse(refusal) => (Err(refusal), None),
+        };
+        // The first call always fits. Any other that does not is left for the next round.
+        let batch_room = self.batch_room.checked_sub(transaction.as_ref().map_or(0, Command::size));
+        let room = batch_room.zip(self.reply_room.checked_sub(reply.as_ref().map_or(0, Bytes::len)));
+        // No later call may see writes that will not happen.
+        if room.is_none() || !self.draft.commands().is_empty() {
+            self.calls = Default::default();
+        }
+        let mut results = self.results.lock();
+        results.stage = Stage::BetweenCalls;
+        if let Some(room) = room {
+            (self.batch_room, self.reply_room) = room;
+            results.calls.push(Completed { reply, has_writes: transaction.is_some() });
+            results.transactions.extend(transaction);
+        }
+        true
+    }
+}
+
+impl Drop for Round {
+    fn drop(&mut self) {
+        self.results.lock().stage = Stage::Finished;
+    }
+}
+
+/// Returns the error for a call whose reply exceeds [`MAX_CALL_LEN`].
+pub fn reply_too_long() -> Refusal {
+    Refusal::Rejected(format!(
+        "the reply would have more than {MAX_CALL_LEN} bytes, so the request had no effect; return less at a time"
+    ))
+}

@@ -1,0 +1,128 @@
+//! Script calls. The leader runs each call once, at the end of the log, and replicates its writes.
+//!
+//! ```text
+//! client --> forwarding --Run--> rounds: hold proposals, run the calls, order their batch, execute it
+//! client <-- forwarding <--Ran--'
+//! ```
+//!
+//! The leader's own clients take the same path, without the network. A replica needs no state to forward a call, so it
+//! serves scripts throughout its recovery.
+
+mod forwarding;
+mod links;
+mod rounds;
+
+use crate::batch::Refusal;
+use crate::batch::round::GroupReply;
+use crate::core::Core;
+use crate::core::peers::message::ScriptMessage;
+use crate::paxos::ReplicaId;
+use crate::recovery::Recovery;
+use bytes::Bytes;
+use forwarding::Forwarding;
+use links::{Links, Route};
+use rounds::Rounds;
+
+/// The bytes of waiting calls at which a replica, or the leader, refuses more.
+const MAX_WAITING_BYTES: usize = 256 << 20;
+
+/// A node's part in script calls.
+#[derive(Default)]
+pub(super) struct Scripts {
+    forwarding: Forwarding,
+    rounds: Rounds,
+    links: Links,
+    /// During a shutdown, the peers that may still have calls in flight to this replica.
+    unclosed: Vec<Route>,
+}
+
+impl Scripts {
+    pub(super) fn submit(&mut self, core: &mut Core, calls: Vec<Bytes>, reply: GroupReply) {
+        self.forwarding.add(core, calls, reply);
+    }
+
+    pub(super) fn received(&mut self, core: &mut Core, peer: ReplicaId, message: ScriptMessage) {
+        let Some(route) = Route::to(&core.cx, peer) else { return };
+        match message {
+            ScriptMessage::Run { id, ballot, calls } => self.rounds.add(core, &mut self.links, route, id, ballot, calls),
+            ScriptMessage::Ran { id, outcomes } => self.forwarding.answered(&mut core.cx, route, id, outcomes),
+            ScriptMessage::Closing => self.forwarding.close(route),
+            ScriptMessage::Closed => self.unclosed.retain(|other| *other != route),
+        }
+    }
+
+    /// Forwards and answers calls, and ends a round that is finished, late or outdated. Call this in each cycle before
+    /// anything is ordered or executed.
+    pub(super) fn advance(&mut self, core: &mut Core, recovery: &Recovery) {
+        self.forwarding.send(core, &mut self.links);
+        self.receive_own(core);
+        self.rounds.advance(core, recovery, &mut self.links);
+        self.receive_own(core);
+    }
+
+    fn receive_own(&mut self, core: &mut Core) {
+        while let Some(message) = self.links.take_own() {
+            self.received(core, core.cx.id, message);
+        }
+    }
+
+    /// Returns whether the leader must order nothing.
+    pub(super) fn holds_proposals(&self) -> bool {
+        self.rounds.holds_proposals()
+    }
+
+    /// Prepares or starts the next round. `has_turn` tells that the queued proposals have just had theirs (L4).
+    pub(super) fn begin_round(&mut self, core: &mut Core, recovery: &Recovery, has_turn: bool) {
+        self.rounds.begin(core, recovery, &self.links, has_turn);
+    }
+
+    pub(super) fn tick(&mut self, core: &mut Core) {
+        self.forwarding.expire(core);
+        self.unclosed.retain(|route| route.is_responsive(&core.cx));
+    }
+
+    pub(super) fn has_work(&self, core: &Core) -> bool {
+        self.rounds.has_work(core)
+    }
+
+    pub(super) fn has_large_messages(&self) -> bool {
+        self.links.has_large()
+    }
+
+    pub(super) fn send_large_messages(&mut self, core: &mut Core, link_capacity: &dyn Fn(ReplicaId) -> usize) {
+        self.links.send_large(&mut core.cx, link_capacity);
+    }
+
+    /// Returns the number of groups that wait for a round at this replica.
+    pub(super) fn waiting(&self) -> usize {
+        self.rounds.waiting()
+    }
+
+    /// Returns the number of local groups, and of peers, that a shutdown should wait for.
+    pub(super) fn outstanding(&self) -> usize {
+        self.forwarding.len() + self.unclosed.len()
+    }
+
+    /// Asks the peers to send no more calls. Otherwise a call that crossed the end of the session would be uncertain.
+    pub(super) fn close(&mut self, core: &mut Core) {
+        let routes = core.cx.peers.connected().filter_map(|peer| Route::to(&core.cx, peer));
+        self.unclosed = routes.filter(|route| route.is_responsive(&core.cx)).collect();
+        self.unclosed.iter().for_each(|route| self.links.send(&mut core.cx, *route, ScriptMessage::Closing));
+    }
+
+    /// Fails all local calls after the last cycle.
+    pub(super) fn shut_down(&mut self, core: &mut Core, cause: &str) {
+        self.rounds.decline_all(core, &mut self.links);
+        self.receive_own(core);
+        self.forwarding.fail_all(&mut core.cx, &Refusal::ShuttingDown, cause);
+    }
+}
+
+/// Returns the memory that a group of calls takes, in bytes.
+fn group_size(calls: &[Bytes]) -> usize {
+    calls.iter().map(|call| size_of::<Bytes>() + call.len()).sum()
+}
+
+fn overloaded() -> Refusal {
+    Refusal::CatchingUp("too many scripts are waiting; the request was not executed, try again later".into())
+}

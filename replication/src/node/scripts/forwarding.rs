@@ -1,0 +1,175 @@
+//! Forwards the script calls of this replica's clients to the leader.
+//!
+//! ```text
+//! add --> waiting --a leader is known--> sent --Ran--> answered
+//!          |  ^-------it no longer leads--'  '--it is lost--> uncertain
+//!          '--timeout--> refused
+//! ```
+//!
+//! A group is sent again only if the leader says that it had no effect. It is bound to one session and one ballot, and
+//! becomes uncertain only as either ends, so it cannot take effect after a later write of its client.
+
+use super::links::{Links, Route};
+use super::{MAX_WAITING_BYTES, group_size, overloaded};
+use crate::batch::round::{CallOutcome, GroupReply};
+use crate::batch::{Refusal, WriteError};
+use crate::core::Core;
+use crate::core::context::Context;
+use crate::core::context::output::Output;
+use crate::core::peers::message::ScriptMessage;
+use crate::paxos::Ballot;
+use bytes::Bytes;
+use std::collections::BTreeMap;
+
+/// No group is sent while this many bytes are unanswered, so that calls never fill the queue of a link.
+const WINDOW_BYTES: usize = 16 << 20;
+/// The request timeouts within which a leader answers: one each for its queue, the round and the commit.
+const LEADER_TIMEOUTS: u64 = 3;
+
+struct Group {
+    calls: Vec<Bytes>,
+    reply: GroupReply,
+    /// The tick at which it was added.
+    added: u64,
+}
+
+struct Sent {
+    group: Group,
+    route: Route,
+    ballot: Ballot,
+    since: u64,
+}
+
+#[derive(Default)]
+pub(super) struct Forwarding {
+    last_id: u64,
+    waiting: BTreeMap<u64, Group>,
+    sent: BTreeMap<u64, Sent>,
+    /// The size of all groups, and of those in `sent`.
+    bytes: usize,
+    sent_bytes: usize,
+    /// The replica that has declined a group in this tick. It is not asked again before the next.
+    declined_by: Option<Route>,
+    /// The peers that are stopping, before and after they are told that no call is in flight.
+    closing: Vec<Route>,
+    closed: Vec<Route>,
+}
+
+impl Forwarding {
+    pub(super) fn len(&self) -> usize {
+        self.waiting.len() + self.sent.len()
+    }
+
+    pub(super) fn add(&mut self, core: &mut Core, calls: Vec<Bytes>, reply: GroupReply) {
+        self.bytes += group_size(&calls);
+        let group = Group { calls, reply, added: core.cx.now };
+        if let Some(refusal) = core.refusal().or_else(|| (self.bytes > MAX_WAITING_BYTES).then(overloaded)) {
+            return self.fail(&mut core.cx, group, refusal.into());
+        }
+        self.last_id += 1;
+        self.waiting.insert(self.last_id, group);
+        core.cx.wake();
+    }
+
+    /// Sends the waiting groups, if there is a leader that takes them.
+    pub(super) fn send(&mut self, core: &mut Core, links: &mut Links) {
+        for route in self.closing.extract_if(.., |route| self.sent.values().all(|sent| sent.route != *route)) {
+            links.send(&mut core.cx, route, ScriptMessage::Closed);
+            self.closed.push(route);
+        }
+        while self.sent_bytes < WINDOW_BYTES
+            && !self.waiting.is_empty()
+            && let Some(route) = core.ordering.leader().and_then(|leader| Route::to(&core.cx, leader))
+            && !self.is_closing(route)
+            && self.declined_by != Some(route)
+            && let Some((id, group)) = self.waiting.pop_first()
+        {
+            let ballot = core.paxos().promise();
+            links.send(&mut core.cx, route, ScriptMessage::Run { id, ballot, calls: group.calls.clone() });
+            self.sent_bytes += group_size(&group.calls);
+            self.sent.insert(id, Sent { group, route, ballot, since: core.cx.now });
+        }
+    }
+
+    fn is_closing(&self, route: Route) -> bool {
+        self.closing.contains(&route) || self.closed.contains(&route)
+    }
+
+    pub(super) fn close(&mut self, route: Route) {
+        if !self.is_closing(route) {
+            self.closing.push(route);
+        }
+    }
+
+    pub(super) fn answered(&mut self, cx: &mut Context, route: Route, id: u64, outcomes: Vec<CallOutcome>) {
+        let is_expected = |_: &u64, sent: &mut Sent| sent.route == route && outcomes.len() <= sent.group.calls.len();
+        let Some((_, Sent { group, .. })) = self.sent.extract_if(id..=id, is_expected).next() else { return };
+        self.sent_bytes -= group_size(&group.calls);
+        if outcomes.is_empty() {
+            self.declined_by = Some(route);
+            self.waiting.insert(id, group);
+        } else {
+            self.answer(cx, group, outcomes);
+        }
+        cx.wake_if(!self.waiting.is_empty());
+    }
+
+    /// Fails the groups that have found no leader in time, or have lost theirs. Call this every tick.
+    pub(super) fn expire(&mut self, core: &mut Core) {
+        self.declined_by = None;
+        self.closed.retain(|route| route.is_open(&core.cx));
+        if core.paxos().is_standalone() {
+            return;
+        }
+        let (now, ticks, ballot) = (core.cx.now, core.cx.options.request_ticks(), core.paxos().promise());
+        while let Some(first) = self.waiting.first_entry()
+            && let Some(refusal) = core.refusal().or_else(|| (now >= first.get().added + ticks).then(|| timed_out(core)))
+        {
+            let group = first.remove();
+            self.fail(&mut core.cx, group, refusal.into());
+        }
+        let is_lost = |_: &u64, sent: &mut Sent| match sent.route {
+            Route::Own => false,
+            route if route.is_responsive(&core.cx) => now >= sent.since + LEADER_TIMEOUTS * ticks,
+            route => !route.is_open(&core.cx) || sent.ballot != ballot || now >= sent.since + ticks,
+        };
+        for (_, sent) in self.sent.extract_if(.., is_lost).collect::<Vec<_>>() {
+            if let Route::Peer(peer, session) = sent.route
+                && sent.route.is_open(&core.cx)
+                && sent.ballot == ballot
+            {
+                core.cx.emit(Output::RestartSession { peer, session, reason: "a script call was not answered" });
+            }
+            self.give_up(&mut core.cx, sent, "the leader was lost while a script was in flight");
+        }
+    }
+
+    /// Fails the sent groups as uncertain with this cause, and the others with the refusal.
+    pub(super) fn fail_all(&mut self, cx: &mut Context, refusal: &Refusal, cause: &str) {
+        std::mem::take(&mut self.waiting).into_values().for_each(|it| self.fail(cx, it, refusal.clone().into()));
+        std::mem::take(&mut self.sent).into_values().for_each(|sent| self.give_up(cx, sent, cause));
+    }
+
+    fn give_up(&mut self, cx: &mut Context, sent: Sent, cause: &str) {
+        self.sent_bytes -= group_size(&sent.group.calls);
+        self.fail(cx, sent.group, WriteError::Uncertain(cause.into()));
+    }
+
+    fn fail(&mut self, cx: &mut Context, group: Group, error: WriteError) {
+        let outcomes = vec![Err(error); group.calls.len()];
+        self.answer(cx, group, outcomes);
+    }
+
+    fn answer(&mut self, cx: &mut Context, group: Group, outcomes: Vec<CallOutcome>) {
+        self.bytes -= group_size(&group.calls);
+        cx.emit(Output::AnswerCalls(group.reply, outcomes));
+    }
+}
+
+fn timed_out(core: &Core) -> Refusal {
+    if core.ordering.can_commit(&core.cx.peers) {
+        return overloaded();
+    }
+    let ms = core.cx.options.request_timeout.as_millis();
+    Refusal::NoMajority(format!("no leader was reached within {ms} ms; the request was not executed, try again later"))
+}

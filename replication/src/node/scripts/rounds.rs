@@ -1,0 +1,337 @@
+//! The leader's script rounds.
+//!
+//! ```text
+//!        calls wait              all is executed              finished, or the deadline
+//! Open --------------> Holding -------------------> Running ----------------------------> Open
+//!                                                               the batch is ordered first
+//! ```
+//!
+//! No proposal is ordered while holding or running, so that the batch directly follows the state that the calls read.
+//! That only makes it likely: safety rests on the guards (L2). If they fail, the calls run again.
+
+use super::links::{Links, Route};
+use super::{MAX_WAITING_BYTES, group_size, overloaded};
+use crate::batch::round::{CallOutcome, Completed, MAX_GROUP_CALLS, Results, Round, RoundHandle, Stage, TIME_SLICE};
+use crate::batch::{self, BatchOutcome, LocalBatch, Refusal, WriteError};
+use crate::core::Core;
+use crate::core::context::output::Output;
+use crate::core::ordering::proposals::{ProposalGate, ROUND_PROXY};
+use crate::core::peers::message::ScriptMessage;
+use crate::node::requests::write_refusal;
+use crate::paxos::{Ballot, Leadership, Rule};
+use crate::recovery::Recovery;
+use crate::transport::MAX_BODY_LEN;
+use bytes::Bytes;
+use parking_lot::Mutex;
+use skink_engine::command::{Action, CommandError, Guard, Reply, Transaction};
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+/// A round takes no further group once it has this many calls, which is more than fit in its time slice.
+const MAX_ROUND_CALLS: usize = 1024;
+
+/// Calls of one client.
+struct Group {
+    origin: Route,
+    id: u64,
+    ballot: Ballot,
+    calls: Vec<Bytes>,
+    /// The tick at which it arrived.
+    since: u64,
+}
+
+impl Group {
+    fn answer(self, core: &mut Core, links: &mut Links, outcomes: Vec<CallOutcome>) {
+        links.send(&mut core.cx, self.origin, ScriptMessage::Ran { id: self.id, outcomes });
+    }
+
+    fn refuse(self, core: &mut Core, links: &mut Links, refusal: Refusal) {
+        let outcomes = vec![Err(refusal.into()); self.calls.len()];
+        self.answer(core, links, outcomes);
+    }
+
+    /// Returns whether this replica may still run the group. Followers already send to a leader that prepares.
+    fn is_current(&self, core: &Core) -> bool {
+        matches!(core.paxos().leadership(), Leadership::Leads | Leadership::Prepares)
+            && self.ballot == core.paxos().promise()
+            && self.origin.is_open(&core.cx)
+    }
+}
+
+struct Running {
+    handle: RoundHandle,
+    groups: Vec<Group>,
+    ballot: Ballot,
+    /// The guard of the first transaction.
+    guard: Guard,
+    /// The time for the header. Unlike the guard's, it may be behind the log's.
+    clock_ms: u64,
+    since: u64,
+}
+
+#[derive(Default)]
+enum State {
+    #[default]
+    Open,
+    /// Like `Open`, but no hold begins before this tick.
+    Yielding { until: u64 },
+    Holding { since: u64 },
+    Running(Running),
+}
+
+/// A round whose batch is not executed yet.
+struct Proposed {
+    groups: Vec<Group>,
+    /// The first calls of those groups.
+    calls: Vec<Completed>,
+    outcome: Arc<Mutex<Option<BatchOutcome>>>,
+}
+
+#[derive(Default)]
+pub(super) struct Rounds {
+    /// Oldest first.
+    queue: VecDeque<Group>,
+    queued_bytes: usize,
+    state: State,
+    proposed: Option<Proposed>,
+}
+
+impl Rounds {
+    pub(super) fn add(
+        &mut self,
+        core: &mut Core,
+        links: &mut Links,
+        origin: Route,
+        id: u64,
+        ballot: Ballot,
+        calls: Vec<Bytes>,
+    ) {
+        let group = Group { origin, id, ballot, calls, since: core.cx.now };
+        let is_member = !matches!(origin, Route::Peer(peer, _) if !core.configuration().has_member(peer));
+        if !is_member || !group.is_current(core) || !(1..=MAX_GROUP_CALLS).contains(&group.calls.len()) {
+            group.answer(core, links, Vec::new());
+        } else if self.queued_bytes > MAX_WAITING_BYTES {
+            group.refuse(core, links, overloaded());
+        } else {
+            self.queued_bytes += group_size(&group.calls);
+            self.queue.push_back(group);
+        }
+    }
+
+    fn pop(&mut self) -> Option<Group> {
+        self.queue.pop_front().inspect(|group| self.queued_bytes -= group_size(&group.calls))
+    }
+
+    fn put_back(&mut self, groups: Vec<Group>) {
+        for group in groups.into_iter().rev() {
+            self.queued_bytes += group_size(&group.calls);
+            self.queue.push_front(group);
+        }
+    }
+
+    pub(super) fn waiting(&self) -> usize {
+        self.queue.len()
+    }
+
+    pub(super) fn holds_proposals(&self) -> bool {
+        matches!(self.state, State::Holding { .. } | State::Running(_))
+    }
+
+    pub(super) fn has_work(&self, core: &Core) -> bool {
+        match (&self.proposed, &self.state) {
+            (Some(proposed), _) => proposed.outcome.lock().is_some(),
+            (None, State::Holding { .. }) => is_drained(core),
+            (None, State::Running(running)) => running.handle.is_finished(),
+            (None, State::Open | State::Yielding { .. }) => false,
+        }
+    }
+
+    pub(super) fn advance(&mut self, core: &mut Core, recovery: &Recovery, links: &mut Links) {
+        let outcome = self.proposed.as_ref().and_then(|proposed| proposed.outcome.lock().take());
+        if let Some(outcome) = outcome
+            && let Some(proposed) = self.proposed.take()
+        {
+            self.settle(core, links, proposed, outcome);
+        }
+        self.state = match std::mem::take(&mut self.state) {
+            State::Yielding { until } if core.cx.now >= until => State::Open,
+            State::Holding { since } if is_late(core, since) => yield_after(core, since),
+            State::Holding { .. } if !can_run(core, recovery) || self.queue.is_empty() => State::Open,
+            State::Running(running) if !running.is_current(core, recovery) => {
+                self.put_back(running.groups);
+                State::Open
+            }
+            State::Running(it) if it.handle.is_finished() || is_late(core, it.since) => self.propose(core, recovery, it),
+            state => state,
+        };
+        while let Some(group) = self.pop() {
+            if !group.is_current(core) {
+                group.answer(core, links, Vec::new());
+            } else if let Some(refusal) = write_refusal(core, recovery).or_else(|| timeout(core, &group)) {
+                group.refuse(core, links, refusal);
+            } else {
+                return self.put_back(vec![group]);
+            }
+        }
+    }
+
+    pub(super) fn begin(&mut self, core: &mut Core, recovery: &Recovery, links: &Links, has_turn: bool) {
+        let is_new_hold = matches!(self.state, State::Open) && has_turn && !self.queue.is_empty() && can_run(core, recovery);
+        if is_new_hold {
+            self.state = State::Holding { since: core.cx.now };
+        }
+        if matches!(self.state, State::Holding { .. }) && is_drained(core) {
+            self.state = self.run(core, links).map_or(State::Open, State::Running);
+            // Proposals may have been held back in vain.
+            core.cx.wake_if(!is_new_hold && !self.holds_proposals());
+        }
+    }
+
+    fn run(&mut self, core: &mut Core, links: &Links) -> Option<Running> {
+        // An earlier round's batch that has lost its place must be ordered before any other of the same proxy (O3).
+        let proxy = core.ordering.global_proxy(ROUND_PROXY);
+        if self.proposed.is_some() || core.ordering.batches.iter().any(|batch| batch.header.id.proxy == proxy) {
+            return None;
+        }
+        let (mut groups, mut skipped, mut calls) = (Vec::new(), Vec::new(), Vec::new());
+        while calls.len() < MAX_ROUND_CALLS
+            && let Some(group) = self.pop()
+        {
+            // Replies must not pile up behind a slow link.
+            if group.is_current(core) && !links.is_congested(group.origin) {
+                calls.extend_from_slice(&group.calls);
+                groups.push(group);
+            } else {
+                skipped.push(group);
+            }
+        }
+        self.put_back(skipped);
+        let (cx, ballot) = (&core.cx, groups.first()?.ballot);
+        let clock_ms = cx.peers.clocks.checked_time(cx.clock().now_ms(), cx.clock());
+        let now_ms = clock_ms.max(core.execution.progress().time_ms);
+        let guard = Guard { revision: core.executed().next().revision(0), now_ms };
+        let max_len = batch::max_len(&cx.engine, (!core.paxos().is_standalone()).then_some(MAX_BODY_LEN));
+        let (round, handle) = Round::new(&cx.engine, guard, max_len, calls);
+        core.cx.emit(Output::RunRound(Box::new(round)));
+        Some(Running { handle, groups, ballot, guard, clock_ms, since: core.cx.now })
+    }
+
+    /// Ends a round, proposes the writes of its complete calls, and returns the next state.
+    fn propose(&mut self, core: &mut Core, recovery: &Recovery, running: Running) -> State {
+        let Running { handle, mut groups, guard, clock_ms, since, .. } = running;
+        let Results { stage, mut calls, mut transactions } = handle.end();
+        if stage == Stage::InCall {
+            let text = format!(
+                "the script ran for more than {} ms, so it had no effect; do less in each call, or raise \
+                 --script-timeout-ms",
+                core.cx.options.script_timeout.as_millis()
+            );
+            calls.push(Completed { reply: Err(Refusal::Rejected(text)), has_writes: false });
+        }
+        let (mut begun, mut count) = (0, 0);
+        while count < calls.len() {
+            (begun, count) = (begun + 1, count + groups[begun].calls.len());
+        }
+        self.put_back(groups.split_off(begun));
+        if groups.is_empty() {
+            return State::Yielding { until: core.cx.now + 1 };
+        }
+        // Even without writes, only the log can confirm that the state was current, and fix the time (L3).
+        if transactions.is_empty() {
+            transactions.push(Transaction::guarded(guard, Vec::new()).into());
+        }
+        for command in transactions.iter_mut().filter(|_| !core.cx.options.order.rules.hold(Rule::GuardRounds)) {
+            if let Action::Transaction(transaction) = &mut command.action {
+                transaction.guard = None;
+            }
+        }
+        let next = yield_after(core, since);
+        let batch = LocalBatch { time_ms: clock_ms, ..core.ordering.own_batch(&core.cx, transactions) };
+        let outcome = Arc::clone(&self.proposed.insert(Proposed { groups, calls, outcome: Arc::default() }).outcome);
+        let (reply, gate) = (Box::new(move |it| *outcome.lock() = Some(it)), recovery.proposal_gate(core));
+        core.ordering.submit_with_checked_time(&mut core.cx, gate, ROUND_PROXY, batch, Some(reply));
+        next
+    }
+
+    /// Answers the calls of a round, or queues them again if its guards have failed.
+    fn settle(&mut self, core: &mut Core, links: &mut Links, proposed: Proposed, outcome: BatchOutcome) {
+        let has_applied = |it: &Reply| matches!(it, Reply::Transaction(_) | Reply::Failed(CommandError::ReplyLost));
+        let error = match outcome {
+            Ok(replies) if replies.iter().all(|reply| *reply == Reply::Aborted) => return self.put_back(proposed.groups),
+            Ok(replies) if replies.iter().all(has_applied) => None,
+            Ok(_) => Some(WriteError::Uncertain("L2: a script round applied only in part, which is a bug".into())),
+            Err(error) => Some(error),
+        };
+        let mut outcomes = proposed.calls.into_iter().map(|call| match &error {
+            None => call.reply.map_err(WriteError::from),
+            Some(error) if call.has_writes => Err(error.clone()),
+            Some(error) => Err(error.clone().for_read().into()),
+        });
+        for group in proposed.groups {
+            let outcomes = outcomes.by_ref().take(group.calls.len()).collect();
+            group.answer(core, links, outcomes);
+        }
+    }
+
+    /// Returns all groups that have had no effect to their origins.
+    pub(super) fn decline_all(&mut self, core: &mut Core, links: &mut Links) {
+        if let State::Running(running) = std::mem::take(&mut self.state) {
+            self.put_back(running.groups);
+        }
+        while let Some(group) = self.pop() {
+            group.answer(core, links, Vec::new());
+        }
+    }
+}
+
+impl Running {
+    /// Returns whether the round's instance is still free. Stop signs and barriers are not held back.
+    fn is_current(&self, core: &Core, recovery: &Recovery) -> bool {
+        can_run(core, recovery)
+            && core.paxos().promise() == self.ballot
+            && core.paxos().accepted().next() == self.guard.revision.instance()
+    }
+}
+
+/// Returns whether this replica leads, can propose, and has nothing left to recover (L4).
+fn can_run(core: &Core, recovery: &Recovery) -> bool {
+    let can_propose = core.ordering.leads()
+        && !core.ordering.is_new()
+        && core.cx.peers.clocks.are_compared()
+        && recovery.proposal_gate(core) != ProposalGate::Closed;
+    can_propose && !core.is_replaying() && !recovery.phase().is_handoff() && !recovery.needs_written_wal()
+}
+
+/// Returns whether the state reflects the whole log.
+fn is_drained(core: &Core) -> bool {
+    core.executed() == core.paxos().accepted() && core.execution.is_in_order()
+}
+
+/// Ticks are skipped while the process is paused, so a pause does not count against a script.
+fn is_late(core: &Core, since: u64) -> bool {
+    core.cx.now > since + core.cx.options.ticks(core.cx.options.script_timeout)
+}
+
+/// Returns the state after a hold. If writes have waited beyond the time slice, they get as much time to themselves.
+fn yield_after(core: &Core, since: u64) -> State {
+    let excess = (core.cx.now - since).saturating_sub(core.cx.options.ticks(TIME_SLICE));
+    match excess > 0 && core.ordering.queue().waiting() > 0 {
+        true => State::Yielding { until: core.cx.now + excess },
+        false => State::Open,
+    }
+}
+
+/// Returns the error for a group that has waited too long. As for writes, a standalone server has no time limit unless
+/// its disk is full.
+fn timeout(core: &Core, group: &Group) -> Option<Refusal> {
+    if core.cx.now < group.since + core.cx.options.request_ticks() {
+        return None;
+    }
+    let text = |why| format!("{why}; the request was not executed, try again later");
+    Some(match core.paxos().is_standalone() {
+        _ if core.lacks_disk_space() => Refusal::DiskFull(text("the disk is full")),
+        true => return None,
+        false if core.is_behind() => Refusal::CatchingUp(text("the leader is catching up, and cannot run scripts yet")),
+        false => overloaded(),
+    })
+}

@@ -1,0 +1,115 @@
+//! The thread that runs script rounds, and its replacement.
+//!
+//! Some operations of an interpreter cannot be interrupted. The node ends the round at its deadline anyway, and the
+//! next round gets a new thread. A stuck thread keeps nothing of the replica alive, and exits if its call ever returns.
+
+use super::standalone::Standalone;
+use super::{Job, Replica, Shared};
+use crate::batch::Refusal;
+use crate::batch::round::{Ending, GroupReply, Round};
+use bytes::Bytes;
+use parking_lot::Mutex;
+use std::sync::mpsc::{self, Receiver, Sender};
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::{Duration, Instant};
+
+/// Scripts are refused while this many threads are stuck, because each occupies a core.
+const MAX_STUCK: usize = 2;
+
+/// Runs rounds on the thread that has created it.
+pub type Interpreter = Box<dyn FnMut(&mut Round)>;
+
+/// What a script thread needs.
+struct Setup {
+    create: Box<dyn Fn() -> Interpreter + Send + Sync>,
+    stack_size: usize,
+    shared: Weak<Shared>,
+    standalone: Weak<Standalone>,
+}
+
+/// Exists while a thread is busy with a round, and tells since when.
+type Busy = Arc<Instant>;
+
+#[derive(Default)]
+pub(super) struct ScriptThreads {
+    setup: OnceLock<Arc<Setup>>,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// The thread for the next round. It exits when this is dropped.
+    current: Option<Sender<(Box<Round>, Busy)>>,
+    /// The rounds that may still occupy a thread. The last is that of `current`.
+    rounds: Vec<Weak<Instant>>,
+}
+
+impl ScriptThreads {
+    /// Passes a round to a free thread. Until there is an interpreter, its calls are left for a later round.
+    pub(super) fn run(&self, mut round: Box<Round>) {
+        let (Some(setup), mut state) = (self.setup.get(), self.state.lock()) else { return };
+        let is_free = state.rounds.last().is_none_or(|round| round.strong_count() == 0);
+        state.rounds.retain(|round| round.strong_count() > 0);
+        let thread = match state.current.take() {
+            Some(thread) if is_free => Ok(thread),
+            _ if state.rounds.len() >= MAX_STUCK => Err("earlier scripts are stuck; see SHOW ALARMS".into()),
+            _ => spawn(Arc::clone(setup)).map_err(|error| format!("a thread cannot be started: {error}")),
+        };
+        match thread {
+            Ok(thread) => {
+                let busy = Arc::new(Instant::now());
+                state.rounds.push(Arc::downgrade(&busy));
+                state.current = thread.send((round, busy)).is_ok().then_some(thread);
+            }
+            Err(why) => {
+                let refusal = Refusal::CatchingUp(format!("the request was not executed, because {why}"));
+                while round.run_next(|_, _| Ending::Refuse(refusal.clone())) {}
+            }
+        }
+    }
+
+    /// Describes the threads that have been busy with one round for longer than `limit`, if there are any.
+    pub(super) fn stuck(&self, limit: Duration) -> Option<String> {
+        let count = self.state.lock().rounds.iter().filter_map(Weak::upgrade).filter(|it| it.elapsed() > limit).count();
+        (count > 0).then(|| format!("scripts that cannot be interrupted: {count}; at {MAX_STUCK}, all are refused"))
+    }
+}
+
+fn spawn(setup: Arc<Setup>) -> std::io::Result<Sender<(Box<Round>, Busy)>> {
+    let (sender, rounds) = mpsc::channel();
+    let builder = std::thread::Builder::new().name("skink-script".into()).stack_size(setup.stack_size);
+    builder.spawn(move || serve(&setup, &rounds)).map(|_| sender)
+}
+
+fn serve(setup: &Setup, rounds: &Receiver<(Box<Round>, Busy)>) {
+    let mut interpreter = (setup.create)();
+    for (mut round, busy) in rounds {
+        interpreter(&mut round);
+        // In this order, so that the next round finds this thread free.
+        drop(busy);
+        drop(round);
+        if let Some(standalone) = setup.standalone.upgrade() {
+            standalone.help();
+        } else if let Some(shared) = setup.shared.upgrade() {
+            shared.wake_up();
+        }
+    }
+}
+
+impl Replica {
+    /// Sets how script calls run. `create` is called once on each script thread, which has `stack_size` bytes of stack.
+    ///
+    /// # Panics
+    /// Panics if this was called before.
+    pub fn set_interpreter(&self, stack_size: usize, create: impl Fn() -> Interpreter + Send + Sync + 'static) {
+        let standalone = self.standalone.as_ref().map_or_else(Weak::new, Arc::downgrade);
+        let setup = Setup { create: Box::new(create), stack_size, shared: Arc::downgrade(&self.shared), standalone };
+        assert!(self.shared.script_threads.setup.set(Arc::new(setup)).is_ok(), "a replica has one interpreter");
+    }
+
+    /// Submits script calls, as [`Node::submit_calls`](crate::node::Node::submit_calls) does. `reply` is called on
+    /// whichever thread is running the replica, and must not block.
+    pub fn submit_calls(&self, calls: Vec<Bytes>, reply: GroupReply) {
+        self.shared.push(Job::Calls(calls, reply)).unwrap_or_else(Job::refuse);
+    }
+}

@@ -1,0 +1,52 @@
+//! The error replies for requests that the replica refuses or fails.
+
+use skink_engine::command::Command;
+use skink_engine::error::Fault;
+use skink_replication::batch::{Refusal, WriteError};
+use skink_replication::runtime::Replica;
+use skink_replication::types::alarm::Alarm;
+
+/// Checks a write against the replica's disk space and clock. The error is the reply.
+pub(crate) fn admit(replica: &Replica, command: &Command, sets_expiry: bool) -> Result<(), String> {
+    replica.admit(command.only_deletes()).map_err(|refusal| refusal_text(&refusal))?;
+    if sets_expiry && let Err(ahead) = replica.admit_expiry() {
+        return Err(format!("CLOCKAHEAD nothing was executed: {ahead}; {}", Alarm::ClockAhead.action()));
+    }
+    Ok(())
+}
+
+/// Reports a failed read to the replica or the log, and returns the error reply. The file and offset in it help the
+/// administrator and reveal nothing secret.
+pub(crate) fn report_fault(replica: &Replica, fault: &Fault) -> String {
+    match fault {
+        Fault::Full { .. } => format!("DISKFULL {fault}"),
+        Fault::Missing(_) => format!("TRYAGAIN {fault}; use another replica, or try again later"),
+        Fault::Corrupt { .. } => {
+            replica.on_corruption(fault);
+            format!("DAMAGED {fault}")
+        }
+        _ => {
+            tracing::error!(%fault, "a read failed");
+            format!("ERR {fault}")
+        }
+    }
+}
+
+/// The error reply for a request that was not executed. Client libraries retry some of these codes by themselves.
+pub(crate) fn refusal_text(refusal: &Refusal) -> String {
+    let code = match refusal {
+        Refusal::DiskFull(_) => "DISKFULL",
+        Refusal::NoMajority(_) => "CLUSTERDOWN",
+        Refusal::CatchingUp(_) => "TRYAGAIN",
+        Refusal::Rejected(_) | Refusal::ShuttingDown => "ERR",
+    };
+    format!("{code} {refusal}")
+}
+
+/// The error reply for a write. Its first word is `UNCERTAIN` if the write may take effect, and only then.
+pub(crate) fn write_error_text(error: &WriteError) -> String {
+    match error {
+        WriteError::Refused(refusal) => refusal_text(refusal),
+        WriteError::Uncertain(_) => format!("UNCERTAIN {error}"),
+    }
+}

@@ -1,0 +1,104 @@
+//! Lua scripts: `EVAL`, its relatives, and `SCRIPT`.
+
+use crate::redis::arguments::ArgumentReader;
+use crate::redis::error::invalid;
+use crate::redis::key_specs::{KeySpec, NONE};
+use crate::redis::table::{CommandSpec, Flags, Parsed, Parser};
+use crate::redis::{ConnectionRequest, Request, command_info};
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use skink_engine::command::Access;
+use skink_engine::key::Space;
+
+/// A request about scripts, which the leader answers. Its encoding is part of the peer protocol.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ScriptRequest {
+    /// Run a script, and answer with its result.
+    Run {
+        /// The script.
+        script: ScriptName,
+        /// `KEYS`. The script may also use other keys.
+        keys: Vec<Bytes>,
+        /// `ARGV`.
+        arguments: Vec<Bytes>,
+        /// Whether the script may write.
+        access: Access,
+    },
+    /// `SCRIPT LOAD`: store this source, and answer with its digest.
+    Load(Bytes),
+    /// `SCRIPT EXISTS`: answer with 1 or 0 for each digest.
+    Exists(Vec<Bytes>),
+    /// `SCRIPT FLUSH`.
+    Flush,
+    /// `SCRIPT KILL`.
+    Kill,
+}
+
+/// How a request names its script.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ScriptName {
+    /// By its source.
+    Source(Bytes),
+    /// By the SHA-1 digest of its source, in hexadecimal.
+    Digest(Bytes),
+}
+
+const WRITES: &[KeySpec] = &[KeySpec::writes(2, -1).counted()];
+const READS: &[KeySpec] = &[KeySpec::reads(2, -1).counted()];
+
+const fn spec(usage: &'static str, arity: i32, summary: &'static str, parser: Parser) -> CommandSpec {
+    CommandSpec::new(usage, arity, Flags::NONE, NONE, "scripting", summary, parser).in_categories(&["slow", "scripting"])
+}
+
+const fn read_only(mut spec: CommandSpec) -> CommandSpec {
+    spec.flags = Flags::READ_ONLY;
+    spec.with_keys(READS)
+}
+
+pub(super) static COMMANDS: &[CommandSpec] = &[
+    spec("eval script numkeys [key ...] [arg ...]", -3, "Runs a Lua script.", |it| run(it, ScriptName::Source))
+        .with_keys(WRITES),
+    spec("evalsha sha1 numkeys [key ...] [arg ...]", -3, "Runs a loaded script.", |it| run(it, ScriptName::Digest))
+        .with_keys(WRITES),
+    read_only(spec("eval_ro script numkeys [key ...] [arg ...]", -3, "Runs a Lua script that only reads.", |it| {
+        run(it, ScriptName::Source)
+    })),
+    read_only(spec("evalsha_ro sha1 numkeys [key ...] [arg ...]", -3, "Runs a loaded script that only reads.", |it| {
+        run(it, ScriptName::Digest)
+    })),
+    spec("script", -2, "Manages the loaded scripts.", |it| Err(it.wrong_arity())).with_subcommands(SUBCOMMANDS),
+];
+
+const SUBCOMMANDS: &[CommandSpec] = &[
+    spec("script|load script", 3, "Loads a script at all replicas, and returns its digest.", |mut it| {
+        request(ScriptRequest::Load(it.required()?))
+    }),
+    spec("script|exists sha1 [sha1 ...]", -3, "Tells which scripts are loaded.", |it| {
+        request(ScriptRequest::Exists(it.all()))
+    }),
+    spec("script|flush [ASYNC|SYNC]", -2, "Removes all scripts.", flush),
+    spec("script|kill", 2, "Waits for the running script, which ends at its time limit.", |_| request(ScriptRequest::Kill)),
+    spec("script|debug NO", 3, "Has no effect: there is no Lua debugger.", |mut it| match it.take_keyword("NO") {
+        true => Ok(Request::Connection(ConnectionRequest::Accepted)),
+        false => Err(invalid("Skink has no Lua debugger; use redis.log, which writes to the leader's log")),
+    }),
+    spec("script|help", 2, "Lists the subcommands.", command_info::help_request),
+];
+
+fn request(request: ScriptRequest) -> Parsed {
+    Ok(Request::Script { database: Space::DEFAULT, request })
+}
+
+fn run(mut reader: ArgumentReader, name: fn(Bytes) -> ScriptName) -> Parsed {
+    let script = name(reader.required()?);
+    let count = u64::try_from(reader.integer()?).map_err(|_| invalid("Number of keys can't be negative"))?;
+    let keys = reader.take(count).map_err(|_| invalid("Number of keys can't be greater than number of args"))?;
+    let access = if reader.spec().flags.has(Flags::READ_ONLY) { Access::Read } else { Access::Write };
+    request(ScriptRequest::Run { script, keys, arguments: reader.all(), access })
+}
+
+fn flush(mut reader: ArgumentReader) -> Parsed {
+    let _ = reader.take_keyword("ASYNC") || reader.take_keyword("SYNC");
+    reader.end().map_err(|_| invalid("SCRIPT FLUSH only support SYNC|ASYNC option"))?;
+    request(ScriptRequest::Flush)
+}

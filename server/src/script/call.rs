@@ -1,0 +1,81 @@
+//! What a connection sends to the leader, and what it gets back. The postcard encodings of these types are part of the
+//! peer protocol.
+
+use crate::auth::denials::Denial;
+use crate::redis::ScriptRequest;
+use crate::resp::ProtocolVersion;
+use bytes::Bytes;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use skink_engine::command::{Access, Command, Precondition, share, shared_bytes};
+use skink_engine::key::Space;
+use skink_engine::position::Revision;
+
+/// One atomic request.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Call {
+    /// The caller's permissions, or `None` if it has all. A name would not do: the leader may have other users.
+    pub(crate) rules: Option<Bytes>,
+    /// The protocol of the reply.
+    pub(crate) version: ProtocolVersion,
+    /// The watched keys. If one has changed, `EXEC` aborts, and any other request only reports that.
+    pub(crate) watched: Vec<Precondition>,
+    pub(crate) body: Body,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Body {
+    One(Step),
+    Exec(Vec<Step>),
+}
+
+/// A request that has passed the checks of its connection.
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Step {
+    Script(Space, ScriptRequest),
+    Command(Command),
+    /// A reply that the connection has already encoded.
+    Answered(Bytes),
+}
+
+impl Body {
+    fn steps(&self) -> &[Step] {
+        match self {
+            Body::One(step) => std::slice::from_ref(step),
+            Body::Exec(steps) => steps,
+        }
+    }
+
+    /// Returns whether a client could observe that the call has run. Storing a script again does no harm.
+    pub(crate) fn access(&self) -> Access {
+        let access = |step: &Step| match step {
+            Step::Script(_, ScriptRequest::Run { access, .. }) => *access,
+            Step::Script(_, ScriptRequest::Flush) => Access::Write,
+            Step::Command(command) if !command.is_read_only() => Access::Write,
+            Step::Script(..) | Step::Command(_) | Step::Answered(_) => Access::Read,
+        };
+        self.steps().iter().map(access).max().unwrap_or(Access::Read)
+    }
+}
+
+/// The reply to a call, and what else its connection must know.
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Answer {
+    /// The reply, in the call's protocol.
+    #[serde(deserialize_with = "shared_bytes")]
+    pub(crate) reply: Bytes,
+    pub(crate) has_watched_key_changed: bool,
+    /// The last command that a script was denied, for `ACL LOG`.
+    pub(crate) denial: Option<Denial>,
+    /// The most destructive flush and its revision, for the history.
+    pub(crate) flush: Option<(Command, Revision)>,
+}
+
+pub(crate) fn encode(message: &impl Serialize) -> Bytes {
+    postcard::to_stdvec(message).expect("every message has an encoding").into()
+}
+
+/// Decodes a call or an answer, whose values share `bytes`.
+pub(crate) fn decode<T: DeserializeOwned>(bytes: &Bytes) -> postcard::Result<T> {
+    share(bytes, || postcard::from_bytes(bytes))
+}

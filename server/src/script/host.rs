@@ -1,0 +1,166 @@
+//! Runs the commands of one call on the round's draft, with the checks that a connection would make.
+
+use super::lua::{Abort, Host};
+use crate::auth::denials::Denial;
+use crate::auth::needs::Needs;
+use crate::auth::user::User;
+use crate::context::ServerContext;
+use crate::observability::info;
+use crate::proxy::errors::{admit, report_fault};
+use crate::redis::{self, CommandSpec, ConnectionRequest, Flags, Request, RequestError, Shape, command_info};
+use crate::resp::{Arguments, Frame};
+use bytes::Bytes;
+use skink_engine::command::{Access, Command, CommandError};
+use skink_engine::engine::{Draft, DraftError};
+use skink_engine::key::Space;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Instant;
+
+/// What the calls of one script thread share.
+pub(super) struct Environment {
+    /// Weak, because a stuck script must not keep the data directory open.
+    server: Weak<ServerContext>,
+    is_cancelled: Arc<AtomicBool>,
+    round_began: Instant,
+    /// The last reply to `TIME`, in microseconds since the Unix epoch.
+    last_time_us: u64,
+}
+
+impl Environment {
+    pub(super) fn new(server: Weak<ServerContext>) -> Environment {
+        Environment { server, is_cancelled: Arc::default(), round_began: Instant::now(), last_time_us: 0 }
+    }
+
+    pub(super) fn begin_round(&mut self, is_cancelled: Arc<AtomicBool>) {
+        (self.is_cancelled, self.round_began) = (is_cancelled, Instant::now());
+    }
+
+    /// Returns the server, unless the round is over.
+    pub(super) fn server(&self) -> Result<Arc<ServerContext>, Abort> {
+        let server = self.server.upgrade().filter(|_| !self.is_cancelled.load(Ordering::SeqCst));
+        server.ok_or_else(|| Abort("TRYAGAIN the script was cancelled, and had no effect".into()))
+    }
+
+    /// Never returns the same time twice, because rate limiters use it as a unique member of a sorted set.
+    fn time(&mut self, round_ms: u64) -> Frame {
+        let us = round_ms.saturating_mul(1000).saturating_add(self.round_began.elapsed().as_micros() as u64);
+        self.last_time_us = us.max(self.last_time_us.saturating_add(1));
+        let parts = [self.last_time_us / 1_000_000, self.last_time_us % 1_000_000];
+        Frame::Array(parts.map(|part| Frame::bulk(part.to_string())).into())
+    }
+}
+
+/// The execution of one call.
+pub(super) struct Execution<'a> {
+    pub(super) environment: &'a mut Environment,
+    pub(super) draft: &'a mut Draft,
+    /// `None` has all permissions.
+    pub(super) user: Option<&'a User>,
+    pub(super) denial: Option<Denial>,
+}
+
+impl Execution<'_> {
+    /// Uses the draft. Only a fault in a round that is still current is real: any other may come from a torn state.
+    pub(super) fn on_draft<T>(&mut self, with: impl FnOnce(&mut Draft) -> Result<T, DraftError>) -> Result<T, Abort> {
+        with(self.draft).or_else(|error| match error {
+            DraftError::OverLimit(text) => Err(Abort(format!("ERR {text}"))),
+            DraftError::Fault(fault) => Err(Abort(report_fault(&self.environment.server()?.replica, &fault))),
+        })
+    }
+
+    /// Executes a command that the user may send. A blocking command does not wait.
+    pub(super) fn execute(&mut self, command: &Command) -> Result<Frame, Abort> {
+        let (server, mut shape) = (self.environment.server()?, Shape::Plain);
+        if !command.is_read_only() {
+            admit(&server.replica, command, command.sets_expiry()).map_err(Abort)?;
+        }
+        if command.message().is_some() {
+            server.broker.count_receivers(command, &mut shape).map_err(|error| Abort(error.into()))?;
+        }
+        Ok(shape.present(self.on_draft(|draft| draft.evaluate(command))?))
+    }
+
+    fn authorize(&self, spec: &CommandSpec, request: &Result<Request, RequestError>) -> Result<(), Denial> {
+        let Some(user) = self.user else { return Ok(()) };
+        user.check(&request.as_ref().map_or(Needs::of_spec(spec), |request| Needs::of_request(spec, request)))
+    }
+}
+
+/// What one script sees of the server.
+pub(super) struct ScriptHost<'a, 'e> {
+    pub(super) execution: &'a mut Execution<'e>,
+    /// `SELECT` lasts until the end of the script.
+    pub(super) database: Space,
+    pub(super) access: Access,
+}
+
+impl ScriptHost<'_, '_> {
+    fn answer(&mut self, request: ConnectionRequest) -> Result<Frame, Abort> {
+        let Execution { environment, draft, .. } = &mut *self.execution;
+        Ok(match request {
+            ConnectionRequest::Select(database) => {
+                self.database = database;
+                Frame::OK
+            }
+            ConnectionRequest::Time => environment.time(draft.context().now_ms),
+            ConnectionRequest::Info(sections) => Frame::bulk(info::info(&*environment.server()?, &sections)),
+            ConnectionRequest::LastSave => Frame::Integer(info::last_save(&*environment.server()?) as i64),
+            ConnectionRequest::Command(query) => command_info::reply(&query),
+            ConnectionRequest::Help(spec) => command_info::help(spec),
+            ConnectionRequest::Ping(_) | ConnectionRequest::Echo(_) if let Some(it) = request.constant_reply() => it,
+            _ => Frame::error(NOT_ALLOWED),
+        })
+    }
+}
+
+const NOT_ALLOWED: &str = "ERR This Redis command is not allowed from script";
+const READ_ONLY: &str = "ERR Write commands are not allowed from read-only scripts.";
+const WRONG_ARITY: &str = "ERR Wrong number of args calling Redis command from script";
+
+impl Host for ScriptHost<'_, '_> {
+    fn call(&mut self, arguments: Arguments) -> Result<Frame, Abort> {
+        let spec = match redis::find(&arguments) {
+            Ok(spec) => spec,
+            Err(RequestError::WrongArity(_)) => return Ok(Frame::error(WRONG_ARITY)),
+            Err(_) => return Ok(Frame::error("ERR Unknown Redis command called from script")),
+        };
+        let longest = arguments.iter().map(Bytes::len).max().unwrap_or(0);
+        let (request, max) = (spec.parse(arguments), self.execution.draft.context().max_value_len);
+        if let Err(denial) = self.execution.authorize(spec, &request) {
+            return Ok(denial_reply(self.execution.denial.insert(denial)));
+        }
+        let writes = || matches!(&request, Ok(Request::Execute { command, .. }) if !command.is_read_only());
+        if self.access == Access::Read && (spec.flags.has(Flags::WRITE) || writes()) {
+            return Ok(Frame::error(READ_ONLY));
+        }
+        match request {
+            // Redis would execute this command, so the script does not expect to end halfway.
+            Ok(Request::Execute { .. }) if longest > max => {
+                Err(Abort(format!("ERR {}", CommandError::ValueTooLong { len: longest as u64, max })))
+            }
+            Ok(Request::Execute { command, .. }) => self.execution.execute(&Command { database: self.database, ..command }),
+            Ok(Request::Connection(request)) => self.answer(request),
+            Ok(Request::Script { .. }) => Ok(Frame::error(NOT_ALLOWED)),
+            Err(error) => Ok(Frame::error(error.to_string())),
+        }
+    }
+
+    fn is_allowed(&self, arguments: Arguments) -> Result<bool, String> {
+        match redis::find(&arguments) {
+            Ok(spec) => Ok(self.execution.authorize(spec, &spec.parse(arguments)).is_ok()),
+            Err(RequestError::WrongArity(_)) => Err("ERR Wrong number of args for redis.acl_check_cmd()".into()),
+            Err(_) => Err("ERR Invalid command passed to redis.acl_check_cmd()".into()),
+        }
+    }
+}
+
+fn denial_reply(denial: &Denial) -> Frame {
+    let action = match denial {
+        Denial::Login | Denial::Command(_) => "run this command or subcommand",
+        Denial::Key(_) => "access at least one of the keys mentioned in the command arguments",
+        Denial::Channel(_) => "publish to the channel mentioned in the command",
+        Denial::Range | Denial::AllKeys { .. } => return Frame::error(denial.to_string()),
+    };
+    Frame::error(format!("ERR The user executing the script can't {action}"))
+}

@@ -1,0 +1,199 @@
+//! Runs the calls of a round on the leader's script thread.
+
+use super::call::{self, Answer, Body, Call, Step};
+use super::host::{Environment, Execution, ScriptHost};
+use super::lua::{self, Abort, Script, Sha, Vm};
+use crate::auth::acl_file;
+use crate::auth::user::User;
+use crate::context::ServerContext;
+use crate::proxy::errors::refusal_text;
+use crate::redis::{ScriptName, ScriptRequest};
+use crate::resp::{Frame, ProtocolVersion, ReplyWriter};
+use bytes::{Bytes, BytesMut};
+use skink_engine::command::{Access, Command, DatabaseCommand, Reply, Transaction};
+use skink_engine::engine::Draft;
+use skink_engine::key::Space;
+use skink_replication::batch::Refusal;
+use skink_replication::batch::round::{Ending, MAX_CALL_LEN, Round, reply_too_long};
+use std::collections::HashMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+
+/// The parsed permissions of callers are forgotten when there are this many.
+const MAX_USERS: usize = 1024;
+
+const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
+
+/// Lets the server's replica run scripts whenever it leads.
+pub(crate) fn attach(server: &Arc<ServerContext>) {
+    let weak = Arc::downgrade(server);
+    server.replica.set_interpreter(lua::STACK_SIZE, move || {
+        let mut interpreter = Interpreter { environment: Environment::new(weak.clone()), users: HashMap::new() };
+        let mut vm = None;
+        Box::new(move |round| interpreter.run_round(round, &mut vm))
+    });
+}
+
+struct Interpreter {
+    environment: Environment,
+    /// By their rules; `None` if those are invalid.
+    users: HashMap<Bytes, Option<User>>,
+}
+
+impl Interpreter {
+    fn run_round(&mut self, round: &mut Round, idle_vm: &mut Option<Vm>) {
+        let is_cancelled = Arc::clone(round.cancel_flag());
+        self.environment.begin_round(Arc::clone(&is_cancelled));
+        while round.run_next(|call, draft| {
+            // A call changes nothing but the draft and the VM, and a panic discards both.
+            let run = AssertUnwindSafe(|| {
+                let mut vm = idle_vm.take().map_or_else(Vm::new, Ok)?;
+                vm.set_cancel_flag(Arc::clone(&is_cancelled));
+                let ending = self.run_call(&mut vm, call, draft);
+                *idle_vm = Some(vm);
+                ending
+            });
+            let ending = catch_unwind(run).unwrap_or_else(|_| Err("internal error; see the leader's log".into()));
+            ending.unwrap_or_else(|why| Ending::Refuse(Refusal::Rejected(format!("the script had no effect: {why}"))))
+        }) {}
+    }
+
+    fn run_call(&mut self, vm: &mut Vm, call: &Bytes, draft: &mut Draft) -> Result<Ending, String> {
+        let Call { rules, version, watched, body } = call::decode(call).map_err(|it| format!("invalid call: {it}"))?;
+        if self.users.len() >= MAX_USERS {
+            self.users.clear();
+        }
+        let user = rules.map(|rules| self.users.entry(rules).or_insert_with_key(|rules| acl_file::user_with(rules)));
+        let user = user.map(|user| user.as_ref().ok_or("the leader cannot parse the caller's rules")).transpose()?;
+        let execution = Execution { environment: &mut self.environment, draft, user, denial: None };
+        let mut run = CallRun { vm, execution, version, reply: BytesMut::new(), has_watched_key_changed: false };
+        let check = Transaction { preconditions: watched, commands: Vec::new(), all_or_nothing: false, guard: None };
+        let (ending, flush): (fn(Bytes) -> Ending, _) = match run.body(&check.into(), &body) {
+            Ok(()) => (Ending::Commit, worst_flush(run.execution.draft)),
+            Err(Abort(error)) => {
+                run.reply.clear();
+                run.write(&Frame::error(error));
+                (Ending::Discard, None)
+            }
+        };
+        let CallRun { reply, has_watched_key_changed, execution: Execution { denial, draft, .. }, .. } = run;
+        let flush = flush.map(|flush| (flush, draft.context().revision));
+        Ok(ending(call::encode(&Answer { reply: reply.freeze(), has_watched_key_changed, denial, flush })))
+    }
+}
+
+fn worst_flush(draft: &Draft) -> Option<Command> {
+    let mut flushes = [DatabaseCommand::FlushAll.into(), DatabaseCommand::Flush.into()].into_iter();
+    flushes.find_map(|flush| draft.commands().iter().find(|command| command.action == flush)).cloned()
+}
+
+/// A call in progress.
+struct CallRun<'a> {
+    vm: &'a mut Vm,
+    execution: Execution<'a>,
+    version: ProtocolVersion,
+    reply: BytesMut,
+    has_watched_key_changed: bool,
+}
+
+impl CallRun<'_> {
+    fn write(&mut self, frame: &Frame) {
+        frame.write(&mut ReplyWriter::new(&mut self.reply, self.version));
+    }
+
+    /// `check` is an empty transaction that aborts if a watched key has changed.
+    fn body(&mut self, check: &Command, body: &Body) -> Result<(), Abort> {
+        self.has_watched_key_changed = !check.preconditions().is_empty()
+            && !matches!(self.execution.on_draft(|draft| draft.evaluate(check))?, Reply::Transaction(_));
+        match body {
+            Body::One(step) => self.step(step),
+            Body::Exec(_) if self.has_watched_key_changed => {
+                self.write(&Frame::NullArray);
+                Ok(())
+            }
+            Body::Exec(steps) => {
+                ReplyWriter::new(&mut self.reply, self.version).array(steps.len());
+                steps.iter().try_for_each(|step| self.step(step))
+            }
+        }
+    }
+
+    fn step(&mut self, step: &Step) -> Result<(), Abort> {
+        match step {
+            Step::Script(database, request) => self.script(*database, request)?,
+            Step::Command(command) => self.execution.execute(command).map(|reply| self.write(&reply))?,
+            Step::Answered(reply) => self.reply.extend_from_slice(reply),
+        }
+        if self.reply.len() > MAX_CALL_LEN { Err(Abort(refusal_text(&reply_too_long()))) } else { Ok(()) }
+    }
+
+    fn script(&mut self, database: Space, request: &ScriptRequest) -> Result<(), Abort> {
+        let disk_space = self.execution.environment.server()?.replica.admit(false);
+        let reply = match request {
+            ScriptRequest::Run { script, keys, arguments, access } => match self.find(script, disk_space.is_ok())? {
+                Ok(script) if *access == Access::Read && script.has_shebang && !script.is_read_only => {
+                    Frame::error("ERR Can not execute a script with write flag using *_ro command.")
+                }
+                Ok(script) => {
+                    let access = if script.is_read_only { Access::Read } else { *access };
+                    let mut host = ScriptHost { execution: &mut self.execution, database, access };
+                    let mut writer = ReplyWriter::new(&mut self.reply, self.version);
+                    return self.vm.run(&script, keys, arguments, &mut host, &mut writer);
+                }
+                Err(error) => Frame::error(error),
+            },
+            ScriptRequest::Load(source) => match self.compile(source) {
+                Ok((sha, _)) => {
+                    if !self.execution.on_draft(|draft| draft.has_script(&sha))? {
+                        disk_space.map_err(|refusal| Abort(refusal_text(&refusal)))?;
+                    }
+                    self.execution.on_draft(|draft| draft.pin_script(sha, source))?;
+                    Frame::bulk(lua::hex(&sha))
+                }
+                Err(error) => Frame::error(error),
+            },
+            ScriptRequest::Exists(digests) => Frame::Array(
+                digests.iter().map(|it| Ok(Frame::Integer(self.stored(it)?.is_some().into()))).collect::<Result<_, _>>()?,
+            ),
+            ScriptRequest::Flush => self.execution.on_draft(Draft::remove_scripts).map(|()| Frame::OK)?,
+            // This request has waited for its turn, so any script that was running has ended.
+            ScriptRequest::Kill => Frame::error("NOTBUSY No scripts in execution right now."),
+        };
+        self.write(&reply);
+        Ok(())
+    }
+
+    /// Returns a compiled script, or the error reply. A new one is stored if `may_store`.
+    fn find(&mut self, name: &ScriptName, may_store: bool) -> Result<Result<Script, String>, Abort> {
+        match name {
+            ScriptName::Source(source) => {
+                let compiled = self.compile(source);
+                if let (Ok((sha, _)), true) = (&compiled, may_store) {
+                    self.execution.on_draft(|draft| draft.cache_script(*sha, source, |it| self.vm.last_use(it)))?;
+                }
+                Ok(compiled.map(|(_, script)| script))
+            }
+            ScriptName::Digest(digest) => {
+                // Only the state says what is loaded. The VM may remember a script that was flushed or never committed.
+                let Some(sha) = self.stored(digest)? else { return Ok(Err(NO_SCRIPT.into())) };
+                if let Some(script) = self.vm.cached(&sha) {
+                    return Ok(Ok(script));
+                }
+                let source = self.execution.on_draft(|draft| draft.script(&sha))?;
+                Ok(source.ok_or_else(|| NO_SCRIPT.into()).and_then(|source| self.vm.compile(sha, &source)))
+            }
+        }
+    }
+
+    fn compile(&mut self, source: &[u8]) -> Result<(Sha, Script), String> {
+        let sha = lua::sha1(source);
+        Ok((sha, self.vm.cached(&sha).map_or_else(|| self.vm.compile(sha, source), Ok)?))
+    }
+
+    /// Parses a digest in hexadecimal. Returns `None` unless it is that of a stored script.
+    fn stored(&mut self, digest: &[u8]) -> Result<Option<Sha>, Abort> {
+        self.execution.environment.server()?;
+        let Some(sha) = crate::util::parse_hex(digest) else { return Ok(None) };
+        Ok(self.execution.on_draft(|draft| draft.has_script(&sha))?.then_some(sha))
+    }
+}

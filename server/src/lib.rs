@@ -29,6 +29,7 @@ mod proxy;
 mod pubsub;
 pub mod redis;
 pub mod resp;
+pub mod script;
 mod sentinel;
 mod server;
 pub mod statement;

@@ -53,3 +53,6 @@ use crate::resp::Arguments;
 pub fn parse(arguments: Arguments) -> Result<Request, RequestError> {
     find(&arguments)?.parse(arguments)
 }
+
+/// The version of Redis whose commands clients may expect.
+pub(crate) const REDIS_VERSION: &str = "7.0.0";

@@ -8,6 +8,7 @@ pub(crate) mod sentinel;
 
 pub(crate) use replication::{REDIS_ROLE, role};
 
+pub(crate) use crate::redis::REDIS_VERSION;
 use crate::config::UserFile;
 use crate::context::ServerContext;
 use crate::context::reconfigure;
@@ -28,8 +29,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// The version of Redis whose commands clients may expect.
-pub(crate) const REDIS_VERSION: &str = "7.0.0";
 /// The version of Skink.
 pub(crate) const SKINK_VERSION: &str = env!("CARGO_PKG_VERSION");
 

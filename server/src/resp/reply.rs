@@ -11,6 +11,8 @@
 //! | no array | `*-1\r\n` | `_\r\n` |
 //! | boolean | `:1\r\n`, `:0\r\n` | `#t\r\n`, `#f\r\n` |
 //! | double | as a bulk string | `,1.5\r\n` |
+//! | big number | as a bulk string | `(42\r\n` |
+//! | verbatim string | as a bulk string | `=6\r\ntxt:ab\r\n` |
 //! | map of N pairs | `*2N\r\n`, then keys and values in turn | `%N\r\n`, then the same |
 //! | set of N | `*N\r\n`, then the elements | `~N\r\n`, then the same |
 //! | push of N | `*N\r\n`, then the elements | `>N\r\n`, then the same |
@@ -156,6 +158,41 @@ impl<'a> ReplyWriter<'a> {
         self.decimal(&Double(number).text());
     }
 
+    /// Writes a single-line status that need not be UTF-8.
+    pub fn binary_simple(&mut self, text: &[u8]) {
+        self.binary_line(b'+', text);
+    }
+
+    /// Writes an error that need not be UTF-8.
+    pub fn binary_error(&mut self, text: &[u8]) {
+        self.binary_line(b'-', text);
+    }
+
+    /// Writes an integer of any size, given as decimal digits.
+    pub fn big_number(&mut self, digits: &[u8]) {
+        match self.version {
+            ProtocolVersion::Resp2 => self.len_header(b'$', digits.len()),
+            ProtocolVersion::Resp3 => self.out.extend_from_slice(b"("),
+        }
+        self.out.extend_from_slice(digits);
+        self.end_line(self.out.len() - digits.len());
+    }
+
+    /// Writes a string with its format, such as `txt`, which is cut or padded to three bytes.
+    pub fn verbatim(&mut self, format: &[u8], text: &[u8]) {
+        if self.version == ProtocolVersion::Resp2 {
+            return self.bulk(text);
+        }
+        self.len_header(b'=', text.len() + 4);
+        self.out.extend(format.iter().chain(b"   ").take(3));
+        [b":", text, b"\r\n"].iter().for_each(|it| self.out.extend_from_slice(it));
+    }
+
+    /// Returns the number of bytes in the buffer, including those that preceded this writer.
+    pub fn buffered_len(&self) -> usize {
+        self.out.len()
+    }
+
     fn decimal(&mut self, text: &[u8]) {
         match self.version {
             ProtocolVersion::Resp2 => self.bulk(text),
@@ -174,12 +211,22 @@ impl<'a> ReplyWriter<'a> {
         self.out.extend_from_slice(b"\r\n");
     }
 
-    /// Writes one line, replacing CR and LF with spaces so that the text cannot inject another reply.
     fn line(&mut self, sigil: u8, text: impl fmt::Display) {
         self.out.extend_from_slice(&[sigil]);
         let start = self.out.len();
         // Writing to memory fails only if the `Display` implementation does; keep what it wrote.
         let _ = write!(self.out, "{text}");
+        self.end_line(start);
+    }
+
+    fn binary_line(&mut self, sigil: u8, text: &[u8]) {
+        self.out.extend_from_slice(&[sigil]);
+        self.out.extend_from_slice(text);
+        self.end_line(self.out.len() - text.len());
+    }
+
+    /// Ends the line that begins at `start`, replacing CR and LF with spaces so that it cannot inject another reply.
+    fn end_line(&mut self, start: usize) {
         for byte in &mut self.out[start..] {
             if matches!(byte, b'\r' | b'\n') {
                 *byte = b' ';

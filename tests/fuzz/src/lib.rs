@@ -4,6 +4,7 @@ mod disk;
 mod ordering;
 mod payload;
 mod protocol;
+mod script;
 mod statement;
 mod transport;
 
@@ -18,7 +19,7 @@ pub struct Target {
 }
 
 /// All targets.
-pub static TARGETS: [Target; 13] = [
+pub static TARGETS: [Target; 14] = [
     Target { name: "resp_request", run: protocol::resp_request, seeds: protocol::request_seeds },
     Target { name: "redis_command", run: protocol::redis_command, seeds: protocol::command_seeds },
     Target { name: "statement", run: statement::statement, seeds: statement::seeds },
@@ -32,6 +33,7 @@ pub static TARGETS: [Target; 13] = [
     Target { name: "log", run: disk::log, seeds: disk::log_seeds },
     Target { name: "wal_index", run: disk::wal_index, seeds: disk::wal_index_seeds },
     Target { name: "ordering", run: ordering::ordering, seeds: ordering::seeds },
+    Target { name: "script", run: script::script, seeds: script::seeds },
 ];
 
 /// Runs the target with this name.

@@ -1,0 +1,151 @@
+//! The sandboxed Luau VM that runs scripts. It reaches the database only through a [`Host`].
+//!
+//! All scripts share one VM. Everything that a script can reach is read-only or is replaced before the next script, so
+//! no state passes between them. `lua/prelude.lua` lists what they can reach.
+
+mod compiler;
+mod environment;
+mod errors;
+mod from_lua;
+mod libraries;
+mod limits;
+mod to_lua;
+
+#[cfg(test)]
+mod tests;
+
+pub use compiler::{MAX_SOURCE_LEN, Script};
+
+use crate::resp::{Arguments, Frame, ProtocolVersion, ReplyWriter};
+use bytes::{Bytes, BytesMut};
+use compiler::Cache;
+use environment::Environment;
+use from_lua::ReplyEncoder;
+use limits::{Limits, check_limits, out_of_memory};
+use mlua::{Lua, LuaOptions, MultiValue, StdLib, Value};
+use sha1::{Digest, Sha1};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+/// The stack that a VM's thread needs, in bytes. Only hostile scripts touch more than a small part of it.
+///
+/// Luau's parser limits nesting, but parentheses around long chains such as `a.b.c` still give a syntax tree one level
+/// for every two bytes of source. The compiler recurses over that tree, with up to 2 KiB per level if unoptimized.
+pub const STACK_SIZE: usize = MAX_SOURCE_LEN / 2 * 2048;
+
+/// The SHA-1 digest of a script's source, which identifies the script.
+pub type Sha = [u8; 20];
+
+/// Returns the digest of `source`.
+pub fn sha1(source: &[u8]) -> Sha {
+    Sha1::digest(source).into()
+}
+
+/// Returns a digest as 40 lowercase hexadecimal digits.
+pub fn hex(sha: &Sha) -> String {
+    sha.iter().flat_map(|byte| [byte >> 4, byte & 15]).filter_map(|digit| char::from_digit(digit.into(), 16)).collect()
+}
+
+/// Ends a script at once and without effects; the script cannot catch it. Holds the error reply with its code.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Abort(pub String);
+
+/// Executes a script's commands. `arguments` always starts with the command's name.
+pub trait Host {
+    /// Serves `redis.call` and `redis.pcall`. An error that the script may catch is a [`Frame::Error`].
+    fn call(&mut self, arguments: Arguments) -> Result<Frame, Abort>;
+
+    /// Serves `redis.acl_check_cmd`. `Err` is the error to raise, with its code.
+    fn is_allowed(&self, arguments: Arguments) -> Result<bool, String>;
+}
+
+/// A VM and its compiled scripts. It stays on the thread that created it, which needs a stack of [`STACK_SIZE`].
+pub struct Vm {
+    cache: Cache,
+    environment: Environment,
+    encoder: ReplyEncoder,
+    limits: Rc<Limits>,
+    lua: Lua,
+}
+
+impl Vm {
+    /// Creates a VM. `Err` is an error reply.
+    pub fn new() -> Result<Vm, String> {
+        let create = || {
+            let standard = StdLib::COROUTINE | StdLib::MATH | StdLib::OS | StdLib::STRING | StdLib::TABLE;
+            let lua = Lua::new_with(standard, LuaOptions::new())?;
+            let limits = Limits::install(&lua);
+            libraries::install(&lua)?;
+            let (environment, encoder) = (Environment::install(&lua)?, ReplyEncoder::new(&lua)?);
+            mlua::Result::Ok(Vm { cache: Cache::default(), environment, encoder, limits, lua })
+        };
+        create().map_err(|error| format!("ERR cannot start the Lua VM: {error}"))
+    }
+
+    /// From now on, running code aborts as soon as `flag` is set.
+    pub fn set_cancel_flag(&mut self, flag: Arc<AtomicBool>) {
+        self.limits.set_cancel_flag(flag);
+    }
+
+    /// Returns a compiled script, unless the bounded cache has dropped it.
+    pub fn cached(&mut self, sha: &Sha) -> Option<Script> {
+        self.cache.get(sha)
+    }
+
+    /// Returns a number that is higher for more recently compiled or fetched scripts, or 0 if the script is not cached.
+    pub fn last_use(&self, sha: &Sha) -> u64 {
+        self.cache.last_use(sha)
+    }
+
+    /// Compiles and caches a script, which may start with a `#!lua` line. `Err` is the error reply.
+    pub fn compile(&mut self, sha: Sha, source: &[u8]) -> Result<Script, String> {
+        let script = Script::compile(&self.lua, sha, source)?;
+        self.cache.insert(script.clone());
+        self.limits.release_garbage(&self.lua);
+        Ok(script)
+    }
+
+    /// Runs a script that this VM compiled, and writes exactly one reply: its result or its error.
+    ///
+    /// # Errors
+    /// The script exceeded a limit, or the host aborted it. Discard its effects and whatever was written to `reply`.
+    pub fn run(
+        &mut self,
+        script: &Script,
+        keys: &[Bytes],
+        arguments: &[Bytes],
+        host: &mut dyn Host,
+        reply: &mut ReplyWriter<'_>,
+    ) -> Result<(), Abort> {
+        libraries::reset(&self.lua);
+        self.limits.enforce(&self.lua, || {
+            let result =
+                self.environment.enter(&self.lua, keys, arguments).and_then(|()| self.call(script, host, reply));
+            result.and(self.environment.leave())
+        })
+    }
+
+    fn call(&self, script: &Script, host: &mut dyn Host, reply: &mut ReplyWriter<'_>) -> mlua::Result<()> {
+        let protocol = |is_resp3| if is_resp3 { ProtocolVersion::Resp3 } else { ProtocolVersion::Resp2 };
+        let mut buffer = BytesMut::new();
+        // Returns the result, and whether it is an error table.
+        let serve = |lua: &Lua, (is_acl_check, is_resp3, values): (bool, bool, MultiValue)| {
+            check_limits(lua)?;
+            let frame = match from_lua::arguments(lua, values)? {
+                Err(text) => Frame::error(text),
+                Ok(arguments) if is_acl_check => host.is_allowed(arguments).map_or_else(Frame::error, Frame::Boolean),
+                Ok(arguments) => host.call(arguments).map_err(|abort| limits::abort(lua, abort))?,
+            };
+            Ok((to_lua::convert(lua, &frame, protocol(is_resp3), &mut buffer)?, matches!(frame, Frame::Error(_))))
+        };
+        let (succeeded, result, line, is_resp3): (bool, Value, Option<usize>, bool) = self
+            .lua
+            .scope(|scope| self.environment.runner.call((&script.function, scope.create_function_mut(serve)?)))?;
+        if succeeded {
+            return self.encoder.write(&self.lua, &result, protocol(is_resp3), reply);
+        }
+        reply.error(errors::reply(&result, &script.sha, line));
+        Ok(())
+    }
+}

@@ -1,0 +1,112 @@
+//! Compiles scripts, and caches the most recently used ones.
+
+use super::Sha;
+use super::errors::{SCRIPT_CHUNK, excerpt};
+use mlua::chunk::{ChunkMode, Compiler};
+use mlua::{Function, Lua};
+use std::collections::HashMap;
+
+/// Maximum length of a script's source, in bytes. It bounds the compiler's time, memory and stack.
+pub const MAX_SOURCE_LEN: usize = 256 << 10;
+pub(super) const MAX_CACHED_SCRIPTS: usize = 2048;
+const MAX_CACHED_BYTECODE_LEN: usize = 8 << 20;
+
+/// A compiled script.
+#[derive(Debug, Clone)]
+pub struct Script {
+    /// Whether the shebang has the flag `no-writes`.
+    pub is_read_only: bool,
+    /// Whether the source starts with a `#!lua` line.
+    pub has_shebang: bool,
+    pub(super) function: Function,
+    pub(super) sha: Sha,
+    bytecode_len: usize,
+}
+
+impl Script {
+    pub(super) fn compile(lua: &Lua, sha: Sha, source: &[u8]) -> Result<Script, String> {
+        if source.len() > MAX_SOURCE_LEN {
+            return Err(format!("ERR script is longer than {MAX_SOURCE_LEN} bytes; pass its data as arguments"));
+        }
+        let has_shebang = source.starts_with(b"#!");
+        let start = if has_shebang { memchr::memchr(b'\n', source).ok_or("ERR Invalid script shebang")? } else { 0 };
+        let (shebang, body) = source.split_at(start);
+        let is_read_only = has_shebang && forbids_writes(&String::from_utf8_lossy(shebang))?;
+        let (function, bytecode_len) = load(lua, body).map_err(|error| {
+            let message = match error {
+                mlua::Error::SyntaxError { message, .. } => message,
+                other => other.to_string(),
+            };
+            format!("ERR Error compiling script (new function): user_script:{}", excerpt(message.as_bytes()))
+        })?;
+        Ok(Script { is_read_only, has_shebang, function, sha, bytecode_len })
+    }
+}
+
+/// Returns the function and the length of its bytecode.
+///
+/// The optimizer stays off: constant folding and inlining run outside the limits, and optimized code would cache `KEYS`
+/// and bypass the prelude's `pcall`. A leading statement keeps a `--!optimize` comment from turning it on.
+fn load(lua: &Lua, source: &[u8]) -> mlua::Result<(Function, usize)> {
+    let bytecode = Compiler::new().set_optimization_level(0).compile([b"do end ", source].concat())?;
+    let function = lua.load(&bytecode).set_name(SCRIPT_CHUNK).set_mode(ChunkMode::Binary).into_function()?;
+    Ok((function, bytecode.len()))
+}
+
+/// Validates a shebang line, and returns whether it has the flag `no-writes`.
+fn forbids_writes(shebang: &str) -> Result<bool, String> {
+    let error = |what: &str, word: &str| format!("ERR {what}: {}", excerpt(word.as_bytes()));
+    let mut words = shebang.split_ascii_whitespace();
+    if let Some(engine) = words.next().filter(|engine| *engine != "#!lua") {
+        return Err(error("Unexpected engine in script shebang", engine));
+    }
+    let mut is_read_only = false;
+    for option in words {
+        let flags = option.strip_prefix("flags=").ok_or_else(|| error("Unknown lua shebang option", option))?;
+        for flag in flags.split_terminator(',') {
+            match flag {
+                "no-writes" => is_read_only = true,
+                "allow-oom" | "allow-stale" | "no-cluster" | "allow-cross-slot-keys" => {}
+                _ => return Err(error("Unexpected flag in script shebang", flag)),
+            }
+        }
+    }
+    Ok(is_read_only)
+}
+
+/// Compiled scripts, each with the value of `uses` at its last use.
+#[derive(Default)]
+pub(super) struct Cache {
+    scripts: HashMap<Sha, (Script, u64)>,
+    uses: u64,
+    bytecode_len: usize,
+}
+
+impl Cache {
+    pub(super) fn get(&mut self, sha: &Sha) -> Option<Script> {
+        let (script, last_use) = self.scripts.get_mut(sha)?;
+        self.uses += 1;
+        *last_use = self.uses;
+        Some(script.clone())
+    }
+
+    pub(super) fn last_use(&self, sha: &Sha) -> u64 {
+        self.scripts.get(sha).map_or(0, |(_, last_use)| *last_use)
+    }
+
+    pub(super) fn insert(&mut self, script: Script) {
+        self.remove(script.sha);
+        self.bytecode_len += script.bytecode_len;
+        while (self.scripts.len() >= MAX_CACHED_SCRIPTS || self.bytecode_len > MAX_CACHED_BYTECODE_LEN)
+            && let Some((oldest, _)) = self.scripts.values().min_by_key(|(_, last_use)| *last_use)
+        {
+            self.remove(oldest.sha);
+        }
+        self.uses += 1;
+        self.scripts.insert(script.sha, (script, self.uses));
+    }
+
+    fn remove(&mut self, sha: Sha) {
+        self.bytecode_len -= self.scripts.remove(&sha).map_or(0, |(script, _)| script.bytecode_len);
+    }
+}

@@ -1,0 +1,78 @@
+//! The global variables of scripts: runs the prelude, and supplies the functions that it cannot express in Lua.
+
+use super::errors::{self, PRELUDE_CHUNK};
+use super::{hex, sha1};
+use crate::redis::REDIS_VERSION;
+use crate::util::log_limiter::LogLimiter;
+use bytes::Bytes;
+use mlua::{Function, Lua, LuaString, Table};
+use std::cell::Cell;
+use std::rc::Rc;
+
+pub(super) struct Environment {
+    /// The function that the prelude returns.
+    pub(super) runner: Function,
+    globals: Table,
+    input_names: [LuaString; 2],
+    random_state: Rc<Cell<u64>>,
+}
+
+impl Environment {
+    pub(super) fn install(lua: &Lua) -> mlua::Result<Environment> {
+        let random_state = Rc::new(Cell::new(0));
+        let (drawn, seeded, limiter) = (random_state.clone(), random_state.clone(), LogLimiter::default());
+        let seed = move |_: &Lua, seed: f64| {
+            seeded.set((seed as i64 as u64) << 16 | 0x330e);
+            Ok(())
+        };
+        let log = move |_: &Lua, (level, text): (u8, LuaString)| {
+            log(&limiter, level, &errors::excerpt(&text.as_bytes()));
+            Ok(())
+        };
+        let native = lua.create_table_from([
+            ("translate", lua.create_function(errors::translate)?),
+            ("current_line", lua.create_function(|lua, ()| Ok(errors::current_line(lua)))?),
+            ("sha1hex", lua.create_function(|_, text: LuaString| Ok(hex(&sha1(&text.as_bytes()))))?),
+            ("random", lua.create_function(move |_, ()| Ok(random(&drawn)))?),
+            ("seed", lua.create_function(seed)?),
+            ("log", lua.create_function(log)?),
+        ])?;
+        let runner = lua.load(include_str!("prelude.lua")).set_name(PRELUDE_CHUNK).call((native, REDIS_VERSION))?;
+        let input_names = [lua.create_string("KEYS")?, lua.create_string("ARGV")?];
+        Ok(Environment { runner, globals: lua.globals(), input_names, random_state })
+    }
+
+    /// Sets `KEYS`, `ARGV` and the random seed for the next script.
+    pub(super) fn enter(&self, lua: &Lua, keys: &[Bytes], arguments: &[Bytes]) -> mlua::Result<()> {
+        self.random_state.set(rand::random());
+        let table = |strings: &[Bytes]| lua.create_sequence_from(strings.iter().map(LuaString::wrap));
+        self.set_inputs([Some(table(keys)?), Some(table(arguments)?)])
+    }
+
+    /// Drops `KEYS` and `ARGV`, and with them whatever the script stored there.
+    pub(super) fn leave(&self) -> mlua::Result<()> {
+        self.set_inputs([None, None])
+    }
+
+    fn set_inputs(&self, tables: [Option<Table>; 2]) -> mlua::Result<()> {
+        self.globals.set_readonly(false);
+        let result = self.input_names.iter().zip(tables).try_for_each(|(name, it)| self.globals.raw_set(name, it));
+        self.globals.set_readonly(true);
+        result
+    }
+}
+
+/// Returns a number in `[0, 1)` from POSIX's `lrand48`, so that a seed gives the same sequence as in Redis.
+fn random(state: &Cell<u64>) -> f64 {
+    state.set(state.get().wrapping_mul(0x5_deec_e66d).wrapping_add(11) % (1 << 48));
+    f64::from((state.get() >> 17) as i32 % i32::MAX) / f64::from(i32::MAX)
+}
+
+fn log(limiter: &LogLimiter, level: u8, text: &str) {
+    match level {
+        3 if limiter.may_log() => tracing::warn!(?text, "script message"),
+        2 if tracing::enabled!(tracing::Level::INFO) && limiter.may_log() => tracing::info!(?text, "script message"),
+        ..2 => tracing::debug!(?text, "script message"),
+        _ => {}
+    }
+}

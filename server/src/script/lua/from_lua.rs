@@ -1,0 +1,131 @@
+//! Converts Lua values to a command's arguments and to a script's reply. No metamethod runs.
+//!
+//! A small heap can refer to one string or table many times, so both conversions bound their output.
+
+use super::Abort;
+use super::limits::{MAX_MEMORY, abort, check_limits, out_of_memory};
+use crate::resp::{Arguments, ProtocolVersion, ReplyWriter};
+use bytes::Bytes;
+use mlua::{Lua, LuaString, MultiValue, Table, Value};
+use skink_engine::command::{Double, MAX_REPLY_LEN};
+
+/// Maximum nesting of tables in a reply.
+pub(super) const MAX_DEPTH: usize = 1000;
+
+/// Returns a command's arguments, or the error reply for values that are none.
+pub(super) fn arguments(lua: &Lua, values: MultiValue) -> mlua::Result<Result<Arguments, &'static str>> {
+    if values.is_empty() {
+        return Ok(Err("ERR Please specify at least one argument for this redis lib call"));
+    }
+    let (mut arguments, mut room) = (Arguments::with_capacity(values.len()), MAX_MEMORY);
+    for value in values {
+        let bytes: &[u8] = match (&value, number(&value)) {
+            (Value::String(text), _) => &text.as_bytes(),
+            (_, Some(number)) => &Double(number).text(),
+            _ => return Ok(Err("ERR Lua redis lib command arguments must be strings or integers")),
+        };
+        room = room.checked_sub(bytes.len() + size_of::<Bytes>()).ok_or_else(|| out_of_memory(lua))?;
+        arguments.push(Bytes::copy_from_slice(bytes));
+    }
+    Ok(Ok(arguments))
+}
+
+fn number(value: &Value) -> Option<f64> {
+    value.as_number().or(value.as_integer().map(|integer| integer as f64))
+}
+
+/// Writes the results of scripts.
+pub(super) struct ReplyEncoder {
+    /// The fields that make a table something other than an array, in order of precedence.
+    tags: Vec<(&'static str, LuaString)>,
+}
+
+impl ReplyEncoder {
+    pub(super) fn new(lua: &Lua) -> mlua::Result<ReplyEncoder> {
+        let tags = ["err", "ok", "double", "big_number", "verbatim_string", "map", "set"];
+        let tags = tags.into_iter().map(|tag| Ok((tag, lua.create_string(tag)?))).collect::<mlua::Result<_>>()?;
+        Ok(ReplyEncoder { tags })
+    }
+
+    /// Writes one reply. `script_version` is what the script chose with `redis.setresp`.
+    pub(super) fn write(
+        &self,
+        lua: &Lua,
+        value: &Value,
+        script_version: ProtocolVersion,
+        out: &mut ReplyWriter<'_>,
+    ) -> mlua::Result<()> {
+        let max_len = out.buffered_len() + MAX_REPLY_LEN;
+        Encoding { lua, tags: &self.tags, script_version, out, max_len }.value(value, 0)
+    }
+}
+
+struct Encoding<'a, 'b> {
+    lua: &'a Lua,
+    tags: &'a [(&'static str, LuaString)],
+    script_version: ProtocolVersion,
+    out: &'a mut ReplyWriter<'b>,
+    max_len: usize,
+}
+
+impl Encoding<'_, '_> {
+    fn value(&mut self, value: &Value, depth: usize) -> mlua::Result<()> {
+        check_limits(self.lua)?;
+        match value {
+            Value::String(text) => self.out.bulk(&text.as_bytes()),
+            Value::Integer(number) => self.out.integer(*number),
+            Value::Number(number) if number.abs() < i64::MAX as f64 => self.out.integer(*number as i64),
+            // What Redis replies on x86-64 for NaN and for numbers out of range.
+            Value::Number(_) => self.out.integer(i64::MIN),
+            Value::Boolean(value) if self.script_version == ProtocolVersion::Resp3 => self.out.boolean(*value),
+            Value::Boolean(true) => self.out.integer(1),
+            Value::Table(_) if depth == MAX_DEPTH => self.out.error("ERR reached lua stack limit"),
+            Value::Table(table) => self.table(table, depth + 1)?,
+            _ => self.out.null(),
+        }
+        if self.out.buffered_len() > self.max_len {
+            let text = format!("ERR script exceeded the reply limit of {} MiB and had no effect", MAX_REPLY_LEN >> 20);
+            return Err(abort(self.lua, Abort(text)));
+        }
+        Ok(())
+    }
+
+    fn table(&mut self, table: &Table, depth: usize) -> mlua::Result<()> {
+        for (tag, key) in self.tags {
+            match (*tag, table.raw_get(key)?) {
+                ("err", Value::String(text)) => self.out.binary_error(&text.as_bytes()),
+                ("ok", Value::String(text)) => self.out.binary_simple(&text.as_bytes()),
+                ("double", Value::Integer(number)) => self.out.double(number as f64),
+                ("double", Value::Number(number)) => self.out.double(number),
+                ("big_number", Value::String(digits)) => self.out.big_number(&digits.as_bytes()),
+                ("verbatim_string", Value::Table(it)) => match (it.raw_get("format")?, it.raw_get("string")?) {
+                    (Value::String(format), Value::String(text)) => {
+                        self.out.verbatim(&format.as_bytes(), &text.as_bytes());
+                    }
+                    _ => continue,
+                },
+                ("map" | "set", Value::Table(entries)) => self.entries(&entries, *tag == "map", depth)?,
+                _ => continue,
+            }
+            return Ok(());
+        }
+        let len = table.sequence_values::<Value>().try_fold(0, |len, it| it.map(|_| len + 1))?;
+        self.out.array(len);
+        (1..=len).try_for_each(|index| self.value(&table.raw_get(index)?, depth))
+    }
+
+    fn entries(&mut self, table: &Table, is_map: bool, depth: usize) -> mlua::Result<()> {
+        let len = table.pairs::<Value, Value>().try_fold(0, |len, it| it.map(|_| len + 1))?;
+        if is_map { self.out.map(len) } else { self.out.set(len) }
+        let mut pairs = table.pairs::<Value, Value>();
+        for _ in 0..len {
+            // A weak table can lose entries after they were counted.
+            let (key, value) = pairs.next().transpose()?.unwrap_or_default();
+            self.value(&key, depth)?;
+            if is_map {
+                self.value(&value, depth)?;
+            }
+        }
+        Ok(())
+    }
+}

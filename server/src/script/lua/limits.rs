@@ -1,0 +1,113 @@
+//! Cancellation and the memory limit.
+//!
+//! Luau calls an interrupt at every call, return and loop iteration. Once a script is aborted, every interrupt raises an
+//! error, so a script that catches one gets no further than the next.
+
+use super::Abort;
+use mlua::{Lua, VmState};
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// The bytes by which a script may grow the heap.
+pub(super) const MAX_MEMORY: usize = 64 << 20;
+/// The least growth of the heap between full collections, in bytes. It also bounds the garbage that a script inherits.
+const MIN_COLLECTED: usize = 4 << 20;
+
+/// The limits of the running script. Sizes are those of the whole heap, in bytes.
+#[derive(Default)]
+pub(super) struct Limits {
+    cancel_flag: RefCell<Arc<AtomicBool>>,
+    abort: RefCell<Option<Abort>>,
+    max_size: Cell<usize>,
+    /// The size at which the running script's garbage is collected.
+    collection_size: Cell<usize>,
+    /// The size after the last collection between scripts.
+    idle_size: Cell<usize>,
+}
+
+impl Limits {
+    pub(super) fn install(lua: &Lua) -> Rc<Limits> {
+        let limits = Rc::new(Limits::default());
+        lua.set_app_data(limits.clone());
+        let shared = limits.clone();
+        lua.set_interrupt(move |lua| shared.check(lua).map(|()| VmState::Continue));
+        limits
+    }
+
+    pub(super) fn set_cancel_flag(&self, flag: Arc<AtomicBool>) {
+        self.cancel_flag.replace(flag);
+    }
+
+    /// Calls `run` under the limits. It must turn a script's ordinary errors into replies, since any `Err` aborts.
+    pub(super) fn enforce(&self, lua: &Lua, run: impl FnOnce() -> mlua::Result<()>) -> Result<(), Abort> {
+        self.max_size.set(lua.used_memory() + MAX_MEMORY);
+        self.schedule_collection(lua);
+        let result = lua.set_memory_limit(self.max_size.get()).and_then(|_| run());
+        let result = result.and(lua.set_memory_limit(0));
+        self.release_garbage(lua);
+        match (self.abort.take(), result) {
+            (Some(abort), _) => Err(abort),
+            (None, Ok(_)) => Ok(()),
+            (None, Err(error)) => Err(match root_cause(&error) {
+                mlua::Error::MemoryError(_) | mlua::Error::StackError => memory_abort(),
+                _ => Abort("ERR script failed while the VM handled its result or error, and had no effect".into()),
+            }),
+        }
+    }
+
+    /// Collects garbage between scripts, if there may be much of it.
+    pub(super) fn release_garbage(&self, lua: &Lua) {
+        if lua.used_memory() > self.idle_size.get() + MIN_COLLECTED && lua.gc_collect().is_ok() {
+            self.idle_size.set(lua.used_memory());
+        }
+    }
+
+    fn check(&self, lua: &Lua) -> mlua::Result<()> {
+        if self.abort.borrow().is_some() || self.cancel_flag.borrow().load(Ordering::Relaxed) {
+            return Err(abort(lua, Abort("ERR script exceeded the time limit and had no effect".into())));
+        }
+        // Luau does not collect when an allocation fails, and its incremental collector falls behind on long strings.
+        if lua.used_memory() > self.collection_size.get() {
+            lua.gc_collect()?;
+            self.schedule_collection(lua);
+        }
+        Ok(())
+    }
+
+    fn schedule_collection(&self, lua: &Lua) {
+        let size = lua.used_memory();
+        self.collection_size.set(size + (self.max_size.get().saturating_sub(size) / 3).max(MIN_COLLECTED));
+    }
+}
+
+/// Fails if the script is cancelled or aborted. Long loops in Rust must call this, because no interrupt reaches them.
+pub(super) fn check_limits(lua: &Lua) -> mlua::Result<()> {
+    lua.app_data_ref::<Rc<Limits>>().map_or(Ok(()), |limits| limits.check(lua))
+}
+
+/// Aborts the script, and returns an error that unwinds it. The first reason counts.
+pub(super) fn abort(lua: &Lua, reason: Abort) -> mlua::Error {
+    if let Some(limits) = lua.app_data_ref::<Rc<Limits>>() {
+        limits.abort.borrow_mut().get_or_insert(reason);
+    }
+    mlua::Error::runtime("aborted")
+}
+
+/// Aborts the script as being over the memory limit.
+pub(super) fn out_of_memory(lua: &Lua) -> mlua::Error {
+    abort(lua, memory_abort())
+}
+
+fn memory_abort() -> Abort {
+    Abort(format!("ERR script exceeded the memory limit of {} MiB and had no effect", MAX_MEMORY >> 20))
+}
+
+/// Returns an error without the tracebacks and argument positions that mlua wraps around it.
+pub(super) fn root_cause(error: &mlua::Error) -> &mlua::Error {
+    match error {
+        mlua::Error::CallbackError { cause, .. } | mlua::Error::BadArgument { cause, .. } => root_cause(cause),
+        other => other,
+    }
+}

@@ -1,0 +1,251 @@
+-- Turns Luau's globals into those of a Redis script, freezes them, and returns the function that runs a script.
+
+local native, version = ...
+local translate = native.translate
+local error, rawget, select, tonumber, type = error, rawget, select, tonumber, type
+local floor, find, format, freeze, isfrozen = math.floor, string.find, string.format, table.freeze, table.isfrozen
+local luau = { gsub = string.gsub, resume = coroutine.resume, tostring = tostring, unpack = unpack, xpcall = xpcall }
+
+-- The state of the running script.
+local host, is_resp3, error_line
+
+-- Only listed names remain, so that an update of Luau exposes nothing new.
+local function keep(library, names)
+    for name in pairs(library) do
+        if not find(names, "%f[%w_]" .. name .. "%f[^%w_]") then
+            library[name] = nil
+        end
+    end
+end
+
+keep(_G, [[_G assert bit cjson cmsgpack coroutine error gcinfo getmetatable ipairs math next os pairs rawequal rawget
+    rawset select setmetatable string struct table tonumber type]])
+keep(coroutine, "create running status yield")
+keep(math, [[abs acos asin atan atan2 ceil cos cosh deg exp floor fmod frexp huge ldexp log log10 max min modf pi pow
+    rad sin sinh sqrt tan tanh]])
+keep(os, "clock")
+keep(string, "byte char find format gmatch len lower match rep reverse sub upper")
+keep(table, "concat foreach foreachi getn insert maxn remove sort")
+
+-- Protected calls. Each caught error passes `translate` after unwinding too, because a message handler can fail.
+
+local function catch(handler, succeeded, ...)
+    if succeeded then
+        return true, ...
+    end
+    return false, (handler(translate((...))))
+end
+
+local function identity(value)
+    return value
+end
+
+local function error_text(value)
+    local text = type(value) == "table" and rawget(value, "err")
+    return type(text) == "string" and text or value
+end
+
+function pcall(body, ...)
+    return catch(error_text, luau.xpcall(body, translate, ...))
+end
+
+function xpcall(body, handler, ...)
+    return catch(function(value)
+        return select(2, pcall(handler, value))
+    end, luau.xpcall(body, translate, ...))
+end
+
+function coroutine.resume(...)
+    return catch(identity, luau.resume(...))
+end
+
+local function rethrow(succeeded, ...)
+    if not succeeded then
+        error((...), 0)
+    end
+    return ...
+end
+
+function coroutine.wrap(body)
+    local thread = coroutine.create(body)
+    return function(...)
+        return rethrow(coroutine.resume(thread, ...))
+    end
+end
+
+-- The behaviour of Lua 5.1, where Luau differs.
+
+_VERSION, math.mod, string.gfind = "Lua 5.1", math.fmod, string.gmatch
+
+function tostring(value)
+    -- Short integers look the same either way, and Luau prints them faster.
+    if type(value) == "number" and not (value % 1 == 0 and -1e14 < value and value < 1e14) then
+        return format("%.14g", value)
+    end
+    return luau.tostring(value)
+end
+
+function unpack(list, first, last)
+    if type(list) == "table" and (last or #list) - (first or 1) + 1 >= 8000 then
+        error("too many results to unpack", 2)
+    end
+    return luau.unpack(list, first, last)
+end
+
+local function drop_needless_escape(character)
+    return not find(character, "[%d%%]") and character
+end
+
+function string.gsub(text, pattern, replacement, limit)
+    if type(replacement) == "string" and find(replacement, "%%[^%d%%]") then
+        replacement = luau.gsub(replacement, "%%(.)", drop_needless_escape)
+    end
+    return luau.gsub(text, pattern, replacement, limit)
+end
+
+function collectgarbage(option)
+    return option == "count" and gcinfo() or option == "step" or 0
+end
+
+math.randomseed = native.seed
+
+function math.random(first, second)
+    if first == nil then
+        return native.random()
+    end
+    local low, high = math.modf(second and first or 1), math.modf(second or first)
+    if low > high then
+        error(format("bad argument #%d to 'random' (interval is empty)", second and 2 or 1), 2)
+    end
+    return floor(native.random() * (high - low + 1)) + low
+end
+
+-- The Redis API.
+
+local major, minor, patch = version:match("(%d+)%.(%d+)%.(%d+)")
+redis = {
+    LOG_DEBUG = 0, LOG_VERBOSE = 1, LOG_NOTICE = 2, LOG_WARNING = 3,
+    REPL_NONE = 0, REPL_AOF = 1, REPL_SLAVE = 2, REPL_REPLICA = 2, REPL_ALL = 3,
+    REDIS_VERSION = version, REDIS_VERSION_NUM = major * 65536 + minor * 256 + patch,
+}
+server = redis
+
+local function expect(condition, message)
+    if not condition then
+        error({ err = "ERR " .. message })
+    end
+end
+
+local function as_text(value)
+    return (type(value) == "string" or type(value) == "number") and tostring(value) or ""
+end
+
+function redis.call(...)
+    local result, failed = host(false, is_resp3, ...)
+    return failed and error(result) or result
+end
+
+function redis.pcall(...)
+    return (host(false, is_resp3, ...))
+end
+
+function redis.acl_check_cmd(...)
+    local result, failed = host(true, true, ...)
+    return failed and error(result) or result
+end
+
+local function reply_constructor(field, convert)
+    return function(...)
+        if select("#", ...) ~= 1 or type((...)) ~= "string" then
+            return { err = "ERR wrong number or type of arguments" }
+        end
+        return { [field] = convert(...) }
+    end
+end
+
+redis.status_reply = reply_constructor("ok", identity)
+redis.error_reply = reply_constructor("err", function(text)
+    return (find(text, " ", 1, true) and "" or "ERR ") .. luau.gsub(text, "^%-", "")
+end)
+
+function redis.sha1hex(...)
+    expect(select("#", ...) == 1, "wrong number of arguments")
+    return native.sha1hex(as_text(...))
+end
+
+function redis.log(level, ...)
+    local words, count = { ... }, select("#", ...)
+    expect(count > 0, "redis.log() requires two arguments or more.")
+    level = tonumber(level)
+    expect(level, "First argument must be a number (log level).")
+    expect(0 <= level and level < 4, "Invalid debug level.")
+    for index = 1, count do
+        words[index] = as_text(words[index])
+    end
+    native.log(floor(level), table.concat(words, " "))
+end
+
+function redis.setresp(...)
+    expect(select("#", ...) == 1, "redis.setresp() requires one argument.")
+    expect(tonumber(...) == 2 or tonumber(...) == 3, "RESP version must be 2 or 3.")
+    is_resp3 = tonumber(...) == 3
+end
+
+-- Every write is replicated, whatever the flags.
+function redis.set_repl(...)
+    expect(select("#", ...) == 1, "redis.set_repl() requires one argument.")
+    local flags = tonumber(...) or 0
+    expect(0 <= flags and flags < 4, "Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE.")
+end
+
+function redis.replicate_commands()
+    return true
+end
+
+function redis.breakpoint()
+    return false
+end
+
+function redis.debug() end
+
+-- The sandbox.
+
+setmetatable(_G, {
+    __index = function(_, name)
+        error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
+    end,
+})
+
+local seen = {}
+local function freeze_all(value)
+    if type(value) == "table" and not seen[value] then
+        seen[value] = isfrozen(value) or freeze(value)
+        freeze_all(getmetatable(value))
+        for _, field in pairs(value) do
+            freeze_all(field)
+        end
+    end
+end
+
+freeze_all(_G)
+freeze_all(getmetatable(""))
+
+-- Returns the error and notes its line. `translate` is not the handler here, so it cannot tell the position itself.
+local function locate(value)
+    error_line = native.current_line()
+    if type(value) == "userdata" and error_line then
+        return "user_script:" .. error_line .. ": " .. tostring(translate(value))
+    end
+    return translate(value)
+end
+
+-- `serve(is_acl_check, is_resp3, ...)` passes a command to the host. Returns whether the script succeeded, its result
+-- or error text, the line of the error, and whether the script chose RESP3.
+return function(script, serve)
+    host, is_resp3, error_line = serve, false, nil
+    local succeeded, result = luau.xpcall(script, locate)
+    if not succeeded then
+        result = type(result) == "table" and error_text(result) or "ERR " .. tostring(translate(result))
+    end
+    return succeeded, result, error_line, is_resp3
+end

@@ -1,0 +1,256 @@
+//! Runs scripts against a fake host. Expected replies show each line break as a space.
+
+use super::compiler::MAX_CACHED_SCRIPTS;
+use super::from_lua::MAX_DEPTH;
+use super::{Abort, Host, MAX_SOURCE_LEN, STACK_SIZE, Vm, hex, sha1};
+use crate::resp::ProtocolVersion::{Resp2, Resp3};
+use crate::resp::{Arguments, Frame, ProtocolVersion, ReplyWriter};
+use bytes::BytesMut;
+use skink_engine::command::{Form, Item, Sequence};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::Duration;
+
+/// Holds the cancel flag.
+struct FakeHost(Arc<AtomicBool>);
+
+impl Host for FakeHost {
+    fn call(&mut self, arguments: Arguments) -> Result<Frame, Abort> {
+        let sequence = |form| Frame::Sequence(Box::new(Sequence::of(form, [Item::Bytes(b"a"), Item::Double(1.5)])));
+        Ok(match &arguments[0][..] {
+            b"echo" => Frame::Bulk(arguments[1].clone()),
+            b"scalars" => Frame::Array(vec![Frame::OK, Frame::Boolean(true), Frame::Null, Frame::Integer(-7)]),
+            b"map" => sequence(Form::Map),
+            b"pairs" => sequence(Form::Pairs),
+            b"members" => Frame::Set(vec![Frame::bulk("a")]),
+            b"abort" => return Err(Abort("ERR host".into())),
+            b"unreachable" => return Ok(Frame::Boolean(self.0.swap(true, Ordering::Relaxed))),
+            b"cancel soon" => {
+                let flag = self.0.clone();
+                thread::spawn(move || {
+                    thread::sleep(Duration::from_millis(10));
+                    flag.store(true, Ordering::Relaxed);
+                });
+                Frame::OK
+            }
+            _ => Frame::error("CODE text"),
+        })
+    }
+
+    fn is_allowed(&self, arguments: Arguments) -> Result<bool, String> {
+        arguments.get(1).map(|key| key == "public").ok_or("ERR invalid".into())
+    }
+}
+
+fn with_vm(test: impl FnOnce(&mut Vm) + Send) {
+    let builder = thread::Builder::new().stack_size(STACK_SIZE);
+    thread::scope(|scope| drop(builder.spawn_scoped(scope, || test(&mut Vm::new().unwrap())).unwrap()));
+}
+
+fn run_as(vm: &mut Vm, version: ProtocolVersion, source: &str) -> String {
+    let (sha, mut out, mut host) = (sha1(source.as_bytes()), BytesMut::new(), FakeHost(Arc::default()));
+    vm.set_cancel_flag(host.0.clone());
+    let script = match vm.cached(&sha).map_or_else(|| vm.compile(sha, source.as_bytes()), Ok) {
+        Ok(script) => script,
+        Err(error) => return error,
+    };
+    let result = vm.run(&script, &["k".into()], &["a".into()], &mut host, &mut ReplyWriter::new(&mut out, version));
+    assert!(!source.contains("unreachable") || !host.0.load(Ordering::Relaxed), "{source} went on");
+    match result {
+        Ok(()) => String::from_utf8_lossy(&out).trim_end().replace("\r\n", " ").replace(&hex(&sha), "SHA"),
+        Err(Abort(text)) => format!("aborted: {text}"),
+    }
+}
+
+/// Asserts that the reply contains `part`.
+fn expect(vm: &mut Vm, source: &str, part: &str) {
+    let reply = run_as(vm, Resp2, source);
+    assert!(reply.contains(part), "{source:.300} gave {reply:.300}");
+}
+
+fn expect_replies(version: ProtocolVersion, cases: &[(&str, &str)]) {
+    with_vm(|vm| cases.iter().for_each(|(source, reply)| assert_eq!(run_as(vm, version, source), *reply, "{source}")));
+}
+
+#[test]
+fn converts_for_resp2() {
+    let cases = [
+        ("", "$-1"),
+        ("return {KEYS[1], ARGV[1], -3.9, true, false, type, nil, 1}", "*6 $1 k $1 a :-3 :1 $-1 $-1"),
+        ("return 0/0", ":-9223372036854775808"),
+        ("return {{ok='a\\nb'}, {err='c\\rd'}, {double=2}, {big_number='1\\n2'}}", "*4 +a b -c d $1 2 $3 1 2"),
+        ("return setmetatable({}, {__index=error, __len=error})", "*0"),
+        ("return redis.call('scalars')", "*4 +OK :1 $-1 :-7"),
+        ("return {redis.call('map'), redis.call('pairs')}", "*2 *2 $1 a $3 1.5 *2 $1 a $3 1.5"),
+        ("return redis.call('echo', 0.1)", "$19 0.10000000000000001"),
+        ("return server.call('echo', 2^53)", "$16 9007199254740992"),
+        ("return #redis.call('echo', '\\r\\n\\0\\255')", ":4"),
+    ];
+    expect_replies(Resp2, &cases);
+}
+
+#[test]
+fn converts_for_resp3() {
+    let cases = [
+        ("redis.setresp(3) return {true, false}", "*2 #t #f"),
+        ("return {true, false}", "*2 :1 _"),
+        ("return {{big_number='12'}, {verbatim_string={format='md', string='a'}}}", "*2 (12 =5 md :a"),
+        ("redis.setresp(3) local t = redis.call('scalars') return {t, t[4]}", "*2 *2 +OK #t :-7"),
+        ("redis.setresp(3) return {redis.call('map'), redis.call('members')}", "*2 %1 $1 a ,1.5 ~1 $1 a"),
+        ("redis.setresp(3) return redis.call('pairs')", "*1 *2 $1 a ,1.5"),
+    ];
+    expect_replies(Resp3, &cases);
+}
+
+#[test]
+fn errors_have_the_form_of_redis() {
+    let cases = [
+        ("#!lua\nredis.call('x')", "-CODE text script: SHA, on @user_script:2."),
+        ("error('x')", "-ERR user_script:1: x script: SHA, on @user_script:1."),
+        ("error()", "-ERR nil script: SHA, on @user_script:1."),
+        ("error({})", "-ERR unknown error script: SHA, on @user_script:1."),
+        ("redis.acl_check_cmd('x')", "-ERR invalid script: SHA, on @user_script:1."),
+        ("return redis.pcall('x')", "-CODE text"),
+        ("return redis.pcall('echo', nil)", "-ERR Lua redis lib command arguments must be strings or integers"),
+        ("return {pcall(redis.call, 'x')}", "*2 $-1 $9 CODE text"),
+        ("return {xpcall(function() redis.call('x') end, type)}", "*2 $-1 $5 table"),
+        ("return {xpcall(cjson.decode, type)}", "*2 $-1 $6 string"),
+        ("return type(select(2, coroutine.resume(coroutine.create(cjson.decode))))", "$6 string"),
+        ("return {redis.error_reply('a'), redis.error_reply('-A b')}", "*2 -ERR a -A b"),
+    ];
+    expect_replies(Resp2, &cases);
+    with_vm(|vm| {
+        expect(vm, "\nreturn +", "ERR Error compiling script (new function): user_script:2: ");
+        expect(vm, "\nunpack(nil)", "-ERR user_script:2: invalid argument #1");
+        expect(vm, "\nmath.randomseed({})", "-ERR user_script:2: bad argument");
+        expect(vm, "return {pcall(function() math.randomseed({}) end)}", " user_script:1: bad argument");
+        assert!(run_as(vm, Resp2, "error(('x'):rep(1e6))").len() < 20_000);
+    });
+}
+
+#[test]
+fn provides_the_redis_api_and_lua_5_1() {
+    let conditions = [
+        "redis.sha1hex('') == 'da39a3ee5e6b4b0d3255bfef95601890afd80709'",
+        "redis.acl_check_cmd('get', 'public') and redis.acl_check_cmd('get', 'private') == false",
+        "redis.replicate_commands() and pcall(redis.set_repl, redis.REPL_NONE) and not pcall(redis.set_repl, 4)",
+        "pcall(redis.log, redis.LOG_WARNING, 'a', nil, 1) and not pcall(redis.log, 4, 'a')",
+        "redis.REDIS_VERSION_NUM == 0x70000",
+        "tostring(0.1 + 0.2) == '0.3' and tostring(1e14) == '1e+14' and 10 / 2 .. '' == '5'",
+        "table.getn({1}) + math.mod(7, 4) + math.pow(2, 2) == 8 and string.gfind('ab', '.')() == 'a'",
+        "('a-b'):gsub('%-', '%%%-%0') == 'a%--b'",
+        "select('#', unpack({}, 1, 7999)) == 7999 and not pcall(unpack, {}, 1, 8000)",
+        "not math.randomseed('0') and math.random(1000) == 171 and math.random(11, 20) == 18",
+        "coroutine.wrap(function(a) coroutine.yield(redis.call('echo', a)) end)(1) == '1'",
+    ];
+    with_vm(|vm| conditions.iter().for_each(|it| assert_eq!(run_as(vm, Resp2, &format!("return {it}")), ":1", "{it}")));
+}
+
+#[test]
+fn parses_the_shebang() {
+    with_vm(|vm| {
+        let script = vm.compile([0; 20], b"#!lua flags=allow-oom,no-writes\n").unwrap();
+        assert!(script.has_shebang && script.is_read_only);
+        assert!(!vm.compile([0; 20], b"#!lua flags=\n").unwrap().is_read_only);
+        expect(vm, "#!lua", "ERR Invalid script shebang");
+        expect(vm, "#!sh\n", "ERR Unexpected engine in script shebang: #!sh");
+        expect(vm, "#!lua a=b\n", "ERR Unknown lua shebang option: a=b");
+        expect(vm, "#!lua flags=a\n", "ERR Unexpected flag in script shebang: a");
+    });
+}
+
+#[test]
+fn scripts_share_no_state_and_reach_nothing_outside() {
+    with_vm(|vm| {
+        for name in "getfenv setfenv load loadstring loadfile dofile require debug print io newproxy".split(' ') {
+            expect(vm, &format!("return {name}"), &format!("nonexistent global variable '{name}'"));
+        }
+        for table in ["_G", "redis", "cjson", "string", "getmetatable('')", "getmetatable(_G)"] {
+            for change in ["t.x = 1", "rawset(t, 'x', 1)", "setmetatable(t, {})", "table.insert(t, 1)"] {
+                expect(vm, &format!("local t = {table} {change}"), "Attempt to modify a readonly table");
+            }
+        }
+        let bytecode = mlua::chunk::Compiler::new().compile("return 1").unwrap();
+        assert!(vm.compile([0; 20], &bytecode).is_err());
+        let source = "assert(table.remove(KEYS)) local r = math.random() .. math.random() math.randomseed(1) return r";
+        let replies = [(); 3].map(|()| run_as(vm, Resp2, source));
+        assert_ne!(replies[1], replies[2]);
+    });
+}
+
+/// Ways to run the function `f` that might hide its error.
+const CATCHERS: [&str; 9] = [
+    "f()",
+    "pcall(pcall, f)",
+    "xpcall(f, function() return 1 end)",
+    "xpcall(error, f)",
+    "coroutine.resume(coroutine.create(f))",
+    "pcall(coroutine.wrap(function() pcall(f) end))",
+    "pcall(tostring, setmetatable({}, {__tostring = f}))",
+    "pcall(table.sort, {1, 2}, f)",
+    "pcall(string.gsub, 'a', 'a', f)",
+];
+
+#[test]
+fn aborts_cannot_be_caught() {
+    with_vm(|vm| {
+        for catcher in CATCHERS {
+            let script = |body, rest| format!("--!optimize 2\nlocal function f() {body} end {catcher} {rest}");
+            let unreachable = "redis.call('unreachable')";
+            expect(vm, &script("redis.pcall('abort')", unreachable), "aborted: ERR host");
+            expect(vm, &script("string.rep('x', 2^27)", unreachable), "aborted: ERR script exceeded the memory");
+            expect(vm, &script("redis.call('cancel soon') while true do end", ""), "time limit");
+        }
+        expect(vm, "redis.call('cancel soon') string.find(('a'):rep(99), ('a*'):rep(30) .. 'b')", "time limit");
+    });
+}
+
+#[test]
+fn memory_limit_ignores_garbage() {
+    with_vm(|vm| {
+        let keep = |mib| format!("local s = ('x'):rep(2^20) for i = 1, {mib} do ARGV[i] = s .. i end return 'done'");
+        for (mib, reply) in [(60, "done"), (70, "memory limit"), (60, "done")] {
+            expect(vm, &keep(mib), reply);
+        }
+        expect(vm, "local s = ('x'):rep(2^22) for i = 1, 40 do s = s .. i end return 'done'", "done");
+    });
+}
+
+#[test]
+fn shared_and_cyclic_values_are_bounded() {
+    with_vm(|vm| {
+        let shared = "local s, t = ('x'):rep(2^20), {} for i = 1, 7000 do t[i] = s end";
+        expect(vm, &format!("{shared} redis.pcall(unpack(t))"), "memory limit");
+        expect(vm, &format!("{shared} return t"), "reply limit");
+        expect(vm, "local t = {('x'):rep(2^16)} for i = 1, 99 do t = {t, t} end return t", "reply limit");
+        expect(vm, "local t = {} t[1] = t return t", &("*1 ".repeat(MAX_DEPTH) + "-ERR reached lua stack limit"));
+    });
+}
+
+#[test]
+fn deep_nesting_does_not_overflow_the_stack() {
+    with_vm(|vm| {
+        expect(vm, "local function f() f() end f()", "stack overflow");
+        expect(vm, "local function f() string.gsub('a', 'a', f) end f()", "stack overflow");
+        expect(vm, &format!("return {}", "{".repeat(100_000)), "Error compiling");
+        expect(vm, &" ".repeat(MAX_SOURCE_LEN + 1), "longer than");
+        for link in [".a", "()", "+a"] {
+            let groups = MAX_SOURCE_LEN / 1010;
+            let chain = (link.repeat(500) + ")").repeat(groups);
+            expect(vm, &format!("return {}a{chain}", "(".repeat(groups)), "ERR");
+        }
+    });
+}
+
+#[test]
+fn cache_drops_the_least_recently_used_script() {
+    with_vm(|vm| {
+        let sha = |number: usize| sha1(&number.to_le_bytes());
+        for number in 0..=MAX_CACHED_SCRIPTS {
+            vm.compile(sha(number), b"").unwrap();
+            assert!(vm.cached(&sha(0)).is_some());
+        }
+        assert!(vm.last_use(&sha(1)) == 0 && (1..vm.last_use(&sha(0))).contains(&vm.last_use(&sha(2))));
+    });
+}

@@ -1,0 +1,37 @@
+//! The libraries that Redis adds to Lua: `cjson`, `cmsgpack`, `bit` and `struct`.
+//!
+//! The VM neither interrupts these functions nor counts their buffers, so they check the deadline in their loops and
+//! bound their output, recursion and results. They never call Lua code, not even a metamethod.
+
+mod bit;
+mod call;
+mod json;
+mod json_decode;
+mod json_encode;
+mod msgpack;
+mod structs;
+#[cfg(test)]
+mod tests;
+
+use super::{check_limits, out_of_memory};
+use mlua::Lua;
+
+/// The deepest nesting of tables that is encoded or decoded. Each level uses the native stack.
+const MAX_DEPTH: i32 = 1000;
+
+/// Sets the four globals. Fails only if the VM is out of memory.
+pub(super) fn install(lua: &Lua) -> mlua::Result<()> {
+    let (globals, settings) = (lua.globals(), json::SharedSettings::default());
+    globals.raw_set("cjson", json::library(lua, &settings)?)?;
+    lua.set_app_data(settings);
+    globals.raw_set("cmsgpack", msgpack::library(lua)?)?;
+    globals.raw_set("bit", bit::library(lua)?)?;
+    globals.raw_set("struct", structs::library(lua)?)
+}
+
+/// Restores the default settings of `cjson`, so that no script depends on those that ran before it.
+pub(super) fn reset(lua: &Lua) {
+    if let Some(settings) = lua.app_data_ref::<json::SharedSettings>() {
+        settings.take();
+    }
+}

@@ -8,12 +8,12 @@ pub(crate) mod sentinel;
 
 pub(crate) use replication::{REDIS_ROLE, role};
 
-pub(crate) use crate::redis::REDIS_VERSION;
 use crate::config::UserFile;
 use crate::context::ServerContext;
 use crate::context::reconfigure;
 use crate::history::Event;
 use crate::observability::process;
+pub(crate) use crate::redis::REDIS_VERSION;
 use crate::redis::SubscriptionKind;
 use crate::resp::Frame;
 use crate::statement::ShowTopic;

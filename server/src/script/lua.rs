@@ -1,7 +1,7 @@
 //! The sandboxed Luau VM that runs scripts. It reaches the database only through a [`Host`].
 //!
 //! All scripts share one VM. Everything that a script can reach is read-only or is replaced before the next script, so
-//! no state passes between them. `lua/prelude.lua` lists what they can reach.
+//! no state passes between them. The prelude lists what they can reach.
 
 mod compiler;
 mod environment;
@@ -31,7 +31,8 @@ use std::sync::atomic::AtomicBool;
 /// The stack that a VM's thread needs, in bytes. Only hostile scripts touch more than a small part of it.
 ///
 /// Luau's parser limits nesting, but parentheses around long chains such as `a.b.c` still give a syntax tree one level
-/// for every two bytes of source. The compiler recurses over that tree, with up to 2 KiB per level if unoptimized.
+/// for every two bytes of source. The compiler recurses over that tree, with about 1 KiB per level if unoptimized.
+/// This is twice as much.
 pub const STACK_SIZE: usize = MAX_SOURCE_LEN / 2 * 2048;
 
 /// The SHA-1 digest of a script's source, which identifies the script.

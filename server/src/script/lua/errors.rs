@@ -23,7 +23,7 @@ pub(super) fn translate(lua: &Lua, error: Value) -> mlua::Result<Value> {
         // Level 0 is this handler, level 1 the Rust function that failed, and level 2 its caller.
         Value::Error(error) => match root_cause(error) {
             Error::MemoryError(_) | Error::StackError => return Err(out_of_memory(lua)),
-            Error::RuntimeError(message) => (line_at(lua, 2), message.clone()),
+            Error::RuntimeError(text) => (line_at(lua, 2), text.split("\nstack traceback:").take(1).collect()),
             Error::FromLuaConversionError { from, .. } => {
                 (line_at(lua, 2), format!("bad argument (unexpected {from})"))
             }

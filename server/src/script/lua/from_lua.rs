@@ -116,7 +116,11 @@ impl Encoding<'_, '_> {
 
     fn entries(&mut self, table: &Table, is_map: bool, depth: usize) -> mlua::Result<()> {
         let len = table.pairs::<Value, Value>().try_fold(0, |len, it| it.map(|_| len + 1))?;
-        if is_map { self.out.map(len) } else { self.out.set(len) }
+        if is_map {
+            self.out.map(len)
+        } else {
+            self.out.set(len)
+        }
         let mut pairs = table.pairs::<Value, Value>();
         for _ in 0..len {
             // A weak table can lose entries after they were counted.

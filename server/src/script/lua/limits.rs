@@ -1,7 +1,7 @@
 //! Cancellation and the memory limit.
 //!
-//! Luau calls an interrupt at every call, return and loop iteration. Once a script is aborted, every interrupt raises an
-//! error, so a script that catches one gets no further than the next.
+//! Luau calls an interrupt at every call, return and loop iteration. Once a script is aborted, every interrupt raises
+//! an error, so a script that catches one gets no further than the next.
 
 use super::Abort;
 use mlua::{Lua, VmState};

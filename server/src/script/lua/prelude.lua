@@ -2,7 +2,7 @@
 
 local native, version = ...
 local translate = native.translate
-local error, rawget, select, tonumber, type = error, rawget, select, tonumber, type
+local error, rawget, rawlen, select, tonumber, type = error, rawget, rawlen, select, tonumber, type
 local floor, find, format, freeze, isfrozen = math.floor, string.find, string.format, table.freeze, table.isfrozen
 local luau = { gsub = string.gsub, resume = coroutine.resume, tostring = tostring, unpack = unpack, xpcall = xpcall }
 
@@ -82,11 +82,11 @@ function tostring(value)
     if type(value) == "number" and not (value % 1 == 0 and -1e14 < value and value < 1e14) then
         return format("%.14g", value)
     end
-    return luau.tostring(value)
+    return value == cjson.null and "userdata: (nil)" or luau.tostring(value)
 end
 
 function unpack(list, first, last)
-    if type(list) == "table" and (last or #list) - (first or 1) + 1 >= 8000 then
+    if type(list) == "table" and not ((last or rawlen(list)) - (first or 1) + 1 < 8000) then
         error("too many results to unpack", 2)
     end
     return luau.unpack(list, first, last)

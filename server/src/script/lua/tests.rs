@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
-/// Holds the cancel flag.
+/// Holds the cancel flag, which also records a call of `unreachable`.
 struct FakeHost(Arc<AtomicBool>);
 
 impl Host for FakeHost {
@@ -25,7 +25,7 @@ impl Host for FakeHost {
             b"pairs" => sequence(Form::Pairs),
             b"members" => Frame::Set(vec![Frame::bulk("a")]),
             b"abort" => return Err(Abort("ERR host".into())),
-            b"unreachable" => return Ok(Frame::Boolean(self.0.swap(true, Ordering::Relaxed))),
+            b"unreachable" => Frame::Boolean(self.0.swap(true, Ordering::Relaxed)),
             b"cancel soon" => {
                 let flag = self.0.clone();
                 thread::spawn(move || {
@@ -141,6 +141,8 @@ fn provides_the_redis_api_and_lua_5_1() {
         "table.getn({1}) + math.mod(7, 4) + math.pow(2, 2) == 8 and string.gfind('ab', '.')() == 'a'",
         "('a-b'):gsub('%-', '%%%-%0') == 'a%--b'",
         "select('#', unpack({}, 1, 7999)) == 7999 and not pcall(unpack, {}, 1, 8000)",
+        "not pcall(unpack, setmetatable({('x'):rep(8000):byte(1, -1)}, {__len = function() return 0 end}))",
+        "tostring(cjson.null) == 'userdata: (nil)'",
         "not math.randomseed('0') and math.random(1000) == 171 and math.random(11, 20) == 18",
         "coroutine.wrap(function(a) coroutine.yield(redis.call('echo', a)) end)(1) == '1'",
     ];
@@ -231,7 +233,7 @@ fn shared_and_cyclic_values_are_bounded() {
 #[test]
 fn deep_nesting_does_not_overflow_the_stack() {
     with_vm(|vm| {
-        expect(vm, "local function f() f() end f()", "stack overflow");
+        expect(vm, "local function f() redis.call('echo', 1) f() end f()", "stack overflow script: SHA");
         expect(vm, "local function f() string.gsub('a', 'a', f) end f()", "stack overflow");
         expect(vm, &format!("return {}", "{".repeat(100_000)), "Error compiling");
         expect(vm, &" ".repeat(MAX_SOURCE_LEN + 1), "longer than");

@@ -9,7 +9,12 @@ use mlua::{Lua, Value};
 use std::str::FromStr;
 
 /// Converts `frame`, with `buffer` as scratch space.
-pub(super) fn convert(lua: &Lua, frame: &Frame, version: ProtocolVersion, buffer: &mut BytesMut) -> mlua::Result<Value> {
+pub(super) fn convert(
+    lua: &Lua,
+    frame: &Frame,
+    version: ProtocolVersion,
+    buffer: &mut BytesMut,
+) -> mlua::Result<Value> {
     buffer.clear();
     frame.write(&mut ReplyWriter::new(buffer, version));
     read(lua, &mut &buffer[..])

@@ -1,14 +1,12 @@
 //! What the library functions share: arguments with the coercions and errors of Lua 5.1, and bounded results.
 
 use super::{check_limits, out_of_memory};
+use crate::script::lua::limits::MAX_MEMORY;
 use mlua::{BorrowedBytes, Error, IntoLuaMulti, Lua, LuaString, MultiValue, Result, Table, Value};
 use std::{cell::Cell, fmt::Display};
 
 /// The most values that a function returns, which is the size of a native function's stack in Lua 5.1.
 pub(super) const MAX_RESULTS: usize = 8000;
-
-/// No longer string fits into the VM.
-const MAX_OUTPUT_BYTES: usize = 64 << 20;
 
 /// A call of a library function. Arguments are numbered from 1.
 pub(super) struct Call<'a> {
@@ -128,7 +126,7 @@ impl<'a> Output<'a> {
 
     /// Returns the buffer, to which the caller appends at most `length` bytes.
     pub fn room_for(&mut self, length: usize) -> Result<&mut Vec<u8>> {
-        if self.len() + length > MAX_OUTPUT_BYTES { Err(out_of_memory(self.lua)) } else { Ok(&mut self.bytes) }
+        if self.len() + length > MAX_MEMORY { Err(out_of_memory(self.lua)) } else { Ok(&mut self.bytes) }
     }
 
     pub fn finish(self) -> Result<LuaString> {

@@ -41,6 +41,7 @@ pub use crate::core::peers::message;
 pub use cycle::Step;
 
 use crate::batch::progress::Progress;
+use crate::batch::round::GroupReply;
 use crate::batch::{LocalBatch, Refusal, WriteError};
 use crate::cluster::status::ReplicaStatus;
 use crate::core::Core;
@@ -65,7 +66,6 @@ use crate::node::flow_control::FlowControl;
 use crate::node::health::Health;
 use crate::node::health::takeover::Takeover;
 use crate::node::membership::{Discovery, Members};
-use crate::batch::round::GroupReply;
 use crate::node::scripts::Scripts;
 use crate::parallelizer::driver::ParallelExecutor;
 use crate::paxos::{CheckpointMetadata, Configuration, Event, MembershipChange, ReplicaId, SessionNumber};
@@ -150,7 +150,7 @@ impl Node {
             takeover: Takeover::default(),
             members: Members::default(),
             flow: FlowControl::default(),
-scripts: Scripts::default(),
+            scripts: Scripts::default(),
             donor: Donor::default(),
             throttle: RecoveryThrottle::default(),
         })
@@ -215,7 +215,7 @@ scripts: Scripts::default(),
         let Node { core, checkpoints, recovery, donor, throttle, .. } = self;
         self.takeover.tick(core, recovery, &self.health);
         self.scripts.tick(core);
-self.flow.tick(core, recovery, checkpoints, self.scripts.waiting());
+        self.flow.tick(core, recovery, checkpoints, self.scripts.waiting());
         checkpoints.tick(core, gate);
         throttle.tick(&core.cx.options, core.cx.elapsed(), core.ordering.wal.end());
         recovery.download.tick(core);

@@ -42,8 +42,8 @@ pub use crate::core::context::output::{BatchReply, CheckpointReply};
 pub use expiry_guard::ClockAhead;
 pub use notices::Notice;
 pub use options::{ClusterOptions, ReplicaOptions};
-pub use script_threads::Interpreter;
 pub(crate) use restored::is_unused_restore;
+pub use script_threads::Interpreter;
 
 pub(crate) use job::Job;
 
@@ -72,6 +72,7 @@ use log_preparation::LogPreparation;
 use notices::Notices;
 use parking_lot::Mutex;
 use responder::SharedTransport;
+use script_threads::ScriptThreads;
 use skink_engine::backup::archive::{Extent, Mark};
 use skink_engine::command::ReadTime;
 use skink_engine::engine::Engine;
@@ -79,7 +80,6 @@ use skink_engine::engine::PinnedCut;
 use skink_engine::env::Environment;
 use skink_engine::error::{Fault, disk_space_advice};
 use skink_engine::position::Instance;
-use script_threads::ScriptThreads;
 use stall::Pulse;
 use standalone::Standalone;
 use startup_connector::StartupConnector;
@@ -174,7 +174,7 @@ pub(crate) struct Shared {
     room: Mutex<DiskSpaceCheck>,
     pulse: Pulse,
     notices: Notices,
-script_threads: ScriptThreads,
+    script_threads: ScriptThreads,
     leadership_transfer: LeadershipTransfer,
     clock: Arc<AgreedClock>,
     turns: Option<Arc<TimeSlices>>,
@@ -207,7 +207,7 @@ impl Shared {
             room: Mutex::default(),
             pulse: Pulse::default(),
             notices: Notices::default(),
-script_threads: ScriptThreads::default(),
+            script_threads: ScriptThreads::default(),
             leadership_transfer: LeadershipTransfer::default(),
             clock,
             turns: node.time_slices(),

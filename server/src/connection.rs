@@ -41,12 +41,12 @@ pub(crate) use sentinel::SentinelConnection;
 
 use crate::activity::clients::{Client, Usage};
 use crate::activity::counters::ThreadCounters;
+use crate::activity::pubsub::subscriptions::Subscriptions;
 use crate::context::ServerContext;
 use crate::net::Port;
 use crate::net::admission::Slot;
 use crate::net::socket::Socket;
 use crate::proxy::Proxy;
-use crate::activity::pubsub::subscriptions::Subscriptions;
 use auth::Auth;
 use drain::{Drain, Stage};
 use input::{Input, InputBudget, OUT_OF_REQUEST_MEMORY};
@@ -132,7 +132,7 @@ impl Connection {
             transaction: Transaction::default(),
             uncommitted: None,
             watches: Watches::default(),
-scripts: scripts::ScriptCalls::default(),
+            scripts: scripts::ScriptCalls::default(),
             blocking: None,
             subscriptions: context.server.broker.subscriptions(client.id()),
             prepared: None,
@@ -365,7 +365,9 @@ scripts: scripts::ScriptCalls::default(),
     fn retained_bytes(&self) -> Option<usize> {
         let bytes =
             self.session.name().len() + self.transaction.bytes() + self.watches.bytes() + self.statements.bytes();
-        self.auth.is_authenticated().then_some(bytes + self.scripts.bytes() + self.blocking.as_ref().map_or(0, |it| it.bytes))
+        self.auth
+            .is_authenticated()
+            .then_some(bytes + self.scripts.bytes() + self.blocking.as_ref().map_or(0, |it| it.bytes))
     }
 
     /// Closes the connection after its last reply.

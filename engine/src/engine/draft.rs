@@ -3,7 +3,9 @@
 mod scripts;
 
 use super::Engine;
-use crate::command::{Command, CommandError, Context, Footprint, Guard, MAX_KEYS_PER_COMMAND, Reply, Stepwise, Transaction};
+use crate::command::{
+    Command, CommandError, Context, Footprint, Guard, MAX_KEYS_PER_COMMAND, Reply, Stepwise, Transaction,
+};
 use crate::error::Fault;
 use std::sync::{Arc, Weak};
 use thiserror::Error;

@@ -462,7 +462,12 @@ fn write_transaction_locks_only_its_segments() {
         commands
     };
     let transaction = |commands| {
-        Command::from(crate::command::Transaction { preconditions: Vec::new(), commands, all_or_nothing: true, guard: None })
+        Command::from(crate::command::Transaction {
+            preconditions: Vec::new(),
+            commands,
+            all_or_nothing: true,
+            guard: None,
+        })
     };
     let reply = engine.execute(&transaction(commands(0)), context(1)).unwrap();
     assert_eq!(reply, Reply::Transaction(vec![Reply::Integer(5), Reply::Integer(1), Reply::Integer(7)]));

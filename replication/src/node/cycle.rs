@@ -80,7 +80,10 @@ impl Node {
 
     /// Returns whether another cycle should follow immediately.
     pub fn has_work(&self) -> bool {
-        self.core.cx.needs_cycle() || self.is_write_due() || self.donor.handoff.has_work(&self.throttle) || self.scripts.has_work(&self.core)
+        self.core.cx.needs_cycle()
+            || self.is_write_due()
+            || self.donor.handoff.has_work(&self.throttle)
+            || self.scripts.has_work(&self.core)
     }
 
     /// Returns how long after the last cycle a paused replay can continue. Without a cycle then, it waits for a tick.
@@ -116,7 +119,8 @@ impl Node {
             core.ordering.paxos.handle(Event::ReadArrived { read });
         }
         self.scripts.advance(core, recovery);
-        let has_turn = !self.scripts.holds_proposals() && self.flow.order_proposals(core, recovery, &self.checkpoints)?;
+        let has_turn =
+            !self.scripts.holds_proposals() && self.flow.order_proposals(core, recovery, &self.checkpoints)?;
         self.scripts.begin_round(core, recovery, has_turn);
         self.perform_effects()?;
         let (donor, mut source) = self.donor();

@@ -17,8 +17,8 @@ use crate::core::options::NodeOptions;
 use crate::core::ordering::proposals::{Ordered, ROUND_PROXY, is_own_proxy};
 use crate::paxos::ReplicaId;
 use crate::recovery::Recovery;
-use skink_engine::error::Fault;
 use crate::types::header::Header;
+use skink_engine::error::Fault;
 use std::sync::Arc;
 use std::time::Duration;
 use throttle::{WriteThrottle, cluster_debt};
@@ -123,9 +123,9 @@ impl FlowControl {
 
     pub(crate) fn tick(&mut self, core: &Core, recovery: &Recovery, checkpoints: &Checkpoints, waiting_calls: usize) {
         if waiting_calls > 0 {
- self.is_throttling |= self.throttle.is_holding();
- self.is_holding |= self.window.is_shut();
- }
+            self.is_throttling |= self.throttle.is_holding();
+            self.is_holding |= self.window.is_shut();
+        }
         self.update_throttle(core, checkpoints);
         let is_throttling = std::mem::take(&mut self.is_throttling);
         self.held_ticks += u64::from(is_throttling || self.is_holding);
@@ -135,7 +135,8 @@ impl FlowControl {
         self.note_members(core, recovery, checkpoints);
         let is_holding = std::mem::take(&mut self.is_holding);
         let in_flight = core.paxos().accepted().get().saturating_sub(core.executed().get());
-        let is_idle = is_holding && in_flight.saturating_mul(IDLE_RATIO) < (core.ordering.queue().waiting() + waiting_calls) as u64;
+        let is_idle = is_holding
+            && in_flight.saturating_mul(IDLE_RATIO) < (core.ordering.queue().waiting() + waiting_calls) as u64;
         for replica in self.window.tick(is_idle, core.cx.now) {
             tracing::warn!(
                 "replica {replica} is far slower than the leader: writes no longer wait for it, and it will fall \

@@ -44,7 +44,9 @@ impl Scripts {
     pub(super) fn received(&mut self, core: &mut Core, peer: ReplicaId, message: ScriptMessage) {
         let Some(route) = Route::to(&core.cx, peer) else { return };
         match message {
-            ScriptMessage::Run { id, ballot, calls } => self.rounds.add(core, &mut self.links, route, id, ballot, calls),
+            ScriptMessage::Run { id, ballot, calls } => {
+                self.rounds.add(core, &mut self.links, route, id, ballot, calls)
+            }
             ScriptMessage::Ran { id, outcomes } => self.forwarding.answered(&mut core.cx, route, id, outcomes),
             ScriptMessage::Closing => self.forwarding.close(route),
             ScriptMessage::Closed => self.unclosed.retain(|other| *other != route),

@@ -63,7 +63,7 @@ impl Alarm {
         Alarm::LowDisk,
         Alarm::MajorityLost,
         Alarm::StateLost,
-Alarm::ScriptStuck,
+        Alarm::ScriptStuck,
     ];
 
     /// The name used in logs, metrics and `skink status`.
@@ -82,7 +82,7 @@ Alarm::ScriptStuck,
             Alarm::LowDisk => "low_disk",
             Alarm::MajorityLost => "majority_lost",
             Alarm::StateLost => "state_lost",
-Alarm::ScriptStuck => "script_stuck",
+            Alarm::ScriptStuck => "script_stuck",
         }
     }
 
@@ -102,7 +102,7 @@ Alarm::ScriptStuck => "script_stuck",
             Alarm::LowDisk => "disk space is running out",
             Alarm::MajorityLost => "too many replicas have new, empty disks, so the cluster cannot form a quorum",
             Alarm::StateLost => "no replica has the complete state, so none can recover from another",
-Alarm::ScriptStuck => "a script cannot be interrupted, and occupies a core",
+            Alarm::ScriptStuck => "a script cannot be interrupted, and occupies a core",
         }
     }
 

@@ -3,7 +3,9 @@
 //! Keys are taken from the description of the command that will execute, not from the arguments, so a parser cannot
 //! reach a key that is not checked. No match here has a catch-all arm: a new request or statement needs a decision.
 
-use crate::redis::{CommandSpec, ConnectionRequest, Flags, PubSubRequest, Request, ScriptRequest, SubscriptionKind, table};
+use crate::redis::{
+    CommandSpec, ConnectionRequest, Flags, PubSubRequest, Request, ScriptRequest, SubscriptionKind, table,
+};
 use crate::statement::{ShowTopic, Statement, StatementKind};
 use bytes::Bytes;
 use skink_engine::command::{self, Access, Command, Pattern, Range, RangeQuery, Usage};

@@ -4,11 +4,11 @@
 //! and are logged even if the client disconnects.
 
 use super::operation::{Operation, OperationResult, run_blocking, unless_stalled};
-use crate::proxy::errors::{write_error_text};
 use super::pipeline::Pipeline;
 use crate::config::backup_dir;
 use crate::context::ServerContext;
 use crate::history::{Event, History, Kind};
+use crate::proxy::errors::write_error_text;
 use crate::proxy::stall::{CHECK_INTERVAL, StallErrors};
 use crate::resp::Frame;
 use crate::statement::Literal;

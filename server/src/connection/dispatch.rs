@@ -3,17 +3,17 @@
 use super::export::Selection;
 use super::input::OUT_OF_REQUEST_MEMORY;
 use super::operation::OperationResult;
-use crate::proxy::errors::{refusal_text};
 use super::router::Router;
 use super::session::Session;
 use super::statements::{self, PendingStatements};
 use super::{Connection, admin, audit, backup, export, hello, local, transaction};
+use crate::activity::pubsub::subscriptions;
 use crate::auth::denials::Denial;
 use crate::auth::needs::Needs;
 use crate::context::reconfigure;
 use crate::net::Port;
 use crate::observability::info;
-use crate::activity::pubsub::subscriptions;
+use crate::proxy::errors::refusal_text;
 use crate::redis::{self, ClientFilter, ConnectionRequest, Flags, Hello, Request, RequestError, Shape, StatementReply};
 use crate::resp::{Arguments, Frame, ProtocolVersion, ReplyWriter};
 use crate::script::call::{Body, Step};
@@ -39,7 +39,8 @@ impl Connection {
         if let Err(error) = self.auth.require_login(spec) {
             return self.reject(error);
         }
-        let uses_keys = || spec.flags.has(Flags::READ_ONLY) || spec.flags.has(Flags::WRITE) || spec.group == "scripting";
+        let uses_keys =
+            || spec.flags.has(Flags::READ_ONLY) || spec.flags.has(Flags::WRITE) || spec.group == "scripting";
         if self.database().is_none() && uses_keys() {
             return self.reject(NO_DATABASE);
         }
@@ -56,7 +57,9 @@ impl Connection {
         let (longest, max) = (arguments.iter().map(Bytes::len).max().unwrap_or(0), self.context.server.max_value_len());
         let mut request = spec.parse(arguments);
         match &mut request {
-            Ok(Request::Execute { command: Command { database, .. }, .. } | Request::Script { database, .. }) => *database = self.database().unwrap_or_default(),
+            Ok(Request::Execute { command: Command { database, .. }, .. } | Request::Script { database, .. }) => {
+                *database = self.database().unwrap_or_default()
+            }
             Err(error) if spec.name == "select" => {
                 self.select_failed();
                 return self.reject(error);

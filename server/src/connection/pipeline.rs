@@ -8,8 +8,8 @@ use super::ThreadContext;
 use super::calls::Calls;
 use super::operation::{self, Operation, OperationResult};
 use super::output::{MAX_OUTPUT, Output};
-use crate::proxy::errors::{refusal_text};
 use crate::activity::clients::Client;
+use crate::proxy::errors::refusal_text;
 use crate::proxy::throttle::{Balance, Demand, Permit};
 use crate::proxy::{Delivery, MAX_CONNECTION_BYTES, MAX_THREAD_BYTES, Mailbox, Observer, read_at_current_time};
 use crate::redis::{Request, Shape};
@@ -104,7 +104,7 @@ impl Pipeline {
             mailbox: Rc::default(),
             queue: VecDeque::new(),
             logged: 0,
-script_calls: 0,
+            script_calls: 0,
             queued_bytes: 0,
             growth: Growth::default(),
             balance: Balance::default(),

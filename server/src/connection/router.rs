@@ -7,11 +7,11 @@
 //! | Range read or count | An operation, once earlier requests are answered |
 
 use super::auth::Auth;
-use crate::proxy::errors::{refusal_text, admit};
 use super::pipeline::{Freshness, Pipeline};
 use super::watch::{self, Watches};
 use super::{ThreadContext, audit, operation};
 use crate::activity::clients::Client;
+use crate::proxy::errors::{admit, refusal_text};
 use crate::proxy::throttle::Permit;
 use crate::redis::{Request, Shape};
 use crate::sentinel::cut_off_refusal;
@@ -37,8 +37,8 @@ pub(super) struct Router<'a> {
 impl Router<'_> {
     pub(super) fn execute(&mut self, command: Command, shape: Shape) {
         if self.pipeline.has_script_calls() {
- return self.defer(command, shape);
-}
+            return self.defer(command, shape);
+        }
         if command.is_transaction()
             && command.parts().iter().filter(|it| it.is_over_ranges()).count() > MAX_RANGE_COMMANDS
         {
@@ -64,8 +64,8 @@ impl Router<'_> {
         // The request gets its usual reply, but the end of the connection makes the client ask the sentinels again.
         if self.context.server.sentinel.as_ref().is_some_and(|sentinel| sentinel.is_full_alone()) {
             self.client.dismiss();
-}
-false
+        }
+        false
     }
 
     /// Refuses a request because the replica is cut off, and ends the connection: only then do client libraries ask the

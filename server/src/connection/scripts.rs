@@ -148,7 +148,9 @@ impl Connection {
             let reply = move |outcomes: Vec<_>| drop(sender.send(Ok(outcomes.into_iter().map(open).collect())));
             server.replica.submit_calls(group, Box::new(reply));
             let outcomes = unless_stalled(Arc::clone(&server.replica), outcomes, |it| it.uncertain).await;
-            outcomes.unwrap_or_else(|_| Err(WriteError::Uncertain("the replica has stopped".into()))).unwrap_or_else(fail_all)
+            outcomes
+                .unwrap_or_else(|_| Err(WriteError::Uncertain("the replica has stopped".into())))
+                .unwrap_or_else(fail_all)
         }
     }
 }

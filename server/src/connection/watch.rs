@@ -8,8 +8,8 @@
 use super::ThreadContext;
 use super::input::ENTRY_OVERHEAD;
 use super::operation::{Operation, OperationResult, read_barrier};
-use crate::proxy::errors::{refusal_text, report_fault};
 use super::pipeline::Pipeline;
+use crate::proxy::errors::{refusal_text, report_fault};
 use crate::proxy::{Mailbox, read_at_current_time};
 use crate::redis::{ConnectionRequest, Request, Shape};
 use bytes::Bytes;

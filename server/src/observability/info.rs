@@ -13,6 +13,7 @@ use crate::context::ServerContext;
 use crate::context::reconfigure;
 use crate::history::Event;
 use crate::observability::process;
+pub(crate) use crate::redis::REDIS_VERSION;
 use crate::redis::SubscriptionKind;
 use crate::resp::Frame;
 use crate::statement::ShowTopic;
@@ -28,8 +29,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// The version of Redis whose commands clients may expect.
-pub(crate) const REDIS_VERSION: &str = "7.0.0";
 /// The version of Skink.
 pub(crate) const SKINK_VERSION: &str = env!("CARGO_PKG_VERSION");
 
@@ -276,6 +275,7 @@ pub(crate) fn settings(server: &ServerContext) -> Vec<(&'static str, String)> {
         ("parallelizer", config.replica.parallelizer.to_string()),
         ("pin_workers", config.replica.pin_workers.to_string()),
         ("port", server.address.port().to_string()),
+        ("script.timeout_ms", config.replica.effective_script_timeout().as_millis().to_string()),
         ("recovery.rate_bytes", config.replica.recovery_rate.unwrap_or(0).to_string()),
         ("proto-max-bulk-len", shape.max_value_len.to_string()),
         ("save", String::new()),

@@ -139,7 +139,9 @@ impl Host for ScriptHost<'_, '_> {
             Ok(Request::Execute { .. }) if longest > max => {
                 Err(Abort(format!("ERR {}", CommandError::ValueTooLong { len: longest as u64, max })))
             }
-            Ok(Request::Execute { command, .. }) => self.execution.execute(&Command { database: self.database, ..command }),
+            Ok(Request::Execute { command, .. }) => {
+                self.execution.execute(&Command { database: self.database, ..command })
+            }
             Ok(Request::Connection(request)) => self.answer(request),
             Ok(Request::Script { .. }) => Ok(Frame::error(NOT_ALLOWED)),
             Err(error) => Ok(Frame::error(error.to_string())),

@@ -153,7 +153,10 @@ impl CallRun<'_> {
                 Err(error) => Frame::error(error),
             },
             ScriptRequest::Exists(digests) => Frame::Array(
-                digests.iter().map(|it| Ok(Frame::Integer(self.stored(it)?.is_some().into()))).collect::<Result<_, _>>()?,
+                digests
+                    .iter()
+                    .map(|it| Ok(Frame::Integer(self.stored(it)?.is_some().into())))
+                    .collect::<Result<_, _>>()?,
             ),
             ScriptRequest::Flush => self.execution.on_draft(Draft::remove_scripts).map(|()| Frame::OK)?,
             // This request has waited for its turn, so any script that was running has ended.

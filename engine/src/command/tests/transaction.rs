@@ -185,7 +185,8 @@ fn failed_precondition_aborts() {
         Command::from(Transaction {
             preconditions: vec![Precondition { key: "k".into(), revision }],
             commands: vec![put("done", "1", Expiry::Never)],
-            all_or_nothing: false, guard: None,
+            all_or_nothing: false,
+            guard: None,
         })
     };
     assert_eq!(session.run(guarded(None)), Reply::Aborted);

@@ -34,7 +34,8 @@ fn rejected_flush_has_no_effect() {
             Command::from(DatabaseCommand::FlushAll),
             Command::from(Put::new(PutMode::Upsert, "new", vec![1; 100_000])),
         ],
-        all_or_nothing: true, guard: None,
+        all_or_nothing: true,
+        guard: None,
     });
     let paths = disk.paths();
     for free in [0, 50_000, 100_000] {

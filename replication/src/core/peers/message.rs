@@ -15,9 +15,9 @@
 pub mod handoff;
 
 use super::users::UsersFingerprint;
+use crate::batch::round::CallOutcome;
 use crate::cluster::metadata::LogSummary;
 use crate::cluster::status::ReplicaStatus;
-use crate::batch::round::CallOutcome;
 use crate::paxos::{Ballot, Envelope, MembershipChange, ReplicaId, Request};
 use crate::types::address::Advertised;
 use crate::types::alarm::AlarmSet;

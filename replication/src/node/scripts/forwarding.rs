@@ -123,7 +123,8 @@ impl Forwarding {
         }
         let (now, ticks, ballot) = (core.cx.now, core.cx.options.request_ticks(), core.paxos().promise());
         while let Some(first) = self.waiting.first_entry()
-            && let Some(refusal) = core.refusal().or_else(|| (now >= first.get().added + ticks).then(|| timed_out(core)))
+            && let Some(refusal) =
+                core.refusal().or_else(|| (now >= first.get().added + ticks).then(|| timed_out(core)))
         {
             let group = first.remove();
             self.fail(&mut core.cx, group, refusal.into());

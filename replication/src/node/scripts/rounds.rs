@@ -74,8 +74,12 @@ enum State {
     #[default]
     Open,
     /// Like `Open`, but no hold begins before this tick.
-    Yielding { until: u64 },
-    Holding { since: u64 },
+    Yielding {
+        until: u64,
+    },
+    Holding {
+        since: u64,
+    },
     Running(Running),
 }
 
@@ -161,7 +165,9 @@ impl Rounds {
                 self.put_back(running.groups);
                 State::Open
             }
-            State::Running(it) if it.handle.is_finished() || is_late(core, it.since) => self.propose(core, recovery, it),
+            State::Running(it) if it.handle.is_finished() || is_late(core, it.since) => {
+                self.propose(core, recovery, it)
+            }
             state => state,
         };
         while let Some(group) = self.pop() {
@@ -176,7 +182,8 @@ impl Rounds {
     }
 
     pub(super) fn begin(&mut self, core: &mut Core, recovery: &Recovery, links: &Links, has_turn: bool) {
-        let is_new_hold = matches!(self.state, State::Open) && has_turn && !self.queue.is_empty() && can_run(core, recovery);
+        let is_new_hold =
+            matches!(self.state, State::Open) && has_turn && !self.queue.is_empty() && can_run(core, recovery);
         if is_new_hold {
             self.state = State::Holding { since: core.cx.now };
         }
@@ -257,7 +264,9 @@ impl Rounds {
     fn settle(&mut self, core: &mut Core, links: &mut Links, proposed: Proposed, outcome: BatchOutcome) {
         let has_applied = |it: &Reply| matches!(it, Reply::Transaction(_) | Reply::Failed(CommandError::ReplyLost));
         let error = match outcome {
-            Ok(replies) if replies.iter().all(|reply| *reply == Reply::Aborted) => return self.put_back(proposed.groups),
+            Ok(replies) if replies.iter().all(|reply| *reply == Reply::Aborted) => {
+                return self.put_back(proposed.groups);
+            }
             Ok(replies) if replies.iter().all(has_applied) => None,
             Ok(_) => Some(WriteError::Uncertain("L2: a script round applied only in part, which is a bug".into())),
             Err(error) => Some(error),

@@ -331,7 +331,12 @@ fn faster_slices_get_more_commands() {
 #[test]
 fn unawaited_long_replies_are_dropped() {
     let commands = (0..100).map(put).collect();
-    let long = ordered([Command::from(Transaction { preconditions: Vec::new(), commands, all_or_nothing: true, guard: None })]);
+    let long = ordered([Command::from(Transaction {
+        preconditions: Vec::new(),
+        commands,
+        all_or_nothing: true,
+        guard: None,
+    })]);
     // Execute on workers, and then inline.
     for workers in [2, 1] {
         let mut bench = start(workers, Kind::Table, 0);

@@ -47,7 +47,8 @@ const WRITES: &[KeySpec] = &[KeySpec::writes(2, -1).counted()];
 const READS: &[KeySpec] = &[KeySpec::reads(2, -1).counted()];
 
 const fn spec(usage: &'static str, arity: i32, summary: &'static str, parser: Parser) -> CommandSpec {
-    CommandSpec::new(usage, arity, Flags::NONE, NONE, "scripting", summary, parser).in_categories(&["slow", "scripting"])
+    CommandSpec::new(usage, arity, Flags::NONE, NONE, "scripting", summary, parser)
+        .in_categories(&["slow", "scripting"])
 }
 
 const fn read_only(mut spec: CommandSpec) -> CommandSpec {
@@ -77,7 +78,9 @@ const SUBCOMMANDS: &[CommandSpec] = &[
         request(ScriptRequest::Exists(it.all()))
     }),
     spec("script|flush [ASYNC|SYNC]", -2, "Removes all scripts.", flush),
-    spec("script|kill", 2, "Waits for the running script, which ends at its time limit.", |_| request(ScriptRequest::Kill)),
+    spec("script|kill", 2, "Waits for the running script, which ends at its time limit.", |_| {
+        request(ScriptRequest::Kill)
+    }),
     spec("script|debug NO", 3, "Has no effect: there is no Lua debugger.", |mut it| match it.take_keyword("NO") {
         true => Ok(Request::Connection(ConnectionRequest::Accepted)),
         false => Err(invalid("Skink has no Lua debugger; use redis.log, which writes to the leader's log")),

@@ -234,6 +234,9 @@ pub(super) fn check(settings: Settings) -> Result<Checked, SettingsError> {
     if let Some(mb) = settings.checkpoint_log_mb {
         config.replica.checkpoint_log_bytes = u64::from(mb.get()) << 20;
     }
+    if let Some(ms) = settings.script_timeout_ms {
+        config.replica.script_timeout = Duration::from_millis(ms.get().into());
+    }
     if let Some(mb) = settings.recovery_rate_mb.map(|mb| mb.get()) {
         if (1..MIN_RECOVERY_RATE_MB).contains(&mb) {
             return Err(SettingsError::RecoveryRate(mb));

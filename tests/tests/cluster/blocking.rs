@@ -105,7 +105,7 @@ fn wait_until_blocked(wire: &Wire) {
     wait_until("the client to block", || list().split("\\n").any(is_blocked), list);
 }
 
-fn blocked(mut wire: Wire, requests: &str) -> Wire {
+pub fn blocked(mut wire: Wire, requests: &str) -> Wire {
     wire.exchange(requests, "");
     wait_until_blocked(&wire);
     wire

@@ -8,14 +8,14 @@ use std::path::Path;
 use std::process::Command;
 
 /// Kills a replica and restarts it with an empty data directory.
-fn lose_disk(cluster: &mut Cluster, replica: usize) {
+pub fn lose_disk(cluster: &mut Cluster, replica: usize) {
     cluster.kill9(replica);
     std::fs::remove_dir_all(cluster.server(replica).data()).unwrap();
     cluster.restart(replica);
 }
 
 /// Waits until a replica has recovered the state and can vote.
-fn wait_until_back(cluster: &Cluster, replica: usize) {
+pub fn wait_until_back(cluster: &Cluster, replica: usize) {
     cluster.wait_for_info(replica, "replica_state", |state| state == "serving");
     cluster.wait_for_info(replica, "replica_role", |role| role == "follower" || role == "leader");
     let answer = || cluster.wire(replica).say("INCRBY back 1");

@@ -13,11 +13,17 @@ pub struct Load {
 }
 
 /// The number of acknowledged writes per replica.
+#[derive(Default)]
 pub struct Progress {
     acknowledged: [AtomicU64; 3],
 }
 
 impl Progress {
+    /// Counts a write that `replica` has acknowledged.
+    pub fn count(&self, replica: usize) {
+        self.acknowledged[replica - 1].fetch_add(1, Ordering::Relaxed);
+    }
+
     /// Returns the number of writes that `replica` has acknowledged.
     pub fn of(&self, replica: usize) -> u64 {
         self.acknowledged[replica - 1].load(Ordering::Relaxed)
@@ -35,7 +41,7 @@ impl Progress {
 }
 
 /// Stops the clients on drop, even if the test panics.
-struct Stop<'a>(&'a AtomicBool);
+pub struct Stop<'a>(pub &'a AtomicBool);
 
 impl Drop for Stop<'_> {
     fn drop(&mut self) {
@@ -56,7 +62,7 @@ impl Load {
     /// Runs the clients until `something` returns.
     pub fn during<T>(&mut self, something: impl FnOnce(&Progress) -> T) -> T {
         let (counter, must_stop) = (&self.counter, AtomicBool::new(false));
-        let progress = Progress { acknowledged: Default::default() };
+        let progress = Progress::default();
         std::thread::scope(|scope| {
             let _stop = Stop(&must_stop);
             for client in &mut self.clients {

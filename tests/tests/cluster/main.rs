@@ -35,6 +35,7 @@ mod pubsub;
 mod recovery;
 mod restarts;
 mod restored;
+mod scripts;
 mod sentinel;
 mod slow_reads;
 mod stalls;

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 /// Only the shutdown may fail a request, however busy the machine is.
-const PATIENT: &[&str] = &["--request-timeout-ms", "60000"];
+pub const PATIENT: &[&str] = &["--request-timeout-ms", "60000"];
 
 fn safe_to_stop(cluster: &Cluster, asked: usize) -> Ended {
     run(["status", "--safe-to-stop", "--connect", &cluster.addresses().client(asked)])
@@ -19,7 +19,7 @@ fn safe_to_stop(cluster: &Cluster, asked: usize) -> Ended {
 
 /// Restarts every replica as the deployment guide says, the current leader first. `let_run` returns when the load has
 /// made progress.
-fn rolling_restart(cluster: &mut Cluster, let_run: impl Fn()) {
+pub fn rolling_restart(cluster: &mut Cluster, let_run: impl Fn()) {
     let mut left = REPLICAS.to_vec();
     while !left.is_empty() {
         let leader = cluster.leader();

@@ -1,0 +1,192 @@
+//! Scripts under crashes, pauses, partitions, planned restarts and membership changes.
+
+mod bank;
+mod followers;
+
+use crate::SMALL;
+use crate::disks::{lose_disk, wait_until_back};
+use crate::load::Progress;
+use crate::restarts::{PATIENT, rolling_restart};
+use skink_tests::cluster::{REPLICAS, others, wait_until};
+use skink_tests::{Cluster, Watchdog, Wire, seed};
+use std::time::Duration;
+
+/// Returns options with which a busy machine fails no request and no script, followed by `more`.
+fn patient<'a>(more: &[&'a str]) -> Vec<&'a str> {
+    [SMALL, PATIENT, &["--script-timeout-ms", "30000"], more].concat()
+}
+
+/// Loads a script, and returns its digest.
+fn load_script(wire: &mut Wire, source: &str) -> String {
+    let reply = String::from_utf8(wire.insist(&[b"SCRIPT", b"LOAD", source.as_bytes()])).unwrap();
+    reply.strip_prefix("$40").expect(&reply).trim().to_owned()
+}
+
+fn client_addresses(cluster: &Cluster) -> [String; 3] {
+    REPLICAS.map(|replica| cluster.addresses().client(replica))
+}
+
+/// Runs transfers, and calls `fault` with the cluster, the victim and the number of each round. The victim is the
+/// leader in two rounds out of three.
+fn transfers_survive(test: &'static str, rounds: usize, fault: impl Fn(&mut Cluster, usize, usize, &Progress)) {
+    let _watchdog = Watchdog::minutes(10, test);
+    let mut cluster = Cluster::start_with_network(&[SMALL, &["--request-timeout-ms", "2000"]].concat());
+    let history = bank::during(&client_addresses(&cluster), seed(test), Duration::ZERO, |progress| {
+        progress.wait_for(&REPLICAS, 100);
+        for round in 0..rounds {
+            let victim = if round % 3 == 1 { cluster.follower() } else { cluster.leader() };
+            fault(&mut cluster, victim, round, progress);
+            progress.wait_for(&REPLICAS, 100);
+        }
+    });
+    cluster.assert_states_equal();
+    history.check(cluster.wire(1));
+    cluster.finish();
+}
+
+#[test]
+#[ignore = "slow: kills servers repeatedly"]
+fn transfers_survive_kills() {
+    transfers_survive("transfers_survive_kills", 8, |cluster, victim, round, progress| {
+        if round % 4 == 3 {
+            cluster.kill9_all();
+            return cluster.restart_all();
+        }
+        cluster.kill9(victim);
+        progress.wait_for(&others(victim), 100);
+        cluster.restart(victim);
+    });
+}
+
+#[test]
+#[ignore = "slow: injects faults repeatedly under load"]
+fn transfers_survive_pauses() {
+    transfers_survive("transfers_survive_pauses", 6, |cluster, victim, round, progress| {
+        cluster.server(victim).pause();
+        // The shorter pauses end during the election, and the longest outlast the request timeout.
+        std::thread::sleep(Duration::from_millis([300, 600, 500, 700, 2500, 2500][round]));
+        if round >= 3 {
+            progress.wait_for(&others(victim), 100);
+        }
+        cluster.server(victim).resume();
+    });
+}
+
+#[test]
+#[ignore = "slow: injects faults repeatedly under load"]
+fn transfers_survive_partitions() {
+    transfers_survive("transfers_survive_partitions", 7, |cluster, victim, round, progress| {
+        let network = cluster.network();
+        match round {
+            0 | 1 => {
+                network.cut_off(victim);
+                progress.wait_for(&others(victim), 100);
+            }
+            2 => others(victim).into_iter().for_each(|other| network.cut(victim, other)),
+            3 => others(victim).into_iter().for_each(|other| network.cut(other, victim)),
+            4 => return network.break_all(),
+            // Calls run, but their replies are delayed; then the calls themselves are.
+            5 => network.cut(victim, others(victim)[0]),
+            _ => network.cut(others(victim)[0], victim),
+        }
+        std::thread::sleep(Duration::from_millis(if round % 2 == 0 { 2500 } else { 1000 }));
+        network.heal();
+    });
+}
+
+#[test]
+#[ignore = "slow: restarts every replica repeatedly"]
+fn rolling_restarts_fail_no_script() {
+    let test = "rolling_restarts_fail_no_script";
+    let _watchdog = Watchdog::minutes(10, test);
+    for (script_ms, rounds) in [(0, 3), (10, 1)] {
+        let (mut cluster, script_time) = (Cluster::start(&patient(&[])), Duration::from_millis(script_ms));
+        let history = bank::during(&client_addresses(&cluster), seed(test), script_time, |progress| {
+            let total = || REPLICAS.iter().map(|replica| progress.of(*replica)).sum::<u64>();
+            let let_run = || {
+                let goal = total() + 30;
+                wait_until("more scripts", || total() >= goal, String::new);
+            };
+            (0..rounds).for_each(|_| rolling_restart(&mut cluster, let_run));
+        });
+        assert_eq!(history.check(cluster.wire(1)), 0, "a reply was lost");
+        assert_eq!(history.errors(&REPLICAS).first(), None);
+        cluster.finish();
+    }
+}
+
+#[test]
+#[ignore = "slow: changes the membership under load"]
+fn transfers_survive_the_removal_of_the_leader() {
+    let test = "transfers_survive_the_removal_of_the_leader";
+    let _watchdog = Watchdog::minutes(10, test);
+    let (mut cluster, mut removed) = (crate::members::cluster::Cluster::start(3), 0);
+    let addresses = REPLICAS.map(|replica| cluster.server(replica).address().to_owned());
+    let history = bank::during(&addresses, seed(test), Duration::ZERO, |progress| {
+        progress.wait_for(&REPLICAS, 100);
+        let waiting = cluster.launch_before(4);
+        cluster.command(1, &["add", "4"]);
+        cluster.take_in(4, waiting);
+        progress.wait_for(&REPLICAS, 100);
+        removed = cluster.leader(1);
+        cluster.command(others(removed)[0], &["remove", &removed.to_string()]);
+        progress.wait_for(&others(removed), 100);
+    });
+    let members: Vec<usize> = (1..=4).filter(|replica| *replica != removed).collect();
+    cluster.assert_states_equal(&members);
+    history.check(cluster.server(members[2]).wire());
+    println!("errors at the remaining replicas: {:#?}", history.errors(&members));
+    cluster.stop(&members);
+}
+
+#[test]
+#[ignore = "slow: recovers replicas and makes them lead"]
+fn scripts_stay_loaded_under_every_leader() {
+    let _watchdog = Watchdog::minutes(10, "scripts_stay_loaded_under_every_leader");
+    let mut cluster = Cluster::start(&patient(&["--recovery-rate-mb", "8"]));
+    cluster.assert_states_equal();
+    let (first, late) = (cluster.leader(), cluster.follower());
+    let mut old = cluster.wire(late % 3 + 1);
+    let flushed = load_script(&mut old, "return 0");
+    cluster.assert_states_equal();
+    cluster.kill9(late);
+    // The absent replica must both forget a script and learn two.
+    old.exchange("SCRIPT FLUSH", "+OK");
+    let loaded = load_script(&mut old, "return redis.call('STRLEN', 'key/1000')");
+    old.exchange("EVAL return(7) 0; FLUSHALL; EVAL return(redis.sha1hex('return(7)')) 0", ":7; +OK");
+    let evaluated = old.words();
+    let check = |wire: &mut Wire| {
+        assert_eq!(wire.insist_on(&format!("EVALSHA {loaded} 0")), ":40000\\r\\n");
+        let requests = format!("MULTI; EVALSHA {loaded} 0; EVALSHA {evaluated} 0; EXEC; EVALSHA {flushed} 0");
+        wire.exchange(&requests, "+OK; +Q; +Q; *2 :40000 :7; -NOSCRIPT");
+    };
+    // These batches ensure a hand-off, and make it last.
+    (0..1100).for_each(|key| old.exchange(&format!("SETRANGE key/{key} 39999 x"), ":40000"));
+    cluster.restart(late);
+    let mut recovering = cluster.wire(late);
+    check(&mut recovering);
+    recovering.exchange("EVAL return(redis.call('APPEND','key/7','y')) 0; GETRANGE key/7 -2 -1", ":40001; xy");
+    recovering.exchange("GETRANGE key/7 -2 -1", "xy");
+    let log = || cluster.server(late).log();
+    println!("answered during the hand-off: {}", !log().contains("hand-off complete"));
+    wait_until("the hand-off", || log().contains("hand-off complete"), log);
+    cluster.assert_states_equal();
+    cluster.make_leader(late);
+    check(&mut old);
+
+    lose_disk(&mut cluster, first);
+    wait_until_back(&cluster, first);
+    cluster.assert_states_equal();
+    cluster.make_leader(first);
+    check(&mut old);
+
+    old.exchange(&format!("MULTI; EVALSHA {evaluated} 0"), "+OK; +Q");
+    cluster.kill9(first);
+    cluster.leader_of(&others(first));
+    old.exchange("EXEC", "*1 :7");
+    cluster.restart(first);
+    cluster.kill9_all();
+    cluster.restart_all();
+    REPLICAS.into_iter().for_each(|replica| check(&mut cluster.wire(replica)));
+    cluster.finish();
+}

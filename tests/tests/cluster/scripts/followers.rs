@@ -1,0 +1,130 @@
+//! A follower's clients cannot tell that their scripts run elsewhere.
+
+use super::{load_script, patient};
+use crate::SMALL;
+use crate::blocking::blocked;
+use crate::restarts::PATIENT;
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+use skink_tests::cluster::{REPLICAS, others, wait_until};
+use skink_tests::wire::request;
+use skink_tests::{Certificates, Cluster, Watchdog};
+use std::io::Write;
+
+#[test]
+fn effects_are_visible_at_every_replica() {
+    let _watchdog = Watchdog::minutes(5, "effects_are_visible_at_every_replica");
+    let cluster = Cluster::start(&patient(&[]));
+    cluster.assert_states_equal();
+    let (mut wire, mut readers) = (cluster.wire(cluster.follower()), REPLICAS.map(|replica| cluster.wire(replica)));
+    let copy = load_script(&mut wire, "return redis.call('SET', 'copy', redis.call('GET', 'n'))");
+    for n in 1..=50 {
+        wire.exchange(&format!("INCR n; EVALSHA {copy} 0; GET copy"), &format!(":{n}; +OK; {n}"));
+        readers[n % 3].exchange("GET copy", &n.to_string());
+    }
+    wire.exchange("WATCH copy", "+OK");
+    readers[0].exchange(&format!("EVALSHA {copy} 0"), "+OK");
+    wire.exchange(&format!("MULTI; EVALSHA {copy} 0; EXEC"), "+OK; +Q; *-1");
+
+    readers.iter_mut().for_each(|reader| reader.exchange("SUBSCRIBE news", "*3 subscribe"));
+    let waiters = REPLICAS.map(|replica| blocked(cluster.wire(replica), "BLPOP jobs 0"));
+    let announce = "redis.call('PUBLISH', 'news', 'b') return redis.call('RPUSH', 'jobs', 'j', 'j', 'j')";
+    let announce = load_script(&mut wire, announce);
+    wire.exchange(&format!("PUBLISH news a; EVALSHA {announce} 0; PUBLISH news c"), ":1; :3; :1");
+    waiters.into_iter().for_each(|mut waiter| waiter.exchange("", "*2 jobs j"));
+    readers.into_iter().for_each(|mut it| it.exchange("", "*3 message news a; *3 message news b; *3 message news c"));
+    drop(wire);
+    cluster.finish();
+}
+
+#[test]
+fn callers_replica_decides_the_permissions() {
+    let _watchdog = Watchdog::minutes(5, "callers_replica_decides_the_permissions");
+    let files = REPLICAS.map(|replica| {
+        let mut file = tempfile::NamedTempFile::new().unwrap();
+        writeln!(file, "user default on nopass ~* +@all").unwrap();
+        writeln!(file, "user app on >secret ~{replica} +@all\nuser only{replica} on >secret ~{replica} +@all").unwrap();
+        file
+    });
+    let certificates = Certificates::create();
+    let shared = certificates.path("replica-1.pem");
+    let options =
+        files.each_ref().map(|it| patient(&["--acl-file", it.path().to_str().unwrap(), "--peer-cert", &shared]));
+    let cluster = Cluster::start_each(options.each_ref().map(Vec::as_slice));
+    cluster.assert_states_equal();
+    let set = load_script(&mut cluster.wire(1), "return redis.call('SET', ARGV[1], 'v')");
+    for replica in REPLICAS {
+        let mut wire = cluster.wire(replica);
+        wire.exchange("ACL LOG", "*0");
+        for user in ["app", &format!("only{replica}")] {
+            wire.exchange(&format!("AUTH {user} secret; EVALSHA {set} 0 {replica}"), "+OK; +OK");
+            for other in others(replica) {
+                wire.exchange(&format!("EVALSHA {set} 0 {other}"), "-ERR The user executing the script can't access");
+            }
+        }
+        wire.exchange("ACL LOG", "");
+        let log = wire.words();
+        assert!(log.contains("context lua") && log.contains(&format!("username only{replica}")), "{log}");
+    }
+}
+
+#[test]
+#[ignore = "slow: forwards hundreds of megabytes"]
+fn large_calls_and_replies_are_forwarded() {
+    let _watchdog = Watchdog::minutes(10, "large_calls_and_replies_are_forwarded");
+    let cluster = Cluster::start(&patient(&[]));
+    cluster.assert_states_equal();
+    let followers = others(cluster.leader());
+    let script = b"redis.call('INCR', 'calls') redis.call('SET', 'last', ARGV[1]) return ARGV";
+    std::thread::scope(|scope| {
+        // Together, the first four exceed the queue of their link.
+        for (follower, megabytes) in [(0, 40), (0, 20), (0, 10), (0, 1), (1, 20), (1, 5)] {
+            let mut wire = cluster.wire(followers[follower]);
+            scope.spawn(move || {
+                let mut noise = vec![0_u8; 1_000_000];
+                StdRng::seed_from_u64(megabytes as u64).fill(&mut noise[..]);
+                let arguments = vec![&noise[..]; megabytes];
+                for _ in 0..2 {
+                    let reply = wire.call(&[&[&b"EVAL"[..], script, b"0"], &arguments[..]].concat());
+                    assert!(reply == request(&arguments), "{:.200}", String::from_utf8_lossy(&reply));
+                }
+            });
+        }
+    });
+    cluster.wire(1).exchange("INCRBY calls 0", ":12");
+    cluster.finish();
+}
+
+#[test]
+#[ignore = "slow: waits for the script timeout"]
+fn endless_script_causes_no_election() {
+    let _watchdog = Watchdog::minutes(5, "endless_script_causes_no_election");
+    let cluster = Cluster::start(&[SMALL, PATIENT, &["--script-timeout-ms", "2000"]].concat());
+    cluster.assert_states_equal();
+    let changes = || REPLICAS.map(|replica| cluster.server(replica).info("leader_changes"));
+    // A busy machine may cause an election, or delay the reads, but not every time.
+    let is_undisturbed = |attempt: usize| {
+        let (before, mut wire, mark) = (changes(), cluster.wire(cluster.follower()), format!("attempt {attempt}"));
+        let script = b"redis.call('SET', 'k', 'v') redis.log(redis.LOG_WARNING, ARGV[1]) while true do end";
+        wire.send(&request(&[b"EVAL", script, b"0", mark.as_bytes()]).repeat(2));
+        let logs = || REPLICAS.map(|replica| cluster.server(replica).log()).concat();
+        wait_until("the script to run", || logs().contains(&mark), logs);
+        let mut were_served = true;
+        // Reads are answered during the first call, and writes before the end of the second.
+        for (command, reply) in [("EXISTS k", ":0"), ("INCR n", ":")] {
+            let mut clients = REPLICAS.map(|replica| cluster.wire(replica));
+            clients.iter_mut().for_each(|client| client.exchange(command, ""));
+            if command == "INCR n" {
+                wire.exchange("", "-ERR the script ran for more than");
+            }
+            clients.iter_mut().for_each(|client| client.exchange("", reply));
+            wire.stream().set_nonblocking(true).unwrap();
+            were_served &= wire.stream().peek(&mut [0]).is_err();
+            wire.stream().set_nonblocking(false).unwrap();
+        }
+        wire.exchange("EVAL return(redis.call('EXISTS','k')) 0", "-ERR the script ran for more than; :0");
+        were_served && changes() == before
+    };
+    assert!((0..5).any(is_undisturbed));
+    cluster.finish();
+}

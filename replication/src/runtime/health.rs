@@ -26,7 +26,7 @@ pub(super) fn check(shared: &Shared, node: &mut Node) {
         alarms.raise(Alarm::Corruption, fault.to_string());
     }
     alarms.update(Alarm::UsersDiffer, differing_users(shared, node));
-    alarms.update(Alarm::ScriptStuck, shared.script_threads.stuck(2 * shared.options.effective_script_timeout()));
+    alarms.update(Alarm::ScriptStuck, shared.script_threads.stuck(shared.options.effective_script_timeout()));
     node.report_alarms(alarms.active());
     node.report_overdue();
 }

@@ -9,6 +9,7 @@ use crate::batch::Refusal;
 use crate::batch::round::{Ending, GroupReply, Round};
 use bytes::Bytes;
 use parking_lot::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
@@ -27,8 +28,20 @@ struct Setup {
     standalone: Weak<Standalone>,
 }
 
-/// Exists while a thread is busy with a round, and tells since when.
-type Busy = Arc<Instant>;
+/// Exists while a thread is busy with a round.
+struct Busy {
+    is_cancelled: Arc<AtomicBool>,
+    /// When the cancellation was first noticed. The deadline does not tell, because pauses postpone it.
+    overdue_since: OnceLock<Instant>,
+}
+
+impl Busy {
+    fn is_stuck(&self, limit: Duration) -> bool {
+        self.is_cancelled.load(Ordering::SeqCst) && self.overdue_since.get_or_init(Instant::now).elapsed() > limit
+    }
+}
+
+type Work = (Box<Round>, Arc<Busy>);
 
 #[derive(Default)]
 pub(super) struct ScriptThreads {
@@ -39,9 +52,9 @@ pub(super) struct ScriptThreads {
 #[derive(Default)]
 struct State {
     /// The thread for the next round. It exits when this is dropped.
-    current: Option<Sender<(Box<Round>, Busy)>>,
+    current: Option<Sender<Work>>,
     /// The rounds that may still occupy a thread. The last is that of `current`.
-    rounds: Vec<Weak<Instant>>,
+    rounds: Vec<Weak<Busy>>,
 }
 
 impl ScriptThreads {
@@ -57,7 +70,8 @@ impl ScriptThreads {
         };
         match thread {
             Ok(thread) => {
-                let busy = Arc::new(Instant::now());
+                let is_cancelled = Arc::clone(round.cancel_flag());
+                let busy = Arc::new(Busy { is_cancelled, overdue_since: OnceLock::new() });
                 state.rounds.push(Arc::downgrade(&busy));
                 state.current = thread.send((round, busy)).is_ok().then_some(thread);
             }
@@ -68,20 +82,20 @@ impl ScriptThreads {
         }
     }
 
-    /// Describes the threads that have been busy with one round for longer than `limit`, if there are any.
+    /// Describes the threads that are still busy `limit` after their round has ended, if any. Call this regularly.
     pub(super) fn stuck(&self, limit: Duration) -> Option<String> {
-        let count = self.state.lock().rounds.iter().filter_map(Weak::upgrade).filter(|it| it.elapsed() > limit).count();
+        let count = self.state.lock().rounds.iter().filter_map(Weak::upgrade).filter(|it| it.is_stuck(limit)).count();
         (count > 0).then(|| format!("scripts that cannot be interrupted: {count}; at {MAX_STUCK}, all are refused"))
     }
 }
 
-fn spawn(setup: Arc<Setup>) -> std::io::Result<Sender<(Box<Round>, Busy)>> {
+fn spawn(setup: Arc<Setup>) -> std::io::Result<Sender<Work>> {
     let (sender, rounds) = mpsc::channel();
     let builder = std::thread::Builder::new().name("skink-script".into()).stack_size(setup.stack_size);
     builder.spawn(move || serve(&setup, &rounds)).map(|_| sender)
 }
 
-fn serve(setup: &Setup, rounds: &Receiver<(Box<Round>, Busy)>) {
+fn serve(setup: &Setup, rounds: &Receiver<Work>) {
     let mut interpreter = (setup.create)();
     for (mut round, busy) in rounds {
         interpreter(&mut round);

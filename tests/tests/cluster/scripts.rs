@@ -8,12 +8,12 @@ use crate::disks::{lose_disk, wait_until_back};
 use crate::load::Progress;
 use crate::restarts::{PATIENT, rolling_restart};
 use skink_tests::cluster::{REPLICAS, others, wait_until};
-use skink_tests::{Cluster, Watchdog, Wire, seed};
+use skink_tests::{Cluster, Server, Watchdog, Wire, seed};
 use std::time::Duration;
 
 /// Returns options with which a busy machine fails no request and no script, followed by `more`.
 fn patient<'a>(more: &[&'a str]) -> Vec<&'a str> {
-    [SMALL, PATIENT, &["--script-timeout-ms", "30000"], more].concat()
+    [SMALL, PATIENT, &["--script-timeout-ms", "5000"], more].concat()
 }
 
 /// Loads a script, and returns its digest.
@@ -95,6 +95,21 @@ fn transfers_survive_partitions() {
 }
 
 #[test]
+fn paused_script_is_not_reported_as_stuck() {
+    let _watchdog = Watchdog::minutes(5, "paused_script_is_not_reported_as_stuck");
+    let server = Server::start(SMALL);
+    let mut wire = server.wire();
+    let endless = load_script(&mut wire, "while true do end");
+    wire.exchange(&format!("EVALSHA {endless} 0"), "");
+    std::thread::sleep(Duration::from_millis(200));
+    server.pause();
+    std::thread::sleep(Duration::from_secs(2));
+    server.resume();
+    wire.exchange("", "-ERR the script ran for more than");
+    assert!(!server.log().contains("script_stuck"), "{}", server.log());
+}
+
+#[test]
 #[ignore = "slow: restarts every replica repeatedly"]
 fn rolling_restarts_fail_no_script() {
     let test = "rolling_restarts_fail_no_script";
@@ -135,7 +150,7 @@ fn transfers_survive_the_removal_of_the_leader() {
     let members: Vec<usize> = (1..=4).filter(|replica| *replica != removed).collect();
     cluster.assert_states_equal(&members);
     history.check(cluster.server(members[2]).wire());
-    println!("errors at the remaining replicas: {:#?}", history.errors(&members));
+    assert_eq!(history.errors(&members).first(), None);
     cluster.stop(&members);
 }
 

@@ -6,10 +6,11 @@ use crate::blocking::blocked;
 use crate::restarts::PATIENT;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use skink_tests::cluster::{REPLICAS, others, wait_until};
+use skink_tests::cluster::{REPLICAS, others};
 use skink_tests::wire::request;
 use skink_tests::{Certificates, Cluster, Watchdog};
 use std::io::Write;
+use std::time::Duration;
 
 #[test]
 fn effects_are_visible_at_every_replica() {
@@ -72,12 +73,12 @@ fn callers_replica_decides_the_permissions() {
 #[ignore = "slow: forwards hundreds of megabytes"]
 fn large_calls_and_replies_are_forwarded() {
     let _watchdog = Watchdog::minutes(10, "large_calls_and_replies_are_forwarded");
-    let cluster = Cluster::start(&patient(&[]));
+    let cluster = Cluster::start(&[PATIENT, &["--segments", "8", "--script-timeout-ms", "5000"]].concat());
     cluster.assert_states_equal();
     let followers = others(cluster.leader());
     let script = b"redis.call('INCR', 'calls') redis.call('SET', 'last', ARGV[1]) return ARGV";
     std::thread::scope(|scope| {
-        // Together, the first four exceed the queue of their link.
+        // Together, the first four are far more than a follower sends at once.
         for (follower, megabytes) in [(0, 40), (0, 20), (0, 10), (0, 1), (1, 20), (1, 5)] {
             let mut wire = cluster.wire(followers[follower]);
             scope.spawn(move || {
@@ -103,12 +104,10 @@ fn endless_script_causes_no_election() {
     cluster.assert_states_equal();
     let changes = || REPLICAS.map(|replica| cluster.server(replica).info("leader_changes"));
     // A busy machine may cause an election, or delay the reads, but not every time.
-    let is_undisturbed = |attempt: usize| {
-        let (before, mut wire, mark) = (changes(), cluster.wire(cluster.follower()), format!("attempt {attempt}"));
-        let script = b"redis.call('SET', 'k', 'v') redis.log(redis.LOG_WARNING, ARGV[1]) while true do end";
-        wire.send(&request(&[b"EVAL", script, b"0", mark.as_bytes()]).repeat(2));
-        let logs = || REPLICAS.map(|replica| cluster.server(replica).log()).concat();
-        wait_until("the script to run", || logs().contains(&mark), logs);
+    let is_undisturbed = |_| {
+        let (before, mut wire) = (changes(), cluster.wire(cluster.follower()));
+        wire.send(&request(&[b"EVAL", b"redis.call('SET', 'k', 'v') while true do end", b"0"]).repeat(2));
+        std::thread::sleep(Duration::from_millis(200));
         let mut were_served = true;
         // Reads are answered during the first call, and writes before the end of the second.
         for (command, reply) in [("EXISTS k", ":0"), ("INCR n", ":")] {

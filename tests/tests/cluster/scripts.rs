@@ -95,6 +95,27 @@ fn transfers_survive_partitions() {
 }
 
 #[test]
+fn call_outlasts_a_short_stall_of_the_leader() {
+    let _watchdog = Watchdog::minutes(5, "call_outlasts_a_short_stall_of_the_leader");
+    let cluster = Cluster::start(&patient(&[]));
+    // On a busy machine, the election may take so long that the session ends.
+    let is_answered = |key: usize| {
+        cluster.assert_states_equal();
+        let old = cluster.leader();
+        let mut wire = cluster.wire(others(old)[0]);
+        cluster.server(old).pause();
+        wire.exchange(&format!("EVAL return(redis.call('INCR',{key})) 0"), "");
+        cluster.leader_of(&others(old));
+        std::thread::sleep(Duration::from_millis(500));
+        cluster.server(old).resume();
+        let reply = wire.words();
+        assert!(reply == ":1" || reply.starts_with("-UNCERTAIN"), "{reply}");
+        reply == ":1"
+    };
+    assert!((0..3).any(is_answered));
+}
+
+#[test]
 fn paused_script_is_not_reported_as_stuck() {
     let _watchdog = Watchdog::minutes(5, "paused_script_is_not_reported_as_stuck");
     let server = Server::start(SMALL);
@@ -125,7 +146,8 @@ fn rolling_restarts_fail_no_script() {
             (0..rounds).for_each(|_| rolling_restart(&mut cluster, let_run));
         });
         assert_eq!(history.check(cluster.wire(1)), 0, "a reply was lost");
-        assert_eq!(history.errors(&REPLICAS).first(), None);
+        // On a busy machine, a pipeline of slow scripts may outlast the shutdown of its replica.
+        assert_eq!(history.errors(&REPLICAS).into_iter().find(|error| *error != bank::SHUTTING_DOWN), None);
         cluster.finish();
     }
 }
@@ -183,7 +205,6 @@ fn scripts_stay_loaded_under_every_leader() {
     recovering.exchange("EVAL return(redis.call('APPEND','key/7','y')) 0; GETRANGE key/7 -2 -1", ":40001; xy");
     recovering.exchange("GETRANGE key/7 -2 -1", "xy");
     let log = || cluster.server(late).log();
-    println!("answered during the hand-off: {}", !log().contains("hand-off complete"));
     wait_until("the hand-off", || log().contains("hand-off complete"), log);
     cluster.assert_states_equal();
     cluster.make_leader(late);

@@ -25,6 +25,8 @@ use std::collections::BTreeMap;
 const WINDOW_BYTES: usize = 16 << 20;
 /// The request timeouts within which a leader answers: one each for its queue, the round and the commit.
 const LEADER_TIMEOUTS: u64 = 3;
+/// A silent leader that was deposed has `1 / DEPOSED_PART` of the request timeout, because it may only have stalled.
+const DEPOSED_PART: u64 = 10;
 
 struct Group {
     calls: Vec<Bytes>,
@@ -132,7 +134,8 @@ impl Forwarding {
         let is_lost = |_: &u64, sent: &mut Sent| match sent.route {
             Route::Own => false,
             route if route.is_responsive(&core.cx) => now >= sent.since + LEADER_TIMEOUTS * ticks,
-            route => !route.is_open(&core.cx) || sent.ballot != ballot || now >= sent.since + ticks,
+            route if !route.is_open(&core.cx) => true,
+            _ => now >= sent.since + if sent.ballot == ballot { ticks } else { ticks / DEPOSED_PART },
         };
         for (_, sent) in self.sent.extract_if(.., is_lost).collect::<Vec<_>>() {
             if let Route::Peer(peer, session) = sent.route

@@ -16,6 +16,9 @@ use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
 
+/// The refusal of a replica that is stopping.
+pub const SHUTTING_DOWN: &str = "-ERR the server is shutting down; the request was not executed";
+
 /// Each is both a key, and a field in another leaf of the hash.
 const ACCOUNTS: [&str; 3] = ["100", "500", "900"];
 const FILL: &str = "for field = 100, 999 do redis.call('HSET', 'hash', field .. 'x', string.rep('x', 100)) end";
@@ -210,7 +213,9 @@ impl History {
                 let is_right = match &request.outcome {
                     Outcome::Answered(len) => *len >= previous && position == request.transfer.map(|_| *len),
                     Outcome::Failed(error) if error.starts_with("-UNCERTAIN ") => request.transfer.is_some(),
-                    Outcome::Failed(error) => is_refused(error) && position.is_none(),
+                    Outcome::Failed(error) => {
+                        (is_refused(error) || error.trim() == SHUTTING_DOWN) && position.is_none()
+                    }
                     Outcome::Disconnected => true,
                 };
                 assert!(is_right, "replica {replica}: {request:?} is at {position:?}, after {previous}");

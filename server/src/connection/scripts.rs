@@ -21,6 +21,9 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use tokio::sync::oneshot;
 
+/// A group may always have this many bytes.
+const MIN_GROUP_LEN: usize = 128 << 10;
+
 /// The outcomes of the first calls of a group.
 type Outcomes = Vec<Result<Answer, WriteError>>;
 
@@ -30,6 +33,8 @@ pub(super) struct ScriptCalls {
     /// Encoded, and oldest first.
     calls: VecDeque<Bytes>,
     bytes: usize,
+    /// The bytes of the last group's calls that were answered.
+    answered_bytes: usize,
     /// The number of calls at the end that are plain commands.
     trailing_commands: usize,
     in_flight: Option<Pin<Box<dyn Future<Output = Outcomes>>>>,
@@ -101,7 +106,8 @@ impl Connection {
             return false;
         };
         self.scripts.in_flight = None;
-        self.scripts.bytes -= self.scripts.calls.drain(..outcomes.len()).map(|call| call.len()).sum::<usize>();
+        self.scripts.answered_bytes = self.scripts.calls.drain(..outcomes.len()).map(|call| call.len()).sum();
+        self.scripts.bytes -= self.scripts.answered_bytes;
         self.pipeline.calls_mut().forget_time();
         for outcome in outcomes {
             if let Ok(answer) = &outcome {
@@ -116,10 +122,11 @@ impl Connection {
     }
 
     fn send_group(&self) -> impl Future<Output = Outcomes> + use<> {
-        let mut len = 0;
+        // Calls that do not fit in their round are sent again, so send little more than the last round took.
+        let (mut len, max_len) = (0, (2 * self.scripts.answered_bytes).clamp(MIN_GROUP_LEN, MAX_CALL_LEN));
         let fits = |call: &&Bytes| {
             len += call.len();
-            len <= MAX_CALL_LEN
+            len <= max_len.max(call.len())
         };
         let group: Vec<Bytes> = self.scripts.calls.iter().take(MAX_GROUP_CALLS).take_while(fits).cloned().collect();
         let (server, count) = (Arc::clone(&self.context.server), group.len());

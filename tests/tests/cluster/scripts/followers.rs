@@ -70,7 +70,7 @@ fn callers_replica_decides_the_permissions() {
 }
 
 #[test]
-#[ignore = "slow: forwards hundreds of megabytes"]
+#[ignore = "slow: forwards many megabytes"]
 fn large_calls_and_replies_are_forwarded() {
     let _watchdog = Watchdog::minutes(10, "large_calls_and_replies_are_forwarded");
     let cluster = Cluster::start(&[PATIENT, &["--segments", "8", "--script-timeout-ms", "5000"]].concat());
@@ -78,8 +78,8 @@ fn large_calls_and_replies_are_forwarded() {
     let followers = others(cluster.leader());
     let script = b"redis.call('SET', 'last', ARGV[1]) return ARGV";
     std::thread::scope(|scope| {
-        // Together, the first four are far more than a follower sends at once.
-        for (follower, megabytes) in [(0, 40), (0, 20), (0, 10), (0, 1), (1, 20), (1, 5)] {
+        // Together, the first four are more than a follower sends at once.
+        for (follower, megabytes) in [(0, 20), (0, 10), (0, 5), (0, 1), (1, 10), (1, 2)] {
             let mut wire = cluster.wire(followers[follower]);
             scope.spawn(move || {
                 let mut noise = vec![0_u8; 1_000_000];
@@ -94,6 +94,22 @@ fn large_calls_and_replies_are_forwarded() {
     });
     cluster.wire(1).exchange("STRLEN last", ":1000000");
     cluster.finish();
+}
+
+#[test]
+fn pipeline_of_slow_calls_is_not_sent_again_for_each_round() {
+    let _watchdog = Watchdog::minutes(5, "pipeline_of_slow_calls_is_not_sent_again_for_each_round");
+    let cluster = Cluster::start_with_network(&patient(&[]));
+    cluster.assert_states_equal();
+    let mut wire = cluster.wire(cluster.follower());
+    let slow = b"local function ms() local time = redis.call('TIME') return time[1] * 1e3 + time[2] / 1e3 end
+        local deadline = ms() + 10 while ms() < deadline do end return #ARGV[1]";
+    let requests = request(&[b"EVAL", slow, b"0", &vec![b'x'; 100_000]]).repeat(40);
+    cluster.network().record();
+    wire.send(&requests);
+    wire.exchange("", &":100000; ".repeat(40));
+    let sent: usize = cluster.network().recorded().iter().map(Vec::len).sum();
+    assert!(sent < 4 * requests.len(), "{sent} bytes");
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Membership changes with real processes under load: no acknowledged write is lost, and all states stay equal.
 
-pub mod cluster;
+mod cluster;
 mod load;
 mod refusals;
 

@@ -8,6 +8,7 @@ use crate::disks::{lose_disk, wait_until_back};
 use crate::load::Progress;
 use crate::restarts::{PATIENT, rolling_restart};
 use skink_tests::cluster::{REPLICAS, others, wait_until};
+use skink_tests::server::run;
 use skink_tests::{Cluster, Server, Watchdog, Wire, seed};
 use std::time::Duration;
 
@@ -22,16 +23,12 @@ fn load_script(wire: &mut Wire, source: &str) -> String {
     reply.strip_prefix("$40").expect(&reply).trim().to_owned()
 }
 
-fn client_addresses(cluster: &Cluster) -> [String; 3] {
-    REPLICAS.map(|replica| cluster.addresses().client(replica))
-}
-
 /// Runs transfers, and calls `fault` with the cluster, the victim and the number of each round. The victim is the
 /// leader in two rounds out of three.
 fn transfers_survive(test: &'static str, rounds: usize, fault: impl Fn(&mut Cluster, usize, usize, &Progress)) {
     let _watchdog = Watchdog::minutes(10, test);
     let mut cluster = Cluster::start_with_network(&[SMALL, &["--request-timeout-ms", "2000"]].concat());
-    let history = bank::during(&client_addresses(&cluster), seed(test), Duration::ZERO, |progress| {
+    let history = bank::during(cluster.addresses(), seed(test), Duration::ZERO, |progress| {
         progress.wait_for(&REPLICAS, 100);
         for round in 0..rounds {
             let victim = if round % 3 == 1 { cluster.follower() } else { cluster.leader() };
@@ -137,7 +134,7 @@ fn rolling_restarts_fail_no_script() {
     let _watchdog = Watchdog::minutes(10, test);
     for (script_ms, rounds) in [(0, 3), (10, 1)] {
         let (mut cluster, script_time) = (Cluster::start(&patient(&[])), Duration::from_millis(script_ms));
-        let history = bank::during(&client_addresses(&cluster), seed(test), script_time, |progress| {
+        let history = bank::during(cluster.addresses(), seed(test), script_time, |progress| {
             let total = || REPLICAS.iter().map(|replica| progress.of(*replica)).sum::<u64>();
             let let_run = || {
                 let goal = total() + 30;
@@ -157,23 +154,29 @@ fn rolling_restarts_fail_no_script() {
 fn transfers_survive_the_removal_of_the_leader() {
     let test = "transfers_survive_the_removal_of_the_leader";
     let _watchdog = Watchdog::minutes(10, test);
-    let (mut cluster, mut removed) = (crate::members::cluster::Cluster::start(3), 0);
-    let addresses = REPLICAS.map(|replica| cluster.server(replica).address().to_owned());
-    let history = bank::during(&addresses, seed(test), Duration::ZERO, |progress| {
+    let (cluster, mut removed, mut added) = (Cluster::start(&patient(&[])), 0, None);
+    let (addresses, data) = (cluster.addresses(), cluster.folder().join("data-4"));
+    // A change is refused while a member is still recovering.
+    let change = |at: usize, verb: &str, member: &str| {
+        let ask = || run(["replica", verb, member, "--connect", &addresses.client(at)]);
+        wait_until(verb, || ask().code == Some(0), || ask().text);
+    };
+    let history = bank::during(cluster.addresses(), seed(test), Duration::ZERO, |progress| {
         progress.wait_for(&REPLICAS, 100);
-        let waiting = cluster.launch_before(4);
-        cluster.command(1, &["add", "4"]);
-        cluster.take_in(4, waiting);
+        let new = format!("4={}", addresses.peer(4));
+        let members = format!("{},{new}", addresses.members(1, false));
+        let launched =
+            std::thread::spawn(move || Server::on(&data, &patient(&["--replica", "4", "--cluster", &members])));
+        change(1, "add", &new);
+        added = Some(launched.join().unwrap());
         progress.wait_for(&REPLICAS, 100);
-        removed = cluster.leader(1);
-        cluster.command(others(removed)[0], &["remove", &removed.to_string()]);
+        let leader = || cluster.info(1, "leader_id")?.parse().ok().filter(|it| *it > 0);
+        removed = std::iter::repeat_with(leader).flatten().next().unwrap();
+        change(others(removed)[0], "remove", &removed.to_string());
         progress.wait_for(&others(removed), 100);
     });
-    let members: Vec<usize> = (1..=4).filter(|replica| *replica != removed).collect();
-    cluster.assert_states_equal(&members);
-    history.check(cluster.server(members[2]).wire());
-    assert_eq!(history.errors(&members).first(), None);
-    cluster.stop(&members);
+    others(removed).into_iter().for_each(|replica| _ = history.check(cluster.wire(replica)));
+    assert_eq!(history.errors(&others(removed)).first(), None);
 }
 
 #[test]

@@ -135,6 +135,8 @@ impl Forwarding {
             Route::Own => false,
             route if route.is_responsive(&core.cx) => now >= sent.since + LEADER_TIMEOUTS * ticks,
             route if !route.is_open(&core.cx) => true,
+            // The reports of a removed leader are ignored, but it answers until its session ends.
+            Route::Peer(peer, _) if !core.configuration().has_member(peer) => now >= sent.since + ticks,
             _ => now >= sent.since + if sent.ballot == ballot { ticks } else { ticks / DEPOSED_PART },
         };
         for (_, sent) in self.sent.extract_if(.., is_lost).collect::<Vec<_>>() {

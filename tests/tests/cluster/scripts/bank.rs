@@ -10,7 +10,7 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use skink_tests::Wire;
-use skink_tests::cluster::REPLICAS;
+use skink_tests::cluster::{Addresses, REPLICAS};
 use skink_tests::wire::pipeline;
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
@@ -84,9 +84,9 @@ struct Bank {
     progress: Progress,
 }
 
-/// Runs clients at replicas 1 to 3 until `faults` returns. Each scripted transfer lasts at least `script_time`.
-pub fn during(addresses: &[String; 3], seed: u64, script_time: Duration, faults: impl FnOnce(&Progress)) -> History {
-    let mut wire = Wire::connect(&addresses[0]);
+/// Runs clients at all replicas until `faults` returns. Each scripted transfer lasts at least `script_time`.
+pub fn during(addresses: Addresses, seed: u64, script_time: Duration, faults: impl FnOnce(&Progress)) -> History {
+    let mut wire = Wire::connect(&addresses.client(1));
     let [fill, transfer, audit] = [FILL, TRANSFER, AUDIT].map(|source| load_script(&mut wire, source));
     assert_eq!(wire.insist_on(&format!("EVALSHA {fill} 0")), "$-1\\r\\n");
     drop(wire);
@@ -101,7 +101,7 @@ pub fn during(addresses: &[String; 3], seed: u64, script_time: Duration, faults:
                 scope.spawn(move || {
                     let mut connections = Vec::new();
                     while !bank.must_stop.load(SeqCst) {
-                        let wire = Wire::try_connect(&addresses[replica - 1]);
+                        let wire = Wire::try_connect(&addresses.client(replica));
                         connections
                             .extend(wire.map(|it| (replica, bank.drive(it, replica, kinds, window, &mut random))));
                         std::thread::sleep(Duration::from_millis(20));

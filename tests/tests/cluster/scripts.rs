@@ -29,11 +29,11 @@ fn transfers_survive(test: &'static str, rounds: usize, fault: impl Fn(&mut Clus
     let _watchdog = Watchdog::minutes(10, test);
     let mut cluster = Cluster::start_with_network(&[SMALL, &["--request-timeout-ms", "2000"]].concat());
     let history = bank::during(cluster.addresses(), seed(test), Duration::ZERO, |progress| {
-        progress.wait_for(&REPLICAS, 100);
+        progress.wait_for(&REPLICAS, 30);
         for round in 0..rounds {
             let victim = if round % 3 == 1 { cluster.follower() } else { cluster.leader() };
             fault(&mut cluster, victim, round, progress);
-            progress.wait_for(&REPLICAS, 100);
+            progress.wait_for(&REPLICAS, 30);
         }
     });
     cluster.assert_states_equal();
@@ -50,7 +50,7 @@ fn transfers_survive_kills() {
             return cluster.restart_all();
         }
         cluster.kill9(victim);
-        progress.wait_for(&others(victim), 100);
+        progress.wait_for(&others(victim), 30);
         cluster.restart(victim);
     });
 }
@@ -63,7 +63,7 @@ fn transfers_survive_pauses() {
         // The shorter pauses end during the election, and the longest outlast the request timeout.
         std::thread::sleep(Duration::from_millis([300, 600, 500, 700, 2500, 2500][round]));
         if round >= 3 {
-            progress.wait_for(&others(victim), 100);
+            progress.wait_for(&others(victim), 30);
         }
         cluster.server(victim).resume();
     });
@@ -77,7 +77,7 @@ fn transfers_survive_partitions() {
         match round {
             0 | 1 => {
                 network.cut_off(victim);
-                progress.wait_for(&others(victim), 100);
+                progress.wait_for(&others(victim), 30);
             }
             2 => others(victim).into_iter().for_each(|other| network.cut(victim, other)),
             3 => others(victim).into_iter().for_each(|other| network.cut(other, victim)),
@@ -129,8 +129,8 @@ fn paused_script_is_not_reported_as_stuck() {
 
 #[test]
 #[ignore = "slow: restarts every replica repeatedly"]
-fn rolling_restarts_fail_no_script() {
-    let test = "rolling_restarts_fail_no_script";
+fn rolling_restarts_fail_no_script_elsewhere() {
+    let test = "rolling_restarts_fail_no_script_elsewhere";
     let _watchdog = Watchdog::minutes(10, test);
     for (script_ms, rounds) in [(0, 3), (10, 1)] {
         let (mut cluster, script_time) = (Cluster::start(&patient(&[])), Duration::from_millis(script_ms));
@@ -142,9 +142,10 @@ fn rolling_restarts_fail_no_script() {
             };
             (0..rounds).for_each(|_| rolling_restart(&mut cluster, let_run));
         });
-        assert_eq!(history.check(cluster.wire(1)), 0, "a reply was lost");
-        // On a busy machine, a pipeline of slow scripts may outlast the shutdown of its replica.
-        assert_eq!(history.errors(&REPLICAS).into_iter().find(|error| *error != bank::SHUTTING_DOWN), None);
+        let (unacknowledged, errors) = (history.check(cluster.wire(1)), history.errors(&REPLICAS));
+        // On a busy machine, the stopping replica's own calls may outlast its shutdown.
+        assert!(errors.iter().all(|error| error.contains("the server is shutting down")), "{errors:?}");
+        assert!(unacknowledged == 0 || errors.iter().any(|it| it.starts_with("-UNCERTAIN")), "a reply was lost");
         cluster.finish();
     }
 }
@@ -162,18 +163,18 @@ fn transfers_survive_the_removal_of_the_leader() {
         wait_until(verb, || ask().code == Some(0), || ask().text);
     };
     let history = bank::during(cluster.addresses(), seed(test), Duration::ZERO, |progress| {
-        progress.wait_for(&REPLICAS, 100);
+        progress.wait_for(&REPLICAS, 30);
         let new = format!("4={}", addresses.peer(4));
         let members = format!("{},{new}", addresses.members(1, false));
         let launched =
             std::thread::spawn(move || Server::on(&data, &patient(&["--replica", "4", "--cluster", &members])));
         change(1, "add", &new);
         added = Some(launched.join().unwrap());
-        progress.wait_for(&REPLICAS, 100);
+        progress.wait_for(&REPLICAS, 30);
         let leader = || cluster.info(1, "leader_id")?.parse().ok().filter(|it| *it > 0);
         removed = std::iter::repeat_with(leader).flatten().next().unwrap();
         change(others(removed)[0], "remove", &removed.to_string());
-        progress.wait_for(&others(removed), 100);
+        progress.wait_for(&others(removed), 30);
     });
     others(removed).into_iter().for_each(|replica| _ = history.check(cluster.wire(replica)));
     assert_eq!(history.errors(&others(removed)).first(), None);

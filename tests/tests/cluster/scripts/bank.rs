@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
 
 /// The refusal of a replica that is stopping.
-pub const SHUTTING_DOWN: &str = "-ERR the server is shutting down; the request was not executed";
+const SHUTTING_DOWN: &str = "-ERR the server is shutting down; the request was not executed";
 
 /// Each is both a key, and a field in another leaf of the hash.
 const ACCOUNTS: [&str; 3] = ["100", "500", "900"];

@@ -23,6 +23,7 @@ pub mod label;
 pub mod manifest;
 pub(crate) mod names;
 mod open;
+pub mod redis_files;
 
 pub(crate) use hard_links::disown_linked_copies;
 pub(crate) use open::{MAX_SEGMENT_LEN, OpenDirectory, place};
@@ -157,6 +158,9 @@ impl Directory {
         };
         // Appending "." follows a symbolic link.
         match disk.metadata(&root.join(".")) {
+            Err(error) if error.kind() == io::ErrorKind::NotADirectory && redis_files::has_redis_name(root) => {
+                return Err(refused(redis_files::IMPORT_ADVICE.into()));
+            }
             Ok(metadata) if !metadata.is_folder => {
                 return Err(refused(format!("{} is not a folder; choose another data directory", root.display())));
             }
@@ -171,6 +175,9 @@ impl Directory {
             Err(error) => return Err(denied(error)),
         }
         let names = disk.list(root).map_err(denied)?;
+        if let Some(path) = names.iter().map(|name| root.join(name)).find(|path| redis_files::has_redis_name(path)) {
+            return Err(refused(format!("{}. {}", refuse_foreign(&path), redis_files::IMPORT_ADVICE)));
+        }
         let is_made = names.iter().any(|name| name == "FORMAT");
         let had_parts = names.iter().any(|name| FOLDERS.contains(&name.as_str()));
         let too_early = names.iter().find(|name| !is_made && !had_parts && !BEFORE_FORMAT.contains(&name.as_str()));

@@ -19,10 +19,10 @@ mod stream;
 pub use access::{Access, AccessArguments, AccessError};
 pub use collection::{Collection, elements_of};
 pub use connector::{ConnectArguments, Connector};
-pub use decode::DecodeError;
+pub use decode::{Budget, DecodeError};
 pub use error::ClientError;
 pub use reply::Reply;
-pub use servers::{ServerList, parse_database};
+pub use servers::{RedisUrl, ServerList, parse_database};
 
 use decode::{Decoder, ReplyLimits};
 use skink_engine::key::Space;
@@ -97,6 +97,11 @@ impl Client {
             {
                 Err(ClientError::NeedsPassword { address: client.address })
             }
+            // This error quotes the arguments, and with them the password.
+            Reply::Error(text) if text.starts_with("ERR unknown command") => {
+                let text = "it lacks the command HELLO; use Skink, or Redis 7 or newer".into();
+                Err(ClientError::Refused { address: client.address, text })
+            }
             Reply::Error(text) => Err(ClientError::Refused { address: client.address, text }),
             // Database 0 must not need the permission for `SELECT`.
             _ if access.database == Space::DEFAULT => Ok(client),
@@ -124,13 +129,25 @@ impl Client {
     /// # Errors
     /// Fails like [`Client::request`].
     pub fn pipeline<'a>(&mut self, requests: impl Iterator<Item = Vec<&'a [u8]>>) -> Result<Vec<Reply>, ClientError> {
+        self.pipeline_within(requests, &mut Budget::default())
+    }
+
+    /// Like [`Client::pipeline`], but keeps only as much of the replies as `budget` allows.
+    ///
+    /// # Errors
+    /// Fails like [`Client::request`].
+    pub fn pipeline_within<'a>(
+        &mut self,
+        requests: impl Iterator<Item = Vec<&'a [u8]>>,
+        budget: &mut Budget,
+    ) -> Result<Vec<Reply>, ClientError> {
         if std::mem::replace(&mut self.broken, true) {
             return Err(ClientError::Closed { address: self.address.clone() });
         }
         let requests: Vec<Vec<u8>> = requests.map(|arguments| encode(&arguments)).collect();
         let stream = self.stream.get_mut();
         stream.write_all(&requests.concat()).and_then(|()| stream.flush()).map_err(|source| self.lost(source))?;
-        let replies = requests.iter().map(|_| self.exchange()).collect::<Result<_, _>>()?;
+        let replies = requests.iter().map(|_| self.exchange(budget)).collect::<Result<_, _>>()?;
         self.broken = false;
         Ok(replies)
     }
@@ -149,7 +166,7 @@ impl Client {
         if let Err(source) = stream.write_all(&request).and_then(|()| stream.flush()) {
             return self.final_error().ok_or_else(|| self.lost(source));
         }
-        let reply = self.exchange()?;
+        let reply = self.exchange(&mut Budget::default())?;
         self.broken = false;
         Ok(reply)
     }
@@ -195,9 +212,9 @@ impl Client {
         matches!(reply, Reply::Error(_)).then_some(reply)
     }
 
-    fn exchange(&mut self) -> Result<Reply, ClientError> {
+    fn exchange(&mut self, budget: &mut Budget) -> Result<Reply, ClientError> {
         for _ in 0..MAX_PUSHES {
-            match Decoder::new(&mut self.stream, ReplyLimits::default()).reply() {
+            match Decoder::new(&mut self.stream, ReplyLimits::default()).reply_within(budget) {
                 Ok(Reply::Push(_)) => {}
                 Ok(reply) => return Ok(reply),
                 Err(DecodeError::Io(source)) => return Err(self.lost(source)),
@@ -260,7 +277,7 @@ fn open(address: &str, timeout: Duration) -> Result<(TcpStream, SocketAddr), Cli
 }
 
 /// Encodes a request as a RESP array of bulk strings.
-fn encode(arguments: &[&[u8]]) -> Vec<u8> {
+pub fn encode(arguments: &[&[u8]]) -> Vec<u8> {
     let len: usize = arguments.iter().map(|argument| argument.len() + 32).sum();
     let mut request = Vec::with_capacity(32 + len);
     request.extend_from_slice(format!("*{}\r\n", arguments.len()).as_bytes());

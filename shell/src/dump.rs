@@ -1,5 +1,5 @@
 //! The files of `skink export` and `skink import`: JSON lines or CSV, with one row per key, or several for a large
-//! collection.
+//! collection. An export can also be a list of Redis commands.
 //!
 //! `docs/guide/export.md` specifies the fields. Every row has the same shape, so that other tools need not skip a
 //! trailer. Instead, each row carries a running checksum, and the last one is marked. That locates corruption, and
@@ -9,18 +9,22 @@ mod csv;
 mod elements;
 mod json;
 mod lines;
+pub mod pages;
 mod reader;
 mod rebuild;
+mod resp;
 mod row;
 mod writer;
 
 pub use elements::{CHUNK_WEIGHT, Element, weight};
-pub use lines::ReadError;
+pub use lines::{ReadError, is_redis_data};
 pub use reader::{ReadOptions, Reader};
-pub use rebuild::{Rebuild, Request, StreamId, owned, parse_id};
+pub use rebuild::{Rebuild, Request, owned};
+pub use row::check_lengths;
 pub use writer::Writer;
 
 use clap::ValueEnum;
+use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use skink_engine::key::{Space, ValueType};
 
 /// The syntax of a file.
@@ -31,6 +35,17 @@ pub enum Format {
     Jsonl,
     /// Comma-separated values with a header line.
     Csv,
+    /// Commands for `redis-cli --pipe`.
+    Resp,
+}
+
+impl Format {
+    /// Parses a `--format` option that accepts `offered`, and answers the name of another known format with `advice`.
+    pub fn parser(offered: &'static [Format], advice: &'static str) -> impl TypedValueParser<Value = Format> {
+        let others = ["resp", "rdb", "aof"].map(|name| PossibleValue::new(name).hide(true));
+        PossibleValuesParser::new(offered.iter().filter_map(Format::to_possible_value).chain(others))
+            .try_map(move |name| Format::from_str(&name, true).ok().filter(|it| offered.contains(it)).ok_or(advice))
+    }
 }
 
 /// A key with its value and expiry.

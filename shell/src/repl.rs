@@ -36,6 +36,7 @@ use connection::Connection;
 use render::Mode;
 use script::Source;
 use session::{Outcome, Session, Settings};
+use skink_engine::directory::redis_files;
 use skink_engine::error::Fault;
 use skink_server::{RunningServer, ServerConfig, StartError, start};
 use std::fs::File;
@@ -135,6 +136,9 @@ pub fn run(arguments: &ShellArguments) -> Result<ExitCode, ShellError> {
         return run_session(arguments, arguments.connection.connector()?, "");
     };
     crate::process::ownership::check_user(data).map_err(ShellError::Directory)?;
+    if lacks_database(data) && crate::dump::is_redis_data(data) {
+        return Err(ShellError::Directory(Fault::Refused(redis_files::IMPORT_ADVICE.into())));
+    }
     if !arguments.create && lacks_database(data) {
         return Err(ShellError::NoDatabase(data.display().to_string()));
     }

@@ -25,10 +25,7 @@ pub enum RequestError {
         command: String,
     },
     /// A command or subcommand that Redis has and Skink lacks. Libraries detect that by the start of Redis's error.
-    #[error(
-        "ERR unknown {kind} '{name}': Skink does not support this Redis {kind}; see COMMAND LIST, or the command \
-         reference in docs/reference/commands.md"
-    )]
+    #[error("ERR unknown {kind} '{name}': Skink does not support this Redis {kind}; {}", names::advice(name))]
     Unsupported {
         /// `command` or `subcommand`.
         kind: &'static str,

@@ -3,6 +3,7 @@
 //! A request for such a command gets an error that says so, and an ACL rule with such a name has no effect. Any other
 //! unknown name in a rule is an error, because ignoring a mistyped `-flushall` would leave the command allowed.
 
+use skink_engine::directory::redis_files;
 use std::collections::HashSet;
 use std::sync::LazyLock;
 
@@ -52,6 +53,18 @@ pub(super) fn is_built_in(name: &str) -> bool {
     match name.split_once('.') {
         Some((prefix, _)) => MODULE_PREFIXES.contains(&prefix),
         None => NAMES.contains(name),
+    }
+}
+
+/// Says what to do instead of a Redis command that Skink lacks.
+pub(super) fn advice(name: &str) -> &'static str {
+    match name.to_ascii_lowercase().as_str() {
+        "sync" | "psync" | "bgrewriteaof" => redis_files::EXPORT_ADVICE,
+        "replicaof" | "slaveof" | "replconf" | "dump" | "restore" | "restore-asking" | "migrate" => {
+            "to copy keys from Redis, run `skink import --from redis://HOST:PORT`; to copy them to Redis, run `skink \
+             export --format resp | redis-cli --pipe`"
+        }
+        _ => "see COMMAND LIST, or the command reference in docs/reference/commands.md",
     }
 }
 

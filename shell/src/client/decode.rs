@@ -38,6 +38,21 @@ impl Default for ReplyLimits {
     }
 }
 
+/// How much of some replies to keep in memory. The rest is read and discarded, so the connection stays usable.
+#[derive(Debug, Clone, Copy)]
+pub struct Budget {
+    /// Each string is cut to this many bytes.
+    pub string: usize,
+    /// The bytes left for all replies. A reply that exhausts them turns into an `ERR` reply.
+    pub total: usize,
+}
+
+impl Default for Budget {
+    fn default() -> Budget {
+        Budget { string: usize::MAX, total: usize::MAX }
+    }
+}
+
 /// An error in reading a reply.
 #[derive(Debug, Error)]
 pub enum DecodeError {
@@ -56,12 +71,13 @@ pub enum DecodeError {
 pub struct Decoder<'a, R> {
     reader: &'a mut R,
     limits: ReplyLimits,
+    budget: Budget,
 }
 
 impl<'a, R: BufRead> Decoder<'a, R> {
     /// Creates a decoder for the next reply from `reader`.
     pub fn new(reader: &'a mut R, limits: ReplyLimits) -> Decoder<'a, R> {
-        Decoder { reader, limits }
+        Decoder { reader, limits, budget: Budget::default() }
     }
 
     /// Reads the reply, blocking until it is complete.
@@ -70,6 +86,17 @@ impl<'a, R: BufRead> Decoder<'a, R> {
     /// Fails on an I/O error, end of input, invalid RESP, or an exceeded limit.
     pub fn reply(mut self) -> Result<Reply, DecodeError> {
         self.value(0)
+    }
+
+    /// Like [`Decoder::reply`], but charges the reply to `budget`.
+    ///
+    /// # Errors
+    /// Fails like [`Decoder::reply`].
+    pub fn reply_within(mut self, budget: &mut Budget) -> Result<Reply, DecodeError> {
+        self.budget = *budget;
+        let reply = self.value(0)?;
+        *budget = self.budget;
+        Ok(if budget.total > 0 { reply } else { Reply::Error("ERR the reply is too large to hold in memory".into()) })
     }
 
     fn value(&mut self, depth: usize) -> Result<Reply, DecodeError> {
@@ -115,7 +142,8 @@ impl<'a, R: BufRead> Decoder<'a, R> {
             b'%' => {
                 let mut pairs = Vec::new();
                 for _ in 0..length(&line)? {
-                    pairs.push((self.value(depth + 1)?, self.value(depth + 1)?));
+                    let pair = (self.value(depth + 1)?, self.value(depth + 1)?);
+                    pairs.extend((self.budget.total > 0).then_some(pair));
                 }
                 Reply::Map(pairs)
             }
@@ -126,7 +154,8 @@ impl<'a, R: BufRead> Decoder<'a, R> {
     fn values(&mut self, line: &[u8], depth: usize) -> Result<Vec<Reply>, DecodeError> {
         let mut values = Vec::new();
         for _ in 0..length(line)? {
-            values.push(self.value(depth + 1)?);
+            let value = self.value(depth + 1)?;
+            values.extend((self.budget.total > 0).then_some(value));
         }
         Ok(values)
     }
@@ -148,10 +177,14 @@ impl<'a, R: BufRead> Decoder<'a, R> {
     /// Reads a bulk string of the length given in `line`, and its trailing CRLF.
     fn bytes(&mut self, line: &[u8]) -> Result<Vec<u8>, DecodeError> {
         let len = length(line)?;
-        self.count(len)?;
+        let kept = len.min(self.budget.string).min(self.budget.total);
+        self.count(kept)?;
         let mut bytes = Vec::new();
-        self.reader.by_ref().take(len as u64).read_to_end(&mut bytes)?;
-        if bytes.len() < len {
+        self.reader.by_ref().take(kept as u64).read_to_end(&mut bytes)?;
+        if kept < len {
+            io::copy(&mut self.reader.by_ref().take((len - kept) as u64), &mut io::sink())?;
+        }
+        if bytes.len() < kept {
             return Err(ended());
         }
         let mut end = [0; 2];
@@ -159,8 +192,9 @@ impl<'a, R: BufRead> Decoder<'a, R> {
         if end == *b"\r\n" { Ok(bytes) } else { Err(DecodeError::Malformed("a string longer than its length")) }
     }
 
-    /// Charges `bytes` against the remaining byte limit.
+    /// Charges `bytes` against the remaining byte limit and the budget.
     fn count(&mut self, bytes: usize) -> Result<(), DecodeError> {
+        self.budget.total = self.budget.total.saturating_sub(bytes.saturating_add(size_of::<Reply>()));
         self.limits.bytes = self.limits.bytes.checked_sub(bytes).ok_or(DecodeError::TooLarge("too many bytes"))?;
         Ok(())
     }
@@ -188,7 +222,7 @@ fn text(bytes: Vec<u8>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{DecodeError, Decoder, ReplyLimits};
+    use super::{Budget, DecodeError, Decoder, ReplyLimits};
     use crate::client::Reply;
     use proptest::prelude::{any, prop, proptest};
 
@@ -268,6 +302,16 @@ mod tests {
             let outcome = decoded(&bytes);
             assert!(matches!(outcome, Err(DecodeError::TooLarge(_))), "{}: {outcome:?}", bytes.escape_ascii());
         }
+    }
+
+    #[test]
+    fn budget_discards_without_losing_framing() {
+        let input = format!("$5\r\nabcde\r\n*100\r\n{}:7\r\n", "$2\r\nxy\r\n".repeat(100));
+        let (mut input, mut budget) = (input.as_bytes(), Budget { string: 3, total: 500 });
+        let mut next = || Decoder::new(&mut input, ReplyLimits::default()).reply_within(&mut budget).unwrap();
+        assert_eq!(next(), bulk("abc"));
+        assert!(matches!(next(), Reply::Error(_)));
+        assert_eq!(input, b":7\r\n");
     }
 
     #[test]

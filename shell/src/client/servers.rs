@@ -5,6 +5,7 @@
 use super::{AccessError, DEFAULT_PORT};
 use crate::client::secret::Line;
 use percent_encoding::percent_decode_str;
+use skink_engine::directory::redis_files;
 use skink_engine::key::Space;
 use std::net::Ipv6Addr;
 use std::str::FromStr;
@@ -50,12 +51,47 @@ pub enum ServerListError {
     /// The URL has a query or a fragment.
     #[error("options after ? or # in a URL are not supported")]
     Options,
+    /// A [`RedisUrl`] is a list.
+    #[error("name one server, and at most one database")]
+    Several,
+    /// A [`RedisUrl`] is the path of a file.
+    #[error("{}", redis_files::IMPORT_ADVICE)]
+    RedisFile,
 }
 
 impl FromStr for ServerList {
     type Err = ServerListError;
 
     fn from_str(text: &str) -> Result<ServerList, ServerListError> {
+        ServerList::parse(text, DEFAULT_PORT)
+    }
+}
+
+/// The address of one Redis server. Its port defaults to 6379, and its database may be above 15.
+#[derive(Debug, Clone)]
+pub struct RedisUrl {
+    /// The server, without the database.
+    pub server: ServerList,
+    /// The database that the URL names.
+    pub database: Option<u32>,
+}
+
+impl FromStr for RedisUrl {
+    type Err = ServerListError;
+
+    fn from_str(text: &str) -> Result<RedisUrl, ServerListError> {
+        let split = text.rsplit_once('/').and_then(|(server, path)| Some((server, Some(path.parse().ok()?))));
+        let (server, database) = split.unwrap_or((text, None));
+        match ServerList::parse(server, 6379) {
+            Err(_) if redis_files::has_redis_name(text.as_ref()) => Err(ServerListError::RedisFile),
+            Ok(server) if server.0.len() > 1 || server.database().is_some() => Err(ServerListError::Several),
+            server => Ok(RedisUrl { server: server?, database }),
+        }
+    }
+}
+
+impl ServerList {
+    fn parse(text: &str, url_port: u16) -> Result<ServerList, ServerListError> {
         // A URL extends to the next one, so its password may hold commas and it may name several hosts.
         let mut groups: Vec<String> = Vec::new();
         for piece in text.split(',') {
@@ -71,7 +107,7 @@ impl FromStr for ServerList {
                     let (credentials, hosts) = rest.rsplit_once('@').unwrap_or(("", rest));
                     let (user, password) = credentials.split_once(':').unwrap_or((credentials, ""));
                     let (user, password) = (decoded(user), decoded(password).map(Line::new));
-                    (Endpoint { needs_tls, user, password, ..Endpoint::default() }, hosts, Some(DEFAULT_PORT))
+                    (Endpoint { needs_tls, user, password, ..Endpoint::default() }, hosts, Some(url_port))
                 }
                 None if group.contains("://") || group.contains('@') => return Err(ServerListError::Scheme),
                 None => (Endpoint::default(), group, None),

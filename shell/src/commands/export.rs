@@ -1,14 +1,16 @@
-//! `skink export`: writes all keys of one consistent cut as JSON lines or CSV, holding one page in memory at a time.
+//! `skink export`: writes all keys of one consistent cut to a file, holding one page in memory at a time.
 
 mod output;
-mod pages;
 
 use crate::client::{AccessError, Client, ClientError, Collection, Reply, Timeouts};
 use crate::config::cli::ExportArguments;
-use crate::dump::{CHUNK_WEIGHT, Element, Format, Part, Record, Value, Writer, weight};
+use crate::dump::pages::{self, PageError};
+use crate::dump::{Format, Record, Value, Writer};
 use crate::terminal::progress::{self, Unit};
+use clap::ValueEnum;
 use indicatif::ProgressBar;
 use output::Output;
+use skink_engine::directory::redis_files;
 use skink_engine::key::Space;
 use std::io::{self, BufWriter, ErrorKind, IsTerminal, Write};
 use std::path::Path;
@@ -33,6 +35,9 @@ pub enum ExportError {
     /// The server answered with something else than a page.
     #[error("unexpected reply to EXPORT; check that --connect names a Skink server of this version")]
     Unexpected,
+    /// The output is named like a file of Redis.
+    #[error("{}", redis_files::EXPORT_ADVICE)]
+    RedisFile,
     /// The output cannot be written.
     #[error("cannot write to {name}")]
     Output {
@@ -41,6 +46,16 @@ pub enum ExportError {
         /// The OS error.
         source: io::Error,
     },
+}
+
+impl From<PageError> for ExportError {
+    fn from(error: PageError) -> ExportError {
+        match error {
+            PageError::Client(error) => ExportError::Interrupted(error),
+            PageError::Refused(text) | PageError::Unsupported(text) => ExportError::Refused(text),
+            PageError::Unexpected => ExportError::Unexpected,
+        }
+    }
 }
 
 /// Runs the export, and reports the number of keys on stderr.
@@ -58,8 +73,11 @@ pub fn run(arguments: &ExportArguments) -> Result<ExitCode, ExportError> {
 
 fn export(arguments: &ExportArguments) -> Result<(), ExportError> {
     let path = arguments.file.as_deref().filter(|path| *path != Path::new("-"));
-    let is_csv = path.and_then(Path::extension).is_some_and(|extension| extension.eq_ignore_ascii_case("csv"));
-    let format = arguments.format.unwrap_or(if is_csv { Format::Csv } else { Format::Jsonl });
+    if path.is_some_and(redis_files::has_redis_name) {
+        return Err(ExportError::RedisFile);
+    }
+    let by_extension = || Format::from_str(path?.extension()?.to_str()?, true).ok();
+    let format = arguments.format.or_else(by_extension).unwrap_or(Format::Jsonl);
     let name = path.map_or_else(|| "stdout".into(), |path| path.display().to_string());
     let unwritable = |source| ExportError::Output { name: name.clone(), source };
 
@@ -117,33 +135,17 @@ fn read_value(
     value: Reply,
     write: &mut dyn FnMut(Value) -> Result<(), ExportError>,
 ) -> Result<(), ExportError> {
-    let Collection { value_type, size, elements: first } = match value {
+    let collection = match value {
         Reply::Bulk(string) => return write(Value::String(string)),
         other => Collection::of(&other).ok_or(ExportError::Unexpected)?,
     };
-    let (mut elements, mut bytes, mut number) = (Vec::new(), 0, 1);
-    let mut sink = |element: Element| {
-        if bytes > 0 && bytes + weight(&element) > CHUNK_WEIGHT {
-            write(Value::Part(Part { value_type, number, is_last: false, elements: std::mem::take(&mut elements) }))?;
-            (bytes, number) = (0, number + 1);
-        }
-        bytes += weight(&element);
-        elements.push(element);
-        Ok(())
-    };
     let database = database.to_string();
     let prefix: &[&[u8]] = &[b"EXPORT", b"READ", database.as_bytes()];
-    let mut source = |read: &[&[u8]]| match request(client, &[prefix, read].concat()) {
-        Err(ExportError::Refused(text)) => {
-            Err(ExportError::Refused(format!("{text} (key \"{}\")", key.escape_ascii())))
-        }
-        reply => reply,
+    let mut source = |read: &[&[u8]]| match client.request(&[prefix, read].concat())? {
+        Reply::Error(text) => Err(PageError::Refused(format!("{text} (key \"{}\")", key.escape_ascii()))),
+        reply => Ok(reply),
     };
-    match first.filter(|first| first.len() as u64 == size) {
-        Some(all) => all.into_iter().try_for_each(sink)?,
-        None => pages::read(&mut source, key, value_type, size, &mut sink)?,
-    }
-    write(Value::Part(Part { value_type, number, is_last: true, elements }))
+    pages::read(&mut source, key, collection, 0, write)
 }
 
 /// A key as `EXPORT NEXT` returns it.

@@ -1,15 +1,18 @@
-//! `skink import`: loads keys from JSON lines or CSV.
+//! `skink import`: loads keys from JSON lines or CSV. With `--from`, [`migration`] copies them from Redis instead.
 //!
 //! The input is read twice, one batch at a time. The first pass checks everything and writes nothing, so that bad input
 //! leaves the database unchanged. The second pass writes.
 
 mod input;
+mod keyspace;
+mod migration;
+mod source;
 mod target;
 mod writes;
 
 use crate::client::{AccessError, ClientError, Timeouts};
 use crate::config::cli::{Existing, ImportArguments};
-use crate::dump::{ReadError, ReadOptions, Reader};
+use crate::dump::{ReadError, ReadOptions, Reader, is_redis_data};
 use crate::terminal::progress::{self, Unit};
 use input::Input;
 use skink_engine::key::Space;
@@ -35,8 +38,11 @@ pub enum ImportError {
     /// There is no connection to the server.
     #[error(transparent)]
     Connect(#[from] ClientError),
+    /// The copy from Redis failed.
+    #[error(transparent)]
+    Migration(#[from] migration::MigrationError),
     /// Neither a file nor a pipe was given.
-    #[error("no input: name a file, or pipe one into skink import")]
+    #[error("no input: name a file, pipe one into skink import, or pass --from redis://HOST:PORT")]
     NoInput,
     /// The import failed before its first write.
     #[error("nothing was imported from {name}")]
@@ -86,14 +92,23 @@ pub enum Cause {
 /// # Errors
 /// Fails if the input is invalid or the server fails. The error says whether anything was written.
 pub fn run(arguments: &ImportArguments) -> Result<ExitCode, ImportError> {
+    if let Some(url) = &arguments.migration.from {
+        migration::run(url, &arguments.migration, &arguments.connection)?;
+        return Ok(ExitCode::SUCCESS);
+    }
     let path = arguments.file.as_deref().filter(|path| *path != Path::new("-"));
-    if arguments.file.is_none() && io::stdin().is_terminal() {
+    // Other errors would quote a URL with its password.
+    let is_url = path.is_some_and(|path| path.to_string_lossy().contains("://"));
+    if is_url || arguments.file.is_none() && io::stdin().is_terminal() {
         return Err(ImportError::NoInput);
     }
     let name = path.map_or_else(|| "stdin".into(), |path| path.display().to_string());
     let rejected = |source| ImportError::Rejected { name: name.clone(), source };
     let unreadable = |error: io::Error| rejected(Cause::Input(error.into()));
 
+    if path.is_some_and(is_redis_data) {
+        return Err(rejected(ReadError::RedisFile.into()));
+    }
     let input = Input::open(path).map_err(unreadable)?;
     let connector = arguments.connection.connector()?;
     let client = connector.connect(Timeouts::default())?;

@@ -4,13 +4,14 @@ mod point;
 mod summary;
 
 use crate::config::cli::RestoreArguments;
+use crate::dump::is_redis_data;
 use crate::process::ownership;
 use crate::terminal::progress::{self, Unit};
 use crate::terminal::report;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::flag;
 use skink_engine::backup::repository;
-use skink_engine::directory::Directory;
+use skink_engine::directory::{Directory, redis_files};
 use skink_engine::engine::{Interrupt, RestoreOptions};
 use skink_engine::env::Environment;
 use skink_engine::error::Fault;
@@ -62,6 +63,10 @@ pub fn run(arguments: &RestoreArguments) -> Result<ExitCode, RestoreError> {
         let (backup, data) = (arguments.source.display().to_string(), arguments.data.display().to_string());
         match source {
             Error::HalfRestored(_) => RestoreError::HalfRestored { backup, data, source },
+            _ if is_redis_data(&arguments.source) => {
+                let source = Fault::Refused(format!("{source}. {}", redis_files::IMPORT_ADVICE)).into();
+                RestoreError::Refused { backup, data, source }
+            }
             _ => RestoreError::Refused { backup, data, source },
         }
     };

@@ -1,13 +1,14 @@
 //! Command-line definition. The doc comments of the clap items are the `--help` text.
 
 use crate::certs::CertsArguments;
-use crate::client::{AccessArguments, ConnectArguments, DEFAULT_ADDRESS, ServerList};
+use crate::client::{AccessArguments, ConnectArguments, DEFAULT_ADDRESS, RedisUrl, ServerList};
 use crate::config::environment::{self, Variables};
 use crate::config::point_in_time;
 use crate::config::settings::{NO_SECRET, NewMember, Parallelizer, Recovery, Settings};
 use crate::dump::Format;
 use clap::error::{ContextKind, ContextValue};
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
+use skink_engine::directory::redis_files::{EXPORT_ADVICE, IMPORT_ADVICE};
 use skink_replication::paxos::ReplicaId;
 use skink_replication::restore::Target;
 use std::ffi::OsString;
@@ -58,9 +59,10 @@ pub enum Command {
     Backup(BackupArguments),
     /// Create a data directory from a backup or a surviving replica, or as it was at a point in time.
     Restore(RestoreArguments),
-    /// Write the keys of all databases, or of the one in the URL, from one consistent state, as JSON lines or CSV.
+    /// Write the keys of all databases, or of the one in the URL, from one consistent state, as JSON lines, CSV or
+    /// Redis commands.
     Export(ExportArguments),
-    /// Load keys from JSON lines or CSV, after checking the whole input.
+    /// Load keys from JSON lines or CSV, after checking the whole input, or copy them from a running Redis or Valkey.
     Import(ImportArguments),
     /// Show the state of each replica and any active alarms.
     Status(StatusArguments),
@@ -252,8 +254,8 @@ pub struct ExportArguments {
     /// The file to create or replace once the export is complete [default: standard output]
     #[arg(value_name = "FILE")]
     pub file: Option<PathBuf>,
-    /// Format of the output [default: csv if FILE ends in .csv, otherwise jsonl]
-    #[arg(long)]
+    /// Format of the output [default: csv or resp if that is the extension of FILE, otherwise jsonl]
+    #[arg(long, value_parser = Format::parser(&[Format::Jsonl, Format::Csv, Format::Resp], EXPORT_ADVICE))]
     pub format: Option<Format>,
     /// The servers, and how to authenticate.
     #[command(flatten)]
@@ -267,7 +269,7 @@ pub struct ImportArguments {
     #[arg(value_name = "FILE")]
     pub file: Option<PathBuf>,
     /// Format of the input [default: detected from its first line]
-    #[arg(long)]
+    #[arg(long, value_parser = Format::parser(&[Format::Jsonl, Format::Csv], IMPORT_ADVICE))]
     pub format: Option<Format>,
     /// Take the keys from this CSV column, and ignore unknown columns [default: key]
     #[arg(long, value_name = "NAME")]
@@ -284,6 +286,36 @@ pub struct ImportArguments {
     /// The servers, and how to authenticate.
     #[command(flatten)]
     pub connection: ConnectArguments,
+    /// The Redis server to read instead of a file.
+    #[command(flatten)]
+    pub migration: MigrationArguments,
+}
+
+/// Arguments of `skink import --from`.
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Copy from Redis")]
+#[group(requires = "from")]
+#[group(conflicts_with_all = ["file", "format", "key_column", "value_column", "existing", "ignore_checksums"])]
+pub struct MigrationArguments {
+    /// Copy all keys from this Redis or Valkey server, then compare both sides. Stop its writers first. The URL is
+    /// `redis://USER@HOST:PORT` (`rediss://` for TLS), and may end with a database number, such as /3
+    #[arg(long, value_name = "URL")]
+    pub from: Option<RedisUrl>,
+    /// Accept a destination that has keys: rebuild those that the source has, and keep the others.
+    #[arg(long)]
+    pub replace: bool,
+    /// File whose first line is the source's password.
+    #[arg(long, value_name = "FILE")]
+    pub from_password_file: Option<PathBuf>,
+    /// Connect to the source with TLS, trusting the certificates in this PEM file.
+    #[arg(long, value_name = "FILE")]
+    pub from_tls_ca: Option<PathBuf>,
+    /// Connect to the source with TLS, presenting the client certificate in this PEM file.
+    #[arg(long, value_name = "FILE")]
+    pub from_tls_cert: Option<PathBuf>,
+    /// Private key of that certificate [default: the certificate file]
+    #[arg(long, value_name = "FILE", requires = "from_tls_cert")]
+    pub from_tls_key: Option<PathBuf>,
 }
 
 /// What `skink import` does with a key that already exists.

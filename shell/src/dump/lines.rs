@@ -1,6 +1,9 @@
 //! Reads lines of bounded length, and tracks their positions for error messages.
 
+use skink_engine::directory::redis_files::{IMPORT_ADVICE, has_redis_name, has_redis_start};
+use std::fs::File;
 use std::io::{self, BufRead, Read};
+use std::path::Path;
 use thiserror::Error;
 
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
@@ -13,6 +16,9 @@ pub enum ReadError {
     /// The input cannot be read.
     #[error(transparent)]
     Io(#[from] io::Error),
+    /// The input is an RDB file, or consists of Redis commands.
+    #[error("{IMPORT_ADVICE}")]
+    RedisFile,
     /// The input is malformed, corrupt or truncated.
     #[error("line {line} (byte {offset}): {what}")]
     Invalid {
@@ -63,6 +69,9 @@ impl<R: BufRead> Lines<R> {
         self.line.clear();
         let room = self.max_row_len.saturating_sub(self.read.1 - self.row_start.1);
         let len = self.input.by_ref().take(room.saturating_add(1)).read_until(b'\n', &mut self.line)? as u64;
+        if self.read.0 == 0 && has_redis_start(&self.line) {
+            return Err(ReadError::RedisFile);
+        }
         if len > room {
             let max = self.max_row_len;
             return Err(self.invalid(format!("the row exceeds {max} bytes; look for a missing quote or line break")));
@@ -91,4 +100,15 @@ impl<R: BufRead> Lines<R> {
         let what = what.as_ref().chars().take(MAX_MESSAGE_LEN).collect();
         ReadError::Invalid { line: self.row_number(), offset: self.row_start.1, what }
     }
+}
+
+/// Returns whether a path names an RDB or AOF file, or a folder with such files.
+pub fn is_redis_data(path: &Path) -> bool {
+    if let Ok(entries) = path.read_dir() {
+        return entries.flatten().any(|entry| has_redis_name(&entry.path()));
+    }
+    // Reading from a pipe would consume the input.
+    let mut start = [0; 8];
+    let is_read = path.is_file() && File::open(path).and_then(|mut file| file.read_exact(&mut start)).is_ok();
+    has_redis_name(path) || is_read && has_redis_start(&start)
 }

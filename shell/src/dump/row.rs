@@ -90,6 +90,15 @@ fn decode_part(name: &str, part: &str, value: &str, max_value_len: usize) -> Res
     let number = if part.is_empty() { Ok(1) } else { part.strip_prefix(LAST).unwrap_or(part).parse() };
     let number = number.map_err(|_| "`part` must be a number, `last:` and a number, or empty")?;
     let elements = elements::decode(value)?;
+    check_lengths(value_type, &elements, max_value_len)?;
+    Ok(Part { value_type, number, is_last: part.is_empty() || part.starts_with(LAST), elements })
+}
+
+/// Checks that a server whose values may have `max_value_len` bytes accepts the elements.
+///
+/// # Errors
+/// Says which element is too long.
+pub fn check_lengths(value_type: ValueType, elements: &[Element], max_value_len: usize) -> Result<(), String> {
     // The server's limits have these margins for what it stores with an element.
     let max_len = max_value_len + MAX_KEY_LEN;
     let max_first_len = if value_type == ValueType::List { max_len } else { max_len / 4 };
@@ -105,7 +114,7 @@ fn decode_part(name: &str, part: &str, value: &str, max_value_len: usize) -> Res
              field or member",
             index + 1
         )),
-        None => Ok(Part { value_type, number, is_last: part.is_empty() || part.starts_with(LAST), elements }),
+        None => Ok(()),
     }
 }
 

@@ -1,5 +1,6 @@
 //! Writes records with their checksums.
 
+use super::resp::Commands;
 use super::row::{Checksum, EMPTY, LAST, Row};
 use super::{Format, Record, csv, json};
 use std::io::{self, Write};
@@ -11,6 +12,7 @@ pub struct Writer<W> {
     checksum: Checksum,
     /// The latest row, held back until it is known whether it is the last.
     held: Option<Row>,
+    commands: Commands,
 }
 
 impl<W: Write> Writer<W> {
@@ -22,7 +24,7 @@ impl<W: Write> Writer<W> {
         if format == Format::Csv {
             csv::write_header(&mut output)?;
         }
-        Ok(Writer { output, format, checksum: Checksum::default(), held: None })
+        Ok(Writer { output, format, checksum: Checksum::default(), held: None, commands: Commands::default() })
     }
 
     /// Adds a record.
@@ -30,6 +32,9 @@ impl<W: Write> Writer<W> {
     /// # Errors
     /// Fails if the output does.
     pub fn add(&mut self, record: Record) -> io::Result<()> {
+        if self.format == Format::Resp {
+            return self.commands.write(&mut self.output, &record);
+        }
         let checksum = self.checksum.add(&record);
         self.held.replace(Row { checksum, ..Row::encode(record) }).map_or(Ok(()), |row| self.write(&row))
     }
@@ -51,6 +56,7 @@ impl<W: Write> Writer<W> {
         match self.format {
             Format::Jsonl => json::write(&mut self.output, row),
             Format::Csv => csv::write(&mut self.output, row),
+            Format::Resp => Ok(()),
         }
     }
 }

@@ -1,6 +1,7 @@
 //! `skink export`, `skink import` and the `EXPORT` command.
 
 mod collections;
+mod migration;
 
 use skink_tests::cluster::wait_until;
 use skink_tests::{Server, Watchdog, binary};

@@ -1,7 +1,8 @@
 //! The server that an import writes to. Reads move to the next server after a failure; writes are never resent.
 
+use super::keyspace::Keyspace;
 use super::writes::Writes;
-use crate::client::{Client, ClientError, Connector, Reply};
+use crate::client::{Client, ClientError, Connector, Reply, Timeouts};
 use crate::dump::Record;
 use skink_engine::command::DEFAULT_MAX_VALUE_LEN;
 use skink_engine::key::Space;
@@ -85,7 +86,19 @@ impl Target {
         Ok(())
     }
 
-    fn now_ms(&self) -> u64 {
+    /// Returns a reader of the selected database.
+    pub fn keyspace(&mut self) -> Keyspace<'_> {
+        Keyspace { client: &mut self.client, max_value_len: self.max_value_len, has_field_expiry: false }
+    }
+
+    /// Connects to the next server that answers.
+    pub fn fail_over(&mut self) -> Result<(), ClientError> {
+        self.client = self.connector.fail_over(self.client.address(), Timeouts::default())?;
+        Ok(())
+    }
+
+    /// Returns the server's time in milliseconds since the Unix epoch.
+    pub fn now_ms(&self) -> u64 {
         self.clock.0.saturating_add(self.clock.1.elapsed().as_millis() as u64)
     }
 

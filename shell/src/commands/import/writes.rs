@@ -18,6 +18,8 @@ use std::hash::{BuildHasher, RandomState};
 
 /// A staging key expires after one to two times this long, which is a day.
 const STAGING_MS: u64 = 24 * 3_600_000;
+/// In the name of a staging key, this precedes the eight digits of the checksum.
+const STAGING_INFIX: &str = ":skink-import:";
 /// The pipeline is flushed at this many requests, so that their replies fit in the connection's buffers.
 const MAX_REQUESTS: usize = 4000;
 
@@ -162,6 +164,12 @@ impl Writes {
 
 /// The name starts with the key, so that a permission for a prefix covers it.
 fn staging_key(key: &[u8]) -> Vec<u8> {
-    let suffix = format!(":skink-import:{:08x}", crc32fast::hash(key));
+    let suffix = format!("{STAGING_INFIX}{:08x}", crc32fast::hash(key));
     [&key[..key.len().min(MAX_KEY_LEN - suffix.len())], suffix.as_bytes()].concat()
+}
+
+/// Returns whether [`staging_key`] can have made this name. The checksum of a shortened key cannot be verified.
+pub fn is_staging_key(name: &[u8]) -> bool {
+    let key = name[..name.len().saturating_sub(8)].strip_suffix(STAGING_INFIX.as_bytes());
+    key.is_some_and(|key| name.len() == MAX_KEY_LEN || staging_key(key) == name)
 }

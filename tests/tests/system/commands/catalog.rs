@@ -227,7 +227,7 @@ const SERVER: &[(&str, &str)] = &[
     ("CLIENT PAUSE 1", "-ERR unknown subcommand 'PAUSE': Skink does not support this Redis subcommand; see..."),
     ("CLIENT PAWS 1", "-ERR unknown subcommand 'PAWS'. Try CLIENT HELP."),
     ("MEMORY DOCTOR", "-ERR unknown subcommand 'DOCTOR': Skink does not support..."),
-    ("DUMP k", "-ERR unknown command 'DUMP': Skink does not support this Redis command; see..."),
+    ("DUMP k", "-ERR unknown command 'DUMP': Skink does not support this Redis command; to copy..."),
     ("json.get k", "-ERR unknown command 'json.get': Skink does not support..."),
     ("client|pause", "-ERR unknown command 'client|pause', with args..."),
     ("COMMAND GETKEYS COPY a b DB 0 REPLACE", "[\"a\" \"b\"]"),

@@ -1,43 +1,101 @@
 //! Reads a collection of any size in pages, with ordinary Redis commands in RESP3. It must not change meanwhile.
 
-use super::ExportError::{self, Refused, Unexpected};
-use crate::client::{Reply, elements_of};
-use crate::dump::{Element, StreamId, owned, parse_id, weight};
+use super::rebuild::{StreamId, parse_id};
+use super::{CHUNK_WEIGHT, Element, Part, Value, owned, weight};
+use crate::client::{ClientError, Collection, Reply, elements_of};
+use PageError::{Refused, Unexpected};
 use skink_engine::key::ValueType;
 use std::collections::BTreeMap;
+use thiserror::Error;
 
 /// Up to this many fields, `HGETALL` keeps the order of insertion, which a scan does not.
 const SMALL_HASH_LEN: u64 = 512;
 /// The number of elements in the first page, and the most in any.
 const FIRST_COUNT: usize = 128;
 const MAX_COUNT: usize = 8192;
+/// A scan counts as endless once it has taken this many more pages than there are elements.
+pub const SPARE_PAGES: u64 = 100_000;
 /// The bytes that a page should have.
 const PAGE_WEIGHT: usize = 1 << 20;
+/// The counters in `XINFO STREAM` that reveal state which Skink lacks, and what to do about it.
+const UNSUPPORTED: [(&str, &str); 2] = [
+    ("iids-tracked", "the stream remembers ids of XADD IDMP, which Skink lacks; wait until they have expired"),
+    ("nacked-count", "the stream has entries released by XNACK, which Skink lacks; claim them with XAUTOCLAIM"),
+];
+
+/// Why a key cannot be read.
+#[derive(Debug, Error)]
+pub enum PageError {
+    /// The connection failed.
+    #[error(transparent)]
+    Client(#[from] ClientError),
+    /// The server answered with this error.
+    #[error("{0}")]
+    Refused(String),
+    /// Skink cannot hold the key, for this reason.
+    #[error("{0}")]
+    Unsupported(String),
+    /// A reply has the wrong shape, or contradicts an earlier one.
+    #[error("unexpected reply: the data changed while it was read, or the server is not compatible with Redis 7")]
+    Unexpected,
+}
 
 /// Sends a command. An error reply is [`Refused`].
-pub type Source<'a> = dyn FnMut(&[&[u8]]) -> Result<Reply, ExportError> + 'a;
+pub type Source<'a> = dyn FnMut(&[&[u8]]) -> Result<Reply, PageError> + 'a;
 /// Receives the elements in the order of a file.
-pub type Sink<'a> = dyn FnMut(Element) -> Result<(), ExportError> + 'a;
+type Sink<'a, E> = dyn FnMut(Element) -> Result<(), E> + 'a;
 
-/// Reads a collection of `size` elements.
-pub fn read(
+/// Passes a collection to `write` in parts. `bytes` estimates its size, and is 0 if that is unknown.
+///
+/// # Errors
+/// Fails if `source` or `write` does, or if the collection has shrunk.
+pub fn read<E: From<PageError>>(
+    source: &mut Source<'_>,
+    key: &[u8],
+    collection: Collection,
+    bytes: u64,
+    write: &mut dyn FnMut(Value) -> Result<(), E>,
+) -> Result<(), E> {
+    let Collection { value_type, size, elements: first } = collection;
+    let (mut elements, mut held, mut number) = (Vec::new(), 0, 1);
+    let mut sink = |element: Element| -> Result<(), E> {
+        if held > 0 && held + weight(&element) > CHUNK_WEIGHT {
+            write(Value::Part(Part { value_type, number, is_last: false, elements: std::mem::take(&mut elements) }))?;
+            (held, number) = (0, number + 1);
+        }
+        held += weight(&element);
+        elements.push(element);
+        Ok(())
+    };
+    let count = (PAGE_WEIGHT / (bytes / size.max(1)).max(1) as usize).clamp(1, FIRST_COUNT);
+    match first.filter(|first| first.len() as u64 == size) {
+        Some(all) => all.into_iter().try_for_each(sink)?,
+        None if value_type == ValueType::Stream => read_stream(source, key, count, &mut sink)?,
+        None => read_elements(source, key, value_type, size, count, &mut sink)?,
+    }
+    write(Value::Part(Part { value_type, number, is_last: true, elements }))
+}
+
+/// Reads `size` elements, of which the first page has `count`.
+fn read_elements<E: From<PageError>>(
     source: &mut Source<'_>,
     key: &[u8],
     value_type: ValueType,
     size: u64,
-    sink: &mut Sink<'_>,
-) -> Result<(), ExportError> {
-    if value_type == ValueType::Stream {
-        return read_stream(source, key, sink);
-    }
-    if value_type == ValueType::Hash && size <= SMALL_HASH_LEN {
+    mut count: usize,
+    sink: &mut Sink<'_, E>,
+) -> Result<(), E> {
+    if value_type == ValueType::Hash && size <= SMALL_HASH_LEN && count == FIRST_COUNT {
         match source(&[b"HGETALL", key]) {
             Err(Refused(_)) => {}
             reply => return elements_of(value_type, &reply?).ok_or(Unexpected)?.into_iter().try_for_each(sink),
         }
     }
-    let (mut count, mut done, mut cursor) = (FIRST_COUNT, 0, Some(b"0".to_vec()));
-    while done < size {
+    let (mut done, mut pages_left) = (0, size.saturating_add(SPARE_PAGES));
+    let mut cursor = matches!(value_type, ValueType::Hash | ValueType::Set).then(|| b"0".to_vec());
+    // A scan can repeat elements, so only its cursor tells that it is complete.
+    while done < size || cursor.is_some() {
+        pages_left = pages_left.checked_sub(1).ok_or(Unexpected)?;
         let page = sized(&mut count, MAX_COUNT, |count| {
             let [start, stop, count] = [done, done + count - 1, count].map(|it| it.to_string().into_bytes());
             let elements = match value_type {
@@ -65,8 +123,8 @@ pub fn read(
 fn sized(
     count: &mut usize,
     max_count: usize,
-    mut read: impl FnMut(u64) -> Result<Vec<Element>, ExportError>,
-) -> Result<Vec<Element>, ExportError> {
+    mut read: impl FnMut(u64) -> Result<Vec<Element>, PageError>,
+) -> Result<Vec<Element>, PageError> {
     let page = match read((*count).min(max_count) as u64) {
         // The page may exceed the server's limits, but one element does not.
         Err(Refused(text)) if text.starts_with("ERR ") => read(1).or(Err(Refused(text)))?,
@@ -86,14 +144,21 @@ struct Lane {
     count: usize,
 }
 
-fn read_stream(source: &mut Source<'_>, key: &[u8], sink: &mut Sink<'_>) -> Result<(), ExportError> {
+fn read_stream<E: From<PageError>>(
+    source: &mut Source<'_>,
+    key: &[u8],
+    count: usize,
+    sink: &mut Sink<'_, E>,
+) -> Result<(), E> {
     let info = source(&[b"XINFO", b"STREAM", key, b"FULL", b"COUNT", b"1"])?;
+    check_supported(&info)?;
     let lane = |group, left: &Reply| match left {
-        Reply::Integer(left @ 0..) => Ok(Lane { group, left: *left as usize, last_read: (0, 0), count: FIRST_COUNT }),
+        Reply::Integer(left @ 0..) => Ok(Lane { group, left: *left as usize, last_read: (0, 0), count }),
         _ => Err(Unexpected),
     };
     let mut lanes = vec![lane(None, field(&info, "length")?)?];
     for group in field(&info, "groups")?.items().ok_or(Unexpected)? {
+        check_supported(group)?;
         let name = text(group, "name")?;
         sink(owned(&[b"group", &name, &text(group, "last-delivered-id")?, &text(group, "entries-read")?]))?;
         for consumer in field(group, "consumers")?.items().ok_or(Unexpected)? {
@@ -122,7 +187,7 @@ fn read_stream(source: &mut Source<'_>, key: &[u8], sink: &mut Sink<'_>) -> Resu
 }
 
 impl Lane {
-    fn read(&mut self, source: &mut Source<'_>, key: &[u8], max_count: usize) -> Result<Vec<Element>, ExportError> {
+    fn read(&mut self, source: &mut Source<'_>, key: &[u8], max_count: usize) -> Result<Vec<Element>, PageError> {
         if self.left == 0 {
             return Ok(Vec::new());
         }
@@ -151,14 +216,19 @@ impl Lane {
     }
 }
 
-fn field<'a>(map: &'a Reply, name: &str) -> Result<&'a Reply, ExportError> {
+fn check_supported(map: &Reply) -> Result<(), PageError> {
+    let found = UNSUPPORTED.into_iter().find(|(name, _)| matches!(field(map, name), Ok(Reply::Integer(1..))));
+    found.map_or(Ok(()), |(_, reason)| Err(PageError::Unsupported(reason.into())))
+}
+
+fn field<'a>(map: &'a Reply, name: &str) -> Result<&'a Reply, PageError> {
     let Reply::Map(pairs) = map else { return Err(Unexpected) };
     let found = pairs.iter().find(|(key, _)| matches!(key, Reply::Bulk(key) if key == name.as_bytes()));
     found.map(|(_, value)| value).ok_or(Unexpected)
 }
 
 /// Returns a field as text. A number that is not known is -1.
-fn text(map: &Reply, name: &str) -> Result<Vec<u8>, ExportError> {
+pub fn text(map: &Reply, name: &str) -> Result<Vec<u8>, PageError> {
     match field(map, name)? {
         Reply::Bulk(bytes) => Ok(bytes.clone()),
         Reply::Integer(number) => Ok(number.to_string().into()),

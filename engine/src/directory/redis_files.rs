@@ -1,0 +1,24 @@
+//! Recognizes the RDB and AOF files of Redis and Valkey, which Skink neither reads nor writes, and says what to do.
+
+use std::path::Path;
+
+/// For a user who brings such a file.
+pub const IMPORT_ADVICE: &str = "Skink does not read RDB or AOF files: start a temporary Redis on them, for example \
+    with `redis-server --port 6390 --dir DIR --dbfilename dump.rdb` (for AOF, add `--appendonly yes`), and run `skink \
+    import --from redis://127.0.0.1:6390`. Load a file of plain RESP commands with `redis-cli --pipe`";
+
+/// For a user who asks for such a file.
+pub const EXPORT_ADVICE: &str = "Skink writes no RDB or AOF files: copy to Redis with `skink export --format resp | \
+    redis-cli --pipe` and SAVE there, or use `skink backup`";
+
+/// Returns whether a file or folder is named as Redis names its data, perhaps with the suffix of `gzip`.
+pub fn has_redis_name(path: &Path) -> bool {
+    let name = path.file_name().unwrap_or_default().to_string_lossy().to_ascii_lowercase();
+    [".rdb", ".aof", ".aof.manifest", "appendonlydir"].iter().any(|end| name.trim_end_matches(".gz").ends_with(end))
+}
+
+/// Returns whether these first bytes are the header of an RDB file, or the start of a RESP command.
+pub fn has_redis_start(bytes: &[u8]) -> bool {
+    let follows = |magic: &str| bytes.strip_prefix(magic.as_bytes()).and_then(<[u8]>::first);
+    ["REDIS0", "VALKEY0", "#TS:", "*"].into_iter().filter_map(follows).any(u8::is_ascii_digit)
+}

@@ -1,0 +1,304 @@
+//! Reads the keys of a Redis or Skink server in bounded memory, and rejects those that Skink cannot hold.
+//!
+//! Small keys are read many at a time. Any other key, and any key for which that fails, is read on its own and in
+//! pages; only that path explains an error.
+
+use crate::client::{Budget, Client, Collection, Reply, elements_of};
+use crate::dump::pages::PageError::{self, Refused, Unexpected, Unsupported};
+use crate::dump::{Part, Rebuild, Value, check_lengths, pages};
+use skink_engine::command::MAX_KEY_LEN;
+use skink_engine::key::ValueType;
+use std::time::SystemTime;
+
+/// The most elements, and estimated bytes, of a small key.
+const SMALL_LEN: u64 = 512;
+const SMALL_BYTES: u64 = 1 << 20;
+/// The estimated bytes of an element, if the server does not tell.
+const ELEMENT_BYTES: u64 = 1024;
+/// The replies to a pipeline may take this many bytes besides three of the longest values, which one step of a scan
+/// can return together.
+const REPLY_BYTES: usize = 16 << 20;
+/// Requests of this many bytes fit in the socket's buffers, even if the server waits for its replies to be read.
+const REQUEST_BYTES: usize = 64 << 10;
+
+/// What is known about a key before its value is read.
+pub struct Head {
+    pub key: Vec<u8>,
+    pub expires_at_ms: Option<u64>,
+    /// The error says why the key cannot be copied.
+    pub shape: Result<Shape, String>,
+}
+
+/// The type and size of a value.
+#[derive(Clone, Copy)]
+pub struct Shape {
+    pub value_type: ValueType,
+    /// The number of elements, or of bytes in a string.
+    pub size: u64,
+    /// An estimate.
+    bytes: u64,
+}
+
+impl Head {
+    fn small(&self) -> Option<&Shape> {
+        self.shape.as_ref().ok().filter(|shape| match shape.value_type {
+            ValueType::Stream => false,
+            other => shape.bytes <= SMALL_BYTES && (other == ValueType::String || shape.size <= SMALL_LEN),
+        })
+    }
+
+    /// Returns about how many bytes [`Keyspace::read_small`] reads for this key.
+    pub fn small_bytes(&self) -> u64 {
+        self.small().map_or(0, |shape| shape.bytes + 64 * shape.size.min(SMALL_LEN))
+    }
+}
+
+/// The position of a scan of all keys.
+pub struct Scan {
+    /// `None` at the end.
+    cursor: Option<u64>,
+    pages_left: u64,
+}
+
+impl Scan {
+    /// Starts the scan of a database with about `size` keys.
+    pub fn new(size: u64) -> Scan {
+        Scan { cursor: Some(0), pages_left: size.saturating_add(pages::SPARE_PAGES) }
+    }
+}
+
+/// The selected database of a connection.
+pub struct Keyspace<'a> {
+    pub client: &'a mut Client,
+    /// The destination's limit, in bytes.
+    pub max_value_len: usize,
+    /// Whether the server can expire the fields of a hash.
+    pub has_field_expiry: bool,
+}
+
+impl Keyspace<'_> {
+    /// A string that is cut stays longer than the limit, so it never passes for a whole one.
+    fn budget(&self) -> Budget {
+        Budget { string: self.max_value_len + 1, total: REPLY_BYTES + 3 * self.max_value_len }
+    }
+
+    /// Returns a reply to each request, which is null for an empty one. Fails on errors that concern the whole server.
+    pub fn pipeline<'a>(&mut self, requests: impl Iterator<Item = Vec<&'a [u8]>>) -> Result<Vec<Reply>, PageError> {
+        let (requests, mut budget, mut all) = (Vec::from_iter(requests), self.budget(), Vec::new());
+        let len = |request: &Vec<&[u8]>| request.iter().map(|word| word.len() as u64 + 10).sum();
+        for group in groups(&requests, REQUEST_BYTES as u64, len) {
+            let sent = group.iter().filter(|request| !request.is_empty()).cloned();
+            let mut replies = self.client.pipeline_within(sent, &mut budget)?.into_iter();
+            for request in group {
+                match request.first().and_then(|_| replies.next()) {
+                    Some(Reply::Error(text)) if !concerns_request(&text) => return Err(Refused(text)),
+                    reply => all.push(reply.unwrap_or(Reply::Null)),
+                }
+            }
+        }
+        Ok(all)
+    }
+
+    /// Sends one request. An error reply is [`Refused`].
+    pub fn request(&mut self, request: &[&[u8]]) -> Result<Reply, PageError> {
+        self.request_within(request, self.budget())
+    }
+
+    fn request_within(&mut self, request: &[&[u8]], mut budget: Budget) -> Result<Reply, PageError> {
+        match self.client.pipeline_within([request.to_vec()].into_iter(), &mut budget)?.pop().ok_or(Unexpected)? {
+            // The ACL category `@read` lacks `TIME`, so the local clock stands in.
+            Reply::Error(_) if request == [b"TIME"] => {
+                let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+                let parts = [now.as_secs(), now.subsec_micros().into()];
+                Ok(Reply::Array(parts.map(|part| Reply::Bulk(part.to_string().into())).into()))
+            }
+            Reply::Error(text) => Err(Refused(text)),
+            reply => Ok(reply),
+        }
+    }
+
+    /// Returns whether the server knows a command, even if this user may not run it.
+    pub fn knows(&mut self, request: &[&[u8]]) -> Result<bool, PageError> {
+        let replies = self.pipeline([request.to_vec()].into_iter())?;
+        Ok(!matches!(&replies[..], [Reply::Error(text)] if text.starts_with("ERR ")))
+    }
+
+    pub fn is_skink(&mut self) -> Result<bool, PageError> {
+        self.knows(&[b"CLIENT", b"STALE-READS", b"OFF"])
+    }
+
+    /// Returns the number of keys.
+    pub fn size(&mut self) -> Result<u64, PageError> {
+        unsigned(&self.request(&[b"DBSIZE"])?).ok_or(Unexpected)
+    }
+
+    /// Returns the next keys, which can repeat earlier ones, or `None` at the end. A key that is too long is cut.
+    pub fn scan(&mut self, scan: &mut Scan) -> Result<Option<Vec<Vec<u8>>>, PageError> {
+        let Some(cursor) = scan.cursor else { return Ok(None) };
+        scan.pages_left = scan.pages_left.checked_sub(1).ok_or(Unexpected)?;
+        let budget = Budget { string: MAX_KEY_LEN + 1, total: REPLY_BYTES };
+        let reply = self.request_within(&[b"SCAN", cursor.to_string().as_bytes(), b"COUNT", b"1000"], budget)?;
+        let Some([next, keys]) = reply.items() else { return Err(Unexpected) };
+        let next = next.number().filter(|next| *next == 0 || *next != cursor).ok_or(Unexpected)?;
+        scan.cursor = (next != 0).then_some(next);
+        Ok(Some(elements_of(ValueType::List, keys).ok_or(Unexpected)?.into_iter().flatten().collect()))
+    }
+
+    /// Describes those of the keys that exist.
+    pub fn describe(&mut self, keys: &[Vec<u8>]) -> Result<Vec<Head>, PageError> {
+        let types = self.pipeline(keys.iter().map(|key| vec![b"TYPE".as_slice(), key]))?;
+        let requests = keys.iter().zip(&types).flat_map(|(key, name)| -> [Vec<&[u8]>; 3] {
+            let expiry = vec![b"PEXPIRETIME".as_slice(), key];
+            let size = match value_type(name) {
+                None => return [expiry, vec![], vec![]],
+                Some(ValueType::String) => return [expiry, vec![b"STRLEN", key], vec![]],
+                Some(ValueType::List) => "LLEN",
+                Some(ValueType::Set) => "SCARD",
+                Some(ValueType::Hash) => "HLEN",
+                Some(ValueType::SortedSet) => "ZCARD",
+                Some(ValueType::Stream) => "XLEN",
+            };
+            [expiry, vec![size.as_bytes(), key], vec![b"MEMORY", b"USAGE", key]]
+        });
+        let (replies, mut heads) = (self.pipeline(requests)?, Vec::new());
+        for ((key, name), [expiry, size, bytes]) in keys.iter().zip(&types).zip(replies.as_chunks().0) {
+            let error = [name, expiry, size].into_iter().find(|reply| matches!(reply, Reply::Error(_)));
+            let shape = match (value_type(name), unsigned(size)) {
+                _ if key.len() > MAX_KEY_LEN => Err(format!("the key is longer than {MAX_KEY_LEN} bytes; rename it")),
+                _ if let Some(error) = error => Err(error.to_string()),
+                _ if *expiry == Reply::Integer(-2) || name.to_string() == "none" => continue,
+                _ if !matches!(expiry, Reply::Integer(-1..)) => return Err(Unexpected),
+                (None, _) => Err(format!("Skink lacks the type {name}")),
+                (Some(_), None) => return Err(Unexpected),
+                (Some(ValueType::String), Some(size)) if size > self.max_value_len as u64 => Err(self.too_long()),
+                (Some(value_type @ ValueType::String), Some(size)) => Ok(Shape { value_type, size, bytes: size }),
+                (Some(value_type), Some(size)) => {
+                    Ok(Shape { value_type, size, bytes: unsigned(bytes).unwrap_or(size.saturating_mul(ELEMENT_BYTES)) })
+                }
+            };
+            heads.push(Head { key: key.clone(), expires_at_ms: unsigned(expiry), shape });
+        }
+        Ok(heads)
+    }
+
+    /// Returns the whole value of each key, or `None` if it takes [`Keyspace::read`].
+    pub fn read_small(&mut self, heads: &[Head]) -> Result<Vec<Option<Value>>, PageError> {
+        let requests = heads.iter().map(|head| -> Vec<&[u8]> {
+            match head.small().map(|shape| shape.value_type) {
+                Some(ValueType::String) => vec![b"GET", &head.key],
+                Some(ValueType::List) => vec![b"LRANGE", &head.key, b"0", b"-1"],
+                Some(ValueType::Set) => vec![b"SMEMBERS", &head.key],
+                Some(ValueType::Hash) => vec![b"HGETALL", &head.key],
+                Some(ValueType::SortedSet) => vec![b"ZRANGE", &head.key, b"0", b"-1", b"WITHSCORES"],
+                Some(ValueType::Stream) | None => vec![],
+            }
+        });
+        let replies = self.pipeline(requests)?;
+        let decode = |(head, reply): (&Head, Reply)| {
+            let value = match (head.small()?.value_type, reply) {
+                (ValueType::String, Reply::Bulk(string)) => Value::String(string),
+                (ValueType::String, _) => return None,
+                (value_type, reply) => {
+                    let elements = elements_of(value_type, &reply)?;
+                    Value::Part(Part { value_type, number: 1, is_last: true, elements })
+                }
+            };
+            self.check(&value, &mut Rebuild::default()).ok().map(|()| value)
+        };
+        let values: Vec<_> = heads.iter().zip(replies).map(decode).collect();
+        let checks = self.check_fields(heads.iter().zip(values.iter().map(Option::as_ref)))?;
+        Ok(values.into_iter().zip(checks).map(|(value, check)| check.ok().and(value)).collect())
+    }
+
+    /// Passes a value of any size to `write`, in parts that the destination accepts.
+    pub fn read<E: From<PageError>>(
+        &mut self,
+        head: &Head,
+        write: &mut dyn FnMut(Value) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let Shape { value_type, size, bytes } = head.shape.clone().map_err(Unsupported)?;
+        // Reading a page and checking a part take turns on the connection.
+        let (this, mut rebuild) = (std::cell::RefCell::new(self), Rebuild::default());
+        let mut source = |request: &[&[u8]]| this.borrow_mut().request(request);
+        let mut checked = |value: Value| {
+            let mut this = this.borrow_mut();
+            this.check(&value, &mut rebuild)?;
+            this.check_fields([(head, Some(&value))].into_iter())?.pop().transpose()?;
+            write(value)
+        };
+        if value_type == ValueType::String {
+            let Reply::Bulk(string) = source(&[b"GET", &head.key])? else { return Err(Unexpected.into()) };
+            return checked(Value::String(string));
+        }
+        pages::read(&mut source, &head.key, Collection { value_type, size, elements: None }, bytes, &mut checked)
+    }
+
+    fn check(&self, value: &Value, rebuild: &mut Rebuild) -> Result<(), PageError> {
+        match value {
+            Value::String(string) if string.len() > self.max_value_len => Err(Unsupported(self.too_long())),
+            Value::String(_) => Ok(()),
+            Value::Part(part) if part.elements.is_empty() => Err(Unexpected),
+            Value::Part(Part { value_type, elements, .. }) => {
+                check_lengths(*value_type, elements, self.max_value_len).map_err(|_| Unsupported(self.too_long()))?;
+                rebuild.add(b"", *value_type, elements).map(drop).map_err(|_| Unexpected)
+            }
+        }
+    }
+
+    fn too_long(&self) -> String {
+        format!(
+            "a value or element is longer than {} bytes, or a field or member than a quarter of that; raise the \
+             destination's --max-value-mb",
+            self.max_value_len
+        )
+    }
+
+    /// Checks, for each value, that it has no hash fields that expire.
+    fn check_fields<'a>(
+        &mut self,
+        values: impl Iterator<Item = (&'a Head, Option<&'a Value>)>,
+    ) -> Result<Vec<Result<(), PageError>>, PageError> {
+        let hashes = Vec::from_iter(values.map(|(head, value)| match value {
+            Some(Value::Part(Part { value_type: ValueType::Hash, elements, .. })) if self.has_field_expiry => {
+                Some((&head.key, elements.len().to_string(), elements))
+            }
+            _ => None,
+        }));
+        let requests = hashes.iter().map(|hash| {
+            let Some((key, count, elements)) = hash else { return Vec::new() };
+            let fields = elements.iter().filter_map(|element| element.first()).map(Vec::as_slice);
+            [b"HPEXPIRETIME".as_slice(), key, b"FIELDS", count.as_bytes()].into_iter().chain(fields).collect()
+        });
+        let check = |reply| match reply {
+            Reply::Error(text) => Err(Refused(text)),
+            Reply::Array(times) if times.iter().any(|time| unsigned(time).is_some()) => Err(Unsupported(
+                "the hash has fields with an expiry (TTL), which Skink lacks; remove it with HPERSIST".into(),
+            )),
+            _ => Ok(()),
+        };
+        Ok(self.pipeline(requests)?.into_iter().map(check).collect())
+    }
+}
+
+/// Returns whether an error reply concerns one request, unlike `LOADING`, for example.
+pub fn concerns_request(error: &str) -> bool {
+    matches!(error.split(' ').next(), Some("ERR" | "NOPERM" | "WRONGTYPE" | "NOGROUP"))
+}
+
+/// Splits items into runs whose weights add up to at most `limit`, or that have one item.
+pub fn groups<T>(mut items: &[T], limit: u64, weight: impl Fn(&T) -> u64) -> impl Iterator<Item = &[T]> {
+    std::iter::from_fn(move || {
+        let fitting = items.iter().scan(limit, |room, it| room.checked_sub(weight(it)).map(|left| *room = left));
+        items.split_off(..fitting.count().max(1))
+    })
+}
+
+/// Returns an integer that is not negative.
+pub fn unsigned(reply: &Reply) -> Option<u64> {
+    if let Reply::Integer(number) = reply { u64::try_from(*number).ok() } else { None }
+}
+
+fn value_type(reply: &Reply) -> Option<ValueType> {
+    let Reply::Status(name) = reply else { return None };
+    ValueType::COLLECTIONS.into_iter().chain([ValueType::String]).find(|it| it.name() == name)
+}

@@ -1,0 +1,421 @@
+//! `skink import --from`: copies the keys of a Redis server, and compares both sides.
+//!
+//! 1. The copy scans the source, and replaces each key in the destination. It passes over what it cannot read.
+//! 2. The comparison scans the source again, and reports each key that cannot be copied or that differs.
+//! 3. The sweep scans the destination. It removes staging keys, and reports the other keys that the source lacks.
+//!
+//! No pass remembers keys, and each step can be repeated: a scan may return a key twice, and a replica may fail.
+
+use super::BATCH_BYTES;
+use super::keyspace::{Head, Keyspace, Scan, concerns_request, groups, unsigned};
+use super::source::Source;
+use super::target::{Batch, Target, TargetError};
+use super::writes::{Writes, is_staging_key};
+use crate::client::{AccessError, ConnectArguments, RedisUrl, Reply, Timeouts};
+use crate::config::cli::{Existing, MigrationArguments};
+use crate::dump::pages::PageError;
+use crate::dump::{Record, Value};
+use crate::terminal::progress::{self, Unit};
+use crate::terminal::{report, sanitize::sanitize};
+use indicatif::ProgressBar;
+use skink_engine::key::{Space, ValueType};
+use std::collections::BTreeMap;
+use std::hash::{BuildHasher, RandomState};
+use std::io::{self, Write};
+use std::time::Duration;
+use thiserror::Error;
+
+/// About this many bytes of small keys are read together.
+const GROUP_BYTES: u64 = 4 << 20;
+/// A key may expire this much earlier on one side, because clocks differ.
+const CLOCK_TOLERANCE_MS: u64 = 1000;
+/// How often a step is repeated if the destination is unavailable, and the pause before each time.
+const RETRIES: usize = 10;
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// The most bytes of a key in a report.
+const SHOWN_KEY_LEN: usize = 512;
+/// The most keys that are listed only because `--replace` has kept them.
+const SHOWN_KEPT: u64 = 20;
+
+/// Why a copy from Redis failed.
+#[derive(Debug, Error)]
+pub enum MigrationError {
+    /// It failed before its first write.
+    #[error("nothing was imported")]
+    Rejected(#[source] Failure),
+    /// It failed later.
+    #[error("the import stopped partway; to finish it, run it again with --replace")]
+    Incomplete(#[from] Failure),
+    /// A client wrote to the source.
+    #[error("the source changed during the import; stop its writers, and run the import again with --replace")]
+    Written,
+    /// This many keys were reported.
+    #[error(
+        "the two sides differ in {}, listed above; all other keys were imported. Fix the causes, check that no writers \
+         are running, and run the import again with --replace",
+        progress::keys(*.0)
+    )]
+    Differences(u64),
+}
+
+/// What ends a step.
+#[derive(Debug, Error)]
+pub enum Failure {
+    /// The destination's password or certificates cannot be loaded.
+    #[error(transparent)]
+    Access(#[from] AccessError),
+    /// The source failed.
+    #[error("cannot copy from the source: {0}")]
+    Source(#[from] PageError),
+    /// The destination failed.
+    #[error("cannot copy to the destination: {0}")]
+    Destination(#[source] PageError),
+    /// The options do not fit the servers.
+    #[error("{0}")]
+    Usage(String),
+}
+
+impl From<TargetError> for Failure {
+    fn from(error: TargetError) -> Failure {
+        Failure::Destination(match error {
+            TargetError::Client(error) => error.into(),
+            TargetError::Refused { reply, .. } => PageError::Refused(reply.to_string()),
+            TargetError::Disturbed { .. } | TargetError::Exists { .. } => {
+                PageError::Refused("TRYAGAIN another client changed a staging key; run one import at a time".into())
+            }
+        })
+    }
+}
+
+/// Copies and compares, and reports on stderr.
+pub fn run(
+    url: &RedisUrl,
+    arguments: &MigrationArguments,
+    connection: &ConnectArguments,
+) -> Result<(), MigrationError> {
+    let mut migration = Migration::open(url, arguments, connection).map_err(MigrationError::Rejected)?;
+    migration.pass(Pass::Copy)?;
+    migration.pass(Pass::Compare)?;
+    let (shared, kept) = migration.sweep(arguments.replace)?;
+    migration.bar.finish_and_clear();
+    if kept > 0 {
+        report::warn(&format!("kept {} that only the destination has", progress::keys(kept)));
+    }
+    if migration.source.was_written().map_err(Failure::Source)? {
+        return Err(MigrationError::Written);
+    }
+    if migration.differences > 0 {
+        return Err(MigrationError::Differences(migration.differences));
+    }
+    let _ = writeln!(io::stderr(), "imported {}; compared with the source, all are equal", progress::keys(shared));
+    Ok(())
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Pass {
+    Copy,
+    Compare,
+}
+
+struct Migration {
+    source: Source,
+    target: Target,
+    /// The destination's database for each of the source's that can be copied.
+    databases: BTreeMap<u32, Space>,
+    bar: ProgressBar,
+    hasher: RandomState,
+    differences: u64,
+}
+
+impl Migration {
+    fn open(url: &RedisUrl, arguments: &MigrationArguments, connection: &ConnectArguments) -> Result<Self, Failure> {
+        let connector = connection.connector()?;
+        let client = connector.connect(Timeouts::default()).map_err(TargetError::from)?;
+        let mut target = Target::new(connector, client)?;
+        if !target.keyspace().is_skink().map_err(Failure::Destination)? {
+            return Err(Failure::Usage("--connect must name a Skink server, and --from the Redis server".into()));
+        }
+        let mut source = Source::open(url, arguments, target.max_value_len())?;
+        let sizes = source.sizes()?;
+        let databases = match (url.database, connection.connect.database()) {
+            (None, None) => (0..).zip(Space::databases()).collect(),
+            (Some(from), to) => to.or(Space::database(from.into())).map(|to| (from, to)).into_iter().collect(),
+            (None, Some(to)) if sizes.keys().all(|from| *from == u32::from(to.get())) => {
+                BTreeMap::from([(to.get().into(), to)])
+            }
+            (None, Some(to)) => {
+                return Err(Failure::Usage(format!(
+                    "--connect names database {to}, but the source has keys in another; name a database in both URLs, \
+                     or in neither"
+                )));
+            }
+        };
+        for database in databases.values().filter(|_| !arguments.replace) {
+            target.select(*database)?;
+            if let size @ 1.. = target.keyspace().size().map_err(Failure::Destination)? {
+                return Err(Failure::Usage(format!(
+                    "the destination is not empty: database {database} has {}; pass --replace to overwrite the keys \
+                     that the source also has",
+                    progress::keys(size)
+                )));
+            }
+        }
+        if let skew_ms @ CLOCK_TOLERANCE_MS.. = source.now_ms()?.abs_diff(target.now_ms()) {
+            report::warn(&format!("the two clocks differ by {skew_ms} ms, and so will the times at which keys expire"));
+        }
+        let (bar, hasher) = (ProgressBar::hidden(), RandomState::new());
+        Ok(Migration { source, target, databases, bar, hasher, differences: 0 })
+    }
+
+    /// Runs a step, and repeats it on the next server while the destination is unavailable.
+    fn retry<T>(&mut self, mut step: impl FnMut(&mut Self) -> Result<T, Failure>) -> Result<T, Failure> {
+        let codes = ["UNCERTAIN ", "CLUSTERDOWN ", "TRYAGAIN ", "ERR the server is shutting down"];
+        for _ in 0..RETRIES {
+            match step(self) {
+                Err(Failure::Destination(PageError::Client(_))) => {}
+                Err(Failure::Destination(PageError::Refused(text))) if codes.iter().any(|it| text.starts_with(it)) => {}
+                result => return result,
+            }
+            std::thread::sleep(RETRY_PAUSE);
+            // If no server answers, the next attempt fails too.
+            drop(self.target.fail_over());
+        }
+        step(self)
+    }
+
+    /// Sends requests that can be repeated to the destination.
+    fn ask<T>(&mut self, mut step: impl FnMut(Keyspace<'_>) -> Result<T, PageError>) -> Result<T, Failure> {
+        self.retry(|this| step(this.target.keyspace()).map_err(Failure::Destination))
+    }
+
+    /// Starts a progress bar, and returns the sizes of the source's databases.
+    fn begin(&mut self, label: &'static str) -> Result<BTreeMap<u32, u64>, Failure> {
+        let sizes = self.source.sizes()?;
+        self.bar.finish_and_clear();
+        self.bar = progress::bar(label, Unit::Keys, Some(sizes.values().copied().fold(0, u64::saturating_add)));
+        Ok(sizes)
+    }
+
+    fn print(&self, database: u32, key: &[u8], what: &str) {
+        let (start, rest) = key.split_at(key.len().min(SHOWN_KEY_LEN));
+        let (start, more) = (start.escape_ascii(), if rest.is_empty() { "" } else { "..." });
+        let line = sanitize(&format!("database {database}, key \"{start}\"{more}: {what:.300}\n"));
+        let _ = self.bar.suspend(|| io::stderr().write_all(line.as_bytes()));
+    }
+
+    fn report(&mut self, database: u32, key: &[u8], what: &str) {
+        self.differences += 1;
+        self.print(database, key, what);
+    }
+
+    fn pass(&mut self, pass: Pass) -> Result<(), Failure> {
+        for (from, size) in self.begin(if pass == Pass::Copy { "copying" } else { "comparing" })? {
+            let to = self.databases.get(&from).copied();
+            match to {
+                Some(to) => self.retry(|this| Ok(this.target.select(to)?))?,
+                None if pass == Pass::Copy => continue,
+                None => {}
+            }
+            self.source.select(from)?;
+            let mut scan = Scan::new(size);
+            while let Some(keys) = self.source.keyspace().scan(&mut scan)? {
+                for heads in groups(&self.source.keyspace().describe(&keys)?, GROUP_BYTES, Head::small_bytes) {
+                    match pass {
+                        Pass::Copy => self.copy(from, heads)?,
+                        Pass::Compare if to.is_some() => self.compare(from, heads)?,
+                        Pass::Compare => {
+                            let what = "not copied: Skink has databases 0 to 15; name a database in both URLs";
+                            heads.iter().for_each(|head| self.report(from, &head.key, what));
+                        }
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn copy(&mut self, database: u32, heads: &[Head]) -> Result<(), Failure> {
+        let (mut batch, mut others) = (Batch::new(), Vec::new());
+        for (head, value) in heads.iter().zip(self.source.keyspace().read_small(heads)?) {
+            match value {
+                Some(value) => batch.push(row(head, value)),
+                None => others.push(head),
+            }
+        }
+        match self.retry(|this| Ok(this.target.write(&batch, &mut Writes::new(Existing::Replace))?)) {
+            // Find out which key the destination rejects.
+            Err(failure) if is_rejection(&failure) => others = heads.iter().collect(),
+            written => written.map(|()| self.bar.inc(batch.len() as u64))?,
+        }
+        for head in others {
+            match self.retry(|this| this.copy_key(head)) {
+                Err(Failure::Source(error)) if concerns_key(&error) => {}
+                Err(failure) if is_rejection(&failure) => self.print(database, &head.key, &failure.to_string()),
+                copied => copied?,
+            }
+            self.bar.inc(1);
+        }
+        Ok(())
+    }
+
+    fn copy_key(&mut self, head: &Head) -> Result<(), Failure> {
+        let (mut writes, mut batch, mut bytes) = (Writes::new(Existing::Replace), Batch::new(), 0);
+        self.source.keyspace().read(head, &mut |value| {
+            bytes += value.weight();
+            let is_due = value.is_last() || bytes >= BATCH_BYTES;
+            batch.push(row(head, value));
+            if is_due {
+                bytes = 0;
+                self.target.write(&std::mem::take(&mut batch), &mut writes)?;
+            }
+            Ok(())
+        })
+    }
+
+    fn compare(&mut self, database: u32, heads: &[Head]) -> Result<(), Failure> {
+        let hasher = self.hasher.clone();
+        let digests = |values: Vec<Option<Value>>| {
+            Vec::from_iter(values.into_iter().map(|value| Some(Digest::default().with(&hasher, value?))))
+        };
+        let originals = digests(self.source.keyspace().read_small(heads)?);
+        let copies = digests(self.ask(|mut it| it.read_small(heads))?);
+        let expiries = self.ask(|mut it| it.pipeline(heads.iter().map(|head| vec![&b"PEXPIRETIME"[..], &head.key])))?;
+        for (((head, original), copy), expiry) in heads.iter().zip(originals).zip(copies).zip(expiries) {
+            let is_equal = original.is_some() && original == copy && head.expires_at_ms == unsigned(&expiry);
+            // A difference must show twice, because a scan repeats elements while Redis shrinks their table.
+            if !is_equal
+                && self.difference(head)?.is_some()
+                && !self.has_expired(head)?
+                && let Some(what) = self.difference(head)?
+            {
+                self.report(database, &head.key, &what);
+            }
+            self.bar.inc(1);
+        }
+        Ok(())
+    }
+
+    fn has_expired(&mut self, head: &Head) -> Result<bool, PageError> {
+        let Some(at_ms) = head.expires_at_ms else { return Ok(false) };
+        Ok(at_ms.saturating_sub(CLOCK_TOLERANCE_MS) <= self.source.now_ms()?)
+    }
+
+    /// Reads a key on both sides, and says how they differ.
+    fn difference(&mut self, head: &Head) -> Result<Option<String>, Failure> {
+        let hasher = self.hasher.clone();
+        let digest = |mut side: Keyspace<'_>, head: &Head| {
+            let mut digest = Digest::default();
+            let read = side.read(head, &mut |value| {
+                digest = digest.with(&hasher, value);
+                Ok(())
+            });
+            match read {
+                Err(error) if !concerns_key(&error) => Err(error),
+                read => Ok(read.map(|()| digest)),
+            }
+        };
+        let original = match digest(self.source.keyspace(), head)? {
+            Ok(original) => original,
+            Err(error) => return Ok(Some(format!("not copied: {error}"))),
+        };
+        let value_type = |head: &Head| head.shape.as_ref().ok().map(|shape| shape.value_type);
+        let what = match self.ask(|mut it| it.describe(std::slice::from_ref(&head.key)))?.pop() {
+            None => "missing in the destination",
+            Some(copy) => match self.ask(|it| digest(it, &copy))? {
+                Err(error) => return Ok(Some(format!("unreadable in the destination: {error}"))),
+                _ if value_type(&copy) != value_type(head) => "the type differs",
+                Ok(digest) if digest.value != original.value => "the value differs",
+                Ok(digest) if digest != original => "the consumer groups differ",
+                _ if copy.expires_at_ms != head.expires_at_ms => "the expiry differs",
+                _ => return Ok(None),
+            },
+        };
+        Ok(Some(what.into()))
+    }
+
+    /// Returns how many keys are on both sides, and how many others it has accepted because of `--replace`.
+    fn sweep(&mut self, accepts_others: bool) -> Result<(u64, u64), Failure> {
+        let (sizes, mut shared, mut kept) = (self.begin("finishing")?, 0, 0);
+        for (from, to) in self.databases.clone() {
+            self.retry(|this| Ok(this.target.select(to)?))?;
+            let size = self.ask(|mut it| it.size())?;
+            let mut scan = Scan::new(size);
+            while size > 0
+                && let Some(mut keys) = self.ask(|mut it| it.scan(&mut scan))?
+            {
+                self.bar.inc(keys.len() as u64);
+                if sizes.contains_key(&from) {
+                    self.source.select(from)?;
+                    let replies = self.source.keyspace().pipeline(keys.iter().map(|key| vec![&b"TYPE"[..], key]))?;
+                    let mut types = replies.iter();
+                    keys.retain(|_| !matches!(types.next(), Some(Reply::Status(name)) if name != "none"));
+                    shared += (replies.len() - keys.len()) as u64;
+                }
+                for head in self.ask(|mut it| it.describe(&keys))? {
+                    if is_staging_key(&head.key) {
+                        self.ask(|mut it| it.request(&[b"DEL", &head.key]))?;
+                    } else if !self.has_expired(&head)? {
+                        *(if accepts_others { &mut kept } else { &mut self.differences }) += 1;
+                        if kept <= SHOWN_KEPT {
+                            self.print(to.get().into(), &head.key, "only in the destination");
+                        }
+                    }
+                }
+            }
+        }
+        Ok((shared, kept))
+    }
+}
+
+fn row(head: &Head, value: Value) -> (u64, Record) {
+    (0, Record { database: None, key: head.key.clone(), value, expires_at_ms: head.expires_at_ms })
+}
+
+/// Returns whether other keys can still be read after this error.
+fn concerns_key(error: &PageError) -> bool {
+    match error {
+        PageError::Client(_) => false,
+        PageError::Refused(text) => concerns_request(text),
+        PageError::Unsupported(_) | PageError::Unexpected => true,
+    }
+}
+
+/// Returns whether the destination has rejected the contents of a write.
+fn is_rejection(failure: &Failure) -> bool {
+    matches!(failure, Failure::Destination(PageError::Refused(text)) if text.starts_with("ERR "))
+}
+
+/// Sums of the keyed hashes of a value's elements. Their order matters only in a list.
+#[derive(Default, Clone, Copy, PartialEq, Eq)]
+struct Digest {
+    count: u64,
+    value: u64,
+    groups: u64,
+}
+
+impl Digest {
+    /// Adds a string, or the next part of a collection.
+    fn with(mut self, hasher: &RandomState, value: Value) -> Digest {
+        let part = match value {
+            Value::String(string) => return Digest { value: hasher.hash_one(string), ..self },
+            Value::Part(part) => part,
+        };
+        for mut element in part.elements {
+            match (part.value_type, element.as_mut_slice()) {
+                // Skink stores -0 as 0.
+                (ValueType::SortedSet, [_, score]) if score == b"-0" => *score = b"0".into(),
+                // A delivery time is computed from an idle time, so it varies with the latency.
+                (ValueType::Stream, [kind, _, _, _, time, _]) if kind == b"pending" => time.clear(),
+                _ => {}
+            }
+            let sum = match (part.value_type, element.first().map(Vec::as_slice)) {
+                (ValueType::Stream, Some(b"group" | b"consumer" | b"pending")) => &mut self.groups,
+                _ => &mut self.value,
+            };
+            let position = (part.value_type == ValueType::List).then_some(self.count);
+            *sum = sum.wrapping_add(hasher.hash_one((position, element)));
+            self.count += 1;
+        }
+        self
+    }
+}

@@ -1,0 +1,170 @@
+//! The Redis server that `skink import --from` reads: what kind it is, its databases, and whether it is being written.
+
+use super::keyspace::Keyspace;
+use crate::client::{AccessArguments, Client, ClientError, Connector, RedisUrl, Reply, Timeouts};
+use crate::config::cli::MigrationArguments;
+use crate::dump::pages::PageError::{Refused, Unexpected, Unsupported};
+use crate::dump::pages::{self, PageError};
+use crate::terminal::report;
+use std::collections::BTreeMap;
+use std::error::Error;
+
+/// A server that seems to have more databases is taken to ignore `SELECT`.
+const MAX_DATABASES: u32 = 1 << 17;
+
+/// A connection to the source. Only reads are sent on it.
+pub struct Source {
+    client: Client,
+    max_value_len: usize,
+    has_field_expiry: bool,
+    /// The database that the URL names.
+    only: Option<u32>,
+    selected: u32,
+    /// As of the start.
+    info: Info,
+}
+
+/// The fields of `INFO`. There are none if the user may not run it.
+#[derive(Default)]
+struct Info(BTreeMap<String, String>);
+
+impl Info {
+    fn number(&self, name: &str) -> u64 {
+        self.0.get(name).and_then(|value| value.parse().ok()).unwrap_or(0)
+    }
+
+    fn is(&self, name: &str, value: &str) -> bool {
+        self.0.get(name).is_some_and(|actual| actual == value)
+    }
+}
+
+impl Source {
+    /// Connects with the source's own credentials, checks that it can be copied, and warns of what stays behind.
+    pub fn open(url: &RedisUrl, arguments: &MigrationArguments, max_value_len: usize) -> Result<Source, PageError> {
+        let access = AccessArguments {
+            user: None,
+            password_file: arguments.from_password_file.clone(),
+            tls_ca: arguments.from_tls_ca.clone(),
+            tls_cert: arguments.from_tls_cert.clone(),
+            tls_key: arguments.from_tls_key.clone(),
+        };
+        let connector = Connector::new(&url.server, &access).map_err(|error| with_source_options(&error))?;
+        let client = connector.connect(Timeouts::default()).map_err(|error| match error {
+            ClientError::NothingListens { address } => Refused(format!("no server is listening on {address}")),
+            error => with_source_options(&error),
+        })?;
+        let (only, info) = (url.database, Info::default());
+        let mut source = Source { client, max_value_len, has_field_expiry: false, only, selected: 0, info };
+        source.check_kind()?;
+        source.has_field_expiry = source.keyspace().knows(&[b"HPEXPIRETIME", b"", b"FIELDS", b"1", b""])?;
+        source.info = source.read_info()?;
+        source.warn();
+        Ok(source)
+    }
+
+    fn check_kind(&mut self) -> Result<(), PageError> {
+        let mut server = self.keyspace();
+        let reason = match &pages::text(&server.request(&[b"HELLO", b"3"])?, "mode")?[..] {
+            b"sentinel" => "it is a Sentinel; name its master, which SENTINEL GET-MASTER-ADDR-BY-NAME returns",
+            b"cluster" => {
+                "it is a node of a Redis Cluster, and has only some of the keys; load each master's RDB file into a \
+                 standalone Redis, and import those in turn with --replace"
+            }
+            // The destination is a Skink server, so this also rules out a copy of a cluster onto itself.
+            _ if server.is_skink()? => {
+                "it is a Skink server, perhaps the same as the destination; to copy between two clusters, run `skink \
+                 export --connect OLD | skink import --connect NEW`"
+            }
+            _ if !server.knows(&[b"PEXPIRETIME", b""])? => {
+                "it is older than Redis 7; start a newer Redis as its replica, and import from that"
+            }
+            _ => return Ok(()),
+        };
+        Err(Unsupported(reason.into()))
+    }
+
+    fn read_info(&mut self) -> Result<Info, PageError> {
+        let text = match self.keyspace().request(&[b"INFO"]) {
+            Ok(Reply::Verbatim(text) | Reply::Bulk(text)) => String::from_utf8_lossy(&text).into_owned(),
+            Ok(_) | Err(Refused(_)) => String::new(),
+            Err(error) => return Err(error),
+        };
+        let fields = text.lines().take(MAX_DATABASES as usize).filter_map(|line| line.split_once(':'));
+        Ok(Info(fields.map(|(name, value)| (name.into(), value.into())).collect()))
+    }
+
+    fn warn(&self) {
+        let info = &self.info;
+        let mut databases = info.0.keys().filter_map(|name| name.strip_prefix("db")?.parse::<u32>().ok());
+        let warnings = [
+            (info.0.is_empty(), "the source refuses INFO, so only the comparison can reveal writers"),
+            (info.is("master_link_status", "down"), "the source is a replica without a master, so it may lack writes"),
+            (info.number("number_of_libraries") > 0, "functions are not copied: Skink lacks FUNCTION; use EVAL"),
+            (
+                info.number("number_of_cached_scripts") > 0,
+                "loaded scripts are not copied; most client libraries load them again after NOSCRIPT",
+            ),
+            (
+                self.only.is_some_and(|only| databases.any(|number| number != only)),
+                "other databases of the source have keys too; to copy all, remove the number from the URL",
+            ),
+        ];
+        warnings.iter().filter(|(applies, _)| *applies).for_each(|(_, text)| report::warn(text));
+    }
+
+    /// Returns a reader of the selected database.
+    pub fn keyspace(&mut self) -> Keyspace<'_> {
+        Keyspace {
+            client: &mut self.client,
+            max_value_len: self.max_value_len,
+            has_field_expiry: self.has_field_expiry,
+        }
+    }
+
+    /// Returns the source's time in milliseconds since the Unix epoch.
+    pub fn now_ms(&mut self) -> Result<u64, PageError> {
+        self.keyspace().request(&[b"TIME"])?.time_ms().ok_or(Unexpected)
+    }
+
+    pub fn select(&mut self, database: u32) -> Result<(), PageError> {
+        if database != self.selected {
+            self.keyspace().request(&[b"SELECT", database.to_string().as_bytes()])?;
+            self.selected = database;
+        }
+        Ok(())
+    }
+
+    /// Returns the number of keys in each database to copy, except the empty ones.
+    pub fn sizes(&mut self) -> Result<BTreeMap<u32, u64>, PageError> {
+        let mut sizes = BTreeMap::new();
+        for database in self.only.map_or(0..=MAX_DATABASES, |only| only..=only) {
+            match self.select(database) {
+                Err(Refused(text)) if self.only.is_none() && text.starts_with("ERR ") => return Ok(sizes),
+                selected => selected?,
+            }
+            sizes.extend(Some((database, self.keyspace().size()?)).filter(|(_, size)| *size > 0));
+        }
+        self.only.map(|_| sizes).ok_or(Unexpected)
+    }
+
+    /// Returns whether a client has certainly written to the copied databases since the start. Warns if one may have.
+    pub fn was_written(&mut self) -> Result<bool, PageError> {
+        let [after, before] = [&self.read_info()?, &self.info].map(|it| it.number("rdb_changes_since_last_save"));
+        // A save subtracts the changes from before it began.
+        let has_changed = after > before || (1..before).contains(&after) && self.info.is("rdb_bgsave_in_progress", "0");
+        // The counter covers all databases, and on a replica also the keys that expire.
+        let is_certain = self.only.is_none() && self.info.is("role", "master");
+        if has_changed && !is_certain {
+            report::warn("the source changed during the import; check that the writers of these keys are stopped");
+        }
+        Ok(has_changed && is_certain)
+    }
+}
+
+/// Makes the advice in a connection error name the source's options instead of the destination's.
+fn with_source_options(error: &dyn Error) -> PageError {
+    let cause = error.source().map(|cause| format!(": {cause}")).unwrap_or_default();
+    let options = ["password-file", "tls-ca", "tls-cert", "tls-key"];
+    let rename = |text: String, name| text.replace(&format!(" --{name}"), &format!(" --from-{name}"));
+    Refused(options.into_iter().fold(format!("{error}{cause}"), rename))
+}

@@ -6,6 +6,11 @@ use skink_replication::types::metrics::{Counter, Histogram};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+/// The server's own error codes. Any other counts as `ERR`, because scripts can invent codes that hold secrets.
+const ERROR_CODES: &str = "ERR BUSYGROUP CLOCKAHEAD CLUSTERDOWN CONDITIONFAILED DAMAGED DISKFULL EXECABORT INVALIDOBJ \
+    KEYEXISTS NOAUTH NOGROUP NOPERM NOPROTO NOQUORUM NOSCRIPT NOTBUSY NOTFOUND SYNTAX TRYAGAIN UNBLOCKED UNCERTAIN \
+    WRONGPASS WRONGTYPE";
+
 /// The counters of one command.
 #[derive(Default)]
 pub(crate) struct CommandCounters {
@@ -42,19 +47,16 @@ pub(crate) struct ThreadCounters {
     pub(crate) refused: Counter,
     /// By [`CommandSpec::index`](crate::redis::CommandSpec::index).
     pub(crate) commands: Box<[CommandCounters]>,
-    /// Error replies by code. Clients cannot choose codes, so their number is bounded.
-    errors: Mutex<BTreeMap<String, u64>>,
+    /// Error replies by code.
+    errors: Mutex<BTreeMap<&'static str, u64>>,
 }
 
 impl ThreadCounters {
     /// Counts an error reply, given its text after the `-`.
     pub(crate) fn count_error(&self, text: &[u8]) {
         let code = text.split(u8::is_ascii_whitespace).next().unwrap_or_default();
-        let (code, mut errors) = (String::from_utf8_lossy(code), self.errors.lock());
-        match errors.get_mut(code.as_ref()) {
-            Some(count) => *count += 1,
-            None => drop(errors.insert(code.into_owned(), 1)),
-        }
+        let code = ERROR_CODES.split(' ').find(|known| known.as_bytes() == code).unwrap_or("ERR");
+        *self.errors.lock().entry(code).or_default() += 1;
     }
 }
 
@@ -79,7 +81,7 @@ pub(crate) struct Totals {
     /// By name; only commands that were sent.
     pub(crate) commands: BTreeMap<&'static str, CommandTotals>,
     /// By code; only errors that occurred.
-    pub(crate) errors: BTreeMap<String, u64>,
+    pub(crate) errors: BTreeMap<&'static str, u64>,
 }
 
 /// The counters of all IO threads.
@@ -137,9 +139,9 @@ impl Counters {
             };
             (spec.name, totals)
         });
-        let mut errors = BTreeMap::<String, u64>::new();
+        let mut errors = BTreeMap::<&str, u64>::new();
         for thread in &self.threads {
-            thread.errors.lock().iter().for_each(|(code, count)| *errors.entry(code.clone()).or_default() += count);
+            thread.errors.lock().iter().for_each(|(code, count)| *errors.entry(code).or_default() += count);
         }
         errors.retain(|code, count| {
             *count -= base.errors.get(code).unwrap_or(&0);

@@ -66,11 +66,6 @@ pub(super) fn parse(text: &[u8], exposure: Exposure) -> Result<AclFile, SyntaxEr
     Ok(file)
 }
 
-/// Returns a user that has these [rules](User::rules) and cannot log in, or `None` if they are invalid.
-pub(crate) fn user_with(rules: &[u8]) -> Option<User> {
-    parse(&[b"user caller ", rules, b"\n"].concat(), Exposure::Loopback).ok()?.users.pop()
-}
-
 /// A byte offset in a line, and what is wrong there.
 type Problem = (usize, String);
 

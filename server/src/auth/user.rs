@@ -60,7 +60,7 @@ pub(crate) struct User {
     selectors: Vec<Selector>,
     is_unrestricted: bool,
     has_all_commands_and_keys: bool,
-    /// The selectors, as an ACL file has them.
+    /// One line for each selector. Parentheses would be ambiguous, because a pattern may end with one.
     rules: Bytes,
 }
 
@@ -68,12 +68,17 @@ impl User {
     pub(super) fn new(name: &str, is_enabled: bool, passwords: Passwords, selectors: Vec<Selector>) -> User {
         let is_unrestricted = selectors.iter().any(Selector::is_unrestricted);
         let has_all_commands_and_keys = selectors.iter().any(Selector::has_all_commands_and_keys);
-        let rules = selectors.iter().enumerate().map(|(index, selector)| match index {
-            0 => selector.rules(),
-            _ => [&b"("[..], &selector.rules(), b")"].concat(),
-        });
-        let rules = rules.collect::<Vec<_>>().join(&b' ').into();
+        let rules = selectors.iter().map(Selector::rules).collect::<Vec<_>>().join(&b'\n').into();
         User { name: name.into(), is_enabled, passwords, selectors, is_unrestricted, has_all_commands_and_keys, rules }
+    }
+
+    /// Returns a user that has these [rules](User::rules) and cannot log in, or `None` if they are invalid.
+    pub(crate) fn with_rules(rules: &[u8]) -> Option<User> {
+        let selectors = rules.split(|byte| *byte == b'\n').map(|line| {
+            let mut selector = Selector::default();
+            line.split(|byte| *byte == b' ').all(|rule| selector.apply(rule).is_ok()).then_some(selector)
+        });
+        Some(User::new("", false, Passwords::OneOf(BTreeSet::new()), selectors.collect::<Option<_>>()?))
     }
 
     /// Returns the user's permissions as text, without its name or passwords.
@@ -148,7 +153,10 @@ impl User {
         let mut words: Vec<Vec<u8>> = ["user", &self.name].into_iter().map(Vec::from).collect();
         words.extend(self.flags().map(Vec::from));
         words.extend(self.password_hashes().into_iter().map(|hash| format!("#{hash}").into()));
-        words.push(self.rules.to_vec());
+        words.extend(self.selectors.iter().enumerate().map(|(index, selector)| match index {
+            0 => selector.rules(),
+            _ => [&b"("[..], &selector.rules(), b")"].concat(),
+        }));
         words.join(&b' ')
     }
 }

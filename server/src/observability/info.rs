@@ -97,7 +97,7 @@ fn sections(server: &ServerContext) -> Vec<(&'static str, Fields)> {
                 ("blocked_clients", server.clients.blocked_count().to_string()),
             ],
         ),
-        ("Memory", memory()),
+        ("Memory", memory(engine)),
         (
             "Persistence",
             vec![
@@ -206,11 +206,13 @@ pub(crate) fn last_save(server: &ServerContext) -> u64 {
     }
 }
 
-fn memory() -> Fields {
+fn memory(engine: &Engine) -> Fields {
     let (own, all) = process::resident_memory();
     vec![
         ("used_memory", own.to_string()),
         ("used_memory_rss", all.to_string()),
+        // One record is the index.
+        ("number_of_cached_scripts", engine.key_count_in(Space::SCRIPTS).saturating_sub(1).to_string()),
         ("maxmemory", "0".to_string()),
         ("maxmemory_policy", "noeviction".to_string()),
     ]

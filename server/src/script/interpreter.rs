@@ -3,7 +3,6 @@
 use super::call::{self, Answer, Body, Call, Step};
 use super::host::{Environment, Execution, ScriptHost};
 use super::lua::{self, Abort, Script, Sha, Vm};
-use crate::auth::acl_file;
 use crate::auth::user::User;
 use crate::context::ServerContext;
 use crate::proxy::errors::refusal_text;
@@ -63,7 +62,7 @@ impl Interpreter {
         if self.users.len() >= MAX_USERS {
             self.users.clear();
         }
-        let user = rules.map(|rules| self.users.entry(rules).or_insert_with_key(|rules| acl_file::user_with(rules)));
+        let user = rules.map(|rules| self.users.entry(rules).or_insert_with_key(|rules| User::with_rules(rules)));
         let user = user.map(|user| user.as_ref().ok_or("the leader cannot parse the caller's rules")).transpose()?;
         let execution = Execution { environment: &mut self.environment, draft, user, denial: None };
         let mut run = CallRun { vm, execution, version, reply: BytesMut::new(), has_watched_key_changed: false };

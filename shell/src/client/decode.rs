@@ -34,7 +34,8 @@ pub struct ReplyLimits {
 impl Default for ReplyLimits {
     fn default() -> ReplyLimits {
         // A range read returns up to 65,536 rows of 5 values, and a value can be up to 512 MiB.
-        ReplyLimits { depth: 32, values: 4 << 20, line: 1 << 20, bytes: 1 << 30 }
+        // A script can return 1,000 nested tables, or a status of up to 60 MiB.
+        ReplyLimits { depth: 1024, values: 4 << 20, line: 64 << 20, bytes: 1 << 30 }
     }
 }
 

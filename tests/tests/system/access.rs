@@ -8,6 +8,7 @@ mod channels;
 mod console;
 pub mod monitoring;
 mod passwords;
+mod scripts;
 mod tls;
 
 use skink_tests::Server;

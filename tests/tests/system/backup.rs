@@ -7,6 +7,7 @@ mod hard_links;
 mod holds;
 mod point_in_time;
 mod remote;
+mod scripts;
 mod targets;
 
 use skink_tests::server::{Ended, run, verify};

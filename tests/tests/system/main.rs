@@ -17,6 +17,7 @@ mod pace;
 mod packaging;
 mod pubsub;
 mod redis_tools;
+mod scripts;
 mod sentinel;
 mod shell;
 mod shutdown;

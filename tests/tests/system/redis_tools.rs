@@ -8,3 +8,4 @@ mod libraries;
 mod pubsub;
 mod random;
 mod random_bits;
+mod scripts;

@@ -46,6 +46,10 @@ pub fn reply_json(reply: &Reply) -> String {
                 Reply::Bulk(_) | Reply::Verbatim(_) | Reply::Status(_) => {
                     Some(reply_json(name)).filter(|json| json.starts_with('"'))
                 }
+                // JSON within a JSON string would double its backslashes at each level of nesting.
+                Reply::Array(_) | Reply::Set(_) | Reply::Push(_) | Reply::Map(_) => {
+                    Some(json_string(&name.to_string()))
+                }
                 _ => None,
             };
             let pairs = pairs.iter().map(|(key, value)| {

@@ -1,6 +1,7 @@
 //! ACL files: loading, reloading while clients are connected, and the `ACL` command.
 
 use super::secret;
+use crate::scripts::LONG_TIMEOUT;
 use skink_tests::cluster::wait_until;
 use skink_tests::{Cluster, Server, Watchdog, Wire};
 use std::path::Path;
@@ -10,7 +11,7 @@ const OK: &str = "+OK\\r\\n";
 
 /// Starts a server whose ACL file is `users` in `folder`.
 pub(super) fn start(folder: &Path, users: &str) -> Server {
-    Server::start(&["--acl-file", secret(folder, "users", users).to_str().unwrap()])
+    Server::start(&[LONG_TIMEOUT, &["--acl-file", secret(folder, "users", users).to_str().unwrap()]].concat())
 }
 
 /// Authenticates as a user whose password is its name.

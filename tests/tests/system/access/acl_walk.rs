@@ -97,6 +97,10 @@ const SHARED: &[(Needs, &str)] = &[
     (Write, "GEORADIUSBYMEMBER rw:2 m 1 m STOREDIST KEY, SORT rw:2 STORE KEY"),
     (Read, "SORT KEY, SORT KEY STORE rw:2, SORT_RO KEY BY nosort GET #"),
     (ReadAll, "SORT rw:2 BY rw:*, SORT_RO rw:2 GET secret:*, SORT rw:2 GET secret:* STORE rw:2"),
+    (NoKey, "SCRIPT LOAD return, SCRIPT EXISTS x, SCRIPT FLUSH, SCRIPT KILL, SCRIPT DEBUG NO, SCRIPT HELP"),
+    (NoKey, "EVAL return 0 KEY"),
+    (Both, "EVAL return 2 rw:2 KEY, EVALSHA x 1 KEY"),
+    (Read, "EVAL_RO return 1 KEY, EVALSHA_RO x 2 rw:2 KEY"),
     (ReadRange, "KEYS KEY*, SCAN 0 MATCH KEY* COUNT 1000"),
     (ReadAll, "KEYS *, KEYS *:1, KEYS r*, SCAN 0 COUNT 1000, SCAN 0 MATCH rw:* MATCH *, DBSIZE, SLOWLOG GET"),
     (ReadAll, "RANDOMKEY"),
@@ -339,6 +343,26 @@ fn key_patterns_apply_in_every_database() {
         for key in KEYS {
             let line = line.split(' ').map(|word| with_key(word, key)).collect::<Vec<_>>().join(" ");
             assert_eq!(!is_denied(&wire.say(&line)), needs.are_met("limited", key), "{line}");
+        }
+    }
+}
+
+#[test]
+fn every_command_obeys_the_rules_in_a_script() {
+    let _watchdog = Watchdog::minutes(5, "every_command_obeys_the_rules_in_a_script");
+    let folder = tempfile::tempdir().unwrap();
+    let server = start(folder.path(), USERS);
+    let mut wire = login(server.wire(), "limited");
+    for (needs, line) in requests(SHARED).chain(requests(OWN)) {
+        for key in KEYS {
+            let line = line.split(' ').map(|word| with_key(word, key)).collect::<Vec<_>>().join(" ");
+            let request = format!("EVAL return(redis.call(unpack(ARGV))) 0 {line}");
+            wire.exchange(&request, "");
+        }
+        for key in KEYS {
+            let reply = wire.words();
+            let is_denied = is_denied(&reply) || reply.starts_with("-ERR The user executing the script can't");
+            assert_eq!(!is_denied, needs.are_met("limited", key), "{line} with {key}: {reply}");
         }
     }
 }

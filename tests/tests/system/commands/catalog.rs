@@ -322,6 +322,20 @@ const SERVER: &[(&str, &str)] = &[
     ("NONSENSE a b", "-ERR unknown command 'NONSENSE', with args beginning with: 'a' 'b' "),
 ];
 
+const SCRIPTS: &[(&str, &str)] = &[
+    ("EVAL return{KEYS[1],ARGV[1]} 1 k a", r#"["k" "a"]"#),
+    ("EVAL_RO return(2) 0", ":2"),
+    ("SCRIPT LOAD return(1)", "\"930269f31393d0be681588b6ab08dccee7d6bb67\""),
+    ("SCRIPT EXISTS 930269f31393d0be681588b6ab08dccee7d6bb67 x", "[:1 :0]"),
+    ("EVALSHA 930269f31393d0be681588b6ab08dccee7d6bb67 0", ":1"),
+    ("SCRIPT FLUSH", "+OK"),
+    ("EVALSHA_RO 930269f31393d0be681588b6ab08dccee7d6bb67 0", "-NOSCRIPT..."),
+    ("SCRIPT KILL", "-NOTBUSY..."),
+    ("SCRIPT DEBUG NO", "+OK"),
+    ("SCRIPT DEBUG YES", "-ERR Skink has no Lua debugger..."),
+    ("SCRIPT HELP", "[..."),
+];
+
 /// These run last, because they leave the connection in a state that the client does not expect.
 const LAST: &[(&str, &str)] = &[("RESET", "+RESET"), ("QUIT", "+OK")];
 
@@ -334,6 +348,7 @@ const DIALOGUES: &[&[(&str, &str)]] = &[
     sorted_set::GEO,
     sorted_set::SORT,
     stream::STREAMS,
+    SCRIPTS,
     VALUES,
     KEYS,
     SERVER,
@@ -343,7 +358,10 @@ const DIALOGUES: &[&[(&str, &str)]] = &[
 #[test]
 fn every_command_works_in_resp2_and_resp3() {
     let _watchdog = Watchdog::minutes(5, "every_command_works_in_resp2_and_resp3");
-    for mut connection in [Server::start(&[])].iter().flat_map(|server| [server.connect(), server.connect_resp3()]) {
+    for mut connection in [Server::start(crate::scripts::LONG_TIMEOUT)]
+        .iter()
+        .flat_map(|server| [server.connect(), server.connect_resp3()])
+    {
         say(&mut connection, "FLUSHALL");
         for dialogue in DIALOGUES {
             check(&mut connection, dialogue);

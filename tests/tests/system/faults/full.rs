@@ -1,6 +1,7 @@
 //! A full disk, using a small private file system. Mounting requires root.
 
 use super::{OPTIONS, State, load, read_all};
+use crate::scripts::{self, LONG_TIMEOUT, check};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use skink_tests::small_disk::SmallDisk;
@@ -271,4 +272,31 @@ fn full_stderr_does_not_stop_server() {
         child.kill().unwrap();
     }
     assert_eq!((child.wait().unwrap().code(), line.is_empty()), (Some(0), false), "{line}");
+}
+
+#[test]
+#[ignore = "needs root to mount a file system"]
+fn full_disk_lets_scripts_read_and_delete() {
+    let test = "full_disk_lets_scripts_read_and_delete";
+    let _watchdog = Watchdog::minutes(5, test);
+    let disk = SmallDisk::mount(DISK_MB);
+    let mut server = Server::on(&disk.path("data"), &[OPTIONS, LONG_TIMEOUT].concat());
+    let mut wire = server.wire();
+    let digest = scripts::load(&mut wire, "return redis.call(unpack(ARGV))");
+    wire.exchange("MSET a 1 b 1", "+OK");
+    // Small steps leave the reserve for deletions intact.
+    for number in 0.. {
+        disk.put(&format!("ballast {number}"), 256 << 10);
+        std::thread::sleep(std::time::Duration::from_millis(30));
+        if wire.say("SET a 1").starts_with("-DISKFULL") {
+            break;
+        }
+    }
+    check(&mut wire, r#"EVAL "redis.call('DEL', 'a') redis.pcall('SET', 'c', 1)" 0; EXISTS a c"#, "-DISKFULL; :1");
+    check(&mut wire, &format!("EVALSHA {digest} 0 GET a; EVALSHA {digest} 0 DEL a"), "1; :1");
+    check(&mut wire, r#"EVAL "return redis.call('DEL', 'b')" 0; SCRIPT LOAD return"#, ":1; -DISKFULL");
+    check(&mut wire, &format!("FLUSHALL; EVALSHA {digest} 0 DBSIZE; SCRIPT FLUSH"), "+OK; :0; +OK");
+    (0..40).for_each(|number| disk.remove(&format!("ballast {number}")));
+    server.stop();
+    server.assert_verifies();
 }

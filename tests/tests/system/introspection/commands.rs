@@ -19,6 +19,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Streams", &["stream"]),
     ("Keys", &["generic"]),
     ("Transaction control", &["transactions"]),
+    ("Scripts", &["scripting"]),
     ("Publish and subscribe", &["pubsub"]),
     ("Connections", &["connection"]),
     ("Administration", &["server", "cluster"]),

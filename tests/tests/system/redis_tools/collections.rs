@@ -1,5 +1,5 @@
 //! Differential tests of the collection types: Redis and Skink get the same random commands, on small collections and
-//! on trees of several levels, among keys of other types, expiries and transactions.
+//! on trees of several levels, among keys of other types, expiries, transactions and scripts.
 //!
 //! A family lists the forms of its commands in this notation, with spaces between all tokens:
 //!
@@ -19,6 +19,8 @@ mod sort;
 mod sorted_set;
 mod stream;
 
+use super::scripts::{self, Route};
+use crate::scripts::LONG_TIMEOUT;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
@@ -241,6 +243,7 @@ struct Pair {
     generator: Generator,
     /// The commands of this round.
     history: Vec<String>,
+    route: Route,
 }
 
 fn call(wire: &mut Wire, words: &[impl AsRef<str>]) -> Value {
@@ -250,8 +253,8 @@ fn call(wire: &mut Wire, words: &[impl AsRef<str>]) -> Value {
 impl Pair {
     /// Returns the replies of Redis and Skink.
     fn send(&mut self, words: &[String]) -> [Value; 2] {
-        self.history.push(format!("{:.300}", format!("{words:?}")));
-        [&mut self.redis, &mut self.skink].map(|wire| call(wire, words))
+        self.history.push(format!("{:.300}", format!("{:?} {words:?}", self.route)));
+        [&mut self.redis, &mut self.skink].map(|wire| Value::parse(&mut &wire.call(&self.route.wrap(words))[..]))
     }
 
     fn assert_same(&self, [redis, skink]: &[Value; 2]) {
@@ -284,9 +287,13 @@ impl Pair {
         let family = self.generator.family;
         let commands = std::iter::repeat_with(|| self.generator.command()).filter(|it| (family.special)(it).is_none());
         let commands: Vec<_> = commands.take(6).collect();
-        self.say("MULTI");
-        commands.iter().for_each(|words| drop(self.compare(words)));
-        let mut replies = self.send(&["EXEC".into()]);
+        let mut replies = if commands.iter().all(|words| self.route.uses_script(words)) {
+            self.send(&scripts::run_all(&commands))
+        } else {
+            self.say("MULTI");
+            commands.iter().for_each(|words| drop(self.compare(words)));
+            self.send(&["EXEC".into()])
+        };
         for reply in &mut replies {
             if let Value::Many(_, all) = reply {
                 commands.iter().zip(all).for_each(|(words, reply)| (family.normalize)(&self.generator, words, reply));
@@ -368,13 +375,17 @@ impl Pair {
 fn compare(test: &'static str, family: &'static Family) {
     let _watchdog = Watchdog::minutes(10, test);
     let generator = Generator { family, random: StdRng::seed_from_u64(seed(test)), size: 1, only_key: None };
-    let (redis, skink) = (RedisServer::start(), Server::start(&["--segments", "8"]));
-    let mut pair = Pair { redis: redis.wire(), skink: skink.wire(), generator, history: Vec::new() };
+    let (redis, skink) = (RedisServer::start(), Server::start(&[LONG_TIMEOUT, &["--segments", "8"]].concat()));
+    let mut pair =
+        Pair { redis: redis.wire(), skink: skink.wire(), generator, history: Vec::new(), route: Route::Direct };
     for version in ["2", "3"] {
         pair.send(&["HELLO".into(), version.into()]);
         // The sizes give a head alone, a head that is about to outgrow its record, and trees of three levels.
         [4, 4, 4, 8, 8, 8, 8, 16, 16, 40, 120, 120, 3000, 3000].into_iter().for_each(|size| pair.round(size));
     }
+    pair.send(&["HELLO".into(), "2".into()]);
+    pair.route = Route::Script;
+    [4, 8, 16, 120, 3000].into_iter().for_each(|size| pair.round(size));
 }
 
 /// Clients route and retry commands by these.
@@ -385,7 +396,8 @@ fn arities_and_keys_match_redis() {
     let (redis, skink) = (RedisServer::start(), Server::start(&[]));
     for family in FAMILIES {
         let generator = Generator { family, random: StdRng::seed_from_u64(1), size: 8, only_key: None };
-        let mut pair = Pair { redis: redis.wire(), skink: skink.wire(), generator, history: Vec::new() };
+        let mut pair =
+            Pair { redis: redis.wire(), skink: skink.wire(), generator, history: Vec::new(), route: Route::Direct };
         for form in family.forms.repeat(8) {
             let words = pair.generator.words(form);
             let replies = pair.send(&["COMMAND".into(), "INFO".into(), words[0].clone()]).map(|reply| {

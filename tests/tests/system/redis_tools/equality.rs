@@ -20,6 +20,8 @@
 //! | errors that echo an argument | unprintable bytes are replaced | sent with text arguments |
 
 use super::random::{self, Words};
+use super::scripts::Route;
+use crate::scripts::LONG_TIMEOUT;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use skink_tests::wire::request;
@@ -35,6 +37,7 @@ struct Pair {
     skink: Wire,
     /// Names of the queued commands; `None` outside `MULTI`.
     queued: Option<Vec<String>>,
+    route: Route,
 }
 
 fn name(words: &Words) -> String {
@@ -47,12 +50,12 @@ fn shown(words: &Words) -> String {
 
 impl Pair {
     fn new(redis: &RedisServer, skink: &Server) -> Pair {
-        Pair { redis: redis.wire(), skink: skink.wire(), queued: None }
+        Pair { redis: redis.wire(), skink: skink.wire(), queued: None, route: Route::Direct }
     }
 
     /// Sends a command to both servers, and returns their replies if they differ.
     fn differs(&mut self, words: &Words) -> Option<(Vec<u8>, Vec<u8>)> {
-        let bytes = request(&words.iter().map(Vec::as_slice).collect::<Vec<_>>());
+        let bytes = request(&self.route.wrap(words));
         self.redis.send(&bytes);
         self.skink.send(&bytes);
         let (redis, skink) = (self.redis.reply(), self.skink.reply());
@@ -197,8 +200,8 @@ fn is_near(redis: &str, skink: &str) -> bool {
 }
 
 /// Compares random commands with one of `names`.
-fn compare(names: &[&str], version: &str, redis: &RedisServer, skink: &Server, random: &mut StdRng) {
-    let mut pairs = [Pair::new(redis, skink), Pair::new(redis, skink)];
+fn compare(names: &[&str], version: &str, route: Route, redis: &RedisServer, skink: &Server, random: &mut StdRng) {
+    let mut pairs = [Pair { route, ..Pair::new(redis, skink) }, Pair::new(redis, skink)];
     pairs[0].say("CONFIG SET slowlog-max-len 0");
     let mut history = VecDeque::new();
     for number in 0..COMMANDS {
@@ -276,11 +279,21 @@ fn replies_match_redis_byte_for_byte() {
     let mut random = StdRng::seed_from_u64(seed(test));
     let (redis, skink) = (RedisServer::start(), Server::start(&["--io-threads", "2"]));
     for version in ["2", "3"] {
-        compare(&random::names().collect::<Vec<_>>(), version, &redis, &skink, &mut random);
+        compare(&random::names().collect::<Vec<_>>(), version, Route::Direct, &redis, &skink, &mut random);
     }
     // Among all commands, these meet too rarely.
     let across_databases = "select move copy flushdb dbsize keys set mget incrbyfloat watch multi exec config";
-    compare(&across_databases.split(' ').collect::<Vec<_>>(), "3", &redis, &skink, &mut random);
+    compare(&across_databases.split(' ').collect::<Vec<_>>(), "3", Route::Direct, &redis, &skink, &mut random);
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn commands_in_scripts_match_redis() {
+    let test = "commands_in_scripts_match_redis";
+    let _watchdog = Watchdog::minutes(5, test);
+    let mut random = StdRng::seed_from_u64(seed(test));
+    let (redis, skink) = (RedisServer::start(), Server::start(LONG_TIMEOUT));
+    compare(&random::names().collect::<Vec<_>>(), "3", Route::Script, &redis, &skink, &mut random);
 }
 
 /// These commands have so many cases that they need a run of their own, on keys that mostly exist.
@@ -373,8 +386,12 @@ fn every_shared_command_is_compared() {
         &["acl", "backup", "compact", "export", "readonly", "readwrite", "info", "lastsave", "role", "quit"],
     ]
     .concat();
-    let compared: BTreeSet<String> =
-        random::names().chain(super::pubsub::names()).map(String::from).chain(super::collections::names()).collect();
+    let compared: BTreeSet<String> = random::names()
+        .chain(super::pubsub::names())
+        .map(String::from)
+        .chain(super::collections::names())
+        .chain(super::scripts::names())
+        .collect();
     let missing: Vec<&String> = all
         .iter()
         .filter(|name| {

@@ -10,7 +10,9 @@ use crate::proxy::errors::{admit, report_fault};
 use crate::redis::{self, CommandSpec, ConnectionRequest, Flags, Request, RequestError, Shape, command_info};
 use crate::resp::{Arguments, Frame};
 use bytes::Bytes;
-use skink_engine::command::{Access, Command, CommandError};
+use skink_engine::command::keyspace::Property;
+use skink_engine::command::sort::Lookup;
+use skink_engine::command::{Access, Action, Command, CommandError, KeyspaceCommand};
 use skink_engine::engine::{Draft, DraftError};
 use skink_engine::key::Space;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -96,6 +98,18 @@ pub(super) struct ScriptHost<'a, 'e> {
 }
 
 impl ScriptHost<'_, '_> {
+    fn execute(&mut self, mut action: Action) -> Result<Frame, Abort> {
+        // In a script, Redis sorts a set even if it is asked not to.
+        if let Action::Sort(sort) = &mut action
+            && sort.by == Lookup::Nothing
+            && let query = (KeyspaceCommand::Inspect { key: sort.key.clone(), property: Property::Type })
+            && self.execute(query.into())? == Frame::simple("set")
+        {
+            (sort.by, sort.is_alphabetic) = (Lookup::Element, true);
+        }
+        self.execution.execute(&Command::new(self.database, action))
+    }
+
     fn answer(&mut self, request: ConnectionRequest) -> Result<Frame, Abort> {
         let Execution { environment, draft, .. } = &mut *self.execution;
         Ok(match request {
@@ -139,9 +153,7 @@ impl Host for ScriptHost<'_, '_> {
             Ok(Request::Execute { .. }) if longest > max => {
                 Err(Abort(format!("ERR {}", CommandError::ValueTooLong { len: longest as u64, max })))
             }
-            Ok(Request::Execute { command, .. }) => {
-                self.execution.execute(&Command { database: self.database, ..command })
-            }
+            Ok(Request::Execute { command, .. }) => self.execute(command.action),
             Ok(Request::Connection(request)) => self.answer(request),
             Ok(Request::Script { .. }) => Ok(Frame::error(NOT_ALLOWED)),
             Err(error) => Ok(Frame::error(error.to_string())),

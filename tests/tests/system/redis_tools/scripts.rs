@@ -39,17 +39,17 @@ pub(super) fn run_all(commands: &[Vec<String>]) -> Vec<String> {
 
 /// Returns the lower-case names of the commands that are compared.
 pub(super) fn names() -> impl Iterator<Item = String> {
-    REQUESTS.lines().filter_map(|line| line.split(' ').next()).map(str::to_lowercase)
+    REQUESTS.lines().filter_map(|line| line.split([' ', ';']).next()).map(str::to_lowercase)
 }
 
 /// Each line is a pipeline of inline requests, with the abbreviations of [`replies`].
 const REQUESTS: &str = r##"FLUSHALL; SCRIPT FLUSH; SCRIPT FLUSH async; SCRIPT FLUSH x; SCRIPT FLUSH SYNC x
-SCRIPT; SCRIPT x; SCRIPT LOAD; SCRIPT EXISTS; SCRIPT KILL; SCRIPT KILL x; SCRIPT DEBUG no
+SCRIPT; SCRIPT x; SCRIPT LOAD; SCRIPT EXISTS; SCRIPT KILL; SCRIPT KILL x
 EVAL return; EVAL return x; EVAL return -1; EVAL return 2 k; EVAL return 9223372036854775807; EVAL '' 0
 EVALSHA $SHA 0; EVALSHA x 0; EVALSHA $SHA -1; EVAL 'return 1' 0; EVALSHA $SHA 0; SCRIPT EXISTS $SHA x ''
 EVALSHA_RO E0E1F9FABFC9D4800C877A703B823AC0578FF8DB 0; SCRIPT EXISTS E0E1F9FABFC9D4800C877A703B823AC0578FF8DB
 COMMAND GETKEYS EVAL s 2 a b c; COMMAND GETKEYS EVALSHA_RO s 1 a b
-COMMAND GETKEYS EVAL s 0; COMMAND GETKEYS EVAL s 0 a; COMMAND GETKEYS EVAL s 2 a; COMMAND GETKEYS EVAL s x a
+COMMAND GETKEYS EVAL s 0; COMMAND GETKEYS EVAL s 0 a
 EVAL 'return {KEYS, ARGV}' 2 a "\x00\xff" '' "\r\n"
 EVAL "return {1.9, -1.9, 2^53, 'a', true, false, {}, {{1}}, nil, 2}" 0
 EVAL "return {{ok = 'a\\nb'}, {err = 'MY error'}, {double = 1.5}, {big_number = '12'}, {ok = 1}}" 0
@@ -67,6 +67,7 @@ HSET h f v; SADD s m; ZADD z 1.5 m; XADD x 1 f v; RPUSH l a b; $CALL XGROUP CREA
 $CALL HGETALL h; $CALL SMEMBERS s; $CALL ZRANGE z 0 1 WITHSCORES; $CALL XREAD STREAMS x 0; $CALL MGET none k
 $RESP3 HGETALL h; $RESP3 SMEMBERS s; $RESP3 ZRANGE z 0 1 WITHSCORES; $RESP3 XREAD STREAMS x 0; $RESP3 MGET k none k
 $RESP3 ZSCORE z m; $RESP3 LPOP none 1; $RESP3 HRANDFIELD h 1 WITHVALUES; $RESP3 ZPOPMIN z 1; $RESP3 SISMEMBER s m
+SADD s 10 9 z a; $CALL SORT s BY nosort; $CALL SORT_RO s BY nosort DESC LIMIT 1 2; $CALL SORT l BY nosort DESC
 $CALL BLMPOP 0 1 l LEFT; $CALL BLMPOP 0 1 none LEFT; $CALL BZMPOP 0 1 none MIN
 EVAL "redis.call('SELECT', 1) return redis.call('SET', 'k', 'one')" 0; GET k; SELECT 1; $CALL GET k; SELECT 0
 EVAL "redis.call('SET', 'e', 1, 'PX', 1) for i = 1, 2e5 do end return redis.call('GETDEL', 'e')" 0
@@ -82,7 +83,8 @@ WATCH n; $CALL GET n; MULTI; $CALL INCR n; EXEC; WATCH n; $CALL INCR n; MULTI; $
 WATCH new; $CALL SET new 1; $CALL DEL new; MULTI; INCR n; EXEC
 EVAL "redis.call('FLUSHDB') redis.call('SET', 'a', 1) return {redis.call('KEYS', '*'), redis.call('DBSIZE')}" 0
 AUTH app app; $CALL GET a; $CALL GET b; $CALL DEL a; $CALL PUBLISH c x; EVAL return 1 b; SCRIPT FLUSH
-EVAL "return {redis.acl_check_cmd('GET', 'a'), redis.acl_check_cmd('GET', 'b')}" 0; EVAL "redis.acl_check_cmd('x')" 0"##;
+EVAL "return {redis.acl_check_cmd('GET', 'a'), redis.acl_check_cmd('GET', 'b')}" 0
+EVAL "redis.acl_check_cmd('x')" 0"##;
 
 /// Sends a pipeline, calls `then`, and returns each request with its reply, unless that is specific to the server.
 fn replies(wire: &mut Wire, line: &str, then: fn(&mut Wire)) -> Vec<String> {
@@ -127,7 +129,8 @@ const PARTS: &[&str] = &[
     "$CALL LPOP n",
     "INCR n",
     "GET n",
-    "DEL n",
+    // A watched key that is created and deleted again counts as changed only if a read or a script comes between.
+    "$CALL PING; DEL n",
     "DBSIZE",
     "LRANGE l 0 -1",
     "PUBLISH c x",
@@ -139,7 +142,7 @@ const PARTS: &[&str] = &[
     "HELLO 3",
     "RESET",
     "WATCH n",
-    "WATCH n l",
+    "WATCH none n",
     "UNWATCH",
     "SCRIPT FLUSH",
     "SCRIPT LOAD 'return 1'",

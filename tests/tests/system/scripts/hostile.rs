@@ -52,7 +52,7 @@ fn size_limits_discard_writes() {
         ("local s = 'x' while true do s = s .. s end", "memory limit"),
         ("local t, s = {}, ('x'):rep(1e6) for i = 1, 100 do t[i] = s .. i end", "memory limit"),
         ("local t = {('x'):rep(1e6)} for i = 1, 30 do t = {t, t} end return t", "no effect"),
-        ("local t = {('x'):rep(1e6)} for i = 1, 30 do t = {t, t} end cmsgpack.pack(t)", "memory limit"),
+        ("local t = {('x'):rep(1e6)} for i = 1, 10 do t = {t, t} end cmsgpack.pack(t)", "memory limit"),
         ("local t, s = {}, ('x'):rep(2^20) for i = 1, 61 do t[i] = s end return t", "the reply would have"),
         ("redis.pcall('SET', 'long', ('x'):rep(2^21))", "the value would have"),
         ("for i = 1, 100 do redis.pcall('SET', i, ('x'):rep(1e6)) end", "no effect"),

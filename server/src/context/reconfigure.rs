@@ -119,7 +119,6 @@ fn advice(name: &str) -> String {
         "checkpoint.log_bytes" => "checkpoint-log-mb",
         "dir" => "data",
         "recovery.mode" => "recovery",
-        "script.timeout_ms" | "lua-time-limit" | "busy-reply-threshold" => "script-timeout-ms",
         "recovery.rate_bytes" => "recovery-rate-mb",
         "requirepass" => "password-file",
         "retention_seconds" => "retention",

@@ -1,7 +1,7 @@
 //! Fails a hung test with a message instead of letting it run forever.
 
 use crate::binary::skink;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, setrlimit};
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -19,6 +19,13 @@ pub fn forget(child: Pid) {
     CHILDREN.lock().unwrap_or_else(PoisonError::into_inner).retain(|other| *other != child);
 }
 
+/// Concurrent tests share one limit, and together open more than the 1,024 files that a login shell usually allows.
+fn raise_open_file_limit() {
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    // If this is not permitted, the current limit may still be enough.
+    let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
+}
+
 /// Kills the test process and its servers unless it is dropped before its timeout.
 #[must_use]
 pub struct Watchdog {
@@ -30,6 +37,7 @@ impl Watchdog {
     /// the server binary is built, which can take longer than the timeout.
     pub fn minutes(minutes: u64, test: &'static str) -> Watchdog {
         skink();
+        raise_open_file_limit();
         let (disarm, disarmed) = channel();
         std::thread::spawn(move || {
             if disarmed.recv_timeout(Duration::from_secs(60 * minutes)) == Err(RecvTimeoutError::Timeout) {

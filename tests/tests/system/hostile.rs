@@ -23,20 +23,19 @@ fn attack(server: &mut Server, attack: impl FnOnce(&Server)) {
     let is_over = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let (shared, is_over) = (&*server, &is_over);
-        let other = scope.spawn(move || {
-            let mut wire = shared.wire();
-            let mut number = 0;
-            while !is_over.load(Ordering::Relaxed) {
-                number += 1;
+        // Connect first, because a short attack can end before the thread starts.
+        let mut wire = shared.wire();
+        scope.spawn(move || {
+            for number in 1.. {
                 use_it(&mut wire, number);
+                if is_over.load(Ordering::Relaxed) {
+                    break;
+                }
             }
-            number
         });
         // Stop the other client even if the attack panics.
-        let over = Over(is_over);
+        let _over = Over(is_over);
         attack(shared);
-        drop(over);
-        assert!(other.join().unwrap() > 0);
     });
     assert!(server.is_alive());
     use_it(&mut server.wire(), 0);

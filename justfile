@@ -6,7 +6,7 @@ check:
     cargo clippy --workspace --all-targets -- -D warnings
     RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --document-private-items
 
-# Run the first test tier, which needs only Rust.
+# Run the first test tier, which needs only the compilers.
 test:
     cargo test --workspace
 

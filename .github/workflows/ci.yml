@@ -22,7 +22,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 120
     container:
-      # The oldest supported Rust, on the Debian release whose packages .ci/run installs.
+      # The oldest supported Rust, on the Debian release whose packages .ci/run installs. It includes g++ for Luau.
       image: rust:1.95-bookworm
       # The tests run as root. They mount file systems on loop devices, create network namespaces and trace processes.
       options: --privileged --init --volume /dev:/dev

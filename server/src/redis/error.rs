@@ -26,8 +26,8 @@ pub enum RequestError {
     },
     /// A command or subcommand that Redis has and Skink lacks. Libraries detect that by the start of Redis's error.
     #[error(
-        "ERR unknown {kind} '{name}': Skink does not support this Redis {kind}; see COMMAND LIST, or the command \
-         reference in docs/reference/commands.md"
+        "ERR unknown {kind} '{name}': Skink does not support this Redis {kind}; see COMMAND LIST, or \
+         docs/reference/differences.md"
     )]
     Unsupported {
         /// `command` or `subcommand`.

@@ -1,6 +1,6 @@
 //! Differential test: Redis and Skink must reply to the same commands with the same bytes.
 //!
-//! These differences are allowed, and documented in `docs/reference/commands.md`:
+//! These differences are allowed, and documented in `docs/reference/differences.md`:
 //!
 //! | commands | difference | handling in this test |
 //! | --- | --- | --- |

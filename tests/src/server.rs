@@ -353,7 +353,7 @@ fn ready_line(stdout: ChildStdout) -> Option<String> {
     receiver.recv_timeout(PATIENCE).ok()
 }
 
-/// Extracts the address from `skink 0.2.0 ready on 127.0.0.1:7379 (data DIR)`.
+/// Extracts the address from `skink 0.3.0 ready on 127.0.0.1:7379 (data DIR)`.
 fn address_in(line: &str) -> Option<&str> {
     let (_, rest) = line.split_once(" ready on ")?;
     rest.split_once(" (data").map(|(address, _)| address)

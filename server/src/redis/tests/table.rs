@@ -61,6 +61,10 @@ fn command_describes_commands() {
         (Frame::bulk("arguments"), syntax::describe(&syntax::parse("key"), &mut (0..1))),
     ]);
     assert_eq!(command_info::reply(&CommandQuery::Docs(names)), Frame::Map(vec![(Frame::bulk("get"), docs)]));
+    for name in ["hset", "move", "client|unblock"] {
+        let reply = command_info::reply(&CommandQuery::Docs(vec![name.into()]));
+        assert!(format!("{reply:?}").contains("0.3.0"), "{reply:?}");
+    }
     for query in [CommandQuery::All, CommandQuery::Info(vec![])] {
         assert!(matches!(command_info::reply(&query), Frame::Array(commands) if commands.len() as i64 == count));
     }

@@ -202,7 +202,7 @@ fn first_line(stdout: ChildStdout) -> String {
     line
 }
 
-/// Extracts the address from `skink 0.2.0 ready on 127.0.0.1:7379 (data DIR)`.
+/// Extracts the address from `skink 0.3.0 ready on 127.0.0.1:7379 (data DIR)`.
 fn address_in(line: &str) -> Option<&str> {
     let (_, rest) = line.split_once(" ready on ")?;
     rest.split_once(" (data").map(|(address, _)| address)
@@ -214,7 +214,7 @@ mod tests {
 
     #[test]
     fn parses_address_from_ready_line() {
-        assert_eq!(address_in("skink 0.2.0 ready on 127.0.0.1:40001 (data /tmp/a b)\n"), Some("127.0.0.1:40001"));
+        assert_eq!(address_in("skink 0.3.0 ready on 127.0.0.1:40001 (data /tmp/a b)\n"), Some("127.0.0.1:40001"));
         assert_eq!(address_in("error: the port is taken\n"), None);
         assert_eq!(address_in(""), None);
     }

@@ -283,6 +283,7 @@ impl Command {
     /// without knowing the current versions of its keys.
     pub fn is_blind(&self) -> bool {
         self.preconditions().is_empty()
+            && self.guard().is_none()
             && self.parts().iter().all(|part| part.action.examine(|it| it.effect() == Usage::Overwrite))
     }
 

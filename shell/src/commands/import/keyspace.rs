@@ -15,9 +15,10 @@ const SMALL_LEN: u64 = 512;
 const SMALL_BYTES: u64 = 1 << 20;
 /// The estimated bytes of an element, if the server does not tell.
 const ELEMENT_BYTES: u64 = 1024;
-/// The replies to a pipeline may take this many bytes besides three of the longest values, which one step of a scan
-/// can return together.
+/// The replies to a pipeline may take this many bytes besides one of the longest values.
 const REPLY_BYTES: usize = 16 << 20;
+/// With `COUNT 1`, a scan still returns a whole bucket of a hash table, which can have this many elements in Valkey.
+const BUCKET_LEN: usize = 24;
 /// Requests of this many bytes fit in the socket's buffers, even if the server waits for its replies to be read.
 const REQUEST_BYTES: usize = 64 << 10;
 
@@ -78,13 +79,13 @@ pub struct Keyspace<'a> {
 
 impl Keyspace<'_> {
     /// A string that is cut stays longer than the limit, so it never passes for a whole one.
-    fn budget(&self) -> Budget {
-        Budget { string: self.max_value_len + 1, total: REPLY_BYTES + 3 * self.max_value_len }
+    fn budget(&self, values: usize) -> Budget {
+        Budget { string: self.max_value_len + 1, total: REPLY_BYTES + values * self.max_value_len }
     }
 
     /// Returns a reply to each request, which is null for an empty one. Fails on errors that concern the whole server.
     pub fn pipeline<'a>(&mut self, requests: impl Iterator<Item = Vec<&'a [u8]>>) -> Result<Vec<Reply>, PageError> {
-        let (requests, mut budget, mut all) = (Vec::from_iter(requests), self.budget(), Vec::new());
+        let (requests, mut budget, mut all) = (Vec::from_iter(requests), self.budget(1), Vec::new());
         let len = |request: &Vec<&[u8]>| request.iter().map(|word| word.len() as u64 + 10).sum();
         for group in groups(&requests, REQUEST_BYTES as u64, len) {
             let sent = group.iter().filter(|request| !request.is_empty()).cloned();
@@ -101,7 +102,8 @@ impl Keyspace<'_> {
 
     /// Sends one request. An error reply is [`Refused`].
     pub fn request(&mut self, request: &[&[u8]]) -> Result<Reply, PageError> {
-        self.request_within(request, self.budget())
+        let values = if matches!(request, [b"HSCAN" | b"SSCAN", .., b"1"]) { BUCKET_LEN } else { 1 };
+        self.request_within(request, self.budget(values))
     }
 
     fn request_within(&mut self, request: &[&[u8]], mut budget: Budget) -> Result<Reply, PageError> {

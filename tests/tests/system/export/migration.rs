@@ -137,7 +137,7 @@ fn every_type_moves_in_and_out_without_a_write_to_the_source() {
         let [source, back] = [(); 2].map(|()| RedisServer::start_program(program, &[]));
         let (skink, from) = (Server::start(&[]), address(&source));
         fill(&source);
-        execute(source.wire(), "ACL SETUSER reader on >hunter2 %R~* +@read +select +info +time; SAVE");
+        execute(source.wire(), "ACL SETUSER reader on >hunter2 ~* +@read +select +info +time; SAVE");
         let reader = format!("reader@{from}");
         let text = import(&reader, skink.address(), &["--from-password-file", &password], 0);
         assert_has(&text, "imported 1,217 keys");

@@ -48,6 +48,11 @@ impl Head {
         })
     }
 
+    /// Returns whether this is a set or hash that is too large to keep an order.
+    pub fn is_unordered(&self) -> bool {
+        matches!(self.shape, Ok(Shape { value_type: ValueType::Set | ValueType::Hash, size, .. }) if size > SMALL_LEN)
+    }
+
     /// Returns about how many bytes [`Keyspace::read_small`] reads for this key.
     pub fn small_bytes(&self) -> u64 {
         self.small().map_or(0, |shape| shape.bytes + 64 * shape.size.min(SMALL_LEN))

@@ -18,6 +18,7 @@ use crate::dump::{Record, Value};
 use crate::terminal::progress::{self, Unit};
 use crate::terminal::{report, sanitize::sanitize};
 use indicatif::ProgressBar;
+use skink_engine::command::collection::member_hash;
 use skink_engine::key::{Space, ValueType};
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
@@ -27,6 +28,9 @@ use thiserror::Error;
 
 /// About this many bytes of small keys are read together.
 const GROUP_BYTES: u64 = 4 << 20;
+/// This many bytes of a large set or hash are sorted into the order of its tree. Otherwise nearly every element would
+/// rewrite a leaf of its own.
+const SORTED_BYTES: usize = 8 << 20;
 /// A key may expire this much earlier on one side, because clocks differ.
 const CLOCK_TOLERANCE_MS: u64 = 1000;
 /// How often a step is repeated if the destination is unavailable, and the pause before each time.
@@ -259,16 +263,23 @@ impl Migration {
     }
 
     fn copy_key(&mut self, head: &Head) -> Result<(), Failure> {
-        let (mut writes, mut batch, mut bytes) = (Writes::new(Existing::Replace), Batch::new(), 0);
-        self.source.keyspace().read(head, &mut |value| {
+        let is_unordered = head.is_unordered();
+        let limit = if is_unordered { SORTED_BYTES } else { BATCH_BYTES };
+        let (mut writes, mut held, mut bytes, mut number) = (Writes::new(Existing::Replace), Vec::new(), 0, 0);
+        self.source.keyspace().read(head, &mut |mut value| {
             bytes += value.weight();
-            let is_due = value.is_last() || bytes >= BATCH_BYTES;
-            batch.push(row(head, value));
-            if is_due {
-                bytes = 0;
-                self.target.write(&std::mem::take(&mut batch), &mut writes)?;
+            if let Value::Part(part) = &mut value {
+                held.append(&mut part.elements);
+                if !part.is_last && bytes < limit {
+                    return Ok(());
+                }
+                if is_unordered {
+                    held.sort_by_cached_key(|element| element.first().map(|member| member_hash(member)));
+                }
+                (bytes, number) = (0, number + 1);
+                (part.elements, part.number) = (std::mem::take(&mut held), number);
             }
-            Ok(())
+            Ok(self.target.write(&vec![row(head, value)], &mut writes)?)
         })
     }
 

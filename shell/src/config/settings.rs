@@ -93,6 +93,9 @@ pub struct Settings {
     /// Send recovering replicas at most this many MiB per second: at least 8, or 0 for no limit [default: 200]
     #[arg(long, value_name = "N")]
     pub recovery_rate_mb: Option<Bounded<0, { u32::MAX }>>,
+    /// How long a Lua script may run while other writes wait [default: 1000]
+    #[arg(long, value_name = "MS")]
+    pub script_timeout_ms: Option<Bounded<10, 5000>>,
     /// Take a checkpoint after this many seconds, if there were writes [default: 300]
     #[arg(long, value_name = "N")]
     pub checkpoint_seconds: Option<Bounded<1, { u32::MAX }>>,
@@ -267,6 +270,7 @@ impl Settings {
             max_value_mb,
             checkpoint_log_mb,
             recovery_rate_mb,
+            script_timeout_ms,
             checkpoint_seconds,
             retention,
             parallelizer,
@@ -297,6 +301,7 @@ impl Settings {
             log_file_mb: log_file_mb.or(other.log_file_mb),
             max_value_mb: max_value_mb.or(other.max_value_mb),
             checkpoint_log_mb: checkpoint_log_mb.or(other.checkpoint_log_mb),
+            script_timeout_ms: script_timeout_ms.or(other.script_timeout_ms),
             recovery_rate_mb: recovery_rate_mb.or(other.recovery_rate_mb),
             checkpoint_seconds: checkpoint_seconds.or(other.checkpoint_seconds),
             retention: retention.or(other.retention),

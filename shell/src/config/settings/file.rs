@@ -167,6 +167,7 @@ log_file_mb = 8
 max_value_mb = 1
 checkpoint_log_mb = 32
 recovery_rate_mb = 50
+script_timeout_ms = 70
 checkpoint_seconds = 9
 parallelizer = "graph"
 bitmap_bits = 5000
@@ -222,7 +223,7 @@ request_timeout_ms = 250
                      --peer-listen 0.0.0.0:7380 --peer-cert r --peer-key s --peer-ca t --tls-client-ca a \
                      --advertise a:7379 --sentinel-listen 0.0.0.0:27379 --sentinel-name orders \
                      --sentinel-advertise a:27379 \
-                     --request-timeout-ms 250 --cluster 1=a:7380,2=b:7380";
+                     --script-timeout-ms 70 --request-timeout-ms 250 --cluster 1=a:7380,2=b:7380";
         let flags = crate::config::settings::tests::flags(flags);
         assert_eq!(read_text(ALL), Ok(flags));
         assert_eq!(read_text(""), Ok(Settings::default()));

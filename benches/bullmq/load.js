@@ -1,0 +1,79 @@
+// Adds jobs to an empty BullMQ queue and processes them, until none is left. Benchmarks and tests both run it.
+//
+//   --address HOST:PORT         the server, or
+//   --sentinels HOST:PORT,...   the sentinels, and --name for the master's name
+//   --jobs N, --seconds S       stop adding at whichever comes first
+//   --concurrency N             the adds in flight, and also the worker's concurrency
+//   --rate N                    add at most N jobs a second on average
+//   --step N                    wait for a line on stdin before each N jobs
+//
+// Each line of output is `MILLISECONDS EVENT DETAIL`, with Unix time. The events are `ready`, `added ID` and
+// `completed ID` when the server acknowledges them, `error MESSAGE`, and finally `done NAME=COUNT ...`.
+
+const { createInterface } = require("node:readline");
+const { setTimeout: sleep } = require("node:timers/promises");
+const { parseArgs } = require("node:util");
+const { Queue, Worker } = require("bullmq");
+const failover = require("../../docs/examples/failover/bullmq.js");
+
+const defaults = {
+  address: "127.0.0.1:7379", sentinels: "", name: "skink",
+  jobs: 10000, seconds: Infinity, concurrency: 32, rate: Infinity, step: 0,
+};
+const options = Object.fromEntries(Object.keys(defaults).map((name) => [name, { type: "string" }]));
+const flags = { ...defaults, ...parseArgs({ options }).values };
+
+const report = (event, detail = "") => process.stdout.write(`${Date.now()} ${event} ${detail}\n`);
+const reportError = (error) => report("error", String(error.message).split("\n")[0]);
+const node = (address) => ({ host: address.split(":")[0], port: Number(address.split(":")[1]) });
+
+async function retry(call) {
+  for (;;) {
+    try {
+      return await call();
+    } catch (error) {
+      reportError(error);
+      await sleep(50);
+    }
+  }
+}
+
+async function main() {
+  const settings = failover(flags.sentinels.split(",").map(node));
+  settings.connection = flags.sentinels ? { ...settings.connection, name: flags.name } : node(flags.address);
+  const concurrency = Number(flags.concurrency);
+  const runs = [];
+  const queue = new Queue("load", settings).on("error", reportError);
+  // Short locks return abandoned jobs to the queue in seconds instead of a minute.
+  const workerSettings = { ...settings, concurrency, lockDuration: 5000, stalledInterval: 2000 };
+  const worker = new Worker("load", async (job) => ++runs[job.data.number], workerSettings);
+  worker.on("error", reportError).on("completed", (job) => report("completed", job.data.number));
+  await Promise.all([queue.waitUntilReady(), worker.waitUntilReady()]);
+  report("ready");
+
+  const began = Date.now();
+  const input = flags.step > 0 && createInterface({ input: process.stdin })[Symbol.asyncIterator]();
+  let permission;
+  const produce = async () => {
+    while (runs.length < flags.jobs && Date.now() - began < flags.seconds * 1000) {
+      const number = runs.push(0) - 1;
+      if (input && number % flags.step === 0) permission = input.next();
+      await permission;
+      const ahead = began + (number * 1000) / flags.rate - Date.now();
+      if (ahead > 0) await sleep(ahead);
+      // The ID makes it safe to repeat an add whose outcome is unknown.
+      await retry(() => queue.add("job", { number }, { jobId: `job-${number}` }));
+      report("added", number);
+    }
+  };
+  await Promise.all(Array.from({ length: concurrency }, produce));
+  while (await retry(() => queue.getJobCountByTypes("waiting", "active", "delayed"))) await sleep(100);
+
+  // `completed` and `failed` are the server's counts. A `lost` job was acknowledged, but never ran.
+  const { completed, failed } = await retry(() => queue.getJobCounts("completed", "failed"));
+  const [lost, repeated] = [(count) => count === 0, (count) => count > 1].map((test) => runs.filter(test).length);
+  report("done", `added=${runs.length} completed=${completed} failed=${failed} lost=${lost} repeated=${repeated}`);
+  process.stdout.write("", () => process.exit());
+}
+
+main();

@@ -6,11 +6,20 @@ use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
 
 /// The client libraries that the tests install, as `pip` and `npm` name them.
-const PYTHON_LIBRARIES: &[&str] = &["redis==8.2.1"];
-const NODE_LIBRARIES: &[&str] = &["ioredis@6.2.0", "redis@6.4.0"];
+const PYTHON_LIBRARIES: &[&str] =
+    &["redis==8.2.1", "celery[redis]==5.7.0", "kombu==5.7.0", "rq==3.1.0", "django==5.2.20", "django-redis==7.0.0"];
+const NODE_LIBRARIES: &[&str] = &[
+    "ioredis@6.2.0",
+    "redis@6.4.0",
+    "bullmq@6.9.0",
+    "rate-limiter-flexible@11.7.1",
+    "socket.io@4.8.4",
+    "socket.io-client@4.8.4",
+    "@socket.io/redis-adapter@8.3.0",
+];
 
-/// Returns a `python3` command without arguments, whose `import redis` finds the pinned, current redis-py. The first
-/// call installs it below cargo's target directory.
+/// Returns a `python3` command without arguments, which finds the pinned redis-py and libraries that use it. The first
+/// call installs them below cargo's target directory.
 ///
 /// # Panics
 /// Panics if the installation fails.
@@ -22,8 +31,8 @@ pub fn python_with_redis_py() -> Command {
     command
 }
 
-/// Returns a `node` command without arguments, whose `require` finds the pinned `ioredis` and `redis` (node-redis). The
-/// first call installs them below cargo's target directory.
+/// Returns a `node` command without arguments, which finds the pinned ioredis, node-redis and libraries that use them.
+/// The first call installs them below cargo's target directory.
 ///
 /// # Panics
 /// Panics if the installation fails.
@@ -43,7 +52,7 @@ fn installed(program: &str, arguments: &[&str], packages: &[&str]) -> PathBuf {
     // Concurrent tests wait for one installation.
     let lock = File::create(root.join("lock")).expect("the target directory is writable");
     lock.lock().expect("the file can be locked");
-    let folder = root.join(packages.join("+"));
+    let folder = root.join(packages.join("+").replace(['/', '[', ']'], "-"));
     if !folder.exists() {
         // Rename when complete, so that an interrupted installation is never used.
         let partial = root.join("partial");

@@ -1,13 +1,10 @@
 //! A client process that appends the numbers 0, 1, 2, ... to a key of its own, and prints those that were acknowledged.
 //! The key's value is therefore a record of which writes were executed, and how often.
 
+use super::program::Program;
 use serde_json::Value;
-use skink_tests::cluster::PATIENCE;
-use skink_tests::{Wire, tools, watchdog};
-use std::io::{BufRead, BufReader};
-use std::process::{Child, Command, Stdio};
-use std::sync::mpsc::{Receiver, channel};
-use std::time::Instant;
+use skink_tests::{Wire, tools};
+use std::process::{Command, Stdio};
 
 const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/applications");
 /// The number of new writes that show that a writer works.
@@ -39,16 +36,15 @@ pub fn python(script: &str) -> Command {
 
 fn node(library: &str) -> Command {
     let mut command = tools::node_with_redis_clients();
-    command.arg(format!("{SCRIPTS}/writer.js")).arg(library).stdin(Stdio::null());
+    command.arg(format!("{SCRIPTS}/writer.js")).arg(library);
     command
 }
 
 /// A running writer, which is killed on drop.
 pub struct Writer {
-    process: Child,
+    program: Program,
     key: String,
     settings: Settings,
-    output: Receiver<u64>,
     acknowledged: Vec<u64>,
 }
 
@@ -62,11 +58,8 @@ impl Writer {
         };
         let name = format!("{settings:?}").to_lowercase();
         let key = format!("app:{library:?}:{name}:{:08x}", rand::random::<u32>());
-        let mut process = command.args([&name, &key, &site.to_string()]).stdout(Stdio::piped()).spawn().unwrap();
-        watchdog::adopt(rustix::process::Pid::from_child(&process));
-        let (lines, (sender, output)) = (BufReader::new(process.stdout.take().unwrap()).lines(), channel());
-        std::thread::spawn(move || lines.map_while(Result::ok).try_for_each(|line| sender.send(line.parse().unwrap())));
-        Writer { process, key, settings, output, acknowledged: Vec::new() }
+        let program = Program::start(command.args([&name, &key, &site.to_string()]));
+        Writer { program, key, settings, acknowledged: Vec::new() }
     }
 
     /// Returns the numbers that were appended, in order.
@@ -78,11 +71,10 @@ impl Writer {
 
     /// Waits for the acknowledgement of several writes that have not been executed yet.
     pub fn wait_for_new_writes(&mut self, wire: &mut Wire) {
-        let (latest, deadline) = (self.executed(wire).into_iter().max(), Instant::now() + PATIENCE);
+        let latest = self.executed(wire).into_iter().max();
         let mut new = 0;
         while new < NEW_WRITES {
-            let number = self.output.recv_timeout(deadline.saturating_duration_since(Instant::now()));
-            let number = number.unwrap_or_else(|error| panic!("{} does not write: {error}", self.key));
+            let number = self.program.next().unwrap_or_else(|| panic!("{} has exited", self.key)).parse().unwrap();
             self.acknowledged.push(number);
             new += u64::from(Some(number) > latest);
         }
@@ -90,21 +82,13 @@ impl Writer {
 
     /// Checks that every acknowledged write was executed, and with the guide's settings that none was executed twice.
     pub fn stop_and_check(mut self, wire: &mut Wire) {
-        self.process.kill().unwrap();
-        self.acknowledged.extend(self.output.iter());
+        self.program.kill();
+        self.acknowledged.extend(self.program.by_ref().map(|line| line.parse::<u64>().unwrap()));
         let mut executed = self.executed(wire);
         executed.sort_unstable();
         let lost: Vec<_> = self.acknowledged.iter().filter(|number| executed.binary_search(number).is_err()).collect();
         assert!(lost.is_empty(), "{} lost {lost:?}", self.key);
         let has_repeats = executed.windows(2).any(|pair| pair[0] == pair[1]);
         assert!(self.settings == Settings::Defaults || !has_repeats, "{} resent a write: {executed:?}", self.key);
-    }
-}
-
-impl Drop for Writer {
-    fn drop(&mut self) {
-        watchdog::forget(rustix::process::Pid::from_child(&self.process));
-        let _ = self.process.kill();
-        let _ = self.process.wait();
     }
 }

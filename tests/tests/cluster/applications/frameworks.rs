@@ -1,0 +1,148 @@
+//! Job queues, caches, locks and other libraries that build on Redis, as listed in `docs/guide/from-redis.md`. The
+//! programs in `frameworks/` make the assertions, and pass against Redis too.
+
+use super::EXAMPLES;
+use super::program::Program;
+use crate::SMALL;
+use skink_tests::cluster::{REPLICAS, others};
+use skink_tests::tools::{node_with_redis_clients as node, python_with_redis_py as python};
+use skink_tests::{Cluster, RedisServer, Watchdog, server};
+use std::process::Command;
+
+const PROGRAMS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/applications/frameworks");
+const BULLMQ_LOAD: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../benches/bullmq/load.js");
+
+/// Starts `command` in the folder of the programs, with space-separated `arguments`.
+fn start(command: &mut Command, arguments: &str) -> Program {
+    Program::start(command.current_dir(PROGRAMS).args(arguments.split(' ')))
+}
+
+/// Returns the URLs of both followers and then the leader.
+fn urls(cluster: &Cluster) -> Vec<String> {
+    let leader = cluster.leader();
+    let replicas = others(leader).into_iter().chain([leader]);
+    replicas.map(|replica| format!("redis://{}", cluster.addresses().client(replica))).collect()
+}
+
+/// Runs a program that takes the URLs of all replicas.
+fn run(mut interpreter: Command, program: &'static str) {
+    let _watchdog = Watchdog::minutes(10, program);
+    let cluster = Cluster::start(SMALL);
+    start(interpreter.arg(program), &urls(&cluster).join(" ")).finish();
+    cluster.finish();
+}
+
+/// Runs a program at one replica, and a worker at each of the others. `worker` returns the arguments for a URL.
+fn run_with_workers(interpreter: fn() -> Command, program: &'static str, worker: fn(&str) -> String) {
+    let _watchdog = Watchdog::minutes(10, program);
+    let cluster = Cluster::start(SMALL);
+    let urls = urls(&cluster);
+    let workers = [&urls[1], &urls[2]].map(|url| start(interpreter().env("REDIS_URL", url), &worker(url)));
+    start(interpreter().env("REDIS_URL", &urls[0]), program).finish();
+    drop(workers);
+    cluster.finish();
+}
+
+#[test]
+#[ignore = "needs Python and pip"]
+fn celery_runs_tasks() {
+    run_with_workers(python, "celery_app.py", |url| {
+        format!("-m celery --app celery_app worker --concurrency 2 --logfile /dev/stdout --hostname {url}")
+    });
+}
+
+#[test]
+#[ignore = "needs Python and pip"]
+fn rq_runs_jobs() {
+    run_with_workers(python, "rq_app.py", |url| format!("-m rq.cli worker --with-scheduler --url {url}"));
+}
+
+#[test]
+#[ignore = "needs Ruby and Sidekiq"]
+fn sidekiq_runs_jobs() {
+    run_with_workers(|| Command::new("ruby"), "sidekiq_app.rb", |_| "-S sidekiq --require ./sidekiq_app.rb".into());
+}
+
+#[test]
+#[ignore = "needs Node and npm"]
+fn bullmq_runs_jobs() {
+    run(node(), "bullmq.js");
+}
+
+#[test]
+#[ignore = "needs Python and pip"]
+fn django_redis_counts_every_increment() {
+    run(python(), "django_cache.py");
+}
+
+#[test]
+#[ignore = "needs Python and pip"]
+fn redis_py_lock_is_exclusive() {
+    run(python(), "redis_py_lock.py");
+}
+
+#[test]
+#[ignore = "needs Node and npm"]
+fn rate_limiter_allows_exactly_its_limit() {
+    run(node(), "rate_limiter.js");
+}
+
+#[test]
+#[ignore = "needs Node and npm"]
+fn socket_io_reaches_all_servers() {
+    run(node(), "socket_io.js");
+}
+
+#[test]
+#[ignore = "needs Node and npm"]
+fn job_queue_example_runs() {
+    let _watchdog = Watchdog::minutes(10, "job_queue_example_runs");
+    let cluster = Cluster::start(SMALL);
+    let host = cluster.addresses().host(cluster.follower());
+    let output = start(node().arg(format!("{EXAMPLES}/job-queue.js")), &host).finish();
+    assert_eq!(output, ["welcome: sent to ann@example.com"]);
+}
+
+#[test]
+#[ignore = "needs Node and npm"]
+fn bullmq_completes_every_job_while_each_replica_is_killed() {
+    const STEP: usize = 2500;
+    let _watchdog = Watchdog::minutes(10, "bullmq_completes_every_job_while_each_replica_is_killed");
+    let mut cluster = Cluster::start_with_sentinels(SMALL);
+    let sentinels = REPLICAS.map(|replica| cluster.addresses().sentinel(replica)).join(",");
+    let mut load = start(node().arg(BULLMQ_LOAD), &format!("--sentinels {sentinels} --jobs 10000 --step {STEP}"));
+    let wait_for_adds = |load: &mut Program, count| {
+        assert_eq!(load.filter(|line| line.split(' ').nth(1) == Some("added")).take(count).count(), count);
+    };
+    let mut spared = REPLICAS.to_vec();
+    while !spared.is_empty() {
+        // Prefer the leader, which at least the first two victims normally are.
+        let leader = cluster.leader();
+        let victim = spared.remove(spared.iter().position(|replica| *replica == leader).unwrap_or(0));
+        load.proceed();
+        wait_for_adds(&mut load, STEP / 2);
+        cluster.kill9(victim);
+        wait_for_adds(&mut load, STEP / 2);
+        cluster.restart(victim);
+        cluster.wait_for_info(victim, "replica_state", |state| state == "serving");
+    }
+    load.proceed();
+    let summary = load.finish().pop().unwrap();
+    assert!(summary.contains(" done added=10000 completed=10000 failed=0 lost=0 "), "{summary}");
+    cluster.finish();
+}
+
+#[test]
+#[ignore = "needs Node, npm and redis-server"]
+fn bullmq_finishes_a_queue_imported_from_redis() {
+    let _watchdog = Watchdog::minutes(10, "bullmq_finishes_a_queue_imported_from_redis");
+    let (redis, cluster) = (RedisServer::start(), Cluster::start(SMALL));
+    let source = format!("redis://{}", redis.wire().stream().peer_addr().unwrap());
+    let destination = cluster.addresses().client(cluster.leader());
+    start(&mut node(), &format!("bullmq_move.js begin {source}")).finish();
+    let import = server::run(["import", "--from", &source, "--connect", &destination]);
+    assert_eq!(import.code, Some(0), "{}", import.text);
+    drop(redis);
+    start(&mut node(), &format!("bullmq_move.js finish {}", urls(&cluster)[0])).finish();
+    cluster.finish();
+}

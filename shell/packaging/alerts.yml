@@ -69,6 +69,13 @@ groups:
         annotations:
           summary: "The ordered time on {{ $labels.instance }} is ahead of the clocks, so keys expire at wrong times."
           description: See "Wrong clock" in disaster-recovery.md.
+      - alert: SkinkScriptStuck
+        expr: skink_alarm{name="script_stuck"} == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "A script on {{ $labels.instance }} cannot be interrupted. With two, all scripts are refused."
+          description: See "Limits" in scripts.md.
       - alert: SkinkDiskFull
         expr: skink_alarm{name="disk_full"} == 1
         labels: {severity: critical}

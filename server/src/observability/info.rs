@@ -210,6 +210,7 @@ fn memory() -> Fields {
     let (own, all) = process::resident_memory();
     vec![
         ("used_memory", own.to_string()),
+        ("used_memory_human", format!("{:.2}M", own as f64 / f64::from(1 << 20))),
         ("used_memory_rss", all.to_string()),
         ("maxmemory", "0".to_string()),
         ("maxmemory_policy", "noeviction".to_string()),

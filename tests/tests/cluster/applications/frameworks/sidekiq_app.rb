@@ -4,7 +4,7 @@ require "sidekiq"
 require "sidekiq/api"
 
 # Sidekiq 6.4 uses calls that its Redis client has deprecated.
-Redis.silence_deprecations = true
+Redis.silence_deprecations = true if defined?(Redis)
 
 class Flaky
   include Sidekiq::Worker
@@ -35,4 +35,9 @@ unless Sidekiq.server?
   end
   sets = [Sidekiq::Queue, Sidekiq::RetrySet, Sidekiq::ScheduledSet, Sidekiq::DeadSet]
   check sets.map { |set| set.new.map { |job| job.args.first } }, [[], [], ["later"], ["dead"]]
+
+  # Sidekiq warns about any other policy, and its dashboard shows the memory.
+  info = Sidekiq.redis(&:info)
+  check info["maxmemory_policy"], "noeviction"
+  check info.fetch("used_memory_human").match?(/\A\d+\.\d\d[KM]\z/), true
 end

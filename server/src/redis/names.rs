@@ -64,7 +64,7 @@ pub(super) fn advice(name: &str) -> &'static str {
             "to copy keys from Redis, run `skink import --from redis://HOST:PORT`; to copy them to Redis, run `skink \
              export --format resp | redis-cli --pipe`"
         }
-        _ => "see COMMAND LIST, or the command reference in docs/reference/commands.md",
+        _ => "see COMMAND LIST, or docs/reference/differences.md",
     }
 }
 

@@ -172,5 +172,6 @@ fn guide_shows_the_examples_that_run() {
     examples.sort_unstable();
     assert_eq!(shown, examples, "the guide's code blocks are the files in docs/examples");
     let read = |path| fs::read_to_string(format!("{EXAMPLES}/{path}")).unwrap();
+    assert!(read("../../README.md").contains(&read("job-queue.js")));
     assert!(read("../guide/from-redis.md").contains(&read("failover/bullmq.js")));
 }

@@ -1,6 +1,8 @@
 //! Drafts: the transactions of a future batch, computed from the current state without changing it.
 
 mod scripts;
+#[cfg(test)]
+mod tests;
 
 use super::Engine;
 use crate::command::{

@@ -43,7 +43,8 @@ pub(super) fn samples() -> Vec<Command> {
         Precondition { key: KeyBuf::new(other, key()), revision: None },
     ];
     let commands = vec![Command::new(other, DatabaseCommand::Count)];
-    let mut all = vec![Transaction { preconditions, commands, all_or_nothing: true, guard: None }.into()];
+    let guard = Some(crate::command::Guard { revision: Revision::from_raw(8), now_ms: 9 });
+    let mut all = vec![Transaction { preconditions, commands, all_or_nothing: true, guard }.into()];
     all.push(Publish { channel: key(), message: "text".into(), is_sharded: true }.into());
     all.extend(database().into_iter().map(Command::from));
     all.extend(keyspace(other).into_iter().map(Command::from));

@@ -10,7 +10,7 @@ use crate::key::Space;
 use bytes::Bytes;
 
 /// The most pinned scripts.
-pub(super) const MAX_PINNED: usize = 10_000;
+const MAX_PINNED: usize = 10_000;
 /// The most other scripts, as in Redis 7.4.
 pub(super) const MAX_EVICTABLE: usize = 500;
 /// The most bytes of source in each of the two classes. A flush writes them all again.

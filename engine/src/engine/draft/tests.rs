@@ -1,0 +1,166 @@
+//! Tests of drafts, guards and stored scripts.
+
+use super::scripts::MAX_EVICTABLE;
+use super::{Draft, DraftError};
+use crate::command::{
+    Command, Context, DatabaseCommand, Guard, MAX_KEYS_PER_COMMAND, Put, PutMode, Reply, StringCommand, Transaction,
+};
+use crate::engine::{Engine, EngineOptions};
+use crate::env::sim::environment;
+use crate::key::Space;
+use crate::position::Instance;
+use crate::testing::model::{Model, agree};
+use crate::testing::strategies::{MAX_VALUE_LEN, databases, history};
+use bytes::Bytes;
+use proptest::proptest;
+use std::path::Path;
+use std::sync::Arc;
+
+const MAX_SIZE: usize = 32 << 20;
+
+fn open(max_value_len: u32) -> Arc<Engine> {
+    let options = EngineOptions { segments: 3, log_file_len: 2 << 20, max_value_len, ..EngineOptions::default() };
+    Arc::new(Engine::open(environment(1, 64 << 20).0, Path::new("/data"), options).unwrap().0)
+}
+
+fn begin(engine: &Arc<Engine>, instance: u64, now_ms: u64) -> Draft {
+    Draft::new(engine, Guard { revision: Instance::new(instance).unwrap().revision(0), now_ms }, MAX_SIZE)
+}
+
+fn close(draft: &mut Draft) -> Option<(Context, Command)> {
+    Some((draft.context(), draft.close()?.into()))
+}
+
+fn execute(engine: &Engine, (context, command): (Context, Command)) {
+    let reply = engine.execute(&command, context).unwrap();
+    let Reply::Transaction(replies) = &reply else { panic!("{reply:?}") };
+    assert!(!replies.iter().any(|it| matches!(it, Reply::Failed(_))), "{reply:?}");
+}
+
+fn put(key: &'static str, value: impl Into<Bytes>) -> Command {
+    Put::new(PutMode::Upsert, key, value).into()
+}
+
+fn id(number: usize) -> [u8; 20] {
+    format!("{number:020}").into_bytes().try_into().unwrap()
+}
+
+proptest! {
+    #[test]
+    fn rounds_equal_sequential_execution(steps in history(1..=120), round_len in 1..40_usize, call_len in 1..8_usize) {
+        let (engine, mut model) = (open(MAX_VALUE_LEN as u32), Model::new());
+        for (round, instance) in steps.chunks(round_len).zip(1..) {
+            let (now_ms, mut batch) = (round[0].context.now_ms, Vec::new());
+            let mut draft = begin(&engine, instance, now_ms);
+            for call in round.chunks(call_len) {
+                for command in call.iter().flat_map(|it| it.command.parts()).filter(|it| !it.is_transaction()) {
+                    let (expected, reply) = (model.execute(command, draft.context()), draft.evaluate(command).unwrap());
+                    assert!(agree(&expected, &reply), "{command:?}: {reply:?} instead of {expected:?}");
+                }
+                batch.extend(close(&mut draft));
+            }
+            batch.into_iter().for_each(|transaction| execute(&engine, transaction));
+            for (read, expected) in databases().into_iter().flat_map(|it| model.read_back(it, now_ms)) {
+                let reply = engine.execute(&read, draft.context()).unwrap();
+                assert!(agree(&expected, &reply), "{read:?}: {reply:?} instead of {expected:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn guard_fails_at_any_other_revision_or_time() {
+    let engine = open(100);
+    let mut draft = begin(&engine, 7, 1000);
+    draft.evaluate(&put("key", "value")).unwrap();
+    let (context, command) = close(&mut draft).unwrap();
+    assert!(!command.is_blind(), "recovery must not take its write for granted");
+    let instance = context.revision.instance();
+    for (revision, now_ms) in
+        [(instance.revision(1), 1000), (instance.next().revision(0), 1000), (context.revision, 1001)]
+    {
+        let elsewhere = Context { revision, now_ms, ..context };
+        assert_eq!(engine.execute(&command, elsewhere).unwrap(), Reply::Aborted);
+        assert_eq!(Model::new().execute(&command, elsewhere), Reply::Aborted);
+    }
+    assert_eq!(engine.key_count(), 0);
+    execute(&engine, (context, command));
+    assert_eq!(engine.key_count(), 1);
+}
+
+/// A transaction that fails only when it executes would invalidate the later ones of its round (L2).
+#[test]
+fn draft_stops_exactly_where_execution_would() {
+    let engine = open(1 << 20);
+    let rewrite = StringCommand::WritePart { key: "key".into(), offset: 1_000_000, bytes: "x".into() }.into();
+    for (command, instance) in [(put("key", "x"), 1), (rewrite, 2)] {
+        let mut draft = begin(&engine, instance, 1000);
+        let (context, count) = (draft.context(), (0..).take_while(|_| draft.evaluate(&command).is_ok()).count());
+        assert!((200..=MAX_KEYS_PER_COMMAND).contains(&count), "{count}");
+        let guard = Guard { revision: context.revision, now_ms: context.now_ms };
+        let repeated = |count| Command::from(Transaction::guarded(guard, vec![command.clone(); count]));
+        assert!(matches!(engine.execute(&repeated(count + 1), context).unwrap(), Reply::Failed(_)));
+        execute(&engine, (context, repeated(count)));
+    }
+}
+
+#[test]
+fn transaction_fits_its_maximum_size() {
+    let engine = open(1000);
+    let guard = Guard { revision: Instance::MAX.revision(0), now_ms: u64::MAX };
+    let sizes = (0..1000).map_while(|len| {
+        let mut draft = Draft::new(&engine, guard, 500);
+        draft.evaluate(&put("key", vec![0; len])).ok()?;
+        Some(close(&mut draft)?.1.size())
+    });
+    assert!((400..=500).contains(&sizes.max().unwrap()));
+}
+
+#[test]
+fn scripts_outlive_flushes_until_they_are_removed() {
+    let (engine, source) = (open(1000), Bytes::from("return 1"));
+    for (flush, number) in [(DatabaseCommand::FlushAll, 1), (DatabaseCommand::Flush, 2)] {
+        let mut draft = begin(&engine, number as u64, 1000);
+        draft.evaluate(&put("key", "value")).unwrap();
+        draft.pin_script(id(number), &source).unwrap();
+        draft.evaluate(&flush.into()).unwrap();
+        execute(&engine, close(&mut draft).unwrap());
+        assert_eq!(engine.key_count(), 0);
+    }
+    let mut draft = begin(&engine, 3, 1000);
+    assert_eq!([1, 2, 3].map(|it| draft.script(&id(it)).unwrap()), [Some(source.clone()), Some(source), None]);
+    draft.remove_scripts().unwrap();
+    execute(&engine, close(&mut draft).unwrap());
+    assert_eq!(engine.key_count_in(Space::SCRIPTS), 0);
+}
+
+#[test]
+fn eviction_spares_pinned_and_recently_used_scripts() {
+    let (engine, source) = (open(1 << 20), Bytes::from("return 1"));
+    let mut draft = begin(&engine, 1, 1000);
+    for number in 0..3 * MAX_EVICTABLE {
+        draft.cache_script(id(number), &source, |it| u64::from(*it == id(1))).unwrap();
+        draft.pin_script(id(0), &source).unwrap();
+    }
+    assert_eq!(
+        [0, 1, 2, 3 * MAX_EVICTABLE - 1].map(|it| draft.has_script(&id(it)).unwrap()),
+        [true, true, false, true]
+    );
+    execute(&engine, close(&mut draft).unwrap());
+    assert!(engine.key_count_in(Space::SCRIPTS) <= MAX_EVICTABLE as u64 + 2);
+}
+
+#[test]
+fn stored_bytes_are_bounded() {
+    let (engine, source) = (open(1 << 20), Bytes::from(vec![b' '; 1 << 20]));
+    let mut draft = begin(&engine, 1, 1000);
+    for number in 0..40 {
+        draft.cache_script(id(number), &source, |_| 0).unwrap();
+        draft.close();
+    }
+    assert_eq!((0..40).filter(|it| draft.has_script(&id(*it)).unwrap()).count(), 16);
+    (100..116).for_each(|number| draft.pin_script(id(number), &source).unwrap());
+    assert!(
+        matches!(draft.pin_script(id(116), &source), Err(DraftError::OverLimit(it)) if it.contains("SCRIPT FLUSH"))
+    );
+}

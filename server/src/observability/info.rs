@@ -210,6 +210,7 @@ fn memory(engine: &Engine) -> Fields {
     let (own, all) = process::resident_memory();
     vec![
         ("used_memory", own.to_string()),
+        ("used_memory_human", format!("{:.2}M", own as f64 / f64::from(1 << 20))),
         ("used_memory_rss", all.to_string()),
         // One record is the index.
         ("number_of_cached_scripts", engine.key_count_in(Space::SCRIPTS).saturating_sub(1).to_string()),

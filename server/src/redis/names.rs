@@ -65,7 +65,7 @@ pub(super) fn advice(name: &str) -> &'static str {
              export --format resp | redis-cli --pipe`"
         }
         "function" | "fcall" | "fcall_ro" => "run Lua code with EVAL, or with SCRIPT LOAD and EVALSHA",
-        _ => "see COMMAND LIST, or the command reference in docs/reference/commands.md",
+        _ => "see COMMAND LIST, or docs/reference/differences.md",
     }
 }
 

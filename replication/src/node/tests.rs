@@ -40,6 +40,7 @@ mod redundant_transfers;
 mod removals;
 mod replay;
 mod restored;
+mod scripts;
 mod secondary_donors;
 mod standalone;
 mod takeover;

@@ -140,12 +140,13 @@ const COVERED: [Rule; 7] = [
 
 /// Rules tested elsewhere: the first needs partitions and has its own test, and the others are applied by the node,
 /// which only the whole-replica simulator runs.
-const ELSEWHERE: [Rule; 5] = [
+const ELSEWHERE: [Rule; 6] = [
     Rule::VoidPromise,
     Rule::ContinueInstances,
     Rule::PendingWriteIsLast,
     Rule::MissBlocksKeys,
     Rule::MissLeavesUnsettled,
+    Rule::GuardRounds,
 ];
 
 #[test]

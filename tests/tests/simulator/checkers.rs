@@ -16,6 +16,7 @@ pub mod reads;
 pub mod refused;
 pub mod s2;
 pub mod s3;
+pub mod scripts;
 pub mod t4;
 
 /// The state that the checkers keep during a run.
@@ -23,4 +24,5 @@ pub mod t4;
 pub struct Checkers {
     pub states: s3::States,
     pub heard: reads::Heard,
+    pub scripts: scripts::Calls,
 }

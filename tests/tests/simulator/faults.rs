@@ -101,6 +101,7 @@ impl World {
         machine.is_faulty = false;
         (machine.slow_until, machine.paused_until, machine.full_until) = (0, 0, 0);
         self.connections_closed(at);
+        self.abandon_calls(at);
         Ok(())
     }
 
@@ -241,7 +242,7 @@ impl World {
     }
 
     /// Partitions a machine from all others for `long` microseconds.
-    fn isolate(&mut self, at: usize, long: u64) {
+    pub fn isolate(&mut self, at: usize, long: u64) {
         for other in 0..self.machines.len() {
             self.block(at, other, long);
             self.block(other, at, long);

@@ -100,15 +100,18 @@ impl World {
         // A replica whose donor lost its disk restarts its hand-off after a few seconds.
         let mut pace = 0;
         for _ in 0..6 {
-            let answered = self.clients.answered;
+            let (answered, calls) = (self.clients.answered, self.scripts.acknowledged);
             self.run_for(1000)?;
             pace = self.clients.answered - answered;
+            if self.plan.scripts {
+                pace = pace.min(self.scripts.acknowledged - calls);
+            }
             if pace >= MIN_PACE {
                 break;
             }
         }
         if pace < MIN_PACE {
-            return Err(format!("STUCK: only {pace} operations per second without faults"));
+            return Err(format!("STUCK: only {pace} operations or script calls per second without faults"));
         }
         self.clients.have_stopped = true;
         for _ in 0..LAST_TICKS + self.ticks_of_a_stingy_replay() {
@@ -131,7 +134,9 @@ impl World {
     }
 
     fn is_at_rest(&self) -> bool {
-        self.clients.are_idle() && self.members().into_iter().all(|at| self.what_is_left(at).is_none())
+        self.clients.are_idle()
+            && self.scripts.are_idle()
+            && self.members().into_iter().all(|at| self.what_is_left(at).is_none())
     }
 
     /// Returns why a machine has not converged, or `None` if it has.
@@ -151,7 +156,7 @@ impl World {
     }
 
     fn check_rest(&self) -> Result<(), String> {
-        if !self.clients.are_idle() {
+        if !self.clients.are_idle() || !self.scripts.are_idle() {
             return Err("STUCK: clients are still waiting after all faults were healed".into());
         }
         match self.members().into_iter().find_map(|at| Some((at, self.what_is_left(at)?))) {

@@ -40,6 +40,7 @@ mod random_commands;
 mod reading;
 mod reference;
 mod runtime;
+mod scripts;
 mod sessions;
 mod shutdown;
 mod trace_hash;
@@ -83,7 +84,7 @@ fn run_or_panic(seed: u64, rules: Rules, bug: Option<InjectedBug>) -> Done {
 
 #[test]
 fn few_seeds_uphold_invariants() {
-    // The last one uses collections.
+    // The last one uses collections and scripts.
     for seed in [1, 2, 8] {
         run_or_panic(seed, Rules::default(), None);
     }
@@ -257,7 +258,7 @@ fn fault_schedule_is_independent_of_other_streams() {
 
 /// The rules whose absence this simulator must detect. The others show rarely here, if at all, and are left to the
 /// consensus simulator.
-const SHOWN: [Rule; 19] = [
+const SHOWN: [Rule; 20] = [
     Rule::MarkGap,
     Rule::OneFrame,
     Rule::GapInSync,
@@ -277,6 +278,7 @@ const SHOWN: [Rule; 19] = [
     Rule::MissLeavesUnsettled,
     Rule::ConfirmLeadership,
     Rule::IndexFromStart,
+    Rule::GuardRounds,
 ];
 
 /// Asserts that the disabled rules or the bug are detected within `MAX_SEEDS` seeds, and prints the table row.

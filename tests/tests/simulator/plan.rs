@@ -46,6 +46,8 @@ pub struct Plan {
     pub flushes: bool,
     /// Whether most requests are on collections.
     pub collections: bool,
+    /// Whether further clients call scripts.
+    pub scripts: bool,
     /// How much history the replicas archive.
     pub retention: Option<Duration>,
     pub gate: Gate,
@@ -93,6 +95,7 @@ impl Plan {
             overwrites: seed % 13 < 3 && is_usual || is_about_overwrites,
             flushes: seed % 13 == 5 && is_usual,
             collections: (matches!(seed % 13, 7..11) || seed % 26 == 18) && is_usual || is_about_nodes,
+            scripts: matches!(seed % 17, 4..12) && is_usual || rules == Rules::without(&[Rule::GuardRounds]),
             retention: (seed % 23 == 2 && is_usual && !loses_syncs).then_some(RETENTION),
             gate: if seed % 5 < 2 { Gate::Strict } else { Gate::Eager },
             rules,
@@ -170,6 +173,7 @@ impl Plan {
             checkpoint_interval: Duration::from_secs(2),
             checkpoint_replay: Duration::from_micros(if self.seed % 11 < 3 { 200 } else { 100_000 }),
             request_timeout: Duration::from_millis([250, 600, 1500][(self.seed / 7 % 3) as usize]),
+            script_timeout: Duration::from_millis([20, 120][(self.seed / 17 % 2) as usize]),
             recovery: self.recovery(index),
             // Small values, so that there often is a backlog to execute ahead of.
             slice_batches: [1, 4, 64][(self.seed / 3 % 3) as usize],

@@ -6,6 +6,7 @@ use skink_engine::engine::{CheckedIncoming, CheckpointInfo, Cut, Engine, Incomin
 use skink_engine::error::Fault;
 use skink_engine::key::KeyBuf;
 use skink_engine::position::Instance;
+use skink_replication::batch::round::GroupReply;
 use skink_replication::batch::{BatchEncoder, LocalCommand};
 use skink_replication::node::Node;
 use skink_replication::paxos::{Configuration, MembershipChange, ReplicaId, SessionNumber};
@@ -41,6 +42,8 @@ pub enum Input {
     Sweep(Vec<KeyBuf>),
     Reap(Vec<Command>),
     Change(MembershipChange),
+    Calls(Vec<Bytes>, GroupReply),
+    CloseCalls,
     /// A peer reported its configuration.
     Discovered {
         peer: ReplicaId,

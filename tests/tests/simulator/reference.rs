@@ -75,8 +75,11 @@ pub fn entry_digest<E>(
     Ok(hasher.finish())
 }
 
-/// Returns the [`entry_digest`] of one of the model's records.
+/// Returns the [`entry_digest`] of one of the model's records, or 0 for a stored script.
 pub fn record_digest(key: &KeyBuf, record: &Record) -> u64 {
+    if !key.space.is_database() {
+        return 0;
+    }
     let alone = || Model::from(Records::from([(key.clone(), record.clone())]));
     let read = |command: &Command| Ok::<_, Infallible>(alone().execute(command, UNEXPIRED));
     let Ok(digest) = entry_digest(key.space, &model::entry(&key.name, record, true), read);

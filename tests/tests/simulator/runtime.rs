@@ -152,6 +152,8 @@ impl World {
                     node.checkpoint_done(info.as_ref());
                 }
                 Input::IncomingChecked(checked) => node.incoming_checked(checked)?,
+                Input::Calls(calls, reply) => node.submit_calls(calls, reply),
+                Input::CloseCalls => node.close_calls(),
                 Input::Sweep(keys) => node.sweep(keys),
                 Input::Reap(commands) => node.propose_cleanup(commands, None),
                 Input::Change(change) => {
@@ -263,6 +265,8 @@ impl World {
                 self.refuse(at, index(peer));
             }
             Output::Answer(reply, outcome) => reply(outcome),
+            Output::AnswerCalls(reply, outcomes) => reply(outcomes),
+            Output::RunRound(round) => self.plan_round(at, round),
             Output::ReleaseReads(tell, passes, result) => tell(passes, result),
             Output::Checkpoint { cut, replies, .. } => {
                 self.note(|| format!("{at} cuts at {}", cut.instance));
@@ -307,6 +311,7 @@ impl World {
     fn hear(&mut self, told: Told) -> Result<(), String> {
         match told {
             Told::Batch { number, outcome } => self.batch_told(number, outcome),
+            Told::Calls { client, outcomes } => self.calls_told(client, &outcomes),
             Told::Reads { question, passes, result } => self.reads_told(question, passes, result),
             Told::Removed(whose) => self.removal_told(whose),
         }

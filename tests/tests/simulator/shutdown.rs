@@ -4,6 +4,7 @@
 use crate::faults::End;
 use crate::plan::MS;
 use crate::process::{Job, Phase};
+use crate::scripts::Event;
 use crate::world::{Next, World};
 
 impl World {
@@ -17,6 +18,7 @@ impl World {
         self.wake(at);
         let longest = if self.random.damage.percent(50) { 20 * MS } else { 300 * MS };
         let delay = self.random.damage.below(longest);
+        self.plan_in(delay / 2, Next::Script(Event::Close { at, life }));
         self.plan_in(delay, Next::Stop { at, life });
     }
 

@@ -80,8 +80,8 @@ impl World {
             let text: String = format!("{message:?}").chars().take(400).collect();
             format!("{at} -> {to}: {text}")
         });
-        // This is the only message that carries prose.
-        let has_text = matches!(message, PeerMessage::ChangeRefused { .. });
+        // These are the only messages that carry prose.
+        let has_text = matches!(message, PeerMessage::ChangeRefused { .. } | PeerMessage::Script(_));
         self.hash.add((at, to, (!has_text).then_some(bytes)));
         if let PeerMessage::Payload { id, bytes } = &message {
             self.payloads.entry(*id).or_insert_with(|| bytes.clone());
@@ -216,6 +216,9 @@ impl World {
         }
         refused::check(&self.batches, &self.reference)?;
         self.check_accounts()?;
+        if self.plan.scripts {
+            self.checkers.scripts.check(&self.reference, FIRST)?;
+        }
         for Abandoned { mut call, object, batch } in self.clients.take_abandoned() {
             if batch.is_some_and(|batch| self.reference.executed(batch).is_some()) {
                 call.ending = Ending::Happened;

@@ -10,8 +10,10 @@ use crate::network::{Channel, Network};
 use crate::plan::{MS, Plan};
 use crate::random::RandomStreams;
 use crate::reference::Reference;
+use crate::scripts::{self, Scripts};
 use crate::trace_hash::TraceHash;
 use bytes::Bytes;
+use skink_replication::batch::round::CallOutcome;
 use skink_replication::batch::{BatchOutcome, Refusal};
 use skink_replication::node::{ReadView, ReadyReads};
 use skink_replication::types::header::BatchId;
@@ -38,6 +40,7 @@ pub enum Next {
     Stop { at: usize, life: u64 },
     Room(usize),
     Client(usize),
+    Script(scripts::Event),
     Look { at: usize, life: u64 },
     Part { at: usize, life: u64 },
     Change,
@@ -54,6 +57,10 @@ pub enum Told {
     Batch {
         number: u64,
         outcome: BatchOutcome,
+    },
+    Calls {
+        client: usize,
+        outcomes: Vec<CallOutcome>,
     },
     Reads {
         question: u64,
@@ -78,6 +85,7 @@ pub struct World {
     pub reference: Reference,
     pub batches: Batches,
     pub clients: Clients,
+    pub scripts: Scripts,
     pub history: History,
     pub checkers: Checkers,
     /// Every payload that has been sent.
@@ -116,6 +124,7 @@ impl World {
             reference: Reference::new(plan.configuration()),
             batches: Batches::default(),
             clients: Clients::new(&plan),
+            scripts: Scripts::default(),
             history: History::default(),
             checkers: Checkers::default(),
             payloads: BTreeMap::new(),
@@ -137,6 +146,9 @@ impl World {
             world.plan_in(20 * MS + client as u64, Next::Client(client));
         }
         world.plan_in(300 * MS, Next::Fault);
+        if plan.scripts {
+            (0..scripts::CLIENTS).for_each(|client| world.plan_calls(client));
+        }
         if plan.loses_syncs {
             world.plan_in(400 * MS, Next::LoseSyncs);
         }
@@ -190,7 +202,8 @@ impl World {
                 self.step(next)?;
             }
         }
-        self.now = end;
+        // A stalled script call runs this loop too, possibly beyond the end.
+        self.now = self.now.max(end);
         Ok(())
     }
 
@@ -262,6 +275,7 @@ impl World {
                 Ok(())
             }
             Next::Client(client) => self.client_acts(client),
+            Next::Script(event) => self.script_event(event),
             Next::Timeout { operation } => {
                 self.gives_up(operation);
                 Ok(())

@@ -26,9 +26,13 @@ use parking_lot::Mutex;
 use skink_engine::command::{Action, CommandError, Guard, Reply, Transaction};
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// A round takes no further group once it has this many calls, which is more than fit in its time slice.
 const MAX_ROUND_CALLS: usize = 1024;
+/// A hold waits for earlier writes for at most `1 / DRAIN_PART` of the request timeout. The script timeout would not
+/// do, because it may be shorter than a commit.
+const DRAIN_PART: u32 = 4;
 
 /// Calls of one client.
 struct Group {
@@ -157,15 +161,16 @@ impl Rounds {
         {
             self.settle(core, links, proposed, outcome);
         }
+        let (max_drain, max_run) = (core.cx.options.request_timeout / DRAIN_PART, core.cx.options.script_timeout);
         self.state = match std::mem::take(&mut self.state) {
             State::Yielding { until } if core.cx.now >= until => State::Open,
-            State::Holding { since } if is_late(core, since) => yield_after(core, since),
+            State::Holding { since } if is_late(core, since, max_drain) => yield_after(core, since),
             State::Holding { .. } if !can_run(core, recovery) || self.queue.is_empty() => State::Open,
             State::Running(running) if !running.is_current(core, recovery) => {
                 self.put_back(running.groups);
                 State::Open
             }
-            State::Running(it) if it.handle.is_finished() || is_late(core, it.since) => {
+            State::Running(it) if it.handle.is_finished() || is_late(core, it.since, max_run) => {
                 self.propose(core, recovery, it)
             }
             state => state,
@@ -317,8 +322,8 @@ fn is_drained(core: &Core) -> bool {
 }
 
 /// Ticks are skipped while the process is paused, so a pause does not count against a script.
-fn is_late(core: &Core, since: u64) -> bool {
-    core.cx.now > since + core.cx.options.ticks(core.cx.options.script_timeout)
+fn is_late(core: &Core, since: u64, limit: Duration) -> bool {
+    core.cx.now > since + core.cx.options.ticks(limit)
 }
 
 /// Returns the state after a hold. If writes have waited beyond the time slice, they get as much time to themselves.

@@ -4,6 +4,7 @@ mod checkpoints;
 mod clients;
 mod machines;
 
+use crate::batch::round::Round;
 use crate::node::message::PeerMessage;
 use crate::node::{HandoffOptions, Membership, Node, NodeOptions, Output, ReadyReads, Step};
 use crate::paxos::{self, Configuration, Leadership, ReplicaId, SessionNumber};
@@ -73,6 +74,8 @@ pub(super) struct Cluster {
     pub(super) has_rollback: bool,
     /// Whether two replicas connect even if only one of them counts the other as a member.
     pub(super) connects_one_sided: bool,
+    /// The script rounds that have begun, while the test runs them itself.
+    pub(super) rounds: Option<Vec<Round>>,
     /// A filter for messages to drop.
     pub(super) loses: Option<fn(&PeerMessage) -> bool>,
 }
@@ -89,6 +92,7 @@ fn options() -> NodeOptions {
         checkpoint_interval: Duration::from_secs(5),
         checkpoint_replay: crate::core::options::DEFAULT_CHECKPOINT_REPLAY,
         request_timeout: Duration::from_secs(10),
+        script_timeout: crate::core::options::DEFAULT_SCRIPT_TIMEOUT,
         recovery: RecoveryMode::OnDemand,
         slice_batches: 8,
         out_of_order_lag: 20,
@@ -137,6 +141,7 @@ impl Cluster {
             turns: Vec::new(),
             has_rollback: false,
             connects_one_sided: false,
+            rounds: None,
             loses: None,
         };
         for own in members.iter().copied() {
@@ -377,6 +382,11 @@ impl Cluster {
                 }
                 Output::Note(..) => {}
                 Output::Answer(reply, outcome) => reply(outcome),
+                Output::AnswerCalls(reply, outcomes) => reply(outcomes),
+                Output::RunRound(round) => match &mut self.rounds {
+                    Some(rounds) => rounds.push(*round),
+                    None => super::scripts::finish(*round),
+                },
                 Output::ReleaseReads(tell, passes, result) => tell(passes, result),
                 Output::Checkpoint { cut, replies, turn } => {
                     self.turns.push((own.get(), turn));

@@ -3,7 +3,7 @@
 
 use crate::plan::MAX_VALUE_LEN;
 use crate::world::World;
-use skink_engine::command::{Context, Effect};
+use skink_engine::command::{Action, Context, Effect};
 use skink_engine::key::{KeyBuf, Space, ValueType};
 use skink_engine::testing::state::MapState;
 
@@ -25,6 +25,7 @@ pub fn check(world: &World) -> Result<Trees, String> {
     for step in world.reference.steps() {
         for (command, revision) in &step.writes {
             let context = Context { revision: *revision, now_ms: step.time_ms, max_value_len: MAX_VALUE_LEN as usize };
+            let is_cleanup = step.batch.is_none() && !matches!(command.action, Action::Transaction(_));
             let (mut types, mut has_branch) = (0, false);
             for effect in state.evaluate(command, context).effects {
                 match &effect {
@@ -32,7 +33,7 @@ pub fn check(world: &World) -> Result<Trees, String> {
                     Effect::Put { value_type, .. } if *value_type != ValueType::String => {
                         types = 1 << *value_type as u8
                     }
-                    Effect::Delete { key } if step.batch.is_none() && !key.space.is_database() => trees.reaped += 1,
+                    Effect::Delete { key } if is_cleanup && !key.space.is_database() => trees.reaped += 1,
                     _ => {}
                 }
                 state.apply(effect, context);

@@ -1,7 +1,8 @@
 //! Tests that every kind of message round-trips and keeps its encoding, and that malformed input is rejected.
 
 use super::handoff::{sample_of_changes, samples as handoffs};
-use super::{PeerMessage, StateDigest, Transfer, UsersFingerprint};
+use super::{PeerMessage, ScriptMessage, StateDigest, Transfer, UsersFingerprint};
+use crate::batch::{Refusal, WriteError};
 use crate::cluster::status::{Condition, ReplicaStatus, Role};
 use crate::golden;
 use crate::node::{Fingerprints, LogSummary};
@@ -77,6 +78,13 @@ fn samples() -> Vec<PeerMessage> {
     samples.push(PeerMessage::Overdue(vec![crate::paxos::ReplicaId::new(3).unwrap()]));
     samples.extend([PeerMessage::Ping, PeerMessage::Pong].map(|kind| kind(std::time::Duration::from_millis(1500))));
     samples.push(PeerMessage::Note(Bytes::from_static(b"note")));
+    let refusals = [Refusal::DiskFull, Refusal::NoMajority, Refusal::CatchingUp, Refusal::Rejected];
+    let mut outcomes =
+        vec![Ok("reply".into()), Err(WriteError::Uncertain("why".into())), Err(Refusal::ShuttingDown.into())];
+    outcomes.extend(refusals.map(|kind| Err(kind("why".into()).into())));
+    let run = ScriptMessage::Run { id: 300, ballot: promise, calls: vec!["call".into()] };
+    let ran = ScriptMessage::Ran { id: 300, outcomes };
+    samples.extend([run, ran, ScriptMessage::Closing, ScriptMessage::Closed].map(PeerMessage::Script));
     samples
 }
 
@@ -168,7 +176,7 @@ fn rejects_status_with_out_of_range_instance() {
 
 proptest! {
     #[test]
-    fn garbage_is_an_error_or_small(bytes in proptest::collection::vec(any::<u8>(), 0..200), kind in 0_u8..20) {
+    fn garbage_is_an_error_or_small(bytes in proptest::collection::vec(any::<u8>(), 0..200), kind in 0_u8..26) {
         let bytes: Vec<u8> = [WireVersion::NEWEST.get(), kind].into_iter().chain(bytes).collect();
         if let Ok(PeerMessage::Propose(headers)) = PeerMessage::decode(&bytes.into(), WireVersion::NEWEST) {
             prop_assert!(headers.len() < 200);

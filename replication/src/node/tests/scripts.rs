@@ -1,0 +1,347 @@
+//! Script rounds. Each call increments the key that it names, and its reply is the new value.
+
+use super::cluster::{Answer, Cluster, id};
+use super::cycle::at_rest;
+use super::handoff::{busy, missed, report, slow};
+use crate::batch::round::{CallOutcome, Ending, MAX_GROUP_CALLS, Round};
+use crate::batch::{BatchOutcome, Refusal, WriteError};
+use crate::node::message::{PeerMessage, ScriptMessage};
+use crate::node::{Channel, Output, Step};
+use crate::paxos::{Ballot, MembershipChange};
+use crate::types::wire::WireVersion;
+use bytes::Bytes;
+use skink_engine::command::{Command, Reply, StringCommand};
+use skink_engine::engine::Draft;
+use std::sync::Arc;
+use std::time::Duration;
+
+type Outcomes = Answer<Vec<CallOutcome>>;
+
+fn increment(key: &[u8]) -> Command {
+    StringCommand::Increment { key: Bytes::copy_from_slice(key), by: 1 }.into()
+}
+
+/// Runs a call. Its reply is padded with as many spaces as it has itself.
+fn interpret(call: &Bytes, draft: &mut Draft) -> Ending {
+    let key = call.trim_ascii();
+    let Ok(Reply::Integer(value)) = draft.evaluate(&increment(key)) else { panic!("not a counter") };
+    Ending::Commit((value.to_string() + &" ".repeat(call.len() - key.len())).into())
+}
+
+pub(super) fn finish(mut round: Round) {
+    while round.run_next(interpret) {}
+}
+
+fn call(cluster: &mut Cluster, at: u8, keys: &[&str]) -> Outcomes {
+    let answer = Outcomes::default();
+    let (told, calls) = (Arc::clone(&answer), keys.iter().map(|key| key.to_string().into()).collect());
+    cluster.node(at).submit_calls(calls, Box::new(move |outcomes| *told.lock() = Some(outcomes)));
+    answer
+}
+
+/// Submits calls, and returns their round before it runs.
+fn begin(cluster: &mut Cluster, at: u8, keys: &[&str]) -> (Outcomes, Round) {
+    cluster.rounds = Some(Vec::new());
+    let answer = call(cluster, at, keys);
+    cluster.until("a round begins", |cluster| cluster.rounds.as_ref().is_some_and(|it| !it.is_empty()));
+    (answer, cluster.rounds.take().unwrap().remove(0))
+}
+
+fn wait<T>(cluster: &mut Cluster, answer: &Answer<T>) -> T {
+    cluster.until("it is answered", |_| answer.lock().is_some());
+    answer.lock().take().unwrap()
+}
+
+fn values(cluster: &mut Cluster, answer: &Outcomes) -> Vec<usize> {
+    let parse = |it: CallOutcome| std::str::from_utf8(&it.unwrap()).unwrap().trim().parse().unwrap();
+    wait(cluster, answer).into_iter().map(parse).collect()
+}
+
+/// Increments `n` with another call, and returns its earlier value.
+fn count(cluster: &mut Cluster, at: u8) -> usize {
+    let answer = call(cluster, at, &["n"]);
+    values(cluster, &answer)[0] - 1
+}
+
+/// Runs cycles without a tick, and only on replicas that have messages or ask for one.
+fn settle(cluster: &mut Cluster) {
+    for _ in 0..200 {
+        let is_due = |at: &u8| {
+            cluster.runs(*at)
+                && (cluster.receive(id(*at)).unwrap() | cluster.take(id(*at)) || cluster.node(*at).has_work())
+        };
+        let due: Vec<u8> = (1..=3).filter(is_due).collect();
+        if due.is_empty() {
+            return;
+        }
+        due.into_iter().for_each(|at| _ = cluster.cycle(id(at)));
+    }
+    panic!("a replica is in a busy loop");
+}
+
+/// Returns an idle cluster, its leader and a follower.
+fn three() -> (Cluster, u8, u8) {
+    let (cluster, leader) = at_rest();
+    (cluster, leader, leader % 3 + 1)
+}
+
+#[test]
+fn held_writes_precede_the_next_round_and_nothing_waits_for_a_tick() {
+    let (mut cluster, leader, follower) = three();
+    let (first, round) = begin(&mut cluster, follower, &["n", "n"]);
+    let second = call(&mut cluster, leader, &["n"]);
+    let writes = [leader, follower].map(|at| cluster.execute(at, increment(b"n")));
+    settle(&mut cluster);
+    assert!(writes.iter().all(|write| write.lock().is_none()));
+    finish(round);
+    settle(&mut cluster);
+    assert!(first.lock().is_some() && second.lock().is_some());
+    assert_eq!((values(&mut cluster, &first), values(&mut cluster, &second)), (vec![1, 2], vec![5]));
+}
+
+#[test]
+fn reads_continue_during_a_round() {
+    let (mut cluster, leader, _) = three();
+    let (_, round) = begin(&mut cluster, leader, &["n"]);
+    (1..=3).for_each(|at| cluster.is_there(at, &["before".into()]));
+    assert!(!round.cancel_flag().load(std::sync::atomic::Ordering::SeqCst));
+}
+
+#[test]
+fn deadline_keeps_complete_calls_fails_the_running_one_and_yields_to_writes() {
+    let (mut cluster, leader, follower) = three();
+    let (answer, mut round) = begin(&mut cluster, follower, &["n"; 3]);
+    let (write, next) = (cluster.write(leader, "held"), call(&mut cluster, leader, &["n"]));
+    round.run_next(interpret);
+    round.run_next(|call, draft| {
+        wait(&mut cluster, &write).unwrap();
+        interpret(call, draft)
+    });
+    assert!(!round.run_next(interpret));
+    let outcomes = wait(&mut cluster, &answer);
+    assert!(matches!(outcomes[..], [Ok(_), Err(WriteError::Refused(Refusal::Rejected(_)))]), "{outcomes:?}");
+    (0..50).for_each(|_| cluster.put(follower, "free"));
+    settle(&mut cluster);
+    assert!(next.lock().is_none());
+    assert_eq!(values(&mut cluster, &next), [2]);
+}
+
+#[test]
+fn round_that_never_runs_is_repeated() {
+    let (mut cluster, _, follower) = three();
+    let (answer, _round) = begin(&mut cluster, follower, &["n"]);
+    assert_eq!(values(&mut cluster, &answer), [1]);
+}
+
+/// Partitions the leader during a round. It still proposes the batch, but its successor increments `n` instead.
+fn depose(cluster: &mut Cluster, leader: u8, follower: u8) -> Outcomes {
+    let (answer, round) = begin(cluster, leader, &["n"]);
+    cluster.cut_off(leader);
+    finish(round);
+    settle(cluster);
+    let write = cluster.execute(follower, increment(b"n"));
+    assert_eq!(wait(cluster, &write), Ok(vec![Reply::Integer(1)]));
+    answer
+}
+
+#[test]
+fn deposed_leaders_batch_aborts_and_its_call_takes_effect_once() {
+    let (mut cluster, leader, follower) = three();
+    let answer = depose(&mut cluster, leader, follower);
+    assert!(answer.lock().is_none());
+    cluster.heal();
+    assert_eq!(values(&mut cluster, &answer), [2]);
+    assert_eq!(count(&mut cluster, follower), 2);
+}
+
+#[test]
+fn leftover_batch_does_not_block_a_leader_that_returns() {
+    let (mut cluster, leader, follower) = three();
+    let answer = depose(&mut cluster, leader, follower);
+    cluster.loses = Some(|message| matches!(message, PeerMessage::Propose(_)));
+    cluster.heal();
+    cluster.until("it follows", |cluster| cluster.serves(leader));
+    assert!(answer.lock().is_none());
+    (1..=3).filter(|at| *at != leader).for_each(|at| cluster.node(at).begin_shutdown());
+    cluster.until("it leads again", |cluster| cluster.leader() == Some(leader));
+    assert_eq!(values(&mut cluster, &answer), [2]);
+    assert_eq!(count(&mut cluster, follower), 2);
+}
+
+#[test]
+fn stop_sign_cancels_a_round_and_its_call_takes_effect_once() {
+    for removes_leader in [false, true] {
+        let (mut cluster, leader, follower) = three();
+        let (answer, mut round) = begin(&mut cluster, follower, &["n"]);
+        round.run_next(interpret);
+        let replica = id(if removes_leader { leader } else { follower % 3 + 1 });
+        cluster.change(leader, MembershipChange::Remove { replica }).unwrap();
+        assert_eq!(values(&mut cluster, &answer), [1]);
+        finish(round);
+        assert_eq!(count(&mut cluster, follower), 1);
+    }
+}
+
+#[test]
+fn call_at_a_lost_leader_is_uncertain_and_is_not_sent_again() {
+    for is_committed in [false, true] {
+        let (mut cluster, leader, follower) = three();
+        let (answer, round) = begin(&mut cluster, follower, &["n"]);
+        cluster.loses = Some(|message| matches!(message, PeerMessage::Script(_)));
+        if is_committed {
+            finish(round);
+            settle(&mut cluster);
+        }
+        cluster.kill(leader);
+        cluster.loses = None;
+        assert!(matches!(wait(&mut cluster, &answer)[..], [Err(WriteError::Uncertain(_))]));
+        assert_eq!(count(&mut cluster, follower), usize::from(is_committed));
+    }
+}
+
+#[test]
+fn planned_shutdown_leaves_no_call_uncertain() {
+    for (is_leader, hands_over) in [(true, true), (true, false), (false, true)] {
+        let (mut cluster, leader, follower) = three();
+        let (stopping, other) = (if is_leader { leader } else { follower }, follower % 3 + 1);
+        let mut answers = Vec::new();
+        let mut load_until = |cluster: &mut Cluster, replicas: &[u8], is_done: &dyn Fn(&mut Cluster) -> bool| {
+            assert!((0..500).any(|_| {
+                answers.extend(replicas.iter().map(|at| call(cluster, *at, &["n"])));
+                cluster.tick_with_delay();
+                is_done(cluster)
+            }));
+        };
+        (0..5).for_each(|_| load_until(&mut cluster, &[1, 2, 3], &|_| true));
+        if hands_over {
+            cluster.node(stopping).begin_shutdown();
+            load_until(&mut cluster, &[1, 2, 3], &|it| it.node(stopping).has_handed_over());
+        }
+        cluster.node(stopping).close_calls();
+        load_until(&mut cluster, &[other], &|it| it.node(stopping).outstanding() == 0);
+        cluster.node(stopping).shut_down();
+        cluster.take(id(stopping));
+        cluster.kill(stopping);
+        let mut all: Vec<_> = answers.iter().flat_map(|answer| values(&mut cluster, answer)).collect();
+        all.sort_unstable();
+        assert_eq!(all, Vec::from_iter(1..=answers.len()));
+    }
+}
+
+#[test]
+fn follower_serves_calls_during_its_handoff() {
+    let mut cluster = missed(&busy(900));
+    slow(&mut cluster);
+    assert_eq!(count(&mut cluster, 3), 0);
+    assert!(!report(&mut cluster, 3).is_done);
+    cluster.check_equal(&[1, 2, 3]);
+}
+
+#[test]
+fn standalone_server_replays_before_a_round_but_does_not_hold_writes() {
+    let mut cluster = Cluster::new(1);
+    let writes: Vec<_> = (0..200).map(|_| cluster.execute(1, increment(b"n"))).collect();
+    wait(&mut cluster, &writes[199]).unwrap();
+    cluster.kill(1);
+    cluster.start(1);
+    let answer = call(&mut cluster, 1, &["n"]);
+    cluster.cycle(id(1));
+    let write = cluster.write(1, "new");
+    assert!((0..100).any(|_| {
+        cluster.cycle(id(1));
+        write.lock().is_some()
+    }));
+    assert!(answer.lock().is_none() && cluster.node(1).executed().get() < 200);
+    assert_eq!(values(&mut cluster, &answer), [201]);
+}
+
+#[test]
+fn large_messages_wait_for_capacity_on_the_payload_channel() {
+    let (mut cluster, _, follower) = three();
+    let large = "n".to_owned() + &" ".repeat(600 << 10);
+    let answers = [(); 3].map(|()| call(&mut cluster, follower, &[&large]));
+    settle(&mut cluster);
+    assert!(answers.iter().all(|answer| answer.lock().is_some()));
+    assert_eq!(answers.map(|answer| values(&mut cluster, &answer)[0]), [1, 2, 3]);
+    call(&mut cluster, follower, &[&large]);
+    for (capacity, expected) in [(0, None), (1, Some(Channel::Payload))] {
+        let (node, mut next) = (cluster.node(follower), Some(Step::Begin));
+        while let Some(step) = next {
+            next = node.run(step, &|_| capacity).unwrap();
+        }
+        let channel = node.take_outputs().into_iter().find_map(|output| match output {
+            Output::Send { channel, head, .. } if head.len() > large.len() => Some(channel),
+            _ => None,
+        });
+        assert_eq!(channel, expected);
+        assert!(capacity > 0 || !node.has_work());
+    }
+}
+
+/// Submits a call and a write at the leader in every tick, while fewer than `clients` of their kind wait. Returns the
+/// most message delays that a call and a write have waited.
+fn delays_under_load(cluster: &mut Cluster, leader: u8, clients: usize) -> (usize, usize) {
+    let mut calls: Vec<(usize, Outcomes)> = Vec::new();
+    let mut writes: Vec<(usize, Answer<BatchOutcome>)> = Vec::new();
+    let mut most = (0, 0);
+    for now in 0..100 {
+        calls.extend((calls.len() < clients).then(|| (now, call(cluster, leader, &["n"]))));
+        writes.extend((writes.len() < clients).then(|| (now, cluster.write(leader, "unrelated"))));
+        cluster.tick_with_delay();
+        most = (most.0.max(now - calls[0].0), most.1.max(now - writes[0].0));
+        calls.retain(|(_, answer)| answer.lock().take().map(|mut it| it.remove(0).unwrap()).is_none());
+        writes.retain(|(_, answer)| answer.lock().take().map(Result::unwrap).is_none());
+    }
+    most
+}
+
+#[test]
+fn rounds_under_load_add_at_most_one_round_trip() {
+    let (mut cluster, leader, _) = three();
+    let (call, write) = delays_under_load(&mut cluster, leader, 100);
+    assert!(call <= 5 && write <= 4, "{call} and {write} message delays");
+}
+
+#[test]
+fn neither_calls_nor_writes_starve_under_a_shut_window() {
+    let (mut cluster, leader, _) = three();
+    (1..=3).for_each(|at| cluster.node(at).core.cx.options.flow_window = 1);
+    let (call, write) = delays_under_load(&mut cluster, leader, 4);
+    assert!(cluster.node(leader).flow.held_ticks() > 0);
+    assert!(call <= 20 && write <= 40, "{call} and {write} message delays");
+}
+
+#[test]
+fn calls_do_not_starve_if_a_commit_takes_longer_than_a_script_may_run() {
+    let (mut cluster, leader, _) = three();
+    cluster.node(leader).core.cx.options.script_timeout = Duration::from_millis(10);
+    let (call, _) = delays_under_load(&mut cluster, leader, 100);
+    assert!(call <= 5, "{call} message delays");
+}
+
+#[test]
+fn invalid_script_messages_have_no_effect() {
+    let (mut cluster, leader, follower) = three();
+    let (answer, round) = begin(&mut cluster, follower, &["n"]);
+    let (ballot, other) = (cluster.node(leader).core.paxos().promise(), follower % 3 + 1);
+    let run = |ballot, count| ScriptMessage::Run { id: u64::MAX, ballot, calls: vec!["n".into(); count] };
+    let ran = |id, count| ScriptMessage::Ran { id, outcomes: vec![Ok("9".into()); count] };
+    for (from, to, message) in [
+        (other, leader, run(ballot, 0)),
+        (other, leader, run(ballot, MAX_GROUP_CALLS + 1)),
+        (other, leader, run(Ballot::NONE, 1)),
+        (other, follower, run(ballot, 1)),
+        (other, follower, ran(1, 0)),
+        (other, follower, ran(1, 1)),
+        (leader, follower, ran(1, 2)),
+        (leader, follower, ran(u64::MAX, 1)),
+        (other, follower, ScriptMessage::Closing),
+        (leader, follower, ScriptMessage::Closed),
+    ] {
+        cluster.say(from, to, |_| PeerMessage::Script(message).encode(WireVersion::NEWEST).0);
+        settle(&mut cluster);
+    }
+    finish(round);
+    assert_eq!(values(&mut cluster, &answer), [1]);
+    assert_eq!(count(&mut cluster, follower), 1);
+}

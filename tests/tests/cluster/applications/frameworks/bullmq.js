@@ -43,7 +43,8 @@ async function main() {
   await queue.resume();
   assert.deepEqual(await Promise.all(jobs.map(result)), squares.map(({ data }) => data ** 2));
 
-  const flow = await new FlowProducer(producer).add({ name: "total", queueName: "jobs", children: squares.slice(0, 4) });
+  const children = squares.slice(0, 4);
+  const flow = await new FlowProducer(producer).add({ name: "total", queueName: "jobs", children });
   assert.equal(await result(flow.job), 30);
   assert.ok(Date.now() + 500 <= (await result(queue.add("now", {}, { delay: 500 }))));
 

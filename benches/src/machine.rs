@@ -88,7 +88,7 @@ pub fn wait_until_idle(limit: Duration) {
     let start = Instant::now();
     while start.elapsed() < limit {
         let before = CpuTime::now();
-        thread::sleep(limit / 10);
+        thread::sleep((limit / 10).min(Duration::from_millis(150)));
         if before.percent(|time| time.idle) >= 75 {
             return;
         }

@@ -31,16 +31,22 @@ const COMMAND_TIME: Duration = Duration::from_micros(10);
 
 type Batch = Vec<[u8; 8]>;
 
-/// Measures a parallelizer on `count` batches, without conflicts and with 5% of the writes on hot keys.
-pub fn measure(kind: Kind, count: u64) -> Result<Vec<Measurement>> {
+/// Measures a parallelizer on `count` batches, without conflicts and with 5% of the writes on hot keys. The pool
+/// repeats the batches for `window`.
+pub fn measure(kind: Kind, count: u64, window: Duration) -> Result<Vec<Measurement>> {
     let mut measurements = Vec::new();
     for hot_percent in [0, 5] {
         let batches = batches(count, hot_percent);
         let (speedup, cost_ns) = simulate(kind, &batches);
+        let (mut commands, mut time) = (0, Duration::ZERO);
+        while time < window {
+            time += execute(kind, &batches)?;
+            commands += batches.len() * BATCH;
+        }
         measurements.extend([
             Measurement::new(format!("simulated-{hot_percent}"), "x", speedup),
             Measurement::new(format!("cost-{hot_percent}"), "ns", cost_ns),
-            Measurement::new(format!("pool-{hot_percent}"), "/s", execute(kind, &batches)?),
+            Measurement::new(format!("pool-{hot_percent}"), "/s", commands as f64 / time.as_secs_f64()),
         ]);
     }
     Ok(measurements)
@@ -107,8 +113,8 @@ impl Executor for BusyExecutor {
     }
 }
 
-/// Executes the batches in a pool of two threads, and returns the commands per second.
-fn execute(kind: Kind, batches: &[Batch]) -> Result<f64> {
+/// Executes the batches in a pool of two threads, and returns the time taken.
+fn execute(kind: Kind, batches: &[Batch]) -> Result<Duration> {
     let command = |key: &[u8; 8]| {
         let command = Command::from(Put::new(PutMode::Upsert, key.to_vec(), ""));
         LocalCommand { command, is_ordered: true }
@@ -128,7 +134,7 @@ fn execute(kind: Kind, batches: &[Batch]) -> Result<f64> {
             return Err("the pool reported a full disk".into());
         }
     }
-    Ok((batches.len() * BATCH) as f64 / start.elapsed().as_secs_f64())
+    Ok(start.elapsed())
 }
 
 #[cfg(test)]

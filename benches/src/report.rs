@@ -17,11 +17,13 @@ use clap::{Args, ValueEnum};
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 const REPOSITORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 const PAGES: [&str; 2] = ["benchmarks", "paper"];
-const README_REGIONS: [&str; 3] = ["recovery", "comparison", "parallelizers"];
+const README_REGIONS: [&str; 2] = ["recovery", "comparison"];
+/// The shortest throughput measurement that may be published.
+const MIN_WINDOW: Duration = Duration::from_secs(5);
 
 /// The results of the sections, by name.
 type Sections = BTreeMap<String, Results>;
@@ -48,6 +50,9 @@ pub fn run(options: &Options, settings: &Settings) -> Result<()> {
         None if settings.quick => repository.join("target/report"),
         None if cfg!(debug_assertions) && !options.render => {
             return Err("a debug build must not measure for the documentation: use --quick or --out".into());
+        }
+        None if settings.window() < MIN_WINDOW => {
+            return Err(format!("the documentation needs windows of {MIN_WINDOW:?}: raise --window-ms or use --out").into());
         }
         None => repository.clone(),
     };

@@ -13,14 +13,14 @@ use std::fmt;
 use std::time::Duration;
 
 /// Units whose values are shown as plain whole numbers.
-const COUNTS: [&str; 3] = ["writes", "errors", "kills"];
+const COUNTS: [&str; 4] = ["writes", "jobs", "errors", "kills"];
 
 /// One measured value.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Measurement {
     /// The name by which templates refer to the value.
     pub metric: String,
-    /// `ms`, `ns`, `/s`, `MB`, `GB`, `bytes`, `%`, `million`, `writes`, `errors`, `kills`, or `x` for a ratio.
+    /// `ms`, `ns`, `/s`, `MB`, `GB`, `bytes`, `%`, `million`, a count such as `jobs`, or `x` for a ratio.
     pub unit: &'static str,
     /// The value.
     pub value: f64,
@@ -63,9 +63,25 @@ impl Series {
         f64::midpoint(sorted[(sorted.len() - 1) / 2], sorted[sorted.len() / 2])
     }
 
-    /// Returns a number that grows as the median gets better.
-    pub fn score(&self) -> f64 {
-        if ["ms", "ns"].contains(&self.unit.as_str()) { -self.median() } else { self.median() }
+    /// Returns whether every value is better than every value of `other`. Otherwise the difference may be noise.
+    pub fn beats(&self, other: &Self) -> bool {
+        if ["ms", "ns"].contains(&self.unit.as_str()) { self.is_below(other) } else { other.is_below(self) }
+    }
+
+    /// Formats the ratio of the medians, or "tie" if neither series beats the other.
+    pub fn ratio_text(&self, divisor: &Self) -> String {
+        let differs = self.beats(divisor) || divisor.beats(self);
+        if differs { round(self.median() / divisor.median()) + "×" } else { "tie".to_owned() }
+    }
+
+    /// Ranges that touch when they are rounded count as overlapping.
+    fn is_below(&self, other: &Self) -> bool {
+        let (max, min) = (self.bound(f64::max), other.bound(f64::min));
+        max < min && other.number(max) != other.number(min)
+    }
+
+    fn bound(&self, pick: fn(f64, f64) -> f64) -> f64 {
+        self.values.iter().copied().fold(f64::NAN, pick)
     }
 
     /// Formats the median with its unit.
@@ -97,8 +113,7 @@ impl Series {
 /// Shows the median, and the range unless it is a single value.
 impl fmt::Display for Series {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let bound = |pick: fn(f64, f64) -> f64| self.number(self.values.iter().copied().fold(f64::NAN, pick));
-        let (min, max) = (bound(f64::min), bound(f64::max));
+        let (min, max) = (self.number(self.bound(f64::min)), self.number(self.bound(f64::max)));
         f.write_str(&self.median_text())?;
         if min == max { Ok(()) } else { write!(f, " ({min}–{max})") }
     }

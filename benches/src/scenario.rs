@@ -7,13 +7,17 @@ pub mod sentinel;
 pub mod sustained;
 
 use crate::Result;
-use crate::cluster::Cluster;
-use crate::load::{Load, OnError};
+use crate::cluster::{Cluster, System};
+use crate::load::{Load, OnError, Outcome, Writes};
 use crate::machine::wait_until_idle;
 use crate::results::Measurement;
 use std::thread;
 use std::time::Duration;
 
+/// The longest run of a load whose throughput is not reported.
+pub const SHORT_WINDOW: Duration = Duration::from_millis(1500);
+/// A script that reads and writes one hot key. A template's arguments have no spaces.
+const SCRIPT: &str = "EVAL return(redis.call('SET',KEYS[1],1+(redis.call('GET',KEYS[1])or(0)))) 1 counter";
 const CLIENTS: usize = 64;
 /// Writes per second around a restart. Every contender can sustain this rate.
 const RESTART_RATE: f64 = 1000.0;
@@ -35,8 +39,6 @@ pub struct Traffic {
 pub const GETS: Traffic = Traffic { name: "get", clients: CLIENTS, pipeline: 1, read_share: 1.0 };
 /// Writes, one at a time per client.
 pub const SETS: Traffic = Traffic { name: "set", clients: CLIENTS, pipeline: 1, read_share: 0.0 };
-/// The same from as many clients as redis-benchmark has by default.
-pub const SETS_50: Traffic = Traffic { clients: 50, ..SETS };
 /// Writes in pipelines, or for etcd in transactions.
 pub const PIPELINED: Traffic = Traffic { name: "pipeline", clients: CLIENTS, pipeline: 50, read_share: 0.0 };
 /// All kinds of traffic. The pipelined load is last, because it leaves the most background work.
@@ -52,9 +54,11 @@ pub fn throughput(cluster: &mut Cluster, traffic: &[Traffic], window: Duration) 
         addresses.rotate_left(cluster.leader()?);
         let load = cluster.updates(addresses).connections(clients).pipeline(pipeline).read_share(read_share);
         let warm_up = Load { first_version: cluster.new_version(), ..load.clone() };
-        wait_until_idle(window);
-        cluster.run(&warm_up.duration(window / 10))?;
-        let outcome = cluster.run(&load.duration(window))?;
+        let short = window.min(SHORT_WINDOW);
+        wait_until_idle(window / 2);
+        cluster.run(&warm_up.duration(short / 10))?;
+        // A single client is there for its latency.
+        let outcome = cluster.run(&load.duration(if clients == 1 { short } else { window }))?;
         if outcome.missing > 0 {
             return Err(format!("{} reads found no value", outcome.missing).into());
         }
@@ -68,17 +72,24 @@ pub fn throughput(cluster: &mut Cluster, traffic: &[Traffic], window: Duration) 
 }
 
 /// Measures the median latency of reads and writes at the leader and at a follower, in round trips between replicas.
+/// Skink then gets scripts and unrelated writes at the same time.
 pub fn round_trips(cluster: &mut Cluster, window: Duration) -> Result<Vec<Measurement>> {
     let round_trip = cluster.contender().round_trip.ok_or("the links between the replicas are not delayed")?;
     let mut measurements = Vec::new();
+    let median = |outcome: Outcome| outcome.latencies.quantile(0.5).div_duration_f64(round_trip);
     for (role, server) in [("leader", cluster.leader()?), ("follower", cluster.follower()?)] {
-        for (name, clients, read_share) in [("get", 1, 1.0), ("get", 32, 1.0), ("set", 1, 0.0), ("set", 32, 0.0)] {
-            // Clients that send as soon as they get a reply would fall into step with the server's batches.
-            let rate = clients as f64 / (5 * round_trip).as_secs_f64();
-            let load = cluster.updates(vec![cluster.endpoint(server).address]).connections(clients).rate(rate);
-            let load = Load { on_error: OnError::Retry, ..load.read_share(read_share).duration(window) };
-            let median = cluster.run(&load)?.latencies.quantile(0.5).div_duration_f64(round_trip);
-            measurements.push(Measurement::new(format!("{role}-{name}-{clients}"), "x", median));
+        let mut add = |name: &str, value| measurements.push(Measurement::new(format!("{role}-{name}"), "x", value));
+        let load = Load { on_error: OnError::Retry, ..cluster.updates(vec![cluster.endpoint(server).address]) };
+        // Clients that send as soon as they get a reply would fall into step with the server's batches.
+        let paced = |clients| load.clone().connections(clients).rate(clients as f64 / (5 * round_trip).as_secs_f64());
+        for (name, clients, read_share) in [("get-1", 1, 1.0), ("get-32", 32, 1.0), ("set-1", 1, 0.0), ("set-32", 32, 0.0)] {
+            add(name, median(cluster.run(&paced(clients).read_share(read_share).duration(window))?));
+        }
+        if cluster.contender().system == System::Skink {
+            let (scripts, writes) = (Load { writes: Writes::Template(SCRIPT), ..paced(32) }, paced(32).duration(3 * window));
+            let (scripts, writes) = cluster.under_load(&scripts, |cluster, _| cluster.run(&writes))?;
+            add("script", median(scripts));
+            add("set-beside-scripts", median(writes));
         }
     }
     Ok(measurements)

@@ -10,7 +10,7 @@ use crate::cluster::{Cluster, Contender, System};
 use crate::machine::{self, CpuTime};
 use crate::results::{Measurement, Results};
 use crate::scenario::recovery::{self, Outage, Sample};
-use crate::scenario::{self, PIPELINED, SETS_50, TRAFFIC, Traffic};
+use crate::scenario::{self, PIPELINED, TRAFFIC};
 use crate::workload::Workload;
 use crate::{Result, parallelizers};
 use clap::{Args, ValueEnum, value_parser};
@@ -41,7 +41,7 @@ pub struct Settings {
     #[arg(long, default_value_t = 100_000, default_value_if("quick", "true", "2000"), value_parser = value_parser!(u64).range(100..))]
     keys: u64,
     /// Duration of one throughput measurement, in milliseconds.
-    #[arg(long, default_value_t = 1500, default_value_if("quick", "true", "100"), value_parser = value_parser!(u64).range(10..))]
+    #[arg(long, default_value_t = 5000, default_value_if("quick", "true", "100"), value_parser = value_parser!(u64).range(10..))]
     window_ms: u64,
     /// Factor for the keys and durations of the long sections, from collection-size on.
     #[arg(long, default_value_t = 1.0, default_value_if("quick", "true", "0.01"), value_parser = parse_scale)]
@@ -68,13 +68,18 @@ fn parse_scale(text: &str) -> std::result::Result<f64, &'static str> {
 }
 
 impl Settings {
-    fn window(&self) -> Duration {
+    pub(crate) fn window(&self) -> Duration {
         Duration::from_millis(self.window_ms)
+    }
+
+    /// Returns how long a load runs whose throughput is not reported.
+    fn short_window(&self) -> Duration {
+        self.window().min(scenario::SHORT_WINDOW)
     }
 
     /// Returns how long the light load runs before a restart.
     fn outage(&self) -> Duration {
-        2 * self.window()
+        2 * self.short_window()
     }
 
     /// Returns the number of commands that a recovering replica misses.
@@ -124,8 +129,6 @@ pub enum Section {
     Parallelizers,
     /// Throughput and latency of one server.
     Server,
-    /// Throughput of one server with values of 100 bytes.
-    SmallValues,
     /// Throughput and latency of three replicas.
     Cluster,
     /// Failover and restart times.
@@ -169,9 +172,8 @@ impl Section {
         match self {
             Self::Recovery => run.recovery(),
             Self::Parallelizers => run.parallelizers(),
-            Self::Server => run.throughput(contender("kvrocks", System::Kvrocks, 1), VALUE_BYTES, &TRAFFIC),
-            Self::SmallValues => run.throughput(contender("kvrocks", System::Kvrocks, 1), 100, &[SETS_50]),
-            Self::Cluster => run.throughput(contender("etcd", System::Etcd, 3), VALUE_BYTES, &TRAFFIC),
+            Self::Server => run.throughput(contender("kvrocks", System::Kvrocks, 1)),
+            Self::Cluster => run.throughput(contender("etcd", System::Etcd, 3)),
             Self::Failures => {
                 let single = [("skink-1", System::Skink), ("valkey-1", System::Valkey), ("kvrocks-1", System::Kvrocks)];
                 let replicated = [("skink-3", System::Skink), ("valkey-3", System::Valkey), ("etcd-3", System::Etcd)];
@@ -295,10 +297,10 @@ impl<'a> Run<'a> {
     }
 
     /// Compares Skink and Valkey with a third system.
-    fn throughput(&mut self, third: Contender, value_bytes: usize, traffic: &[Traffic]) {
+    fn throughput(&mut self, third: Contender) {
         let (settings, contenders) = (self.settings, self.settings.compared_with(third));
-        let workload = Workload::new(settings.keys, value_bytes, 1);
-        self.on_clusters(contenders, workload, |cluster| scenario::throughput(cluster, traffic, settings.window()));
+        let workload = settings.workload();
+        self.on_clusters(contenders, workload, |cluster| scenario::throughput(cluster, &TRAFFIC, settings.window()));
     }
 
     fn failures(&mut self, contenders: [Contender; 3]) {
@@ -306,7 +308,7 @@ impl<'a> Run<'a> {
         self.on_clusters(contenders, settings.workload(), |cluster| {
             let mut measurements = scenario::restart(cluster, settings.outage())?;
             if cluster.contender().has_elections() {
-                measurements.push(scenario::failover(cluster, settings.window())?);
+                measurements.push(scenario::failover(cluster, settings.short_window())?);
             }
             Ok(measurements)
         });
@@ -319,7 +321,7 @@ impl<'a> Run<'a> {
             self.installed(systems.map(|(name, system)| settings.contender(name, system, 3).with_sentinels()));
         // Each round gets a new cluster, because Valkey's sentinels delay a failover that closely follows another.
         self.rounds(contenders, |contender| {
-            scenario::sentinel::kill_primary(settings.start(contender.clone())?, settings.window())
+            scenario::sentinel::kill_primary(settings.start(contender.clone())?, settings.short_window())
         });
     }
 
@@ -328,14 +330,14 @@ impl<'a> Run<'a> {
         let contenders = [("skink", System::Skink), ("etcd", System::Etcd)]
             .map(|(name, system)| Contender { round_trip, ..settings.contender(name, system, 3) });
         let workload = Workload::new(1000, 100, 1);
-        self.on_clusters(contenders, workload, |cluster| scenario::round_trips(cluster, settings.window() / 2));
+        self.on_clusters(contenders, workload, |cluster| scenario::round_trips(cluster, settings.short_window() / 2));
     }
 
     fn parallelizers(&mut self) {
         let settings = self.settings;
         let names = ["sequential", "graph", "bitmap", "table"];
         self.rounds(names.map(|name| (name.to_owned(), name)).into(), |name| {
-            parallelizers::measure(name.parse()?, settings.keys / 100)
+            parallelizers::measure(name.parse()?, settings.keys / 100, settings.window())
         });
         let server =
             |name| settings.contender(name, System::Skink, 1).options(format!("--workers 2 --parallelizer {name}"));

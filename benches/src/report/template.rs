@@ -4,7 +4,8 @@
 //! | --- | --- |
 //! | `{{fact NAME [SECTION...]}}` | A fact about these sections, or about all. If they differ in it, all its values. |
 //! | `{{cells SECTION METRIC CONTENDER...}}` | One table cell per contender, with the median and the range. `-` is an empty cell. |
-//! | `{{ranked SECTION METRIC CONTENDER...}}` | The same, with the best median in bold. |
+//! | `{{ranked SECTION METRIC CONTENDER...}}` | The same, with the best in bold unless its range overlaps another. |
+//! | `{{ratio SECTION METRIC A B}}` | The median of A over that of B, or "tie" if their ranges overlap. |
 //! | `{{lists SECTION METRIC CONTENDER...}}` | One table cell per contender, with all values in order. |
 //! | `{{warnings SECTION...}}` | A warning for each section that had failures or ran on a busy host. |
 
@@ -40,7 +41,7 @@ fn expand(placeholder: &str, sections: &Sections) -> Result<String> {
             let values: BTreeSet<&str> = selected.iter().filter_map(|results| results.fact(name)).collect();
             Ok(if values.is_empty() { format!("({MISSING})") } else { Vec::from_iter(values).join(" and ") })
         }
-        [kind @ ("cells" | "ranked" | "lists"), name, metric, ref contenders @ ..] => {
+        [kind @ ("cells" | "ranked" | "ratio" | "lists"), name, metric, ref contenders @ ..] => {
             let results = section(name)?;
             let row: Vec<Option<&Series>> = contenders.iter().map(|contender| results.get(contender, metric)).collect();
             let is_complete = results.fact("commit").is_some() && results.fact("failures").is_none();
@@ -48,7 +49,11 @@ fn expand(placeholder: &str, sections: &Sections) -> Result<String> {
             if is_complete && row.iter().all(Option::is_none) {
                 return Err(format!("no results for {{{{{placeholder}}}}}").into());
             }
-            Ok(cells(results, contenders, &row, kind))
+            Ok(match (kind, &row[..]) {
+                ("ratio", [Some(dividend), Some(divisor)]) => dividend.ratio_text(divisor),
+                ("ratio", _) => MISSING.to_owned(),
+                _ => cells(results, contenders, &row, kind),
+            })
         }
         ["warnings", ref names @ ..] => names.iter().map(|name| Ok(warnings(name, section(name)?))).collect(),
         _ => Err(format!("invalid placeholder {{{{{placeholder}}}}}").into()),
@@ -57,12 +62,10 @@ fn expand(placeholder: &str, sections: &Sections) -> Result<String> {
 
 fn cells(results: &Results, contenders: &[&str], row: &[Option<&Series>], kind: &str) -> String {
     let measured = || row.iter().flatten();
-    let best = measured()
-        .max_by(|a, b| a.score().total_cmp(&b.score()))
-        .filter(|_| kind == "ranked" && measured().count() > 1);
+    let rivals = measured().count().saturating_sub(1);
+    let wins = |series: &Series| rivals > 0 && measured().filter(|other| series.beats(other)).count() == rivals;
     let cell = |(contender, series): (&&str, &Option<&Series>)| match series {
-        // Medians that look the same are tied.
-        Some(series) if best.is_some_and(|best| best.median_text() == series.median_text()) => format!("**{series}**"),
+        Some(series) if kind == "ranked" && wins(series) => format!("**{series}**"),
         Some(series) if kind == "lists" => series.list_text(),
         Some(series) => series.to_string(),
         None if results.has_failed(contender) => "failed".to_owned(),
@@ -102,10 +105,29 @@ mod tests {
     }
 
     #[test]
-    fn best_median_is_bold_and_missing_peers_are_marked() {
+    fn winner_is_bold_and_missing_peers_are_marked() {
         let row = |template| render(template, &sections()).unwrap();
         assert_eq!(row("{{ranked server set skink valkey kvrocks}}"), "2.0k/s | **3.0k/s** | not measured");
         assert_eq!(row("{{ranked server p99 skink - valkey}}"), "**2.0 ms** |  | 3.0 ms");
+    }
+
+    #[test]
+    fn overlapping_ranges_are_ties() {
+        // Each case has the values of a, b and c, whether a is bold, and the ratio of a to b.
+        for (unit, [a, b, c], is_bold, ratio) in [
+            ("/s", ["36 54 58", "41 52 52", "8 9 10"], false, "tie"),
+            ("/s", ["52.2 54 58", "41 50 52.1", "8 9 10"], false, "tie"),
+            ("/s", ["53 60 61", "29 30 52", "8 9 55"], false, "2.0×"),
+            ("/s", ["53 60 61", "29 30 52", "8 9 10"], true, "2.0×"),
+            ("ms", ["1 2 5", "3 4 6", "8 9 10"], false, "tie"),
+            ("ms", ["1 2 2", "3 4 6", "8 9 10"], true, "0.50×"),
+        ] {
+            let results = Results::decode(&format!("a\tm\t{unit}\t{a}\nb\tm\t{unit}\t{b}\nc\tm\t{unit}\t{c}\n"));
+            let sections = [("s".to_owned(), results.unwrap())].into();
+            let row = render("{{ranked s m a b c}}", &sections).unwrap();
+            assert_eq!(row.split(" | ").map(|it| it.contains('*')).collect::<Vec<_>>(), [is_bold, false, false], "{row}");
+            assert_eq!(render("{{ratio s m a b}}", &sections).unwrap(), ratio, "{row}");
+        }
     }
 
     #[test]

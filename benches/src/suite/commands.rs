@@ -26,6 +26,7 @@ const LIST: Fill = ("RPUSH list", "VALUE");
 const SET: Fill = ("SADD set", "element:#");
 const HASH: Fill = ("HSET hash", "element:# VALUE");
 const SORTED_SET: Fill = ("ZADD zset", "? element:#");
+const QUEUE: Operation = ("queue", "LPUSH list VALUE; RPOP list", 1);
 
 /// A server to measure.
 struct Subject {
@@ -46,71 +47,64 @@ impl Subject {
 impl Run<'_> {
     /// Compares the systems. Members are new, because adding an existing one need not write anything.
     pub(super) fn collections(&mut self) {
-        let cases: [(Fill, &[Operation]); 4] = [
-            (LIST, &[("lpush", "LPUSH list VALUE", 1), ("lpop", "LPOP list", 1)]),
-            (SET, &[("sadd", "SADD set element:?", 1)]),
-            (HASH, &[("hset", "HSET hash element:? VALUE", 1), ("hget", "HGET hash element:#", 1)]),
-            (SORTED_SET, &[("zadd", "ZADD zset ? element:?", 1), ("zscore", "ZSCORE zset element:#", 1)]),
+        let cases: [(Fill, Operation); 4] = [
+            (LIST, QUEUE),
+            (SET, ("sadd", "SADD set element:?", 1)),
+            (HASH, ("hget", "HGET hash element:#", 1)),
+            (SORTED_SET, ("zadd", "ZADD zset ? element:?", 1)),
         ];
         let settings = self.settings;
         let contenders = self.installed(settings.compared_with(settings.contender("kvrocks", System::Kvrocks, 1)));
-        for (fill, operations) in cases {
+        for (fill, operation) in cases {
             let subjects = contenders.iter().map(|(_, it)| Subject::with_one_collection(it.clone(), settings.keys));
-            self.operations(subjects, &[fill], operations, settings.window());
+            self.operation(subjects, &[fill], operation);
         }
     }
 
     /// Compares a small collection with a large one, by operations that keep their sizes.
     pub(super) fn collection_size(&mut self) {
-        let (hget, hset) = ("HGET hash element:#", "HSET hash element:# VALUE");
-        let cases: [(Fill, &[Operation]); 4] = [
-            (LIST, &[("lindex", "LINDEX list #", 1), ("queue", "LPUSH list VALUE; RPOP list", 1)]),
-            (SET, &[("sadd", "SADD set element:?; SREM set element:?", 1)]),
-            (HASH, &[("hget", hget, 1), ("hget-pipeline", hget, 16), ("hset", hset, 1)]),
-            (SORTED_SET, &[("zrank", "ZRANK zset element:#", 1), ("zadd", "ZADD zset ? element:#", 1)]),
+        let cases: [(Fill, Operation); 3] = [
+            (LIST, QUEUE),
+            (HASH, ("hget-pipeline", "HGET hash element:#", 16)),
+            (SORTED_SET, ("zadd", "ZADD zset ? element:#", 1)),
         ];
         let (settings, large) = (self.settings, self.keys(1_000_000));
         self.results.set_fact("elements", thousands(large));
-        for (fill, operations) in cases {
+        for (fill, operation) in cases {
             let subjects = [("small", 1000), ("large", large)]
                 .map(|(name, size)| Subject::with_one_collection(settings.contender(name, System::Skink, 1), size));
-            self.operations(subjects, &[fill], operations, settings.window());
-            self.add_ratios(operations, "small", "large");
+            self.operation(subjects, &[fill], operation);
         }
     }
 
     /// Compares one worker with two, on many separate keys.
     pub(super) fn workers(&mut self) {
         let settings = self.settings;
-        let mut compare = |keys, elements, value_bytes, fills: &[Fill], operations: &[Operation]| {
+        let mut compare = |keys, elements, value_bytes, fills: &[Fill], operation: Operation| {
             let keys = self.keys(keys);
             let subjects = [("one", "--workers 1"), ("two", "--workers 2")].map(|(name, options)| {
                 let contender = settings.contender(name, System::Skink, 1).options(options);
                 Subject { contender, workload: Workload::new(keys, value_bytes, 1), keys, elements }
             });
-            // The longer window includes several checkpoints if the commands write much.
-            self.operations(subjects, fills, operations, 2 * settings.window());
-            self.add_ratios(operations, "two", "one");
+            self.operation(subjects, fills, operation);
         };
-        compare(100_000, 0, 100, &[], &[("set", "SET key:# VALUE", 1), ("pipeline", "SET key:# VALUE", 16)]);
+        compare(100_000, 0, 100, &[], ("pipeline", "SET key:# VALUE", 16));
         let strings = [("SET a:#", "VALUE"), ("SET b:#", "VALUE")];
-        compare(500, 1, 64 << 10, &strings, &[("bitop", "BITOP XOR out:# a:# b:#", 1)]);
-        compare(500, 1, 8 << 10, &strings, &[("lcs", "MULTI; LCS a:# b:# LEN; INCR count:#; EXEC", 1)]);
+        compare(500, 1, 64 << 10, &strings, ("bitop", "BITOP XOR out:# a:# b:#", 1));
         let sets = [("SADD a:#", "element:#"), ("SADD b:#", "element:#0")];
-        compare(200, 1000, VALUE_HEADER_BYTES, &sets, &[("sinterstore", "SINTERSTORE out:# a:# b:#", 1)]);
+        compare(200, 1000, VALUE_HEADER_BYTES, &sets, ("sinterstore", "SINTERSTORE out:# a:# b:#", 1));
         let removal = ("lrem", "RPUSH list:# VALUE; LREM list:# 1 VALUE", 1);
-        compare(200, 10_000, VALUE_HEADER_BYTES, &[("RPUSH list:#", "VALUE")], &[removal]);
+        compare(200, 10_000, VALUE_HEADER_BYTES, &[("RPUSH list:#", "VALUE")], removal);
     }
 
-    /// Loads the subjects, and measures the operations on them in rounds.
-    fn operations(
+    /// Loads the subjects, and measures the operation on them in rounds.
+    fn operation(
         &mut self,
         subjects: impl IntoIterator<Item = Subject>,
         fills: &[Fill],
-        operations: &[Operation],
-        window: Duration,
+        operation: Operation,
     ) {
-        let mut clusters = Vec::new();
+        let (mut clusters, window) = (Vec::new(), self.settings.window());
         for subject in subjects {
             let name = subject.contender.name.clone();
             eprintln!("  loading {name}");
@@ -119,7 +113,7 @@ impl Run<'_> {
                 Err(error) => self.results.add_failure(&name, &error),
             }
         }
-        self.rounds(clusters, |cluster| measure(cluster, operations, window));
+        self.rounds(clusters, |cluster| measure(cluster, operation, window));
     }
 
     fn start_filled(&self, subject: Subject, fills: &[Fill]) -> Result<Cluster> {
@@ -137,29 +131,13 @@ impl Run<'_> {
         }
         Ok(cluster)
     }
-
-    /// Adds the contender `ratio`: the rate of one contender divided by that of another in the same round.
-    fn add_ratios(&mut self, operations: &[Operation], dividend: &str, divisor: &str) {
-        for (metric, ..) in operations {
-            let rates = |name| self.results.get(name, metric).map_or(Vec::new(), |it| it.values().to_vec());
-            for (dividend, divisor) in rates(dividend).into_iter().zip(rates(divisor)) {
-                self.results.add("ratio", Measurement::new(*metric, "x", dividend / divisor));
-            }
-        }
-    }
 }
 
-/// Measures the rate of each operation.
-fn measure(cluster: &mut Cluster, operations: &[Operation], window: Duration) -> Result<Vec<Measurement>> {
-    let (mut measurements, mut previous) = (Vec::new(), 0);
-    for &(metric, template, pipeline) in operations {
-        let load = cluster.updates(cluster.addresses(None)).connections(CLIENTS).pipeline(pipeline).duration(window);
-        // A list never runs empty if it loses no more elements than the previous operation added.
-        let count = template.starts_with("LPOP").then_some(previous);
-        wait_until_idle(window);
-        let outcome = cluster.run(&Load { writes: Writes::Template(template), count, ..load })?;
-        previous = outcome.requests;
-        measurements.push(Measurement::new(metric, "/s", outcome.throughput()));
-    }
-    Ok(measurements)
+/// Measures the rate of an operation.
+fn measure(cluster: &mut Cluster, operation: Operation, window: Duration) -> Result<Vec<Measurement>> {
+    let (metric, template, pipeline) = operation;
+    let load = cluster.updates(cluster.addresses(None)).connections(CLIENTS).pipeline(pipeline).duration(window);
+    wait_until_idle(window / 2);
+    let outcome = cluster.run(&Load { writes: Writes::Template(template), ..load })?;
+    Ok(vec![Measurement::new(metric, "/s", outcome.throughput())])
 }

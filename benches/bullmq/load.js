@@ -2,9 +2,10 @@
 //
 //   --address HOST:PORT         the server, or
 //   --sentinels HOST:PORT,...   the sentinels, and --name for the master's name
+//   --alias HOST:PORT=HOST:PORT connect to the second address when the sentinels name the first
 //   --jobs N, --seconds S       stop adding at whichever comes first
 //   --concurrency N             the adds in flight, and also the worker's concurrency
-//   --rate N                    add at most N jobs a second on average
+//   --rate N                    add at most N jobs a second
 //   --step N                    wait for a line on stdin before each N jobs
 //
 // Each line of output is `MILLISECONDS EVENT DETAIL`, with Unix time. The events are `ready`, `added ID` and
@@ -17,7 +18,7 @@ const { Queue, Worker } = require("bullmq");
 const failover = require("../../docs/examples/failover/bullmq.js");
 
 const defaults = {
-  address: "127.0.0.1:7379", sentinels: "", name: "skink",
+  address: "127.0.0.1:7379", sentinels: "", name: "skink", alias: "",
   jobs: 10000, seconds: Infinity, concurrency: 32, rate: Infinity, step: 0,
 };
 const options = Object.fromEntries(Object.keys(defaults).map((name) => [name, { type: "string" }]));
@@ -41,6 +42,8 @@ async function retry(call) {
 async function main() {
   const settings = failover(flags.sentinels.split(",").map(node));
   settings.connection = flags.sentinels ? { ...settings.connection, name: flags.name } : node(flags.address);
+  const [named, actual] = flags.alias.split("=");
+  if (actual) settings.connection.natMap = { [named]: node(actual) };
   const concurrency = Number(flags.concurrency);
   const runs = [];
   const queue = new Queue("load", settings).on("error", reportError);
@@ -54,12 +57,14 @@ async function main() {
   const began = Date.now();
   const input = flags.step > 0 && createInterface({ input: process.stdin })[Symbol.asyncIterator]();
   let permission;
+  let due = 0;
   const produce = async () => {
     while (runs.length < flags.jobs && Date.now() - began < flags.seconds * 1000) {
       const number = runs.push(0) - 1;
       if (input && number % flags.step === 0) permission = input.next();
       await permission;
-      const ahead = began + (number * 1000) / flags.rate - Date.now();
+      due = Math.max(due + 1000 / flags.rate, Date.now()); // No burst follows a pause.
+      const ahead = due - Date.now();
       if (ahead > 0) await sleep(ahead);
       // The ID makes it safe to repeat an add whose outcome is unknown.
       await retry(() => queue.add("job", { number }, { jobId: `job-${number}` }));

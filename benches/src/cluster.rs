@@ -4,8 +4,8 @@
 //! not affect each other.
 
 mod contender;
-mod delay;
 mod endpoint;
+mod network;
 mod ports;
 mod sentinels;
 
@@ -17,6 +17,7 @@ use crate::load::{self, Control, Load, LoadError, Outcome, Wait, Writes};
 use crate::machine::{self, Memory};
 use crate::workload::Workload;
 use crate::{Result, disk};
+use network::Network;
 use sentinels::Sentinels;
 use std::fs::{self, File};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -42,6 +43,7 @@ pub struct Cluster {
     workload: Arc<Workload>,
     servers: Vec<Server>,
     sentinels: Sentinels,
+    network: Network,
     /// The number of version ranges handed out.
     version_ranges: u64,
     // Declared last, so that the processes exit before their data is removed.
@@ -59,7 +61,7 @@ struct Server {
 
 /// A child process that is killed with SIGKILL when dropped.
 #[derive(Debug)]
-struct Process(Child);
+pub(crate) struct Process(pub(crate) Child);
 
 impl Drop for Process {
     fn drop(&mut self) {
@@ -74,7 +76,7 @@ impl Cluster {
     pub fn start(contender: Contender, workload: Arc<Workload>, folder: TempDir) -> Result<Self> {
         let mut cluster = Self::start_empty(contender, workload, folder)?;
         cluster.run(&Load::fill(cluster.endpoint(0).address).over(cluster.addresses(None)))?;
-        let primary = cluster.endpoint(0).address;
+        let primary = cluster.monitored_address();
         cluster.sentinels.start(&cluster.contender, primary, cluster.folder.path())?;
         Ok(cluster)
     }
@@ -83,18 +85,18 @@ impl Cluster {
     pub fn start_empty(contender: Contender, workload: Arc<Workload>, folder: TempDir) -> Result<Self> {
         let ports = ports::free_ports(2 * contender.replicas)?;
         let (client_ports, peer_ports) = ports.split_at(contender.replicas);
-        let dialed = |port: &u16| contender.round_trip.map_or(Ok(*port), |time| delay::proxy(*port, time / 2));
-        let dialed_ports = peer_ports.iter().map(dialed).collect::<std::io::Result<Vec<_>>>()?;
+        let network =
+            Network::new(&contender, if contender.system == System::Valkey { client_ports } else { peer_ports })?;
         let sentinels = Sentinels::new(&contender)?;
         let server = |(index, port): (usize, &u16)| {
             let data = folder.path().join(format!("replica-{}", index + 1));
             let endpoint = Endpoint { system: contender.system, address: (Ipv4Addr::LOCALHOST, *port).into() };
-            let mut arguments = contender.arguments(index, client_ports, peer_ports[index], &dialed_ports, &data);
+            let mut arguments = contender.arguments(index, *port, peer_ports[index], network.dialed_by(index), &data);
             arguments.extend(sentinels.server_arguments(index));
             Server { arguments, endpoint, data, process: None }
         };
         let servers = client_ports.iter().enumerate().map(server).collect();
-        let mut cluster = Self { contender, workload, servers, sentinels, version_ranges: 0, folder };
+        let mut cluster = Self { contender, workload, servers, sentinels, network, version_ranges: 0, folder };
         for server in 0..cluster.servers.len() {
             cluster.restart(server)?;
         }
@@ -129,6 +131,11 @@ impl Cluster {
     /// Returns the addresses of the sentinels, if the contender has any.
     pub fn sentinels(&self) -> &[SocketAddr] {
         self.sentinels.addresses()
+    }
+
+    /// Returns the address at which Valkey's sentinels and replicas reach the first primary. It may be a proxy's.
+    pub fn monitored_address(&self) -> SocketAddr {
+        (Ipv4Addr::LOCALHOST, self.network.dialed_by(0)[0]).into()
     }
 
     /// Returns the contender.
@@ -193,14 +200,39 @@ impl Cluster {
 
     /// Waits for a leader, and returns its index.
     pub fn leader(&mut self) -> Result<usize> {
-        let mut leader = 0;
-        if self.contender.has_elections() {
-            self.wait_for("a leader", |cluster| {
-                let is_leader = |server: &Server| server.endpoint.is_leader().unwrap_or(false);
-                cluster.servers.iter().position(is_leader).inspect(|found| leader = *found).is_some()
-            })?;
+        if self.contender.has_elections() { self.primary(None) } else { Ok(0) }
+    }
+
+    /// Waits until a server other than `excluded` leads, or is named by all of Valkey's sentinels. Returns its index.
+    pub fn primary(&mut self, excluded: Option<usize>) -> Result<usize> {
+        let mut primary = 0;
+        self.wait_for("a primary", |cluster| {
+            let is_primary = |server: &usize| match cluster.contender.system {
+                System::Valkey => cluster.sentinels.agree_on(cluster.endpoint(*server).address),
+                _ => cluster.endpoint(*server).is_leader().unwrap_or(false),
+            };
+            let mut candidates = (0..cluster.servers.len()).filter(|server| Some(*server) != excluded);
+            candidates.find(is_primary).inspect(|found| primary = *found).is_some()
+        })?;
+        Ok(primary)
+    }
+
+    /// Cuts the leader off from its peers for good, and waits for its successor. The contender must have proxies.
+    pub fn cut_off_leader(&mut self) -> Result<()> {
+        let leader = self.leader()?;
+        self.network.isolate(leader);
+        self.primary(Some(leader)).map(drop)
+    }
+
+    /// Starts a server that is down as a replica of the current primary, and waits until another failure is tolerable.
+    pub fn rejoin(&mut self, server: usize) -> Result<()> {
+        let port = self.primary(Some(server)).map(|primary| self.endpoint(primary).address.port())?;
+        if self.contender.system == System::Valkey {
+            self.servers[server].arguments.extend(["--replicaof", "127.0.0.1", &port.to_string()].map(str::to_owned));
         }
-        Ok(leader)
+        self.restart(server)?;
+        self.wait_until_ready()?;
+        self.wait_for("the sentinels to reach all replicas", |cluster| cluster.sentinels.reach_replicas())
     }
 
     /// Returns the index of a follower, or of the only server.

@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | [`report`] | Runs the suite and writes the measurement pages |
 //! | [`suite`] | The sections of the suite: which scenarios run on which contenders |
-//! | [`scenario`] | Experiments on servers: throughput, lasting load, failover, restart and recovery |
+//! | [`scenario`] | Experiments on servers: throughput, lasting load, job queues, failover, restart and recovery |
 //! | [`parallelizers`] | Experiments within this process |
 //! | [`cluster`] | Starts, kills and queries server processes |
 //! | [`cgroup`], [`disk`] | The memory limit of servers; the space and page cache that their files take |

@@ -52,7 +52,9 @@ pub fn run(options: &Options, settings: &Settings) -> Result<()> {
             return Err("a debug build must not measure for the documentation: use --quick or --out".into());
         }
         None if settings.window() < MIN_WINDOW => {
-            return Err(format!("the documentation needs windows of {MIN_WINDOW:?}: raise --window-ms or use --out").into());
+            return Err(
+                format!("the documentation needs windows of {MIN_WINDOW:?}: raise --window-ms or use --out").into()
+            );
         }
         None => repository.clone(),
     };

@@ -1,6 +1,7 @@
 //! Experiments on a running cluster. Unless it takes ownership of the cluster, each leaves it ready for the next,
 //! except those in [`restarts`] and [`sustained`].
 
+pub mod jobs;
 pub mod recovery;
 pub mod restarts;
 pub mod sentinel;
@@ -82,11 +83,14 @@ pub fn round_trips(cluster: &mut Cluster, window: Duration) -> Result<Vec<Measur
         let load = Load { on_error: OnError::Retry, ..cluster.updates(vec![cluster.endpoint(server).address]) };
         // Clients that send as soon as they get a reply would fall into step with the server's batches.
         let paced = |clients| load.clone().connections(clients).rate(clients as f64 / (5 * round_trip).as_secs_f64());
-        for (name, clients, read_share) in [("get-1", 1, 1.0), ("get-32", 32, 1.0), ("set-1", 1, 0.0), ("set-32", 32, 0.0)] {
+        for (name, clients, read_share) in
+            [("get-1", 1, 1.0), ("get-32", 32, 1.0), ("set-1", 1, 0.0), ("set-32", 32, 0.0)]
+        {
             add(name, median(cluster.run(&paced(clients).read_share(read_share).duration(window))?));
         }
         if cluster.contender().system == System::Skink {
-            let (scripts, writes) = (Load { writes: Writes::Template(SCRIPT), ..paced(32) }, paced(32).duration(3 * window));
+            let (scripts, writes) =
+                (Load { writes: Writes::Template(SCRIPT), ..paced(32) }, paced(32).duration(3 * window));
             let (scripts, writes) = cluster.under_load(&scripts, |cluster, _| cluster.run(&writes))?;
             add("script", median(scripts));
             add("set-beside-scripts", median(writes));

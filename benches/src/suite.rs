@@ -4,6 +4,7 @@
 //! remaining rounds, and the others continue.
 
 mod commands;
+mod jobs;
 mod scale;
 
 use crate::cluster::{Cluster, Contender, System};
@@ -25,6 +26,8 @@ use tempfile::TempDir;
 const VALUE_BYTES: usize = 1024;
 /// The load during recovery as a share of the peak throughput, as in the paper.
 const LOAD_SHARE: f64 = 0.7;
+/// Valkey's options for short measurements, which a rewrite of its append-only file would dominate.
+const NO_REWRITES: &str = "--auto-aof-rewrite-percentage 0";
 /// The recovery modes.
 pub const MODES: [&str; 4] = ["classic", "speedy", "on-demand", "handoff"];
 
@@ -110,8 +113,7 @@ impl Settings {
     /// Returns Skink, Valkey and a third system, all with its number of replicas.
     fn compared_with(&self, third: Contender) -> [Contender; 3] {
         let replicas = third.replicas;
-        // A rewrite of the append-only file would dominate a short window.
-        let valkey = self.contender("valkey", System::Valkey, replicas).options("--auto-aof-rewrite-percentage 0");
+        let valkey = self.contender("valkey", System::Valkey, replicas).options(NO_REWRITES);
         [self.contender("skink", System::Skink, replicas), valkey, third]
     }
 
@@ -135,6 +137,10 @@ pub enum Section {
     Failures,
     /// Outage and lost writes of Sentinel clients when the primary is killed.
     Sentinel,
+    /// BullMQ's jobs per second, and a restart under that load.
+    Jobs,
+    /// BullMQ's lost jobs and outage when servers are killed or cut off.
+    JobFailover,
     /// Latency in round trips between distant replicas.
     RoundTrips,
     /// Throughput of one server on lists, sets, hashes and sorted sets.
@@ -181,6 +187,8 @@ impl Section {
                 run.failures(replicated.map(|(name, system)| contender(name, system, 3)));
             }
             Self::Sentinel => run.sentinel(),
+            Self::Jobs => run.jobs(),
+            Self::JobFailover => run.job_failover(),
             Self::RoundTrips => run.round_trips(),
             Self::Collections => run.collections(),
             Self::CollectionSize => run.collection_size(),

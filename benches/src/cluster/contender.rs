@@ -37,7 +37,7 @@ pub struct Contender {
     pub sentinels: usize,
     /// The `cgroup.procs` file of a cgroup that the servers join.
     pub cgroup: Option<PathBuf>,
-    /// The time that proxies add to a round trip between replicas of Skink or etcd.
+    /// The time that proxies add to a round trip between servers. With `None`, there are no proxies.
     pub round_trip: Option<Duration>,
 }
 
@@ -84,15 +84,8 @@ impl Contender {
 
     /// Returns the arguments of the server with this index. It listens for its peers on the port `peer`, and
     /// connects to them on the ports `dialed`.
-    pub(super) fn arguments(
-        &self,
-        index: usize,
-        clients: &[u16],
-        peer: u16,
-        dialed: &[u16],
-        data: &Path,
-    ) -> Vec<String> {
-        let (port, number) = (clients[index], index + 1);
+    pub(super) fn arguments(&self, index: usize, port: u16, peer: u16, dialed: &[u16], data: &Path) -> Vec<String> {
+        let number = index + 1;
         let members = |scheme: &str| {
             let members = dialed.iter().zip(1..).map(|(port, number)| format!("{number}={scheme}127.0.0.1:{port}"));
             members.collect::<Vec<_>>().join(",")
@@ -120,7 +113,7 @@ impl Contender {
             System::Skink if self.replicas > 1 => {
                 line += &format!(" --replica {number} --peer-listen 127.0.0.1:{peer} --cluster {}", members(""));
             }
-            System::Valkey if index > 0 => line += &format!(" --replicaof 127.0.0.1 {}", clients[0]),
+            System::Valkey if index > 0 => line += &format!(" --replicaof 127.0.0.1 {}", dialed[0]),
             _ => {}
         }
         // These two arguments would not survive being split at spaces.

@@ -11,6 +11,9 @@ use std::process::{Command, Stdio};
 /// The name under which the sentinels know the primary.
 pub const MASTER_NAME: &str = "skink";
 
+/// What a sentinel knows about a server.
+type State = HashMap<String, String>;
+
 /// The sentinels' addresses, and any processes, which are killed on drop.
 #[derive(Debug)]
 pub(super) struct Sentinels {
@@ -29,6 +32,18 @@ impl Sentinels {
 
     pub(super) fn addresses(&self) -> &[SocketAddr] {
         &self.addresses
+    }
+
+    /// Returns whether every sentinel names this primary.
+    pub(super) fn agree_on(&self, primary: SocketAddr) -> bool {
+        let is_named = |state: State| state.get("port") == Some(&primary.port().to_string());
+        self.addresses.iter().all(|address| ask(*address, "MASTER").is_ok_and(is_named))
+    }
+
+    /// Returns whether no sentinel of Valkey considers a replica down or disconnected.
+    pub(super) fn reach_replicas(&self) -> bool {
+        let are_up = |states: Vec<State>| states.iter().all(|it| it.get("flags").is_some_and(|flags| flags == "slave"));
+        self.system != System::Valkey || self.addresses.iter().all(|it| ask(*it, "REPLICAS").is_ok_and(are_up))
     }
 
     /// Returns the additional arguments of the server with this index.
@@ -51,12 +66,14 @@ impl Sentinels {
         }
         let others = (contender.replicas - 1).to_string();
         let is_informed = |address: &SocketAddr| {
-            let knows_all = |state: HashMap<String, String>| {
+            let knows_all = |state: State| {
                 ["num-slaves", "num-other-sentinels"].iter().all(|field| state.get(*field) == Some(&others))
             };
-            primary_state(*address).is_ok_and(knows_all)
+            ask(*address, "MASTER").is_ok_and(knows_all)
         };
-        wait_for("the sentinels to discover the cluster", || Ok(self.addresses.iter().all(is_informed)))
+        wait_for("the sentinels to discover the cluster", || {
+            Ok(self.addresses.iter().all(is_informed) && self.reach_replicas())
+        })
     }
 }
 
@@ -74,8 +91,8 @@ fn configuration(address: SocketAddr, primary: SocketAddr, quorum: usize) -> Str
     )
 }
 
-fn primary_state(sentinel: SocketAddr) -> redis::RedisResult<HashMap<String, String>> {
+fn ask<T: redis::FromRedisValue>(sentinel: SocketAddr, subcommand: &str) -> redis::RedisResult<T> {
     let mut connection = redis::Client::open(format!("redis://{sentinel}"))?.get_connection_with_timeout(TIMEOUT)?;
     connection.set_read_timeout(Some(TIMEOUT))?;
-    redis::cmd("SENTINEL").arg("MASTER").arg(MASTER_NAME).query(&mut connection)
+    redis::cmd("SENTINEL").arg(subcommand).arg(MASTER_NAME).query(&mut connection)
 }

@@ -125,7 +125,11 @@ mod tests {
             let results = Results::decode(&format!("a\tm\t{unit}\t{a}\nb\tm\t{unit}\t{b}\nc\tm\t{unit}\t{c}\n"));
             let sections = [("s".to_owned(), results.unwrap())].into();
             let row = render("{{ranked s m a b c}}", &sections).unwrap();
-            assert_eq!(row.split(" | ").map(|it| it.contains('*')).collect::<Vec<_>>(), [is_bold, false, false], "{row}");
+            assert_eq!(
+                row.split(" | ").map(|it| it.contains('*')).collect::<Vec<_>>(),
+                [is_bold, false, false],
+                "{row}"
+            );
             assert_eq!(render("{{ratio s m a b}}", &sections).unwrap(), ratio, "{row}");
         }
     }

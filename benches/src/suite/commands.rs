@@ -98,12 +98,7 @@ impl Run<'_> {
     }
 
     /// Loads the subjects, and measures the operation on them in rounds.
-    fn operation(
-        &mut self,
-        subjects: impl IntoIterator<Item = Subject>,
-        fills: &[Fill],
-        operation: Operation,
-    ) {
+    fn operation(&mut self, subjects: impl IntoIterator<Item = Subject>, fills: &[Fill], operation: Operation) {
         let (mut clusters, window) = (Vec::new(), self.settings.window());
         for subject in subjects {
             let name = subject.contender.name.clone();

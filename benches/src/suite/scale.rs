@@ -78,7 +78,7 @@ impl Run<'_> {
     }
 
     pub(super) fn sustained(&mut self) {
-        let (replicated, standalone) = (self.seconds(300), self.seconds(60));
+        let (replicated, standalone) = (self.seconds(120), self.seconds(60));
         let wait = self.stated_seconds("deletion-wait", 20);
         let workload = Workload::new(self.keys(KEYS), VALUE_BYTES, 1).with_large_pool();
         self.each_once(self.replicated_and_standalone(), workload, |cluster, figures| {

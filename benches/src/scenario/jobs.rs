@@ -1,0 +1,189 @@
+//! Experiments with a real BullMQ queue and worker, which `benches/bullmq/load.js` runs in one Node process.
+
+use crate::Result;
+use crate::cluster::{Cluster, Process, TIMEOUT, wait_for};
+use crate::load::{Load, OnError};
+use crate::machine::{self, wait_until_idle};
+use crate::results::Measurement;
+use std::collections::HashMap;
+use std::fs::{self, File};
+use std::io::{BufRead, BufReader, Write};
+use std::process::{Command, Stdio};
+use std::thread;
+use std::time::Duration;
+
+const SOURCE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/bullmq");
+const LIBRARIES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/libraries/bullmq");
+/// The adds in flight, and the worker's concurrency.
+const CONCURRENCY: usize = 32;
+/// Jobs per second during faults. The rate is fixed, because a faster system would have more jobs to lose.
+const FAULT_RATE: u32 = 1000;
+
+/// What happens to the servers while jobs run.
+#[derive(Debug, Clone, Copy)]
+pub enum Fault {
+    /// This many servers are killed and restarted in turn. The primary is next, unless it has had its turn.
+    Kills(usize),
+    /// The primary is cut off from its peers for good. Clients still reach it.
+    Partition,
+}
+
+/// Installs the pinned libraries unless they are present, and describes their versions. Fails without Node or npm.
+pub fn install() -> Result<String> {
+    fs::create_dir_all(LIBRARIES)?;
+    fs::copy(format!("{SOURCE}/package.json"), format!("{LIBRARIES}/package.json"))?;
+    let versions = "const { bullmq, ioredis } = require(process.argv[1] + '/package.json').dependencies; \
+                    `BullMQ ${bullmq} with ioredis ${ioredis} on Node ${process.versions.node}`";
+    machine::output("npm", &["install", "--prefer-offline", "--no-audit", "--ignore-scripts", "--prefix", LIBRARIES])
+        .and_then(|_| machine::output("node", &["--print", versions, SOURCE]))
+        .ok_or_else(|| format!("cannot install BullMQ; check that `npm install` works in {LIBRARIES}").into())
+}
+
+/// Adds jobs at the leader for `window`, and measures their rate until the last has completed.
+pub fn throughput(mut cluster: Cluster, window: Duration) -> Result<Vec<Measurement>> {
+    wait_until_idle(window / 2);
+    let mut queue = Queue::at_leader(&mut cluster, window)?;
+    queue.wait_until_done()?;
+    let (first, last) = queue.added.first().zip(queue.completed.values().max()).ok_or("no job completed")?;
+    let seconds = last.saturating_sub(first.1).max(window).as_secs_f64();
+    Ok(vec![Measurement::new("rate", "/s", queue.completed.len() as f64 / seconds)])
+}
+
+/// Runs `jobs` jobs through Sentinel, and measures what the fault costs.
+///
+/// The jobs are released in steps: one for each failure, and a last one, so that the final counts come from the final
+/// primary. Every failure thus happens under load, however long the cluster takes to recover from the previous one.
+pub fn survive(mut cluster: Cluster, fault: Fault, jobs: usize) -> Result<Vec<Measurement>> {
+    let failures = if let Fault::Kills(kills) = fault { kills } else { 1 };
+    let step = jobs.div_ceil(failures + 1);
+    let sentinels = cluster.sentinels().iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
+    let alias = format!("{}={}", cluster.monitored_address(), cluster.endpoint(0).address);
+    let mut queue = Queue::start(&format!(
+        "--sentinels {sentinels} --alias {alias} --jobs {jobs} --step {step} --rate {FAULT_RATE}"
+    ))?;
+    let mut spared: Vec<usize> = (0..cluster.contender().replicas).collect();
+    for first in (0..failures).map(|failure| failure * step) {
+        queue.release_step()?;
+        queue.wait_for_adds(first + step / 3)?;
+        match fault {
+            Fault::Kills(_) => {
+                let primary = cluster.primary(None)?;
+                let victim = spared.remove(spared.iter().position(|server| *server == primary).unwrap_or(0));
+                cluster.kill(victim);
+                // The outage must end without the victim.
+                queue.wait_for_adds(first + step / 2)?;
+                cluster.rejoin(victim)?;
+            }
+            Fault::Partition => cluster.cut_off_leader()?,
+        }
+        queue.wait_for_adds(first + step)?;
+    }
+    queue.release_step()?;
+    queue.wait_until_done()?;
+    cluster.check_running()?;
+    let pauses = queue.added.chunks(step).flat_map(|adds| adds.windows(2)).map(|it| it[1].1.saturating_sub(it[0].1));
+    let delays = queue.added.iter().filter_map(|(id, added)| Some(queue.completed.get(id)?.saturating_sub(*added)));
+    let total = |name: &str| queue.totals.get(name).copied().ok_or_else(|| format!("load.js did not report {name}"));
+    Ok(vec![
+        Measurement::time("outage", pauses.max().unwrap_or_default()),
+        Measurement::time("slowest", delays.max().unwrap_or_default()),
+        Measurement::new("lost", "jobs", total("lost")?),
+        Measurement::new("repeated", "jobs", total("repeated")?),
+        Measurement::new("failed", "jobs", total("failed")?),
+        Measurement::new("forgotten", "jobs", total("added")? - total("completed")? - total("failed")?),
+    ])
+}
+
+/// Restarts a follower of Skink after `outage`, once under `SET`s and once under jobs, both at full speed. Measures its
+/// first read of a key that the load keeps writing.
+pub fn restart(mut cluster: Cluster, outage: Duration) -> Result<Vec<Measurement>> {
+    let measure = |cluster: &mut Cluster, metric: &str, key: &[u8]| {
+        let victim = cluster.follower()?;
+        cluster.kill(victim);
+        thread::sleep(outage);
+        let (endpoint, start) = (cluster.endpoint(victim), cluster.restart(victim)?);
+        cluster.wait_for("the first reply", |_| endpoint.request(&[b"GET", key]).is_ok_and(|it| it.is_some()))?;
+        Result::Ok(Measurement::time(metric, start.elapsed()))
+    };
+    let (leader, key) = (cluster.leader()?, cluster.workload().key(0));
+    let load = cluster.updates(vec![cluster.endpoint(leader).address]).connections(CONCURRENCY);
+    let load = Load { on_error: OnError::Retry, ..load };
+    let (_, sets) = cluster.under_load(&load, |cluster, _| measure(cluster, "restart-set", &key))?;
+    cluster.wait_until_ready()?;
+    let mut queue = Queue::at_leader(&mut cluster, outage + TIMEOUT)?;
+    queue.wait_for_adds(1)?;
+    Ok(vec![sets, measure(&mut cluster, "restart-jobs", b"bull:load:id")?])
+}
+
+/// A running `load.js`, and what it has reported. Times count from the Unix epoch.
+struct Queue {
+    process: Process,
+    /// A file, because a pipe would block the program while nobody reads it.
+    output: BufReader<File>,
+    partial_line: String,
+    last_error: String,
+    /// The acknowledged jobs, in order.
+    added: Vec<(u64, Duration)>,
+    completed: HashMap<u64, Duration>,
+    /// Empty until the program is done.
+    totals: HashMap<String, f64>,
+}
+
+impl Queue {
+    fn start(arguments: &str) -> Result<Self> {
+        let (file, mut node) = (tempfile::NamedTempFile::new()?, Command::new("node"));
+        node.arg(format!("{SOURCE}/load.js")).args(format!("{arguments} --concurrency {CONCURRENCY}").split(' '));
+        node.env("NODE_PATH", format!("{LIBRARIES}/node_modules")).stdin(Stdio::piped()).stdout(file.reopen()?);
+        let (process, output) = (Process(node.spawn()?), BufReader::new(file.into_file()));
+        let (partial_line, last_error, added, completed, totals) = Default::default();
+        Ok(Self { process, output, partial_line, last_error, added, completed, totals })
+    }
+
+    fn at_leader(cluster: &mut Cluster, time: Duration) -> Result<Self> {
+        let address = cluster.leader().map(|leader| cluster.endpoint(leader).address)?;
+        Self::start(&format!("--address {address} --jobs Infinity --seconds {}", time.as_secs_f64()))
+    }
+
+    fn release_step(&mut self) -> Result<()> {
+        Ok(self.process.0.stdin.as_mut().ok_or("load.js has no input")?.write_all(b"\n")?)
+    }
+
+    fn wait_for_adds(&mut self, count: usize) -> Result<()> {
+        self.wait_for("jobs to be added", |queue| queue.added.len() >= count)
+    }
+
+    fn wait_until_done(&mut self) -> Result<()> {
+        self.wait_for("the queue to drain", |queue| !queue.totals.is_empty())
+    }
+
+    fn wait_for(&mut self, event: &str, condition: impl Fn(&Self) -> bool) -> Result<()> {
+        let outcome = wait_for(event, || {
+            let exit = self.process.0.try_wait()?;
+            self.read()?;
+            match (condition(self), exit) {
+                (false, Some(status)) => Err(format!("load.js ended with {status}").into()),
+                (holds, _) => Ok(holds),
+            }
+        });
+        outcome.map_err(|error| format!("{error}; BullMQ's last error: {:?}", self.last_error).into())
+    }
+
+    fn read(&mut self) -> Result<()> {
+        while self.output.read_line(&mut self.partial_line)? > 0 && self.partial_line.ends_with('\n') {
+            let time = |text: &str| text.parse().map(Duration::from_millis);
+            match self.partial_line.trim_end().splitn(3, ' ').collect::<Vec<_>>()[..] {
+                [at, "added", id] => self.added.push((id.parse()?, time(at)?)),
+                [at, "completed", id] => drop(self.completed.insert(id.parse()?, time(at)?)),
+                [_, "error", text] => text.clone_into(&mut self.last_error),
+                [_, "done", totals] => {
+                    for (name, count) in totals.split(' ').filter_map(|total| total.split_once('=')) {
+                        self.totals.insert(name.to_owned(), count.parse()?);
+                    }
+                }
+                _ => {}
+            }
+            self.partial_line.clear();
+        }
+        Ok(())
+    }
+}

@@ -79,11 +79,12 @@ impl Sentinels {
 
 /// Returns a Valkey sentinel's configuration file. `benches/templates/benchmarks.md.in` states these settings.
 ///
-/// After a split vote, the sentinels wait twice `failover-timeout`, which by default would be six minutes.
+/// After a split vote, the sentinels wait twice `failover-timeout`, which by default would be six minutes. They ping once
+/// a second, so with `down-after-milliseconds 1000` they sometimes depose a healthy primary, which loses writes.
 fn configuration(address: SocketAddr, primary: SocketAddr, quorum: usize) -> String {
     format!(
         "bind {}\nport {}\nsentinel monitor {MASTER_NAME} {} {} {quorum}\n\
-         sentinel down-after-milliseconds {MASTER_NAME} 1000\nsentinel failover-timeout {MASTER_NAME} 5000\n",
+         sentinel down-after-milliseconds {MASTER_NAME} 2000\nsentinel failover-timeout {MASTER_NAME} 5000\n",
         address.ip(),
         address.port(),
         primary.ip(),

@@ -64,7 +64,7 @@ pub fn survive(mut cluster: Cluster, fault: Fault, jobs: usize) -> Result<Vec<Me
     let mut spared: Vec<usize> = (0..cluster.contender().replicas).collect();
     for first in (0..failures).map(|failure| failure * step) {
         queue.release_step()?;
-        queue.wait_for_adds(first + step / 3)?;
+        queue.wait_for_adds(first + step / 5)?;
         match fault {
             Fault::Kills(_) => {
                 let primary = cluster.primary(None)?;

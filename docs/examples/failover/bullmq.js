@@ -4,6 +4,7 @@ module.exports = (sentinels) => ({
     name: "skink",
     sentinels,
     failoverDetector: true, // Leave a silent leader as soon as a sentinel names another.
+    disconnectTimeout: 100, // Do not wait two seconds for it to close the connection.
     connectTimeout: 1000,
     sentinelCommandTimeout: 1000,
     retryStrategy: () => 100, // The default waits at least a second.

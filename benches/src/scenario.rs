@@ -8,7 +8,7 @@ pub mod sentinel;
 pub mod sustained;
 
 use crate::Result;
-use crate::cluster::{Cluster, System};
+use crate::cluster::{Cluster, System, wait_for};
 use crate::load::{Load, OnError, Outcome, Writes};
 use crate::machine::wait_until_idle;
 use crate::results::Measurement;
@@ -75,10 +75,20 @@ pub fn throughput(cluster: &mut Cluster, traffic: &[Traffic], window: Duration) 
 /// Measures the median latency of reads and writes at the leader and at a follower, in round trips between replicas.
 /// Skink then gets scripts and unrelated writes at the same time.
 pub fn round_trips(cluster: &mut Cluster, window: Duration) -> Result<Vec<Measurement>> {
+    let mut measurements = Vec::new();
+    wait_for("a measurement without a change of leader", || {
+        let leader = cluster.leader()?;
+        measurements = round_trips_with_leader(cluster, leader, window)?;
+        Ok(cluster.leader()? == leader)
+    })?;
+    Ok(measurements)
+}
+
+fn round_trips_with_leader(cluster: &mut Cluster, leader: usize, window: Duration) -> Result<Vec<Measurement>> {
     let round_trip = cluster.contender().round_trip.ok_or("the links between the replicas are not delayed")?;
     let mut measurements = Vec::new();
     let median = |outcome: Outcome| outcome.latencies.quantile(0.5).div_duration_f64(round_trip);
-    for (role, server) in [("leader", cluster.leader()?), ("follower", cluster.follower()?)] {
+    for (role, server) in [("leader", leader), ("follower", cluster.follower()?)] {
         let mut add = |name: &str, value| measurements.push(Measurement::new(format!("{role}-{name}"), "x", value));
         let load = Load { on_error: OnError::Retry, ..cluster.updates(vec![cluster.endpoint(server).address]) };
         // Clients that send as soon as they get a reply would fall into step with the server's batches.

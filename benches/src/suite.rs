@@ -4,13 +4,14 @@
 //! remaining rounds, and the others continue.
 
 mod commands;
+mod jobs;
 mod scale;
 
 use crate::cluster::{Cluster, Contender, System};
 use crate::machine::{self, CpuTime};
 use crate::results::{Measurement, Results};
 use crate::scenario::recovery::{self, Outage, Sample};
-use crate::scenario::{self, PIPELINED, SETS_50, TRAFFIC, Traffic};
+use crate::scenario::{self, PIPELINED, TRAFFIC};
 use crate::workload::Workload;
 use crate::{Result, parallelizers};
 use clap::{Args, ValueEnum, value_parser};
@@ -25,6 +26,8 @@ use tempfile::TempDir;
 const VALUE_BYTES: usize = 1024;
 /// The load during recovery as a share of the peak throughput, as in the paper.
 const LOAD_SHARE: f64 = 0.7;
+/// Valkey's options for short measurements, which a rewrite of its append-only file would dominate.
+const NO_REWRITES: &str = "--auto-aof-rewrite-percentage 0";
 /// The recovery modes.
 pub const MODES: [&str; 4] = ["classic", "speedy", "on-demand", "handoff"];
 
@@ -41,7 +44,7 @@ pub struct Settings {
     #[arg(long, default_value_t = 100_000, default_value_if("quick", "true", "2000"), value_parser = value_parser!(u64).range(100..))]
     keys: u64,
     /// Duration of one throughput measurement, in milliseconds.
-    #[arg(long, default_value_t = 1500, default_value_if("quick", "true", "100"), value_parser = value_parser!(u64).range(10..))]
+    #[arg(long, default_value_t = 5000, default_value_if("quick", "true", "100"), value_parser = value_parser!(u64).range(10..))]
     window_ms: u64,
     /// Factor for the keys and durations of the long sections, from collection-size on.
     #[arg(long, default_value_t = 1.0, default_value_if("quick", "true", "0.01"), value_parser = parse_scale)]
@@ -68,13 +71,18 @@ fn parse_scale(text: &str) -> std::result::Result<f64, &'static str> {
 }
 
 impl Settings {
-    fn window(&self) -> Duration {
+    pub(crate) fn window(&self) -> Duration {
         Duration::from_millis(self.window_ms)
+    }
+
+    /// Returns how long a load runs whose throughput is not reported.
+    fn short_window(&self) -> Duration {
+        self.window().min(scenario::SHORT_WINDOW)
     }
 
     /// Returns how long the light load runs before a restart.
     fn outage(&self) -> Duration {
-        2 * self.window()
+        2 * self.short_window()
     }
 
     /// Returns the number of commands that a recovering replica misses.
@@ -105,8 +113,7 @@ impl Settings {
     /// Returns Skink, Valkey and a third system, all with its number of replicas.
     fn compared_with(&self, third: Contender) -> [Contender; 3] {
         let replicas = third.replicas;
-        // A rewrite of the append-only file would dominate a short window.
-        let valkey = self.contender("valkey", System::Valkey, replicas).options("--auto-aof-rewrite-percentage 0");
+        let valkey = self.contender("valkey", System::Valkey, replicas).options(NO_REWRITES);
         [self.contender("skink", System::Skink, replicas), valkey, third]
     }
 
@@ -124,14 +131,16 @@ pub enum Section {
     Parallelizers,
     /// Throughput and latency of one server.
     Server,
-    /// Throughput of one server with values of 100 bytes.
-    SmallValues,
     /// Throughput and latency of three replicas.
     Cluster,
     /// Failover and restart times.
     Failures,
     /// Outage and lost writes of Sentinel clients when the primary is killed.
     Sentinel,
+    /// BullMQ's jobs per second, and a restart under that load.
+    Jobs,
+    /// BullMQ's lost jobs and outage when servers are killed or cut off.
+    JobFailover,
     /// Latency in round trips between distant replicas.
     RoundTrips,
     /// Throughput of one server on lists, sets, hashes and sorted sets.
@@ -169,9 +178,8 @@ impl Section {
         match self {
             Self::Recovery => run.recovery(),
             Self::Parallelizers => run.parallelizers(),
-            Self::Server => run.throughput(contender("kvrocks", System::Kvrocks, 1), VALUE_BYTES, &TRAFFIC),
-            Self::SmallValues => run.throughput(contender("kvrocks", System::Kvrocks, 1), 100, &[SETS_50]),
-            Self::Cluster => run.throughput(contender("etcd", System::Etcd, 3), VALUE_BYTES, &TRAFFIC),
+            Self::Server => run.throughput(contender("kvrocks", System::Kvrocks, 1)),
+            Self::Cluster => run.throughput(contender("etcd", System::Etcd, 3)),
             Self::Failures => {
                 let single = [("skink-1", System::Skink), ("valkey-1", System::Valkey), ("kvrocks-1", System::Kvrocks)];
                 let replicated = [("skink-3", System::Skink), ("valkey-3", System::Valkey), ("etcd-3", System::Etcd)];
@@ -179,6 +187,8 @@ impl Section {
                 run.failures(replicated.map(|(name, system)| contender(name, system, 3)));
             }
             Self::Sentinel => run.sentinel(),
+            Self::Jobs => run.jobs(),
+            Self::JobFailover => run.job_failover(),
             Self::RoundTrips => run.round_trips(),
             Self::Collections => run.collections(),
             Self::CollectionSize => run.collection_size(),
@@ -295,10 +305,10 @@ impl<'a> Run<'a> {
     }
 
     /// Compares Skink and Valkey with a third system.
-    fn throughput(&mut self, third: Contender, value_bytes: usize, traffic: &[Traffic]) {
+    fn throughput(&mut self, third: Contender) {
         let (settings, contenders) = (self.settings, self.settings.compared_with(third));
-        let workload = Workload::new(settings.keys, value_bytes, 1);
-        self.on_clusters(contenders, workload, |cluster| scenario::throughput(cluster, traffic, settings.window()));
+        let workload = settings.workload();
+        self.on_clusters(contenders, workload, |cluster| scenario::throughput(cluster, &TRAFFIC, settings.window()));
     }
 
     fn failures(&mut self, contenders: [Contender; 3]) {
@@ -306,7 +316,7 @@ impl<'a> Run<'a> {
         self.on_clusters(contenders, settings.workload(), |cluster| {
             let mut measurements = scenario::restart(cluster, settings.outage())?;
             if cluster.contender().has_elections() {
-                measurements.push(scenario::failover(cluster, settings.window())?);
+                measurements.push(scenario::failover(cluster, settings.short_window())?);
             }
             Ok(measurements)
         });
@@ -319,7 +329,7 @@ impl<'a> Run<'a> {
             self.installed(systems.map(|(name, system)| settings.contender(name, system, 3).with_sentinels()));
         // Each round gets a new cluster, because Valkey's sentinels delay a failover that closely follows another.
         self.rounds(contenders, |contender| {
-            scenario::sentinel::kill_primary(settings.start(contender.clone())?, settings.window())
+            scenario::sentinel::kill_primary(settings.start(contender.clone())?, settings.short_window())
         });
     }
 
@@ -328,14 +338,14 @@ impl<'a> Run<'a> {
         let contenders = [("skink", System::Skink), ("etcd", System::Etcd)]
             .map(|(name, system)| Contender { round_trip, ..settings.contender(name, system, 3) });
         let workload = Workload::new(1000, 100, 1);
-        self.on_clusters(contenders, workload, |cluster| scenario::round_trips(cluster, settings.window() / 2));
+        self.on_clusters(contenders, workload, |cluster| scenario::round_trips(cluster, settings.short_window() / 2));
     }
 
     fn parallelizers(&mut self) {
         let settings = self.settings;
         let names = ["sequential", "graph", "bitmap", "table"];
         self.rounds(names.map(|name| (name.to_owned(), name)).into(), |name| {
-            parallelizers::measure(name.parse()?, settings.keys / 100)
+            parallelizers::measure(name.parse()?, settings.keys / 100, settings.window())
         });
         let server =
             |name| settings.contender(name, System::Skink, 1).options(format!("--workers 2 --parallelizer {name}"));

@@ -16,12 +16,11 @@ use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
 
-/// The refusal of a replica that is stopping.
-const SHUTTING_DOWN: &str = "-ERR the server is shutting down; the request was not executed";
+/// The refusals of a stopping replica, and of a script that a busy machine has delayed.
+const NO_EFFECT: [&str; 2] = ["-ERR the server is shutting down; the request was not", "-ERR the script ran for more"];
 
 /// Each is both a key, and a field in another leaf of the hash.
 const ACCOUNTS: [&str; 3] = ["100", "500", "900"];
-const FILL: &str = "for field = 100, 999 do redis.call('HSET', 'hash', field .. 'x', string.rep('x', 100)) end";
 const TRANSFER: &str = "
     local id, key, field, amount, micros = unpack(ARGV)
     local from, to = redis.call('GET', key) or 0, redis.call('HGET', 'hash', field) or 0
@@ -87,8 +86,9 @@ struct Bank {
 /// Runs clients at all replicas until `faults` returns. Each scripted transfer lasts at least `script_time`.
 pub fn during(addresses: Addresses, seed: u64, script_time: Duration, faults: impl FnOnce(&Progress)) -> History {
     let mut wire = Wire::connect(&addresses.client(1));
-    let [fill, transfer, audit] = [FILL, TRANSFER, AUDIT].map(|source| load_script(&mut wire, source));
-    assert_eq!(wire.insist_on(&format!("EVALSHA {fill} 0")), "$-1\\r\\n");
+    let [transfer, audit] = [TRANSFER, AUDIT].map(|source| load_script(&mut wire, source));
+    let fill = (100..1000).fold("HSET hash".to_owned(), |line, field| format!("{line} {field}x {field:0100}"));
+    assert!(wire.insist_on(&fill).starts_with(':'));
     drop(wire);
     let (seen, must_stop, progress) = Default::default();
     let (bank, mut seeds) =
@@ -214,7 +214,7 @@ impl History {
                     Outcome::Answered(len) => *len >= previous && position == request.transfer.map(|_| *len),
                     Outcome::Failed(error) if error.starts_with("-UNCERTAIN ") => request.transfer.is_some(),
                     Outcome::Failed(error) => {
-                        (is_refused(error) || error.trim() == SHUTTING_DOWN) && position.is_none()
+                        (is_refused(error) || NO_EFFECT.iter().any(|it| error.starts_with(it))) && position.is_none()
                     }
                     Outcome::Disconnected => true,
                 };

@@ -367,7 +367,7 @@ impl Connection {
             self.session.name().len() + self.transaction.bytes() + self.watches.bytes() + self.statements.bytes();
         self.auth
             .is_authenticated()
-            .then_some(bytes + self.scripts.bytes() + self.blocking.as_ref().map_or(0, |it| it.bytes))
+            .then_some(bytes + self.pipeline.script_bytes() + self.blocking.as_ref().map_or(0, |it| it.bytes))
     }
 
     /// Closes the connection after its last reply.

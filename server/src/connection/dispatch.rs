@@ -209,6 +209,8 @@ impl Connection {
                 pipeline.defer(Request::Connection(request));
             }
 
+            // The denials and flushes of a script are recorded under the user that the connection has when it ends.
+            R::Auth(_) | R::Hello(_) if pipeline.has_script_calls() => pipeline.defer(Request::Connection(request)),
             R::PubSub(_) if self.prepared.is_none() => self.prepare_pubsub(request),
             R::Ping(text) if self.subscriptions.restrict(pipeline.output().version()) => {
                 pipeline.frame(&subscriptions::pong(text))

@@ -187,6 +187,16 @@ impl Pipeline {
         self.logged > 0
     }
 
+    /// Returns the number of unanswered script calls.
+    pub(super) fn script_calls(&self) -> usize {
+        self.script_calls
+    }
+
+    /// Returns the bytes that wait with script calls, which the proxy does not account for.
+    pub(super) fn script_bytes(&self) -> usize {
+        if self.has_script_calls() { self.queued_bytes } else { 0 }
+    }
+
     pub(super) fn has_script_calls(&self) -> bool {
         self.script_calls > 0
     }

@@ -2,54 +2,41 @@
 //!
 //! Calls reach the log on another path than commands do, so either kind waits until the other is answered. Consecutive
 //! calls travel as a group, and one group is in flight at a time. Many libraries multiplex all requests over one
-//! connection, so a cheap command behind an unanswered script becomes a call too, instead of costing a commit of its own.
+//! connection, so a cheap command behind an unanswered script becomes a call too, instead of costing its own commit.
 
-use super::operation::unless_stalled;
-use super::{Connection, audit};
+mod groups;
+
+use super::Connection;
 use crate::proxy::errors::refusal_text;
 use crate::proxy::stall::StallErrors;
 use crate::redis::Request;
 use crate::resp::{Frame, ReplyWriter};
-use crate::script::call::{self, Answer, Body, Call, Step};
-use bytes::{Bytes, BytesMut};
-use skink_engine::command::{Command, Footprint, Precondition, Reply};
+use crate::script::call::{self, Body, Call, Step};
+use bytes::BytesMut;
+use groups::{Backlog, GroupAnswer, SentGroup};
+use parking_lot::Mutex;
+use skink_engine::command::{Command, Footprint, Precondition};
 use skink_replication::batch::WriteError;
-use skink_replication::batch::round::{CallOutcome, MAX_CALL_LEN, MAX_GROUP_CALLS};
-use std::collections::VecDeque;
+use skink_replication::batch::round::MAX_CALL_LEN;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use tokio::sync::oneshot;
 
-/// A group may always have this many bytes.
-const MIN_GROUP_LEN: usize = 128 << 10;
-
-/// The outcomes of the first calls of a group.
-type Outcomes = Vec<Result<Answer, WriteError>>;
+type InFlight = Pin<Box<dyn Future<Output = Result<GroupAnswer, WriteError>>>>;
 
 /// The unanswered calls.
 #[derive(Default)]
 pub(super) struct ScriptCalls {
-    /// Encoded, and oldest first.
-    calls: VecDeque<Bytes>,
-    bytes: usize,
-    /// The bytes of the last group's calls that were answered.
-    answered_bytes: usize,
+    backlog: Arc<Mutex<Backlog>>,
     /// The number of calls at the end that are plain commands.
     trailing_commands: usize,
-    in_flight: Option<Pin<Box<dyn Future<Output = Outcomes>>>>,
-}
-
-impl ScriptCalls {
-    pub(super) fn bytes(&self) -> usize {
-        self.bytes
-    }
+    in_flight: Option<InFlight>,
 }
 
 impl Connection {
     /// Returns whether a command should travel with the scripts before it.
     pub(super) fn follows_script(&self, command: &Command) -> bool {
-        self.scripts.calls.len() > self.scripts.trailing_commands
+        self.pipeline.script_calls() > self.scripts.trailing_commands
             && self.watches.is_empty()
             && !self.session.stale_reads()
             // Its reply must count the subscribers of this replica.
@@ -93,21 +80,27 @@ impl Connection {
         }
         self.pipeline.add_script_call(call.len(), access);
         self.scripts.trailing_commands = if is_command { self.scripts.trailing_commands + 1 } else { 0 };
-        self.scripts.bytes += call.len();
-        self.scripts.calls.push_back(call);
+        self.scripts.backlog.lock().calls.push_back(call);
     }
 
     /// Sends the next group or answers the one in flight. Returns whether replies were written.
     pub(super) fn advance_scripts(&mut self, cx: &mut Context<'_>) -> bool {
-        if self.scripts.in_flight.is_none() && self.pipeline.output().has_capacity() {
-            self.scripts.in_flight = Some(Box::pin(self.send_group()));
+        let has_room = self.pipeline.output().has_capacity();
+        if self.scripts.in_flight.is_none() && has_room {
+            self.scripts.in_flight = Some(self.send_group());
         }
-        let Some(Poll::Ready(outcomes)) = self.scripts.in_flight.as_mut().map(|it| it.as_mut().poll(cx)) else {
+        let Some(Poll::Ready(answer)) = self.scripts.in_flight.as_mut().map(|it| it.as_mut().poll(cx)) else {
+            self.scripts.backlog.lock().has_room = has_room;
             return false;
         };
-        self.scripts.in_flight = None;
-        self.scripts.answered_bytes = self.scripts.calls.drain(..outcomes.len()).map(|call| call.len()).sum();
-        self.scripts.bytes -= self.scripts.answered_bytes;
+        let GroupAnswer { outcomes, next } = answer.unwrap_or_else(|error| {
+            self.scripts.backlog = Arc::default();
+            GroupAnswer {
+                outcomes: (0..self.pipeline.script_calls()).map(|_| Err(error.clone())).collect(),
+                next: None,
+            }
+        });
+        self.scripts.in_flight = next.map(|next| Box::pin(next.answer(Arc::clone(&self.context.server))) as InFlight);
         self.pipeline.calls_mut().forget_time();
         for outcome in outcomes {
             if let Ok(answer) = &outcome {
@@ -121,43 +114,18 @@ impl Connection {
         true
     }
 
-    fn send_group(&self) -> impl Future<Output = Outcomes> + use<> {
-        // Calls that do not fit in their round are sent again, so send little more than the last round took.
-        let (mut len, max_len) = (0, (2 * self.scripts.answered_bytes).clamp(MIN_GROUP_LEN, MAX_CALL_LEN));
-        let fits = |call: &&Bytes| {
-            len += call.len();
-            len <= max_len.max(call.len())
-        };
-        let group: Vec<Bytes> = self.scripts.calls.iter().take(MAX_GROUP_CALLS).take_while(fits).cloned().collect();
-        let (server, count) = (Arc::clone(&self.context.server), group.len());
-        let (history, actor) = (Arc::clone(&server.history), self.auth.actor());
-        // This runs in the callback, so that a flush is recorded even if the client has left.
-        let open = move |outcome: CallOutcome| {
-            let invalid = |error| WriteError::Uncertain(format!("the leader's answer is invalid: {error}"));
-            let answer: Answer = call::decode(&outcome?).map_err(invalid)?;
-            if let Some((flush, revision)) = &answer.flush
-                && let Some(record) = audit::mass_deletion(&history, || actor.clone(), flush)
-            {
-                record(Ok(&Reply::Written(*revision)));
-            }
-            Ok(answer)
-        };
-        async move {
-            let fail_all = |error: WriteError| (0..count).map(|_| Err(error.clone())).collect();
+    fn send_group(&self) -> InFlight {
+        let (server, backlog) = (Arc::clone(&self.context.server), Arc::clone(&self.scripts.backlog));
+        let actor = self.auth.actor();
+        Box::pin(async move {
             // Any script may publish.
             if server.broker.is_busy() {
                 server.broker.routed().await;
             }
             if let Some(duration) = server.replica.keeps_clients_waiting() {
-                return fail_all(StallErrors::of(duration).refused.into());
+                return Err(StallErrors::of(duration).refused.into());
             }
-            let (sender, outcomes) = oneshot::channel();
-            let reply = move |outcomes: Vec<_>| drop(sender.send(Ok(outcomes.into_iter().map(open).collect())));
-            server.replica.submit_calls(group, Box::new(reply));
-            let outcomes = unless_stalled(Arc::clone(&server.replica), outcomes, |it| it.uncertain).await;
-            outcomes
-                .unwrap_or_else(|_| Err(WriteError::Uncertain("the replica has stopped".into())))
-                .unwrap_or_else(fail_all)
-        }
+            SentGroup::send(&server, &backlog, actor).answer(server).await
+        })
     }
 }

@@ -192,7 +192,10 @@ impl Rounds {
         if is_new_hold {
             self.state = State::Holding { since: core.cx.now };
         }
-        if matches!(self.state, State::Holding { .. }) && is_drained(core) {
+        // An answer may submit its client's next group, which the next cycle can still take into this round.
+        let is_answer =
+            |it: &Output| matches!(it, Output::AnswerCalls(_, outcomes) if outcomes.iter().any(Result::is_ok));
+        if matches!(self.state, State::Holding { .. }) && is_drained(core) && !core.cx.outputs().iter().any(is_answer) {
             self.state = self.run(core, links).map_or(State::Open, State::Running);
             // Proposals may have been held back in vain.
             core.cx.wake_if(!is_new_hold && !self.holds_proposals());

@@ -1,0 +1,94 @@
+//! Sends a connection's calls to the replica, one group at a time.
+//!
+//! The answer to one group sends the next, on the replica's thread. If the connection did that, its calls would just
+//! miss the next round, and wait for a whole commit more.
+
+use crate::connection::audit;
+use crate::connection::operation::unless_stalled;
+use crate::context::ServerContext;
+use crate::history::Actor;
+use crate::script::call::{self, Answer};
+use bytes::Bytes;
+use parking_lot::Mutex;
+use skink_engine::command::Reply;
+use skink_replication::batch::WriteError;
+use skink_replication::batch::round::{CallOutcome, MAX_CALL_LEN, MAX_GROUP_CALLS};
+use std::collections::VecDeque;
+use std::sync::Arc;
+use tokio::sync::oneshot;
+
+/// A group may always have this many bytes.
+const MIN_GROUP_LEN: usize = 128 << 10;
+
+/// The calls that the replica has not answered.
+#[derive(Default)]
+pub(super) struct Backlog {
+    /// Encoded, and oldest first.
+    pub(super) calls: VecDeque<Bytes>,
+    /// Whether the connection has room for the replies of one more group.
+    pub(super) has_room: bool,
+    /// The bytes of the calls in the last answer.
+    answered_bytes: usize,
+}
+
+impl Backlog {
+    /// Calls that do not fit in their round are sent again, so a group is not much more than the last round took.
+    fn next_group(&self) -> Vec<Bytes> {
+        let (mut len, max_len) = (0, (2 * self.answered_bytes).clamp(MIN_GROUP_LEN, MAX_CALL_LEN));
+        let fits = |call: &&Bytes| {
+            len += call.len();
+            len <= max_len.max(call.len())
+        };
+        self.calls.iter().take(MAX_GROUP_CALLS).take_while(fits).cloned().collect()
+    }
+
+    /// Removes answered calls, and returns whether to send more at once.
+    fn remove(&mut self, count: usize) -> bool {
+        self.answered_bytes = self.calls.drain(..count).map(|call| call.len()).sum();
+        std::mem::take(&mut self.has_room) && !self.calls.is_empty()
+    }
+}
+
+/// A group in flight.
+pub(super) struct SentGroup(oneshot::Receiver<Result<GroupAnswer, WriteError>>);
+
+pub(super) struct GroupAnswer {
+    /// The outcomes of the first calls.
+    pub(super) outcomes: Vec<Result<Answer, WriteError>>,
+    pub(super) next: Option<SentGroup>,
+}
+
+impl SentGroup {
+    /// Sends the first calls of a backlog, which must have no group in flight.
+    pub(super) fn send(server: &Arc<ServerContext>, backlog: &Arc<Mutex<Backlog>>, actor: Actor) -> SentGroup {
+        let (group, (sender, receiver)) = (backlog.lock().next_group(), oneshot::channel());
+        let (weak_server, backlog) = (Arc::downgrade(server), Arc::downgrade(backlog));
+        let reply = move |outcomes: Vec<CallOutcome>| {
+            let Some(server) = weak_server.upgrade() else { return };
+            let outcomes: Vec<_> = outcomes.into_iter().map(|outcome| decode(&server, &actor, outcome)).collect();
+            let more = backlog.upgrade().filter(|it| it.lock().remove(outcomes.len()) && !server.broker.is_busy());
+            let next = more.map(|backlog| SentGroup::send(&server, &backlog, actor));
+            drop(sender.send(Ok(GroupAnswer { outcomes, next })));
+        };
+        server.replica.submit_calls(group, Box::new(reply));
+        SentGroup(receiver)
+    }
+
+    /// Waits for the answer. An error applies to the whole backlog.
+    pub(super) async fn answer(self, server: Arc<ServerContext>) -> Result<GroupAnswer, WriteError> {
+        let answer = unless_stalled(Arc::clone(&server.replica), self.0, |it| it.uncertain).await;
+        answer.unwrap_or_else(|_| Err(WriteError::Uncertain("the replica has stopped".into())))
+    }
+}
+
+/// Decodes an answer. Its flush is recorded here, because the client may have left.
+fn decode(server: &ServerContext, actor: &Actor, outcome: CallOutcome) -> Result<Answer, WriteError> {
+    let invalid = |error| WriteError::Uncertain(format!("the leader's answer is invalid: {error}"));
+    let answer: Answer = call::decode(&outcome?).map_err(invalid)?;
+    if let Some((flush, revision)) = &answer.flush
+        && let Some(record) = audit::mass_deletion(&server.history, || actor.clone(), flush)
+    {
+        record(Ok(&Reply::Written(*revision)));
+    }
+    Ok(answer)
+}

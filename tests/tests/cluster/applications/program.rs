@@ -9,7 +9,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
 /// The time that a program may run on a busy machine. The programs themselves wait without timeouts.
-const LIFETIME: Duration = Duration::from_secs(300);
+const LIFETIME: Duration = Duration::from_secs(540);
 
 /// A running program, and an iterator over the lines of its stdout. It is killed on drop, with its children.
 pub struct Program {

@@ -141,7 +141,7 @@ impl MemberScan {
         }
         let pattern_len = self.pattern.as_ref().map_or(0, Pattern::len) as u64;
         if pattern_len > MAX_KEY_LEN as u64 {
-            return Err(CommandError::Other(format!("a pattern may have at most {MAX_KEY_LEN} bytes").into()).into());
+            return Err(CommandError::TooLarge(format!("a pattern may have at most {MAX_KEY_LEN} bytes").into()).into());
         }
         cx.spend(Limit::Work, 512 * pattern_len)?;
         let (matcher, mut found) = (self.pattern.as_ref().map(Pattern::matcher), Sequence::new(Form::Array));

@@ -79,7 +79,7 @@ impl DatabaseCommand {
                 read_range(cx, query).map(|(entries, is_truncated)| Reply::Entries { entries, is_truncated })
             }
             Self::ListRange(query) => match read_range(cx, query)? {
-                (_, true) => Err(CommandError::Other("too many keys match for one reply; use SCAN".into()).into()),
+                (_, true) => Err(CommandError::TooLarge("too many keys match for one reply; use SCAN".into()).into()),
                 (entries, false) => Ok(Reply::Array(entries.into_iter().map(|it| Reply::Bytes(it.key)).collect())),
             },
             Self::CountRange(query) => {

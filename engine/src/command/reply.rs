@@ -173,6 +173,9 @@ pub enum CommandError {
     /// An error that only one family has, and that no code needs to tell apart.
     #[error("{0}")]
     Other(Cow<'static, str>),
+    /// Like [`CommandError::Other`], for a limit.
+    #[error("{0}")]
+    TooLarge(Box<str>),
     /// The key holds another type than the command works on.
     #[error("Operation against a key holding the wrong kind of value")]
     WrongType,
@@ -270,6 +273,12 @@ pub enum CommandError {
 }
 
 impl CommandError {
+    /// Returns whether the command is valid, but exceeds a limit.
+    pub fn is_limit(&self) -> bool {
+        use CommandError::{KeyTooLong, OverLimit, TooLarge, TooManyKeys, ValueTooLong};
+        matches!(self, OverLimit { .. } | KeyTooLong { .. } | ValueTooLong { .. } | TooManyKeys { .. } | TooLarge(_))
+    }
+
     /// Returns the error code: the first word of an error reply, which clients use to classify it.
     pub fn code(&self) -> &'static str {
         match self {

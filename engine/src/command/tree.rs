@@ -314,7 +314,7 @@ fn check_entry(max: usize, key_len: usize, len: usize) -> Result<(), CommandErro
     }
     if key_len > (max + MAX_KEY_LEN) / 4 {
         let text = format!("a field, member or name may have at most {} bytes (a quarter of --max-value-mb)", max / 4);
-        return Err(CommandError::Other(text.into()));
+        return Err(CommandError::TooLarge(text.into()));
     }
     Ok(())
 }

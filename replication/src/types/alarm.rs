@@ -130,7 +130,7 @@ impl Alarm {
                 "renew the certificate in the --tls-cert or --peer-cert file; no restart is needed"
             }
             Alarm::UsersDiffer => "give every replica the same --acl-file or --password-file",
-            Alarm::ScriptStuck => "find its client with SLOWLOG GET and stop it, then restart this replica",
+            Alarm::ScriptStuck => "find its client with SLOWLOG GET at each replica and stop it, then restart this one",
             Alarm::UsersInvalid => "correct the file; no restart is needed",
             Alarm::MajorityLost => {
                 "erase no other disk, and follow \"Lost majority\" in the disaster recovery guide \

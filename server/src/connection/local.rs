@@ -12,7 +12,6 @@ use crate::resp::Frame;
 use bytes::Bytes;
 use skink_engine::key::Space;
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 /// Changes to a connection that have not taken effect yet.
 #[derive(Default)]
@@ -65,10 +64,7 @@ impl Connection {
     fn inspect(&self, query: R, changes: &Changes) -> Frame {
         let server = &self.context.server;
         match query {
-            R::Time => {
-                let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-                Frame::Array(vec![Frame::bulk(now.as_secs().to_string()), Frame::bulk(now.subsec_micros().to_string())])
-            }
+            R::Time => info::time(),
             R::Info(sections) => Frame::bulk(info::info(server, &sections)),
             R::Acl(request) => acl::reply(server, self.auth.user().expect("ACL requires a login"), request),
             R::ClientId => Frame::Integer(self.session.id() as i64),

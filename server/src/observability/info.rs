@@ -197,6 +197,12 @@ fn sections(server: &ServerContext) -> Vec<(&'static str, Fields)> {
     all
 }
 
+/// Returns the reply to `TIME`: this machine's seconds and microseconds since the Unix epoch.
+pub(crate) fn time() -> Frame {
+    let now = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
+    Frame::Array(vec![Frame::bulk(now.as_secs().to_string()), Frame::bulk(now.subsec_micros().to_string())])
+}
+
 /// Returns the Unix time of the last checkpoint in seconds. Before the first one it returns the start time, as Redis
 /// does.
 pub(crate) fn last_save(server: &ServerContext) -> u64 {

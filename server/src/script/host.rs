@@ -12,30 +12,26 @@ use crate::resp::{Arguments, Frame};
 use bytes::Bytes;
 use skink_engine::command::keyspace::Property;
 use skink_engine::command::sort::Lookup;
-use skink_engine::command::{Access, Action, Command, CommandError, KeyspaceCommand};
+use skink_engine::command::{Access, Action, Command, CommandError, KeyspaceCommand, Reply};
 use skink_engine::engine::{Draft, DraftError};
 use skink_engine::key::Space;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
-use std::time::Instant;
 
 /// What the calls of one script thread share.
 pub(super) struct Environment {
     /// Weak, because a stuck script must not keep the data directory open.
     server: Weak<ServerContext>,
     is_cancelled: Arc<AtomicBool>,
-    round_began: Instant,
-    /// The last reply to `TIME`, in microseconds since the Unix epoch.
-    last_time_us: u64,
 }
 
 impl Environment {
     pub(super) fn new(server: Weak<ServerContext>) -> Environment {
-        Environment { server, is_cancelled: Arc::default(), round_began: Instant::now(), last_time_us: 0 }
+        Environment { server, is_cancelled: Arc::default() }
     }
 
     pub(super) fn begin_round(&mut self, is_cancelled: Arc<AtomicBool>) {
-        (self.is_cancelled, self.round_began) = (is_cancelled, Instant::now());
+        self.is_cancelled = is_cancelled;
     }
 
     /// Returns the server, unless the round is over.
@@ -43,19 +39,11 @@ impl Environment {
         let server = self.server.upgrade().filter(|_| !self.is_cancelled.load(Ordering::SeqCst));
         server.ok_or_else(|| Abort("TRYAGAIN the script was cancelled, and had no effect".into()))
     }
-
-    /// Never returns the same time twice, because rate limiters use it as a unique member of a sorted set.
-    fn time(&mut self, round_ms: u64) -> Frame {
-        let us = round_ms.saturating_mul(1000).saturating_add(self.round_began.elapsed().as_micros() as u64);
-        self.last_time_us = us.max(self.last_time_us.saturating_add(1));
-        let parts = [self.last_time_us / 1_000_000, self.last_time_us % 1_000_000];
-        Frame::Array(parts.map(|part| Frame::bulk(part.to_string())).into())
-    }
 }
 
 /// The execution of one call.
 pub(super) struct Execution<'a> {
-    pub(super) environment: &'a mut Environment,
+    pub(super) environment: &'a Environment,
     pub(super) draft: &'a mut Draft,
     /// `None` has all permissions.
     pub(super) user: Option<&'a User>,
@@ -80,7 +68,11 @@ impl Execution<'_> {
         if command.message().is_some() {
             server.broker.count_receivers(command, &mut shape).map_err(|error| Abort(error.into()))?;
         }
-        Ok(shape.present(self.on_draft(|draft| draft.evaluate(command))?))
+        match self.on_draft(|draft| draft.evaluate(command))? {
+            // Redis would execute this command, so the caller does not expect to end halfway.
+            Reply::Failed(error) if error.is_limit() => Err(Abort(format!("ERR {error}"))),
+            reply => Ok(shape.present(reply)),
+        }
     }
 
     fn authorize(&self, spec: &CommandSpec, request: &Result<Request, RequestError>) -> Result<(), Denial> {
@@ -111,13 +103,13 @@ impl ScriptHost<'_, '_> {
     }
 
     fn answer(&mut self, request: ConnectionRequest) -> Result<Frame, Abort> {
-        let Execution { environment, draft, .. } = &mut *self.execution;
+        let environment = self.execution.environment;
         Ok(match request {
             ConnectionRequest::Select(database) => {
                 self.database = database;
                 Frame::OK
             }
-            ConnectionRequest::Time => environment.time(draft.context().now_ms),
+            ConnectionRequest::Time => info::time(),
             ConnectionRequest::Info(sections) => Frame::bulk(info::info(&*environment.server()?, &sections)),
             ConnectionRequest::LastSave => Frame::Integer(info::last_save(&*environment.server()?) as i64),
             ConnectionRequest::Command(query) => command_info::reply(&query),
@@ -149,7 +141,6 @@ impl Host for ScriptHost<'_, '_> {
             return Ok(Frame::error(READ_ONLY));
         }
         match request {
-            // Redis would execute this command, so the script does not expect to end halfway.
             Ok(Request::Execute { .. }) if longest > max => {
                 Err(Abort(format!("ERR {}", CommandError::ValueTooLong { len: longest as u64, max })))
             }

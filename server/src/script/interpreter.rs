@@ -64,7 +64,7 @@ impl Interpreter {
         }
         let user = rules.map(|rules| self.users.entry(rules).or_insert_with_key(|rules| User::with_rules(rules)));
         let user = user.map(|user| user.as_ref().ok_or("the leader cannot parse the caller's rules")).transpose()?;
-        let execution = Execution { environment: &mut self.environment, draft, user, denial: None };
+        let execution = Execution { environment: &self.environment, draft, user, denial: None };
         let mut run = CallRun { vm, execution, version, reply: BytesMut::new(), has_watched_key_changed: false };
         let check = Transaction { preconditions: watched, commands: Vec::new(), all_or_nothing: false, guard: None };
         let (ending, flush): (fn(Bytes) -> Ending, _) = match run.body(&check.into(), &body) {

@@ -28,6 +28,10 @@ impl Script {
         if source.len() > MAX_SOURCE_LEN {
             return Err(format!("ERR script is longer than {MAX_SOURCE_LEN} bytes; pass its data as arguments"));
         }
+        // Luau would silently take it for the end of the source.
+        if source.contains(&0) {
+            return Err("ERR script contains a NUL byte; write it as \\0, or pass binary data as arguments".into());
+        }
         let has_shebang = source.starts_with(b"#!");
         let start = if has_shebang { memchr::memchr(b'\n', source).ok_or("ERR Invalid script shebang")? } else { 0 };
         let (shebang, body) = source.split_at(start);

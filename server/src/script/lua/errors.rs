@@ -36,6 +36,9 @@ pub(super) fn translate(lua: &Lua, error: Value) -> mlua::Result<Value> {
                 let text = "ERR script ran out of memory or stack while it handled an error, and had no effect";
                 return Err(abort(lua, Abort(text.into())));
             }
+            text if text.ends_with("resulting string too large") || text.ends_with("error: block too big") => {
+                return Err(out_of_memory(lua));
+            }
             text if text.ends_with("attempt to modify a readonly table") => (None, text.replace("attempt", "Attempt")),
             text => match text.strip_prefix(&PRELUDE_CHUNK[1..]).and_then(|rest| rest.split_once(' ')) {
                 Some((_, message)) => (current_line(lua), message.to_owned()),

@@ -56,6 +56,11 @@ fn size_limits_discard_writes() {
         ("local t, s = {}, ('x'):rep(2^20) for i = 1, 61 do t[i] = s end return t", "the reply would have"),
         ("redis.pcall('SET', 'long', ('x'):rep(2^21))", "the value would have"),
         ("for i = 1, 100 do redis.pcall('SET', i, ('x'):rep(1e6)) end", "no effect"),
+        ("pcall(string.rep, 'x', 2e9)", "memory limit"),
+        ("redis.pcall('SETBIT', 'bits', 2^28, 1)", "the value would have"),
+        ("redis.pcall('GET', ('k'):rep(5000))", "the key has 5000 bytes"),
+        ("redis.pcall('ZADD', 'z', 1, ('m'):rep(5e5))", "a field, member or name"),
+        ("return 1 --\0\n + 1", "NUL byte"),
         ("for i = 1, 70000 do redis.pcall('INCR', 'k') end", "no effect"),
     ] {
         assert_aborts(&server, source, reason);

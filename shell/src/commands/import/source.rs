@@ -33,6 +33,11 @@ impl Info {
         self.0.get(name).and_then(|value| value.parse().ok()).unwrap_or(0)
     }
 
+    /// Returns the databases that have keys.
+    fn databases(&self) -> impl Iterator<Item = u32> {
+        self.0.keys().filter_map(|name| name.strip_prefix("db")?.parse().ok())
+    }
+
     fn is(&self, name: &str, value: &str) -> bool {
         self.0.get(name).is_some_and(|actual| actual == value)
     }
@@ -95,7 +100,6 @@ impl Source {
 
     fn warn(&self) {
         let info = &self.info;
-        let mut databases = info.0.keys().filter_map(|name| name.strip_prefix("db")?.parse::<u32>().ok());
         let warnings = [
             (info.0.is_empty(), "the source refuses INFO, so only the comparison can reveal writers"),
             (info.is("master_link_status", "down"), "the source is a replica without a master, so it may lack writes"),
@@ -105,7 +109,7 @@ impl Source {
                 "loaded scripts are not copied; most client libraries load them again after NOSCRIPT",
             ),
             (
-                self.only.is_some_and(|only| databases.any(|number| number != only)),
+                self.only.is_some_and(|only| info.databases().any(|number| number != only)),
                 "other databases of the source have keys too; to copy all, remove the number from the URL",
             ),
         ];
@@ -139,7 +143,14 @@ impl Source {
         let mut sizes = BTreeMap::new();
         for database in self.only.map_or(0..=MAX_DATABASES, |only| only..=only) {
             match self.select(database) {
-                Err(Refused(text)) if self.only.is_none() && text.starts_with("ERR ") => return Ok(sizes),
+                // Any error may mean that there are no more databases, unless the source has listed one.
+                Err(Refused(text))
+                    if self.only.is_none()
+                        && text.starts_with("ERR ")
+                        && self.info.databases().all(|it| it < database) =>
+                {
+                    return Ok(sizes);
+                }
                 selected => selected?,
             }
             sizes.extend(Some((database, self.keyspace().size()?)).filter(|(_, size)| *size > 0));
@@ -149,13 +160,18 @@ impl Source {
 
     /// Returns whether a client has certainly written to the copied databases since the start. Warns if one may have.
     pub fn was_written(&mut self) -> Result<bool, PageError> {
-        let [after, before] = [&self.read_info()?, &self.info].map(|it| it.number("rdb_changes_since_last_save"));
+        let info = self.read_info()?;
+        let [after, before] = [&info, &self.info].map(|it| it.number("rdb_changes_since_last_save"));
         // A save subtracts the changes from before it began.
         let has_changed = after > before || (1..before).contains(&after) && self.info.is("rdb_bgsave_in_progress", "0");
         // The counter covers all databases, and on a replica also the keys that expire.
         let is_certain = self.only.is_none() && self.info.is("role", "master");
         if has_changed && !is_certain {
             report::warn("the source changed during the import; check that the writers of these keys are stopped");
+        } else if !has_changed && info.number("rdb_saves") != self.info.number("rdb_saves") {
+            report::warn(
+                "the source saved during the import, which can hide late writes; check that its writers are stopped",
+            );
         }
         Ok(has_changed && is_certain)
     }

@@ -296,6 +296,23 @@ fn kind_of_source_and_credentials_are_checked() {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
+fn unreachable_databases_and_hidden_writes_are_reported() {
+    let _watchdog = Watchdog::minutes(5, "unreachable_databases_and_hidden_writes_are_reported");
+    let source = RedisServer::start_program("redis-server", &["--rename-command", "SELECT", "choose"]);
+    let (skink, from) = (Server::start(&[]), address(&source));
+    execute(source.wire(), "SET a 1; SAVE");
+    let wire = std::sync::Mutex::new(Some(source.wire()));
+    let relay = relay(&from, "INFO", 2, move || {
+        execute(wire.lock().unwrap().take().unwrap(), "SET a 2; SAVE");
+        true
+    });
+    assert_has(&import(&relay, skink.address(), &[], 0), "can hide late writes");
+    execute(source.wire(), "choose 1; SET b 1");
+    assert_has(&import(&from, skink.address(), &["--replace"], 1), "SELECT");
+}
+
+#[test]
 fn server_is_not_copied_onto_itself() {
     let _watchdog = Watchdog::minutes(5, "server_is_not_copied_onto_itself");
     let skink = Server::start(&[]);

@@ -6,6 +6,7 @@
 //   --jobs N, --seconds S       stop adding at whichever comes first
 //   --concurrency N             the adds in flight, and also the worker's concurrency
 //   --rate N                    add at most N jobs a second
+//   --lock MILLISECONDS         how long a job stays locked without renewal
 //   --step N                    wait for a line on stdin before each N jobs
 //
 // Each line of output is `MILLISECONDS EVENT DETAIL`, with Unix time. The events are `ready`, `added ID` and
@@ -19,7 +20,7 @@ const failover = require("../../docs/examples/failover/bullmq.js");
 
 const defaults = {
   address: "127.0.0.1:7379", sentinels: "", name: "skink", alias: "",
-  jobs: 10000, seconds: Infinity, concurrency: 32, rate: Infinity, step: 0,
+  jobs: 10000, seconds: Infinity, concurrency: 32, rate: Infinity, lock: 5000, step: 0,
 };
 const options = Object.fromEntries(Object.keys(defaults).map((name) => [name, { type: "string" }]));
 const flags = { ...defaults, ...parseArgs({ options }).values };
@@ -48,7 +49,7 @@ async function main() {
   const runs = [];
   const queue = new Queue("load", settings).on("error", reportError);
   // Short locks return abandoned jobs to the queue in seconds instead of a minute.
-  const workerSettings = { ...settings, concurrency, lockDuration: 5000, stalledInterval: 2000 };
+  const workerSettings = { ...settings, concurrency, lockDuration: Number(flags.lock), stalledInterval: 2000 };
   const worker = new Worker("load", async (job) => ++runs[job.data.number], workerSettings);
   worker.on("error", reportError).on("completed", (job) => report("completed", job.data.number));
   await Promise.all([queue.waitUntilReady(), worker.waitUntilReady()]);

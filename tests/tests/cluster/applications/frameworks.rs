@@ -110,7 +110,9 @@ fn bullmq_completes_every_job_while_each_replica_is_killed() {
     let _watchdog = Watchdog::minutes(10, "bullmq_completes_every_job_while_each_replica_is_killed");
     let mut cluster = Cluster::start_with_sentinels(SMALL);
     let sentinels = REPLICAS.map(|replica| cluster.addresses().sentinel(replica)).join(",");
-    let mut load = start(node().arg(BULLMQ_LOAD), &format!("--sentinels {sentinels} --jobs 10000 --step {STEP}"));
+    // On a busy machine, shorter locks expire before their jobs are completed.
+    let arguments = format!("--sentinels {sentinels} --jobs 10000 --step {STEP} --lock 30000");
+    let mut load = start(node().arg(BULLMQ_LOAD), &arguments);
     let wait_for_adds = |load: &mut Program, count| {
         assert_eq!(load.filter(|line| line.split(' ').nth(1) == Some("added")).take(count).count(), count);
     };

@@ -8,6 +8,9 @@
 //!
 //! The replica thread only appends to the inbox, so subscribers and their patterns cannot delay it. Every queue is
 //! bounded, and a subscriber that would miss a message is disconnected instead.
+//!
+//! Clients such as redis-py do not wait for the reply to `SUBSCRIBE` before they cause a message. A subscription must
+//! therefore begin on arrival, at the replica's [horizon](Replica::horizon), and not after a round trip to its peers.
 
 pub(crate) mod registry;
 pub(crate) mod subscriptions;
@@ -22,6 +25,7 @@ use registry::{Limits, Loss, Registry};
 use skink_engine::command::{Command, MAX_WORK, Publish};
 use skink_engine::engine::Published;
 use skink_engine::position::Instance;
+use skink_replication::cluster::status::Condition;
 use skink_replication::paxos::ReplicaId;
 use skink_replication::runtime::{Notice, Replica};
 use std::collections::VecDeque;
@@ -50,6 +54,10 @@ enum Event {
 }
 
 impl Event {
+    fn is_note(&self) -> bool {
+        matches!(self, Event::Note(..))
+    }
+
     fn size(&self) -> usize {
         match self {
             Event::Message(_, message) => message.size(),
@@ -81,8 +89,8 @@ impl Inbox {
         self.events.push_back(event);
     }
 
-    fn pop(&mut self) -> Option<Event> {
-        self.events.pop_front().inspect(|event| self.bytes -= event.size())
+    fn pop_if(&mut self, is_wanted: impl FnOnce(&Event) -> bool) -> Option<Event> {
+        self.events.pop_front_if(|event| is_wanted(event)).inspect(|event| self.bytes -= event.size())
     }
 }
 
@@ -92,13 +100,16 @@ pub(crate) struct Broker {
     inbox: Mutex<Inbox>,
     has_events: Notify,
     surveys: Surveys,
+    /// When the replica's horizon was last known to keep up with the cluster.
+    followed_at: Mutex<Option<Instant>>,
 }
 
 impl Broker {
     /// Creates the broker that listens to `replica`.
     pub(crate) fn attach(replica: &Replica) -> Arc<Broker> {
         let (registry, surveys) = (Registry::shared(LIMITS), Surveys::new());
-        let broker = Arc::new(Broker { registry, inbox: Mutex::default(), has_events: Notify::new(), surveys });
+        let (inbox, has_events, followed_at) = Default::default();
+        let broker = Arc::new(Broker { registry, inbox, has_events, surveys, followed_at });
         let listener = Arc::clone(&broker);
         replica.listen(move |notice| match notice {
             Notice::Note(peer, bytes) => listener.push([Event::Note(peer, bytes)]),
@@ -132,8 +143,28 @@ impl Broker {
         self.inbox.lock().bytes > BUSY_INBOX_BYTES
     }
 
-    /// Completes when the messages that the replica has released so far are in their subscribers' queues.
+    /// Returns whether the replica's horizon is recent enough for a subscription to begin there. After a restart or a
+    /// long outage it precedes arbitrarily old messages, until the replica has caught up or passed a read barrier.
+    pub(crate) fn has_recent_horizon(&self, replica: &Replica) -> bool {
+        let timeout = replica.request_timeout().unwrap_or(Duration::MAX);
+        let is_up_to_date = || replica.status().own().is_some_and(|own| own.condition == Condition::Serving);
+        let followed_at = *self.followed_at.lock();
+        replica.is_current()
+            || followed_at.is_some_and(|at| at.elapsed() <= timeout)
+            || replica.is_clustered() && is_serving(replica) && is_up_to_date()
+    }
+
+    /// Records that the replica's horizon keeps up with the cluster.
+    pub(crate) fn confirm_horizon(&self) {
+        *self.followed_at.lock() = Some(Instant::now());
+    }
+
+    /// Completes when the messages that the replica has released so far are in their subscribers' queues. A short
+    /// backlog is routed at once, so that other connections do not overtake the caller's next request.
     pub(crate) async fn routed(&self) {
+        if self.route_slice() {
+            return;
+        }
         let (marker, handled) = oneshot::channel();
         self.push([Event::Marker(marker)]);
         let _ = handled.await;
@@ -162,38 +193,54 @@ impl Broker {
 
     /// Routes messages and answers the questions of peers, until the event loop ends.
     pub(crate) async fn run(&self, replica: &Replica) {
-        tokio::join!(self.route(replica), self.disconnect_when_cut_off(replica));
+        tokio::join!(self.route(replica), self.watch_health(replica));
     }
 
     async fn route(&self, replica: &Replica) {
-        let mut began = Instant::now();
         loop {
-            let event = self.inbox.lock().pop();
+            if self.route_slice() {
+                self.has_events.notified().await;
+                continue;
+            }
+            let event = self.inbox.lock().pop_if(Event::is_note);
+            if let Some(Event::Note(peer, bytes)) = event {
+                self.on_note(replica, peer, &bytes).await;
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// Handles events for one time slice, or up to the next note. Returns whether none are left.
+    fn route_slice(&self) -> bool {
+        let began = Instant::now();
+        loop {
+            // Several threads may route. Taking each event under this lock keeps them in order.
+            let (mut registry, mut inbox) = (self.registry.lock(), self.inbox.lock());
+            let Some(event) = inbox.pop_if(|event| !event.is_note()) else { return inbox.events.is_empty() };
+            drop(inbox);
             match event {
-                Some(Event::Message(instance, message)) => self.registry.lock().publish(instance, message),
-                Some(Event::Gap(instance)) => self.registry.lock().disconnect_before(instance, Loss::Gap),
-                Some(Event::Note(peer, bytes)) => self.on_note(replica, peer, &bytes).await,
-                Some(Event::Marker(marker)) => drop(marker),
-                None => {
-                    self.has_events.notified().await;
-                    began = Instant::now();
-                }
+                Event::Message(instance, message) => registry.publish(instance, message),
+                Event::Gap(instance) => registry.disconnect_before(instance, Loss::Gap),
+                Event::Marker(marker) => drop(marker),
+                Event::Note(..) => unreachable!("notes stay in the inbox"),
             }
             if began.elapsed() >= TIME_SLICE {
-                tokio::task::yield_now().await;
-                began = Instant::now();
+                return self.inbox.lock().events.is_empty();
             }
         }
     }
 
-    /// A subscriber sends no requests that could time out, so it could not tell an outage from a quiet channel.
-    async fn disconnect_when_cut_off(&self, replica: &Replica) {
+    /// Tracks whether the replica follows the cluster, and disconnects all subscribers during an outage. They send no
+    /// requests that could time out, so they could not tell it from a quiet channel.
+    async fn watch_health(&self, replica: &Replica) {
         let Some(timeout) = replica.request_timeout() else { return };
         let mut served = Instant::now();
         loop {
             tokio::time::sleep(HEALTH_CHECK_INTERVAL).await;
-            let is_stalled = replica.keeps_clients_waiting().is_some();
-            if replica.statistics().is_serving.load(Ordering::Relaxed) && !is_stalled {
+            if is_serving(replica) {
+                if self.has_recent_horizon(replica) {
+                    self.confirm_horizon();
+                }
                 served = Instant::now();
             } else if served.elapsed() > timeout {
                 self.registry.lock().disconnect_before(Instance::MAX, Loss::CutOff);
@@ -201,4 +248,8 @@ impl Broker {
             }
         }
     }
+}
+
+fn is_serving(replica: &Replica) -> bool {
+    replica.statistics().is_serving.load(Ordering::Relaxed) && replica.keeps_clients_waiting().is_none()
 }

@@ -1,7 +1,8 @@
 //! A connection's requests about subscriptions, and the delivery of its messages.
 //!
 //! These requests may be part of a transaction, so everything that they wait for happens first, in one operation. They
-//! are then answered at once, like other [local](super::local) requests.
+//! are then answered at once, like other [local](super::local) requests. Unless there is a `PUBSUB` command, the
+//! operation normally finishes without yielding: a wait would delay every subscription that is pipelined behind it.
 
 use super::operation::{self, OperationResult};
 use super::{Connection, State};
@@ -35,16 +36,16 @@ impl Connection {
     /// Waits for what `request` needs, which is a request about subscriptions or `EXEC`, and then executes it again.
     pub(super) fn prepare_pubsub(&mut self, request: ConnectionRequest) {
         let own = if let ConnectionRequest::PubSub(own) = &request { Some(own) } else { None };
-        let (mut questions, mut has_changes) = (Vec::new(), false);
+        let (mut questions, mut adds, mut removes) = (Vec::new(), false, false);
         for request in own.into_iter().chain(self.transaction.pubsub_requests()) {
             match request {
                 PubSubRequest::Ask(question) => questions.push(question.clone()),
-                PubSubRequest::Subscribe(..) => has_changes = true,
-                PubSubRequest::Unsubscribe(..) => has_changes |= !self.subscriptions.is_empty(),
+                PubSubRequest::Subscribe(..) => adds = true,
+                PubSubRequest::Unsubscribe(..) => removes |= !self.subscriptions.is_empty(),
             }
         }
         let server = Arc::clone(&self.context.server);
-        if server.sends_clients_elsewhere() && own.is_some() && has_changes {
+        if server.sends_clients_elsewhere() && own.is_some() && (adds || removes) {
             return self.router().send_elsewhere();
         }
         self.pipeline.start(Box::pin(async move {
@@ -52,13 +53,13 @@ impl Connection {
             for question in questions.into_iter().take(MAX_QUESTIONS) {
                 replies.push_back(server.broker.survey(replica, question).await);
             }
-            // Messages that were acknowledged by now belong to the old subscriptions, and not to the new ones.
-            if has_changes {
-                if !replica.is_current() {
-                    let no_keys = ReadSet::Keys(Default::default());
-                    let passed = operation::read_barrier(Arc::clone(replica), no_keys, false, |_| ()).await;
-                    barrier = passed.unwrap_or(Err(Refusal::ShuttingDown));
-                }
+            if adds && !server.broker.has_recent_horizon(replica) {
+                let no_keys = ReadSet::Keys(Default::default());
+                let passed = operation::read_barrier(Arc::clone(replica), no_keys, false, |_| ()).await;
+                barrier = passed.unwrap_or(Err(Refusal::ShuttingDown)).inspect(|()| server.broker.confirm_horizon());
+            }
+            // Messages that this replica has acknowledged still belong to the subscriptions that end.
+            if removes {
                 server.broker.routed().await;
             }
             OperationResult::Prepared(Box::new((

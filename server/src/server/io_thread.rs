@@ -56,8 +56,8 @@ pub fn run(
         if proxy == 1 {
             tokio::task::spawn_local(alarms::watch(Arc::clone(&server)));
             tokio::task::spawn_local(Arc::clone(&server.clients).close_idle());
-let (broker, replica) = (Arc::clone(&server.broker), Arc::clone(&server.replica));
-tokio::task::spawn_local(async move { broker.run(&replica).await });
+            let (broker, replica) = (Arc::clone(&server.broker), Arc::clone(&server.replica));
+            tokio::task::spawn_local(async move { broker.run(&replica).await });
             let shared = Arc::clone(&server);
             tokio::task::spawn_local(async move { blocking::run(&shared.waiters, &shared.replica).await });
             // A standalone server is always the master.
@@ -80,11 +80,12 @@ tokio::task::spawn_local(async move { broker.run(&replica).await });
             let context = Rc::clone(&context);
             tokio::task::spawn_local(async move {
                 let (slot, _member) = (Rc::new(slot), context.drain.join().await);
+                let client = Arc::clone(listed.client());
                 tokio::select! {
                     biased;
                     () = slot.evicted() => {}
                     () = listed.client().killed() => {}
-                    () = serve(Rc::clone(&context), sentinel, socket, Rc::clone(&slot), Arc::clone(listed.client())) => {}
+                    () = serve(Rc::clone(&context), sentinel, socket, Rc::clone(&slot), client) => {}
                 }
             });
         }

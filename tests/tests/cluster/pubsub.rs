@@ -33,6 +33,7 @@ fn all_subscribers_see_one_order_and_the_writes_before_it() {
     wire.exchange("SUBSCRIBE c; PING; GET k", "*3 subscribe c :1; *2 pong ; -ERR Can't execute 'get'");
     wire.exchange("UNSUBSCRIBE; PING", "*3 unsubscribe c :0; +PONG");
     wire.exchange("PUBLISH c early", ":0");
+    cluster.assert_states_equal();
     let mut subscribers = [1, 2, 3].map(|replica| subscriber(&cluster, replica));
     let mut seen = [const { Vec::new() }; 3];
     std::thread::scope(|scope| {
@@ -86,6 +87,39 @@ fn subscriptions_are_counted_everywhere_and_outlive_the_leader() {
     subscribers[new - 1].exchange("", "*3 message c next");
 }
 
+/// redis-py sends `SUBSCRIBE` without waiting for its reply, and Celery then submits the task that publishes.
+#[test]
+fn subscription_begins_on_arrival() {
+    let _watchdog = Watchdog::minutes(5, "subscription_begins_on_arrival");
+    let cluster = Cluster::start(&[SMALL, PATIENT, &["--io-threads", "1"]].concat());
+    cluster.assert_states_equal();
+    for replica in [cluster.leader(), cluster.follower()] {
+        let (mut wire, mut publisher) = (subscriber(&cluster, replica), cluster.wire(replica));
+        publisher.exchange("PING", "+PONG");
+        for number in 0..20 {
+            let earlier = "UNSUBSCRIBE other; SUBSCRIBE other; ".repeat(8);
+            wire.exchange(&format!("{earlier}SUBSCRIBE {replica}.{number}"), "");
+            publisher.exchange(&format!("PUBLISH {replica}.{number} x"), ":");
+            wire.exchange("", &"*3; ".repeat(17));
+            wire.exchange(&format!("UNSUBSCRIBE {replica}.{number}"), "*3 message; *3 unsubscribe");
+        }
+    }
+}
+
+#[test]
+fn subscription_during_a_short_outage_misses_nothing() {
+    let _watchdog = Watchdog::minutes(5, "subscription_during_a_short_outage_misses_nothing");
+    let cluster = Cluster::start_with_network(&[SMALL, PATIENT].concat());
+    cluster.assert_states_equal();
+    let alone = cluster.follower();
+    let mut wire = subscriber(&cluster, alone);
+    cluster.network().cut_off(alone);
+    wire.exchange("UNSUBSCRIBE c; SUBSCRIBE d", "*3 unsubscribe c :0; *3 subscribe d :1");
+    assert!(cluster.wire(others(alone)[0]).insist_on("PUBLISH d x").starts_with(":0"));
+    cluster.network().heal();
+    wire.exchange("", "*3 message d x");
+}
+
 #[test]
 #[ignore = "waits for two request timeouts"]
 fn replica_that_is_cut_off_disconnects_its_subscribers() {
@@ -97,4 +131,10 @@ fn replica_that_is_cut_off_disconnects_its_subscribers() {
     cluster.wire(others(alone)[0]).exchange("PUBSUB NUMSUB c", "*2 c :");
     assert_eq!(wire.rest(), b"");
     cluster.wire(alone).exchange("SUBSCRIBE c; PING", "-CLUSTERDOWN; +PONG");
+    let mut publisher = cluster.wire(others(alone)[0]);
+    publisher.insist_on("PUBLISH c old");
+    cluster.network().heal();
+    let mut wire = subscriber(&cluster, alone);
+    publisher.insist_on("PUBLISH c new");
+    wire.exchange("", "*3 message c new");
 }

@@ -18,6 +18,9 @@ use skink_engine::key::Space;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
+/// Redis also refuses a value with more bytes, with an error that a script can catch.
+const REDIS_MAX_VALUE_LEN: u64 = 512 << 20;
+
 /// What the calls of one script thread share.
 pub(super) struct Environment {
     /// Weak, because a stuck script must not keep the data directory open.
@@ -69,6 +72,9 @@ impl Execution<'_> {
             server.broker.count_receivers(command, &mut shape).map_err(|error| Abort(error.into()))?;
         }
         match self.on_draft(|draft| draft.evaluate(command))? {
+            reply @ Reply::Failed(CommandError::ValueTooLong { len, .. }) if len > REDIS_MAX_VALUE_LEN => {
+                Ok(shape.present(reply))
+            }
             // Redis would execute this command, so the caller does not expect to end halfway.
             Reply::Failed(error) if error.is_limit() => Err(Abort(format!("ERR {error}"))),
             reply => Ok(shape.present(reply)),

@@ -46,6 +46,18 @@ fn idioms_of_libraries_work() {
 }
 
 #[test]
+fn time_in_a_script_follows_the_clock() {
+    let _watchdog = Watchdog::minutes(5, "time_in_a_script_follows_the_clock");
+    let server = Server::start(LONG_TIMEOUT);
+    let mut connection = server.connect();
+    let in_script = redis::cmd("EVAL").arg("return redis.call('TIME')").arg(0).clone();
+    let commands = [redis::cmd("TIME"), in_script];
+    let times: Vec<(u64, u64)> =
+        commands.iter().cycle().take(100).map(|it| it.query(&mut connection).unwrap()).collect();
+    assert!(times.is_sorted(), "{times:?}");
+}
+
+#[test]
 fn only_committed_scripts_wake_clients_and_publish() {
     let _watchdog = Watchdog::minutes(5, "only_committed_scripts_wake_clients_and_publish");
     let server = Server::start(LONG_TIMEOUT);

@@ -58,6 +58,7 @@ fn size_limits_discard_writes() {
         ("for i = 1, 100 do redis.pcall('SET', i, ('x'):rep(1e6)) end", "no effect"),
         ("pcall(string.rep, 'x', 2e9)", "memory limit"),
         ("redis.pcall('SETBIT', 'bits', 2^28, 1)", "the value would have"),
+        ("redis.pcall('SETRANGE', 'long', 2^29 - 1, 'x')", "the value would have"),
         ("redis.pcall('GET', ('k'):rep(5000))", "the key has 5000 bytes"),
         ("redis.pcall('ZADD', 'z', 1, ('m'):rep(5e5))", "a field, member or name"),
         ("return 1 --\0\n + 1", "NUL byte"),
@@ -77,6 +78,7 @@ fn other_errors_keep_earlier_writes() {
     let sources = [
         "error()",
         "redis.call('LPUSH', 'n', 1)",
+        "redis.call('SETRANGE', 'long', 2^29, 'x')",
         "redis.call('CONFIG', 'SET', 'timeout', 1)",
         "redis.call('STATEMENT', 'CHECKPOINT')",
         "local function f() return 1 + f() end f()",

@@ -297,7 +297,8 @@ impl WaitingReads {
                 Ready::At(instance) => self.park(instance, apart(read_set)),
             }
         }
-        let ready_reads = if numbers.len() == count { ReadyReads::Rest } else { ReadyReads::Some(numbers) };
+        let ready_reads =
+            if count > 0 && numbers.len() == count { ReadyReads::Rest } else { ReadyReads::Some(numbers) };
         released.push(ReleasedReads { callback, ready_reads, is_wide, pending: None });
     }
 
@@ -387,6 +388,16 @@ mod tests {
             }
             std::mem::take(&mut *self.told.lock())
         }
+    }
+
+    #[test]
+    fn batch_without_reads_waits_for_headers_and_releases_nothing() {
+        let mut asked = Asked::default();
+        asked.ask(1, &[]);
+        let read = asked.reads.close_group(0).unwrap();
+        asked.reads.set_index(read, at(5));
+        assert_eq!(asked.take_ready(0, 4), []);
+        assert_eq!(asked.take_ready(0, 5), [(1, ReadyReads::Some(Vec::new()))]);
     }
 
     #[test]

@@ -1,17 +1,15 @@
 //! Publish and subscribe: takes messages from the replica to the connections that subscribe to them.
 //!
 //! ```text
-//! replica thread --notice--> inbox --Broker::run, on an IO thread--> Registry --> a queue for each subscriber
+//! replica thread --notice--> inbox ----routing, on an IO thread----> Registry --> a queue for each subscriber
 //!                                                                       ^                  |
 //!                                                        connection: Subscriptions <-------'
 //! ```
 //!
 //! The replica thread only appends to the inbox, so subscribers and their patterns cannot delay it. Every queue is
 //! bounded, and a subscriber that would miss a message is disconnected instead.
-//!
-//! Clients such as redis-py do not wait for the reply to `SUBSCRIBE` before they cause a message. A subscription must
-//! therefore begin on arrival, at the replica's [horizon](Replica::horizon), and not after a round trip to its peers.
 
+mod horizon;
 pub(crate) mod registry;
 pub(crate) mod subscriptions;
 mod survey;
@@ -19,14 +17,12 @@ mod survey;
 mod tests;
 
 use crate::redis::{Shape, SubscriptionKind};
-use bytes::Bytes;
+use horizon::HorizonTracker;
 use parking_lot::Mutex;
 use registry::{Limits, Loss, Registry};
 use skink_engine::command::{Command, MAX_WORK, Publish};
 use skink_engine::engine::Published;
 use skink_engine::position::Instance;
-use skink_replication::cluster::status::Condition;
-use skink_replication::paxos::ReplicaId;
 use skink_replication::runtime::{Notice, Replica};
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -39,7 +35,7 @@ use tokio::sync::{Notify, oneshot};
 const LIMITS: Limits = Limits { subscriptions: 1 << 18, name_len: 1024, queue_bytes: 32 << 20, total_bytes: 256 << 20 };
 /// The bytes in the inbox beyond which this replica's publishers wait.
 const BUSY_INBOX_BYTES: usize = 1 << 20;
-/// The bytes in the inbox beyond which messages become a gap, and notes are dropped.
+/// The bytes in the inbox beyond which messages become a gap.
 const MAX_INBOX_BYTES: usize = 128 << 20;
 /// How long routing runs before the connections of its thread have a turn.
 const TIME_SLICE: Duration = Duration::from_millis(1);
@@ -48,20 +44,14 @@ const HEALTH_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 enum Event {
     Message(Instance, Publish),
     Gap(Instance),
-    Note(ReplicaId, Bytes),
     /// Dropped once the earlier events are handled.
     Marker(oneshot::Sender<()>),
 }
 
 impl Event {
-    fn is_note(&self) -> bool {
-        matches!(self, Event::Note(..))
-    }
-
     fn size(&self) -> usize {
         match self {
             Event::Message(_, message) => message.size(),
-            Event::Note(_, bytes) => size_of::<Event>() + bytes.len(),
             Event::Gap(_) | Event::Marker(_) => 0,
         }
     }
@@ -75,22 +65,20 @@ struct Inbox {
 
 impl Inbox {
     fn push(&mut self, event: Event) {
-        match event {
-            Event::Note(..) if self.bytes > MAX_INBOX_BYTES => return,
-            Event::Message(instance, _) if self.bytes > MAX_INBOX_BYTES => {
-                // Every subscriber must go, so routing the backlog would only delay that.
-                self.events.retain(|event| matches!(event, Event::Marker(_)));
-                self.bytes = 0;
-                return self.events.push_front(Event::Gap(instance));
-            }
-            _ => {}
+        if let Event::Message(instance, _) = event
+            && self.bytes > MAX_INBOX_BYTES
+        {
+            // Every subscriber must go, so routing the backlog would only delay that.
+            self.events.retain(|event| matches!(event, Event::Marker(_)));
+            self.bytes = 0;
+            return self.events.push_front(Event::Gap(instance));
         }
         self.bytes += event.size();
         self.events.push_back(event);
     }
 
-    fn pop_if(&mut self, is_wanted: impl FnOnce(&Event) -> bool) -> Option<Event> {
-        self.events.pop_front_if(|event| is_wanted(event)).inspect(|event| self.bytes -= event.size())
+    fn pop(&mut self) -> Option<Event> {
+        self.events.pop_front().inspect(|event| self.bytes -= event.size())
     }
 }
 
@@ -100,19 +88,18 @@ pub(crate) struct Broker {
     inbox: Mutex<Inbox>,
     has_events: Notify,
     surveys: Surveys,
-    /// When the replica's horizon was last known to keep up with the cluster.
-    followed_at: Mutex<Option<Instant>>,
+    pub(crate) horizon: HorizonTracker,
 }
 
 impl Broker {
     /// Creates the broker that listens to `replica`.
     pub(crate) fn attach(replica: &Replica) -> Arc<Broker> {
         let (registry, surveys) = (Registry::shared(LIMITS), Surveys::new());
-        let (inbox, has_events, followed_at) = Default::default();
-        let broker = Arc::new(Broker { registry, inbox, has_events, surveys, followed_at });
+        let (inbox, has_events, horizon) = Default::default();
+        let broker = Arc::new(Broker { registry, inbox, has_events, surveys, horizon });
         let listener = Arc::clone(&broker);
         replica.listen(move |notice| match notice {
-            Notice::Note(peer, bytes) => listener.push([Event::Note(peer, bytes)]),
+            Notice::Note(peer, bytes) => listener.surveys.receive(peer, bytes),
             Notice::Published(Published { gap, messages }) => {
                 let messages = messages.into_iter().map(|(instance, message)| Event::Message(instance, message));
                 listener.push(gap.map(Event::Gap).into_iter().chain(messages));
@@ -143,26 +130,10 @@ impl Broker {
         self.inbox.lock().bytes > BUSY_INBOX_BYTES
     }
 
-    /// Returns whether the replica's horizon is recent enough for a subscription to begin there. After a restart or a
-    /// long outage it precedes arbitrarily old messages, until the replica has caught up or passed a read barrier.
-    pub(crate) fn has_recent_horizon(&self, replica: &Replica) -> bool {
-        let timeout = replica.request_timeout().unwrap_or(Duration::MAX);
-        let is_up_to_date = || replica.status().own().is_some_and(|own| own.condition == Condition::Serving);
-        let followed_at = *self.followed_at.lock();
-        replica.is_current()
-            || followed_at.is_some_and(|at| at.elapsed() <= timeout)
-            || replica.is_clustered() && is_serving(replica) && is_up_to_date()
-    }
-
-    /// Records that the replica's horizon keeps up with the cluster.
-    pub(crate) fn confirm_horizon(&self) {
-        *self.followed_at.lock() = Some(Instant::now());
-    }
-
     /// Completes when the messages that the replica has released so far are in their subscribers' queues. A short
     /// backlog is routed at once, so that other connections do not overtake the caller's next request.
     pub(crate) async fn routed(&self) {
-        if self.route_slice() {
+        if !self.is_busy() && self.route_slice() {
             return;
         }
         let (marker, handled) = oneshot::channel();
@@ -193,36 +164,28 @@ impl Broker {
 
     /// Routes messages and answers the questions of peers, until the event loop ends.
     pub(crate) async fn run(&self, replica: &Replica) {
-        tokio::join!(self.route(replica), self.watch_health(replica));
+        let (notes, outages) = (self.handle_notes(replica), self.disconnect_when_cut_off(replica));
+        tokio::join!(self.route(), notes, outages, self.horizon.run(replica));
     }
 
-    async fn route(&self, replica: &Replica) {
+    async fn route(&self) {
         loop {
-            if self.route_slice() {
-                self.has_events.notified().await;
-                continue;
-            }
-            let event = self.inbox.lock().pop_if(Event::is_note);
-            if let Some(Event::Note(peer, bytes)) = event {
-                self.on_note(replica, peer, &bytes).await;
-            }
-            tokio::task::yield_now().await;
+            if self.route_slice() { self.has_events.notified().await } else { tokio::task::yield_now().await }
         }
     }
 
-    /// Handles events for one time slice, or up to the next note. Returns whether none are left.
+    /// Handles events for one time slice. Returns whether none are left.
     fn route_slice(&self) -> bool {
         let began = Instant::now();
         loop {
             // Several threads may route. Taking each event under this lock keeps them in order.
-            let (mut registry, mut inbox) = (self.registry.lock(), self.inbox.lock());
-            let Some(event) = inbox.pop_if(|event| !event.is_note()) else { return inbox.events.is_empty() };
-            drop(inbox);
+            let mut registry = self.registry.lock();
+            let event = self.inbox.lock().pop();
             match event {
-                Event::Message(instance, message) => registry.publish(instance, message),
-                Event::Gap(instance) => registry.disconnect_before(instance, Loss::Gap),
-                Event::Marker(marker) => drop(marker),
-                Event::Note(..) => unreachable!("notes stay in the inbox"),
+                Some(Event::Message(instance, message)) => registry.publish(instance, message),
+                Some(Event::Gap(instance)) => registry.disconnect_before(instance, Loss::Gap),
+                Some(Event::Marker(marker)) => drop(marker),
+                None => return true,
             }
             if began.elapsed() >= TIME_SLICE {
                 return self.inbox.lock().events.is_empty();
@@ -230,17 +193,13 @@ impl Broker {
         }
     }
 
-    /// Tracks whether the replica follows the cluster, and disconnects all subscribers during an outage. They send no
-    /// requests that could time out, so they could not tell it from a quiet channel.
-    async fn watch_health(&self, replica: &Replica) {
+    /// A subscriber sends no requests that could time out, so it could not tell an outage from a quiet channel.
+    async fn disconnect_when_cut_off(&self, replica: &Replica) {
         let Some(timeout) = replica.request_timeout() else { return };
         let mut served = Instant::now();
         loop {
             tokio::time::sleep(HEALTH_CHECK_INTERVAL).await;
             if is_serving(replica) {
-                if self.has_recent_horizon(replica) {
-                    self.confirm_horizon();
-                }
                 served = Instant::now();
             } else if served.elapsed() > timeout {
                 self.registry.lock().disconnect_before(Instance::MAX, Loss::CutOff);

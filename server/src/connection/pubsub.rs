@@ -18,6 +18,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 use std::task::Context;
+use std::time::Instant;
 
 /// The bytes of unsent output up to which messages are added. The rest stay in the registry, which shares them.
 pub(super) const MESSAGE_OUTPUT: usize = 64 << 10;
@@ -53,12 +54,13 @@ impl Connection {
             for question in questions.into_iter().take(MAX_QUESTIONS) {
                 replies.push_back(server.broker.survey(replica, question).await);
             }
-            if adds && !server.broker.has_recent_horizon(replica) {
-                let no_keys = ReadSet::Keys(Default::default());
+            if adds && !server.broker.horizon.is_recent(replica) {
+                let (began, no_keys) = (Instant::now(), ReadSet::Keys(Default::default()));
                 let passed = operation::read_barrier(Arc::clone(replica), no_keys, false, |_| ()).await;
-                barrier = passed.unwrap_or(Err(Refusal::ShuttingDown)).inspect(|()| server.broker.confirm_horizon());
+                barrier =
+                    passed.unwrap_or(Err(Refusal::ShuttingDown)).inspect(|()| server.broker.horizon.confirm(began));
             }
-            // Messages that this replica has acknowledged still belong to the subscriptions that end.
+            // Messages that this replica has released still belong to the subscriptions that end.
             if removes {
                 server.broker.routed().await;
             }

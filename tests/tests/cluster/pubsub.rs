@@ -3,6 +3,7 @@
 use crate::SMALL;
 use skink_tests::cluster::{others, wait_until};
 use skink_tests::{Cluster, Watchdog, Wire};
+use std::time::Duration;
 
 /// With these options, a busy machine neither fails a request nor disconnects a subscriber.
 const PATIENT: &[&str] = &["--request-timeout-ms", "60000", "--workers", "2"];
@@ -118,6 +119,42 @@ fn subscription_during_a_short_outage_misses_nothing() {
     assert!(cluster.wire(others(alone)[0]).insist_on("PUBLISH d x").starts_with(":0"));
     cluster.network().heal();
     wire.exchange("", "*3 message d x");
+}
+
+#[test]
+fn subscription_after_a_restart_or_a_long_pause_gets_no_old_messages() {
+    let _watchdog = Watchdog::minutes(5, "subscription_after_a_restart_or_a_long_pause_gets_no_old_messages");
+    let mut cluster = Cluster::start(&[SMALL, &["--request-timeout-ms", "1500"]].concat());
+    for is_paused in [true, false] {
+        cluster.assert_states_equal();
+        let absent = cluster.follower();
+        let mut publisher = cluster.wire(others(absent)[0]);
+        if is_paused {
+            cluster.server(absent).pause()
+        } else {
+            cluster.kill9(absent)
+        }
+        std::thread::sleep(Duration::from_secs(2));
+        (0..100).for_each(|_| drop(publisher.insist_on("PUBLISH c old")));
+        if is_paused {
+            cluster.server(absent).resume()
+        } else {
+            cluster.restart(absent)
+        }
+        let subscribe = |_| {
+            std::thread::sleep(Duration::from_millis(1));
+            let mut wire = cluster.wire(absent);
+            wire.exchange("SUBSCRIBE c", "");
+            wire
+        };
+        let mut wires: Vec<Wire> = (0..50).map(subscribe).collect();
+        // The replica may refuse or disconnect a subscriber while it catches up.
+        wires.retain_mut(|wire| wire.try_reply().is_ok_and(|reply| reply.starts_with(b"*3")));
+        publisher.insist_on("PUBLISH c new");
+        for message in wires.iter_mut().flat_map(Wire::try_reply) {
+            assert!(message.ends_with(b"new\r\n"), "paused: {is_paused}, {}", message.escape_ascii());
+        }
+    }
 }
 
 #[test]

@@ -163,7 +163,8 @@ impl ReadSet {
 
 /// A read batch: reads that are submitted together.
 pub struct ReadBatch {
-    /// The read set of each read.
+    /// The read set of each read. A batch without reads answers no client: it gets an empty [`ReadyReads::Some`] once
+    /// the headers up to its read index have arrived, or a refusal.
     pub read_sets: Vec<ReadSet>,
     /// Whether the local, possibly stale, state suffices. The reads then wait only for parallel execution to pause.
     pub allows_stale: bool,

@@ -12,9 +12,9 @@ use skink_engine::command::Pattern;
 use skink_replication::cluster::status::Condition;
 use skink_replication::paxos::ReplicaId;
 use skink_replication::runtime::Replica;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::time::Duration;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::time::{Instant, timeout_at};
 
 /// The time after which a replica that has not answered is left out.
@@ -23,6 +23,9 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_NOTE_BYTES: usize = 8 << 20;
 /// The most surveys in progress, which bounds the memory of their notes.
 const MAX_SURVEYS: usize = 16;
+/// The number and the bytes of unhandled notes at which further ones are dropped.
+const MAX_RECEIVED: usize = 1024;
+const MAX_RECEIVED_BYTES: usize = 128 << 20;
 /// The channels that are matched with a glob before other tasks have a turn.
 const SLICE_NAMES: usize = 256;
 
@@ -44,15 +47,28 @@ impl Note {
     }
 }
 
-/// The questions that wait for the answer of a peer.
+/// The questions that wait for the answer of a peer, and the unhandled notes of peers.
 pub(super) struct Surveys {
     permits: Semaphore,
     waiting: Mutex<HashMap<(ReplicaId, u64), oneshot::Sender<Answer>>>,
+    received: Mutex<VecDeque<(ReplicaId, Bytes)>>,
+    has_received: Notify,
 }
 
 impl Surveys {
     pub(super) fn new() -> Surveys {
-        Surveys { permits: Semaphore::new(MAX_SURVEYS), waiting: Mutex::default() }
+        let (waiting, received, has_received) = Default::default();
+        Surveys { permits: Semaphore::new(MAX_SURVEYS), waiting, received, has_received }
+    }
+
+    /// Queues the note of a peer, unless the queue is full.
+    pub(super) fn receive(&self, peer: ReplicaId, note: Bytes) {
+        let mut received = self.received.lock();
+        let bytes: usize = received.iter().map(|(_, note)| note.len()).sum();
+        if received.len() < MAX_RECEIVED && bytes < MAX_RECEIVED_BYTES {
+            received.push_back((peer, note));
+            self.has_received.notify_one();
+        }
     }
 
     /// Sends a question to the reachable peers.
@@ -118,7 +134,19 @@ impl Broker {
         fit_in_note(&names).then(|| names.into_iter().map(|name| (name, 0)).collect())
     }
 
-    pub(super) async fn on_note(&self, replica: &Replica, peer: ReplicaId, bytes: &[u8]) {
+    /// Handles the notes of peers, until the event loop ends.
+    pub(super) async fn handle_notes(&self, replica: &Replica) {
+        loop {
+            let next = self.surveys.received.lock().pop_front();
+            match next {
+                Some((peer, note)) => self.on_note(replica, peer, &note).await,
+                None => self.surveys.has_received.notified().await,
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+
+    async fn on_note(&self, replica: &Replica, peer: ReplicaId, bytes: &[u8]) {
         match postcard::from_bytes(bytes) {
             Ok(Note::Question(id, question)) => {
                 replica.send_note(peer, Note::Answer(id, self.answer(&question).await).encode());

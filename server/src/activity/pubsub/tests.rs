@@ -108,8 +108,7 @@ fn subscriptions_beyond_a_limit_change_nothing() {
 fn full_inbox_becomes_a_gap() {
     let mut inbox = Inbox::default();
     (1..=3).for_each(|number| inbox.push(Event::Message(at(number), message("a", MAX_INBOX_BYTES / 2))));
-    assert!(matches!(inbox.pop_if(|_| true), Some(Event::Gap(last)) if last == at(3)));
-    assert_eq!((inbox.events.len(), inbox.bytes), (0, 0));
+    assert!(matches!((inbox.pop(), inbox.pop(), inbox.bytes), (Some(Event::Gap(last)), None, 0) if last == at(3)));
 }
 
 #[test]

@@ -39,6 +39,13 @@ pub(crate) enum Signal {
     Unblocked { with_error: bool },
 }
 
+impl Signal {
+    /// Returns whether it ends the wait.
+    fn is_release(self) -> bool {
+        self >= Signal::Outage
+    }
+}
+
 #[derive(Default)]
 struct Queue {
     /// The demand of each waiter that is making no attempt, by ticket number.
@@ -114,7 +121,7 @@ impl Registry {
 
     /// Handles `CLIENT UNBLOCK`, and returns whether the client was waiting.
     pub(crate) fn unblock(&mut self, client: u64, with_error: bool) -> bool {
-        let is_blocked = |entry: &&mut Entry| entry.client == client && entry.signal < Some(Signal::Outage);
+        let is_blocked = |entry: &&mut Entry| entry.client == client && !entry.signal.is_some_and(Signal::is_release);
         self.waiters.values_mut().find(is_blocked).map(|entry| entry.signal(Signal::Unblocked { with_error })).is_some()
     }
 
@@ -175,12 +182,13 @@ impl Ticket {
         Ticket { registry: Arc::clone(shared), number, keys, class, demand }
     }
 
-    /// Takes the pending signal. The next one wakes `waker`.
+    /// Takes the pending signal. The next one wakes `waker`. A release stays pending, so that the waiter does not count
+    /// as blocked again before it is dropped.
     pub(super) fn take_signal(&self, waker: &Waker) -> Option<Signal> {
         let mut registry = self.registry.lock();
         let entry = registry.waiters.get_mut(&self.number)?;
         entry.waker = Some(waker.clone());
-        entry.signal.take()
+        entry.signal.take_if(|signal| !signal.is_release()).or(entry.signal)
     }
 
     /// Given the elements that each key offers, claims a share of the first key that has one left, and steps out of all

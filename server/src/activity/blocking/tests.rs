@@ -239,6 +239,18 @@ fn attempt_in_flight_outlasts_timeout_and_release() {
 }
 
 #[test]
+fn released_waiter_cannot_be_unblocked_again() {
+    for release in [Registry::report_outage, |registry: &mut Registry| assert!(registry.unblock(0, false))] {
+        let mut world = World::with(&["BLPOP l 0"]);
+        release(&mut world.registry.lock());
+        // Another thread may run before the connection drops its waiter.
+        let step = world.clients.get_mut(&0).unwrap().waiter.advance(Events::default(), Waker::noop(), |_| None);
+        assert!(matches!(step, Some(Step::Answer(_))));
+        assert!(!world.registry.lock().unblock(0, true));
+    }
+}
+
+#[test]
 fn reply_that_may_hide_an_effect_is_never_withheld() {
     assert!(!Shape::Attempt.withholds(&Reply::Failed(skink_engine::command::CommandError::ReplyLost)));
 }

@@ -308,6 +308,7 @@ impl Node {
         recovery.session_ended(core, peer);
         recovery.session_opened(core, peer, session, incarnation);
         self.checkpoints.digests.send_last(&mut core.cx, peer);
+        self.scripts.connected(core, peer, session);
         // Exchange status at once: an election may be imminent, and a recovering replica defers to those that serve.
         let status = self.status_message();
         self.core.cx.send(peer, status);
@@ -720,8 +721,8 @@ impl Node {
         self.core.cx.wake();
     }
 
-    /// Asks the peers to send no more script calls. Each counts as [outstanding](Node::outstanding) until all its calls
-    /// are answered.
+    /// Refuses the local script calls that have not begun, and asks the peers to send no more. Each peer counts as
+    /// [outstanding](Node::outstanding) until all its calls are answered.
     pub fn close_calls(&mut self) {
         self.scripts.close(&mut self.core);
     }

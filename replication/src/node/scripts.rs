@@ -16,7 +16,7 @@ use crate::batch::Refusal;
 use crate::batch::round::GroupReply;
 use crate::core::Core;
 use crate::core::peers::message::ScriptMessage;
-use crate::paxos::ReplicaId;
+use crate::paxos::{ReplicaId, SessionNumber};
 use crate::recovery::Recovery;
 use bytes::Bytes;
 use forwarding::Forwarding;
@@ -48,7 +48,11 @@ impl Scripts {
                 self.rounds.add(core, &mut self.links, route, id, ballot, calls)
             }
             ScriptMessage::Ran { id, outcomes } => self.forwarding.answered(&mut core.cx, route, id, outcomes),
-            ScriptMessage::Closing => self.forwarding.close(route),
+            ScriptMessage::Closing => {
+                if self.links.close(route) {
+                    self.forwarding.confirm_when_answered(route);
+                }
+            }
             ScriptMessage::Closed => self.unclosed.retain(|other| *other != route),
         }
     }
@@ -80,6 +84,7 @@ impl Scripts {
 
     pub(super) fn tick(&mut self, core: &mut Core) {
         self.forwarding.expire(core);
+        self.links.forget_ended_sessions(&core.cx);
         self.unclosed.retain(|route| route.is_responsive(&core.cx));
     }
 
@@ -105,18 +110,27 @@ impl Scripts {
         self.forwarding.len() + self.unclosed.len()
     }
 
-    /// Asks the peers to send no more calls. Otherwise a call that crossed the end of the session would be uncertain.
+    /// Asks the peers to send no more calls, and to return those of this replica that have not begun. A call that
+    /// outlasted its session would be uncertain.
     pub(super) fn close(&mut self, core: &mut Core) {
-        let routes = core.cx.peers.connected().filter_map(|peer| Route::to(&core.cx, peer));
-        self.unclosed = routes.filter(|route| route.is_responsive(&core.cx)).collect();
+        self.links.close(Route::Own);
+        self.unclosed = core.cx.peers.connected().filter_map(|peer| Route::to(&core.cx, peer)).collect();
         self.unclosed.iter().for_each(|route| self.links.send(&mut core.cx, *route, ScriptMessage::Closing));
+        core.cx.wake();
+    }
+
+    /// Handles a new session. Call this before the peer is sent a status.
+    pub(super) fn connected(&mut self, core: &mut Core, peer: ReplicaId, session: SessionNumber) {
+        if self.links.is_closing(Route::Own) {
+            self.links.send(&mut core.cx, Route::Peer(peer, session), ScriptMessage::Closing);
+        }
     }
 
     /// Fails all local calls after the last cycle.
     pub(super) fn shut_down(&mut self, core: &mut Core, cause: &str) {
         self.rounds.decline_all(core, &mut self.links);
         self.receive_own(core);
-        self.forwarding.fail_all(&mut core.cx, &Refusal::ShuttingDown, cause);
+        self.forwarding.shut_down(&mut core.cx, cause);
     }
 }
 

@@ -9,8 +9,11 @@ use crate::load::Progress;
 use crate::restarts::{PATIENT, rolling_restart};
 use skink_tests::cluster::{REPLICAS, others, wait_until};
 use skink_tests::server::run;
+use skink_tests::wire::request;
 use skink_tests::{Cluster, Server, Watchdog, Wire, seed};
 use std::time::Duration;
+
+const SHUTTING_DOWN: &str = "-ERR the server is shutting down; the request was not executed";
 
 /// Returns options with which a busy machine fails no request and no script, followed by `more`.
 fn patient<'a>(more: &[&'a str]) -> Vec<&'a str> {
@@ -143,10 +146,34 @@ fn rolling_restarts_fail_no_script_elsewhere() {
             (0..rounds).for_each(|_| rolling_restart(&mut cluster, let_run));
         });
         let (unacknowledged, errors) = (history.check(cluster.wire(1)), history.errors(&REPLICAS));
-        // On a busy machine, the stopping replica's own calls may outlast its shutdown.
-        assert!(errors.iter().all(|error| error.contains("the server is shutting down")), "{errors:?}");
-        assert!(unacknowledged == 0 || errors.iter().any(|it| it.starts_with("-UNCERTAIN")), "a reply was lost");
+        // On a busy machine, the stopping replica's own calls may not begin in time.
+        assert!(errors.iter().all(|error| error.starts_with(SHUTTING_DOWN)), "{errors:?}");
+        assert_eq!(unacknowledged, 0, "a reply was lost");
         cluster.finish();
+    }
+}
+
+#[test]
+#[ignore = "slow: queues more scripts than a shutdown can wait for"]
+fn backlog_of_a_stopping_replica_is_refused_without_effect() {
+    let _watchdog = Watchdog::minutes(10, "backlog_of_a_stopping_replica_is_refused_without_effect");
+    let slow = b"local began = os.clock() while os.clock() < began + 0.2 do end return redis.call('INCR', 'n')";
+    for is_leader in [false, true] {
+        let mut cluster = Cluster::start(&patient(&[]));
+        cluster.assert_states_equal();
+        let stopping = if is_leader { cluster.leader() } else { cluster.follower() };
+        let mut wires = [(); 200].map(|()| cluster.wire(stopping));
+        wires.iter_mut().for_each(|wire| wire.exchange("PING", "+PONG"));
+        wires.iter_mut().for_each(|wire| wire.send(&request(&[b"EVAL", slow, b"0"])));
+        let mut other = cluster.wire(stopping % 3 + 1);
+        other.exchange("EVAL return 0", "");
+        cluster.server_mut(stopping).stop();
+        // A request that the server had not read gets no reply.
+        let replies = wires.iter_mut().map(|wire| String::from_utf8(wire.rest()).unwrap()).filter(|it| !it.is_empty());
+        let (executed, errors): (Vec<_>, Vec<_>) = replies.partition(|reply| reply.starts_with(':'));
+        assert!(!errors.is_empty() && errors.iter().all(|error| error.starts_with(SHUTTING_DOWN)), "{errors:?}");
+        assert_eq!(other.reply(), b"$-1\r\n");
+        assert_eq!(other.call(&[b"INCRBY", b"n", b"0"]), format!(":{}\r\n", executed.len()).as_bytes());
     }
 }
 

@@ -118,7 +118,7 @@ pub enum ScriptMessage {
         /// The outcomes of its first calls. The others had no effect. Empty if the sender no longer leads.
         outcomes: Vec<CallOutcome>,
     },
-    /// The sender is about to stop, and wants no more calls in this session.
+    /// The sender is about to stop, and wants no more calls in this session. Its own queued calls are declined.
     Closing,
     /// The response to `Closing`: all calls that the sender has sent are answered.
     Closed,

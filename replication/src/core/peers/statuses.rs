@@ -142,7 +142,7 @@ impl PeerStatuses {
     }
 
     /// Returns whether a peer has reported its status in the current session.
-    fn has_reported(&self, peer: ReplicaId) -> bool {
+    pub(crate) fn has_reported(&self, peer: ReplicaId) -> bool {
         self.heard.get(&peer).is_some_and(|(status, _)| status.condition != Condition::Unreachable)
     }
 

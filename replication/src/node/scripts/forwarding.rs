@@ -3,7 +3,7 @@
 //! ```text
 //! add --> waiting --a leader is known--> sent --Ran--> answered
 //!          |  ^-------it no longer leads--'  '--it is lost--> uncertain
-//!          '--timeout--> refused
+//!          '--timeout, or shutdown--> refused
 //! ```
 //!
 //! A group is sent again only if the leader says that it had no effect. It is bound to one session and one ballot, and
@@ -52,9 +52,8 @@ pub(super) struct Forwarding {
     sent_bytes: usize,
     /// The replica that has declined a group in this tick. It is not asked again before the next.
     declined_by: Option<Route>,
-    /// The peers that are stopping, before and after they are told that no call is in flight.
-    closing: Vec<Route>,
-    closed: Vec<Route>,
+    /// The peers that are stopping, until they are told that no call is in flight.
+    unconfirmed: Vec<Route>,
 }
 
 impl Forwarding {
@@ -75,14 +74,16 @@ impl Forwarding {
 
     /// Sends the waiting groups, if there is a leader that takes them.
     pub(super) fn send(&mut self, core: &mut Core, links: &mut Links) {
-        for route in self.closing.extract_if(.., |route| self.sent.values().all(|sent| sent.route != *route)) {
+        for route in self.unconfirmed.extract_if(.., |route| self.sent.values().all(|sent| sent.route != *route)) {
             links.send(&mut core.cx, route, ScriptMessage::Closed);
-            self.closed.push(route);
+        }
+        if links.is_closing(Route::Own) {
+            return self.refuse_waiting(&mut core.cx);
         }
         while self.sent_bytes < WINDOW_BYTES
             && !self.waiting.is_empty()
             && let Some(route) = core.ordering.leader().and_then(|leader| Route::to(&core.cx, leader))
-            && !self.is_closing(route)
+            && links.takes_calls(&core.cx, route)
             && self.declined_by != Some(route)
             && let Some((id, group)) = self.waiting.pop_first()
         {
@@ -93,14 +94,9 @@ impl Forwarding {
         }
     }
 
-    fn is_closing(&self, route: Route) -> bool {
-        self.closing.contains(&route) || self.closed.contains(&route)
-    }
-
-    pub(super) fn close(&mut self, route: Route) {
-        if !self.is_closing(route) {
-            self.closing.push(route);
-        }
+    /// Sends `Closed` to a stopping peer once it has answered all calls.
+    pub(super) fn confirm_when_answered(&mut self, route: Route) {
+        self.unconfirmed.push(route);
     }
 
     pub(super) fn answered(&mut self, cx: &mut Context, route: Route, id: u64, outcomes: Vec<CallOutcome>) {
@@ -119,7 +115,6 @@ impl Forwarding {
     /// Fails the groups that have found no leader in time, or have lost theirs. Call this every tick.
     pub(super) fn expire(&mut self, core: &mut Core) {
         self.declined_by = None;
-        self.closed.retain(|route| route.is_open(&core.cx));
         if core.paxos().is_standalone() {
             return;
         }
@@ -150,9 +145,13 @@ impl Forwarding {
         }
     }
 
-    /// Fails the sent groups as uncertain with this cause, and the others with the refusal.
-    pub(super) fn fail_all(&mut self, cx: &mut Context, refusal: &Refusal, cause: &str) {
-        std::mem::take(&mut self.waiting).into_values().for_each(|it| self.fail(cx, it, refusal.clone().into()));
+    fn refuse_waiting(&mut self, cx: &mut Context) {
+        std::mem::take(&mut self.waiting).into_values().for_each(|it| self.fail(cx, it, Refusal::ShuttingDown.into()));
+    }
+
+    /// Fails the sent groups as uncertain with this cause, and refuses the others.
+    pub(super) fn shut_down(&mut self, cx: &mut Context, cause: &str) {
+        self.refuse_waiting(cx);
         std::mem::take(&mut self.sent).into_values().for_each(|sent| self.give_up(cx, sent, cause));
     }
 

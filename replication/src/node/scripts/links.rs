@@ -38,9 +38,36 @@ impl Route {
 pub(super) struct Links {
     own: VecDeque<ScriptMessage>,
     large: Vec<(ReplicaId, SessionNumber, ScriptMessage)>,
+    /// The replicas that are stopping, which may include this one.
+    closing: Vec<Route>,
 }
 
 impl Links {
+    /// Records that a replica is stopping, and returns whether that is new.
+    pub(super) fn close(&mut self, route: Route) -> bool {
+        let is_new = !self.closing.contains(&route);
+        self.closing.extend(is_new.then_some(route));
+        is_new
+    }
+
+    /// Returns whether either end of a route is stopping, so that none of its calls may begin.
+    pub(super) fn is_closing(&self, route: Route) -> bool {
+        self.closing.contains(&route) || self.closing.contains(&Route::Own)
+    }
+
+    pub(super) fn has_closing(&self) -> bool {
+        !self.closing.is_empty()
+    }
+
+    /// Returns whether calls may be sent. In a new session, a stopping peer sends `Closing` before its first status.
+    pub(super) fn takes_calls(&self, cx: &Context, route: Route) -> bool {
+        !self.is_closing(route) && !matches!(route, Route::Peer(peer, _) if !cx.peers.statuses.has_reported(peer))
+    }
+
+    pub(super) fn forget_ended_sessions(&mut self, cx: &Context) {
+        self.closing.retain(|route| route.is_open(cx));
+    }
+
     pub(super) fn send(&mut self, cx: &mut Context, route: Route, message: ScriptMessage) {
         match route {
             Route::Own => self.own.push_back(message),

@@ -175,6 +175,13 @@ impl Rounds {
             }
             state => state,
         };
+        // A shutdown cannot wait for the whole queue.
+        if links.has_closing() {
+            let (declined, kept): (Vec<_>, _) =
+                std::iter::from_fn(|| self.pop()).partition(|group| links.is_closing(group.origin));
+            declined.into_iter().for_each(|group| group.answer(core, links, Vec::new()));
+            self.put_back(kept);
+        }
         while let Some(group) = self.pop() {
             if !group.is_current(core) {
                 group.answer(core, links, Vec::new());

@@ -57,6 +57,10 @@ fn values(cluster: &mut Cluster, answer: &Outcomes) -> Vec<usize> {
     wait(cluster, answer).into_iter().map(parse).collect()
 }
 
+fn is_declined(answer: &Outcomes) -> bool {
+    *answer.lock() == Some(vec![Err(Refusal::ShuttingDown.into())])
+}
+
 /// Increments `n` with another call, and returns its earlier value.
 fn count(cluster: &mut Cluster, at: u8) -> usize {
     let answer = call(cluster, at, &["n"]);
@@ -222,9 +226,52 @@ fn planned_shutdown_leaves_no_call_uncertain() {
         cluster.node(stopping).shut_down();
         cluster.take(id(stopping));
         cluster.kill(stopping);
+        answers.retain(|answer| !is_declined(answer));
         let mut all: Vec<_> = answers.iter().flat_map(|answer| values(&mut cluster, answer)).collect();
         all.sort_unstable();
         assert_eq!(all, Vec::from_iter(1..=answers.len()));
+    }
+}
+
+#[test]
+fn shutdown_waits_for_the_running_round_but_not_for_the_queue() {
+    for is_leader in [false, true] {
+        let (mut cluster, leader, follower) = three();
+        let (stopping, other) = (if is_leader { leader } else { follower }, follower % 3 + 1);
+        let (running, round) = begin(&mut cluster, stopping, &["n"]);
+        let [foreign, own] = [other, stopping].map(|at| {
+            let answer = call(&mut cluster, at, &["n"]);
+            settle(&mut cluster);
+            answer
+        });
+        cluster.rounds = Some(Vec::new());
+        cluster.node(stopping).close_calls();
+        settle(&mut cluster);
+        assert!(is_declined(&own) && cluster.node(stopping).outstanding() > 0);
+        finish(round);
+        settle(&mut cluster);
+        assert_eq!(cluster.node(stopping).outstanding(), 0);
+        cluster.kill(stopping);
+        cluster.rounds.take().into_iter().flatten().for_each(finish);
+        assert_eq!([running, foreign].map(|answer| values(&mut cluster, &answer)), [[1], [2]]);
+        assert_eq!(count(&mut cluster, other), 2);
+    }
+}
+
+#[test]
+fn peer_that_connects_during_a_shutdown_sends_no_call() {
+    for is_informed in [false, true] {
+        let (mut cluster, leader, follower) = three();
+        cluster.cut_off(follower);
+        cluster.node(leader).close_calls();
+        cluster.heal();
+        if is_informed {
+            settle(&mut cluster);
+        }
+        let answer = call(&mut cluster, follower, &["n"]);
+        cluster.cycle(id(follower));
+        cluster.kill(leader);
+        assert_eq!(values(&mut cluster, &answer), [1]);
     }
 }
 

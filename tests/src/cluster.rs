@@ -24,6 +24,8 @@ pub const PATIENCE: Duration = Duration::from_secs(60);
 
 /// A pause long enough for a replica to detect it as a stall.
 const STALL_THRESHOLD: Duration = Duration::from_millis(600);
+/// A replica that leads a new cluster for this long has won a later round of the election.
+const FIRST_ROUND: Duration = Duration::from_secs(2);
 
 const CLIENT_PORT: u16 = 7379;
 const PEER_PORT: u16 = 7380;
@@ -200,7 +202,10 @@ impl Cluster {
             starts.into_iter().map(|start| start.join().expect("a replica starts")).collect()
         });
         let cluster = Cluster { servers, addresses, network, certificates, folder };
-        cluster.leader();
+        // All founders campaign in the first round, so others may lead briefly before the highest number wins.
+        let began = Instant::now();
+        let is_settled = || cluster.leader() == REPLICAS.len() || began.elapsed() > FIRST_ROUND;
+        wait_until("the first election", is_settled, String::new);
         cluster
     }
 

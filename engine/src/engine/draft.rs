@@ -9,6 +9,7 @@ use crate::command::{
     Command, CommandError, Context, Footprint, Guard, MAX_KEYS_PER_COMMAND, Reply, Stepwise, Transaction,
 };
 use crate::error::Fault;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use thiserror::Error;
 
@@ -37,6 +38,7 @@ pub struct Draft {
     /// The bytes and the keys of the open transaction's commands.
     size: usize,
     keys: usize,
+    is_writing: Arc<AtomicBool>,
 }
 
 impl Draft {
@@ -45,7 +47,12 @@ impl Draft {
     pub fn new(engine: &Arc<Engine>, first: Guard, max_size: usize) -> Draft {
         let max_value_len = engine.format().shape.max_value_len as usize;
         let steps = Stepwise::new(Context { revision: first.revision, now_ms: first.now_ms, max_value_len });
-        Draft { engine: Arc::downgrade(engine), steps, max_size, size: 0, keys: 0 }
+        Draft { engine: Arc::downgrade(engine), steps, max_size, size: 0, keys: 0, is_writing: Arc::default() }
+    }
+
+    /// Returns a flag that is set while a write is evaluated. Executing the transaction repeats that work.
+    pub fn write_flag(&self) -> &Arc<AtomicBool> {
+        &self.is_writing
     }
 
     /// Returns the context in which the open transaction will execute.
@@ -65,11 +72,13 @@ impl Draft {
     pub fn evaluate(&mut self, command: &Command) -> Result<Reply, DraftError> {
         let engine = self.engine.upgrade().ok_or_else(|| Fault::Superseded("the replica has stopped".into()))?;
         let (Context { revision, now_ms, .. }, kept, mut keys) = (self.context(), self.commands().len(), 0);
+        self.is_writing.store(!command.is_read_only(), Ordering::Relaxed);
         let reply = match command.footprint(&mut |_, _| keys += 1) {
-            Footprint::Keys => self.steps.evaluate(command, &engine.store.snapshot(command)?),
+            Footprint::Keys => engine.store.snapshot(command).and_then(|base| self.steps.evaluate(command, &base)),
             // Locking all segments would stop other clients' reads.
             Footprint::Everything => self.steps.evaluate(command, &engine.pin(revision.instance(), now_ms)),
         };
+        self.is_writing.store(false, Ordering::Relaxed);
         if self.commands().len() > kept {
             (self.size, self.keys) = (self.size + command.size(), self.keys + keys);
         }

@@ -62,9 +62,14 @@ pub(crate) struct Results {
 pub(crate) struct RoundHandle {
     results: Arc<Mutex<Results>>,
     is_cancelled: Arc<AtomicBool>,
+    is_writing: Arc<AtomicBool>,
 }
 
 impl RoundHandle {
+    pub(crate) fn is_writing(&self) -> bool {
+        self.is_writing.load(Ordering::Relaxed)
+    }
+
     pub(crate) fn is_finished(&self) -> bool {
         self.results.lock().stage == Stage::Finished
     }
@@ -97,10 +102,12 @@ pub struct Round {
 
 impl Round {
     pub(crate) fn new(engine: &Arc<Engine>, guard: Guard, max_len: usize, calls: Vec<Bytes>) -> (Round, RoundHandle) {
-        let handle = RoundHandle { results: Arc::default(), is_cancelled: Arc::default() };
+        let draft = Draft::new(engine, guard, max_len);
+        let is_writing = Arc::clone(draft.write_flag());
+        let handle = RoundHandle { results: Arc::default(), is_cancelled: Arc::default(), is_writing };
         let round = Round {
             calls: calls.into_iter(),
-            draft: Draft::new(engine, guard, max_len),
+            draft,
             batch_room: max_len,
             reply_room: MAX_CALL_LEN,
             clock: Arc::clone(&engine.environment().clock),

@@ -15,6 +15,7 @@ use bytes::Bytes;
 use proptest::proptest;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 const MAX_SIZE: usize = 32 << 20;
 
@@ -163,4 +164,22 @@ fn stored_bytes_are_bounded() {
     assert!(
         matches!(draft.pin_script(id(116), &source), Err(DraftError::OverLimit(it)) if it.contains("SCRIPT FLUSH"))
     );
+}
+
+#[test]
+fn write_flag_is_set_only_during_a_write() {
+    let engine = open(1 << 10);
+    let mut draft = begin(&engine, 1, 1);
+    let flag = Arc::clone(draft.write_flag());
+    let observer = std::thread::spawn(move || {
+        while Arc::strong_count(&flag) > 1 && !flag.load(Ordering::Relaxed) {
+            std::thread::yield_now();
+        }
+    });
+    let write = Put::new(PutMode::Update, "missing", "").into();
+    assert!((0..100_000_000).any(|_| {
+        draft.evaluate(&write).unwrap();
+        assert!(!draft.write_flag().load(Ordering::Relaxed));
+        observer.is_finished()
+    }));
 }

@@ -71,6 +71,9 @@ struct Running {
     /// The time for the header. Unlike the guard's, it may be behind the log's.
     clock_ms: u64,
     since: u64,
+    /// The ticks that found it evaluating a write. They count twice towards the deadline, because other writers also
+    /// wait while its batch executes.
+    write_ticks: u64,
 }
 
 #[derive(Default)]
@@ -154,6 +157,12 @@ impl Rounds {
         }
     }
 
+    pub(super) fn tick(&mut self) {
+        if let State::Running(running) = &mut self.state {
+            running.write_ticks += u64::from(running.handle.is_writing());
+        }
+    }
+
     pub(super) fn advance(&mut self, core: &mut Core, recovery: &Recovery, links: &mut Links) {
         let outcome = self.proposed.as_ref().and_then(|proposed| proposed.outcome.lock().take());
         if let Some(outcome) = outcome
@@ -164,13 +173,13 @@ impl Rounds {
         let (max_drain, max_run) = (core.cx.options.request_timeout / DRAIN_PART, core.cx.options.script_timeout);
         self.state = match std::mem::take(&mut self.state) {
             State::Yielding { until } if core.cx.now >= until => State::Open,
-            State::Holding { since } if is_late(core, since, max_drain) => yield_after(core, since),
+            State::Holding { since } if is_late(core, since, 0, max_drain) => yield_after(core, since),
             State::Holding { .. } if !can_run(core, recovery) || self.queue.is_empty() => State::Open,
             State::Running(running) if !running.is_current(core, recovery) => {
                 self.put_back(running.groups);
                 State::Open
             }
-            State::Running(it) if it.handle.is_finished() || is_late(core, it.since, max_run) => {
+            State::Running(it) if it.handle.is_finished() || is_late(core, it.since, it.write_ticks, max_run) => {
                 self.propose(core, recovery, it)
             }
             state => state,
@@ -235,7 +244,7 @@ impl Rounds {
         let max_len = batch::max_len(&cx.engine, (!core.paxos().is_standalone()).then_some(MAX_BODY_LEN));
         let (round, handle) = Round::new(&cx.engine, guard, max_len, calls);
         core.cx.emit(Output::RunRound(Box::new(round)));
-        Some(Running { handle, groups, ballot, guard, clock_ms, since: core.cx.now })
+        Some(Running { handle, groups, ballot, guard, clock_ms, since: core.cx.now, write_ticks: 0 })
     }
 
     /// Ends a round, proposes the writes of its complete calls, and returns the next state.
@@ -244,8 +253,8 @@ impl Rounds {
         let Results { stage, mut calls, mut transactions } = handle.end();
         if stage == Stage::InCall {
             let text = format!(
-                "the script ran for more than {} ms, so it had no effect; do less in each call, or raise \
-                 --script-timeout-ms",
+                "the script ran for more than {} ms (writes count twice), so it had no effect; do less in each call, \
+                 or raise --script-timeout-ms",
                 core.cx.options.script_timeout.as_millis()
             );
             calls.push(Completed { reply: Err(Refusal::Rejected(text)), has_writes: false });
@@ -332,8 +341,8 @@ fn is_drained(core: &Core) -> bool {
 }
 
 /// Ticks are skipped while the process is paused, so a pause does not count against a script.
-fn is_late(core: &Core, since: u64, limit: Duration) -> bool {
-    core.cx.now > since + core.cx.options.ticks(limit)
+fn is_late(core: &Core, since: u64, reserved_ticks: u64, limit: Duration) -> bool {
+    core.cx.now + reserved_ticks > since + core.cx.options.ticks(limit)
 }
 
 /// Returns the state after a hold. If writes have waited beyond the time slice, they get as much time to themselves.

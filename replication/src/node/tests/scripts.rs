@@ -13,6 +13,7 @@ use bytes::Bytes;
 use skink_engine::command::{Command, Reply, StringCommand};
 use skink_engine::engine::Draft;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 type Outcomes = Answer<Vec<CallOutcome>>;
@@ -108,7 +109,7 @@ fn reads_continue_during_a_round() {
     let (mut cluster, leader, _) = three();
     let (_, round) = begin(&mut cluster, leader, &["n"]);
     (1..=3).for_each(|at| cluster.is_there(at, &["before".into()]));
-    assert!(!round.cancel_flag().load(std::sync::atomic::Ordering::SeqCst));
+    assert!(!round.cancel_flag().load(Ordering::SeqCst));
 }
 
 #[test]
@@ -128,6 +129,25 @@ fn deadline_keeps_complete_calls_fails_the_running_one_and_yields_to_writes() {
     settle(&mut cluster);
     assert!(next.lock().is_none());
     assert_eq!(values(&mut cluster, &next), [2]);
+}
+
+#[test]
+fn deadline_reserves_time_to_execute_the_writes() {
+    for (write_ticks, expected) in [(0, 100), (30, 70), (100, 50)] {
+        let (mut cluster, leader, _) = three();
+        let (_, mut round) = begin(&mut cluster, leader, &["n"]);
+        let is_cancelled = Arc::clone(round.cancel_flag());
+        assert!(round.run_next(|call, draft| {
+            let last = (0..200).find(|tick| {
+                draft.write_flag().store(*tick < write_ticks, Ordering::Relaxed);
+                cluster.tick();
+                is_cancelled.load(Ordering::SeqCst)
+            });
+            assert_eq!(last, Some(expected));
+            interpret(call, draft)
+        }));
+        assert_eq!(count(&mut cluster, leader), 0);
+    }
 }
 
 #[test]

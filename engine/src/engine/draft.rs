@@ -50,7 +50,7 @@ impl Draft {
         Draft { engine: Arc::downgrade(engine), steps, max_size, size: 0, keys: 0, is_writing: Arc::default() }
     }
 
-    /// Returns a flag that is set while a write is evaluated. Executing the transaction repeats that work.
+    /// Returns a flag that is set while a write is evaluated. If it has effects, execution repeats that work.
     pub fn write_flag(&self) -> &Arc<AtomicBool> {
         &self.is_writing
     }

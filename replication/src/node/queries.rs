@@ -226,6 +226,11 @@ impl Node {
         self.core.ordering.batches.len() + self.recovery.held_batches() + self.scripts.outstanding()
     }
 
+    /// Returns whether a quorum and a leader are reachable.
+    pub fn can_commit(&self) -> bool {
+        self.core.ordering.can_commit(&self.core.cx.peers)
+    }
+
     /// Returns the time of the last executed instance, in milliseconds since the Unix epoch.
     pub fn time_ms(&self) -> u64 {
         self.core.execution.progress().time_ms

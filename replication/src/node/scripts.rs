@@ -86,7 +86,7 @@ impl Scripts {
         self.rounds.tick();
         self.forwarding.expire(core);
         self.links.forget_ended_sessions(&core.cx);
-        self.unclosed.retain(|route| route.is_responsive(&core.cx));
+        self.unclosed.retain(|route| route.is_responsive(&core.cx) || route.is_new(&core.cx));
     }
 
     pub(super) fn has_work(&self, core: &Core) -> bool {

@@ -47,8 +47,10 @@ const TICKS: Ticks = Ticks { election: 20, resend: 40, retry: 5, probe: 10, stal
 const DONATION_BACKLOG: usize = 1 << 20;
 /// Interval between health checks and status updates.
 const STATUS_STEP: Duration = Duration::from_millis(50);
-/// Time allowed for pending requests to finish during shutdown, beyond that of one script, which may delay them.
+/// Time allowed for pending requests to finish during shutdown.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
+/// The same while they can commit. A script may delay them by the leader's script timeout, which is at most 5 s.
+const STOP_TIMEOUT_WITH_QUORUM: Duration = Duration::from_secs(7);
 /// How long clients of a standalone server wait for space on a full disk.
 const FULL_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -208,10 +210,13 @@ impl Runner {
     }
 
     pub(super) fn is_done(&self) -> bool {
-        // A standalone server finishes all submitted batches, unless the disk is full.
-        let is_patient = self.shared.options.cluster.is_none() && !self.node.lacks_disk_space();
-        let timeout = STOP_TIMEOUT + self.shared.options.effective_script_timeout();
-        let is_late = |asked: Instant| self.node.outstanding() == 0 || !is_patient && asked.elapsed() >= timeout;
+        let timeout = || match self.shared.options.cluster {
+            _ if self.node.lacks_disk_space() => STOP_TIMEOUT,
+            None => Duration::MAX,
+            Some(_) if self.node.can_commit() => STOP_TIMEOUT_WITH_QUORUM,
+            Some(_) => STOP_TIMEOUT,
+        };
+        let is_late = |asked: Instant| self.node.outstanding() == 0 || asked.elapsed() >= timeout();
         self.shared.must_stop.load(Ordering::Acquire) || self.is_stopping.is_some_and(is_late)
     }
 

@@ -16,7 +16,7 @@ use std::time::Duration;
 const SHUTTING_DOWN: &str = "-ERR the server is shutting down; the request was not executed";
 
 /// Returns options with which a busy machine fails no request and no script, followed by `more`.
-fn patient<'a>(more: &[&'a str]) -> Vec<&'a str> {
+pub fn patient<'a>(more: &[&'a str]) -> Vec<&'a str> {
     [SMALL, PATIENT, &["--script-timeout-ms", "5000"], more].concat()
 }
 
@@ -175,6 +175,23 @@ fn backlog_of_a_stopping_replica_is_refused_without_effect() {
         assert_eq!(other.reply(), b"$-1\r\n");
         assert_eq!(other.call(&[b"INCRBY", b"n", b"0"]), format!(":{}\r\n", executed.len()).as_bytes());
     }
+}
+
+#[test]
+#[ignore = "slow: waits for the script timeout"]
+fn stopping_follower_waits_for_the_leaders_script_timeout() {
+    let _watchdog = Watchdog::minutes(10, "stopping_follower_waits_for_the_leaders_script_timeout");
+    let (short, long) = ([SMALL, PATIENT, &["--script-timeout-ms", "10"]].concat(), patient(&[]));
+    let mut cluster = Cluster::start_each([&short, &long, &long]);
+    cluster.make_leader(3);
+    let mut wire = cluster.wire(1);
+    // The last call begins before the replica is told to stop, and ends more than 2 s after that.
+    let slow = b"local began = os.clock() while os.clock() < began + ARGV[1] do end";
+    wire.send(&[b"0.1", b"2.0", b"4.0"].map(|seconds| request(&[b"EVAL", slow, b"0", seconds])).concat());
+    wire.reply();
+    cluster.server_mut(1).stop();
+    let replies = String::from_utf8(wire.rest()).unwrap();
+    assert!(replies.lines().count() == 2 && !replies.contains("UNCERTAIN"), "{replies}");
 }
 
 #[test]

@@ -11,7 +11,7 @@ use std::time::Duration;
 /// suspended.
 const MAX_SILENCE: Duration = Duration::from_secs(5);
 /// Time within which a healthy peer reports again; an older report is not recent.
-const RECENT: Duration = Duration::from_millis(500);
+pub(crate) const RECENT: Duration = Duration::from_millis(500);
 /// Ticks without a quorum or a leader after which a replica reports that, even if it has no requests.
 const ISOLATION_TICKS: u64 = 100;
 /// Ticks after which a lack of voters is reported.

@@ -7,6 +7,7 @@ use crate::core::context::Context;
 use crate::core::context::output::Channel;
 use crate::core::ordering::proposals::SMALL_NEW_PAYLOAD;
 use crate::core::peers::message::{PeerMessage, ScriptMessage};
+use crate::core::peers::statuses::RECENT;
 use crate::paxos::{ReplicaId, SessionNumber};
 use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
@@ -26,6 +27,12 @@ impl Route {
 
     pub(super) fn is_open(self, cx: &Context) -> bool {
         if let Route::Peer(peer, session) = self { cx.peers.is_open(peer, session) } else { true }
+    }
+
+    /// Returns whether its session is so new that the peer's first status may still be in flight.
+    pub(super) fn is_new(self, cx: &Context) -> bool {
+        let Route::Peer(peer, number) = self else { return false };
+        cx.peers.session(peer).is_some_and(|it| it.number == number && cx.now < it.since + cx.options.ticks(RECENT))
     }
 
     /// Like `is_open`, but a peer must also have reported recently.

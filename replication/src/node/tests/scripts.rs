@@ -296,6 +296,19 @@ fn peer_that_connects_during_a_shutdown_sends_no_call() {
 }
 
 #[test]
+fn shutdown_waits_briefly_for_a_peer_that_has_just_connected() {
+    let (mut cluster, leader, _) = three();
+    cluster.cut_off(leader);
+    cluster.heal();
+    let node = cluster.node(leader);
+    node.close_calls();
+    for (ticks, peers) in [(5, 2), (50, 0)] {
+        (0..ticks).for_each(|_| node.tick().unwrap());
+        assert_eq!(node.outstanding(), peers);
+    }
+}
+
+#[test]
 fn follower_serves_calls_during_its_handoff() {
     let mut cluster = missed(&busy(900));
     slow(&mut cluster);

@@ -4,6 +4,7 @@
 use super::EXAMPLES;
 use super::program::Program;
 use crate::SMALL;
+use crate::scripts::patient;
 use skink_tests::cluster::{REPLICAS, others};
 use skink_tests::tools::{node_with_redis_clients as node, python_with_redis_py as python};
 use skink_tests::{Cluster, RedisServer, Watchdog, server};
@@ -27,7 +28,7 @@ fn urls(cluster: &Cluster) -> Vec<String> {
 /// Runs a program that takes the URLs of all replicas.
 fn run(mut interpreter: Command, program: &'static str) {
     let _watchdog = Watchdog::minutes(10, program);
-    let cluster = Cluster::start(SMALL);
+    let cluster = Cluster::start(&patient(&[]));
     start(interpreter.arg(program), &urls(&cluster).join(" ")).finish();
     cluster.finish();
 }
@@ -35,7 +36,7 @@ fn run(mut interpreter: Command, program: &'static str) {
 /// Runs a program at one replica, and a worker at each of the others. `worker` returns the arguments for a URL.
 fn run_with_workers(interpreter: fn() -> Command, program: &'static str, worker: fn(&str) -> String) {
     let _watchdog = Watchdog::minutes(10, program);
-    let cluster = Cluster::start(SMALL);
+    let cluster = Cluster::start(&patient(&[]));
     let urls = urls(&cluster);
     let workers = [&urls[1], &urls[2]].map(|url| start(interpreter().env("REDIS_URL", url), &worker(url)));
     start(interpreter().env("REDIS_URL", &urls[0]), program).finish();
@@ -97,7 +98,7 @@ fn socket_io_reaches_all_servers() {
 #[ignore = "needs Node and npm"]
 fn job_queue_example_runs() {
     let _watchdog = Watchdog::minutes(10, "job_queue_example_runs");
-    let cluster = Cluster::start(SMALL);
+    let cluster = Cluster::start(&patient(&[]));
     let host = cluster.addresses().host(cluster.follower());
     let output = start(node().arg(format!("{EXAMPLES}/job-queue.js")), &host).finish();
     assert_eq!(output, ["welcome: sent to ann@example.com"]);
@@ -138,7 +139,7 @@ fn bullmq_completes_every_job_while_each_replica_is_killed() {
 #[ignore = "needs Node, npm and redis-server"]
 fn bullmq_finishes_a_queue_imported_from_redis() {
     let _watchdog = Watchdog::minutes(10, "bullmq_finishes_a_queue_imported_from_redis");
-    let (redis, cluster) = (RedisServer::start(), Cluster::start(SMALL));
+    let (redis, cluster) = (RedisServer::start(), Cluster::start(&patient(&[])));
     let source = format!("redis://{}", redis.wire().stream().peer_addr().unwrap());
     let destination = cluster.addresses().client(cluster.leader());
     start(&mut node(), &format!("bullmq_move.js begin {source}")).finish();

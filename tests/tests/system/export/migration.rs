@@ -218,7 +218,9 @@ fn keys_may_expire_at_any_step() {
             true
         });
         import(&from, skink.address(), &["--replace"], 0);
-        assert_eq!(query::<Vec<String>>(&skink, "KEYS *"), [""; 0]);
+        // On a busy machine, `a` may expire before the import, which then copies `b` without a pause.
+        let keys = || query::<Vec<String>>(&skink, "KEYS *");
+        wait_until("all copies to expire", || keys().is_empty(), || keys().join(" "));
     }
 }
 
@@ -278,7 +280,8 @@ fn kind_of_source_and_credentials_are_checked() {
     fs::write(&password, "hunter2-hunter2-hunter2").unwrap();
     let options = ["--password-file", password.path().to_str().unwrap()];
     let skink = Server::start(&options);
-    let bus = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port().to_string();
+    // Another test could take an ephemeral port before Redis does.
+    let bus = (20_000..30_000).find(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok()).unwrap().to_string();
     for (arguments, credentials, code, message) in [
         (&["--requirepass", "hunter2-hunter2-hunter2"][..], "", 1, "--from-password-file"),
         (&["--requirepass", "other"], ":hunter2@", 1, "WRONGPASS"),

@@ -6,6 +6,9 @@
 //! The fixtures of a released version must stay readable, so a new version gets a new folder.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers too")]
 
+#[path = "trace/replay.rs"]
+mod trace;
+
 use bytes::Bytes;
 use skink_engine::backup::verify::verify;
 use skink_engine::command::hash::HashOperation;

@@ -2,6 +2,7 @@
 
 use crate::command::{
     Command, Context, DatabaseCommand, Effect, Order, Outcome, Range, Reply, Stored, Versioned, View, Walk, evaluate,
+    evaluate_with_work,
 };
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf, Space, ValueType};
@@ -89,11 +90,16 @@ impl MapState {
 
     /// Executes a command.
     pub fn execute(&mut self, command: &Command, context: Context) -> Reply {
-        let outcome = self.evaluate(command, context);
+        self.execute_with_work(command, context).0
+    }
+
+    /// Like [`MapState::execute`], but also returns the units of [work](crate::command::MAX_WORK) charged.
+    pub fn execute_with_work(&mut self, command: &Command, context: Context) -> (Reply, u64) {
+        let (outcome, work) = evaluate_with_work(command, self, context).expect("a map has no faults");
         for effect in outcome.effects {
             self.apply(effect, context);
         }
-        outcome.reply
+        (outcome.reply, work)
     }
 
     fn in_space(&self, space: Space) -> impl DoubleEndedIterator<Item = (&Bytes, &Record)> {

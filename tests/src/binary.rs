@@ -1,4 +1,4 @@
-//! The binary under test.
+//! The binary under test, and that of the previous release.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -14,6 +14,32 @@ pub fn skink() -> &'static Path {
         Some(path) => path.into(),
         None => build(),
     })
+}
+
+/// One side of a rolling upgrade.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Release {
+    /// What `tests/build-previous-release` builds. `SKINK_PREVIOUS_BINARY` overrides it.
+    Previous,
+    /// The current sources.
+    Current,
+}
+
+impl Release {
+    /// Returns the path of this release's `skink`, which is built if necessary.
+    ///
+    /// # Panics
+    /// Panics if the build fails.
+    pub fn binary(self) -> &'static Path {
+        static PREVIOUS: OnceLock<PathBuf> = OnceLock::new();
+        match self {
+            Release::Current => skink(),
+            Release::Previous => PREVIOUS.get_or_init(|| {
+                let script = concat!(env!("CARGO_MANIFEST_DIR"), "/build-previous-release");
+                crate::tools::run(script, &[], "").trim_end().into()
+            }),
+        }
+    }
 }
 
 /// Runs `cargo build`, which is a no-op if the binary is current, and returns the path that it reports.

@@ -5,7 +5,7 @@
 
 use crate::forwarder::Network;
 use crate::server::Refusal;
-use crate::{Certificates, Server, Wire};
+use crate::{Certificates, Release, Server, Wire};
 use rand::RngExt;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
@@ -26,6 +26,8 @@ pub const PATIENCE: Duration = Duration::from_secs(60);
 const STALL_THRESHOLD: Duration = Duration::from_millis(600);
 /// A replica that leads a new cluster for this long has won a later round of the election.
 const FIRST_ROUND: Duration = Duration::from_secs(2);
+
+const CURRENT: [Release; 3] = [Release::Current; 3];
 
 const CLIENT_PORT: u16 = 7379;
 const PEER_PORT: u16 = 7380;
@@ -118,7 +120,7 @@ impl Cluster {
     /// # Panics
     /// Panics if a replica does not start.
     pub fn start_on(options: &[&str], data: impl Fn(&Path, usize) -> PathBuf) -> Cluster {
-        Cluster::begin(Addresses::free(), None, None, [options; 3], data)
+        Cluster::begin(CURRENT, Addresses::free(), None, None, [options; 3], data)
     }
 
     /// Starts a new cluster with different options for each replica.
@@ -126,7 +128,18 @@ impl Cluster {
     /// # Panics
     /// Panics if a replica does not start.
     pub fn start_each(options: [&[&str]; 3]) -> Cluster {
-        Cluster::begin(Addresses::free(), None, None, options, |folder, replica| folder.join(format!("data-{replica}")))
+        Cluster::begin(CURRENT, Addresses::free(), None, None, options, |folder, replica| {
+            folder.join(format!("data-{replica}"))
+        })
+    }
+
+    /// Starts a new cluster in which each replica runs the given release.
+    ///
+    /// # Panics
+    /// Panics if a replica does not start.
+    pub fn start_releases(releases: [Release; 3], options: &[&str]) -> Cluster {
+        let data = |folder: &Path, replica| folder.join(format!("data-{replica}"));
+        Cluster::begin(releases, Addresses::free(), None, None, [options; 3], data)
     }
 
     /// Starts a new cluster on a network that can be partitioned.
@@ -136,7 +149,7 @@ impl Cluster {
     pub fn start_with_network(options: &[&str]) -> Cluster {
         let addresses = Addresses::free();
         let network = Network::new(addresses);
-        Cluster::begin(addresses, Some(network), None, [options; 3], |folder, replica| {
+        Cluster::begin(CURRENT, addresses, Some(network), None, [options; 3], |folder, replica| {
             folder.join(format!("data-{replica}"))
         })
     }
@@ -162,7 +175,7 @@ impl Cluster {
         let sentinels = REPLICAS.map(|replica| addresses.sentinel(replica));
         let options = sentinels.each_ref().map(|address| [options, &["--sentinel-listen", address]].concat());
         let data = |folder: &Path, replica| folder.join(format!("data-{replica}"));
-        Cluster::begin(addresses, network, None, options.each_ref().map(Vec::as_slice), data)
+        Cluster::begin(CURRENT, addresses, network, None, options.each_ref().map(Vec::as_slice), data)
     }
 
     /// Starts a new cluster with mutual TLS between its replicas, on a network that can be partitioned. The client
@@ -177,10 +190,11 @@ impl Cluster {
         let server = certificates.path("server.pem");
         let options = [options, &["--tls-cert", &server]].concat();
         let data = |folder: &Path, replica| folder.join(format!("data-{replica}"));
-        Cluster::begin(addresses, Some(Network::new(addresses)), Some(certificates), [&options[..]; 3], data)
+        Cluster::begin(CURRENT, addresses, Some(Network::new(addresses)), Some(certificates), [&options[..]; 3], data)
     }
 
     fn begin(
+        releases: [Release; 3],
         addresses: Addresses,
         network: Option<Network>,
         certificates: Option<Certificates>,
@@ -195,7 +209,8 @@ impl Cluster {
             let start = |replica: usize, data: &Path| {
                 let mut options = addresses.options(replica, has_network, options[replica - 1]);
                 options.extend(certificates.iter().flat_map(|certificates| certificates.peer_options(replica)));
-                Server::on(data, &options.iter().map(String::as_str).collect::<Vec<_>>())
+                let options: Vec<&str> = options.iter().map(String::as_str).collect();
+                Server::try_release_on(releases[replica - 1], data, &options).expect("the replica starts")
             };
             let starts = REPLICAS.iter().zip(&data).map(|(replica, data)| scope.spawn(move || start(*replica, data)));
             let starts: Vec<_> = starts.collect();

@@ -1,7 +1,7 @@
 //! Shared harness for the system tests: runs, kills and restarts the real binary, and provides byte-level clients.
 //!
 //! ```text
-//! binary        builds and locates `skink`
+//! binary        builds and locates `skink`, also that of the previous release
 //! server        one server process: start, kill -9, stop, restart; start-up failures; `skink verify`
 //! cluster       three replicas on their own addresses
 //! certificates  a CA and its certificates, for TLS
@@ -30,6 +30,7 @@ pub mod tools;
 pub mod watchdog;
 pub mod wire;
 
+pub use binary::Release;
 pub use certificates::Certificates;
 pub use cluster::Cluster;
 pub use redis_server::RedisServer;

@@ -1,6 +1,6 @@
 //! Runs the real server as a child process.
 
-use crate::{Wire, binary, watchdog};
+use crate::{Release, Wire, watchdog};
 use rustix::process::{Pid, Signal, kill_process};
 use std::ffi::OsStr;
 use std::fs::OpenOptions;
@@ -17,6 +17,7 @@ const PATIENCE: Duration = Duration::from_secs(120);
 /// A server process, which is killed on drop.
 pub struct Server {
     child: Child,
+    release: Release,
     address: String,
     data: PathBuf,
     log: PathBuf,
@@ -57,10 +58,23 @@ impl Server {
     /// # Panics
     /// Panics if the server neither becomes ready nor exits.
     pub fn try_on(data: &Path, options: &[&str]) -> Result<Server, Refusal> {
+        Server::try_release_on(Release::Current, data, options)
+    }
+
+    /// Like [`Server::try_on`], with the binary of `release`.
+    ///
+    /// # Errors
+    /// Fails with the server's output if it exits before it is ready.
+    pub fn try_release_on(release: Release, data: &Path, options: &[&str]) -> Result<Server, Refusal> {
         let log = data.with_extension("log");
         let options: Vec<String> = options.iter().map(ToString::to_string).collect();
-        let (child, address) = spawn(data, &log, &options)?;
-        Ok(Server { child, address, data: data.to_path_buf(), log, options, _folder: None })
+        let (child, address) = spawn(release, data, &log, &options)?;
+        Ok(Server { child, release, address, data: data.to_path_buf(), log, options, _folder: None })
+    }
+
+    /// Selects the binary for all later restarts.
+    pub fn set_release(&mut self, release: Release) {
+        self.release = release;
     }
 
     /// Returns the listen address.
@@ -216,7 +230,7 @@ impl Server {
     /// Panics if the server is still running.
     pub fn try_restart(&mut self) -> Result<(), Refusal> {
         assert!(!self.is_alive(), "the server still runs");
-        (self.child, self.address) = spawn(&self.data, &self.log, &self.options)?;
+        (self.child, self.address) = spawn(self.release, &self.data, &self.log, &self.options)?;
         Ok(())
     }
 
@@ -226,7 +240,7 @@ impl Server {
     /// Panics if the server is still running.
     pub fn kill9_while_starting(&mut self, after: Duration) {
         assert!(!self.is_alive(), "the server still runs");
-        self.child = process(&self.data, &self.log, &self.options);
+        self.child = process(self.release, &self.data, &self.log, &self.options);
         std::thread::sleep(after);
         self.kill9();
     }
@@ -300,11 +314,11 @@ pub struct Refusal {
     pub text: String,
 }
 
-fn process(data: &Path, log: &Path, options: &[String]) -> Child {
+fn process(release: Release, data: &Path, log: &Path, options: &[String]) -> Child {
     let stderr = OpenOptions::new().create(true).append(true).open(log).expect("a file for the log");
     let has_address = options.iter().any(|option| option == "--listen");
     let listen: &[&str] = if has_address { &[] } else { &["--listen", "127.0.0.1:0"] };
-    let child = Command::new(binary::skink())
+    let child = Command::new(release.binary())
         .arg("serve")
         .arg("--data")
         .arg(data)
@@ -322,9 +336,9 @@ fn process(data: &Path, log: &Path, options: &[String]) -> Child {
     child
 }
 
-fn spawn(data: &Path, log: &Path, options: &[String]) -> Result<(Child, String), Refusal> {
+fn spawn(release: Release, data: &Path, log: &Path, options: &[String]) -> Result<(Child, String), Refusal> {
     let before = std::fs::metadata(log).map_or(0, |metadata| metadata.len() as usize);
-    let mut child = process(data, log, options);
+    let mut child = process(release, data, log, options);
     let line = ready_line(child.stdout.take().expect("stdout is a pipe"));
     if let Some(address) = line.as_deref().and_then(address_in) {
         return Ok((child, address.to_string()));
@@ -382,7 +396,16 @@ pub struct Ended {
 /// # Panics
 /// Panics if the process cannot be spawned.
 pub fn run(arguments: impl IntoIterator<Item = impl AsRef<OsStr>>) -> Ended {
-    let output = Command::new(binary::skink()).args(arguments).stdin(Stdio::null()).output().expect("skink can be run");
+    run_release(Release::Current, arguments)
+}
+
+/// Like [`run`], with the binary of `release`.
+///
+/// # Panics
+/// Panics if the process cannot be spawned.
+pub fn run_release(release: Release, arguments: impl IntoIterator<Item = impl AsRef<OsStr>>) -> Ended {
+    let output =
+        Command::new(release.binary()).args(arguments).stdin(Stdio::null()).output().expect("skink can be run");
     let text = [output.stdout, output.stderr].concat();
     Ended { code: output.status.code(), text: String::from_utf8_lossy(&text).into_owned() }
 }

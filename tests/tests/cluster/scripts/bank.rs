@@ -117,6 +117,11 @@ pub fn during(addresses: Addresses, seed: u64, script_time: Duration, faults: im
     })
 }
 
+/// Deletes the journal and the accounts, so that the workload can run again.
+pub fn clear(mut wire: Wire) {
+    assert!(wire.insist_on(&format!("DEL journal hash {}", ACCOUNTS.join(" "))).starts_with(':'));
+}
+
 impl Bank {
     /// Returns a new request, and its commands separated by `; `.
     fn request(&self, kind: Kind, random: &mut StdRng) -> (Request, String) {

@@ -1,0 +1,222 @@
+//! Clusters in which both releases run.
+
+use super::{assert_no_way_back, copy, finalize, restart_as, try_finalize, version, wait_until_healthy, watchdog};
+use crate::disks::{lose_disk, wait_until_back};
+use crate::load::Progress;
+use crate::scripts::{SHUTTING_DOWN, bank, patient};
+use skink_tests::Release::{self, Current, Previous};
+use skink_tests::cluster::{REPLICAS, others, wait_until};
+use skink_tests::collections::{contents, fill};
+use skink_tests::server::run;
+use skink_tests::{Cluster, Server, seed};
+use std::time::Duration;
+
+/// The number of scripts that each running replica must answer between two steps.
+const SCRIPTS: u64 = 10;
+
+/// Starts a cluster of the previous release, with a large collection of every type.
+fn start(options: &[&str]) -> Cluster {
+    let cluster = Cluster::start_releases([Previous; 3], &patient(options));
+    wait_until_healthy(&cluster);
+    fill(cluster.server(1), "large", 0..300);
+    cluster
+}
+
+/// Restarts a replica with another binary, as the guide says.
+fn switch(cluster: &mut Cluster, replica: usize, release: Release) {
+    wait_until_healthy(cluster);
+    cluster.server_mut(replica).stop();
+    restart_as(cluster.server_mut(replica), release);
+    wait_until_healthy(cluster);
+    assert_eq!(cluster.info(replica, "max_cluster_version").is_some(), release == Current);
+}
+
+/// Runs `step` under load. Then checks the acknowledged writes and the digests at every replica, and returns the errors
+/// that clients received and the number of writes that took effect without an acknowledgement.
+fn under_load(cluster: &mut Cluster, step: impl FnOnce(&mut Cluster, &Progress)) -> (Vec<String>, usize) {
+    let history = bank::during(cluster.addresses(), seed("upgrade::mixed"), Duration::ZERO, |progress| {
+        progress.wait_for(&REPLICAS, SCRIPTS);
+        step(cluster, progress);
+        progress.wait_for(&REPLICAS, SCRIPTS);
+    });
+    let first = cluster.server(1).info("executed_instance") as u32 * 100;
+    fill(cluster.server(1), "large", first..first + 50);
+    cluster.assert_states_equal();
+    let [unacknowledged, ..] = REPLICAS.map(|replica| history.check(cluster.wire(replica)));
+    bank::clear(cluster.wire(1));
+    (history.errors(&REPLICAS).into_iter().map(String::from).collect(), unacknowledged)
+}
+
+fn planned(cluster: &mut Cluster, step: impl FnOnce(&mut Cluster)) {
+    let (errors, unacknowledged) = under_load(cluster, |cluster, _| step(cluster));
+    assert!(errors.iter().all(|error| error.starts_with(SHUTTING_DOWN)), "{errors:?}");
+    assert_eq!(unacknowledged, 0, "a reply was lost");
+}
+
+#[test]
+#[ignore = "slow, and builds the previous release"]
+fn upgrade_rollback_and_finalization_leave_no_write_uncertain() {
+    let _watchdog = watchdog("upgrade_rollback_and_finalization_leave_no_write_uncertain");
+    let mut cluster = start(&[]);
+    for (release, is_leader_first) in [(Current, false), (Previous, false), (Current, true)] {
+        // A leader that goes last hands over to the other release.
+        let mut left = REPLICAS.to_vec();
+        while !left.is_empty() {
+            let leader = cluster.leader();
+            let next = left.iter().position(|replica| (*replica == leader) == is_leader_first);
+            let replica = left.remove(next.unwrap_or(0));
+            planned(&mut cluster, |cluster| switch(cluster, replica, release));
+        }
+    }
+    assert_eq!(REPLICAS.map(|replica| version(cluster.server(replica))), [6; 3]);
+    planned(&mut cluster, |cluster| finalize(cluster.server(cluster.follower())));
+    assert_eq!(REPLICAS.map(|replica| version(cluster.server(replica))), [7; 3]);
+    cluster.finish();
+}
+
+/// Kills a replica, and restarts it when it has missed enough for a hand-off. Returns whether it received one.
+fn recover_by_handoff(cluster: &mut Cluster, replica: usize, progress: &Progress) -> bool {
+    cluster.kill9(replica);
+    let (log_len, survivors) = (cluster.server(replica).log().len(), others(replica));
+    progress.wait_for(&survivors, SCRIPTS);
+    let executed = || cluster.server(survivors[0]).info("executed_instance");
+    let goal = executed() + 1100;
+    while executed() < goal {
+        progress.wait_for(&survivors, SCRIPTS);
+    }
+    cluster.restart(replica);
+    progress.wait_for(&REPLICAS, SCRIPTS);
+    wait_until_healthy(cluster);
+    cluster.server(replica).log()[log_len..].contains("hand-off complete")
+}
+
+#[test]
+#[ignore = "slow, and builds the previous release"]
+fn each_release_leads_and_recovers_the_other() {
+    let _watchdog = watchdog("each_release_leads_and_recovers_the_other");
+    let mut cluster = start(&[]);
+    // One replica is alone with its release, so its followers, its successor and its donors all run the other.
+    for (upgraded, alone) in [(1, 1), (2, 3)] {
+        switch(&mut cluster, upgraded, Current);
+        cluster.make_leader(alone);
+        under_load(&mut cluster, |cluster, progress| {
+            // On a busy machine, the donors may answer so late that the replica replays instead.
+            assert!((0..3).any(|_| recover_by_handoff(cluster, alone, progress)));
+        });
+        under_load(&mut cluster, |cluster, _| {
+            lose_disk(cluster, alone);
+            wait_until_back(cluster, alone);
+        });
+        assert_eq!(version(cluster.server(1)), 6);
+    }
+    // Every replica starts from a directory in which the other release has crashed.
+    under_load(&mut cluster, |cluster, _| {
+        cluster.kill9_all();
+        for (replica, release) in [(1, Previous), (2, Previous), (3, Current)] {
+            cluster.server_mut(replica).set_release(release);
+        }
+        cluster.restart_all();
+    });
+    cluster.finish();
+}
+
+/// Checks that replica 1 refuses to finalize because of exactly these members.
+fn assert_blocked_by(cluster: &Cluster, members: &[usize]) {
+    let ended = try_finalize(cluster.server(1));
+    let named = Vec::from_iter(REPLICAS.into_iter().filter(|member| ended.text.contains(&format!("replica {member}"))));
+    assert!(ended.code == Some(1) && named == members, "{ended:?}");
+    assert_eq!(version(cluster.server(1)), 6);
+}
+
+#[test]
+#[ignore = "slow, and builds the previous release"]
+fn finalization_needs_every_member_and_excludes_the_previous_release() {
+    let _watchdog = watchdog("finalization_needs_every_member_and_excludes_the_previous_release");
+    let mut cluster = start(&[]);
+    let (expected, old_data) = (contents(cluster.server(1)), cluster.folder().join("old"));
+    switch(&mut cluster, 1, Current);
+    assert_blocked_by(&cluster, &[2, 3]);
+    switch(&mut cluster, 2, Current);
+    assert_blocked_by(&cluster, &[3]);
+    switch(&mut cluster, 3, Current);
+    cluster.server_mut(3).stop();
+    assert_blocked_by(&cluster, &[3]);
+    copy(cluster.server(3).data(), &old_data);
+    cluster.restart(3);
+    // The refusals have left the way back open.
+    switch(&mut cluster, 1, Previous);
+    switch(&mut cluster, 1, Current);
+
+    finalize(cluster.server(1));
+    for replica in REPLICAS {
+        assert_eq!(version(cluster.server(replica)), 7);
+        cluster.kill9(replica);
+        assert_no_way_back(cluster.server_mut(replica));
+        wait_until_healthy(&cluster);
+    }
+    // With a directory from before the finalization, the previous release starts, but no peer admits it.
+    cluster.server_mut(3).stop();
+    let options = cluster.addresses().options(3, false, &["--request-timeout-ms", "1000"]);
+    let options: Vec<&str> = options.iter().map(String::as_str).collect();
+    let old = Server::try_release_on(Previous, &old_data, &options).unwrap();
+    wait_until("advice to upgrade", || old.log().contains("upgrade the older one"), || old.log());
+    old.wire().exchange("SET refused 1", "-CLUSTERDOWN");
+    drop(old);
+    assert_no_way_back(cluster.server_mut(3));
+    assert!(contents(cluster.server(3)) == expected);
+    cluster.finish();
+}
+
+#[test]
+#[ignore = "slow, and builds the previous release"]
+fn joining_replica_takes_the_version_of_the_cluster() {
+    let _watchdog = watchdog("joining_replica_takes_the_version_of_the_cluster");
+    // A hand-off and a checkpoint transfer carry the version in different ways.
+    for mode in ["handoff", "classic"] {
+        let mut cluster = start(&["--recovery", mode]);
+        let expected = contents(cluster.server(1));
+        let replace = |cluster: &mut Cluster, replica: usize, release: Release| {
+            // Two checkpoints trim the log.
+            (0..2).for_each(|_| cluster.assert_states_equal());
+            cluster.server_mut(replica).set_release(release);
+            lose_disk(cluster, replica);
+            assert!(cluster.wire(replica).insist_on("DBSIZE").starts_with(':'));
+            wait_until_healthy(cluster);
+            assert!(contents(cluster.server(replica)) == expected);
+        };
+        for replica in [1, 2] {
+            replace(&mut cluster, replica, Current);
+            assert_eq!(version(cluster.server(replica)), 6);
+        }
+        replace(&mut cluster, 3, Previous);
+        replace(&mut cluster, 3, Current);
+        assert_eq!(version(cluster.server(3)), 6);
+        finalize(cluster.server(3));
+        replace(&mut cluster, 1, Current);
+        cluster.kill9(1);
+        assert_no_way_back(cluster.server_mut(1));
+        wait_until_healthy(&cluster);
+        cluster.assert_states_equal();
+
+        let (addresses, data) = (cluster.addresses(), cluster.folder().join("data-4"));
+        let member = format!("4={}", addresses.peer(4));
+        let members = format!("{},{member}", addresses.members(1, false));
+        let added = std::thread::spawn(move || {
+            Server::on(&data, &patient(&["--replica", "4", "--cluster", &members, "--recovery", mode]))
+        });
+        let add = || run(["replica", "add", &member, "--connect", &addresses.client(1)]);
+        wait_until("replica 4 to be added", || add().code == Some(0), || add().text);
+        assert_eq!(version(&added.join().unwrap()), 7);
+    }
+}
+
+#[test]
+#[ignore = "builds the previous release"]
+fn cluster_founded_by_both_releases_starts_at_version_6() {
+    let _watchdog = watchdog("cluster_founded_by_both_releases_starts_at_version_6");
+    for releases in [[Current, Current, Previous], [Previous, Current, Current]] {
+        let cluster = Cluster::start_releases(releases, &patient(&[]));
+        assert_eq!(version(cluster.server(2)), 6);
+        cluster.finish();
+    }
+}

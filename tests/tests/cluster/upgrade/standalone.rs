@@ -1,0 +1,146 @@
+//! One server that changes between the releases: its directory, backups, history and configuration.
+
+use super::{assert_no_way_back, copy, finalize, mark, restart_as, restore, try_restore, version, watchdog};
+use crate::scripts::patient;
+use skink_tests::Release::{self, Current, Previous};
+use skink_tests::Server;
+use skink_tests::collections::{contents, execute, fill};
+use skink_tests::server::run_release;
+use std::path::Path;
+
+fn start_previous(folder: &Path) -> Server {
+    Server::try_release_on(Previous, &folder.join("data"), &patient(&["--retention", "1h"])).unwrap()
+}
+
+/// Changes collections of every type and runs a script. `round` must increase.
+fn write(server: &Server, round: u32) {
+    fill(server, "large", round * 100..(round + 1) * 100);
+    execute(server, ["EVAL return(redis.call('SPOP','large:set',20)) 0", "SET expiring value EX 100000"]);
+}
+
+fn assert_verifies(release: Release, folder: &Path) {
+    let ended = run_release(release, ["verify", folder.to_str().unwrap()]);
+    assert_eq!(ended.code, Some(0), "{release:?}: {}", ended.text);
+}
+
+fn back_up(release: Release, server: &Server, to: &Path) {
+    let ended = run_release(release, ["backup", "--from", server.address(), "--to", to.to_str().unwrap()]);
+    assert_eq!(ended.code, Some(0), "{release:?}: {}", ended.text);
+}
+
+#[test]
+#[ignore = "builds the previous release"]
+fn either_release_opens_the_directory_until_finalization() {
+    let _watchdog = watchdog("either_release_opens_the_directory_until_finalization");
+    let folder = tempfile::tempdir().unwrap();
+    let mut server = start_previous(folder.path());
+    // An empty directory of the previous release is not a new one.
+    server.stop();
+    restart_as(&mut server, Current);
+    let ends = [Server::kill9, Server::stop];
+    let steps = ends.into_iter().flat_map(|end| [(end, Previous), (end, Current)]);
+    for (round, (end, release)) in (0..).zip(steps) {
+        write(&server, round);
+        let expected = contents(&server);
+        end(&mut server);
+        assert_verifies(release, server.data());
+        restart_as(&mut server, release);
+        assert!(contents(&server) == expected, "round {round}");
+    }
+    assert_eq!(version(&server), 6);
+    let expected = contents(&server);
+    finalize(&server);
+    for end in ends {
+        end(&mut server);
+        assert_no_way_back(&mut server);
+        assert!(contents(&server) == expected);
+    }
+}
+
+#[test]
+#[ignore = "builds the previous release"]
+fn restores_keep_the_version_of_their_point() {
+    let _watchdog = watchdog("restores_keep_the_version_of_their_point");
+    let folder = tempfile::tempdir().unwrap();
+    let [backups, crashed, refused] = ["backups", "crashed", "refused"].map(|name| folder.path().join(name));
+    let mut server = start_previous(folder.path());
+    let mut points = Vec::new();
+    // Each release backs up a server of each, into the same folder.
+    for (round, (serving, fetching)) in
+        (0..).zip([(Previous, Previous), (Previous, Current), (Current, Previous), (Current, Current)])
+    {
+        server.kill9();
+        restart_as(&mut server, serving);
+        write(&server, round);
+        points.push((mark(&server), contents(&server), 6));
+        mark(&server);
+        back_up(fetching, &server, &backups);
+        let (point, expected, _) = points.last().unwrap();
+        for release in [Previous, Current] {
+            assert_verifies(release, &backups);
+            assert!(contents(&restore(release, &backups, &[])) == contents(&server), "{release:?} {round}");
+            assert!(contents(&restore(release, &backups, &["--until", point])) == *expected, "{release:?} {round}");
+        }
+    }
+    let assert_restores = |source: &Path, flags: &[&str], expected: &Vec<_>, expected_version: u64| {
+        let mut restored = restore(Current, source, flags);
+        assert_eq!(version(&restored), expected_version, "{source:?} {flags:?}");
+        restored.kill9();
+        if expected_version == 6 {
+            restart_as(&mut restored, Previous);
+        } else {
+            assert_no_way_back(&mut restored);
+        }
+        assert!(contents(&restored) == *expected, "{source:?} {flags:?}");
+    };
+    let assert_newest_backup_restores = |server: &Server, version| {
+        assert_restores(&backups, &[], &contents(server), version);
+        assert_restores(&backups, &["--on-demand"], &contents(server), version);
+    };
+    assert_newest_backup_restores(&server, 6);
+
+    // No checkpoint is requested between these points, so a restore replays the finalization.
+    points.drain(1..);
+    points.push((mark(&server), contents(&server), 6));
+    finalize(&server);
+    write(&server, 4);
+    points.push((mark(&server), contents(&server), 7));
+    mark(&server);
+    server.kill9();
+    copy(server.data(), &crashed);
+    server.restart();
+    back_up(Current, &server, &backups);
+    assert_verifies(Current, &backups);
+    assert_newest_backup_restores(&server, 7);
+    assert_restores(&crashed, &["--force-new-cluster"], &contents(&server), 7);
+    for (point, expected, version) in &points {
+        assert_restores(&backups, &["--until", point], expected, *version);
+        assert_restores(&crashed, &["--until", point], expected, *version);
+    }
+    for flags in [&[][..], &["--until", &points[2].0]] {
+        let ended = try_restore(Previous, &backups, &refused, flags);
+        assert!(ended.code == Some(1) && !refused.exists(), "{flags:?}: {ended:?}");
+    }
+}
+
+#[test]
+#[ignore = "builds the previous release"]
+fn previous_release_accepts_the_shipped_configurations() {
+    let _watchdog = watchdog("previous_release_accepts_the_shipped_configurations");
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../shell/packaging");
+    let [settings, unit, image] = ["skink.toml", "skink.service", "Containerfile"]
+        .map(|name| std::fs::read_to_string(folder.join(name)).unwrap());
+    // Include the settings that are commented out.
+    let lines = settings.lines().map(|line| line.trim_start_matches("# "));
+    let settings: Vec<&str> = lines.filter(|line| line.starts_with('[') || line.contains(" = ")).collect();
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, settings.join("\n")).unwrap();
+    let unit = unit.replace("/etc/skink/skink.toml", file.path().to_str().unwrap());
+    let of_unit = unit.lines().find_map(|line| line.strip_prefix("ExecStart=/usr/bin/skink ")).unwrap();
+    let of_image = image.lines().find_map(|line| line.strip_prefix("CMD ")).unwrap();
+    for arguments in [Vec::from_iter(of_unit.split(' ')), serde_json::from_str(of_image).unwrap()] {
+        // This flag is rejected only after the others and the file have been accepted.
+        let ended = run_release(Previous, arguments.iter().chain(&["--recovery-rate-mb", "1"]));
+        assert!(ended.text.contains("--recovery-rate-mb 1 is too low"), "{arguments:?}: {}", ended.text);
+    }
+}

@@ -13,7 +13,8 @@
 //! applied, which makes each command atomic.
 //!
 //! Payloads hold the postcard encoding of these types, so variants and fields are part of the format
-//! (`docs/reference/formats.md`). Add new variants only at the end, and raise [`COMMANDS_VERSION`].
+//! (`docs/reference/formats.md`). Never add a field. Add a variant at the end, and describe it with the newest
+//! [`ClusterVersion`].
 
 // The families.
 pub mod bitmap;
@@ -53,6 +54,7 @@ mod shared;
 mod stepwise;
 mod tree;
 mod varint;
+mod version;
 mod view;
 
 #[cfg(test)]
@@ -90,15 +92,13 @@ pub use string::{Put, PutMode, StringCommand};
 pub use transaction::{Guard, Precondition, Transaction};
 pub(crate) use tree::{CheckError, check_collection};
 pub use tree::{Head, NodeId, OrphanPart, TreeId, max_record_value_len};
+pub(crate) use version::AtomicVersion;
+pub use version::{ClusterVersion, NotFinalized, UnsupportedVersion};
 pub use view::{Stored, View, Walk};
 
 use crate::key::Space;
 use evaluation::{Evaluated, Evaluation};
 use serde::{Deserialize, Serialize};
-
-/// The version of the commands: their encoding, effects and replies, and how headers describe them. Replicas with
-/// different versions cannot be in one cluster, and logged commands of another version are never executed.
-pub const COMMANDS_VERSION: u16 = 6;
 
 /// The maximum key length, in bytes.
 pub const MAX_KEY_LEN: usize = 4096;
@@ -150,6 +150,8 @@ pub enum Action {
     Stream(StreamCommand),
     /// A message for subscribers.
     Publish(Publish),
+    /// Raises the cluster version to at least this one: [`Reply::Written`]. It is never part of a transaction.
+    Finalize(ClusterVersion),
 }
 
 /// A transaction is described and evaluated through its parts, so here it stands for a nested one.
@@ -176,6 +178,9 @@ impl Action {
             Action::Sort(command) => command.describe(),
             Action::Stream(command) => command.describe(),
             Action::Publish(command) => command.describe(),
+            Action::Finalize(version) => {
+                Description { since: *version, keys: Keys::All, usage: Usage::Write, ..Description::NOTHING }
+            }
         }
     }
 
@@ -196,6 +201,8 @@ impl Action {
             Action::Sort(command) => command.evaluate(cx),
             Action::Stream(command) => command.evaluate(cx),
             Action::Publish(command) => command.evaluate(cx),
+            // The version is not a record, so the store changes it itself.
+            Action::Finalize(_) => Ok(Reply::Written(cx.context.revision)),
         }
     }
 }
@@ -239,7 +246,7 @@ impl Command {
             Action::Transaction(_) | Action::Database(_) | Action::String(_) | Action::Bitmap(_) => false,
             Action::Keyspace(KeyspaceCommand::Read { types, .. }) => !types.is_empty(),
             Action::Keyspace(command) => matches!(command.describe().keys, Keys::Transfer { .. }),
-            Action::HyperLogLog(_) => false,
+            Action::HyperLogLog(_) | Action::Finalize(_) => false,
             _ => true,
         })
     }

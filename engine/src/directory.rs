@@ -25,13 +25,12 @@ pub(crate) mod names;
 mod open;
 pub mod redis_files;
 
-pub(crate) use hard_links::disown_linked_copies;
 pub(crate) use open::{MAX_SEGMENT_LEN, OpenDirectory, place};
 
-use crate::command::COMMANDS_VERSION;
+use crate::command::ClusterVersion;
 use crate::directory::manifest::Shape;
 use crate::env::{Disk, Environment};
-use crate::error::{Fault, UNRECORDED_COMMANDS_VERSION, release_with};
+use crate::error::Fault;
 use crate::files;
 use crate::files::page;
 use crate::position::Instance;
@@ -42,7 +41,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 const MAGIC: &[u8; 8] = b"SKINKDIR";
-/// The version of `FORMAT`. Version 1, which ends after the WAL file length, is also read.
+/// The version of `FORMAT`.
 const VERSION: u32 = 2;
 /// Replaces [`MAGIC`] in a hard-link copy that was made while the original was in use.
 pub(crate) const LINKED_IN_USE: &[u8; 8] = b"SKINKLNK";
@@ -97,21 +96,17 @@ pub struct Format {
     pub shape: Shape,
     /// Length of a WAL file, in bytes.
     pub log_file_len: u64,
-    /// The [`COMMANDS_VERSION`] of the commands after `upgraded_at`.
-    pub commands_version: u16,
-    /// The checkpoint at which the directory was last upgraded, or 0. Commands up to it cannot be executed again.
+    /// The highest cluster version known to be decided. A release that lacks it refuses the directory.
+    pub version: ClusterVersion,
+    /// The checkpoint at which release 0.3.0 took the directory over from 0.2.0, or 0. Commands up to it cannot be
+    /// executed again.
     pub upgraded_at: Instance,
 }
 
 impl Format {
-    /// Returns whether the directory must be [upgraded](Directory::upgrade) before it is opened.
-    pub fn needs_upgrade(&self) -> bool {
-        self.stage == Stage::Complete && self.commands_version < COMMANDS_VERSION
-    }
-
     /// Returns whether this release can execute the WAL's commands after a checkpoint.
     pub fn can_replay_after(&self, checkpoint: Instance) -> bool {
-        !self.needs_upgrade() && checkpoint >= self.upgraded_at
+        checkpoint >= self.upgraded_at
     }
 }
 
@@ -286,35 +281,21 @@ impl Directory {
             )));
         }
         let found = page::version_of(MAGIC, &bytes);
-        let format = match found {
-            Some(1) => page::decode_version(MAGIC, 1, &bytes).map(|((stage, directory, shape, log_file_len), _)| {
-                let (commands_version, upgraded_at) = (UNRECORDED_COMMANDS_VERSION, Instance::ZERO);
-                Format { stage, directory, shape, log_file_len, commands_version, upgraded_at }
-            }),
-            _ => page::decode_version(MAGIC, VERSION, &bytes).map(|(format, _)| format),
-        };
-        let format = format.map_err(|what| Fault::undecodable(&path, found, VERSION, what))?;
-        if format.commands_version > COMMANDS_VERSION {
-            let (shown, release) = (path.display(), release_with(format.commands_version));
-            return Err(Fault::Incompatible(format!("{shown} was written by a newer version of skink: use {release}")));
+        if found == Some(1) {
+            return Err(Fault::Incompatible(format!(
+                "{} was written by skink 0.2.0, and is unchanged; an upgrade cannot skip a release, so upgrade it to \
+                 skink 0.3.0 first, as the deployment guide of that release describes",
+                self.root.display()
+            )));
         }
-        Ok(format)
-    }
-
-    /// Durably marks the directory as this release's, so that older ones refuse it. The caller must hold the lock, and
-    /// have checked that no commands follow `checkpoint`, the newest one.
-    ///
-    /// # Errors
-    /// Fails if the directory is incomplete or holds foreign files, or on an IO error.
-    pub fn upgrade(&self, environment: &Environment, checkpoint: Instance) -> Result<(), Fault> {
-        let format = self.read_format(environment)?;
-        let format = Format { commands_version: COMMANDS_VERSION, upgraded_at: checkpoint, ..format };
-        names::check(environment, self)?;
-        self.check_folders(environment)?;
-        self.sync_names(environment)?;
-        // Replacing `FORMAT` removes the only sign of a hard-link copy.
-        hard_links::unshare(environment, self, &format)?;
-        self.write_format(environment, &format)
+        // Decode the version as a number, so that an unsupported one is not mistaken for corruption.
+        let ((stage, directory, shape, log_file_len, version, upgraded_at), _) =
+            page::decode_version::<(_, _, _, _, u16, _)>(MAGIC, VERSION, &bytes)
+                .map_err(|what| Fault::undecodable(&path, found, VERSION, what))?;
+        let version = ClusterVersion::try_from(version).map_err(|release| {
+            Fault::Incompatible(format!("{} was written by {release}: use that release", path.display()))
+        })?;
+        Ok(Format { stage, directory, shape, log_file_len, version, upgraded_at })
     }
 
     /// Returns the error for a directory whose restore did not finish.

@@ -62,10 +62,10 @@ use crate::backup::Backups;
 use crate::backup::archive::Archive;
 use crate::checkpoint::Checkpoints;
 use crate::checkpoint::transfer::Receiver;
-use crate::command::{Access, Command, Reply};
+use crate::command::{Access, ClusterVersion, Command, NotFinalized, Reply};
 use crate::command::{Context, ReadTime, Size, Stored};
 use crate::directory::manifest::{Manifest, ProxyPosition};
-use crate::directory::{self, Directory, Format, OpenDirectory};
+use crate::directory::{Directory, Format, OpenDirectory};
 use crate::env::Environment;
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf, KeyHash, SegmentId, Space};
@@ -102,7 +102,7 @@ pub struct Engine {
 impl Engine {
     // The data directory
 
-    /// Returns the data directory's format.
+    /// Returns the data directory's format, as it was at startup.
     pub fn format(&self) -> &Format {
         &self.data.format
     }
@@ -125,6 +125,39 @@ impl Engine {
     /// Returns the history that is kept for point-in-time restore.
     pub fn archive(&self) -> &Archive {
         &self.archive
+    }
+
+    // The cluster version
+
+    /// Returns the cluster version of the state. It trails the decided version while older commands are replayed.
+    pub fn version(&self) -> ClusterVersion {
+        self.store.version()
+    }
+
+    /// Returns the highest cluster version known to be decided. A command that is ordered from now on executes at this
+    /// version or a later one.
+    #[inline]
+    pub fn decided_version(&self) -> ClusterVersion {
+        self.data.decided_version()
+    }
+
+    /// Checks that the decided version has a client's command.
+    #[inline]
+    pub fn check_version(&self, command: &Command) -> Result<(), NotFinalized> {
+        match self.decided_version() {
+            ClusterVersion::NEWEST => Ok(()),
+            version => version.allow(command.since()),
+        }
+    }
+
+    /// Durably records that a cluster version is decided, so that releases without it refuse the data directory.
+    pub fn record_version(&self, version: ClusterVersion) -> Result<(), Fault> {
+        self.data.record_version(version)
+    }
+
+    /// Gives the state the cluster version of a donor's cut. It must be [recorded](Engine::record_version) first.
+    pub fn adopt_version(&self, version: ClusterVersion) {
+        self.store.set_version(version);
     }
 
     // Commands
@@ -612,5 +645,5 @@ impl Engine {
 
 /// Marks hard-link copies of the data directory made since the engine was opened, so that they refuse to start.
 pub fn disown_linked_copies(engine: &Engine) -> Result<(), Fault> {
-    directory::disown_linked_copies(&engine.data)
+    engine.data.disown_linked_copies()
 }

@@ -69,17 +69,6 @@ pub enum Fault {
     StartAgain(String),
 }
 
-/// The `COMMANDS_VERSION` of release 0.2.0, whose files and payloads do not record it.
-pub const UNRECORDED_COMMANDS_VERSION: u16 = 5;
-
-/// Names the release that has this `COMMANDS_VERSION`, for a [`Fault::Incompatible`].
-pub fn release_with(commands_version: u16) -> String {
-    match commands_version {
-        UNRECORDED_COMMANDS_VERSION => "skink 0.2.0".into(),
-        version => format!("the release with commands version {version}"),
-    }
-}
-
 /// Returns advice to append to an operating system error, or an empty string.
 fn advice(error: &io::Error) -> &'static str {
     match error.kind() {

@@ -22,6 +22,7 @@ pub(crate) use prefetch::{prefetch, prefetch_keys};
 pub use range::PinnedCut;
 pub(crate) use view::scan;
 
+use crate::command::{AtomicVersion, ClusterVersion};
 use crate::directory::OpenDirectory;
 use crate::directory::manifest::Manifest;
 use crate::error::Fault;
@@ -41,6 +42,8 @@ pub(crate) struct Store {
     layout: Layout,
     pins: Pins,
     changes: Arc<ChangeFeed>,
+    /// The cluster version of the state. During a hand-off, that of the donor's cut.
+    version: AtomicVersion,
     /// The highest instance with a command that was executed out of order. See [`Store::note_ahead`].
     ahead: AtomicU64,
     /// Whether a hand-off is being received. See [`Store::set_adopting`].
@@ -69,12 +72,23 @@ impl Store {
             layout: Layout::new(next_generation),
             pins: Pins::default(),
             changes: Arc::default(),
+            version: AtomicVersion::new(manifest.version),
             ahead: AtomicU64::new(0),
             expired: AtomicU64::new(0),
             collection_work: AtomicU64::new(0),
             is_adopting: AtomicBool::new(false),
             tombstone_horizon: AtomicU64::new(manifest.instance.get()),
         }
+    }
+
+    pub(crate) fn version(&self) -> ClusterVersion {
+        self.version.get()
+    }
+
+    /// Sets the state's cluster version, which the data directory must have recorded. No command may be in flight.
+    pub(crate) fn set_version(&self, version: ClusterVersion) {
+        assert!(version <= self.data.decided_version(), "U2: FORMAT has a version before the state has it");
+        self.version.set(version);
     }
 
     pub(crate) fn place(&self) -> &Place {

@@ -11,10 +11,9 @@ use skink_engine::backup::verify::verify;
 use skink_engine::command::hash::HashOperation;
 use skink_engine::command::keyspace::ExpiryRule;
 use skink_engine::command::{
-    Command, Condition, Context, DatabaseCommand, Expiry, HashCommand, KeyspaceCommand, Put, PutMode, Range,
-    RangeQuery, Reply, StringCommand, Unmet,
+    ClusterVersion, Command, Condition, Context, DatabaseCommand, Expiry, HashCommand, KeyspaceCommand, Put, PutMode,
+    Range, RangeQuery, Reply, StringCommand, Unmet,
 };
-use skink_engine::directory::Directory;
 use skink_engine::directory::manifest::{Manifest, ProxyPosition};
 use skink_engine::engine::{Engine, EngineOptions};
 use skink_engine::env::sim::{SimClock, SimDisk};
@@ -34,8 +33,13 @@ const DIRECTORY: &str = "version-4/directory";
 const DIRECTORY_WITHOUT_SPACES: &str = "version-3/directory";
 const LOG: &str = "version-1/log";
 const TIME_MS: u64 = 1_700_000_000_000;
-const OPTIONS: EngineOptions =
-    EngineOptions { segments: 2, log_file_len: 128 << 10, max_value_len: 16 << 10, identity: None };
+const OPTIONS: EngineOptions = EngineOptions {
+    segments: 2,
+    log_file_len: 128 << 10,
+    max_value_len: 16 << 10,
+    identity: None,
+    version: ClusterVersion::V6,
+};
 const LOG_OPTIONS: LogOptions = LogOptions { file_len: 8 * BLOCK as u64, spares: 0 };
 
 fn root() -> &'static Path {
@@ -257,7 +261,7 @@ fn older_manifest_version_is_refused() {
         *crc = crc32fast::hash(checked).to_le_bytes();
         disk.open(&path, Open::ReadWrite).unwrap().write_all_at(&bytes, 0).unwrap();
         let refusal = Engine::open(environment, root(), OPTIONS).err().unwrap().to_string();
-        let expected = format!("older version of skink: it has format version {version}, this program reads version 4");
+        let expected = format!("older version of skink: it has format version {version}, this program reads version 5");
         assert!(refusal.contains(&expected), "{refusal}");
     }
 }
@@ -268,22 +272,23 @@ fn directory_fixture_is_readable() {
     check_directory(DIRECTORY_WITHOUT_SPACES, 65);
 }
 
-/// Upgrades the fixture, whose WAL is empty.
-fn upgrade(environment: &Environment) {
-    Directory::at(root()).upgrade(environment, Instance::new(72).unwrap()).unwrap();
+/// Creates a data directory from a fixture, with the `FORMAT` file that 0.3.0 writes.
+fn put_directory(disk: &SimDisk, name: &str) {
+    put_fixtures(disk, name);
+    disk.create_folder(&root().join("segments")).unwrap();
+    let format = fs::read(fixtures(DIRECTORY).join("FORMAT")).unwrap();
+    disk.open(&root().join("FORMAT"), Open::ReadWrite).unwrap().write_all_at(&format, 0).unwrap();
 }
 
 fn check_directory(name: &str, keys: u64) {
     let (environment, _) = environment();
     let expected = make_directory(&environment);
     let (environment, disk) = self::environment();
-    put_fixtures(&disk, name);
-    disk.create_folder(&root().join("segments")).unwrap();
+    put_directory(&disk, name);
     let report = verify(&environment, root()).unwrap();
     assert!(report.is_clean(), "{:?}", report.damage);
     assert_eq!((report.segment_files, report.keys), (2, keys));
 
-    upgrade(&environment);
     let (engine, opened) = Engine::open(environment, root(), EngineOptions::default()).unwrap();
     assert_eq!(engine.format().shape.segments, OPTIONS.segments, "the directory overrides the options");
     assert_eq!(opened.manifest.proxies, PROXIES);
@@ -310,9 +315,7 @@ fn check_directory(name: &str, keys: u64) {
     assert!(!found.iter().any(|entry| entry.0 == "deleted" || entry.0 == "key:00"));
     // Without the images, the records alone yield the same state.
     let (environment, disk) = self::environment();
-    put_fixtures(&disk, name);
-    disk.create_folder(&root().join("segments")).unwrap();
-    upgrade(&environment);
+    put_directory(&disk, name);
     for path in disk.paths().iter().filter(|path| path.extension().is_some_and(|extension| extension == "idx")) {
         disk.remove_file(path).unwrap();
     }

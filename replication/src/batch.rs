@@ -1,7 +1,8 @@
 //! Batches: commands from many clients that are sent, ordered and executed together.
 //!
-//! A payload starts with a varint: twice [`COMMANDS_VERSION`], plus 1 if it is compressed with zstd. If so, the plain
-//! length follows as 4 bytes (little-endian). The rest is postcard's encoding of the commands as a sequence.
+//! A payload starts with a varint: twice the [`ClusterVersion`] that its commands need, plus 1 if it is compressed with
+//! zstd. If so, the plain length follows as 4 bytes (little-endian). The rest is postcard's encoding of the commands as
+//! a sequence.
 
 mod compression;
 pub(crate) mod progress;
@@ -12,9 +13,9 @@ use crate::types::header::{Content, Digests, Header};
 use bytes::Bytes;
 use compression::Compression;
 use serde::{Deserialize, Serialize};
-use skink_engine::command::{self, COMMANDS_VERSION, Command, Reply};
+use skink_engine::command::{self, ClusterVersion, Command, Reply};
 use skink_engine::engine::Engine;
-use skink_engine::error::{Fault, UNRECORDED_COMMANDS_VERSION, release_with};
+use skink_engine::error::Fault;
 use skink_engine::key::{Key, KeyHash};
 use skink_engine::position::Revision;
 use thiserror::Error;
@@ -38,9 +39,6 @@ const HEADER_RESERVE: usize = 1024;
 pub fn max_len(engine: &Engine, max_message_len: Option<usize>) -> usize {
     engine.log_files().max_body_len().min(max_message_len.unwrap_or(MAX_PLAIN_LEN)) - HEADER_RESERVE
 }
-
-const PLAIN: u16 = 2 * COMMANDS_VERSION;
-const ZSTD: u16 = PLAIN + 1;
 
 /// A command of a batch, as held by the replica that received it from a client.
 #[derive(Debug, Clone, PartialEq)]
@@ -83,7 +81,8 @@ impl BatchEncoder {
         let count = ordered().count();
         assert!(count <= MAX_COMMANDS && ordered().all(Command::is_flat), "a logged batch must be decodable");
         let mut plain = Vec::with_capacity(PREFIX_LEN + ordered().map(Command::size).sum::<usize>());
-        plain = extend(plain, &PLAIN);
+        let tag = 2 * u16::from(ordered().map(Command::since).fold(ClusterVersion::OLDEST, Ord::max));
+        plain = extend(plain, &tag);
         let start = plain.len();
         plain = extend(plain, &(count as u32));
         for command in ordered() {
@@ -91,7 +90,7 @@ impl BatchEncoder {
         }
         let payload = match self.compression.compress(&plain[start..]) {
             Some(compressed) => {
-                let mut payload = extend(Vec::with_capacity(start + 4 + compressed.len()), &ZSTD);
+                let mut payload = extend(Vec::with_capacity(start + 4 + compressed.len()), &(tag + 1));
                 payload.extend_from_slice(&((plain.len() - start) as u32).to_le_bytes());
                 payload.extend_from_slice(&compressed);
                 Bytes::from(payload)
@@ -126,20 +125,17 @@ impl From<PayloadError> for Fault {
 pub fn decode(payload: &Bytes) -> Result<Vec<Command>, PayloadError> {
     let fail = |what: String| PayloadError(what);
     let (tag, body) = postcard::take_from_bytes::<u16>(payload).map_err(|error| fail(error.to_string()))?;
-    match tag {
-        PLAIN => decode_plain(&payload.slice(payload.len() - body.len()..)),
-        ZSTD => {
-            let (len, compressed) =
-                body.split_first_chunk::<4>().ok_or_else(|| fail("truncated length field".into()))?;
-            let len = u32::from_le_bytes(*len) as usize;
-            // zstd compresses at most about 2^17 to 1, so a larger claimed length is invalid.
-            if len > MAX_PLAIN_LEN || len / (1 << 17) > compressed.len() {
-                return Err(fail(format!("invalid uncompressed length {len}")));
-            }
-            decode_plain(&compression::decompress(compressed, len).map_err(fail)?.into())
-        }
-        _ => Err(fail(format!("it holds commands of {}", release_with((tag / 2).max(UNRECORDED_COMMANDS_VERSION))))),
+    ClusterVersion::try_from(tag / 2).map_err(|release| fail(format!("it holds commands of {release}")))?;
+    if tag.is_multiple_of(2) {
+        return decode_plain(&payload.slice(payload.len() - body.len()..));
     }
+    let (len, compressed) = body.split_first_chunk::<4>().ok_or_else(|| fail("truncated length field".into()))?;
+    let len = u32::from_le_bytes(*len) as usize;
+    // zstd compresses at most about 2^17 to 1, so a larger claimed length is invalid.
+    if len > MAX_PLAIN_LEN || len / (1 << 17) > compressed.len() {
+        return Err(fail(format!("invalid uncompressed length {len}")));
+    }
+    decode_plain(&compression::decompress(compressed, len).map_err(fail)?.into())
 }
 
 fn decode_plain(plain: &Bytes) -> Result<Vec<Command>, PayloadError> {
@@ -242,12 +238,15 @@ impl crate::types::header::BatchId {
 
 #[cfg(test)]
 mod tests {
-    use super::{BatchEncoder, Content, Digests, Fault, Header, LocalCommand, PLAIN, decode, extend};
+    use super::{BatchEncoder, Content, Digests, Fault, Header, LocalCommand, decode, extend};
     use crate::types::header::BatchId;
     use proptest::prelude::*;
-    use skink_engine::command::{Command, DatabaseCommand};
+    use skink_engine::command::{Action, ClusterVersion, Command, DatabaseCommand};
     use skink_engine::key::KeyHash;
     use skink_engine::testing::strategies;
+
+    /// The tag of an uncompressed payload at cluster version 6.
+    const PLAIN: u16 = 12;
 
     /// Generates commands that clients can send. Nested transactions are rejected before they reach a batch.
     fn commands(len: std::ops::Range<usize>) -> impl Strategy<Value = Vec<Command>> {
@@ -269,6 +268,16 @@ mod tests {
             let header = Header { id: BatchId { proxy: 1, incarnation: 1, sequence: 1 }, time_ms: 0, content };
             let fault = super::commands(&header, &payload.into(), |what| panic!("{what}")).unwrap_err();
             assert!(matches!(&fault, Fault::Incompatible(text) if text.contains(says)), "{fault}");
+        }
+    }
+
+    #[test]
+    fn payload_has_highest_version_of_its_commands() {
+        let old = Command::from(DatabaseCommand::FlushAll);
+        let new = Command::from(Action::Finalize(ClusterVersion::V7));
+        for (commands, tag) in [(vec![old.clone()], 12), (vec![old.clone(), new, old], 14)] {
+            let (_, payload) = BatchEncoder::default().encode(&ordered(&commands), |key| KeyHash::of(key, 1));
+            assert_eq!((payload[0], decode(&payload).unwrap()), (tag, commands));
         }
     }
 

@@ -1,6 +1,5 @@
-//! Reads the replicated log back from the WAL without a node, to archive, inspect, upgrade or restore it.
+//! Reads the replicated log back from the WAL without a node, to archive, inspect or restore it.
 
 pub(crate) mod accepted_log;
 pub mod archiver;
 pub mod inspect;
-pub mod upgrade;

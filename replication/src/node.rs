@@ -27,6 +27,7 @@ pub(crate) mod requests;
 mod scripts;
 #[cfg(test)]
 pub(crate) mod tests;
+mod upgrade;
 
 pub use crate::cluster::metadata::fast_forward::FastForward;
 pub use crate::cluster::metadata::{Fingerprints, LogHistory, LogSummary, OrderingMetadata};
@@ -53,7 +54,7 @@ use crate::core::ordering::proposals::{OWN_PROXY, ProposalGate};
 use crate::core::ordering::start::StartPoint;
 use crate::core::ordering::{Ordering, rollback_detection};
 use crate::core::peers::Session;
-use crate::core::peers::message::handoff::Handoff;
+use crate::core::peers::message::handoff::{CutOffer, Handoff};
 use crate::core::peers::message::{PeerMessage, Transfer};
 use crate::core::peers::statuses::Reach;
 use crate::core::peers::users::UsersFingerprint;
@@ -74,7 +75,7 @@ use crate::types::address::Advertised;
 use crate::types::alarm::AlarmSet;
 use crate::types::wire::WireVersion;
 use bytes::Bytes;
-use skink_engine::command::{Command, KeyspaceCommand};
+use skink_engine::command::{Action, ClusterVersion, Command, KeyspaceCommand};
 use skink_engine::directory::manifest::Manifest;
 use skink_engine::engine::{CheckedIncoming, CheckpointInfo, Cut, Engine, Opened, Published};
 use skink_engine::error::Fault;
@@ -503,7 +504,7 @@ impl Node {
             | PeerMessage::Addresses(_)
             | PeerMessage::Overdue(_) => false,
             // Only a cut that leads to a fast-forward makes the scan unnecessary.
-            PeerMessage::Handoff(Handoff::Pinned { instance, fast_forward: Some(record), .. }) => {
+            PeerMessage::Handoff(Handoff::Pinned(CutOffer { instance, fast_forward: Some(record), .. })) => {
                 record.instance != *instance || *instance <= self.core.executed() || !self.recovery.phase().awaits(peer)
             }
             _ => true,
@@ -540,6 +541,28 @@ impl Node {
 
     /// Submits a batch from this replica's clients. Batches of one proxy are executed in submission order.
     pub fn submit(&mut self, proxy: u16, batch: LocalBatch, reply: BatchReply) {
+        match upgrade::check_batch(&self.core.cx, &batch) {
+            Ok(()) => self.admit(proxy, batch, reply),
+            Err(refusal) => self.core.cx.emit(Output::Answer(reply, Err(refusal.into()))),
+        }
+    }
+
+    /// Raises the cluster version to the newest one, unless a member is unreachable or lacks it. `reply` is called once
+    /// this replica has recorded that version, or on failure.
+    pub fn finalize_upgrade(&mut self, reply: BatchReply) {
+        let Core { cx, ordering, .. } = &mut self.core;
+        if cx.engine.decided_version() == ClusterVersion::NEWEST {
+            return cx.emit(Output::Answer(reply, Ok(Vec::new())));
+        }
+        if let Err(refusal) = upgrade::check_members(cx, ordering.configuration()) {
+            return cx.emit(Output::Answer(reply, Err(refusal.into())));
+        }
+        let batch = ordering.own_batch(cx, vec![Action::Finalize(ClusterVersion::NEWEST).into()]);
+        self.admit(OWN_PROXY, batch, reply);
+    }
+
+    /// Refuses, holds or proposes a batch that a client waits for.
+    fn admit(&mut self, proxy: u16, batch: LocalBatch, reply: BatchReply) {
         self.core.execution.backoff.asked(self.core.cx.now);
         match requests::write_refusal(&self.core, &self.recovery) {
             Some(refusal) => self.core.cx.emit(Output::Answer(reply, Err(refusal.into()))),

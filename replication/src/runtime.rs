@@ -50,7 +50,6 @@ pub(crate) use job::Job;
 use crate::batch::{LocalBatch, Refusal, WriteError};
 use crate::cluster::status::{ClusterStatus, Condition, PublishedStatus};
 pub use crate::core::peers::users::UsersFingerprint;
-use crate::log_reader::upgrade;
 use crate::node::ChangeReply;
 use crate::node::{Node, ReadAhead, ReadBatch, ReadyReads};
 use crate::parallelizer::driver::{OnEngine, Workers};
@@ -75,6 +74,7 @@ use responder::SharedTransport;
 use script_threads::ScriptThreads;
 use skink_engine::backup::archive::{Extent, Mark};
 use skink_engine::command::ReadTime;
+use skink_engine::directory::Directory;
 use skink_engine::engine::Engine;
 use skink_engine::engine::PinnedCut;
 use skink_engine::env::Environment;
@@ -318,15 +318,14 @@ impl Replica {
             // A standalone server has no donor.
             options.recovery = RecoveryMode::OnDemand;
         }
-        // Refuse before joining, which may write a label. Upgrade after it, so that wrong flags change nothing.
-        let needs_upgrade = upgrade::check(&environment, root)?;
+        // Refuse another release's directory before joining, which may write to it.
+        if let Err(fault @ Fault::Incompatible(_)) = Directory::at(root).read_format(&environment) {
+            return Err(fault);
+        }
         let (joined, mut transport) = match &options.cluster {
             Some(cluster) => joining::join(&environment, root, &options, cluster)?,
             None => joining::standalone(&environment, root, &options)?,
         };
-        if needs_upgrade {
-            upgrade::apply(&environment, root)?;
-        }
         let Joined { membership, engine, mut cluster_identity } = joined;
         let started = Instant::now();
         if let Some(cluster_identity) = &cluster_identity {
@@ -557,6 +556,13 @@ impl Replica {
         }
         if let Err(Job::ChangeMembers(_, reply)) = self.shared.push(Job::ChangeMembers(change, reply)) {
             reply(Err(Refusal::ShuttingDown.into()));
+        }
+    }
+
+    /// Raises the cluster version to the newest one; see [`Node::finalize_upgrade`].
+    pub fn finalize_upgrade(&self, reply: BatchReply) {
+        if let Err(job) = self.shared.push(Job::FinalizeUpgrade(reply)) {
+            job.refuse();
         }
     }
 

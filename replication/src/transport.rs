@@ -56,6 +56,7 @@ pub use options::{ChannelLimits, MAX_BODY_LEN, Random, TransportError, Transport
 pub use tls::{PeerTls, PeerTlsError, REPLICA_NAME, TlsSource, cryptography};
 
 use crate::paxos::{ReplicaId, SessionNumber};
+use crate::types::wire::WireVersions;
 use bytes::Bytes;
 use discovery::{Discovery, Exchange};
 use host::{Agreed, Host};
@@ -166,6 +167,11 @@ impl Transport {
     /// replica's data directory. Open sessions stay open.
     pub fn open_sessions(&mut self, agreement: Agreement, incarnation: u64) {
         self.host.agreed = Some(Agreed { agreement, incarnation });
+    }
+
+    /// Sets the wire versions that later handshakes offer. Open sessions stay open.
+    pub fn set_versions(&mut self, versions: WireVersions) {
+        self.host.options.versions = versions;
     }
 
     /// Dials every peer once, including those that normally dial this replica. Call this after a restart. Where no

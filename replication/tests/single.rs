@@ -313,7 +313,7 @@ fn shutdown_right_after_write_seals_wal() {
 #[test]
 fn lazy_restore_with_expiring_keys_survives_full_disk() {
     let (environment, disk, _) = environment(1, MAX_FILE_LEN);
-    let options = EngineOptions { segments: 2, log_file_len: 128 << 10, max_value_len: 10_000, identity: None };
+    let options = EngineOptions { segments: 2, log_file_len: 128 << 10, max_value_len: 10_000, ..Default::default() };
     let (engine, opened) = Engine::open(environment.clone(), Path::new("/first"), options).unwrap();
     let instance = Instance::new(1).unwrap();
     for number in 0..200 {

@@ -40,7 +40,7 @@ pub use request::{
     Password, Request, StatementReply,
 };
 pub use shape::{RESULT_TOO_LARGE, Shape};
-pub use table::{CommandSpec, Flags, find};
+pub use table::{CommandSpec, Flags, Release, find};
 
 use crate::resp::Arguments;
 

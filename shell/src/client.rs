@@ -8,6 +8,7 @@ mod collection;
 mod connector;
 mod decode;
 mod error;
+pub(crate) mod info;
 pub(crate) mod recovery;
 pub(crate) mod replicas;
 mod reply;

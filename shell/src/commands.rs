@@ -10,4 +10,5 @@ pub(crate) mod membership;
 pub(crate) mod restore;
 pub(crate) mod serve;
 pub(crate) mod status;
+pub(crate) mod upgrade;
 pub(crate) mod verify;

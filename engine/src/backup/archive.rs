@@ -23,6 +23,7 @@ pub use span::{ArchivedBatch, Span, SpanReader};
 pub use timeline::{Base, Extent, Mark, Timeline, chain, ranges};
 
 use crate::checkpoint::Checkpoints;
+use crate::command::ClusterVersion;
 use crate::directory::OpenDirectory;
 use crate::directory::manifest::Manifest;
 use crate::error::Fault;
@@ -359,13 +360,13 @@ impl Extension<'_> {
         range.map(drop).ok_or_else(|| Fault::Refused("the disk is too full to keep any history".into()))
     }
 
-    /// Makes the span durable. `to` is the last instance that it covers.
+    /// Makes the span durable. `to` is the last instance that it covers, and `version` can execute all its batches.
     ///
     /// # Errors
     /// Those of [`Extension::append`].
-    pub fn finish(mut self, to: Mark) -> Result<(), Fault> {
+    pub fn finish(mut self, to: Mark, version: ClusterVersion) -> Result<(), Fault> {
         let Archive { data, folder, .. } = self.archive;
-        let span = self.writer.finish(data.format.shape.cluster, self.from, to)?;
+        let span = self.writer.finish(data.format.shape.cluster, version.into(), self.from, to)?;
         let path = folder.join(span.name());
         self.archive.locked(|_| {
             self.check_start()?;

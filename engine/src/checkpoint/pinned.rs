@@ -122,7 +122,7 @@ mod tests {
     #[test]
     fn nonblocking_pin_yields_during_checkpoint_commit() {
         let (environment, ..) = environment(1, 4 << 20);
-        let options = EngineOptions { segments: 1, log_file_len: 1 << 20, max_value_len: 1000, identity: None };
+        let options = EngineOptions { segments: 1, log_file_len: 1 << 20, max_value_len: 1000, ..Default::default() };
         let (engine, _) = Engine::open(environment, Path::new("/data"), options).unwrap();
         let is_given = || engine.newest_checkpoint_at_once().unwrap().is_some();
         let held = checkpoints(&engine).retention.lock();

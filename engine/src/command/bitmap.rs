@@ -5,6 +5,7 @@ mod fields;
 
 pub use fields::{Field, FieldAction, FieldEncoding, Overflow};
 
+use super::ClusterVersion::V6;
 use super::description::Cost;
 use super::evaluation::{Evaluated, Evaluation};
 use super::string::{or_empty, string};
@@ -91,19 +92,19 @@ impl From<BitmapCommand> for Action {
 impl BitmapCommand {
     pub(super) fn describe(&self) -> Description<'_> {
         let each_byte = |lens: &[usize]| lens.iter().copied().fold(0, usize::saturating_add) as u64;
-        let (keys, (usage, cost)) = match self {
-            Self::Fields { key, fields } => (Keys::one(key), fields::describe(fields)),
-            Self::Field { key, field } => (Keys::one(key), fields::describe(&[*field])),
+        let (since, keys, (usage, cost)) = match self {
+            Self::Fields { key, fields } => (V6, Keys::one(key), fields::describe(fields)),
+            Self::Field { key, field } => (V6, Keys::one(key), fields::describe(&[*field])),
             Self::Count { key, .. } | Self::Find { key, .. } | Self::InvalidRange { key, .. } => {
-                (Keys::one(key), (Usage::Read, Cost { work_on_values: Some(each_byte), ..Cost::SMALL }))
+                (V6, Keys::one(key), (Usage::Read, Cost { work_on_values: Some(each_byte), ..Cost::SMALL }))
             }
             Self::Combine { destination, sources, .. } => {
                 let keys = Keys::transfer(sources, destination);
-                (keys, (Usage::Read, Cost { work_on_values: Some(each_byte), ..Cost::REWRITES }))
+                (V6, keys, (Usage::Read, Cost { work_on_values: Some(each_byte), ..Cost::REWRITES }))
             }
         };
         // A string keeps its expiry when its bits change.
-        Description { keys, usage, sets_expiry: false, cost }
+        Description { since, keys, usage, sets_expiry: false, cost }
     }
 
     pub(super) fn evaluate(&self, cx: &mut Evaluation<'_>) -> Evaluated {

@@ -3,6 +3,7 @@
 //! Their size says nothing about their cost, and a replica executes nothing else while one of them writes. Both the
 //! keys that they delete and those that they pass over on the way are therefore limited.
 
+use super::ClusterVersion::V6;
 use super::description::Cost;
 use super::evaluation::{Evaluated, Evaluation};
 use super::{
@@ -58,19 +59,19 @@ impl From<DatabaseCommand> for Action {
 
 impl DatabaseCommand {
     pub(super) fn describe(&self) -> Description<'_> {
-        let (keys, usage) = match self {
+        let (since, keys, usage) = match self {
             Self::ReadRange(query) | Self::ListRange(query) | Self::CountRange(query) => {
-                (Keys::Range(query), Usage::Read)
+                (V6, Keys::Range(query), Usage::Read)
             }
-            Self::DeleteRange(query) => (Keys::Range(query), Usage::Take),
-            Self::Scan { pattern, .. } => (Keys::Scan(pattern.as_ref()), Usage::Read),
-            Self::RandomKey { .. } => (Keys::Scan(None), Usage::Read),
-            Self::Count => (Keys::All, Usage::Read),
-            Self::Flush => (Keys::Database, Usage::Delete),
-            Self::FlushAll => (Keys::All, Usage::Delete),
+            Self::DeleteRange(query) => (V6, Keys::Range(query), Usage::Take),
+            Self::Scan { pattern, .. } => (V6, Keys::Scan(pattern.as_ref()), Usage::Read),
+            Self::RandomKey { .. } => (V6, Keys::Scan(None), Usage::Read),
+            Self::Count => (V6, Keys::All, Usage::Read),
+            Self::Flush => (V6, Keys::Database, Usage::Delete),
+            Self::FlushAll => (V6, Keys::All, Usage::Delete),
         };
         // These name no keys, so they have no value to give an expiry to, or to estimate a cost from.
-        Description { keys, usage, sets_expiry: false, cost: Cost::SMALL }
+        Description { since, keys, usage, sets_expiry: false, cost: Cost::SMALL }
     }
 
     pub(super) fn evaluate(&self, cx: &mut Evaluation<'_>) -> Evaluated {

@@ -2,7 +2,7 @@
 //! its [`Description`], which has no defaults and does not allocate.
 
 use super::tree::{OrphanPart, WORK_PER_ENTRY};
-use super::{Command, MAX_REPLY_LEN, MAX_WORK, MAX_WRITTEN_LEN, Pattern, RangeQuery};
+use super::{ClusterVersion, Command, MAX_REPLY_LEN, MAX_WORK, MAX_WRITTEN_LEN, Pattern, RangeQuery};
 use crate::key::{Key, Space};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -18,6 +18,8 @@ const LEAF_LEN: u64 = 768;
 /// The keys, flags and cost of a command other than a transaction.
 #[derive(Debug, Clone, Copy)]
 pub struct Description<'a> {
+    /// The first cluster version that has the command, with the options that it uses.
+    pub since: ClusterVersion,
     /// The keys that it can reach. Evaluation must not access any other.
     pub keys: Keys<'a>,
     /// What it may do with them.
@@ -216,8 +218,13 @@ impl<'a> Keys<'a> {
 }
 
 impl<'a> Description<'a> {
-    pub(super) const NOTHING: Description<'a> =
-        Description { keys: Keys::Listed(&[]), usage: Usage::Inspect, sets_expiry: false, cost: Cost::SMALL };
+    pub(super) const NOTHING: Description<'a> = Description {
+        since: ClusterVersion::V6,
+        keys: Keys::Listed(&[]),
+        usage: Usage::Inspect,
+        sets_expiry: false,
+        cost: Cost::SMALL,
+    };
 
     /// Calls `visit` with each key that a command on `database` names, in the order of the sources and the destination.
     #[inline(always)]
@@ -262,6 +269,13 @@ impl Command {
     #[inline]
     pub fn descriptions(&self) -> impl Iterator<Item = Description<'_>> {
         self.parts().iter().map(|part| part.action.describe())
+    }
+
+    /// Returns the first cluster version that can execute the command.
+    #[inline]
+    pub fn since(&self) -> ClusterVersion {
+        let versions = self.parts().iter().map(|part| part.action.examine(|description| description.since));
+        versions.fold(ClusterVersion::OLDEST, Ord::max)
     }
 
     /// Returns whether the command cannot change the state.

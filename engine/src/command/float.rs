@@ -193,7 +193,7 @@ mod tests {
         Float::parse(text.as_bytes()).expect(text)
     }
 
-    /// The text becomes state, so any other result needs a new `COMMANDS_VERSION`.
+    /// The text becomes state, so any other result needs a new cluster version.
     #[test]
     fn sums_have_the_digits_of_redis() {
         for (first, second, expected) in [

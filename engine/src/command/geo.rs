@@ -5,6 +5,7 @@ mod grid;
 
 pub use grid::{Area, Point};
 
+use super::ClusterVersion::V6;
 use super::collection::pay_for_sort;
 use super::description::Cost;
 use super::evaluation::{Evaluated, Evaluation};
@@ -90,19 +91,19 @@ impl From<GeoCommand> for Action {
 impl GeoCommand {
     pub(super) fn describe(&self) -> Description<'_> {
         let source = std::slice::from_ref(&self.key);
-        let (keys, cost) = match &self.operation {
+        let (since, keys, cost) = match &self.operation {
             GeoOperation::Positions(members) | GeoOperation::Hashes(members) => {
-                (Keys::Listed(source), Cost { work: WORK_PER_POINT * members.len() as u64, ..Cost::SMALL })
+                (V6, Keys::Listed(source), Cost { work: WORK_PER_POINT * members.len() as u64, ..Cost::SMALL })
             }
-            GeoOperation::Distance { .. } => (Keys::Listed(source), Cost::SMALL),
+            GeoOperation::Distance { .. } => (V6, Keys::Listed(source), Cost::SMALL),
             GeoOperation::Search(search) => match &search.output {
-                SearchOutput::Reply { .. } => (Keys::Listed(source), Cost::returns(search.max_found())),
+                SearchOutput::Reply { .. } => (V6, Keys::Listed(source), Cost::returns(search.max_found())),
                 SearchOutput::Store { destination, .. } => {
-                    (Keys::transfer(source, destination), Cost::copies(search.max_found()))
+                    (V6, Keys::transfer(source, destination), Cost::copies(search.max_found()))
                 }
             },
         };
-        Description { keys, usage: Usage::Read, sets_expiry: false, cost }
+        Description { since, keys, usage: Usage::Read, sets_expiry: false, cost }
     }
 
     pub(super) fn evaluate(&self, cx: &mut Evaluation<'_>) -> Evaluated {

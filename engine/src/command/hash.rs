@@ -3,6 +3,7 @@
 //! An entry's key is the field's `member_key`. Its value is the field's position in the order of insertion, as a
 //! varint, and then the field's value. The tree's metadata is the last position given out.
 
+use super::ClusterVersion::V6;
 use super::collection::{MemberScan, Sample, member_key, member_of, reply_with, walk_as_redis};
 use super::description::Cost;
 use super::evaluation::{Evaluated, Evaluation};
@@ -80,20 +81,22 @@ impl From<HashCommand> for Action {
 impl HashCommand {
     pub(super) fn describe(&self) -> Description<'_> {
         use HashOperation as Op;
-        let (usage, cost) = match &self.operation {
-            Op::Set { entries, .. } => (Usage::Write, Cost::changes(entries.len() as u64)),
-            Op::Create { .. } => (Usage::Write, Cost::SMALL),
-            Op::Delete { fields } => (Usage::Delete, Cost::changes(fields.len() as u64)),
-            Op::Increment { .. } => (Usage::Update, Cost::SMALL),
-            Op::IncrementFloat { by, .. } => (Usage::Update, Cost { work: Float::work_to_parse(by), ..Cost::SMALL }),
-            Op::Get { .. } => (Usage::Read, Cost::returns(1)),
-            Op::GetMany { fields } => (Usage::Read, Cost::returns(fields.len() as u64)),
-            Op::GetAll(_) => (Usage::Read, Cost::returns(u64::MAX)),
-            Op::Exists { .. } | Op::ValueLength { .. } | Op::Length => (Usage::Inspect, Cost::SMALL),
-            Op::Random { sample, .. } => (Usage::Read, sample.cost()),
-            Op::Scan(scan) => (Usage::Read, Cost::returns(scan.limit.into())),
+        let (since, usage, cost) = match &self.operation {
+            Op::Set { entries, .. } => (V6, Usage::Write, Cost::changes(entries.len() as u64)),
+            Op::Create { .. } => (V6, Usage::Write, Cost::SMALL),
+            Op::Delete { fields } => (V6, Usage::Delete, Cost::changes(fields.len() as u64)),
+            Op::Increment { .. } => (V6, Usage::Update, Cost::SMALL),
+            Op::IncrementFloat { by, .. } => {
+                (V6, Usage::Update, Cost { work: Float::work_to_parse(by), ..Cost::SMALL })
+            }
+            Op::Get { .. } => (V6, Usage::Read, Cost::returns(1)),
+            Op::GetMany { fields } => (V6, Usage::Read, Cost::returns(fields.len() as u64)),
+            Op::GetAll(_) => (V6, Usage::Read, Cost::returns(u64::MAX)),
+            Op::Exists { .. } | Op::ValueLength { .. } | Op::Length => (V6, Usage::Inspect, Cost::SMALL),
+            Op::Random { sample, .. } => (V6, Usage::Read, sample.cost()),
+            Op::Scan(scan) => (V6, Usage::Read, Cost::returns(scan.limit.into())),
         };
-        Description { keys: Keys::one(&self.key), usage, sets_expiry: false, cost }
+        Description { since, keys: Keys::one(&self.key), usage, sets_expiry: false, cost }
     }
 
     pub(super) fn evaluate(&self, cx: &mut Evaluation<'_>) -> Evaluated {

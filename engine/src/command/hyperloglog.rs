@@ -4,6 +4,7 @@ mod sketch;
 
 pub use sketch::register_of;
 
+use super::ClusterVersion::V6;
 use super::description::Cost;
 use super::evaluation::{Evaluated, Evaluation};
 use super::{Action, Description, Keys, Limit, Reply, Usage};
@@ -40,14 +41,14 @@ impl HyperLogLogCommand {
     pub(super) fn describe(&self) -> Description<'_> {
         let work: fn(&[usize]) -> u64 = |lens| lens.iter().map(|len| WORK_PER_BYTE * MAX_LEN.min(*len) as u64).sum();
         let merging = |cost| Cost { work_on_values: Some(work), ..cost };
-        let (keys, usage, cost) = match self {
-            Self::Add { key, .. } => (Keys::one(key), Usage::Write, Cost::REWRITES),
+        let (since, keys, usage, cost) = match self {
+            Self::Add { key, .. } => (V6, Keys::one(key), Usage::Write, Cost::REWRITES),
             Self::Merge { keys } if !keys.is_empty() => {
-                (Keys::transfer(keys, &keys[0]), Usage::Read, merging(Cost::REWRITES))
+                (V6, Keys::transfer(keys, &keys[0]), Usage::Read, merging(Cost::REWRITES))
             }
-            Self::Count { keys } | Self::Merge { keys } => (Keys::Listed(keys), Usage::Read, merging(Cost::SMALL)),
+            Self::Count { keys } | Self::Merge { keys } => (V6, Keys::Listed(keys), Usage::Read, merging(Cost::SMALL)),
         };
-        Description { keys, usage, sets_expiry: false, cost }
+        Description { since, keys, usage, sets_expiry: false, cost }
     }
 
     pub(super) fn evaluate(&self, cx: &mut Evaluation<'_>) -> Evaluated {

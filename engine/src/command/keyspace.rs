@@ -1,5 +1,6 @@
 //! Commands on named keys of any type: deleting, expiring, renaming, copying and inspecting them.
 
+use super::ClusterVersion::V6;
 use super::description::Cost;
 use super::evaluation::{Evaluated, Evaluation};
 use super::tree::{OrphanPart, Tree, reap};
@@ -103,24 +104,28 @@ impl KeyspaceCommand {
             destination,
             database,
         };
-        let (keys, usage, cost, sets_expiry) = match self {
-            Self::Delete { keys } | Self::Sweep { keys } => (Keys::Listed(keys), Usage::Delete, Cost::SMALL, false),
-            Self::DeleteIf { key, .. } => (Keys::one(key), Usage::Take, Cost::SMALL, false),
-            Self::Read { keys, .. } => (Keys::Listed(keys), Usage::Read, Cost::returns(preview::MAX_ELEMENTS), false),
-            Self::Exists { keys } => (Keys::Listed(keys), Usage::Inspect, Cost::SMALL, false),
-            Self::TimeToLive { key, .. } => (Keys::one(key), Usage::Read, Cost::SMALL, false),
-            Self::SetExpiry { key, expiry, .. } => (Keys::one(key), Usage::Write, Cost::REWRITES, expiry.is_time()),
+        let (since, keys, usage, cost, sets_expiry) = match self {
+            Self::Delete { keys } | Self::Sweep { keys } => (V6, Keys::Listed(keys), Usage::Delete, Cost::SMALL, false),
+            Self::DeleteIf { key, .. } => (V6, Keys::one(key), Usage::Take, Cost::SMALL, false),
+            Self::Read { keys, .. } => {
+                (V6, Keys::Listed(keys), Usage::Read, Cost::returns(preview::MAX_ELEMENTS), false)
+            }
+            Self::Exists { keys } => (V6, Keys::Listed(keys), Usage::Inspect, Cost::SMALL, false),
+            Self::TimeToLive { key, .. } => (V6, Keys::one(key), Usage::Read, Cost::SMALL, false),
+            Self::SetExpiry { key, expiry, .. } => (V6, Keys::one(key), Usage::Write, Cost::REWRITES, expiry.is_time()),
             Self::Rename { source, destination, .. } => {
-                (transfer(source, destination, None), Usage::Take, Cost::REWRITES, false)
+                (V6, transfer(source, destination, None), Usage::Take, Cost::REWRITES, false)
             }
             Self::Copy { source, destination, database, .. } => {
-                (transfer(source, destination, *database), Usage::Read, Cost::copies(u64::MAX), false)
+                (V6, transfer(source, destination, *database), Usage::Read, Cost::copies(u64::MAX), false)
             }
-            Self::Move { key, database } => (transfer(key, key, Some(*database)), Usage::Take, Cost::REWRITES, false),
-            Self::Inspect { key, .. } => (Keys::one(key), Usage::Inspect, Cost::SMALL, false),
-            Self::Reap { parts } => (Keys::Orphans(parts), Usage::Delete, Cost::SMALL, false),
+            Self::Move { key, database } => {
+                (V6, transfer(key, key, Some(*database)), Usage::Take, Cost::REWRITES, false)
+            }
+            Self::Inspect { key, .. } => (V6, Keys::one(key), Usage::Inspect, Cost::SMALL, false),
+            Self::Reap { parts } => (V6, Keys::Orphans(parts), Usage::Delete, Cost::SMALL, false),
         };
-        Description { keys, usage, sets_expiry, cost }
+        Description { since, keys, usage, sets_expiry, cost }
     }
 
     pub(super) fn evaluate(&self, cx: &mut Evaluation<'_>) -> Evaluated {

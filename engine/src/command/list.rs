@@ -1,5 +1,6 @@
 //! Commands on lists. An entry's key is empty and its value is the element, so entries are found only by rank.
 
+use super::ClusterVersion::{self, V6};
 use super::collection::{Indexes, reply_with};
 use super::description::Cost;
 use super::evaluation::{Evaluated, Evaluation};
@@ -78,17 +79,17 @@ impl From<ListCommand> for Action {
 
 impl ListCommand {
     pub(super) fn describe(&self) -> Description<'_> {
-        let (keys, (usage, cost)) = match self {
+        let (keys, (since, usage, cost)) = match self {
             Self::One { key, operation } => (Keys::one(key), operation.describe()),
             Self::PopFirst { keys, count, .. } => {
-                (Keys::Listed(keys), (Usage::Take, Cost::returns(count.unwrap_or(1))))
+                (Keys::Listed(keys), (V6, Usage::Take, Cost::returns(count.unwrap_or(1))))
             }
             Self::Move { source, destination, .. } => {
                 let cost = Cost { returns_values: true, ..Cost::copies(1) };
-                (Keys::transfer(std::slice::from_ref(source), destination), (Usage::Take, cost))
+                (Keys::transfer(std::slice::from_ref(source), destination), (V6, Usage::Take, cost))
             }
         };
-        Description { keys, usage, sets_expiry: false, cost }
+        Description { since, keys, usage, sets_expiry: false, cost }
     }
 
     pub(super) fn evaluate(&self, cx: &mut Evaluation<'_>) -> Evaluated {
@@ -122,18 +123,18 @@ impl ListCommand {
 }
 
 impl ListOperation {
-    fn describe(&self) -> (Usage, Cost) {
+    fn describe(&self) -> (ClusterVersion, Usage, Cost) {
         match self {
-            Self::Push { .. } | Self::Set { .. } => (Usage::Write, Cost::SMALL),
-            Self::Pop { count, .. } => (Usage::Take, Cost::returns(count.unwrap_or(1))),
-            Self::Insert { .. } => (Usage::Write, Cost::examines(u64::MAX)),
-            Self::Remove { .. } => (Usage::Delete, Cost::examines(u64::MAX)),
+            Self::Push { .. } | Self::Set { .. } => (V6, Usage::Write, Cost::SMALL),
+            Self::Pop { count, .. } => (V6, Usage::Take, Cost::returns(count.unwrap_or(1))),
+            Self::Insert { .. } => (V6, Usage::Write, Cost::examines(u64::MAX)),
+            Self::Remove { .. } => (V6, Usage::Delete, Cost::examines(u64::MAX)),
             // An element can be trimmed only once, so pushing it has paid for that.
-            Self::Trim(_) => (Usage::Delete, Cost::SMALL),
-            Self::Get { .. } => (Usage::Read, Cost::returns(1)),
-            Self::Range(indexes) => (Usage::Read, Cost::returns(indexes.max_len())),
-            Self::Find { max_len, .. } => (Usage::Read, Cost::examines(*max_len)),
-            Self::Length => (Usage::Inspect, Cost::SMALL),
+            Self::Trim(_) => (V6, Usage::Delete, Cost::SMALL),
+            Self::Get { .. } => (V6, Usage::Read, Cost::returns(1)),
+            Self::Range(indexes) => (V6, Usage::Read, Cost::returns(indexes.max_len())),
+            Self::Find { max_len, .. } => (V6, Usage::Read, Cost::examines(*max_len)),
+            Self::Length => (V6, Usage::Inspect, Cost::SMALL),
         }
     }
 

@@ -1,6 +1,7 @@
 //! Commands on sets. An entry's key is the `member_key`, and its value is empty. All sets are therefore in the same
 //! order, which makes combining them a matter of merging.
 
+use super::ClusterVersion::{self, V6};
 use super::collection::{MemberScan, Sample, member_key, member_of, walk_as_redis};
 use super::description::Cost;
 use super::evaluation::{Evaluated, Evaluation};
@@ -72,18 +73,18 @@ impl From<SetCommand> for Action {
 
 impl SetCommand {
     pub(super) fn describe(&self) -> Description<'_> {
-        let (keys, (usage, cost)) = match self {
+        let (keys, (since, usage, cost)) = match self {
             Self::One { key, operation } => (Keys::one(key), operation.describe()),
             Self::Move { source, destination, .. } => {
-                (Keys::transfer(std::slice::from_ref(source), destination), (Usage::Take, Cost::SMALL))
+                (Keys::transfer(std::slice::from_ref(source), destination), (V6, Usage::Take, Cost::SMALL))
             }
             Self::Combine { sources, destination: Some(destination), .. } => {
-                (Keys::transfer(sources, destination), (Usage::Read, Cost::copies(u64::MAX)))
+                (Keys::transfer(sources, destination), (V6, Usage::Read, Cost::copies(u64::MAX)))
             }
-            Self::Combine { sources, .. } => (Keys::Listed(sources), (Usage::Read, Cost::returns(u64::MAX))),
-            Self::CountCommon { keys, .. } => (Keys::Listed(keys), (Usage::Read, Cost::examines(u64::MAX))),
+            Self::Combine { sources, .. } => (Keys::Listed(sources), (V6, Usage::Read, Cost::returns(u64::MAX))),
+            Self::CountCommon { keys, .. } => (Keys::Listed(keys), (V6, Usage::Read, Cost::examines(u64::MAX))),
         };
-        Description { keys, usage, sets_expiry: false, cost }
+        Description { since, keys, usage, sets_expiry: false, cost }
     }
 
     pub(super) fn evaluate(&self, cx: &mut Evaluation<'_>) -> Evaluated {
@@ -122,16 +123,16 @@ impl SetCommand {
 }
 
 impl SetOperation {
-    fn describe(&self) -> (Usage, Cost) {
+    fn describe(&self) -> (ClusterVersion, Usage, Cost) {
         match self {
-            Self::Add(members) => (Usage::Write, Cost::changes(members.len() as u64)),
-            Self::Remove(members) => (Usage::Delete, Cost::changes(members.len() as u64)),
-            Self::Pop(sample) => (Usage::Take, Cost { returns_values: true, ..Cost::changes(sample.max_len()) }),
-            Self::Contains(_) | Self::Length => (Usage::Inspect, Cost::SMALL),
-            Self::ContainsEach(members) => (Usage::Read, Cost::examines(members.len() as u64)),
-            Self::Members => (Usage::Read, Cost::returns(u64::MAX)),
-            Self::Random(sample) => (Usage::Read, sample.cost()),
-            Self::Scan(scan) => (Usage::Read, Cost::returns(scan.limit.into())),
+            Self::Add(members) => (V6, Usage::Write, Cost::changes(members.len() as u64)),
+            Self::Remove(members) => (V6, Usage::Delete, Cost::changes(members.len() as u64)),
+            Self::Pop(sample) => (V6, Usage::Take, Cost { returns_values: true, ..Cost::changes(sample.max_len()) }),
+            Self::Contains(_) | Self::Length => (V6, Usage::Inspect, Cost::SMALL),
+            Self::ContainsEach(members) => (V6, Usage::Read, Cost::examines(members.len() as u64)),
+            Self::Members => (V6, Usage::Read, Cost::returns(u64::MAX)),
+            Self::Random(sample) => (V6, Usage::Read, sample.cost()),
+            Self::Scan(scan) => (V6, Usage::Read, Cost::returns(scan.limit.into())),
         }
     }
 

@@ -1,5 +1,6 @@
 //! `SORT`: orders the elements of a list, a set or a sorted set, and looks up other keys by them.
 
+use super::ClusterVersion::V6;
 use super::collection::{member_of, pay_for_sort, walk_as_redis};
 use super::description::Cost;
 use super::evaluation::{Evaluated, Evaluation};
@@ -103,7 +104,7 @@ impl SortCommand {
         let mut cost = if self.destination.is_some() { Cost::copies(u64::MAX) } else { Cost::returns(u64::MAX) };
         // Sorting an element of 16 bytes takes about 256 units.
         cost.work_on_values = Some(|lens| lens.iter().map(|len| (*len as u64).saturating_mul(16)).sum());
-        Description { keys, usage: Usage::Read, sets_expiry: false, cost }
+        Description { since: V6, keys, usage: Usage::Read, sets_expiry: false, cost }
     }
 
     pub(super) fn evaluate(&self, cx: &mut Evaluation<'_>) -> Evaluated {

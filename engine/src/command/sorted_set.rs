@@ -14,6 +14,7 @@ mod stored;
 pub(super) use computed::Computed;
 pub(super) use stored::SortedSet;
 
+use super::ClusterVersion::{self, V6};
 use super::collection::{Indexes, MemberScan, Sample};
 use super::description::Cost;
 use super::evaluation::{Evaluated, Evaluation};
@@ -174,7 +175,7 @@ impl From<SortedSetCommand> for Action {
 
 impl SortedSetCommand {
     pub(super) fn describe(&self) -> Description<'_> {
-        let (keys, (usage, cost)) = match self {
+        let (keys, (since, usage, cost)) = match self {
             Self::One { key, operation } => (Keys::one(key), operation.describe()),
             Self::Range { key, selection, page, output, .. } => {
                 let selected = if let Selection::Indexes(indexes) = selection { indexes.max_len() } else { u64::MAX };
@@ -184,10 +185,10 @@ impl SortedSetCommand {
                 (Keys::Listed(keys), SortedSetOperation::Pop { order: *order, count: *count }.describe())
             }
             Self::Combine { sources, output, .. } => output.describe(sources, u64::MAX),
-            Self::CountCommon { keys, .. } => (Keys::Listed(keys), (Usage::Read, Cost::examines(u64::MAX))),
-            Self::Reject { keys, .. } => (Keys::Listed(keys), (Usage::Read, Cost::SMALL)),
+            Self::CountCommon { keys, .. } => (Keys::Listed(keys), (V6, Usage::Read, Cost::examines(u64::MAX))),
+            Self::Reject { keys, .. } => (Keys::Listed(keys), (V6, Usage::Read, Cost::SMALL)),
         };
-        Description { keys, usage, sets_expiry: false, cost }
+        Description { since, keys, usage, sets_expiry: false, cost }
     }
 
     pub(super) fn evaluate(&self, cx: &mut Evaluation<'_>) -> Evaluated {
@@ -239,28 +240,32 @@ impl SortedSetCommand {
 }
 
 impl Output {
-    fn describe<'a>(&'a self, sources: &'a [Bytes], members: u64) -> (Keys<'a>, (Usage, Cost)) {
+    fn describe<'a>(&'a self, sources: &'a [Bytes], members: u64) -> (Keys<'a>, (ClusterVersion, Usage, Cost)) {
         match self {
-            Output::Store(destination) => (Keys::transfer(sources, destination), (Usage::Read, Cost::copies(members))),
-            Output::Members | Output::WithScores => (Keys::Listed(sources), (Usage::Read, Cost::returns(members))),
+            Output::Store(destination) => {
+                (Keys::transfer(sources, destination), (V6, Usage::Read, Cost::copies(members)))
+            }
+            Output::Members | Output::WithScores => (Keys::Listed(sources), (V6, Usage::Read, Cost::returns(members))),
         }
     }
 }
 
 impl SortedSetOperation {
-    fn describe(&self) -> (Usage, Cost) {
+    fn describe(&self) -> (ClusterVersion, Usage, Cost) {
         match self {
-            Self::Add { entries, .. } => (Usage::Write, Cost::changes(entries.len() as u64)),
-            Self::Increment { .. } => (Usage::Update, Cost::SMALL),
-            Self::Remove(members) => (Usage::Delete, Cost::changes(members.len() as u64)),
+            Self::Add { entries, .. } => (V6, Usage::Write, Cost::changes(entries.len() as u64)),
+            Self::Increment { .. } => (V6, Usage::Update, Cost::SMALL),
+            Self::Remove(members) => (V6, Usage::Delete, Cost::changes(members.len() as u64)),
             // A member can be removed only once, so adding it has paid for that.
-            Self::RemoveRange(_) => (Usage::Delete, Cost::SMALL),
-            Self::Pop { count, .. } => (Usage::Take, Cost { is_scattered: true, ..Cost::returns(count.unwrap_or(1)) }),
-            Self::Score(_) | Self::Rank { .. } | Self::Count(_) => (Usage::Read, Cost::SMALL),
-            Self::Scores(members) => (Usage::Read, Cost::examines(members.len() as u64)),
-            Self::Length => (Usage::Inspect, Cost::SMALL),
-            Self::Random { sample, .. } => (Usage::Read, sample.cost()),
-            Self::Scan(scan) => (Usage::Read, Cost::returns(scan.limit.into())),
+            Self::RemoveRange(_) => (V6, Usage::Delete, Cost::SMALL),
+            Self::Pop { count, .. } => {
+                (V6, Usage::Take, Cost { is_scattered: true, ..Cost::returns(count.unwrap_or(1)) })
+            }
+            Self::Score(_) | Self::Rank { .. } | Self::Count(_) => (V6, Usage::Read, Cost::SMALL),
+            Self::Scores(members) => (V6, Usage::Read, Cost::examines(members.len() as u64)),
+            Self::Length => (V6, Usage::Inspect, Cost::SMALL),
+            Self::Random { sample, .. } => (V6, Usage::Read, sample.cost()),
+            Self::Scan(scan) => (V6, Usage::Read, Cost::returns(scan.limit.into())),
         }
     }
 

@@ -20,6 +20,7 @@ mod info;
 
 pub use id::{Interval, StreamId};
 
+use super::ClusterVersion::{self, V6};
 use super::description::Cost;
 use super::evaluation::{Evaluated, Evaluation};
 use super::missing::TryEach;
@@ -202,16 +203,16 @@ impl StreamCommand {
     }
 
     pub(super) fn describe(&self) -> Description<'_> {
-        let (keys, (usage, cost)) = match self {
+        let (keys, (since, usage, cost)) = match self {
             Self::One { key, operation } => (Keys::one(key), operation.describe()),
             Self::Read { keys, count, reader, .. } => {
                 // A consumer is usually near the end, so the length of the stream must not throttle it.
                 let (usage, most) = if reader.is_some() { (Usage::Update, 1024) } else { (Usage::Read, u64::MAX) };
-                (Keys::Listed(keys), (usage, Cost::returns(most.min(*count))))
+                (Keys::Listed(keys), (V6, usage, Cost::returns(most.min(*count))))
             }
-            Self::LastIds { keys } | Self::Probe { keys, .. } => (Keys::Listed(keys), (Usage::Read, Cost::SMALL)),
+            Self::LastIds { keys } | Self::Probe { keys, .. } => (Keys::Listed(keys), (V6, Usage::Read, Cost::SMALL)),
         };
-        Description { keys, usage, sets_expiry: false, cost }
+        Description { since, keys, usage, sets_expiry: false, cost }
     }
 
     pub(super) fn evaluate(&self, cx: &mut Evaluation<'_>) -> Evaluated {
@@ -232,17 +233,17 @@ impl StreamCommand {
 }
 
 impl StreamOperation {
-    fn describe(&self) -> (Usage, Cost) {
+    fn describe(&self) -> (ClusterVersion, Usage, Cost) {
         match self {
             // An entry can be trimmed only once, so adding it has paid for that.
-            Self::Add { .. } | Self::SetId { .. } | Self::CreateGroup { .. } => (Usage::Write, Cost::SMALL),
-            Self::Trim(_) => (Usage::Delete, Cost::SMALL),
-            Self::Delete(ids) => (Usage::Delete, Cost::changes(ids.as_ref().map_or(0, Vec::len) as u64)),
-            Self::Length => (Usage::Inspect, Cost::SMALL),
-            Self::Range { ids, .. } if ids.first >= ids.last => (Usage::Read, Cost::returns(1)),
-            Self::Range { count, .. } | Self::Info(Ok(Some(count))) => (Usage::Read, Cost::returns(*count)),
-            Self::Info(_) => (Usage::Read, Cost::returns(2)),
-            Self::Groups => (Usage::Read, Cost::examines(64)),
+            Self::Add { .. } | Self::SetId { .. } | Self::CreateGroup { .. } => (V6, Usage::Write, Cost::SMALL),
+            Self::Trim(_) => (V6, Usage::Delete, Cost::SMALL),
+            Self::Delete(ids) => (V6, Usage::Delete, Cost::changes(ids.as_ref().map_or(0, Vec::len) as u64)),
+            Self::Length => (V6, Usage::Inspect, Cost::SMALL),
+            Self::Range { ids, .. } if ids.first >= ids.last => (V6, Usage::Read, Cost::returns(1)),
+            Self::Range { count, .. } | Self::Info(Ok(Some(count))) => (V6, Usage::Read, Cost::returns(*count)),
+            Self::Info(_) => (V6, Usage::Read, Cost::returns(2)),
+            Self::Groups => (V6, Usage::Read, Cost::examines(64)),
             Self::Group { operation, .. } => operation.describe(),
         }
     }
@@ -281,19 +282,21 @@ impl StreamOperation {
 }
 
 impl GroupOperation {
-    fn describe(&self) -> (Usage, Cost) {
+    fn describe(&self) -> (ClusterVersion, Usage, Cost) {
         match self {
-            Self::SetId(_) | Self::CreateConsumer(_) => (Usage::Write, Cost::SMALL),
-            Self::Destroy | Self::DeleteConsumer(_) => (Usage::Delete, Cost::examines(u64::MAX)),
-            Self::Acknowledge(ids) => (Usage::Delete, Cost::changes(ids.as_ref().map_or(0, Vec::len) as u64)),
+            Self::SetId(_) | Self::CreateConsumer(_) => (V6, Usage::Write, Cost::SMALL),
+            Self::Destroy | Self::DeleteConsumer(_) => (V6, Usage::Delete, Cost::examines(u64::MAX)),
+            Self::Acknowledge(ids) => (V6, Usage::Delete, Cost::changes(ids.as_ref().map_or(0, Vec::len) as u64)),
             Self::Claim(claim) => {
                 let count = claim.as_ref().map_or(0, |(_, ids, _)| ids.len() as u64);
-                (Usage::Update, Cost { returns_values: true, ..Cost::changes(count) })
+                (V6, Usage::Update, Cost { returns_values: true, ..Cost::changes(count) })
             }
-            Self::AutoClaim { count, .. } => (Usage::Update, Cost { returns_values: true, ..Cost::changes(*count) }),
-            Self::PendingSummary | Self::Consumers => (Usage::Read, Cost::examines(64)),
-            Self::Pending { count, min_idle_ms: 0, .. } => (Usage::Read, Cost::examines(*count)),
-            Self::Pending { .. } => (Usage::Read, Cost::examines(u64::MAX)),
+            Self::AutoClaim { count, .. } => {
+                (V6, Usage::Update, Cost { returns_values: true, ..Cost::changes(*count) })
+            }
+            Self::PendingSummary | Self::Consumers => (V6, Usage::Read, Cost::examines(64)),
+            Self::Pending { count, min_idle_ms: 0, .. } => (V6, Usage::Read, Cost::examines(*count)),
+            Self::Pending { .. } => (V6, Usage::Read, Cost::examines(u64::MAX)),
         }
     }
 

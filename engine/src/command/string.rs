@@ -4,6 +4,7 @@ mod subsequence;
 
 pub use subsequence::SubsequenceOutput;
 
+use super::ClusterVersion::V6;
 use super::description::Cost;
 use super::evaluation::{Evaluated, Evaluation};
 use super::keyspace::{ExpiryRule, set_expiry};
@@ -139,7 +140,7 @@ impl From<Put> for Action {
 impl StringCommand {
     #[inline(always)]
     pub(super) fn describe(&self) -> Description<'_> {
-        let (keys, usage, cost, sets_expiry) = match self {
+        let (since, keys, usage, cost, sets_expiry) = match self {
             Self::Put(put) => {
                 let usage = match put.return_previous || put.condition.is_some() {
                     true => Usage::Update,
@@ -147,6 +148,7 @@ impl StringCommand {
                     false => Usage::Write,
                 };
                 (
+                    V6,
                     Keys::one(&put.key),
                     usage,
                     Cost { returns_values: put.return_previous, ..Cost::SMALL },
@@ -155,34 +157,35 @@ impl StringCommand {
             }
             Self::PutMany { entries, only_if_none_exists } => {
                 let usage = if *only_if_none_exists { Usage::Write } else { Usage::Overwrite };
-                (Keys::Entries(entries), usage, Cost::SMALL, false)
+                (V6, Keys::Entries(entries), usage, Cost::SMALL, false)
             }
-            Self::Read { key } | Self::ReadPart { key, .. } => (Keys::one(key), Usage::Read, Cost::RETURNS, false),
-            Self::ReadMany { keys } => (Keys::Listed(keys), Usage::Read, Cost::RETURNS, false),
-            Self::ReadAndDelete { key } => (Keys::one(key), Usage::Take, Cost::RETURNS, false),
+            Self::Read { key } | Self::ReadPart { key, .. } => (V6, Keys::one(key), Usage::Read, Cost::RETURNS, false),
+            Self::ReadMany { keys } => (V6, Keys::Listed(keys), Usage::Read, Cost::RETURNS, false),
+            Self::ReadAndDelete { key } => (V6, Keys::one(key), Usage::Take, Cost::RETURNS, false),
             Self::ReadAndExpire { key, expiry } => {
-                (Keys::one(key), Usage::Update, Cost { returns_values: true, ..Cost::REWRITES }, expiry.is_time())
+                (V6, Keys::one(key), Usage::Update, Cost { returns_values: true, ..Cost::REWRITES }, expiry.is_time())
             }
-            Self::Length { key } => (Keys::one(key), Usage::Inspect, Cost::SMALL, false),
+            Self::Length { key } => (V6, Keys::one(key), Usage::Inspect, Cost::SMALL, false),
             Self::WritePart { key, offset, .. } => {
-                (Keys::one(key), Usage::Write, Cost { rewrites: Some(*offset), ..Cost::SMALL }, false)
+                (V6, Keys::one(key), Usage::Write, Cost { rewrites: Some(*offset), ..Cost::SMALL }, false)
             }
-            Self::Append { key, .. } => (Keys::one(key), Usage::Write, Cost::REWRITES, false),
-            Self::Increment { key, .. } => (Keys::one(key), Usage::Update, Cost::SMALL, false),
+            Self::Append { key, .. } => (V6, Keys::one(key), Usage::Write, Cost::REWRITES, false),
+            Self::Increment { key, .. } => (V6, Keys::one(key), Usage::Update, Cost::SMALL, false),
             Self::IncrementFloat { key, by } => {
                 let work_on_values: fn(&[usize]) -> u64 = |lens| Float::work_of_digits(lens[0]);
                 let cost =
                     Cost { work: Float::work_to_parse(by), work_on_values: Some(work_on_values), ..Cost::RETURNS };
-                (Keys::one(key), Usage::Update, cost, false)
+                (V6, Keys::one(key), Usage::Update, cost, false)
             }
             Self::Subsequence { keys, .. } => (
+                V6,
                 Keys::Listed(keys),
                 Usage::Read,
                 Cost { work_on_values: Some(subsequence::work), ..Cost::SMALL },
                 false,
             ),
         };
-        Description { keys, usage, sets_expiry, cost }
+        Description { since, keys, usage, sets_expiry, cost }
     }
 
     pub(super) fn evaluate(&self, cx: &mut Evaluation<'_>) -> Evaluated {

@@ -7,7 +7,7 @@
 //! Each step is durable before the next one starts, so FORMAT always tells whether the directory is complete.
 
 use super::{Directory, Format, Stage};
-use crate::command::{COMMANDS_VERSION, DEFAULT_MAX_VALUE_LEN};
+use crate::command::{ClusterVersion, DEFAULT_MAX_VALUE_LEN};
 use crate::directory::manifest::{Manifest, Shape};
 use crate::env::{BLOCK, Environment};
 use crate::error::Fault;
@@ -37,6 +37,8 @@ pub struct EngineOptions {
     pub max_value_len: u32,
     /// The cluster that the directory belongs to. If `None`, a new directory gets a random identity.
     pub identity: Option<Identity>,
+    /// The cluster version of the empty state: the one that the cluster was founded with.
+    pub version: ClusterVersion,
 }
 
 /// Identifies a cluster. All its replicas share these values, which are part of their common [`Shape`].
@@ -55,6 +57,7 @@ impl Default for EngineOptions {
             log_file_len: 64 << 20,
             max_value_len: DEFAULT_MAX_VALUE_LEN as u32,
             identity: None,
+            version: ClusterVersion::NEWEST,
         }
     }
 }
@@ -99,6 +102,7 @@ pub(super) fn create(
         segments: vec![SegmentCut::default(); usize::from(options.segments)],
         ordering: Vec::new(),
         images: BTreeSet::new(),
+        version: options.version,
     };
     let (format, log_files, writer) =
         make(environment, directory, Stage::BeingMade, options.log_file_len, manifest, |_| Ok(()))?;
@@ -144,7 +148,7 @@ pub(crate) fn make(
         directory: (environment.random)(),
         shape: manifest.shape,
         log_file_len,
-        commands_version: COMMANDS_VERSION,
+        version: manifest.version,
         upgraded_at: Instance::ZERO,
     };
     directory.write_format(environment, &format)?;

@@ -6,9 +6,9 @@
 //! | the copy was made | what happens |
 //! | --- | --- |
 //! | while no server ran | whichever directory is opened first gets files of its own ([`unshare`]) |
-//! | under a running server | the server keeps writing, and marks the copy as unusable ([`disown_linked_copies`]) |
+//! | under a running server | the server keeps writing, and marks the copy as unusable ([`replace_format`]) |
 
-use super::{Directory, Format, LINKED_IN_USE, OpenDirectory};
+use super::{Directory, Format, LINKED_IN_USE};
 use crate::env::{Disk, Environment, Open};
 use crate::error::Fault;
 use crate::files;
@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 /// All paths of one file within the directory. The content is copied from the first.
 type Names = Vec<PathBuf>;
 
-fn is_linked(disk: &dyn Disk, path: &Path) -> bool {
+pub(super) fn is_linked(disk: &dyn Disk, path: &Path) -> bool {
     disk.metadata(path).is_ok_and(|metadata| metadata.links > 1)
 }
 
@@ -84,19 +84,19 @@ fn replace_with_copy(disk: &dyn Disk, names: &[PathBuf], temporary: &Path) -> Re
     Ok(())
 }
 
-/// Marks hard-link copies made since the engine was opened, so that they refuse to start: the log that they share with
-/// this directory keeps changing. Their checkpoints stay valid backups. Costs one `stat` if there is no copy.
+/// Replaces the `FORMAT` file of a directory that is in use. Marks hard-link copies, so that they refuse to start: the
+/// log that they share with this directory keeps changing. Their checkpoints stay valid backups.
 ///
 /// # Errors
 /// Fails on an IO error.
-pub(crate) fn disown_linked_copies(data: &OpenDirectory) -> Result<(), Fault> {
-    let (disk, path) = (data.disk(), data.directory.format());
+pub(super) fn replace_format(environment: &Environment, directory: &Directory, format: &Format) -> Result<(), Fault> {
+    let (disk, path) = (environment.disk.as_ref(), directory.format());
     if !is_linked(disk, &path) {
-        return Ok(());
+        return directory.write_format(environment, format);
     }
     let shared = disk.open(&path, Open::ReadWrite).map_err(Fault::io("opening", &path))?;
     // This directory must have its own file, durably, before the shared one is overwritten.
-    data.directory.write_format(&data.environment, &data.format)?;
+    directory.write_format(environment, format)?;
     tracing::warn!("the data directory was hard-linked while in use; only the checkpoints of that copy are usable");
     shared.write_all_at(LINKED_IN_USE, 0).map_err(Fault::io("marking the copy of", &path))?;
     shared.sync_data().map_err(Fault::sync(&path))

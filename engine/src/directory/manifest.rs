@@ -3,12 +3,14 @@
 //! A checkpoint is a folder `checkpoints/<instance>/` with a `MANIFEST` file and hard links to the segment files and
 //! index images. Bytes of a segment file beyond the length in the manifest are not part of the checkpoint.
 
+use crate::command::ClusterVersion;
 use crate::env::Disk;
 use crate::error::Fault;
 use crate::files::page;
 use crate::key::SegmentId;
 use crate::position::{Instance, LogPosition};
 use crate::segment::{SegmentCut, SpaceCounts};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fmt;
@@ -22,9 +24,11 @@ pub(crate) const NEW_NAME: &str = "MANIFEST.new";
 const MAX_LEN: u64 = 16 << 20;
 /// The most parts of its archive that a backup's manifest lists. At 38 bytes each, they fill under half of [`MAX_LEN`].
 const MAX_PARTS: usize = 200_000;
-/// The format version that is written: a [`Manifest`], then each segment's counts per space.
-pub(crate) const VERSION: u32 = 4;
-/// The other version that is read. It has no counts per space, and all its keys are in space 0.
+/// The newest format version: a [`Manifest`], each segment's counts per space, and the cluster version.
+pub(crate) const VERSION: u32 = 5;
+/// The format that is written at cluster version 6, which it does not state.
+const VERSION_WITHOUT_CLUSTER_VERSION: u32 = 4;
+/// The oldest format that is read. It has no counts per space either, and all its keys are in space 0.
 pub(crate) const VERSION_WITHOUT_SPACES: u32 = 3;
 
 /// The maximum size of the consensus state stored with a checkpoint, in bytes.
@@ -87,6 +91,9 @@ pub struct Manifest {
     /// The segments whose image belongs to this checkpoint. A folder that checkpoints are copied into repeatedly may
     /// hold other images under the same names, left by another data directory; they would index the wrong records.
     pub images: BTreeSet<SegmentId>,
+    /// The cluster version after `instance`.
+    #[serde(skip)]
+    pub version: ClusterVersion,
 }
 
 impl Manifest {
@@ -107,18 +114,22 @@ impl Manifest {
 
     /// Encodes the manifest file.
     pub fn encode(&self) -> Vec<u8> {
-        page::encode_version(MAGIC, VERSION, &self.fields())
+        self.encode_with_tail(())
     }
 
-    fn fields(&self) -> (&Manifest, Vec<&SpaceCounts>) {
-        (self, self.segments.iter().map(|cut| &cut.totals.spaces).collect())
+    fn encode_with_tail(&self, tail: impl Serialize) -> Vec<u8> {
+        let spaces: Vec<&SpaceCounts> = self.segments.iter().map(|cut| &cut.totals.spaces).collect();
+        match self.version {
+            ClusterVersion::V6 => page::encode_version(MAGIC, VERSION_WITHOUT_CLUSTER_VERSION, &(self, spaces, tail)),
+            version => page::encode_version(MAGIC, VERSION, &(self, spaces, version, tail)),
+        }
     }
 
     /// Encodes the manifest file of a backup whose archive has the bases and spans named `parts`. The names follow the
     /// fields, where the checksum covers them and [`Manifest::decode`] ignores them.
     pub(crate) fn encode_with_parts(&self, parts: &[String]) -> Vec<u8> {
         match parts.rchunks(MAX_PARTS).next() {
-            Some(newest) => page::encode_version(MAGIC, VERSION, &(self.fields(), newest)),
+            Some(newest) => self.encode_with_tail(newest),
             None => self.encode(),
         }
     }
@@ -127,8 +138,7 @@ impl Manifest {
     pub(crate) fn read_parts(disk: &dyn Disk, folder: &Path) -> Result<Vec<String>, Fault> {
         let path = Manifest::path(folder);
         let bytes = disk.read(&path, MAX_LEN).map_err(Fault::io("reading", &path))?;
-        let decoded = page::decode_version::<(Manifest, Vec<SpaceCounts>, Vec<String>)>(MAGIC, VERSION, &bytes);
-        Ok(decoded.map(|((_, _, parts), _)| parts).unwrap_or_default())
+        Ok(Manifest::decode_with_tail(&bytes).map(|(_, parts)| parts).unwrap_or_default())
     }
 
     /// Reads a checkpoint's manifest.
@@ -143,7 +153,8 @@ impl Manifest {
             _ => Fault::io("reading", &path)(error),
         })?;
         Manifest::decode(&bytes).map_err(|what| {
-            let found = page::version_of(MAGIC, &bytes).filter(|found| *found != VERSION_WITHOUT_SPACES);
+            let found =
+                page::version_of(MAGIC, &bytes).filter(|found| !(VERSION_WITHOUT_SPACES..VERSION).contains(found));
             Fault::undecodable(&path, found, VERSION, what)
         })
     }
@@ -153,12 +164,21 @@ impl Manifest {
     /// # Errors
     /// Returns a description of the problem if the file is invalid.
     pub fn decode(bytes: &[u8]) -> Result<Manifest, String> {
-        let ((mut manifest, spaces), padding) = if page::version_of(MAGIC, bytes) == Some(VERSION_WITHOUT_SPACES) {
-            let (manifest, padding) = page::decode_version::<Manifest>(MAGIC, VERSION_WITHOUT_SPACES, bytes)?;
-            let spaces: Vec<SpaceCounts> = manifest.segments.iter().map(|cut| cut.totals.in_default_space()).collect();
-            ((manifest, spaces), padding)
-        } else {
-            page::decode_version(MAGIC, VERSION, bytes)?
+        Manifest::decode_with_tail(bytes).map(|(manifest, ())| manifest)
+    }
+
+    fn decode_with_tail<T: DeserializeOwned>(bytes: &[u8]) -> Result<(Manifest, T), String> {
+        let ((mut manifest, spaces, version, tail), padding) = match page::version_of(MAGIC, bytes) {
+            Some(format @ VERSION_WITHOUT_SPACES) => {
+                let ((manifest, tail), padding) = page::decode_version::<(Manifest, T)>(MAGIC, format, bytes)?;
+                let spaces: Vec<_> = manifest.segments.iter().map(|cut| cut.totals.in_default_space()).collect();
+                ((manifest, spaces, ClusterVersion::V6, tail), padding)
+            }
+            Some(format @ VERSION_WITHOUT_CLUSTER_VERSION) => {
+                let ((manifest, spaces, tail), padding) = page::decode_version(MAGIC, format, bytes)?;
+                ((manifest, spaces, ClusterVersion::V6, tail), padding)
+            }
+            _ => page::decode_version(MAGIC, VERSION, bytes)?,
         };
         if padding.iter().any(|&byte| byte != 0) {
             return Err("its padding is not zero".into());
@@ -170,7 +190,7 @@ impl Manifest {
             return Err(format!("its consensus state has {} bytes, more than the limit", manifest.ordering.len()));
         }
         manifest.segments.iter_mut().zip(spaces).for_each(|(cut, spaces)| cut.totals.spaces = spaces);
-        Ok(manifest)
+        Ok((Manifest { version, ..manifest }, tail))
     }
 
     /// Returns the segments that have a file, each with its cut.
@@ -202,7 +222,7 @@ impl Manifest {
 
 #[cfg(test)]
 mod tests {
-    use super::{MAX_ORDERING_LEN, Manifest, Shape};
+    use super::{ClusterVersion, MAX_ORDERING_LEN, Manifest, Shape};
     use crate::position::{Instance, LogPosition};
     use crate::segment::SegmentCut;
 
@@ -217,12 +237,19 @@ mod tests {
             segments: vec![SegmentCut::default(); usize::from(segments)],
             ordering,
             images: [crate::key::SegmentId(1)].into(),
+            version: ClusterVersion::NEWEST,
         }
     }
 
     #[test]
     fn list_of_parts_is_optional_and_follows_the_fields() {
-        let (manifest, folder) = (manifest(2, Vec::new()), tempfile::tempdir().unwrap());
+        for version in [ClusterVersion::V6, ClusterVersion::V7] {
+            check_list_of_parts(Manifest { version, ..manifest(2, Vec::new()) });
+        }
+    }
+
+    fn check_list_of_parts(manifest: Manifest) {
+        let folder = tempfile::tempdir().unwrap();
         let (disk, folder) = (crate::env::Environment::real().disk, folder.path());
         let body = |file: Vec<u8>| file[16..file.len() - 4].to_vec();
         for (parts, tail) in [(vec![], &b""[..]), (vec!["ab".to_string()], &b"\x01\x02ab"[..])] {

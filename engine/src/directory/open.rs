@@ -2,12 +2,14 @@
 
 use super::create::{EngineOptions, Identity, create};
 use super::{Directory, Format, Stage, hard_links, names};
+use crate::command::{AtomicVersion, ClusterVersion};
 use crate::directory::manifest::Shape;
 use crate::env::{Disk, Environment};
 use crate::error::Fault;
 use crate::files;
 use crate::segment::Place;
 use crate::wal::{LogFiles, LogWriter};
+use parking_lot::Mutex;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,15 +20,30 @@ const ADDRESS_BUDGET: u64 = 16 << 40;
 /// The largest length addressable by 32-bit offsets in units of 8 bytes.
 pub(crate) const MAX_SEGMENT_LEN: u64 = 32 << 30;
 
-/// A locked and validated data directory: the context that all components of an engine share. It never changes.
+/// A locked and validated data directory: the context that all components of an engine share.
 pub(crate) struct OpenDirectory {
     pub(crate) environment: Environment,
     pub(crate) directory: Directory,
+    /// The contents of `FORMAT` at startup.
     pub(crate) format: Format,
     pub(crate) log_files: Arc<LogFiles>,
+    /// The cluster version that `FORMAT` has now.
+    decided_version: AtomicVersion,
+    /// Held while `FORMAT` is replaced.
+    format_lock: Mutex<()>,
 }
 
 impl OpenDirectory {
+    pub(crate) fn new(
+        environment: Environment,
+        directory: Directory,
+        format: Format,
+        log_files: Arc<LogFiles>,
+    ) -> Self {
+        let decided_version = AtomicVersion::new(format.version);
+        OpenDirectory { environment, directory, format, log_files, decided_version, format_lock: Mutex::default() }
+    }
+
     /// Opens the directory at `root`. If it has to be created, also returns the writer of its new WAL.
     pub(crate) fn open(
         environment: Environment,
@@ -45,9 +62,6 @@ impl OpenDirectory {
         let check_names = || names::check(&environment, &directory);
         let (format, log_files, writer) = match format {
             Some(format) if format.stage == Stage::BeingRestored => return Err(directory.half_restored()),
-            Some(format) if format.needs_upgrade() => {
-                return Err(Fault::Incompatible(format!("{} must be upgraded by skink serve first", root.display())));
-            }
             Some(format) if format.stage == Stage::Complete => {
                 let check = || {
                     check_names()?;
@@ -69,7 +83,34 @@ impl OpenDirectory {
                 (format, log_files, Some(writer))
             }
         };
-        Ok((OpenDirectory { environment, directory, format, log_files }, writer))
+        Ok((OpenDirectory::new(environment, directory, format, log_files), writer))
+    }
+
+    /// Returns the highest cluster version known to be decided.
+    #[inline]
+    pub(crate) fn decided_version(&self) -> ClusterVersion {
+        self.decided_version.get()
+    }
+
+    /// Durably records that a cluster version is decided. This must precede any write of state at that version.
+    pub(crate) fn record_version(&self, version: ClusterVersion) -> Result<(), Fault> {
+        let _one_at_a_time = self.format_lock.lock();
+        if version > self.decided_version() {
+            hard_links::replace_format(&self.environment, &self.directory, &Format { version, ..self.format })?;
+            self.decided_version.set(version);
+            tracing::info!(%version, "cluster version raised; earlier releases can no longer open this data directory");
+        }
+        Ok(())
+    }
+
+    /// Marks hard-link copies made since startup as unusable. Costs one `stat` if there is no copy.
+    pub(crate) fn disown_linked_copies(&self) -> Result<(), Fault> {
+        if !hard_links::is_linked(self.disk(), &self.directory.format()) {
+            return Ok(());
+        }
+        let _one_at_a_time = self.format_lock.lock();
+        let format = Format { version: self.decided_version(), ..self.format };
+        hard_links::replace_format(&self.environment, &self.directory, &format)
     }
 
     pub(crate) fn disk(&self) -> &dyn Disk {

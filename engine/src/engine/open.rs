@@ -77,6 +77,8 @@ impl Engine {
         directory.renew_images(environment)?;
         directory.put_incoming_aside(environment)?;
         let (mut retention, manifest) = Retention::load(&data)?;
+        // A copy of a running directory may have a `FORMAT` file that is older than its checkpoint.
+        data.record_version(manifest.version)?;
         let newest = retention.newest_folder();
         let backup_backed = match &newest {
             Some(newest) => lazy_restore::backup_backed(environment, directory, &manifest, newest)?,

@@ -15,7 +15,7 @@ use super::Engine;
 use crate::backup::{BackupFolder, lazy_restore, repository};
 use crate::directory::create::{check_log_file_len, complete, fitting_log_file_len, make};
 use crate::directory::manifest::{Manifest, ProxyPosition};
-use crate::directory::{Directory, OpenDirectory, Stage, names};
+use crate::directory::{Directory, Format, OpenDirectory, Stage, names};
 use crate::env::Environment;
 use crate::error::Fault;
 use crate::key::{Key, KeyHash, Space};
@@ -214,12 +214,13 @@ impl RestoreSource {
         let (format, log_files, _) = make(environment, directory, Stage::BeingRestored, log_file_len, manifest, fill)?;
         if let Some(rewrite) = rewrite {
             let (environment, directory) = (environment.clone(), directory.clone());
-            result = apply(OpenDirectory { environment, directory, format, log_files }, rewrite)?;
+            result = apply(OpenDirectory::new(environment, directory, format, log_files), rewrite)?;
         }
         interrupt.check()?;
         let (disk, backup, id) = (environment.disk.as_ref(), self.files.folder(), format.directory);
         // A backup on read-only storage must still be restorable.
         let unprotected = is_on_demand.then(|| repository::mark_in_use(disk, backup, id, directory.root()));
+        let format = Format { version: result.version, ..format };
         complete(environment, directory, format).inspect_err(|_| repository::unmark_in_use(disk, backup, id))?;
         Ok(RestoreInfo {
             instance: result.instance,

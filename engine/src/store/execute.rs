@@ -25,6 +25,11 @@ impl Store {
         if let Action::Database(DatabaseCommand::Count) = command.action {
             return Ok(Reply::Integer(i64::try_from(self.key_count_in(command.database)).unwrap_or(i64::MAX)));
         }
+        if let Action::Finalize(version) = command.action {
+            self.data.record_version(version)?;
+            self.set_version(self.version().max(version));
+            return Ok(Reply::Written(context.revision));
+        }
         if command.reaches_nodes() {
             let outcome = self.with_nodes(command, |view| evaluate_with_work(command, view, context))?;
             let (Outcome { reply, effects }, work) = outcome.expect("E1: no conflicting command runs at the same time");

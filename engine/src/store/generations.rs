@@ -154,6 +154,7 @@ impl Store {
         }
         let replaced = self.layout.mark_referenced();
         self.layout.clear_cuts();
+        self.set_version(manifest.version);
         *self.place.checkpoint.lock() = Some(folder.to_path_buf());
         drop((no_cut, held));
         self.changes.record_all();

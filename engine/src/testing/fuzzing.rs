@@ -43,7 +43,7 @@ pub fn page(data: &[u8]) {
 
 /// Fuzzes the manifest decoder with `data` as the body.
 pub fn manifest(data: &[u8]) {
-    for version in [crate::directory::manifest::VERSION_WITHOUT_SPACES, crate::directory::manifest::VERSION] {
+    for version in crate::directory::manifest::VERSION_WITHOUT_SPACES..=crate::directory::manifest::VERSION {
         if let Ok(manifest) = Manifest::decode(&page_of_version(b"SKINKMAN", version, data)) {
             assert_eq!(Manifest::decode(&manifest.encode()), Ok(manifest));
         }

@@ -78,6 +78,7 @@ impl Model {
             _ if names.len() > MAX_KEYS_PER_COMMAND => Err(CommandError::TooManyKeys { max: MAX_KEYS_PER_COMMAND }),
             Action::Transaction(transaction) => self.transaction(transaction, context),
             Action::Publish(command) => execution.check_len(command.message.len()).map(|()| Reply::Integer(0)),
+            Action::Finalize(_) => Ok(Reply::Written(context.revision)),
             Action::Database(command) => execution.database(command),
             Action::Keyspace(command) => execution.keyspace(command),
             Action::String(command) => execution.string(command),
@@ -170,7 +171,7 @@ pub fn agree(model: &Reply, reply: &Reply) -> bool {
 fn names(command: &Command) -> Vec<&Bytes> {
     match &command.action {
         Action::Transaction(transaction) => transaction::names(transaction),
-        Action::Database(_) | Action::Publish(_) => vec![],
+        Action::Database(_) | Action::Publish(_) | Action::Finalize(_) => vec![],
         Action::Keyspace(command) => keyspace::names(command),
         Action::String(command) => string::names(command),
         Action::Bitmap(command) => bitmap::names(command),

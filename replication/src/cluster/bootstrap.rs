@@ -18,6 +18,7 @@
 use crate::paxos::{Configuration, FOUNDERS_INCARNATION, ReplicaId};
 use crate::types::encoding::extend;
 use serde::{Deserialize, Serialize};
+use skink_engine::command::ClusterVersion;
 use skink_engine::position::Instance;
 use std::collections::BTreeMap;
 
@@ -34,6 +35,9 @@ pub struct Founding {
     pub max_value_len: u32,
     /// The founders in ascending order, each with its disk id.
     pub disks: Vec<(ReplicaId, u64)>,
+    /// The cluster version of the empty state, from which a replica with an empty directory may replay the log.
+    #[serde(skip)]
+    pub version: ClusterVersion,
 }
 
 impl Founding {
@@ -140,37 +144,50 @@ impl Found {
     }
 }
 
+/// Implements the encoding of a type that may hold a [`Founding`]. Format `$new` appends the founding's cluster version
+/// to format `$old`, which stands for cluster version 6.
 macro_rules! coded {
-    ($($name:ident: $what:literal, $version:literal),*) => {
+    ($($name:ident: $what:literal, $old:literal, $new:literal),*) => {
         $(impl $name {
-            /// Encodes the value as a version byte followed by postcard.
+            /// Encodes the value as a format version byte followed by postcard.
             pub fn encode(&self) -> Vec<u8> {
-                extend(vec![$version], self)
+                match self.founding.as_ref().map(|founding| founding.version) {
+                    None | Some(ClusterVersion::V6) => extend(vec![$old], self),
+                    Some(version) => extend(vec![$new], &(self, version)),
+                }
             }
 
-            /// Decodes a value of the current version.
+            /// Decodes a value.
             ///
             /// # Errors
-            /// The bytes are malformed or have another version.
+            /// The bytes are malformed or have an unsupported version.
             pub fn decode(bytes: &[u8]) -> Result<$name, String> {
-                let body = match bytes.split_first() {
-                    Some(($version, body)) => body,
-                    Some((version, _)) => {
-                        return Err(format!("{} has version {version}, this program reads version {}", $what, $version));
+                let (mut value, version): ($name, _) = match bytes.split_first() {
+                    Some(($old, body)) => (decode_body($what, body)?, ClusterVersion::V6),
+                    Some(($new, body)) => decode_body($what, body)?,
+                    Some((format, _)) => {
+                        return Err(format!("{} has version {format}, this program reads version {}", $what, $new));
                     }
                     None => return Err(format!("{} is empty", $what)),
                 };
-                match postcard::take_from_bytes(body) {
-                    Ok((value, [])) => Ok(value),
-                    Ok((_, rest)) => Err(format!("{} bytes follow {}", rest.len(), $what)),
-                    Err(error) => Err(format!("{} cannot be decoded: {error}", $what)),
+                if let Some(founding) = &mut value.founding {
+                    founding.version = version;
                 }
+                Ok(value)
             }
         })*
     };
 }
 
-coded!(Label: "a label", 3, Announcement: "an announcement", 6);
+coded!(Label: "a label", 3, 4, Announcement: "an announcement", 6, 7);
+
+fn decode_body<'a, T: Deserialize<'a>>(what: &str, body: &'a [u8]) -> Result<T, String> {
+    match postcard::take_from_bytes(body) {
+        Ok((value, [])) => Ok(value),
+        Ok((_, rest)) => Err(format!("{} bytes follow {what}", rest.len())),
+        Err(error) => Err(format!("{what} cannot be decoded: {error}")),
+    }
+}
 
 /// The parameters for a new cluster, used if this replica founds it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -203,18 +220,26 @@ pub struct Bootstrap {
     restored: Option<Restored>,
     /// The disk ids of peers that are not part of a cluster either.
     empty: BTreeMap<ReplicaId, u64>,
+    /// The cluster version to found the cluster with.
+    version: ClusterVersion,
 }
 
 impl Bootstrap {
     /// Starts bootstrap for replica `own` on disk `disk`. `members` includes `own`.
     pub fn new(own: ReplicaId, disk: u64, mut members: Vec<ReplicaId>, wish: Wish) -> Bootstrap {
         members.sort_unstable();
-        Bootstrap { own, disk, members, wish, restored: None, empty: BTreeMap::new() }
+        Bootstrap { own, disk, members, wish, restored: None, empty: BTreeMap::new(), version: ClusterVersion::NEWEST }
     }
 
-    /// Makes the bootstrap start from a restored state.
+    /// Makes the bootstrap start from a restored state. Every replica gets its cluster version with that state, so the
+    /// founding record has the version that all releases can read.
     pub fn with(self, restored: Restored) -> Bootstrap {
-        Bootstrap { wish: restored.wish, restored: Some(restored), ..self }
+        Bootstrap { wish: restored.wish, restored: Some(restored), version: ClusterVersion::OLDEST, ..self }
+    }
+
+    /// Records that a member runs the previous release, so that the cluster must start at that release's version.
+    pub fn note_previous_release(&mut self) {
+        self.version = ClusterVersion::OLDEST;
     }
 
     /// Returns the announcement to send to peers.
@@ -300,7 +325,7 @@ impl Bootstrap {
         };
         let Wish { cluster, seed, segments, max_value_len } = self.wish;
         let disks = self.members.iter().map(|member| (*member, disk(member))).collect();
-        let founding = Founding { cluster, seed, segments, max_value_len, disks };
+        let founding = Founding { cluster, seed, segments, max_value_len, disks, version: self.version };
         let start = self.restored.map_or(Instance::ZERO, |restored| restored.instance);
         let configuration = Configuration::new(1, self.members.clone(), start)?;
         Some(Found { founding, configuration, log_file_len: None, last_incarnation: FOUNDERS_INCARNATION })
@@ -309,7 +334,7 @@ impl Bootstrap {
 
 #[cfg(test)]
 mod tests {
-    use super::{Announcement, Bootstrap, Found, Founding, Label, Restored, Wish};
+    use super::{Announcement, Bootstrap, ClusterVersion, Found, Founding, Label, Restored, Wish};
     use crate::paxos::{Configuration, MembershipChange, ReplicaId};
     use skink_engine::position::Instance;
 
@@ -368,6 +393,22 @@ mod tests {
         assert!(label(22).is_founder());
         assert!(!label(23).is_founder(), "a replacement disk");
         assert_eq!(label(22).first_configuration().unwrap().members().len(), 3);
+    }
+
+    #[test]
+    fn cluster_is_founded_at_newest_version_that_all_members_support() {
+        for (version, format) in [(ClusterVersion::V6, 6), (ClusterVersion::V7, 7)] {
+            let mut first = formation(1, 11, &[1, 2]);
+            let mut second = formation(2, 22, &[1, 2]);
+            if version == ClusterVersion::V6 {
+                first.note_previous_release();
+            }
+            let found = first.heard(replica(2), &second.announcement()).unwrap().unwrap();
+            let bytes = formed(&found.founding, &first).encode();
+            assert_eq!(bytes[0], format);
+            let learned = second.heard(replica(1), &Announcement::decode(&bytes).unwrap()).unwrap().unwrap();
+            assert_eq!(learned.founding.version, version);
+        }
     }
 
     #[test]
@@ -442,8 +483,14 @@ mod tests {
 
     #[test]
     fn labels_round_trip_and_reject_older_versions() {
-        let founding =
-            Founding { cluster: 7, seed: 8, segments: 4, max_value_len: 300, disks: vec![(replica(2), 300)] };
+        let founding = Founding {
+            cluster: 7,
+            seed: 8,
+            segments: 4,
+            max_value_len: 300,
+            disks: vec![(replica(2), 300)],
+            version: ClusterVersion::V6,
+        };
         let joined = Configuration::new(2, vec![replica(2), replica(3)], Instance::new(5).unwrap()).unwrap();
         let joined = joined.with_addresses(vec![(replica(3), "c:1".into())]).unwrap();
         let label = |joined| Label {
@@ -456,7 +503,7 @@ mod tests {
             log_file_len: None,
         };
         let old = [1, 2, 9, 1, 1, 7, 8, 4, 172, 2, 1, 2, 172, 2, 1];
-        assert_eq!(Label::decode(&old).unwrap_err(), "a label has version 1, this program reads version 3");
+        assert_eq!(Label::decode(&old).unwrap_err(), "a label has version 1, this program reads version 4");
         let tail = [1, 2, 2, 2, 3, 5, 1, 3, 3, b'c', b':', b'1'];
         let newest = Label { log_file_len: Some(9), ..label(Some(joined)) };
         assert_eq!(newest.encode(), [&[3], &old[1..], &tail, &[1, 9]].concat());

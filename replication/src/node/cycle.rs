@@ -7,7 +7,7 @@
 //!            WAL, early sends  what is durable       WAL write      votes first    cut, recover       chunks
 //! ```
 
-use super::Node;
+use super::{Node, upgrade};
 use crate::core::Core;
 use crate::core::context::output::Output;
 use crate::core::execution::budget::MAX_SLICE_COMMANDS;
@@ -203,6 +203,13 @@ impl Node {
             self.core.cx.send(leader, status);
         }
 
+        // A peer must not get a cut at a cluster version that it lacks.
+        while let Some((peer, session)) = upgrade::outdated_session(&self.core.cx) {
+            self.close_session(peer, session);
+            let reason = "its release does not support the cluster version; upgrade it";
+            self.core.cx.emit(Output::RestartSession { peer, session, reason });
+        }
+
         // Cuts are pinned before anything runs out of order in this cycle.
         let (donor, mut source) = self.donor();
         donor.handoff.serve(&mut source)?;
@@ -219,7 +226,7 @@ impl Node {
         // Writes and reads have now named the keys that they wait for.
         recovery.pull(core);
         for (proxy, batch, reply) in recovery.end_hold(core) {
-            self.submit(proxy, batch, reply);
+            self.admit(proxy, batch, reply);
         }
 
         self.throttle.cycle_ended(self.core.cx.elapsed());

@@ -27,14 +27,13 @@ pub(super) mod fast_forward;
 
 use super::{Fallback, HandoffReport, Recovery};
 use crate::batch::LocalCommand;
-use crate::cluster::metadata::fast_forward::FastForward;
 use crate::core::Core;
 use crate::core::checkpoint::Checkpoints;
 use crate::core::context::Context;
 use crate::core::context::output::ReadSet;
 use crate::core::execution::partial_batch::keys_of_command;
 use crate::core::ordering::batches::STATE_REPLACED;
-use crate::core::peers::message::handoff::Handoff;
+use crate::core::peers::message::handoff::{CutOffer, Handoff};
 use crate::core::reads::WaitingReads;
 use crate::paxos::{Delivered, DeliveredContent, ReplicaId, Request, SessionNumber};
 use crate::recovery::phase::{DonorRequest, Phase, Trigger};
@@ -172,9 +171,12 @@ impl Recovery {
     ) -> Result<(), Fault> {
         let is_awaited = self.phase.awaits(from);
         match (message, self.phase.handoff_mut()) {
-            (Handoff::Pinned { instance, time_ms, fast_forward }, _) => {
-                self.pinned(core, checkpoints, from, instance, time_ms, fast_forward)
-            }
+            (Handoff::Pinned(offer), _) => match core.cx.engine.record_version(offer.version) {
+                Ok(()) => self.pinned(core, checkpoints, from, offer),
+                // The disk is full. The request times out, as if the donor had not answered.
+                Err(fault) if fault.is_transient() => core.cx.send(from, Handoff::Done { instance: offer.instance }),
+                Err(fault) => return Err(fault),
+            },
             (Handoff::SecondaryPinned { snapshot_index, instance }, handoff) => {
                 let may_be_donor = is_awaited
                     || handoff.as_ref().is_some_and(|it| it.donor().or(self.search.last_asked()) == Some(from));
@@ -226,15 +228,8 @@ impl Recovery {
     // ---- beginning ----
 
     /// Handles a peer's offer of a pinned cut.
-    fn pinned(
-        &mut self,
-        core: &mut Core,
-        checkpoints: &mut Checkpoints,
-        from: ReplicaId,
-        instance: Instance,
-        time_ms: u64,
-        fast_forward: Option<Box<FastForward>>,
-    ) {
+    fn pinned(&mut self, core: &mut Core, checkpoints: &mut Checkpoints, from: ReplicaId, offer: CutOffer) {
+        let CutOffer { instance, time_ms, fast_forward, version } = offer;
         let base = core.executed();
         // A key deleted out of order may have left no tombstone, so an earlier cut would resurrect it.
         let is_recent = instance > base && instance >= core.execution.last_out_of_order();
@@ -256,7 +251,8 @@ impl Recovery {
             fast_forward.filter(|it| it.instance == instance && is_recent && trigger != Trigger::Behind)
         {
             let checked_log_end = self.search.reported_log_end(from);
-            self.pending_fast_forward = Some(PendingFastForward { donor: from, record: *record, checked_log_end });
+            self.pending_fast_forward =
+                Some(PendingFastForward { donor: from, record: *record, version, checked_log_end });
             return core.cx.wake();
         }
         let objection = if trigger == Trigger::Gap {
@@ -274,6 +270,7 @@ impl Recovery {
         tracing::info!(donor = %from, %instance, base = %self.settled(core), "hand-off started");
         // Take the time from the cut: reads do not wait for the headers that would supply it.
         core.execution.note_time_ahead(time_ms);
+        core.cx.engine.adopt_version(version);
         // The effects of those payloads arrive as versions.
         core.ordering.paxos.skip_payloads(instance);
         self.begin_handoff(core, checkpoints, Some(from), base, instance);

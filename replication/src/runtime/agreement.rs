@@ -2,15 +2,17 @@
 
 use crate::cluster::bootstrap::Founding;
 use crate::transport::Agreement;
-use skink_engine::command::COMMANDS_VERSION;
 use skink_engine::key::HASH_VERSION;
+
+/// Release 0.3.0 includes its cluster version in the fingerprint, so the same number must stay in its place.
+const COMMANDS_VERSION: u16 = 6;
 
 /// Returns the fingerprint that both ends of a session must share. It covers everything that could make states diverge,
 /// and the WAL file length, because what one replica sends must fit in the other's WAL files. Wire versions are
 /// negotiated separately.
 pub(super) fn agreement(founding: &Founding, log_file_len: u64) -> Agreement {
     // List the fields explicitly, so that adding one to `Founding` does not lock out older releases.
-    let Founding { cluster, seed, segments, max_value_len, disks } = founding;
+    let Founding { cluster, seed, segments, max_value_len, disks, version: _ } = founding;
     let alike = (cluster, seed, segments, max_value_len, disks, HASH_VERSION, COMMANDS_VERSION, log_file_len);
     let bytes = match postcard::to_stdvec(&alike) {
         Ok(bytes) => bytes,
@@ -32,12 +34,20 @@ mod tests {
     use crate::cluster::bootstrap::Founding;
     use crate::paxos::ReplicaId;
     use crate::transport::Agreement;
+    use skink_engine::command::ClusterVersion;
 
     #[test]
     fn fingerprint_covers_state_parameters_not_wire_versions() {
         let disks = vec![(ReplicaId::FIRST, 300)];
-        let founding = Founding { cluster: 7, seed: 8, segments: 300, max_value_len: 1 << 20, disks };
-        let bytes = [7, 8, 172, 2, 128, 128, 64, 1, 1, 172, 2, 1, COMMANDS_VERSION as u8, 128, 128, 128, 1];
+        let founding = Founding {
+            cluster: 7,
+            seed: 8,
+            segments: 300,
+            max_value_len: 1 << 20,
+            disks,
+            version: ClusterVersion::NEWEST,
+        };
+        let bytes = [7, 8, 172, 2, 128, 128, 64, 1, 1, 172, 2, 1, 6, 128, 128, 128, 1];
         let text = format!(
             "cluster 0000000000000007 (founded as 0000012c), 300 segments, values up to 1048576 bytes, key hash 1, \
              commands {COMMANDS_VERSION}, --log-file-mb 2"

@@ -23,7 +23,7 @@ use crate::core::options::{
 use crate::node::{Node, Output, ReadyReads, Step};
 use crate::paxos::{self, Leadership, ReplicaId, SessionNumber, Ticks};
 use crate::transport::{Channel, TransportEvent};
-use crate::types::wire::WireVersion;
+use crate::types::wire::{WireVersion, WireVersions};
 use bytes::Bytes;
 use skink_engine::error::Fault;
 use std::collections::BTreeMap;
@@ -318,7 +318,7 @@ impl Runner {
 
     fn job(&mut self, job: Job) -> Result<(), Fault> {
         match job {
-            Job::Batch(..) | Job::Calls(..) if self.is_stopping.is_some() => job.refuse(),
+            Job::Batch(..) | Job::Calls(..) | Job::FinalizeUpgrade(_) if self.is_stopping.is_some() => job.refuse(),
             Job::Calls(calls, reply) => self.node.submit_calls(calls, reply),
             Job::Batch(batch, reply) => {
                 let proxy = u16::try_from(batch.proxy).expect("a server has few proxies");
@@ -333,6 +333,7 @@ impl Runner {
             Job::CheckpointDone(info) => self.node.checkpoint_done(info.as_ref()),
             Job::IncomingChecked(checked) => self.node.incoming_checked(checked)?,
             Job::ChangeMembers(change, reply) => self.change_members(change, reply),
+            Job::FinalizeUpgrade(reply) => self.node.finalize_upgrade(reply),
             Job::Note(peer, bytes) => self.node.send_note(peer, bytes),
             Job::BeginShutdown => self.node.begin_shutdown(),
             Job::Stop if self.is_stopping.is_some() => {}
@@ -455,7 +456,9 @@ impl Runner {
                 }
             }
         }
-        self.transport.lock().flush();
+        let mut transport = self.transport.lock();
+        transport.set_versions(WireVersions::at(self.shared.engine.decided_version()));
+        transport.flush();
     }
 
     /// Publishes the progress that readers and statistics must see before any reply is sent.

@@ -36,6 +36,7 @@ pub(crate) enum Job {
     /// A read or a background task found corruption.
     Damaged(Fault),
     ChangeMembers(MembershipChange, ChangeReply),
+    FinalizeUpgrade(BatchReply),
     /// A note to send to a peer.
     Note(ReplicaId, Bytes),
     BeginShutdown,
@@ -46,7 +47,7 @@ impl Job {
     /// Fails a job that the replica will not run. The job has had no effect and never will.
     pub(super) fn refuse(self) {
         match self {
-            Job::Batch(_, reply) => reply(Err(Refusal::ShuttingDown.into())),
+            Job::Batch(_, reply) | Job::FinalizeUpgrade(reply) => reply(Err(Refusal::ShuttingDown.into())),
             Job::Calls(calls, reply) => reply(vec![Err(Refusal::ShuttingDown.into()); calls.len()]),
             Job::Checkpoint(reply) => reply(Err(SHUTTING_DOWN.into())),
             Job::Current(batch) => (batch.callback)(ReadyReads::Rest, Err(Refusal::ShuttingDown)),

@@ -7,6 +7,8 @@ use crate::cluster::bootstrap::{Announcement, Bootstrap, Found, Founding, Label,
 use crate::node::Membership;
 use crate::paxos::{Configuration, FOUNDERS_INCARNATION, ReplicaId};
 use crate::transport::{Transport, TransportError, TransportEvent, TransportOptions};
+use crate::types::wire::WireVersions;
+use skink_engine::command::ClusterVersion;
 use skink_engine::directory::label;
 use skink_engine::directory::{Directory, Stage};
 use skink_engine::engine::{EngineOptions, Identity};
@@ -160,6 +162,7 @@ pub(super) fn join(
         reached: Vec::new(),
     };
     transport.set_discovery(announcement.encode());
+    transport.set_versions(WireVersions::at(made.map_or(founding.version, |format| format.version)));
     let membership =
         Membership { own: label.own, incarnation: label.incarnation, is_founder: label.is_founder(), configuration };
     let identity = Identity { cluster: founding.cluster, seed: founding.seed };
@@ -167,6 +170,7 @@ pub(super) fn join(
         segments: founding.segments,
         max_value_len: founding.max_value_len,
         identity: Some(identity),
+        version: founding.version,
         log_file_len,
     };
     let cluster_identity = Some(ClusterIdentity { founding, announcement, label });
@@ -307,7 +311,10 @@ fn form(
         transport.poll(ASK_STEP, &mut events).map_err(transport_fault)?;
         for event in events.drain(..) {
             match event {
-                TransportEvent::Discovered { peer, blob, is_outgoing } => {
+                TransportEvent::Discovered { peer, blob, is_outgoing, version } => {
+                    if !version.supports(ClusterVersion::NEWEST) && cluster.peers.contains_key(&peer) {
+                        formation.note_previous_release();
+                    }
                     if is_outgoing && !announcement.reached.contains(&peer) {
                         announcement.reached.push(peer);
                         transport.set_discovery(announcement.encode());

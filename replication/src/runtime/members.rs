@@ -104,7 +104,7 @@ impl Runner {
         }
         let own = roster.announcement.clone();
         let running = self.sessions.keys().copied().chain([cluster.own]).collect();
-        match Probe::start(self.shared.engine.environment(), cluster, own, running, *replica, address) {
+        match Probe::start(&self.shared.engine, cluster, own, running, *replica, address) {
             Ok(probe) => roster.addition = Some((probe, change, reply)),
             Err(reason) => reply(Err(WriteError::rejected(reason))),
         }

@@ -10,7 +10,8 @@ use super::joining::transport_options;
 use crate::cluster::bootstrap::Announcement;
 use crate::paxos::ReplicaId;
 use crate::transport::{Transport, TransportEvent, TransportOptions};
-use skink_engine::env::Environment;
+use crate::types::wire::WireVersions;
+use skink_engine::engine::Engine;
 use std::io;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -27,15 +28,19 @@ impl Probe {
     /// Starts to check `newcomer` at `address`. `own` is what this replica announces, and `running` lists the
     /// replicas that are known to be up.
     pub(super) fn start(
-        environment: &Environment,
+        engine: &Engine,
         cluster: &ClusterOptions,
         own: Announcement,
         running: Vec<ReplicaId>,
         newcomer: ReplicaId,
         address: &str,
     ) -> Result<Probe, String> {
-        let options = transport_options(environment, cluster);
-        let options = TransportOptions { listen: None, peers: [(newcomer, address.to_owned())].into(), ..options };
+        let options = TransportOptions {
+            listen: None,
+            peers: [(newcomer, address.to_owned())].into(),
+            versions: WireVersions::at(engine.decided_version()),
+            ..transport_options(engine.environment(), cluster)
+        };
         let run = move || {
             let verdict = probe(options, &own, &running, newcomer);
             verdict

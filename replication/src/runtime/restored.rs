@@ -5,6 +5,7 @@ use super::joining::is_of_a_cluster;
 use crate::cluster::bootstrap::{Restored, Wish};
 use crate::log_reader::inspect::{DependencyLogReport, newest_checkpoint};
 use crate::types::encoding::extend;
+use skink_engine::command::ClusterVersion;
 use skink_engine::directory::{Directory, Stage};
 use skink_engine::env::Environment;
 use skink_engine::error::Fault;
@@ -42,9 +43,12 @@ pub(super) fn restored_in(environment: &Environment, root: &Path) -> Result<Rest
     }
     let manifest = newest_checkpoint(environment, &directory)?;
     let shape = manifest.shape;
-    // The ordered time and the deduplication window decide what later commands do, so replicas must start with the same
-    // ones.
-    let state = extend(Vec::new(), &(manifest.digest(), manifest.time_ms, &manifest.proxies));
+    // The ordered time, the deduplication window and the cluster version decide what later commands do, so replicas
+    // must start with the same ones.
+    let mut state = extend(Vec::new(), &(manifest.digest(), manifest.time_ms, &manifest.proxies));
+    if manifest.version > ClusterVersion::V6 {
+        state = extend(state, &manifest.version);
+    }
     Ok(Restored {
         instance: manifest.instance,
         digest: KeyHash::of(Key::new(Space::DEFAULT, &state), shape.seed).get(),

@@ -10,6 +10,7 @@ use super::host::Host;
 use super::resolve::RoundRobin;
 use super::stream::Stream;
 use crate::paxos::{ReplicaId, SessionNumber};
+use crate::types::wire::WireVersion;
 use std::time::Instant;
 
 /// Maximum length of an announcement, in bytes.
@@ -19,6 +20,7 @@ pub const MAX_BLOB_LEN: usize = 64 << 10;
 #[derive(Debug)]
 pub(super) struct Exchange {
     peer: ReplicaId,
+    version: WireVersion,
     stream: Stream,
     deadline: Instant,
     is_told: bool,
@@ -26,10 +28,17 @@ pub(super) struct Exchange {
 }
 
 impl Exchange {
-    pub(super) fn new(peer: ReplicaId, mut stream: Stream, host: &Host, now: Instant) -> Exchange {
+    pub(super) fn new(
+        peer: ReplicaId,
+        version: WireVersion,
+        mut stream: Stream,
+        host: &Host,
+        now: Instant,
+    ) -> Exchange {
         stream.set_max_body_len(MAX_BLOB_LEN);
         stream.push(&[&host.blob]);
-        Exchange { peer, stream, deadline: now + host.options.handshake_deadline, is_told: false, is_outgoing: false }
+        let deadline = now + host.options.handshake_deadline;
+        Exchange { peer, version, stream, deadline, is_told: false, is_outgoing: false }
     }
 
     pub(super) fn peer(&self) -> ReplicaId {
@@ -51,7 +60,8 @@ impl Exchange {
             && let Some(blob) = self.stream.receive_one(&mut host.scratch)?
         {
             self.is_told = true;
-            host.events.push(TransportEvent::Discovered { peer: self.peer, blob, is_outgoing: self.is_outgoing });
+            let Exchange { peer, is_outgoing, version, .. } = *self;
+            host.events.push(TransportEvent::Discovered { peer, blob, is_outgoing, version });
         }
         let is_over = self.is_told && self.stream.backlog() == 0;
         if !is_over && now >= self.deadline { Err(DialError::Late) } else { Ok(is_over) }
@@ -85,13 +95,13 @@ impl Discovery {
             *self = Discovery::Dialing(dial.map_err(|error| error.to_string())?);
         }
         if let Discovery::Dialing(dial) = self {
-            if dial.progress(host, now).map_err(|error| error.to_string())?.is_none() {
+            let Some((_, version)) = dial.progress(host, now).map_err(|error| error.to_string())? else {
                 return Ok(false);
-            }
+            };
             let Discovery::Dialing(dial) = std::mem::replace(self, Discovery::Wanted) else { return Ok(true) };
             *self = Discovery::Telling(Exchange {
                 is_outgoing: true,
-                ..Exchange::new(peer, dial.into_stream(), host, now)
+                ..Exchange::new(peer, version, dial.into_stream(), host, now)
             });
         }
         match self {

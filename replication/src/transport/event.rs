@@ -60,6 +60,8 @@ pub enum TransportEvent {
         blob: Bytes,
         /// Whether this replica dialed the peer, which shows that its address for that peer is right.
         is_outgoing: bool,
+        /// The newest wire version that both ends support.
+        version: WireVersion,
     },
     /// A warning for the operator. Each peer and text is reported once, until a session has been stable or ten minutes
     /// have passed.

@@ -1,8 +1,10 @@
 //! The wire version of the replication protocol: one number covers the handshake, heartbeats and all messages.
 //!
 //! Each end of a connection announces the versions that it supports. A session uses the newest common version for
-//! everything that it carries. A rolling upgrade needs a version that both releases support.
+//! everything that it carries. Wire versions have the numbers of cluster versions, so a session's version also tells
+//! which cluster version the peer supports.
 
+use skink_engine::command::ClusterVersion;
 use std::fmt;
 
 /// A wire version that both ends of a session support.
@@ -11,14 +13,19 @@ pub struct WireVersion(u8);
 
 impl WireVersion {
     /// The newest supported version.
-    pub const NEWEST: WireVersion = WireVersion(6);
+    pub const NEWEST: WireVersion = WireVersion(ClusterVersion::NEWEST as u8);
     /// The oldest supported version.
-    pub const OLDEST: WireVersion = WireVersion(6);
+    pub const OLDEST: WireVersion = WireVersion(ClusterVersion::OLDEST as u8);
 
     /// Creates an arbitrary version, for tests. Versions above the newest are encoded like the newest.
     #[cfg(any(test, feature = "testing"))]
     pub const fn new(number: u8) -> WireVersion {
         WireVersion(number)
+    }
+
+    /// Returns whether both ends of a session at this version support a cluster version.
+    pub(crate) fn supports(self, version: ClusterVersion) -> bool {
+        u16::from(self.0) >= u16::from(version)
     }
 
     /// Returns the version byte that messages begin with.
@@ -44,6 +51,11 @@ impl WireVersions {
     /// The versions that this build supports.
     pub const OWN: WireVersions =
         WireVersions { oldest: WireVersion::OLDEST.0 as u16, newest: WireVersion::NEWEST.0 as u16 };
+
+    /// Returns the versions to offer at a cluster version. They exclude the releases that lack it.
+    pub(crate) fn at(version: ClusterVersion) -> WireVersions {
+        WireVersions { oldest: version.into(), ..WireVersions::OWN }
+    }
 
     /// Creates an arbitrary range, for tests.
     #[cfg(any(test, feature = "testing"))]

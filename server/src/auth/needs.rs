@@ -151,6 +151,7 @@ impl<'a> Needs<'a> {
             | R::Release
             | R::Compact
             | R::ChangeMembers(_)
+            | R::FinalizeUpgrade
             | R::BackgroundSave
             | R::LastSave
             | R::Wait { .. }

@@ -1,4 +1,4 @@
-//! Administration requests that wait for the replica: checkpoints, backups, compaction, membership and `WAIT`.
+//! Administration requests that wait for the replica: checkpoints, backups, compaction, membership, upgrades and `WAIT`.
 //!
 //! `BACKUP TO`, `CHECKPOINT HOLD` and `CHECKPOINT RELEASE` run on a blocking thread from start to end, so they finish
 //! and are logged even if the client disconnects.
@@ -14,6 +14,7 @@ use crate::resp::Frame;
 use crate::statement::Literal;
 use skink_engine::engine::{CompactionStatus, MAX_HOLD};
 use skink_engine::error::Fault;
+use skink_replication::batch::WriteError;
 use skink_replication::paxos::MembershipChange;
 use skink_replication::runtime::Replica;
 use std::net::IpAddr;
@@ -109,6 +110,17 @@ async fn free_replaced_files(replica: &Arc<Replica>) -> Result<(), String> {
 pub(super) fn change_members(replica: &Arc<Replica>, change: MembershipChange) -> Operation {
     let (sender, done) = oneshot::channel();
     replica.change_members(change, Box::new(move |result| drop(sender.send(result))));
+    await_change(replica, done)
+}
+
+/// Raises the cluster version to the newest one.
+pub(super) fn finalize_upgrade(replica: &Arc<Replica>) -> Operation {
+    let (sender, done) = oneshot::channel();
+    replica.finalize_upgrade(Box::new(move |result| drop(sender.send(result.map(drop)))));
+    await_change(replica, done)
+}
+
+fn await_change(replica: &Arc<Replica>, done: oneshot::Receiver<Result<(), WriteError>>) -> Operation {
     let done = unless_stalled(Arc::clone(replica), done, |it| it.uncertain);
     Box::pin(async move {
         match done.await {

@@ -191,6 +191,7 @@ impl Connection {
             | R::Backup(_)
             | R::Compact
             | R::ChangeMembers(_)
+            | R::FinalizeUpgrade
             | R::Wait { .. }
             | R::Reset
             | R::PubSub(_)
@@ -333,6 +334,7 @@ impl Connection {
             R::Backup(request) => backup::execute(request, &mut self.backup, server, self.socket.client, pipeline),
             R::Compact => pipeline.start(admin::compact(&server.replica, self.socket.client)),
             R::ChangeMembers(change) => pipeline.start(admin::change_members(&server.replica, change)),
+            R::FinalizeUpgrade => pipeline.start(admin::finalize_upgrade(&server.replica)),
             R::Wait { replicas, timeout_ms } => admin::wait(&server.replica, pipeline, replicas, timeout_ms),
             R::BackgroundSave => match server.save_in_background() {
                 true => pipeline.reply(|writer| writer.simple("Background saving started")),

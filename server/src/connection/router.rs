@@ -39,6 +39,9 @@ impl Router<'_> {
         if self.pipeline.has_script_calls() {
             return self.defer(command, shape);
         }
+        if let Err(error) = self.context.server.replica.engine().check_version(&command) {
+            return self.pipeline.error(format_args!("ERR {error}"));
+        }
         if command.is_transaction()
             && command.parts().iter().filter(|it| it.is_over_ranges()).count() > MAX_RANGE_COMMANDS
         {

@@ -18,7 +18,7 @@ use crate::redis::SubscriptionKind;
 use crate::resp::Frame;
 use crate::statement::ShowTopic;
 use bytes::Bytes;
-use skink_engine::command::{Access, Command, Footprint, Pattern};
+use skink_engine::command::{Access, ClusterVersion, Command, Footprint, Pattern};
 use skink_engine::engine::Engine;
 use skink_engine::key::Space;
 use skink_replication::parallelizer::Kind;
@@ -81,6 +81,8 @@ fn sections(server: &ServerContext) -> Vec<(&'static str, Fields)> {
             vec![
                 ("redis_version", REDIS_VERSION.to_string()),
                 ("skink_version", SKINK_VERSION.to_string()),
+                ("cluster_version", engine.decided_version().to_string()),
+                ("max_cluster_version", ClusterVersion::NEWEST.to_string()),
                 ("redis_mode", "standalone".to_string()),
                 ("arch_bits", usize::BITS.to_string()),
                 ("process_id", std::process::id().to_string()),

@@ -10,6 +10,7 @@ use prometheus_client::encoding::{
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::registry::Registry;
+use skink_engine::command::ClusterVersion;
 use skink_replication::cluster::status::{Condition, Role};
 use skink_replication::types::alarm::Alarm;
 use skink_replication::types::metrics::Histogram;
@@ -143,6 +144,10 @@ fn cluster(page: &mut Page, server: &ServerContext) -> fmt::Result {
     page.0
         .encode_descriptor("skink", "The Skink version and the replica ID.", None, MetricType::Info)?
         .encode_info(&labels)?;
+    let version = server.replica.engine().decided_version();
+    page.gauge("skink_cluster_version", "The cluster version.", u32::from(u16::from(version)))?;
+    let help = "1 while this replica supports a higher cluster version than the cluster has.";
+    page.gauge("skink_upgrade_pending", help, u32::from(version < ClusterVersion::NEWEST))?;
     let own = status.own();
     let is_up_to_date = own.is_some_and(|own| own.condition == Condition::Serving);
     page.gauge("skink_up_to_date", "1 while this replica is caught up.", u32::from(is_up_to_date))?;

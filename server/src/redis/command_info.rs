@@ -89,19 +89,10 @@ fn info(spec: &'static CommandSpec) -> Frame {
     ])
 }
 
-/// Returns the release of Skink that added a command.
-fn since(spec: &CommandSpec) -> &'static str {
-    match (spec.group, spec.name) {
-        (_, "move" | "sort" | "sort_ro" | "client|unblock" | "export|read" | "export|end") => "0.3.0",
-        ("string" | "bitmap" | "generic" | "transactions" | "connection" | "server" | "cluster", _) => "0.2.0",
-        _ => "0.3.0",
-    }
-}
-
 fn docs(spec: &'static CommandSpec) -> (Frame, Frame) {
     let mut entries = vec![
         (Frame::bulk("summary"), Frame::bulk(spec.summary)),
-        (Frame::bulk("since"), Frame::bulk(since(spec))),
+        (Frame::bulk("since"), Frame::bulk(spec.since.name())),
         (Frame::bulk("group"), Frame::bulk(spec.group)),
     ];
     if !spec.syntax.is_empty() {

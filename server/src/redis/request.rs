@@ -135,6 +135,8 @@ pub enum ConnectionRequest {
     Compact,
     /// `REPLICA ADD` or `REPLICA REMOVE`: answer with OK when the change is in force here.
     ChangeMembers(MembershipChange),
+    /// `UPGRADE FINALIZE`: answer with OK when this replica has the newest cluster version.
+    FinalizeUpgrade,
     /// `BGSAVE`: begin a checkpoint, answer with the status `Background saving started`.
     BackgroundSave,
     /// `LASTSAVE`: the time of the last checkpoint in seconds since 1970.

@@ -22,6 +22,8 @@ pub struct CommandSpec {
     pub flags: Flags,
     /// Which arguments are keys.
     pub keys: &'static [KeySpec],
+    /// The release that added the command.
+    pub since: Release,
     /// The Redis command group.
     pub group: &'static str,
     /// A one-line description.
@@ -40,6 +42,28 @@ pub struct CommandSpec {
 /// Parses the arguments after the command and subcommand names.
 pub(super) type Parser = fn(ArgumentReader) -> Parsed;
 pub(super) type Parsed = Result<Request, RequestError>;
+
+/// A release of Skink.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Release {
+    /// 0.2.0.
+    V0_2,
+    /// 0.3.0.
+    V0_3,
+    /// 0.4.0.
+    V0_4,
+}
+
+impl Release {
+    /// Returns its version number.
+    pub fn name(self) -> &'static str {
+        match self {
+            Release::V0_2 => "0.2.0",
+            Release::V0_3 => "0.3.0",
+            Release::V0_4 => "0.4.0",
+        }
+    }
+}
 
 /// A set of command flags.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -102,7 +126,9 @@ impl Flags {
 
 impl CommandSpec {
     /// Creates a command without subcommands. `usage` is the name, then a space and the syntax if it has arguments.
+    #[expect(clippy::too_many_arguments, reason = "no column of the table has a default")]
     pub(super) const fn new(
+        since: Release,
         usage: &'static str,
         arity: i32,
         flags: Flags,
@@ -126,6 +152,7 @@ impl CommandSpec {
             arity,
             flags,
             keys,
+            since,
             group,
             summary,
             subcommands: &[],
@@ -138,6 +165,7 @@ impl CommandSpec {
 
     /// Creates a command whose only key is its first argument.
     pub(super) const fn on_key(
+        since: Release,
         usage: &'static str,
         arity: i32,
         flags: Flags,
@@ -146,7 +174,7 @@ impl CommandSpec {
         parser: Parser,
     ) -> CommandSpec {
         let keys = if flags.has(Flags::WRITE) { WRITES_FIRST } else { READS_FIRST };
-        CommandSpec::new(usage, arity, flags, keys, group, summary, parser)
+        CommandSpec::new(since, usage, arity, flags, keys, group, summary, parser)
     }
 
     /// Sets which arguments are keys.

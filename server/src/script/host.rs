@@ -65,6 +65,7 @@ impl Execution<'_> {
     /// Executes a command that the user may send. A blocking command does not wait.
     pub(super) fn execute(&mut self, command: &Command) -> Result<Frame, Abort> {
         let (server, mut shape) = (self.environment.server()?, Shape::Plain);
+        server.replica.engine().check_version(command).map_err(|error| Abort(format!("ERR {error}")))?;
         if !command.is_read_only() {
             admit(&server.replica, command, command.sets_expiry()).map_err(Abort)?;
         }

@@ -22,6 +22,7 @@ mod restorable;
 mod stop_safety;
 mod view;
 
+use crate::client::info::Info;
 use crate::client::recovery::{self, Recovery};
 use crate::client::replicas::{self, ReplicaRow, ReplicasError};
 use crate::client::{AccessError, Client, ClientError, Connector, Timeouts};
@@ -127,6 +128,9 @@ struct Snapshot {
     restorable: Vec<RestorableRow>,
     /// Whether it is safe to stop one more replica, or why not.
     stop_safety: Result<(), String>,
+    /// The number of the cluster version, unless the server refused to tell.
+    cluster_version: Option<u16>,
+    is_upgrade_pending: bool,
 }
 
 impl Snapshot {
@@ -268,7 +272,7 @@ impl Servers {
 
     fn complete_snapshot(&mut self, address: String, mut client: Client, report: Report) -> Snapshot {
         let Report { replicas, alarms } = report;
-        let stop_safety = stop_safety::ask(&mut client);
+        let info = Info::ask(&mut client);
         let restorable = restorable::ask(&mut client);
         let own = recovery::ask(&mut client);
         if own.is_ok() {
@@ -290,7 +294,9 @@ impl Servers {
             replicas,
             alarms,
             restorable,
-            stop_safety,
+            cluster_version: info.as_ref().ok().map(Info::cluster_version),
+            is_upgrade_pending: info.as_ref().is_ok_and(Info::is_upgrade_pending),
+            stop_safety: info.and_then(stop_safety::read),
             recoveries: reported.into_iter().filter_map(in_progress).collect(),
         }
     }

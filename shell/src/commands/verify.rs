@@ -8,7 +8,6 @@ use skink_engine::backup::repository;
 use skink_engine::backup::verify::{VerifyReport, verify_with_progress};
 use skink_engine::env::Environment;
 use skink_engine::error::Fault;
-use skink_replication::log_reader::upgrade;
 use skink_replication::restore::{History, format_range};
 use std::fmt::Write as _;
 use std::path::Path;
@@ -42,25 +41,17 @@ pub fn run(arguments: &VerifyArguments) -> Result<ExitCode, VerifyError> {
         history.exclude(&environment, &found.damage);
         ranges.extend(history.ranges().into_iter().filter(|range| !range.is_blank()));
     }
-    let upgrade = upgrade::check(&environment, selected.folder());
-    let written =
-        crate::terminal::report::output(&summary(selected.folder(), &found, &ranges, &upgrade, started.elapsed()));
-    if found.is_clean() && upgrade.is_ok() {
+    let written = crate::terminal::report::output(&summary(selected.folder(), &found, &ranges, started.elapsed()));
+    if found.is_clean() {
         return Ok(written);
     }
-    for fault in found.damage.iter().chain(&upgrade.err()) {
+    for fault in &found.damage {
         report::print(fault);
     }
     Ok(ExitCode::FAILURE)
 }
 
-fn summary(
-    folder: &Path,
-    found: &VerifyReport,
-    ranges: &[Extent],
-    upgrade: &Result<bool, Fault>,
-    elapsed: Duration,
-) -> String {
+fn summary(folder: &Path, found: &VerifyReport, ranges: &[Extent], elapsed: Duration) -> String {
     let checkpoints: Vec<String> = found.checkpoints.iter().map(ToString::to_string).collect();
     let checkpoints = if checkpoints.is_empty() { "none".to_string() } else { checkpoints.join(", ") };
     let mut lines = vec![
@@ -88,11 +79,6 @@ fn summary(
         places => format!("DAMAGED in {places} places"),
     };
     lines.push(("result", result));
-    match upgrade {
-        Ok(false) => {}
-        Ok(true) => lines.push(("upgrade", "ready: the next start upgrades this directory".into())),
-        Err(_) => lines.push(("upgrade", "NOT READY".into())),
-    }
     let mut text = format!("verified {} in {:.1} s\n", folder.display(), elapsed.as_secs_f64());
     for (name, value) in lines {
         // Writing to a string does not fail.
@@ -128,7 +114,7 @@ mod tests {
             log_frames: 5,
             ..VerifyReport::default()
         };
-        let text = summary(Path::new("d"), &clean, &[], &Ok(false), Duration::from_millis(1500));
+        let text = summary(Path::new("d"), &clean, &[], Duration::from_millis(1500));
         assert!(text.starts_with("verified d in 1.5 s\n"), "{text}");
         assert!(text.contains("2 (3.0 MiB)") && text.contains("clean") && !text.contains("torn"), "{text}");
         let fault = Fault::corrupt(Path::new("f"), 8, "the checksum is wrong");
@@ -139,7 +125,7 @@ mod tests {
             damage: vec![fault],
             ..VerifyReport::default()
         };
-        let text = summary(Path::new("d"), &damaged, &[], &Ok(false), Duration::ZERO);
+        let text = summary(Path::new("d"), &damaged, &[], Duration::ZERO);
         assert!(text.contains("DAMAGED in 1 place") && text.contains("9 bytes, never acknowledged"), "{text}");
         assert!(text.contains("2.0 KiB, not in use") && text.contains("3; keep the backup"), "{text}");
     }

@@ -68,6 +68,8 @@ pub enum Command {
     Status(StatusArguments),
     /// Add, remove or replace a replica of a cluster.
     Replica(ReplicaArguments),
+    /// Show the cluster version, or finalize a rolling upgrade.
+    Upgrade(UpgradeArguments),
     /// Create a CA, and TLS certificates for replicas, servers and clients.
     Certs(CertsArguments),
     /// Run three replicas under load, kill two of them in turn, and check that no write is lost.
@@ -327,6 +329,17 @@ pub enum Existing {
     Keep,
     /// Overwrite the key's value and expiry.
     Replace,
+}
+
+/// Arguments of `skink upgrade`.
+#[derive(Debug, Args)]
+pub struct UpgradeArguments {
+    /// Raise the cluster version, if every replica supports that. The previous release can then no longer run.
+    #[arg(long)]
+    pub finalize: bool,
+    /// The servers, and how to authenticate.
+    #[command(flatten)]
+    pub connection: ConnectArguments,
 }
 
 /// Arguments of `skink replica`.

@@ -11,7 +11,7 @@ use std::path::Path;
 
 /// Simulates an execution bug: checkpoints the instance after the latest checkpoint with a wrong value.
 fn execute_wrongly(data: &Path) {
-    let options = EngineOptions { segments: 8, log_file_len: 2 << 20, max_value_len: 1 << 20, identity: None };
+    let options = EngineOptions { segments: 8, log_file_len: 2 << 20, max_value_len: 1 << 20, ..Default::default() };
     let (engine, opened) = Engine::open(Environment::real(), data, options).unwrap();
     let manifest = opened.manifest;
     let (instance, now_ms) = (manifest.instance.next(), manifest.time_ms);

@@ -4,6 +4,7 @@ use crate::checkers::t4::{self, Trees};
 use crate::computing_commands::Kinds;
 use crate::injected_bugs::InjectedBug;
 use crate::plan::Plan;
+use crate::upgrade::Finalization;
 use crate::world::World;
 use skink_replication::node::Node;
 use skink_replication::paxos::Rules;
@@ -40,6 +41,7 @@ pub struct Done {
     /// Commands that point-in-time restores replayed.
     pub restored_commands: u64,
     pub trees: Trees,
+    pub finalization: Finalization,
     pub recoveries: Recoveries,
     /// The kinds of commands that were executed as a write or as part of one.
     pub computing_commands: Kinds,
@@ -107,6 +109,7 @@ pub fn run_plan(plan: Plan) -> Result<Done, String> {
         let done = Done {
             restored_commands,
             trees,
+            finalization: world.finalization,
             instances: world.last().get(),
             batches: world.reference.batches_executed() as u64,
             operations: world.clients.answered,

@@ -44,6 +44,7 @@ mod scripts;
 mod sessions;
 mod shutdown;
 mod trace_hash;
+mod upgrade;
 mod watch;
 mod world;
 
@@ -51,6 +52,7 @@ use campaign::{Done, Recoveries, number, one_run};
 use injected_bugs::InjectedBug;
 use plan::{FIRST_STORM, Plan};
 use random::{Random, RandomStreams};
+use skink_engine::command::ClusterVersion;
 use skink_replication::paxos::{Rule, Rules};
 use skink_replication::recovery::RecoveryMode;
 use std::collections::HashSet;
@@ -103,6 +105,22 @@ fn point_in_time_restores_equal_the_model() {
         restored_commands += done.restored_commands;
     }
     assert!(restored_commands > 0, "no restore replayed anything");
+}
+
+#[test]
+#[ignore = "slow: searches for seeds in which finalization meets a hand-off"]
+fn upgrades_are_finalized_during_and_before_handoffs() {
+    let plans = (1..=MAX_SEEDS).map(|seed| Plan::of_seed(seed, Rules::default(), None));
+    let mut plans =
+        plans.filter(|plan| plan.version < ClusterVersion::NEWEST && plan.recovery(0) == RecoveryMode::Handoff);
+    let mut seen = upgrade::Finalization::default();
+    let is_covered = plans.any(|plan| {
+        let finalization = run_or_panic(plan.seed, Rules::default(), None).finalization;
+        seen.during_handoff |= finalization.during_handoff;
+        seen.by_handoff |= finalization.by_handoff;
+        seen.during_handoff && seen.by_handoff
+    });
+    assert!(is_covered, "{seen:?}");
 }
 
 #[test]

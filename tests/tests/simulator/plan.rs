@@ -1,6 +1,7 @@
 //! The parameters of a run, all derived from its seed, its enabled rules and its injected bug.
 
 use crate::injected_bugs::InjectedBug;
+use skink_engine::command::ClusterVersion;
 use skink_engine::engine::{EngineOptions, Identity};
 use skink_engine::position::Instance;
 use skink_replication::node::{HandoffOptions, NodeOptions};
@@ -50,6 +51,8 @@ pub struct Plan {
     pub scripts: bool,
     /// How much history the replicas archive.
     pub retention: Option<Duration>,
+    /// The cluster version at the start. Unless it is the newest, the operator tries to finalize the upgrade.
+    pub version: ClusterVersion,
     pub gate: Gate,
     pub rules: Rules,
     pub bug: Option<InjectedBug>,
@@ -97,6 +100,7 @@ impl Plan {
             collections: (matches!(seed % 13, 7..11) || seed % 26 == 18) && is_usual || is_about_nodes,
             scripts: matches!(seed % 17, 4..12) && is_usual || rules == Rules::without(&[Rule::GuardRounds]),
             retention: (seed % 23 == 2 && is_usual && !loses_syncs).then_some(RETENTION),
+            version: if seed % 7 < 3 && is_usual { ClusterVersion::OLDEST } else { ClusterVersion::NEWEST },
             gate: if seed % 5 < 2 { Gate::Strict } else { Gate::Eager },
             rules,
             bug,
@@ -129,6 +133,7 @@ impl Plan {
             log_file_len: 256 << 10,
             max_value_len: MAX_VALUE_LEN,
             identity: Some(Identity { cluster: 1, seed: self.seed }),
+            version: self.version,
         }
     }
 

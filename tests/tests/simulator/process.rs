@@ -44,6 +44,7 @@ pub enum Input {
     Change(MembershipChange),
     Calls(Vec<Bytes>, GroupReply),
     CloseCalls,
+    Finalize,
     /// A peer reported its configuration.
     Discovered {
         peer: ReplicaId,

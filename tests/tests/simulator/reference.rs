@@ -8,7 +8,7 @@ use crate::checkers::o3::Once;
 use crate::disk_log::Slot;
 use crate::plan::MAX_VALUE_LEN;
 use bytes::Bytes;
-use skink_engine::command::{self, Access, Command, Footprint, Reply};
+use skink_engine::command::{self, Access, Action, ClusterVersion, Command, Footprint, Reply};
 use skink_engine::command::{Context, Publish};
 use skink_engine::key::{KeyBuf, Space, ValueType};
 use skink_engine::position::{Instance, Revision};
@@ -48,6 +48,8 @@ pub struct Reference {
     chosen: Vec<Slot>,
     /// All configurations, starting with the initial one.
     configurations: Vec<Configuration>,
+    /// Each cluster version, with the first instance after which the state has it.
+    versions: Vec<(Instance, ClusterVersion)>,
     model: Model,
     time_ms: u64,
     once: Once,
@@ -87,11 +89,12 @@ pub fn record_digest(key: &KeyBuf, record: &Record) -> u64 {
 }
 
 impl Reference {
-    /// Creates an empty log with this initial configuration.
-    pub fn new(configuration: Configuration) -> Reference {
+    /// Creates an empty log with this initial configuration and cluster version.
+    pub fn new(configuration: Configuration, version: ClusterVersion) -> Reference {
         Reference {
             chosen: Vec::new(),
             configurations: vec![configuration],
+            versions: vec![(Instance::ZERO, version)],
             model: Model::default(),
             time_ms: 0,
             once: Once::default(),
@@ -117,6 +120,11 @@ impl Reference {
     /// Returns whether a replica was absent from any configuration after `since`.
     pub fn has_been_out(&self, replica: ReplicaId, since: u32) -> bool {
         self.configurations.iter().any(|configuration| configuration.id() > since && !configuration.has_member(replica))
+    }
+
+    /// Returns the cluster version after an instance.
+    pub fn version_at(&self, instance: Instance) -> ClusterVersion {
+        self.versions.iter().rfind(|(since, _)| *since <= instance).unwrap().1
     }
 
     /// Returns the number of membership changes.
@@ -219,6 +227,10 @@ impl Reference {
         for (at, LocalCommand { command, is_ordered }) in local.iter().enumerate() {
             let revision = instance.revision(index);
             let context = Context { revision, now_ms: self.time_ms, max_value_len: MAX_VALUE_LEN as usize };
+            if let Action::Finalize(version) = command.action {
+                self.versions.push((instance, version));
+            }
+            self.version_at(instance).allow(command.since()).map_err(|error| format!("U1: {error}"))?;
             let mut written = Vec::new();
             let footprint = command.footprint(&mut |key, access| {
                 if access == Access::Write {

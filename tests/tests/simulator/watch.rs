@@ -109,6 +109,7 @@ impl World {
             return Ok(Err(fault));
         }
         crate::checkers::messages::check(self, at)?;
+        self.check_version(at)?;
         let machine = &mut self.machines[at];
         let Some(process) = &mut machine.process else { return Ok(Ok(())) };
         process.settled_ms = process.node.settled_time_ms().unwrap_or(process.settled_ms);

@@ -12,6 +12,7 @@ use crate::random::RandomStreams;
 use crate::reference::Reference;
 use crate::scripts::{self, Scripts};
 use crate::trace_hash::TraceHash;
+use crate::upgrade::Finalization;
 use bytes::Bytes;
 use skink_replication::batch::round::CallOutcome;
 use skink_replication::batch::{BatchOutcome, Refusal};
@@ -44,6 +45,7 @@ pub enum Next {
     Look { at: usize, life: u64 },
     Part { at: usize, life: u64 },
     Change,
+    Finalize,
     Operate,
     Read { at: usize, life: u64, operation: u64, view: ReadView },
     Timeout { operation: u64 },
@@ -103,6 +105,7 @@ pub struct World {
     pub sync_losses: u64,
     /// Number of graceful shutdowns.
     pub stops: u64,
+    pub finalization: Finalization,
     pub trace: Option<String>,
     pub hash: TraceHash,
 }
@@ -121,7 +124,7 @@ impl World {
             machines: (0..plan.members + plan.spares).map(|index| Machine::new(index, &plan, clock.beside())).collect(),
             clock,
             network: Network::new(plan.members + plan.spares),
-            reference: Reference::new(plan.configuration()),
+            reference: Reference::new(plan.configuration(), plan.version),
             batches: Batches::default(),
             clients: Clients::new(&plan),
             scripts: Scripts::default(),
@@ -136,6 +139,7 @@ impl World {
             last_loss: None,
             sync_losses: 0,
             stops: 0,
+            finalization: Finalization::default(),
             trace: None,
             hash: TraceHash::default(),
         };
@@ -156,6 +160,7 @@ impl World {
             let delay = world.random.faults.between(500, 3500) * MS;
             world.plan_in(delay, Next::IsolateLeader);
         }
+        world.plan_in(plan.seed % 19 * 150 * MS, Next::Finalize);
         if plan.spares > 0 {
             world.plan_in(300 * MS, Next::Change);
             world.plan_in(300 * MS, Next::Operate);
@@ -284,6 +289,7 @@ impl World {
                 self.ask_for_change();
                 Ok(())
             }
+            Next::Finalize => self.finalize(),
             Next::Operate => self.operate(),
             Next::Fault => self.fault(),
             Next::IsolateLeader => {

@@ -13,10 +13,9 @@
 //! Integers are little-endian. Instances that executed nothing (markers, barriers and duplicates) have no record.
 
 use super::timeline::{Extent, Mark};
-use crate::command::COMMANDS_VERSION;
 use crate::directory::manifest::Manifest;
 use crate::env::{Disk, DiskFile, Open};
-use crate::error::{Fault, UNRECORDED_COMMANDS_VERSION};
+use crate::error::Fault;
 use crate::files;
 use crate::files::page;
 use crate::pacing::writeback::MAX_UNFLUSHED;
@@ -28,8 +27,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 const MAGIC: &[u8; 8] = b"SKINKSPN";
-/// The format version: a [`Header`], then the commands' version. Version 1, which lacks the latter, is also read.
+/// The format version: a [`Header`], then the cluster version. Version 1, which lacks the latter, is also read.
 const VERSION: u32 = 2;
+/// The cluster version of spans in format 1.
+const UNRECORDED_CLUSTER_VERSION: u16 = 5;
 const HEADER_LEN: usize = 256;
 const HEAD_LEN: usize = 24;
 /// Bytes that are read or written at a time.
@@ -64,8 +65,8 @@ pub struct Span {
     pub extent: Extent,
     /// The file's length, in bytes.
     pub len: u64,
-    /// The [`COMMANDS_VERSION`] of its batches.
-    pub commands_version: u16,
+    /// The number of the cluster version at its end. This release may not support it.
+    pub cluster_version: u16,
 }
 
 impl AsRef<Extent> for Span {
@@ -98,10 +99,10 @@ impl Span {
         let version = page::version_of(MAGIC, &bytes);
         let decoded = match version {
             Some(1) => page::decode_version(MAGIC, 1, &bytes)
-                .map(|(header, padding)| ((header, UNRECORDED_COMMANDS_VERSION), padding)),
+                .map(|(header, padding)| ((header, UNRECORDED_CLUSTER_VERSION), padding)),
             _ => page::decode_version(MAGIC, VERSION, &bytes),
         };
-        let ((Header { cluster, extent, len }, commands_version), padding) =
+        let ((Header { cluster, extent, len }, cluster_version), padding) =
             decoded.map_err(|what| Fault::undecodable(&path, version, VERSION, what))?;
         let Extent { from, to, .. } = extent;
         if padding.iter().any(|&byte| byte != 0) || from.instance >= to.instance || to.instance > Instance::MAX {
@@ -115,7 +116,7 @@ impl Span {
                 format!("the file is {what}: it should have {len} bytes"),
             ));
         }
-        Ok(Span { path, cluster, extent, len, commands_version })
+        Ok(Span { path, cluster, extent, len, cluster_version })
     }
 
     /// Starts reading the batches.
@@ -146,7 +147,7 @@ impl Span {
         while let Some(batch) = reader.next_batch()? {
             writer.append(&batch)?;
         }
-        writer.finish(self.cluster, self.extent.from, self.extent.to).map(drop)
+        writer.finish(self.cluster, self.cluster_version, self.extent.from, self.extent.to).map(drop)
     }
 }
 
@@ -269,20 +270,20 @@ impl SpanWriter {
     }
 
     /// Writes the header and makes the contents durable.
-    pub(super) fn finish(&mut self, cluster: u64, from: Mark, to: Mark) -> Result<Span, Fault> {
+    pub(super) fn finish(&mut self, cluster: u64, cluster_version: u16, from: Mark, to: Mark) -> Result<Span, Fault> {
         assert!(from.instance < to.instance, "a span covers at least one instance");
         self.write()?;
         let (extent, len) = (Extent { from, to, first_ms: self.first_ms.unwrap_or(to.time_ms) }, self.written);
-        let header = page::encode_version(MAGIC, VERSION, &(Header { cluster, extent, len }, COMMANDS_VERSION));
+        let header = page::encode_version(MAGIC, VERSION, &(Header { cluster, extent, len }, cluster_version));
         self.file.write_all_at(&header, 0).map_err(Fault::io("writing", &self.path))?;
         self.file.sync_data().map_err(Fault::sync(&self.path))?;
-        Ok(Span { path: self.path.clone(), cluster, extent, len, commands_version: COMMANDS_VERSION })
+        Ok(Span { path: self.path.clone(), cluster, extent, len, cluster_version })
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{ArchivedBatch, COMMANDS_VERSION, Disk, Instance, Mark, Path, SpanWriter};
+    use super::{ArchivedBatch, Disk, Instance, Mark, Path, SpanWriter};
     use crate::env::sim::SimDisk;
 
     #[test]
@@ -293,12 +294,12 @@ mod tests {
         let mut writer = SpanWriter::create(&disk, path).unwrap();
         writer.append(&ArchivedBatch { instance: at(3), time_ms: 4, payload: "ab".into() }).unwrap();
         let from = Mark { instance: at(1), time_ms: 2, digest: Some(3) };
-        let span = writer.finish(9, from, Mark { instance: at(5), time_ms: 6, digest: None }).unwrap();
+        let span = writer.finish(9, 6, from, Mark { instance: at(5), time_ms: 6, digest: None }).unwrap();
         let name = span.name();
         assert_eq!(name, "0000000000000001-0000000000000005.wal");
         let bytes = disk.read(path, 4096).unwrap();
         assert_eq!(bytes[..8], *b"SKINKSPN");
-        assert_eq!(bytes[8..28], [2, 0, 0, 0, 12, 0, 0, 0, 9, 1, 2, 1, 3, 5, 6, 0, 4, 154, 2, COMMANDS_VERSION as u8]);
+        assert_eq!(bytes[8..28], [2, 0, 0, 0, 12, 0, 0, 0, 9, 1, 2, 1, 3, 5, 6, 0, 4, 154, 2, 6]);
         assert_eq!(bytes[28..32], crc32fast::hash(&bytes[..28]).to_le_bytes());
         assert_eq!(
             bytes[256..],

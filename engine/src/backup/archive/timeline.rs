@@ -4,7 +4,7 @@
 //! overlap.
 
 use super::span::Span;
-use crate::command::COMMANDS_VERSION;
+use crate::command::ClusterVersion;
 use crate::directory::manifest::Manifest;
 use crate::env::Disk;
 use crate::error::Fault;
@@ -83,7 +83,7 @@ pub struct Timeline {
     pub bases: Vec<Base>,
     /// The spans.
     pub spans: Vec<Span>,
-    /// Spans whose commands only another release can execute. They are in no range, so an upgrade starts a new base.
+    /// Spans whose commands only another release can execute. They are in no range.
     pub incompatible: Vec<Span>,
 }
 
@@ -103,9 +103,9 @@ impl Timeline {
             let path = folder.join(&name);
             let is_in_transition = path.extension().is_some_and(|it| it == "new" || it == "old" || it == "pruned");
             let added = if Span::instances_of_name(&name).is_some() {
-                Span::open(disk, &path).map(|span| match span.commands_version {
-                    COMMANDS_VERSION => found.spans.push(span),
-                    _ => found.incompatible.push(span),
+                Span::open(disk, &path).map(|span| match ClusterVersion::try_from(span.cluster_version) {
+                    Ok(_) => found.spans.push(span),
+                    Err(_) => found.incompatible.push(span),
                 })
             } else if !is_in_transition && disk.metadata(&Manifest::path(&path)).is_ok() {
                 Manifest::read(disk, &path).map(|manifest| found.bases.push(Base::of(path, &manifest)))

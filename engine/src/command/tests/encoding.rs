@@ -1,4 +1,4 @@
-//! Ties the encoding of commands to [`COMMANDS_VERSION`].
+//! Ties the encoding of commands to the [`ClusterVersion`].
 //!
 //! Each version has a file in `tests/golden/commands`, with the bytes of one sample per line. A byte that is a tag is
 //! followed by the number of values that decode in its place, so a new variant changes the file even without a sample.
@@ -12,9 +12,9 @@ use crate::command::bitmap::{BitOperator, BitRange, BitUnit, Field, FieldAction,
 use crate::command::keyspace::{ExpiryRule, Property, TimeForm};
 use crate::command::string::SubsequenceOutput;
 use crate::command::{
-    BitmapCommand, COMMANDS_VERSION, Command, Condition, DatabaseCommand, Expiry, HyperLogLogCommand, KeyspaceCommand,
-    Order, OrphanPart, Pattern, Precondition, Publish, Put, PutMode, Range, RangeQuery, StringCommand, Transaction,
-    TreeId, Unmet,
+    Action, BitmapCommand, ClusterVersion, Command, Condition, DatabaseCommand, Expiry, HyperLogLogCommand,
+    KeyspaceCommand, Order, OrphanPart, Pattern, Precondition, Publish, Put, PutMode, Range, RangeQuery, StringCommand,
+    Transaction, TreeId, Unmet,
 };
 use crate::key::{KeyBuf, Space};
 use crate::position::Revision;
@@ -22,7 +22,7 @@ use bytes::Bytes;
 use std::collections::BTreeSet;
 use std::fs;
 use std::ops::Bound;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// The number of values that a tag of one byte can have.
 const TAG_VALUES: u8 = 128;
@@ -60,6 +60,7 @@ pub(super) fn samples() -> Vec<Command> {
     all.extend(sorted_set::geo().map(Command::from));
     all.push(sorted_set::sort().into());
     all.extend(stream::samples().into_iter().map(Command::from));
+    all.push(Action::Finalize(ClusterVersion::V7).into());
     all
 }
 
@@ -177,8 +178,24 @@ fn tags_after(start: &[u8]) -> Vec<u8> {
     if decodes(&(TAG_VALUES - 1)) { Vec::new() } else { (0..TAG_VALUES).filter(decodes).collect() }
 }
 
+fn golden_path(version: ClusterVersion) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/golden/commands/{version}.txt"))
+}
+
+/// Every variant has a sample, so a new one that claims to be of the oldest version fails here.
 #[test]
-fn encodings_match_commands_version() {
+fn commands_of_oldest_version_are_exactly_those_of_its_release() {
+    let parse = |line: &str| line.split(' ').map(|word| u8::from_str_radix(&word[..2], 16).unwrap()).collect();
+    let golden = fs::read_to_string(golden_path(ClusterVersion::OLDEST)).unwrap();
+    let released: BTreeSet<Vec<u8>> = golden.lines().map(parse).collect();
+    for command in samples() {
+        assert_eq!(command.since() == ClusterVersion::OLDEST, released.contains(&encode(&command)), "{command:?}");
+    }
+    assert!(released.is_subset(&samples().iter().map(encode).collect()), "a released command has lost its sample");
+}
+
+#[test]
+fn encodings_match_newest_version() {
     let line = |command: &Command| {
         let bytes = encode(command);
         assert_eq!(postcard::from_bytes(&bytes).as_ref(), Ok(command));
@@ -189,15 +206,15 @@ fn encodings_match_commands_version() {
         shown.collect::<Vec<_>>().join(" ") + "\n"
     };
     let lines: Vec<String> = samples().iter().map(line).collect();
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/golden/commands/{COMMANDS_VERSION}.txt"));
+    let path = golden_path(ClusterVersion::NEWEST);
     if !path.exists() && std::env::var_os("SKINK_REGENERATE_GOLDEN").is_some_and(|value| value == "1") {
         fs::write(&path, lines.concat()).unwrap();
     }
     let golden = fs::read_to_string(path).expect("create the file of a new version with SKINK_REGENERATE_GOLDEN=1");
     for ((line, expected), command) in lines.iter().zip(golden.split_inclusive('\n')).zip(samples()) {
-        assert_eq!(line, expected, "the encoding has changed at {command:?}; raise COMMANDS_VERSION");
+        assert_eq!(line, expected, "the encoding has changed at {command:?}; that needs a new cluster version");
     }
-    assert_eq!(lines.len(), golden.lines().count(), "the commands have changed; raise COMMANDS_VERSION");
+    assert_eq!(lines.len(), golden.lines().count(), "the commands have changed; that needs a new cluster version");
 }
 
 #[test]

@@ -17,7 +17,7 @@ fn folder() -> &'static Path {
 
 /// Creates an engine with `count` keys in its checkpoint.
 fn with_keys(on: Environment, root: &str, count: u64) -> Engine {
-    let options = EngineOptions { segments: 2, log_file_len: 128 << 10, max_value_len: 1000, identity: None };
+    let options = EngineOptions { segments: 2, log_file_len: 128 << 10, max_value_len: 1000, ..Default::default() };
     let (engine, _) = Engine::open(on, Path::new(root), options).unwrap();
     (1..=count).for_each(|number| put(&engine, number, &format!("k{number}"), vec![1; 300]));
     let cut = engine.cut(Instance::new(count).unwrap(), 0, LogPosition::ZERO, Vec::new(), Vec::new());

@@ -1,8 +1,10 @@
 //! Unsharing a hard-link copy under power cuts.
 
-use super::{get, options, put};
+use super::{context, get, options, put};
 use crate::backup::verify::verify;
-use crate::engine::Engine;
+use crate::command::{Action, ClusterVersion};
+use crate::directory::Directory;
+use crate::engine::{Engine, EngineOptions, disown_linked_copies};
 use crate::env::Disk;
 use crate::env::sim::{Faults, SimDisk, environment};
 use crate::position::Instance;
@@ -47,4 +49,20 @@ fn interrupted_unsharing_leaves_directories_independent() {
             return assert!(changes > 20, "only {changes} changes");
         }
     }
+}
+
+#[test]
+fn finalization_disowns_linked_copies_and_survives_later_ones() {
+    let (environment, disk, _) = environment(1, 4 << 20);
+    let old = EngineOptions { version: ClusterVersion::V6, ..options() };
+    let (engine, _) = Engine::open(environment.clone(), Path::new("/data"), old).unwrap();
+    let version_of = |root: &str| Directory::at(Path::new(root)).read_format(&environment).map(|format| format.version);
+    link_copy(&disk);
+    engine.execute(&Action::Finalize(ClusterVersion::V7).into(), context(1)).unwrap();
+    assert!(version_of("/copy").unwrap_err().to_string().contains("hard-link copy"));
+
+    disk.hard_link(Path::new("/data/FORMAT"), Path::new("/copy/second")).unwrap();
+    disown_linked_copies(&engine).unwrap();
+    disk.power_cut();
+    assert_eq!(version_of("/data").unwrap(), ClusterVersion::V7);
 }

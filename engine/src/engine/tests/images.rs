@@ -26,7 +26,7 @@ struct One {
 
 impl One {
     fn open(environment: &Environment) -> One {
-        let options = EngineOptions { segments: 1, log_file_len: 128 << 10, max_value_len: 1000, identity: None };
+        let options = EngineOptions { segments: 1, log_file_len: 128 << 10, max_value_len: 1000, ..Default::default() };
         let (engine, opened) = Engine::open(environment.clone(), Path::new(ROOT), options).unwrap();
         One { engine, writer: opened.writer, writes: opened.manifest.instance.get() }
     }

@@ -27,7 +27,7 @@ const SEGMENTS: u16 = 3;
 
 fn options() -> EngineOptions {
     let identity = Some(Identity { cluster: 5, seed: 6 });
-    EngineOptions { segments: SEGMENTS, log_file_len: 128 << 10, max_value_len: 4096, identity }
+    EngineOptions { segments: SEGMENTS, log_file_len: 128 << 10, max_value_len: 4096, identity, ..Default::default() }
 }
 
 fn root() -> &'static Path {

@@ -81,7 +81,13 @@ mod tests {
     fn open(keys: u64) -> (Engine, Opened, SimDisk) {
         let (environment, disk, _) = environment(1, 32 << 20);
         let identity = Some(Identity { cluster: 1, seed: 1 });
-        let options = EngineOptions { segments: 1, log_file_len: 1 << 20, max_value_len: VALUE_LEN as u32, identity };
+        let options = EngineOptions {
+            segments: 1,
+            log_file_len: 1 << 20,
+            max_value_len: VALUE_LEN as u32,
+            identity,
+            ..Default::default()
+        };
         let (engine, opened) = Engine::open(environment, Path::new("/data"), options).unwrap();
         engine.set_debt_unit(1);
         (1..=keys).for_each(|key| put(&engine, key, &format!("k{key}"), vec![1; VALUE_LEN]));

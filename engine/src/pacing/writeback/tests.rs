@@ -23,7 +23,7 @@ struct Filled {
 impl Filled {
     fn new() -> Filled {
         let (environment, disk, _) = environment(1, 32 << 20);
-        let options = EngineOptions { segments: 1, log_file_len: 1 << 20, max_value_len: 1000, identity: None };
+        let options = EngineOptions { segments: 1, log_file_len: 1 << 20, max_value_len: 1000, ..Default::default() };
         let engine = Engine::open(environment, Path::new("/data"), options).unwrap().0;
         engine.set_debt_unit(TARGET);
         let mut filled = Filled { engine, disk, rounds: 0 };
@@ -78,7 +78,7 @@ fn dirty_bytes_are_debt_until_written() {
 
 #[test]
 fn many_small_segments_cause_no_lasting_debt() {
-    let options = EngineOptions { segments: 64, log_file_len: 1 << 20, max_value_len: 1000, identity: None };
+    let options = EngineOptions { segments: 64, log_file_len: 1 << 20, max_value_len: 1000, ..Default::default() };
     let engine = Engine::open(environment(1, 4 << 20).0, Path::new("/data"), options).unwrap().0;
     engine.set_debt_unit(TARGET);
     (1..=2000).for_each(|key| put(&engine, key, &format!("k{key}"), vec![1; 1000]));

@@ -166,7 +166,8 @@ mod tests {
     #[test]
     fn unreadable_or_unrequested_batches_return_none() {
         let (environment, ..) = environment(1, 16 << 20);
-        let options = EngineOptions { segments: 2, log_file_len: 1 << 20, max_value_len: 1 << 10, identity: None };
+        let options =
+            EngineOptions { segments: 2, log_file_len: 1 << 20, max_value_len: 1 << 10, ..Default::default() };
         let (engine, _) = Engine::open(environment, Path::new("/data"), options).unwrap();
         let mut ahead = ReadAhead::new(Arc::clone(engine.log_files()));
         assert!(ahead.take(1).is_none() && ahead.has_capacity());

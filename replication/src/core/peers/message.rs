@@ -28,6 +28,7 @@ use bytes::Bytes;
 use handoff::Handoff;
 use serde::{Deserialize, Serialize};
 use skink_engine::command;
+use skink_engine::command::ClusterVersion;
 use skink_engine::position::Instance;
 use std::sync::Arc;
 use std::time::Duration;
@@ -247,6 +248,9 @@ impl PeerMessage {
             PeerMessage::Transfer(Transfer::Declined { instance }) => {
                 (extend(head(kind::TRANSFER_DECLINED), instance), none)
             }
+            PeerMessage::Handoff(handoff @ Handoff::Pinned(offer)) if offer.version > ClusterVersion::V6 => {
+                (extend(head(kind::HANDOFF), &(handoff, offer.version)), none)
+            }
             PeerMessage::Handoff(handoff) => {
                 let fields = extend(head(kind::HANDOFF), handoff);
                 match handoff.versions() {
@@ -351,6 +355,12 @@ fn whole<'b, T: Deserialize<'b>>(bytes: &'b Bytes) -> Result<T, PeerMessageError
 
 fn handoff(bytes: &Bytes) -> Result<Handoff, PeerMessageError> {
     let (mut handoff, rest) = split::<Handoff>(bytes)?;
+    if let Handoff::Pinned(offer) = &mut handoff
+        && !rest.is_empty()
+    {
+        offer.version = whole(&rest)?;
+        return Ok(handoff);
+    }
     match handoff.versions_mut() {
         Some(versions) => *versions = rest.slice_ref(whole(&rest)?),
         None => whole::<()>(&rest)?,

@@ -7,7 +7,7 @@ use super::Source;
 use crate::cluster::metadata::fast_forward::FastForward;
 use crate::core::checkpoint::Checkpoints;
 use crate::core::context::output::Channel;
-use crate::core::peers::message::handoff::{Handoff, MAX_ANSWERS, MAX_CHUNKS, Versions, VersionsWriter};
+use crate::core::peers::message::handoff::{CutOffer, Handoff, MAX_ANSWERS, MAX_CHUNKS, Versions, VersionsWriter};
 use crate::core::{Core, SMALL_BACKLOG};
 use crate::node::donor::chunk_reader::{ChunkQuery, ChunkReader, ChunkResult};
 use crate::node::donor::throttle::RecoveryThrottle;
@@ -250,7 +250,8 @@ impl HandoffDonor {
             return Some(Handoff::SecondaryPinned { snapshot_index, instance: executed });
         }
         tracing::info!(%peer, instance = %executed, missing, "serving hand-off to a recovering replica");
-        Some(Handoff::Pinned { instance: executed, time_ms, fast_forward: fast_forward().map(Box::new) })
+        let fast_forward = fast_forward().map(Box::new);
+        Some(Handoff::Pinned(CutOffer { instance: executed, time_ms, fast_forward, version: core.cx.engine.version() }))
     }
 
     /// Handles a fault while serving a peer. After corruption, the peer is redirected to another donor, and this

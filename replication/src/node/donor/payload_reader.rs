@@ -100,7 +100,7 @@ mod tests {
 
     #[test]
     fn reads_each_request_once_as_wal_grows() {
-        let options = EngineOptions { segments: 1, log_file_len: 1 << 20, max_value_len: 100, identity: None };
+        let options = EngineOptions { segments: 1, log_file_len: 1 << 20, max_value_len: 100, ..Default::default() };
         let (engine, mut opened) = Engine::open(environment(1, 4 << 20).0, Path::new("/data"), options).unwrap();
         let (wakes, woken) = channel();
         let mut reader = PayloadReader::new(Arc::clone(engine.log_files()), move || _ = wakes.send(()));

@@ -2,10 +2,11 @@
 
 use super::cluster::{Cluster, id};
 use super::handoff::{busy, write};
-use crate::core::peers::message::handoff::Handoff;
+use crate::core::peers::message::handoff::{CutOffer, Handoff};
 use crate::paxos::SessionNumber;
 use crate::recovery::RecoveryMode;
 use crate::types::wire::WireVersion;
+use skink_engine::command::ClusterVersion;
 
 const HOUR: u64 = 3_600_000;
 
@@ -44,7 +45,11 @@ fn reads_use_donor_time_when_clock_lags() {
     node.scan_wal().unwrap();
     node.connected(id(1), SessionNumber::new(1000), 1, WireVersion::NEWEST);
     assert!(node.machine_ms().max(node.read_time_ms()) < time_ms);
-    node.inject(id(1), Handoff::Pinned { instance, time_ms, fast_forward: None }).unwrap();
+    node.inject(
+        id(1),
+        Handoff::Pinned(CutOffer { instance, time_ms, fast_forward: None, version: ClusterVersion::NEWEST }),
+    )
+    .unwrap();
     assert_eq!(node.handoff().map(|it| it.instance), Some(instance));
     assert_eq!(node.read_time_ms(), time_ms);
 }

@@ -12,6 +12,7 @@ use crate::recovery::RecoveryMode;
 use crate::types::wire::WireVersion;
 use bytes::Bytes;
 use parking_lot::Mutex;
+use skink_engine::command::ClusterVersion;
 use skink_engine::engine::{Cut, EngineOptions, Identity};
 use skink_engine::env::Environment;
 use skink_engine::env::sim::{SimClock, SimDisk};
@@ -27,6 +28,7 @@ pub(super) const ENGINE: EngineOptions = EngineOptions {
     log_file_len: 1 << 20,
     max_value_len: 1 << 10,
     identity: Some(Identity { cluster: 7, seed: 8 }),
+    version: ClusterVersion::NEWEST,
 };
 /// Ticks for which a session stays open after one of its ends is removed from the cluster.
 const FAREWELL: u64 = 100;

@@ -2,10 +2,11 @@
 
 use super::cluster::{Cluster, id};
 use super::handoff::{busy, missed, write};
-use crate::core::peers::message::handoff::Handoff;
+use crate::core::peers::message::handoff::{CutOffer, Handoff};
 use crate::node::message::Transfer;
 use crate::recovery::Fallback;
 use crate::recovery::RecoveryMode;
+use skink_engine::command::ClusterVersion;
 
 #[test]
 fn late_answer_cannot_skip_newly_accepted_entries() {
@@ -37,7 +38,12 @@ fn late_answer_cannot_skip_newly_accepted_entries() {
         assert!(node.recovery.asks_donor_instead(&mut node.core, id(donor)));
         node.inject(
             id(donor),
-            Handoff::Pinned { instance, time_ms: fast_forward.time_ms, fast_forward: Some(Box::new(fast_forward)) },
+            Handoff::Pinned(CutOffer {
+                instance,
+                time_ms: fast_forward.time_ms,
+                fast_forward: Some(Box::new(fast_forward)),
+                version: ClusterVersion::NEWEST,
+            }),
         )
         .unwrap();
         node.fast_forward().unwrap();

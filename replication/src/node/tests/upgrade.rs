@@ -1,7 +1,133 @@
-//! A lagging replica after an upgrade, when its peers' logs still hold the commands that it missed.
+//! Finalizing an upgrade, and directories that release 0.3.0 has taken over from 0.2.0.
 
-use super::cluster::Cluster;
+use super::cluster::{Answer, Cluster, ENGINE, id};
+use super::handoff::{busy, slow, write};
+use crate::batch::BatchOutcome;
 use crate::core::options::RecoveryMode;
+use crate::node::Output;
+use crate::paxos::SessionNumber;
+use crate::types::wire::WireVersion;
+use skink_engine::command::ClusterVersion::{self, V6, V7};
+use skink_engine::command::{Action, DatabaseCommand};
+use skink_engine::directory::Format;
+use skink_engine::engine::{Engine, EngineOptions};
+use skink_engine::position::Instance;
+use std::path::Path;
+use std::sync::Arc;
+
+fn unfinalized(members: u8, recovery: RecoveryMode) -> Cluster {
+    let mut cluster = Cluster::on(members, recovery, |environment| {
+        Engine::open(environment.clone(), Path::new("/data"), EngineOptions { version: V6, ..ENGINE }).unwrap();
+        Instance::ZERO
+    });
+    cluster.check_equal(&Vec::from_iter(1..=members));
+    cluster
+}
+
+fn finalize(cluster: &mut Cluster, number: u8) -> Answer<BatchOutcome> {
+    let answer = Answer::default();
+    let told = Arc::clone(&answer);
+    cluster.node(number).finalize_upgrade(Box::new(move |outcome| *told.lock() = Some(outcome)));
+    answer
+}
+
+fn outcome(cluster: &mut Cluster, answer: &Answer<BatchOutcome>) -> Result<(), String> {
+    cluster.until("it is answered", |_| answer.lock().is_some());
+    answer.lock().take().unwrap().map(drop).map_err(|error| error.to_string())
+}
+
+/// Returns the versions of a replica's state, of its `FORMAT` file and of its newest checkpoint.
+fn versions(cluster: &mut Cluster, number: u8) -> [ClusterVersion; 3] {
+    let engine = &cluster.node(number).core.cx.engine;
+    let format = engine.directory().read_format(engine.environment()).unwrap();
+    [engine.version(), format.version, engine.newest_checkpoint().unwrap().manifest().version]
+}
+
+/// Gives replica 1 a session in which the stopped replica 3 runs the previous release.
+fn connect_previous_release(cluster: &mut Cluster) -> SessionNumber {
+    let session = SessionNumber::new(1000);
+    cluster.node(1).connected(id(3), session, 1, WireVersion::OLDEST);
+    cluster.node(1).take_outputs();
+    session
+}
+
+#[test]
+fn finalization_names_every_member_that_is_not_ready() {
+    let mut cluster = unfinalized(5, RecoveryMode::Handoff);
+    cluster.kill(3);
+    cluster.kill(4);
+    cluster.check_equal(&[1, 2, 5]);
+    connect_previous_release(&mut cluster);
+    finalize(&mut cluster, 1);
+    let outputs = cluster.node(1).take_outputs();
+    let [Output::Answer(_, Err(error))] = &outputs[..] else { panic!("it must refuse, and send nothing") };
+    assert!(error.to_string().contains(": replica 3 runs an older release, replica 4 is unreachable;"), "{error}");
+}
+
+#[test]
+fn client_command_of_newer_version_is_refused_until_finalization() {
+    let mut cluster = unfinalized(3, RecoveryMode::Handoff);
+    let answer = cluster.execute(1, Action::Finalize(V7).into());
+    assert!(outcome(&mut cluster, &answer).unwrap_err().contains("skink upgrade --finalize"));
+    assert_eq!(versions(&mut cluster, 1), [V6; 3]);
+    let answer = finalize(&mut cluster, 1);
+    outcome(&mut cluster, &answer).unwrap();
+    for command in [Action::Finalize(V7).into(), DatabaseCommand::FlushAll.into()] {
+        let answer = cluster.execute(1, command);
+        outcome(&mut cluster, &answer).unwrap();
+    }
+    cluster.power_cut(1);
+    cluster.start(1);
+    assert_eq!(versions(&mut cluster, 1), [V6, V7, V6], "replay begins at the checkpoint's version");
+    cluster.check_equal(&[1, 2, 3]);
+    assert_eq!(versions(&mut cluster, 1), [V7; 3]);
+}
+
+#[test]
+fn replica_that_misses_finalization_gets_version_with_state() {
+    for recovery in RecoveryMode::ALL {
+        let mut cluster = unfinalized(3, recovery);
+        let answer = finalize(&mut cluster, 1);
+        cluster.kill(3);
+        outcome(&mut cluster, &answer).unwrap();
+        write(&mut cluster, &busy(1000));
+        cluster.check_equal(&[1, 2]);
+        cluster.heal();
+        cluster.check_equal(&[1, 2, 3]);
+        assert_eq!(versions(&mut cluster, 3), [V7; 3], "{recovery:?}");
+        assert!(recovery != RecoveryMode::Handoff || cluster.node(3).handoff().is_some());
+    }
+}
+
+#[test]
+fn finalization_during_handoff_takes_effect_after_it() {
+    let mut cluster = unfinalized(3, RecoveryMode::Handoff);
+    cluster.kill(3);
+    write(&mut cluster, &busy(1000));
+    cluster.check_equal(&[1, 2]);
+    slow(&mut cluster);
+    cluster.heal();
+    cluster.until("the hand-off begins", |cluster| cluster.node(3).handoff().is_some());
+    let answer = finalize(&mut cluster, 1);
+    outcome(&mut cluster, &answer).unwrap();
+    assert!(!cluster.node(3).handoff().unwrap().is_done);
+    assert_eq!(versions(&mut cluster, 3), [V6; 3]);
+    cluster.check_equal(&[1, 2, 3]);
+    assert_eq!(versions(&mut cluster, 3), [V7; 3]);
+}
+
+#[test]
+fn session_with_previous_release_ends_at_finalization() {
+    let mut cluster = unfinalized(3, RecoveryMode::Handoff);
+    cluster.kill(3);
+    let session = connect_previous_release(&mut cluster);
+    let node = cluster.node(1);
+    for (version, is_open) in [(V6, true), (V7, false)] {
+        node.core.cx.engine.record_version(version).unwrap();
+        node.end_cycle().unwrap();
+        assert_eq!(node.core.cx.peers.is_open(id(3), session), is_open);
+    }
+}
 
 /// Restarts a cluster whose checkpoints differ by one write. Returns whether the lagging replica received state.
 fn receives_state(recovery: RecoveryMode, is_upgrade: bool) -> bool {
@@ -12,7 +138,8 @@ fn receives_state(recovery: RecoveryMode, is_upgrade: bool) -> bool {
     let stop = |cluster: &mut Cluster, number| {
         let engine = &cluster.node(number).core.cx.engine;
         if is_upgrade {
-            engine.directory().upgrade(engine.environment(), engine.last_checkpoint()).unwrap();
+            let format = Format { upgraded_at: engine.last_checkpoint(), ..*engine.format() };
+            engine.directory().write_format(engine.environment(), &format).unwrap();
         }
         cluster.kill(number);
     };

@@ -6,7 +6,7 @@ use crate::node::FastForward;
 use crate::paxos::{Ballot, Entry, OrderingFrame, ReplicaId, StopSign, Suffix};
 use crate::restore::{Error, LossCause, REVISION_STEP, Report, Request, Scope, Target, restore};
 use crate::types::header::{BatchId, Header};
-use skink_engine::command::{Command, Put, PutMode};
+use skink_engine::command::{ClusterVersion, Command, Put, PutMode};
 use skink_engine::directory::catalog::Catalog;
 use skink_engine::directory::label;
 use skink_engine::engine::{Engine, EngineOptions, Interrupt, RestoreOptions};
@@ -18,8 +18,13 @@ use std::sync::Arc;
 
 const SOURCE: &str = "/survivor";
 const TARGET: &str = "/new";
-const OPTIONS: EngineOptions =
-    EngineOptions { segments: 2, log_file_len: 256 << 10, max_value_len: 1024, identity: None };
+const OPTIONS: EngineOptions = EngineOptions {
+    segments: 2,
+    log_file_len: 256 << 10,
+    max_value_len: 1024,
+    identity: None,
+    version: ClusterVersion::NEWEST,
+};
 
 fn at(instance: u64) -> Instance {
     Instance::new(instance).unwrap()
@@ -57,7 +62,14 @@ impl Fixture {
         let (environment, ..) = sim::environment(1, 1 << 20);
         let (engine, opened) = Engine::open(environment.clone(), Path::new(SOURCE), OPTIONS).unwrap();
         let disks = (1..=3).map(|number| (replica(number), 7)).collect();
-        let founding = Some(Founding { cluster: 1, seed: 2, segments: 2, max_value_len: 1024, disks });
+        let founding = Some(Founding {
+            cluster: 1,
+            seed: 2,
+            segments: 2,
+            max_value_len: 1024,
+            disks,
+            version: ClusterVersion::NEWEST,
+        });
         let label = Label {
             own: replica(1),
             disk: 7,

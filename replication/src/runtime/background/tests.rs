@@ -7,7 +7,7 @@ use skink_engine::position::LogPosition;
 #[test]
 fn queued_later_cut_supersedes_earlier_one() {
     let (environment, ..) = skink_engine::env::sim::environment(1, 4 << 20);
-    let options = EngineOptions { segments: 1, log_file_len: 128 << 10, max_value_len: 1000, identity: None };
+    let options = EngineOptions { segments: 1, log_file_len: 128 << 10, max_value_len: 1000, ..Default::default() };
     let engine = Engine::open(environment, "/data".as_ref(), options).unwrap().0;
     let at = |number| Instance::new(number).unwrap();
     let (mut state, mut waiting) =

@@ -4,6 +4,7 @@ use crate::redis::arguments::{ArgumentReader, integer, is_keyword};
 use crate::redis::categories::CATEGORIES;
 use crate::redis::error::{invalid, quote};
 use crate::redis::key_specs::NONE;
+use crate::redis::table::Release::{self, V0_2};
 use crate::redis::table::{CommandSpec, Flags, Parsed, Parser};
 use crate::redis::{ConnectionRequest, Request, RequestError, command_info};
 use crate::resp::Arguments;
@@ -47,23 +48,31 @@ pub enum AclRequest {
     },
 }
 
-const fn spec(usage: &'static str, arity: i32, flags: Flags, summary: &'static str, parser: Parser) -> CommandSpec {
-    CommandSpec::new(usage, arity, flags, NONE, "server", summary, parser)
+const fn spec(
+    since: Release,
+    usage: &'static str,
+    arity: i32,
+    flags: Flags,
+    summary: &'static str,
+    parser: Parser,
+) -> CommandSpec {
+    CommandSpec::new(since, usage, arity, flags, NONE, "server", summary, parser)
 }
 
 pub(super) static COMMANDS: &[CommandSpec] =
-    &[spec("acl", -2, ANYONE, "Access control commands.", command_info::help_request).with_subcommands(&[
-        spec("acl|whoami", 2, ANYONE, "Returns the connection's user.", |_| request(AclRequest::WhoAmI)),
-        spec("acl|users", 2, QUERY, "Returns the users' names.", |_| request(AclRequest::Users)),
-        spec("acl|list", 2, QUERY, "Returns the users as lines of an ACL file.", |_| request(AclRequest::List)),
-        spec("acl|getuser username", 3, QUERY, "Returns a user's rules.", |mut reader| {
+    &[spec(V0_2, "acl", -2, ANYONE, "Access control commands.", command_info::help_request).with_subcommands(&[
+        spec(V0_2, "acl|whoami", 2, ANYONE, "Returns the connection's user.", |_| request(AclRequest::WhoAmI)),
+        spec(V0_2, "acl|users", 2, QUERY, "Returns the users' names.", |_| request(AclRequest::Users)),
+        spec(V0_2, "acl|list", 2, QUERY, "Returns the users as lines of an ACL file.", |_| request(AclRequest::List)),
+        spec(V0_2, "acl|getuser username", 3, QUERY, "Returns a user's rules.", |mut reader| {
             request(AclRequest::GetUser(reader.required()?))
         }),
-        spec("acl|cat [category]", -2, ANYONE, "Returns the categories, or the commands in one.", categories),
-        spec("acl|log [count|RESET]", -2, QUERY, "Returns or resets the recent denials and failed logins.", log),
-        spec("acl|load", 2, ADMIN, "Reloads this replica's ACL file.", |_| request(AclRequest::Load)),
-        spec("acl|genpass [bits]", -2, ANYONE, "Returns a random password.", generate_password),
+        spec(V0_2, "acl|cat [category]", -2, ANYONE, "Returns the categories, or the commands in one.", categories),
+        spec(V0_2, "acl|log [count|RESET]", -2, QUERY, "Returns or resets the recent denials and failed logins.", log),
+        spec(V0_2, "acl|load", 2, ADMIN, "Reloads this replica's ACL file.", |_| request(AclRequest::Load)),
+        spec(V0_2, "acl|genpass [bits]", -2, ANYONE, "Returns a random password.", generate_password),
         spec(
+            V0_2,
             "acl|dryrun username command [argument ...]",
             -4,
             QUERY,
@@ -72,22 +81,22 @@ pub(super) static COMMANDS: &[CommandSpec] =
                 request(AclRequest::DryRun { user: reader.required()?, arguments: Box::new(reader.all().into()) })
             },
         ),
-        spec("acl|setuser username [rule ...]", -3, ADMIN, "Fails: edit the ACL file instead.", |_| {
+        spec(V0_2, "acl|setuser username [rule ...]", -3, ADMIN, "Fails: edit the ACL file instead.", |_| {
             Err(invalid(
                 "users cannot be changed with commands: edit the --acl-file of every replica; no restart is needed",
             ))
         }),
-        spec("acl|deluser username [username ...]", -3, ADMIN, "Fails: edit the ACL file instead.", |_| {
+        spec(V0_2, "acl|deluser username [username ...]", -3, ADMIN, "Fails: edit the ACL file instead.", |_| {
             Err(invalid(
                 "users cannot be changed with commands: edit the --acl-file of every replica; no restart is needed",
             ))
         }),
-        spec("acl|save", 2, ADMIN, "Fails: edit the ACL file instead.", |_| {
+        spec(V0_2, "acl|save", 2, ADMIN, "Fails: edit the ACL file instead.", |_| {
             Err(invalid(
                 "users cannot be changed with commands: edit the --acl-file of every replica; no restart is needed",
             ))
         }),
-        spec("acl|help", 2, ANYONE, "Lists the subcommands.", command_info::help_request),
+        spec(V0_2, "acl|help", 2, ANYONE, "Lists the subcommands.", command_info::help_request),
     ])];
 
 fn request(request: AclRequest) -> Parsed {

@@ -3,6 +3,7 @@
 use crate::redis::arguments::{ArgumentReader, is_keyword};
 use crate::redis::error::invalid;
 use crate::redis::key_specs::NONE;
+use crate::redis::table::Release::{V0_2, V0_3};
 use crate::redis::table::{CommandSpec, Flags, Parsed};
 use crate::redis::{CommandFilter, CommandQuery, ConnectionRequest, Request, RequestError, command_info};
 use crate::resp::parse_integer;
@@ -20,15 +21,16 @@ const MAX_NAMES: usize = 512;
 const MAX_PATTERN_LEN: usize = 1024;
 
 pub(super) static COMMANDS: &[CommandSpec] = &[
-    CommandSpec::new("command", -1, ANY_TIME, NONE, GROUP, "Describes the commands.", |_| {
+    CommandSpec::new(V0_2, "command", -1, ANY_TIME, NONE, GROUP, "Describes the commands.", |_| {
         Ok(Request::Connection(ConnectionRequest::Command(CommandQuery::All)))
     })
     .in_categories(&["slow", "connection"])
     .with_subcommands(&[
-        CommandSpec::new("command|count", 2, ANY_TIME, NONE, GROUP, "Returns the number of commands.", |_| {
+        CommandSpec::new(V0_2, "command|count", 2, ANY_TIME, NONE, GROUP, "Returns the number of commands.", |_| {
             Ok(Request::Connection(ConnectionRequest::Command(CommandQuery::Count)))
         }),
         CommandSpec::new(
+            V0_2,
             "command|list [FILTERBY <MODULE name|ACLCAT category|PATTERN pattern>]",
             -2,
             ANY_TIME,
@@ -38,6 +40,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
             command_list,
         ),
         CommandSpec::new(
+            V0_2,
             "command|getkeys command [argument ...]",
             -3,
             ANY_TIME,
@@ -47,6 +50,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
             |reader| command_keys(reader, false),
         ),
         CommandSpec::new(
+            V0_2,
             "command|getkeysandflags command [argument ...]",
             -3,
             ANY_TIME,
@@ -56,6 +60,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
             |reader| command_keys(reader, true),
         ),
         CommandSpec::new(
+            V0_2,
             "command|info [command ...]",
             -2,
             ANY_TIME,
@@ -65,6 +70,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
             |reader| Ok(Request::Connection(ConnectionRequest::Command(CommandQuery::Info(names(reader)?)))),
         ),
         CommandSpec::new(
+            V0_2,
             "command|docs [command ...]",
             -2,
             ANY_TIME,
@@ -74,6 +80,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
             |reader| Ok(Request::Connection(ConnectionRequest::Command(CommandQuery::Docs(names(reader)?)))),
         ),
         CommandSpec::new(
+            V0_2,
             "command|help",
             2,
             ANY_TIME,
@@ -83,9 +90,10 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
             command_info::help_request,
         ),
     ]),
-    CommandSpec::new("config", -2, ADMIN, NONE, GROUP, "The configuration.", command_info::help_request)
+    CommandSpec::new(V0_2, "config", -2, ADMIN, NONE, GROUP, "The configuration.", command_info::help_request)
         .with_subcommands(&[
             CommandSpec::new(
+                V0_2,
                 "config|get pattern [pattern ...]",
                 -3,
                 QUERY,
@@ -95,6 +103,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
                 |reader| Ok(Request::Connection(ConnectionRequest::ConfigGet(names(reader)?))),
             ),
             CommandSpec::new(
+                V0_2,
                 "config|set name value [name value ...]",
                 -4,
                 ADMIN,
@@ -104,6 +113,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
                 config_set,
             ),
             CommandSpec::new(
+                V0_2,
                 "config|resetstat",
                 2,
                 ADMIN,
@@ -113,6 +123,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
                 |_| Ok(Request::Connection(ConnectionRequest::ConfigResetStat)),
             ),
             CommandSpec::new(
+                V0_2,
                 "config|help",
                 2,
                 ANY_TIME,
@@ -123,6 +134,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
             ),
         ]),
     CommandSpec::new(
+        V0_2,
         "info [section ...]",
         -1,
         ANY_TIME,
@@ -132,14 +144,22 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         |reader| Ok(Request::Connection(ConnectionRequest::Info(reader.all()))),
     )
     .in_categories(&["slow", "dangerous"]),
-    CommandSpec::new("time", 1, ANY_TIME.and(Flags::FAST), NONE, GROUP, "Returns the server's time.", |_| {
+    CommandSpec::new(V0_2, "time", 1, ANY_TIME.and(Flags::FAST), NONE, GROUP, "Returns the server's time.", |_| {
         Ok(Request::Connection(ConnectionRequest::Time))
     }),
-    CommandSpec::new("checkpoint", -1, ADMIN, NONE, GROUP, "Takes a checkpoint and waits until it is durable.", |_| {
-        Ok(Request::Connection(ConnectionRequest::Checkpoint))
-    })
+    CommandSpec::new(
+        V0_2,
+        "checkpoint",
+        -1,
+        ADMIN,
+        NONE,
+        GROUP,
+        "Takes a checkpoint and waits until it is durable.",
+        |_| Ok(Request::Connection(ConnectionRequest::Checkpoint)),
+    )
     .with_subcommands(&[
         CommandSpec::new(
+            V0_2,
             "checkpoint|hold seconds",
             3,
             ADMIN,
@@ -148,10 +168,11 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
             "Takes a checkpoint and holds its folder.",
             hold,
         ),
-        CommandSpec::new("checkpoint|release", 2, ADMIN, NONE, GROUP, "Releases all held checkpoints.", |_| {
+        CommandSpec::new(V0_2, "checkpoint|release", 2, ADMIN, NONE, GROUP, "Releases all held checkpoints.", |_| {
             Ok(Request::Connection(ConnectionRequest::Release))
         }),
         CommandSpec::new(
+            V0_2,
             "checkpoint|help",
             2,
             ANY_TIME,
@@ -161,61 +182,91 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
             command_info::help_request,
         ),
     ]),
-    CommandSpec::new("export", -2, READ, NONE, GROUP, "Reads all keys as of one moment.", command_info::help_request)
-        .in_categories(&["read", "slow", "dangerous"])
-        .with_subcommands(&[
-            CommandSpec::new(
-                "export|begin",
-                2,
-                EXPORT,
-                NONE,
-                GROUP,
-                "Takes a snapshot, and counts its keys by database.",
-                |_| Ok(Request::Connection(ConnectionRequest::ExportBegin)),
-            ),
-            CommandSpec::new(
-                "export|next db [after]",
-                -3,
-                READ,
-                NONE,
-                GROUP,
-                "Returns a database's rows after a key.",
-                export_next,
-            ),
-            CommandSpec::new(
-                "export|read db command [argument ...]",
-                -4,
-                READ,
-                NONE,
-                GROUP,
-                "Runs a read of keys, or TIME, on the snapshot.",
-                export_read,
-            ),
-            CommandSpec::new("export|end", 2, READ, NONE, GROUP, "Releases the snapshot.", |_| {
-                Ok(Request::Connection(ConnectionRequest::CursorClose))
-            }),
-            CommandSpec::new(
-                "export|help",
-                2,
-                ANY_TIME,
-                NONE,
-                GROUP,
-                "Lists the subcommands.",
-                command_info::help_request,
-            ),
-        ]),
-    CommandSpec::new("save", 1, ADMIN, NONE, GROUP, "Takes a checkpoint; same as CHECKPOINT.", |_| {
+    CommandSpec::new(
+        V0_2,
+        "export",
+        -2,
+        READ,
+        NONE,
+        GROUP,
+        "Reads all keys as of one moment.",
+        command_info::help_request,
+    )
+    .in_categories(&["read", "slow", "dangerous"])
+    .with_subcommands(&[
+        CommandSpec::new(
+            V0_2,
+            "export|begin",
+            2,
+            EXPORT,
+            NONE,
+            GROUP,
+            "Takes a snapshot, and counts its keys by database.",
+            |_| Ok(Request::Connection(ConnectionRequest::ExportBegin)),
+        ),
+        CommandSpec::new(
+            V0_2,
+            "export|next db [after]",
+            -3,
+            READ,
+            NONE,
+            GROUP,
+            "Returns a database's rows after a key.",
+            export_next,
+        ),
+        CommandSpec::new(
+            V0_3,
+            "export|read db command [argument ...]",
+            -4,
+            READ,
+            NONE,
+            GROUP,
+            "Runs a read of keys, or TIME, on the snapshot.",
+            export_read,
+        ),
+        CommandSpec::new(V0_3, "export|end", 2, READ, NONE, GROUP, "Releases the snapshot.", |_| {
+            Ok(Request::Connection(ConnectionRequest::CursorClose))
+        }),
+        CommandSpec::new(
+            V0_2,
+            "export|help",
+            2,
+            ANY_TIME,
+            NONE,
+            GROUP,
+            "Lists the subcommands.",
+            command_info::help_request,
+        ),
+    ]),
+    CommandSpec::new(V0_2, "save", 1, ADMIN, NONE, GROUP, "Takes a checkpoint; same as CHECKPOINT.", |_| {
         Ok(Request::Connection(ConnectionRequest::Checkpoint))
     }),
-    CommandSpec::new("bgsave [SCHEDULE]", -1, ADMIN, NONE, GROUP, "Takes a checkpoint in the background.", bgsave),
-    CommandSpec::new("lastsave", 1, QUERY.and(Flags::FAST), NONE, GROUP, "Returns the last checkpoint's time.", |_| {
-        Ok(Request::Connection(ConnectionRequest::LastSave))
-    }),
-    CommandSpec::new("role", 1, ANY_TIME.and(Flags::FAST), NONE, GROUP, "Returns the replication role.", |_| {
+    CommandSpec::new(
+        V0_2,
+        "bgsave [SCHEDULE]",
+        -1,
+        ADMIN,
+        NONE,
+        GROUP,
+        "Takes a checkpoint in the background.",
+        bgsave,
+    ),
+    CommandSpec::new(
+        V0_2,
+        "lastsave",
+        1,
+        QUERY.and(Flags::FAST),
+        NONE,
+        GROUP,
+        "Returns the last checkpoint's time.",
+        |_| Ok(Request::Connection(ConnectionRequest::LastSave)),
+    ),
+    CommandSpec::new(V0_2, "role", 1, ANY_TIME.and(Flags::FAST), NONE, GROUP, "Returns the replication role.", |_| {
         Ok(Request::Connection(ConnectionRequest::Role))
     })
     .in_categories(&["admin", "fast", "dangerous"]),
     CommandSpec::new(
+        V0_2,
         "cluster subcommand",
         -2,
         ADMIN,
@@ -226,6 +277,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
     )
     .in_categories(&["slow"]),
     CommandSpec::new(
+        V0_2,
         "wait replicas milliseconds",
         3,
         Flags::NONE,
@@ -235,9 +287,10 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         wait,
     )
     .in_categories(&["slow", "connection"]),
-    CommandSpec::new("slowlog", -2, ADMIN, NONE, GROUP, "The log of slow commands.", command_info::help_request)
+    CommandSpec::new(V0_2, "slowlog", -2, ADMIN, NONE, GROUP, "The log of slow commands.", command_info::help_request)
         .with_subcommands(&[
             CommandSpec::new(
+                V0_2,
                 "slowlog|get [count]",
                 -2,
                 QUERY,
@@ -246,13 +299,14 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
                 "Returns the log's latest entries.",
                 slowlog_get,
             ),
-            CommandSpec::new("slowlog|len", 2, QUERY, NONE, GROUP, "Returns the number of entries.", |_| {
+            CommandSpec::new(V0_2, "slowlog|len", 2, QUERY, NONE, GROUP, "Returns the number of entries.", |_| {
                 Ok(Request::Connection(ConnectionRequest::SlowLogLen))
             }),
-            CommandSpec::new("slowlog|reset", 2, ADMIN, NONE, GROUP, "Empties the log.", |_| {
+            CommandSpec::new(V0_2, "slowlog|reset", 2, ADMIN, NONE, GROUP, "Empties the log.", |_| {
                 Ok(Request::Connection(ConnectionRequest::SlowLogReset))
             }),
             CommandSpec::new(
+                V0_2,
                 "slowlog|help",
                 2,
                 ANY_TIME,
@@ -262,24 +316,34 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
                 command_info::help_request,
             ),
         ]),
-    CommandSpec::new("latency", -2, ADMIN, NONE, GROUP, "Latency monitoring commands.", command_info::help_request)
-        .with_subcommands(&[
-            CommandSpec::new("latency|latest", 2, QUERY, NONE, GROUP, "Returns the latest latency spikes.", |_| {
-                Ok(Request::Connection(ConnectionRequest::LatencyLatest))
-            }),
-            CommandSpec::new("latency|reset [event ...]", -2, ADMIN, NONE, GROUP, "Resets the latency data.", |_| {
-                Ok(Request::Connection(ConnectionRequest::LatencyReset))
-            }),
-            CommandSpec::new(
-                "latency|help",
-                2,
-                ANY_TIME,
-                NONE,
-                GROUP,
-                "Lists the subcommands.",
-                command_info::help_request,
-            ),
-        ]),
+    CommandSpec::new(
+        V0_2,
+        "latency",
+        -2,
+        ADMIN,
+        NONE,
+        GROUP,
+        "Latency monitoring commands.",
+        command_info::help_request,
+    )
+    .with_subcommands(&[
+        CommandSpec::new(V0_2, "latency|latest", 2, QUERY, NONE, GROUP, "Returns the latest latency spikes.", |_| {
+            Ok(Request::Connection(ConnectionRequest::LatencyLatest))
+        }),
+        CommandSpec::new(V0_2, "latency|reset [event ...]", -2, ADMIN, NONE, GROUP, "Resets the latency data.", |_| {
+            Ok(Request::Connection(ConnectionRequest::LatencyReset))
+        }),
+        CommandSpec::new(
+            V0_2,
+            "latency|help",
+            2,
+            ANY_TIME,
+            NONE,
+            GROUP,
+            "Lists the subcommands.",
+            command_info::help_request,
+        ),
+    ]),
 ];
 
 fn names(reader: ArgumentReader) -> Result<Vec<Bytes>, RequestError> {

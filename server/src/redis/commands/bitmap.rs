@@ -5,6 +5,7 @@ use crate::redis::RequestError;
 use crate::redis::arguments::{ArgumentReader, is_keyword, keyword};
 use crate::redis::error::invalid;
 use crate::redis::key_specs::{KeySpec, READS_FIRST, WRITES_FIRST};
+use crate::redis::table::Release::V0_2;
 use crate::redis::table::{CommandSpec, Parsed};
 use crate::resp::parse_integer;
 use bytes::Bytes;
@@ -12,8 +13,18 @@ use skink_engine::command::BitmapCommand;
 use skink_engine::command::bitmap::{BitOperator, BitRange, BitUnit, Field, FieldAction, FieldEncoding, Overflow};
 
 pub(super) static COMMANDS: &[CommandSpec] = &[
-    CommandSpec::new("getbit key offset", 3, FAST_READ, READS_FIRST, "bitmap", "Returns a bit of a value.", getbit),
     CommandSpec::new(
+        V0_2,
+        "getbit key offset",
+        3,
+        FAST_READ,
+        READS_FIRST,
+        "bitmap",
+        "Returns a bit of a value.",
+        getbit,
+    ),
+    CommandSpec::new(
+        V0_2,
         "setbit key offset bit",
         4,
         WRITE,
@@ -23,6 +34,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         setbit,
     ),
     CommandSpec::new(
+        V0_2,
         "bitcount key [start end [BYTE|BIT]]",
         -2,
         READ,
@@ -32,6 +44,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         bitcount,
     ),
     CommandSpec::new(
+        V0_2,
         "bitpos key bit [start [end [BYTE|BIT]]]",
         -3,
         READ,
@@ -41,6 +54,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         bitpos,
     ),
     CommandSpec::new(
+        V0_2,
         "bitfield key [<GET encoding offset|SET encoding offset number|INCRBY encoding offset increment|\
          OVERFLOW <WRAP|SAT|FAIL>> ...]",
         -2,
@@ -51,6 +65,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         bitfield,
     ),
     CommandSpec::new(
+        V0_2,
         "bitfield_ro key [GET encoding offset ...]",
         -2,
         FAST_READ,
@@ -60,6 +75,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         bitfield,
     ),
     CommandSpec::new(
+        V0_2,
         "bitop <AND|OR|XOR|NOT> destkey key [key ...]",
         -4,
         WRITE,

@@ -5,6 +5,7 @@ use crate::redis::arguments::{ArgumentReader, is_keyword};
 use crate::redis::error::{invalid, quote};
 use crate::redis::key_specs::NONE;
 use crate::redis::request::{ClientAttribute, Credentials, Hello, Password};
+use crate::redis::table::Release::{V0_2, V0_3};
 use crate::redis::table::{CommandSpec, Flags, Parsed};
 use crate::redis::{ConnectionRequest, Request, RequestError, command_info};
 use crate::resp::{ProtocolVersion, parse_integer};
@@ -17,9 +18,10 @@ const ADMIN: Flags = Flags::ADMIN.and(Flags::LOADING);
 const GROUP: &str = "connection";
 
 pub(super) static COMMANDS: &[CommandSpec] = &[
-    CommandSpec::new("ping [message]", -1, ANY_TIME, NONE, GROUP, "Checks that the server responds.", ping),
-    CommandSpec::new("echo message", 2, ANY_TIME, NONE, GROUP, "Returns its argument.", echo),
+    CommandSpec::new(V0_2, "ping [message]", -1, ANY_TIME, NONE, GROUP, "Checks that the server responds.", ping),
+    CommandSpec::new(V0_2, "echo message", 2, ANY_TIME, NONE, GROUP, "Returns its argument.", echo),
     CommandSpec::new(
+        V0_2,
         "hello [version [AUTH username password] [SETNAME name]]",
         -1,
         BEFORE_AUTH,
@@ -28,103 +30,138 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         "Negotiates the protocol version and authenticates.",
         hello,
     ),
-    CommandSpec::new("auth [username] password", -2, BEFORE_AUTH, NONE, GROUP, "Authenticates the connection.", auth),
-    CommandSpec::new("select index", 2, ANY_TIME, NONE, GROUP, "Selects a database, from 0 to 15.", select),
-    CommandSpec::new("quit", -1, BEFORE_AUTH_NOT_QUEUED, NONE, GROUP, "Closes the connection.", |_| {
+    CommandSpec::new(
+        V0_2,
+        "auth [username] password",
+        -2,
+        BEFORE_AUTH,
+        NONE,
+        GROUP,
+        "Authenticates the connection.",
+        auth,
+    ),
+    CommandSpec::new(V0_2, "select index", 2, ANY_TIME, NONE, GROUP, "Selects a database, from 0 to 15.", select),
+    CommandSpec::new(V0_2, "quit", -1, BEFORE_AUTH_NOT_QUEUED, NONE, GROUP, "Closes the connection.", |_| {
         Ok(Request::Connection(ConnectionRequest::Quit))
     }),
-    CommandSpec::new("reset", 1, BEFORE_AUTH_NOT_QUEUED, NONE, GROUP, "Resets the connection.", |_| {
+    CommandSpec::new(V0_2, "reset", 1, BEFORE_AUTH_NOT_QUEUED, NONE, GROUP, "Resets the connection.", |_| {
         Ok(Request::Connection(ConnectionRequest::Reset))
     }),
-    CommandSpec::new("readonly", 1, ANY_TIME, NONE, "cluster", "Accepted, but has no effect.", accept),
-    CommandSpec::new("readwrite", 1, ANY_TIME, NONE, "cluster", "Accepted, but has no effect.", accept),
-    CommandSpec::new("client", -2, ANY_TIME, NONE, GROUP, "Client connection commands.", command_info::help_request)
-        .with_subcommands(&[
-            CommandSpec::new("client|id", 2, ANY_TIME, NONE, GROUP, "Returns the connection's ID.", |_| {
-                Ok(Request::Connection(ConnectionRequest::ClientId))
-            }),
-            CommandSpec::new("client|getname", 2, ANY_TIME, NONE, GROUP, "Returns the connection's name.", |_| {
-                Ok(Request::Connection(ConnectionRequest::ClientGetName))
-            }),
-            CommandSpec::new("client|setname name", 3, ANY_TIME, NONE, GROUP, "Names the connection.", client_setname),
-            CommandSpec::new(
-                "client|setinfo <LIB-NAME name|LIB-VER version>",
-                4,
-                ANY_TIME,
-                NONE,
-                GROUP,
-                "Reports the client library.",
-                client_setinfo,
-            ),
-            CommandSpec::new(
-                "client|no-evict <ON|OFF>",
-                3,
-                ANY_TIME,
-                NONE,
-                GROUP,
-                "Accepted, but has no effect.",
-                accept_switch,
-            )
-            .in_categories(&["admin", "slow", "dangerous", "connection"]),
-            CommandSpec::new(
-                "client|no-touch <ON|OFF>",
-                3,
-                ANY_TIME,
-                NONE,
-                GROUP,
-                "Accepted, but has no effect.",
-                accept_switch,
-            ),
-            CommandSpec::new(
-                "client|stale-reads <ON|OFF>",
-                3,
-                ANY_TIME,
-                NONE,
-                GROUP,
-                "Sets whether reads may be served from this replica's possibly stale state.",
-                client_stale_reads,
-            ),
-            CommandSpec::new("client|info", 2, ANY_TIME, NONE, GROUP, "Describes this connection.", |_| {
-                Ok(Request::Connection(ConnectionRequest::ClientInfo))
-            }),
-            CommandSpec::new(
-                "client|list [TYPE type|ID id [id ...]]",
-                -2,
-                ADMIN.and(Flags::UNAUDITED),
-                NONE,
-                GROUP,
-                "Describes this replica's client connections.",
-                clients::list,
-            ),
-            CommandSpec::new(
-                "client|kill <ip:port|[ID id] [ADDR ip:port] [LADDR ip:port] [USER username] [TYPE type] \
+    CommandSpec::new(V0_2, "readonly", 1, ANY_TIME, NONE, "cluster", "Accepted, but has no effect.", accept),
+    CommandSpec::new(V0_2, "readwrite", 1, ANY_TIME, NONE, "cluster", "Accepted, but has no effect.", accept),
+    CommandSpec::new(
+        V0_2,
+        "client",
+        -2,
+        ANY_TIME,
+        NONE,
+        GROUP,
+        "Client connection commands.",
+        command_info::help_request,
+    )
+    .with_subcommands(&[
+        CommandSpec::new(V0_2, "client|id", 2, ANY_TIME, NONE, GROUP, "Returns the connection's ID.", |_| {
+            Ok(Request::Connection(ConnectionRequest::ClientId))
+        }),
+        CommandSpec::new(V0_2, "client|getname", 2, ANY_TIME, NONE, GROUP, "Returns the connection's name.", |_| {
+            Ok(Request::Connection(ConnectionRequest::ClientGetName))
+        }),
+        CommandSpec::new(
+            V0_2,
+            "client|setname name",
+            3,
+            ANY_TIME,
+            NONE,
+            GROUP,
+            "Names the connection.",
+            client_setname,
+        ),
+        CommandSpec::new(
+            V0_2,
+            "client|setinfo <LIB-NAME name|LIB-VER version>",
+            4,
+            ANY_TIME,
+            NONE,
+            GROUP,
+            "Reports the client library.",
+            client_setinfo,
+        ),
+        CommandSpec::new(
+            V0_2,
+            "client|no-evict <ON|OFF>",
+            3,
+            ANY_TIME,
+            NONE,
+            GROUP,
+            "Accepted, but has no effect.",
+            accept_switch,
+        )
+        .in_categories(&["admin", "slow", "dangerous", "connection"]),
+        CommandSpec::new(
+            V0_2,
+            "client|no-touch <ON|OFF>",
+            3,
+            ANY_TIME,
+            NONE,
+            GROUP,
+            "Accepted, but has no effect.",
+            accept_switch,
+        ),
+        CommandSpec::new(
+            V0_2,
+            "client|stale-reads <ON|OFF>",
+            3,
+            ANY_TIME,
+            NONE,
+            GROUP,
+            "Sets whether reads may be served from this replica's possibly stale state.",
+            client_stale_reads,
+        ),
+        CommandSpec::new(V0_2, "client|info", 2, ANY_TIME, NONE, GROUP, "Describes this connection.", |_| {
+            Ok(Request::Connection(ConnectionRequest::ClientInfo))
+        }),
+        CommandSpec::new(
+            V0_2,
+            "client|list [TYPE type|ID id [id ...]]",
+            -2,
+            ADMIN.and(Flags::UNAUDITED),
+            NONE,
+            GROUP,
+            "Describes this replica's client connections.",
+            clients::list,
+        ),
+        CommandSpec::new(
+            V0_2,
+            "client|kill <ip:port|[ID id] [ADDR ip:port] [LADDR ip:port] [USER username] [TYPE type] \
                  [MAXAGE seconds] [SKIPME yes/no]>",
-                -3,
-                ADMIN,
-                NONE,
-                GROUP,
-                "Closes the client connections that match all filters.",
-                clients::kill,
-            ),
-            CommandSpec::new(
-                "client|unblock id [TIMEOUT|ERROR]",
-                -3,
-                ADMIN,
-                NONE,
-                GROUP,
-                "Ends a client's wait in a blocking command.",
-                clients::unblock,
-            ),
-            CommandSpec::new(
-                "client|help",
-                2,
-                ANY_TIME,
-                NONE,
-                GROUP,
-                "Lists the subcommands.",
-                command_info::help_request,
-            ),
-        ]),
+            -3,
+            ADMIN,
+            NONE,
+            GROUP,
+            "Closes the client connections that match all filters.",
+            clients::kill,
+        ),
+        CommandSpec::new(
+            V0_3,
+            "client|unblock id [TIMEOUT|ERROR]",
+            -3,
+            ADMIN,
+            NONE,
+            GROUP,
+            "Ends a client's wait in a blocking command.",
+            clients::unblock,
+        ),
+        CommandSpec::new(
+            V0_2,
+            "client|help",
+            2,
+            ANY_TIME,
+            NONE,
+            GROUP,
+            "Lists the subcommands.",
+            command_info::help_request,
+        ),
+    ]),
 ];
 
 fn ping(mut reader: ArgumentReader) -> Parsed {

@@ -5,6 +5,7 @@ use crate::redis::RequestError;
 use crate::redis::arguments::{ArgumentReader, is_keyword};
 use crate::redis::error::invalid;
 use crate::redis::key_specs::NONE;
+use crate::redis::table::Release::V0_2;
 use crate::redis::table::{CommandSpec, Parsed};
 use crate::resp::parse_integer;
 use bytes::Bytes;
@@ -13,6 +14,7 @@ use std::hash::{BuildHasher, RandomState};
 
 pub(super) static COMMANDS: &[CommandSpec] = &[
     CommandSpec::new(
+        V0_2,
         "scan cursor [MATCH pattern] [COUNT count] [TYPE type]",
         -2,
         READ,
@@ -21,12 +23,13 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         "Iterates over the keys incrementally.",
         scan,
     ),
-    CommandSpec::new("keys pattern", 2, READ, NONE, "generic", "Returns the keys that match a pattern.", keys)
+    CommandSpec::new(V0_2, "keys pattern", 2, READ, NONE, "generic", "Returns the keys that match a pattern.", keys)
         .in_categories(&["keyspace", "read", "slow", "dangerous"]),
-    CommandSpec::new("randomkey", 1, READ, NONE, "generic", "Returns a random key.", random_key),
-    CommandSpec::new("dbsize", 1, FAST_READ, NONE, "server", "Returns the number of keys.", dbsize)
+    CommandSpec::new(V0_2, "randomkey", 1, READ, NONE, "generic", "Returns a random key.", random_key),
+    CommandSpec::new(V0_2, "dbsize", 1, FAST_READ, NONE, "server", "Returns the number of keys.", dbsize)
         .in_categories(&["keyspace", "read", "fast"]),
     CommandSpec::new(
+        V0_2,
         "flushall [ASYNC|SYNC]",
         -1,
         CHANGE,
@@ -37,6 +40,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
     )
     .in_categories(&["keyspace", "write", "slow", "dangerous"]),
     CommandSpec::new(
+        V0_2,
         "flushdb [ASYNC|SYNC]",
         -1,
         CHANGE,

@@ -7,6 +7,7 @@ use crate::redis::RequestError;
 use crate::redis::arguments::ArgumentReader;
 use crate::redis::error::invalid;
 use crate::redis::key_specs::{self, KeySpec};
+use crate::redis::table::Release::{self, V0_3};
 use crate::redis::table::{CommandSpec, Flags, Parsed, Parser};
 use bytes::Bytes;
 use skink_engine::command::geo::{Area, Center, GeoOperation as Op, Point, Search, SearchOutput};
@@ -15,8 +16,15 @@ use skink_engine::command::{Double, GeoCommand, Order, SortedSetCommand};
 
 type Checked<T> = Result<T, RequestError>;
 
-const fn row(usage: &'static str, arity: i32, flags: Flags, summary: &'static str, parser: Parser) -> CommandSpec {
-    CommandSpec::on_key(usage, arity, flags, "geo", summary, parser)
+const fn row(
+    since: Release,
+    usage: &'static str,
+    arity: i32,
+    flags: Flags,
+    summary: &'static str,
+    parser: Parser,
+) -> CommandSpec {
+    CommandSpec::on_key(since, usage, arity, flags, "geo", summary, parser)
 }
 
 const fn stores_after(keyword: &'static str, first: i64) -> KeySpec {
@@ -25,20 +33,22 @@ const fn stores_after(keyword: &'static str, first: i64) -> KeySpec {
 
 pub(super) static COMMANDS: &[CommandSpec] = &[
     row(
+        V0_3,
         "geoadd key [NX|XX] [CH] longitude latitude member [longitude latitude member ...]",
         -5,
         WRITE,
         "Sets positions.",
         |it| sorted_set::on_key(it, geoadd),
     ),
-    row("geopos key [member ...]", -2, READ, "Returns positions.", |mut it| {
+    row(V0_3, "geopos key [member ...]", -2, READ, "Returns positions.", |mut it| {
         execute(GeoCommand { key: it.required()?, operation: Op::Positions(it.all()) })
     }),
-    row("geohash key [member ...]", -2, READ, "Returns positions as geohashes.", |mut it| {
+    row(V0_3, "geohash key [member ...]", -2, READ, "Returns positions as geohashes.", |mut it| {
         execute(GeoCommand { key: it.required()?, operation: Op::Hashes(it.all()) })
     }),
-    row("geodist key member1 member2 [M|KM|FT|MI]", -4, READ, "Returns a distance.", geodist),
+    row(V0_3, "geodist key member1 member2 [M|KM|FT|MI]", -4, READ, "Returns a distance.", geodist),
     row(
+        V0_3,
         "geosearch key <FROMMEMBER member|FROMLONLAT longitude latitude> <BYRADIUS radius|BYBOX width height> \
          <M|KM|FT|MI> [ASC|DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]",
         -7,
@@ -47,6 +57,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         |it| search(it, None),
     ),
     row(
+        V0_3,
         "geosearchstore destination source <FROMMEMBER member|FROMLONLAT longitude latitude> \
          <BYRADIUS radius|BYBOX width height> <M|KM|FT|MI> [ASC|DESC] [COUNT count [ANY]] [STOREDIST]",
         -8,
@@ -56,6 +67,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
     )
     .with_keys(STORES_ONE),
     row(
+        V0_3,
         "georadius key longitude latitude radius <M|KM|FT|MI> [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] \
          [ASC|DESC] [STORE destination|STOREDIST destination]",
         -6,
@@ -65,6 +77,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
     )
     .with_keys(&[KeySpec::reads(1, 1), stores_after("STORE", 6), stores_after("STOREDIST", 6)]),
     row(
+        V0_3,
         "georadius_ro key longitude latitude radius <M|KM|FT|MI> [WITHCOORD] [WITHDIST] [WITHHASH] \
          [COUNT count [ANY]] [ASC|DESC]",
         -6,
@@ -73,6 +86,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         |it| search(it, Some(at_point)),
     ),
     row(
+        V0_3,
         "georadiusbymember key member radius <M|KM|FT|MI> [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] \
          [ASC|DESC] [STORE destination|STOREDIST destination]",
         -5,
@@ -82,6 +96,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
     )
     .with_keys(&[KeySpec::reads(1, 1), stores_after("STORE", 5), stores_after("STOREDIST", 5)]),
     row(
+        V0_3,
         "georadiusbymember_ro key member radius <M|KM|FT|MI> [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] \
          [ASC|DESC]",
         -5,

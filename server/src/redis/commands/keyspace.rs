@@ -7,6 +7,7 @@ use super::{CHANGE, FAST_CHANGE, FAST_READ, READ, WRITE, execute};
 use crate::redis::arguments::{ArgumentReader, expiry_of, integer, is_keyword, value_condition};
 use crate::redis::error::{invalid, quote};
 use crate::redis::key_specs::{KeySpec, NONE, READS_ALL, READS_FIRST, WRITES_ALL, WRITES_FIRST};
+use crate::redis::table::Release::{V0_2, V0_3};
 use crate::redis::table::{CommandSpec, Flags, Parsed};
 use crate::redis::{RequestError, command_info};
 use skink_engine::command::keyspace::{ExpiryRule, Property, TimeForm};
@@ -15,9 +16,19 @@ use skink_engine::command::{Condition, Expiry, KeyspaceCommand, Unmet};
 const READS_SECOND: &[KeySpec] = &[KeySpec::reads(2, 2)];
 
 pub(super) static COMMANDS: &[CommandSpec] = &[
-    CommandSpec::new("del key [key ...]", -2, CHANGE, WRITES_ALL, "generic", "Deletes keys.", del),
-    CommandSpec::new("unlink key [key ...]", -2, FAST_CHANGE, WRITES_ALL, "generic", "Deletes keys; as DEL.", del),
+    CommandSpec::new(V0_2, "del key [key ...]", -2, CHANGE, WRITES_ALL, "generic", "Deletes keys.", del),
     CommandSpec::new(
+        V0_2,
+        "unlink key [key ...]",
+        -2,
+        FAST_CHANGE,
+        WRITES_ALL,
+        "generic",
+        "Deletes keys; as DEL.",
+        del,
+    ),
+    CommandSpec::new(
+        V0_2,
         "delex key [IFEQ current|IFNE current]",
         -2,
         FAST_CHANGE,
@@ -27,6 +38,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         delex,
     ),
     CommandSpec::new(
+        V0_2,
         "delifeq key current",
         3,
         FAST_CHANGE,
@@ -36,6 +48,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         delifeq,
     ),
     CommandSpec::new(
+        V0_2,
         "exists key [key ...]",
         -2,
         FAST_READ,
@@ -45,6 +58,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         exists,
     ),
     CommandSpec::new(
+        V0_2,
         "touch key [key ...]",
         -2,
         FAST_READ,
@@ -54,6 +68,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         exists,
     ),
     CommandSpec::new(
+        V0_2,
         "type key",
         2,
         FAST_READ,
@@ -63,6 +78,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         |reader| inspect(reader, Property::Type),
     ),
     CommandSpec::new(
+        V0_2,
         "rename key newkey",
         3,
         CHANGE,
@@ -72,6 +88,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         |reader| rename(reader, true),
     ),
     CommandSpec::new(
+        V0_2,
         "renamenx key newkey",
         3,
         FAST_CHANGE,
@@ -81,6 +98,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         |reader| rename(reader, false),
     ),
     CommandSpec::new(
+        V0_2,
         "copy source destination [DB index] [REPLACE]",
         -3,
         WRITE,
@@ -90,6 +108,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         copy,
     ),
     CommandSpec::new(
+        V0_3,
         "move key db",
         3,
         FAST_CHANGE,
@@ -99,6 +118,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         move_key,
     ),
     CommandSpec::new(
+        V0_2,
         "ttl key",
         2,
         FAST_READ,
@@ -108,6 +128,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         |reader| time_to_live(reader, TimeForm::InSeconds),
     ),
     CommandSpec::new(
+        V0_2,
         "pttl key",
         2,
         FAST_READ,
@@ -117,6 +138,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         |reader| time_to_live(reader, TimeForm::InMs),
     ),
     CommandSpec::new(
+        V0_2,
         "expiretime key",
         2,
         FAST_READ,
@@ -126,6 +148,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         |reader| time_to_live(reader, TimeForm::AtSeconds),
     ),
     CommandSpec::new(
+        V0_2,
         "pexpiretime key",
         2,
         FAST_READ,
@@ -135,6 +158,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         |reader| time_to_live(reader, TimeForm::AtMs),
     ),
     CommandSpec::new(
+        V0_2,
         "expire key seconds [NX|XX] [GT|LT]",
         -3,
         FAST_CHANGE,
@@ -144,6 +168,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         |reader| expire(reader, TimeForm::InSeconds),
     ),
     CommandSpec::new(
+        V0_2,
         "pexpire key milliseconds [NX|XX] [GT|LT]",
         -3,
         FAST_CHANGE,
@@ -153,6 +178,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         |reader| expire(reader, TimeForm::InMs),
     ),
     CommandSpec::new(
+        V0_2,
         "expireat key unix-time-seconds [NX|XX] [GT|LT]",
         -3,
         FAST_CHANGE,
@@ -162,6 +188,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         |reader| expire(reader, TimeForm::AtSeconds),
     ),
     CommandSpec::new(
+        V0_2,
         "pexpireat key unix-time-milliseconds [NX|XX] [GT|LT]",
         -3,
         FAST_CHANGE,
@@ -170,58 +197,73 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         "Sets a key's expiry to a Unix time in milliseconds.",
         |reader| expire(reader, TimeForm::AtMs),
     ),
-    CommandSpec::new("persist key", 2, FAST_CHANGE, WRITES_FIRST, "generic", "Removes a key's expiry.", persist),
-    CommandSpec::new("object", -2, Flags::NONE, NONE, "generic", "How keys are stored.", command_info::help_request)
+    CommandSpec::new(V0_2, "persist key", 2, FAST_CHANGE, WRITES_FIRST, "generic", "Removes a key's expiry.", persist),
+    CommandSpec::new(
+        V0_2,
+        "object",
+        -2,
+        Flags::NONE,
+        NONE,
+        "generic",
+        "How keys are stored.",
+        command_info::help_request,
+    )
+    .with_subcommands(&[
+        CommandSpec::new(
+            V0_2,
+            "object|encoding key",
+            3,
+            READ,
+            READS_SECOND,
+            "generic",
+            "Returns Redis's name for the kind of value: int, embstr or raw.",
+            |reader| inspect(reader, Property::Encoding),
+        ),
+        CommandSpec::new(
+            V0_2,
+            "object|refcount key",
+            3,
+            READ,
+            READS_SECOND,
+            "generic",
+            "Returns 1 if a key exists.",
+            |reader| inspect(reader, Property::References),
+        ),
+        CommandSpec::new(
+            V0_2,
+            "object|idletime key",
+            3,
+            READ,
+            READS_SECOND,
+            "generic",
+            "Returns 0 if a key exists.",
+            |reader| inspect(reader, Property::IdleTime),
+        ),
+        CommandSpec::new(
+            V0_2,
+            "object|freq key",
+            3,
+            READ,
+            READS_SECOND,
+            "generic",
+            "Fails: accesses are not counted.",
+            |reader| inspect(reader, Property::Frequency),
+        ),
+        CommandSpec::new(
+            V0_2,
+            "object|help",
+            2,
+            Flags::LOADING,
+            NONE,
+            "generic",
+            "Lists the subcommands.",
+            command_info::help_request,
+        ),
+    ]),
+    CommandSpec::new(V0_2, "memory", -2, Flags::NONE, NONE, "server", "The size of keys.", command_info::help_request)
         .with_subcommands(&[
             CommandSpec::new(
-                "object|encoding key",
-                3,
-                READ,
-                READS_SECOND,
-                "generic",
-                "Returns Redis's name for the kind of value: int, embstr or raw.",
-                |reader| inspect(reader, Property::Encoding),
-            ),
-            CommandSpec::new(
-                "object|refcount key",
-                3,
-                READ,
-                READS_SECOND,
-                "generic",
-                "Returns 1 if a key exists.",
-                |reader| inspect(reader, Property::References),
-            ),
-            CommandSpec::new(
-                "object|idletime key",
-                3,
-                READ,
-                READS_SECOND,
-                "generic",
-                "Returns 0 if a key exists.",
-                |reader| inspect(reader, Property::IdleTime),
-            ),
-            CommandSpec::new(
-                "object|freq key",
-                3,
-                READ,
-                READS_SECOND,
-                "generic",
-                "Fails: accesses are not counted.",
-                |reader| inspect(reader, Property::Frequency),
-            ),
-            CommandSpec::new(
-                "object|help",
-                2,
-                Flags::LOADING,
-                NONE,
-                "generic",
-                "Lists the subcommands.",
-                command_info::help_request,
-            ),
-        ]),
-    CommandSpec::new("memory", -2, Flags::NONE, NONE, "server", "The size of keys.", command_info::help_request)
-        .with_subcommands(&[
-            CommandSpec::new(
+                V0_2,
                 "memory|usage key [SAMPLES count]",
                 -3,
                 READ,
@@ -231,6 +273,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
                 usage,
             ),
             CommandSpec::new(
+                V0_2,
                 "memory|help",
                 2,
                 Flags::LOADING,

@@ -5,6 +5,7 @@ use crate::redis::RequestError;
 use crate::redis::arguments::{ArgumentReader, is_keyword};
 use crate::redis::error::invalid;
 use crate::redis::key_specs::KeySpec;
+use crate::redis::table::Release::{self, V0_3};
 use crate::redis::table::{CommandSpec, Flags, Parsed, Parser};
 use skink_engine::command::ListCommand;
 use skink_engine::command::list::ListOperation as Op;
@@ -15,18 +16,30 @@ const WRITES_TWO: &[KeySpec] = &[KeySpec::writes(1, 2)];
 const WAITS_TO_POP: Flags = CHANGE.and(Flags::BLOCKING);
 const WAITS_TO_MOVE: Flags = WRITE.and(Flags::BLOCKING);
 
-const fn row(usage: &'static str, arity: i32, flags: Flags, summary: &'static str, parser: Parser) -> CommandSpec {
-    CommandSpec::on_key(usage, arity, flags, "list", summary, parser)
+const fn row(
+    since: Release,
+    usage: &'static str,
+    arity: i32,
+    flags: Flags,
+    summary: &'static str,
+    parser: Parser,
+) -> CommandSpec {
+    CommandSpec::on_key(since, usage, arity, flags, "list", summary, parser)
 }
 
 pub(super) static COMMANDS: &[CommandSpec] = &[
-    row("lpush key element [element ...]", -3, FAST_WRITE, "Prepends elements.", |it| push(it, Left, false)),
-    row("rpush key element [element ...]", -3, FAST_WRITE, "Appends elements.", |it| push(it, Right, false)),
-    row("lpushx key element [element ...]", -3, FAST_WRITE, "Prepends to an existing list.", |it| push(it, Left, true)),
-    row("rpushx key element [element ...]", -3, FAST_WRITE, "Appends to an existing list.", |it| push(it, Right, true)),
-    row("lpop key [count]", -2, FAST_CHANGE, "Removes and returns the first elements.", |it| pop(it, Left)),
-    row("rpop key [count]", -2, FAST_CHANGE, "Removes and returns the last elements.", |it| pop(it, Right)),
+    row(V0_3, "lpush key element [element ...]", -3, FAST_WRITE, "Prepends elements.", |it| push(it, Left, false)),
+    row(V0_3, "rpush key element [element ...]", -3, FAST_WRITE, "Appends elements.", |it| push(it, Right, false)),
+    row(V0_3, "lpushx key element [element ...]", -3, FAST_WRITE, "Prepends to an existing list.", |it| {
+        push(it, Left, true)
+    }),
+    row(V0_3, "rpushx key element [element ...]", -3, FAST_WRITE, "Appends to an existing list.", |it| {
+        push(it, Right, true)
+    }),
+    row(V0_3, "lpop key [count]", -2, FAST_CHANGE, "Removes and returns the first elements.", |it| pop(it, Left)),
+    row(V0_3, "rpop key [count]", -2, FAST_CHANGE, "Removes and returns the last elements.", |it| pop(it, Right)),
     row(
+        V0_3,
         "lmpop numkeys key [key ...] <LEFT|RIGHT> [COUNT count]",
         -4,
         CHANGE,
@@ -34,15 +47,16 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         |it| execute(pop_first(it)?),
     )
     .with_keys(&[KeySpec::writes(1, 1).counted()]),
-    row("lmove source destination <LEFT|RIGHT> <LEFT|RIGHT>", 5, WRITE, "Moves an element.", lmove)
+    row(V0_3, "lmove source destination <LEFT|RIGHT> <LEFT|RIGHT>", 5, WRITE, "Moves an element.", lmove)
         .with_keys(WRITES_TWO),
-    row("rpoplpush source destination", 3, WRITE, "Moves the last element to the start of a list.", lmove)
+    row(V0_3, "rpoplpush source destination", 3, WRITE, "Moves the last element to the start of a list.", lmove)
         .with_keys(WRITES_TWO),
-    row("blpop key [key ...] timeout", -3, WAITS_TO_POP, "Like LPOP, but waits.", |it| wait_and_pop(it, Left))
+    row(V0_3, "blpop key [key ...] timeout", -3, WAITS_TO_POP, "Like LPOP, but waits.", |it| wait_and_pop(it, Left))
         .with_keys(&[KeySpec::writes(1, -2)]),
-    row("brpop key [key ...] timeout", -3, WAITS_TO_POP, "Like RPOP, but waits.", |it| wait_and_pop(it, Right))
+    row(V0_3, "brpop key [key ...] timeout", -3, WAITS_TO_POP, "Like RPOP, but waits.", |it| wait_and_pop(it, Right))
         .with_keys(&[KeySpec::writes(1, -2)]),
     row(
+        V0_3,
         "blmpop timeout numkeys key [key ...] <LEFT|RIGHT> [COUNT count]",
         -5,
         WAITS_TO_POP,
@@ -54,6 +68,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
     )
     .with_keys(&[KeySpec::writes(2, 2).counted()]),
     row(
+        V0_3,
         "blmove source destination <LEFT|RIGHT> <LEFT|RIGHT> timeout",
         6,
         WAITS_TO_MOVE,
@@ -61,27 +76,31 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         lmove,
     )
     .with_keys(WRITES_TWO),
-    row("brpoplpush source destination timeout", 4, WAITS_TO_MOVE, "Like RPOPLPUSH, but waits.", lmove)
+    row(V0_3, "brpoplpush source destination timeout", 4, WAITS_TO_MOVE, "Like RPOPLPUSH, but waits.", lmove)
         .with_keys(WRITES_TWO),
-    row("linsert key <BEFORE|AFTER> pivot element", 5, WRITE, "Inserts an element beside another.", |it| {
+    row(V0_3, "linsert key <BEFORE|AFTER> pivot element", 5, WRITE, "Inserts an element beside another.", |it| {
         let sides = &[("BEFORE", Left), ("AFTER", Right)];
         on_key(it, |mut it| Ok(Op::Insert { side: it.one_of(sides)?, pivot: it.required()?, element: it.required()? }))
     }),
-    row("lset key index element", 4, WRITE, "Replaces an element.", |it| {
+    row(V0_3, "lset key index element", 4, WRITE, "Replaces an element.", |it| {
         on_key(it, |mut it| Ok(Op::Set { index: it.integer().ok(), element: it.required()? }))
     }),
-    row("lrem key count element", 4, CHANGE, "Removes occurrences of an element.", |it| {
+    row(V0_3, "lrem key count element", 4, CHANGE, "Removes occurrences of an element.", |it| {
         on_key(it, |mut it| Ok(Op::Remove { count: it.integer()?, element: it.required()? }))
     }),
-    row("ltrim key start stop", 4, CHANGE, "Keeps only a range.", |it| on_key(it, |mut it| it.indexes().map(Op::Trim))),
-    row("lrange key start stop", 4, READ, "Returns a range.", |it| on_key(it, |mut it| it.indexes().map(Op::Range))),
-    row("lindex key index", 3, READ, "Returns an element.", |it| {
+    row(V0_3, "ltrim key start stop", 4, CHANGE, "Keeps only a range.", |it| {
+        on_key(it, |mut it| it.indexes().map(Op::Trim))
+    }),
+    row(V0_3, "lrange key start stop", 4, READ, "Returns a range.", |it| {
+        on_key(it, |mut it| it.indexes().map(Op::Range))
+    }),
+    row(V0_3, "lindex key index", 3, READ, "Returns an element.", |it| {
         on_key(it, |mut it| Ok(Op::Get { index: it.integer().ok() }))
     }),
-    row("lpos key element [RANK rank] [COUNT count] [MAXLEN length]", -3, READ, "Finds an element.", |it| {
+    row(V0_3, "lpos key element [RANK rank] [COUNT count] [MAXLEN length]", -3, READ, "Finds an element.", |it| {
         on_key(it, lpos)
     }),
-    row("llen key", 2, FAST_READ, "Returns the number of elements.", |it| on_key(it, |_| Ok(Op::Length))),
+    row(V0_3, "llen key", 2, FAST_READ, "Returns the number of elements.", |it| on_key(it, |_| Ok(Op::Length))),
 ];
 
 fn on_key(mut reader: ArgumentReader, parse: impl FnOnce(ArgumentReader) -> Result<Op, RequestError>) -> Parsed {

@@ -1,30 +1,39 @@
-//! Cluster membership commands: `REPLICA ADD` and `REPLICA REMOVE`, which are Skink extensions.
+//! Commands that change the cluster: `REPLICA ADD`, `REPLICA REMOVE` and `UPGRADE FINALIZE`. All are Skink extensions.
 
 use crate::redis::arguments::ArgumentReader;
 use crate::redis::error::invalid;
 use crate::redis::key_specs::NONE;
-use crate::redis::table::{CommandSpec, Flags, Parsed};
+use crate::redis::table::Release::{self, V0_2, V0_4};
+use crate::redis::table::{CommandSpec, Flags, Parsed, Parser};
 use crate::redis::{ConnectionRequest, Request, RequestError, command_info};
 use skink_replication::paxos::{MAX_ADDRESS_LEN, MembershipChange, ReplicaId};
 
 const ADMIN: Flags = Flags::ADMIN.and(Flags::LOADING);
-const GROUP: &str = "server";
 
-pub(super) static COMMANDS: &[CommandSpec] =
-    &[CommandSpec::new("replica", -2, ADMIN, NONE, GROUP, "The members of the cluster.", command_info::help_request)
-        .with_subcommands(&[
-            CommandSpec::new("replica|add number host:port", 4, ADMIN, NONE, GROUP, "Adds a replica.", add),
-            CommandSpec::new("replica|remove number", 3, ADMIN, NONE, GROUP, "Removes a replica.", remove),
-            CommandSpec::new(
-                "replica|help",
-                2,
-                Flags::LOADING,
-                NONE,
-                GROUP,
-                "Lists the subcommands.",
-                command_info::help_request,
-            ),
-        ])];
+const fn row(
+    since: Release,
+    usage: &'static str,
+    arity: i32,
+    flags: Flags,
+    summary: &'static str,
+    parser: Parser,
+) -> CommandSpec {
+    CommandSpec::new(since, usage, arity, flags, NONE, "server", summary, parser)
+}
+
+pub(super) static COMMANDS: &[CommandSpec] = &[
+    row(V0_2, "replica", -2, ADMIN, "The members of the cluster.", command_info::help_request).with_subcommands(&[
+        row(V0_2, "replica|add number host:port", 4, ADMIN, "Adds a replica.", add),
+        row(V0_2, "replica|remove number", 3, ADMIN, "Removes a replica.", remove),
+        row(V0_2, "replica|help", 2, Flags::LOADING, "Lists the subcommands.", command_info::help_request),
+    ]),
+    row(V0_4, "upgrade", -2, ADMIN, "The cluster version.", command_info::help_request).with_subcommands(&[
+        row(V0_4, "upgrade|finalize", 2, ADMIN, "Raises the cluster version, for good.", |_| {
+            Ok(Request::Connection(ConnectionRequest::FinalizeUpgrade))
+        }),
+        row(V0_4, "upgrade|help", 2, Flags::LOADING, "Lists the subcommands.", command_info::help_request),
+    ]),
+];
 
 fn add(mut reader: ArgumentReader) -> Parsed {
     let replica = number(&mut reader)?;

@@ -4,6 +4,7 @@ use super::execute;
 use crate::redis::arguments::ArgumentReader;
 use crate::redis::error::invalid;
 use crate::redis::key_specs::NONE;
+use crate::redis::table::Release::{self, V0_3};
 use crate::redis::table::{CommandSpec, Flags, Parsed, Parser};
 use crate::redis::{ConnectionRequest, Request, RequestError, command_info};
 use SubscriptionKind::{Channel, Pattern, Shard};
@@ -58,40 +59,53 @@ pub enum Question {
 const SLOW: Flags = Flags::PUBSUB.and(Flags::LOADING);
 const FAST: Flags = SLOW.and(Flags::FAST);
 
-const fn spec(usage: &'static str, arity: i32, flags: Flags, summary: &'static str, parser: Parser) -> CommandSpec {
-    CommandSpec::new(usage, arity, flags, NONE, "pubsub", summary, parser)
+const fn spec(
+    since: Release,
+    usage: &'static str,
+    arity: i32,
+    flags: Flags,
+    summary: &'static str,
+    parser: Parser,
+) -> CommandSpec {
+    CommandSpec::new(since, usage, arity, flags, NONE, "pubsub", summary, parser)
 }
 
 pub(super) static COMMANDS: &[CommandSpec] = &[
-    spec("publish channel message", 3, FAST, "Sends a message to subscribers at all replicas.", |it| {
+    spec(V0_3, "publish channel message", 3, FAST, "Sends a message to subscribers at all replicas.", |it| {
         publish(it, false)
     }),
-    spec("subscribe channel [channel ...]", -2, SLOW, "Subscribes to channels.", |it| subscribe(it, Channel)),
-    spec("unsubscribe [channel ...]", -1, SLOW, "Ends subscriptions to channels.", |it| unsubscribe(it, Channel)),
-    spec("psubscribe pattern [pattern ...]", -2, SLOW, "Subscribes to patterns.", |it| subscribe(it, Pattern)),
-    spec("punsubscribe [pattern ...]", -1, SLOW, "Ends subscriptions to patterns.", |it| unsubscribe(it, Pattern)),
-    spec("spublish channel message", 3, FAST, "Sends a message to a shard channel.", |it| publish(it, true)),
-    spec("ssubscribe channel [channel ...]", -2, SLOW, "Subscribes to shard channels.", |it| subscribe(it, Shard)),
-    spec("sunsubscribe [channel ...]", -1, SLOW, "Ends subscriptions to shard channels.", |it| unsubscribe(it, Shard)),
-    spec("pubsub", -2, Flags::NONE, "Describes the subscriptions at all replicas.", |it| Err(it.wrong_arity()))
+    spec(V0_3, "subscribe channel [channel ...]", -2, SLOW, "Subscribes to channels.", |it| subscribe(it, Channel)),
+    spec(V0_3, "unsubscribe [channel ...]", -1, SLOW, "Ends subscriptions to channels.", |it| unsubscribe(it, Channel)),
+    spec(V0_3, "psubscribe pattern [pattern ...]", -2, SLOW, "Subscribes to patterns.", |it| subscribe(it, Pattern)),
+    spec(V0_3, "punsubscribe [pattern ...]", -1, SLOW, "Ends subscriptions to patterns.", |it| {
+        unsubscribe(it, Pattern)
+    }),
+    spec(V0_3, "spublish channel message", 3, FAST, "Sends a message to a shard channel.", |it| publish(it, true)),
+    spec(V0_3, "ssubscribe channel [channel ...]", -2, SLOW, "Subscribes to shard channels.", |it| {
+        subscribe(it, Shard)
+    }),
+    spec(V0_3, "sunsubscribe [channel ...]", -1, SLOW, "Ends subscriptions to shard channels.", |it| {
+        unsubscribe(it, Shard)
+    }),
+    spec(V0_3, "pubsub", -2, Flags::NONE, "Describes the subscriptions at all replicas.", |it| Err(it.wrong_arity()))
         .with_subcommands(QUESTIONS),
 ];
 
 const QUESTIONS: &[CommandSpec] = &[
-    spec("pubsub|channels [pattern]", -2, SLOW, "Lists the channels that have subscribers.", |it| {
+    spec(V0_3, "pubsub|channels [pattern]", -2, SLOW, "Lists the channels that have subscribers.", |it| {
         names(it, Channel, "channels")
     }),
-    spec("pubsub|numsub [channel ...]", -2, SLOW, "Counts the subscribers of channels.", |it| {
+    spec(V0_3, "pubsub|numsub [channel ...]", -2, SLOW, "Counts the subscribers of channels.", |it| {
         ask(Question::Subscribers(Channel, it.all()))
     }),
-    spec("pubsub|numpat", 2, SLOW, "Counts the patterns that have subscribers.", |_| ask(Question::PatternCount)),
-    spec("pubsub|shardchannels [pattern]", -2, SLOW, "Lists the shard channels that have subscribers.", |it| {
+    spec(V0_3, "pubsub|numpat", 2, SLOW, "Counts the patterns that have subscribers.", |_| ask(Question::PatternCount)),
+    spec(V0_3, "pubsub|shardchannels [pattern]", -2, SLOW, "Lists the shard channels that have subscribers.", |it| {
         names(it, Shard, "shardchannels")
     }),
-    spec("pubsub|shardnumsub [channel ...]", -2, SLOW, "Counts the subscribers of shard channels.", |it| {
+    spec(V0_3, "pubsub|shardnumsub [channel ...]", -2, SLOW, "Counts the subscribers of shard channels.", |it| {
         ask(Question::Subscribers(Shard, it.all()))
     }),
-    spec("pubsub|help", 2, Flags::LOADING, "Lists the subcommands.", command_info::help_request),
+    spec(V0_3, "pubsub|help", 2, Flags::LOADING, "Lists the subcommands.", command_info::help_request),
 ];
 
 fn request(request: PubSubRequest) -> Parsed {

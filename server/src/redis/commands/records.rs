@@ -7,6 +7,7 @@ use super::{CHANGE, FAST_READ, WRITE, execute};
 use crate::redis::arguments::{ArgumentReader, is_keyword, time_form};
 use crate::redis::error::invalid;
 use crate::redis::key_specs::{NONE, READS_ALL, WRITES_ALL, WRITES_FIRST};
+use crate::redis::table::Release::V0_2;
 use crate::redis::table::{CommandSpec, Flags, Parsed};
 use crate::redis::{ConnectionRequest, Request, RequestError, StatementReply};
 use skink_engine::command::{Condition, Expiry, KeyspaceCommand, Put, PutMode, StringCommand, Unmet};
@@ -14,6 +15,7 @@ use skink_engine::position::Revision;
 
 pub(super) static COMMANDS: &[CommandSpec] = &[
     CommandSpec::new(
+        V0_2,
         "create key value [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds]",
         -3,
         WRITE,
@@ -24,6 +26,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
     )
     .in_categories(&["write", "string", "slow"]),
     CommandSpec::new(
+        V0_2,
         "read key [key ...]",
         -2,
         FAST_READ,
@@ -34,6 +37,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
     )
     .in_categories(&["read", "string", "fast"]),
     CommandSpec::new(
+        V0_2,
         "update key value [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds] \
          [IFVALUE current|IFREVISION revision]",
         -3,
@@ -45,6 +49,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
     )
     .in_categories(&["write", "string", "slow"]),
     CommandSpec::new(
+        V0_2,
         "delete key [key ...] [IFVALUE current|IFREVISION revision]",
         -2,
         CHANGE,
@@ -54,6 +59,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         delete_records,
     ),
     CommandSpec::new(
+        V0_2,
         "statement <[ROWS|CURSOR] text|NEXT|CLOSE>",
         -2, // Whether a full disk refuses it depends on the statement.
         Flags::WRITE,

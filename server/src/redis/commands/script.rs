@@ -3,6 +3,7 @@
 use crate::redis::arguments::ArgumentReader;
 use crate::redis::error::invalid;
 use crate::redis::key_specs::{KeySpec, NONE};
+use crate::redis::table::Release::{self, V0_3};
 use crate::redis::table::{CommandSpec, Flags, Parsed, Parser};
 use crate::redis::{ConnectionRequest, Request, command_info};
 use bytes::Bytes;
@@ -46,8 +47,8 @@ pub enum ScriptName {
 const WRITES: &[KeySpec] = &[KeySpec::writes(2, -1).counted()];
 const READS: &[KeySpec] = &[KeySpec::reads(2, -1).counted()];
 
-const fn spec(usage: &'static str, arity: i32, summary: &'static str, parser: Parser) -> CommandSpec {
-    CommandSpec::new(usage, arity, Flags::NONE, NONE, "scripting", summary, parser)
+const fn spec(since: Release, usage: &'static str, arity: i32, summary: &'static str, parser: Parser) -> CommandSpec {
+    CommandSpec::new(since, usage, arity, Flags::NONE, NONE, "scripting", summary, parser)
         .in_categories(&["slow", "scripting"])
 }
 
@@ -57,35 +58,47 @@ const fn read_only(mut spec: CommandSpec) -> CommandSpec {
 }
 
 pub(super) static COMMANDS: &[CommandSpec] = &[
-    spec("eval script numkeys [key ...] [arg ...]", -3, "Runs a Lua script.", |it| run(it, ScriptName::Source))
+    spec(V0_3, "eval script numkeys [key ...] [arg ...]", -3, "Runs a Lua script.", |it| run(it, ScriptName::Source))
         .with_keys(WRITES),
-    spec("evalsha sha1 numkeys [key ...] [arg ...]", -3, "Runs a loaded script.", |it| run(it, ScriptName::Digest))
-        .with_keys(WRITES),
-    read_only(spec("eval_ro script numkeys [key ...] [arg ...]", -3, "Runs a Lua script that only reads.", |it| {
-        run(it, ScriptName::Source)
-    })),
-    read_only(spec("evalsha_ro sha1 numkeys [key ...] [arg ...]", -3, "Runs a loaded script that only reads.", |it| {
+    spec(V0_3, "evalsha sha1 numkeys [key ...] [arg ...]", -3, "Runs a loaded script.", |it| {
         run(it, ScriptName::Digest)
-    })),
-    spec("script", -2, "Manages the loaded scripts.", |it| Err(it.wrong_arity())).with_subcommands(SUBCOMMANDS),
+    })
+    .with_keys(WRITES),
+    read_only(spec(
+        V0_3,
+        "eval_ro script numkeys [key ...] [arg ...]",
+        -3,
+        "Runs a Lua script that only reads.",
+        |it| run(it, ScriptName::Source),
+    )),
+    read_only(spec(
+        V0_3,
+        "evalsha_ro sha1 numkeys [key ...] [arg ...]",
+        -3,
+        "Runs a loaded script that only reads.",
+        |it| run(it, ScriptName::Digest),
+    )),
+    spec(V0_3, "script", -2, "Manages the loaded scripts.", |it| Err(it.wrong_arity())).with_subcommands(SUBCOMMANDS),
 ];
 
 const SUBCOMMANDS: &[CommandSpec] = &[
-    spec("script|load script", 3, "Loads a script at all replicas, and returns its digest.", |mut it| {
+    spec(V0_3, "script|load script", 3, "Loads a script at all replicas, and returns its digest.", |mut it| {
         request(ScriptRequest::Load(it.required()?))
     }),
-    spec("script|exists sha1 [sha1 ...]", -3, "Tells which scripts are loaded.", |it| {
+    spec(V0_3, "script|exists sha1 [sha1 ...]", -3, "Tells which scripts are loaded.", |it| {
         request(ScriptRequest::Exists(it.all()))
     }),
-    spec("script|flush [ASYNC|SYNC]", -2, "Removes all scripts.", flush),
-    spec("script|kill", 2, "Waits for the running script, which ends at its time limit.", |_| {
+    spec(V0_3, "script|flush [ASYNC|SYNC]", -2, "Removes all scripts.", flush),
+    spec(V0_3, "script|kill", 2, "Waits for the running script, which ends at its time limit.", |_| {
         request(ScriptRequest::Kill)
     }),
-    spec("script|debug NO", 3, "Has no effect: there is no Lua debugger.", |mut it| match it.take_keyword("NO") {
-        true => Ok(Request::Connection(ConnectionRequest::Accepted)),
-        false => Err(invalid("Skink has no Lua debugger; use redis.log, which writes to the leader's log")),
+    spec(V0_3, "script|debug NO", 3, "Has no effect: there is no Lua debugger.", |mut it| {
+        match it.take_keyword("NO") {
+            true => Ok(Request::Connection(ConnectionRequest::Accepted)),
+            false => Err(invalid("Skink has no Lua debugger; use redis.log, which writes to the leader's log")),
+        }
     }),
-    spec("script|help", 2, "Lists the subcommands.", command_info::help_request),
+    spec(V0_3, "script|help", 2, "Lists the subcommands.", command_info::help_request),
 ];
 
 fn request(request: ScriptRequest) -> Parsed {

@@ -3,6 +3,7 @@
 use super::{READ, WRITE, execute};
 use crate::redis::arguments::ArgumentReader;
 use crate::redis::key_specs::{KeySpec, Search};
+use crate::redis::table::Release::V0_3;
 use crate::redis::table::{CommandSpec, Flags, Parsed};
 use bytes::Bytes;
 use skink_engine::command::sort::Lookup;
@@ -13,6 +14,7 @@ pub(super) const ORDERS: &[(&str, Order)] = &[("ASC", Order::Ascending), ("DESC"
 
 pub(super) static COMMANDS: &[CommandSpec] = &[
     CommandSpec::on_key(
+        V0_3,
         "sort key [BY pattern] [LIMIT offset count] [GET pattern ...] [ASC|DESC] [ALPHA] [STORE destination]",
         -2,
         WRITE,
@@ -23,6 +25,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
     .with_keys(&[KeySpec::reads(1, 1), KeySpec { search: Search::After("STORE"), ..KeySpec::writes(2, 2) }])
     .in_categories(&["write", "set", "sortedset", "list", "slow", "dangerous"]),
     CommandSpec::on_key(
+        V0_3,
         "sort_ro key [BY pattern] [LIMIT offset count] [GET pattern ...] [ASC|DESC] [ALPHA]",
         -2,
         READ,

@@ -5,6 +5,7 @@ use crate::redis::RequestError;
 use crate::redis::arguments::{ArgumentReader, integer};
 use crate::redis::error::invalid;
 use crate::redis::key_specs::KeySpec;
+use crate::redis::table::Release::{self, V0_3};
 use crate::redis::table::{CommandSpec, Flags, Parsed, Parser};
 use bytes::Bytes;
 use skink_engine::command::Order::{self, Ascending, Descending};
@@ -20,34 +21,60 @@ const READS_MANY: &[KeySpec] = &[KeySpec::reads(1, 1).counted()];
 const STORES_MANY: &[KeySpec] = &[KeySpec::writes(1, 1), KeySpec::reads(2, 2).counted()];
 const WAITS: Flags = FAST_CHANGE.and(Flags::BLOCKING);
 
-const fn row(usage: &'static str, arity: i32, flags: Flags, summary: &'static str, parser: Parser) -> CommandSpec {
-    CommandSpec::on_key(usage, arity, flags, "sorted-set", summary, parser)
+const fn row(
+    since: Release,
+    usage: &'static str,
+    arity: i32,
+    flags: Flags,
+    summary: &'static str,
+    parser: Parser,
+) -> CommandSpec {
+    CommandSpec::on_key(since, usage, arity, flags, "sorted-set", summary, parser)
 }
 
 pub(super) static COMMANDS: &[CommandSpec] = &[
-    row("zadd key [NX|XX] [GT|LT] [CH] [INCR] score member [score member ...]", -4, FAST_WRITE, "Sets scores.", |it| {
-        on_key(it, zadd)
-    }),
-    row("zincrby key float member", 4, FAST_WRITE, "Adds a number to a score.", |it| {
+    row(
+        V0_3,
+        "zadd key [NX|XX] [GT|LT] [CH] [INCR] score member [score member ...]",
+        -4,
+        FAST_WRITE,
+        "Sets scores.",
+        |it| on_key(it, zadd),
+    ),
+    row(V0_3, "zincrby key float member", 4, FAST_WRITE, "Adds a number to a score.", |it| {
         on_key(it, |it| increment(it, Rule::ALWAYS))
     }),
-    row("zrem key member [member ...]", -3, FAST_CHANGE, "Removes members.", |it| {
+    row(V0_3, "zrem key member [member ...]", -3, FAST_CHANGE, "Removes members.", |it| {
         on_key(it, |it| Ok(Op::Remove(it.all())))
     }),
-    row("zremrangebyrank key start stop", 4, CHANGE, "Removes a range of ranks.", |it| on_range(it, By::Rank)),
-    row("zremrangebyscore key min max", 4, CHANGE, "Removes a range of scores.", |it| on_range(it, By::Score)),
-    row("zremrangebylex key min max", 4, CHANGE, "Removes a range of members.", |it| on_range(it, By::Member)),
-    row("zpopmin key [count]", -2, FAST_CHANGE, "Removes and returns the lowest members.", |it| pop(it, Ascending)),
-    row("zpopmax key [count]", -2, FAST_CHANGE, "Removes and returns the highest members.", |it| pop(it, Descending)),
-    row("zmpop numkeys key [key ...] <MIN|MAX> [COUNT count]", -4, CHANGE, "Pops from one of several keys.", |it| {
-        execute(pop_first(it)?)
-    })
-    .with_keys(&[KeySpec::writes(1, 1).counted()]),
-    row("bzpopmin key [key ...] timeout", -3, WAITS, "Like ZPOPMIN, but waits.", |it| wait_and_pop(it, Ascending))
-        .with_keys(&[KeySpec::writes(1, -2)]),
-    row("bzpopmax key [key ...] timeout", -3, WAITS, "Like ZPOPMAX, but waits.", |it| wait_and_pop(it, Descending))
-        .with_keys(&[KeySpec::writes(1, -2)]),
+    row(V0_3, "zremrangebyrank key start stop", 4, CHANGE, "Removes a range of ranks.", |it| on_range(it, By::Rank)),
+    row(V0_3, "zremrangebyscore key min max", 4, CHANGE, "Removes a range of scores.", |it| on_range(it, By::Score)),
+    row(V0_3, "zremrangebylex key min max", 4, CHANGE, "Removes a range of members.", |it| on_range(it, By::Member)),
+    row(V0_3, "zpopmin key [count]", -2, FAST_CHANGE, "Removes and returns the lowest members.", |it| {
+        pop(it, Ascending)
+    }),
+    row(V0_3, "zpopmax key [count]", -2, FAST_CHANGE, "Removes and returns the highest members.", |it| {
+        pop(it, Descending)
+    }),
     row(
+        V0_3,
+        "zmpop numkeys key [key ...] <MIN|MAX> [COUNT count]",
+        -4,
+        CHANGE,
+        "Pops from one of several keys.",
+        |it| execute(pop_first(it)?),
+    )
+    .with_keys(&[KeySpec::writes(1, 1).counted()]),
+    row(V0_3, "bzpopmin key [key ...] timeout", -3, WAITS, "Like ZPOPMIN, but waits.", |it| {
+        wait_and_pop(it, Ascending)
+    })
+    .with_keys(&[KeySpec::writes(1, -2)]),
+    row(V0_3, "bzpopmax key [key ...] timeout", -3, WAITS, "Like ZPOPMAX, but waits.", |it| {
+        wait_and_pop(it, Descending)
+    })
+    .with_keys(&[KeySpec::writes(1, -2)]),
+    row(
+        V0_3,
         "bzmpop timeout numkeys key [key ...] <MIN|MAX> [COUNT count]",
         -5,
         CHANGE.and(Flags::BLOCKING),
@@ -58,16 +85,21 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         },
     )
     .with_keys(&[KeySpec::writes(2, 2).counted()]),
-    row("zscore key member", 3, FAST_READ, "Returns a score.", |it| on_key(it, |mut it| it.required().map(Op::Score))),
-    row("zmscore key member [member ...]", -3, FAST_READ, "Returns scores.", |it| {
+    row(V0_3, "zscore key member", 3, FAST_READ, "Returns a score.", |it| {
+        on_key(it, |mut it| it.required().map(Op::Score))
+    }),
+    row(V0_3, "zmscore key member [member ...]", -3, FAST_READ, "Returns scores.", |it| {
         on_key(it, |it| Ok(Op::Scores(it.all())))
     }),
-    row("zrank key member", 3, FAST_READ, "Returns a member's rank from the lowest.", |it| rank(it, Ascending)),
-    row("zrevrank key member", 3, FAST_READ, "Returns a member's rank from the highest.", |it| rank(it, Descending)),
-    row("zcard key", 2, FAST_READ, "Returns the number of members.", |it| on_key(it, |_| Ok(Op::Length))),
-    row("zcount key min max", 4, FAST_READ, "Counts a range of scores.", |it| on_range(it, By::Score)),
-    row("zlexcount key min max", 4, FAST_READ, "Counts a range of members.", |it| on_range(it, By::Member)),
+    row(V0_3, "zrank key member", 3, FAST_READ, "Returns a member's rank from the lowest.", |it| rank(it, Ascending)),
+    row(V0_3, "zrevrank key member", 3, FAST_READ, "Returns a member's rank from the highest.", |it| {
+        rank(it, Descending)
+    }),
+    row(V0_3, "zcard key", 2, FAST_READ, "Returns the number of members.", |it| on_key(it, |_| Ok(Op::Length))),
+    row(V0_3, "zcount key min max", 4, FAST_READ, "Counts a range of scores.", |it| on_range(it, By::Score)),
+    row(V0_3, "zlexcount key min max", 4, FAST_READ, "Counts a range of members.", |it| on_range(it, By::Member)),
     row(
+        V0_3,
         "zrange key min max [BYSCORE|BYLEX] [REV] [LIMIT offset count] [WITHSCORES]",
         -4,
         READ,
@@ -75,6 +107,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         |it| range(it, None),
     ),
     row(
+        V0_3,
         "zrangestore destination source min max [BYSCORE|BYLEX] [REV] [LIMIT offset count]",
         -5,
         WRITE,
@@ -82,28 +115,34 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         |it| range(it, None),
     )
     .with_keys(STORES_ONE),
-    row("zrevrange key start stop [WITHSCORES]", -4, READ, "Like ZRANGE REV.", |it| {
+    row(V0_3, "zrevrange key start stop [WITHSCORES]", -4, READ, "Like ZRANGE REV.", |it| {
         range(it, Some((By::Rank, Descending)))
     }),
-    row("zrangebyscore key min max [WITHSCORES] [LIMIT offset count]", -4, READ, "Like ZRANGE BYSCORE.", |it| {
+    row(V0_3, "zrangebyscore key min max [WITHSCORES] [LIMIT offset count]", -4, READ, "Like ZRANGE BYSCORE.", |it| {
         range(it, Some((By::Score, Ascending)))
     }),
-    row("zrevrangebyscore key max min [WITHSCORES] [LIMIT offset count]", -4, READ, "Like ZRANGE BYSCORE REV.", |it| {
-        range(it, Some((By::Score, Descending)))
-    }),
-    row("zrangebylex key min max [LIMIT offset count]", -4, READ, "Like ZRANGE BYLEX.", |it| {
+    row(
+        V0_3,
+        "zrevrangebyscore key max min [WITHSCORES] [LIMIT offset count]",
+        -4,
+        READ,
+        "Like ZRANGE BYSCORE REV.",
+        |it| range(it, Some((By::Score, Descending))),
+    ),
+    row(V0_3, "zrangebylex key min max [LIMIT offset count]", -4, READ, "Like ZRANGE BYLEX.", |it| {
         range(it, Some((By::Member, Ascending)))
     }),
-    row("zrevrangebylex key max min [LIMIT offset count]", -4, READ, "Like ZRANGE BYLEX REV.", |it| {
+    row(V0_3, "zrevrangebylex key max min [LIMIT offset count]", -4, READ, "Like ZRANGE BYLEX REV.", |it| {
         range(it, Some((By::Member, Descending)))
     }),
-    row("zrandmember key [count [WITHSCORES]]", -2, READ, "Returns random members.", |it| {
+    row(V0_3, "zrandmember key [count [WITHSCORES]]", -2, READ, "Returns random members.", |it| {
         on_key(it, |it| it.sample_with("WITHSCORES").map(|(sample, with_scores)| Op::Random { sample, with_scores }))
     }),
-    row("zscan key cursor [MATCH pattern] [COUNT count]", -3, READ, "Iterates over the members.", |it| {
+    row(V0_3, "zscan key cursor [MATCH pattern] [COUNT count]", -3, READ, "Iterates over the members.", |it| {
         on_key(it, |it| it.member_scan().map(Op::Scan))
     }),
     row(
+        V0_3,
         "zunion numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM|MIN|MAX>] [WITHSCORES]",
         -3,
         READ,
@@ -112,6 +151,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
     )
     .with_keys(READS_MANY),
     row(
+        V0_3,
         "zinter numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM|MIN|MAX>] [WITHSCORES]",
         -3,
         READ,
@@ -119,9 +159,12 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         |it| combine(it, Intersection),
     )
     .with_keys(READS_MANY),
-    row("zdiff numkeys key [key ...] [WITHSCORES]", -3, READ, "Returns a difference.", |it| combine(it, Difference))
-        .with_keys(READS_MANY),
+    row(V0_3, "zdiff numkeys key [key ...] [WITHSCORES]", -3, READ, "Returns a difference.", |it| {
+        combine(it, Difference)
+    })
+    .with_keys(READS_MANY),
     row(
+        V0_3,
         "zunionstore destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM|MIN|MAX>]",
         -4,
         WRITE,
@@ -130,6 +173,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
     )
     .with_keys(STORES_MANY),
     row(
+        V0_3,
         "zinterstore destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM|MIN|MAX>]",
         -4,
         WRITE,
@@ -137,12 +181,19 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         |it| combine(it, Intersection),
     )
     .with_keys(STORES_MANY),
-    row("zdiffstore destination numkeys key [key ...]", -4, WRITE, "Stores a difference.", |it| {
+    row(V0_3, "zdiffstore destination numkeys key [key ...]", -4, WRITE, "Stores a difference.", |it| {
         combine(it, Difference)
     })
     .with_keys(STORES_MANY),
-    row("zintercard numkeys key [key ...] [LIMIT count]", -3, READ, "Returns the size of an intersection.", zintercard)
-        .with_keys(READS_MANY),
+    row(
+        V0_3,
+        "zintercard numkeys key [key ...] [LIMIT count]",
+        -3,
+        READ,
+        "Returns the size of an intersection.",
+        zintercard,
+    )
+    .with_keys(READS_MANY),
 ];
 
 impl ArgumentReader {

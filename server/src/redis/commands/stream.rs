@@ -5,6 +5,7 @@ use crate::redis::arguments::{ArgumentReader, integer, is_keyword};
 use crate::redis::command_info::help_request;
 use crate::redis::error::invalid;
 use crate::redis::key_specs::{KeySpec, NONE, Search};
+use crate::redis::table::Release::{self, V0_3};
 use crate::redis::table::{CommandSpec, Flags, Parsed, Parser};
 use crate::redis::{RequestError, quote};
 use skink_engine::command::stream::{
@@ -16,18 +17,33 @@ use std::time::Duration;
 
 type Checked<T> = Result<T, RequestError>;
 
-const fn row(usage: &'static str, arity: i32, flags: Flags, summary: &'static str, parser: Parser) -> CommandSpec {
-    CommandSpec::on_key(usage, arity, flags, "stream", summary, parser)
+const fn row(
+    since: Release,
+    usage: &'static str,
+    arity: i32,
+    flags: Flags,
+    summary: &'static str,
+    parser: Parser,
+) -> CommandSpec {
+    CommandSpec::on_key(since, usage, arity, flags, "stream", summary, parser)
 }
 
-const fn subrow(usage: &'static str, arity: i32, flags: Flags, summary: &'static str, parser: Parser) -> CommandSpec {
+const fn subrow(
+    since: Release,
+    usage: &'static str,
+    arity: i32,
+    flags: Flags,
+    summary: &'static str,
+    parser: Parser,
+) -> CommandSpec {
     let keys =
         if flags.has(Flags::WRITE) { &const { [KeySpec::writes(2, 2)] } } else { &const { [KeySpec::reads(2, 2)] } };
-    row(usage, arity, flags, summary, parser).with_keys(keys)
+    row(since, usage, arity, flags, summary, parser).with_keys(keys)
 }
 
 pub(super) static COMMANDS: &[CommandSpec] = &[
     row(
+        V0_3,
         "xadd key [NOMKSTREAM] [<MAXLEN|MINID> [=|~] threshold [LIMIT count]] <*|entry-id> field value \
          [field value ...]",
         -5,
@@ -35,23 +51,34 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         "Appends an entry.",
         |it| on_key(it, xadd),
     ),
-    row("xtrim key <MAXLEN|MINID> [=|~] threshold [LIMIT count]", -4, CHANGE, "Removes the oldest entries.", |it| {
-        on_key(it, xtrim)
-    }),
-    row("xdel key entry-id [entry-id ...]", -3, FAST_CHANGE, "Removes entries.", |it| {
+    row(
+        V0_3,
+        "xtrim key <MAXLEN|MINID> [=|~] threshold [LIMIT count]",
+        -4,
+        CHANGE,
+        "Removes the oldest entries.",
+        |it| on_key(it, xtrim),
+    ),
+    row(V0_3, "xdel key entry-id [entry-id ...]", -3, FAST_CHANGE, "Removes entries.", |it| {
         on_key(it, |it| Ok(Op::Delete(ids(it))))
     }),
-    row("xsetid key last-id [ENTRIESADDED count] [MAXDELETEDID entry-id]", -3, FAST_WRITE, "Sets the last id.", |it| {
-        on_key(it, xsetid)
-    }),
-    row("xlen key", 2, FAST_READ, "Returns the number of entries.", |it| on_key(it, |_| Ok(Op::Length))),
-    row("xrange key first-id last-id [COUNT count]", -4, READ, "Returns a range.", |it| {
+    row(
+        V0_3,
+        "xsetid key last-id [ENTRIESADDED count] [MAXDELETEDID entry-id]",
+        -3,
+        FAST_WRITE,
+        "Sets the last id.",
+        |it| on_key(it, xsetid),
+    ),
+    row(V0_3, "xlen key", 2, FAST_READ, "Returns the number of entries.", |it| on_key(it, |_| Ok(Op::Length))),
+    row(V0_3, "xrange key first-id last-id [COUNT count]", -4, READ, "Returns a range.", |it| {
         on_key(it, |it| xrange(it, Order::Ascending))
     }),
-    row("xrevrange key last-id first-id [COUNT count]", -4, READ, "Returns a range, newest first.", |it| {
+    row(V0_3, "xrevrange key last-id first-id [COUNT count]", -4, READ, "Returns a range, newest first.", |it| {
         on_key(it, |it| xrange(it, Order::Descending))
     }),
     row(
+        V0_3,
         "xread [COUNT count] [BLOCK milliseconds] STREAMS key [key ...] entry-id [entry-id ...]",
         -4,
         READ.and(Flags::BLOCKING),
@@ -60,6 +87,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
     )
     .with_keys(&[KeySpec { search: Search::After("STREAMS"), ..KeySpec::reads(1, -1) }]),
     row(
+        V0_3,
         "xreadgroup GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key [key ...] entry-id \
          [entry-id ...]",
         -7,
@@ -68,10 +96,11 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         |it| xread(it, true),
     )
     .with_keys(&[KeySpec { search: Search::After("STREAMS"), ..KeySpec::writes(4, -1) }]),
-    row("xack key group entry-id [entry-id ...]", -4, FAST_CHANGE, "Acknowledges pending entries.", |it| {
+    row(V0_3, "xack key group entry-id [entry-id ...]", -4, FAST_CHANGE, "Acknowledges pending entries.", |it| {
         on_group(it, |it| Ok(GroupOp::Acknowledge(ids(it))))
     }),
     row(
+        V0_3,
         "xpending key group [[IDLE milliseconds] first-id last-id count [consumer]]",
         -3,
         READ,
@@ -79,6 +108,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         |it| on_group(it, xpending),
     ),
     row(
+        V0_3,
         "xclaim key group consumer min-idle-time entry-id [entry-id ...] [IDLE milliseconds] \
          [TIME unix-time-milliseconds] [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID last-id]",
         -6,
@@ -87,14 +117,16 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         |it| on_group(it, |it| Ok(GroupOp::Claim(defer(xclaim(it))))),
     ),
     row(
+        V0_3,
         "xautoclaim key group consumer min-idle-time first-id [COUNT count] [JUSTID]",
         -6,
         FAST_CHANGE,
         "Finds and takes over idle pending entries.",
         |it| on_group(it, xautoclaim),
     ),
-    row("xgroup", -2, Flags::NONE, "Manages consumer groups.", help_request).with_keys(NONE).with_subcommands(&[
+    row(V0_3, "xgroup", -2, Flags::NONE, "Manages consumer groups.", help_request).with_keys(NONE).with_subcommands(&[
         subrow(
+            V0_3,
             "xgroup|create key group <last-id|$> [MKSTREAM] [ENTRIESREAD count]",
             -5,
             WRITE,
@@ -102,34 +134,38 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
             |it| on_key(it, |it| position_group(it, true)),
         ),
         subrow(
+            V0_3,
             "xgroup|setid key group <last-id|$> [ENTRIESREAD count]",
             -5,
             CHANGE,
             "Sets a group's last delivered id.",
             |it| on_key(it, |it| position_group(it, false)),
         ),
-        subrow("xgroup|destroy key group", 4, CHANGE, "Removes a group.", |it| on_group(it, |_| Ok(GroupOp::Destroy))),
-        subrow("xgroup|createconsumer key group consumer", 5, WRITE, "Adds a consumer.", |it| {
+        subrow(V0_3, "xgroup|destroy key group", 4, CHANGE, "Removes a group.", |it| {
+            on_group(it, |_| Ok(GroupOp::Destroy))
+        }),
+        subrow(V0_3, "xgroup|createconsumer key group consumer", 5, WRITE, "Adds a consumer.", |it| {
             on_group(it, |mut it| it.required().map(GroupOp::CreateConsumer))
         }),
         subrow(
+            V0_3,
             "xgroup|delconsumer key group consumer",
             5,
             CHANGE,
             "Removes a consumer and its pending entries.",
             |it| on_group(it, |mut it| it.required().map(GroupOp::DeleteConsumer)),
         ),
-        row("xgroup|help", 2, Flags::LOADING, "Lists the subcommands.", help_request).with_keys(NONE),
+        row(V0_3, "xgroup|help", 2, Flags::LOADING, "Lists the subcommands.", help_request).with_keys(NONE),
     ]),
-    row("xinfo", -2, Flags::NONE, "Describes streams.", help_request).with_keys(NONE).with_subcommands(&[
-        subrow("xinfo|stream key [FULL [COUNT count]]", -3, READ, "Describes a stream.", |it| {
+    row(V0_3, "xinfo", -2, Flags::NONE, "Describes streams.", help_request).with_keys(NONE).with_subcommands(&[
+        subrow(V0_3, "xinfo|stream key [FULL [COUNT count]]", -3, READ, "Describes a stream.", |it| {
             on_key(it, |it| Ok(Op::Info(defer(full_count(it)))))
         }),
-        subrow("xinfo|groups key", 3, READ, "Describes a stream's groups.", |it| on_key(it, |_| Ok(Op::Groups))),
-        subrow("xinfo|consumers key group", 4, READ, "Describes a group's consumers.", |it| {
+        subrow(V0_3, "xinfo|groups key", 3, READ, "Describes a stream's groups.", |it| on_key(it, |_| Ok(Op::Groups))),
+        subrow(V0_3, "xinfo|consumers key group", 4, READ, "Describes a group's consumers.", |it| {
             on_group(it, |_| Ok(GroupOp::Consumers))
         }),
-        row("xinfo|help", 2, Flags::LOADING, "Lists the subcommands.", help_request).with_keys(NONE),
+        row(V0_3, "xinfo|help", 2, Flags::LOADING, "Lists the subcommands.", help_request).with_keys(NONE),
     ]),
 ];
 

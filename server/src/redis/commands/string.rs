@@ -5,6 +5,7 @@ use crate::redis::RequestError;
 use crate::redis::arguments::{ArgumentReader, is_keyword, time_form, value_condition};
 use crate::redis::error::invalid;
 use crate::redis::key_specs::{KeySpec, READS_ALL, READS_FIRST, WRITES_FIRST};
+use crate::redis::table::Release::V0_2;
 use crate::redis::table::{CommandSpec, Parsed};
 use bytes::Bytes;
 use skink_engine::command::keyspace::TimeForm;
@@ -14,8 +15,9 @@ use skink_engine::command::{Expiry, Put, PutMode, StringCommand, Unmet};
 const WRITES_PAIRS: &[KeySpec] = &[KeySpec { step: 2, ..KeySpec::writes(1, -1) }];
 
 pub(super) static COMMANDS: &[CommandSpec] = &[
-    CommandSpec::new("get key", 2, FAST_READ, READS_FIRST, "string", "Returns the value of a key.", get),
+    CommandSpec::new(V0_2, "get key", 2, FAST_READ, READS_FIRST, "string", "Returns the value of a key.", get),
     CommandSpec::new(
+        V0_2,
         "set key value [NX|XX|IFEQ current|IFNE current] [GET] \
          [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|KEEPTTL]",
         -3,
@@ -26,6 +28,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         set,
     ),
     CommandSpec::new(
+        V0_2,
         "setnx key value",
         3,
         FAST_WRITE,
@@ -35,6 +38,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         |reader| put_many(reader, true),
     ),
     CommandSpec::new(
+        V0_2,
         "setex key seconds value",
         4,
         WRITE,
@@ -44,6 +48,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         |reader| set_with_expiry(reader, TimeForm::InSeconds),
     ),
     CommandSpec::new(
+        V0_2,
         "psetex key milliseconds value",
         4,
         WRITE,
@@ -53,6 +58,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         |reader| set_with_expiry(reader, TimeForm::InMs),
     ),
     CommandSpec::new(
+        V0_2,
         "getset key value",
         3,
         FAST_WRITE,
@@ -62,6 +68,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         getset,
     ),
     CommandSpec::new(
+        V0_2,
         "getdel key",
         2,
         FAST_CHANGE,
@@ -71,6 +78,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         getdel,
     ),
     CommandSpec::new(
+        V0_2,
         "getex key [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|PERSIST]",
         -2,
         FAST_CHANGE,
@@ -79,8 +87,18 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         "Returns the value of a key and changes the key's expiry.",
         getex,
     ),
-    CommandSpec::new("mget key [key ...]", -2, FAST_READ, READS_ALL, "string", "Returns the values of keys.", mget),
     CommandSpec::new(
+        V0_2,
+        "mget key [key ...]",
+        -2,
+        FAST_READ,
+        READS_ALL,
+        "string",
+        "Returns the values of keys.",
+        mget,
+    ),
+    CommandSpec::new(
+        V0_2,
         "mset key value [key value ...]",
         -3,
         WRITE,
@@ -90,6 +108,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         |reader| put_many(reader, false),
     ),
     CommandSpec::new(
+        V0_2,
         "msetnx key value [key value ...]",
         -3,
         WRITE,
@@ -98,15 +117,32 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         "Sets the values of keys if none of them exists.",
         |reader| put_many(reader, true),
     ),
-    CommandSpec::new("incr key", 2, FAST_WRITE, WRITES_FIRST, "string", "Adds one to a number.", |reader| {
+    CommandSpec::new(V0_2, "incr key", 2, FAST_WRITE, WRITES_FIRST, "string", "Adds one to a number.", |reader| {
         increment(reader, 1)
     }),
-    CommandSpec::new("decr key", 2, FAST_WRITE, WRITES_FIRST, "string", "Subtracts one from a number.", |reader| {
-        increment(reader, -1)
-    }),
-    CommandSpec::new("incrby key increment", 3, FAST_WRITE, WRITES_FIRST, "string", "Adds to a number.", incrby),
-    CommandSpec::new("decrby key decrement", 3, FAST_WRITE, WRITES_FIRST, "string", "Subtracts from a number.", decrby),
     CommandSpec::new(
+        V0_2,
+        "decr key",
+        2,
+        FAST_WRITE,
+        WRITES_FIRST,
+        "string",
+        "Subtracts one from a number.",
+        |reader| increment(reader, -1),
+    ),
+    CommandSpec::new(V0_2, "incrby key increment", 3, FAST_WRITE, WRITES_FIRST, "string", "Adds to a number.", incrby),
+    CommandSpec::new(
+        V0_2,
+        "decrby key decrement",
+        3,
+        FAST_WRITE,
+        WRITES_FIRST,
+        "string",
+        "Subtracts from a number.",
+        decrby,
+    ),
+    CommandSpec::new(
+        V0_2,
         "incrbyfloat key float",
         3,
         FAST_WRITE,
@@ -115,8 +151,9 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         "Adds to a decimal number.",
         incrbyfloat,
     ),
-    CommandSpec::new("append key value", 3, FAST_WRITE, WRITES_FIRST, "string", "Appends to a value.", append),
+    CommandSpec::new(V0_2, "append key value", 3, FAST_WRITE, WRITES_FIRST, "string", "Appends to a value.", append),
     CommandSpec::new(
+        V0_2,
         "strlen key",
         2,
         FAST_READ,
@@ -125,8 +162,18 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         "Returns the length of a value in bytes.",
         strlen,
     ),
-    CommandSpec::new("getrange key start end", 4, READ, READS_FIRST, "string", "Returns part of a value.", getrange),
     CommandSpec::new(
+        V0_2,
+        "getrange key start end",
+        4,
+        READ,
+        READS_FIRST,
+        "string",
+        "Returns part of a value.",
+        getrange,
+    ),
+    CommandSpec::new(
+        V0_2,
         "substr key start end",
         4,
         READ,
@@ -136,6 +183,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         getrange,
     ),
     CommandSpec::new(
+        V0_2,
         "setrange key offset value",
         4,
         WRITE,
@@ -145,6 +193,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         setrange,
     ),
     CommandSpec::new(
+        V0_2,
         "lcs key1 key2 [LEN] [IDX] [MINMATCHLEN length] [WITHMATCHLEN]",
         -3,
         READ,

@@ -2,6 +2,7 @@
 
 use crate::redis::arguments::ArgumentReader;
 use crate::redis::key_specs::{NONE, READS_ALL};
+use crate::redis::table::Release::V0_2;
 use crate::redis::table::{CommandSpec, Flags, Parsed};
 use crate::redis::{ConnectionRequest, Request, Shape};
 use crate::resp::Frame;
@@ -10,17 +11,18 @@ use skink_engine::command::{Command, Precondition, Transaction};
 const FLAGS: Flags = Flags::NOT_QUEUED.and(Flags::FAST).and(Flags::LOADING);
 
 pub(super) static COMMANDS: &[CommandSpec] = &[
-    CommandSpec::new("multi", 1, FLAGS, NONE, "transactions", "Starts a transaction.", |_| {
+    CommandSpec::new(V0_2, "multi", 1, FLAGS, NONE, "transactions", "Starts a transaction.", |_| {
         Ok(Request::Connection(ConnectionRequest::Multi))
     }),
-    CommandSpec::new("exec", 1, FLAGS, NONE, "transactions", "Executes the commands of a transaction.", |_| {
+    CommandSpec::new(V0_2, "exec", 1, FLAGS, NONE, "transactions", "Executes the commands of a transaction.", |_| {
         Ok(Request::Connection(ConnectionRequest::Exec))
     })
     .in_categories(&["slow", "transaction"]),
-    CommandSpec::new("discard", 1, FLAGS, NONE, "transactions", "Drops the commands of a transaction.", |_| {
+    CommandSpec::new(V0_2, "discard", 1, FLAGS, NONE, "transactions", "Drops the commands of a transaction.", |_| {
         Ok(Request::Connection(ConnectionRequest::Discard))
     }),
     CommandSpec::new(
+        V0_2,
         "watch key [key ...]",
         -2,
         FLAGS,
@@ -29,7 +31,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         "Aborts the next transaction if any of the keys changes first.",
         watch,
     ),
-    CommandSpec::new("unwatch", 1, Flags::FAST, NONE, "transactions", "Stops watching all keys.", |_| {
+    CommandSpec::new(V0_2, "unwatch", 1, Flags::FAST, NONE, "transactions", "Stops watching all keys.", |_| {
         Ok(Request::Connection(ConnectionRequest::Unwatch))
     }),
 ];

@@ -1,5 +1,6 @@
 //! Finds out which replica and version is behind each client address. Replicas do not know this about each other.
 
+use crate::client::info::Info;
 use crate::client::{Access, Client, Connector, Reply, Timeouts};
 use crate::terminal::sanitize::sanitize;
 use std::collections::BTreeMap;
@@ -28,15 +29,10 @@ pub(super) fn ask_all(connector: &Connector, timeouts: Timeouts) -> Vec<Server> 
 
 fn ask(address: &str, access: &Access, timeouts: Timeouts) -> Result<Identity, String> {
     let mut client = Client::connect_as(access, address, timeouts).map_err(|error| error.to_string())?;
-    let mut request = |arguments: &[&[u8]]| client.request(arguments).map_err(|error| error.to_string());
-    let info = match request(&[b"INFO"])? {
-        Reply::Bulk(text) | Reply::Verbatim(text) => String::from_utf8_lossy(&text).into_owned(),
-        reply => return Err(sanitize(&format!("the server answered INFO with: {reply}"))),
-    };
-    let field = |name: &str| info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
-    let replica = field("replica_id").and_then(|number| number.parse().ok());
-    let (replica, version) = replica.zip(field("skink_version")).ok_or("the server is not a Skink server")?;
-    let members = match request(&[b"CONFIG", b"GET", b"cluster.members"])? {
+    let info = Info::ask(&mut client)?;
+    let replica = info.field("replica_id").and_then(|number| number.parse().ok());
+    let (replica, version) = replica.zip(info.field("skink_version")).ok_or("the server is not a Skink server")?;
+    let members = match client.request(&[b"CONFIG", b"GET", b"cluster.members"]).map_err(|error| error.to_string())? {
         Reply::Map(pairs) => match &pairs[..] {
             [(_, Reply::Bulk(list))] => sanitize(&String::from_utf8_lossy(list)),
             _ => String::new(),
@@ -44,9 +40,5 @@ fn ask(address: &str, access: &Access, timeouts: Timeouts) -> Result<Identity, S
         _ => String::new(),
     };
     let member = |text: &str| text.split_once('=').and_then(|(number, at)| Some((number.parse().ok()?, at.into())));
-    Ok(Identity {
-        replica,
-        version: sanitize(version),
-        peer_addresses: members.split(',').filter_map(member).collect(),
-    })
+    Ok(Identity { replica, version, peer_addresses: members.split(',').filter_map(member).collect() })
 }

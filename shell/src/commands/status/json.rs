@@ -16,6 +16,8 @@ pub(super) fn line(snapshot: Option<&Snapshot>, error: Option<String>, servers: 
         "healthy": snapshot.is_some_and(Snapshot::is_healthy),
         "safe_to_stop": snapshot.is_some_and(|snapshot| snapshot.stop_safety.is_ok()),
         "unsafe_to_stop_reason": snapshot.map_or(error.as_ref(), |snapshot| snapshot.stop_safety.as_ref().err()),
+        "cluster_version": snapshot.and_then(|snapshot| snapshot.cluster_version),
+        "upgrade_pending": snapshot.map(|snapshot| snapshot.is_upgrade_pending),
         "source": snapshot.map(|snapshot| &snapshot.address),
         "error": error,
         "replicas": replicas.collect::<Value>(),
@@ -93,6 +95,8 @@ mod tests {
             alarms: vec![alarm],
             restorable: Vec::new(),
             stop_safety: Ok(()),
+            cluster_version: Some(7),
+            is_upgrade_pending: false,
             recoveries: vec![("b:1".into(), recovery(&[("state", "catching up"), ("left_batches", "3")]).unwrap())],
         };
         let identity = Ok(Identity { replica: 2, version: "9".into(), peer_addresses: [].into() });

@@ -1,23 +1,16 @@
 //! Whether it is safe to stop another replica, as one server reports it in `INFO`.
 
-use crate::client::{Client, Reply};
-use crate::terminal::sanitize::sanitize;
+use crate::client::info::Info;
 
-/// Asks a server. The error is the reason why it is not safe, which includes not knowing.
-pub(super) fn ask(client: &mut Client) -> Result<(), String> {
-    let info = match client.request(&[b"INFO", b"replication"]) {
-        Ok(Reply::Bulk(text) | Reply::Verbatim(text)) => String::from_utf8_lossy(&text).into_owned(),
-        Ok(reply) => return Err(sanitize(&format!("the server answered INFO with: {reply}"))),
-        Err(error) => return Err(error.to_string()),
-    };
-    let field = |name: &str| info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
-    match field("safe_to_stop") {
+/// Reads a server's verdict. The error is the reason why it is not safe, which includes not knowing.
+pub(super) fn read(info: Info) -> Result<(), String> {
+    match info.field("safe_to_stop").as_deref() {
         Some("1") => Ok(()),
-        _ => Err(field("unsafe_to_stop_reason").map_or_else(|| "the server does not report this".into(), sanitize)),
+        _ => Err(info.field("unsafe_to_stop_reason").unwrap_or_else(|| "the server does not report this".into())),
     }
 }
 
-/// Formats the result of [`ask`] as a line.
+/// Formats the result of [`read`] as a line.
 pub(super) fn line(safety: &Result<(), String>) -> String {
     match safety {
         Ok(()) => "safe to stop one replica\n".into(),

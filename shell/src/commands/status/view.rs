@@ -4,6 +4,7 @@ use super::alarms::AlarmRow;
 use super::restorable::RestorableRow;
 use super::{Snapshot, stop_safety};
 use crate::client::replicas::ReplicaRow;
+use crate::commands::upgrade;
 use crate::terminal::table::{self, Column};
 use std::fmt::Write;
 
@@ -53,6 +54,11 @@ pub(super) fn table(snapshot: &Snapshot) -> String {
     for AlarmRow { replica, name, detail, action } in &snapshot.alarms {
         let _ = writeln!(text, "alarm {name} on replica {replica}: {detail}\n    to fix it, {action}");
     }
+    if snapshot.is_upgrade_pending
+        && let Some(version) = snapshot.cluster_version
+    {
+        let _ = writeln!(text, "upgrade unfinished at cluster version {version}; {}", upgrade::ADVICE);
+    }
     text.push_str(&stop_safety::line(&snapshot.stop_safety));
     let _ = writeln!(text, "{}", summary(snapshot));
     text
@@ -73,6 +79,11 @@ pub(super) fn lines(snapshot: &Snapshot) -> String {
     }
     for alarm in &snapshot.alarms {
         let _ = writeln!(text, "alarm={} replica={}", alarm.name, alarm.replica);
+    }
+    if snapshot.is_upgrade_pending
+        && let Some(version) = snapshot.cluster_version
+    {
+        let _ = writeln!(text, "upgrade=pending cluster_version={version}");
     }
     text
 }
@@ -102,6 +113,8 @@ mod tests {
             recoveries: Vec::new(),
             restorable: Vec::new(),
             stop_safety: Err("replica 3 is catching up (lag 334)".into()),
+            cluster_version: Some(7),
+            is_upgrade_pending: false,
         }
     }
 

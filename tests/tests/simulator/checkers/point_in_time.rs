@@ -54,6 +54,7 @@ fn check_target(
         return Err("revisions would be reused".into());
     }
     let mut model = Model::default();
+    let mut last = Revision::ZERO;
     for step in reference.steps() {
         for (command, revision) in step.writes.iter().filter(|(_, revision)| match target {
             Target::Revision(last) => *revision <= last,
@@ -61,10 +62,14 @@ fn check_target(
         }) {
             let context = Context { revision: *revision, now_ms: step.time_ms, max_value_len: MAX_VALUE_LEN as usize };
             model.execute(command, context);
+            last = *revision;
         }
     }
     let digests = model.entries().iter().map(|(key, record)| record_digest(key, record));
     let (engine, _) = Engine::open(environment.clone(), &folder, EngineOptions::default())?;
+    if [engine.version(), engine.format().version] != [reference.version_at(last.instance()); 2] {
+        return Err("the cluster version differs from the model's".into());
+    }
     if s2::digest(&engine)?? != digests.fold(0, u64::wrapping_add) {
         return Err("the state differs from the model's".into());
     }

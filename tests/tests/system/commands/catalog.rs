@@ -307,6 +307,8 @@ const SERVER: &[(&str, &str)] = &[
     ("REPLICA HELP", "[..."),
     ("REPLICA ADD 4 127.0.0.1:1", "-ERR..."),
     ("REPLICA REMOVE 4", "-ERR..."),
+    ("UPGRADE HELP", "[..."),
+    ("UPGRADE FINALIZE", "+OK"),
     ("PUBLISH c x", ":0"),
     ("SPUBLISH c x", ":0"),
     ("PUBSUB CHANNELS", "[]"),

@@ -17,6 +17,7 @@
 use crate::cluster::metadata::fast_forward::FastForward;
 use bytes::{Buf, Bytes};
 use serde::{Deserialize, Serialize};
+use skink_engine::command::ClusterVersion;
 use skink_engine::engine::Version;
 use skink_engine::key::{Key, KeyBuf, Space, ValueType};
 use skink_engine::position::{Instance, Revision};
@@ -41,14 +42,7 @@ pub enum Handoff {
         log_end: Instance,
     },
     /// The donor has pinned a cut.
-    Pinned {
-        /// The last instance in the cut.
-        instance: Instance,
-        /// The replicated log's time at the cut, in milliseconds since the Unix epoch.
-        time_ms: u64,
-        /// The consensus and execution state at the cut, if the receiver may fast-forward to it.
-        fast_forward: Option<Box<FastForward>>,
-    },
+    Pinned(CutOffer),
     /// The sender cannot act as donor.
     Refused,
     /// The requester has missed too little to justify a hand-off.
@@ -115,6 +109,20 @@ pub enum Handoff {
         /// The deleted keys, and the number of remaining keys.
         removals: Removals,
     },
+}
+
+/// A cut that a donor has pinned.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CutOffer {
+    /// The last instance in the cut.
+    pub instance: Instance,
+    /// The replicated log's time at the cut, in milliseconds since the Unix epoch.
+    pub time_ms: u64,
+    /// The consensus and execution state at the cut, if the receiver may fast-forward to it.
+    pub fast_forward: Option<Box<FastForward>>,
+    /// The cluster version at the cut. On the wire it comes last, and version 6 is left out.
+    #[serde(skip)]
+    pub version: ClusterVersion,
 }
 
 impl Handoff {
@@ -269,8 +277,13 @@ pub(crate) fn samples() -> Vec<Handoff> {
     let hashes = vec![u64::MAX, 300];
     vec![
         Handoff::Ask { executed: earlier, at_least: instance, log_end: instance },
-        Handoff::Pinned { instance, time_ms: fast_forward.time_ms, fast_forward: Some(Box::new(fast_forward)) },
-        Handoff::Pinned { instance, time_ms: 300, fast_forward: None },
+        Handoff::Pinned(CutOffer {
+            instance,
+            time_ms: fast_forward.time_ms,
+            fast_forward: Some(Box::new(fast_forward)),
+            version: ClusterVersion::V6,
+        }),
+        Handoff::Pinned(CutOffer { instance, time_ms: 300, fast_forward: None, version: ClusterVersion::V6 }),
         Handoff::Refused,
         Handoff::SmallLag,
         Handoff::PullKeys { instance, hashes: hashes.clone() },

@@ -118,7 +118,7 @@ fn every_message_round_trips() {
 
 #[test]
 fn every_message_is_written_as_in_the_golden_file() {
-    let version = WireVersion::NEWEST;
+    let version = WireVersion::OLDEST;
     let encoded: Vec<_> = samples().iter().map(|message| (golden::name(message), bytes_of(message, version))).collect();
     // Check that the samples cover every kind.
     for kind in 0..=u8::MAX {

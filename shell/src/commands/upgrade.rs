@@ -1,0 +1,75 @@
+//! `skink upgrade`: shows the cluster version, or raises it at the end of a rolling upgrade.
+
+use crate::client::info::Info;
+use crate::client::{AccessError, Client, ClientError, Connector, Reply, Timeouts};
+use crate::config::cli::UpgradeArguments;
+use crate::terminal::report;
+use skink_engine::command::ClusterVersion;
+use std::collections::BTreeSet;
+use std::process::ExitCode;
+use thiserror::Error;
+
+/// What to do about an unfinished upgrade.
+pub const ADVICE: &str = "once every replica runs the new release, run: skink upgrade --finalize";
+
+/// Why `skink upgrade` failed.
+#[derive(Debug, Error)]
+pub enum UpgradeError {
+    /// The connection to the server failed.
+    #[error(transparent)]
+    Client(#[from] ClientError),
+    /// The password or certificates cannot be loaded.
+    #[error(transparent)]
+    Access(#[from] AccessError),
+    /// The server refused a request, or cannot carry it out.
+    #[error("{0}")]
+    Refused(String),
+}
+
+/// Runs the subcommand and prints the resulting cluster version on stdout.
+///
+/// # Errors
+/// Fails if the connection fails, or if a member is unreachable or runs an older release.
+pub fn run(arguments: &UpgradeArguments) -> Result<ExitCode, UpgradeError> {
+    arguments.connection.connect.reject_database()?;
+    let connector = arguments.connection.connector()?;
+    let mut client = connector.connect(Timeouts::default())?;
+    if arguments.finalize {
+        client = find_upgraded_server(&connector, client)?;
+        if let Reply::Error(text) = client.request(&[b"UPGRADE", b"FINALIZE"])? {
+            return Err(UpgradeError::Refused(text.trim_start_matches("ERR ").to_string()));
+        }
+    }
+    let info = ask(&mut client)?;
+    let version = info.cluster_version();
+    if info.is_upgrade_pending() {
+        return Ok(report::output(&format!("cluster version {version}: the upgrade is not finalized; {ADVICE}\n")));
+    }
+    Ok(report::output(&format!("cluster version {version}: the upgrade is finalized\n")))
+}
+
+fn ask(client: &mut Client) -> Result<Info, UpgradeError> {
+    let info = Info::ask(client).map_err(UpgradeError::Refused)?;
+    match info.field("skink_version") {
+        Some(_) => Ok(info),
+        None => Err(UpgradeError::Refused(format!("{} is not a Skink server", client.address()))),
+    }
+}
+
+/// Moves on to a server with the new release, because only such a server knows what all members support.
+fn find_upgraded_server(connector: &Connector, mut client: Client) -> Result<Client, UpgradeError> {
+    let mut outdated = BTreeSet::new();
+    for _ in connector.servers() {
+        let info = ask(&mut client)?;
+        if info.max_cluster_version() >= ClusterVersion::NEWEST.into() {
+            return Ok(client);
+        }
+        outdated.insert(format!("replica {} runs an older release", info.field("replica_id").unwrap_or_default()));
+        client = connector.fail_over(client.address(), Timeouts::default())?;
+    }
+    Err(UpgradeError::Refused(format!(
+        "the upgrade was not finalized, and nothing has changed: {}; start every member with the new release, and \
+         try again",
+        Vec::from_iter(outdated).join(", ")
+    )))
+}

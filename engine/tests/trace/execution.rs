@@ -3,7 +3,8 @@
 
 use serde::{Deserialize, Serialize};
 use skink_engine::command::{
-    Access, Command, CommandError, Context, Entry, Footprint, Form, Item, Keys, Reply, Sequence, Versioned,
+    Access, ClusterVersion, Command, CommandError, Context, Entry, Footprint, Form, Item, Keys, Reply, Sequence,
+    Versioned,
 };
 use skink_engine::engine::{Engine, EngineOptions, Identity};
 use skink_engine::env::Environment;
@@ -53,11 +54,16 @@ pub struct Execution {
 }
 
 impl Execution {
-    pub fn new(first_revision: Revision) -> Execution {
+    pub fn new(version: ClusterVersion, first_revision: Revision) -> Execution {
         let folder = tempfile::tempdir().unwrap();
         let identity = Some(Identity { cluster: 1, seed: 2 });
-        let options =
-            EngineOptions { segments: 2, log_file_len: 2 << 20, max_value_len: MAX_VALUE_LEN as u32, identity };
+        let options = EngineOptions {
+            segments: 2,
+            log_file_len: 2 << 20,
+            max_value_len: MAX_VALUE_LEN as u32,
+            identity,
+            version,
+        };
         let (engine, _) = Engine::open(Environment::real(), &folder.path().join("data"), options).unwrap();
         let context = Context { revision: first_revision, now_ms: 0, max_value_len: MAX_VALUE_LEN };
         Execution { engine, context, mirror: MapState::new(), _folder: folder }

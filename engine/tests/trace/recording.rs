@@ -14,9 +14,9 @@ use skink_engine::command::sorted_set::{Rule, Selection, SortedSetOperation};
 use skink_engine::command::stream::{GroupOperation, Keep, NewId, Progress, Reader, StreamId, StreamOperation, Trim};
 use skink_engine::command::string::SubsequenceOutput;
 use skink_engine::command::{
-    Command, CommandError, DatabaseCommand, Double, Expiry, Guard, HashCommand, HyperLogLogCommand, KeyspaceCommand,
-    Limit, ListCommand, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, Order, Pattern, Precondition, Put, PutMode, Range,
-    RangeQuery, Reply, SetCommand, SortedSetCommand, StreamCommand, StringCommand, Transaction,
+    ClusterVersion, Command, CommandError, DatabaseCommand, Double, Expiry, Guard, HashCommand, HyperLogLogCommand,
+    KeyspaceCommand, Limit, ListCommand, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, Order, Pattern, Precondition, Put, PutMode,
+    Range, RangeQuery, Reply, SetCommand, SortedSetCommand, StreamCommand, StringCommand, Transaction,
 };
 use skink_engine::engine::OrphanCursor;
 use skink_engine::key::{Space, ValueType};
@@ -36,11 +36,11 @@ const TYPES: [(ValueType, char); 5] = [
 const STREAM_MS: u64 = 10 * START_MS;
 
 /// Executes commands with this engine, and returns them with their results.
-pub fn record(version: u16) -> Vec<History> {
+pub fn record(version: ClusterVersion) -> Vec<History> {
     let (mut runner, mut histories) = (TestRunner::deterministic(), Vec::new());
     let mut add = |name: &str, first_revision, scenario: &dyn Fn(&mut Recorder<'_>)| {
         let history = History { name: name.into(), first_revision, steps: Vec::new(), observations: Vec::new() };
-        let execution = Execution::new(first_revision);
+        let execution = Execution::new(version, first_revision);
         let mut recorder = Recorder { runner: &mut runner, execution, history, elapsed_ms: START_MS };
         scenario(&mut recorder);
         histories.push(recorder.history);
@@ -167,7 +167,7 @@ fn insert(value_type: ValueType, key: &Bytes, elements: impl Iterator<Item = Byt
 }
 
 /// Runs each sample of the encoding test on a key of each type.
-fn every_variant(recorder: &mut Recorder<'_>, version: u16) {
+fn every_variant(recorder: &mut Recorder<'_>, version: ClusterVersion) {
     let samples = std::fs::read_to_string(crate::fixtures(&format!("commands/{version}.txt"))).unwrap();
     let key = Bytes::from("key");
     for value_type in ValueType::COLLECTIONS.into_iter().chain([ValueType::String]) {

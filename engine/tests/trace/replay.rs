@@ -4,19 +4,19 @@ mod execution;
 mod recording;
 
 use execution::{Execution, History};
-use skink_engine::command::MAX_EFFECTS;
 use skink_engine::command::database::MAX_EXAMINED_KEYS;
+use skink_engine::command::{ClusterVersion, MAX_EFFECTS};
 use std::fmt::Debug;
 use std::fs;
 
 #[test]
 fn version_6_reproduces_its_trace() {
-    replay(6);
+    replay(ClusterVersion::V6);
     // Reaching these limits takes a million keys.
     assert_eq!([MAX_EFFECTS, MAX_EXAMINED_KEYS], [1 << 20; 2]);
 }
 
-fn replay(version: u16) {
+fn replay(version: ClusterVersion) {
     let path = crate::fixtures(&format!("traces/{version}.zst"));
     if !path.exists() && std::env::var_os("SKINK_REGENERATE_GOLDEN").is_some_and(|value| value == "1") {
         let encoded = postcard::to_stdvec(&recording::record(version)).unwrap();
@@ -26,7 +26,7 @@ fn replay(version: u16) {
     let histories: Vec<History> =
         postcard::from_bytes(&zstd::decode_all(file).unwrap()).expect("released commands keep their encoding");
     for History { name, first_revision, steps, observations } in histories {
-        let mut execution = Execution::new(first_revision);
+        let mut execution = Execution::new(version, first_revision);
         for (index, (step, expected)) in steps.iter().zip(observations).enumerate() {
             let (reply, found) = execution.execute(step);
             assert!(

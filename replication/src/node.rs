@@ -248,6 +248,8 @@ impl Node {
             let status = self.status_message();
             self.core.cx.broadcast(Channel::Control, &status);
         }
+        let overdue = self.overdue_members();
+        self.core.cx.report_overdue(&overdue);
         // Startup inflates the first samples of the round-trip time, so take more of them.
         if now < STATUS_TICKS || now.is_multiple_of(STATUS_TICKS) {
             self.core.cx.broadcast(Channel::Control, &PeerMessage::Ping(time));
@@ -374,12 +376,6 @@ impl Node {
         self.core.cx.report_users(users);
         let differs = |peer: &ReplicaId| self.core.cx.peers.users.of(*peer).is_some_and(|theirs| *theirs != users);
         self.core.configuration().members().iter().copied().filter(differs).collect()
-    }
-
-    /// Tells the peers which members this replica has not heard from recently.
-    pub(crate) fn report_overdue(&mut self) {
-        let members = self.overdue_members();
-        self.core.cx.report_overdue(&members);
     }
 
     /// Sets the addresses at which clients reach this replica. Call this before any session opens.

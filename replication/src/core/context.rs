@@ -149,6 +149,18 @@ impl Context {
         }
     }
 
+    /// Returns whether two different replicas have recently heard from each other, as far as this one knows.
+    pub(crate) fn are_in_contact(&self, one: ReplicaId, other: ReplicaId) -> bool {
+        let is_heard = |peer| self.peers.statuses.recent_condition(peer).is_some();
+        let misses = |receiver, sender| {
+            if receiver == self.id {
+                return !is_heard(sender);
+            }
+            is_heard(receiver) && self.peers.overdue.of(receiver).is_some_and(|overdue| overdue.contains(&sender))
+        };
+        !misses(one, other) && !misses(other, one)
+    }
+
     /// Tells the clients of proposed batches that the outcome is unknown.
     pub(crate) fn answer_uncertain(&mut self, replies: impl IntoIterator<Item = PendingReply>, cause: &str) {
         self.outputs.extend(replies.into_iter().map(|reply| reply.uncertain(cause)));

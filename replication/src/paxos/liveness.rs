@@ -9,8 +9,9 @@ use super::durability::{CycleNumber, Durability};
 const FAST_ROUND: u64 = 3;
 /// Ticks for which short rounds are used. Normal rounds then resume, in case replies take longer than a short round.
 const FAST_ROUNDS_TICKS: u64 = 24;
-/// Election timeouts between two attempts to pre-empt an unreachable rival.
-const PREEMPT_PAUSE: u64 = 5;
+/// Election timeouts without a sign of a working rival before it is pre-empted. A follower needs up to one heartbeat
+/// round to adopt a new leader, and this replica another to hear of that.
+const RIVAL_TIMEOUTS: u64 = 3;
 /// Number of probes from a leader with a lower ballot for which a follower keeps waiting for the candidate it promised
 /// to.
 const PROBES_FROM_BELOW: u64 = 5;
@@ -50,9 +51,9 @@ pub(super) struct Liveness {
     leads: Option<ReplicaId>,
     /// Ticks without a leader while a quorum was reachable.
     leaderless: u64,
-    /// Ticks until an unreachable rival may be pre-empted again. `rival` is the highest ballot waiting for that.
-    outbid_pause: u64,
+    /// The highest ballot known to exceed this leader's. `rival_silence` counts the ticks without a sign that it works.
     rival: Option<Ballot>,
+    rival_silence: u64,
     /// A promise not yet followed by a sync, and the number of lower-ballot probes received since.
     passed_over: Option<(Ballot, u64)>,
 }
@@ -64,7 +65,7 @@ pub(super) struct Due {
     pub(super) ask_again: bool,
     /// Send this leader's log position on idle sessions.
     pub(super) probe: bool,
-    /// Pre-empt this ballot, whose pre-emption was deferred.
+    /// Pre-empt this ballot, whose candidate has failed.
     pub(super) preempt: Option<Ballot>,
 }
 
@@ -84,14 +85,16 @@ impl Liveness {
         }
     }
 
-    /// Returns whether an unreachable rival may be pre-empted now. If not, a later tick reports when it is due.
-    pub(super) fn may_preempt(&mut self, ballot: Ballot, ticks: &Ticks) -> bool {
-        if self.outbid_pause > 0 {
-            self.rival = self.rival.max(Some(ballot));
-            return false;
+    /// Records a ballot that a peer has promised. If it stays above this leader's, a later tick pre-empts it.
+    pub(super) fn note_rival(&mut self, ballot: Ballot) {
+        self.rival = self.rival.max(Some(ballot));
+    }
+
+    /// Records that a peer has a working leader with this ballot.
+    pub(super) fn note_working_leader(&mut self, ballot: Ballot) {
+        if self.rival <= Some(ballot) {
+            self.rival_silence = 0;
         }
-        self.outbid_pause = PREEMPT_PAUSE * ticks.election;
-        true
     }
 
     /// Counts a probe from a leader whose ballot is below `promise`. Returns `true` after every `PROBES_FROM_BELOW`
@@ -136,8 +139,9 @@ impl Liveness {
         if probe {
             self.since_probe = 0;
         }
-        self.outbid_pause = self.outbid_pause.saturating_sub(1);
-        let preempt = self.rival.take_if(|_| self.outbid_pause == 0).filter(|_| role.leads);
+        self.rival = self.rival.filter(|rival| role.leads && *rival > role.promise);
+        self.rival_silence = if self.rival.is_some() { self.rival_silence + 1 } else { 0 };
+        let preempt = self.rival.filter(|_| self.rival_silence >= RIVAL_TIMEOUTS * ticks.election);
         Due { ask_again, probe, preempt }
     }
 

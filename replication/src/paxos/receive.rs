@@ -13,7 +13,7 @@ use crate::types::header::BatchId;
 use skink_engine::position::Instance;
 use std::collections::BTreeMap;
 
-/// Maximum ballot increments per attempt to pre-empt a rival. A larger gap needs another message.
+/// Maximum ballot increments per attempt to pre-empt a rival. A larger gap needs another tick.
 const MAX_OUTBIDS: usize = 64;
 /// Maximum number of missing payloads of decided headers requested at a time, unless more fit in the fetch window. On
 /// a short link, more would arrive in a burst that delays all other work on both sides.
@@ -180,8 +180,6 @@ impl Protocol {
             }
             _ => None,
         };
-        // A replica that declines leadership does not pre-empt.
-        let has_led = self.role.leads && self.candidacy == Candidacy::Stands;
         let is_of_accept_phase =
             matches!(message, Message::AcceptDecide { .. } | Message::Accepted { .. } | Message::Decide { .. });
         let candidacy = if let Message::Prepare { ballot, .. } = message { Some(ballot) } else { None };
@@ -190,8 +188,10 @@ impl Protocol {
         if let Some(ballot) = candidacy.filter(|ballot| *ballot == self.role.promise) {
             self.follow(peer, ballot);
         }
-        if let Some(above) = above.filter(|_| has_led) {
-            self.preempt(above);
+        match above.filter(|_| self.role.leads) {
+            Some(above) if rules.hold(Rule::OutbidOnlyFailed) => self.liveness.note_rival(above),
+            Some(above) => self.preempt(above),
+            None => {}
         }
         // Until its messages are collected, OmniPaxos appends new entries to the last AcceptDecide, even if a sync
         // without them is queued after it. The follower's log would then silently lack those entries.
@@ -200,20 +200,8 @@ impl Protocol {
         }
     }
 
-    /// Raises this replica's ballot to pre-empt `above` (rule 11). An unreachable rival may be alive and doing the
-    /// same, and with writes at both neither would decide anything. Pre-emptions of unreachable rivals are therefore
-    /// rate-limited.
+    /// Raises this replica's ballot to pre-empt `above` (rule 11).
     pub(super) fn preempt(&mut self, above: Ballot) {
-        if self.role.promise >= above {
-            return;
-        }
-        let is_unheard = above.replica().is_some_and(|rival| self.sessions.get(rival).is_none());
-        if is_unheard
-            && self.options.rules.hold(Rule::OutbidSeldom)
-            && !self.liveness.may_preempt(above, &self.options.ticks)
-        {
-            return;
-        }
         for _ in 0..MAX_OUTBIDS {
             if self.role.promise >= above {
                 break;
@@ -266,6 +254,9 @@ impl Protocol {
             // Count even a leader that currently lacks a quorum: while it keeps leading, fast elections are
             // unnecessary.
             self.liveness.hear(peer, ballot == leader);
+            if is_happy {
+                self.liveness.note_working_leader(leader);
+            }
             // An abstaining replica sees only the leader's replies. It can thus report a leader, but never sees a
             // quorum that would elect it.
             if self.candidacy == Candidacy::Abstains && !(is_happy && ballot == leader) {

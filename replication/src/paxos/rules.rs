@@ -80,8 +80,8 @@ rules! {
     OutbidRequest,
     /// 11: a leader answers a NotAccepted above its ballot with a higher ballot.
     OutbidRefusal,
-    /// 11: pre-empting an unreachable rival is rate-limited.
-    OutbidSeldom,
+    /// 11: a rival is not pre-empted while a peer reports it as a working leader.
+    OutbidOnlyFailed,
     /// 11: a leader stuck in the prepare phase contacts its peers again.
     AskAgain,
     /// 12: messages of old sessions are dropped.
@@ -120,6 +120,10 @@ rules! {
     CurrentBallot,
     /// Scripts: the transactions of a round apply only at the revision and time for which they were computed.
     GuardRounds,
+    /// Takeover: an up-to-date follower replaces a recovering leader.
+    PreferUpToDate,
+    /// Takeover: a follower replaces a leader that reaches fewer members.
+    PreferConnected,
 }
 
 /// The set of enabled rules.

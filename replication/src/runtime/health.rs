@@ -28,7 +28,6 @@ pub(super) fn check(shared: &Shared, node: &mut Node) {
     alarms.update(Alarm::UsersDiffer, differing_users(shared, node));
     alarms.update(Alarm::ScriptStuck, shared.script_threads.stuck(shared.options.effective_script_timeout()));
     node.report_alarms(alarms.active());
-    node.report_overdue();
 }
 
 fn differing_users(shared: &Shared, node: &mut Node) -> Option<String> {

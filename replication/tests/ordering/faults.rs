@@ -5,11 +5,6 @@ use crate::replica::{Replica, Running};
 use crate::world::{Next, Side, World};
 use skink_replication::paxos::{Barrier, Entry, Event};
 
-/// Maximum leadership changes between two rivals in 24 election timeouts. Each pre-empts the other once per five
-/// timeouts, and ordinary elections add to that; about 15 were observed. Rivals that pre-empt each other immediately
-/// reach 80.
-const MAX_TAKEOVERS: u64 = 36;
-
 impl World {
     pub fn start(&mut self, at: usize) -> Result<(), String> {
         let (initial, options) = (self.initial_state(&self.replicas[at].configuration), self.options());
@@ -205,7 +200,7 @@ impl World {
     }
 
     /// Connects all pairs of replicas. With `is_anew`, existing sessions are replaced too.
-    fn connect_all(&mut self, is_anew: bool) {
+    pub fn connect_all(&mut self, is_anew: bool) {
         for a in 0..self.plan.members {
             for b in a + 1..self.plan.members {
                 if is_anew {
@@ -214,27 +209,6 @@ impl World {
                 self.plan_at(self.now + 30, Next::Connect(a, b));
             }
         }
-    }
-
-    /// Cuts the link between the leader and a rival candidate in an otherwise healthy cluster. The two must leave each
-    /// other enough time to decide entries.
-    fn part_rivals(&mut self) -> Result<(), String> {
-        let Some(leader) = self.replicas.iter().position(Replica::leads) else { return Ok(()) };
-        let rival = (leader + 1) % self.plan.members;
-        self.cut(leader, rival);
-        self.run_until(self.now + 50)?;
-        self.replicas[rival].running.iter_mut().for_each(|running| running.protocol.campaign());
-        let (before, takeovers) = (self.agreement.len(), self.takeovers);
-        self.run_until(self.now + 2400)?;
-        let (executed, takeovers) = (self.agreement.len() - before, self.takeovers - takeovers);
-        if executed < 20 {
-            return Err(format!("STUCK: {executed} are executed between rivals"));
-        }
-        if takeovers > MAX_TAKEOVERS {
-            return Err(format!("UNREST: rivals take over {takeovers} times"));
-        }
-        self.connect_all(false);
-        self.run_until(self.now + 500)
     }
 
     /// Stalls the leader's WAL writes in an otherwise healthy cluster. The others must continue without it.
@@ -274,7 +248,7 @@ impl World {
         }
         match self.plan.seed % 4 {
             1 => self.stall_leader()?,
-            3 => self.part_rivals()?,
+            3 => self.break_links()?,
             _ => {}
         }
         // Stop the load, so that no later message reveals the loss of the last ones.

@@ -15,6 +15,7 @@ mod campaign;
 mod checkers;
 mod disk;
 mod faults;
+mod lasting_faults;
 mod load;
 mod membership;
 mod network;
@@ -140,13 +141,15 @@ const COVERED: [Rule; 7] = [
 
 /// Rules tested elsewhere: the first needs partitions and has its own test, and the others are applied by the node,
 /// which only the whole-replica simulator runs.
-const ELSEWHERE: [Rule; 6] = [
+const ELSEWHERE: [Rule; 8] = [
     Rule::VoidPromise,
     Rule::ContinueInstances,
     Rule::PendingWriteIsLast,
     Rule::MissBlocksKeys,
     Rule::MissLeavesUnsettled,
     Rule::GuardRounds,
+    Rule::PreferUpToDate,
+    Rule::PreferConnected,
 ];
 
 #[test]

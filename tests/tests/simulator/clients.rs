@@ -108,7 +108,7 @@ impl World {
         if self.clients.have_stopped || client.waits_for.is_some() {
             return Ok(());
         }
-        let (at, proxy) = (client.home, client.proxy);
+        let (at, proxy) = (if self.plan.has_lasting_faults { number } else { client.home }, client.proxy);
         if self.machines[at].process.is_none() {
             self.goes_elsewhere(number);
             return Ok(());
@@ -251,6 +251,7 @@ impl World {
                 }
                 checkers::e1::check_replies(&self.reference, number, &replies)?;
                 checkers::acknowledged::check(self, number)?;
+                self.progress.writes.insert(at);
                 self.checkers.heard.answered.insert(number, self.history.stamp());
                 if let (Some(process), Some(known)) = (&self.machines[at].process, self.reference.executed(number)) {
                     let last = process.executed.max(process.node.last_out_of_order());
@@ -283,13 +284,16 @@ impl World {
         };
         self.note(|| format!("client {client} hears {replies:?}"));
         self.clients.answered += 1;
+        let is_write = request.read().is_none();
         if let Some((object, action)) = request.tracked {
             let outcome = outcome_of(&action, replies)?;
             let returned = self.history.stamp();
             self.history.add(&object, Call { action, invoked, returned, ending: Ending::Answered(outcome) });
         }
         self.clients.clients[client].waits_for = None;
-        let thinks = if self.random.timing.percent(70) {
+        let thinks = if self.plan.has_lasting_faults && is_write {
+            crate::lasting_faults::CLIENT_PAUSE
+        } else if self.random.timing.percent(70) {
             self.random.timing.between(0, 2 * MS)
         } else {
             self.random.timing.between(0, 40 * MS)

@@ -27,6 +27,7 @@ mod faults;
 mod health;
 mod history;
 mod injected_bugs;
+mod lasting_faults;
 mod lost_syncs;
 mod machine;
 mod members;

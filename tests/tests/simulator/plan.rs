@@ -39,6 +39,10 @@ pub struct Plan {
     pub loses_syncs: bool,
     /// Whether the leader is partitioned once, while clients keep reading from it.
     pub isolates_leader: bool,
+    /// Whether this is a run of [`crate::lasting_faults`].
+    pub has_lasting_faults: bool,
+    /// In such a run, whether the processes that start from now on send only a key per second in a hand-off.
+    pub has_slow_donors: bool,
     pub clients: usize,
     /// Whether the workload is mostly overwrites and reads.
     pub overwrites: bool,
@@ -91,6 +95,8 @@ impl Plan {
             spares,
             loses_syncs,
             isolates_leader: seed % 3 == 1 && members > 1,
+            has_lasting_faults: false,
+            has_slow_donors: false,
             clients: 4 + (seed / 3 % 3) as usize * 3,
             overwrites: seed % 13 < 3 && is_usual || is_about_overwrites,
             flushes: seed % 13 == 5 && is_usual,
@@ -166,7 +172,7 @@ impl Plan {
             true => ([512, 1 << 10, 64 << 10], [512, 1 << 10, 4 << 10]),
             false => ([1, 512, 64 << 10], [1, 4 << 10, 1 << 20]),
         };
-        NodeOptions {
+        let options = NodeOptions {
             order,
             tick: Duration::from_micros(TICK),
             checkpoint_log_bytes: [96 << 10, 256 << 10, 700 << 10][(self.seed / 5 % 3) as usize],
@@ -189,7 +195,8 @@ impl Plan {
                 max_pause: 4,
                 cut_after: [1, 10, 1000][(self.seed / 23 % 3) as usize],
             },
-        }
+        };
+        if self.has_lasting_faults { crate::lasting_faults::node_options(self, options) } else { options }
     }
 }
 

@@ -16,7 +16,7 @@ use skink_engine::engine::CheckpointInfo;
 use skink_engine::error::Fault;
 use skink_replication::batch::WriteError;
 use skink_replication::node::{Channel as NodeChannel, Output, Step};
-use skink_replication::paxos::{MembershipChange, Rules};
+use skink_replication::paxos::{Leadership, MembershipChange, Rules};
 use skink_replication::types::wire::WireVersion;
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -284,7 +284,10 @@ impl World {
             }
             Output::RemoveIncoming(checked) => self.input(at, Input::IncomingChecked(Err(checked.discard()))),
             Output::CheckIncoming(incoming) => self.push_job(at, Job::CheckIncoming(incoming)),
-            Output::LeadershipChanged(leadership) => self.note(|| format!("{at}: {leadership:?}")),
+            Output::LeadershipChanged(leadership) => {
+                self.progress.elections += u64::from(leadership == Leadership::Leads);
+                self.note(|| format!("{at}: {leadership:?}"));
+            }
             Output::MembersChanged(_) | Output::AnswerChange(..) if self.plan.spares == 0 => {
                 return Err("the membership changed without a request".into());
             }

@@ -80,13 +80,15 @@ impl World {
 
     pub fn plan_calls(&mut self, client: usize) {
         let longest = if self.random.timing.percent(40) { 2 * MS } else { 120 * MS };
-        let pause = self.random.timing.below(longest);
+        let shortest = if self.plan.has_lasting_faults { crate::lasting_faults::CLIENT_PAUSE } else { 0 };
+        let pause = shortest + self.random.timing.below(longest);
         self.plan_in(pause, Next::Script(Event::Submit { client }));
     }
 
     fn submit_calls(&mut self, client: usize) {
         let any = self.random.timing.below(self.machines.len() as u64) as usize;
         let at = self.stale_leader().filter(|_| client == 0).unwrap_or(any);
+        let at = if self.plan.has_lasting_faults { client } else { at };
         if self.machines[at].process.is_none() {
             return self.plan_calls(client);
         }
@@ -121,7 +123,7 @@ impl World {
     }
 
     pub fn calls_told(&mut self, client: usize, outcomes: &[CallOutcome]) -> Result<(), String> {
-        let Some(Group { calls, invoked, .. }) = self.scripts.groups.remove(&client) else { return Ok(()) };
+        let Some(Group { at, calls, invoked }) = self.scripts.groups.remove(&client) else { return Ok(()) };
         if !(1..=calls.len()).contains(&outcomes.len()) {
             return Err(format!("SCRIPTS: calls {calls:?} have {} outcomes", outcomes.len()));
         }
@@ -135,6 +137,7 @@ impl World {
             self.checkers.scripts.calls[call].fate = fate;
             let Fate::Acknowledged(run) = fate else { continue };
             self.scripts.acknowledged += 1;
+            self.progress.calls.insert(at);
             // A call ends by reading the tag. As a read of its client, that orders it with all other requests.
             if let Some(Observation::Reply(command, reply)) = self.checkers.scripts.runs[run].seen.last().cloned() {
                 self.checkers.heard.reads.push(Read { command, reply, invoked, returned: self.history.stamp() });

@@ -5,6 +5,7 @@ use crate::checkers::Checkers;
 use crate::clients::Clients;
 use crate::clock::WallClock;
 use crate::history::History;
+use crate::lasting_faults::Progress;
 use crate::machine::Machine;
 use crate::network::{Channel, Network};
 use crate::plan::{MS, Plan};
@@ -88,6 +89,7 @@ pub struct World {
     pub scripts: Scripts,
     pub history: History,
     pub checkers: Checkers,
+    pub progress: Progress,
     /// Every payload that has been sent.
     pub payloads: BTreeMap<BatchId, Bytes>,
     pub teller: Sender<Told>,
@@ -127,6 +129,7 @@ impl World {
             scripts: Scripts::default(),
             history: History::default(),
             checkers: Checkers::default(),
+            progress: Progress::default(),
             payloads: BTreeMap::new(),
             teller,
             told,
@@ -147,7 +150,8 @@ impl World {
         }
         world.plan_in(300 * MS, Next::Fault);
         if plan.scripts {
-            (0..scripts::CLIENTS).for_each(|client| world.plan_calls(client));
+            let clients = if plan.has_lasting_faults { plan.members } else { scripts::CLIENTS };
+            (0..clients).for_each(|client| world.plan_calls(client));
         }
         if plan.loses_syncs {
             world.plan_in(400 * MS, Next::LoseSyncs);

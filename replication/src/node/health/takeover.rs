@@ -1,75 +1,117 @@
-//! Leader changes without an election. One follower takes over at once from a leader that is shutting down, and a
-//! follower that reaches all members takes over from a leader that does not:
+//! Leader changes without an election. Elections keep any leader that has a quorum, so a follower takes over from one
+//! that is shutting down, or that has a lower [`Rank`]:
 //!
 //! ```text
-//! leader --x-- member: no quorum              follower        follower
-//!      \         /                      -->          \         /
-//!       follower                                      leader
+//! leader --x-- follower                       follower --x-- follower
+//!      \       /                        -->          \       /
+//!      follower                                       leader
 //! ```
 //!
-//! Elections keep any leader that has a quorum. Takeover affects only availability, not safety: a replica may start a
-//! new ballot at any time.
+//! Each such takeover raises the leader's rank, so a lasting fault causes only a few. Takeover affects only
+//! availability, not safety: a replica may start a new ballot at any time.
 
 use super::Health;
 use crate::cluster::status::{Condition, Role};
 use crate::core::Core;
-use crate::paxos::{Ballot, Candidacy, Leadership, ReplicaId};
+use crate::paxos::{Ballot, Candidacy, Leadership, ReplicaId, Rule};
 use crate::recovery::Recovery;
 
-/// Ticks for which a member must report being cut off from the leader. This is longer than a restarted member needs to
-/// find the quorum.
-const TIMEOUT: u64 = 100;
-/// Additional ticks per member with a lower id, so that its ballot arrives first.
-const STAGGER_TICKS: u64 = 50;
-/// Maximum number of takeovers that do not help. The wait doubles after each.
-const MAX_TRIES: u32 = 3;
-/// Ticks without a cut-off member after which the wait is reset.
-const RESET_TICKS: u64 = 3000;
+/// Ticks for which the leader must reach fewer members. A restarted member connects to all its peers in less time.
+const BROKEN_LINK_TICKS: u64 = 100;
+/// Ticks for which the leader must be recovering. That spans several status reports, but is shorter than the election
+/// that follows if the leader abstains, which another recovering replica could win.
+const RECOVERING_TICKS: u64 = 30;
+/// Additional ticks per better candidate, so that its ballot arrives first.
+const STAGGER_TICKS: u64 = 30;
+/// The wait doubles after each takeover, at most this often, in case this replica keeps losing the lead.
+const MAX_DOUBLINGS: u32 = 6;
+/// Ticks without a reason to take over after which the wait is reset.
+const RESET_TICKS: u64 = 1000;
 
-/// Tracks how long a member has been cut off from the leader.
+/// How well a member could lead. The first field decides, because a recovering leader runs no scripts at all.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    is_up_to_date: bool,
+    /// The voters that it exchanges messages with, including itself.
+    reach: usize,
+}
+
+/// Tracks how long this replica has outranked the leader.
 #[derive(Default)]
 pub(crate) struct Takeover {
-    /// The leader's ballot, and the first tick at which a member was cut off from it.
-    cut_off: Option<(Ballot, u64)>,
-    /// The last tick at which a member was cut off.
+    /// Consecutive ticks in which it has. They count across ballots, since two rivals may be deposing each other.
+    waited: u64,
+    /// The last of those ticks.
     last: u64,
-    /// Takeovers since the wait was last reset.
-    tries: u32,
+    doublings: u32,
+    /// The last ballot whose leader was seen up to date. If it lags later, that is due to load, which would follow the
+    /// lead to any other replica.
+    recovered: Option<Ballot>,
 }
 
 impl Takeover {
     pub(crate) fn tick(&mut self, core: &mut Core, recovery: &Recovery, health: &Health) {
-        if is_successor(core) && could_lead(core, recovery, health) {
+        if is_successor(core) && recovery.is_up_to_date(core) && could_lead(core, recovery, health) {
             tracing::info!("the leader is shutting down; taking over");
             return core.ordering.paxos.campaign();
         }
-        let (now, ballot, cut_off) = (core.cx.now, core.paxos().promise(), cut_off_member(core));
-        let wait = (TIMEOUT + core.ordering.members_before() * STAGGER_TICKS) << self.tries;
-        if cut_off.is_some() {
-            self.last = now;
-        } else if now >= self.last + RESET_TICKS {
-            self.tries = 0;
-        }
-        let Some(member) = cut_off.filter(|_| self.tries < MAX_TRIES && could_lead_all(core, recovery, health)) else {
-            self.cut_off = None;
+        let own = Rank { is_up_to_date: recovery.is_up_to_date(core), reach: reach(core, core.cx.id) };
+        let has_quorum = own.reach >= core.configuration().majority();
+        let Some(leader) = self.observe_leader(core).filter(|leader| has_quorum && own > *leader) else {
+            self.waited = 0;
+            if core.cx.now >= self.last + RESET_TICKS {
+                self.doublings = 0;
+            }
             return;
         };
-        let since = self.cut_off.filter(|(of, _)| *of == ballot).map_or(now, |(_, since)| since);
-        self.cut_off = Some((ballot, since));
-        if now - since >= wait {
-            (self.cut_off, self.tries) = (None, self.tries + 1);
-            tracing::warn!(
-                %member,
-                "a member cannot reach the leader; taking over because this replica reaches all members (check the \
-                 network)"
-            );
+        (self.waited, self.last) = (self.waited + 1, core.cx.now);
+        let (rule, timeout, reason) = if own.is_up_to_date == leader.is_up_to_date {
+            (Rule::PreferConnected, BROKEN_LINK_TICKS, "reaches fewer members than this replica (check the network)")
+        } else {
+            (Rule::PreferUpToDate, RECOVERING_TICKS, "is still recovering")
+        };
+        let wait = (timeout << self.doublings) + better_candidates(core, own) * STAGGER_TICKS;
+        if self.waited >= wait && could_lead(core, recovery, health) && core.cx.options.order.rules.hold(rule) {
+            (self.waited, self.doublings) = (0, MAX_DOUBLINGS.min(self.doublings + 1));
+            tracing::warn!("the leader {reason}; taking over");
             core.ordering.paxos.campaign();
         }
+    }
+
+    /// Returns the rank of the leader that this replica follows. One that is silent is left to an election.
+    fn observe_leader(&mut self, core: &Core) -> Option<Rank> {
+        let Leadership::Follows(leader) = core.paxos().leadership() else { return None };
+        let (condition, ballot) = (core.statuses().recent_condition(leader)?, Some(core.paxos().promise()));
+        if condition == Condition::Serving && core.statuses().of(leader).role == Role::Leader {
+            self.recovered = ballot;
+        }
+        let is_up_to_date = condition != Condition::CatchingUp || self.recovered == ballot;
+        Some(Rank { is_up_to_date, reach: reach(core, leader) })
     }
 }
 
 fn other_members(core: &Core) -> impl Iterator<Item = ReplicaId> {
     core.configuration().members().iter().copied().filter(|member| *member != core.cx.id)
+}
+
+/// Returns [`Rank::reach`] for this replica or a peer that it hears. Missing reports count in the peer's favour.
+fn reach(core: &Core, from: ReplicaId) -> usize {
+    let statuses = core.statuses();
+    let may_vote = |member| {
+        statuses.recent_condition(member).is_none()
+            || statuses.has_vote(member) && statuses.of(member).decided >= core.configuration().start()
+    };
+    let members = core.configuration().members().iter();
+    members.filter(|to| **to == from || may_vote(**to) && core.cx.are_in_contact(from, **to)).count()
+}
+
+/// Returns the number of peers that should take over before this replica. The lower id wins a tie.
+fn better_candidates(core: &Core, own: Rank) -> u64 {
+    let is_better = |peer: &ReplicaId| {
+        let rank = Rank { is_up_to_date: core.statuses().serves_now(*peer), reach: reach(core, *peer) };
+        core.statuses().recent_condition(*peer).is_some() && (rank > own || rank == own && *peer < core.cx.id)
+    };
+    other_members(core).filter(is_better).count() as u64
 }
 
 /// Returns whether the leader is shutting down and this replica has the highest id of those that serve. If the
@@ -81,34 +123,12 @@ fn is_successor(core: &Core) -> bool {
         && core.ordering.reaches_majority(&core.cx.peers)
 }
 
-/// Returns a member that is cut off from the leader. Ignores members that have not switched to this configuration,
-/// as no leader would help them.
-fn cut_off_member(core: &Core) -> Option<ReplicaId> {
-    other_members(core).filter(|member| Some(*member) != core.ordering.leader()).find(|member| {
-        let status = core.statuses().of(*member);
-        let is_cut_off = match status.condition {
-            Condition::NoMajority => true,
-            Condition::Unreachable => false,
-            _ => matches!(status.role, Role::Leader | Role::Candidate),
-        };
-        is_cut_off && status.executed >= core.configuration().start()
-    })
-}
-
-/// Returns whether this replica could lead and reaches all members. A member that is not heard from may be cut off from
-/// this replica alone, and would then cause another takeover.
-fn could_lead_all(core: &Core, recovery: &Recovery, health: &Health) -> bool {
-    could_lead(core, recovery, health)
-        && other_members(core)
-            .all(|member| core.statuses().recent_condition(member).is_some() && core.statuses().has_vote(member))
-}
-
 /// Returns whether this replica follows an active leader and is fit to replace it.
 fn could_lead(core: &Core, recovery: &Recovery, health: &Health) -> bool {
     matches!(core.paxos().leadership(), Leadership::Follows(_))
         && core.paxos().accepts()
         && !health.is_stopping()
-        && recovery.is_up_to_date(core)
+        && matches!(recovery.condition(core), Condition::Serving | Condition::CatchingUp)
         && health.candidacy(core, recovery) == Candidacy::Stands
         && health.corruption().is_none()
 }

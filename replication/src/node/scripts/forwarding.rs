@@ -25,7 +25,7 @@ use std::collections::BTreeMap;
 const WINDOW_BYTES: usize = 16 << 20;
 /// The request timeouts within which a leader answers: one each for its queue, the round and the commit.
 const LEADER_TIMEOUTS: u64 = 3;
-/// A silent leader that was deposed has `1 / DEPOSED_PART` of the request timeout, because it may only have stalled.
+/// A deposed leader out of contact has `1 / DEPOSED_PART` of the request timeout, because it may only have stalled.
 const DEPOSED_PART: u64 = 10;
 
 struct Group {
@@ -128,7 +128,7 @@ impl Forwarding {
         }
         let is_lost = |_: &u64, sent: &mut Sent| match sent.route {
             Route::Own => false,
-            route if route.is_responsive(&core.cx) => now >= sent.since + LEADER_TIMEOUTS * ticks,
+            route if route.works_both_ways(&core.cx) => now >= sent.since + LEADER_TIMEOUTS * ticks,
             route if !route.is_open(&core.cx) => true,
             // The reports of a removed leader are ignored, but it answers until its session ends.
             Route::Peer(peer, _) if !core.configuration().has_member(peer) => now >= sent.since + ticks,

@@ -39,6 +39,11 @@ impl Route {
     pub(super) fn is_responsive(self, cx: &Context) -> bool {
         self.is_open(cx) && !matches!(self, Route::Peer(peer, _) if cx.peers.statuses.recent_condition(peer).is_none())
     }
+
+    /// Like `is_responsive`, but the peer must also hear this replica.
+    pub(super) fn works_both_ways(self, cx: &Context) -> bool {
+        self.is_open(cx) && !matches!(self, Route::Peer(peer, _) if !cx.are_in_contact(cx.id, peer))
+    }
 }
 
 #[derive(Default)]
@@ -68,7 +73,7 @@ impl Links {
 
     /// Returns whether calls may be sent. In a new session, a stopping peer sends `Closing` before its first status.
     pub(super) fn takes_calls(&self, cx: &Context, route: Route) -> bool {
-        !self.is_closing(route) && !matches!(route, Route::Peer(peer, _) if !cx.peers.statuses.has_reported(peer))
+        !self.is_closing(route) && route.works_both_ways(cx)
     }
 
     pub(super) fn forget_ended_sessions(&mut self, cx: &Context) {

@@ -51,6 +51,8 @@ pub(super) struct Cluster {
     cut_off: BTreeSet<ReplicaId>,
     /// A pair of replicas that cannot reach each other, lower ID first.
     pub(super) apart: Option<(u8, u8)>,
+    /// Senders and receivers between which everything is lost, although their session stays open.
+    pub(super) silent: Vec<(u8, u8)>,
     /// Open sessions by pair, lower ID first.
     sessions: BTreeMap<(ReplicaId, ReplicaId), SessionNumber>,
     /// The last tick at which both replicas of a pair considered each other members.
@@ -127,6 +129,7 @@ impl Cluster {
             machines: BTreeMap::new(),
             cut_off: BTreeSet::new(),
             apart: None,
+            silent: Vec::new(),
             sessions: BTreeMap::new(),
             known: BTreeMap::new(),
             last_session: 0,
@@ -361,6 +364,8 @@ impl Cluster {
         let has_moved = !outputs.is_empty();
         for output in outputs {
             match output {
+                Output::Send { peer, .. } | Output::Heartbeat { peer, .. }
+                    if self.silent.contains(&(own.get(), peer.get())) => {}
                 Output::Send { peer, session, head, body, .. } => self.send(own, peer, session, (head, body)),
                 Output::Heartbeat { peer, heartbeat } => {
                     if self.sessions.contains_key(&(own.min(peer), own.max(peer))) {

@@ -33,7 +33,7 @@ pub(super) fn finish(mut round: Round) {
     while round.run_next(interpret) {}
 }
 
-fn call(cluster: &mut Cluster, at: u8, keys: &[&str]) -> Outcomes {
+pub(super) fn call(cluster: &mut Cluster, at: u8, keys: &[&str]) -> Outcomes {
     let answer = Outcomes::default();
     let (told, calls) = (Arc::clone(&answer), keys.iter().map(|key| key.to_string().into()).collect());
     cluster.node(at).submit_calls(calls, Box::new(move |outcomes| *told.lock() = Some(outcomes)));
@@ -63,7 +63,7 @@ fn is_declined(answer: &Outcomes) -> bool {
 }
 
 /// Increments `n` with another call, and returns its earlier value.
-fn count(cluster: &mut Cluster, at: u8) -> usize {
+pub(super) fn count(cluster: &mut Cluster, at: u8) -> usize {
     let answer = call(cluster, at, &["n"]);
     values(cluster, &answer)[0] - 1
 }
@@ -221,6 +221,16 @@ fn call_at_a_lost_leader_is_uncertain_and_is_not_sent_again() {
         assert!(matches!(wait(&mut cluster, &answer)[..], [Err(WriteError::Uncertain(_))]));
         assert_eq!(count(&mut cluster, follower), usize::from(is_committed));
     }
+}
+
+#[test]
+fn call_does_not_wait_for_a_deposed_leader_that_only_sends() {
+    let (mut cluster, leader, follower) = three();
+    cluster.silent = (1..=3).map(|from| (from, leader)).collect();
+    let answer = call(&mut cluster, follower, &["n"]);
+    (0..110).for_each(|_| cluster.tick_with_delay());
+    assert!(matches!(answer.lock().as_deref(), Some([Err(WriteError::Uncertain(_))])));
+    assert_eq!(count(&mut cluster, follower), 0);
 }
 
 #[test]

@@ -1,11 +1,11 @@
 //! Leader election under partial connectivity, and with a candidate that cannot lead.
 
 use super::cluster::Cluster;
-use super::handoff::{busy, write};
+use super::handoff::{busy, missed, report, slow, write};
 use super::members::cluster;
+use super::scripts::{call, count};
 use crate::cluster::status::Condition;
 use crate::node::message::PeerMessage;
-use crate::paxos::Message;
 use crate::recovery::RecoveryMode;
 
 /// Counts the ballot changes in `ticks` ticks, during which `writer` writes occasionally.
@@ -100,18 +100,83 @@ fn candidate_awaiting_checkpoint_does_not_repeat_prepare() {
 }
 
 #[test]
-fn leadership_settles_when_takeover_does_not_help() {
+fn silent_link_causes_a_takeover_before_its_session_ends() {
+    for directions in [0..1, 1..2, 0..2] {
+        let (mut cluster, _) = cluster(3);
+        cluster.check_equal(&[1, 2, 3]);
+        let leader = cluster.leader().unwrap();
+        let (apart, third) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+        cluster.silent = [(leader, apart), (apart, leader)][directions].to_vec();
+        let write = cluster.write(apart, "early");
+        (0..70).for_each(|_| cluster.tick_with_delay());
+        // This call would be uncertain if it were sent over the silent link.
+        let answer = call(&mut cluster, apart, &["n"]);
+        (0..130).for_each(|_| cluster.tick_with_delay());
+        assert_eq!(cluster.leader(), Some(third));
+        assert!(matches!(*write.lock(), Some(Ok(_))) && matches!(answer.lock().as_deref(), Some([Ok(_)])));
+    }
+}
+
+#[test]
+fn rivals_do_not_depose_each_other() {
+    for members in [3, 5] {
+        let (mut cluster, _) = cluster(members);
+        cluster.check_equal(&Vec::from_iter(1..=members));
+        let leader = cluster.leader().unwrap();
+        let [rival, third, fourth] = [0, 1, 2].map(|offset| (leader + offset) % members + 1);
+        if members == 5 {
+            cluster.kill(fourth);
+        }
+        cluster.apart = Some((leader.min(rival), leader.max(rival)));
+        cluster.run(1);
+        cluster.node(rival).core.ordering.paxos.campaign();
+        let mut changes = 0;
+        for _ in 0..50 {
+            cluster.write(leader, "one");
+            cluster.write(rival, "other");
+            changes += ballots(&mut cluster, third, 10);
+        }
+        assert_eq!(changes, 2, "the rival's ballot, and one takeover");
+        assert_eq!([leader, rival].map(|at| count(&mut cluster, at)), [0, 1]);
+    }
+}
+
+#[test]
+fn up_to_date_replica_takes_over_from_recovering_leader() {
+    let mut cluster = missed(&busy(1000));
+    slow(&mut cluster);
+    [1, 2].into_iter().for_each(|at| cluster.node(at).core.cx.options.handoff.per_tick = 1);
+    cluster.until("a hand-off begins", |cluster| cluster.node(3).handoff().is_some());
+    cluster.run(30);
+    cluster.node(3).core.ordering.paxos.campaign();
+    // The others abstain for so long that the recovering replica stops deferring to them.
+    for _ in 0..3 {
+        [1, 2].into_iter().for_each(|at| cluster.node(at).on_thread_stall());
+        cluster.run(50);
+    }
+    assert_eq!(cluster.leader(), Some(3));
+    let answer = call(&mut cluster, 3, &["n"]);
+    cluster.run(100);
+    assert!(matches!(answer.lock().as_deref(), Some([Ok(_)])));
+    assert_eq!(ballots(&mut cluster, 1, 300), 0);
+    assert!(!report(&mut cluster, 3).is_done);
+}
+
+#[test]
+fn replica_that_keeps_losing_the_lead_takes_over_less_often() {
     let (mut cluster, _) = cluster(3);
     cluster.check_equal(&[1, 2, 3]);
-    let leader = cluster.leader().unwrap();
-    // This replica reports that it cannot reach the leader, regardless of which replica leads.
-    let down = cluster.node(leader % 3 + 1);
-    down.core.ordering.mark_down(down.reads.new_id());
-    cluster.loses = Some(
-        |message| matches!(message, PeerMessage::Order(it) if matches!(it.message, Message::ReadRequest { .. } | Message::Confirm { .. })),
-    );
-    assert!((2..=6).contains(&ballots(&mut cluster, leader, 2500)));
-    assert_eq!(ballots(&mut cluster, leader, 4000), 0);
+    cluster.apart = Some((1, 2));
+    cluster.until("the connected replica leads", |cluster| cluster.leader() == Some(3));
+    let mut takeovers = 0;
+    for _ in 0..200 {
+        cluster.run(10);
+        if cluster.node(3).leads() {
+            takeovers += 1;
+            cluster.node(1).core.ordering.paxos.campaign();
+        }
+    }
+    assert!((3..=5).contains(&takeovers), "{takeovers}");
 }
 
 #[test]

@@ -103,6 +103,7 @@ fn leader_preempts_higher_requests_and_refusals() {
         cluster.lead(0, &ALL);
         let ballot = crate::paxos::Ballot::new(7, super::cluster::replica(2));
         cluster.say(1, 0, message(ballot));
+        (0..3 * Options::default().ticks.election).for_each(|_| cluster.tick(&ALL));
         cluster.promise(0) > ballot
     };
     let request = |ballot| Message::PrepareRequest { ballot };
@@ -129,15 +130,15 @@ fn rivals(rules: Rules, ticks: u64) -> (Cluster, usize) {
 }
 
 #[test]
-fn partitioned_leaders_rarely_preempt_each_other() {
-    assert!(rivals(Rules::without(&[Rule::OutbidSeldom]), 200).1 > 200, "the rule is necessary");
+fn working_rival_is_not_preempted() {
+    assert!(rivals(Rules::without(&[Rule::OutbidOnlyFailed]), 200).1 > 200, "the rule is necessary");
     let (cluster, prepares) = rivals(Rules::default(), 200);
-    assert!(prepares <= 12, "{prepares}");
+    assert_eq!(prepares, 2);
     assert!(cluster.delivered(2).len() >= 190, "{}", cluster.delivered(2).len());
 }
 
 #[test]
-fn unreachable_rival_is_preempted_after_pause() {
+fn rival_is_preempted_once_no_peer_reports_it() {
     let (mut cluster, _) = rivals(Rules::default(), 10);
     assert!(cluster.promise(2) > cluster.promise(0));
     // No further message or election triggers it: only replica 0's clock advances.
@@ -199,8 +200,7 @@ fn ineligible_leader_steps_down_for_good() {
         rest.iter().for_each(|other| cluster.connect(first, *other));
         cluster.live(100, &ALL) == Some(first)
     };
-    assert!(leader_after_absence(Candidacy::Stands));
-    assert!(!leader_after_absence(Candidacy::Silent) && !leader_after_absence(Candidacy::Abstains));
+    assert!(![Candidacy::Stands, Candidacy::Abstains, Candidacy::Silent].into_iter().any(leader_after_absence));
 }
 
 /// The recovering replica has the higher id, which wins ties.

@@ -213,6 +213,10 @@ impl Protocol {
     /// Tells OmniPaxos that the peer it just promised to is the leader. Heartbeat replies from earlier in this round
     /// reported no leader, so it would otherwise pre-empt that peer when the round ends.
     fn follow(&mut self, peer: ReplicaId, ballot: Ballot) {
+        // A candidate that receives nothing repeats its Prepare, which must not keep the others from electing a leader.
+        if self.sessions.get_mut(peer).is_some_and(|session| session.followed.replace(ballot) == Some(ballot)) {
+            return;
+        }
         self.liveness.hear(peer, true);
         let sign = Sign::Reply { round: self.round, ballot, leader: ballot, is_happy: true };
         let message = object::sign_to_object(sign, peer, self.own, &self.configuration);

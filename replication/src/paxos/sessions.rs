@@ -33,6 +33,8 @@ pub(super) struct Session {
     pub(super) incarnation: u64,
     /// The ballot of the last Promise sent in this session (rule 8).
     pub(super) promised: Option<Ballot>,
+    /// The ballot of the last Prepare in this session that counted as a heartbeat.
+    pub(super) followed: Option<Ballot>,
     /// Messages waiting for payloads or a checkpoint, and those queued behind them.
     pub(super) inbound: VecDeque<Message>,
     pub(super) inbound_weight: usize,
@@ -51,6 +53,7 @@ impl Session {
             number,
             incarnation,
             promised: None,
+            followed: None,
             inbound: VecDeque::new(),
             inbound_weight: 0,
             outbound: VecDeque::new(),

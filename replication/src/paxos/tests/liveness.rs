@@ -147,6 +147,20 @@ fn rival_is_preempted_once_no_peer_reports_it() {
 }
 
 #[test]
+fn candidate_that_only_sends_does_not_block_election() {
+    let mut cluster = Cluster::new(3, Options::default());
+    cluster.lead(1, &ALL);
+    cluster.campaign(0);
+    cluster.sync(0);
+    let prepare = cluster.drop_wire(0, 1).pop().unwrap().message;
+    assert!(matches!(prepare, Message::Prepare { .. }));
+    assert!((0..20).any(|_| {
+        [1, 2].into_iter().for_each(|to| cluster.say(0, to, prepare.clone()));
+        cluster.live(5, &[1, 2]).is_some()
+    }));
+}
+
+#[test]
 fn stuck_candidate_contacts_peers_again() {
     let asks = |rules| {
         let mut cluster = Cluster::new(3, Options { rules, ..Options::default() });

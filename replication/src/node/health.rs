@@ -8,7 +8,7 @@ pub(crate) mod takeover;
 use crate::cluster::status::Condition;
 use crate::core::Core;
 use crate::core::checkpoint::Checkpoints;
-use crate::paxos::Candidacy;
+use crate::paxos::{Candidacy, Rule};
 use crate::recovery::Recovery;
 use readiness::Readiness;
 use skink_engine::error::Fault;
@@ -135,13 +135,21 @@ impl Health {
             return Candidacy::Silent;
         }
         let others_may_lead = self.leaderless_recovering % RETRY_TICKS < ELECTION_TICKS;
+        // A leader first leaves time for a takeover, because another recovering replica could win an election.
+        let is_current_leader = core.ordering.leads() && core.statuses().decided() <= core.paxos().accepted();
+        let yields = if is_current_leader && core.cx.options.order.rules.hold(Rule::PreferUpToDate) {
+            self.leaderless_recovering >= ELECTION_TICKS
+        } else {
+            others_may_lead
+        };
         let another_serves = || core.statuses().serving(core.cx.id, core.configuration()) > 0;
         // Without the start of its configuration, the replica could not order anything.
         let abstains = core.lacks_initial_state()
             || self.has_successor(core)
             // Sessions that ended during a stall say nothing about which peers serve now.
             || core.cx.now < self.doubtful_until
-            || others_may_lead && (needs_checkpoint(core, recovery) || recovery.is_recovering() && another_serves());
+            || others_may_lead && needs_checkpoint(core, recovery)
+            || yields && recovery.is_recovering() && another_serves();
         if abstains { Candidacy::Abstains } else { Candidacy::Stands }
     }
 

@@ -34,7 +34,16 @@ impl Protocol {
                 Some((peer, Outgoing::Ordered(Message::Prepare { ballot, .. })))
                     if self.sessions.get(peer).is_some_and(|session| session.has_waiting_promise(ballot)) => {}
                 Some((peer, Outgoing::Ordered(message))) => self.send_after(peer, message, needs),
-                Some((peer, Outgoing::Sign(sign))) if !is_silent => {
+                Some((peer, Outgoing::Sign(mut sign))) if !is_silent => {
+                    // OmniPaxos reports a ballot taken outside an election only from its next round on. Until then, the
+                    // followers would conclude that they have no leader.
+                    let ballot = self.role.promise;
+                    if let Sign::Reply { round, leader, .. } = sign
+                        && self.role.leads
+                        && leader < ballot
+                    {
+                        sign = Sign::Reply { round, ballot, leader: ballot, is_happy: true };
+                    }
                     let heartbeat = Heartbeat { configuration: self.configuration.id(), sign };
                     self.effects.push(Effect::SendHeartbeat { peer, heartbeat });
                 }

@@ -175,9 +175,12 @@ impl World {
     }
 }
 
-/// Runs one seed. Any four consecutive seeds break links in every way, and use both cluster sizes.
+/// Runs one seed. Any four consecutive seeds break links in every way.
 fn run(fault: Fault, seed: u64, rules: Rules) -> Result<(), String> {
-    let members = if (seed + fault as u64) % 3 < 2 { 3 } else { 5 };
+    let has_slow_donors = matches!(fault, Fault::RecoveringLeader | Fault::UnreachableRecoveringLeader);
+    // Four hand-offs are expensive to simulate, so they are rarer.
+    let is_large = if has_slow_donors { seed % 7 == 6 } else { (seed + fault as u64) % 3 == 2 };
+    let members = if is_large { 5 } else { 3 };
     let mut world = World::new(Plan {
         members,
         clients: members,
@@ -189,7 +192,7 @@ fn run(fault: Fault, seed: u64, rules: Rules) -> Result<(), String> {
         retention: None,
         rules,
         has_lasting_faults: true,
-        has_slow_donors: matches!(fault, Fault::RecoveringLeader | Fault::UnreachableRecoveringLeader),
+        has_slow_donors,
         ..Plan::of_seed(seed, Rules::default(), None)
     });
     let path = std::env::var_os("SKINK_SIM_TRACE");

@@ -18,8 +18,7 @@ use crate::recovery::Recovery;
 
 /// Ticks for which the leader must reach fewer members. A restarted member connects to all its peers in less time.
 const BROKEN_LINK_TICKS: u64 = 100;
-/// Ticks for which the leader must be recovering. That spans several status reports, but is shorter than the election
-/// that follows if the leader abstains, which another recovering replica could win.
+/// Ticks for which the leader must be recovering. That spans several status reports.
 const RECOVERING_TICKS: u64 = 30;
 /// Additional ticks per better candidate, so that its ballot arrives first.
 const STAGGER_TICKS: u64 = 30;

@@ -149,7 +149,7 @@ fn up_to_date_replica_takes_over_from_recovering_leader() {
     cluster.until("a hand-off begins", |cluster| cluster.node(3).handoff().is_some());
     cluster.run(30);
     cluster.node(3).core.ordering.paxos.campaign();
-    // The others abstain for so long that the recovering replica stops deferring to them.
+    // The others abstain for longer than an election takes.
     for _ in 0..3 {
         [1, 2].into_iter().for_each(|at| cluster.node(at).on_thread_stall());
         cluster.run(50);

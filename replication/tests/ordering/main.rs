@@ -129,10 +129,11 @@ fn fault_schedule_is_independent_of_other_streams() {
 const MAX_SEEDS: u64 = 20_000;
 
 /// Rules whose absence another mechanism eventually compensates for.
-const COVERED: [Rule; 7] = [
+const COVERED: [Rule; 8] = [
     Rule::NewSessions,
     Rule::TakeBallotAfterInstall,
     Rule::PrepareOvertakes,
+    Rule::OutbidRequest,
     Rule::OutbidRefusal,
     Rule::AskAgain,
     Rule::Reconnected,

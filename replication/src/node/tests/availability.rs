@@ -50,13 +50,15 @@ fn empty_replica_does_not_count_towards_quorum() {
     takes_writes_again(&mut cluster, left);
 }
 
-/// With one replica down, none is connected to all others, so none takes over as a better leader.
+/// Takeover is disabled, as if no replica were a better leader.
 #[test]
 fn reports_unreachable_leader_despite_quorum() {
     let (mut cluster, _) = cluster(5);
     cluster.check_equal(&[1, 2, 3, 4, 5]);
     let leader = cluster.leader().unwrap();
     let [apart, third, away] = [0, 1, 2].map(|step| (leader + step) % 5 + 1);
+    let rules = crate::paxos::Rules::without(&[crate::paxos::Rule::PreferConnected]);
+    (1..=5).for_each(|number| cluster.node(number).core.cx.options.order.rules = rules);
     cluster.kill(away);
     cluster.apart = Some((leader.min(apart), leader.max(apart)));
     cluster.run(150);

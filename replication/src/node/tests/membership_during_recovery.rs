@@ -15,7 +15,7 @@ fn addition_is_refused_while_member_hangs() {
     cluster.loses = Some(|message| matches!(message, PeerMessage::Status(..)));
     let leader = cluster.leader().unwrap();
     cluster.run(1);
-    cluster.advance_clock(leader, 600);
+    (1..=3).for_each(|number| cluster.advance_clock(number, 600));
     cluster.run(1);
     let error = cluster.change(leader, add(4)).unwrap_err();
     assert!(error.contains("have the whole state"), "{error}");

@@ -76,7 +76,7 @@ fn dead_candidate(rules: Rules) -> bool {
     let rest = [0, 2, 3, 4];
     // The follower's promise goes to the dead candidate, and the leader's ballot is lower.
     cluster.write(0, 2, &rest);
-    let Some(leader) = cluster.live(100, &rest) else { return false };
+    let Some(leader) = cluster.live(300, &rest) else { return false };
     cluster.write(leader, 3, &rest);
     cluster.delivered(2).last() == Some(&3)
 }

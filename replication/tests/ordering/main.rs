@@ -15,6 +15,7 @@ mod campaign;
 mod checkers;
 mod disk;
 mod faults;
+mod lasting_faults;
 mod load;
 mod membership;
 mod network;
@@ -128,10 +129,11 @@ fn fault_schedule_is_independent_of_other_streams() {
 const MAX_SEEDS: u64 = 20_000;
 
 /// Rules whose absence another mechanism eventually compensates for.
-const COVERED: [Rule; 7] = [
+const COVERED: [Rule; 8] = [
     Rule::NewSessions,
     Rule::TakeBallotAfterInstall,
     Rule::PrepareOvertakes,
+    Rule::OutbidRequest,
     Rule::OutbidRefusal,
     Rule::AskAgain,
     Rule::Reconnected,
@@ -140,13 +142,15 @@ const COVERED: [Rule; 7] = [
 
 /// Rules tested elsewhere: the first needs partitions and has its own test, and the others are applied by the node,
 /// which only the whole-replica simulator runs.
-const ELSEWHERE: [Rule; 6] = [
+const ELSEWHERE: [Rule; 8] = [
     Rule::VoidPromise,
     Rule::ContinueInstances,
     Rule::PendingWriteIsLast,
     Rule::MissBlocksKeys,
     Rule::MissLeavesUnsettled,
     Rule::GuardRounds,
+    Rule::PreferUpToDate,
+    Rule::PreferConnected,
 ];
 
 #[test]

@@ -85,6 +85,22 @@ struct Bank {
 
 /// Runs clients at all replicas until `faults` returns. Each scripted transfer lasts at least `script_time`.
 pub fn during(addresses: Addresses, seed: u64, script_time: Duration, faults: impl FnOnce(&Progress)) -> History {
+    run(CLIENTS, addresses, seed, script_time, faults)
+}
+
+/// Like [`during`], with few enough requests in flight for an unoptimized server.
+pub fn during_light_load(addresses: Addresses, seed: u64, faults: impl FnOnce(&Progress)) -> History {
+    let [script, .., (every_kind, _)] = CLIENTS;
+    run([script, (every_kind, 2)], addresses, seed, Duration::ZERO, faults)
+}
+
+fn run<const N: usize>(
+    clients: [(&[Kind], usize); N],
+    addresses: Addresses,
+    seed: u64,
+    script_time: Duration,
+    faults: impl FnOnce(&Progress),
+) -> History {
     let mut wire = Wire::connect(&addresses.client(1));
     let [transfer, audit] = [TRANSFER, AUDIT].map(|source| load_script(&mut wire, source));
     let fill = (100..1000).fold("HSET hash".to_owned(), |line, field| format!("{line} {field}x {field:0100}"));
@@ -96,7 +112,7 @@ pub fn during(addresses: Addresses, seed: u64, script_time: Duration, faults: im
     std::thread::scope(|scope| {
         let stop = Stop(&bank.must_stop);
         let start = |replica: usize| {
-            CLIENTS.map(|(kinds, window)| {
+            clients.map(|(kinds, window)| {
                 let mut random = StdRng::seed_from_u64(seeds.random());
                 scope.spawn(move || {
                     let mut connections = Vec::new();

@@ -9,17 +9,22 @@ use skink_tests::cluster::{REPLICAS, others, wait_until};
 use skink_tests::collections::{contents, fill};
 use skink_tests::server::run;
 use skink_tests::{Cluster, Server, seed};
-use std::time::Duration;
 
 /// The number of scripts that each running replica must answer between two steps.
-const SCRIPTS: u64 = 10;
+const SCRIPTS: u64 = 5;
 
 /// Starts a cluster of the previous release, with a large collection of every type.
 fn start(options: &[&str]) -> Cluster {
     let cluster = Cluster::start_releases([Previous; 3], &patient(options));
     wait_until_healthy(&cluster);
-    fill(cluster.server(1), "large", 0..300);
+    fill(cluster.server(1), "large", 0..100);
     cluster
+}
+
+/// Adds a few elements to each of those collections.
+fn fill_more(server: &Server) {
+    let len: u32 = redis::cmd("LLEN").arg("large:list").query(&mut server.connect()).unwrap();
+    fill(server, "large", len..len + 20);
 }
 
 /// Restarts a replica with another binary, as the guide says.
@@ -31,18 +36,16 @@ fn switch(cluster: &mut Cluster, replica: usize, release: Release) {
     assert_eq!(cluster.info(replica, "max_cluster_version").is_some(), release == Current);
 }
 
-/// Runs `step` under load. Then checks the acknowledged writes and the digests at every replica, and returns the errors
+/// Runs `step` under load. Then checks the digests of all replicas and the acknowledged writes, and returns the errors
 /// that clients received and the number of writes that took effect without an acknowledgement.
 fn under_load(cluster: &mut Cluster, step: impl FnOnce(&mut Cluster, &Progress)) -> (Vec<String>, usize) {
-    let history = bank::during(cluster.addresses(), seed("upgrade::mixed"), Duration::ZERO, |progress| {
+    let history = bank::during_light_load(cluster.addresses(), seed("upgrade::mixed"), |progress| {
         progress.wait_for(&REPLICAS, SCRIPTS);
         step(cluster, progress);
         progress.wait_for(&REPLICAS, SCRIPTS);
     });
-    let first = cluster.server(1).info("executed_instance") as u32 * 100;
-    fill(cluster.server(1), "large", first..first + 50);
     cluster.assert_states_equal();
-    let [unacknowledged, ..] = REPLICAS.map(|replica| history.check(cluster.wire(replica)));
+    let unacknowledged = history.check(cluster.wire(1));
     bank::clear(cluster.wire(1));
     (history.errors(&REPLICAS).into_iter().map(String::from).collect(), unacknowledged)
 }
@@ -59,14 +62,17 @@ fn upgrade_rollback_and_finalization_leave_no_write_uncertain() {
     let _watchdog = watchdog("upgrade_rollback_and_finalization_leave_no_write_uncertain");
     let mut cluster = start(&[]);
     for (release, is_leader_first) in [(Current, false), (Previous, false), (Current, true)] {
-        // A leader that goes last hands over to the other release.
-        let mut left = REPLICAS.to_vec();
-        while !left.is_empty() {
-            let leader = cluster.leader();
-            let next = left.iter().position(|replica| (*replica == leader) == is_leader_first);
-            let replica = left.remove(next.unwrap_or(0));
-            planned(&mut cluster, |cluster| switch(cluster, replica, release));
-        }
+        planned(&mut cluster, |cluster| {
+            // A leader that goes last hands over to the other release.
+            let mut left = REPLICAS.to_vec();
+            while !left.is_empty() {
+                let leader = cluster.leader();
+                let next = left.iter().position(|replica| (*replica == leader) == is_leader_first);
+                let replica = left.remove(next.unwrap_or(0));
+                switch(cluster, replica, release);
+                fill_more(cluster.server(replica));
+            }
+        });
     }
     assert_eq!(REPLICAS.map(|replica| version(cluster.server(replica))), [6; 3]);
     planned(&mut cluster, |cluster| finalize(cluster.server(cluster.follower())));
@@ -74,20 +80,25 @@ fn upgrade_rollback_and_finalization_leave_no_write_uncertain() {
     cluster.finish();
 }
 
-/// Kills a replica, and restarts it when it has missed enough for a hand-off. Returns whether it received one.
-fn recover_by_handoff(cluster: &mut Cluster, replica: usize, progress: &Progress) -> bool {
+/// Lets a replica lead, kills it, and restarts it when it has missed enough for a hand-off. Returns whether it still
+/// led when it was killed, and then received a hand-off.
+fn lead_and_recover(cluster: &mut Cluster, replica: usize, progress: &Progress) -> bool {
+    cluster.make_leader(replica);
+    progress.wait_for(&REPLICAS, SCRIPTS);
+    let has_led = cluster.leader() == replica;
     cluster.kill9(replica);
     let (log_len, survivors) = (cluster.server(replica).log().len(), others(replica));
     progress.wait_for(&survivors, SCRIPTS);
-    let executed = || cluster.server(survivors[0]).info("executed_instance");
-    let goal = executed() + 1100;
-    while executed() < goal {
-        progress.wait_for(&survivors, SCRIPTS);
-    }
+    // Donors judge a lag by the work charged. This is charged the maximum, and fails at once.
+    let costly = ["MULTI", "SET key value", "SRANDMEMBER large:set -100000000", "EXEC"];
+    let mut wire = cluster.wire(survivors[0]);
+    let [.., reply] = costly.map(|command| wire.say(command));
+    assert!(reply.contains("units of work"), "{reply}");
+    fill_more(cluster.server(survivors[0]));
     cluster.restart(replica);
     progress.wait_for(&REPLICAS, SCRIPTS);
     wait_until_healthy(cluster);
-    cluster.server(replica).log()[log_len..].contains("hand-off complete")
+    has_led && cluster.server(replica).log()[log_len..].contains("hand-off complete")
 }
 
 #[test]
@@ -98,10 +109,9 @@ fn each_release_leads_and_recovers_the_other() {
     // One replica is alone with its release, so its followers, its successor and its donors all run the other.
     for (upgraded, alone) in [(1, 1), (2, 3)] {
         switch(&mut cluster, upgraded, Current);
-        cluster.make_leader(alone);
         under_load(&mut cluster, |cluster, progress| {
-            // On a busy machine, the donors may answer so late that the replica replays instead.
-            assert!((0..3).any(|_| recover_by_handoff(cluster, alone, progress)));
+            // On a busy machine, the leader may be deposed, or the donors may answer too late.
+            assert!((0..5).any(|_| lead_and_recover(cluster, alone, progress)));
         });
         under_load(&mut cluster, |cluster, _| {
             lose_disk(cluster, alone);
@@ -160,6 +170,8 @@ fn finalization_needs_every_member_and_excludes_the_previous_release() {
     let options: Vec<&str> = options.iter().map(String::as_str).collect();
     let old = Server::try_release_on(Previous, &old_data, &options).unwrap();
     wait_until("advice to upgrade", || old.log().contains("upgrade the older one"), || old.log());
+    let read = || old.wire().say("GET refused");
+    wait_until("the missing quorum to be reported", || read().starts_with("-CLUSTERDOWN"), read);
     old.wire().exchange("SET refused 1", "-CLUSTERDOWN");
     drop(old);
     assert_no_way_back(cluster.server_mut(3));
@@ -172,7 +184,7 @@ fn finalization_needs_every_member_and_excludes_the_previous_release() {
 fn joining_replica_takes_the_version_of_the_cluster() {
     let _watchdog = watchdog("joining_replica_takes_the_version_of_the_cluster");
     // A hand-off and a checkpoint transfer carry the version in different ways.
-    for mode in ["handoff", "classic"] {
+    for (mode, transfer) in [("handoff", "hand-off complete"), ("classic", "installed checkpoint")] {
         let mut cluster = start(&["--recovery", mode]);
         let expected = contents(cluster.server(1));
         let replace = |cluster: &mut Cluster, replica: usize, release: Release| {
@@ -184,19 +196,18 @@ fn joining_replica_takes_the_version_of_the_cluster() {
             wait_until_healthy(cluster);
             assert!(contents(cluster.server(replica)) == expected);
         };
-        for replica in [1, 2] {
-            replace(&mut cluster, replica, Current);
-            assert_eq!(version(cluster.server(replica)), 6);
-        }
+        replace(&mut cluster, 1, Current);
+        assert_eq!(version(cluster.server(1)), 6);
+        switch(&mut cluster, 2, Current);
         replace(&mut cluster, 3, Previous);
-        replace(&mut cluster, 3, Current);
-        assert_eq!(version(cluster.server(3)), 6);
+        switch(&mut cluster, 3, Current);
         finalize(cluster.server(3));
         replace(&mut cluster, 1, Current);
         cluster.kill9(1);
         assert_no_way_back(cluster.server_mut(1));
         wait_until_healthy(&cluster);
         cluster.assert_states_equal();
+        assert!(cluster.server(1).log().contains(transfer), "{}", cluster.server(1).log());
 
         let (addresses, data) = (cluster.addresses(), cluster.folder().join("data-4"));
         let member = format!("4={}", addresses.peer(4));

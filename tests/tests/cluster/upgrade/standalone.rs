@@ -1,7 +1,7 @@
 //! One server that changes between the releases: its directory, backups, history and configuration.
 
 use super::{assert_no_way_back, copy, finalize, mark, restart_as, restore, try_restore, version, watchdog};
-use crate::scripts::patient;
+use crate::SMALL;
 use skink_tests::Release::{self, Current, Previous};
 use skink_tests::Server;
 use skink_tests::collections::{contents, execute, fill};
@@ -9,12 +9,17 @@ use skink_tests::server::run_release;
 use std::path::Path;
 
 fn start_previous(folder: &Path) -> Server {
-    Server::try_release_on(Previous, &folder.join("data"), &patient(&["--retention", "1h"])).unwrap()
+    Server::try_release_on(
+        Previous,
+        &folder.join("data"),
+        &[SMALL, &["--retention", "1h", "--script-timeout-ms", "5000"]].concat(),
+    )
+    .unwrap()
 }
 
 /// Changes collections of every type and runs a script. `round` must increase.
 fn write(server: &Server, round: u32) {
-    fill(server, "large", round * 100..(round + 1) * 100);
+    fill(server, "large", round * 50..(round + 1) * 50);
     execute(server, ["EVAL return(redis.call('SPOP','large:set',20)) 0", "SET expiring value EX 100000"]);
 }
 

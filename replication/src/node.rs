@@ -553,6 +553,9 @@ impl Node {
         if let Err(refusal) = upgrade::check_members(cx, ordering.configuration()) {
             return cx.emit(Output::Answer(reply, Err(refusal.into())));
         }
+        if let Err(fault) = cx.engine.check_disk_space(true) {
+            return cx.emit(Output::Answer(reply, Err(Refusal::DiskFull(fault.to_string()).into())));
+        }
         let batch = ordering.own_batch(cx, vec![Action::Finalize(ClusterVersion::NEWEST).into()]);
         self.admit(OWN_PROXY, batch, reply);
     }

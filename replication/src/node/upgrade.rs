@@ -8,14 +8,17 @@ use crate::core::context::Context;
 use crate::paxos::{Configuration, ReplicaId, SessionNumber};
 use skink_engine::command::ClusterVersion;
 
-/// Checks that every other member is connected and supports the newest version. The refusal names those that fail.
+/// Checks that every other member is in contact and supports the newest version. The refusal names those that fail.
 pub(super) fn check_members(cx: &Context, configuration: &Configuration) -> Result<(), Refusal> {
     let mut obstacles = Vec::new();
     for member in configuration.members().iter().filter(|member| **member != cx.id) {
         match cx.peers.session(*member) {
-            Some(session) if session.version.supports(ClusterVersion::NEWEST) => {}
-            Some(_) => obstacles.push(format!("replica {member} runs an older release")),
-            None => obstacles.push(format!("replica {member} is unreachable")),
+            Some(session) if !session.version.supports(ClusterVersion::NEWEST) => {
+                obstacles.push(format!("replica {member} runs an older release"));
+            }
+            // A session outlasts a silent peer by seconds, and a proposal that is stranded cannot be withdrawn.
+            Some(_) if cx.are_in_contact(cx.id, *member) => {}
+            _ => obstacles.push(format!("replica {member} is unreachable")),
         }
     }
     if obstacles.is_empty() {

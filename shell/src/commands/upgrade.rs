@@ -24,6 +24,12 @@ pub enum UpgradeError {
     /// The server refused a request, or cannot carry it out.
     #[error("{0}")]
     Refused(String),
+    /// The request to finalize has no known outcome. The text is the cause.
+    #[error(
+        "the upgrade may have been finalized, or may still be, so do not go back to the old release; repeat this \
+         command until it succeeds. The cause: {0}"
+    )]
+    Uncertain(String),
 }
 
 /// Runs the subcommand and prints the resulting cluster version on stdout.
@@ -36,14 +42,18 @@ pub fn run(arguments: &UpgradeArguments) -> Result<ExitCode, UpgradeError> {
     let mut client = connector.connect(Timeouts::default())?;
     if arguments.finalize {
         client = find_upgraded_server(&connector, client)?;
-        if let Reply::Error(text) = client.request(&[b"UPGRADE", b"FINALIZE"])? {
-            return Err(UpgradeError::Refused(text.trim_start_matches("ERR ").to_string()));
+        match client.request(&[b"UPGRADE", b"FINALIZE"]) {
+            Err(error) => return Err(UpgradeError::Uncertain(error.to_string())),
+            Ok(Reply::Error(text)) if text.starts_with("UNCERTAIN") => return Err(UpgradeError::Uncertain(text)),
+            Ok(Reply::Error(text)) => return Err(UpgradeError::Refused(text.trim_start_matches("ERR ").into())),
+            Ok(_) => {}
         }
     }
     let info = ask(&mut client)?;
-    let version = info.cluster_version();
+    let (version, address) = (info.cluster_version(), client.address());
     if info.is_upgrade_pending() {
-        return Ok(report::output(&format!("cluster version {version}: the upgrade is not finalized; {ADVICE}\n")));
+        let text = format!("cluster version {version}, as far as {address} knows; {ADVICE}\n");
+        return Ok(report::output(&text));
     }
     Ok(report::output(&format!("cluster version {version}: the upgrade is finalized\n")))
 }

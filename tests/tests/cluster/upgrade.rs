@@ -22,8 +22,13 @@ fn try_finalize(server: &Server) -> Ended {
 }
 
 fn finalize(server: &Server) {
-    let ended = try_finalize(server);
-    assert!(ended.code == Some(0) && ended.text.contains("cluster version 7"), "{}", ended.text);
+    // A member that has stalled for half a second counts as unreachable.
+    let is_finalized = || {
+        let Ended { code, text } = try_finalize(server);
+        assert!(text.contains(if code == Some(0) { "cluster version 7" } else { "is unreachable" }), "{text}");
+        code == Some(0)
+    };
+    wait_until("finalization", is_finalized, || try_finalize(server).text);
     assert_eq!(version(server), 7);
 }
 

@@ -17,7 +17,7 @@ use crate::paxos::{Ballot, Candidacy, Leadership, ReplicaId, Rule};
 use crate::recovery::Recovery;
 
 /// Ticks for which the leader must reach fewer members. A restarted member connects to all its peers in less time.
-const BROKEN_LINK_TICKS: u64 = 100;
+const BROKEN_LINK_TICKS: u64 = 60;
 /// Ticks for which the leader must be recovering. That spans several status reports.
 const RECOVERING_TICKS: u64 = 30;
 /// Additional ticks per better candidate, so that its ballot arrives first.

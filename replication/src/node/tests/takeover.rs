@@ -38,6 +38,21 @@ fn fully_connected_replica_takes_over_once() {
     }
 }
 
+#[test]
+fn takeover_comes_before_follower_reports_an_outage() {
+    let (mut cluster, _) = cluster(3);
+    cluster.check_equal(&[1, 2, 3]);
+    cluster.run(100);
+    let leader = cluster.leader().unwrap();
+    let apart = leader % 3 + 1;
+    cluster.apart = Some((leader.min(apart), leader.max(apart)));
+    for _ in 0..200 {
+        cluster.run(1);
+        assert!(!cluster.node(apart).lacks_quorum());
+    }
+    assert_eq!(cluster.leader(), Some(6 - leader - apart));
+}
+
 /// The old leader hears of no higher ballot, and would otherwise keep claiming to lead.
 #[test]
 fn old_leader_reaching_only_follower_rejoins() {

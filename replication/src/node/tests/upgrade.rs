@@ -21,6 +21,7 @@ fn unfinalized(members: u8, recovery: RecoveryMode) -> Cluster {
         Instance::ZERO
     });
     cluster.check_equal(&Vec::from_iter(1..=members));
+    cluster.run(20);
     cluster
 }
 
@@ -62,6 +63,22 @@ fn finalization_names_every_member_that_is_not_ready() {
     let outputs = cluster.node(1).take_outputs();
     let [Output::Answer(_, Err(error))] = &outputs[..] else { panic!("it must refuse, and send nothing") };
     assert!(error.to_string().contains(": replica 3 runs an older release, replica 4 is unreachable;"), "{error}");
+}
+
+#[test]
+fn finalization_is_refused_if_it_would_be_left_pending() {
+    let mut cluster = unfinalized(3, RecoveryMode::Handoff);
+    // The sessions stay open, but no status has arrived for a second.
+    cluster.advance_clock(1, 1000);
+    cluster.node(1).tick().unwrap();
+    let answer = finalize(&mut cluster, 1);
+    assert!(outcome(&mut cluster, &answer).unwrap_err().contains("replica 2 is unreachable"));
+
+    cluster.run(50);
+    cluster.leave_free(2, 0);
+    let answer = finalize(&mut cluster, 2);
+    assert!(outcome(&mut cluster, &answer).unwrap_err().starts_with("the disk is full"));
+    assert_eq!(versions(&mut cluster, 3), [V6; 3]);
 }
 
 #[test]

@@ -132,9 +132,14 @@ fn each_release_leads_and_recovers_the_other() {
 
 /// Checks that replica 1 refuses to finalize because of exactly these members.
 fn assert_blocked_by(cluster: &Cluster, members: &[usize]) {
-    let ended = try_finalize(cluster.server(1));
-    let named = Vec::from_iter(REPLICAS.into_iter().filter(|member| ended.text.contains(&format!("replica {member}"))));
-    assert!(ended.code == Some(1) && named == members, "{ended:?}");
+    // A member that has stalled for half a second is named too.
+    let names_only_those = || {
+        let ended = try_finalize(cluster.server(1));
+        assert_eq!(ended.code, Some(1), "{ended:?}");
+        let is_named = |member: &_| ended.text.contains(&format!("replica {member}"));
+        Vec::from_iter(REPLICAS.into_iter().filter(is_named)) == members
+    };
+    wait_until("the refusal", names_only_those, || try_finalize(cluster.server(1)).text);
     assert_eq!(version(cluster.server(1)), 6);
 }
 

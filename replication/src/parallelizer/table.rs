@@ -26,13 +26,16 @@ pub(super) use finder::Waits;
 
 use super::{BatchNumber, Footprints, LastAdmitted, Parallelizer, Places, Unit};
 use cells::Cells;
-use finder::{SWEEP_INTERVAL, Watermark};
+use finder::Watermark;
 use span::tag;
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use window::{ROW, Window};
+
+/// Commands between two attempts to release the memory of unused edges.
+const TIDY_INTERVAL: u64 = 1 << 16;
 
 /// Returns a mask of the lowest `count` bits; `count` must be at least 1.
 fn first_bits(count: u64) -> u64 {
@@ -205,7 +208,7 @@ impl Parallelizer for TableParallelizer {
             self.window.wait_if_outstanding(*earlier, *later, &mut self.edges);
         }
         self.fences.extend(footprints.everything().iter().map(|place| first + u64::from(*place)));
-        if first / SWEEP_INTERVAL != self.window.span().end / SWEEP_INTERVAL {
+        if first / TIDY_INTERVAL != self.window.span().end / TIDY_INTERVAL {
             self.edges.tidy();
         }
         self.batches.push_back(Admitted { batch, first, end: self.window.span().end });

@@ -46,48 +46,6 @@ impl Cells {
         }
     }
 
-    /// Allocates a circular list of one cell.
-    pub(super) fn insert_ring(&mut self, value: u32) -> u32 {
-        let place = self.insert(value, NONE);
-        self.cells[place as usize].next = place;
-        place
-    }
-
-    /// Inserts a new cell after `place`.
-    pub(super) fn insert_after(&mut self, place: u32, value: u32) -> u32 {
-        let next = self.next(place);
-        let inserted = self.insert(value, next);
-        self.cells[place as usize].next = inserted;
-        inserted
-    }
-
-    pub(super) fn value(&self, place: u32) -> u32 {
-        self.cells[place as usize].value
-    }
-
-    pub(super) fn next(&self, place: u32) -> u32 {
-        self.cells[place as usize].next
-    }
-
-    pub(super) fn set(&mut self, place: u32, value: u32) {
-        self.cells[place as usize].value = value;
-    }
-
-    /// Moves the cell that follows `place` so that it follows `to`.
-    pub(super) fn move_after(&mut self, place: u32, to: u32) {
-        let moved = self.next(place);
-        self.cells[place as usize].next = self.next(moved);
-        self.cells[moved as usize].next = self.next(to);
-        self.cells[to as usize].next = moved;
-    }
-
-    /// Unlinks and frees the cell after `place`.
-    pub(super) fn remove_after(&mut self, place: u32) {
-        let removed = self.next(place);
-        self.cells[place as usize].next = self.next(removed);
-        self.remove(removed);
-    }
-
     /// Frees an unlinked cell. Returns its value and its successor.
     pub(super) fn remove(&mut self, place: u32) -> (u32, u32) {
         let Cell { value, next } = self.cells[place as usize];
@@ -102,12 +60,6 @@ impl Cells {
         if self.used == 0 && self.cells.len() > KEPT {
             *self = Cells::default();
         }
-    }
-
-    /// Returns the number of cells in use.
-    #[cfg(test)]
-    pub(super) fn used(&self) -> usize {
-        self.used
     }
 
     pub(super) fn memory_bytes(&self) -> usize {

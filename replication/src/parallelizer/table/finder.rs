@@ -7,13 +7,6 @@ use skink_engine::command::Access;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Commands between sweeps, each of which drops the dead entries of one table shard. All shards are swept long before
-/// tags wrap around, and often enough that memory is released soon after a peak.
-pub(super) const SWEEP_INTERVAL: u64 = 1 << 16;
-
-/// Up to this many outstanding commands, their table entries fit in the L1 cache and need no prefetch.
-const NEAR: u64 = 1 << 11;
-
 /// The oldest incomplete command, published by the parallelizer for threads that do not hold its lock.
 pub(super) type Watermark = Arc<AtomicU64>;
 
@@ -60,13 +53,11 @@ pub struct Finder {
     /// The number of the next command.
     pub(super) next: u64,
     watermark: Watermark,
-    pub(super) sweep_at: u64,
 }
 
 impl Finder {
     pub(super) fn starting_at(number: u64, watermark: Watermark) -> Finder {
-        let accessors = LastAccessors::new(Span { first: number, end: number });
-        Finder { accessors, next: number, watermark, sweep_at: number + SWEEP_INTERVAL }
+        Finder { accessors: LastAccessors::default(), next: number, watermark }
     }
 
     /// Records the next batch's dependencies in `footprints`. Each batch must be admitted before the next one is
@@ -82,15 +73,10 @@ impl Finder {
         // parallelizer's lock by then.
         let span = Span { first: self.watermark.load(Ordering::Acquire), end: self.next + footprints.len() as u64 };
         waits.clear();
-        if self.next >= self.sweep_at {
+        if self.accessors.sweep_if_due(footprints.len() + footprints.touches().len(), span) {
             waits.pairs.shrink_to(footprints.touches().len());
-            self.accessors.sweep_next(span);
-            self.sweep_at = self.next + SWEEP_INTERVAL;
         }
         waits.first = Some(self.next);
-        if span.end - span.first > NEAR {
-            self.accessors.prefetch(footprints.touches());
-        }
         for (touch, place) in footprints.touches_with_places() {
             let tag = tag(self.next + u64::from(place));
             match touch.access {

@@ -4,7 +4,7 @@
 //! number, called a *tag*. A tag identifies either a command in the span or a completed one.
 
 /// Bits in a tag. The other two bits of a `u32` distinguish tags from other values stored in their place.
-pub(super) const TAG_BITS: u32 = 30;
+const TAG_BITS: u32 = 30;
 const TAG_MASK: u32 = (1 << TAG_BITS) - 1;
 /// Maximum commands in a span: half the tag space, so that old and new tags can be distinguished.
 pub(super) const MAX_SPAN: u64 = 1 << (TAG_BITS - 1);
@@ -33,10 +33,5 @@ impl Span {
     #[inline]
     pub(super) fn contains(self, tag: u32) -> bool {
         self.number(tag) < self.end
-    }
-
-    /// Returns the tag of some completed command.
-    pub(super) fn dead_tag(self) -> u32 {
-        tag(self.first.wrapping_sub(1))
     }
 }

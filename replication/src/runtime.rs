@@ -360,8 +360,8 @@ impl Replica {
         let wakes = waker.clone();
         // If the wake-up fails, the next tick picks up the result.
         node.use_io_threads(move || drop(wakes.wake()));
-        let (workers, parallelizer, pin) = (options.workers, options.parallelizer, options.pin_workers);
-        let pool_options = pool::Options { workers, parallelizer, pin, ..pool::Options::default() };
+        let pool_options =
+            pool::Options { workers: options.workers, parallelizer: options.parallelizer, ..pool::Options::default() };
         if let Some(parallel_executor) = Workers::start(&pool_options, &engine, Arc::new(OnEngine::new(&engine)))? {
             node.set_parallel_executor(parallel_executor);
         }

@@ -18,7 +18,6 @@
 //! A command that hits a full disk stays incomplete. Commands that conflict with it wait, and the others continue. It
 //! is retried when the pool's owner asks. Any other fault, or a panic, stops the pool.
 
-mod pin;
 mod sync;
 mod time_slices;
 mod work_queue;
@@ -44,8 +43,6 @@ pub struct Options {
     pub workers: usize,
     /// The parallelizer to use.
     pub parallelizer: Kind,
-    /// Whether to pin each thread to one CPU.
-    pub pin: bool,
     /// If commands take less than this on average, in nanoseconds, `submit` executes batches inline, unless a batch is
     /// in flight or many commands arrive together. With 0, nothing is executed inline.
     pub inline_below_ns: u64,
@@ -57,7 +54,7 @@ const INLINE_BELOW_NS: u64 = 2_000;
 
 impl Default for Options {
     fn default() -> Options {
-        Options { workers: 1, parallelizer: Kind::Table, pin: false, inline_below_ns: INLINE_BELOW_NS }
+        Options { workers: 1, parallelizer: Kind::Table, inline_below_ns: INLINE_BELOW_NS }
     }
 }
 
@@ -241,13 +238,8 @@ impl Pool {
             has_failed: false,
         };
         for worker in 0..workers - 1 {
-            let (work_queue, is_pinned) = (Arc::clone(&pool.work_queue), options.pin);
-            let thread = thread::Builder::new().name(format!("worker-{worker}")).spawn(move || {
-                if is_pinned {
-                    pin::pin(worker);
-                }
-                work_queue.work(worker);
-            });
+            let work_queue = Arc::clone(&pool.work_queue);
+            let thread = thread::Builder::new().name(format!("worker-{worker}")).spawn(move || work_queue.work(worker));
             pool.threads.push(thread.map_err(Fault::io("starting a thread", "worker".as_ref()))?);
         }
         Ok(pool)

@@ -28,8 +28,6 @@ pub struct ReplicaOptions {
     /// The number of executing threads, including the replica thread. With 0 or 1, the replica thread executes
     /// sequentially.
     pub workers: usize,
-    /// Whether to pin each worker to one CPU.
-    pub pin_workers: bool,
     /// The recovery mode.
     pub recovery: RecoveryMode,
     /// The rate at which this replica sends data to recovering peers, in bytes per second; `None` for no limit.
@@ -76,7 +74,6 @@ impl Default for ReplicaOptions {
             retention: None,
             parallelizer: Kind::Table,
             workers: 0,
-            pin_workers: false,
             recovery: RecoveryMode::default(),
             recovery_rate: Some(200 << 20),
             scrub_bytes_per_second: 4 << 20,

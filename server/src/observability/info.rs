@@ -284,7 +284,6 @@ pub(crate) fn settings(server: &ServerContext) -> Vec<(&'static str, String)> {
         ("maxmemory-policy", "noeviction".to_string()),
         ("notify-keyspace-events", String::new()),
         ("parallelizer", config.replica.parallelizer.to_string()),
-        ("pin_workers", config.replica.pin_workers.to_string()),
         ("port", server.address.port().to_string()),
         ("script.timeout_ms", config.replica.effective_script_timeout().as_millis().to_string()),
         ("recovery.rate_bytes", config.replica.recovery_rate.unwrap_or(0).to_string()),

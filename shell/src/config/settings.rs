@@ -113,7 +113,7 @@ pub struct Settings {
     /// CPU count; 0 with one or two CPUs]
     #[arg(long, value_name = "N")]
     pub workers: Option<Bounded<0, 256>>,
-    /// Pin each worker thread to a CPU
+    /// Has no effect; restrict the server's CPUs with taskset or systemd instead
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     pub pin_workers: Option<bool>,
     /// Recovery mode: what a restarted replica must do before it answers clients [default: handoff]

@@ -126,7 +126,7 @@ fn different_schedulers_give_equal_states() {
     let each: [&[&str]; 3] = [
         &["--scheduler", "table", "--workers", "3"],
         &["--scheduler", "bitmap", "--bitmap-bits", "3000", "--workers", "2"],
-        &["--scheduler", "graph", "--workers", "4", "--pin-workers"],
+        &["--scheduler", "graph", "--workers", "4"],
     ];
     let expected = [("table", "3"), ("bitmap", "2"), ("graph", "4")];
     run("different_schedulers_give_equal_states", each, expected, 1);

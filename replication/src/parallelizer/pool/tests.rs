@@ -7,14 +7,13 @@ use crate::parallelizer::work::{self, Executor, execute_in_order};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use rustix::thread::{CpuSet, sched_getaffinity};
 use skink_engine::command::{
     Action, Command, DatabaseCommand, KeyspaceCommand, Put, PutMode, Reply, StringCommand, Transaction,
 };
 use skink_engine::error::Fault;
 use skink_engine::key::{Key, KeyHash};
 use skink_engine::position::{Instance, Revision};
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::ThreadId;
@@ -122,7 +121,7 @@ struct Bench {
 
 fn start(workers: usize, parallelizer: Kind, inline_below_ns: u64) -> Bench {
     let map = Arc::new(Map::default());
-    let options = Options { workers, parallelizer, pin: workers == 2, inline_below_ns };
+    let options = Options { workers, parallelizer, inline_below_ns };
     Bench { pool: Pool::start(&options, Arc::clone(&map) as Arc<_>).unwrap(), map }
 }
 
@@ -248,7 +247,7 @@ impl Executor for Slow {
 fn stall_is_reported_only_when_workers_are_idle() {
     for parallelizer in KINDS {
         let slow = Arc::new(Slow::default());
-        let options = Options { workers: 3, parallelizer, inline_below_ns: 0, pin: false };
+        let options = Options { workers: 3, parallelizer, inline_below_ns: 0 };
         let mut pool = Pool::start(&options, Arc::clone(&slow) as Arc<_>).unwrap();
         let read = |number| Command::from(StringCommand::Read { key: format!("other {number}").into() });
         pool.submit(work(1, ordered([put(1)])), hash);
@@ -262,18 +261,13 @@ fn stall_is_reported_only_when_workers_are_idle() {
     }
 }
 
-/// Records the CPUs that each thread may use.
+/// Records the threads that execute commands.
 #[derive(Default)]
-struct Processors(Mutex<HashMap<ThreadId, Vec<usize>>>);
+struct Threads(Mutex<HashSet<ThreadId>>);
 
-fn allowed() -> Vec<usize> {
-    let allowed = sched_getaffinity(None).unwrap();
-    (0..CpuSet::MAX_CPU).filter(|cpu| allowed.is_set(*cpu)).collect()
-}
-
-impl Executor for Processors {
+impl Executor for Threads {
     fn execute(&self, _command: &Command, _revision: Revision, _time_ms: u64) -> Result<Reply, Fault> {
-        self.0.lock().insert(std::thread::current().id(), allowed());
+        self.0.lock().insert(std::thread::current().id());
         // Take long enough that work is left for another worker.
         std::thread::sleep(Duration::from_micros(200));
         Ok(Reply::Null)
@@ -281,22 +275,18 @@ impl Executor for Processors {
 }
 
 #[test]
-fn owner_works_and_pinned_threads_use_distinct_cpus() {
-    let processors = Arc::new(Processors::default());
-    let options = Options { workers: 3, parallelizer: Kind::Table, pin: true, inline_below_ns: 0 };
-    let mut pool = Pool::start(&options, Arc::clone(&processors) as Arc<_>).unwrap();
+fn owner_and_all_threads_get_work() {
+    let threads = Arc::new(Threads::default());
+    let options = Options { workers: 3, parallelizer: Kind::Table, inline_below_ns: 0 };
+    let mut pool = Pool::start(&options, Arc::clone(&threads) as Arc<_>).unwrap();
     let (end, mut done, mut instance) = (Instant::now() + TIMEOUT, Vec::new(), 0);
-    while processors.0.lock().len() < options.workers {
+    while threads.0.lock().len() < options.workers {
         assert!(Instant::now() < end, "every worker gets work");
         instance += 1;
         pool.submit(work(instance, ordered((0..20).map(put))), hash);
         assert_eq!(pool.join(&mut done).unwrap(), None);
     }
-    let own = processors.0.lock().remove(&std::thread::current().id());
-    assert_eq!(own, Some(allowed()), "the owner is not pinned");
-    let pinned: Vec<Vec<usize>> = processors.0.lock().values().cloned().collect();
-    assert!(pinned.iter().all(|cpus| cpus.len() == 1), "{pinned:?}");
-    assert!(pinned[0] != pinned[1] || allowed().len() == 1, "{pinned:?}");
+    assert!(threads.0.lock().contains(&std::thread::current().id()), "the owner is one of the workers");
 }
 
 #[test]

@@ -138,6 +138,8 @@ impl SettingsError {
 pub enum Warning {
     /// A two-replica cluster needs both replicas for a quorum.
     TwoReplicas,
+    /// `--pin-workers` is set, but has no effect.
+    PinWorkers,
     /// Other users can read a secret.
     OpenSecret {
         /// The secret's file.
@@ -172,6 +174,9 @@ impl fmt::Display for Warning {
         match self {
             Warning::TwoReplicas => {
                 f.write_str("a cluster of two replicas tolerates no failure: writes stop if either one is down")
+            }
+            Warning::PinWorkers => {
+                f.write_str("--pin-workers has no effect: remove it, and use taskset to restrict the server's CPUs")
             }
             Warning::OpenSecret { path, mode } => {
                 let path = path.display();
@@ -262,7 +267,6 @@ pub(super) fn check(settings: Settings) -> Result<Checked, SettingsError> {
     }
     config.replica.workers =
         settings.workers.map_or_else(|| config.default_workers(), |workers| workers.get() as usize);
-    config.replica.pin_workers = settings.pin_workers.unwrap_or(false);
     if let Some(recovery) = settings.recovery {
         config.replica.recovery = match recovery {
             Recovery::Classic => RecoveryMode::Classic,
@@ -272,6 +276,9 @@ pub(super) fn check(settings: Settings) -> Result<Checked, SettingsError> {
         };
     }
     let mut warnings = Vec::new();
+    if settings.pin_workers == Some(true) {
+        warnings.push(Warning::PinWorkers);
+    }
     config.users = match (settings.acl_file, settings.password_file) {
         (Some(_), Some(_)) => return Err(SettingsError::TwoUserFiles),
         (acl, passwords) => acl.map(UserFile::Acl).or(passwords.map(UserFile::Passwords)),

@@ -165,9 +165,9 @@ pub enum Refusal {
     /// This replica cannot reach a quorum or its leader.
     #[error("{0}")]
     NoMajority(String),
-    /// This replica is behind or overloaded.
+    /// The request cannot be served for now: a replica is behind, overloaded or stalled, or its scripts are stuck.
     #[error("{0}")]
-    CatchingUp(String),
+    Unavailable(String),
     /// The request cannot be carried out as it is; retrying it unchanged will not help.
     #[error("{0}")]
     Rejected(String),
@@ -197,7 +197,7 @@ impl WriteError {
     pub fn for_read(self) -> Refusal {
         match self {
             WriteError::Refused(refusal) => refusal,
-            WriteError::Uncertain(cause) => Refusal::CatchingUp(cause),
+            WriteError::Uncertain(cause) => Refusal::Unavailable(cause),
         }
     }
 }

@@ -32,7 +32,7 @@ pub(crate) fn write_refusal(core: &Core, recovery: &Recovery) -> Option<Refusal>
             blocking_reason(core, recovery)
         );
         // A standalone server's writes time out only on a full disk, and there is no other replica to try.
-        if core.paxos().is_standalone() { Refusal::DiskFull(reason) } else { Refusal::CatchingUp(reason) }
+        if core.paxos().is_standalone() { Refusal::DiskFull(reason) } else { Refusal::Unavailable(reason) }
     };
     core.refusal().or_else(|| core.ordering.batches.are_given_up().then(blocked))
 }
@@ -60,7 +60,7 @@ pub(crate) fn expire(core: &mut Core, reads: &mut WaitingReads, recovery: &Recov
     if !decided.is_empty() || !parked.is_empty() || !late_reads.without_headers.is_empty() {
         let state = if core.lacks_disk_space() { "has a full disk" } else { "is catching up" };
         let refusal = |verb| {
-            Refusal::CatchingUp(format!(
+            Refusal::Unavailable(format!(
                 "this replica {state} and has not {verb} the writes that the read must see within {ms} ms; use another \
              replica, or try again later"
             ))

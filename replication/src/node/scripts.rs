@@ -141,5 +141,5 @@ fn group_size(calls: &[Bytes]) -> usize {
 }
 
 fn overloaded() -> Refusal {
-    Refusal::CatchingUp("too many scripts are waiting; the request was not executed, try again later".into())
+    Refusal::Unavailable("too many scripts are waiting; the request was not executed, try again later".into())
 }

@@ -76,7 +76,7 @@ impl ScriptThreads {
                 state.current = thread.send((round, busy)).is_ok().then_some(thread);
             }
             Err(why) => {
-                let refusal = Refusal::CatchingUp(format!("the request was not executed, because {why}"));
+                let refusal = Refusal::Unavailable(format!("the request was not executed, because {why}"));
                 while round.run_next(|_, _| Ending::Refuse(refusal.clone())) {}
             }
         }

@@ -37,7 +37,7 @@ pub(crate) fn refusal_text(refusal: &Refusal) -> String {
     let code = match refusal {
         Refusal::DiskFull(_) => "DISKFULL",
         Refusal::NoMajority(_) => "CLUSTERDOWN",
-        Refusal::CatchingUp(_) => "TRYAGAIN",
+        Refusal::Unavailable(_) => "TRYAGAIN",
         Refusal::Rejected(_) | Refusal::ShuttingDown => "ERR",
     };
     format!("{code} {refusal}")

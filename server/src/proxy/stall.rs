@@ -25,7 +25,7 @@ impl StallErrors {
     /// Returns the errors for a stall of this duration.
     pub fn of(duration: Duration) -> StallErrors {
         let why = format!("this replica has been stalled for {} s; its disk may be unresponsive", duration.as_secs());
-        let refused = Refusal::CatchingUp(format!("{why}; the request was not executed: use another replica"));
+        let refused = Refusal::Unavailable(format!("{why}; the request was not executed: use another replica"));
         let uncertain = WriteError::Uncertain(why);
         StallErrors { uncertain, refused }
     }
@@ -48,7 +48,7 @@ impl State {
         while let Some(pending) = self.pending.pop_front_if(|first| is_overdue(first.since)) {
             self.bytes -= pending.bytes;
             self.pending_bytes -= pending.bytes;
-            let refused = Refusal::CatchingUp(format!("{}; the request was not executed", why()));
+            let refused = Refusal::Unavailable(format!("{}; the request was not executed", why()));
             pending.owner.fill(pending.position, Delivery::Reply(Err(refused.into()), None));
             count += 1;
         }
@@ -124,7 +124,7 @@ mod tests {
         let counts = [11, 12, 13, 14].map(|now| state.fail_overdue(at(now), Duration::from_secs(10)));
         assert_eq!(counts, [0, 1, 1, 0]);
         assert!(matches!(mailbox.take(), Some(Delivery::Reply(Err(WriteError::Uncertain(_)), _))));
-        assert!(matches!(mailbox.take(), Some(Delivery::Reply(Err(WriteError::Refused(Refusal::CatchingUp(_))), _))));
+        assert!(matches!(mailbox.take(), Some(Delivery::Reply(Err(WriteError::Refused(Refusal::Unavailable(_))), _))));
         assert!(mailbox.take().is_none());
         assert_eq!((state.in_flight.len(), state.pending.len(), state.bytes, state.pending_bytes), (1, 1, 17, 7));
     }

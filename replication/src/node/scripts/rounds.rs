@@ -364,7 +364,9 @@ fn timeout(core: &Core, group: &Group) -> Option<Refusal> {
     Some(match core.paxos().is_standalone() {
         _ if core.lacks_disk_space() => Refusal::DiskFull(text("the disk is full")),
         true => return None,
-        false if core.is_behind() => Refusal::CatchingUp(text("the leader is catching up, and cannot run scripts yet")),
+        false if core.is_behind() => {
+            Refusal::Unavailable(text("the leader is catching up, and cannot run scripts yet"))
+        }
         false => overloaded(),
     })
 }

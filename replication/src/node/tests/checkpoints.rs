@@ -59,7 +59,7 @@ fn stuck_checkpoint_reports_overload_not_lost_quorum() {
     );
     let refused = cluster.write(leader, "more").lock().take();
     assert!(
-        matches!(&refused, Some(Err(WriteError::Refused(Refusal::CatchingUp(why)))) if why.contains("is overloaded")),
+        matches!(&refused, Some(Err(WriteError::Refused(Refusal::Unavailable(why)))) if why.contains("is overloaded")),
         "{refused:?}"
     );
     cluster.is_there(leader, &["before".to_string()]);

@@ -297,7 +297,7 @@ fn read_timeout_during_replay_is_retryable() {
     });
     cluster.until("it is refused", |_| refusal.lock().is_some());
     let refusal = refusal.lock().take();
-    assert!(matches!(&refusal, Some(Refusal::CatchingUp(why)) if why.contains("has not executed")), "{refusal:?}");
+    assert!(matches!(&refusal, Some(Refusal::Unavailable(why)) if why.contains("has not executed")), "{refusal:?}");
     assert_eq!(cluster.node(3).out_of_order_counts().parked_reads, 0);
 }
 

@@ -340,7 +340,7 @@ impl Engine {
     /// Stores a donor's version unless the local version is at least as new. The comparison relies on tombstones being
     /// [retained](Engine::set_adopting).
     pub fn adopt(&self, version: &Version<'_>) -> Result<(), Fault> {
-        self.store.adopt(version)
+        self.store.handoff_receiver().adopt(version)
     }
 
     /// Evaluates a command without any effect, to learn from [`Fault::Missing`] which records it needs.
@@ -355,12 +355,12 @@ impl Engine {
 
     /// Deletes keys by writing tombstones with the given revision.
     pub fn disown(&self, keys: &[KeyBuf], revision: Revision) -> Result<(), Fault> {
-        self.store.disown(keys, revision)
+        self.store.handoff_receiver().disown(keys, revision)
     }
 
     /// Returns the keys with the given hash that were last written at or before `upto`, including expired keys.
     pub fn keys_with(&self, hash: KeyHash, upto: Instance) -> Result<Vec<KeyBuf>, Fault> {
-        self.store.keys_with(hash, upto)
+        self.store.handoff_receiver().keys_with(hash, upto)
     }
 
     /// Visits the keys of a segment whose digests are in a range, including expired keys. For keys written or deleted
@@ -374,7 +374,7 @@ impl Engine {
         upto: Instance,
         visit: &mut dyn FnMut(KeyHash, Option<Key<'_>>),
     ) -> Result<u64, Fault> {
-        self.store.keys_between(segment, digests, limit, upto, visit)
+        self.store.handoff_receiver().keys_between(segment, digests, limit, upto, visit)
     }
 
     /// Records that the state was replaced as of `instance`, so deletions up to that instance have no tombstones.
@@ -618,7 +618,7 @@ impl Engine {
     /// orphans, during a hand-off, or while the disk is too full even for deletions.
     pub fn find_orphans(&self, cursor: &mut OrphanCursor, limit: usize) -> Result<Vec<Command>, Fault> {
         let found = match self.orphan_count() > 0 && self.check_disk_space(true).is_ok() {
-            true => self.store.find_orphans(*cursor, limit),
+            true => store::find_orphans(&self.store, *cursor, limit),
             false => Ok(Default::default()),
         };
         *cursor = found.as_ref().map(|(_, next)| *next).unwrap_or_default();

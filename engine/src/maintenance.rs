@@ -105,7 +105,7 @@ impl Maintenance {
     }
 
     fn work(&self, progress: &dyn Fn(u64)) -> Result<bool, Fault> {
-        self.store.drop_retired();
+        self.store.generations().drop_retired();
         // Finish an on-demand restore before compacting: its checkpoint needs each segment's current file.
         if self.backups.restore_next_segment()? {
             self.debt.forgive();
@@ -163,7 +163,7 @@ impl Maintenance {
             let (image, imaged, can_wait) =
                 (installed.wants_image() && !is_full, installed.imaged(), installed.can_wait_for_image());
             drop(guard);
-            let awaited = (image && can_wait).then(|| self.store.awaited_cut(index)).flatten();
+            let awaited = (image && can_wait).then(|| self.store.generations().awaited_cut(index)).flatten();
             let image = image && awaited.is_none_or(|cut| cut.length > imaged);
             if !compaction && !image {
                 continue;
@@ -236,7 +236,11 @@ impl Maintenance {
             }
             Ok(())
         };
-        self.store.compact_segment(index, &|generation| self.checkpoints.references(index, generation), &step)
+        self.store.generations().compact_segment(
+            index,
+            &|generation| self.checkpoints.references(index, generation),
+            &step,
+        )
     }
 
     /// Returns the segment with the most dead bytes, if all files together hold too many and it can be compacted.

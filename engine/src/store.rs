@@ -1,7 +1,7 @@
 //! The store: the live state, held in segments.
 //!
-//! [`Store`] executes commands (`execute`), serves and receives hand-offs (`handoff`), and takes cuts and replaces
-//! segment files (`generations`). It knows which files cuts still reference, but nothing about checkpoints.
+//! [`Store`] executes commands (`execute`). It lends its parts to [`Generations`], which takes cuts and compacts, and
+//! to [`HandoffReceiver`]. It knows which files cuts still reference, but nothing about checkpoints.
 
 mod changes;
 mod execute;
@@ -18,20 +18,26 @@ mod view;
 pub use changes::ChangeFeed;
 pub use handoff::{Among, Found, Version};
 pub use orphans::OrphanCursor;
+pub(crate) use orphans::find_orphans;
 pub(crate) use prefetch::{prefetch, prefetch_keys};
 pub use range::PinnedCut;
+pub(crate) use snapshot::view_of;
 pub(crate) use view::scan;
 
 use crate::command::{AtomicVersion, ClusterVersion};
 use crate::directory::OpenDirectory;
 use crate::directory::manifest::Manifest;
 use crate::error::Fault;
-use crate::key::{Generation, Key, KeyHash, SegmentId, Space};
+use crate::key::{Generation, Key, KeyBuf, KeyHash, SegmentId, Space};
+use crate::position::Instance;
 use crate::segment::{Guard, Place, Segment, SegmentCut, backup_backed_len};
+use generations::Generations;
+use handoff::HandoffReceiver;
 use layout::Layout;
 use pins::Pins;
+use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 /// The segments of one data directory.
@@ -107,6 +113,49 @@ impl Store {
         &self.layout
     }
 
+    pub(crate) fn generations(&self) -> Generations<'_> {
+        let Store { data, place, segments, layout, pins, is_adopting, .. } = self;
+        Generations { data, place, segments, layout, pins, is_adopting }
+    }
+
+    pub(crate) fn handoff_receiver(&self) -> HandoffReceiver<'_> {
+        HandoffReceiver { place: &self.place, segments: &self.segments }
+    }
+
+    /// Returns the tombstone horizon of the whole engine: the instance of the startup checkpoint, or of the last event
+    /// that replaced the state.
+    fn tombstone_horizon(&self) -> Instance {
+        Instance::new(self.tombstone_horizon.load(Ordering::Acquire)).unwrap_or_default()
+    }
+
+    /// Records that the state was replaced as of `instance`, so deletions up to that instance have no tombstones.
+    pub(crate) fn note_state_replaced(&self, instance: Instance) {
+        self.tombstone_horizon.fetch_max(instance.get(), Ordering::AcqRel);
+        self.changes.record_all();
+    }
+
+    /// Marks the start or end of receiving a hand-off. In between, write-behind is deferred and compaction is
+    /// suspended, so that tombstones survive and older versions cannot resurrect deleted keys.
+    pub(crate) fn set_adopting(&self, is_adopting: bool) {
+        self.is_adopting.store(is_adopting, Ordering::Release);
+    }
+
+    pub(crate) fn is_adopting(&self) -> bool {
+        self.is_adopting.load(Ordering::Acquire)
+    }
+
+    /// Pins the current state, which is at the given instance and time. No command may be in flight.
+    pub(crate) fn pin(self: &Arc<Self>, instance: Instance, now_ms: u64) -> PinnedCut {
+        PinnedCut::new(self, instance, now_ms, false)
+    }
+
+    /// Like [`Store::pin`], for a long-lived pin that serves the whole state to a recovering replica. While it exists,
+    /// the engine compacts less, since that would free nothing. Do not use it for client reads, which
+    /// may keep some cut pinned at all times.
+    pub(crate) fn pin_long_lived(self: &Arc<Self>, instance: Instance, now_ms: u64) -> PinnedCut {
+        PinnedCut::new(self, instance, now_ms, true)
+    }
+
     /// Returns whether a [long-lived](Store::pin_long_lived) pin exists.
     pub(crate) fn has_long_lived_pin(&self) -> bool {
         self.pins.is_any_long_lived()
@@ -153,6 +202,11 @@ impl Store {
         self.segments.iter().map(|segment| u64::from(segment.count(space).expiring)).sum()
     }
 
+    /// Returns the number of orphans, without a lock. It is exact while no command is in flight.
+    pub(crate) fn orphan_count(&self) -> u64 {
+        self.key_count_in(Space::ANCHORS).saturating_sub(self.segments.iter().map(Segment::trees).sum())
+    }
+
     /// Returns the total size of the live records, in bytes.
     pub(crate) fn live_bytes(&self) -> u64 {
         self.segments.iter().map(Segment::live_bytes).sum()
@@ -190,7 +244,7 @@ impl Store {
         if self.backup_backed_count() == 0 {
             0
         } else {
-            self.segments.iter().filter(waits).map(|it| backup_backed_len(&it.cut())).sum()
+            self.segments.iter().filter(waits).map(|segment| backup_backed_len(&segment.cut())).sum()
         }
     }
 
@@ -207,6 +261,54 @@ impl Store {
     /// Fails on corruption or an IO error.
     pub(crate) fn install_all(&self) -> Result<(), Fault> {
         (0..self.segments.len()).try_for_each(|segment| self.lock_segment(segment).map(drop))
+    }
+
+    /// Resets every segment to the checkpoint's cut and returns the number of files ever queued as garbage.
+    pub(crate) fn reset_to(&self, manifest: &Manifest, folder: &Path) -> u64 {
+        if self.pins.is_any() {
+            self.install_for_pins();
+        }
+        let mut held: Vec<_> = self.segments.iter().map(Segment::hold).collect();
+        let no_cut = self.layout.lock();
+        let mut old_generations = Vec::with_capacity(held.len());
+        for (held, cut) in held.iter_mut().zip(&manifest.segments) {
+            let (id, old) = (held.id(), held.cut());
+            if old.length > 0 {
+                let (file, image) =
+                    (self.place.segment_path(id, old.generation), self.place.image_path(id, old.generation));
+                self.layout.add_garbage(file, old.length, image);
+            }
+            let is_pinned = self.pins.need(id.index(), old.generation);
+            old_generations.push(held.wait_at(*cut, is_pinned));
+        }
+        let replaced = self.layout.mark_referenced();
+        self.layout.clear_cuts();
+        self.set_version(manifest.version);
+        *self.place.checkpoint.lock() = Some(folder.to_path_buf());
+        drop((no_cut, held));
+        self.changes.record_all();
+        // Unmap the old files without holding the locks.
+        drop(old_generations);
+        replaced
+    }
+
+    /// Installs all segments, because pinned cuts can only read installed generations. If one fails, the pinned cut
+    /// loses that segment, but the checkpoint is still installed: it may be what repairs the segment.
+    fn install_for_pins(&self) {
+        for index in 0..self.segments.len() {
+            if let Err(fault) = self.lock_segment(index) {
+                tracing::warn!(%fault, "installing a checkpoint makes a segment of a pinned cut unreadable");
+            }
+        }
+    }
+
+    /// Turns [`Fault::Missing`] into corruption of the segment that lacks the record.
+    pub(crate) fn as_corruption(&self, fault: Fault) -> Fault {
+        let Fault::Missing(keys) = &fault else { return fault };
+        let Some(key) = keys.first().map(KeyBuf::as_key) else { return fault };
+        let segment = &self.segments[self.hash(key).segment(self.place.segments).index()];
+        let what = format!("T2: the record '{}' of a collection is missing or outdated", key.name.escape_ascii());
+        Fault::corrupt(&self.place.segment_path(segment.id(), segment.generation()), segment.length(), what)
     }
 
     /// Verifies a segment's record checksums, up to its current length, and its totals (S3). Holds no lock while

@@ -90,7 +90,7 @@ impl Images {
     /// Prepares the image for a pending cut before the segment is compacted, after which its old file cannot be
     /// indexed.
     pub(crate) fn prepare_for_compaction(&self, index: usize) -> Result<(), Fault> {
-        let Some(cut) = self.store.awaited_cut(index) else { return Ok(()) };
+        let Some(cut) = self.store.generations().awaited_cut(index) else { return Ok(()) };
         self.build_for_cut(index, &cut)?;
         self.has_image_for(index, &cut).map(drop)
     }

@@ -121,7 +121,7 @@ impl Receiver {
         disk.create_folder(&folder.path).map_err(Fault::io("creating", &folder.path))?;
         let mut manifest = manifest;
         let mut donor_generations = Vec::with_capacity(manifest.segments.len());
-        let generation = self.store.new_generation()?;
+        let generation = self.store.generations().allocate()?;
         for cut in &mut manifest.segments {
             // Empty segments need an unused generation too, because their first write creates a file.
             donor_generations.push(std::mem::replace(&mut cut.generation, generation));

@@ -126,7 +126,7 @@ impl Checkpoints {
         ordering: Vec<u8>,
     ) -> Cut {
         assert!(ordering.len() <= MAX_ORDERING_LEN, "consensus state exceeds MAX_ORDERING_LEN");
-        let (segments, replaced) = self.store.cut(instance);
+        let (segments, replaced) = self.store.generations().cut(instance);
         Cut { instance, time_ms, version: self.store.version(), log_position, proxies, ordering, segments, replaced }
     }
 

@@ -74,7 +74,9 @@ impl Draft {
         let (Context { revision, now_ms, .. }, kept, mut keys) = (self.context(), self.commands().len(), 0);
         self.is_writing.store(!command.is_read_only(), Ordering::Relaxed);
         let reply = match command.footprint(&mut |_, _| keys += 1) {
-            Footprint::Keys => engine.store.snapshot(command).and_then(|base| self.steps.evaluate(command, &base)),
+            Footprint::Keys => {
+                crate::store::view_of(&engine.store, command).and_then(|base| self.steps.evaluate(command, &base))
+            }
             // Locking all segments would stop other clients' reads.
             Footprint::Everything => self.steps.evaluate(command, &engine.pin(revision.instance(), now_ms)),
         };

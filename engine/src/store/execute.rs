@@ -1,6 +1,7 @@
 //! Command execution: lock the segments, evaluate the command, reserve space, apply the effects.
 
 use super::Store;
+use super::snapshot::with_nodes;
 use super::view::Locked;
 use crate::command::{Action, Command, DatabaseCommand, Footprint, Keys, KeyspaceCommand, Reply, evaluate_with_work};
 use crate::command::{Context, Effect, Effects, Head, Outcome, ReadTime, Size, Stored, View, evaluate, read_local};
@@ -31,7 +32,7 @@ impl Store {
             return Ok(Reply::Written(context.revision));
         }
         if command.reaches_nodes() {
-            let outcome = self.with_nodes(command, |view| evaluate_with_work(command, view, context))?;
+            let outcome = with_nodes(self, command, |view| evaluate_with_work(command, view, context))?;
             let (Outcome { reply, effects }, work) = outcome.expect("E1: no conflicting command runs at the same time");
             self.collection_work.fetch_add(work, Ordering::Relaxed);
             if !effects.is_empty() {
@@ -57,7 +58,7 @@ impl Store {
         // The caller's context is only an estimate, which no guard would accept.
         let context =
             command.guard().map_or(context, |it| Context { revision: it.revision, now_ms: it.now_ms, ..context });
-        self.with_nodes(command, |view| evaluate(command, view, context)).map(drop)
+        with_nodes(self, command, |view| evaluate(command, view, context)).map(drop)
     }
 
     pub(crate) fn collection_work(&self) -> u64 {
@@ -80,7 +81,7 @@ impl Store {
     pub(crate) fn read_local(&self, command: &Command, time: ReadTime) -> Result<Option<Reply>, Fault> {
         let read = |view: &dyn View| read_local(command, view, time, self.data.format.shape.max_value_len as usize);
         if command.reaches_nodes() {
-            self.with_nodes(command, read).map(Option::flatten)
+            with_nodes(self, command, read).map(Option::flatten)
         } else {
             read(&self.lock_for(command)?)
         }
@@ -243,7 +244,7 @@ impl Store {
     /// Empties every segment by switching it to a new generation, whose file is created by the first write.
     fn flush(&self, locked: &mut Locked<'_>, space_for_rest: &[u64]) -> Result<(), Fault> {
         let no_cut = self.layout.lock();
-        let generation = self.new_generation()?;
+        let generation = self.generations().allocate()?;
         let mut new: Vec<Installed> = Vec::with_capacity(locked.guards.len());
         for (guard, &len) in locked.guards.iter().zip(space_for_rest) {
             let mut installed = Installed::empty(&self.place, guard.id(), generation);

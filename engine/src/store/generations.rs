@@ -1,19 +1,30 @@
-//! Takes cuts and pins, and replaces segment files by compaction or by a donor's checkpoint. The layout lock keeps the
-//! two apart, so that a cut never references a file that is being disposed of.
+//! Takes cuts and pins, and replaces segment files by compaction. The layout lock keeps the two apart, so that a cut
+//! never references a file that is being disposed of.
 
-use super::{PinnedCut, Store};
-use crate::directory::manifest::Manifest;
+use super::layout::Layout;
+use super::pins::Pins;
+use crate::directory::OpenDirectory;
 use crate::error::Fault;
 use crate::files;
 use crate::key::Generation;
 use crate::position::Instance;
-use crate::segment::{CompactionStep, Replaced, Segment, SegmentCut, compact};
-use std::path::Path;
+use crate::segment::{CompactionStep, Place, Replaced, Segment, SegmentCut, compact};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-impl Store {
-    /// Like [`Store::segment_cuts`], but also makes the bytes below each length immutable (S1). The caller must hold
-    /// the layout lock, and no command may be in flight.
+/// The parts of the store that decide which segment files exist.
+pub(crate) struct Generations<'s> {
+    pub(super) data: &'s OpenDirectory,
+    pub(super) place: &'s Place,
+    pub(super) segments: &'s [Segment],
+    pub(super) layout: &'s Layout,
+    pub(super) pins: &'s Pins,
+    pub(super) is_adopting: &'s AtomicBool,
+}
+
+impl Generations<'_> {
+    /// Returns each segment's cut, and makes the bytes below its length immutable (S1). The caller must hold the layout
+    /// lock, and no command may be in flight.
     fn freeze(&self) -> Vec<SegmentCut> {
         self.segments.iter().map(Segment::freeze).collect()
     }
@@ -32,18 +43,6 @@ impl Store {
     /// image that extends beyond it.
     pub(crate) fn awaited_cut(&self, index: usize) -> Option<SegmentCut> {
         self.layout.oldest_cut_of(index, self.segments[index].generation())
-    }
-
-    /// Pins the current state, which is at the given instance and time. No command may be in flight.
-    pub(crate) fn pin(self: &Arc<Self>, instance: Instance, now_ms: u64) -> PinnedCut {
-        PinnedCut::new(self, instance, now_ms, false)
-    }
-
-    /// Like [`Store::pin`], for a long-lived pin that serves the whole state to a recovering replica. While it exists,
-    /// the engine compacts less, since that would free nothing. Do not use it for client reads, which
-    /// may keep some cut pinned at all times.
-    pub(crate) fn pin_long_lived(self: &Arc<Self>, instance: Instance, now_ms: u64) -> PinnedCut {
-        PinnedCut::new(self, instance, now_ms, true)
     }
 
     pub(super) fn add_pin(&self, is_long_lived: bool) -> Arc<[SegmentCut]> {
@@ -73,7 +72,7 @@ impl Store {
     }
 
     /// Allocates an unused generation.
-    pub(crate) fn new_generation(&self) -> Result<Generation, Fault> {
+    pub(crate) fn allocate(&self) -> Result<Generation, Fault> {
         self.layout.allocate_generation().ok_or_else(|| {
             Fault::Refused(format!(
                 "{} has run out of file generation numbers after billions of flushes and compactions; in a cluster, \
@@ -93,8 +92,9 @@ impl Store {
     ) -> Result<(), Fault> {
         let segment = &self.segments[index];
         // If a hand-off starts during the compaction, it needs the tombstones that the new file omits.
-        let keep_old = || (!self.is_adopting()).then(|| self.pins.need(index, segment.generation()));
-        let generation = self.new_generation()?;
+        let keep_old =
+            || (!self.is_adopting.load(Ordering::Acquire)).then(|| self.pins.need(index, segment.generation()));
+        let generation = self.allocate()?;
         match compact(segment, generation, self.layout.mutex(), &keep_old, step) {
             Ok(Some(old)) => self.dispose_replaced(index, old, is_checkpointed),
             other => {
@@ -132,44 +132,5 @@ impl Store {
         }
         files::remove_incrementally(disk, &file)?;
         files::remove_incrementally(disk, &image)
-    }
-
-    /// Resets every segment to the checkpoint's cut and returns the number of files ever queued as garbage.
-    pub(crate) fn reset_to(&self, manifest: &Manifest, folder: &Path) -> u64 {
-        if self.pins.is_any() {
-            self.install_for_pins();
-        }
-        let mut held: Vec<_> = self.segments.iter().map(Segment::hold).collect();
-        let no_cut = self.layout.lock();
-        let mut old_generations = Vec::with_capacity(held.len());
-        for (held, cut) in held.iter_mut().zip(&manifest.segments) {
-            let (id, old) = (held.id(), held.cut());
-            if old.length > 0 {
-                let (file, image) =
-                    (self.place.segment_path(id, old.generation), self.place.image_path(id, old.generation));
-                self.layout.add_garbage(file, old.length, image);
-            }
-            let is_pinned = self.pins.need(id.index(), old.generation);
-            old_generations.push(held.wait_at(*cut, is_pinned));
-        }
-        let replaced = self.layout.mark_referenced();
-        self.layout.clear_cuts();
-        self.set_version(manifest.version);
-        *self.place.checkpoint.lock() = Some(folder.to_path_buf());
-        drop((no_cut, held));
-        self.changes.record_all();
-        // Unmap the old files without holding the locks.
-        drop(old_generations);
-        replaced
-    }
-
-    /// Installs all segments, because pinned cuts can only read installed generations. If one fails, the pinned cut
-    /// loses that segment, but the checkpoint is still installed: it may be what repairs the segment.
-    fn install_for_pins(&self) {
-        for index in 0..self.segments.len() {
-            if let Err(fault) = self.lock_segment(index) {
-                tracing::warn!(%fault, "installing a checkpoint makes a segment of a pinned cut unreadable");
-            }
-        }
     }
 }

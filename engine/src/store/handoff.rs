@@ -4,15 +4,13 @@
 //! with them and deletes the keys that the donor does not have. Versions keep their revisions, so both states end up
 //! with the same digest (S3).
 
-use super::Store;
 use super::range::PinnedCut;
 use crate::command::Stored;
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf, KeyHash, SegmentId, ValueType, record_len};
 use crate::position::{Instance, Revision};
-use crate::segment::{Content, Kind, PREFETCH_MAX, Reading, Record};
+use crate::segment::{Content, Guard, Kind, PREFETCH_MAX, Place, Reading, Record, Segment};
 use std::ops::Range;
-use std::sync::atomic::Ordering;
 
 /// A version of a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -156,17 +154,27 @@ impl PinnedCut {
     }
 }
 
-impl Store {
+/// The receiving side of a hand-off, which changes segments without executing commands.
+pub(crate) struct HandoffReceiver<'s> {
+    pub(super) place: &'s Place,
+    pub(super) segments: &'s [Segment],
+}
+
+impl HandoffReceiver<'_> {
+    fn lock(&self, segment: SegmentId) -> Result<Guard<'_>, Fault> {
+        self.segments[segment.index()].lock(self.place)
+    }
+
     /// Stores a donor's version unless the local version is at least as new. The comparison relies on tombstones being
-    /// [retained](Store::set_adopting).
+    /// [retained](super::Store::set_adopting).
     ///
     /// # Errors
     /// On a full disk, nothing is changed. Also fails on corruption or an IO error.
     pub(crate) fn adopt(&self, version: &Version<'_>) -> Result<(), Fault> {
-        let hash = self.hash(version.key);
-        let mut guard = self.lock_segment(hash.segment(self.place.segments).index())?;
+        let hash = KeyHash::of(version.key, self.place.seed);
+        let mut guard = self.lock(hash.segment(self.place.segments))?;
         let newest = guard.installed().newest(hash, version.key)?;
-        if newest.is_some_and(|it| it.head.revision >= version.revision) {
+        if newest.is_some_and(|record| record.head.revision >= version.revision) {
             return Ok(());
         }
         guard.installed_mut().reserve(record_len(version.key.name.len(), version.value.len()))?;
@@ -185,8 +193,8 @@ impl Store {
     /// On a full disk, the remaining keys are not deleted. Also fails on corruption or an IO error.
     pub(crate) fn disown(&self, keys: &[KeyBuf], revision: Revision) -> Result<(), Fault> {
         for key in keys.iter().map(KeyBuf::as_key) {
-            let hash = self.hash(key);
-            let mut guard = self.lock_segment(hash.segment(self.place.segments).index())?;
+            let hash = KeyHash::of(key, self.place.seed);
+            let mut guard = self.lock(hash.segment(self.place.segments))?;
             guard.installed_mut().reserve(record_len(key.name.len(), 0))?;
             guard.append(hash, key, &Content::tombstone(revision))?;
         }
@@ -198,7 +206,7 @@ impl Store {
     /// # Errors
     /// Fails on corruption or an IO error.
     pub(crate) fn keys_with(&self, hash: KeyHash, upto: Instance) -> Result<Vec<KeyBuf>, Fault> {
-        let guard = self.lock_segment(hash.segment(self.place.segments).index())?;
+        let guard = self.lock(hash.segment(self.place.segments))?;
         let installed = guard.installed();
         let mut keys = Vec::new();
         for offset in installed.offsets_with(hash)? {
@@ -224,7 +232,7 @@ impl Store {
         upto: Instance,
         visit: &mut dyn FnMut(KeyHash, Option<Key<'_>>),
     ) -> Result<u64, Fault> {
-        let guard = self.lock_segment(segment.index())?;
+        let guard = self.lock(segment)?;
         let found = &mut |hash, record: &Record<'_>| {
             if record.head.revision.instance() > upto {
                 visit(hash, None);
@@ -234,28 +242,6 @@ impl Store {
             Ok(())
         };
         guard.installed().scan_between(digests, limit, Reading::Heads, found)
-    }
-
-    /// Returns the tombstone horizon of the whole engine: the instance of the startup checkpoint, or of the last event
-    /// that replaced the state.
-    fn tombstone_horizon(&self) -> Instance {
-        Instance::new(self.tombstone_horizon.load(Ordering::Acquire)).unwrap_or_default()
-    }
-
-    /// Records that the state was replaced as of `instance`, so deletions up to that instance have no tombstones.
-    pub(crate) fn note_state_replaced(&self, instance: Instance) {
-        self.tombstone_horizon.fetch_max(instance.get(), Ordering::AcqRel);
-        self.changes.record_all();
-    }
-
-    /// Marks the start or end of receiving a hand-off. In between, write-behind is deferred and compaction is
-    /// suspended, so that tombstones survive and older versions cannot resurrect deleted keys.
-    pub(crate) fn set_adopting(&self, is_adopting: bool) {
-        self.is_adopting.store(is_adopting, Ordering::Release);
-    }
-
-    pub(crate) fn is_adopting(&self) -> bool {
-        self.is_adopting.load(Ordering::Acquire)
     }
 }
 

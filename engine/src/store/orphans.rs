@@ -8,7 +8,7 @@ use super::Store;
 use crate::command::{Command, Head, KeyspaceCommand, NodeId, Order, OrphanPart, Range, TreeId};
 use crate::error::Fault;
 use crate::key::{KeyBuf, Space};
-use crate::segment::{Kind, Segment};
+use crate::segment::Kind;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -38,94 +38,82 @@ impl OrphanCursor {
     }
 }
 
-impl Store {
-    /// Returns the number of orphans, without a lock. It is exact while no command is in flight.
-    pub(crate) fn orphan_count(&self) -> u64 {
-        self.key_count_in(Space::ANCHORS).saturating_sub(self.segments.iter().map(Segment::trees).sum())
+/// See [`Engine::find_orphans`](crate::engine::Engine::find_orphans).
+pub(crate) fn find_orphans(
+    store: &Store,
+    cursor: OrphanCursor,
+    limit: usize,
+) -> Result<(Vec<Command>, OrphanCursor), Fault> {
+    // During a hand-off, heads, anchors and nodes are from different times.
+    if store.is_adopting() {
+        return Ok(Default::default());
     }
-
-    /// See [`Engine::find_orphans`](crate::engine::Engine::find_orphans).
-    pub(crate) fn find_orphans(
-        &self,
-        cursor: OrphanCursor,
-        limit: usize,
-    ) -> Result<(Vec<Command>, OrphanCursor), Fault> {
-        // During a hand-off, heads, anchors and nodes are from different times.
-        if self.is_adopting() {
-            return Ok(Default::default());
+    let (mut anchors, mut orphans) = (Listing::new(store, Space::ANCHORS), Vec::new());
+    let mut anchor = anchors.first_from(cursor.next.tree().node(0))?;
+    for _ in 0..=limit / RECORDS_PER_TREE {
+        let Some((id, _)) = anchor else { break };
+        match owner_of_orphan(store, id.tree()) {
+            // The scrubber reports it. It must not keep other trees from being reaped.
+            Err(Fault::Corrupt { .. }) => {}
+            owner => orphans.extend(owner?.map(|owner| (id.tree(), owner))),
         }
-        let (mut anchors, mut orphans) = (Listing::new(self, Space::ANCHORS), Vec::new());
-        let mut anchor = anchors.first_from(cursor.next.tree().node(0))?;
-        for _ in 0..=limit / RECORDS_PER_TREE {
-            let Some((id, _)) = anchor else { break };
-            match self.owner_of_orphan(id.tree()) {
-                // The scrubber reports it. It must not keep other trees from being reaped.
-                Err(Fault::Corrupt { .. }) => {}
-                owner => orphans.extend(owner?.map(|owner| (id.tree(), owner))),
-            }
-            anchor = anchors.first_from(id.next())?;
+        anchor = anchors.first_from(id.next())?;
+    }
+    let (commands, unfinished) = list_nodes(store, orphans, cursor, limit)?;
+    let cursor = unfinished.or(anchor.map(|(next, _)| OrphanCursor { next, previous: None })).unwrap_or_default();
+    Ok(if store.is_adopting() { Default::default() } else { (commands, cursor) })
+}
+
+/// Returns the key that a tree's anchor names, if the tree is an orphan.
+fn owner_of_orphan(store: &Store, tree: TreeId) -> Result<Option<KeyBuf>, Fault> {
+    let anchor =
+        store.read(tree.anchor(), 0, |stored| Some((TreeId::owner(stored?.value)?.to_buf(), stored?.revision)))?;
+    let Some((owner, revision)) = anchor else { return Ok(None) };
+    let is_named = store.read(owner.as_key(), 0, |stored| stored.is_some_and(|head| Head::names(head, tree)))?;
+    // The collection may have been renamed between the two reads.
+    Ok((!is_named && store.revision_of(tree.anchor()) == Some(revision)).then_some(owner))
+}
+
+/// Returns the commands that reap these orphans, and where to continue if they have more than `limit` records.
+fn list_nodes(
+    store: &Store,
+    orphans: Vec<(TreeId, KeyBuf)>,
+    mut cursor: OrphanCursor,
+    limit: usize,
+) -> Result<(Vec<Command>, Option<OrphanCursor>), Fault> {
+    let (mut listing, mut orphans) = (Listing::new(store, Space::NODES), orphans.into_iter().peekable());
+    let (mut commands, mut parts, mut passed) = (Vec::new(), Vec::new(), 0);
+    let mut command_end = RECORDS_PER_COMMAND.min(limit);
+    while let Some((tree, owner)) = orphans.peek().cloned() {
+        if cursor.next < tree.node(1) {
+            cursor = OrphanCursor { next: tree.node(1), previous: None };
         }
-        let (commands, unfinished) = self.list_nodes(orphans, cursor, limit)?;
-        let cursor = unfinished.or(anchor.map(|(next, _)| OrphanCursor { next, previous: None })).unwrap_or_default();
-        Ok(if self.is_adopting() { Default::default() } else { (commands, cursor) })
-    }
-
-    /// Returns the key that a tree's anchor names, if the tree is an orphan.
-    fn owner_of_orphan(&self, tree: TreeId) -> Result<Option<KeyBuf>, Fault> {
-        let anchor = self.read(tree.anchor(), 0, |it| Some((TreeId::owner(it?.value)?.to_buf(), it?.revision)))?;
-        let Some((owner, revision)) = anchor else { return Ok(None) };
-        let is_named = self.read(owner.as_key(), 0, |stored| stored.is_some_and(|it| Head::names(it, tree)))?;
-        // The collection may have been renamed between the two reads.
-        Ok((!is_named && self.revision_of(tree.anchor()) == Some(revision)).then_some(owner))
-    }
-
-    /// Returns the commands that reap these orphans, and where to continue if they have more than `limit` records.
-    fn list_nodes(
-        &self,
-        orphans: Vec<(TreeId, KeyBuf)>,
-        mut cursor: OrphanCursor,
-        limit: usize,
-    ) -> Result<(Vec<Command>, Option<OrphanCursor>), Fault> {
-        let (mut listing, mut orphans) = (Listing::new(self, Space::NODES), orphans.into_iter().peekable());
-        let (mut commands, mut parts, mut passed) = (Vec::new(), Vec::new(), 0);
-        let mut command_end = RECORDS_PER_COMMAND.min(limit);
-        while let Some((tree, owner)) = orphans.peek().cloned() {
-            if cursor.next < tree.node(1) {
-                cursor = OrphanCursor { next: tree.node(1), previous: None };
-            }
-            if passed >= limit {
-                return Ok((commands, Some(cursor)));
-            }
-            let mut nodes = Vec::new();
-            let is_last = loop {
-                match listing.first_from(cursor.next)?.filter(|(node, _)| node.tree() == tree) {
-                    None => break true,
-                    Some(_) if passed >= command_end => break false,
-                    Some((node, kind)) => {
-                        nodes.extend((kind == Kind::Put).then_some(node));
-                        (cursor.next, passed) = (node.next(), passed + 1);
-                    }
+        if passed >= limit {
+            return Ok((commands, Some(cursor)));
+        }
+        let mut nodes = Vec::new();
+        let is_last = loop {
+            match listing.first_from(cursor.next)?.filter(|(node, _)| node.tree() == tree) {
+                None => break true,
+                Some(_) if passed >= command_end => break false,
+                Some((node, kind)) => {
+                    nodes.extend((kind == Kind::Put).then_some(node));
+                    (cursor.next, passed) = (node.next(), passed + 1);
                 }
-            };
-            passed += RECORDS_PER_TREE + owner.name.len() / NAME_BYTES_PER_RECORD;
-            let previous = cursor.previous;
-            cursor.previous = nodes.last().copied().or(previous);
-            parts.extend((is_last || !nodes.is_empty()).then_some(OrphanPart {
-                tree,
-                owner,
-                previous,
-                nodes,
-                is_last,
-            }));
-            orphans.next_if(|_| is_last);
-            if passed >= command_end || orphans.peek().is_none() {
-                let parts = std::mem::take(&mut parts);
-                commands.extend((!parts.is_empty()).then(|| KeyspaceCommand::Reap { parts }.into()));
-                command_end = (passed + RECORDS_PER_COMMAND).min(limit);
             }
+        };
+        passed += RECORDS_PER_TREE + owner.name.len() / NAME_BYTES_PER_RECORD;
+        let previous = cursor.previous;
+        cursor.previous = nodes.last().copied().or(previous);
+        parts.extend((is_last || !nodes.is_empty()).then_some(OrphanPart { tree, owner, previous, nodes, is_last }));
+        orphans.next_if(|_| is_last);
+        if passed >= command_end || orphans.peek().is_none() {
+            let parts = std::mem::take(&mut parts);
+            commands.extend((!parts.is_empty()).then(|| KeyspaceCommand::Reap { parts }.into()));
+            command_end = (passed + RECORDS_PER_COMMAND).min(limit);
         }
-        Ok((commands, None))
     }
+    Ok((commands, None))
 }
 
 /// The nodes or the anchors of all segments, in ascending order. An anchor appears as node 0 of its tree.

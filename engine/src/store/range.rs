@@ -121,13 +121,14 @@ pub struct PinnedCut {
 impl Drop for PinnedCut {
     fn drop(&mut self) {
         self.files.clear();
-        self.store.unpin(&self.segments, self.is_long_lived);
+        self.store.generations().unpin(&self.segments, self.is_long_lived);
     }
 }
 
 impl PinnedCut {
     pub(super) fn new(store: &Arc<Store>, instance: Instance, now_ms: u64, is_long_lived: bool) -> PinnedCut {
-        let (segments, files) = (store.add_pin(is_long_lived), vec![OnceLock::new(); store.segments.len()]);
+        let (segments, files) =
+            (store.generations().add_pin(is_long_lived), vec![OnceLock::new(); store.segments.len()]);
         PinnedCut {
             store: Arc::clone(store),
             instance,

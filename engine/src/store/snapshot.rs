@@ -13,7 +13,7 @@ use super::Store;
 use super::view::Locked;
 use crate::command::{Command, Footprint, Order, Range, Stored, View, Walk};
 use crate::error::Fault;
-use crate::key::{Key, KeyBuf, Space};
+use crate::key::{Key, Space};
 use crate::position::Revision;
 use crate::segment::SegmentFile;
 use smallvec::SmallVec;
@@ -37,47 +37,36 @@ struct Snapshot<'a> {
     records: SmallVec<[Held<'a>; 1]>,
 }
 
-impl Store {
-    /// Calls `evaluate` with a consistent view of a command's keys and their nodes, more than once if necessary.
-    /// Returns `None` if writes keep overtaking it.
-    ///
-    /// # Errors
-    /// [`Fault::Missing`] during a hand-off. At any other time, a missing node is corruption.
-    pub(super) fn with_nodes<T>(
-        &self,
-        command: &Command,
-        evaluate: impl Fn(&dyn View) -> Result<T, Fault>,
-    ) -> Result<Option<T>, Fault> {
-        let mut attempts = 0;
-        while command.footprint(&mut |_, _| ()) == Footprint::Keys {
-            if attempts == MAX_ATTEMPTS {
-                return Ok(None);
-            }
-            let snapshot = Snapshot::take(self, command, &self.lock_for(command)?)?;
-            match evaluate(&snapshot) {
-                Err(Fault::Missing(_)) if snapshot.is_outdated() => attempts += 1,
-                // A hand-off may have just ended. Only a state that cannot change proves corruption.
-                Err(Fault::Missing(_)) if !self.is_adopting() => break,
-                result => return result.map(Some),
-            }
+/// Calls `evaluate` with a consistent view of a command's keys and their nodes, more than once if necessary.
+/// Returns `None` if writes keep overtaking it.
+///
+/// # Errors
+/// [`Fault::Missing`] during a hand-off. At any other time, a missing node is corruption.
+pub(super) fn with_nodes<T>(
+    store: &Store,
+    command: &Command,
+    evaluate: impl Fn(&dyn View) -> Result<T, Fault>,
+) -> Result<Option<T>, Fault> {
+    let mut attempts = 0;
+    while command.footprint(&mut |_, _| ()) == Footprint::Keys {
+        if attempts == MAX_ATTEMPTS {
+            return Ok(None);
         }
-        let locked = self.lock_all(command)?;
-        evaluate(&locked).map(Some).map_err(|fault| if self.is_adopting() { fault } else { self.as_corruption(fault) })
+        let snapshot = Snapshot::take(store, command, &store.lock_for(command)?)?;
+        match evaluate(&snapshot) {
+            Err(Fault::Missing(_)) if snapshot.is_outdated() => attempts += 1,
+            // A hand-off may have just ended. Only a state that cannot change proves corruption.
+            Err(Fault::Missing(_)) if !store.is_adopting() => break,
+            result => return result.map(Some),
+        }
     }
+    let locked = store.lock_all(command)?;
+    evaluate(&locked).map(Some).map_err(|fault| if store.is_adopting() { fault } else { store.as_corruption(fault) })
+}
 
-    /// Returns a view of a command's keys and their nodes. It is consistent only while nothing writes to those keys.
-    pub(crate) fn snapshot<'a>(&'a self, command: &'a Command) -> Result<impl View + 'a, Fault> {
-        Snapshot::take(self, command, &self.lock_for(command)?)
-    }
-
-    /// Turns [`Fault::Missing`] into corruption of the segment that lacks the record.
-    pub(crate) fn as_corruption(&self, fault: Fault) -> Fault {
-        let Fault::Missing(keys) = &fault else { return fault };
-        let Some(key) = keys.first().map(KeyBuf::as_key) else { return fault };
-        let segment = &self.segments[self.hash(key).segment(self.place.segments).index()];
-        let what = format!("T2: the record '{}' of a collection is missing or outdated", key.name.escape_ascii());
-        Fault::corrupt(&self.place.segment_path(segment.id(), segment.generation()), segment.length(), what)
-    }
+/// Returns a view of a command's keys and their nodes. It is consistent only while nothing writes to those keys.
+pub(crate) fn view_of<'a>(store: &'a Store, command: &'a Command) -> Result<impl View + 'a, Fault> {
+    Snapshot::take(store, command, &store.lock_for(command)?)
 }
 
 impl<'a> Snapshot<'a> {

@@ -136,7 +136,7 @@ impl World {
     /// Compacts every segment unconditionally.
     fn compact(&self) {
         for segment in self.engine.store.segments() {
-            let generation = self.engine.store.new_generation().unwrap();
+            let generation = self.engine.store.generations().allocate().unwrap();
             let is_pinned = || Some(!self.pins.is_empty());
             if let Some(old) =
                 compact(segment, generation, self.engine.store.layout().mutex(), &is_pinned, &|_, _| Ok(())).unwrap()

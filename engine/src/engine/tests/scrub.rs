@@ -55,7 +55,7 @@ fn scrub_detects_lost_write() {
     // Compaction detects it too, if it runs first.
     let compacted = compact(
         &engine.store.segments()[0],
-        engine.store.new_generation().unwrap(),
+        engine.store.generations().allocate().unwrap(),
         engine.store.layout().mutex(),
         &|| Some(false),
         &|_, _| Ok(()),

@@ -37,6 +37,7 @@ mod sessions;
 mod stall;
 mod standalone;
 mod startup_connector;
+mod statistics;
 
 pub use crate::core::context::output::{BatchReply, CheckpointReply};
 pub use expiry_guard::ClockAhead;
@@ -44,9 +45,11 @@ pub use notices::Notice;
 pub use options::{ClusterOptions, ReplicaOptions};
 pub(crate) use restored::is_unused_restore;
 pub use script_threads::Interpreter;
+pub use statistics::Statistics;
 
 pub(crate) use job::Job;
 
+use crate::batch::round::GroupReply;
 use crate::batch::{LocalBatch, Refusal, WriteError};
 use crate::cluster::status::{ClusterStatus, Condition, PublishedStatus};
 pub use crate::core::peers::users::UsersFingerprint;
@@ -54,12 +57,12 @@ use crate::node::ChangeReply;
 use crate::node::{Node, ReadAhead, ReadBatch, ReadyReads};
 use crate::parallelizer::driver::{OnEngine, Workers};
 use crate::parallelizer::pool::{self, TimeSlices};
-use crate::paxos::MembershipChange;
+use crate::paxos::{MembershipChange, ReplicaId};
 use crate::recovery::{RecoveryMode, RecoveryReport};
 use crate::thread::spawn;
 use crate::transport::Waker;
 use crate::types::alarm::Alarms;
-use crate::types::metrics::Histogram;
+use bytes::Bytes;
 use clock::AgreedClock;
 use corruption::Corruption;
 use disk_space::DiskSpaceCheck;
@@ -71,7 +74,7 @@ use log_preparation::LogPreparation;
 use notices::Notices;
 use parking_lot::Mutex;
 use responder::SharedTransport;
-use script_threads::ScriptThreads;
+use script_threads::{ScriptThreads, Setup};
 use skink_engine::backup::archive::{Extent, Mark};
 use skink_engine::command::ReadTime;
 use skink_engine::directory::Directory;
@@ -84,58 +87,10 @@ use stall::Pulse;
 use standalone::Standalone;
 use startup_connector::StartupConnector;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
 use std::thread::{JoinHandle, Thread};
-use std::time::Instant;
-
-/// Counters and gauges, for operators and tests.
-#[derive(Debug, Default)]
-pub struct Statistics {
-    /// Ordered commands executed since startup.
-    pub commands: AtomicU64,
-    /// Batches executed since startup.
-    pub batches: AtomicU64,
-    /// WAL writes since startup.
-    pub cycles: AtomicU64,
-    /// The durations of those writes, each with its sync.
-    pub wal_syncs: Histogram,
-    /// How often this replica has learned of a newly elected leader, including the first.
-    pub leader_changes: AtomicU64,
-    /// Reads currently waiting for old commands on their keys.
-    pub parked_reads: AtomicU64,
-    /// Reads answered during replay because no pending old command accessed their keys.
-    pub out_of_order_reads: AtomicU64,
-    /// Batches executed by worker threads.
-    pub parallel_batches: AtomicU64,
-    /// Batches from this replica's clients that are waiting for old commands.
-    pub parked_batches: AtomicU64,
-    /// Commands executed ahead of older ones.
-    pub out_of_order_commands: AtomicU64,
-    /// Executed commands that were decided after recovery began.
-    pub new_commands: AtomicU64,
-    /// The longest time since startup that a request waited during replay, in milliseconds.
-    pub longest_wait_ms: AtomicU64,
-    /// Whether the replica accepts and answers requests, even if it is not up to date.
-    pub is_serving: AtomicBool,
-    /// [`Node::is_ready`](crate::node::Node::is_ready).
-    pub is_ready: AtomicBool,
-    /// Whether the replica has been removed from the cluster, so its state no longer advances.
-    pub is_removed: AtomicBool,
-    /// Checkpoints completed since startup.
-    pub checkpoints: AtomicU64,
-    /// The last delivered instance.
-    pub instance: AtomicU64,
-    /// When the last checkpoint completed, in milliseconds since 1970.
-    pub last_checkpoint_ms: AtomicU64,
-    /// [`Node::checkpoint_stall`](crate::node::Node::checkpoint_stall), in microseconds.
-    pub checkpoint_stall_us: AtomicU64,
-    /// Approximate time for which this replica, as leader, throttled writes because a member lagged, in milliseconds.
-    pub flow_control_ms: AtomicU64,
-    /// [`Node::cluster_debt`](crate::node::Node::cluster_debt), in percent.
-    pub cluster_debt: AtomicU64,
-}
+use std::time::{Duration, Instant};
 
 pub(crate) struct Shared {
     pub(crate) engine: Arc<Engine>,
@@ -171,7 +126,7 @@ pub(crate) struct Shared {
     users: Mutex<Option<UsersFingerprint>>,
     pub(crate) corruption: Corruption,
     expiry_guard: ExpiryGuard,
-    room: Mutex<DiskSpaceCheck>,
+    disk_space: Mutex<DiskSpaceCheck>,
     pulse: Pulse,
     notices: Notices,
     script_threads: ScriptThreads,
@@ -204,7 +159,7 @@ impl Shared {
             users: Mutex::default(),
             corruption: Corruption::default(),
             expiry_guard: ExpiryGuard::new(node.ordered_time()),
-            room: Mutex::default(),
+            disk_space: Mutex::default(),
             pulse: Pulse::default(),
             notices: Notices::default(),
             script_threads: ScriptThreads::default(),
@@ -337,7 +292,11 @@ impl Replica {
                 transport.rejoin();
             } else {
                 // The peers may still be waiting to hear that the cluster has been founded.
-                options.cluster.iter().flat_map(|it| it.peers.keys()).for_each(|peer| transport.discover(*peer));
+                options
+                    .cluster
+                    .iter()
+                    .flat_map(|cluster| cluster.peers.keys())
+                    .for_each(|peer| transport.discover(*peer));
             }
         }
         let waker = transport.waker();
@@ -447,6 +406,55 @@ impl Replica {
         self.shared.is_stalled.load(Ordering::Relaxed)
     }
 
+    /// Returns the time since a cluster member's event loop last ran. This is a few milliseconds unless the disk is
+    /// unresponsive or the process was paused.
+    pub fn stalled_for(&self) -> Duration {
+        self.shared.pulse.age(&*self.shared.clock)
+    }
+
+    /// Returns the duration of the current stall if it exceeds the request timeout.
+    pub fn keeps_clients_waiting(&self) -> Option<Duration> {
+        let timeout = self.request_timeout()?;
+        Some(self.stalled_for()).filter(|duration| *duration > timeout)
+    }
+
+    /// Returns the request timeout; `None` on a standalone server, whose clients wait indefinitely.
+    pub fn request_timeout(&self) -> Option<Duration> {
+        Some(self.shared.options.cluster.as_ref()?.request_timeout)
+    }
+
+    /// Checks whether a write would be accepted now.
+    ///
+    /// # Errors
+    /// [`Refusal::DiskFull`] if disk space is too low, or an earlier write is blocked on it.
+    pub fn admit(&self, only_deletes: bool) -> Result<(), Refusal> {
+        let now_ms = self.engine().environment().clock.now_ms();
+        self.shared.disk_space.lock().admit(self.engine(), now_ms, only_deletes)?;
+        if self.is_stalled() {
+            return Err(Refusal::DiskFull("the disk is full: an earlier write is waiting; free some space".into()));
+        }
+        Ok(())
+    }
+
+    /// Whether [`Replica::admit_expiry`] can be trusted. If not, wait for [`Replica::when_current`] and call
+    /// [`Replica::confirm_ordered_time`].
+    pub fn is_ordered_time_confirmed(&self) -> bool {
+        self.is_current() || self.shared.expiry_guard.is_confirmed()
+    }
+
+    /// A linearizable read has passed, so this replica has seen the time of every acknowledged batch.
+    pub fn confirm_ordered_time(&self) {
+        self.shared.expiry_guard.confirm();
+    }
+
+    /// Whether a write that sets an expiry may be ordered now.
+    ///
+    /// # Errors
+    /// The ordered time is far ahead of the clocks.
+    pub fn admit_expiry(&self) -> Result<(), ClockAhead> {
+        self.shared.expiry_guard.check(self.shared.clock.machine_ms(), &self.shared.alarms)
+    }
+
     /// Submits a batch. `reply` is called once the batch is executed or refused, on whichever thread is running the
     /// replica, and must not block. Batches from one proxy execute in submission order.
     pub fn submit(&self, batch: LocalBatch, reply: BatchReply) {
@@ -467,6 +475,49 @@ impl Replica {
             Err(Job::Batch(_, reply)) => reply(Err(Refusal::ShuttingDown.into())),
             Err(_) => {}
         }
+    }
+
+    /// Sets how script calls run. `create` is called once on each script thread, which has `stack_size` bytes of stack.
+    ///
+    /// # Panics
+    /// Panics if this was called before.
+    pub fn set_interpreter(&self, stack_size: usize, create: impl Fn() -> Interpreter + Send + Sync + 'static) {
+        let standalone = self.standalone.as_ref().map_or_else(Weak::new, Arc::downgrade);
+        let shared = Arc::downgrade(&self.shared);
+        let on_round_end = move || {
+            if let Some(standalone) = standalone.upgrade() {
+                standalone.help();
+            } else if let Some(shared) = shared.upgrade() {
+                shared.wake_up();
+            }
+        };
+        let setup = Setup { create: Box::new(create), stack_size, on_round_end: Box::new(on_round_end) };
+        self.shared.script_threads.set_up(setup);
+    }
+
+    /// Submits script calls, as [`Node::submit_calls`] does. `reply` is called on
+    /// whichever thread is running the replica, and must not block.
+    pub fn submit_calls(&self, calls: Vec<Bytes>, reply: GroupReply) {
+        self.shared.push(Job::Calls(calls, reply)).unwrap_or_else(Job::refuse);
+    }
+
+    /// Sets the receiver of all later notices. It runs on the thread that drives the replica, and must not block.
+    ///
+    /// # Panics
+    /// Panics if there is one already.
+    pub fn listen(&self, listener: impl Fn(Notice) + Send + Sync + 'static) {
+        self.shared.notices.listen(listener);
+    }
+
+    /// Returns an instance that precedes every command submitted from now on, at any replica. It includes all commands
+    /// that were acknowledged here, or anywhere before a completed [read barrier](Replica::when_current) began.
+    pub fn horizon(&self) -> Instance {
+        self.shared.notices.horizon()
+    }
+
+    /// Sends bytes to the listener of a peer. They are lost if the peer is unreachable or its link is congested.
+    pub fn send_note(&self, peer: ReplicaId, bytes: Bytes) {
+        let _ = self.shared.push(Job::Note(peer, bytes));
     }
 
     /// Reports corruption found by a read. The replica stops once the cluster can do without it, so that it serves no

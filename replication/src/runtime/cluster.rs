@@ -258,7 +258,7 @@ impl Runner {
             self.shared.expiry_guard.require_confirmation();
         }
         if self.shared.options.cluster.is_some() {
-            self.shared.beats();
+            self.shared.pulse.beat(&*self.shared.clock);
         }
         let mut events = std::mem::take(&mut self.events);
         for event in events.drain(..) {

@@ -3,11 +3,8 @@
 //! Some operations of an interpreter cannot be interrupted. The node ends the round at its deadline anyway, and the
 //! next round gets a new thread. A stuck thread keeps nothing of the replica alive, and exits if its call ever returns.
 
-use super::standalone::Standalone;
-use super::{Job, Replica, Shared};
 use crate::batch::Refusal;
-use crate::batch::round::{Ending, GroupReply, Round};
-use bytes::Bytes;
+use crate::batch::round::{Ending, Round};
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, Receiver, Sender};
@@ -21,11 +18,11 @@ const MAX_STUCK: usize = 2;
 pub type Interpreter = Box<dyn FnMut(&mut Round)>;
 
 /// What a script thread needs.
-struct Setup {
-    create: Box<dyn Fn() -> Interpreter + Send + Sync>,
-    stack_size: usize,
-    shared: Weak<Shared>,
-    standalone: Weak<Standalone>,
+pub(super) struct Setup {
+    pub(super) create: Box<dyn Fn() -> Interpreter + Send + Sync>,
+    pub(super) stack_size: usize,
+    /// Makes the replica collect a round's results. It must not keep the replica alive.
+    pub(super) on_round_end: Box<dyn Fn() + Send + Sync>,
 }
 
 /// Exists while a thread is busy with a round.
@@ -58,6 +55,10 @@ struct State {
 }
 
 impl ScriptThreads {
+    pub(super) fn set_up(&self, setup: Setup) {
+        assert!(self.setup.set(Arc::new(setup)).is_ok(), "a replica has one interpreter");
+    }
+
     /// Passes a round to a free thread. Until there is an interpreter, its calls are left for a later round.
     pub(super) fn run(&self, mut round: Box<Round>) {
         let (Some(setup), mut state) = (self.setup.get(), self.state.lock()) else { return };
@@ -102,28 +103,6 @@ fn serve(setup: &Setup, rounds: &Receiver<Work>) {
         // In this order, so that the next round finds this thread free.
         drop(busy);
         drop(round);
-        if let Some(standalone) = setup.standalone.upgrade() {
-            standalone.help();
-        } else if let Some(shared) = setup.shared.upgrade() {
-            shared.wake_up();
-        }
-    }
-}
-
-impl Replica {
-    /// Sets how script calls run. `create` is called once on each script thread, which has `stack_size` bytes of stack.
-    ///
-    /// # Panics
-    /// Panics if this was called before.
-    pub fn set_interpreter(&self, stack_size: usize, create: impl Fn() -> Interpreter + Send + Sync + 'static) {
-        let standalone = self.standalone.as_ref().map_or_else(Weak::new, Arc::downgrade);
-        let setup = Setup { create: Box::new(create), stack_size, shared: Arc::downgrade(&self.shared), standalone };
-        assert!(self.shared.script_threads.setup.set(Arc::new(setup)).is_ok(), "a replica has one interpreter");
-    }
-
-    /// Submits script calls, as [`Node::submit_calls`](crate::node::Node::submit_calls) does. `reply` is called on
-    /// whichever thread is running the replica, and must not block.
-    pub fn submit_calls(&self, calls: Vec<Bytes>, reply: GroupReply) {
-        self.shared.push(Job::Calls(calls, reply)).unwrap_or_else(Job::refuse);
+        (setup.on_round_end)();
     }
 }

@@ -51,6 +51,7 @@ mod reply;
 pub(crate) mod script_index;
 mod sequence;
 mod shared;
+mod sizes;
 mod stepwise;
 mod tree;
 mod varint;
@@ -61,7 +62,7 @@ mod view;
 mod tests;
 
 pub use bitmap::BitmapCommand;
-pub use budget::{Limit, MAX_EFFECTS, MAX_REPLY_LEN, MAX_WORK, MAX_WRITTEN_LEN};
+pub use budget::Limit;
 pub use database::DatabaseCommand;
 pub use description::{Access, Description, Estimate, Footprint, Keys, Size, Usage};
 pub use double::Double;
@@ -84,6 +85,10 @@ pub use reply::{CommandError, Corruption, Entry, Reply, Versioned};
 pub use sequence::{Form, Item, Sequence};
 pub use set::SetCommand;
 pub use shared::{bytes as shared_bytes, share};
+pub use sizes::{
+    DEFAULT_MAX_VALUE_LEN, HIGHEST_MAX_VALUE_LEN, MAX_EFFECTS, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, MAX_RANGE_LIMIT,
+    MAX_REPLY_LEN, MAX_WORK, MAX_WRITTEN_LEN,
+};
 pub use sort::SortCommand;
 pub use sorted_set::SortedSetCommand;
 pub(crate) use stepwise::Stepwise;
@@ -99,16 +104,6 @@ pub use view::{Stored, View, Walk};
 use crate::key::Space;
 use evaluation::{Evaluated, Evaluation};
 use serde::{Deserialize, Serialize};
-
-/// The maximum key length, in bytes.
-pub const MAX_KEY_LEN: usize = 4096;
-/// The default maximum value length, in bytes.
-pub const DEFAULT_MAX_VALUE_LEN: usize = 16 << 20;
-/// The most keys that one command or transaction may reference.
-pub const MAX_KEYS_PER_COMMAND: usize = 65_536;
-/// The most entries that one range read returns; longer reads are paginated. Also the most keys that range deletions
-/// remove in one command or transaction.
-pub const MAX_RANGE_LIMIT: u32 = 65_536;
 
 /// One operation on the state. Converting an action into a command puts it in database 0.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

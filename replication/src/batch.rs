@@ -8,6 +8,7 @@ mod compression;
 pub(crate) mod progress;
 pub mod round;
 
+use crate::constants::sizes::{HEADER_RESERVE, MAX_PLAIN_LEN};
 use crate::types::encoding::extend;
 use crate::types::header::{Content, Digests, Header};
 use bytes::Bytes;
@@ -22,17 +23,12 @@ use thiserror::Error;
 
 /// Maximum number of commands in a batch.
 pub const MAX_COMMANDS: usize = Revision::MAX_BATCH_COMMANDS;
-/// Maximum uncompressed payload length that is decoded, in bytes. One WAL file holds less.
-const MAX_PLAIN_LEN: usize = 1 << 30;
 
 /// Maximum bytes before the first command in an uncompressed payload.
 const PREFIX_LEN: usize = 6;
 
 /// Maximum number of commands to preallocate for before decoding.
 const USUAL_COMMANDS: usize = 512;
-
-/// Maximum bytes that a batch's header and framing take in the WAL.
-const HEADER_RESERVE: usize = 1024;
 
 /// Returns the maximum total [`Command::size`] of a batch. A batch within this limit can be decoded, and fits in the
 /// WAL and in a message of `max_message_len` bytes.

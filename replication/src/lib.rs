@@ -22,10 +22,11 @@
 //! | [`batch`], [`transport`] | Payloads; peer connections |
 //! | [`paxos`] | Consensus, without IO |
 //! | [`types`] | Headers, addresses, alarms, metrics and the wire version |
-//! | `thread` | Named threads and reader threads |
+//! | [`constants`], `thread` | Timeouts and size limits; named threads and reader threads |
 
 pub mod batch;
 pub mod cluster;
+pub mod constants;
 mod core;
 #[cfg(test)]
 mod golden;

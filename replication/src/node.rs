@@ -45,6 +45,7 @@ use crate::batch::progress::Progress;
 use crate::batch::round::GroupReply;
 use crate::batch::{LocalBatch, Refusal, WriteError};
 use crate::cluster::status::ReplicaStatus;
+use crate::constants::timeouts::STATUS_TICKS;
 use crate::core::Core;
 use crate::core::checkpoint::Checkpoints;
 use crate::core::context::Context;
@@ -83,8 +84,6 @@ use skink_engine::key::KeyBuf;
 use skink_engine::position::Instance;
 use std::sync::Arc;
 
-/// Ticks between two status reports.
-const STATUS_TICKS: u64 = 10;
 /// No sweep starts while this many batches, or bytes, are outstanding without a waiter. Well below the limit at which
 /// writes are rejected.
 const MAX_SWEEPS: usize = 64;

@@ -48,7 +48,7 @@ pub use entry::{Barrier, Entry};
 pub use event::{Delivered, DeliveredContent, Effect, Event, Leadership, Refusal};
 pub use frame::{FrameError, OrderingFrame, StopSign, Suffix};
 pub use liveness::Ticks;
-pub use message::{Envelope, Heartbeat, MAX_LEN, Message, MessageError, Request, Sequence, Sign, Sync};
+pub use message::{Envelope, Heartbeat, Message, MessageError, Request, Sequence, Sign, Sync};
 pub use protocol::{Options, Protocol, Start};
 pub use read_index::ReadId;
 pub use recovery::{CheckpointMetadata, Recovery, RecoveryError};

@@ -50,7 +50,7 @@ use speedy::{Speedy, longest_wait};
 use std::time::Duration;
 
 /// Ticks after startup during which a replica first contacts its peers and answers clients, before it starts replay.
-const CONTACT_TICKS: u64 = 20;
+const STARTUP_TICKS: u64 = 20;
 
 /// The recovery of a node.
 pub(crate) struct Recovery {
@@ -152,7 +152,7 @@ impl Recovery {
     /// Returns whether this replica has just started with a large backlog and has not answered a client yet. Contacting
     /// peers and serving the first requests then take priority over replay, whose first batches need all segments.
     fn is_just_started(&self, core: &Core) -> bool {
-        core.cx.now < CONTACT_TICKS && core.is_behind() && !self.speedy.has_answered()
+        core.cx.now < STARTUP_TICKS && core.is_behind() && !self.speedy.has_answered()
     }
 
     // ---- status ----

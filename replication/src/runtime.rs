@@ -52,6 +52,7 @@ pub(crate) use job::Job;
 use crate::batch::round::GroupReply;
 use crate::batch::{LocalBatch, Refusal, WriteError};
 use crate::cluster::status::{ClusterStatus, Condition, PublishedStatus};
+use crate::constants::sizes::MAX_BODY_LEN;
 pub use crate::core::peers::users::UsersFingerprint;
 use crate::node::ChangeReply;
 use crate::node::{Node, ReadAhead, ReadBatch, ReadyReads};
@@ -555,7 +556,7 @@ impl Replica {
     /// Returns the maximum total size of a batch's commands, so that the batch fits in a WAL file and, in a cluster, in
     /// a message.
     pub fn max_batch_len(&self) -> usize {
-        crate::batch::max_len(self.engine(), self.is_clustered().then_some(crate::transport::MAX_BODY_LEN))
+        crate::batch::max_len(self.engine(), self.is_clustered().then_some(MAX_BODY_LEN))
     }
 
     /// Starts a linearizable read barrier. The callback of `batch` is invoked for each read, like a reply callback,

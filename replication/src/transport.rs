@@ -52,7 +52,7 @@ mod tests;
 pub use agreement::Agreement;
 pub use discovery::MAX_BLOB_LEN;
 pub use event::{Channel, Sent, TransportEvent};
-pub use options::{ChannelLimits, MAX_BODY_LEN, Random, TransportError, TransportOptions};
+pub use options::{ChannelLimits, Random, TransportError, TransportOptions};
 pub use tls::{PeerTls, PeerTlsError, REPLICA_NAME, TlsSource, cryptography};
 
 use crate::paxos::{ReplicaId, SessionNumber};

@@ -2,6 +2,8 @@
 
 mod advertised;
 pub(crate) mod backup_dir;
+pub(crate) mod sizes;
+pub(crate) mod timeouts;
 
 use crate::net::peer_tls::PeerCertificate;
 use crate::net::tls::Certificate;

@@ -10,7 +10,8 @@
 //! | `observability` | `INFO`, `SHOW`, alarms, metrics, health checks and the web console |
 //! | `context` | State shared by all threads, and `CONFIG SET` |
 //! | `sentinel` | The master that the Sentinel port names, its replies and its events |
-//! | `proxy`, `auth`, `config` | Batching of commands and reads; access control; settings |
+//! | `proxy`, `auth` | Batching of commands and reads; access control |
+//! | `config` | Settings, and the timeouts and size limits that depend on each other |
 //! | `history` | The event history |
 //! | `activity` | What clients do: open connections, blocked clients, subscriptions, counters and the slow log |
 //! | `net`, [`redis`] | Sockets, TLS and the connection limit; Redis commands |

@@ -25,6 +25,8 @@ pub use reads::{read_at_current_time, uses_local_clock};
 pub use reply_memory::Charge;
 
 use crate::activity::counters::ThreadCounters;
+use crate::config::sizes::{MAX_BATCH_BYTES, MAX_BATCH_COMMANDS, MAX_INLINE_WRITE};
+use crate::config::timeouts::STALL_CHECK_INTERVAL;
 use active_connections::ActiveConnections;
 use overlap::Overlap;
 use quota::{InFlightTotals, Quota};
@@ -47,19 +49,6 @@ use tokio::sync::{Notify, mpsc};
 
 /// How often commands waiting for a batch slot check whether the batches in flight are parked behind old commands.
 const SLOT_POLL_INTERVAL: Duration = Duration::from_millis(3);
-/// Maximum number of commands in a batch.
-const MAX_BATCH_COMMANDS: usize = 16_384;
-/// Size in bytes at which a batch is closed. With several batches in flight, one is sent while another is written and a
-/// third is executed.
-const MAX_BATCH_BYTES: usize = 256 << 10;
-
-/// Maximum payload, in bytes, that the IO thread writes to the WAL itself.
-const MAX_INLINE_WRITE: usize = 64 << 10;
-
-/// Bytes of pending requests and their replies at which the server stops reading from a connection.
-pub(crate) const MAX_CONNECTION_BYTES: usize = 4 << 20;
-/// The same limit for all connections of an IO thread. Beyond it, each connection may have one request in flight.
-pub(crate) const MAX_THREAD_BYTES: usize = 128 << 20;
 
 /// A result delivered to a connection's mailbox.
 pub enum Delivery {
@@ -434,7 +423,7 @@ impl Proxy {
 
     /// Sends batches and delivers replies until the thread ends.
     pub async fn run(self: Rc<Self>, mut outcomes: mpsc::UnboundedReceiver<Outcome>) {
-        let mut stall_checks = tokio::time::interval(stall::CHECK_INTERVAL);
+        let mut stall_checks = tokio::time::interval(STALL_CHECK_INTERVAL);
         stall_checks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             tokio::select! {

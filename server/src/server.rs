@@ -15,6 +15,7 @@ use crate::activity::slow_log::SlowLog;
 use crate::auth::control::AccessControl;
 use crate::auth::file::UserFileError;
 use crate::config::ServerConfig;
+use crate::config::timeouts::DRAIN_TIMEOUT;
 use crate::context::ServerContext;
 use crate::history::{Event, History, Kind, Monitor};
 use crate::net::admission::Admission;
@@ -37,7 +38,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 use thiserror::Error;
 use tokio::sync::{mpsc, watch};
 
@@ -46,8 +47,6 @@ use tokio::sync::{mpsc, watch};
 const MAX_RANGE_READS: usize = 4;
 /// Maximum number of exports, and of cursors. Each may keep one replaced file of every segment on disk.
 const MAX_EXPORTS: usize = 4;
-/// How long a shutdown waits for the IO threads to drain. They give up sooner, unless one is blocked on the disk.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why a server could not be started.
 #[derive(Debug, Error)]

@@ -1,17 +1,7 @@
 //! The limits of one command or transaction. They are counts, not times, so every replica refuses the same commands.
 //! Exceeding one cancels the whole transaction.
 
-use super::{CommandError, MAX_KEY_LEN, MAX_RANGE_LIMIT};
-
-/// The most work. One unit takes about a nanosecond or less. It is at least the longest value that can be configured.
-pub const MAX_WORK: u64 = 1 << 29;
-/// The most bytes of data in a reply, or the maximum length of a key and a value if that is larger.
-pub const MAX_REPLY_LEN: usize = 64 << 20;
-/// The most key and value bytes in the effects, not counting one value of the maximum length. Every replica holds them
-/// in memory, including during replay.
-pub const MAX_WRITTEN_LEN: usize = 256 << 20;
-/// The most keys written or deleted.
-pub const MAX_EFFECTS: usize = 1 << 20;
+use super::{CommandError, MAX_EFFECTS, MAX_KEY_LEN, MAX_RANGE_LIMIT, MAX_REPLY_LEN, MAX_WORK, MAX_WRITTEN_LEN};
 
 /// A resource of which a command or transaction may use only so much.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

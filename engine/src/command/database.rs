@@ -6,6 +6,7 @@
 use super::ClusterVersion::V6;
 use super::description::Cost;
 use super::evaluation::{Evaluated, Evaluation};
+use super::sizes::MAX_PAGE_BYTES;
 use super::{
     Action, CommandError, Description, Entry, Keys, Limit, MAX_EFFECTS, MAX_RANGE_LIMIT, Pattern, Range, RangeQuery,
     Reply, Stored, Usage, Walk,
@@ -17,8 +18,6 @@ use serde::{Deserialize, Serialize};
 /// The most keys that [`DatabaseCommand::DeleteRange`] examines, including those that have expired or do not match its
 /// pattern. Also about the most expired keys that [`DatabaseCommand::RandomKey`] passes over.
 pub const MAX_EXAMINED_KEYS: usize = 1 << 20;
-/// A range read stops after this many bytes of keys and values, which bounds the size of its reply.
-const MAX_PAGE_BYTES: usize = 32 << 20;
 /// A random key is chosen among this many neighbors. The first key after a random cursor would favor the keys that
 /// follow wide gaps.
 const SAMPLE_LEN: usize = 16;

@@ -4,6 +4,7 @@
 //! a thread that never returns. The node can therefore end a round at any time, and keep the calls that are complete.
 
 use super::{Refusal, WriteError};
+use crate::constants::sizes::MAX_CALL_LEN;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use skink_engine::command::{Command, Guard};
@@ -13,10 +14,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// The most calls that may be submitted together.
-pub const MAX_GROUP_CALLS: usize = 128;
-/// The most bytes in such a group, and in the replies of a round. Either fits in a message on a link that is in use.
-pub const MAX_CALL_LEN: usize = 60 << 20;
 /// A round starts no further call after this time, because other writes wait for it.
 pub(crate) const TIME_SLICE: Duration = Duration::from_millis(5);
 

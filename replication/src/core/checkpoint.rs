@@ -47,7 +47,7 @@ const INTERVALS_DEFERRED: u64 = 2;
 const _: () = assert!(INTERVALS_DEFERRED * FRAMES_DUE < FRAMES_FULL, "a postponed checkpoint must not block clients");
 /// Ticks for which a follower that needs disk space waits for a marker. The leader has the same state, and needs the
 /// space at about the same time.
-const MARKER_TIMEOUT: u64 = 100;
+const MARKER_WAIT_TICKS: u64 = 100;
 /// Entries below a checkpoint that are freed per tick (about 0.1 ms). Freeing tens of thousands at once would stall all
 /// clients for 10 ms.
 const FREED_PER_TICK: usize = 256;
@@ -289,7 +289,7 @@ impl Checkpoints {
             false => !core.statuses().all_serve(core.cx.id, core.configuration()),
         };
         let is_due = !is_log_needed && !self.is_in_flight();
-        let has_waited = is_due && core.cx.now >= *self.space_wanted.get_or_insert(core.cx.now) + MARKER_TIMEOUT;
+        let has_waited = is_due && core.cx.now >= *self.space_wanted.get_or_insert(core.cx.now) + MARKER_WAIT_TICKS;
         if has_waited || is_due && core.ordering.leads() || core.cx.engine.is_disk_full() {
             self.take_soon(core, gate);
         }

@@ -1,7 +1,7 @@
 //! The settings of a node.
 
+use crate::constants::sizes::MAX_BODY_LEN;
 use crate::paxos;
-use crate::transport::MAX_BODY_LEN;
 use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
@@ -20,8 +20,6 @@ pub const DEFAULT_FLOW_WINDOW: u64 = 32 << 20;
 pub const DEFAULT_CHECKPOINT_LOG_BYTES: u64 = 256 << 20;
 /// Default replay for one key that justifies a checkpoint. It grows with a `checkpoint_log_bytes` above the default.
 pub const DEFAULT_CHECKPOINT_REPLAY: Duration = Duration::from_millis(100);
-/// Default time for which a script may run, and so hold back other writes.
-pub const DEFAULT_SCRIPT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Configuration of a node.
 #[derive(Debug, Clone)]

@@ -40,7 +40,7 @@ use std::collections::BTreeMap;
 use wal::Wal;
 
 /// Ticks between two probes for whether a quorum is responding again.
-const PROBE_TICKS: u64 = 50;
+const QUORUM_PROBE_TICKS: u64 = 50;
 /// Ticks after a session opens during which batches that predate it may still be ordered.
 const NEW_SESSION: u64 = 5;
 
@@ -171,7 +171,7 @@ impl Ordering {
             self.paxos.write_decided();
         }
         // Repeat the probe, because too many other reads may have been pending the first time.
-        if let Some(read) = self.quorum_probe.filter(|_| now.is_multiple_of(PROBE_TICKS)) {
+        if let Some(read) = self.quorum_probe.filter(|_| now.is_multiple_of(QUORUM_PROBE_TICKS)) {
             self.paxos.handle(Event::ReadArrived { read });
         }
         Ok(())

@@ -11,6 +11,7 @@ mod throttle;
 mod window;
 
 use crate::cluster::status::Condition;
+use crate::constants::timeouts::{MAX_THROTTLE_HOLD, THROTTLE_PART};
 use crate::core::Core;
 use crate::core::checkpoint::Checkpoints;
 use crate::core::options::NodeOptions;
@@ -30,11 +31,7 @@ const REPORTS: u64 = 8;
 const IDLE_RATIO: u64 = 8;
 /// Time for which a recovering member may execute at its own pace. Not in ticks, because half of those are skipped
 /// under overload.
-const GRACE: Duration = Duration::from_secs(30);
-
-/// The throttle holds writes for at most this long in a row, and for at most `1 / HOLD_PART` of the request timeout.
-const MAX_HOLD: Duration = Duration::from_secs(1);
-const HOLD_PART: u32 = 4;
+const RECOVERY_GRACE: Duration = Duration::from_secs(30);
 
 /// A node's flow control state.
 #[derive(Debug, Default)]
@@ -162,7 +159,7 @@ impl FlowControl {
         let configuration = core.configuration();
         self.debt = cluster_debt(configuration.members().iter().map(debt_of).collect(), configuration.majority());
         let debt = if core.ordering.leads() && !is_recovering { self.debt } else { 0 };
-        let max_hold = (core.cx.options.request_timeout / HOLD_PART).min(MAX_HOLD);
+        let max_hold = (core.cx.options.request_timeout / THROTTLE_PART).min(MAX_THROTTLE_HOLD);
         self.throttle.tick(core.cx.elapsed(), engine.written_bytes(), debt, max_hold);
     }
 
@@ -180,7 +177,7 @@ impl FlowControl {
             let condition = if is_own { Some(status.condition) } else { core.statuses().recent_condition(replica) };
             let is_there = matches!(condition, Some(Condition::Serving | Condition::CatchingUp));
             let has_grace = condition == Some(Condition::CatchingUp)
-                && core.cx.peers.session(replica).is_some_and(|session| time < session.opened + GRACE);
+                && core.cx.peers.session(replica).is_some_and(|session| time < session.opened + RECOVERY_GRACE);
             // A recovering replica learns the decided index at once, and then advances it as fast as it receives
             // batches.
             let intake = Standing { done: status.decided.get(), overdue: 0, may_hold: is_there && !is_own };

@@ -6,6 +6,10 @@ mod state_loss;
 pub(crate) mod takeover;
 
 use crate::cluster::status::Condition;
+use crate::constants::timeouts::{
+    ABSTAIN_PERIOD_TICKS, ABSTAIN_TICKS, ALARM_DELAY_TICKS, CORRUPTION_STAGGER_TICKS, DISK_FULL_TICKS,
+    STALL_DOUBT_TICKS,
+};
 use crate::core::Core;
 use crate::core::checkpoint::Checkpoints;
 use crate::paxos::Candidacy;
@@ -13,20 +17,6 @@ use crate::recovery::Recovery;
 use readiness::Readiness;
 use skink_engine::error::Fault;
 use state_loss::StateLoss;
-
-/// Ticks of a full disk after which a peer should lead, and ticks without space on the peers after which this replica
-/// may lead again.
-const TIMEOUT: u64 = 50;
-/// Ticks that the peers get to elect a leader among themselves.
-const ELECTION_TICKS: u64 = 100;
-/// Ticks after which the peers get another chance to do so.
-const RETRY_TICKS: u64 = 3000;
-/// Ticks by which corrupt replicas stagger their shutdown, in id order, so that two do not stop together.
-const STAGGER_TICKS: u64 = 200;
-/// Ticks for which a corrupt replica stays up, so that its alarm reaches the others.
-const ALARM_DELAY: u64 = 15;
-/// Ticks needed to learn the peers' progress after a stall.
-const STALL_DOUBT_TICKS: u64 = 100;
 
 /// The health of this replica.
 #[derive(Default)]
@@ -85,9 +75,10 @@ impl Health {
         }
         // During a hand-off it is incoming data that waits for space. Clear the state to request some and see whether
         // it fits.
-        let is_check_due =
-            core.execution.snapshot_index().is_some() && core.execution.is_full() && now.is_multiple_of(TIMEOUT);
-        if is_check_due && (now.is_multiple_of(RETRY_TICKS) || engine.check_disk_space(false).is_ok()) {
+        let is_check_due = core.execution.snapshot_index().is_some()
+            && core.execution.is_full()
+            && now.is_multiple_of(DISK_FULL_TICKS);
+        if is_check_due && (now.is_multiple_of(ABSTAIN_PERIOD_TICKS) || engine.check_disk_space(false).is_ok()) {
             core.execution.set_blocked(None);
         }
         if !core.lacks_disk_space() {
@@ -102,7 +93,7 @@ impl Health {
         );
         // Without sessions the peers' state is unknown, so assume that it has not changed.
         let is_cut_off = self.others_had_space.is_some() && core.cx.peers.connected().len() == 0;
-        if now.saturating_sub(since) >= TIMEOUT && (others_have_space || is_cut_off) {
+        if now.saturating_sub(since) >= DISK_FULL_TICKS && (others_have_space || is_cut_off) {
             self.others_had_space = Some(now);
         }
         self.leaderless = count_leaderless(core, self.leaderless);
@@ -134,7 +125,7 @@ impl Health {
         if self.defers_leadership(core.cx.now) {
             return Candidacy::Silent;
         }
-        let others_may_lead = self.leaderless_recovering % RETRY_TICKS < ELECTION_TICKS;
+        let others_may_lead = self.leaderless_recovering % ABSTAIN_PERIOD_TICKS < ABSTAIN_TICKS;
         let another_serves = || core.statuses().serving(core.cx.id, core.configuration()) > 0;
         // Without the start of its configuration, the replica could not order anything.
         let abstains = core.lacks_initial_state()
@@ -148,14 +139,14 @@ impl Health {
     /// Returns whether a peer should lead because the local disk is full and the peers' disks are not. If they fail to
     /// elect a leader because they cannot reach each other, this replica must lead.
     fn defers_leadership(&self, now: u64) -> bool {
-        self.others_had_space.is_some_and(|at| now.saturating_sub(at) < TIMEOUT)
-            && self.leaderless % RETRY_TICKS < ELECTION_TICKS
+        self.others_had_space.is_some_and(|at| now.saturating_sub(at) < DISK_FULL_TICKS)
+            && self.leaderless % ABSTAIN_PERIOD_TICKS < ABSTAIN_TICKS
     }
 
     /// Records that a corrupt record was found in the local state.
     pub(crate) fn on_corruption(&mut self, fault: Fault, now: u64) {
         if self.corruption.is_none() {
-            (self.corruption, self.stays_until) = (Some((fault, now)), now + ALARM_DELAY);
+            (self.corruption, self.stays_until) = (Some((fault, now)), now + ALARM_DELAY_TICKS);
         }
     }
 
@@ -171,7 +162,9 @@ impl Health {
             *since = now;
             return Ok(());
         }
-        if now.saturating_sub(*since) < core.ordering.members_before() * STAGGER_TICKS || now < self.stays_until {
+        if now.saturating_sub(*since) < core.ordering.members_before() * CORRUPTION_STAGGER_TICKS
+            || now < self.stays_until
+        {
             return Ok(());
         }
         tracing::error!(

@@ -25,7 +25,7 @@ use std::collections::BTreeSet;
 const RESUBMIT_TICKS: u64 = 50;
 /// Ticks without execution progress, after hearing of a later configuration, before a checkpoint is requested. Most
 /// replicas get there from the log alone.
-const TIMEOUT: u64 = 100;
+const MISSED_CHANGE_TICKS: u64 = 100;
 /// Ticks between two checkpoint requests.
 const REQUEST_TICKS: u64 = 50;
 /// Ticks for which a change is postponed rather than rejected while too few replicas are known to have the full state.
@@ -385,7 +385,7 @@ impl Members {
             if self.progress.0 != core.executed() {
                 self.progress = (core.executed(), now);
             }
-            if now.saturating_sub(self.progress.1) < TIMEOUT {
+            if now.saturating_sub(self.progress.1) < MISSED_CHANGE_TICKS {
                 return;
             }
             (core.executed().next(), peers.connected().filter(|peer| peers.is_ahead(*peer)).collect())

@@ -23,9 +23,6 @@ use forwarding::Forwarding;
 use links::{Links, Route};
 use rounds::Rounds;
 
-/// The bytes of waiting calls at which a replica, or the leader, refuses more.
-const MAX_WAITING_BYTES: usize = 256 << 20;
-
 /// A node's part in script calls.
 #[derive(Default)]
 pub(super) struct Scripts {

@@ -4,17 +4,7 @@
 use super::admission::Role;
 use super::configuration::{Ballot, ReplicaId};
 use super::durability::{CycleNumber, Durability};
-
-/// Length of a heartbeat round, in ticks, while there is known to be no leader.
-const FAST_ROUND: u64 = 3;
-/// Ticks for which short rounds are used. Normal rounds then resume, in case replies take longer than a short round.
-const FAST_ROUNDS_TICKS: u64 = 24;
-/// Election timeouts without a sign of a working rival before it is pre-empted. A follower needs up to one heartbeat
-/// round to adopt a new leader, and this replica another to hear of that.
-const RIVAL_TIMEOUTS: u64 = 3;
-/// Number of probes from a leader with a lower ballot for which a follower keeps waiting for the candidate it promised
-/// to.
-const PROBES_FROM_BELOW: u64 = 5;
+use crate::constants::timeouts::{FAST_ELECTION_TICKS, FAST_ROUND_TICKS, PROBES_FROM_BELOW, RIVAL_TIMEOUTS};
 
 /// Timeouts, in ticks. A round trip must stay well below the election timeout. Replacing an unresponsive leader takes
 /// two to three election timeouts.
@@ -80,7 +70,7 @@ impl Liveness {
     /// Handles a new connection, which may complete a quorum, by restarting short rounds. A flapping peer must still
     /// leave time for normal rounds.
     pub(super) fn meet(&mut self, ticks: &Ticks) {
-        if self.leaderless >= FAST_ROUNDS_TICKS + 2 * ticks.election {
+        if self.leaderless >= FAST_ELECTION_TICKS + 2 * ticks.election {
             self.leaderless = 0;
         }
     }
@@ -117,8 +107,8 @@ impl Liveness {
             self.leaderless = 0;
         } else if is_majority {
             self.leaderless += 1;
-            if self.leaderless <= FAST_ROUNDS_TICKS {
-                return ticks.election.div_ceil(FAST_ROUND);
+            if self.leaderless <= FAST_ELECTION_TICKS {
+                return ticks.election.div_ceil(FAST_ROUND_TICKS);
             }
         }
         1
@@ -153,7 +143,7 @@ impl Liveness {
 
 #[cfg(test)]
 mod tests {
-    use super::{FAST_ROUNDS_TICKS, Liveness, Ticks};
+    use super::{FAST_ELECTION_TICKS, Liveness, Ticks};
     use crate::paxos::admission::Role;
     use crate::paxos::{Ballot, ReplicaId};
 
@@ -163,13 +153,13 @@ mod tests {
         let role = Role { promise: Ballot::new(1, one), leads: false, accepts: false };
         let mut liveness = Liveness::default();
         let short = |liveness: &mut Liveness, role, is_majority| {
-            (0..10 * FAST_ROUNDS_TICKS).filter(|_| liveness.pace(role, is_majority, &ticks) > 1).count() as u64
+            (0..10 * FAST_ELECTION_TICKS).filter(|_| liveness.pace(role, is_majority, &ticks) > 1).count() as u64
         };
         assert_eq!(short(&mut liveness, role, false), 0, "no quorum, so no election");
-        assert_eq!(short(&mut liveness, role, true), FAST_ROUNDS_TICKS);
+        assert_eq!(short(&mut liveness, role, true), FAST_ELECTION_TICKS);
         assert_eq!(short(&mut liveness, role, true), 0, "answers may take longer than a short round");
         liveness.meet(&ticks);
-        assert_eq!(short(&mut liveness, role, true), FAST_ROUNDS_TICKS, "a new peer may complete the quorum");
+        assert_eq!(short(&mut liveness, role, true), FAST_ELECTION_TICKS, "a new peer may complete the quorum");
         liveness.hear(one, true);
         assert_eq!(short(&mut liveness, role, true), 0);
         liveness.part(one);
@@ -177,7 +167,7 @@ mod tests {
         liveness.meet(&ticks);
         assert_eq!(
             short(&mut liveness, role, true),
-            FAST_ROUNDS_TICKS - 1,
+            FAST_ELECTION_TICKS - 1,
             "a flapping session does not extend short rounds"
         );
         assert_eq!(short(&mut liveness, Role { leads: true, ..role }, true), 0);

@@ -8,15 +8,13 @@ use super::entry::Entry;
 use super::frame::StopSign;
 use super::read_index::ReadId;
 use super::sessions::SessionNumber;
+use crate::constants::sizes::MAX_PAXOS_MESSAGE_LEN;
 use crate::types::encoding::extend;
 use crate::types::header::BatchId;
 use crate::types::wire::WireVersion;
 use serde::{Deserialize, Serialize};
 use skink_engine::position::Instance;
 use thiserror::Error;
-
-/// Maximum length of a decoded message, in bytes. A sync of the whole log is smaller.
-pub const MAX_LEN: usize = 256 << 20;
 
 /// A message's position in the stream from a leader to one follower.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -263,7 +261,7 @@ pub enum MessageError {
     /// The message is malformed.
     #[error("cannot decode message: {0}")]
     Garbage(String),
-    /// The message exceeds [`MAX_LEN`].
+    /// The message exceeds [`MAX_PAXOS_MESSAGE_LEN`].
     #[error("message too long: {0} bytes")]
     TooLong(usize),
 }
@@ -281,7 +279,7 @@ macro_rules! coded {
             /// # Errors
             /// The message is too long, is malformed, or has a different version.
             pub fn decode(bytes: &[u8], version: WireVersion) -> Result<$name, MessageError> {
-                if bytes.len() > MAX_LEN {
+                if bytes.len() > MAX_PAXOS_MESSAGE_LEN {
                     return Err(MessageError::TooLong(bytes.len()));
                 }
                 match bytes.split_first() {

@@ -24,9 +24,9 @@ use skink_engine::position::Instance;
 use std::time::Duration;
 
 /// Ticks without progress after which a transfer is abandoned.
-const TIMEOUT: u64 = 500;
+const TRANSFER_IDLE_TICKS: u64 = 500;
 /// The same timeout while a large message from the donor is in flight: client payloads share the connection.
-const LONG_TIMEOUT: u64 = 6000;
+const BUSY_LINK_TICKS: u64 = 6000;
 /// The donor's maximum back-off, in ticks, before it offers a checkpoint again.
 pub(crate) const MAX_PAUSE: u64 = 500;
 
@@ -241,7 +241,7 @@ impl Download {
         let instance = offer.manifest.instance;
         if instance <= core.executed() {
             tracing::info!(%instance, "checkpoint transfer cancelled: no longer needed");
-        } else if core.cx.now >= (heard.max(link_was_busy) + TIMEOUT).min(heard + LONG_TIMEOUT) {
+        } else if core.cx.now >= (heard.max(link_was_busy) + TRANSFER_IDLE_TICKS).min(heard + BUSY_LINK_TICKS) {
             tracing::warn!("checkpoint transfer timed out; requesting it again");
         } else {
             return;

@@ -27,6 +27,7 @@ pub(super) mod fast_forward;
 
 use super::{Fallback, HandoffReport, Recovery};
 use crate::batch::LocalCommand;
+use crate::constants::timeouts::{DONOR_ANSWER_TICKS, DONOR_LOST_TICKS, STRANDED_TICKS};
 use crate::core::Core;
 use crate::core::checkpoint::Checkpoints;
 use crate::core::context::Context;
@@ -43,14 +44,8 @@ use fast_forward::PendingFastForward;
 use skink_engine::error::Fault;
 use skink_engine::position::Instance;
 
-/// Ticks to wait for a donor's answer before giving up on it.
-const ANSWER_TICKS: u64 = 20;
 /// Ticks after which an unanswered request is repeated.
 const RETRY_TICKS: u64 = 50;
-/// Ticks without a donor after which a peer that refuses is asked for a full checkpoint instead.
-const LOST_TICKS: u64 = 200;
-/// Ticks without a donor after which a peer that refuses is assumed to need a donor itself.
-const STRANDED_TICKS: u64 = 400;
 
 impl Recovery {
     // ---- events ----
@@ -60,7 +55,7 @@ impl Recovery {
         match &mut self.phase {
             Phase::Replaying | Phase::Live => self.seek_donor_if_behind(core),
             Phase::SeekingDonor(request) | Phase::Resuming(request, _) => {
-                if now.saturating_sub(request.since) >= ANSWER_TICKS {
+                if now.saturating_sub(request.since) >= DONOR_ANSWER_TICKS {
                     let fallback = if request.peer.is_some() { Fallback::Silence } else { Fallback::Refused };
                     self.ask_next_donor(core, fallback);
                 }
@@ -81,7 +76,7 @@ impl Recovery {
 
     /// Returns whether a hand-off has had no donor for so long that requests for missing keys are likely to time out.
     pub(super) fn has_lost_donor(&self, core: &Core) -> bool {
-        self.phase.handoff().is_some_and(|handoff| handoff.ticks_without_donor(core.cx.now) >= LOST_TICKS)
+        self.phase.handoff().is_some_and(|handoff| handoff.ticks_without_donor(core.cx.now) >= DONOR_LOST_TICKS)
     }
 
     /// Returns whether to request segment chunks: the disk has space, and no checkpoint that is needed anyway will
@@ -215,7 +210,7 @@ impl Recovery {
                  by replay instead"
             )));
         }
-        if without_donor >= LOST_TICKS && !handoff.is_secondary(from) {
+        if without_donor >= DONOR_LOST_TICKS && !handoff.is_secondary(from) {
             // No donor completes a hand-off across a membership change, so fall back to a full checkpoint.
             core.cx.send(from, Request::Checkpoint { at_least: cut.next() });
         } else if handoff.lose(from) {
@@ -243,7 +238,11 @@ impl Recovery {
                 request.trigger
             }
             Phase::Handoff(handoff) if handoff.donor().is_none() && instance >= handoff.snapshot_index() => {
-                if handoff.awaits_later_cut(core.cx.now, 2 * ANSWER_TICKS) { Trigger::Gap } else { Trigger::Behind }
+                if handoff.awaits_later_cut(core.cx.now, 2 * DONOR_ANSWER_TICKS) {
+                    Trigger::Gap
+                } else {
+                    Trigger::Behind
+                }
             }
             _ => return core.cx.send(from, Handoff::Done { instance }),
         };

@@ -16,6 +16,10 @@ use super::recovery_tracker::RecoveryTracker;
 use super::responder::SharedTransport;
 use super::{Job, Notice, ReplicaOptions, Shared, health};
 use crate::cluster::status::PublishedStatus;
+use crate::constants::timeouts::{
+    ELECTION_TICKS, FETCH_RETRY_TICKS, LEADER_PROBE_TICKS, PAXOS_RESEND_TICKS, STALL_THRESHOLD,
+    STANDALONE_DISK_FULL_TIMEOUT, STOP_TIMEOUT, STOP_TIMEOUT_WITH_QUORUM, TICK, WAL_STALL_TICKS,
+};
 use crate::core::options::{
     DEFAULT_CHECKPOINT_LOG_BYTES, DEFAULT_CHECKPOINT_REPLAY, DEFAULT_FLOW_WINDOW, DEFAULT_OUT_OF_ORDER_BYTES,
     DEFAULT_OUT_OF_ORDER_LAG, DEFAULT_SLICE_BATCHES, HandoffOptions, NodeOptions, max_sync_len,
@@ -32,31 +36,25 @@ use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// Time between two ticks.
-pub(super) const TICK: Duration = Duration::from_millis(10);
 /// Number of WAL writes read at startup before asking for a donor. More than can be undecided at once.
 pub(super) const TAIL_WRITES: usize = 64;
 /// Ticks processed together on an idle standalone server.
 const IDLE_TICKS: u32 = 10;
-/// A pause this long counts as a stall: by then the peers have elected a new leader, or are about to.
-pub(super) const STALL_THRESHOLD: Duration = Duration::from_millis(500);
-/// Replacing a silent leader takes two to three election timeouts. The timeouts allow for a checkpoint delaying a
-/// replica's responses by tens of milliseconds.
-const TICKS: Ticks = Ticks { election: 20, resend: 40, retry: 5, probe: 10, stall: 40 };
 /// Maximum checkpoint bytes queued for one peer.
 const DONATION_BACKLOG: usize = 1 << 20;
 /// Interval between health checks and status updates.
 const STATUS_STEP: Duration = Duration::from_millis(50);
-/// Time allowed for pending requests to finish during shutdown.
-const STOP_TIMEOUT: Duration = Duration::from_secs(2);
-/// The same while they can commit. A script may delay them by the leader's script timeout, which is at most 5 s.
-const STOP_TIMEOUT_WITH_QUORUM: Duration = Duration::from_secs(7);
-/// How long clients of a standalone server wait for space on a full disk.
-const FULL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns the node's options for a server with WAL files of `log_file_len` bytes.
 pub(super) fn node_options(options: &ReplicaOptions, log_file_len: u64) -> NodeOptions {
-    let order = paxos::Options { ticks: TICKS, ..paxos::Options::default() };
+    let ticks = Ticks {
+        election: ELECTION_TICKS,
+        resend: PAXOS_RESEND_TICKS,
+        retry: FETCH_RETRY_TICKS,
+        probe: LEADER_PROBE_TICKS,
+        stall: WAL_STALL_TICKS,
+    };
+    let order = paxos::Options { ticks, ..paxos::Options::default() };
     // A standalone server has no lagging peers to keep entries for.
     let kept_entries = if options.cluster.is_some() { order.kept_entries } else { 0 };
     // At 4 bytes per key, the kept keys fill an eighth of a sync message.
@@ -72,7 +70,10 @@ pub(super) fn node_options(options: &ReplicaOptions, log_file_len: u64) -> NodeO
         checkpoint_log_bytes: options.checkpoint_log_bytes,
         checkpoint_interval: options.checkpoint_interval,
         checkpoint_replay: DEFAULT_CHECKPOINT_REPLAY.mul_f64(postponement),
-        request_timeout: options.cluster.as_ref().map_or(FULL_TIMEOUT, |cluster| cluster.request_timeout),
+        request_timeout: options
+            .cluster
+            .as_ref()
+            .map_or(STANDALONE_DISK_FULL_TIMEOUT, |cluster| cluster.request_timeout),
         script_timeout: options.effective_script_timeout(),
         recovery: options.recovery,
         slice_batches: DEFAULT_SLICE_BATCHES,

@@ -4,6 +4,7 @@
 use super::restored::restored_in;
 use super::{ClusterOptions, ReplicaOptions};
 use crate::cluster::bootstrap::{Announcement, Bootstrap, Found, Founding, Label, Restored, Wish};
+use crate::constants::sizes::MAX_CLUSTERED_VALUE_LEN;
 use crate::node::Membership;
 use crate::paxos::{Configuration, FOUNDERS_INCARNATION, ReplicaId};
 use crate::transport::{Transport, TransportError, TransportEvent, TransportOptions};
@@ -24,8 +25,6 @@ use std::time::{Duration, Instant};
 const ASK_STEP: Duration = Duration::from_millis(200);
 /// Interval between log lines that list the missing peers.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
-/// Maximum value length in a cluster, in bytes. A value must fit in one message with its key and the framing.
-const MAX_VALUE_LEN: u32 = 63 << 20;
 
 /// A replica that knows its cluster.
 pub(super) struct Joined {
@@ -96,19 +95,19 @@ pub(super) fn join(
     let _held = (!is_of_a_cluster(environment, root)).then(|| Directory::take(environment, root)).transpose()?;
     let (mut label, restored) = read_label(environment, root, cluster)?;
     let max_value_len = restored.map_or(options.engine.max_value_len, |restored| restored.wish.max_value_len);
-    if let Some(restored) = restored.filter(|restored| restored.wish.max_value_len > MAX_VALUE_LEN) {
+    if let Some(restored) = restored.filter(|restored| restored.wish.max_value_len > MAX_CLUSTERED_VALUE_LEN) {
         return Err(Fault::Refused(format!(
             "{} comes from a server that accepts values of up to {} MiB, but a cluster supports at most {} MiB: \
              start it without --cluster, and copy its keys to a new cluster",
             root.display(),
             restored.wish.max_value_len >> 20,
-            MAX_VALUE_LEN >> 20
+            MAX_CLUSTERED_VALUE_LEN >> 20
         )));
     }
-    if label.founding.is_none() && max_value_len > MAX_VALUE_LEN {
+    if label.founding.is_none() && max_value_len > MAX_CLUSTERED_VALUE_LEN {
         return Err(Fault::Refused(format!(
             "a cluster supports values of up to {} MiB: lower --max-value-mb",
-            MAX_VALUE_LEN >> 20
+            MAX_CLUSTERED_VALUE_LEN >> 20
         )));
     }
     let mut transport = Transport::bind(transport_options(environment, cluster)).map_err(transport_fault)?;

@@ -1,12 +1,9 @@
 //! The first step of a graceful shutdown, as other threads see it: the replica hands over its leadership while it still
 //! serves requests.
 
+use crate::constants::timeouts::LEADERSHIP_TRANSFER_TIMEOUT;
 use parking_lot::{Condvar, Mutex};
-use std::time::{Duration, Instant};
-
-/// How long a shutdown waits for another leader. That normally takes a tick and two round trips; this also allows for
-/// an ordinary election.
-const TIMEOUT: Duration = Duration::from_secs(1);
+use std::time::Instant;
 
 #[derive(Default, Clone, Copy, PartialEq, Eq)]
 enum State {
@@ -27,7 +24,7 @@ impl LeadershipTransfer {
     pub(super) fn begin(&self) {
         let mut state = self.state.lock();
         if *state == State::NotRequested {
-            *state = State::Until(Instant::now() + TIMEOUT);
+            *state = State::Until(Instant::now() + LEADERSHIP_TRANSFER_TIMEOUT);
             self.changed.notify_all();
         }
     }

@@ -13,7 +13,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 /// Maximum time to wait for a wake-up; also the retry interval on a full disk.
-const TIMEOUT: Duration = Duration::from_millis(500);
+const PREPARATION_INTERVAL: Duration = Duration::from_millis(500);
 /// Interval between checks for the end of replay.
 const OLD_STEP: Duration = Duration::from_millis(20);
 
@@ -67,7 +67,7 @@ fn run(shared: &Shared) -> Result<(), Fault> {
             Err(fault) if !fault.is_transient() => return Err(fault),
             _ => {}
         }
-        std::thread::park_timeout(TIMEOUT);
+        std::thread::park_timeout(PREPARATION_INTERVAL);
     }
     Ok(())
 }

@@ -1,6 +1,7 @@
 //! Replica and cluster settings.
 
-use crate::core::options::{DEFAULT_CHECKPOINT_LOG_BYTES, DEFAULT_SCRIPT_TIMEOUT};
+use crate::constants::timeouts::{DEFAULT_SCRIPT_TIMEOUT, SCRIPT_PART};
+use crate::core::options::DEFAULT_CHECKPOINT_LOG_BYTES;
 use crate::parallelizer::Kind;
 use crate::paxos::ReplicaId;
 use crate::recovery::RecoveryMode;
@@ -46,7 +47,8 @@ impl ReplicaOptions {
     /// Returns the time limit of a script. In a cluster it is at most half the request timeout, or the writes that wait
     /// for a script would become uncertain.
     pub fn effective_script_timeout(&self) -> Duration {
-        self.script_timeout.min(self.cluster.as_ref().map_or(Duration::MAX, |cluster| cluster.request_timeout / 2))
+        self.script_timeout
+            .min(self.cluster.as_ref().map_or(Duration::MAX, |cluster| cluster.request_timeout / SCRIPT_PART))
     }
 }
 

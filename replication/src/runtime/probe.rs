@@ -8,6 +8,7 @@
 use super::ClusterOptions;
 use super::joining::transport_options;
 use crate::cluster::bootstrap::Announcement;
+use crate::constants::timeouts::NEW_MEMBER_TIMEOUT;
 use crate::paxos::ReplicaId;
 use crate::transport::{Transport, TransportEvent, TransportOptions};
 use crate::types::wire::WireVersions;
@@ -16,8 +17,6 @@ use std::io;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// How long the new replica has to answer. It covers a handshake that times out, and a replica that is just starting.
-const TIMEOUT: Duration = Duration::from_secs(3);
 /// The pause between two attempts. Each tries the next address of the host name.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -71,7 +70,7 @@ fn probe(
     transport.set_discovery(own.encode());
     let (began, mut events, mut failures) = (Instant::now(), Vec::new(), Vec::new());
     let (mut next_attempt, mut unreached) = (began, Vec::new());
-    while began.elapsed() < TIMEOUT {
+    while began.elapsed() < NEW_MEMBER_TIMEOUT {
         if Instant::now() >= next_attempt {
             next_attempt = Instant::now() + RETRY_INTERVAL;
             transport.discover(newcomer);

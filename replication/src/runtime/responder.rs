@@ -8,7 +8,7 @@
 //! running. It never acts during a WAL write, so a replica whose disk has stalled still falls silent (rule 13).
 //! Heartbeats affect only who leads, not safety.
 
-use super::cluster::STALL_THRESHOLD;
+use crate::constants::timeouts::{RESPONDER_INTERVAL, RESPONDER_MAX_TURN, RESPONDER_PROGRESS_TIMEOUT, STALL_THRESHOLD};
 use crate::paxos::{Heartbeat, ReplicaId, SessionNumber, Sign};
 use crate::thread::spawn;
 use crate::transport::{Channel, Transport, TransportError, TransportEvent};
@@ -22,13 +22,6 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// How often the responder looks, and for how long the replica thread must have been busy. A reply takes at most two
-/// steps, a third of the election timeout.
-const STEP: Duration = Duration::from_millis(30);
-/// Time without progress after which the replica thread must be waiting for something else.
-const MAX_WAIT: Duration = Duration::from_secs(1);
-/// The longest turn that is covered. Other threads' reads can continue while the replica thread is stuck on a write.
-const MAX_TURN: Duration = Duration::from_secs(10);
 /// Bytes of messages kept for the replica thread, above which the responder stops.
 const MAX_BUFFERED: usize = 32 << 20;
 
@@ -70,9 +63,9 @@ impl Turn {
     fn needs_cover(&self, now: Instant, last_progress: Instant) -> bool {
         let since = |then| now.saturating_duration_since(then);
         // After a gap, the peers may have moved on, and the replica thread must notice the stall.
-        (STEP..MAX_TURN).contains(&since(self.began))
+        (RESPONDER_INTERVAL..RESPONDER_MAX_TURN).contains(&since(self.began))
             && since(self.covered.unwrap_or(self.began)) < STALL_THRESHOLD
-            && since(last_progress) < MAX_WAIT
+            && since(last_progress) < RESPONDER_PROGRESS_TIMEOUT
     }
 }
 
@@ -179,10 +172,10 @@ fn note(peers: &mut BTreeMap<ReplicaId, Peer>, events: &[TransportEvent]) {
 
 fn run(state: &Mutex<State>, stop: &mpsc::Receiver<()>) {
     let (mut faults, mut last_progress) = (major_faults(), None);
-    while stop.recv_timeout(STEP) == Err(RecvTimeoutError::Timeout) {
+    while stop.recv_timeout(RESPONDER_INTERVAL) == Err(RecvTimeoutError::Timeout) {
         let (before, now) = (std::mem::replace(&mut faults, major_faults()), Instant::now());
         // The replica thread holds the lock while it waits for events, and then needs no help.
-        let is_turn_long = state.try_lock().is_some_and(|state| state.turn.began + STEP <= now);
+        let is_turn_long = state.try_lock().is_some_and(|state| state.turn.began + RESPONDER_INTERVAL <= now);
         if faults != before || is_turn_long && is_executing() {
             last_progress = Some(now);
         }

@@ -2,6 +2,8 @@
 
 use super::event::Channel;
 use super::tls::TlsSource;
+use crate::constants::sizes::MAX_BODY_LEN;
+use crate::constants::timeouts::{HANDSHAKE_TIMEOUT, SESSION_IDLE_TIMEOUT};
 use crate::paxos::ReplicaId;
 use crate::types::wire::WireVersions;
 use std::collections::BTreeMap;
@@ -11,9 +13,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use thiserror::Error;
-
-/// Maximum body length of a control message or a payload, in bytes.
-pub const MAX_BODY_LEN: usize = (64 << 20) - 8;
 
 /// The limits of a channel, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -67,8 +66,8 @@ impl TransportOptions {
             tls: None,
             versions: WireVersions::OWN,
             random,
-            silence: Duration::from_secs(3),
-            handshake_deadline: Duration::from_secs(2),
+            silence: SESSION_IDLE_TIMEOUT,
+            handshake_deadline: HANDSHAKE_TIMEOUT,
             refusal_wait: Duration::from_secs(5),
             heartbeat: ChannelLimits { max_body_len: 4 << 10, max_buffered_len: 64 << 10 },
             control: large,

@@ -6,10 +6,11 @@
 use super::operation::{Operation, OperationResult, run_blocking, unless_stalled};
 use super::pipeline::Pipeline;
 use crate::config::backup_dir;
+use crate::config::timeouts::STALL_CHECK_INTERVAL;
 use crate::context::ServerContext;
 use crate::history::{Event, History, Kind};
 use crate::proxy::errors::write_error_text;
-use crate::proxy::stall::{CHECK_INTERVAL, StallErrors};
+use crate::proxy::stall::StallErrors;
 use crate::resp::Frame;
 use crate::statement::Literal;
 use skink_engine::engine::{CompactionStatus, MAX_HOLD};
@@ -241,7 +242,7 @@ pub(super) fn take_checkpoint(replica: &Replica) -> Result<(), Fault> {
     let (sender, done) = mpsc::channel();
     replica.checkpoint(Box::new(move |result| drop(sender.send(result))));
     loop {
-        match done.recv_timeout(CHECK_INTERVAL) {
+        match done.recv_timeout(STALL_CHECK_INTERVAL) {
             Ok(result) => return result.map(drop).map_err(Fault::Refused),
             Err(RecvTimeoutError::Disconnected) => return Err(Fault::Refused("the server is stopping".into())),
             Err(RecvTimeoutError::Timeout) => {}

@@ -22,7 +22,7 @@ use tokio::sync::watch;
 use tokio::time::Sleep;
 
 /// Authentication timeout. Until a client authenticates, it occupies a slot that others may need.
-const TIMEOUT: Duration = Duration::from_secs(10);
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum bytes of unread replies for an unauthenticated client.
 const MAX_UNAUTHENTICATED_OUTPUT: usize = 4 << 10;
 
@@ -54,7 +54,7 @@ impl State {
             }
             None => {
                 slot.mark_unauthenticated();
-                State::Unauthenticated { deadline: Box::pin(tokio::time::sleep(TIMEOUT)) }
+                State::Unauthenticated { deadline: Box::pin(tokio::time::sleep(LOGIN_TIMEOUT)) }
             }
         }
     }

@@ -1,5 +1,6 @@
 //! A connection's input buffer and request decoder, and the limit on the memory of requests.
 
+use crate::config::sizes::{INPUT_BUDGET, SMALL_INPUT};
 use crate::net::socket::Socket;
 use crate::resp::{Arguments, ProtocolError, RequestDecoder, RequestLimits};
 use bytes::BytesMut;
@@ -11,11 +12,6 @@ use std::task::{Context, Poll};
 
 /// Bytes to reserve in the buffer for one socket read.
 const READ_LEN: usize = 16 << 10;
-/// A connection may hold this many bytes without being charged. A larger buffer is freed with its request.
-const SMALL_INPUT: usize = 64 << 10;
-/// Budget in bytes for the connections of an IO thread that hold more than `SMALL_INPUT`. Requests beyond it are
-/// rejected rather than delayed, because the holders may never finish sending.
-const INPUT_BUDGET: usize = 256 << 20;
 /// Approximate overhead of a queued command or a watched key, in bytes.
 pub(super) const ENTRY_OVERHEAD: usize = 256;
 

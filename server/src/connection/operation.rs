@@ -4,7 +4,8 @@ use super::ThreadContext;
 use super::backup::Transfer;
 use super::export::Snapshot;
 use super::pubsub::Prepared;
-use crate::proxy::stall::{CHECK_INTERVAL, StallErrors};
+use crate::config::timeouts::{STALL_CHECK_INTERVAL, THROTTLE_TIMEOUT};
+use crate::proxy::stall::StallErrors;
 use crate::proxy::throttle::{Demand, Permit};
 use crate::proxy::{Mailbox, uses_local_clock};
 use crate::redis::{ConnectionRequest, Shape};
@@ -23,11 +24,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::oneshot::{self, error::RecvError};
-
-/// The longest wait for the throttle on a standalone server, which has no request timeout.
-const THROTTLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// An operation in progress.
 pub(super) type Operation = Pin<Box<dyn Future<Output = OperationResult>>>;
@@ -97,7 +94,7 @@ pub(super) async fn unless_stalled<T, E>(
     loop {
         tokio::select! {
             answer = &mut answer => return answer,
-            () = tokio::time::sleep(CHECK_INTERVAL) => {}
+            () = tokio::time::sleep(STALL_CHECK_INTERVAL) => {}
         }
         if let Some(duration) = replica.keeps_clients_waiting() {
             return Ok(Err(error(StallErrors::of(duration))));

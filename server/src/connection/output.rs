@@ -1,6 +1,7 @@
 //! A connection's output buffer, the error replies for failed commands, and the limits on unread replies.
 
 use super::calls::Lookups;
+use crate::config::sizes::{MAX_OUTPUT, OUTPUT_BUDGET, OUTPUT_HARD_LIMIT};
 use crate::net::socket::Socket;
 use crate::proxy::errors::{refusal_text, report_fault, write_error_text};
 use crate::redis::Shape;
@@ -15,14 +16,6 @@ use std::io;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
-/// Bytes of unread replies at which the server stops reading from a client, unless the shared budget has capacity.
-pub(super) const MAX_OUTPUT: usize = 1 << 20;
-/// Budget in bytes for outputs above `MAX_OUTPUT`, shared by an IO thread's connections. Many clients send a whole
-/// pipeline before reading any reply, and would deadlock if the server stopped reading.
-const OUTPUT_BUDGET: usize = 128 << 20;
-/// Hard limit on the same bytes, including a newly produced large reply. Beyond it that reply becomes an error, because
-/// other clients may never read theirs.
-const HARD_LIMIT: usize = 4 * OUTPUT_BUDGET;
 /// A buffer larger than this is freed when it is empty.
 const SMALL_OUTPUT: usize = 64 << 10;
 
@@ -192,7 +185,7 @@ impl Output {
     /// Returns whether the output stays within the hard limit with `more` bytes.
     pub(super) fn can_hold(&self, more: usize) -> bool {
         let (len, others) = (self.len() + more, self.charged_to_others());
-        len <= MAX_OUTPUT || others == 0 || others + len <= HARD_LIMIT
+        len <= MAX_OUTPUT || others == 0 || others + len <= OUTPUT_HARD_LIMIT
     }
 
     /// Replaces the reply at offset `start` with `error` if it exceeds the memory limit.

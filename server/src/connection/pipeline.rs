@@ -7,11 +7,12 @@
 use super::ThreadContext;
 use super::calls::Calls;
 use super::operation::{self, Operation, OperationResult};
-use super::output::{MAX_OUTPUT, Output};
+use super::output::Output;
 use crate::activity::clients::Client;
+use crate::config::sizes::{MAX_CONNECTION_BYTES, MAX_OUTPUT, MAX_THREAD_BYTES};
 use crate::proxy::errors::refusal_text;
 use crate::proxy::throttle::{Balance, Demand, Permit};
-use crate::proxy::{Delivery, MAX_CONNECTION_BYTES, MAX_THREAD_BYTES, Mailbox, Observer, read_at_current_time};
+use crate::proxy::{Delivery, Mailbox, Observer, read_at_current_time};
 use crate::redis::{Request, Shape};
 use crate::resp::{Frame, ReplyWriter};
 use bytes::{Bytes, BytesMut};

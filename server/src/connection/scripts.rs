@@ -17,7 +17,7 @@ use groups::{Backlog, GroupAnswer, SentGroup};
 use parking_lot::Mutex;
 use skink_engine::command::{Command, Footprint, Precondition};
 use skink_replication::batch::WriteError;
-use skink_replication::batch::round::MAX_CALL_LEN;
+use skink_replication::constants::sizes::MAX_CALL_LEN;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};

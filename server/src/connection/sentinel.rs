@@ -27,7 +27,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 
 /// Bytes of unread replies at which the server stops reading from a client.
-const MAX_OUTPUT: usize = 16 << 10;
+const MAX_SENTINEL_OUTPUT: usize = 16 << 10;
 
 /// A client's connection to the Sentinel port.
 pub(crate) struct SentinelConnection {
@@ -100,7 +100,9 @@ impl SentinelConnection {
     }
 
     fn can_start(&self) -> bool {
-        self.state == State::Open && self.output.len() < MAX_OUTPUT && self.auth.allows_requests(self.output.len())
+        self.state == State::Open
+            && self.output.len() < MAX_SENTINEL_OUTPUT
+            && self.auth.allows_requests(self.output.len())
     }
 
     /// Returns `Ready` when bytes were transferred or a login delay ended. An error ends the connection.
@@ -109,7 +111,7 @@ impl SentinelConnection {
             return Poll::Ready(Err(io::ErrorKind::PermissionDenied.into()));
         }
         if self.state == State::Open {
-            self.deliver_events(MAX_OUTPUT.saturating_sub(self.output.len()), cx.waker())?;
+            self.deliver_events(MAX_SENTINEL_OUTPUT.saturating_sub(self.output.len()), cx.waker())?;
         }
         if self.auth.poll_delay_end(cx).is_ready()
             || !self.auth.is_delayed() && self.socket.poll_send(cx, &mut self.output)?.is_ready()

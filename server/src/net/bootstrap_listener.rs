@@ -14,7 +14,7 @@ const GRACE_PERIOD: Duration = Duration::from_millis(500);
 /// Interval at which the listener is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Timeout for reading a client's request and writing the reply.
-const TIMEOUT: Duration = Duration::from_millis(200);
+const REJECTION_TIMEOUT: Duration = Duration::from_millis(200);
 const ANSWER: &[u8] = b"-CLUSTERDOWN this replica is waiting for the other members of its cluster (see its log); the \
     request was not executed, try again later\r\n";
 
@@ -81,8 +81,8 @@ fn reject_clients(listener: &TcpListener, stop: &StopSignal) {
 
 fn answer(mut client: TcpStream) -> io::Result<()> {
     client.set_nonblocking(false)?;
-    client.set_read_timeout(Some(TIMEOUT))?;
-    client.set_write_timeout(Some(TIMEOUT))?;
+    client.set_read_timeout(Some(REJECTION_TIMEOUT))?;
+    client.set_write_timeout(Some(REJECTION_TIMEOUT))?;
     // Read first: closing with unread input resets the connection and loses the reply. Silent clients get it too.
     let mut request = [0; 4096];
     let len = client.read(&mut request).unwrap_or(0);

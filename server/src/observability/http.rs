@@ -39,7 +39,7 @@ use tokio_rustls::TlsAcceptor;
 /// Connections at the same time. A new one evicts the oldest, so that idle sockets cannot keep a health check waiting.
 pub(crate) const MAX_CONNECTIONS: usize = 64;
 /// Timeout for a whole connection.
-const TIMEOUT: Duration = Duration::from_secs(10);
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for the request header. An idle client occupies a slot that others may need.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(1);
 /// Back-off after an accept error, which usually means too many open files.
@@ -115,7 +115,7 @@ async fn serve(listener: TcpListener, server: Server, stopped: oneshot::Receiver
             }
             connections.push_back(tokio::task::spawn_local(async move {
                 // Disconnects and timeouts need no handling.
-                let _ = tokio::time::timeout(TIMEOUT, connect(stream, server)).await;
+                let _ = tokio::time::timeout(CONNECTION_TIMEOUT, connect(stream, server)).await;
             }));
         }
     };

@@ -9,6 +9,7 @@ pub(crate) mod sentinel;
 pub(crate) use replication::{REDIS_ROLE, role};
 
 use crate::config::UserFile;
+use crate::config::timeouts::UNREADY_AFTER_STALL;
 use crate::context::ServerContext;
 use crate::context::reconfigure;
 use crate::history::Event;
@@ -27,13 +28,10 @@ use std::fmt::Write;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 /// The version of Skink.
 pub(crate) const SKINK_VERSION: &str = env!("CARGO_PKG_VERSION");
-
-/// A replica that stalls for this long is neither serving nor ready.
-const STALL_THRESHOLD: Duration = Duration::from_secs(1);
 
 type Fields = Vec<(&'static str, String)>;
 
@@ -50,7 +48,7 @@ pub(crate) fn is_ready(server: &ServerContext) -> bool {
 fn is_working(server: &ServerContext) -> bool {
     let replica = &server.replica;
     !replica.is_stopping()
-        && replica.stalled_for() < STALL_THRESHOLD
+        && replica.stalled_for() < UNREADY_AFTER_STALL
         && !replica.alarms().active().contains(Alarm::Corruption)
 }
 

@@ -3,17 +3,7 @@
 //! In a cluster, a replica's proxies divide one quota regardless of the CPU count. Together their payloads must fit a
 //! peer's payload buffer, and their batches must stay below the number that a replica treats as a backlog.
 
-/// Maximum in-flight batches per proxy. All waiting batches join the next group commit, so a low limit would hold back
-/// commands that could be part of it.
-const MAX_SLOTS: usize = 64;
-/// The same in a cluster, where each batch costs more. Commands that arrive behind these form one larger batch.
-const CLUSTERED_SLOTS: usize = 4;
-/// In-flight bytes per proxy, including replies, below which a batch that is due needs no slot.
-const BYTES_WITHOUT_SLOT: usize = 4 << 20;
-/// Maximum in-flight batches and payload bytes over all proxies of a clustered replica. Each proxy gets at least one
-/// batch.
-const REPLICA_BATCHES: usize = 48;
-const REPLICA_BYTES: usize = 12 << 20;
+use crate::config::sizes::{BYTES_WITHOUT_SLOT, CLUSTERED_SLOTS, MAX_SLOTS, REPLICA_BATCHES, REPLICA_BYTES};
 
 /// One proxy's quota.
 #[derive(Debug, Clone, Copy)]

@@ -9,7 +9,8 @@
 //! The read at the head of a connection's queue ignores the budget, which guarantees progress. Replies to commands from
 //! the replicated log are charged too, on arrival, since their size is unknown before.
 
-use super::{Delivery, MAX_CONNECTION_BYTES, MAX_THREAD_BYTES};
+use super::Delivery;
+use crate::config::sizes::{MAX_CONNECTION_BYTES, MAX_HELD_BYTES, MAX_THREAD_BYTES};
 use skink_engine::command::{Command, CommandError, Reply};
 use skink_engine::error::Fault;
 use skink_replication::node::ReadyReads;
@@ -23,8 +24,6 @@ const MAX_CALLBACK_BYTES: usize = 16 << 20;
 const SHORT_REPLY: usize = 1 << 10;
 /// Size in bytes above which a reply counts as large.
 const LONG_REPLY: usize = 1 << 20;
-/// Buffered bytes at which replies are dropped: large ones, and all but short ones of a connection over its limit.
-const MAX_HELD_BYTES: usize = 4 * MAX_THREAD_BYTES;
 
 /// A connection's reply accounting, shared with the thread that executes its reads.
 #[derive(Debug, Default)]

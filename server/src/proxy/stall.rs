@@ -4,14 +4,9 @@
 //! request only from when it dequeues it, and in its own ticks, so the proxy also enforces a wall-clock limit.
 
 use super::{Delivery, InFlight, Proxy, State};
+use crate::config::timeouts::REQUEST_GRACE;
 use skink_replication::batch::{Refusal, WriteError};
 use std::time::{Duration, Instant};
-
-/// Interval between stall checks.
-pub const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// Wall-clock time allowed beyond the request timeout. The replica's own timeout gives a better error, so it fires
-/// first.
-const GRACE: Duration = Duration::from_secs(5);
 
 /// The errors for the clients of a stalled replica.
 pub struct StallErrors {
@@ -57,10 +52,10 @@ impl State {
 }
 
 impl Proxy {
-    /// Fails the commands that have exceeded the request timeout by more than `GRACE`.
+    /// Fails the commands that have exceeded the request timeout by more than `REQUEST_GRACE`.
     pub(super) fn fail_overdue(&self) {
         if let Some(timeout) = self.replica.request_timeout() {
-            let count = self.state.borrow_mut().fail_overdue(Instant::now(), timeout + GRACE);
+            let count = self.state.borrow_mut().fail_overdue(Instant::now(), timeout + REQUEST_GRACE);
             self.counters.refused.add(count as u64);
         }
     }

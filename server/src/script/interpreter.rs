@@ -13,7 +13,8 @@ use skink_engine::command::{Access, Command, DatabaseCommand, Reply, Transaction
 use skink_engine::engine::Draft;
 use skink_engine::key::Space;
 use skink_replication::batch::Refusal;
-use skink_replication::batch::round::{Ending, MAX_CALL_LEN, Round, reply_too_long};
+use skink_replication::batch::round::{Ending, Round, reply_too_long};
+use skink_replication::constants::sizes::MAX_CALL_LEN;
 use std::collections::HashMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;

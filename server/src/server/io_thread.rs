@@ -3,6 +3,7 @@
 use super::listener::Accepted;
 use crate::activity::blocking;
 use crate::activity::clients::Client;
+use crate::config::timeouts::{ANSWERING_TIME, BLOCKING_TASKS_TIMEOUT, ENDING_TIME, FINISHING_TIME};
 use crate::connection::drain::Stage;
 use crate::connection::{Connection, SentinelConnection, ThreadContext};
 use crate::context::ServerContext;
@@ -15,18 +16,7 @@ use std::io::ErrorKind;
 use std::net::TcpStream;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::{mpsc, watch};
-
-/// Time at shutdown for busy connections to become idle.
-const FINISHING_TIME: Duration = Duration::from_millis(500);
-/// Time after that for the requests already started, before the replica is told to stop.
-const ANSWERING_TIME: Duration = Duration::from_millis(2500);
-/// Time for clients to receive their last replies after the replica has stopped.
-const ENDING_TIME: Duration = Duration::from_secs(2);
-
-/// How long shutdown waits for blocking tasks. A backup can take many minutes, and its client is gone by then.
-const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// An IO thread's part in a shutdown. Neither channel carries a value: closing it is the signal.
 pub struct ShutdownSignals {
@@ -100,7 +90,7 @@ pub fn run(
         }
     });
     drop(local);
-    runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
+    runtime.shutdown_timeout(BLOCKING_TASKS_TIMEOUT);
 }
 
 /// Answers requests in flight as soon as the replica is cut off, so that their clients need not wait for a timeout.

@@ -2,6 +2,7 @@
 //! sizes.
 
 use crate::config::ServerConfig;
+use crate::config::sizes::MEMORY_PER_IO_THREAD;
 use crate::net::admission;
 use crate::observability::http;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -24,9 +25,8 @@ pub(crate) const MAX_BACKUPS: usize = 4;
 
 /// Heap and stacks of any command, in bytes.
 const BASE_MEMORY: u64 = 512 << 20;
-/// What a server needs on top of that, and what each IO thread does for its clients' requests and replies.
+/// What a server needs on top of that, without its IO threads.
 const SERVER_MEMORY: u64 = 1 << 30;
-const MEMORY_PER_IO_THREAD: u64 = 512 << 20;
 
 /// Size to which the file descriptor table is grown at startup.
 const TABLE: u64 = 4096;

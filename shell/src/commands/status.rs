@@ -47,7 +47,7 @@ const TIMEOUTS: Timeouts = Timeouts { connect: Duration::from_secs(2), silence: 
 const PROGRESS_TIMEOUTS: Timeouts =
     Timeouts { connect: Duration::from_millis(200), silence: Duration::from_millis(500) };
 /// How often to check for Ctrl-C.
-const TIMEOUT: Duration = Duration::from_millis(20);
+const INTERRUPT_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Exit code when no server answers.
 const EXIT_UNREACHABLE: u8 = 3;
@@ -204,7 +204,7 @@ fn watch(servers: &mut Servers, layout: Layout, interval: Duration) -> Result<Ex
             if must_stop.load(Ordering::Relaxed) {
                 return Ok(code);
             }
-            std::thread::sleep(TIMEOUT.min(interval));
+            std::thread::sleep(INTERRUPT_CHECK_INTERVAL.min(interval));
         }
         if must_stop.load(Ordering::Relaxed) {
             return Ok(code);

@@ -25,6 +25,8 @@ use clap::{Args, ValueEnum};
 use members::Members;
 use sentinel::SentinelName;
 use serde::Deserialize;
+use skink_engine::command::HIGHEST_MAX_VALUE_LEN;
+use skink_replication::constants::timeouts::MAX_SCRIPT_TIMEOUT;
 use std::path::{Path, PathBuf};
 use value::{Bounded, ListenAddress, Retention};
 
@@ -86,7 +88,7 @@ pub struct Settings {
     pub log_file_mb: Option<Bounded<1, 4096>>,
     /// Maximum value size in MiB, for a new data directory; at most 63 in a cluster [default: 16]
     #[arg(long, value_name = "N")]
-    pub max_value_mb: Option<Bounded<1, 512>>,
+    pub max_value_mb: Option<Bounded<1, { (HIGHEST_MAX_VALUE_LEN >> 20) as u32 }>>,
     /// Take a checkpoint after this many MiB of writes, in the WAL or uncompressed [default: 256]
     #[arg(long, value_name = "N")]
     pub checkpoint_log_mb: Option<Bounded<1, { u32::MAX }>>,
@@ -95,7 +97,7 @@ pub struct Settings {
     pub recovery_rate_mb: Option<Bounded<0, { u32::MAX }>>,
     /// How long a Lua script may run while other writes wait [default: 1000]
     #[arg(long, value_name = "MS")]
-    pub script_timeout_ms: Option<Bounded<10, 5000>>,
+    pub script_timeout_ms: Option<Bounded<10, { MAX_SCRIPT_TIMEOUT.as_millis() as u32 }>>,
     /// Take a checkpoint after this many seconds, if there were writes [default: 300]
     #[arg(long, value_name = "N")]
     pub checkpoint_seconds: Option<Bounded<1, { u32::MAX }>>,

@@ -11,7 +11,7 @@ use std::time::Duration;
 /// The most keys offered. The editor lists 100 candidates without asking.
 const MAX_KEYS: usize = 100;
 /// The longest time that the prompt waits for keys.
-const TIMEOUT: Duration = Duration::from_secs(1);
+const COMPLETION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Returns keys that start with `prefix`, from the server at `address`. Returns none if the lookup fails, is denied or
 /// takes too long.
@@ -21,7 +21,9 @@ pub fn starting_with(connector: &Connector, address: &str, prefix: &[u8]) -> Vec
     let selection = format!("READ STALE WHERE KEY LIKE {}", Literal(&pattern));
     let (connector, address) = (connector.clone(), address.to_string());
     let look_up = move || {
-        let mut client = connector.reconnect(&address, Timeouts { connect: TIMEOUT, silence: TIMEOUT }).ok()?;
+        let mut client = connector
+            .reconnect(&address, Timeouts { connect: COMPLETION_TIMEOUT, silence: COMPLETION_TIMEOUT })
+            .ok()?;
         let mut keys = read(&mut client, &format!("{selection} LIMIT {}", MAX_KEYS - 1))?;
         if keys.len() == MAX_KEYS - 1 {
             // With the last key, the candidates have the same common prefix as all keys that match.
@@ -33,7 +35,7 @@ pub fn starting_with(connector: &Connector, address: &str, prefix: &[u8]) -> Vec
     // Name resolution has no timeout, so the prompt waits for a thread instead.
     let (sender, receiver) = mpsc::channel();
     drop(std::thread::Builder::new().spawn(move || drop(sender.send(look_up()))));
-    receiver.recv_timeout(TIMEOUT).ok().flatten().unwrap_or_default()
+    receiver.recv_timeout(COMPLETION_TIMEOUT).ok().flatten().unwrap_or_default()
 }
 
 fn read(client: &mut Client, statement: &str) -> Option<Vec<Vec<u8>>> {

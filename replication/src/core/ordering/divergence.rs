@@ -30,7 +30,7 @@ const MAX_FINGERPRINTS: usize = 1024;
 /// Ballots whose start is remembered.
 const MAX_BALLOTS: usize = 64;
 /// Ticks after which two replicas that contradict each other reconnect and compare again.
-const RETRY_TICKS: u64 = 500;
+const RECOMPARE_TICKS: u64 = 500;
 /// The catalog key under which a diverged replica records why it stopped.
 const CATALOG_KEY: &str = "diverged";
 
@@ -204,7 +204,7 @@ impl DivergenceDetector {
 
     /// Suspended sessions that should now be restarted. One of the two logs may have been repaired by a third replica.
     pub(crate) fn due_for_retry(&self, now: u64) -> Vec<(ReplicaId, SessionNumber)> {
-        let due = self.conflicts.iter().filter(|(_, conflict)| now == conflict.since_tick + RETRY_TICKS);
+        let due = self.conflicts.iter().filter(|(_, conflict)| now == conflict.since_tick + RECOMPARE_TICKS);
         due.map(|(peer, conflict)| (*peer, conflict.session)).collect()
     }
 

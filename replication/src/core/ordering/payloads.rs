@@ -4,6 +4,7 @@
 //! executed, so that it need not be read back. Beyond the size limit the oldest payloads are evicted; they are then
 //! read from the WAL or requested again.
 
+use crate::constants::sizes::PAYLOAD_CACHE_BYTES;
 use crate::paxos::ReplicaId;
 use crate::types::header::BatchId;
 use bytes::Bytes;
@@ -11,15 +12,13 @@ use rustc_hash::{FxHashMap, FxHashSet};
 use skink_engine::position::LogPosition;
 use std::collections::VecDeque;
 
-/// Maximum size of the cache in bytes.
-const MAX_BYTES: usize = 64 << 20;
 /// Maximum number of awaited payloads.
 const MAX_WANTED: usize = 4096;
 /// Ticks to wait for a payload before requesting it, and between requests.
-const GRACE: u64 = 3;
+const PAYLOAD_WAIT_TICKS: u64 = 3;
 /// The same delay while a link is saturated with payloads. The payload is probably queued, and a duplicate would delay
 /// later ones.
-const BUSY_GRACE: u64 = 200;
+const BUSY_PAYLOAD_WAIT_TICKS: u64 = 200;
 
 /// An awaited payload.
 struct Want {
@@ -56,7 +55,7 @@ impl Payloads {
             Some(before) => self.bytes -= before.len(),
             None => self.order.push_back(id),
         }
-        while self.bytes > MAX_BYTES && self.kept.len() > 1 {
+        while self.bytes > PAYLOAD_CACHE_BYTES && self.kept.len() > 1 {
             let Some(oldest) = self.order.pop_front() else { break };
             self.forget(&oldest);
         }
@@ -107,7 +106,7 @@ impl Payloads {
     /// sent it already.
     pub(crate) fn is_fetch_due(&mut self, id: BatchId, now: u64, is_sent: bool) -> bool {
         self.want(id, now);
-        let grace = if self.is_link_busy(now) { BUSY_GRACE } else { GRACE };
+        let grace = if self.is_link_busy(now) { BUSY_PAYLOAD_WAIT_TICKS } else { PAYLOAD_WAIT_TICKS };
         self.wanted.get(&id).is_none_or(|want| !is_sent && want.asked.is_none() || now >= want.since + grace)
     }
 
@@ -126,7 +125,7 @@ impl Payloads {
 
     /// Records that a payload link is saturated: a tick found a message on it still only partly received.
     pub(crate) fn note_busy_link(&mut self, now: u64) {
-        self.busy_until = now + GRACE;
+        self.busy_until = now + PAYLOAD_WAIT_TICKS;
     }
 
     /// Records that the copy in the WAL is corrupt. If the payload `is_needed` here, it must be fetched again.
@@ -154,7 +153,7 @@ impl Payloads {
 
 #[cfg(test)]
 mod tests {
-    use super::{BatchId, Bytes, MAX_BYTES, Payloads};
+    use super::{BatchId, Bytes, PAYLOAD_CACHE_BYTES, Payloads};
 
     fn id(sequence: u64) -> BatchId {
         BatchId { proxy: 1, incarnation: 1, sequence }
@@ -163,13 +162,13 @@ mod tests {
     #[test]
     fn cache_is_bounded_and_evicts_oldest() {
         let mut payloads = Payloads::default();
-        let quarter = Bytes::from(vec![0; MAX_BYTES / 4]);
+        let quarter = Bytes::from(vec![0; PAYLOAD_CACHE_BYTES / 4]);
         for sequence in 1..=6 {
             payloads.insert(id(sequence), quarter.clone());
         }
         let kept: Vec<u64> = (1..=6).filter(|sequence| payloads.get(&id(*sequence)).is_some()).collect();
-        assert_eq!((kept, payloads.bytes), (vec![3, 4, 5, 6], MAX_BYTES));
-        payloads.insert(id(7), Bytes::from(vec![0; 2 * MAX_BYTES]));
+        assert_eq!((kept, payloads.bytes), (vec![3, 4, 5, 6], PAYLOAD_CACHE_BYTES));
+        payloads.insert(id(7), Bytes::from(vec![0; 2 * PAYLOAD_CACHE_BYTES]));
         assert!(payloads.get(&id(7)).is_some(), "a payload larger than the cache is kept on its own");
         assert_eq!(payloads.kept.len(), 1);
         payloads.forget(&id(7));

@@ -5,14 +5,13 @@
 //! takes the next expected sequence numbers from its whole log, not from the first proposal to arrive, because
 //! proposals sent before it became leader are lost.
 
+use crate::constants::sizes::MAX_QUEUED_PROPOSALS;
 use crate::paxos::Ballot;
 use crate::types::deduplication::{IdWindow, Verdict};
 use crate::types::header::{BatchId, Header};
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
 
-/// Maximum queued proposals per proxy. Further ones are dropped, and the proxy resends them.
-const MAX_WAITING: usize = 1024;
 /// Maximum number of tracked proxies; more than any cluster has.
 const MAX_PROXIES: usize = 4096;
 
@@ -67,7 +66,7 @@ impl ProposalQueue {
         if incarnation == proposal_queue.incarnation && !self.placed.is_over(&header.id) {
             proposal_queue.waiting.insert(sequence, header);
             // Evict the highest sequence number, so that a proposal that closes a gap always fits.
-            if proposal_queue.waiting.len() > MAX_WAITING {
+            if proposal_queue.waiting.len() > MAX_QUEUED_PROPOSALS {
                 proposal_queue.waiting.pop_last();
             }
         }
@@ -174,8 +173,12 @@ mod tests {
         proposal_queue.push(header(1, 1));
         proposal_queue.proposed(7);
         (3..10_000).for_each(|sequence| proposal_queue.push(header(1, sequence)));
-        assert_eq!(proposal_queue.proxies[&7].waiting.len(), super::MAX_WAITING);
+        assert_eq!(proposal_queue.proxies[&7].waiting.len(), super::MAX_QUEUED_PROPOSALS);
         proposal_queue.push(header(1, 2));
-        assert_eq!(drain(&mut proposal_queue).len(), super::MAX_WAITING, "a proposal that closes a gap always fits");
+        assert_eq!(
+            drain(&mut proposal_queue).len(),
+            super::MAX_QUEUED_PROPOSALS,
+            "a proposal that closes a gap always fits"
+        );
     }
 }

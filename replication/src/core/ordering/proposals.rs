@@ -3,6 +3,7 @@
 use super::Ordering;
 use crate::batch::progress::Progress;
 use crate::batch::{LocalBatch, LocalCommand};
+use crate::constants::timeouts::REPROPOSE_TICKS;
 use crate::core::context::output::{BatchReply, Channel};
 use crate::core::context::{Context, SMALL_PAYLOAD};
 use crate::core::ordering::proposal_queue::ProposalQueue;
@@ -22,8 +23,6 @@ pub(crate) const ROUND_PROXY: u16 = u16::MAX;
 /// Maximum size in bytes of a new payload that is sent on the control channel. It is higher than for other payloads
 /// because new ones are few and consensus waits for them anyway.
 pub(crate) const SMALL_NEW_PAYLOAD: usize = 64 << 10;
-/// Ticks after which an unanswered batch is proposed again.
-const REPEAT_TICKS: u64 = 30;
 
 /// Whether recovery lets local batches be proposed. A batch that is proposed before a donor pins its cut could end up
 /// in that cut, and its reply would be lost.
@@ -151,7 +150,7 @@ impl Ordering {
 
     /// Returns whether a local batch has been unanswered for so long that it should be proposed again.
     pub(crate) fn is_repeat_due(&self, now: u64) -> bool {
-        self.batches.is_repeat_due(now, REPEAT_TICKS)
+        self.batches.is_repeat_due(now, REPROPOSE_TICKS)
     }
 
     /// Returns `true` once after each change of ballot, which may have lost the proposals in flight.

@@ -39,7 +39,7 @@ use skink_engine::wal::{FrameKind, LogFiles, LogScan};
 use std::collections::BTreeMap;
 
 /// Ticks to wait for a donor's answer before reading the whole WAL. With TCP and TLS, it takes four round trips.
-const TIMEOUT: u64 = 20;
+const DEFERRED_SCAN_TICKS: u64 = 20;
 
 /// Which replica a data directory belongs to.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -229,7 +229,7 @@ impl Ordering {
     pub(crate) fn is_scan_due(&mut self) -> bool {
         self.deferred_scan.as_mut().is_some_and(|scan| {
             scan.ticks += 1;
-            scan.ticks > TIMEOUT
+            scan.ticks > DEFERRED_SCAN_TICKS
         })
     }
 

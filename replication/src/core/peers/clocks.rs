@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 /// Tolerated clock skew in milliseconds. Beyond it, expiry times set by one replica's clients are wrong for the others.
 const CLOCK_SKEW_MS: u64 = 5000;
 /// Ticks to wait at startup for a majority of clocks to agree, once a majority of them is known.
-const TIMEOUT: u64 = 20;
+const CLOCK_AGREEMENT_TICKS: u64 = 20;
 /// Milliseconds for which a peer's clock must appear set back before that is believed. A delayed message looks the
 /// same.
 const SET_BACK_MS: u64 = 1000;
@@ -117,7 +117,8 @@ impl Clocks {
         self.origins.retain(|peer, _| members.contains(peer));
         let all = || std::iter::once(0).chain(self.origins.values().map(|origin| origin.saturating_sub(own_origin)));
         let are_most = |of: &i64| all().filter(|other| is_near(*of, *other)).count() > members.len() / 2;
-        let is_late = all().count() > members.len() / 2 && now >= *self.most_heard.get_or_insert(now) + TIMEOUT;
+        let is_late =
+            all().count() > members.len() / 2 && now >= *self.most_heard.get_or_insert(now) + CLOCK_AGREEMENT_TICKS;
         // If the local clock was stepped, keeping the same time requires a different correction.
         let step = own_origin.saturating_sub(std::mem::replace(&mut self.own_origin, own_origin));
         let before = self.shift_ms.map(|shift| if is_near(step, 0) { shift } else { shift.saturating_sub(step) });
@@ -199,7 +200,7 @@ impl Clocks {
 
 #[cfg(test)]
 mod tests {
-    use super::{CLOCK_SKEW_MS, Clocks, MAX_LEAD_MS, ReplicaId, SET_BACK_MS, TIMEOUT};
+    use super::{CLOCK_AGREEMENT_TICKS, CLOCK_SKEW_MS, Clocks, MAX_LEAD_MS, ReplicaId, SET_BACK_MS};
     use crate::node::tests::log_capture::Logged;
 
     #[test]
@@ -261,9 +262,9 @@ mod tests {
         clocks.origins.insert(members[1], hour);
         (0..100).for_each(|now| clocks.compare(&members, hour, now));
         clocks.origins.insert(members[2], 0);
-        (100..100 + TIMEOUT).for_each(|now| clocks.compare(&members, hour, now));
+        (100..100 + CLOCK_AGREEMENT_TICKS).for_each(|now| clocks.compare(&members, hour, now));
         assert!(!clocks.are_compared());
-        clocks.compare(&members, hour, 100 + TIMEOUT);
+        clocks.compare(&members, hour, 100 + CLOCK_AGREEMENT_TICKS);
         assert_eq!(clocks.take_shift(), Some(-hour));
     }
 

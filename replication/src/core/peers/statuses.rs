@@ -1,19 +1,13 @@
 //! The statuses that peers have reported, and what they imply about the quorum.
 
 use crate::cluster::status::{Condition, ReplicaStatus, Role};
+use crate::constants::timeouts::{CONTACT_TIMEOUT, ISOLATION_TICKS, UNREACHABLE_TIMEOUT};
 use crate::core::peers::message::PeerMessageError;
 use crate::paxos::{Configuration, ReplicaId};
 use skink_engine::position::Instance;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Silence after which a peer counts as unreachable. Its session normally ends sooner, unless this process was
-/// suspended.
-const MAX_SILENCE: Duration = Duration::from_secs(5);
-/// Time within which a healthy peer reports again; an older report is not recent.
-pub(crate) const RECENT: Duration = Duration::from_millis(500);
-/// Ticks without a quorum or a leader after which a replica reports that, even if it has no requests.
-const ISOLATION_TICKS: u64 = 100;
 /// Ticks after which a lack of voters is reported.
 const VOTERLESS_TICKS: u64 = 500;
 
@@ -159,7 +153,7 @@ impl PeerStatuses {
     /// Returns the condition that a peer reported recently. A hung peer stops reporting long before its session ends.
     pub(crate) fn recent_condition(&self, peer: ReplicaId) -> Option<Condition> {
         let (status, at) = self.heard.get(&peer)?;
-        let is_new = self.time.saturating_sub(*at) < RECENT;
+        let is_new = self.time.saturating_sub(*at) < CONTACT_TIMEOUT;
         Some(status.condition).filter(|condition| is_new && *condition != Condition::Unreachable)
     }
 
@@ -190,7 +184,7 @@ impl PeerStatuses {
         };
         match self.heard.get(&peer) {
             // This process may have been suspended, or the peer's messages are being lost.
-            Some((status, at)) if self.time.saturating_sub(*at) >= MAX_SILENCE => {
+            Some((status, at)) if self.time.saturating_sub(*at) >= UNREACHABLE_TIMEOUT => {
                 ReplicaStatus { condition: Condition::Unreachable, ..*status }
             }
             Some((status, _)) => *status,

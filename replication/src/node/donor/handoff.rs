@@ -5,6 +5,7 @@
 
 use super::Source;
 use crate::cluster::metadata::fast_forward::FastForward;
+use crate::constants::timeouts::{CUT_IDLE_TICKS, CUT_REQUEST_TICKS};
 use crate::core::checkpoint::Checkpoints;
 use crate::core::context::output::Channel;
 use crate::core::peers::message::handoff::{CutOffer, Handoff, MAX_ANSWERS, MAX_CHUNKS, Versions, VersionsWriter};
@@ -19,13 +20,9 @@ use skink_engine::position::Instance;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-/// Ticks without a request after which a cut is released.
-const TIMEOUT: u64 = 500;
 /// Ticks that reading one chunk may take on a slow disk. The donor then stops its keep-alives, and the receiver
 /// switches to another donor.
 const READING_TICKS: u64 = 3000;
-/// Ticks for which a request may wait for the donor to clear its own backlog.
-const CUT_REQUEST_TICKS: u64 = 15;
 /// Examining this many keys, at both ends, is charged as a full chunk: it takes about as long, although only hashes are
 /// sent.
 const KEYS_PER_CHUNK: usize = 128;
@@ -181,15 +178,15 @@ impl HandoffDonor {
     /// Drops the cuts and requests of peers that have timed out.
     pub(crate) fn tick(&mut self, core: &Core) {
         let now = core.cx.now;
-        self.cuts.retain(|_, donated| now.saturating_sub(donated.heard) < TIMEOUT);
-        self.cut_requests.retain(|_, request| now.saturating_sub(request.since) < TIMEOUT);
+        self.cuts.retain(|_, donated| now.saturating_sub(donated.heard) < CUT_IDLE_TICKS);
+        self.cut_requests.retain(|_, request| now.saturating_sub(request.since) < CUT_IDLE_TICKS);
         // On a full disk, also release the cuts of peers that fetch nothing. A cut pins old files, and the peer's own
         // disk may stay full for days.
-        if now.is_multiple_of(TIMEOUT)
+        if now.is_multiple_of(CUT_IDLE_TICKS)
             && !self.cuts.is_empty()
             && (core.lacks_disk_space() || core.cx.engine.is_disk_full())
         {
-            self.cuts.retain(|_, donated| now.saturating_sub(donated.taken) < TIMEOUT);
+            self.cuts.retain(|_, donated| now.saturating_sub(donated.taken) < CUT_IDLE_TICKS);
         }
     }
 

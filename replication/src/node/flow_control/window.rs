@@ -13,17 +13,13 @@
 //! A member is *behind* if its progress is before `due`, and *late* if it is behind by more than its tolerated lag
 //! (`tolerated_lag`). Nothing new is ordered while a member is late.
 
+use crate::constants::timeouts::{LAG_TOLERANCE_TICKS, PROGRESS_TIMEOUT_TICKS};
 use crate::paxos::ReplicaId;
 use skink_engine::position::Instance;
 use std::collections::{BTreeMap, VecDeque};
 
-/// Ticks without progress after which a member is no longer waited for: three periodic status reports.
-const TIMEOUT: u64 = 30;
-/// Ticks for which a member may be behind before it is waited for, and consecutive ticks of keeping up that reset the
-/// count.
-const TOLERANCE: u64 = 50;
+/// Consecutive ticks of keeping up after which a member no longer counts as having been behind.
 const CALM: u64 = 100;
-const _: () = assert!(TIMEOUT < TOLERANCE, "a member that kept up until it stalled must never be waited for");
 /// A member that is behind must catch up by one batch for every this many that it completes.
 const GAIN: u64 = 8;
 /// A member gets one part in this many of the window as slack, which is more than arrives between two of its reports.
@@ -126,8 +122,8 @@ impl Window {
         } else if member.behind.take_if(|(_, last)| now >= *last + CALM).is_some() {
             member.failures = 0;
         }
-        let is_awaited = member.behind.is_some_and(|(ticks, _)| ticks > TOLERANCE)
-            && now < member.moved + TIMEOUT
+        let is_awaited = member.behind.is_some_and(|(ticks, _)| ticks > LAG_TOLERANCE_TICKS)
+            && now < member.moved + PROGRESS_TIMEOUT_TICKS
             && now >= member.left_until;
         // The tolerated lag starts at the current lag, and only ever shrinks.
         let all = behind.saturating_add(self.batches.len() as u64 / SLACK).saturating_mul(GAIN);

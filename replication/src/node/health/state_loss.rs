@@ -2,12 +2,10 @@
 //! still fetching it: they all vote, and wait for each other forever.
 
 use crate::cluster::status::Condition;
+use crate::constants::timeouts::STATE_LOSS_TICKS;
 use crate::core::Core;
 use crate::recovery::Recovery;
 use skink_engine::position::Instance;
-
-/// Ticks without progress after which the state counts as lost. A replica that can replay instead does so sooner.
-const TIMEOUT: u64 = 1000;
 
 /// Measures for how long no member has been able to execute the decided log.
 #[derive(Default)]
@@ -26,7 +24,7 @@ impl StateLoss {
     }
 
     pub(crate) fn is_detected(&self) -> bool {
-        self.ticks >= TIMEOUT
+        self.ticks >= STATE_LOSS_TICKS
     }
 }
 

@@ -12,21 +12,13 @@
 
 use super::Health;
 use crate::cluster::status::{Condition, Role};
+use crate::constants::timeouts::{BROKEN_LINK_TICKS, RECOVERING_TICKS, TAKEOVER_RESET_TICKS, TAKEOVER_STAGGER_TICKS};
 use crate::core::Core;
 use crate::paxos::{Ballot, Candidacy, Leadership, ReplicaId, Rule};
 use crate::recovery::Recovery;
 
-/// Ticks for which the leader must reach fewer members. A restarted member connects to all its peers in less time.
-const BROKEN_LINK_TICKS: u64 = 100;
-/// Ticks for which the leader must be recovering. That spans several status reports, but is shorter than the election
-/// that follows if the leader abstains, which another recovering replica could win.
-const RECOVERING_TICKS: u64 = 30;
-/// Additional ticks per better candidate, so that its ballot arrives first.
-const STAGGER_TICKS: u64 = 30;
 /// The wait doubles after each takeover, at most this often, in case this replica keeps losing the lead.
 const MAX_DOUBLINGS: u32 = 6;
-/// Ticks without a reason to take over after which the wait is reset.
-const RESET_TICKS: u64 = 1000;
 
 /// How well a member could lead. The first field decides, because a recovering leader runs no scripts at all.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -59,7 +51,7 @@ impl Takeover {
         let has_quorum = own.reach >= core.configuration().majority();
         let Some(leader) = self.observe_leader(core).filter(|leader| has_quorum && own > *leader) else {
             self.waited = 0;
-            if core.cx.now >= self.last + RESET_TICKS {
+            if core.cx.now >= self.last + TAKEOVER_RESET_TICKS {
                 self.doublings = 0;
             }
             return;
@@ -70,7 +62,7 @@ impl Takeover {
         } else {
             (Rule::PreferUpToDate, RECOVERING_TICKS, "is still recovering")
         };
-        let wait = (timeout << self.doublings) + better_candidates(core, own) * STAGGER_TICKS;
+        let wait = (timeout << self.doublings) + better_candidates(core, own) * TAKEOVER_STAGGER_TICKS;
         if self.waited >= wait && could_lead(core, recovery, health) && core.cx.options.order.rules.hold(rule) {
             (self.waited, self.doublings) = (0, MAX_DOUBLINGS.min(self.doublings + 1));
             tracing::warn!("the leader {reason}; taking over");

@@ -10,9 +10,11 @@
 //! becomes uncertain only as either ends, so it cannot take effect after a later write of its client.
 
 use super::links::{Links, Route};
-use super::{MAX_WAITING_BYTES, group_size, overloaded};
+use super::{group_size, overloaded};
 use crate::batch::round::{CallOutcome, GroupReply};
 use crate::batch::{Refusal, WriteError};
+use crate::constants::sizes::{CALL_WINDOW_BYTES, MAX_WAITING_BYTES};
+use crate::constants::timeouts::{DEPOSED_PART, LEADER_TIMEOUTS};
 use crate::core::Core;
 use crate::core::context::Context;
 use crate::core::context::output::Output;
@@ -20,13 +22,6 @@ use crate::core::peers::message::ScriptMessage;
 use crate::paxos::Ballot;
 use bytes::Bytes;
 use std::collections::BTreeMap;
-
-/// No group is sent while this many bytes are unanswered, so that calls never fill the queue of a link.
-const WINDOW_BYTES: usize = 16 << 20;
-/// The request timeouts within which a leader answers: one each for its queue, the round and the commit.
-const LEADER_TIMEOUTS: u64 = 3;
-/// A deposed leader out of contact has `1 / DEPOSED_PART` of the request timeout, because it may only have stalled.
-const DEPOSED_PART: u64 = 10;
 
 struct Group {
     calls: Vec<Bytes>,
@@ -80,7 +75,7 @@ impl Forwarding {
         if links.is_closing(Route::Own) {
             return self.refuse_waiting(&mut core.cx);
         }
-        while self.sent_bytes < WINDOW_BYTES
+        while self.sent_bytes < CALL_WINDOW_BYTES
             && !self.waiting.is_empty()
             && let Some(route) = core.ordering.leader().and_then(|leader| Route::to(&core.cx, leader))
             && links.takes_calls(&core.cx, route)

@@ -3,11 +3,11 @@
 //! A large message would delay consensus on the control channel, and a full payload channel drops it. It therefore
 //! waits here until the payload channel has capacity.
 
+use crate::constants::timeouts::CONTACT_TIMEOUT;
 use crate::core::context::Context;
 use crate::core::context::output::Channel;
 use crate::core::ordering::proposals::SMALL_NEW_PAYLOAD;
 use crate::core::peers::message::{PeerMessage, ScriptMessage};
-use crate::core::peers::statuses::RECENT;
 use crate::paxos::{ReplicaId, SessionNumber};
 use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
@@ -32,7 +32,9 @@ impl Route {
     /// Returns whether its session is so new that the peer's first status may still be in flight.
     pub(super) fn is_new(self, cx: &Context) -> bool {
         let Route::Peer(peer, number) = self else { return false };
-        cx.peers.session(peer).is_some_and(|it| it.number == number && cx.now < it.since + cx.options.ticks(RECENT))
+        cx.peers
+            .session(peer)
+            .is_some_and(|it| it.number == number && cx.now < it.since + cx.options.ticks(CONTACT_TIMEOUT))
     }
 
     /// Like `is_open`, but a peer must also have reported recently.

@@ -10,9 +10,11 @@
 //! That only makes it likely: safety rests on the guards (L2). If they fail, the calls run again.
 
 use super::links::{Links, Route};
-use super::{MAX_WAITING_BYTES, group_size, overloaded};
-use crate::batch::round::{CallOutcome, Completed, MAX_GROUP_CALLS, Results, Round, RoundHandle, Stage, TIME_SLICE};
+use super::{group_size, overloaded};
+use crate::batch::round::{CallOutcome, Completed, Results, Round, RoundHandle, Stage, TIME_SLICE};
 use crate::batch::{self, BatchOutcome, LocalBatch, Refusal, WriteError};
+use crate::constants::sizes::{MAX_BODY_LEN, MAX_GROUP_CALLS, MAX_ROUND_CALLS, MAX_WAITING_BYTES};
+use crate::constants::timeouts::DRAIN_PART;
 use crate::core::Core;
 use crate::core::context::output::Output;
 use crate::core::ordering::proposals::{ProposalGate, ROUND_PROXY};
@@ -20,19 +22,12 @@ use crate::core::peers::message::ScriptMessage;
 use crate::node::requests::write_refusal;
 use crate::paxos::{Ballot, Leadership, Rule};
 use crate::recovery::Recovery;
-use crate::transport::MAX_BODY_LEN;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use skink_engine::command::{Action, CommandError, Guard, Reply, Transaction};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
-
-/// A round takes no further group once it has this many calls, which is more than fit in its time slice.
-const MAX_ROUND_CALLS: usize = 1024;
-/// A hold waits for earlier writes for at most `1 / DRAIN_PART` of the request timeout. The script timeout would not
-/// do, because it may be shorter than a commit.
-const DRAIN_PART: u32 = 4;
 
 /// Calls of one client.
 struct Group {

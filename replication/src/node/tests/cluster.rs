@@ -96,7 +96,7 @@ fn options() -> NodeOptions {
         checkpoint_interval: Duration::from_secs(5),
         checkpoint_replay: crate::core::options::DEFAULT_CHECKPOINT_REPLAY,
         request_timeout: Duration::from_secs(10),
-        script_timeout: crate::core::options::DEFAULT_SCRIPT_TIMEOUT,
+        script_timeout: crate::constants::timeouts::DEFAULT_SCRIPT_TIMEOUT,
         recovery: RecoveryMode::OnDemand,
         slice_batches: 8,
         out_of_order_lag: 20,

@@ -3,8 +3,9 @@
 use super::cluster::{Answer, Cluster, id};
 use super::cycle::at_rest;
 use super::handoff::{busy, missed, report, slow};
-use crate::batch::round::{CallOutcome, Ending, MAX_GROUP_CALLS, Round};
+use crate::batch::round::{CallOutcome, Ending, Round};
 use crate::batch::{BatchOutcome, Refusal, WriteError};
+use crate::constants::sizes::MAX_GROUP_CALLS;
 use crate::node::message::{PeerMessage, ScriptMessage};
 use crate::node::{Channel, Output, Step};
 use crate::paxos::{Ballot, MembershipChange};

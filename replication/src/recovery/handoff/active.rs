@@ -3,6 +3,7 @@
 mod apply;
 
 use super::RETRY_TICKS;
+use crate::constants::timeouts::DONOR_SILENCE_TICKS;
 use crate::core::context::Context;
 use crate::core::peers::message::handoff::{Handoff, MAX_ANSWERS, MAX_CHUNKS};
 use crate::paxos::ReplicaId;
@@ -13,8 +14,6 @@ use skink_engine::position::Instance;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// Donor timeout: ticks of silence after which another replica is asked.
-const TIMEOUT: u64 = 200;
 /// One past the highest key digest.
 const END: u64 = 1 << 32;
 /// Ticks for which, until the first client is answered, only keys that clients wait for are requested.
@@ -425,7 +424,7 @@ impl ActiveHandoff {
         if !accepts_chunks {
             self.heard = now;
         }
-        if let Some(donor) = self.donor.take_if(|_| now.saturating_sub(self.heard) >= TIMEOUT) {
+        if let Some(donor) = self.donor.take_if(|_| now.saturating_sub(self.heard) >= DONOR_SILENCE_TICKS) {
             tracing::warn!(%donor, "hand-off donor timed out; trying another replica");
         }
         // Send keep-alives during a long transfer or while the disk is full, so that donors keep their cuts pinned.

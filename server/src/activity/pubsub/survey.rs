@@ -18,7 +18,7 @@ use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::time::{Instant, timeout_at};
 
 /// The time after which a replica that has not answered is left out.
-const TIMEOUT: Duration = Duration::from_secs(2);
+const SURVEY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The most bytes in a question or in one replica's answer.
 const MAX_NOTE_BYTES: usize = 8 << 20;
 /// The most surveys in progress, which bounds the memory of their notes.
@@ -97,7 +97,7 @@ impl Broker {
     pub(crate) async fn survey(&self, replica: &Replica, question: Question) -> Frame {
         let _permit = self.surveys.permits.acquire().await;
         let Some(mut total) = self.answer(&question).await else { return Frame::error(TOO_LARGE) };
-        let deadline = Instant::now() + TIMEOUT;
+        let deadline = Instant::now() + SURVEY_TIMEOUT;
         for answer in self.surveys.send(replica, &question) {
             let Ok(Ok(answer)) = timeout_at(deadline, answer).await else { continue };
             let Some(counts) = answer else { return Frame::error(TOO_LARGE) };

@@ -32,7 +32,7 @@ use std::time::{Duration, Instant};
 /// Number of concurrent writers. Each has its own keys, and each replica serves a third of them.
 const CLIENTS: u32 = 24;
 /// Timeout for electing a leader, and for all replicas to execute the decided log.
-const TIMEOUT: Duration = Duration::from_secs(60);
+const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs the cluster demo.
 pub fn play(arguments: &DemoArguments, folder: &Path, signal: &AtomicUsize) -> Result<(), DemoError> {
@@ -46,7 +46,7 @@ pub fn play(arguments: &DemoArguments, folder: &Path, signal: &AtomicUsize) -> R
     show_options(&options);
     let started = Instant::now();
     let mut members = Members::start(folder, &options)?;
-    poll_until("no leader was elected", TIMEOUT, signal, || {
+    poll_until("no leader was elected", AGREEMENT_TIMEOUT, signal, || {
         let replicas = members.ask()?;
         Ok(replicas.iter().any(|replica| replica.is_leader()) && replicas.iter().all(|replica| replica.is_serving()))
     })?;
@@ -140,7 +140,7 @@ fn check_all(members: &Members, ledgers: &mut [Ledger], signal: &AtomicUsize) ->
     let elapsed = ms(started.elapsed());
     step("read back", &format!("{} values from three replicas in {elapsed}: none lost", thousands(keys as u64)));
     let decided = members.ask()?.iter().map(|replica| replica.decided).max().unwrap_or_default();
-    poll_until("a replica did not execute the decided log", TIMEOUT, signal, || {
+    poll_until("a replica did not execute the decided log", AGREEMENT_TIMEOUT, signal, || {
         Ok(members.ask()?.iter().all(|replica| replica.executed >= decided))
     })?;
     for address in members.addresses() {

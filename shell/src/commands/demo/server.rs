@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use thiserror::Error;
 
 /// Timeout for a server to start listening, and to shut down.
-const TIMEOUT: Duration = Duration::from_secs(60);
+const PROCESS_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum length of the ready line, which contains a path of up to 4096 bytes.
 const MAX_READY_LEN: u64 = 8192;
 /// Number of bytes from the end of a server's log to include in an error.
@@ -32,7 +32,7 @@ pub enum ServerError {
     #[error("the server did not become ready")]
     NotReady,
     /// The graceful shutdown timed out.
-    #[error("the server did not stop within {} s of SIGTERM", TIMEOUT.as_secs())]
+    #[error("the server did not stop within {} s of SIGTERM", PROCESS_TIMEOUT.as_secs())]
     NotStopped,
     /// The server exited unexpectedly or with an error.
     #[error("the server exited with {0}")]
@@ -120,7 +120,7 @@ impl Server {
     /// # Errors
     /// Fails if the server exits or times out first.
     pub fn wait_until_ready(&mut self) -> Result<(), ServerError> {
-        let line = self.ready.recv_timeout(TIMEOUT).unwrap_or_default();
+        let line = self.ready.recv_timeout(PROCESS_TIMEOUT).unwrap_or_default();
         self.address = address_in(&line).ok_or(ServerError::NotReady)?.to_string();
         Ok(())
     }
@@ -163,7 +163,7 @@ impl Server {
         kill_process(Pid::from_child(&self.child), Signal::TERM)
             .map_err(|error| ServerError::Process { action: "signalling", source: error.into() })?;
         let asked = Instant::now();
-        while asked.elapsed() < TIMEOUT {
+        while asked.elapsed() < PROCESS_TIMEOUT {
             let status = self.child.try_wait().map_err(|source| ServerError::Process { action: "watching", source })?;
             match status {
                 Some(status) if status.success() => return Ok(()),

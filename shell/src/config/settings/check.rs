@@ -6,6 +6,7 @@ use super::value::ListenAddress;
 use super::{ClusterSettings, LogLevel, Parallelizer, Recovery, Settings};
 use crate::client::DEFAULT_ADDRESS;
 use crate::client::secret;
+use skink_replication::constants::timeouts::DEFAULT_REQUEST_TIMEOUT;
 use skink_replication::parallelizer::{DEFAULT_BITMAP_BITS, Kind};
 use skink_replication::paxos::ReplicaId;
 use skink_replication::recovery::RecoveryMode;
@@ -19,8 +20,6 @@ use std::path::PathBuf;
 use std::time::Duration;
 use thiserror::Error;
 
-/// The default time that a request waits for a quorum.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The lowest recovery rate in MiB per second. Data is sent in chunks, which a lower limit could not spread out.
 const MIN_RECOVERY_RATE_MB: u32 = 8;
 
@@ -440,7 +439,7 @@ fn cluster(
         peers: members.iter().map(|(replica, address)| (*replica, address.to_string())).collect(),
         // The server loads the peer certificate.
         tls: None,
-        request_timeout: request_timeout.unwrap_or(REQUEST_TIMEOUT),
+        request_timeout: request_timeout.unwrap_or(DEFAULT_REQUEST_TIMEOUT),
     }))
 }
 

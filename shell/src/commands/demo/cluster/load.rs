@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 /// How long a client keeps retrying one write.
-const TIMEOUT: Duration = Duration::from_secs(30);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Delay between attempts when no replica is reachable or no key is writable.
 const BETWEEN_TRIES: Duration = Duration::from_millis(5);
 /// How long a client avoids its home replica after a failed write.
@@ -178,7 +178,7 @@ impl Connection<'_> {
     fn set(&mut self, key: &[u8], value: &[u8]) -> Result<Outcome, DemoError> {
         let (began, mut was_in_doubt) = (Instant::now(), false);
         let mut last = String::new();
-        while began.elapsed() < TIMEOUT {
+        while began.elapsed() < WRITE_TIMEOUT {
             if self.load.is_aborted.load(Ordering::Relaxed) {
                 return Ok(Outcome::Aborted);
             }
@@ -205,7 +205,7 @@ impl Connection<'_> {
             self.away_until = Instant::now() + AWAY;
         }
         let what = format!("no replica acknowledged a write (last error: {last})");
-        Err(DemoError::TooLate { what, seconds: TIMEOUT.as_secs() })
+        Err(DemoError::TooLate { what, seconds: WRITE_TIMEOUT.as_secs() })
     }
 
     /// Returns a connection to the home replica if it is usable, otherwise to another replica.

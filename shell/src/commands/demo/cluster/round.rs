@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 /// How long a replica stays down.
 const DOWNTIME: Duration = Duration::from_secs(3);
 /// Timeout for a restarted replica to answer or catch up, and for a leader election.
-const TIMEOUT: Duration = Duration::from_secs(60);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Polling interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// A key that the load never writes.
@@ -85,7 +85,7 @@ pub fn play(
     let first_reply = started.elapsed();
     screen.step("restart", &format!("first correct reply {} after process start", ms(first_reply)));
     load.set_up(killed);
-    poll_until("the replica did not catch up", TIMEOUT, signal, || {
+    poll_until("the replica did not catch up", RECOVERY_TIMEOUT, signal, || {
         let replicas = members.ask()?;
         let own = replicas.iter().find(|replica| replica.replica == number as u64);
         Ok(is_failed() || own.is_some_and(|own| own.is_serving() && own.executed >= decided))
@@ -103,7 +103,7 @@ pub fn play(
 /// Returns the index of the replica to kill, and its last decided instance.
 fn choose(victim: Victim, members: &Members, signal: &AtomicUsize) -> Result<(usize, u64), DemoError> {
     let mut chosen = None;
-    poll_until("no leader was elected", TIMEOUT, signal, || {
+    poll_until("no leader was elected", RECOVERY_TIMEOUT, signal, || {
         let replicas = members.ask()?;
         let leader = replicas.iter().position(|replica| replica.is_leader());
         let follower = leader.map(|leader| (leader + 1) % MEMBERS);
@@ -116,7 +116,7 @@ fn choose(victim: Victim, members: &Members, signal: &AtomicUsize) -> Result<(us
 
 /// Writes the probe key through a running replica.
 fn write_probe(load: &Load, member: usize, value: &[u8], signal: &AtomicUsize) -> Result<(), DemoError> {
-    poll_until("the probe was not acknowledged", TIMEOUT, signal, || {
+    poll_until("the probe was not acknowledged", RECOVERY_TIMEOUT, signal, || {
         let mut client = Client::connect(load.address(member), TIMEOUTS)?;
         match client.request(&[b"SET", PROBE, value])? {
             Reply::Status(status) if status == "OK" => Ok(true),
@@ -130,7 +130,7 @@ fn write_probe(load: &Load, member: usize, value: &[u8], signal: &AtomicUsize) -
 /// Reads the probe key from a restarted replica. Any value other than `written` is a stale read.
 fn read_probe(load: &Load, member: usize, written: &str, signal: &AtomicUsize) -> Result<(), DemoError> {
     let mut client = Client::connect(load.address(member), demo::TIMEOUTS)?;
-    poll_until("the replica did not reply", TIMEOUT, signal, || match client.request(&[b"GET", PROBE])? {
+    poll_until("the replica did not reply", RECOVERY_TIMEOUT, signal, || match client.request(&[b"GET", PROBE])? {
         Reply::Bulk(value) if value == written.as_bytes() => Ok(true),
         Reply::Error(error) if is_not_ready(&error) => Ok(false),
         Reply::Error(error) => Err(DemoError::Unexpected { request: "GET", reply: error }),

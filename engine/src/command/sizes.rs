@@ -1,0 +1,41 @@
+//! The size limits of keys, values and commands, with their relations.
+//!
+//! They decide which commands fail, so all replicas must agree on them (E2): a change needs a new cluster version.
+
+/// The maximum key length, in bytes. Keys are copied and compared while a segment is locked, so they must be short.
+pub const MAX_KEY_LEN: usize = 4096;
+/// The default maximum value length, in bytes. A value is replicated and written whole, and delays the writes behind
+/// it.
+pub const DEFAULT_MAX_VALUE_LEN: usize = 16 << 20;
+/// The highest maximum value length that can be configured, in bytes, as in Redis.
+pub const HIGHEST_MAX_VALUE_LEN: usize = 512 << 20;
+/// The most keys that one command or transaction may reference. Each adds a digest to its batch's header.
+pub const MAX_KEYS_PER_COMMAND: usize = 65_536;
+/// The most entries that one range read returns; longer reads are paginated. Also the most keys that range deletions
+/// remove in one command or transaction.
+pub const MAX_RANGE_LIMIT: u32 = 65_536;
+/// A range read stops after this many bytes of keys and values, which bounds the size of its reply.
+pub(crate) const MAX_PAGE_BYTES: usize = 32 << 20;
+/// The most work of a command or transaction. One unit takes about a nanosecond or less, so it delays conflicting
+/// commands by at most about half a second.
+pub const MAX_WORK: u64 = 1 << 29;
+/// The most bytes of data in a reply, or the maximum length of a key and a value if that is larger. A reply is built in
+/// memory.
+pub const MAX_REPLY_LEN: usize = 64 << 20;
+/// The most key and value bytes in the effects, not counting one value of the maximum length. Every replica holds them
+/// in memory, including during replay.
+pub const MAX_WRITTEN_LEN: usize = 256 << 20;
+/// The most keys written or deleted. It bounds the memory of many small effects.
+pub const MAX_EFFECTS: usize = 1 << 20;
+
+const _: () = {
+    assert!(DEFAULT_MAX_VALUE_LEN <= HIGHEST_MAX_VALUE_LEN);
+    assert!(HIGHEST_MAX_VALUE_LEN as u64 <= MAX_WORK, "a command can pass over the longest value");
+    assert!(MAX_KEY_LEN + DEFAULT_MAX_VALUE_LEN <= MAX_PAGE_BYTES, "by default, every entry fits in a page");
+    assert!(2 * MAX_PAGE_BYTES <= MAX_REPLY_LEN, "a page fits in a reply, with the entry that has filled it");
+    assert!(
+        MAX_KEYS_PER_COMMAND + MAX_RANGE_LIMIT as usize <= MAX_EFFECTS,
+        "all named keys and a range can be deleted"
+    );
+    assert!(MAX_KEYS_PER_COMMAND * MAX_KEY_LEN <= MAX_WRITTEN_LEN, "all named keys can be deleted, however long");
+};

@@ -1,0 +1,43 @@
+//! The server's timeouts for requests and shutdown. They build on [`skink_replication::constants::timeouts`].
+
+use skink_replication::constants::timeouts::{DEFAULT_REQUEST_TIMEOUT, DEFAULT_SCRIPT_TIMEOUT, MAX_SCRIPT_TIMEOUT};
+use std::time::Duration;
+
+// Requests
+
+/// Interval at which waiting requests check for a stalled replica. It adds little to the request timeout.
+pub(crate) const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// A replica that stalls for this long is neither serving nor ready. Health checks then fail before requests do.
+pub(crate) const UNREADY_AFTER_STALL: Duration = Duration::from_secs(1);
+/// Wall-clock time allowed beyond the request timeout. The replica's own timeout gives a better error, so it fires
+/// first.
+pub(crate) const REQUEST_GRACE: Duration = Duration::from_secs(5);
+/// The longest wait for the throttle on a standalone server, which has no request timeout. It is long, because the
+/// client has no other replica to turn to.
+pub(crate) const THROTTLE_TIMEOUT: Duration = Duration::from_secs(30);
+
+const _: () = {
+    assert!(10 * STALL_CHECK_INTERVAL.as_millis() <= DEFAULT_REQUEST_TIMEOUT.as_millis());
+    assert!(STALL_CHECK_INTERVAL.as_millis() < REQUEST_GRACE.as_millis(), "a stall is reported as such");
+    assert!(UNREADY_AFTER_STALL.as_millis() < DEFAULT_REQUEST_TIMEOUT.as_millis());
+    assert!(MAX_SCRIPT_TIMEOUT.as_millis() < THROTTLE_TIMEOUT.as_millis(), "a throttled write outlasts a script");
+};
+
+// Shutdown, in the order of its stages
+
+/// Time for busy connections to become idle. It is short, because some clients never pause.
+pub(crate) const FINISHING_TIME: Duration = Duration::from_millis(500);
+/// Time after that for the requests already started, before the replica is told to stop.
+pub(crate) const ANSWERING_TIME: Duration = Duration::from_millis(2500);
+/// How long a shutdown waits for the IO threads to drain. They give up sooner, unless one is blocked on the disk.
+pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time for clients to receive their last replies after the replica has stopped. Only a client that does not read takes
+/// that long.
+pub(crate) const ENDING_TIME: Duration = Duration::from_secs(2);
+/// How long shutdown waits for blocking tasks. A backup can take many minutes, and its client is gone by then.
+pub(crate) const BLOCKING_TASKS_TIMEOUT: Duration = Duration::from_secs(2);
+
+const _: () = {
+    assert!(2 * DEFAULT_SCRIPT_TIMEOUT.as_millis() < ANSWERING_TIME.as_millis(), "a script can wait for another");
+    assert!(FINISHING_TIME.as_millis() + ANSWERING_TIME.as_millis() < DRAIN_TIMEOUT.as_millis());
+};

@@ -6,7 +6,7 @@ use skink_replication::constants::sizes::{MAX_BODY_LEN, MAX_QUEUED_PROPOSALS};
 
 // Batches
 
-/// Maximum number of commands in a batch. Only the smallest commands reach it before `MAX_BATCH_BYTES`.
+/// Maximum number of commands in a batch. A batch normally reaches `MAX_BATCH_BYTES` first.
 pub(crate) const MAX_BATCH_COMMANDS: usize = 16_384;
 /// Size in bytes at which a batch is closed. With several batches in flight, one is sent while another is written and a
 /// third is executed.

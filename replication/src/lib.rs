@@ -29,7 +29,7 @@
 //! With promises from a quorum, the candidate leads. It adopts the log that was accepted under the highest ballot, the
 //! longest if there are several, and *syncs* its followers to it. That log has every decided entry, because the quorum
 //! that accepted the entry overlaps the quorum that has promised. For the same reason, the old leader can decide
-//! nothing new. Unlike in Raft, a replica needs no complete log to win. A follower therefore takes over from a leader
+//! nothing new. Unlike in Raft, a replica needs no complete log to win. A follower also takes over from a leader
 //! that is still recovering, and from one that reaches fewer members than it does.
 //!
 //! # Writing

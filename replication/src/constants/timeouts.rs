@@ -54,7 +54,8 @@ pub(crate) const RESPONDER_INTERVAL: Duration = Duration::from_millis(30);
 pub(crate) const RESPONDER_PROGRESS_TIMEOUT: Duration = Duration::from_secs(1);
 /// The longest turn that the responder covers. Other threads' reads can continue while the replica thread is stuck.
 pub(crate) const RESPONDER_MAX_TURN: Duration = Duration::from_secs(10);
-/// Ticks for which a replica that should not lead lets its peers elect a leader among themselves.
+/// Ticks for which a replica that should not lead lets its peers elect a leader among themselves. A recovering
+/// leader first waits as long for a takeover.
 pub(crate) const ABSTAIN_TICKS: u64 = 100;
 /// Ticks after which the peers get another chance to do so. It is long, because each may leave the cluster without a
 /// leader.
@@ -121,8 +122,7 @@ const _: () = {
 
 /// Ticks for which the leader must reach fewer members. A restarted member connects to all its peers in less time.
 pub(crate) const BROKEN_LINK_TICKS: u64 = 100;
-/// Ticks for which the leader must be recovering. That spans several status reports, but is shorter than the election
-/// that follows if the leader abstains, which another recovering replica could win.
+/// Ticks for which the leader must be recovering. That spans several status reports.
 pub(crate) const RECOVERING_TICKS: u64 = 30;
 /// Additional ticks per better candidate, so that its ballot arrives first.
 pub(crate) const TAKEOVER_STAGGER_TICKS: u64 = 30;
@@ -132,7 +132,8 @@ pub(crate) const TAKEOVER_RESET_TICKS: u64 = 1000;
 const TAKEOVER_TICKS: u64 = ticks(CONTACT_TIMEOUT) + BROKEN_LINK_TICKS;
 
 const _: () = {
-    assert!(3 * STATUS_TICKS <= RECOVERING_TICKS && RECOVERING_TICKS < MIN_FAILOVER_TICKS);
+    assert!(3 * STATUS_TICKS <= RECOVERING_TICKS);
+    assert!(RECOVERING_TICKS + TAKEOVER_STAGGER_TICKS < ABSTAIN_TICKS, "a takeover comes before the leader yields");
     assert!(ELECTION_TICKS < TAKEOVER_STAGGER_TICKS, "a heartbeat reports the better candidate's ballot in time");
     assert!(MAX_FAILOVER_TICKS < TAKEOVER_TICKS, "a dead leader is replaced by an election");
     assert!(TAKEOVER_TICKS < ticks(SESSION_IDLE_TIMEOUT) && TAKEOVER_TICKS < TAKEOVER_RESET_TICKS);

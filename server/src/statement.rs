@@ -33,6 +33,7 @@ mod group;
 mod hint;
 mod literal;
 mod print;
+pub mod show;
 mod token;
 mod where_clause;
 

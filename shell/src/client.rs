@@ -10,10 +10,10 @@ mod decode;
 mod error;
 pub(crate) mod info;
 pub(crate) mod recovery;
-pub(crate) mod replicas;
 mod reply;
 pub(crate) mod secret;
 mod servers;
+pub(crate) mod show;
 mod socket;
 mod stream;
 

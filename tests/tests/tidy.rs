@@ -38,7 +38,7 @@ const NESTED_LAYERS: [&[&str]; 4] = [
         "types/*",
     ],
     &["context/reconfigure", "util/*"],
-    &["client/recovery", "client/replicas", "client/secret", "commands/*", "config/*", "process/*", "terminal/*"],
+    &["client/recovery", "client/secret", "client/show", "commands/*", "config/*", "process/*", "terminal/*"],
 ];
 
 /// The files that may contain unsafe blocks, at most one per crate. Each explains why at its top.

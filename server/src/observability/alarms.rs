@@ -3,6 +3,7 @@
 
 use crate::context::ServerContext;
 use crate::net::tls::NotAfter;
+use crate::statement::show::{AlarmRow, to_table};
 use skink_replication::paxos::ReplicaId;
 use skink_replication::runtime::Replica;
 use skink_replication::types::alarm::{Alarm, Alarms};
@@ -68,14 +69,16 @@ fn check_certificate(alarms: &Alarms, expiry: Option<(NotAfter, &Path)>, now: Du
 
 /// `SHOW ALARMS`: the column names, then this replica's alarms, then those that the others reported.
 pub(crate) fn rows(replica: &Replica) -> Vec<Vec<String>> {
-    let row = |replica: ReplicaId, alarm: Alarm, detail: String| {
-        vec![replica.to_string(), alarm.to_string(), detail, alarm.action().to_string()]
+    let row = |replica: ReplicaId, alarm: Alarm, detail: String| AlarmRow {
+        replica: replica.get().into(),
+        alarm: alarm.to_string(),
+        detail,
+        action: alarm.action().into(),
     };
     let status = replica.status();
-    let names = ["replica", "alarm", "detail", "action"].map(String::from).to_vec();
     let own = replica.alarms().details().into_iter().map(|(alarm, detail)| row(status.own, alarm, detail));
     let peers = status.peer_alarms.iter().map(|(peer, alarm)| row(*peer, *alarm, alarm.summary().to_string()));
-    std::iter::once(names).chain(own).chain(peers).collect()
+    to_table(own.chain(peers))
 }
 
 #[cfg(test)]

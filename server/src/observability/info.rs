@@ -17,6 +17,7 @@ pub(crate) use crate::redis::REDIS_VERSION;
 use crate::redis::SubscriptionKind;
 use crate::resp::Frame;
 use crate::statement::ShowTopic;
+use crate::statement::show::{Installation, to_fields};
 use bytes::Bytes;
 use skink_engine::command::{Access, ClusterVersion, Command, Footprint, Pattern};
 use skink_engine::engine::Engine;
@@ -353,10 +354,9 @@ pub(crate) fn show(server: &ServerContext, topic: ShowTopic) -> Vec<Vec<String>>
         ShowTopic::Recovery => {
             let report = replica.recovery();
             let mut fields = report.as_ref().map(|report| recovery::rows(report, statistics)).unwrap_or_default();
-            let (here, all) = recovery::keys(report.as_ref(), engine);
-            fields.extend([("keys_installed", here.to_string()), ("keys", all.to_string())]);
-            fields.push(("segments_installed", engine.installed_count().to_string()));
-            fields.push(("segments", engine.segment_count().to_string()));
+            let (keys_installed, keys) = recovery::keys(report.as_ref(), engine);
+            let (segments_installed, segments) = (engine.installed_count() as u64, engine.segment_count() as u64);
+            fields.extend(to_fields(&Installation { keys_installed, keys, segments_installed, segments }));
             pairs(fields)
         }
         ShowTopic::Segments => {

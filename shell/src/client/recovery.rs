@@ -1,40 +1,15 @@
-//! Parses and formats a replica's recovery progress from `SHOW RECOVERY`.
+//! Formats a replica's recovery progress from `SHOW RECOVERY`.
 
-use crate::client::{Client, ClientError, Reply};
+use crate::client::{Client, ClientError, Reply, show};
 use crate::terminal::numbers::{milliseconds, thousands};
-use crate::terminal::sanitize::sanitize;
-use std::collections::BTreeMap;
+use serde_json::{Value, json};
+use skink_server::statement::show::{Installation, RecoveryProgress, cell, from_fields};
 
-/// The states of a replica that is still recovering.
-const RECOVERING_STATES: [&str; 2] = ["connecting", "catching up"];
-
-/// The rows included in machine-readable output.
-const FIELDS: [&str; 19] = [
-    "state",
-    "mode",
-    "old_batches",
-    "left_batches",
-    "handoff_from",
-    "handoff_segments",
-    "segments",
-    "time_left_ms",
-    "parked_reads",
-    "parked_batches",
-    "longest_wait_ms",
-    "keys_installed",
-    "keys",
-    "fallback",
-    "segments_installed",
-    "batches_per_second",
-    "handoff_bytes_per_second",
-    "early_reads",
-    "early_commands",
-];
-
-/// A replica's recovery report. Missing rows are tolerated, for compatibility with other server versions.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+/// A replica's recovery report.
+#[derive(Debug)]
 pub struct Recovery {
-    rows: BTreeMap<String, String>,
+    progress: RecoveryProgress,
+    installation: Installation,
 }
 
 /// Fetches a server's recovery report, or `None` if the reply is not one.
@@ -48,123 +23,122 @@ pub fn ask(client: &mut Client) -> Result<Option<Recovery>, ClientError> {
 impl Recovery {
     /// Parses a reply that consists of name-value rows.
     fn of(reply: &Reply) -> Option<Recovery> {
-        let Reply::Array(rows) = reply else { return None };
-        let text = |cell: &Reply| match cell {
-            Reply::Bulk(bytes) => Some(sanitize(&String::from_utf8_lossy(bytes)).replace('\n', " ")),
-            _ => None,
-        };
-        let row = |row: &Reply| match row {
-            Reply::Array(cells) => Some((text(cells.first()?)?, text(cells.get(1)?)?)),
-            _ => None,
-        };
-        let rows: BTreeMap<String, String> = rows.iter().filter_map(row).collect();
-        rows.contains_key("state").then_some(Recovery { rows })
-    }
-
-    fn text(&self, name: &str) -> &str {
-        self.rows.get(name).map_or("", String::as_str)
-    }
-
-    fn number(&self, name: &str) -> Option<u64> {
-        self.text(name).parse().ok()
+        let rows = show::cells(reply)?;
+        let fields = rows.iter().filter_map(|row| row.first().zip(row.get(1)));
+        let recovery =
+            Recovery { progress: from_fields(fields.clone()).ok()?, installation: from_fields(fields).ok()? };
+        if recovery.progress.state.is_empty() { None } else { Some(recovery) }
     }
 
     /// Returns whether recovery is still in progress.
-    pub fn goes_on(&self) -> bool {
-        RECOVERING_STATES.contains(&self.text("state"))
+    pub fn is_in_progress(&self) -> bool {
+        matches!(self.progress.state.as_str(), "connecting" | "catching up")
     }
 
     /// Formats the progress as three lines that fit a narrow terminal, most important first.
     pub fn progress(&self) -> [String; 3] {
-        let number = |name| self.number(name).unwrap_or_default();
-        let left = self.number("time_left_ms").map_or(String::new(), |left| format!(", {} left", milliseconds(left)));
-        let parked = thousands(number("parked_reads") + number("parked_batches"));
-        let longest = milliseconds(number("longest_wait_ms"));
-        let state = self.text("state");
-        let mode = match self.text("fallback") {
-            _ if self.download().is_some() => "a checkpoint".to_owned(),
-            "" => self.text("mode").to_owned(),
-            why => format!("on-demand ({why})"),
+        let Recovery { progress, installation } = self;
+        let left = progress.time_left_ms.map_or(String::new(), |left| format!(", {} left", milliseconds(left)));
+        let parked = thousands(progress.parked_reads + progress.parked_batches);
+        let longest = milliseconds(progress.longest_wait_ms);
+        let mode = match (self.download(), &progress.fallback) {
+            (Some(_), _) => "a checkpoint".to_owned(),
+            (None, Some(why)) => format!("on-demand ({why})"),
+            (None, None) => progress.mode.clone(),
         };
-        let keys = self.number("keys").map_or(String::new(), |all| {
-            // A hand-off also counts the nodes of collections.
-            let unit = if self.number("handoff_from").is_some() { "records" } else { "keys" };
-            format!(", {} of {} {unit} installed", thousands(number("keys_installed")), thousands(all))
-        });
+        let Installation { keys_installed, keys, segments_installed, segments } = *installation;
+        // A hand-off also counts the nodes of collections.
+        let unit = if progress.handoff_from.is_some() { "records" } else { "keys" };
+        let keys = format!(", {} of {} {unit} installed", thousands(keys_installed), thousands(keys));
         let executed = || {
-            let (left, old) = (thousands(number("left_batches")), thousands(number("old_batches")));
-            let (installed, segments) = (self.text("segments_installed"), self.text("segments"));
-            format!("{left} of {old} old batches left, {installed} of {segments} segments installed")
+            let (left, old) = (thousands(progress.left_batches), thousands(progress.old_batches));
+            format!("{left} of {old} old batches left, {segments_installed} of {segments} segments installed")
         };
-        let rate = match (number("handoff_bytes_per_second"), number("batches_per_second")) {
+        let rate = match (progress.handoff_bytes_per_second.unwrap_or(0), progress.batches_per_second) {
             (0, 0) => String::new(),
             (0, batches) => format!(", {} batches/s", thousands(batches)),
             (bytes, _) => format!(", {} MiB/s", bytes >> 20),
         };
         [
-            format!("{state} via {mode}{left}; {parked} requests waiting, longest wait {longest}"),
+            format!("{} via {mode}{left}; {parked} requests waiting, longest wait {longest}", progress.state),
             self.download().unwrap_or_else(|| self.handoff_summary().unwrap_or_else(executed) + &rate + &keys),
             self.ahead(),
         ]
     }
 
-    /// Returns the name and value of each row that is meant for programs. A missing value is empty.
-    pub fn values(&self) -> impl Iterator<Item = (&'static str, &str)> {
-        FIELDS.into_iter().map(|name| (name, self.text(name)))
+    /// Returns the names and values that are meant for programs. An unknown value is null.
+    pub fn values(&self) -> [(&'static str, Value); 19] {
+        [
+            ("state", json!(self.progress.state)),
+            ("mode", json!(self.progress.mode)),
+            ("old_batches", json!(self.progress.old_batches)),
+            ("left_batches", json!(self.progress.left_batches)),
+            ("handoff_from", json!(self.progress.handoff_from)),
+            ("handoff_segments", json!(self.progress.handoff_segments)),
+            ("segments", json!(self.installation.segments)),
+            ("time_left_ms", json!(self.progress.time_left_ms)),
+            ("parked_reads", json!(self.progress.parked_reads)),
+            ("parked_batches", json!(self.progress.parked_batches)),
+            ("longest_wait_ms", json!(self.progress.longest_wait_ms)),
+            ("keys_installed", json!(self.installation.keys_installed)),
+            ("keys", json!(self.installation.keys)),
+            ("fallback", json!(self.progress.fallback)),
+            ("segments_installed", json!(self.installation.segments_installed)),
+            ("batches_per_second", json!(self.progress.batches_per_second)),
+            ("handoff_bytes_per_second", json!(self.progress.handoff_bytes_per_second)),
+            ("early_reads", json!(self.progress.early_reads)),
+            ("early_commands", json!(self.progress.early_commands)),
+        ]
     }
 
     /// Formats the progress as space-separated `name=value` fields, named as in `SHOW RECOVERY`.
     pub fn fields(&self) -> String {
-        let fields = self.values().map(|(name, text)| format!("{name}={}", text.replace(' ', "-")));
-        fields.collect::<Vec<String>>().join(" ")
+        self.values().map(|(name, value)| format!("{name}={}", cell(&value).replace(' ', "-"))).join(" ")
     }
 
     /// Summarizes a completed recovery in one line.
     pub fn summary(&self) -> String {
+        let progress = &self.progress;
         let how = self.handoff_summary().unwrap_or_else(|| {
-            let executed =
-                format!("{} old batches executed", thousands(self.number("old_batches").unwrap_or_default()));
-            match self.text("fallback") {
-                "" => executed,
-                why => format!("{executed}, because {why}"),
-            }
+            let cause = progress.fallback.as_ref().map_or(String::new(), |why| format!(", because {why}"));
+            format!("{} old batches executed{cause}", thousands(progress.old_batches))
         });
-        let first = match self.number("handoff_pulled_keys") {
+        let first = match progress.handoff_pulled_keys {
             Some(keys) if keys > 0 => format!(", {} of them fetched on demand", thousands(keys)),
             _ => String::new(),
         };
-        let longest = milliseconds(self.number("longest_wait_ms").unwrap_or_default());
-        format!("via {}: {how}{first}, {}, longest request wait {longest}", self.text("mode"), self.ahead())
+        let longest = milliseconds(progress.longest_wait_ms);
+        format!("via {}: {how}{first}, {}, longest request wait {longest}", progress.mode, self.ahead())
     }
 
     /// Describes the checkpoint download, if one is in progress.
     fn download(&self) -> Option<String> {
-        let donor = self.number("download_from").filter(|_| self.number("installation_ms").is_none())?;
-        let (here, all) = (self.number("download_bytes")? >> 20, self.number("download_total_bytes")? >> 20);
-        Some(format!("{} of {} MiB from replica {donor}", thousands(here), thousands(all)))
+        if self.progress.installation_ms.is_some() {
+            return None;
+        }
+        let (here, all) = (self.progress.download_bytes? >> 20, self.progress.download_total_bytes? >> 20);
+        Some(format!("{} of {} MiB from replica {}", thousands(here), thousands(all), self.progress.download_from?))
     }
 
     fn handoff_summary(&self) -> Option<String> {
-        let donor = self.number("handoff_from")?;
         Some(format!(
-            "{} of {} segments from replica {donor}, {} records ({} MiB)",
-            self.text("handoff_segments"),
-            self.text("segments"),
-            thousands(self.number("handoff_versions")?),
-            self.number("handoff_bytes")? >> 20,
+            "{} of {} segments from replica {}, {} records ({} MiB)",
+            self.progress.handoff_segments?,
+            self.installation.segments,
+            self.progress.handoff_from?,
+            thousands(self.progress.handoff_versions?),
+            self.progress.handoff_bytes? >> 20,
         ))
     }
 
     fn ahead(&self) -> String {
-        let count = |field, noun: &str| match self.number(field).unwrap_or_default() {
+        let counted = |count, noun: &str| match count {
             1 => format!("1 {noun}"),
             count => format!("{} {noun}s", thousands(count)),
         };
-        format!(
-            "{} and {} executed ahead of older commands",
-            count("early_reads", "read"),
-            count("early_commands", "command")
-        )
+        let reads = counted(self.progress.early_reads, "read");
+        let commands = counted(self.progress.early_commands, "command");
+        format!("{reads} and {commands} executed ahead of older commands")
     }
 }
 
@@ -194,25 +168,28 @@ pub(crate) mod tests {
             ("early_reads", "1234"),
             ("early_commands", "5"),
             ("longest_wait_ms", "40"),
+            ("keys_installed", "6"),
+            ("keys", "90"),
             ("segments_installed", "17"),
             ("segments", "256"),
             ("handoff_from", ""),
         ])
         .unwrap();
-        assert!(recovery.goes_on());
+        assert!(recovery.is_in_progress());
         assert_eq!(
             recovery.progress(),
             [
                 "catching up via on-demand, 2.1 s left; 3 requests waiting, longest wait 40 ms",
-                "1,200 of 20,000 old batches left, 17 of 256 segments installed, 571 batches/s",
+                "1,200 of 20,000 old batches left, 17 of 256 segments installed, 571 batches/s, 6 of 90 keys installed",
                 "1,234 reads and 5 commands executed ahead of older commands",
             ]
         );
         assert_eq!(
             recovery.fields(),
             "state=catching-up mode=on-demand old_batches=20000 left_batches=1200 handoff_from= \
-             handoff_segments= segments=256 time_left_ms=2100 parked_reads=2 parked_batches=1 longest_wait_ms=40 keys_installed= keys= fallback= \
-             segments_installed=17 batches_per_second=571 handoff_bytes_per_second= early_reads=1234 early_commands=5"
+             handoff_segments= segments=256 time_left_ms=2100 parked_reads=2 parked_batches=1 longest_wait_ms=40 \
+             keys_installed=6 keys=90 fallback= segments_installed=17 batches_per_second=571 \
+             handoff_bytes_per_second= early_reads=1234 early_commands=5"
         );
     }
 
@@ -229,7 +206,7 @@ pub(crate) mod tests {
             ("handoff_pulled_keys", "12"),
         ])
         .unwrap();
-        assert!(!recovery.goes_on());
+        assert!(!recovery.is_in_progress());
         assert_eq!(
             recovery.summary(),
             "via handoff: 256 of 256 segments from replica 1, 43,210 records (50 MiB), 12 of them fetched on demand, \
@@ -257,8 +234,8 @@ pub(crate) mod tests {
 
     #[test]
     fn invalid_report_is_none() {
-        assert_eq!(recovery(&[("mode", "handoff")]), None);
-        assert_eq!(Recovery::of(&Reply::Null), None);
-        assert_eq!(Recovery::of(&Reply::Array(vec![Reply::Integer(3), Reply::Array(vec![])])), None);
+        assert!(recovery(&[("mode", "handoff")]).is_none());
+        assert!(Recovery::of(&Reply::Null).is_none());
+        assert!(Recovery::of(&Reply::Array(vec![Reply::Integer(3), Reply::Array(vec![])])).is_none());
     }
 }

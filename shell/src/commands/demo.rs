@@ -1,8 +1,7 @@
 //! `skink demo`: demonstrates durability and recovery in about half a minute.
 //!
 //! ```text
-//! three replicas (demo/cluster.rs), or one server with --single (demo/single.rs)
-//!   concurrent writes -> kill -9 -> restart: first correct reply, caught up -> check every acknowledged write
+//! concurrent writes -> kill -9 -> restart: first correct reply, caught up -> check every acknowledged write
 //! ```
 //!
 //! The servers are child processes that use a temporary directory and free ports, so the demo sees what any client
@@ -14,7 +13,6 @@ mod error;
 mod ledger;
 mod report;
 mod server;
-mod single;
 
 pub use error::DemoError;
 
@@ -47,12 +45,7 @@ pub fn run(arguments: &DemoArguments) -> Result<ExitCode, DemoError> {
         signal_hook::flag::register_usize(number, Arc::clone(&signal), value).map_err(DemoError::Signals)?;
     }
     let folder = tempfile::Builder::new().prefix("skink-demo-").tempdir().map_err(DemoError::Folder)?;
-    let played = if arguments.single {
-        single::play(arguments, folder.path(), &signal)
-    } else {
-        cluster::play(arguments, folder.path(), &signal)
-    };
-    match played {
+    match cluster::play(arguments, folder.path(), &signal) {
         Err(error) => match u8::try_from(signal.load(Ordering::Relaxed)) {
             // A signal from the terminal also reaches the servers, so their exit is not a failure.
             Ok(number) if number > 0 => Ok(ExitCode::from(128 + number)),

@@ -8,11 +8,12 @@
 //!
 //! The command only observes while it waits, so interrupting it does not cancel the change.
 
-use crate::client::replicas::{self, ReplicaRow, ReplicasError};
+use crate::client::show::{self, ReplicaRow, ShowError};
 use crate::client::{AccessError, Client, ClientError, Connector, Reply, Timeouts};
 use crate::config::cli::{ReplicaArguments, ReplicaCommand};
 use crate::config::settings::NewMember;
 use skink_replication::paxos::ReplicaId;
+use skink_server::statement::ShowTopic;
 use std::io::{self, Write};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -37,7 +38,7 @@ pub enum ReplicaError {
     Refused(String),
     /// The cluster's status is unavailable.
     #[error("cannot get the cluster status")]
-    Replicas(#[from] ReplicasError),
+    Replicas(#[from] ShowError),
     /// The replica to replace is not a member.
     #[error("replica {0} is not a member: add it with `skink replica add {0}=HOST:PORT`")]
     NoMember(ReplicaId),
@@ -60,12 +61,12 @@ struct Cluster {
 
 impl Cluster {
     /// Fetches the status of all replicas, from the next server if the connection fails.
-    fn replicas(&mut self) -> Result<Vec<ReplicaRow>, ReplicasError> {
-        match replicas::ask(&mut self.client) {
-            Err(ReplicasError::Client(error)) if self.connector.servers().len() > 1 => {
+    fn replicas(&mut self) -> Result<Vec<ReplicaRow>, ShowError> {
+        match show::ask(&mut self.client, ShowTopic::Replicas) {
+            Err(ShowError::Client(error)) if self.connector.servers().len() > 1 => {
                 error.warn_if_unresponsive();
                 self.client = self.connector.fail_over(self.client.address(), Timeouts::default())?;
-                replicas::ask(&mut self.client)
+                show::ask(&mut self.client, ShowTopic::Replicas)
             }
             answer => answer,
         }
@@ -204,8 +205,8 @@ fn wait_for(cluster: &mut Cluster, replica: ReplicaId, hint: &str) -> Result<(),
 #[cfg(test)]
 mod tests {
     use super::{joined, progress};
-    use crate::client::replicas::ReplicaRow;
-    use crate::client::replicas::tests::replica;
+    use crate::client::show::ReplicaRow;
+    use crate::client::show::tests::replica;
     use skink_replication::paxos::ReplicaId;
 
     #[test]

@@ -15,24 +15,21 @@
 //! With `--watch`, the last poll determines the exit code. With `--safe-to-stop`, 0 and 1 tell whether it is safe to
 //! stop one more replica.
 
-mod alarms;
 mod identity;
 mod json;
-mod restorable;
 mod stop_safety;
 mod view;
 
 use crate::client::info::Info;
 use crate::client::recovery::{self, Recovery};
-use crate::client::replicas::{self, ReplicaRow, ReplicasError};
+use crate::client::show::{self, AlarmRow, ReplicaRow, RestorableRow, ShowError};
 use crate::client::{AccessError, Client, ClientError, Connector, Timeouts};
 use crate::config::cli::StatusArguments;
 use crate::terminal::live::LiveArea;
 use crate::terminal::report;
-use alarms::AlarmRow;
-use restorable::RestorableRow;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use skink_replication::types::alarm::Alarm;
+use skink_server::statement::ShowTopic;
 use std::fmt;
 use std::io::{self, ErrorKind, IsTerminal, Write};
 use std::process::ExitCode;
@@ -47,7 +44,7 @@ const TIMEOUTS: Timeouts = Timeouts { connect: Duration::from_secs(2), silence: 
 const PROGRESS_TIMEOUTS: Timeouts =
     Timeouts { connect: Duration::from_millis(200), silence: Duration::from_millis(500) };
 /// How often to check for Ctrl-C.
-const TIMEOUT: Duration = Duration::from_millis(20);
+const SIGNAL_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Exit code when no server answers.
 const EXIT_UNREACHABLE: u8 = 3;
@@ -68,7 +65,7 @@ pub enum StatusError {
 
 /// The error when no server reports the status. Holds each server's error.
 #[derive(Debug, Error)]
-pub struct NoAnswer(Vec<ReplicasError>);
+pub struct NoAnswer(Vec<ShowError>);
 
 impl fmt::Display for NoAnswer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -86,7 +83,7 @@ impl NoAnswer {
     /// Returns whether a server is up but refused the connection at its connection limit.
     fn is_connection_limit(&self) -> bool {
         self.0.iter().any(|error| match error {
-            ReplicasError::Client(ClientError::Refused { text, .. }) => text.starts_with("ERR max number of clients"),
+            ShowError::Client(ClientError::Refused { text, .. }) => text.starts_with("ERR max number of clients"),
             _ => false,
         })
     }
@@ -103,8 +100,8 @@ struct Report {
 }
 
 impl Report {
-    fn ask(client: &mut Client) -> Result<Report, ReplicasError> {
-        Ok(Report { replicas: replicas::ask(client)?, alarms: alarms::ask(client)? })
+    fn ask(client: &mut Client) -> Result<Report, ShowError> {
+        Ok(Report { replicas: show::ask(client, ShowTopic::Replicas)?, alarms: show::ask(client, ShowTopic::Alarms)? })
     }
 
     fn is_any_serving(&self) -> bool {
@@ -204,7 +201,7 @@ fn watch(servers: &mut Servers, layout: Layout, interval: Duration) -> Result<Ex
             if must_stop.load(Ordering::Relaxed) {
                 return Ok(code);
             }
-            std::thread::sleep(TIMEOUT.min(interval));
+            std::thread::sleep(SIGNAL_CHECK_INTERVAL.min(interval));
         }
         if must_stop.load(Ordering::Relaxed) {
             return Ok(code);
@@ -252,9 +249,9 @@ impl Servers {
         }
         let (mut errors, mut answers) = (Vec::new(), Vec::new());
         for (address, access) in self.connector.servers() {
-            let client = Client::connect_as(access, address, TIMEOUTS).map_err(ReplicasError::from);
+            let client = Client::connect_as(access, address, TIMEOUTS).map_err(ShowError::from);
             let answer = client.and_then(|mut client| Ok((Report::ask(&mut client)?, client)));
-            if let Err(ReplicasError::Client(error)) = &answer {
+            if let Err(ShowError::Client(error)) = &answer {
                 on_skip(error);
             }
             match answer {
@@ -273,7 +270,7 @@ impl Servers {
     fn complete_snapshot(&mut self, address: String, mut client: Client, report: Report) -> Snapshot {
         let Report { replicas, alarms } = report;
         let info = Info::ask(&mut client);
-        let restorable = restorable::ask(&mut client);
+        let restorable = show::ask(&mut client, ShowTopic::Restorable).unwrap_or_default();
         let own = recovery::ask(&mut client);
         if own.is_ok() {
             self.connected = Some((address.clone(), client));
@@ -287,8 +284,9 @@ impl Servers {
                 reported.push((other.clone(), asked.ok().flatten()));
             }
         }
-        let in_progress =
-            |(address, recovery): (String, Option<Recovery>)| Some((address, recovery.filter(Recovery::goes_on)?));
+        let in_progress = |(address, recovery): (String, Option<Recovery>)| {
+            Some((address, recovery.filter(Recovery::is_in_progress)?))
+        };
         Snapshot {
             address,
             replicas,

@@ -387,11 +387,8 @@ fn replica_number(text: &str) -> Result<ReplicaId, String> {
 /// Arguments of `skink demo`.
 #[derive(Debug, Args)]
 pub struct DemoArguments {
-    /// Run one standalone server instead of three replicas.
-    #[arg(long)]
-    pub single: bool,
     /// Leave the cluster running at the end, until Ctrl-C.
-    #[arg(long, conflicts_with = "single")]
+    #[arg(long)]
     pub keep: bool,
     /// Number of keys to write.
     #[arg(long, value_name = "N", default_value_t = 20_000, value_parser = clap::value_parser!(u32).range(16..=10_000_000))]

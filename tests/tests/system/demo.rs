@@ -85,32 +85,20 @@ fn run_cluster_demo(options: &[&str]) -> String {
     text
 }
 
-#[test]
-fn single_server_demo_loses_nothing() {
-    let _watchdog = Watchdog::minutes(5, "single_server_demo_loses_nothing");
-    let text = run_demo(&["--single", "--keys", "16", "--seconds", "1"]);
-    let again = ["restart", "read back", "shut down (SIGTERM)"];
-    let steps = [&["new data directory", "load", "kill -9 under load"], &again[..], &again, &["verify"]].concat();
-    assert_steps(&text, &steps);
-    assert_steps(&text, &["verify", "Summary", "load", "restart after kill -9", "restart after SIGTERM"]);
-    assert!(text.ends_with("\n\nEvery acknowledged write is present.\n"), "{text}");
-}
-
-/// Starts each of the two demos, and yields it with its temporary directory once it is running.
-fn both_running() -> impl Iterator<Item = (Child, TempDir)> {
-    [(&["--single"][..], "new data directory"), (&[], "start cluster")].into_iter().map(|(arguments, first)| {
-        let folder = tempfile::tempdir().unwrap();
-        let mut child = start(folder.path(), &[arguments, &["--seconds", "3600"]].concat());
-        let mut lines = BufReader::new(child.stdout.as_mut().unwrap()).lines().map(Result::unwrap);
-        assert!(lines.any(|line| line.trim_start().starts_with(first)));
-        (child, folder)
-    })
+/// Starts a long demo, and returns it with its temporary directory once its cluster is running.
+fn running() -> (Child, TempDir) {
+    let folder = tempfile::tempdir().unwrap();
+    let mut child = start(folder.path(), &["--seconds", "3600"]);
+    let mut lines = BufReader::new(child.stdout.as_mut().unwrap()).lines().map(Result::unwrap);
+    assert!(lines.any(|line| line.trim_start().starts_with("start cluster")));
+    (child, folder)
 }
 
 #[test]
 fn interrupted_demo_cleans_up() {
     let _watchdog = Watchdog::minutes(5, "interrupted_demo_cleans_up");
-    for ((mut child, folder), signal) in both_running().zip([Signal::HUP, Signal::INT]) {
+    for signal in [Signal::HUP, Signal::INT] {
+        let (mut child, folder) = running();
         kill_process(Pid::from_child(&child), signal).unwrap();
         let mut errors = String::new();
         child.stderr.take().unwrap().read_to_string(&mut errors).unwrap();
@@ -145,9 +133,8 @@ fn kept_cluster_serves_restarts_killed_replicas_and_cleans_up() {
 #[test]
 fn servers_exit_when_demo_is_killed() {
     let _watchdog = Watchdog::minutes(5, "servers_exit_when_demo_is_killed");
-    for (mut child, folder) in both_running() {
-        child.kill().unwrap();
-        child.wait().unwrap();
-        assert_servers_end(folder.path());
-    }
+    let (mut child, folder) = running();
+    child.kill().unwrap();
+    child.wait().unwrap();
+    assert_servers_end(folder.path());
 }

@@ -1,10 +1,10 @@
 //! Recovery progress: `SHOW RECOVERY` and the Recovery section of `INFO`.
 
 use super::Fields;
+use crate::statement::show::{RecoveryProgress, to_fields};
 use skink_engine::command::{Command, Footprint};
 use skink_engine::engine::Engine;
-use skink_replication::recovery::{HandoffReport, TransferReport};
-use skink_replication::recovery::{RecoveryReport, RecoveryState};
+use skink_replication::recovery::{HandoffReport, RecoveryReport, RecoveryState};
 use skink_replication::runtime::Statistics;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -13,38 +13,42 @@ fn ms(duration: Option<Duration>) -> String {
     duration.map(|duration| duration.as_millis().to_string()).unwrap_or_default()
 }
 
-/// The rows of `SHOW RECOVERY`, without those about segments.
+/// The rows of `SHOW RECOVERY`, without those about installed keys and segments.
 pub(super) fn rows(report: &RecoveryReport, statistics: &Statistics) -> Fields {
-    let count = |counter: &std::sync::atomic::AtomicU64| counter.load(Ordering::Relaxed).to_string();
-    let mut rows = vec![
-        ("state", report.state.to_string()),
-        ("mode", report.mode.to_string()),
-        ("since_start_ms", report.since_start.as_millis().to_string()),
-        ("first_answer_ms", ms(report.first_answer)),
-        ("installation_ms", ms(installation(report))),
-        ("last_old_ms", ms(report.last_old)),
-        ("up_to_date_ms", ms(report.up_to_date)),
-        ("old_batches", report.old_batches.to_string()),
-        ("left_batches", report.left_batches.to_string()),
-        ("batches_per_second", report.batches_per_second.to_string()),
-        ("time_left_ms", ms(report.time_left)),
-        ("parked_reads", count(&statistics.parked_reads)),
-        ("parked_batches", count(&statistics.parked_batches)),
-        ("early_reads", count(&statistics.out_of_order_reads)),
-        ("early_commands", count(&statistics.out_of_order_commands)),
-        ("new_commands", count(&statistics.new_commands)),
-        ("longest_wait_ms", count(&statistics.longest_wait_ms)),
-    ];
-    rows.extend(handoff(report));
-    let transfer =
-        |value: fn(TransferReport) -> u64| report.transfer.map(|it| value(it).to_string()).unwrap_or_default();
-    rows.extend([
-        ("download_from", transfer(|it| it.donor.get().into())),
-        ("download_bytes", transfer(|it| it.bytes.0)),
-        ("download_total_bytes", transfer(|it| it.bytes.1)),
-        ("download_ms", ms(report.transfer.map(|it| it.download))),
-    ]);
-    rows
+    let RecoveryReport { handoff, transfer, .. } = report;
+    let whole_ms = |duration: Duration| duration.as_millis() as u64;
+    to_fields(&RecoveryProgress {
+        state: report.state.to_string(),
+        mode: report.mode.to_string(),
+        since_start_ms: whole_ms(report.since_start),
+        first_answer_ms: report.first_answer.map(whole_ms),
+        installation_ms: installation(report).map(whole_ms),
+        last_old_ms: report.last_old.map(whole_ms),
+        up_to_date_ms: report.up_to_date.map(whole_ms),
+        old_batches: report.old_batches,
+        left_batches: report.left_batches,
+        batches_per_second: report.batches_per_second,
+        time_left_ms: report.time_left.map(whole_ms),
+        parked_reads: statistics.parked_reads.load(Ordering::Relaxed),
+        parked_batches: statistics.parked_batches.load(Ordering::Relaxed),
+        early_reads: statistics.out_of_order_reads.load(Ordering::Relaxed),
+        early_commands: statistics.out_of_order_commands.load(Ordering::Relaxed),
+        new_commands: statistics.new_commands.load(Ordering::Relaxed),
+        longest_wait_ms: statistics.longest_wait_ms.load(Ordering::Relaxed),
+        handoff_from: handoff.map(|handoff| handoff.donor.get().into()),
+        handoff_instance: handoff.map(|handoff| handoff.instance.get()),
+        handoff_segments: handoff.map(|handoff| handoff.segments.0),
+        handoff_pulled_keys: handoff.map(|handoff| handoff.pulled_keys),
+        handoff_versions: handoff.map(|handoff| handoff.versions),
+        handoff_bytes: handoff.map(|handoff| handoff.bytes),
+        handoff_helped_bytes: handoff.map(|handoff| handoff.secondary_bytes),
+        handoff_bytes_per_second: handoff.is_some().then_some(report.handoff_rate),
+        fallback: report.fallback.map(|fallback| fallback.to_string()),
+        download_from: transfer.map(|transfer| transfer.donor.get().into()),
+        download_bytes: transfer.map(|transfer| transfer.bytes.0),
+        download_total_bytes: transfer.map(|transfer| transfer.bytes.1),
+        download_ms: transfer.map(|transfer| whole_ms(transfer.download)),
+    })
 }
 
 /// Returns the install time of the transferred checkpoint if there was one, otherwise of the local checkpoint.
@@ -59,25 +63,8 @@ pub(super) fn keys(report: Option<&RecoveryReport>, engine: &Engine) -> (u64, u6
 
 /// During a hand-off, returns the number of keys received and an estimate of the total, assuming uniform hashing.
 fn handoff_keys(report: &RecoveryReport) -> Option<(u64, u64)> {
-    let HandoffReport { keys, segments: (here, all), .. } = report.handoff.filter(|it| !it.is_done)?;
+    let HandoffReport { keys, segments: (here, all), .. } = report.handoff.filter(|handoff| !handoff.is_done)?;
     Some((keys, keys.saturating_mul(all) / here.max(1)))
-}
-
-/// Returns the hand-off statistics, which are empty without a hand-off, and the reason for any fallback.
-fn handoff(report: &RecoveryReport) -> Fields {
-    let text =
-        |value: fn(&HandoffReport) -> u64| report.handoff.as_ref().map(|it| value(it).to_string()).unwrap_or_default();
-    vec![
-        ("handoff_from", text(|it| it.donor.get().into())),
-        ("handoff_instance", text(|it| it.instance.get())),
-        ("handoff_segments", text(|it| it.segments.0)),
-        ("handoff_pulled_keys", text(|it| it.pulled_keys)),
-        ("handoff_versions", text(|it| it.versions)),
-        ("handoff_bytes", text(|it| it.bytes)),
-        ("handoff_helped_bytes", text(|it| it.secondary_bytes)),
-        ("handoff_bytes_per_second", report.handoff.map(|_| report.handoff_rate.to_string()).unwrap_or_default()),
-        ("fallback", report.fallback.map(|fallback| fallback.to_string()).unwrap_or_default()),
-    ]
 }
 
 /// The fields of `INFO`, with its [`keys`].
@@ -90,14 +77,14 @@ pub(super) fn info(report: &RecoveryReport, statistics: &Statistics, (here, all)
         ("recovery_keys_installed", here.to_string()),
         ("recovery_keys", all.to_string()),
         ("recovery_time_left_ms", ms(report.time_left)),
-        ("recovery_handoff_segments", report.handoff.map(|it| it.segments.0.to_string()).unwrap_or_default()),
-        ("recovery_handoff_bytes", report.handoff.map(|it| it.bytes.to_string()).unwrap_or_default()),
+        ("recovery_handoff_segments", report.handoff.map(|handoff| handoff.segments.0.to_string()).unwrap_or_default()),
+        ("recovery_handoff_bytes", report.handoff.map(|handoff| handoff.bytes.to_string()).unwrap_or_default()),
         ("recovery_batches_per_second", report.batches_per_second.to_string()),
         ("recovery_handoff_bytes_per_second", report.handoff_rate.to_string()),
         ("recovery_fallback", report.fallback.map(|fallback| fallback.to_string()).unwrap_or_default()),
         ("recovery_new_commands", statistics.new_commands.load(Ordering::Relaxed).to_string()),
         ("recovery_longest_wait_ms", statistics.longest_wait_ms.load(Ordering::Relaxed).to_string()),
-        ("recovery_download_ms", ms(report.transfer.map(|it| it.download))),
+        ("recovery_download_ms", ms(report.transfer.map(|transfer| transfer.download))),
         ("recovery_installation_ms", ms(installation(report))),
         ("recovery_last_old_ms", ms(report.last_old)),
         ("recovery_first_answer_ms", ms(report.first_answer)),

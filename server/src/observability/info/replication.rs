@@ -5,14 +5,11 @@
 use super::Fields;
 use crate::net::peer_tls::PeerCertificate;
 use crate::resp::Frame;
+use crate::statement::show::{ReplicaRow, to_table};
 use skink_replication::cluster::status::{ClusterStatus, Condition, ReplicaStatus};
 use skink_replication::runtime::ClusterOptions;
 use skink_replication::types::alarm::AlarmSet;
 use std::path::PathBuf;
-
-/// Columns of `SHOW REPLICAS`; `skink status` reads them by these names.
-const COLUMNS: [&str; 10] =
-    ["replica", "role", "state", "decided", "executed", "durable", "checkpoint", "lag", "address", "sentinel"];
 
 /// The role reported to Redis clients. Every replica accepts writes, so clients looking for a master must accept any.
 pub(crate) const REDIS_ROLE: &str = "master";
@@ -91,22 +88,21 @@ pub(super) fn members(status: &ClusterStatus) -> Vec<String> {
 
 /// Returns the rows of `SHOW REPLICAS`. The first row holds the column names.
 pub(super) fn rows(status: &ClusterStatus) -> Vec<Vec<String>> {
-    let row = |replica: &ReplicaStatus| {
+    to_table(status.replicas.iter().map(|replica| {
         let advertised = status.addresses.get(&replica.replica);
-        vec![
-            replica.replica.to_string(),
-            replica.role.to_string(),
-            replica.state(),
-            replica.decided.to_string(),
-            replica.executed.to_string(),
-            replica.durable.to_string(),
-            replica.checkpoint.to_string(),
-            status.lag(replica).to_string(),
-            advertised.map(|it| it.client.to_string()).unwrap_or_default(),
-            advertised.and_then(|it| it.sentinel.as_ref()).map(ToString::to_string).unwrap_or_default(),
-        ]
-    };
-    std::iter::once(COLUMNS.map(String::from).to_vec()).chain(status.replicas.iter().map(row)).collect()
+        ReplicaRow {
+            replica: replica.replica.get().into(),
+            role: replica.role.to_string(),
+            state: replica.state(),
+            decided: replica.decided.get(),
+            executed: replica.executed.get(),
+            durable: replica.durable.get(),
+            checkpoint: replica.checkpoint.get(),
+            lag: status.lag(replica),
+            address: advertised.map(|addresses| addresses.client.to_string()),
+            sentinel: advertised.and_then(|addresses| addresses.sentinel.as_ref()).map(ToString::to_string),
+        }
+    }))
 }
 
 /// Returns the cluster settings.

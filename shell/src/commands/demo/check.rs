@@ -19,39 +19,28 @@ pub enum Reads {
     Stale,
 }
 
-/// The result of a successful check.
-#[derive(Debug, Default)]
-pub struct Checked {
-    /// Number of keys read.
-    pub keys: usize,
-    /// Number of keys that hold a write that was executed but not acknowledged.
-    pub unanswered_but_done: usize,
-}
-
-/// Reads back every written key, using one connection per ledger.
+/// Reads back every written key, using one connection per ledger. Returns the number of keys.
 ///
 /// # Errors
 /// Fails if a key has the wrong value or a request fails.
-pub fn check(address: &str, ledgers: &mut [Ledger], reads: Reads, signal: &AtomicUsize) -> Result<Checked, DemoError> {
-    let outcomes: Vec<Result<(Checked, Vec<Loss>), DemoError>> = std::thread::scope(|scope| {
+pub fn check(address: &str, ledgers: &mut [Ledger], reads: Reads, signal: &AtomicUsize) -> Result<usize, DemoError> {
+    let checked = ledgers.iter().map(|ledger| ledger.written().len()).sum();
+    let outcomes: Vec<Result<Vec<Loss>, DemoError>> = std::thread::scope(|scope| {
         let clients: Vec<_> = ledgers
             .iter_mut()
             .map(|ledger| scope.spawn(move || check_ledger(address, ledger, reads, signal)))
             .collect();
         clients.into_iter().map(|client| client.join().map_err(|_| DemoError::Panicked)?).collect()
     });
-    let (mut checked, mut lost) = (Checked::default(), Vec::new());
+    let mut lost = Vec::new();
     for outcome in outcomes {
-        let (part, losses) = outcome?;
-        checked.keys += part.keys;
-        checked.unanswered_but_done += part.unanswered_but_done;
-        lost.extend(losses);
+        lost.extend(outcome?);
     }
     if lost.is_empty() {
         return Ok(checked);
     }
     let examples: Vec<String> = lost.iter().take(EXAMPLES).map(Loss::to_string).collect();
-    Err(DemoError::Lost { checked: checked.keys, count: lost.len(), examples: examples.join("; ") })
+    Err(DemoError::Lost { checked, count: lost.len(), examples: examples.join("; ") })
 }
 
 fn check_ledger(
@@ -59,7 +48,7 @@ fn check_ledger(
     ledger: &mut Ledger,
     reads: Reads,
     signal: &AtomicUsize,
-) -> Result<(Checked, Vec<Loss>), DemoError> {
+) -> Result<Vec<Loss>, DemoError> {
     let mut client = Client::connect(address, TIMEOUTS)?;
     if reads == Reads::Stale {
         match client.request(&[b"CLIENT", b"STALE-READS", b"ON"])? {
@@ -67,18 +56,17 @@ fn check_ledger(
             reply => return Err(DemoError::Unexpected { request: "CLIENT STALE-READS", reply: reply.to_string() }),
         }
     }
-    let (mut checked, mut lost) = (Checked::default(), Vec::new());
+    let mut lost = Vec::new();
     for indices in ledger.written().chunks(KEYS_PER_REQUEST) {
         interrupted(signal)?;
         for (index, held) in indices.iter().zip(held(&mut client, ledger, indices)?) {
-            checked.keys += 1;
             match ledger.judge(*index, held.as_deref()) {
-                Ok(number) => checked.unanswered_but_done += usize::from(ledger.settle(*index, number)),
+                Ok(number) => ledger.settle(*index, number),
                 Err(loss) => lost.push(loss),
             }
         }
     }
-    Ok((checked, lost))
+    Ok(lost)
 }
 
 /// Reads the values of the keys at `indices`.

@@ -135,7 +135,7 @@ fn check_all(members: &Members, ledgers: &mut [Ledger], signal: &AtomicUsize) ->
     let started = Instant::now();
     let mut keys = 0;
     for address in members.addresses() {
-        keys += check(&address, ledgers, Reads::Linearizable, signal)?.keys;
+        keys += check(&address, ledgers, Reads::Linearizable, signal)?;
     }
     let elapsed = ms(started.elapsed());
     step("read back", &format!("{} values from three replicas in {elapsed}: none lost", thousands(keys as u64)));

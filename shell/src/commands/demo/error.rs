@@ -2,7 +2,7 @@
 
 use super::server::ServerError;
 use crate::client::ClientError;
-use crate::client::replicas::ReplicasError;
+use crate::client::show::ShowError;
 use skink_engine::error::Fault;
 use std::io;
 use thiserror::Error;
@@ -27,7 +27,7 @@ pub enum DemoError {
     Client(#[from] ClientError),
     /// A running replica did not report the cluster's status.
     #[error("a replica did not report the cluster status")]
-    Replicas(#[from] ReplicasError),
+    Replicas(#[from] ShowError),
     /// The server sent an unexpected reply.
     #[error("the server answered {request} with {reply}")]
     Unexpected {

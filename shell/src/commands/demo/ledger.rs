@@ -98,17 +98,6 @@ impl Ledger {
         (0..self.len()).filter(|index| !self.entries[*index].is_retired).collect()
     }
 
-    /// Returns the number of writes that were sent but not acknowledged.
-    pub fn in_flight(&self) -> usize {
-        self.entries.iter().filter(|entry| entry.sent != entry.acknowledged).count()
-    }
-
-    /// Returns the index of the key with the most recent acknowledged write.
-    pub fn an_acknowledged_key(&self) -> Option<usize> {
-        let acknowledged = self.entries.iter().enumerate().filter(|(_, entry)| entry.acknowledged > 0);
-        acknowledged.max_by_key(|(_, entry)| entry.acknowledged).map(|(index, _)| index)
-    }
-
     /// Returns the indices of the keys to which a write was sent.
     pub fn written(&self) -> Vec<usize> {
         (0..self.len()).filter(|index| self.entries[*index].sent > 0).collect()
@@ -137,13 +126,11 @@ impl Ledger {
         })
     }
 
-    /// Records that a read saw write `number`, which later reads must also see. Returns whether it was unacknowledged.
-    pub fn settle(&mut self, index: usize, number: u64) -> bool {
+    /// Records that a read saw write `number`, which later reads must also see.
+    pub fn settle(&mut self, index: usize, number: u64) {
         let entry = &mut self.entries[index];
-        let was_in_flight = entry.acknowledged != number;
         entry.acknowledged = number;
         entry.sent = number;
-        was_in_flight
     }
 }
 
@@ -183,7 +170,6 @@ mod tests {
         let second = ledger.send(0);
         ledger.acknowledge(0);
         let third = ledger.send(0);
-        assert_eq!(ledger.in_flight(), 1);
         assert!(ledger.judge(0, Some(&first)).unwrap_err().to_string().contains("holds write 1"));
         assert_eq!((ledger.judge(0, Some(&second)), ledger.judge(0, Some(&third))), (Ok(2), Ok(3)));
     }
@@ -192,10 +178,9 @@ mod tests {
     fn observed_write_must_persist() {
         let mut ledger = Ledger::new([7].into_iter());
         let (first, second) = (ledger.send(0), ledger.send(0));
-        assert!(ledger.settle(0, 2));
+        ledger.settle(0, 2);
         assert!(ledger.judge(0, Some(&first)).is_err());
         assert_eq!(ledger.judge(0, Some(&second)), Ok(2));
-        assert!(!ledger.settle(0, 2));
     }
 
     #[test]

@@ -60,7 +60,6 @@ pub struct Server {
     child: Child,
     /// Receives the ready line.
     ready: mpsc::Receiver<String>,
-    address: String,
 }
 
 impl Drop for Server {
@@ -112,7 +111,7 @@ impl Server {
             // The thread ends when the line arrives or the server exits.
             std::thread::spawn(move || drop(sender.send(first_line(stdout))));
         }
-        Ok(Server { child, ready, address: String::new() })
+        Ok(Server { child, ready })
     }
 
     /// Waits until the server listens.
@@ -121,13 +120,7 @@ impl Server {
     /// Fails if the server exits or times out first.
     pub fn wait_until_ready(&mut self) -> Result<(), ServerError> {
         let line = self.ready.recv_timeout(TIMEOUT).unwrap_or_default();
-        self.address = address_in(&line).ok_or(ServerError::NotReady)?.to_string();
-        Ok(())
-    }
-
-    /// Returns the listen address.
-    pub fn address(&self) -> &str {
-        &self.address
+        if line.contains(" ready on ") { Ok(()) } else { Err(ServerError::NotReady) }
     }
 
     /// Returns the process ID.
@@ -200,22 +193,4 @@ fn first_line(stdout: ChildStdout) -> String {
     let mut line = String::new();
     let _ = BufReader::new(stdout.take(MAX_READY_LEN)).read_line(&mut line);
     line
-}
-
-/// Extracts the address from `skink 0.3.0 ready on 127.0.0.1:7379 (data DIR)`.
-fn address_in(line: &str) -> Option<&str> {
-    let (_, rest) = line.split_once(" ready on ")?;
-    rest.split_once(" (data").map(|(address, _)| address)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::address_in;
-
-    #[test]
-    fn parses_address_from_ready_line() {
-        assert_eq!(address_in("skink 0.3.0 ready on 127.0.0.1:40001 (data /tmp/a b)\n"), Some("127.0.0.1:40001"));
-        assert_eq!(address_in("error: the port is taken\n"), None);
-        assert_eq!(address_in(""), None);
-    }
 }

@@ -1,17 +1,16 @@
 //! The output of `skink status --json`. `docs/reference/command-line.md` documents its fields, which scripts rely on.
 
 use super::Snapshot;
-use super::alarms::AlarmRow;
 use super::identity::{Identity, Server};
-use super::restorable::RestorableRow;
 use crate::client::recovery::Recovery;
-use crate::client::replicas::ReplicaRow;
+use crate::client::show::{AlarmRow, ReplicaRow, RestorableRow};
 use crate::terminal::numbers::json_integer;
 use serde_json::{Value, json};
 
 /// Formats the status as one line. Without a snapshot, no server reported the status, and `error` says why.
 pub(super) fn line(snapshot: Option<&Snapshot>, error: Option<String>, servers: &[Server]) -> String {
-    let replicas = snapshot.iter().flat_map(|it| it.replicas.iter().map(|row| replica(row, it, servers)));
+    let replicas =
+        snapshot.iter().flat_map(|snapshot| snapshot.replicas.iter().map(|row| replica(row, snapshot, servers)));
     let document = json!({
         "healthy": snapshot.is_some_and(Snapshot::is_healthy),
         "safe_to_stop": snapshot.is_some_and(|snapshot| snapshot.stop_safety.is_ok()),
@@ -52,26 +51,19 @@ fn replica(row: &ReplicaRow, snapshot: &Snapshot, servers: &[Server]) -> Value {
 }
 
 fn progress(recovery: &Recovery) -> Value {
-    let value = |text: &str| match text.parse::<u64>() {
-        Ok(number) => json_integer(number),
-        Err(_) if text.is_empty() => Value::Null,
-        Err(_) => text.into(),
-    };
-    recovery.values().map(|(name, text)| (name, value(text))).collect()
+    recovery.values().into_iter().map(|(name, value)| (name, value.as_u64().map_or(value, json_integer))).collect()
 }
 
-fn alarm(AlarmRow { replica, name, detail, action }: &AlarmRow) -> Value {
-    let replica = replica.parse::<u64>().ok().map(json_integer);
-    json!({ "replica": replica, "name": name, "detail": detail, "action": action })
+fn alarm(AlarmRow { replica, alarm, detail, action }: &AlarmRow) -> Value {
+    json!({ "replica": json_integer(*replica), "name": alarm, "detail": detail, "action": action })
 }
 
 fn range(row: &RestorableRow) -> Value {
-    let revision = |text: &str| text.parse::<u64>().ok().map(json_integer);
     json!({
         "first_time": row.first_time,
         "last_time": row.last_time,
-        "first_revision": revision(&row.first_revision),
-        "last_revision": revision(&row.last_revision),
+        "first_revision": json_integer(row.first_revision),
+        "last_revision": json_integer(row.last_revision),
     })
 }
 
@@ -84,11 +76,11 @@ fn server(Server { address, identity }: &Server) -> Value {
 mod tests {
     use super::{AlarmRow, Identity, Server, Snapshot, Value, json, line};
     use crate::client::recovery::tests::recovery;
-    use crate::client::replicas::tests::replica;
+    use crate::client::show::tests::replica;
 
     #[test]
     fn large_numbers_alarms_and_recoveries_are_exact() {
-        let alarm = AlarmRow { replica: "2".into(), name: "low_disk".into(), detail: "\"".into(), action: "a".into() };
+        let alarm = AlarmRow { replica: 2, alarm: "low_disk".into(), detail: "\"".into(), action: "a".into() };
         let snapshot = Snapshot {
             address: "b:1".into(),
             replicas: vec![replica(1, "leader", "serving", (1 << 53) - 1), replica(2, "follower", "saving", 1 << 53)],

@@ -1,9 +1,7 @@
 //! Formats the status as a table, or as machine-readable lines.
 
-use super::alarms::AlarmRow;
-use super::restorable::RestorableRow;
 use super::{Snapshot, stop_safety};
-use crate::client::replicas::ReplicaRow;
+use crate::client::show::{AlarmRow, ReplicaRow, RestorableRow};
 use crate::commands::upgrade;
 use crate::terminal::table::{self, Column};
 use std::fmt::Write;
@@ -40,7 +38,7 @@ pub(super) fn table(snapshot: &Snapshot) -> String {
     if snapshot.replicas.iter().any(|row| row.sentinel.is_some()) {
         for ReplicaRow { replica, address, sentinel, .. } in &snapshot.replicas {
             let Some(address) = address else { continue };
-            let sentinel = sentinel.as_ref().map_or("no Sentinel port".into(), |it| format!("Sentinel at {it}"));
+            let sentinel = sentinel.as_ref().map_or("no Sentinel port".into(), |port| format!("Sentinel at {port}"));
             let _ = writeln!(text, "replica {replica}: clients at {address}, {sentinel}");
         }
     }
@@ -51,8 +49,8 @@ pub(super) fn table(snapshot: &Snapshot) -> String {
         let _ =
             writeln!(text, "restorable: {first_time} to {last_time}, revisions {first_revision} to {last_revision}");
     }
-    for AlarmRow { replica, name, detail, action } in &snapshot.alarms {
-        let _ = writeln!(text, "alarm {name} on replica {replica}: {detail}\n    to fix it, {action}");
+    for AlarmRow { replica, alarm, detail, action } in &snapshot.alarms {
+        let _ = writeln!(text, "alarm {alarm} on replica {replica}: {detail}\n    to fix it, {action}");
     }
     if snapshot.is_upgrade_pending
         && let Some(version) = snapshot.cluster_version
@@ -77,8 +75,8 @@ pub(super) fn lines(snapshot: &Snapshot) -> String {
     for (address, recovery) in &snapshot.recoveries {
         let _ = writeln!(text, "recovering={address} {}", recovery.fields());
     }
-    for alarm in &snapshot.alarms {
-        let _ = writeln!(text, "alarm={} replica={}", alarm.name, alarm.replica);
+    for AlarmRow { replica, alarm, .. } in &snapshot.alarms {
+        let _ = writeln!(text, "alarm={alarm} replica={replica}");
     }
     if snapshot.is_upgrade_pending
         && let Some(version) = snapshot.cluster_version
@@ -99,7 +97,7 @@ fn summary(snapshot: &Snapshot) -> String {
 mod tests {
     use super::{lines, table};
     use crate::client::recovery::tests::recovery;
-    use crate::client::replicas::tests::replica;
+    use crate::client::show::tests::replica;
     use crate::commands::status::Snapshot;
 
     fn snapshot() -> Snapshot {

@@ -1,9 +1,10 @@
 //! The three replica processes, which keep their ports and data directories across restarts.
 
-use crate::client::replicas::{self, ReplicaRow, ReplicasError};
+use crate::client::show::{self, ReplicaRow, ShowError};
 use crate::client::{Client, Timeouts};
 use crate::commands::demo::DemoError;
 use crate::commands::demo::server::{Place, Server};
+use skink_server::statement::ShowTopic;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::Path;
 use std::time::Duration;
@@ -162,10 +163,10 @@ impl Members {
 ///
 /// # Errors
 /// Fails if the request fails or the row is missing.
-pub fn own_row(client: &mut Client, member: usize) -> Result<ReplicaRow, ReplicasError> {
-    let rows = replicas::ask(client)?;
+pub fn own_row(client: &mut Client, member: usize) -> Result<ReplicaRow, ShowError> {
+    let rows: Vec<ReplicaRow> = show::ask(client, ShowTopic::Replicas)?;
     let own = rows.into_iter().find(|row| row.replica == member as u64 + 1);
-    own.ok_or(ReplicasError::Garbled("row for the queried replica"))
+    own.ok_or_else(|| ShowError::Garbled(ShowTopic::Replicas, "no row for the queried replica".into()))
 }
 
 /// Finds `count` unused local ports.

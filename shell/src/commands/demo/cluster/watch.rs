@@ -4,7 +4,7 @@ use super::load::Load;
 use super::members::{MEMBERS, own_row};
 use super::screen::Screen;
 use crate::client::recovery::{self, Recovery};
-use crate::client::replicas::ReplicaRow;
+use crate::client::show::ReplicaRow;
 use crate::client::{Client, Timeouts};
 use crate::commands::demo::report::step_line;
 use crate::terminal::numbers::thousands;
@@ -88,7 +88,7 @@ fn query_recovery(client: &mut Option<Client>) -> Option<Recovery> {
     if recovery.is_err() {
         *client = None;
     }
-    recovery.ok()?.filter(Recovery::goes_on)
+    recovery.ok()?.filter(Recovery::is_in_progress)
 }
 
 /// One replica's row in the view.
@@ -140,7 +140,7 @@ fn line(views: &[ReplicaView]) -> String {
 #[cfg(test)]
 mod tests {
     use super::{ReplicaView, line};
-    use crate::client::replicas::tests::replica;
+    use crate::client::show::tests::replica;
 
     #[test]
     fn killed_replica_is_shown_as_down() {

@@ -43,8 +43,9 @@ impl Format {
     /// Parses a `--format` option that accepts `offered`, and answers the name of another known format with `advice`.
     pub fn parser(offered: &'static [Format], advice: &'static str) -> impl TypedValueParser<Value = Format> {
         let others = ["resp", "rdb", "aof"].map(|name| PossibleValue::new(name).hide(true));
-        PossibleValuesParser::new(offered.iter().filter_map(Format::to_possible_value).chain(others))
-            .try_map(move |name| Format::from_str(&name, true).ok().filter(|it| offered.contains(it)).ok_or(advice))
+        PossibleValuesParser::new(offered.iter().filter_map(Format::to_possible_value).chain(others)).try_map(
+            move |name| Format::from_str(&name, true).ok().filter(|format| offered.contains(format)).ok_or(advice),
+        )
     }
 }
 

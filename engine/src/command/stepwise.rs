@@ -36,9 +36,10 @@ impl Stepwise {
     /// Evaluates a command on `base` and all earlier effects, and adds it to the open transaction if it has any.
     pub(crate) fn evaluate(&mut self, command: &Command, base: &dyn View) -> Result<Reply, Fault> {
         let mut overlay = std::mem::take(&mut self.layer).over(base, self.context.revision);
-        let reply = match command.is_read_only() {
-            true => evaluate(command, &overlay, self.context).map(|outcome| outcome.reply),
-            false => self.write(command, &mut overlay),
+        let reply = if command.is_read_only() {
+            evaluate(command, &overlay, self.context).map(|outcome| outcome.reply)
+        } else {
+            self.write(command, &mut overlay)
         };
         self.layer = overlay.into_layer();
         reply
@@ -46,8 +47,8 @@ impl Stepwise {
 
     fn write(&mut self, command: &Command, overlay: &mut Overlay<'_>) -> Result<Reply, Fault> {
         let mut budget = self.budget.clone();
-        let passed = if command.is_over_ranges() { overlay.changed_keys(command.database) } else { 0 };
-        if let Err(error) = command.check_keys().and_then(|()| budget.spend(Limit::Work, WORK_PER_CHANGE * passed)) {
+        let scanned = if command.is_over_ranges() { overlay.changed_keys(command.database) } else { 0 };
+        if let Err(error) = command.check_keys().and_then(|()| budget.spend(Limit::Work, WORK_PER_CHANGE * scanned)) {
             return Ok(Reply::Failed(error));
         }
         let Outcome { reply, effects } = evaluate_part(command, overlay, self.context, &mut budget)?;
@@ -62,8 +63,9 @@ impl Stepwise {
     /// Closes the open transaction, and opens one at the next revision.
     pub(crate) fn close(&mut self) -> Transaction {
         let Context { revision, now_ms, max_value_len } = self.context;
-        let next = revision.index().checked_add(1).expect("a batch has room for all transactions");
-        (self.context.revision, self.budget) = (revision.instance().revision(next), Budget::new(max_value_len));
+        let next = revision.index().checked_add(1).expect("a batch can number all transactions");
+        self.context.revision = revision.instance().revision(next);
+        self.budget = Budget::new(max_value_len);
         Transaction::guarded(Guard { revision, now_ms }, std::mem::take(&mut self.commands))
     }
 }

@@ -132,7 +132,7 @@ impl Trim {
 /// The entries that a [`Trim`] keeps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Keep {
-    /// This many.
+    /// The newest entries, up to this number.
     Newest(u64),
     /// Those with at least this id.
     From(StreamId),

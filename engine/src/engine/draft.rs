@@ -71,28 +71,42 @@ impl Draft {
     /// Fails at a limit or on a fault. Any other failure is a [`Reply::Failed`], and has no effect.
     pub fn evaluate(&mut self, command: &Command) -> Result<Reply, DraftError> {
         let engine = self.engine.upgrade().ok_or_else(|| Fault::Superseded("the replica has stopped".into()))?;
-        let (Context { revision, now_ms, .. }, kept, mut keys) = (self.context(), self.commands().len(), 0);
+        let Context { revision, now_ms, .. } = self.context();
+        let earlier_commands = self.commands().len();
+        let mut keys = 0;
+        let footprint = command.footprint(&mut |_, _| keys += 1);
+
         self.is_writing.store(!command.is_read_only(), Ordering::Relaxed);
-        let reply = match command.footprint(&mut |_, _| keys += 1) {
+        let evaluated = match footprint {
             Footprint::Keys => engine.store.snapshot(command).and_then(|base| self.steps.evaluate(command, &base)),
             // Locking all segments would stop other clients' reads.
             Footprint::Everything => self.steps.evaluate(command, &engine.pin(revision.instance(), now_ms)),
         };
         self.is_writing.store(false, Ordering::Relaxed);
-        if self.commands().len() > kept {
-            (self.size, self.keys) = (self.size + command.size(), self.keys + keys);
+
+        let has_joined_transaction = self.commands().len() > earlier_commands;
+        if has_joined_transaction {
+            self.size += command.size();
+            self.keys += keys;
         }
-        let over = |what| Err(DraftError::OverLimit(format!("the writes {what}, so they had no effect; split them")));
-        match reply.map_err(|fault| engine.as_corruption(fault))? {
-            Reply::Failed(error @ CommandError::OverLimit { .. }) => Err(DraftError::OverLimit(error.to_string())),
-            _ if self.keys.max(self.commands().len()) > MAX_KEYS_PER_COMMAND => {
-                over(format!("have more than {MAX_KEYS_PER_COMMAND} keys or commands"))
-            }
-            _ if self.size + TRANSACTION_OVERHEAD > self.max_size => {
-                over(format!("take more than {} bytes in the log", self.max_size))
-            }
-            reply => Ok(reply),
+        let reply = evaluated.map_err(|fault| engine.as_corruption(fault))?;
+        if let Reply::Failed(error @ CommandError::OverLimit { .. }) = &reply {
+            return Err(DraftError::OverLimit(error.to_string()));
         }
+        self.check_size()?;
+        Ok(reply)
+    }
+
+    /// Checks that the open transaction fits in a batch.
+    fn check_size(&self) -> Result<(), DraftError> {
+        let excess = if self.keys.max(self.commands().len()) > MAX_KEYS_PER_COMMAND {
+            format!("have more than {MAX_KEYS_PER_COMMAND} keys or commands")
+        } else if self.size + TRANSACTION_OVERHEAD > self.max_size {
+            format!("take more than {} bytes in the log", self.max_size)
+        } else {
+            return Ok(());
+        };
+        Err(DraftError::OverLimit(format!("the writes {excess}, so they had no effect; split them")))
     }
 
     /// Closes the open transaction and returns it, unless it has no commands.
@@ -100,7 +114,8 @@ impl Draft {
     /// # Panics
     /// Panics if there are more transactions than a batch holds.
     pub fn close(&mut self) -> Option<Transaction> {
-        (self.size, self.keys) = (0, 0);
-        (!self.commands().is_empty()).then(|| self.steps.close())
+        self.size = 0;
+        self.keys = 0;
+        if self.commands().is_empty() { None } else { Some(self.steps.close()) }
     }
 }

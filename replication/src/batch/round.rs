@@ -91,8 +91,8 @@ pub struct Round {
     calls: std::vec::IntoIter<Bytes>,
     draft: Draft,
     /// The bytes left for transactions, and for replies.
-    batch_room: usize,
-    reply_room: usize,
+    batch_capacity: usize,
+    reply_capacity: usize,
     clock: Arc<dyn Clock>,
     /// When the first call began.
     began: Option<Duration>,
@@ -108,8 +108,8 @@ impl Round {
         let round = Round {
             calls: calls.into_iter(),
             draft,
-            batch_room: max_len,
-            reply_room: MAX_CALL_LEN,
+            batch_capacity: max_len,
+            reply_capacity: MAX_CALL_LEN,
             clock: Arc::clone(&engine.environment().clock),
             began: None,
             results: Arc::clone(&handle.results),
@@ -127,8 +127,11 @@ impl Round {
     /// have no effects outside the draft.
     pub fn run_next(&mut self, run: impl FnOnce(&Bytes, &mut Draft) -> Ending) -> bool {
         let now = self.clock.elapsed();
-        let is_over = now >= *self.began.get_or_insert(now) + TIME_SLICE || self.is_cancelled.load(Ordering::SeqCst);
-        let Some(call) = self.calls.next().filter(|_| !is_over) else { return false };
+        let began = *self.began.get_or_insert(now);
+        if now >= began + TIME_SLICE || self.is_cancelled.load(Ordering::SeqCst) {
+            return false;
+        }
+        let Some(call) = self.calls.next() else { return false };
         self.results.lock().stage = Stage::InCall;
         let (reply, transaction) = match run(&call, &mut self.draft) {
             Ending::Commit(reply) | Ending::Discard(reply) if reply.len() > MAX_CALL_LEN => {
@@ -139,16 +142,18 @@ impl Round {
             Ending::Refuse(refusal) => (Err(refusal), None),
         };
         // The first call always fits. Any other that does not is left for the next round.
-        let batch_room = self.batch_room.checked_sub(transaction.as_ref().map_or(0, Command::size));
-        let room = batch_room.zip(self.reply_room.checked_sub(reply.as_ref().map_or(0, Bytes::len)));
+        let batch_len = transaction.as_ref().map_or(0, Command::size);
+        let reply_len = reply.as_ref().map_or(0, Bytes::len);
+        let fits = batch_len <= self.batch_capacity && reply_len <= self.reply_capacity;
         // No later call may see writes that will not happen.
-        if room.is_none() || !self.draft.commands().is_empty() {
+        if !fits || !self.draft.commands().is_empty() {
             self.calls = Default::default();
         }
         let mut results = self.results.lock();
         results.stage = Stage::BetweenCalls;
-        if let Some(room) = room {
-            (self.batch_room, self.reply_room) = room;
+        if fits {
+            self.batch_capacity -= batch_len;
+            self.reply_capacity -= reply_len;
             results.calls.push(Completed { reply, has_writes: transaction.is_some() });
             results.transactions.extend(transaction);
         }

@@ -77,9 +77,9 @@ impl Scripts {
         self.rounds.holds_proposals()
     }
 
-    /// Prepares or starts the next round. `has_turn` tells that the queued proposals have just had theirs (L4).
-    pub(super) fn begin_round(&mut self, core: &mut Core, recovery: &Recovery, has_turn: bool) {
-        self.rounds.begin(core, recovery, &self.links, has_turn);
+    /// Prepares or starts the next round. `may_hold` is true once the queued proposals have had their turn (L4).
+    pub(super) fn begin_round(&mut self, core: &mut Core, recovery: &Recovery, may_hold: bool) {
+        self.rounds.begin(core, recovery, &self.links, may_hold);
     }
 
     pub(super) fn tick(&mut self, core: &mut Core) {
@@ -116,7 +116,9 @@ impl Scripts {
     pub(super) fn close(&mut self, core: &mut Core) {
         self.links.close(Route::Own);
         self.unclosed = core.cx.peers.connected().filter_map(|peer| Route::to(&core.cx, peer)).collect();
-        self.unclosed.iter().for_each(|route| self.links.send(&mut core.cx, *route, ScriptMessage::Closing));
+        for route in &self.unclosed {
+            self.links.send(&mut core.cx, *route, ScriptMessage::Closing);
+        }
         core.cx.wake();
     }
 

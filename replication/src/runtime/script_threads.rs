@@ -60,7 +60,8 @@ struct State {
 impl ScriptThreads {
     /// Passes a round to a free thread. Until there is an interpreter, its calls are left for a later round.
     pub(super) fn run(&self, mut round: Box<Round>) {
-        let (Some(setup), mut state) = (self.setup.get(), self.state.lock()) else { return };
+        let Some(setup) = self.setup.get() else { return };
+        let mut state = self.state.lock();
         let is_free = state.rounds.last().is_none_or(|round| round.strong_count() == 0);
         state.rounds.retain(|round| round.strong_count() > 0);
         let thread = match state.current.take() {
@@ -73,7 +74,9 @@ impl ScriptThreads {
                 let is_cancelled = Arc::clone(round.cancel_flag());
                 let busy = Arc::new(Busy { is_cancelled, overdue_since: OnceLock::new() });
                 state.rounds.push(Arc::downgrade(&busy));
-                state.current = thread.send((round, busy)).is_ok().then_some(thread);
+                if thread.send((round, busy)).is_ok() {
+                    state.current = Some(thread);
+                }
             }
             Err(why) => {
                 let refusal = Refusal::CatchingUp(format!("the request was not executed, because {why}"));
@@ -84,7 +87,8 @@ impl ScriptThreads {
 
     /// Describes the threads that are still busy `limit` after their round has ended, if any. Call this regularly.
     pub(super) fn stuck(&self, limit: Duration) -> Option<String> {
-        let count = self.state.lock().rounds.iter().filter_map(Weak::upgrade).filter(|it| it.is_stuck(limit)).count();
+        let count =
+            self.state.lock().rounds.iter().filter_map(Weak::upgrade).filter(|busy| busy.is_stuck(limit)).count();
         (count > 0).then(|| format!("scripts that cannot be interrupted: {count}; at {MAX_STUCK}, all are refused"))
     }
 }
@@ -92,7 +96,8 @@ impl ScriptThreads {
 fn spawn(setup: Arc<Setup>) -> std::io::Result<Sender<Work>> {
     let (sender, rounds) = mpsc::channel();
     let builder = std::thread::Builder::new().name("skink-script".into()).stack_size(setup.stack_size);
-    builder.spawn(move || serve(&setup, &rounds)).map(|_| sender)
+    builder.spawn(move || serve(&setup, &rounds))?;
+    Ok(sender)
 }
 
 fn serve(setup: &Setup, rounds: &Receiver<Work>) {

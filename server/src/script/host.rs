@@ -39,8 +39,10 @@ impl Environment {
 
     /// Returns the server, unless the round is over.
     pub(super) fn server(&self) -> Result<Arc<ServerContext>, Abort> {
-        let server = self.server.upgrade().filter(|_| !self.is_cancelled.load(Ordering::SeqCst));
-        server.ok_or_else(|| Abort("TRYAGAIN the script was cancelled, and had no effect".into()))
+        match self.server.upgrade() {
+            Some(server) if !self.is_cancelled.load(Ordering::SeqCst) => Ok(server),
+            _ => Err(Abort("TRYAGAIN the script was cancelled, and had no effect".into())),
+        }
     }
 }
 
@@ -64,7 +66,8 @@ impl Execution<'_> {
 
     /// Executes a command that the user may send. A blocking command does not wait.
     pub(super) fn execute(&mut self, command: &Command) -> Result<Frame, Abort> {
-        let (server, mut shape) = (self.environment.server()?, Shape::Plain);
+        let server = self.environment.server()?;
+        let mut shape = Shape::Plain;
         server.replica.engine().check_version(command).map_err(|error| Abort(format!("ERR {error}")))?;
         if !command.is_read_only() {
             admit(&server.replica, command, command.sets_expiry()).map_err(Abort)?;
@@ -104,7 +107,8 @@ impl ScriptHost<'_, '_> {
             && let query = (KeyspaceCommand::Inspect { key: sort.key.clone(), property: Property::Type })
             && self.execute(query.into())? == Frame::simple("set")
         {
-            (sort.by, sort.is_alphabetic) = (Lookup::Element, true);
+            sort.by = Lookup::Element;
+            sort.is_alphabetic = true;
         }
         self.execution.execute(&Command::new(self.database, action))
     }
@@ -121,7 +125,9 @@ impl ScriptHost<'_, '_> {
             ConnectionRequest::LastSave => Frame::Integer(info::last_save(&*environment.server()?) as i64),
             ConnectionRequest::Command(query) => command_info::reply(&query),
             ConnectionRequest::Help(spec) => command_info::help(spec),
-            ConnectionRequest::Ping(_) | ConnectionRequest::Echo(_) if let Some(it) = request.constant_reply() => it,
+            ConnectionRequest::Ping(_) | ConnectionRequest::Echo(_) if let Some(reply) = request.constant_reply() => {
+                reply
+            }
             _ => Frame::error(NOT_ALLOWED),
         })
     }
@@ -139,7 +145,8 @@ impl Host for ScriptHost<'_, '_> {
             Err(_) => return Ok(Frame::error("ERR Unknown Redis command called from script")),
         };
         let longest = arguments.iter().map(Bytes::len).max().unwrap_or(0);
-        let (request, max) = (spec.parse(arguments), self.execution.draft.context().max_value_len);
+        let request = spec.parse(arguments);
+        let max = self.execution.draft.context().max_value_len;
         if let Err(denial) = self.execution.authorize(spec, &request) {
             return Ok(denial_reply(self.execution.denial.insert(denial)));
         }

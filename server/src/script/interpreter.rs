@@ -58,30 +58,38 @@ impl Interpreter {
     }
 
     fn run_call(&mut self, vm: &mut Vm, call: &Bytes, draft: &mut Draft) -> Result<Ending, String> {
-        let Call { rules, version, watched, body } = call::decode(call).map_err(|it| format!("invalid call: {it}"))?;
+        let Call { rules, version, watched, body } =
+            call::decode(call).map_err(|error| format!("invalid call: {error}"))?;
         if self.users.len() >= MAX_USERS {
             self.users.clear();
         }
-        let user = rules.map(|rules| self.users.entry(rules).or_insert_with_key(|rules| User::with_rules(rules)));
-        let user = user.map(|user| user.as_ref().ok_or("the leader cannot parse the caller's rules")).transpose()?;
+        let user = match rules {
+            Some(rules) => {
+                let parsed = self.users.entry(rules).or_insert_with_key(|rules| User::with_rules(rules));
+                Some(parsed.as_ref().ok_or("the leader cannot parse the caller's rules")?)
+            }
+            None => None,
+        };
         let execution = Execution { environment: &self.environment, draft, user, denial: None };
         let mut run = CallRun { vm, execution, version, reply: BytesMut::new(), has_watched_key_changed: false };
         let check = Transaction { preconditions: watched, commands: Vec::new(), all_or_nothing: false, guard: None };
-        let (ending, flush): (fn(Bytes) -> Ending, _) = match run.body(&check.into(), &body) {
-            Ok(()) => (Ending::Commit, worst_flush(run.execution.draft)),
-            Err(Abort(error)) => {
-                run.reply.clear();
-                run.write(&Frame::error(error));
-                (Ending::Discard, None)
-            }
-        };
+        let result = run.body(&check.into(), &body);
+        if let Err(Abort(error)) = &result {
+            run.reply.clear();
+            run.write(&Frame::error(error.clone()));
+        }
         let CallRun { reply, has_watched_key_changed, execution: Execution { denial, draft, .. }, .. } = run;
-        let flush = flush.map(|flush| (flush, draft.context().revision));
-        Ok(ending(call::encode(&Answer { reply: reply.freeze(), has_watched_key_changed, denial, flush })))
+        let mut answer = Answer { reply: reply.freeze(), has_watched_key_changed, denial, flush: None };
+        if result.is_err() {
+            return Ok(Ending::Discard(call::encode(&answer)));
+        }
+        answer.flush = widest_flush(draft).map(|flush| (flush, draft.context().revision));
+        Ok(Ending::Commit(call::encode(&answer)))
     }
 }
 
-fn worst_flush(draft: &Draft) -> Option<Command> {
+/// Returns the open transaction's `FLUSHALL`, or else its first `FLUSHDB`.
+fn widest_flush(draft: &Draft) -> Option<Command> {
     let mut flushes = [DatabaseCommand::FlushAll.into(), DatabaseCommand::Flush.into()].into_iter();
     flushes.find_map(|flush| draft.commands().iter().find(|command| command.action == flush)).cloned()
 }
@@ -151,12 +159,13 @@ impl CallRun<'_> {
                 }
                 Err(error) => Frame::error(error),
             },
-            ScriptRequest::Exists(digests) => Frame::Array(
-                digests
-                    .iter()
-                    .map(|it| Ok(Frame::Integer(self.stored(it)?.is_some().into())))
-                    .collect::<Result<_, _>>()?,
-            ),
+            ScriptRequest::Exists(digests) => {
+                let mut replies = Vec::new();
+                for digest in digests {
+                    replies.push(Frame::Integer(self.stored(digest)?.is_some().into()));
+                }
+                Frame::Array(replies)
+            }
             ScriptRequest::Flush => self.execution.on_draft(Draft::remove_scripts).map(|()| Frame::OK)?,
             // This request has waited for its turn, so any script that was running has ended.
             ScriptRequest::Kill => Frame::error("NOTBUSY No scripts in execution right now."),
@@ -170,8 +179,9 @@ impl CallRun<'_> {
         match name {
             ScriptName::Source(source) => {
                 let compiled = self.compile(source);
-                if let (Ok((sha, _)), true) = (&compiled, may_store) {
-                    self.execution.on_draft(|draft| draft.cache_script(*sha, source, |it| self.vm.last_use(it)))?;
+                if may_store && let Ok((sha, _)) = &compiled {
+                    self.execution
+                        .on_draft(|draft| draft.cache_script(*sha, source, |cached| self.vm.last_use(cached)))?;
                 }
                 Ok(compiled.map(|(_, script)| script))
             }
@@ -189,11 +199,15 @@ impl CallRun<'_> {
 
     fn compile(&mut self, source: &[u8]) -> Result<(Sha, Script), String> {
         let sha = lua::sha1(source);
-        Ok((sha, self.vm.cached(&sha).map_or_else(|| self.vm.compile(sha, source), Ok)?))
+        match self.vm.cached(&sha) {
+            Some(script) => Ok((sha, script)),
+            None => Ok((sha, self.vm.compile(sha, source)?)),
+        }
     }
 
     /// Parses a digest in hexadecimal. Returns `None` unless it is that of a stored script.
     fn stored(&mut self, digest: &[u8]) -> Result<Option<Sha>, Abort> {
+        // Ends a long `SCRIPT EXISTS` once the round is cancelled.
         self.execution.environment.server()?;
         let Some(sha) = crate::util::parse_hex(digest) else { return Ok(None) };
         Ok(self.execution.on_draft(|draft| draft.has_script(&sha))?.then_some(sha))

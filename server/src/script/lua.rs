@@ -78,7 +78,8 @@ impl Vm {
             let lua = Lua::new_with(standard, LuaOptions::new())?;
             let limits = Limits::install(&lua);
             libraries::install(&lua)?;
-            let (environment, encoder) = (Environment::install(&lua)?, ReplyEncoder::new(&lua)?);
+            let environment = Environment::install(&lua)?;
+            let encoder = ReplyEncoder::new(&lua)?;
             mlua::Result::Ok(Vm { cache: Cache::default(), environment, encoder, limits, lua })
         };
         create().map_err(|error| format!("ERR cannot start the Lua VM: {error}"))

@@ -17,8 +17,8 @@ impl Collection {
     /// Decodes `[type, size]` or `[type, size, elements]`.
     pub fn of(reply: &Reply) -> Option<Collection> {
         let [Reply::Status(name), Reply::Integer(size @ 0..), elements @ ..] = reply.items()? else { return None };
-        let value_type = ValueType::COLLECTIONS.into_iter().find(|it| it.name() == name)?;
-        let elements = elements.first().and_then(|it| elements_of(value_type, it));
+        let value_type = ValueType::COLLECTIONS.into_iter().find(|value_type| value_type.name() == name)?;
+        let elements = elements.first().and_then(|reply| elements_of(value_type, reply));
         Some(Collection { value_type, size: size.unsigned_abs(), elements })
     }
 }

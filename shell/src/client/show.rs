@@ -19,7 +19,7 @@ pub enum ShowError {
     #[error("the server answered SHOW {topic} with: {1}", topic = .0.keyword())]
     Refused(ShowTopic, String),
     /// The reply is invalid, for this reason.
-    #[error("the server's reply to SHOW {topic} is invalid ({1}); it may run a different version", topic = .0.keyword())]
+    #[error("the server's reply to SHOW {topic} is invalid ({1}); it may run another version", topic = .0.keyword())]
     Garbled(ShowTopic, String),
 }
 

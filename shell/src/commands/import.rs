@@ -186,7 +186,9 @@ fn write(
 
 /// Returns the next records by database, or `None` at the end.
 fn read_batches(reader: &mut Reader<impl BufRead>) -> Result<Option<BTreeMap<Space, Batch>>, ReadError> {
-    let (mut batches, mut count, mut bytes) = (BTreeMap::<Space, Batch>::new(), 0, 0);
+    let mut batches = BTreeMap::<Space, Batch>::new();
+    let mut count = 0;
+    let mut bytes = 0;
     while count < BATCH_RECORDS
         && bytes < BATCH_BYTES
         && let Some(record) = reader.read()?

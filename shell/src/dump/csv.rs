@@ -84,9 +84,11 @@ impl Columns {
 
 /// Splits the row that starts on the current line into its fields.
 fn split<R: BufRead>(lines: &mut Lines<R>) -> Result<Vec<Vec<u8>>, ReadError> {
-    let (mut fields, mut at) = (Vec::new(), 0);
+    let mut fields = Vec::new();
+    let mut at = 0;
     while fields.len() < MAX_COLUMNS {
-        let (number, rest) = (fields.len() + 1, &lines.line()[at..]);
+        let number = fields.len() + 1;
+        let rest = &lines.line()[at..];
         let mut field = Vec::new();
         if rest.starts_with(b"\"") {
             at = read_quoted(lines, at + 1, &mut field)?;

@@ -50,7 +50,9 @@ pub(super) fn decode(text: &str) -> Result<Vec<Element>, String> {
 
 /// Rejects JSON with so many small values that parsing would take many times its length in memory.
 pub(super) fn check_value_count(json: &[u8]) -> Result<(), String> {
-    let (mut bytes, mut is_quoted, mut count) = (json.iter(), false, 0);
+    let mut bytes = json.iter();
+    let mut is_quoted = false;
+    let mut count = 0;
     while json.len() > MAX_VALUES
         && let Some(byte) = bytes.next()
     {

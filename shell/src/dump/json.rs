@@ -70,7 +70,7 @@ pub fn parse(line: &[u8]) -> Result<Row, String> {
     let Object { key, value, value_type, part, expires_at_ms, base64, database, checksum } =
         serde_json::from_slice(line.trim_ascii_end()).map_err(|error| describe(&error))?;
     let [base64, database, checksum, value_type, part] =
-        [base64, database.map(|it| it.to_string()), checksum, value_type, part].map(Option::unwrap_or_default);
+        [base64, database.map(|number| number.to_string()), checksum, value_type, part].map(Option::unwrap_or_default);
     let value = match (value, value_type.as_str()) {
         (Value::String(text), _) => text,
         (_, "" | "string") => return Err(format!("`value` is not a string, and `type` names no collection; {SHAPE}")),
@@ -84,7 +84,8 @@ fn describe(error: &serde_json::Error) -> String {
         return format!("the line ends inside a JSON object, which is truncated or spans several lines; {SHAPE}");
     }
     // The parser sees one line at a time, so its line number is meaningless.
-    let (text, column) = (error.to_string(), error.column());
+    let text = error.to_string();
+    let column = error.column();
     let what = text.strip_suffix(&format!(" at line {} column {column}", error.line())).unwrap_or(&text);
     format!("column {column}: {what}; {SHAPE}")
 }

@@ -57,11 +57,14 @@ pub fn read<E: From<PageError>>(
     write: &mut dyn FnMut(Value) -> Result<(), E>,
 ) -> Result<(), E> {
     let Collection { value_type, size, elements: first } = collection;
-    let (mut elements, mut held, mut number) = (Vec::new(), 0, 1);
+    let mut elements = Vec::new();
+    let mut held = 0;
+    let mut number = 1;
     let mut sink = |element: Element| -> Result<(), E> {
         if held > 0 && held + weight(&element) > CHUNK_WEIGHT {
             write(Value::Part(Part { value_type, number, is_last: false, elements: std::mem::take(&mut elements) }))?;
-            (held, number) = (0, number + 1);
+            held = 0;
+            number += 1;
         }
         held += weight(&element);
         elements.push(element);
@@ -91,13 +94,14 @@ fn read_elements<E: From<PageError>>(
             reply => return elements_of(value_type, &reply?).ok_or(Unexpected)?.into_iter().try_for_each(sink),
         }
     }
-    let (mut done, mut pages_left) = (0, size.saturating_add(SPARE_PAGES));
+    let mut done = 0;
+    let mut pages_left = size.saturating_add(SPARE_PAGES);
     let mut cursor = matches!(value_type, ValueType::Hash | ValueType::Set).then(|| b"0".to_vec());
     // A scan can repeat elements, so only its cursor tells that it is complete.
     while done < size || cursor.is_some() {
         pages_left = pages_left.checked_sub(1).ok_or(Unexpected)?;
         let page = sized(&mut count, MAX_COUNT, |count| {
-            let [start, stop, count] = [done, done + count - 1, count].map(|it| it.to_string().into_bytes());
+            let [start, stop, count] = [done, done + count - 1, count].map(|number| number.to_string().into_bytes());
             let elements = match value_type {
                 ValueType::List => elements_of(value_type, &source(&[b"LRANGE", key, &start, &stop])?),
                 ValueType::SortedSet => {
@@ -168,7 +172,8 @@ fn read_stream<E: From<PageError>>(
     }
     // Merge the lanes by id. Each has one page in memory.
     let max_count = MAX_COUNT.div_ceil(lanes.iter().filter(|lane| lane.left > 0).count().max(1));
-    let (mut merged, mut drained) = (BTreeMap::new(), Vec::from_iter(0..lanes.len()));
+    let mut merged = BTreeMap::new();
+    let mut drained = Vec::from_iter(0..lanes.len());
     loop {
         while let Some(index) = drained.pop() {
             let lane = &mut lanes[index];
@@ -179,10 +184,13 @@ fn read_stream<E: From<PageError>>(
             }
         }
         let Some(((id, index), element)) = merged.pop_first() else { break };
-        drained.extend((id == lanes[index].last_read).then_some(index));
+        if id == lanes[index].last_read {
+            drained.push(index);
+        }
         sink(element)?;
     }
-    let [id, added, deleted] = ["last-generated-id", "entries-added", "max-deleted-entry-id"].map(|it| text(&info, it));
+    let [id, added, deleted] =
+        ["last-generated-id", "entries-added", "max-deleted-entry-id"].map(|name| text(&info, name));
     sink(vec![b"end".into(), id?, added?, deleted?])
 }
 
@@ -211,7 +219,10 @@ impl Lane {
             };
             reply.items().and_then(|rows| rows.iter().map(pending).collect()).ok_or(Unexpected)
         })?;
-        self.left = self.left.checked_sub(page.len()).filter(|_| !page.is_empty()).ok_or(Unexpected)?;
+        if page.is_empty() || page.len() > self.left {
+            return Err(Unexpected);
+        }
+        self.left -= page.len();
         Ok(page)
     }
 }

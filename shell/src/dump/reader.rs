@@ -137,7 +137,8 @@ impl<R: BufRead> Reader<R> {
     fn read_row(&mut self) -> Result<Option<Row>, ReadError> {
         while self.lines.start_row()? {
             if self.syntax.is_none() {
-                let is_json = self.options.format.map_or(json::is_json(self.lines.line()), |it| it == Format::Jsonl);
+                let is_json =
+                    self.options.format.map_or(json::is_json(self.lines.line()), |format| format == Format::Jsonl);
                 let chosen = [self.options.key_column.as_deref(), self.options.value_column.as_deref()];
                 if !is_json {
                     self.syntax = Some(Syntax::Csv(Columns::parse(&mut self.lines, chosen)?));
@@ -175,7 +176,7 @@ impl<R: BufRead> Reader<R> {
     /// Checks the checksum that a row states, and returns the state after that row.
     fn check(&mut self, record: Option<&Record>, stated: &str) -> Result<State, String> {
         // A CSV file that is cut right before its first checksum must not pass for one without checksums.
-        let is_plain = stated.is_empty() && !matches!(&self.syntax, Some(Syntax::Csv(it)) if it.has_checksum());
+        let is_plain = stated.is_empty() && !matches!(&self.syntax, Some(Syntax::Csv(csv)) if csv.has_checksum());
         let what = match (self.state, record) {
             _ if self.options.ignores_checksums => return Ok(State::Plain),
             (State::BeforeFirstRow | State::Plain, _) if is_plain => return Ok(State::Plain),

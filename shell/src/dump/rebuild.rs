@@ -56,7 +56,8 @@ impl Rebuild {
             ValueType::SortedSet => ("ZADD", "a member and a score"),
             ValueType::Stream => ("", "a valid part of a stream, in the order of an export"),
         };
-        let (mut single, mut several) = (owned(&[name.as_bytes(), key]), Vec::new());
+        let mut single = owned(&[name.as_bytes(), key]);
+        let mut several = Vec::new();
         for (number, element) in (1_u64..).zip(elements) {
             let invalid = || format!("element {number} of the {} must be {shape}", value_type.name());
             match (value_type, element.as_slice()) {
@@ -95,7 +96,8 @@ impl Rebuild {
             [b"entry", id, _, _, ..] if words.len().is_multiple_of(2) => {
                 self.last_added = parse_id(id).filter(|id| *id > self.last_added)?;
                 out.extend(self.remove_placeholder(key));
-                (self.entries, self.last_entry) = (self.entries + 1, self.last_added);
+                self.entries += 1;
+                self.last_entry = self.last_added;
                 owned(&[&[b"XADD", key], &words[1..]].concat())
             }
             [b"pending", id, group, consumer, time, count] if self.groups.contains(&hash(group)) => {
@@ -104,7 +106,8 @@ impl Rebuild {
                 if parsed > self.last_added {
                     out.extend(self.remove_placeholder(key));
                     out.push(owned(&[b"XADD", key, id, b"", b""]));
-                    (self.last_added, self.placeholder) = (parsed, Some(id.to_vec()));
+                    self.last_added = parsed;
+                    self.placeholder = Some(id.to_vec());
                 }
                 let options: [&[u8]; 6] = [b"TIME", time, b"RETRYCOUNT", count, b"FORCE", b"JUSTID"];
                 owned(&[[b"XCLAIM", key, group, consumer, b"0", id], options].concat())

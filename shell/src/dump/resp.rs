@@ -17,7 +17,8 @@ pub struct Commands {
 impl Commands {
     /// Writes the commands of a record. They replace an existing key.
     pub fn write(&mut self, output: &mut impl Write, record: &Record) -> io::Result<()> {
-        let (key, expiry) = (&record.key, record.expires_at_ms.map(|at_ms| at_ms.to_string().into_bytes()));
+        let key = &record.key;
+        let expiry = record.expires_at_ms.map(|at_ms| at_ms.to_string().into_bytes());
         let mut send = |words: &[&[u8]]| output.write_all(&encode(words));
         if let Some(database) = record.database
             && self.selected.replace(database) != Some(database)

@@ -85,7 +85,7 @@ impl Row {
 }
 
 fn decode_part(name: &str, part: &str, value: &str, max_value_len: usize) -> Result<Part, String> {
-    let value_type = ValueType::COLLECTIONS.into_iter().find(|it| it.name() == name);
+    let value_type = ValueType::COLLECTIONS.into_iter().find(|value_type| value_type.name() == name);
     let value_type = value_type.ok_or("a collection's `type` must be `list`, `set`, `zset`, `hash` or `stream`")?;
     let number = if part.is_empty() { Ok(1) } else { part.strip_prefix(LAST).unwrap_or(part).parse() };
     let number = number.map_err(|_| "`part` must be a number, `last:` and a number, or empty")?;

@@ -84,7 +84,7 @@ fn formats_are_stable() {
 
 #[test]
 fn every_truncation_is_rejected() {
-    for (records, format) in [samples(), parts(), Vec::new()].iter().flat_map(|it| FORMATS.map(|format| (it, format))) {
+    for (records, format) in [samples(), parts(), Vec::new()].iter().flat_map(|rows| FORMATS.map(|format| (rows, format))) {
         let bytes = written(records, format);
         // Only the final line break is optional.
         for len in 0..bytes.len() - 1 {
@@ -102,7 +102,7 @@ fn no_flipped_bit_changes_the_records() {
         for bit in 0..bytes.len() * 8 {
             let mut damaged = bytes.clone();
             damaged[bit / 8] ^= 1 << (bit % 8);
-            assert!(read(&damaged[..], OPTIONS).ok().is_none_or(|it| it == records), "{format:?}, bit {bit}");
+            assert!(read(&damaged[..], OPTIONS).ok().is_none_or(|found| found == records), "{format:?}, bit {bit}");
         }
     }
 }

@@ -9,11 +9,11 @@ use crate::command::{Action, Command, KeyspaceCommand, Put, PutMode, Reply, Stri
 use crate::key::Space;
 use bytes::Bytes;
 
-/// The most pinned scripts.
+/// Maximum number of pinned scripts.
 const MAX_PINNED: usize = 10_000;
-/// The most other scripts, as in Redis 7.4.
+/// Maximum number of other scripts, as in Redis 7.4.
 pub(super) const MAX_EVICTABLE: usize = 500;
-/// The most bytes of source in each of the two classes. A flush writes them all again.
+/// Maximum bytes of source in each of the two classes. A flush writes them all again.
 const MAX_CLASS_LEN: usize = 16 << 20;
 
 impl Draft {
@@ -34,12 +34,16 @@ impl Draft {
     pub fn pin_script(&mut self, id: ScriptId, source: &Bytes) -> Result<(), DraftError> {
         let mut index = self.read_index()?;
         let pinned: Vec<_> = index.iter().copied().filter(|entry| entry.is_pinned).collect();
-        match index.iter_mut().find(|entry| entry.id == id) {
-            Some(entry) if entry.is_pinned => Ok(()),
-            _ if !has_room(&pinned, MAX_PINNED, source) => Err(DraftError::OverLimit(format!(
+        if pinned.iter().any(|entry| entry.id == id) {
+            return Ok(());
+        }
+        if !has_capacity(&pinned, MAX_PINNED, source) {
+            return Err(DraftError::OverLimit(format!(
                 "at most {MAX_PINNED} scripts or {MAX_CLASS_LEN} bytes can be loaded; pass changing values as \
                  arguments, and remove old scripts with SCRIPT FLUSH"
-            ))),
+            )));
+        }
+        match index.iter_mut().find(|entry| entry.id == id) {
             Some(entry) => {
                 entry.is_pinned = true;
                 self.write_index(&index)
@@ -48,7 +52,7 @@ impl Draft {
         }
     }
 
-    /// Stores a script that may be evicted. To make room, evicts those with the lowest `last_use`.
+    /// Stores a script that may be evicted. If the cache is full, evicts those with the lowest `last_use`.
     pub fn cache_script(
         &mut self,
         id: ScriptId,
@@ -58,12 +62,12 @@ impl Draft {
         if self.has_script(&id)? {
             return Ok(());
         }
-        let (pinned, mut cached): (Vec<_>, Vec<_>) = self.read_index()?.into_iter().partition(|it| it.is_pinned);
-        if !has_room(&cached, MAX_EVICTABLE, source) {
+        let (pinned, mut cached): (Vec<_>, Vec<_>) = self.read_index()?.into_iter().partition(|entry| entry.is_pinned);
+        if !has_capacity(&cached, MAX_EVICTABLE, source) {
             cached.sort_by_key(|entry| last_use(&entry.id));
-            // Evicting puts the whole index into the log, so make room for more than one script.
-            let leaves_room = |count: &usize| has_room(&cached[*count..], MAX_EVICTABLE, source);
-            let count = (cached.len() / 10..cached.len()).find(leaves_room).unwrap_or(cached.len());
+            // Evicting puts the whole index into the log, so evict at least a tenth of the scripts.
+            let frees_enough = |count: &usize| has_capacity(&cached[*count..], MAX_EVICTABLE, source);
+            let count = (cached.len() / 10..cached.len()).find(frees_enough).unwrap_or(cached.len());
             self.remove(cached[..count].iter().map(|entry| &entry.id[..]))?;
             self.write_index(&[&pinned, &cached[count..]].concat())?;
         }
@@ -107,6 +111,7 @@ impl Draft {
     }
 }
 
-fn has_room(class: &[IndexEntry], max_count: usize, source: &Bytes) -> bool {
-    class.len() < max_count && class.iter().map(|it| it.len as usize).sum::<usize>() + source.len() <= MAX_CLASS_LEN
+fn has_capacity(class: &[IndexEntry], max_count: usize, source: &Bytes) -> bool {
+    let stored_len: usize = class.iter().map(|entry| entry.len as usize).sum();
+    class.len() < max_count && stored_len + source.len() <= MAX_CLASS_LEN
 }

@@ -35,7 +35,7 @@ fn close(draft: &mut Draft) -> Option<(Context, Command)> {
 fn execute(engine: &Engine, (context, command): (Context, Command)) {
     let reply = engine.execute(&command, context).unwrap();
     let Reply::Transaction(replies) = &reply else { panic!("{reply:?}") };
-    assert!(!replies.iter().any(|it| matches!(it, Reply::Failed(_))), "{reply:?}");
+    assert!(!replies.iter().any(|reply| matches!(reply, Reply::Failed(_))), "{reply:?}");
 }
 
 fn put(key: &'static str, value: impl Into<Bytes>) -> Command {
@@ -54,14 +54,14 @@ proptest! {
             let (now_ms, mut batch) = (round[0].context.now_ms, Vec::new());
             let mut draft = begin(&engine, instance, now_ms);
             for call in round.chunks(call_len) {
-                for command in call.iter().flat_map(|it| it.command.parts()).filter(|it| !it.is_transaction()) {
+                for command in call.iter().flat_map(|step| step.command.parts()).filter(|part| !part.is_transaction()) {
                     let (expected, reply) = (model.execute(command, draft.context()), draft.evaluate(command).unwrap());
                     assert!(agree(&expected, &reply), "{command:?}: {reply:?} instead of {expected:?}");
                 }
                 batch.extend(close(&mut draft));
             }
             batch.into_iter().for_each(|transaction| execute(&engine, transaction));
-            for (read, expected) in databases().into_iter().flat_map(|it| model.read_back(it, now_ms)) {
+            for (read, expected) in databases().into_iter().flat_map(|database| model.read_back(database, now_ms)) {
                 let reply = engine.execute(&read, draft.context()).unwrap();
                 assert!(agree(&expected, &reply), "{read:?}: {reply:?} instead of {expected:?}");
             }
@@ -129,7 +129,7 @@ fn scripts_outlive_flushes_until_they_are_removed() {
         assert_eq!(engine.key_count(), 0);
     }
     let mut draft = begin(&engine, 3, 1000);
-    assert_eq!([1, 2, 3].map(|it| draft.script(&id(it)).unwrap()), [Some(source.clone()), Some(source), None]);
+    assert_eq!([1, 2, 3].map(|number| draft.script(&id(number)).unwrap()), [Some(source.clone()), Some(source), None]);
     draft.remove_scripts().unwrap();
     execute(&engine, close(&mut draft).unwrap());
     assert_eq!(engine.key_count_in(Space::SCRIPTS), 0);
@@ -140,11 +140,11 @@ fn eviction_spares_pinned_and_recently_used_scripts() {
     let (engine, source) = (open(1 << 20), Bytes::from("return 1"));
     let mut draft = begin(&engine, 1, 1000);
     for number in 0..3 * MAX_EVICTABLE {
-        draft.cache_script(id(number), &source, |it| u64::from(*it == id(1))).unwrap();
+        draft.cache_script(id(number), &source, |script| u64::from(*script == id(1))).unwrap();
         draft.pin_script(id(0), &source).unwrap();
     }
     assert_eq!(
-        [0, 1, 2, 3 * MAX_EVICTABLE - 1].map(|it| draft.has_script(&id(it)).unwrap()),
+        [0, 1, 2, 3 * MAX_EVICTABLE - 1].map(|number| draft.has_script(&id(number)).unwrap()),
         [true, true, false, true]
     );
     execute(&engine, close(&mut draft).unwrap());
@@ -159,10 +159,10 @@ fn stored_bytes_are_bounded() {
         draft.cache_script(id(number), &source, |_| 0).unwrap();
         draft.close();
     }
-    assert_eq!((0..40).filter(|it| draft.has_script(&id(*it)).unwrap()).count(), 16);
+    assert_eq!((0..40).filter(|number| draft.has_script(&id(*number)).unwrap()).count(), 16);
     (100..116).for_each(|number| draft.pin_script(id(number), &source).unwrap());
     assert!(
-        matches!(draft.pin_script(id(116), &source), Err(DraftError::OverLimit(it)) if it.contains("SCRIPT FLUSH"))
+        matches!(draft.pin_script(id(116), &source), Err(DraftError::OverLimit(text)) if text.contains("SCRIPT FLUSH"))
     );
 }
 

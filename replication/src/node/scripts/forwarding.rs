@@ -64,8 +64,11 @@ impl Forwarding {
     pub(super) fn add(&mut self, core: &mut Core, calls: Vec<Bytes>, reply: GroupReply) {
         self.bytes += group_size(&calls);
         let group = Group { calls, reply, added: core.cx.now };
-        if let Some(refusal) = core.refusal().or_else(|| (self.bytes > MAX_WAITING_BYTES).then(overloaded)) {
+        if let Some(refusal) = core.refusal() {
             return self.fail(&mut core.cx, group, refusal.into());
+        }
+        if self.bytes > MAX_WAITING_BYTES {
+            return self.fail(&mut core.cx, group, overloaded().into());
         }
         self.last_id += 1;
         self.waiting.insert(self.last_id, group);
@@ -118,11 +121,15 @@ impl Forwarding {
         if core.paxos().is_standalone() {
             return;
         }
-        let (now, ticks, ballot) = (core.cx.now, core.cx.options.request_ticks(), core.paxos().promise());
-        while let Some(first) = self.waiting.first_entry()
-            && let Some(refusal) =
-                core.refusal().or_else(|| (now >= first.get().added + ticks).then(|| timed_out(core)))
-        {
+        let now = core.cx.now;
+        let ticks = core.cx.options.request_ticks();
+        let ballot = core.paxos().promise();
+        while let Some(first) = self.waiting.first_entry() {
+            let refusal = match core.refusal() {
+                Some(refusal) => refusal,
+                None if now >= first.get().added + ticks => timed_out(core),
+                None => break,
+            };
             let group = first.remove();
             self.fail(&mut core.cx, group, refusal.into());
         }
@@ -146,13 +153,17 @@ impl Forwarding {
     }
 
     fn refuse_waiting(&mut self, cx: &mut Context) {
-        std::mem::take(&mut self.waiting).into_values().for_each(|it| self.fail(cx, it, Refusal::ShuttingDown.into()));
+        for group in std::mem::take(&mut self.waiting).into_values() {
+            self.fail(cx, group, Refusal::ShuttingDown.into());
+        }
     }
 
     /// Fails the sent groups as uncertain with this cause, and refuses the others.
     pub(super) fn shut_down(&mut self, cx: &mut Context, cause: &str) {
         self.refuse_waiting(cx);
-        std::mem::take(&mut self.sent).into_values().for_each(|sent| self.give_up(cx, sent, cause));
+        for sent in std::mem::take(&mut self.sent).into_values() {
+            self.give_up(cx, sent, cause);
+        }
     }
 
     fn give_up(&mut self, cx: &mut Context, sent: Sent, cause: &str) {

@@ -32,7 +32,8 @@ impl Route {
     /// Returns whether its session is so new that the peer's first status may still be in flight.
     pub(super) fn is_new(self, cx: &Context) -> bool {
         let Route::Peer(peer, number) = self else { return false };
-        cx.peers.session(peer).is_some_and(|it| it.number == number && cx.now < it.since + cx.options.ticks(RECENT))
+        let Some(session) = cx.peers.session(peer) else { return false };
+        session.number == number && cx.now < session.since + cx.options.ticks(RECENT)
     }
 
     /// Like `is_open`, but a peer must also have reported recently.
@@ -53,7 +54,9 @@ impl Links {
     /// Records that a replica is stopping, and returns whether that is new.
     pub(super) fn close(&mut self, route: Route) -> bool {
         let is_new = !self.closing.contains(&route);
-        self.closing.extend(is_new.then_some(route));
+        if is_new {
+            self.closing.push(route);
+        }
         is_new
     }
 
@@ -102,7 +105,9 @@ impl Links {
         let mut capacities = BTreeMap::new();
         let due = self.large.extract_if(.., |(peer, _, message)| {
             let capacity = capacities.entry(*peer).or_insert_with(|| link_capacity(*peer));
-            std::mem::replace(capacity, capacity.saturating_sub(len(message))) > 0
+            let has_capacity = *capacity > 0;
+            *capacity = capacity.saturating_sub(len(message));
+            has_capacity
         });
         for (peer, _, message) in due {
             cx.send_on(Channel::Payload, peer, &PeerMessage::Script(message));

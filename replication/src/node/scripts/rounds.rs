@@ -49,6 +49,11 @@ impl Group {
         links.send(&mut core.cx, self.origin, ScriptMessage::Ran { id: self.id, outcomes });
     }
 
+    /// Tells the origin that none of the calls has run, so that it may send them again.
+    fn decline(self, core: &mut Core, links: &mut Links) {
+        self.answer(core, links, Vec::new());
+    }
+
     fn refuse(self, core: &mut Core, links: &mut Links, refusal: Refusal) {
         let outcomes = vec![Err(refusal.into()); self.calls.len()];
         self.answer(core, links, outcomes);
@@ -118,9 +123,12 @@ impl Rounds {
         calls: Vec<Bytes>,
     ) {
         let group = Group { origin, id, ballot, calls, since: core.cx.now };
-        let is_member = !matches!(origin, Route::Peer(peer, _) if !core.configuration().has_member(peer));
+        let is_member = match origin {
+            Route::Own => true,
+            Route::Peer(peer, _) => core.configuration().has_member(peer),
+        };
         if !is_member || !group.is_current(core) || !(1..=MAX_GROUP_CALLS).contains(&group.calls.len()) {
-            group.answer(core, links, Vec::new());
+            group.decline(core, links);
         } else if self.queued_bytes > MAX_WAITING_BYTES {
             group.refuse(core, links, overloaded());
         } else {
@@ -130,7 +138,9 @@ impl Rounds {
     }
 
     fn pop(&mut self) -> Option<Group> {
-        self.queue.pop_front().inspect(|group| self.queued_bytes -= group_size(&group.calls))
+        let group = self.queue.pop_front()?;
+        self.queued_bytes -= group_size(&group.calls);
+        Some(group)
     }
 
     fn put_back(&mut self, groups: Vec<Group>) {
@@ -158,8 +168,10 @@ impl Rounds {
     }
 
     pub(super) fn tick(&mut self) {
-        if let State::Running(running) = &mut self.state {
-            running.write_ticks += u64::from(running.handle.is_writing());
+        if let State::Running(running) = &mut self.state
+            && running.handle.is_writing()
+        {
+            running.write_ticks += 1;
         }
     }
 
@@ -170,7 +182,8 @@ impl Rounds {
         {
             self.settle(core, links, proposed, outcome);
         }
-        let (max_drain, max_run) = (core.cx.options.request_timeout / DRAIN_PART, core.cx.options.script_timeout);
+        let max_drain = core.cx.options.request_timeout / DRAIN_PART;
+        let max_run = core.cx.options.script_timeout;
         self.state = match std::mem::take(&mut self.state) {
             State::Yielding { until } if core.cx.now >= until => State::Open,
             State::Holding { since } if is_late(core, since, 0, max_drain) => yield_after(core, since),
@@ -179,21 +192,30 @@ impl Rounds {
                 self.put_back(running.groups);
                 State::Open
             }
-            State::Running(it) if it.handle.is_finished() || is_late(core, it.since, it.write_ticks, max_run) => {
-                self.propose(core, recovery, it)
+            State::Running(running)
+                if running.handle.is_finished() || is_late(core, running.since, running.write_ticks, max_run) =>
+            {
+                self.propose(core, recovery, running)
             }
             state => state,
         };
+        self.prune_queue(core, recovery, links);
+    }
+
+    /// Answers the waiting groups that cannot run here.
+    fn prune_queue(&mut self, core: &mut Core, recovery: &Recovery, links: &mut Links) {
         // A shutdown cannot wait for the whole queue.
         if links.has_closing() {
             let (declined, kept): (Vec<_>, _) =
                 std::iter::from_fn(|| self.pop()).partition(|group| links.is_closing(group.origin));
-            declined.into_iter().for_each(|group| group.answer(core, links, Vec::new()));
+            for group in declined {
+                group.decline(core, links);
+            }
             self.put_back(kept);
         }
         while let Some(group) = self.pop() {
             if !group.is_current(core) {
-                group.answer(core, links, Vec::new());
+                group.decline(core, links);
             } else if let Some(refusal) = write_refusal(core, recovery).or_else(|| timeout(core, &group)) {
                 group.refuse(core, links, refusal);
             } else {
@@ -202,15 +224,15 @@ impl Rounds {
         }
     }
 
-    pub(super) fn begin(&mut self, core: &mut Core, recovery: &Recovery, links: &Links, has_turn: bool) {
+    pub(super) fn begin(&mut self, core: &mut Core, recovery: &Recovery, links: &Links, may_hold: bool) {
         let is_new_hold =
-            matches!(self.state, State::Open) && has_turn && !self.queue.is_empty() && can_run(core, recovery);
+            matches!(self.state, State::Open) && may_hold && !self.queue.is_empty() && can_run(core, recovery);
         if is_new_hold {
             self.state = State::Holding { since: core.cx.now };
         }
         // An answer may submit its client's next group, which the next cycle can still take into this round.
         let is_answer =
-            |it: &Output| matches!(it, Output::AnswerCalls(_, outcomes) if outcomes.iter().any(Result::is_ok));
+            |output: &Output| matches!(output, Output::AnswerCalls(_, outcomes) if outcomes.iter().any(Result::is_ok));
         if matches!(self.state, State::Holding { .. }) && is_drained(core) && !core.cx.outputs().iter().any(is_answer) {
             self.state = self.run(core, links).map_or(State::Open, State::Running);
             // Proposals may have been held back in vain.
@@ -219,12 +241,14 @@ impl Rounds {
     }
 
     fn run(&mut self, core: &mut Core, links: &Links) -> Option<Running> {
-        // An earlier round's batch that has lost its place must be ordered before any other of the same proxy (O3).
+        // An earlier round's batch that has lost its instance must be ordered before any other of its proxy (O3).
         let proxy = core.ordering.global_proxy(ROUND_PROXY);
         if self.proposed.is_some() || core.ordering.batches.iter().any(|batch| batch.header.id.proxy == proxy) {
             return None;
         }
-        let (mut groups, mut skipped, mut calls) = (Vec::new(), Vec::new(), Vec::new());
+        let mut groups = Vec::new();
+        let mut skipped = Vec::new();
+        let mut calls = Vec::new();
         while calls.len() < MAX_ROUND_CALLS
             && let Some(group) = self.pop()
         {
@@ -237,7 +261,8 @@ impl Rounds {
             }
         }
         self.put_back(skipped);
-        let (cx, ballot) = (&core.cx, groups.first()?.ballot);
+        let cx = &core.cx;
+        let ballot = groups.first()?.ballot;
         let clock_ms = cx.peers.clocks.checked_time(cx.clock().now_ms(), cx.clock());
         let now_ms = clock_ms.max(core.execution.progress().time_ms);
         let guard = Guard { revision: core.executed().next().revision(0), now_ms };
@@ -259,11 +284,14 @@ impl Rounds {
             );
             calls.push(Completed { reply: Err(Refusal::Rejected(text)), has_writes: false });
         }
-        let (mut begun, mut count) = (0, 0);
-        while count < calls.len() {
-            (begun, count) = (begun + 1, count + groups[begun].calls.len());
+        // The groups in which no call has run wait for the next round.
+        let mut begun_groups = 0;
+        let mut covered_calls = 0;
+        while covered_calls < calls.len() {
+            covered_calls += groups[begun_groups].calls.len();
+            begun_groups += 1;
         }
-        self.put_back(groups.split_off(begun));
+        self.put_back(groups.split_off(begun_groups));
         if groups.is_empty() {
             return State::Yielding { until: core.cx.now + 1 };
         }
@@ -271,22 +299,28 @@ impl Rounds {
         if transactions.is_empty() {
             transactions.push(Transaction::guarded(guard, Vec::new()).into());
         }
-        for command in transactions.iter_mut().filter(|_| !core.cx.options.order.rules.hold(Rule::GuardRounds)) {
-            if let Action::Transaction(transaction) = &mut command.action {
-                transaction.guard = None;
+        // Only tests disable the rule, to show that their checkers notice.
+        if !core.cx.options.order.rules.hold(Rule::GuardRounds) {
+            for command in &mut transactions {
+                if let Action::Transaction(transaction) = &mut command.action {
+                    transaction.guard = None;
+                }
             }
         }
         let next = yield_after(core, since);
         let batch = LocalBatch { time_ms: clock_ms, ..core.ordering.own_batch(&core.cx, transactions) };
-        let outcome = Arc::clone(&self.proposed.insert(Proposed { groups, calls, outcome: Arc::default() }).outcome);
-        let (reply, gate) = (Box::new(move |it| *outcome.lock() = Some(it)), recovery.proposal_gate(core));
+        let slot = Arc::new(Mutex::new(None));
+        self.proposed = Some(Proposed { groups, calls, outcome: Arc::clone(&slot) });
+        let reply = Box::new(move |outcome| *slot.lock() = Some(outcome));
+        let gate = recovery.proposal_gate(core);
         core.ordering.submit_with_checked_time(&mut core.cx, gate, ROUND_PROXY, batch, Some(reply));
         next
     }
 
     /// Answers the calls of a round, or queues them again if its guards have failed.
     fn settle(&mut self, core: &mut Core, links: &mut Links, proposed: Proposed, outcome: BatchOutcome) {
-        let has_applied = |it: &Reply| matches!(it, Reply::Transaction(_) | Reply::Failed(CommandError::ReplyLost));
+        let has_applied =
+            |reply: &Reply| matches!(reply, Reply::Transaction(_) | Reply::Failed(CommandError::ReplyLost));
         let error = match outcome {
             Ok(replies) if replies.iter().all(|reply| *reply == Reply::Aborted) => {
                 return self.put_back(proposed.groups);
@@ -312,7 +346,7 @@ impl Rounds {
             self.put_back(running.groups);
         }
         while let Some(group) = self.pop() {
-            group.answer(core, links, Vec::new());
+            group.decline(core, links);
         }
     }
 }
@@ -348,9 +382,10 @@ fn is_late(core: &Core, since: u64, reserved_ticks: u64, limit: Duration) -> boo
 /// Returns the state after a hold. If writes have waited beyond the time slice, they get as much time to themselves.
 fn yield_after(core: &Core, since: u64) -> State {
     let excess = (core.cx.now - since).saturating_sub(core.cx.options.ticks(TIME_SLICE));
-    match excess > 0 && core.ordering.queue().waiting() > 0 {
-        true => State::Yielding { until: core.cx.now + excess },
-        false => State::Open,
+    if excess > 0 && core.ordering.queue().waiting() > 0 {
+        State::Yielding { until: core.cx.now + excess }
+    } else {
+        State::Open
     }
 }
 
@@ -361,10 +396,13 @@ fn timeout(core: &Core, group: &Group) -> Option<Refusal> {
         return None;
     }
     let text = |why| format!("{why}; the request was not executed, try again later");
-    Some(match core.paxos().is_standalone() {
-        _ if core.lacks_disk_space() => Refusal::DiskFull(text("the disk is full")),
-        true => return None,
-        false if core.is_behind() => Refusal::CatchingUp(text("the leader is catching up, and cannot run scripts yet")),
-        false => overloaded(),
-    })
+    if core.lacks_disk_space() {
+        Some(Refusal::DiskFull(text("the disk is full")))
+    } else if core.paxos().is_standalone() {
+        None
+    } else if core.is_behind() {
+        Some(Refusal::CatchingUp(text("the leader is catching up, and cannot run scripts yet")))
+    } else {
+        Some(overloaded())
+    }
 }

@@ -20,7 +20,9 @@ pub(super) struct Environment {
 impl Environment {
     pub(super) fn install(lua: &Lua) -> mlua::Result<Environment> {
         let random_state = Rc::new(Cell::new(0));
-        let (drawn, seeded, limiter) = (random_state.clone(), random_state.clone(), LogLimiter::default());
+        let drawn = random_state.clone();
+        let seeded = random_state.clone();
+        let limiter = LogLimiter::default();
         let seed = move |_: &Lua, seed: f64| {
             seeded.set((seed as i64 as u64) << 16 | 0x330e);
             Ok(())
@@ -56,7 +58,8 @@ impl Environment {
 
     fn set_inputs(&self, tables: [Option<Table>; 2]) -> mlua::Result<()> {
         self.globals.set_readonly(false);
-        let result = self.input_names.iter().zip(tables).try_for_each(|(name, it)| self.globals.raw_set(name, it));
+        let result =
+            self.input_names.iter().zip(tables).try_for_each(|(name, table)| self.globals.raw_set(name, table));
         self.globals.set_readonly(true);
         result
     }

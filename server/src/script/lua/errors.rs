@@ -58,7 +58,7 @@ pub(super) fn current_line(lua: &Lua) -> Option<usize> {
 
 fn line_at(lua: &Lua, level: usize) -> Option<usize> {
     lua.inspect_stack(level, |frame| {
-        frame.current_line().filter(|_| frame.source().source.as_deref() == Some(SCRIPT_CHUNK))
+        if frame.source().source.as_deref() == Some(SCRIPT_CHUNK) { frame.current_line() } else { None }
     })?
 }
 

@@ -12,19 +12,20 @@ use skink_engine::command::{Double, MAX_REPLY_LEN};
 /// Maximum nesting of tables in a reply.
 pub(super) const MAX_DEPTH: usize = 1000;
 
-/// Returns a command's arguments, or the error reply for values that are none.
+/// Returns a command's arguments, or the error reply if the values cannot be arguments.
 pub(super) fn arguments(lua: &Lua, values: MultiValue) -> mlua::Result<Result<Arguments, &'static str>> {
     if values.is_empty() {
         return Ok(Err("ERR Please specify at least one argument for this redis lib call"));
     }
-    let (mut arguments, mut room) = (Arguments::with_capacity(values.len()), MAX_MEMORY);
+    let mut arguments = Arguments::with_capacity(values.len());
+    let mut bytes_left = MAX_MEMORY;
     for value in values {
         let bytes: &[u8] = match (&value, number(&value)) {
             (Value::String(text), _) => &text.as_bytes(),
             (_, Some(number)) => &Double(number).text(),
             _ => return Ok(Err("ERR Lua redis lib command arguments must be strings or integers")),
         };
-        room = room.checked_sub(bytes.len() + size_of::<Bytes>()).ok_or_else(|| out_of_memory(lua))?;
+        bytes_left = bytes_left.checked_sub(bytes.len() + size_of::<Bytes>()).ok_or_else(|| out_of_memory(lua))?;
         arguments.push(Bytes::copy_from_slice(bytes));
     }
     Ok(Ok(arguments))
@@ -98,24 +99,26 @@ impl Encoding<'_, '_> {
                 ("double", Value::Integer(number)) => self.out.double(number as f64),
                 ("double", Value::Number(number)) => self.out.double(number),
                 ("big_number", Value::String(digits)) => self.out.big_number(&digits.as_bytes()),
-                ("verbatim_string", Value::Table(it)) => match (it.raw_get("format")?, it.raw_get("string")?) {
-                    (Value::String(format), Value::String(text)) => {
-                        self.out.verbatim(&format.as_bytes(), &text.as_bytes());
+                ("verbatim_string", Value::Table(inner)) => {
+                    match (inner.raw_get("format")?, inner.raw_get("string")?) {
+                        (Value::String(format), Value::String(text)) => {
+                            self.out.verbatim(&format.as_bytes(), &text.as_bytes());
+                        }
+                        _ => continue,
                     }
-                    _ => continue,
-                },
+                }
                 ("map" | "set", Value::Table(entries)) => self.entries(&entries, *tag == "map", depth)?,
                 _ => continue,
             }
             return Ok(());
         }
-        let len = table.sequence_values::<Value>().try_fold(0, |len, it| it.map(|_| len + 1))?;
+        let len = table.sequence_values::<Value>().try_fold(0, |len, entry| entry.map(|_| len + 1))?;
         self.out.array(len);
         (1..=len).try_for_each(|index| self.value(&table.raw_get(index)?, depth))
     }
 
     fn entries(&mut self, table: &Table, is_map: bool, depth: usize) -> mlua::Result<()> {
-        let len = table.pairs::<Value, Value>().try_fold(0, |len, it| it.map(|_| len + 1))?;
+        let len = table.pairs::<Value, Value>().try_fold(0, |len, entry| entry.map(|_| len + 1))?;
         if is_map {
             self.out.map(len)
         } else {

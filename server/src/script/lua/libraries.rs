@@ -21,7 +21,8 @@ const MAX_DEPTH: i32 = 1000;
 
 /// Sets the four globals. Fails only if the VM is out of memory.
 pub(super) fn install(lua: &Lua) -> mlua::Result<()> {
-    let (globals, settings) = (lua.globals(), json::SharedSettings::default());
+    let globals = lua.globals();
+    let settings = json::SharedSettings::default();
     globals.raw_set("cjson", json::library(lua, &settings)?)?;
     lua.set_app_data(settings);
     globals.raw_set("cmsgpack", msgpack::library(lua)?)?;

@@ -146,7 +146,11 @@ fn provides_the_redis_api_and_lua_5_1() {
         "not math.randomseed('0') and math.random(1000) == 171 and math.random(11, 20) == 18",
         "coroutine.wrap(function(a) coroutine.yield(redis.call('echo', a)) end)(1) == '1'",
     ];
-    with_vm(|vm| conditions.iter().for_each(|it| assert_eq!(run_as(vm, Resp2, &format!("return {it}")), ":1", "{it}")));
+    with_vm(|vm| {
+        conditions
+            .iter()
+            .for_each(|condition| assert_eq!(run_as(vm, Resp2, &format!("return {condition}")), ":1", "{condition}"))
+    });
 }
 
 #[test]

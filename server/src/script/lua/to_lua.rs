@@ -36,7 +36,8 @@ fn read(lua: &Lua, input: &mut &[u8]) -> mlua::Result<Value> {
         (b'-', _) => tagged("err", string(text)?),
         (b',', _) => tagged("double", Value::Number(parse(text)?)),
         (b'%' | b'~', _) => {
-            let (table, is_map) = (lua.create_table()?, *sigil == b'%');
+            let table = lua.create_table()?;
+            let is_map = *sigil == b'%';
             for _ in 0..parse::<usize>(text)? {
                 check_limits(lua)?;
                 table.raw_set(read(lua, input)?, if is_map { read(lua, input)? } else { Value::Boolean(true) })?;

@@ -23,7 +23,7 @@ const BUCKET_LEN: usize = 24;
 const REQUEST_BYTES: usize = 64 << 10;
 
 /// What is known about a key before its value is read.
-pub struct Head {
+pub struct KeyInfo {
     pub key: Vec<u8>,
     pub expires_at_ms: Option<u64>,
     /// The error says why the key cannot be copied.
@@ -36,11 +36,11 @@ pub struct Shape {
     pub value_type: ValueType,
     /// The number of elements, or of bytes in a string.
     pub size: u64,
-    /// An estimate.
+    /// The estimated size of the whole value.
     bytes: u64,
 }
 
-impl Head {
+impl KeyInfo {
     fn small(&self) -> Option<&Shape> {
         self.shape.as_ref().ok().filter(|shape| match shape.value_type {
             ValueType::Stream => false,
@@ -83,20 +83,24 @@ pub struct Keyspace<'a> {
 }
 
 impl Keyspace<'_> {
-    /// A string that is cut stays longer than the limit, so it never passes for a whole one.
+    /// Limits replies to the size of `values` of the longest values, plus [`REPLY_BYTES`]. A longer string is truncated
+    /// to one byte over the limit, so that the length check still rejects it.
     fn budget(&self, values: usize) -> Budget {
         Budget { string: self.max_value_len + 1, total: REPLY_BYTES + values * self.max_value_len }
     }
 
     /// Returns a reply to each request, which is null for an empty one. Fails on errors that concern the whole server.
     pub fn pipeline<'a>(&mut self, requests: impl Iterator<Item = Vec<&'a [u8]>>) -> Result<Vec<Reply>, PageError> {
-        let (requests, mut budget, mut all) = (Vec::from_iter(requests), self.budget(1), Vec::new());
+        let requests = Vec::from_iter(requests);
+        let mut budget = self.budget(1);
+        let mut all = Vec::new();
         let len = |request: &Vec<&[u8]>| request.iter().map(|word| word.len() as u64 + 10).sum();
         for group in groups(&requests, REQUEST_BYTES as u64, len) {
             let sent = group.iter().filter(|request| !request.is_empty()).cloned();
             let mut replies = self.client.pipeline_within(sent, &mut budget)?.into_iter();
             for request in group {
-                match request.first().and_then(|_| replies.next()) {
+                let reply = if request.is_empty() { None } else { replies.next() };
+                match reply {
                     Some(Reply::Error(text)) if !concerns_request(&text) => return Err(Refused(text)),
                     reply => all.push(reply.unwrap_or(Reply::Null)),
                 }
@@ -139,7 +143,7 @@ impl Keyspace<'_> {
         unsigned(&self.request(&[b"DBSIZE"])?).ok_or(Unexpected)
     }
 
-    /// Returns the next keys, which can repeat earlier ones, or `None` at the end. A key that is too long is cut.
+    /// Returns the next keys, which can repeat earlier ones, or `None` at the end. Overlong keys are truncated.
     pub fn scan(&mut self, scan: &mut Scan) -> Result<Option<Vec<Vec<u8>>>, PageError> {
         let Some(cursor) = scan.cursor else { return Ok(None) };
         scan.pages_left = scan.pages_left.checked_sub(1).ok_or(Unexpected)?;
@@ -152,7 +156,7 @@ impl Keyspace<'_> {
     }
 
     /// Describes those of the keys that exist.
-    pub fn describe(&mut self, keys: &[Vec<u8>]) -> Result<Vec<Head>, PageError> {
+    pub fn describe(&mut self, keys: &[Vec<u8>]) -> Result<Vec<KeyInfo>, PageError> {
         let types = self.pipeline(keys.iter().map(|key| vec![b"TYPE".as_slice(), key]))?;
         let requests = keys.iter().zip(&types).flat_map(|(key, name)| -> [Vec<&[u8]>; 3] {
             let expiry = vec![b"PEXPIRETIME".as_slice(), key];
@@ -167,42 +171,52 @@ impl Keyspace<'_> {
             };
             [expiry, vec![size.as_bytes(), key], vec![b"MEMORY", b"USAGE", key]]
         });
-        let (replies, mut heads) = (self.pipeline(requests)?, Vec::new());
+        let replies = self.pipeline(requests)?;
+        let mut infos = Vec::new();
         for ((key, name), [expiry, size, bytes]) in keys.iter().zip(&types).zip(replies.as_chunks().0) {
             let error = [name, expiry, size].into_iter().find(|reply| matches!(reply, Reply::Error(_)));
-            let shape = match (value_type(name), unsigned(size)) {
-                _ if key.len() > MAX_KEY_LEN => Err(format!("the key is longer than {MAX_KEY_LEN} bytes; rename it")),
-                _ if let Some(error) = error => Err(error.to_string()),
-                _ if *expiry == Reply::Integer(-2) || name.to_string() == "none" => continue,
-                _ if !matches!(expiry, Reply::Integer(-1..)) => return Err(Unexpected),
-                (None, _) => Err(format!("Skink lacks the type {name}")),
-                (Some(_), None) => return Err(Unexpected),
-                (Some(ValueType::String), Some(size)) if size > self.max_value_len as u64 => Err(self.too_long()),
-                (Some(value_type @ ValueType::String), Some(size)) => Ok(Shape { value_type, size, bytes: size }),
-                (Some(value_type), Some(size)) => {
-                    Ok(Shape { value_type, size, bytes: unsigned(bytes).unwrap_or(size.saturating_mul(ELEMENT_BYTES)) })
-                }
+            let shape = if key.len() > MAX_KEY_LEN {
+                Err(format!("the key is longer than {MAX_KEY_LEN} bytes; rename it"))
+            } else if let Some(error) = error {
+                Err(error.to_string())
+            } else if *expiry == Reply::Integer(-2) || name.to_string() == "none" {
+                continue;
+            } else if !matches!(expiry, Reply::Integer(-1..)) {
+                return Err(Unexpected);
+            } else if let Some(value_type) = value_type(name) {
+                self.shape(value_type, unsigned(size).ok_or(Unexpected)?, unsigned(bytes))
+            } else {
+                Err(format!("Skink lacks the type {name}"))
             };
-            heads.push(Head { key: key.clone(), expires_at_ms: unsigned(expiry), shape });
+            infos.push(KeyInfo { key: key.clone(), expires_at_ms: unsigned(expiry), shape });
         }
-        Ok(heads)
+        Ok(infos)
     }
 
-    /// Returns the whole value of each key, or `None` if it takes [`Keyspace::read`].
-    pub fn read_small(&mut self, heads: &[Head]) -> Result<Vec<Option<Value>>, PageError> {
-        let requests = heads.iter().map(|head| -> Vec<&[u8]> {
-            match head.small().map(|shape| shape.value_type) {
-                Some(ValueType::String) => vec![b"GET", &head.key],
-                Some(ValueType::List) => vec![b"LRANGE", &head.key, b"0", b"-1"],
-                Some(ValueType::Set) => vec![b"SMEMBERS", &head.key],
-                Some(ValueType::Hash) => vec![b"HGETALL", &head.key],
-                Some(ValueType::SortedSet) => vec![b"ZRANGE", &head.key, b"0", b"-1", b"WITHSCORES"],
+    fn shape(&self, value_type: ValueType, size: u64, memory_usage: Option<u64>) -> Result<Shape, String> {
+        let bytes = match value_type {
+            ValueType::String if size > self.max_value_len as u64 => return Err(self.too_long()),
+            ValueType::String => size,
+            _ => memory_usage.unwrap_or(size.saturating_mul(ELEMENT_BYTES)),
+        };
+        Ok(Shape { value_type, size, bytes })
+    }
+
+    /// Returns the whole value of each key, or `None` if it needs [`Keyspace::read`].
+    pub fn read_small(&mut self, infos: &[KeyInfo]) -> Result<Vec<Option<Value>>, PageError> {
+        let requests = infos.iter().map(|info| -> Vec<&[u8]> {
+            match info.small().map(|shape| shape.value_type) {
+                Some(ValueType::String) => vec![b"GET", &info.key],
+                Some(ValueType::List) => vec![b"LRANGE", &info.key, b"0", b"-1"],
+                Some(ValueType::Set) => vec![b"SMEMBERS", &info.key],
+                Some(ValueType::Hash) => vec![b"HGETALL", &info.key],
+                Some(ValueType::SortedSet) => vec![b"ZRANGE", &info.key, b"0", b"-1", b"WITHSCORES"],
                 Some(ValueType::Stream) | None => vec![],
             }
         });
         let replies = self.pipeline(requests)?;
-        let decode = |(head, reply): (&Head, Reply)| {
-            let value = match (head.small()?.value_type, reply) {
+        let decode = |(info, reply): (&KeyInfo, Reply)| {
+            let value = match (info.small()?.value_type, reply) {
                 (ValueType::String, Reply::Bulk(string)) => Value::String(string),
                 (ValueType::String, _) => return None,
                 (value_type, reply) => {
@@ -212,32 +226,33 @@ impl Keyspace<'_> {
             };
             self.check(&value, &mut Rebuild::default()).ok().map(|()| value)
         };
-        let values: Vec<_> = heads.iter().zip(replies).map(decode).collect();
-        let checks = self.check_fields(heads.iter().zip(values.iter().map(Option::as_ref)))?;
+        let values: Vec<_> = infos.iter().zip(replies).map(decode).collect();
+        let checks = self.check_fields(infos.iter().zip(values.iter().map(Option::as_ref)))?;
         Ok(values.into_iter().zip(checks).map(|(value, check)| check.ok().and(value)).collect())
     }
 
     /// Passes a value of any size to `write`, in parts that the destination accepts.
     pub fn read<E: From<PageError>>(
         &mut self,
-        head: &Head,
+        info: &KeyInfo,
         write: &mut dyn FnMut(Value) -> Result<(), E>,
     ) -> Result<(), E> {
-        let Shape { value_type, size, bytes } = head.shape.clone().map_err(Unsupported)?;
+        let Shape { value_type, size, bytes } = info.shape.clone().map_err(Unsupported)?;
         // Reading a page and checking a part take turns on the connection.
-        let (this, mut rebuild) = (std::cell::RefCell::new(self), Rebuild::default());
+        let this = std::cell::RefCell::new(self);
+        let mut rebuild = Rebuild::default();
         let mut source = |request: &[&[u8]]| this.borrow_mut().request(request);
         let mut checked = |value: Value| {
             let mut this = this.borrow_mut();
             this.check(&value, &mut rebuild)?;
-            this.check_fields([(head, Some(&value))].into_iter())?.pop().transpose()?;
+            this.check_fields([(info, Some(&value))].into_iter())?.pop().transpose()?;
             write(value)
         };
         if value_type == ValueType::String {
-            let Reply::Bulk(string) = source(&[b"GET", &head.key])? else { return Err(Unexpected.into()) };
+            let Reply::Bulk(string) = source(&[b"GET", &info.key])? else { return Err(Unexpected.into()) };
             return checked(Value::String(string));
         }
-        pages::read(&mut source, &head.key, Collection { value_type, size, elements: None }, bytes, &mut checked)
+        pages::read(&mut source, &info.key, Collection { value_type, size, elements: None }, bytes, &mut checked)
     }
 
     fn check(&self, value: &Value, rebuild: &mut Rebuild) -> Result<(), PageError> {
@@ -263,11 +278,11 @@ impl Keyspace<'_> {
     /// Checks, for each value, that it has no hash fields that expire.
     fn check_fields<'a>(
         &mut self,
-        values: impl Iterator<Item = (&'a Head, Option<&'a Value>)>,
+        values: impl Iterator<Item = (&'a KeyInfo, Option<&'a Value>)>,
     ) -> Result<Vec<Result<(), PageError>>, PageError> {
-        let hashes = Vec::from_iter(values.map(|(head, value)| match value {
+        let hashes = Vec::from_iter(values.map(|(info, value)| match value {
             Some(Value::Part(Part { value_type: ValueType::Hash, elements, .. })) if self.has_field_expiry => {
-                Some((&head.key, elements.len().to_string(), elements))
+                Some((&info.key, elements.len().to_string(), elements))
             }
             _ => None,
         }));
@@ -295,7 +310,11 @@ pub fn concerns_request(error: &str) -> bool {
 /// Splits items into runs whose weights add up to at most `limit`, or that have one item.
 pub fn groups<T>(mut items: &[T], limit: u64, weight: impl Fn(&T) -> u64) -> impl Iterator<Item = &[T]> {
     std::iter::from_fn(move || {
-        let fitting = items.iter().scan(limit, |room, it| room.checked_sub(weight(it)).map(|left| *room = left));
+        let mut total = 0;
+        let fitting = items.iter().take_while(|item| {
+            total += weight(item);
+            total <= limit
+        });
         items.split_off(..fitting.count().max(1))
     })
 }
@@ -307,5 +326,5 @@ pub fn unsigned(reply: &Reply) -> Option<u64> {
 
 fn value_type(reply: &Reply) -> Option<ValueType> {
     let Reply::Status(name) = reply else { return None };
-    ValueType::COLLECTIONS.into_iter().chain([ValueType::String]).find(|it| it.name() == name)
+    ValueType::COLLECTIONS.into_iter().chain([ValueType::String]).find(|value_type| value_type.name() == name)
 }

@@ -1,17 +1,17 @@
 //! `skink import --from`: copies the keys of a Redis server, and compares both sides.
 //!
-//! 1. The copy scans the source, and replaces each key in the destination. It passes over what it cannot read.
+//! 1. The copy scans the source, and replaces each key in the destination. It skips what it cannot read.
 //! 2. The comparison scans the source again, and reports each key that cannot be copied or that differs.
 //! 3. The sweep scans the destination. It removes staging keys, and reports the other keys that the source lacks.
 //!
 //! No pass remembers keys, and each step can be repeated: a scan may return a key twice, and a replica may fail.
 
 use super::BATCH_BYTES;
-use super::keyspace::{Head, Keyspace, Scan, concerns_request, groups, unsigned};
+use super::keyspace::{KeyInfo, Keyspace, Scan, concerns_request, groups, unsigned};
 use super::source::Source;
 use super::target::{Batch, Target, TargetError};
 use super::writes::{Writes, is_staging_key};
-use crate::client::{AccessError, ConnectArguments, RedisUrl, Reply, Timeouts};
+use crate::client::{AccessError, ConnectArguments, RedisUrl, Timeouts};
 use crate::config::cli::{Existing, MigrationArguments};
 use crate::dump::pages::PageError;
 use crate::dump::{Record, Value};
@@ -53,7 +53,7 @@ pub enum MigrationError {
     /// A client wrote to the source.
     #[error("the source changed during the import; stop its writers, and run the import again with --replace")]
     Written,
-    /// This many keys were reported.
+    /// The two sides differ in this number of keys.
     #[error(
         "the two sides differ in {}, listed above; all other keys were imported. Fix the causes, check that no writers \
          are running, and run the import again with --replace",
@@ -154,30 +154,38 @@ impl Migration {
                 )));
             }
         };
-        for database in databases.values().filter(|_| !arguments.replace) {
-            target.select(*database)?;
-            if let size @ 1.. = target.keyspace().size().map_err(Failure::Destination)? {
-                return Err(Failure::Usage(format!(
-                    "the destination is not empty: database {database} has {}; pass --replace to overwrite the keys \
-                     that the source also has",
-                    progress::keys(size)
-                )));
+        if !arguments.replace {
+            for database in databases.values() {
+                target.select(*database)?;
+                let size = target.keyspace().size().map_err(Failure::Destination)?;
+                if size > 0 {
+                    return Err(Failure::Usage(format!(
+                        "the destination is not empty: database {database} has {}; pass --replace to overwrite the \
+                         keys that the source also has",
+                        progress::keys(size)
+                    )));
+                }
             }
         }
-        if let skew_ms @ CLOCK_TOLERANCE_MS.. = source.now_ms()?.abs_diff(target.now_ms()) {
+        let skew_ms = source.now_ms()?.abs_diff(target.now_ms());
+        if skew_ms >= CLOCK_TOLERANCE_MS {
             report::warn(&format!("the two clocks differ by {skew_ms} ms, and so will the times at which keys expire"));
         }
-        let (bar, hasher) = (ProgressBar::hidden(), RandomState::new());
-        Ok(Migration { source, target, databases, bar, hasher, differences: 0 })
+        Ok(Migration {
+            source,
+            target,
+            databases,
+            bar: ProgressBar::hidden(),
+            hasher: RandomState::new(),
+            differences: 0,
+        })
     }
 
     /// Runs a step, and repeats it on the next server while the destination is unavailable.
     fn retry<T>(&mut self, mut step: impl FnMut(&mut Self) -> Result<T, Failure>) -> Result<T, Failure> {
-        let codes = ["UNCERTAIN ", "CLUSTERDOWN ", "TRYAGAIN ", "ERR the server is shutting down"];
         for _ in 0..RETRIES {
             match step(self) {
-                Err(Failure::Destination(PageError::Client(_))) => {}
-                Err(Failure::Destination(PageError::Refused(text))) if codes.iter().any(|it| text.starts_with(it)) => {}
+                Err(failure) if is_transient(&failure) => {}
                 result => return result,
             }
             std::thread::sleep(RETRY_PAUSE);
@@ -202,7 +210,8 @@ impl Migration {
 
     fn print(&self, database: u32, key: &[u8], what: &str) {
         let (start, rest) = key.split_at(key.len().min(SHOWN_KEY_LEN));
-        let (start, more) = (start.escape_ascii(), if rest.is_empty() { "" } else { "..." });
+        let start = start.escape_ascii();
+        let more = if rest.is_empty() { "" } else { "..." };
         let line = sanitize(&format!("database {database}, key \"{start}\"{more}: {what:.300}\n"));
         let _ = self.bar.suspend(|| io::stderr().write_all(line.as_bytes()));
     }
@@ -223,13 +232,15 @@ impl Migration {
             self.source.select(from)?;
             let mut scan = Scan::new(size);
             while let Some(keys) = self.source.keyspace().scan(&mut scan)? {
-                for heads in groups(&self.source.keyspace().describe(&keys)?, GROUP_BYTES, Head::small_bytes) {
+                for infos in groups(&self.source.keyspace().describe(&keys)?, GROUP_BYTES, KeyInfo::small_bytes) {
                     match pass {
-                        Pass::Copy => self.copy(from, heads)?,
-                        Pass::Compare if to.is_some() => self.compare(from, heads)?,
+                        Pass::Copy => self.copy(from, infos)?,
+                        Pass::Compare if to.is_some() => self.compare(from, infos)?,
                         Pass::Compare => {
                             let what = "not copied: Skink has databases 0 to 15; name a database in both URLs";
-                            heads.iter().for_each(|head| self.report(from, &head.key, what));
+                            for info in infos {
+                                self.report(from, &info.key, what);
+                            }
                         }
                     }
                 }
@@ -238,23 +249,25 @@ impl Migration {
         Ok(())
     }
 
-    fn copy(&mut self, database: u32, heads: &[Head]) -> Result<(), Failure> {
-        let (mut batch, mut others) = (Batch::new(), Vec::new());
-        for (head, value) in heads.iter().zip(self.source.keyspace().read_small(heads)?) {
+    fn copy(&mut self, database: u32, infos: &[KeyInfo]) -> Result<(), Failure> {
+        let mut batch = Batch::new();
+        let mut others = Vec::new();
+        for (info, value) in infos.iter().zip(self.source.keyspace().read_small(infos)?) {
             match value {
-                Some(value) => batch.push(row(head, value)),
-                None => others.push(head),
+                Some(value) => batch.push(row(info, value)),
+                None => others.push(info),
             }
         }
         match self.retry(|this| Ok(this.target.write(&batch, &mut Writes::new(Existing::Replace))?)) {
             // Find out which key the destination rejects.
-            Err(failure) if is_rejection(&failure) => others = heads.iter().collect(),
-            written => written.map(|()| self.bar.inc(batch.len() as u64))?,
+            Err(failure) if is_rejection(&failure) => others = infos.iter().collect(),
+            Err(failure) => return Err(failure),
+            Ok(()) => self.bar.inc(batch.len() as u64),
         }
-        for head in others {
-            match self.retry(|this| this.copy_key(head)) {
+        for info in others {
+            match self.retry(|this| this.copy_key(info)) {
                 Err(Failure::Source(error)) if concerns_key(&error) => {}
-                Err(failure) if is_rejection(&failure) => self.print(database, &head.key, &failure.to_string()),
+                Err(failure) if is_rejection(&failure) => self.print(database, &info.key, &failure.to_string()),
                 copied => copied?,
             }
             self.bar.inc(1);
@@ -262,11 +275,14 @@ impl Migration {
         Ok(())
     }
 
-    fn copy_key(&mut self, head: &Head) -> Result<(), Failure> {
-        let is_unordered = head.is_unordered();
+    fn copy_key(&mut self, info: &KeyInfo) -> Result<(), Failure> {
+        let is_unordered = info.is_unordered();
         let limit = if is_unordered { SORTED_BYTES } else { BATCH_BYTES };
-        let (mut writes, mut held, mut bytes, mut number) = (Writes::new(Existing::Replace), Vec::new(), 0, 0);
-        self.source.keyspace().read(head, &mut |mut value| {
+        let mut writes = Writes::new(Existing::Replace);
+        let mut held = Vec::new();
+        let mut bytes = 0;
+        let mut number = 0;
+        self.source.keyspace().read(info, &mut |mut value| {
             bytes += value.weight();
             if let Value::Part(part) = &mut value {
                 held.append(&mut part.elements);
@@ -276,47 +292,50 @@ impl Migration {
                 if is_unordered {
                     held.sort_by_cached_key(|element| element.first().map(|member| member_hash(member)));
                 }
-                (bytes, number) = (0, number + 1);
-                (part.elements, part.number) = (std::mem::take(&mut held), number);
+                bytes = 0;
+                number += 1;
+                part.elements = std::mem::take(&mut held);
+                part.number = number;
             }
-            Ok(self.target.write(&vec![row(head, value)], &mut writes)?)
+            Ok(self.target.write(&vec![row(info, value)], &mut writes)?)
         })
     }
 
-    fn compare(&mut self, database: u32, heads: &[Head]) -> Result<(), Failure> {
+    fn compare(&mut self, database: u32, infos: &[KeyInfo]) -> Result<(), Failure> {
         let hasher = self.hasher.clone();
         let digests = |values: Vec<Option<Value>>| {
             Vec::from_iter(values.into_iter().map(|value| Some(Digest::default().with(&hasher, value?))))
         };
-        let originals = digests(self.source.keyspace().read_small(heads)?);
-        let copies = digests(self.ask(|mut it| it.read_small(heads))?);
-        let expiries = self.ask(|mut it| it.pipeline(heads.iter().map(|head| vec![&b"PEXPIRETIME"[..], &head.key])))?;
-        for (((head, original), copy), expiry) in heads.iter().zip(originals).zip(copies).zip(expiries) {
-            let is_equal = original.is_some() && original == copy && head.expires_at_ms == unsigned(&expiry);
+        let originals = digests(self.source.keyspace().read_small(infos)?);
+        let copies = digests(self.ask(|mut target| target.read_small(infos))?);
+        let expiries =
+            self.ask(|mut target| target.pipeline(infos.iter().map(|info| vec![&b"PEXPIRETIME"[..], &info.key])))?;
+        for (((info, original), copy), expiry) in infos.iter().zip(originals).zip(copies).zip(expiries) {
+            let is_equal = original.is_some() && original == copy && info.expires_at_ms == unsigned(&expiry);
             // A difference must show twice, because a scan repeats elements while Redis shrinks their table.
             if !is_equal
-                && self.difference(head)?.is_some()
-                && !self.has_expired(head)?
-                && let Some(what) = self.difference(head)?
+                && self.difference(info)?.is_some()
+                && !self.has_expired(info)?
+                && let Some(what) = self.difference(info)?
             {
-                self.report(database, &head.key, &what);
+                self.report(database, &info.key, &what);
             }
             self.bar.inc(1);
         }
         Ok(())
     }
 
-    fn has_expired(&mut self, head: &Head) -> Result<bool, PageError> {
-        let Some(at_ms) = head.expires_at_ms else { return Ok(false) };
+    fn has_expired(&mut self, info: &KeyInfo) -> Result<bool, PageError> {
+        let Some(at_ms) = info.expires_at_ms else { return Ok(false) };
         Ok(at_ms.saturating_sub(CLOCK_TOLERANCE_MS) <= self.source.now_ms()?)
     }
 
     /// Reads a key on both sides, and says how they differ.
-    fn difference(&mut self, head: &Head) -> Result<Option<String>, Failure> {
+    fn difference(&mut self, info: &KeyInfo) -> Result<Option<String>, Failure> {
         let hasher = self.hasher.clone();
-        let digest = |mut side: Keyspace<'_>, head: &Head| {
+        let digest = |mut side: Keyspace<'_>, info: &KeyInfo| {
             let mut digest = Digest::default();
-            let read = side.read(head, &mut |value| {
+            let read = side.read(info, &mut |value| {
                 digest = digest.with(&hasher, value);
                 Ok(())
             });
@@ -325,51 +344,62 @@ impl Migration {
                 read => Ok(read.map(|()| digest)),
             }
         };
-        let original = match digest(self.source.keyspace(), head)? {
+        let original = match digest(self.source.keyspace(), info)? {
             Ok(original) => original,
             Err(error) => return Ok(Some(format!("not copied: {error}"))),
         };
-        let value_type = |head: &Head| head.shape.as_ref().ok().map(|shape| shape.value_type);
-        let what = match self.ask(|mut it| it.describe(std::slice::from_ref(&head.key)))?.pop() {
-            None => "missing in the destination",
-            Some(copy) => match self.ask(|it| digest(it, &copy))? {
-                Err(error) => return Ok(Some(format!("unreadable in the destination: {error}"))),
-                _ if value_type(&copy) != value_type(head) => "the type differs",
-                Ok(digest) if digest.value != original.value => "the value differs",
-                Ok(digest) if digest != original => "the consumer groups differ",
-                _ if copy.expires_at_ms != head.expires_at_ms => "the expiry differs",
-                _ => return Ok(None),
-            },
+        let value_type = |info: &KeyInfo| info.shape.as_ref().ok().map(|shape| shape.value_type);
+        let Some(copied) = self.ask(|mut target| target.describe(std::slice::from_ref(&info.key)))?.pop() else {
+            return Ok(Some("missing in the destination".into()));
+        };
+        let copy = match self.ask(|target| digest(target, &copied))? {
+            Ok(copy) => copy,
+            Err(error) => return Ok(Some(format!("unreadable in the destination: {error}"))),
+        };
+        let what = if value_type(&copied) != value_type(info) {
+            "the type differs"
+        } else if copy.value != original.value {
+            "the value differs"
+        } else if copy != original {
+            "the consumer groups differ"
+        } else if copied.expires_at_ms != info.expires_at_ms {
+            "the expiry differs"
+        } else {
+            return Ok(None);
         };
         Ok(Some(what.into()))
     }
 
-    /// Returns how many keys are on both sides, and how many others it has accepted because of `--replace`.
-    fn sweep(&mut self, accepts_others: bool) -> Result<(u64, u64), Failure> {
-        let (sizes, mut shared, mut kept) = (self.begin("finishing")?, 0, 0);
+    /// Scans the destination. Returns the number of keys that both sides have, and the number that only the destination
+    /// has and keeps. Without `keeps_extra_keys`, those count as differences instead.
+    fn sweep(&mut self, keeps_extra_keys: bool) -> Result<(u64, u64), Failure> {
+        let source_sizes = self.begin("finishing")?;
+        let mut shared = 0;
+        let mut kept = 0;
         for (from, to) in self.databases.clone() {
             self.retry(|this| Ok(this.target.select(to)?))?;
-            let size = self.ask(|mut it| it.size())?;
+            let size = self.ask(|mut target| target.size())?;
+            if size == 0 {
+                continue;
+            }
             let mut scan = Scan::new(size);
-            while size > 0
-                && let Some(mut keys) = self.ask(|mut it| it.scan(&mut scan))?
-            {
-                self.bar.inc(keys.len() as u64);
-                if sizes.contains_key(&from) {
-                    self.source.select(from)?;
-                    let replies = self.source.keyspace().pipeline(keys.iter().map(|key| vec![&b"TYPE"[..], key]))?;
-                    let mut types = replies.iter();
-                    keys.retain(|_| !matches!(types.next(), Some(Reply::Status(name)) if name != "none"));
-                    shared += (replies.len() - keys.len()) as u64;
-                }
-                for head in self.ask(|mut it| it.describe(&keys))? {
-                    if is_staging_key(&head.key) {
-                        self.ask(|mut it| it.request(&[b"DEL", &head.key]))?;
-                    } else if !self.has_expired(&head)? {
-                        *(if accepts_others { &mut kept } else { &mut self.differences }) += 1;
+            while let Some(keys) = self.ask(|mut target| target.scan(&mut scan))? {
+                let scanned = keys.len() as u64;
+                self.bar.inc(scanned);
+                let extra = if source_sizes.contains_key(&from) { self.source.missing_keys(from, keys)? } else { keys };
+                shared += scanned - extra.len() as u64;
+                for info in self.ask(|mut target| target.describe(&extra))? {
+                    if is_staging_key(&info.key) {
+                        self.ask(|mut target| target.request(&[b"DEL", &info.key]))?;
+                    } else if self.has_expired(&info)? {
+                        continue;
+                    } else if keeps_extra_keys {
+                        kept += 1;
                         if kept <= SHOWN_KEPT {
-                            self.print(to.get().into(), &head.key, "only in the destination");
+                            self.print(to.get().into(), &info.key, "only in the destination");
                         }
+                    } else {
+                        self.report(to.get().into(), &info.key, "only in the destination");
                     }
                 }
             }
@@ -378,8 +408,8 @@ impl Migration {
     }
 }
 
-fn row(head: &Head, value: Value) -> (u64, Record) {
-    (0, Record { database: None, key: head.key.clone(), value, expires_at_ms: head.expires_at_ms })
+fn row(info: &KeyInfo, value: Value) -> (u64, Record) {
+    (0, Record { database: None, key: info.key.clone(), value, expires_at_ms: info.expires_at_ms })
 }
 
 /// Returns whether other keys can still be read after this error.
@@ -388,6 +418,17 @@ fn concerns_key(error: &PageError) -> bool {
         PageError::Client(_) => false,
         PageError::Refused(text) => concerns_request(text),
         PageError::Unsupported(_) | PageError::Unexpected => true,
+    }
+}
+
+/// Returns whether the destination is unavailable, so that the step may succeed later or on another server.
+fn is_transient(failure: &Failure) -> bool {
+    match failure {
+        Failure::Destination(PageError::Client(_)) => true,
+        Failure::Destination(PageError::Refused(text)) => {
+            matches!(text.split(' ').next(), Some("UNCERTAIN" | "CLUSTERDOWN" | "TRYAGAIN"))
+        }
+        _ => false,
     }
 }
 

@@ -20,7 +20,7 @@ pub struct Source {
     /// The database that the URL names.
     only: Option<u32>,
     selected: u32,
-    /// As of the start.
+    /// What the source reported when the import began.
     info: Info,
 }
 
@@ -58,8 +58,9 @@ impl Source {
             ClientError::NothingListens { address } => Refused(format!("no server is listening on {address}")),
             error => with_source_options(&error),
         })?;
-        let (only, info) = (url.database, Info::default());
-        let mut source = Source { client, max_value_len, has_field_expiry: false, only, selected: 0, info };
+        let only = url.database;
+        let mut source =
+            Source { client, max_value_len, has_field_expiry: false, only, selected: 0, info: Info::default() };
         source.check_kind()?;
         source.has_field_expiry = source.keyspace().knows(&[b"HPEXPIRETIME", b"", b"FIELDS", b"1", b""])?;
         source.info = source.read_info()?;
@@ -113,7 +114,11 @@ impl Source {
                 "other databases of the source have keys too; to copy all, remove the number from the URL",
             ),
         ];
-        warnings.iter().filter(|(applies, _)| *applies).for_each(|(_, text)| report::warn(text));
+        for (applies, text) in warnings {
+            if applies {
+                report::warn(text);
+            }
+        }
     }
 
     /// Returns a reader of the selected database.
@@ -147,21 +152,32 @@ impl Source {
                 Err(Refused(text))
                     if self.only.is_none()
                         && text.starts_with("ERR ")
-                        && self.info.databases().all(|it| it < database) =>
+                        && self.info.databases().all(|listed| listed < database) =>
                 {
                     return Ok(sizes);
                 }
                 selected => selected?,
             }
-            sizes.extend(Some((database, self.keyspace().size()?)).filter(|(_, size)| *size > 0));
+            let size = self.keyspace().size()?;
+            if size > 0 {
+                sizes.insert(database, size);
+            }
         }
-        self.only.map(|_| sizes).ok_or(Unexpected)
+        if self.only.is_some() { Ok(sizes) } else { Err(Unexpected) }
+    }
+
+    /// Returns those of the keys that a database does not have.
+    pub fn missing_keys(&mut self, database: u32, keys: Vec<Vec<u8>>) -> Result<Vec<Vec<u8>>, PageError> {
+        self.select(database)?;
+        let types = self.keyspace().pipeline(keys.iter().map(|key| vec![&b"TYPE"[..], key]))?;
+        let exists = |reply: &Reply| matches!(reply, Reply::Status(name) if name != "none");
+        Ok(keys.into_iter().zip(types).filter(|(_, reply)| !exists(reply)).map(|(key, _)| key).collect())
     }
 
     /// Returns whether a client has certainly written to the copied databases since the start. Warns if one may have.
     pub fn was_written(&mut self) -> Result<bool, PageError> {
         let info = self.read_info()?;
-        let [after, before] = [&info, &self.info].map(|it| it.number("rdb_changes_since_last_save"));
+        let [after, before] = [&info, &self.info].map(|info| info.number("rdb_changes_since_last_save"));
         // A save subtracts the changes from before it began.
         let has_changed = after > before || (1..before).contains(&after) && self.info.is("rdb_bgsave_in_progress", "0");
         // The counter covers all databases, and on a replica also the keys that expire.

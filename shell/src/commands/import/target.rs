@@ -59,7 +59,7 @@ impl Target {
     pub fn new(connector: Connector, mut client: Client) -> Result<Target, TargetError> {
         let reply = connector.read(&mut client, &[b"CONFIG", b"GET", b"proto-max-bulk-len"])?;
         let limit = match &reply {
-            Reply::Map(settings) => settings.first().and_then(|it| it.1.number()),
+            Reply::Map(settings) => settings.first().and_then(|(_, value)| value.number()),
             // Writing keys must not require an administrative permission.
             Reply::Error(error) if error.starts_with("NOPERM ") => Some(DEFAULT_MAX_VALUE_LEN as u64),
             _ => None,

@@ -7,6 +7,7 @@
 //! Its expiry time is random and marks its owner: each transaction reads it first and sets it last. That reveals a key
 //! that has expired, was deleted, or was written by another import, including late by one whose server failed.
 
+use super::keyspace::groups;
 use super::target::{TargetError, refused};
 use crate::client::{Client, Reply};
 use crate::config::cli::Existing;
@@ -62,12 +63,16 @@ impl Writes {
     /// Adds the writes of a record that a reader has checked. `now_ms` is the server's time.
     pub fn add(&mut self, client: &mut Client, line: u64, record: &Record, now_ms: u64) -> Result<(), TargetError> {
         match &record.value {
-            // Writing it would delete an existing key, or be in vain.
+            // Writing it would delete an existing key, or have no effect.
             value if value.is_first() && value.is_last() && record.has_expired(now_ms) => self.totals.expired += 1,
             Value::String(value) => {
                 let mut request = owned(&[b"SET", &record.key, value]);
-                request.extend(record.expires_at_ms.iter().flat_map(|at_ms| ["PXAT".into(), at_ms.to_string().into()]));
-                request.extend((self.existing != Existing::Replace).then(|| "NX".into()));
+                if let Some(at_ms) = record.expires_at_ms {
+                    request.extend(["PXAT".into(), at_ms.to_string().into()]);
+                }
+                if self.existing != Existing::Replace {
+                    request.push("NX".into());
+                }
                 self.queue.push((request, Meaning::Set, line));
             }
             Value::Part(part) => return self.add_part(client, line, record, part, now_ms),
@@ -83,27 +88,26 @@ impl Writes {
         part: &Part,
         now_ms: u64,
     ) -> Result<(), TargetError> {
-        let (database, staging) = (record.database.unwrap_or_default(), staging_key(&record.key));
+        let database = record.database.unwrap_or_default();
+        let staging = staging_key(&record.key);
         let start = || (Rebuild::default(), now_ms + STAGING_MS + RandomState::new().hash_one(line) % STAGING_MS);
         let (mut rebuild, owner) = self.staged.remove(&database).unwrap_or_else(start);
-        let (mut rest, mut is_first) = (&part.elements[..], part.number == 1);
-        while !rest.is_empty() {
+        let chunks: Vec<_> = groups(&part.elements, CHUNK_WEIGHT as u64, |element| weight(element) as u64).collect();
+        for (index, chunk) in chunks.iter().enumerate() {
             if self.queue.len() >= MAX_REQUESTS {
                 self.flush(client)?;
             }
-            let fitting = rest.iter().scan(CHUNK_WEIGHT, |room, it| room.checked_sub(weight(it)).map(|it| *room = it));
-            let (chunk, after) = rest.split_at(fitting.count().max(1));
+            let is_first = part.number == 1 && index == 0;
             let (name, meaning) =
                 if is_first { ("DEL", Meaning::Nothing) } else { ("PEXPIRETIME", Meaning::Owner(owner)) };
             let mut requests = vec![owned(&[name.as_bytes(), &staging])];
             requests.extend(rebuild.add(&staging, part.value_type, chunk).expect("the reader checks all elements"));
-            if is_first && after.is_empty() && part.is_last && part.value_type != ValueType::Stream {
+            if is_first && chunks.len() == 1 && part.is_last && part.value_type != ValueType::Stream {
                 self.publish(requests, line, record, &staging);
                 return Ok(());
             }
             requests.push(owned(&[b"PEXPIREAT", &staging, owner.to_string().as_bytes()]));
             self.transaction(requests, meaning, line);
-            (rest, is_first) = (after, false);
         }
         if part.is_last {
             self.queue.push((owned(&[b"WATCH", &staging]), Meaning::Nothing, line));
@@ -147,12 +151,13 @@ impl Writes {
                 (Meaning::Published, [.., Reply::Integer(1), Reply::Error(_), Reply::Integer(0)]) => {
                     self.totals.expired += 1;
                 }
-                _ if let Some(error) = replies.iter().find(|it| matches!(it, Reply::Error(_))) => {
+                _ if let Some(error) = replies.iter().find(|reply| matches!(reply, Reply::Error(_))) => {
                     return Err(refused(&format!("the write of line {line}"), error.clone()));
                 }
                 (Meaning::Set, [Reply::Null]) | (Meaning::Published, [.., Reply::Integer(0), _]) => {
                     self.totals.kept += 1;
-                    self.totals.first_kept_line = Some(self.totals.first_kept_line.map_or(line, |it| it.min(line)));
+                    self.totals.first_kept_line =
+                        Some(self.totals.first_kept_line.map_or(line, |first| first.min(line)));
                 }
                 (Meaning::Set | Meaning::Published, _) => self.totals.written += 1,
                 (Meaning::Nothing | Meaning::Owner(_), _) => {}

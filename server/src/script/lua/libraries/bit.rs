@@ -26,7 +26,8 @@ pub(super) fn library(lua: &Lua) -> Result<Table> {
     shift("rol", i32::rotate_left)?;
     shift("ror", i32::rotate_right)?;
     define(lua, &library, "tohex", |call| {
-        let (bits, digits) = (operand(&call, 1)?, if call.arguments.len() < 2 { 8 } else { operand(&call, 2)? });
+        let bits = operand(&call, 1)?;
+        let digits = if call.arguments.len() < 2 { 8 } else { operand(&call, 2)? };
         let mut text = if digits < 0 { format!("{bits:08X}") } else { format!("{bits:08x}") };
         Ok(text.split_off(8 - digits.unsigned_abs().min(8) as usize))
     })?;

@@ -95,7 +95,8 @@ pub(super) fn number_text(number: f64, digits: i32) -> String {
 
 /// Returns a table's number of entries and, if all its keys are array indexes, the highest of them or 0.
 pub(super) fn shape(lua: &Lua, table: &Table) -> Result<(u32, Option<u32>)> {
-    let (mut entries, mut highest) = (0, Some(0_u32));
+    let mut entries = 0;
+    let mut highest = Some(0_u32);
     table.for_each(|key: Value, _: bool| {
         let index = key.as_i32().filter(|index| *index > 0);
         highest = highest.zip(index).map(|(highest, index)| highest.max(index as u32));
@@ -121,11 +122,12 @@ impl<'a> Output<'a> {
     }
 
     pub fn append(&mut self, bytes: &[u8]) -> Result<()> {
-        self.room_for(bytes.len()).map(|buffer| buffer.extend_from_slice(bytes))
+        self.buffer_for(bytes.len())?.extend_from_slice(bytes);
+        Ok(())
     }
 
     /// Returns the buffer, to which the caller appends at most `length` bytes.
-    pub fn room_for(&mut self, length: usize) -> Result<&mut Vec<u8>> {
+    pub fn buffer_for(&mut self, length: usize) -> Result<&mut Vec<u8>> {
         if self.len() + length > MAX_MEMORY { Err(out_of_memory(self.lua)) } else { Ok(&mut self.bytes) }
     }
 
@@ -141,11 +143,12 @@ pub(super) struct FirstError(Cell<Option<Error>>);
 impl FirstError {
     /// Keeps an error unless there is an earlier one, and returns a placeholder that stops the deserializer.
     pub fn keep<E: serde::de::Error>(&self, error: Error) -> E {
-        self.0.set(Some(self.take_or(error)));
+        self.0.set(Some(self.take().unwrap_or(error)));
         E::custom("")
     }
 
-    pub fn take_or(&self, error: Error) -> Error {
-        self.0.take().unwrap_or(error)
+    /// Returns the error that was kept, if any.
+    pub fn take(&self) -> Option<Error> {
+        self.0.take()
     }
 }

@@ -55,19 +55,19 @@ type Setter = fn(&Call, &mut Settings) -> Result<Value>;
 
 /// The configuration functions, with one setter for each argument.
 const CONFIGURATION: [(&str, &[Setter]); 8] = [
-    ("decode_array_with_array_mt", &[|call, it| switch(call, &mut it.mark_arrays)]),
-    ("decode_invalid_numbers", &[|call, it| switch(call, &mut it.decode_invalid)]),
-    ("decode_max_depth", &[|call, it| integer(call, 1, &mut it.decode_depth, 1, i32::MAX)]),
-    ("encode_invalid_numbers", &[|call, it| switch_or_null(call, &mut it.encode_invalid)]),
-    ("encode_keep_buffer", &[|call, it| switch(call, &mut it.keep_buffer)]),
-    ("encode_max_depth", &[|call, it| integer(call, 1, &mut it.encode_depth, 1, i32::MAX)]),
-    ("encode_number_precision", &[|call, it| integer(call, 1, &mut it.precision, 1, 14)]),
+    ("decode_array_with_array_mt", &[|call, settings| switch(call, &mut settings.mark_arrays)]),
+    ("decode_invalid_numbers", &[|call, settings| switch(call, &mut settings.decode_invalid)]),
+    ("decode_max_depth", &[|call, settings| integer(call, 1, &mut settings.decode_depth, 1, i32::MAX)]),
+    ("encode_invalid_numbers", &[|call, settings| switch_or_null(call, &mut settings.encode_invalid)]),
+    ("encode_keep_buffer", &[|call, settings| switch(call, &mut settings.keep_buffer)]),
+    ("encode_max_depth", &[|call, settings| integer(call, 1, &mut settings.encode_depth, 1, i32::MAX)]),
+    ("encode_number_precision", &[|call, settings| integer(call, 1, &mut settings.precision, 1, 14)]),
     (
         "encode_sparse_array",
         &[
-            |call, it| switch(call, &mut it.sparse_convert),
-            |call, it| integer(call, 2, &mut it.sparse_ratio, 0, i32::MAX),
-            |call, it| integer(call, 3, &mut it.sparse_safe, 0, i32::MAX),
+            |call, settings| switch(call, &mut settings.sparse_convert),
+            |call, settings| integer(call, 2, &mut settings.sparse_ratio, 0, i32::MAX),
+            |call, settings| integer(call, 3, &mut settings.sparse_safe, 0, i32::MAX),
         ],
     ),
 ];
@@ -101,8 +101,11 @@ pub(super) fn library(lua: &Lua, shared: &SharedSettings) -> Result<Table> {
 }
 
 fn integer(call: &Call, position: usize, setting: &mut i32, min: i32, max: i32) -> Result<Value> {
-    let value = Some(call.integer_or(position, *setting)?).filter(|value| (min..=max).contains(value));
-    *setting = value.ok_or_else(|| call.bad_argument(1, format_args!("expected integer between {min} and {max}")))?;
+    let value = call.integer_or(position, *setting)?;
+    if !(min..=max).contains(&value) {
+        return Err(call.bad_argument(1, format_args!("expected integer between {min} and {max}")));
+    }
+    *setting = value;
     Ok(Value::Number((*setting).into()))
 }
 

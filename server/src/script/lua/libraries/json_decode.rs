@@ -19,14 +19,19 @@ pub(super) fn decode(lua: &Lua, settings: Settings, text: &[u8]) -> mlua::Result
     if text.get(..2).is_some_and(|start| start.contains(&0)) {
         return Err(Error::runtime("JSON parser does not support UTF-16 or UTF-32"));
     }
-    let marker = settings.mark_arrays.then(|| lua.create_table_from([(ARRAY_MARKER, true)])).transpose()?;
-    let marker = marker.inspect(|marker| marker.set_readonly(true));
-    let (token, previous) = (Cell::new((Token::End, 0)), Cell::new(Token::End));
+    let mut marker = None;
+    if settings.mark_arrays {
+        let table = lua.create_table_from([(ARRAY_MARKER, true)])?;
+        table.set_readonly(true);
+        marker = Some(table);
+    }
+    let token = Cell::new((Token::End, 0));
+    let previous = Cell::new(Token::End);
     let decoder = Decoder { lua, settings, marker, token, previous, error: FirstError::default() };
     let mut parser = serde_json::Deserializer::from_reader(Feed { decoder: &decoder, text, at: 0, pending: b"" });
     parser.disable_recursion_limit();
     let value = Builder { decoder: &decoder, depth: 1 }.deserialize(&mut parser);
-    let value = value.map_err(|_| decoder.error.take_or(decoder.expected("value")))?;
+    let value = value.map_err(|_| decoder.error.take().unwrap_or_else(|| decoder.expected("value")))?;
     parser.end().map_err(|_| decoder.expected("the end"))?;
     Ok(value)
 }
@@ -63,14 +68,15 @@ fn token(text: &[u8], allows_invalid_numbers: bool) -> (Token<'_>, usize) {
         [first, ..] => {
             let magnitude = text.strip_prefix(b"-").unwrap_or(text);
             let is_invalid = matches!(magnitude, [b'+' | b'A'.., ..] | [b'0', b'0'..=b'9' | b'x' | b'X', ..]);
-            match number(text).filter(|_| *first != b'.' && (allows_invalid_numbers || !is_invalid)) {
-                Some(number) => {
-                    (Token::Number(Double::parse_saturating(number).map_or(f64::NAN, |it| it.0)), number.len())
+            let is_allowed = *first != b'.' && (allows_invalid_numbers || !is_invalid);
+            match number(text) {
+                Some(number) if is_allowed => {
+                    (Token::Number(Double::parse_saturating(number).map_or(f64::NAN, |double| double.0)), number.len())
                 }
-                None if matches!((first, allows_invalid_numbers), (b'-' | b'0', _) | (b'+', true)) => {
+                _ if matches!((first, allows_invalid_numbers), (b'-' | b'0', _) | (b'+', true)) => {
                     (Token::Invalid("invalid number"), 0)
                 }
-                None => (Token::Invalid("invalid token"), 0),
+                _ => (Token::Invalid("invalid token"), 0),
             }
         }
     }
@@ -80,7 +86,7 @@ fn token(text: &[u8], allows_invalid_numbers: bool) -> (Token<'_>, usize) {
 fn number(mut text: &[u8]) -> Option<&[u8]> {
     fn finite<'a>(radix: u32, exponent: &'static str) -> impl Parser<&'a [u8], &'a [u8], EmptyError> {
         let digits = || take_while(0.., move |byte: u8| char::from(byte).is_digit(radix));
-        let mantissa = (digits(), opt('.'), digits()).take().verify(|it: &[u8]| !matches!(it, b"" | b"."));
+        let mantissa = (digits(), opt('.'), digits()).take().verify(|text: &[u8]| !matches!(text, b"" | b"."));
         (mantissa, opt((Caseless(exponent), opt(one_of(b"+-")), digit1))).take()
     }
     let hexadecimal = (Caseless("0x"), finite(16, "p")).take();
@@ -185,7 +191,8 @@ impl Builder<'_, '_> {
 
     /// Returns an empty table and the builder of its contents.
     fn open(self) -> mlua::Result<(Table, Self)> {
-        let (depth, (_, at)) = (self.depth, self.decoder.token.get());
+        let depth = self.depth;
+        let (_, at) = self.decoder.token.get();
         if depth > self.decoder.settings.decode_depth.min(MAX_DEPTH) {
             return Err(Error::runtime(format!("Found too many nested data structures ({depth}) at character {at}")));
         }

@@ -22,9 +22,9 @@ impl Encoder<'_> {
         check_limits(self.output.lua)?;
         match value {
             Value::String(text) => self.string(&text.as_bytes()),
-            Value::Boolean(truth) => Ok(CompactFormatter.write_bool(self.output.room_for(5)?, *truth)?),
+            Value::Boolean(truth) => Ok(CompactFormatter.write_bool(self.output.buffer_for(5)?, *truth)?),
             Value::Integer(integer) if integer.unsigned_abs() < 10_u64.pow(self.settings.precision as u32) => {
-                Ok(CompactFormatter.write_i64(self.output.room_for(15)?, *integer)?)
+                Ok(CompactFormatter.write_i64(self.output.buffer_for(15)?, *integer)?)
             }
             Value::Integer(integer) => self.number(*integer as f64),
             Value::Number(number) => self.number(*number),
@@ -66,7 +66,7 @@ impl Encoder<'_> {
             };
             check_limits(self.output.lua)?;
             self.output.append(&text[written..at])?;
-            CompactFormatter.write_char_escape(self.output.room_for(6)?, escape)?;
+            CompactFormatter.write_char_escape(self.output.buffer_for(6)?, escape)?;
             written = at + 1;
         }
         self.output.append(&text[written..])?;
@@ -94,7 +94,7 @@ impl Encoder<'_> {
     fn array(&mut self, table: &Table, length: u32, depth: i32) -> Result<()> {
         self.output.append(b"[")?;
         for index in 1..=length {
-            CompactFormatter.begin_array_value(self.output.room_for(1)?, index == 1)?;
+            CompactFormatter.begin_array_value(self.output.buffer_for(1)?, index == 1)?;
             self.value(&table.raw_get(index)?, depth + 1)?;
         }
         self.output.append(b"]")
@@ -104,7 +104,7 @@ impl Encoder<'_> {
         self.output.append(b"{")?;
         let mut is_first = true;
         table.for_each(|key: Value, value: Value| {
-            CompactFormatter.begin_object_key(self.output.room_for(1)?, std::mem::take(&mut is_first))?;
+            CompactFormatter.begin_object_key(self.output.buffer_for(1)?, std::mem::take(&mut is_first))?;
             self.key(&key)?;
             self.output.append(b":")?;
             self.value(&value, depth + 1)

@@ -30,14 +30,16 @@ pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
 fn pack(output: &mut Output, value: &Value, depth: i32) -> mlua::Result<()> {
     let lua = output.lua;
     check_limits(lua)?;
-    let buffer = output.room_for(9)?;
+    let buffer = output.buffer_for(9)?;
     match *value {
         Value::Boolean(truth) => encode::write_bool(buffer, truth).into_lua_err(),
         Value::Integer(integer) => encode::write_sint(buffer, integer).map(drop).into_lua_err(),
         // Negative zero.
         Value::Number(0.0) => pack(output, &Value::Integer(0), depth),
-        Value::Number(it) if f64::from(it as f32) == it => encode::write_f32(buffer, it as f32).into_lua_err(),
-        Value::Number(it) => encode::write_f64(buffer, it).into_lua_err(),
+        Value::Number(number) if f64::from(number as f32) == number => {
+            encode::write_f32(buffer, number as f32).into_lua_err()
+        }
+        Value::Number(number) => encode::write_f64(buffer, number).into_lua_err(),
         Value::String(ref text) => {
             let bytes = text.as_bytes();
             encode::write_str_len(buffer, bytes.len() as u32).into_lua_err()?;
@@ -50,7 +52,7 @@ fn pack(output: &mut Output, value: &Value, depth: i32) -> mlua::Result<()> {
                 return (1..=entries).try_for_each(|index| pack(output, &table.raw_get(index)?, depth + 1));
             }
             encode::write_map_len(buffer, entries).into_lua_err()?;
-            table.for_each(|key, value| [key, value].iter().try_for_each(|it| pack(output, it, depth + 1)))
+            table.for_each(|key, value| [key, value].iter().try_for_each(|item| pack(output, item, depth + 1)))
         }
         _ => encode::write_nil(buffer).into_lua_err(),
     }
@@ -59,7 +61,8 @@ fn pack(output: &mut Output, value: &Value, depth: i32) -> mlua::Result<()> {
 /// Returns the next offset (-1 at the end) and up to `limit` values, or only all the values if both numbers are 0.
 fn unpack(call: &Call, limit: i32, offset: i32) -> mlua::Result<MultiValue> {
     let input = call.bytes(1)?;
-    let (length, wants_all) = (input.len(), limit == 0 && offset == 0);
+    let length = input.len();
+    let wants_all = limit == 0 && offset == 0;
     if limit < 0 || offset < 0 {
         // Redis, too, shows the length in place of the limit.
         return Err(Error::runtime(format!(
@@ -68,7 +71,8 @@ fn unpack(call: &Call, limit: i32, offset: i32) -> mlua::Result<MultiValue> {
     }
     let beyond_end = || Error::runtime(format_args!("Start offset {offset} greater than input length {length}."));
     let mut parser = rmp_serde::Deserializer::new(input.get(offset as usize..).ok_or_else(beyond_end)?);
-    let (mut values, error) = (MultiValue::new(), FirstError::default());
+    let mut values = MultiValue::new();
+    let error = FirstError::default();
     while !parser.get_ref().is_empty() && (wants_all || values.len() < limit as usize) {
         if values.len() == MAX_RESULTS {
             return Err(Error::runtime(
@@ -77,7 +81,7 @@ fn unpack(call: &Call, limit: i32, offset: i32) -> mlua::Result<MultiValue> {
         }
         let value = Builder { lua: call.lua, error: &error, depth: 1 }.deserialize(&mut parser);
         values.push_back(value.map_err(|cause| {
-            error.take_or(Error::runtime(match cause {
+            error.take().unwrap_or(Error::runtime(match cause {
                 InvalidDataRead(_) | InvalidMarkerRead(_) => "Missing bytes in input.",
                 _ => "Bad data format in input.",
             }))
@@ -158,7 +162,8 @@ impl<'de> Visitor<'de> for Builder<'_> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut array: A) -> Result<Value, A::Error> {
-        let ((table, inner), mut index) = (self.carry(self.open())?, 0);
+        let (table, inner) = self.carry(self.open())?;
+        let mut index = 0;
         while let Some(value) = array.next_element_seed(inner)? {
             index += 1;
             self.carry(table.raw_seti(index, value))?;

@@ -41,7 +41,8 @@ struct Field {
 fn walk(call: &Call, mut offset: usize, mut visit: impl FnMut(Field) -> Result<usize>) -> Result<usize> {
     let format = call.bytes(1)?;
     let mut format = format.iter().copied().take_while(|byte| *byte != 0).peekable();
-    let (mut is_big_endian, mut max_alignment) = (false, 1);
+    let mut is_big_endian = false;
+    let mut max_alignment = 1;
     while let Some(option) = format.next() {
         check_limits(call.lua)?;
         let mut count_or = |default| {
@@ -94,11 +95,14 @@ fn pack(mut call: Call) -> Result<LuaString> {
     // Redis reports a missing value as nil, but not a missing format.
     call.bytes(1)?;
     call.arguments.push_back(Value::Nil);
-    let (mut output, mut position) = (Output::new(call.lua), 1);
+    let mut output = Output::new(call.lua);
+    let mut position = 1;
     walk(&call, 0, |Field { kind, start, size, is_big_endian }| {
         let mut bytes = [0; MAX_INTEGER_BYTES];
         output.append(&bytes[..start - output.len()])?;
-        position += usize::from(kind != Kind::Padding);
+        if kind != Kind::Padding {
+            position += 1;
+        }
         let bits = match kind {
             Kind::Padding => 0,
             Kind::Float => (call.number(position)? as f32).to_bits().into(),
@@ -127,7 +131,10 @@ fn pack(mut call: Call) -> Result<LuaString> {
 }
 
 fn unpack(call: Call) -> Result<MultiValue> {
-    let (lua, data, mut values) = (call.lua, call.bytes(1).and(call.bytes(2))?, MultiValue::new());
+    // An invalid format is reported before invalid data.
+    call.bytes(1)?;
+    let data = call.bytes(2)?;
+    let mut values = MultiValue::new();
     let too_short = || call.bad_argument(2, "data string too short");
     let offset = usize::try_from(call.integer_or(3, 1)?).map_err(|_| too_short())?;
     let offset = offset.checked_sub(1).ok_or_else(|| call.bad_argument(3, "offset must be 1 or greater"))?;
@@ -136,7 +143,7 @@ fn unpack(call: Call) -> Result<MultiValue> {
         if kind == Kind::Terminated {
             size = memchr::memchr(0, rest).ok_or_else(|| Error::runtime("unfinished string in data"))?;
         } else if kind == Kind::Characters && size == 0 {
-            let previous = lua.coerce_number(values.pop_back().unwrap_or(Value::Nil))?;
+            let previous = call.lua.coerce_number(values.pop_back().unwrap_or(Value::Nil))?;
             size = previous.ok_or_else(|| Error::runtime("format 'c0' needs a previous size"))? as i64 as usize;
         }
         let bytes = rest.get(..size).ok_or_else(too_short)?;
@@ -151,7 +158,7 @@ fn unpack(call: Call) -> Result<MultiValue> {
             Kind::Unsigned => Value::Number(bits() as f64),
             Kind::Float => Value::Number(f32::from_bits(bits() as u32).into()),
             Kind::Double => Value::Number(f64::from_bits(bits())),
-            Kind::Characters | Kind::Terminated => Value::String(lua.create_string(bytes)?),
+            Kind::Characters | Kind::Terminated => Value::String(call.lua.create_string(bytes)?),
         });
         if values.len() > MAX_RESULTS {
             return Err(Error::runtime("stack overflow (too many results)"));

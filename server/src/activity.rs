@@ -5,5 +5,6 @@
 pub(crate) mod blocking;
 pub(crate) mod clients;
 pub(crate) mod counters;
+pub(crate) mod health;
 pub(crate) mod pubsub;
 pub(crate) mod slow_log;

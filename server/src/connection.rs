@@ -1,41 +1,31 @@
 //! A client connection: decodes requests, dispatches them and writes the replies in request order.
 //!
 //! ```text
-//! socket --> Input --> dispatch --> Router --> Pipeline --> Output --> socket
-//!                        |                      ^    |
-//!                        |                      |    '--> proxy, or the local engine
-//!                        '--> Auth, Session, Transaction, Watches, PendingStatements, acl, admin, backup, export
+//! socket --> Input --> dispatch --> handlers --> data, session or admin --> Pipeline --> Output --> socket
+//!                                                                              '--> proxy, or the local engine
 //! ```
 //!
-//! This file is the event loop. Every request passes through `Connection::dispatch`. To bound memory, the server stops
-//! reading from a client that sends faster than it reads.
+//! | Module | Duty |
+//! | --- | --- |
+//! | This file | The event loop |
+//! | [`dispatch`] | The checks and the ordering that every request passes |
+//! | [`handlers`] | The choice of the part that handles a request |
+//! | [`data`] | Commands on keys, scripts, statements and transactions |
+//! | [`session`] | The client's user, options and subscriptions |
+//! | [`admin`] | Administration, export and backup |
+//! | [`pipeline`] | Buffers, unanswered requests and the order of replies |
+//!
+//! Only the first three see the whole [`Connection`]. To bound memory, the server stops reading from a client that
+//! sends faster than it reads.
 
-mod acl;
 mod admin;
-mod audit;
-mod auth;
-mod backup;
-mod blocking;
-mod calls;
+mod data;
 mod dispatch;
 pub(crate) mod drain;
-mod export;
-mod hello;
-mod input;
-mod introspection;
-mod lease;
-mod local;
-mod operation;
-mod output;
+mod handlers;
 mod pipeline;
-mod pubsub;
-mod router;
-mod scripts;
 mod sentinel;
 mod session;
-mod statements;
-mod transaction;
-mod watch;
 
 pub(crate) use sentinel::SentinelConnection;
 
@@ -47,21 +37,24 @@ use crate::net::Port;
 use crate::net::admission::Slot;
 use crate::net::socket::Socket;
 use crate::proxy::Proxy;
-use auth::Auth;
+use admin::lease::Lease;
+use admin::{backup, export};
+use data::blocking::{self, Blocking};
+use data::scripts::ScriptCalls;
+use data::statements::PendingStatements;
+use data::transaction::Transaction;
+use data::watch::Watches;
 use drain::{Drain, Stage};
-use input::{Input, InputBudget, OUT_OF_REQUEST_MEMORY};
-use lease::Lease;
-use operation::OperationResult;
-use output::{MAX_OUTPUT, OutputBudget};
 use pipeline::Pipeline;
-use session::Session;
-use statements::PendingStatements;
+use pipeline::input::{Input, InputBudget, OUT_OF_REQUEST_MEMORY};
+use pipeline::operation::OperationResult;
+use pipeline::output::{MAX_OUTPUT, OutputBudget};
+use session::auth::Auth;
+use session::{Session, local, pubsub};
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
-use transaction::Transaction;
-use watch::Watches;
 
 /// Number of requests to start before yielding to other connections.
 const MAX_BURST: usize = 128;
@@ -108,11 +101,9 @@ pub(crate) struct Connection {
     /// What the running `EXEC` changes if it commits. No later request starts before that is known.
     uncommitted: Option<local::Changes>,
     watches: Watches,
-    scripts: scripts::ScriptCalls,
-    blocking: Option<Box<blocking::Blocking>>,
+    scripts: ScriptCalls,
+    blocking: Option<Box<Blocking>>,
     subscriptions: Subscriptions,
-    /// Present while requests about subscriptions are being answered.
-    prepared: Option<pubsub::Prepared>,
     statements: PendingStatements,
     export: Lease<export::Snapshot>,
     backup: Lease<backup::Transfer>,
@@ -132,10 +123,9 @@ impl Connection {
             transaction: Transaction::default(),
             uncommitted: None,
             watches: Watches::default(),
-            scripts: scripts::ScriptCalls::default(),
+            scripts: ScriptCalls::default(),
             blocking: None,
             subscriptions: context.server.broker.subscriptions(client.id()),
-            prepared: None,
             statements: PendingStatements::default(),
             export: Lease::default(),
             backup: Lease::default(),
@@ -216,7 +206,7 @@ impl Connection {
             command,
             active_at,
             is_waiting: self.pipeline.calls().is_waiting(),
-            is_blocked: self.blocking.as_ref().is_some_and(|it| it.waiter.is_blocked()),
+            is_blocked: self.blocking.as_ref().is_some_and(|blocking| blocking.waiter().is_blocked()),
             queued: self.transaction.queued(),
             queued_bytes: self.transaction.bytes(),
             input_bytes: self.input.buffered(),
@@ -286,7 +276,7 @@ impl Connection {
         }
         if let Poll::Ready(finished) = polled {
             if let Some(result) = finished {
-                if let OperationResult::Prepared(_) = result {
+                if let OperationResult::Prepared(..) = result {
                     // A subscription's messages precede the confirmation of its end.
                     self.deliver_messages(cx, usize::MAX)?;
                 }
@@ -337,6 +327,79 @@ impl Connection {
         read
     }
 
+    /// Answers the script calls whose outcomes have arrived. Returns whether there were any.
+    fn advance_scripts(&mut self, cx: &mut Context<'_>) -> bool {
+        let Poll::Ready(outcomes) = self.scripts.poll(cx, &self.context.server, &self.pipeline, &self.auth) else {
+            return false;
+        };
+        self.pipeline.calls_mut().forget_time();
+        for outcome in outcomes {
+            if let Ok(answer) = &outcome {
+                if let Some(denial) = &answer.denial {
+                    self.log_denial(denial, "lua");
+                }
+                if answer.has_watched_key_changed {
+                    self.watches.invalidate();
+                }
+            }
+            self.pipeline.answer_script_call(outcome.map(|answer| answer.reply));
+        }
+        true
+    }
+
+    /// Advances the blocking command, unless a probe or an attempt is in flight. Returns whether anything happened.
+    fn advance_blocking(&mut self, cx: &mut Context<'_>) -> io::Result<bool> {
+        if !self.pipeline.is_idle() {
+            return Ok(false);
+        }
+        let reply_start = self.pipeline.output().len();
+        // A client that closes its sending side at once still gets what is there.
+        let is_new = self.blocking.as_ref().is_some_and(|blocking| blocking.waiter().is_new());
+        if self.is_waiting() && !is_new {
+            let retained = self.retained_bytes();
+            let Connection { socket, input, pipeline, context, .. } = self;
+            if blocking::read_ahead(cx, socket, input, retained, pipeline, &context.counters)?.is_ready() {
+                self.close();
+            }
+        }
+        if self.is_waiting()
+            && self.pipeline.output().len() == reply_start
+            && let Some(blocking) = &mut self.blocking
+        {
+            let is_stale = blocking.is_stale();
+            let Some(step) = blocking.next_step(cx, &self.context, &mut self.pipeline, &mut self.watches) else {
+                self.publish_usage();
+                return Ok(false);
+            };
+            self.take_step(step, is_stale);
+        }
+        self.end_step(reply_start);
+        if !self.is_waiting() {
+            self.blocking = None;
+            self.publish_usage();
+        }
+        Ok(true)
+    }
+
+    /// Returns whether the client still waits for the reply to a blocking command.
+    fn is_waiting(&self) -> bool {
+        self.runs_requests() && self.pipeline.output().is_blocking()
+    }
+
+    /// Moves messages to the output until it has `bytes`. Returns whether there were any. An error ends the connection.
+    #[inline]
+    fn deliver_messages(&mut self, cx: &Context<'_>, bytes: usize) -> io::Result<bool> {
+        if self.subscriptions.is_empty() || self.state != State::Open {
+            return Ok(false);
+        }
+        pubsub::deliver(cx, &self.subscriptions, &mut self.auth, &mut self.pipeline, bytes).map_err(|loss| {
+            if self.context.server.warning_limiter.may_log() {
+                tracing::warn!(client = %self.client.address(), "subscriber disconnected: {loss}");
+            }
+            io::Error::other(loss)
+        })
+    }
+
     fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.client.take_dismissal() && !self.works_without_quorum() {
             self.state = State::Lingering;
@@ -365,9 +428,9 @@ impl Connection {
     fn retained_bytes(&self) -> Option<usize> {
         let bytes =
             self.session.name().len() + self.transaction.bytes() + self.watches.bytes() + self.statements.bytes();
-        self.auth
-            .is_authenticated()
-            .then_some(bytes + self.pipeline.script_bytes() + self.blocking.as_ref().map_or(0, |it| it.bytes))
+        self.auth.is_authenticated().then_some(
+            bytes + self.pipeline.script_bytes() + self.blocking.as_ref().map_or(0, |blocking| blocking.bytes()),
+        )
     }
 
     /// Closes the connection after its last reply.
@@ -383,6 +446,6 @@ impl Connection {
             // After a fault, the outcome may be unknown.
             return self.close();
         }
-        self.pipeline.output_mut().writer().error("ERR the server is shutting down; the request was interrupted");
+        self.pipeline.report_shutdown();
     }
 }

@@ -6,3 +6,4 @@ pub(crate) mod http;
 pub(crate) mod info;
 mod metrics;
 mod process;
+pub(crate) mod queries;

@@ -7,8 +7,8 @@
 //! reply of the engine -> Shape::present -> Frame
 //! ```
 //!
-//! A single table ([`table`]) describes every command and drives lookup, arity checks, `COMMAND` and `HELP`. Its rows
-//! are defined next to their parsers, in one file per command family.
+//! A single table ([`table`]) describes every command and drives lookup, arity checks, ordering ([`Rules`]), `COMMAND`
+//! and `HELP`. Its rows are defined next to their parsers, in one file per command family.
 
 pub mod command_info;
 pub(crate) mod names;
@@ -21,6 +21,7 @@ mod commands;
 mod error;
 mod key_specs;
 mod request;
+mod rules;
 mod shape;
 
 #[cfg(test)]
@@ -36,11 +37,12 @@ pub use error::RequestError;
 pub(crate) use error::quote;
 pub use key_specs::{KeySpec, Search};
 pub use request::{
-    BackupRequest, ClientAttribute, CommandFilter, CommandQuery, ConnectionRequest, Credentials, FileRange, Hello,
-    Password, Request, StatementReply,
+    AdminRequest, BackupRequest, ClientAttribute, CommandFilter, CommandQuery, ConnectionRequest, Credentials,
+    ExportRequest, FileRange, Hello, LocalRequest, Password, Request, ServerQuery, StatementReply,
 };
-pub use shape::{RESULT_TOO_LARGE, Shape};
-pub use table::{CommandSpec, Flags, Release, find};
+pub use rules::{InMulti, Rules, WaitsFor};
+pub use shape::{Awaited, RESULT_TOO_LARGE, Shape, Sources};
+pub use table::{CommandSpec, Flags, Release, Secrets, find};
 
 use crate::resp::Arguments;
 

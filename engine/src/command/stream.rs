@@ -196,12 +196,6 @@ impl StreamCommand {
         StreamCommand::One { key, operation: Box::new(operation) }
     }
 
-    /// Returns the [probe](Self::Probe) for a group's read.
-    pub fn probe(&self) -> Option<StreamCommand> {
-        let Self::Read { keys, reader: Some(reader), .. } = self else { return None };
-        Some(Self::Probe { keys: keys.clone(), group: reader.group.clone() })
-    }
-
     pub(super) fn describe(&self) -> Description<'_> {
         let (keys, (since, usage, cost)) = match self {
             Self::One { key, operation } => (Keys::one(key), operation.describe()),

@@ -14,18 +14,15 @@ mod sources;
 mod tests;
 pub(crate) mod waiter;
 
+use super::health::{Health, HealthReports};
 use parking_lot::Mutex;
 use registry::{Registry, Signal};
 use skink_replication::cluster::status::Condition;
 use skink_replication::runtime::Replica;
-use std::sync::atomic::Ordering;
-use std::time::Duration;
-
-const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Signals waiters when their keys or the replica's condition change, until the event loop ends.
-pub(crate) async fn run(registry: &Mutex<Registry>, replica: &Replica) {
-    tokio::join!(follow_changes(registry, replica), follow_condition(registry, replica));
+pub(crate) async fn run(registry: &Mutex<Registry>, replica: &Replica, reports: HealthReports) {
+    tokio::join!(follow_changes(registry, replica), follow_health(registry, reports));
 }
 
 async fn follow_changes(registry: &Mutex<Registry>, replica: &Replica) {
@@ -37,19 +34,12 @@ async fn follow_changes(registry: &Mutex<Registry>, replica: &Replica) {
     }
 }
 
-async fn follow_condition(registry: &Mutex<Registry>, replica: &Replica) {
-    let Some(timeout) = replica.request_timeout() else { return };
-    // Counted in intervals, so that a pause of the process is not an outage.
-    let mut outage = Duration::ZERO;
-    loop {
-        tokio::time::sleep(CHECK_INTERVAL).await;
-        let is_serving = replica.statistics().is_serving.load(Ordering::Relaxed);
-        outage =
-            if is_serving && replica.stalled_for() < timeout / 2 { Duration::ZERO } else { outage + CHECK_INTERVAL };
-        if outage > timeout {
-            registry.lock().report_outage();
-        } else if is_serving && replica.status().own().is_some_and(|own| own.condition == Condition::CatchingUp) {
-            registry.lock().signal_all(Signal::Behind);
+async fn follow_health(registry: &Mutex<Registry>, mut reports: HealthReports) {
+    while let Some(health) = reports.next().await {
+        match health {
+            Health::CutOff => registry.lock().report_outage(),
+            Health::Available(Some(Condition::CatchingUp)) => registry.lock().signal_all(Signal::Behind),
+            Health::Available(_) | Health::Unavailable => {}
         }
     }
 }

@@ -16,6 +16,7 @@ mod survey;
 #[cfg(test)]
 mod tests;
 
+use super::health::{Health, HealthReports};
 use crate::redis::{Shape, SubscriptionKind};
 use horizon::HorizonTracker;
 use parking_lot::Mutex;
@@ -26,7 +27,6 @@ use skink_engine::position::Instance;
 use skink_replication::runtime::{Notice, Replica};
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 use subscriptions::Subscriptions;
 use survey::Surveys;
@@ -39,7 +39,6 @@ const BUSY_INBOX_BYTES: usize = 1 << 20;
 const MAX_INBOX_BYTES: usize = 128 << 20;
 /// How long routing runs before the connections of its thread have a turn.
 const TIME_SLICE: Duration = Duration::from_millis(1);
-const HEALTH_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 enum Event {
     Message(Instance, Publish),
@@ -154,7 +153,7 @@ impl Broker {
             Shape::Transaction(shapes) => &mut shapes[..],
             shape => std::slice::from_mut(shape),
         };
-        for (shape, part) in shapes.iter_mut().filter(|it| !matches!(it, Shape::Answer(_))).zip(command.parts()) {
+        for (shape, part) in shapes.iter_mut().filter(|shape| !matches!(shape, Shape::Answer(_))).zip(command.parts()) {
             if let Some(message) = part.message() {
                 *shape = Shape::Receivers(registry.receivers(message));
             }
@@ -163,9 +162,9 @@ impl Broker {
     }
 
     /// Routes messages and answers the questions of peers, until the event loop ends.
-    pub(crate) async fn run(&self, replica: &Replica) {
-        let (notes, outages) = (self.handle_notes(replica), self.disconnect_when_cut_off(replica));
-        tokio::join!(self.route(), notes, outages, self.horizon.run(replica));
+    pub(crate) async fn run(&self, replica: &Replica, reports: HealthReports) {
+        let outages = self.disconnect_when_cut_off(reports.clone());
+        tokio::join!(self.route(), self.handle_notes(replica), outages, self.horizon.run(replica, reports));
     }
 
     async fn route(&self) {
@@ -193,22 +192,11 @@ impl Broker {
         }
     }
 
-    /// A subscriber sends no requests that could time out, so it could not tell an outage from a quiet channel.
-    async fn disconnect_when_cut_off(&self, replica: &Replica) {
-        let Some(timeout) = replica.request_timeout() else { return };
-        let mut served = Instant::now();
-        loop {
-            tokio::time::sleep(HEALTH_CHECK_INTERVAL).await;
-            if is_serving(replica) {
-                served = Instant::now();
-            } else if served.elapsed() > timeout {
+    async fn disconnect_when_cut_off(&self, mut reports: HealthReports) {
+        while let Some(health) = reports.next().await {
+            if health == Health::CutOff {
                 self.registry.lock().disconnect_before(Instance::MAX, Loss::CutOff);
-                served = Instant::now();
             }
         }
     }
-}
-
-fn is_serving(replica: &Replica) -> bool {
-    replica.statistics().is_serving.load(Ordering::Relaxed) && replica.keeps_clients_waiting().is_none()
 }

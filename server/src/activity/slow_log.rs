@@ -1,7 +1,7 @@
 //! The slow log: the latest requests that took at least a threshold from dispatch to reply.
 
 use super::clients::Client;
-use crate::redis::{CommandSpec, Flags};
+use crate::redis::{CommandSpec, Secrets};
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use std::collections::VecDeque;
@@ -38,13 +38,10 @@ fn public_arguments(spec: &CommandSpec, arguments: &[Bytes]) -> usize {
     let names_secret = |name: &Bytes| {
         name.windows(4).any(|part| part.eq_ignore_ascii_case(b"pass") || part.eq_ignore_ascii_case(b"auth"))
     };
-    match spec.name {
-        _ if spec.flags.has(Flags::NO_AUTH) => 1,
-        "acl|setuser" => 2,
-        // These contain another command.
-        "command|getkeys" | "command|getkeysandflags" | "acl|dryrun" => 3,
-        "config|set" => arguments.iter().position(names_secret).map_or(usize::MAX, |position| position + 1),
-        _ => usize::MAX,
+    match spec.secrets {
+        Secrets::None => usize::MAX,
+        Secrets::From(position) => position.into(),
+        Secrets::Settings => arguments.iter().position(names_secret).map_or(usize::MAX, |position| position + 1),
     }
 }
 

@@ -1,10 +1,10 @@
 //! What a request or statement needs permission for.
 //!
 //! Keys are taken from the description of the command that will execute, not from the arguments, so a parser cannot
-//! reach a key that is not checked. No match here has a catch-all arm: a new request or statement needs a decision.
+//! reach a key that is not checked. The flags in its row state what any other request needs.
 
 use crate::redis::{
-    CommandSpec, ConnectionRequest, Flags, PubSubRequest, Request, ScriptRequest, SubscriptionKind, table,
+    CommandSpec, ConnectionRequest, Flags, LocalRequest, PubSubRequest, Request, ScriptRequest, SubscriptionKind, table,
 };
 use crate::statement::{ShowTopic, Statement, StatementKind};
 use bytes::Bytes;
@@ -80,12 +80,15 @@ impl<'a> Needs<'a> {
 
     /// Returns the needs of a command without regard to its arguments.
     pub(crate) fn of_spec(spec: &CommandSpec) -> Needs<'a> {
-        if spec.flags.has(Flags::NO_AUTH) { Needs::default() } else { Needs::commands(&[spec.name]) }
+        if spec.flags.has(Flags::NO_AUTH) || spec.flags.has(Flags::ANY_USER) {
+            Needs::default()
+        } else {
+            Needs::commands(&[spec.name])
+        }
     }
 
     /// Returns the needs of a request. Those of `STATEMENT` exclude its statements; see [`Needs::of_statement`].
     pub(crate) fn of_request(spec: &CommandSpec, request: &'a Request) -> Needs<'a> {
-        use ConnectionRequest as R;
         let mut needs = Needs::of_spec(spec);
         let request = match request {
             Request::Execute { command, .. } => return needs.and_keys_of(command),
@@ -96,70 +99,18 @@ impl<'a> Needs<'a> {
                 return needs;
             }
             Request::Script { .. } => return needs,
-            Request::Connection(request) => request,
+            Request::Connection(request, _) => request,
         };
         match request {
-            R::Watch(keys) => {
+            ConnectionRequest::Watch(keys) => {
                 needs.keys.extend(keys.iter().map(|key| (Keys::One(key), Usage::Inspect.into())));
                 needs
             }
-            R::PubSub(PubSubRequest::Subscribe(kind, names)) => needs.and_channels(*kind, names),
-            R::PubSub(PubSubRequest::Unsubscribe(..) | PubSubRequest::Ask(_)) => needs,
-            // These copy all data, or show the arguments of other clients.
-            R::ExportBegin
-            | R::ExportNext(..)
-            | R::ExportRead(_)
-            | R::ExportTime
-            | R::Backup(_)
-            | R::Hold(_)
-            | R::SlowLogGet(_) => needs.and_read_all_keys(),
-            // Sentinel clients check the role of the master, and the reply is constant.
-            R::Role => Needs::default(),
-            R::Ping(_)
-            | R::Echo(_)
-            | R::Hello(_)
-            | R::Auth(_)
-            | R::Acl(_)
-            | R::Select(_)
-            | R::Quit
-            | R::Reset
-            | R::Accepted
-            | R::ClientSetInfo { .. }
-            | R::ClientSetName(_)
-            | R::ClientGetName
-            | R::ClientId
-            | R::ClientInfo
-            | R::ClientList(_)
-            | R::ClientKill(_)
-            | R::ClientKillAddress(_)
-            | R::ClientUnblock { .. }
-            | R::ClientStaleReads(_)
-            | R::Command(_)
-            | R::Help(_)
-            | R::ConfigGet(_)
-            | R::ConfigSet(_)
-            | R::ConfigResetStat
-            | R::Info(_)
-            | R::Multi
-            | R::Exec
-            | R::Discard
-            | R::Unwatch
-            | R::Statement { .. }
-            | R::CursorNext
-            | R::CursorClose
-            | R::Checkpoint
-            | R::Release
-            | R::Compact
-            | R::ChangeMembers(_)
-            | R::FinalizeUpgrade
-            | R::BackgroundSave
-            | R::LastSave
-            | R::Wait { .. }
-            | R::Time
-            | R::SlowLogLen
-            | R::SlowLogReset
-            | R::LatencyLatest
-            | R::LatencyReset => needs,
+            ConnectionRequest::Local(LocalRequest::PubSub(PubSubRequest::Subscribe(kind, names))) => {
+                needs.and_channels(*kind, names)
+            }
+            _ if spec.flags.has(Flags::REVEALS_ALL) => needs.and_read_all_keys(),
+            _ => needs,
         }
     }
 

@@ -1,15 +1,24 @@
-//! Administration requests that wait for the replica: checkpoints, backups, compaction, membership, upgrades and `WAIT`.
+//! Administration: settings, checkpoints, backups, compaction, membership, upgrades and `WAIT`.
 //!
 //! `BACKUP TO`, `CHECKPOINT HOLD` and `CHECKPOINT RELEASE` run on a blocking thread from start to end, so they finish
 //! and are logged even if the client disconnects.
 
-use super::operation::{Operation, OperationResult, run_blocking, unless_stalled};
+pub(super) mod acl;
+pub(super) mod audit;
+pub(super) mod backup;
+pub(super) mod export;
+pub(super) mod lease;
+
 use super::pipeline::Pipeline;
+use super::pipeline::operation::{Effect, Operation, OperationResult, run_blocking, unless_stalled};
+use crate::activity::clients::Client;
 use crate::config::backup_dir;
-use crate::context::ServerContext;
+use crate::context::{ServerContext, reconfigure};
 use crate::history::{Event, History, Kind};
+use crate::observability::info;
 use crate::proxy::errors::write_error_text;
 use crate::proxy::stall::{CHECK_INTERVAL, StallErrors};
+use crate::redis::AdminRequest;
 use crate::resp::Frame;
 use crate::statement::Literal;
 use skink_engine::engine::{CompactionStatus, MAX_HOLD};
@@ -17,6 +26,7 @@ use skink_engine::error::Fault;
 use skink_replication::batch::WriteError;
 use skink_replication::paxos::MembershipChange;
 use skink_replication::runtime::Replica;
+use std::fmt::Display;
 use std::net::IpAddr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
@@ -30,9 +40,63 @@ const MAX_WAIT_MS: u64 = 60_000;
 /// How often `COMPACT` checks whether the background thread has finished.
 const COMPACTION_POLL: Duration = Duration::from_millis(20);
 
+/// Handles a request of `client`, whose IP address is `address`.
+pub(super) fn execute(
+    request: AdminRequest,
+    server: &Arc<ServerContext>,
+    client: &Client,
+    address: Option<IpAddr>,
+    pipeline: &mut Pipeline,
+) {
+    use AdminRequest as R;
+    let replica = &server.replica;
+    match request {
+        R::Checkpoint => pipeline.start(checkpoint(Arc::clone(replica))),
+        R::Hold(timeout) => pipeline.start_with_effect(hold(server, address, timeout), Effect::Partial),
+        R::Release => pipeline.start_with_effect(release(server, address), Effect::Partial),
+        R::Compact => pipeline.start_with_effect(compact(replica, address), Effect::Partial),
+        R::ChangeMembers(change) => pipeline.start_with_effect(change_members(replica, change), Effect::Uncertain),
+        R::FinalizeUpgrade => pipeline.start_with_effect(finalize_upgrade(replica), Effect::Uncertain),
+        R::Wait { replicas, timeout_ms } => wait(replica, pipeline, replicas, timeout_ms),
+        R::BackgroundSave => {
+            if server.save_in_background() {
+                pipeline.reply(|writer| writer.simple("Background saving started"));
+            } else {
+                pipeline.error("ERR Background save already in progress");
+            }
+        }
+        R::ClientUnblock { id, with_error } => {
+            pipeline.frame(&Frame::Integer(server.waiters.lock().unblock(id, with_error).into()));
+        }
+        R::ConfigSet(pairs) => match reconfigure::set(server, &info::settings(server), &pairs, client.address()) {
+            Ok(()) => pipeline.ok(),
+            Err(error) => pipeline.error(error),
+        },
+        R::ConfigResetStat => {
+            server.counters.reset();
+            pipeline.ok();
+        }
+        R::SlowLogReset => {
+            server.slow_log.clear();
+            pipeline.ok();
+        }
+        R::AclLoad => pipeline.frame(&acl::load(server)),
+        R::AclResetLog => {
+            server.access.denials.clear();
+            pipeline.ok();
+        }
+    }
+}
+
+/// Returns the reply to a request that has failed. A stopping replica refuses the checkpoint that most of them need.
+fn failure(replica: &Replica, what: &str, error: impl Display) -> Frame {
+    let code = if replica.is_stopping() { "TRYAGAIN" } else { "ERR" };
+    Frame::error(format!("{code} {what}: {error}"))
+}
+
 /// Handles `WAIT`. Every acknowledged write is durable on a quorum. Nothing more is tracked, so a request for more
 /// replicas waits for its timeout.
-pub(super) fn wait(replica: &Replica, pipeline: &mut Pipeline, replicas: i64, timeout_ms: u64) {
+fn wait(replica: &Replica, pipeline: &mut Pipeline, replicas: i64, timeout_ms: u64) {
     let others = (replica.status().replicas.len() / 2) as i64;
     if replicas <= others || timeout_ms == 0 {
         return pipeline.reply(|writer| writer.integer(others));
@@ -44,12 +108,12 @@ pub(super) fn wait(replica: &Replica, pipeline: &mut Pipeline, replicas: i64, ti
 }
 
 /// Takes a checkpoint.
-pub(super) fn checkpoint(replica: &Arc<Replica>) -> Operation {
-    let done = request_checkpoint(replica);
+fn checkpoint(replica: Arc<Replica>) -> Operation {
+    let done = request_checkpoint(&replica);
     Box::pin(async move {
         match done.await {
             Ok(Ok(())) => OperationResult::Frame(Frame::OK),
-            Ok(Err(what)) => OperationResult::Frame(Frame::error(format!("ERR the checkpoint failed: {what}"))),
+            Ok(Err(error)) => OperationResult::Frame(failure(&replica, "the checkpoint failed", error)),
             Err(_) => OperationResult::Close,
         }
     })
@@ -61,11 +125,11 @@ fn request_checkpoint(
 ) -> impl Future<Output = Result<Result<(), String>, oneshot::error::RecvError>> + use<> {
     let (sender, done) = oneshot::channel();
     replica.checkpoint(Box::new(move |result| drop(sender.send(result.map(drop)))));
-    unless_stalled(Arc::clone(replica), done, |it| it.refused.to_string())
+    unless_stalled(Arc::clone(replica), done, |errors| errors.refused.to_string())
 }
 
 /// Compacts this replica's segments and frees their old files. Answers with the size of the segments before and after.
-pub(super) fn compact(replica: &Arc<Replica>, client: Option<IpAddr>) -> Operation {
+fn compact(replica: &Arc<Replica>, client: Option<IpAddr>) -> Operation {
     let (replica, client) = (Arc::clone(replica), client_name(client));
     Box::pin(async move {
         let size = || replica.engine().segment_cuts().iter().map(|cut| cut.length).sum::<u64>();
@@ -107,21 +171,21 @@ async fn free_replaced_files(replica: &Arc<Replica>) -> Result<(), String> {
 }
 
 /// Changes the members of the cluster.
-pub(super) fn change_members(replica: &Arc<Replica>, change: MembershipChange) -> Operation {
+fn change_members(replica: &Arc<Replica>, change: MembershipChange) -> Operation {
     let (sender, done) = oneshot::channel();
     replica.change_members(change, Box::new(move |result| drop(sender.send(result))));
     await_change(replica, done)
 }
 
 /// Raises the cluster version to the newest one.
-pub(super) fn finalize_upgrade(replica: &Arc<Replica>) -> Operation {
+fn finalize_upgrade(replica: &Arc<Replica>) -> Operation {
     let (sender, done) = oneshot::channel();
     replica.finalize_upgrade(Box::new(move |result| drop(sender.send(result.map(drop)))));
     await_change(replica, done)
 }
 
 fn await_change(replica: &Arc<Replica>, done: oneshot::Receiver<Result<(), WriteError>>) -> Operation {
-    let done = unless_stalled(Arc::clone(replica), done, |it| it.uncertain);
+    let done = unless_stalled(Arc::clone(replica), done, |errors| errors.uncertain);
     Box::pin(async move {
         match done.await {
             Ok(Ok(())) => OperationResult::Frame(Frame::OK),
@@ -185,7 +249,7 @@ fn run_backup(
 }
 
 /// Records an event for each corrupt part of the archive that a backup met, and returns their descriptions.
-pub(super) fn record_gaps(history: &History, left_out: &[Fault]) -> Vec<String> {
+fn record_gaps(history: &History, left_out: &[Fault]) -> Vec<String> {
     let describe = |fault: &Fault| format!("the restorable history has a gap: {}", fault.without_advice());
     let gaps: Vec<String> = left_out.iter().map(describe).collect();
     gaps.iter().for_each(|gap| history.record(Event::new(Kind::Backup, gap)));
@@ -193,7 +257,7 @@ pub(super) fn record_gaps(history: &History, left_out: &[Fault]) -> Vec<String> 
 }
 
 /// Takes a checkpoint, holds it, and answers with its folder.
-pub(super) fn hold(server: &Arc<ServerContext>, client: Option<IpAddr>, timeout: Duration) -> Operation {
+fn hold(server: &Arc<ServerContext>, client: Option<IpAddr>, timeout: Duration) -> Operation {
     run(server, client, "the checkpoint cannot be held", move |server, client| {
         let engine = server.replica.engine();
         let held = engine.check_hold().and_then(|()| take_checkpoint(&server.replica));
@@ -208,7 +272,7 @@ pub(super) fn hold(server: &Arc<ServerContext>, client: Option<IpAddr>, timeout:
 }
 
 /// Ends all holds.
-pub(super) fn release(server: &Arc<ServerContext>, client: Option<IpAddr>) -> Operation {
+fn release(server: &Arc<ServerContext>, client: Option<IpAddr>) -> Operation {
     run(server, client, "the holds cannot be released", |server, client| {
         tracing::info!(%client, "release of checkpoint holds requested");
         server.replica.engine().release_holds().map(|()| Frame::OK).map_err(|error| error.to_string())
@@ -216,28 +280,29 @@ pub(super) fn release(server: &Arc<ServerContext>, client: Option<IpAddr>) -> Op
 }
 
 /// Runs `work` on a blocking thread, with the client's address as the log shows it. Its error is answered after
-/// `failure`.
+/// `what`.
 fn run(
     server: &Arc<ServerContext>,
     client: Option<IpAddr>,
-    failure: &'static str,
+    what: &'static str,
     work: impl FnOnce(&ServerContext, &str) -> Result<Frame, String> + Send + 'static,
 ) -> Operation {
     let (server, client) = (Arc::clone(server), client_name(client));
+    let replica = Arc::clone(&server.replica);
     let done = run_blocking(move || work(&server, &client));
     Box::pin(async move {
         let result = done.await.unwrap_or_else(Err);
-        OperationResult::Frame(result.unwrap_or_else(|error| Frame::error(format!("ERR {failure}: {error}"))))
+        OperationResult::Frame(result.unwrap_or_else(|error| failure(&replica, what, error)))
     })
 }
 
 /// Returns a client's address as the log shows it.
-pub(super) fn client_name(client: Option<IpAddr>) -> String {
+fn client_name(client: Option<IpAddr>) -> String {
     client.map_or_else(|| "unknown".into(), |client| client.to_string())
 }
 
 /// Blocks until a new checkpoint is durable, unless the replica stalls.
-pub(super) fn take_checkpoint(replica: &Replica) -> Result<(), Fault> {
+fn take_checkpoint(replica: &Replica) -> Result<(), Fault> {
     let (sender, done) = mpsc::channel();
     replica.checkpoint(Box::new(move |result| drop(sender.send(result))));
     loop {

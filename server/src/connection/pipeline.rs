@@ -4,17 +4,22 @@
 //! queue for the proxy, or runs as an [`Operation`]. A request that depends on earlier ones being answered is deferred
 //! until the queue is empty.
 
+pub(super) mod calls;
+pub(super) mod input;
+pub(super) mod operation;
+pub(super) mod output;
+
 use super::ThreadContext;
-use super::calls::Calls;
-use super::operation::{self, Operation, OperationResult};
-use super::output::{MAX_OUTPUT, Output};
 use crate::activity::clients::Client;
 use crate::proxy::errors::refusal_text;
 use crate::proxy::throttle::{Balance, Demand, Permit};
 use crate::proxy::{Delivery, MAX_CONNECTION_BYTES, MAX_THREAD_BYTES, Mailbox, Observer, read_at_current_time};
-use crate::redis::{Request, Shape};
+use crate::redis::{Request, Shape, WaitsFor};
 use crate::resp::{Frame, ReplyWriter};
 use bytes::{Bytes, BytesMut};
+use calls::Calls;
+use operation::{Effect, Operation, OperationResult};
+use output::{MAX_OUTPUT, Output};
 use skink_engine::command::{
     Access, Action, Command, Estimate, MAX_KEY_LEN, MAX_REPLY_LEN, Reply, Size, StringCommand,
 };
@@ -75,7 +80,7 @@ struct Growth {
 }
 
 /// The requests of a connection, from their start until their replies are sent.
-pub(super) struct Pipeline {
+pub(crate) struct Pipeline {
     context: Rc<ThreadContext>,
     mailbox: Rc<Mailbox>,
     queue: VecDeque<Entry>,
@@ -91,6 +96,8 @@ pub(super) struct Pipeline {
     work: u64,
     /// While an operation runs, no request starts and no queued request is answered.
     operation: Option<Operation>,
+    /// The effect of the latest operation.
+    effect: Effect,
     /// The next request, if it must wait until `queue` is empty.
     deferred: Option<Request>,
     output: Output,
@@ -110,6 +117,7 @@ impl Pipeline {
             balance: Balance::default(),
             work: 0,
             operation: None,
+            effect: Effect::None,
             deferred: None,
             has_answered_with_array: false,
             output: Output::new(Rc::clone(&context.output_budget)),
@@ -201,14 +209,21 @@ impl Pipeline {
         self.script_calls > 0
     }
 
-    /// Returns whether a script call could overtake no earlier request.
-    pub(super) fn accepts_script_calls(&self) -> bool {
-        self.is_drained() || self.has_script_calls()
+    /// Returns whether any of these requests is unanswered.
+    pub(super) fn has_unanswered(&self, requests: WaitsFor) -> bool {
+        match requests {
+            WaitsFor::Nothing => false,
+            WaitsFor::Scripts => self.has_script_calls(),
+            // The queue never has both commands and script calls.
+            WaitsFor::Commands => !self.is_drained() && !self.has_script_calls(),
+            WaitsFor::Everything | WaitsFor::Contents => !self.is_drained(),
+        }
     }
 
     /// Reserves the place of a script call's reply.
     pub(super) fn add_script_call(&mut self, bytes: usize, access: Access) {
-        (self.script_calls, self.queued_bytes) = (self.script_calls + 1, self.queued_bytes + bytes);
+        self.script_calls += 1;
+        self.queued_bytes += bytes;
         self.queue.push_back(Entry::Script { bytes, access });
     }
 
@@ -216,7 +231,8 @@ impl Pipeline {
     pub(super) fn answer_script_call(&mut self, outcome: CallOutcome) {
         while self.answer_oldest() {}
         let Some(Entry::Script { bytes, access }) = self.queue.pop_front() else { unreachable!("a call is queued") };
-        (self.script_calls, self.queued_bytes) = (self.script_calls - 1, self.queued_bytes - bytes);
+        self.script_calls -= 1;
+        self.queued_bytes -= bytes;
         let reply_start = self.output.len();
         self.output.write_outcome(outcome, access, |output, reply| output.write_encoded(&reply));
         self.output.update_charge();
@@ -272,9 +288,35 @@ impl Pipeline {
         self.deferred.take()
     }
 
-    /// Starts an operation. Its reply precedes those of all queued requests, so the queue is normally empty.
+    /// Starts an operation that changes nothing. Its reply would precede those in the queue, which must be empty.
     pub(super) fn start(&mut self, operation: Operation) {
+        self.start_with_effect(operation, Effect::None);
+    }
+
+    /// Like [`Pipeline::start`], for any operation.
+    pub(super) fn start_with_effect(&mut self, operation: Operation, effect: Effect) {
+        debug_assert!(self.is_drained(), "a request that starts an operation waits for everything");
         self.operation = Some(operation);
+        self.effect = effect;
+    }
+
+    /// Starts the operation that a write must wait for, or defers the write if earlier requests are unanswered.
+    pub(super) fn hold_back(
+        &mut self,
+        command: Command,
+        shape: Shape,
+        wait: impl FnOnce(&ThreadContext, Command, Shape) -> Operation,
+    ) {
+        if self.is_drained() {
+            self.start(wait(&self.context, command, shape));
+        } else {
+            self.defer(Request::Execute { command, shape });
+        }
+    }
+
+    /// Answers the latest operation, which a shutdown has interrupted.
+    pub(super) fn report_shutdown(&mut self) {
+        self.output.writer().error(self.effect.shutdown_error());
     }
 
     /// Drops the running operation, whose reply the caller must write. Returns whether there was one.
@@ -322,13 +364,12 @@ impl Pipeline {
             && let Some(due) = self.balance.charge(size as u64, weight, Instant::now)
         {
             let demand = Demand { weight: due, rewritten: estimate.rewritten_bytes as u64 };
-            permit = match server.throttle.try_admit(demand, server.cluster_debt()) {
-                None if self.is_drained() => {
-                    return self.start(operation::await_permit(&self.context, demand, command, shape));
-                }
-                None => return self.defer(Request::Execute { command, shape }),
-                permit => permit,
-            };
+            permit = server.throttle.try_admit(demand, server.cluster_debt());
+            if permit.is_none() {
+                return self.hold_back(command, shape, |context, command, shape| {
+                    operation::await_permit(context, demand, command, shape)
+                });
+            }
         }
         self.submit(size, estimate, command, shape, Access::Write);
         if let Some(permit) = permit {
@@ -435,7 +476,8 @@ impl Pipeline {
     /// key that has just expired. Later reads must not see an older state, so they are reissued afterwards.
     fn read_through_log(&mut self, command: Command, shape: Shape) {
         self.mailbox.invalidate_reads();
-        self.start(operation::read_through_log(&self.context, &self.mailbox, command, shape));
+        self.operation = Some(operation::read_through_log(&self.context, &self.mailbox, command, shape));
+        self.effect = Effect::None;
     }
 
     /// Moves replies from the mailbox to the output, in request order and within the output limits.

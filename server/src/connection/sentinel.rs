@@ -2,10 +2,11 @@
 //!
 //! Clients log in as on the data port, and then need no permission: nothing here reads or changes data.
 
-use super::auth::{Auth, NO_AUTH};
 use super::drain::{Drain, Stage};
-use super::input::Input;
-use super::{State, ThreadContext, hello};
+use super::pipeline::input::Input;
+use super::session::auth::{Auth, NO_AUTH};
+use super::session::hello;
+use super::{State, ThreadContext};
 use crate::activity::clients::Client;
 use crate::activity::pubsub::subscriptions::{self, Subscriptions};
 use crate::context::ServerContext;
@@ -13,7 +14,7 @@ use crate::net::Port;
 use crate::net::admission::Slot;
 use crate::net::socket::Socket;
 use crate::observability::info;
-use crate::redis::{ConnectionRequest, Hello, PubSubRequest, quote};
+use crate::redis::{ConnectionRequest, Flags, Hello, LocalRequest, PubSubRequest, ServerQuery, quote, table};
 use crate::resp::{Arguments, Frame, ProtocolVersion, ReplyWriter};
 use crate::sentinel::Sentinel;
 use crate::sentinel::reply::Report;
@@ -28,6 +29,7 @@ use std::task::{Context, Poll, Waker, ready};
 
 /// Bytes of unread replies at which the server stops reading from a client.
 const MAX_OUTPUT: usize = 16 << 10;
+const UNKNOWN_SUBCOMMAND: &str = "ERR the Sentinel port has only CLIENT ID, GETNAME, SETNAME and SETINFO";
 
 /// A client's connection to the Sentinel port.
 pub(crate) struct SentinelConnection {
@@ -157,19 +159,22 @@ impl SentinelConnection {
         use ConnectionRequest as R;
         use SentinelRequest::{Query, Shared};
         let command = arguments.first().map_or_else(String::new, |name| quote(name)).to_ascii_lowercase();
+        let spec = table::lookup(command.as_bytes());
         let request = match request::parse(arguments) {
             Ok(request) => request,
             Err(error) => return Frame::error(error),
         };
-        if !self.auth.is_authenticated() && !matches!(request, Shared(R::Auth(_) | R::Hello(_) | R::Quit | R::Reset)) {
+        if !self.auth.is_authenticated() && !spec.is_some_and(|spec| spec.flags.has(Flags::NO_AUTH)) {
             return Frame::error(NO_AUTH);
         }
         let is_restricted = self.subscriptions.restrict(self.version);
         match request {
-            Shared(R::PubSub(PubSubRequest::Subscribe(kind, names))) => {
+            Shared(R::Local(LocalRequest::PubSub(PubSubRequest::Subscribe(kind, names)))) => {
                 self.subscriptions.add(kind, &names, Instance::ZERO)
             }
-            Shared(R::PubSub(PubSubRequest::Unsubscribe(kind, names))) => self.subscriptions.remove(kind, names),
+            Shared(R::Local(LocalRequest::PubSub(PubSubRequest::Unsubscribe(kind, names)))) => {
+                self.subscriptions.remove(kind, names)
+            }
             Shared(R::Quit) => {
                 self.state = State::Closing;
                 Frame::OK
@@ -181,24 +186,27 @@ impl SentinelConnection {
                 self.version = ProtocolVersion::default();
                 Frame::simple("RESET")
             }
-            Shared(R::Ping(text)) if is_restricted => subscriptions::pong(text),
+            Shared(R::Local(LocalRequest::Query(ServerQuery::Ping(text)))) if is_restricted => {
+                subscriptions::pong(text)
+            }
             _ if is_restricted => Frame::error(format!("ERR {}", subscriptions::refusal(&command))),
             Query(query) => self.report().reply(&query),
-            Shared(request) => self.execute(request),
+            Shared(R::Hello(hello)) => self.hello(&hello).unwrap_or_else(|error| error),
+            Shared(R::Local(request)) => self.execute(request),
+            Shared(_) => Frame::error(UNKNOWN_SUBCOMMAND),
         }
     }
 
     /// Executes a command that the data port also has.
-    fn execute(&mut self, request: ConnectionRequest) -> Frame {
-        use ConnectionRequest as R;
+    fn execute(&mut self, request: LocalRequest) -> Frame {
+        use LocalRequest as R;
         match request {
             R::Auth(credentials) => self.auth.authenticate(&credentials, &mut self.input),
-            R::Hello(hello) => self.hello(&hello).unwrap_or_else(|error| error),
-            R::Role => {
+            R::Query(ServerQuery::Role) => {
                 let masters = vec![Frame::bulk(self.sentinel.name.clone())];
                 Frame::Array(vec![Frame::bulk("sentinel"), Frame::Array(masters)])
             }
-            R::Info(sections) => {
+            R::Query(ServerQuery::Info(sections)) => {
                 Frame::bulk(info::sentinel::info(&self.server, &self.sentinel, &self.report(), &sections))
             }
             R::ClientId => Frame::Integer(self.client.id() as i64),
@@ -213,9 +221,8 @@ impl SentinelConnection {
                 self.client.set_library(attribute, &value);
                 Frame::OK
             }
-            request => request.constant_reply().unwrap_or_else(|| {
-                Frame::error("ERR the Sentinel port has only CLIENT ID, GETNAME, SETNAME and SETINFO")
-            }),
+            R::Query(query) if let Some(reply) = query.constant_reply() => reply,
+            _ => Frame::error(UNKNOWN_SUBCOMMAND),
         }
     }
 

@@ -1,10 +1,15 @@
-//! A client's ID and the options that it has set for its connection.
+//! A client's ID and options. The modules below hold its user, and answer its requests about them and subscriptions.
+
+pub(super) mod auth;
+pub(super) mod hello;
+pub(super) mod local;
+pub(super) mod pubsub;
 
 use bytes::Bytes;
 use skink_engine::key::Space;
 
 /// What `SELECT` and `CLIENT` have set.
-pub(super) struct Session {
+pub(crate) struct Session {
     id: u64,
     name: Bytes,
     /// `None` after a failed `SELECT`. Many client libraries ignore its error, and would then use the wrong database.

@@ -37,8 +37,8 @@ pub(crate) fn refusal_text(refusal: &Refusal) -> String {
     let code = match refusal {
         Refusal::DiskFull(_) => "DISKFULL",
         Refusal::NoMajority(_) => "CLUSTERDOWN",
-        Refusal::CatchingUp(_) => "TRYAGAIN",
-        Refusal::Rejected(_) | Refusal::ShuttingDown => "ERR",
+        Refusal::CatchingUp(_) | Refusal::ShuttingDown => "TRYAGAIN",
+        Refusal::Rejected(_) => "ERR",
     };
     format!("{code} {refusal}")
 }

@@ -1,8 +1,8 @@
 //! Builds the replies to `COMMAND` and `HELP` from the command table.
 
 use super::arguments::ArgumentReader;
-use super::table::{self, CommandSpec};
-use super::{CommandFilter, CommandQuery, ConnectionRequest, Request, RequestError, categories_of, key_specs, syntax};
+use super::table::{self, CommandSpec, Requested};
+use super::{CommandFilter, CommandQuery, ServerQuery, categories_of, key_specs, syntax};
 use crate::resp::Frame;
 use bytes::Bytes;
 use skink_engine::command::Pattern;
@@ -52,11 +52,11 @@ pub fn help(spec: &CommandSpec) -> Frame {
 }
 
 /// Parses the `help` subcommand of a container command.
-pub(super) fn help_request(reader: ArgumentReader) -> Result<Request, RequestError> {
+pub(super) fn help_request(reader: ArgumentReader) -> Requested {
     let (container, _) = reader.spec().name.split_once('|').unwrap_or((reader.spec().name, ""));
     // The table holds a subcommand only below its container.
     let container = table::lookup(container.as_bytes()).ok_or_else(|| reader.wrong_arity())?;
-    Ok(Request::Connection(ConnectionRequest::Help(container)))
+    Ok(ServerQuery::Help(container).into())
 }
 
 /// Looks up a command by name, or a subcommand by `command|subcommand`.

@@ -28,7 +28,7 @@ mod membership;
 pub(super) mod pubsub;
 
 use super::table::{CommandSpec, Flags, Parsed};
-use super::{Request, Shape};
+use super::{Request, Shape, Sources};
 use skink_engine::command::Action;
 
 pub(super) static FAMILIES: &[&[CommandSpec]] = &[
@@ -68,7 +68,7 @@ fn execute(action: impl Into<Action>) -> Parsed {
     Ok(Request::Execute { command: action.into().into(), shape: Shape::Plain })
 }
 
-/// Returns a request that waits, for ever if `timeout` is `None`, while the action replies with a null.
-fn block(action: impl Into<Action>, timeout: Option<std::time::Duration>) -> Parsed {
-    Ok(Request::Execute { command: action.into().into(), shape: Shape::Blocking(timeout) })
+/// Returns a request that waits for its sources while the action replies with a null.
+fn block(action: impl Into<Action>, sources: Sources) -> Parsed {
+    Ok(Request::Execute { command: action.into().into(), shape: Shape::Blocking(Box::new(sources)) })
 }

@@ -36,8 +36,10 @@ pub enum Search {
 
 pub(super) const NONE: &[KeySpec] = &[];
 pub(super) const READS_FIRST: &[KeySpec] = &[KeySpec::reads(1, 1)];
+pub(super) const READS_SECOND: &[KeySpec] = &[KeySpec::reads(2, 2)];
 pub(super) const READS_ALL: &[KeySpec] = &[KeySpec::reads(1, -1)];
 pub(super) const WRITES_FIRST: &[KeySpec] = &[KeySpec::writes(1, 1)];
+pub(super) const WRITES_SECOND: &[KeySpec] = &[KeySpec::writes(2, 2)];
 pub(super) const WRITES_ALL: &[KeySpec] = &[KeySpec::writes(1, -1)];
 
 impl KeySpec {

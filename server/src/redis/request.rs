@@ -1,5 +1,6 @@
 //! Parsed client requests.
 
+use super::rules::{ON_KEYS, SCRIPT_CALL, WaitsFor};
 use super::{AclRequest, ClientFilter, CommandSpec, PubSubRequest, RequestError, ScriptRequest, Shape};
 use crate::resp::{Frame, ProtocolVersion};
 use bytes::Bytes;
@@ -25,75 +26,44 @@ pub enum Request {
         /// The request.
         request: ScriptRequest,
     },
-    /// A request about the connection or the server.
-    Connection(ConnectionRequest),
+    /// A request about the connection or the server, with the ordering that its row states.
+    Connection(ConnectionRequest, WaitsFor),
+}
+
+impl Request {
+    /// Returns the earlier requests that must be answered before this one starts.
+    #[inline]
+    pub fn waits_for(&self) -> WaitsFor {
+        match self {
+            Request::Execute { shape: Shape::Blocking(_), .. } => WaitsFor::Everything,
+            Request::Execute { .. } => ON_KEYS.waits_for,
+            Request::Script { .. } => SCRIPT_CALL.waits_for,
+            Request::Connection(_, waits_for) => *waits_for,
+        }
+    }
 }
 
 /// A request that the connection handles itself instead of passing it to the engine.
 #[derive(Debug, Clone, PartialEq)]
 pub enum ConnectionRequest {
-    /// `PING`: `PONG` as a status, or the argument as a string.
-    Ping(Option<Bytes>),
-    /// `ECHO`: the argument as a string.
-    Echo(Bytes),
+    /// A request that a transaction can contain.
+    Local(LocalRequest),
+    /// A request that acts on the server.
+    Admin(AdminRequest),
+    /// `EXPORT`.
+    Export(ExportRequest),
     /// `HELLO`.
-    Hello(Hello),
-    /// `AUTH`.
-    Auth(Credentials),
-    /// `ACL`.
-    Acl(AclRequest),
-    /// `SUBSCRIBE`, its relatives, and `PUBSUB`.
-    PubSub(PubSubRequest),
-    /// `SELECT`.
-    Select(Space),
+    Hello(Box<Hello>),
     /// `QUIT`: answer with OK and close.
     Quit,
     /// `RESET`: reset the connection, including its protocol version; answer with the status `RESET`.
     Reset,
-    /// A hint with no effect (`READONLY`, `READWRITE`, `CLIENT NO-EVICT`, `CLIENT NO-TOUCH`): answer with OK.
-    Accepted,
-    /// `CLIENT SETINFO`.
-    ClientSetInfo {
-        /// The attribute to set.
-        attribute: ClientAttribute,
-        /// Its value.
-        value: Bytes,
-    },
-    /// `CLIENT SETNAME`; an empty name removes it.
-    ClientSetName(Bytes),
-    /// `CLIENT GETNAME`.
-    ClientGetName,
-    /// `CLIENT ID`.
-    ClientId,
-    /// `CLIENT INFO`.
-    ClientInfo,
-    /// `CLIENT LIST`.
-    ClientList(Box<ClientFilter>),
     /// `CLIENT KILL` with filters: answer with the number of connections closed.
     ClientKill(Box<ClientFilter>),
     /// `CLIENT KILL` with only an address: answer with OK, or an error if there is no such client.
     ClientKillAddress(Bytes),
-    /// `CLIENT UNBLOCK`: answer with 1 if the client was waiting in a blocking command, and otherwise with 0.
-    ClientUnblock {
-        /// The client's ID.
-        id: u64,
-        /// Whether it gets an error instead of the reply to a timeout.
-        with_error: bool,
-    },
     /// `CLIENT STALE-READS`: whether this connection's reads may be served from the possibly stale local state.
     ClientStaleReads(bool),
-    /// `COMMAND`: [`command_info::reply`](super::command_info::reply) answers it.
-    Command(CommandQuery),
-    /// `HELP` of this command: [`command_info::help`](super::command_info::help) answers it.
-    Help(&'static CommandSpec),
-    /// `CONFIG GET` of settings that match one of these globs: a map.
-    ConfigGet(Vec<Bytes>),
-    /// `CONFIG SET` with these names and values.
-    ConfigSet(Vec<(Bytes, Bytes)>),
-    /// `CONFIG RESETSTAT`.
-    ConfigResetStat,
-    /// `INFO` with these sections; an empty list means the default ones.
-    Info(Vec<Bytes>),
     /// `MULTI`.
     Multi,
     /// `EXEC`.
@@ -113,24 +83,93 @@ pub enum ConnectionRequest {
     },
     /// `STATEMENT NEXT`: the next page of the connection's cursor.
     CursorNext,
-    /// `STATEMENT CLOSE` or `EXPORT END`.
-    CursorClose,
-    /// `EXPORT BEGIN`: pin a cut for this connection, and answer with the key count of each database.
-    ExportBegin,
-    /// `EXPORT NEXT`: answer with a database's next [rows](Shape::Rows) after this key, or from the start.
-    ExportNext(Space, Option<Bytes>),
-    /// `EXPORT READ`: evaluate a read-only command on the pinned cut.
-    ExportRead(Box<Command>),
-    /// `EXPORT READ db TIME`: answer with the time of the pinned cut.
-    ExportTime,
+    /// `BACKUP`.
+    Backup(BackupRequest),
+}
+
+/// A request that involves no keys, leaves the server unchanged, and is answered with one value.
+#[derive(Debug, Clone, PartialEq)]
+pub enum LocalRequest {
+    /// A request that does not involve the connection either.
+    Query(ServerQuery),
+    /// `AUTH`.
+    Auth(Credentials),
+    /// `ACL`.
+    Acl(AclRequest),
+    /// `SUBSCRIBE`, its relatives, and `PUBSUB`.
+    PubSub(PubSubRequest),
+    /// `SELECT`.
+    Select(Space),
+    /// `CLIENT SETINFO`.
+    ClientSetInfo {
+        /// The attribute to set.
+        attribute: ClientAttribute,
+        /// Its value.
+        value: Bytes,
+    },
+    /// `CLIENT SETNAME`; an empty name removes it.
+    ClientSetName(Bytes),
+    /// `CLIENT GETNAME`.
+    ClientGetName,
+    /// `CLIENT ID`.
+    ClientId,
+    /// `CLIENT INFO`.
+    ClientInfo,
+    /// `CLIENT LIST`.
+    ClientList(Box<ClientFilter>),
+}
+
+/// A request whose reply depends only on the server.
+#[derive(Debug, Clone, PartialEq)]
+pub enum ServerQuery {
+    /// A request that has no effect and this reply, such as `ECHO` or `READONLY`.
+    Constant(Frame),
+    /// `PING`: `PONG` as a status, or the argument as a string.
+    Ping(Option<Bytes>),
+    /// `COMMAND`: [`command_info::reply`](super::command_info::reply) answers it.
+    Command(CommandQuery),
+    /// `HELP` of this command: [`command_info::help`](super::command_info::help) answers it.
+    Help(&'static CommandSpec),
+    /// `CONFIG GET` of settings that match one of these globs: a map.
+    ConfigGet(Vec<Bytes>),
+    /// `INFO` with these sections; an empty list means the default ones.
+    Info(Vec<Bytes>),
+    /// `LASTSAVE`: the time of the last checkpoint in seconds since 1970.
+    LastSave,
+    /// `ROLE`: this replica's role, in Redis terms.
+    Role,
+    /// `TIME`: seconds and microseconds, as an array of two strings.
+    Time,
+    /// `SLOWLOG GET` with a number of entries; `None` means all.
+    SlowLogGet(Option<usize>),
+    /// `SLOWLOG LEN`.
+    SlowLogLen,
+}
+
+/// A request that acts on the server or waits for it, and leaves the connection unchanged.
+#[derive(Debug, Clone, PartialEq)]
+pub enum AdminRequest {
+    /// `ACL LOAD`.
+    AclLoad,
+    /// `ACL LOG RESET`.
+    AclResetLog,
+    /// `CLIENT UNBLOCK`: answer with 1 if the client was waiting in a blocking command, and otherwise with 0.
+    ClientUnblock {
+        /// The client's ID.
+        id: u64,
+        /// Whether it gets an error instead of the reply to a timeout.
+        with_error: bool,
+    },
+    /// `CONFIG SET` with these names and values.
+    ConfigSet(Vec<(Bytes, Bytes)>),
+    /// `CONFIG RESETSTAT`.
+    ConfigResetStat,
     /// `CHECKPOINT` or `SAVE`: take one now, answer with OK when it is durable.
     Checkpoint,
     /// `CHECKPOINT HOLD`: take a checkpoint, keep it for at most this long, and answer with its folder.
     Hold(std::time::Duration),
     /// `CHECKPOINT RELEASE`: end all holds, answer with OK.
     Release,
-    /// `BACKUP`.
-    Backup(BackupRequest),
     /// `COMPACT`: free this replica's dead space, and answer with the size of its segments before and after.
     Compact,
     /// `REPLICA ADD` or `REPLICA REMOVE`: answer with OK when the change is in force here.
@@ -139,10 +178,6 @@ pub enum ConnectionRequest {
     FinalizeUpgrade,
     /// `BGSAVE`: begin a checkpoint, answer with the status `Background saving started`.
     BackgroundSave,
-    /// `LASTSAVE`: the time of the last checkpoint in seconds since 1970.
-    LastSave,
-    /// `ROLE`: this replica's role, in Redis terms.
-    Role,
     /// `WAIT`: wait for earlier writes to be replicated; answer with the number of other replicas known to have them.
     Wait {
         /// The number of replicas to wait for.
@@ -150,18 +185,47 @@ pub enum ConnectionRequest {
         /// The timeout in milliseconds; 0 means no limit.
         timeout_ms: u64,
     },
-    /// `TIME`: seconds and microseconds, as an array of two strings.
-    Time,
-    /// `SLOWLOG GET` with a number of entries; `None` means all.
-    SlowLogGet(Option<usize>),
-    /// `SLOWLOG LEN`.
-    SlowLogLen,
     /// `SLOWLOG RESET`.
     SlowLogReset,
-    /// `LATENCY LATEST`.
-    LatencyLatest,
-    /// `LATENCY RESET`: an integer, how many events were reset.
-    LatencyReset,
+}
+
+/// A subcommand of `EXPORT`.
+#[derive(Debug, Clone, PartialEq)]
+pub enum ExportRequest {
+    /// `STATEMENT CLOSE` or `EXPORT END`.
+    End,
+    /// `EXPORT BEGIN`: pin a cut for this connection, and answer with the key count of each database.
+    Begin,
+    /// `EXPORT NEXT`: answer with a database's next [rows](Shape::Rows) after this key, or from the start.
+    Next(Space, Option<Bytes>),
+    /// `EXPORT READ`: evaluate a read-only command on the pinned cut.
+    Read(Box<Command>),
+    /// `EXPORT READ db TIME`: answer with the time of the pinned cut.
+    Time,
+}
+
+impl From<LocalRequest> for ConnectionRequest {
+    fn from(request: LocalRequest) -> ConnectionRequest {
+        ConnectionRequest::Local(request)
+    }
+}
+
+impl From<ServerQuery> for ConnectionRequest {
+    fn from(request: ServerQuery) -> ConnectionRequest {
+        ConnectionRequest::Local(LocalRequest::Query(request))
+    }
+}
+
+impl From<AdminRequest> for ConnectionRequest {
+    fn from(request: AdminRequest) -> ConnectionRequest {
+        ConnectionRequest::Admin(request)
+    }
+}
+
+impl From<ExportRequest> for ConnectionRequest {
+    fn from(request: ExportRequest) -> ConnectionRequest {
+        ConnectionRequest::Export(request)
+    }
 }
 
 /// How `STATEMENT` returns its results.
@@ -175,17 +239,14 @@ pub enum StatementReply {
     Cursor,
 }
 
-impl ConnectionRequest {
-    /// Returns the reply if it is the same for every client at any time and the request has no side effect.
+impl ServerQuery {
+    /// Returns the reply if it is the same for every client at any time.
     pub fn constant_reply(&self) -> Option<Frame> {
-        Some(match self {
-            ConnectionRequest::Ping(None) => Frame::simple("PONG"),
-            ConnectionRequest::Ping(Some(text)) | ConnectionRequest::Echo(text) => Frame::bulk(text.clone()),
-            ConnectionRequest::Accepted => Frame::OK,
-            ConnectionRequest::LatencyLatest => Frame::Array(Vec::new()),
-            ConnectionRequest::LatencyReset => Frame::Integer(0),
-            _ => return None,
-        })
+        match self {
+            ServerQuery::Ping(text) => Some(text.clone().map_or(Frame::simple("PONG"), Frame::Bulk)),
+            ServerQuery::Constant(reply) => Some(reply.clone()),
+            _ => None,
+        }
     }
 }
 

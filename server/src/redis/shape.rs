@@ -16,9 +16,8 @@ pub const RESULT_TOO_LARGE: &str = "ERR result exceeds the reply limit of 65536 
 pub enum Shape {
     /// As Redis replies.
     Plain,
-    /// Like [`Shape::Plain`], but instead of sending a null, a connection waits this long for another reply. `None` is
-    /// for ever.
-    Blocking(Option<Duration>),
+    /// Like [`Shape::Plain`], but instead of sending a null, a connection waits for these sources.
+    Blocking(Box<Sources>),
     /// For one execution of a blocking command.
     Attempt,
     /// For a read that tells a blocking command when to execute.
@@ -34,6 +33,32 @@ pub enum Shape {
     Transaction(Vec<Shape>),
     /// In a transaction: a fixed reply, for an entry that is not an engine command.
     Answer(Frame),
+}
+
+/// What a blocking command waits for.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Sources {
+    /// The keys, in the command's order.
+    pub keys: Vec<Bytes>,
+    /// What it expects there.
+    pub awaited: Awaited,
+    /// The most elements that one execution takes.
+    pub demand: u64,
+    /// The longest wait. `None` is for ever.
+    pub timeout: Option<Duration>,
+}
+
+/// What ends the wait of a blocking command.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Awaited {
+    /// An element of a list.
+    Element,
+    /// A member of a sorted set.
+    Member,
+    /// A stream entry after the ID that the command names.
+    Entry,
+    /// A stream entry that is new to this consumer group.
+    GroupEntry(Bytes),
 }
 
 impl Shape {

@@ -5,8 +5,9 @@
 
 use super::arguments::ArgumentReader;
 use super::commands::FAMILIES;
-use super::key_specs::{KeySpec, READS_FIRST, WRITES_FIRST};
-use super::{Request, RequestError};
+use super::key_specs::{KeySpec, NONE, READS_FIRST, WRITES_FIRST};
+use super::rules::{ON_KEYS, REPORT, Rules, SCRIPT_CALL};
+use super::{ConnectionRequest, Request, RequestError, command_info};
 use crate::resp::Arguments;
 use std::sync::LazyLock;
 
@@ -20,6 +21,10 @@ pub struct CommandSpec {
     pub arity: i32,
     /// The command's flags.
     pub flags: Flags,
+    /// When and where it runs.
+    pub rules: Rules,
+    /// Which arguments may be passwords.
+    pub secrets: Secrets,
     /// Which arguments are keys.
     pub keys: &'static [KeySpec],
     /// The release that added the command.
@@ -30,7 +35,7 @@ pub struct CommandSpec {
     pub summary: &'static str,
     /// Its subcommands.
     pub subcommands: &'static [CommandSpec],
-    pub(super) parser: Parser,
+    parser: AnyParser,
     /// The ACL categories of the command and its subcommands, if they do not follow from the flags and the group.
     pub(super) categories: Option<&'static [&'static str]>,
     /// The number of arguments that make up the name.
@@ -40,8 +45,26 @@ pub struct CommandSpec {
 }
 
 /// Parses the arguments after the command and subcommand names.
-pub(super) type Parser = fn(ArgumentReader) -> Parsed;
+type Parser<T> = fn(ArgumentReader) -> Result<T, RequestError>;
 pub(super) type Parsed = Result<Request, RequestError>;
+pub(super) type Requested = Result<ConnectionRequest, RequestError>;
+
+enum AnyParser {
+    /// For a command on keys or a script call.
+    Data(Parser<Request>),
+    Connection(Parser<ConnectionRequest>),
+}
+
+/// The arguments of a command that must not be shown to other clients.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Secrets {
+    /// There are none.
+    None,
+    /// Those from this position on. The command name is at position 0.
+    From(u8),
+    /// Those after the name of a setting that may be a password.
+    Settings,
+}
 
 /// A release of Skink.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -67,7 +90,7 @@ impl Release {
 
 /// A set of command flags.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Flags(u16);
+pub struct Flags(u32);
 
 impl Flags {
     /// The empty set.
@@ -84,18 +107,28 @@ impl Flags {
     pub const ADMIN: Flags = Flags(1 << 4);
     /// The command is allowed before authentication.
     pub const NO_AUTH: Flags = Flags(1 << 5);
-    /// Inside `MULTI`, the command is executed or rejected immediately instead of being queued.
-    pub const NOT_QUEUED: Flags = Flags(1 << 6);
+    /// Every user may send the command, whatever its ACL rules.
+    pub const ANY_USER: Flags = Flags(1 << 6);
     /// The command is served at any stage of recovery.
     pub const LOADING: Flags = Flags(1 << 7);
     /// The command may wait for a write by another client.
-    pub const BLOCKING: Flags = Flags(1 << 12);
+    pub const BLOCKING: Flags = Flags(1 << 8);
     /// The command concerns channels.
-    pub const PUBSUB: Flags = Flags(1 << 10);
+    pub const PUBSUB: Flags = Flags(1 << 9);
     /// The command is administrative, but only reports or continues earlier work, so the history leaves it out.
-    pub const UNAUDITED: Flags = Flags(1 << 14);
+    pub const UNAUDITED: Flags = Flags(1 << 10);
     /// The history records the command although it is not administrative.
-    pub const AUDITED: Flags = Flags(1 << 15);
+    pub const AUDITED: Flags = Flags(1 << 11);
+    /// The command copies all data or shows other clients' arguments, so it needs read access to all keys.
+    pub const REVEALS_ALL: Flags = Flags(1 << 12);
+    /// The command is rejected after a failed `SELECT`, as reads and writes are.
+    pub const NEEDS_DATABASE: Flags = Flags(1 << 13);
+    /// If its arguments are invalid, the command leaves the connection without a database.
+    pub const SELECTS_DATABASE: Flags = Flags(1 << 14);
+    /// The reply is written piece by piece, and no message may come in between.
+    pub const PIECEWISE: Flags = Flags(1 << 15);
+    /// The Sentinel port has the command too.
+    pub const SENTINEL: Flags = Flags(1 << 16);
 
     /// Returns the union of both sets.
     pub const fn and(self, other: Flags) -> Flags {
@@ -124,19 +157,65 @@ impl Flags {
     }
 }
 
-impl CommandSpec {
-    /// Creates a command without subcommands. `usage` is the name, then a space and the syntax if it has arguments.
-    #[expect(clippy::too_many_arguments, reason = "no column of the table has a default")]
-    pub(super) const fn new(
-        since: Release,
-        usage: &'static str,
-        arity: i32,
-        flags: Flags,
+/// The first columns of a row. The method that completes it determines the kind of request, and so its [`Rules`].
+pub(super) struct Row {
+    pub(super) since: Release,
+    pub(super) group: &'static str,
+    /// The name, then a space and the syntax if there are arguments.
+    pub(super) usage: &'static str,
+    pub(super) arity: i32,
+    pub(super) flags: Flags,
+}
+
+impl Row {
+    /// Puts the command in another group than the rest of its family.
+    pub(super) const fn in_group(self, group: &'static str) -> Row {
+        Row { group, ..self }
+    }
+
+    /// Completes an engine command whose only key is its first argument.
+    pub(super) const fn on_key(self, summary: &'static str, parser: Parser<Request>) -> CommandSpec {
+        let keys = if self.flags.has(Flags::WRITE) { WRITES_FIRST } else { READS_FIRST };
+        self.on_keys(keys, summary, parser)
+    }
+
+    /// Completes any other engine command.
+    pub(super) const fn on_keys(
+        self,
         keys: &'static [KeySpec],
-        group: &'static str,
         summary: &'static str,
-        parser: Parser,
+        parser: Parser<Request>,
     ) -> CommandSpec {
+        self.complete(ON_KEYS, summary, AnyParser::Data(parser)).with_keys(keys)
+    }
+
+    /// Completes a command that becomes a script call.
+    pub(super) const fn on_leader(self, summary: &'static str, parser: Parser<Request>) -> CommandSpec {
+        self.complete(SCRIPT_CALL, summary, AnyParser::Data(parser)).in_categories(&["slow", "scripting"])
+    }
+
+    /// Completes a command that the connection handles.
+    pub(super) const fn runs(
+        self,
+        rules: Rules,
+        summary: &'static str,
+        parser: Parser<ConnectionRequest>,
+    ) -> CommandSpec {
+        self.complete(rules, summary, AnyParser::Connection(parser))
+    }
+
+    /// Completes a command that requires a subcommand.
+    pub(super) const fn container(self, summary: &'static str, subcommands: &'static [CommandSpec]) -> CommandSpec {
+        CommandSpec { summary, subcommands, ..self.help() }
+    }
+
+    /// Completes the subcommand `HELP`.
+    pub(super) const fn help(self) -> CommandSpec {
+        self.runs(REPORT.in_scripts(), "Lists the subcommands.", command_info::help_request)
+    }
+
+    const fn complete(self, rules: Rules, summary: &'static str, parser: AnyParser) -> CommandSpec {
+        let Row { since, group, usage, arity, flags } = self;
         // The hash is FNV-1a.
         let (mut len, mut words, mut fingerprint) = (0, 1, 0xcbf2_9ce4_8422_2325_u64);
         while len < usage.len() && usage.as_bytes()[len] != b' ' {
@@ -151,7 +230,9 @@ impl CommandSpec {
             syntax,
             arity,
             flags,
-            keys,
+            rules,
+            secrets: Secrets::None,
+            keys: NONE,
             since,
             group,
             summary,
@@ -162,19 +243,12 @@ impl CommandSpec {
             fingerprint,
         }
     }
+}
 
-    /// Creates a command whose only key is its first argument.
-    pub(super) const fn on_key(
-        since: Release,
-        usage: &'static str,
-        arity: i32,
-        flags: Flags,
-        group: &'static str,
-        summary: &'static str,
-        parser: Parser,
-    ) -> CommandSpec {
-        let keys = if flags.has(Flags::WRITE) { WRITES_FIRST } else { READS_FIRST };
-        CommandSpec::new(since, usage, arity, flags, keys, group, summary, parser)
+impl CommandSpec {
+    /// Sets which arguments may be passwords.
+    pub(super) const fn with_secrets(self, secrets: Secrets) -> CommandSpec {
+        CommandSpec { secrets, ..self }
     }
 
     /// Sets which arguments are keys.
@@ -212,7 +286,12 @@ impl CommandSpec {
     /// # Errors
     /// The arguments are invalid for this command.
     pub fn parse(&'static self, arguments: Arguments) -> Result<Request, RequestError> {
-        (self.parser)(ArgumentReader::new(self, arguments))
+        match self.parser {
+            AnyParser::Data(parse) => parse(ArgumentReader::new(self, arguments)),
+            AnyParser::Connection(parse) => {
+                Ok(Request::Connection(parse(ArgumentReader::new(self, arguments))?, self.rules.waits_for))
+            }
+        }
     }
 
     /// Returns whether `name`, in lower case, is the name of this command or of its parent.
@@ -222,7 +301,12 @@ impl CommandSpec {
 
     /// Returns whether this is `SUBSCRIBE`, `UNSUBSCRIBE` or a relative, which have one reply for each name.
     pub fn changes_subscriptions(&self) -> bool {
-        self.name.ends_with("subscribe")
+        self.flags.has(Flags::PUBSUB) && self.rules.when_subscribed
+    }
+
+    /// Returns whether the command is rejected after a failed `SELECT`.
+    pub fn needs_database(&self) -> bool {
+        self.flags.has(Flags::READ_ONLY) || self.flags.has(Flags::WRITE) || self.flags.has(Flags::NEEDS_DATABASE)
     }
 
     /// Returns whether the event history records who runs this command.

@@ -5,9 +5,9 @@ use crate::auth::denials::Denial;
 use crate::auth::needs::Needs;
 use crate::auth::user::User;
 use crate::context::ServerContext;
-use crate::observability::info;
+use crate::observability::queries;
 use crate::proxy::errors::{admit, report_fault};
-use crate::redis::{self, CommandSpec, ConnectionRequest, Flags, Request, RequestError, Shape, command_info};
+use crate::redis::{self, CommandSpec, ConnectionRequest, Flags, LocalRequest, Request, RequestError, Shape};
 use crate::resp::{Arguments, Frame};
 use bytes::Bytes;
 use skink_engine::command::keyspace::Property;
@@ -110,18 +110,14 @@ impl ScriptHost<'_, '_> {
     }
 
     fn answer(&mut self, request: ConnectionRequest) -> Result<Frame, Abort> {
-        let environment = self.execution.environment;
         Ok(match request {
-            ConnectionRequest::Select(database) => {
+            ConnectionRequest::Local(LocalRequest::Select(database)) => {
                 self.database = database;
                 Frame::OK
             }
-            ConnectionRequest::Time => info::time(),
-            ConnectionRequest::Info(sections) => Frame::bulk(info::info(&*environment.server()?, &sections)),
-            ConnectionRequest::LastSave => Frame::Integer(info::last_save(&*environment.server()?) as i64),
-            ConnectionRequest::Command(query) => command_info::reply(&query),
-            ConnectionRequest::Help(spec) => command_info::help(spec),
-            ConnectionRequest::Ping(_) | ConnectionRequest::Echo(_) if let Some(it) = request.constant_reply() => it,
+            ConnectionRequest::Local(LocalRequest::Query(query)) => {
+                queries::answer(&*self.execution.environment.server()?, query)
+            }
             _ => Frame::error(NOT_ALLOWED),
         })
     }
@@ -152,8 +148,8 @@ impl Host for ScriptHost<'_, '_> {
                 Err(Abort(format!("ERR {}", CommandError::ValueTooLong { len: longest as u64, max })))
             }
             Ok(Request::Execute { command, .. }) => self.execute(command.action),
-            Ok(Request::Connection(request)) => self.answer(request),
-            Ok(Request::Script { .. }) => Ok(Frame::error(NOT_ALLOWED)),
+            Ok(Request::Connection(request, _)) if spec.rules.in_scripts => self.answer(request),
+            Ok(_) => Ok(Frame::error(NOT_ALLOWED)),
             Err(error) => Ok(Frame::error(error.to_string())),
         }
     }

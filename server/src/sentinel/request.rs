@@ -1,11 +1,9 @@
 //! Parses the requests of the Sentinel port. Those that the data port also has go through its command table.
 
-use crate::redis::{self, ConnectionRequest, Request, RequestError, quote};
+use crate::redis::{self, ConnectionRequest, Flags, Request, RequestError, quote, table};
 use crate::resp::Arguments;
 use bytes::Bytes;
 
-/// The commands that are parsed as on the data port.
-const SHARED: &str = "auth client hello info ping psubscribe punsubscribe quit reset role subscribe unsubscribe";
 /// The subcommands with which Redis Sentinel is reconfigured.
 const RECONFIGURING: [&str; 7] = ["config", "failover", "flushconfig", "monitor", "remove", "reset", "set"];
 
@@ -45,9 +43,9 @@ pub(crate) fn parse(arguments: Arguments) -> Result<SentinelRequest, String> {
     let rest = arguments.get(1..).unwrap_or_default();
     match command.to_ascii_lowercase().as_str() {
         "sentinel" => query(rest).map(SentinelRequest::Query),
-        name if SHARED.split(' ').any(|it| it == name) => {
+        name if table::lookup(name.as_bytes()).is_some_and(|spec| spec.flags.has(Flags::SENTINEL)) => {
             match redis::parse(arguments).map_err(|error| error.to_string())? {
-                Request::Connection(request) => Ok(SentinelRequest::Shared(request)),
+                Request::Connection(request, _) => Ok(SentinelRequest::Shared(request)),
                 Request::Execute { .. } | Request::Script { .. } => Err(unknown(&command)),
             }
         }

@@ -3,6 +3,7 @@
 use super::listener::Accepted;
 use crate::activity::blocking;
 use crate::activity::clients::Client;
+use crate::activity::health::HealthReports;
 use crate::connection::drain::Stage;
 use crate::connection::{Connection, SentinelConnection, ThreadContext};
 use crate::context::ServerContext;
@@ -56,10 +57,11 @@ pub fn run(
         if proxy == 1 {
             tokio::task::spawn_local(alarms::watch(Arc::clone(&server)));
             tokio::task::spawn_local(Arc::clone(&server.clients).close_idle());
-            let (broker, replica) = (Arc::clone(&server.broker), Arc::clone(&server.replica));
-            tokio::task::spawn_local(async move { broker.run(&replica).await });
+            let reports = HealthReports::start(Arc::clone(&server.replica));
+            let (shared, broker_reports) = (Arc::clone(&server), reports.clone());
+            tokio::task::spawn_local(async move { shared.broker.run(&shared.replica, broker_reports).await });
             let shared = Arc::clone(&server);
-            tokio::task::spawn_local(async move { blocking::run(&shared.waiters, &shared.replica).await });
+            tokio::task::spawn_local(async move { blocking::run(&shared.waiters, &shared.replica, reports).await });
             // A standalone server is always the master.
             if let Some(sentinel) = server.sentinel.clone().filter(|_| server.replica.is_clustered()) {
                 let server = Arc::clone(&server);

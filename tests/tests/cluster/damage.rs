@@ -55,7 +55,7 @@ fn read_all(server: &Server, state: &State) -> Option<Vec<String>> {
     for (key, value) in state {
         wire.try_send(&request(&[b"GET", key.as_bytes()])).ok()?;
         let reply = String::from_utf8(wire.try_reply().ok()?).unwrap();
-        if reply.starts_with("-ERR the server is shutting down") {
+        if reply.starts_with("-TRYAGAIN the server is shutting down") {
             return None;
         }
         if reply.starts_with('-') {

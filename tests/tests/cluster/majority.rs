@@ -160,7 +160,8 @@ fn shutdown_fails_requests_waiting_for_quorum() {
     for (words, wire) in &mut wires {
         let reply = wire.reply().escape_ascii().to_string();
         assert!(reply.contains("the server is shutting down"), "{words}: {reply}");
-        assert_eq!(reply.starts_with("-UNCERTAIN "), *words == "SET k w", "{words}: {reply}");
+        let code = if *words == "SET k w" { "-UNCERTAIN " } else { "-TRYAGAIN " };
+        assert!(reply.starts_with(code), "{words}: {reply}");
     }
     cluster.restart_all();
     cluster.finish();

@@ -13,7 +13,7 @@ use skink_tests::wire::request;
 use skink_tests::{Cluster, Server, Watchdog, Wire, seed};
 use std::time::Duration;
 
-pub const SHUTTING_DOWN: &str = "-ERR the server is shutting down; the request was not executed";
+pub const SHUTTING_DOWN: &str = "-TRYAGAIN the server is shutting down; the request was not executed";
 
 /// Returns options with which a busy machine fails no request and no script, followed by `more`.
 pub fn patient<'a>(more: &[&'a str]) -> Vec<&'a str> {

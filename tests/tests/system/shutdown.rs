@@ -69,3 +69,22 @@ fn stuck_clients_do_not_prevent_shutdown() {
     server.restart();
     assert_eq!(server.wire().say("EXISTS k"), ":0\\r\\n");
 }
+
+#[test]
+#[ignore = "slow: takes several seconds"]
+fn requests_without_effect_get_tryagain() {
+    let _watchdog = Watchdog::minutes(5, "requests_without_effect_get_tryagain");
+    let mut server = Server::start(&[]);
+    let wires = ["BLPOP list 0", "WAIT 1 60000"].map(|words| {
+        let mut wire = server.wire();
+        // The server reads both at once, so the second has started by the time the first is answered.
+        wire.send(&pipeline(&["PING", words]));
+        assert_eq!(wire.reply(), b"+PONG\r\n");
+        wire
+    });
+    server.stop();
+    for mut wire in wires {
+        let reply = String::from_utf8(wire.reply()).unwrap();
+        assert_eq!(reply, "-TRYAGAIN the server is shutting down; the request was not executed\r\n");
+    }
+}

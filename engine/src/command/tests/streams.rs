@@ -72,7 +72,8 @@ fn work_follows_the_entries_touched() {
 #[test]
 fn probe_counts_what_the_read_would_return() {
     let (mut session, command) = (with_entries(1), read(Some("consumer"), 9));
-    let probe = command.probe().unwrap();
+    let StreamCommand::Read { keys, reader: Some(reader), .. } = command.clone() else { unreachable!() };
+    let probe = StreamCommand::Probe { keys, group: reader.group };
     assert_eq!(session.run(probe.clone()), Reply::Array(vec![Reply::Integer(1)]));
     session.run(one(Op::Delete(Ok(vec![StreamId { ms: NOW_MS, sequence: 0 }]))));
     assert_eq!(

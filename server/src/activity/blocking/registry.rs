@@ -84,7 +84,9 @@ struct Entry {
 impl Entry {
     fn signal(&mut self, signal: Signal) {
         self.signal = self.signal.max(Some(signal));
-        self.waker.take().into_iter().for_each(Waker::wake);
+        if let Some(waker) = self.waker.take() {
+            waker.wake();
+        }
     }
 }
 
@@ -122,7 +124,9 @@ impl Registry {
     /// Handles `CLIENT UNBLOCK`, and returns whether the client was waiting.
     pub(crate) fn unblock(&mut self, client: u64, with_error: bool) -> bool {
         let is_blocked = |entry: &&mut Entry| entry.client == client && !entry.signal.is_some_and(Signal::is_release);
-        self.waiters.values_mut().find(is_blocked).map(|entry| entry.signal(Signal::Unblocked { with_error })).is_some()
+        let Some(entry) = self.waiters.values_mut().find(is_blocked) else { return false };
+        entry.signal(Signal::Unblocked { with_error });
+        true
     }
 
     /// Changes each queue of a ticket, which `change` gets with the key's index, and signals its first waiter.
@@ -188,7 +192,7 @@ impl Ticket {
         let mut registry = self.registry.lock();
         let entry = registry.waiters.get_mut(&self.number)?;
         entry.waker = Some(waker.clone());
-        entry.signal.take_if(|signal| !signal.is_release()).or(entry.signal)
+        if entry.signal.is_some_and(Signal::is_release) { entry.signal } else { entry.signal.take() }
     }
 
     /// Given the elements that each key offers, claims a share of the first key that has one left, and steps out of all

@@ -1,51 +1,44 @@
-//! What a waiter must know about each blocking command: its *sources*, which are the keys that it waits for.
+//! How a waiter examines its [`Sources`], which are the keys that it waits for.
 
 use super::registry::Class;
-use bytes::Bytes;
+use crate::redis::{Awaited, Sources};
 use sha2::{Digest, Sha256};
 use skink_engine::command::list::ListOperation;
 use skink_engine::command::sorted_set::SortedSetOperation;
 use skink_engine::command::stream::StreamId;
 use skink_engine::command::{Action, Command, ListCommand, Reply, SortedSetCommand, StreamCommand, Transaction};
 
-/// Returns a client's sources, its class and its demand, or `None` if the command has a reply in any state.
-pub(super) fn of(command: &Command, client: u64) -> Option<(&[Bytes], Class, u64)> {
-    Some(match &command.action {
-        Action::List(ListCommand::PopFirst { keys, count, .. }) => (&keys[..], Class::List, count.unwrap_or(1)),
-        Action::List(ListCommand::Move { source, .. }) => (std::slice::from_ref(source), Class::List, 1),
-        Action::SortedSet(SortedSetCommand::PopFirst { keys, count, .. }) => {
-            (&keys[..], Class::SortedSet, count.unwrap_or(1))
-        }
-        Action::Stream(StreamCommand::Read { keys, after, count, reader }) => match reader {
-            None if after.iter().all(Result::is_ok) => (&keys[..], Class::Reader(client), *count),
-            Some(reader) if after.iter().all(|id| *id == Ok(None)) => {
-                (&keys[..], Class::Group(Sha256::digest(&reader.group).into()), *count)
-            }
-            _ => return None,
-        },
-        _ => return None,
-    })
+/// Returns the class of the waiter of the client with this ID.
+pub(super) fn class(awaited: &Awaited, client: u64) -> Class {
+    match awaited {
+        Awaited::Element => Class::List,
+        Awaited::Member => Class::SortedSet,
+        Awaited::Entry => Class::Reader(client),
+        Awaited::GroupEntry(group) => Class::Group(Sha256::digest(group).into()),
+    }
 }
 
 /// Returns the read-only command that examines the sources.
-pub(super) fn probe(command: &Command) -> Command {
-    if let Action::Stream(read) = &command.action
-        && let Some(probe) = read.probe()
-    {
-        return Command::new(command.database, probe);
-    }
-    let (keys, class, _) = of(command, 0).expect("a waiter's command has sources");
-    let part = |(index, key): (usize, Bytes)| -> Action {
-        match (&class, positions(command).get(index)) {
-            (Class::List, _) => ListCommand::One { key, operation: ListOperation::Length }.into(),
-            (Class::SortedSet, _) => SortedSetCommand::One { key, operation: SortedSetOperation::Length }.into(),
-            (_, Some(id @ Ok(Some(_)))) => {
-                StreamCommand::Read { keys: vec![key], after: vec![id.clone()], count: 1, reader: None }.into()
+pub(super) fn probe(command: &Command, sources: &Sources) -> Command {
+    let mut commands = Vec::new();
+    for (index, key) in sources.keys.iter().cloned().enumerate() {
+        let action: Action = match &sources.awaited {
+            Awaited::Element => ListCommand::One { key, operation: ListOperation::Length }.into(),
+            Awaited::Member => SortedSetCommand::One { key, operation: SortedSetOperation::Length }.into(),
+            Awaited::Entry => match positions(command).get(index) {
+                Some(id @ Ok(Some(_))) => {
+                    StreamCommand::Read { keys: vec![key], after: vec![id.clone()], count: 1, reader: None }.into()
+                }
+                _ => StreamCommand::LastIds { keys: vec![key] }.into(),
+            },
+            // One command examines all keys, because the group's name can be long.
+            Awaited::GroupEntry(group) => {
+                let probe = StreamCommand::Probe { keys: sources.keys.clone(), group: group.clone() };
+                return Command::new(command.database, probe);
             }
-            _ => StreamCommand::LastIds { keys: vec![key] }.into(),
-        }
-    };
-    let commands = keys.iter().cloned().enumerate().map(|it| Command::new(command.database, part(it))).collect();
+        };
+        commands.push(Command::new(command.database, action));
+    }
     Transaction { preconditions: Vec::new(), commands, all_or_nothing: false, guard: None }.into()
 }
 

@@ -51,9 +51,9 @@ struct World {
     attempts: usize,
 }
 
-fn parse(line: &str) -> Command {
+fn parse(line: &str) -> (Command, Shape) {
     match redis::parse(line.split(' ').map(|word| Bytes::from(word.to_owned())).collect()) {
-        Ok(Request::Execute { command, .. }) => command,
+        Ok(Request::Execute { command, shape }) => (command, shape),
         other => panic!("{line}: {other:?}"),
     }
 }
@@ -100,12 +100,13 @@ impl World {
     }
 
     fn run(&mut self, lines: &str) {
-        lines.split("; ").for_each(|line| drop(self.execute(&parse(line))));
+        lines.split("; ").for_each(|line| drop(self.execute(&parse(line).0)));
     }
 
     fn block(&mut self, id: u64, line: &str) {
-        let (command, woken) = (parse(line), Arc::new(Woken(true.into())));
-        let waiter = Waiter::new(&self.registry, id, &command, true).unwrap();
+        let (command, Shape::Blocking(sources)) = parse(line) else { panic!("{line} does not block") };
+        let woken = Arc::new(Woken(true.into()));
+        let waiter = Waiter::new(&self.registry, id, command.clone(), *sources, true);
         self.clients.insert(id, Client { command, waiter, woken, flight: None, is_overdue: false });
     }
 
@@ -187,6 +188,30 @@ impl World {
 }
 
 const GROUP_READ: &str = "XREADGROUP GROUP g c COUNT 1 BLOCK 0 STREAMS s >";
+
+#[test]
+fn every_blocking_command_waits_and_is_woken() {
+    let samples = [
+        "BLPOP l 0",
+        "BRPOP l 0",
+        "BLMPOP 0 1 l LEFT",
+        "BLMOVE l m LEFT LEFT 0",
+        "BRPOPLPUSH l m 0",
+        "BZPOPMIN z 0",
+        "BZPOPMAX z 0",
+        "BZMPOP 0 1 z MIN",
+        "XREAD BLOCK 0 STREAMS s $",
+        GROUP_READ,
+    ];
+    for spec in redis::table::with_subcommands().filter(|spec| spec.flags.has(redis::Flags::BLOCKING)) {
+        let start = spec.name.to_ascii_uppercase() + " ";
+        let Some(line) = samples.iter().find(|line| line.starts_with(&start)) else { panic!("{start}has no sample") };
+        let mut world = World::with(&[line]);
+        world.run("RPUSH l a; ZADD z 1 a; XADD s * f a");
+        world.settle();
+        assert!(world.answers.get(&0).is_some_and(|answer| !answer.contains('-')), "{line}");
+    }
+}
 
 #[test]
 fn each_element_costs_one_attempt_and_all_share_a_round_trip() {

@@ -14,7 +14,7 @@
 
 use super::registry::{Registry, Signal, Ticket};
 use super::sources;
-use crate::redis::Shape;
+use crate::redis::{Shape, Sources};
 use crate::resp::Frame;
 use parking_lot::Mutex;
 use skink_engine::command::{Command, CommandError, Reply};
@@ -70,6 +70,7 @@ enum Seen {
 /// A client that waits in a blocking command.
 pub(crate) struct Waiter {
     command: Command,
+    sources: Sources,
     ticket: Ticket,
     phase: Phase,
     seen: Seen,
@@ -78,17 +79,18 @@ pub(crate) struct Waiter {
 }
 
 impl Waiter {
-    /// Registers a waiter. Returns `None` if the command never has to wait.
+    /// Registers a waiter for the client with this ID.
     pub(crate) fn new(
         registry: &Arc<Mutex<Registry>>,
         client: u64,
-        command: &Command,
+        command: Command,
+        sources: Sources,
         needs_quorum: bool,
-    ) -> Option<Waiter> {
-        let (keys, class, demand) = sources::of(command, client)?;
-        let keys = keys.iter().map(|key| Key::new(command.database, key).to_buf()).collect();
-        let ticket = Ticket::new(registry, client, needs_quorum, keys, class, demand);
-        Some(Waiter { command: command.clone(), ticket, phase: Phase::New, seen: Seen::Nothing, has_failed: false })
+    ) -> Waiter {
+        let keys = sources.keys.iter().map(|key| Key::new(command.database, key).to_buf()).collect();
+        let class = sources::class(&sources.awaited, client);
+        let ticket = Ticket::new(registry, client, needs_quorum, keys, class, sources.demand);
+        Waiter { command, sources, ticket, phase: Phase::New, seen: Seen::Nothing, has_failed: false }
     }
 
     pub(crate) fn is_new(&self) -> bool {
@@ -129,48 +131,60 @@ impl Waiter {
         }
         // Take the signal before looking, so that a later change raises it again.
         let signal = self.ticket.take_signal(waker).max(events.signal);
-        if let Some(step) = signal.and_then(release).map(Step::Answer).or_else(|| self.on_reply(events.reply?)) {
-            return Some(step);
+        if let Some(reply) = signal.and_then(release) {
+            return Some(Step::Answer(reply));
+        }
+        let step = match events.reply {
+            Some(reply) if self.phase == Phase::Probing => self.on_probed(reply),
+            Some(reply) => self.on_attempted(reply),
+            None => None,
+        };
+        if step.is_some() {
+            return step;
         }
         self.has_failed = false;
-        match signal {
-            _ if events.is_overdue && self.seen == Seen::Empty => Some(Step::Answer(Frame::NullArray)),
-            // The earlier waiters may leave the elements there. This attempt is final, whatever it finds.
-            _ if events.is_overdue => {
-                self.seen = Seen::Empty;
-                Some(Step::Attempt(self.command.clone()))
+        if events.is_overdue {
+            if self.seen == Seen::Empty {
+                return Some(Step::Answer(Frame::NullArray));
             }
+            // The earlier waiters may leave the elements there. This attempt is final, whatever it finds.
+            self.seen = Seen::Empty;
+            return Some(Step::Attempt(self.command.clone()));
+        }
+        match signal {
             Some(Signal::Behind) => self.look(read).or_else(|| Some(self.probe())),
             Some(_) => self.look(read),
             None => None,
         }
     }
 
-    fn on_reply(&mut self, reply: Reply) -> Option<Step> {
-        match reply {
-            _ if self.phase == Phase::Probing => {
-                let probed = sources::split(reply);
-                sources::resolve(&mut self.command, &probed);
-                if let Some(step) = self.judge(&probed) {
-                    return Some(step);
-                }
-                let is_empty = probed.iter().all(|reply| sources::supply(reply) == 0);
-                self.seen = self.seen.max(if is_empty { Seen::Empty } else { Seen::Claimed });
-            }
-            // Only a probe tells a source that has just been replaced from a destination of the wrong type.
-            Reply::Failed(_) if self.is_blocked() && !self.has_failed => {
-                self.has_failed = true;
-                return Some(self.probe());
-            }
-            Reply::Failed(_) => return Some(Step::Answer(Shape::Plain.present(reply))),
-            _ => self.seen = Seen::Empty,
+    fn on_probed(&mut self, reply: Reply) -> Option<Step> {
+        let probed = sources::split(reply);
+        sources::resolve(&mut self.command, &probed);
+        if let Some(step) = self.judge(&probed) {
+            return Some(step);
         }
+        let is_empty = probed.iter().all(|reply| sources::supply(reply) == 0);
+        self.seen = self.seen.max(if is_empty { Seen::Empty } else { Seen::Claimed });
         None
+    }
+
+    fn on_attempted(&mut self, reply: Reply) -> Option<Step> {
+        if !matches!(reply, Reply::Failed(_)) {
+            self.seen = Seen::Empty;
+            return None;
+        }
+        if self.is_blocked() && !self.has_failed {
+            // Only a probe tells a source that has just been replaced from a destination of the wrong type.
+            self.has_failed = true;
+            return Some(self.probe());
+        }
+        Some(Step::Answer(Shape::Plain.present(reply)))
     }
 
     /// Examines the local state.
     fn look(&self, read: impl Fn(&Command) -> Option<Reply>) -> Option<Step> {
-        let probe = sources::probe(&self.command);
+        let probe = sources::probe(&self.command, &self.sources);
         match read(&probe).map(sources::split) {
             Some(probed) if !sources::is_unresolved(&self.command) => match self.judge(&probed) {
                 Some(Step::Answer(_)) => Some(Step::Probe(probe)),
@@ -190,12 +204,14 @@ impl Waiter {
         if let Some(gone) = failures.find(|reply| **reply != Reply::Failed(CommandError::WrongType)) {
             return Some(Step::Answer(Shape::Plain.present(gone.clone())));
         }
-        let has_claim = self.ticket.claim(probed.iter().map(sources::supply));
-        has_claim.then(|| Step::Attempt(sources::without_failed(self.command.clone(), probed)))
+        if !self.ticket.claim(probed.iter().map(sources::supply)) {
+            return None;
+        }
+        Some(Step::Attempt(sources::without_failed(self.command.clone(), probed)))
     }
 
     fn probe(&self) -> Step {
-        Step::Probe(sources::probe(&self.command))
+        Step::Probe(sources::probe(&self.command, &self.sources))
     }
 }
 

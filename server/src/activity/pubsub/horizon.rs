@@ -4,7 +4,7 @@
 //! the peers would begin the subscription too late. But after a restart, a long pause or a long outage, the horizon
 //! precedes arbitrarily old messages, and the replica may not know that. A read barrier must then confirm it.
 
-use super::{HEALTH_CHECK_INTERVAL, is_serving};
+use crate::activity::health::{Health, HealthReports};
 use parking_lot::Mutex;
 use skink_replication::cluster::status::Condition;
 use skink_replication::node::ReadBatch;
@@ -36,17 +36,15 @@ impl HorizonTracker {
     }
 
     /// Keeps the horizon confirmed while the replica serves, so that subscribers rarely wait.
-    pub(super) async fn run(&self, replica: &Replica) {
+    pub(super) async fn run(&self, replica: &Replica, mut reports: HealthReports) {
         let Some(timeout) = replica.request_timeout() else { return };
-        loop {
-            tokio::time::sleep(HEALTH_CHECK_INTERVAL).await;
-            if !is_serving(replica) {
-                continue;
-            }
+        while let Some(health) = reports.next().await {
+            let Health::Available(condition) = health else { continue };
             let now = Instant::now();
-            let is_up_to_date = match self.is_within(timeout / 2) {
-                true => replica.status().own().is_some_and(|own| own.condition == Condition::Serving),
-                false => passes_barrier(replica).await,
+            let is_up_to_date = if self.is_within(timeout / 2) {
+                condition == Some(Condition::Serving)
+            } else {
+                passes_barrier(replica).await
             };
             if is_up_to_date {
                 self.confirm(now);

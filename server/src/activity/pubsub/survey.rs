@@ -83,8 +83,8 @@ impl Surveys {
             replica.send_note(peer, note.clone());
             receiver
         };
-        let reachable = status.replicas.iter().filter(|it| it.condition != Condition::Unreachable);
-        reachable.map(|it| it.replica).filter(|peer| *peer != status.own).map(ask).collect()
+        let reachable = status.replicas.iter().filter(|member| member.condition != Condition::Unreachable);
+        reachable.map(|member| member.replica).filter(|peer| *peer != status.own).map(ask).collect()
     }
 }
 
@@ -128,7 +128,7 @@ impl Broker {
         };
         let (all, mut names) = (self.registry.lock().names(kind).cloned().collect::<Vec<_>>(), Vec::new());
         for slice in all.chunks(SLICE_NAMES) {
-            names.extend(slice.iter().filter(|name| matcher.as_ref().is_none_or(|it| it.matches(name))).cloned());
+            names.extend(slice.iter().filter(|name| matcher.as_ref().is_none_or(|glob| glob.matches(name))).cloned());
             tokio::task::yield_now().await;
         }
         fit_in_note(&names).then(|| names.into_iter().map(|name| (name, 0)).collect())

@@ -3,10 +3,10 @@
 use crate::redis::arguments::{ArgumentReader, integer, is_keyword};
 use crate::redis::categories::CATEGORIES;
 use crate::redis::error::{invalid, quote};
-use crate::redis::key_specs::NONE;
+use crate::redis::rules::{AT_ONCE, REPORT};
 use crate::redis::table::Release::{self, V0_2};
-use crate::redis::table::{CommandSpec, Flags, Parsed, Parser};
-use crate::redis::{ConnectionRequest, Request, RequestError, command_info};
+use crate::redis::table::{CommandSpec, Flags, Requested, Row, Secrets};
+use crate::redis::{AdminRequest, LocalRequest, RequestError};
 use crate::resp::Arguments;
 use bytes::Bytes;
 
@@ -18,7 +18,7 @@ const DEFAULT_LOG_ENTRIES: usize = 10;
 const DEFAULT_PASSWORD_BITS: i64 = 256;
 const MAX_PASSWORD_BITS: i64 = 4096;
 
-/// A subcommand of `ACL`.
+/// A subcommand of `ACL` that changes nothing.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AclRequest {
     /// `ACL WHOAMI`.
@@ -33,10 +33,6 @@ pub enum AclRequest {
     Categories(Option<&'static str>),
     /// `ACL LOG` with the maximum number of entries.
     Log(usize),
-    /// `ACL LOG RESET`.
-    ResetLog,
-    /// `ACL LOAD`.
-    Load,
     /// `ACL GENPASS` with the number of hexadecimal digits.
     GeneratePassword(usize),
     /// `ACL DRYRUN`.
@@ -48,59 +44,56 @@ pub enum AclRequest {
     },
 }
 
-const fn spec(
-    since: Release,
-    usage: &'static str,
-    arity: i32,
-    flags: Flags,
-    summary: &'static str,
-    parser: Parser,
-) -> CommandSpec {
-    CommandSpec::new(since, usage, arity, flags, NONE, "server", summary, parser)
+const fn row(since: Release, usage: &'static str, arity: i32, flags: Flags) -> Row {
+    Row { since, group: "server", usage, arity, flags }
 }
 
 pub(super) static COMMANDS: &[CommandSpec] =
-    &[spec(V0_2, "acl", -2, ANYONE, "Access control commands.", command_info::help_request).with_subcommands(&[
-        spec(V0_2, "acl|whoami", 2, ANYONE, "Returns the connection's user.", |_| request(AclRequest::WhoAmI)),
-        spec(V0_2, "acl|users", 2, QUERY, "Returns the users' names.", |_| request(AclRequest::Users)),
-        spec(V0_2, "acl|list", 2, QUERY, "Returns the users as lines of an ACL file.", |_| request(AclRequest::List)),
-        spec(V0_2, "acl|getuser username", 3, QUERY, "Returns a user's rules.", |mut reader| {
-            request(AclRequest::GetUser(reader.required()?))
-        }),
-        spec(V0_2, "acl|cat [category]", -2, ANYONE, "Returns the categories, or the commands in one.", categories),
-        spec(V0_2, "acl|log [count|RESET]", -2, QUERY, "Returns or resets the recent denials and failed logins.", log),
-        spec(V0_2, "acl|load", 2, ADMIN, "Reloads this replica's ACL file.", |_| request(AclRequest::Load)),
-        spec(V0_2, "acl|genpass [bits]", -2, ANYONE, "Returns a random password.", generate_password),
-        spec(
-            V0_2,
-            "acl|dryrun username command [argument ...]",
-            -4,
-            QUERY,
-            "Checks whether a user may run a command.",
-            |mut reader| {
-                request(AclRequest::DryRun { user: reader.required()?, arguments: Box::new(reader.all().into()) })
-            },
-        ),
-        spec(V0_2, "acl|setuser username [rule ...]", -3, ADMIN, "Fails: edit the ACL file instead.", |_| {
-            Err(invalid(
-                "users cannot be changed with commands: edit the --acl-file of every replica; no restart is needed",
-            ))
-        }),
-        spec(V0_2, "acl|deluser username [username ...]", -3, ADMIN, "Fails: edit the ACL file instead.", |_| {
-            Err(invalid(
-                "users cannot be changed with commands: edit the --acl-file of every replica; no restart is needed",
-            ))
-        }),
-        spec(V0_2, "acl|save", 2, ADMIN, "Fails: edit the ACL file instead.", |_| {
-            Err(invalid(
-                "users cannot be changed with commands: edit the --acl-file of every replica; no restart is needed",
-            ))
-        }),
-        spec(V0_2, "acl|help", 2, ANYONE, "Lists the subcommands.", command_info::help_request),
-    ])];
+    &[row(V0_2, "acl", -2, ANYONE).container("Access control commands.", ACL_SUBCOMMANDS)];
 
-fn request(request: AclRequest) -> Parsed {
-    Ok(Request::Connection(ConnectionRequest::Acl(request)))
+const ACL_SUBCOMMANDS: &[CommandSpec] = &[
+    row(V0_2, "acl|whoami", 2, ANYONE).runs(REPORT, "Returns the connection's user.", |_| request(AclRequest::WhoAmI)),
+    row(V0_2, "acl|users", 2, QUERY).runs(REPORT, "Returns the users' names.", |_| request(AclRequest::Users)),
+    row(V0_2, "acl|list", 2, QUERY)
+        .runs(REPORT, "Returns the users as lines of an ACL file.", |_| request(AclRequest::List)),
+    row(V0_2, "acl|getuser username", 3, QUERY)
+        .runs(REPORT, "Returns a user's rules.", |mut reader| request(AclRequest::GetUser(reader.required()?))),
+    row(V0_2, "acl|cat [category]", -2, ANYONE).runs(
+        REPORT,
+        "Returns the categories, or the commands in one.",
+        categories,
+    ),
+    row(V0_2, "acl|log [count|RESET]", -2, QUERY).runs(
+        REPORT,
+        "Returns or resets the recent denials and failed logins.",
+        log,
+    ),
+    row(V0_2, "acl|load", 2, ADMIN)
+        .runs(AT_ONCE, "Reloads this replica's ACL file.", |_| Ok(AdminRequest::AclLoad.into())),
+    row(V0_2, "acl|genpass [bits]", -2, ANYONE).runs(REPORT, "Returns a random password.", generate_password),
+    row(V0_2, "acl|dryrun username command [argument ...]", -4, QUERY)
+        .runs(REPORT, "Checks whether a user may run a command.", |mut reader| {
+            request(AclRequest::DryRun { user: reader.required()?, arguments: Box::new(reader.all().into()) })
+        })
+        .with_secrets(Secrets::From(3)),
+    row(V0_2, "acl|setuser username [rule ...]", -3, ADMIN)
+        .runs(AT_ONCE, "Fails: edit the ACL file instead.", change_users)
+        .with_secrets(Secrets::From(2)),
+    row(V0_2, "acl|deluser username [username ...]", -3, ADMIN).runs(
+        AT_ONCE,
+        "Fails: edit the ACL file instead.",
+        change_users,
+    ),
+    row(V0_2, "acl|save", 2, ADMIN).runs(AT_ONCE, "Fails: edit the ACL file instead.", change_users),
+    row(V0_2, "acl|help", 2, ANYONE).help(),
+];
+
+fn request(request: AclRequest) -> Requested {
+    Ok(LocalRequest::Acl(request).into())
+}
+
+fn change_users(_: ArgumentReader) -> Requested {
+    Err(invalid("users cannot be changed with commands: edit the --acl-file of every replica; no restart is needed"))
 }
 
 /// Takes the only argument of a subcommand, if it has one.
@@ -109,7 +102,7 @@ fn optional(mut reader: ArgumentReader, subcommand: &'static str) -> Result<Opti
     reader.end().map(|()| argument).map_err(|_| RequestError::SubcommandArity { subcommand, command: "ACL" })
 }
 
-fn categories(reader: ArgumentReader) -> Parsed {
+fn categories(reader: ArgumentReader) -> Requested {
     let find = |name: Bytes| {
         let category = CATEGORIES.into_iter().find(|category| is_keyword(&name, category));
         category.ok_or_else(|| invalid(format!("Unknown category '{}'", quote(&name))))
@@ -117,15 +110,15 @@ fn categories(reader: ArgumentReader) -> Parsed {
     request(AclRequest::Categories(optional(reader, "CAT")?.map(find).transpose()?))
 }
 
-fn log(reader: ArgumentReader) -> Parsed {
+fn log(reader: ArgumentReader) -> Requested {
     request(match optional(reader, "LOG")? {
         None => AclRequest::Log(DEFAULT_LOG_ENTRIES),
-        Some(option) if is_keyword(&option, "RESET") => AclRequest::ResetLog,
+        Some(option) if is_keyword(&option, "RESET") => return Ok(AdminRequest::AclResetLog.into()),
         Some(count) => AclRequest::Log(usize::try_from(integer(&count)?).unwrap_or(0)),
     })
 }
 
-fn generate_password(reader: ArgumentReader) -> Parsed {
+fn generate_password(reader: ArgumentReader) -> Requested {
     match optional(reader, "GENPASS")?.map_or(Ok(DEFAULT_PASSWORD_BITS), |bits| integer(&bits))? {
         bits @ 1..=MAX_PASSWORD_BITS => request(AclRequest::GeneratePassword((bits as usize).div_ceil(4))),
         _ => Err(invalid(format!(

@@ -4,83 +4,36 @@ use super::{FAST_READ, READ, WRITE, execute};
 use crate::redis::RequestError;
 use crate::redis::arguments::{ArgumentReader, is_keyword, keyword};
 use crate::redis::error::invalid;
-use crate::redis::key_specs::{KeySpec, READS_FIRST, WRITES_FIRST};
-use crate::redis::table::Release::V0_2;
-use crate::redis::table::{CommandSpec, Parsed};
+use crate::redis::key_specs::KeySpec;
+use crate::redis::table::Release::{self, V0_2};
+use crate::redis::table::{CommandSpec, Flags, Parsed, Row};
 use crate::resp::parse_integer;
 use bytes::Bytes;
 use skink_engine::command::BitmapCommand;
 use skink_engine::command::bitmap::{BitOperator, BitRange, BitUnit, Field, FieldAction, FieldEncoding, Overflow};
 
+const fn row(since: Release, usage: &'static str, arity: i32, flags: Flags) -> Row {
+    Row { since, group: "bitmap", usage, arity, flags }
+}
+
 pub(super) static COMMANDS: &[CommandSpec] = &[
-    CommandSpec::new(
-        V0_2,
-        "getbit key offset",
-        3,
-        FAST_READ,
-        READS_FIRST,
-        "bitmap",
-        "Returns a bit of a value.",
-        getbit,
-    ),
-    CommandSpec::new(
-        V0_2,
-        "setbit key offset bit",
-        4,
-        WRITE,
-        WRITES_FIRST,
-        "bitmap",
-        "Sets a bit and returns the old one.",
-        setbit,
-    ),
-    CommandSpec::new(
-        V0_2,
-        "bitcount key [start end [BYTE|BIT]]",
-        -2,
-        READ,
-        READS_FIRST,
-        "bitmap",
-        "Counts the bits that are 1.",
-        bitcount,
-    ),
-    CommandSpec::new(
-        V0_2,
-        "bitpos key bit [start [end [BYTE|BIT]]]",
-        -3,
-        READ,
-        READS_FIRST,
-        "bitmap",
-        "Returns the offset of the first 0 or 1.",
-        bitpos,
-    ),
-    CommandSpec::new(
+    row(V0_2, "getbit key offset", 3, FAST_READ).on_key("Returns a bit of a value.", getbit),
+    row(V0_2, "setbit key offset bit", 4, WRITE).on_key("Sets a bit and returns the old one.", setbit),
+    row(V0_2, "bitcount key [start end [BYTE|BIT]]", -2, READ).on_key("Counts the bits that are 1.", bitcount),
+    row(V0_2, "bitpos key bit [start [end [BYTE|BIT]]]", -3, READ)
+        .on_key("Returns the offset of the first 0 or 1.", bitpos),
+    row(
         V0_2,
         "bitfield key [<GET encoding offset|SET encoding offset number|INCRBY encoding offset increment|\
          OVERFLOW <WRAP|SAT|FAIL>> ...]",
         -2,
         WRITE,
-        WRITES_FIRST,
-        "bitmap",
-        "Reads and writes integers of any width at bit offsets.",
-        bitfield,
-    ),
-    CommandSpec::new(
-        V0_2,
-        "bitfield_ro key [GET encoding offset ...]",
-        -2,
-        FAST_READ,
-        READS_FIRST,
-        "bitmap",
-        "Reads integers of any width at bit offsets.",
-        bitfield,
-    ),
-    CommandSpec::new(
-        V0_2,
-        "bitop <AND|OR|XOR|NOT> destkey key [key ...]",
-        -4,
-        WRITE,
+    )
+    .on_key("Reads and writes integers of any width at bit offsets.", bitfield),
+    row(V0_2, "bitfield_ro key [GET encoding offset ...]", -2, FAST_READ)
+        .on_key("Reads integers of any width at bit offsets.", bitfield),
+    row(V0_2, "bitop <AND|OR|XOR|NOT> destkey key [key ...]", -4, WRITE).on_keys(
         &[KeySpec::writes(2, 2), KeySpec::reads(3, -1)],
-        "bitmap",
         "Combines values bit by bit and stores the result.",
         bitop,
     ),

@@ -2,8 +2,8 @@
 
 use crate::redis::arguments::{ArgumentReader, is_keyword, keyword};
 use crate::redis::error::{invalid, quote};
-use crate::redis::table::Parsed;
-use crate::redis::{ConnectionRequest, Request, RequestError};
+use crate::redis::table::Requested;
+use crate::redis::{AdminRequest, ConnectionRequest, LocalRequest, RequestError};
 use crate::resp::parse_integer;
 use bytes::Bytes;
 use std::collections::BTreeSet;
@@ -39,7 +39,7 @@ pub enum ClientType {
     Replica,
 }
 
-pub(super) fn list(mut reader: ArgumentReader) -> Parsed {
+pub(super) fn list(mut reader: ArgumentReader) -> Requested {
     let mut filter = ClientFilter::default();
     match reader.next() {
         None => {}
@@ -53,12 +53,12 @@ pub(super) fn list(mut reader: ArgumentReader) -> Parsed {
         }
         Some(_) => return Err(RequestError::Syntax),
     }
-    Ok(Request::Connection(ConnectionRequest::ClientList(Box::new(filter))))
+    Ok(LocalRequest::ClientList(Box::new(filter)).into())
 }
 
-pub(super) fn kill(mut reader: ArgumentReader) -> Parsed {
+pub(super) fn kill(mut reader: ArgumentReader) -> Requested {
     if reader.len() == 1 {
-        return Ok(Request::Connection(ConnectionRequest::ClientKillAddress(reader.required()?)));
+        return Ok(ConnectionRequest::ClientKillAddress(reader.required()?));
     }
     let mut filter = ClientFilter { skips_caller: true, ..ClientFilter::default() };
     while let Some(option) = reader.next() {
@@ -75,10 +75,10 @@ pub(super) fn kill(mut reader: ArgumentReader) -> Parsed {
             _ => return Err(RequestError::Syntax),
         }
     }
-    Ok(Request::Connection(ConnectionRequest::ClientKill(Box::new(filter))))
+    Ok(ConnectionRequest::ClientKill(Box::new(filter)))
 }
 
-pub(super) fn unblock(mut reader: ArgumentReader) -> Parsed {
+pub(super) fn unblock(mut reader: ArgumentReader) -> Requested {
     let id = reader.integer();
     let with_error = match reader.len() {
         0 => false,
@@ -86,7 +86,7 @@ pub(super) fn unblock(mut reader: ArgumentReader) -> Parsed {
             .ok_or(invalid("CLIENT UNBLOCK reason should be TIMEOUT or ERROR"))?,
         _ => return Err(invalid("unknown subcommand or wrong number of arguments for 'unblock'. Try CLIENT HELP.")),
     };
-    Ok(Request::Connection(ConnectionRequest::ClientUnblock { id: id?.max(0) as u64, with_error }))
+    Ok(AdminRequest::ClientUnblock { id: id?.max(0) as u64, with_error }.into())
 }
 
 fn positive(text: &[u8], name: &'static str) -> Result<u64, RequestError> {

@@ -3,178 +3,111 @@
 use super::clients;
 use crate::redis::arguments::{ArgumentReader, is_keyword};
 use crate::redis::error::{invalid, quote};
-use crate::redis::key_specs::NONE;
 use crate::redis::request::{ClientAttribute, Credentials, Hello, Password};
-use crate::redis::table::Release::{V0_2, V0_3};
-use crate::redis::table::{CommandSpec, Flags, Parsed};
-use crate::redis::{ConnectionRequest, Request, RequestError, command_info};
-use crate::resp::{ProtocolVersion, parse_integer};
+use crate::redis::rules::{AFTER_ALL, AT_ONCE, InMulti, LOCAL, REPORT, Rules, WaitsFor};
+use crate::redis::table::Release::{self, V0_2, V0_3};
+use crate::redis::table::{CommandSpec, Flags, Requested, Row, Secrets};
+use crate::redis::{ConnectionRequest, LocalRequest, RequestError, ServerQuery};
+use crate::resp::{Frame, ProtocolVersion, parse_integer};
 use bytes::Bytes;
 
 const ANY_TIME: Flags = Flags::FAST.and(Flags::LOADING);
-const BEFORE_AUTH: Flags = ANY_TIME.and(Flags::NO_AUTH);
-const BEFORE_AUTH_NOT_QUEUED: Flags = BEFORE_AUTH.and(Flags::NOT_QUEUED);
+const BEFORE_AUTH: Flags = ANY_TIME.and(Flags::NO_AUTH).and(Flags::SENTINEL);
 const ADMIN: Flags = Flags::ADMIN.and(Flags::LOADING);
-const GROUP: &str = "connection";
+/// The denials and flushes of a script are recorded under the user that the connection has when it ends.
+const LOGIN: Rules = Rules::after(WaitsFor::Scripts).in_multi(InMulti::Queued);
+
+const fn row(since: Release, usage: &'static str, arity: i32, flags: Flags) -> Row {
+    Row { since, group: "connection", usage, arity, flags }
+}
 
 pub(super) static COMMANDS: &[CommandSpec] = &[
-    CommandSpec::new(V0_2, "ping [message]", -1, ANY_TIME, NONE, GROUP, "Checks that the server responds.", ping),
-    CommandSpec::new(V0_2, "echo message", 2, ANY_TIME, NONE, GROUP, "Returns its argument.", echo),
-    CommandSpec::new(
-        V0_2,
-        "hello [version [AUTH username password] [SETNAME name]]",
-        -1,
-        BEFORE_AUTH,
-        NONE,
-        GROUP,
-        "Negotiates the protocol version and authenticates.",
-        hello,
+    row(V0_2, "ping [message]", -1, ANY_TIME.and(Flags::SENTINEL)).runs(
+        LOCAL.in_scripts().when_subscribed(),
+        "Checks that the server responds.",
+        ping,
     ),
-    CommandSpec::new(
-        V0_2,
-        "auth [username] password",
-        -2,
-        BEFORE_AUTH,
-        NONE,
-        GROUP,
-        "Authenticates the connection.",
-        auth,
+    row(V0_2, "echo message", 2, ANY_TIME).runs(LOCAL.in_scripts(), "Returns its argument.", echo),
+    row(V0_2, "hello [version [AUTH username password] [SETNAME name]]", -1, BEFORE_AUTH)
+        .runs(AFTER_ALL, "Negotiates the protocol version and authenticates.", hello)
+        .with_secrets(Secrets::From(1)),
+    row(V0_2, "auth [username] password", -2, BEFORE_AUTH)
+        .runs(LOGIN, "Authenticates the connection.", auth)
+        .with_secrets(Secrets::From(1)),
+    row(V0_2, "select index", 2, ANY_TIME.and(Flags::SELECTS_DATABASE)).runs(
+        LOCAL.in_scripts(),
+        "Selects a database, from 0 to 15.",
+        select,
     ),
-    CommandSpec::new(V0_2, "select index", 2, ANY_TIME, NONE, GROUP, "Selects a database, from 0 to 15.", select),
-    CommandSpec::new(V0_2, "quit", -1, BEFORE_AUTH_NOT_QUEUED, NONE, GROUP, "Closes the connection.", |_| {
-        Ok(Request::Connection(ConnectionRequest::Quit))
-    }),
-    CommandSpec::new(V0_2, "reset", 1, BEFORE_AUTH_NOT_QUEUED, NONE, GROUP, "Resets the connection.", |_| {
-        Ok(Request::Connection(ConnectionRequest::Reset))
-    }),
-    CommandSpec::new(V0_2, "readonly", 1, ANY_TIME, NONE, "cluster", "Accepted, but has no effect.", accept),
-    CommandSpec::new(V0_2, "readwrite", 1, ANY_TIME, NONE, "cluster", "Accepted, but has no effect.", accept),
-    CommandSpec::new(
-        V0_2,
-        "client",
-        -2,
-        ANY_TIME,
-        NONE,
-        GROUP,
-        "Client connection commands.",
-        command_info::help_request,
-    )
-    .with_subcommands(&[
-        CommandSpec::new(V0_2, "client|id", 2, ANY_TIME, NONE, GROUP, "Returns the connection's ID.", |_| {
-            Ok(Request::Connection(ConnectionRequest::ClientId))
-        }),
-        CommandSpec::new(V0_2, "client|getname", 2, ANY_TIME, NONE, GROUP, "Returns the connection's name.", |_| {
-            Ok(Request::Connection(ConnectionRequest::ClientGetName))
-        }),
-        CommandSpec::new(
-            V0_2,
-            "client|setname name",
-            3,
-            ANY_TIME,
-            NONE,
-            GROUP,
-            "Names the connection.",
-            client_setname,
-        ),
-        CommandSpec::new(
-            V0_2,
-            "client|setinfo <LIB-NAME name|LIB-VER version>",
-            4,
-            ANY_TIME,
-            NONE,
-            GROUP,
-            "Reports the client library.",
-            client_setinfo,
-        ),
-        CommandSpec::new(
-            V0_2,
-            "client|no-evict <ON|OFF>",
-            3,
-            ANY_TIME,
-            NONE,
-            GROUP,
-            "Accepted, but has no effect.",
-            accept_switch,
-        )
-        .in_categories(&["admin", "slow", "dangerous", "connection"]),
-        CommandSpec::new(
-            V0_2,
-            "client|no-touch <ON|OFF>",
-            3,
-            ANY_TIME,
-            NONE,
-            GROUP,
-            "Accepted, but has no effect.",
-            accept_switch,
-        ),
-        CommandSpec::new(
-            V0_2,
-            "client|stale-reads <ON|OFF>",
-            3,
-            ANY_TIME,
-            NONE,
-            GROUP,
-            "Sets whether reads may be served from this replica's possibly stale state.",
-            client_stale_reads,
-        ),
-        CommandSpec::new(V0_2, "client|info", 2, ANY_TIME, NONE, GROUP, "Describes this connection.", |_| {
-            Ok(Request::Connection(ConnectionRequest::ClientInfo))
-        }),
-        CommandSpec::new(
-            V0_2,
-            "client|list [TYPE type|ID id [id ...]]",
-            -2,
-            ADMIN.and(Flags::UNAUDITED),
-            NONE,
-            GROUP,
-            "Describes this replica's client connections.",
-            clients::list,
-        ),
-        CommandSpec::new(
-            V0_2,
-            "client|kill <ip:port|[ID id] [ADDR ip:port] [LADDR ip:port] [USER username] [TYPE type] \
-                 [MAXAGE seconds] [SKIPME yes/no]>",
-            -3,
-            ADMIN,
-            NONE,
-            GROUP,
-            "Closes the client connections that match all filters.",
-            clients::kill,
-        ),
-        CommandSpec::new(
-            V0_3,
-            "client|unblock id [TIMEOUT|ERROR]",
-            -3,
-            ADMIN,
-            NONE,
-            GROUP,
-            "Ends a client's wait in a blocking command.",
-            clients::unblock,
-        ),
-        CommandSpec::new(
-            V0_2,
-            "client|help",
-            2,
-            ANY_TIME,
-            NONE,
-            GROUP,
-            "Lists the subcommands.",
-            command_info::help_request,
-        ),
-    ]),
+    row(V0_2, "quit", -1, BEFORE_AUTH)
+        .runs(AT_ONCE.in_multi(InMulti::Runs).when_subscribed(), "Closes the connection.", |_| {
+            Ok(ConnectionRequest::Quit)
+        })
+        .with_secrets(Secrets::From(1)),
+    row(V0_2, "reset", 1, BEFORE_AUTH).runs(
+        AFTER_ALL.in_multi(InMulti::Runs).when_subscribed(),
+        "Resets the connection.",
+        |_| Ok(ConnectionRequest::Reset),
+    ),
+    row(V0_2, "readonly", 1, ANY_TIME).in_group("cluster").runs(LOCAL, "Accepted, but has no effect.", accept),
+    row(V0_2, "readwrite", 1, ANY_TIME).in_group("cluster").runs(LOCAL, "Accepted, but has no effect.", accept),
+    row(V0_2, "client", -2, ANY_TIME.and(Flags::SENTINEL)).container("Client connection commands.", CLIENT_SUBCOMMANDS),
 ];
 
-fn ping(mut reader: ArgumentReader) -> Parsed {
+const CLIENT_SUBCOMMANDS: &[CommandSpec] = &[
+    row(V0_2, "client|id", 2, ANY_TIME)
+        .runs(LOCAL, "Returns the connection's ID.", |_| Ok(LocalRequest::ClientId.into())),
+    row(V0_2, "client|getname", 2, ANY_TIME)
+        .runs(REPORT, "Returns the connection's name.", |_| Ok(LocalRequest::ClientGetName.into())),
+    row(V0_2, "client|setname name", 3, ANY_TIME).runs(LOCAL, "Names the connection.", client_setname),
+    row(V0_2, "client|setinfo <LIB-NAME name|LIB-VER version>", 4, ANY_TIME).runs(
+        LOCAL,
+        "Reports the client library.",
+        client_setinfo,
+    ),
+    row(V0_2, "client|no-evict <ON|OFF>", 3, ANY_TIME)
+        .runs(LOCAL, "Accepted, but has no effect.", accept_switch)
+        .in_categories(&["admin", "slow", "dangerous", "connection"]),
+    row(V0_2, "client|no-touch <ON|OFF>", 3, ANY_TIME).runs(LOCAL, "Accepted, but has no effect.", accept_switch),
+    row(V0_2, "client|stale-reads <ON|OFF>", 3, ANY_TIME).runs(
+        AT_ONCE,
+        "Sets whether reads may be served from this replica's possibly stale state.",
+        client_stale_reads,
+    ),
+    row(V0_2, "client|info", 2, ANY_TIME)
+        .runs(REPORT, "Describes this connection.", |_| Ok(LocalRequest::ClientInfo.into())),
+    row(V0_2, "client|list [TYPE type|ID id [id ...]]", -2, ADMIN.and(Flags::UNAUDITED)).runs(
+        REPORT,
+        "Describes this replica's client connections.",
+        clients::list,
+    ),
+    row(
+        V0_2,
+        "client|kill <ip:port|[ID id] [ADDR ip:port] [LADDR ip:port] [USER username] [TYPE type] \
+                 [MAXAGE seconds] [SKIPME yes/no]>",
+        -3,
+        ADMIN,
+    )
+    .runs(AT_ONCE, "Closes the client connections that match all filters.", clients::kill),
+    row(V0_3, "client|unblock id [TIMEOUT|ERROR]", -3, ADMIN).runs(
+        AT_ONCE,
+        "Ends a client's wait in a blocking command.",
+        clients::unblock,
+    ),
+    row(V0_2, "client|help", 2, ANY_TIME).help(),
+];
+
+fn ping(mut reader: ArgumentReader) -> Requested {
     let argument = reader.next();
     reader.end().map_err(|_| reader.wrong_arity())?;
-    Ok(Request::Connection(ConnectionRequest::Ping(argument)))
+    Ok(ServerQuery::Ping(argument).into())
 }
 
-fn echo(mut reader: ArgumentReader) -> Parsed {
-    Ok(Request::Connection(ConnectionRequest::Echo(reader.required()?)))
+fn echo(mut reader: ArgumentReader) -> Requested {
+    Ok(ServerQuery::Constant(Frame::Bulk(reader.required()?)).into())
 }
 
-fn hello(mut reader: ArgumentReader) -> Parsed {
+fn hello(mut reader: ArgumentReader) -> Requested {
     let mut hello = Hello::default();
     if let Some(version) = reader.next() {
         hello.version = Some(
@@ -189,7 +122,7 @@ fn hello(mut reader: ArgumentReader) -> Parsed {
         Err(error) if hello.auth.is_some() => hello.error = Some(error),
         outcome => outcome?,
     }
-    Ok(Request::Connection(ConnectionRequest::Hello(hello)))
+    Ok(ConnectionRequest::Hello(Box::new(hello)))
 }
 
 fn hello_options(reader: &mut ArgumentReader, hello: &mut Hello) -> Result<(), RequestError> {
@@ -209,27 +142,27 @@ fn hello_options(reader: &mut ArgumentReader, hello: &mut Hello) -> Result<(), R
     Ok(())
 }
 
-fn auth(mut reader: ArgumentReader) -> Parsed {
+fn auth(mut reader: ArgumentReader) -> Requested {
     let first = reader.required()?;
     let credentials = match reader.next() {
         None => Credentials { user: None, password: Password::new(first) },
         Some(password) => Credentials { user: Some(first), password: Password::new(password) },
     };
     reader.end()?;
-    Ok(Request::Connection(ConnectionRequest::Auth(credentials)))
+    Ok(LocalRequest::Auth(credentials).into())
 }
 
-fn select(mut reader: ArgumentReader) -> Parsed {
-    Ok(Request::Connection(ConnectionRequest::Select(reader.database()?)))
+fn select(mut reader: ArgumentReader) -> Requested {
+    Ok(LocalRequest::Select(reader.database()?).into())
 }
 
-fn client_setname(mut reader: ArgumentReader) -> Parsed {
+fn client_setname(mut reader: ArgumentReader) -> Requested {
     let name = visible(reader.required()?)
         .ok_or(invalid("Client names cannot contain spaces, newlines or special characters."))?;
-    Ok(Request::Connection(ConnectionRequest::ClientSetName(name)))
+    Ok(LocalRequest::ClientSetName(name).into())
 }
 
-fn client_setinfo(mut reader: ArgumentReader) -> Parsed {
+fn client_setinfo(mut reader: ArgumentReader) -> Requested {
     let option = reader.required()?;
     let (attribute, name) = if is_keyword(&option, "LIB-NAME") {
         (ClientAttribute::LibraryName, "lib-name")
@@ -240,7 +173,7 @@ fn client_setinfo(mut reader: ArgumentReader) -> Parsed {
     };
     let value = visible(reader.required()?)
         .ok_or_else(|| invalid(format!("{name} cannot contain spaces, newlines or special characters.")))?;
-    Ok(Request::Connection(ConnectionRequest::ClientSetInfo { attribute, value }))
+    Ok(LocalRequest::ClientSetInfo { attribute, value }.into())
 }
 
 /// Returns the text if it is all visible ASCII. Redis requires this because client lists are space- and line-separated.
@@ -248,17 +181,17 @@ fn visible(text: Bytes) -> Option<Bytes> {
     text.iter().all(u8::is_ascii_graphic).then_some(text)
 }
 
-fn accept(_: ArgumentReader) -> Parsed {
-    Ok(Request::Connection(ConnectionRequest::Accepted))
+fn accept(_: ArgumentReader) -> Requested {
+    Ok(ServerQuery::Constant(Frame::OK).into())
 }
 
-fn accept_switch(mut reader: ArgumentReader) -> Parsed {
+fn accept_switch(mut reader: ArgumentReader) -> Requested {
     switch(&mut reader)?;
     accept(reader)
 }
 
-fn client_stale_reads(mut reader: ArgumentReader) -> Parsed {
-    Ok(Request::Connection(ConnectionRequest::ClientStaleReads(switch(&mut reader)?)))
+fn client_stale_reads(mut reader: ArgumentReader) -> Requested {
+    Ok(ConnectionRequest::ClientStaleReads(switch(&mut reader)?))
 }
 
 /// `ON` or `OFF`.

@@ -5,52 +5,41 @@ use crate::redis::RequestError;
 use crate::redis::arguments::{ArgumentReader, is_keyword};
 use crate::redis::error::invalid;
 use crate::redis::key_specs::NONE;
-use crate::redis::table::Release::V0_2;
-use crate::redis::table::{CommandSpec, Parsed};
+use crate::redis::table::Release::{self, V0_2};
+use crate::redis::table::{CommandSpec, Flags, Parsed, Row};
 use crate::resp::parse_integer;
 use bytes::Bytes;
 use skink_engine::command::{DatabaseCommand, MAX_RANGE_LIMIT, Pattern, Range, RangeQuery};
 use std::hash::{BuildHasher, RandomState};
 
-pub(super) static COMMANDS: &[CommandSpec] = &[
-    CommandSpec::new(
-        V0_2,
-        "scan cursor [MATCH pattern] [COUNT count] [TYPE type]",
-        -2,
-        READ,
-        NONE,
-        "generic",
-        "Iterates over the keys incrementally.",
-        scan,
-    ),
-    CommandSpec::new(V0_2, "keys pattern", 2, READ, NONE, "generic", "Returns the keys that match a pattern.", keys)
-        .in_categories(&["keyspace", "read", "slow", "dangerous"]),
-    CommandSpec::new(V0_2, "randomkey", 1, READ, NONE, "generic", "Returns a random key.", random_key),
-    CommandSpec::new(V0_2, "dbsize", 1, FAST_READ, NONE, "server", "Returns the number of keys.", dbsize)
-        .in_categories(&["keyspace", "read", "fast"]),
-    CommandSpec::new(
-        V0_2,
-        "flushall [ASYNC|SYNC]",
-        -1,
-        CHANGE,
-        NONE,
-        "server",
-        "Deletes all keys of all databases.",
-        |reader| flush(reader, DatabaseCommand::FlushAll),
-    )
-    .in_categories(&["keyspace", "write", "slow", "dangerous"]),
-    CommandSpec::new(
-        V0_2,
-        "flushdb [ASYNC|SYNC]",
-        -1,
-        CHANGE,
-        NONE,
-        "server",
-        "Deletes all keys of the selected database.",
-        |reader| flush(reader, DatabaseCommand::Flush),
-    )
-    .in_categories(&["keyspace", "write", "slow", "dangerous"]),
-];
+const fn row(since: Release, usage: &'static str, arity: i32, flags: Flags) -> Row {
+    Row { since, group: "generic", usage, arity, flags }
+}
+
+pub(super) static COMMANDS: &[CommandSpec] =
+    &[
+        row(V0_2, "scan cursor [MATCH pattern] [COUNT count] [TYPE type]", -2, READ).on_keys(
+            NONE,
+            "Iterates over the keys incrementally.",
+            scan,
+        ),
+        row(V0_2, "keys pattern", 2, READ)
+            .on_keys(NONE, "Returns the keys that match a pattern.", keys)
+            .in_categories(&["keyspace", "read", "slow", "dangerous"]),
+        row(V0_2, "randomkey", 1, READ).on_keys(NONE, "Returns a random key.", random_key),
+        row(V0_2, "dbsize", 1, FAST_READ)
+            .in_group("server")
+            .on_keys(NONE, "Returns the number of keys.", dbsize)
+            .in_categories(&["keyspace", "read", "fast"]),
+        row(V0_2, "flushall [ASYNC|SYNC]", -1, CHANGE)
+            .in_group("server")
+            .on_keys(NONE, "Deletes all keys of all databases.", |reader| flush(reader, DatabaseCommand::FlushAll))
+            .in_categories(&["keyspace", "write", "slow", "dangerous"]),
+        row(V0_2, "flushdb [ASYNC|SYNC]", -1, CHANGE)
+            .in_group("server")
+            .on_keys(NONE, "Deletes all keys of the selected database.", |reader| flush(reader, DatabaseCommand::Flush))
+            .in_categories(&["keyspace", "write", "slow", "dangerous"]),
+    ];
 
 fn random_key(_: ArgumentReader) -> Parsed {
     // Execution is deterministic, so the command carries its randomness.

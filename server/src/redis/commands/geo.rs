@@ -8,7 +8,7 @@ use crate::redis::arguments::ArgumentReader;
 use crate::redis::error::invalid;
 use crate::redis::key_specs::{self, KeySpec};
 use crate::redis::table::Release::{self, V0_3};
-use crate::redis::table::{CommandSpec, Flags, Parsed, Parser};
+use crate::redis::table::{CommandSpec, Flags, Parsed, Row};
 use bytes::Bytes;
 use skink_engine::command::geo::{Area, Center, GeoOperation as Op, Point, Search, SearchOutput};
 use skink_engine::command::sorted_set::{Rule, SortedSetOperation, Updates};
@@ -16,94 +16,80 @@ use skink_engine::command::{Double, GeoCommand, Order, SortedSetCommand};
 
 type Checked<T> = Result<T, RequestError>;
 
-const fn row(
-    since: Release,
-    usage: &'static str,
-    arity: i32,
-    flags: Flags,
-    summary: &'static str,
-    parser: Parser,
-) -> CommandSpec {
-    CommandSpec::on_key(since, usage, arity, flags, "geo", summary, parser)
-}
-
 const fn stores_after(keyword: &'static str, first: i64) -> KeySpec {
     KeySpec { search: key_specs::Search::After(keyword), ..KeySpec::writes(first, first) }
 }
 
+const fn row(since: Release, usage: &'static str, arity: i32, flags: Flags) -> Row {
+    Row { since, group: "geo", usage, arity, flags }
+}
+
 pub(super) static COMMANDS: &[CommandSpec] = &[
-    row(
-        V0_3,
-        "geoadd key [NX|XX] [CH] longitude latitude member [longitude latitude member ...]",
-        -5,
-        WRITE,
-        "Sets positions.",
-        |it| sorted_set::on_key(it, geoadd),
-    ),
-    row(V0_3, "geopos key [member ...]", -2, READ, "Returns positions.", |mut it| {
-        execute(GeoCommand { key: it.required()?, operation: Op::Positions(it.all()) })
+    row(V0_3, "geoadd key [NX|XX] [CH] longitude latitude member [longitude latitude member ...]", -5, WRITE)
+        .on_key("Sets positions.", |reader| sorted_set::on_key(reader, geoadd)),
+    row(V0_3, "geopos key [member ...]", -2, READ).on_key("Returns positions.", |mut reader| {
+        execute(GeoCommand { key: reader.required()?, operation: Op::Positions(reader.all()) })
     }),
-    row(V0_3, "geohash key [member ...]", -2, READ, "Returns positions as geohashes.", |mut it| {
-        execute(GeoCommand { key: it.required()?, operation: Op::Hashes(it.all()) })
+    row(V0_3, "geohash key [member ...]", -2, READ).on_key("Returns positions as geohashes.", |mut reader| {
+        execute(GeoCommand { key: reader.required()?, operation: Op::Hashes(reader.all()) })
     }),
-    row(V0_3, "geodist key member1 member2 [M|KM|FT|MI]", -4, READ, "Returns a distance.", geodist),
+    row(V0_3, "geodist key member1 member2 [M|KM|FT|MI]", -4, READ).on_key("Returns a distance.", geodist),
     row(
         V0_3,
         "geosearch key <FROMMEMBER member|FROMLONLAT longitude latitude> <BYRADIUS radius|BYBOX width height> \
          <M|KM|FT|MI> [ASC|DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]",
         -7,
         READ,
-        "Returns the members in an area.",
-        |it| search(it, None),
-    ),
+    )
+    .on_key("Returns the members in an area.", |reader| search(reader, None)),
     row(
         V0_3,
         "geosearchstore destination source <FROMMEMBER member|FROMLONLAT longitude latitude> \
          <BYRADIUS radius|BYBOX width height> <M|KM|FT|MI> [ASC|DESC] [COUNT count [ANY]] [STOREDIST]",
         -8,
         WRITE,
-        "Stores the members in an area.",
-        |it| search(it, None),
     )
-    .with_keys(STORES_ONE),
+    .on_keys(STORES_ONE, "Stores the members in an area.", |reader| search(reader, None)),
     row(
         V0_3,
         "georadius key longitude latitude radius <M|KM|FT|MI> [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] \
          [ASC|DESC] [STORE destination|STOREDIST destination]",
         -6,
         WRITE,
-        "Searches around a position.",
-        |it| search(it, Some(at_point)),
     )
-    .with_keys(&[KeySpec::reads(1, 1), stores_after("STORE", 6), stores_after("STOREDIST", 6)]),
+    .on_keys(
+        &[KeySpec::reads(1, 1), stores_after("STORE", 6), stores_after("STOREDIST", 6)],
+        "Searches around a position.",
+        |reader| search(reader, Some(at_point)),
+    ),
     row(
         V0_3,
         "georadius_ro key longitude latitude radius <M|KM|FT|MI> [WITHCOORD] [WITHDIST] [WITHHASH] \
          [COUNT count [ANY]] [ASC|DESC]",
         -6,
         READ,
-        "Like GEORADIUS, but only reads.",
-        |it| search(it, Some(at_point)),
-    ),
+    )
+    .on_key("Like GEORADIUS, but only reads.", |reader| search(reader, Some(at_point))),
     row(
         V0_3,
         "georadiusbymember key member radius <M|KM|FT|MI> [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] \
          [ASC|DESC] [STORE destination|STOREDIST destination]",
         -5,
         WRITE,
-        "Searches around a member.",
-        |it| search(it, Some(at_member)),
     )
-    .with_keys(&[KeySpec::reads(1, 1), stores_after("STORE", 5), stores_after("STOREDIST", 5)]),
+    .on_keys(
+        &[KeySpec::reads(1, 1), stores_after("STORE", 5), stores_after("STOREDIST", 5)],
+        "Searches around a member.",
+        |reader| search(reader, Some(at_member)),
+    ),
     row(
         V0_3,
         "georadiusbymember_ro key member radius <M|KM|FT|MI> [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] \
          [ASC|DESC]",
         -5,
         READ,
-        "Like GEORADIUSBYMEMBER, but only reads.",
-        |it| search(it, Some(at_member)),
-    ),
+    )
+    .on_key("Like GEORADIUSBYMEMBER, but only reads.", |reader| search(reader, Some(at_member))),
 ];
 
 fn point(reader: &mut ArgumentReader) -> Checked<Point> {

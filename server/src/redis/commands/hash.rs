@@ -4,60 +4,57 @@ use super::{FAST_CHANGE, FAST_READ, FAST_WRITE, READ, execute};
 use crate::redis::RequestError;
 use crate::redis::arguments::ArgumentReader;
 use crate::redis::table::Release::{self, V0_3};
-use crate::redis::table::{CommandSpec, Flags, Parsed, Parser};
+use crate::redis::table::{CommandSpec, Flags, Parsed, Row};
 use skink_engine::command::HashCommand;
 use skink_engine::command::hash::{HashOperation as Op, Parts};
 
-const fn row(
-    since: Release,
-    usage: &'static str,
-    arity: i32,
-    flags: Flags,
-    summary: &'static str,
-    parser: Parser,
-) -> CommandSpec {
-    CommandSpec::on_key(since, usage, arity, flags, "hash", summary, parser)
+const fn row(since: Release, usage: &'static str, arity: i32, flags: Flags) -> Row {
+    Row { since, group: "hash", usage, arity, flags }
 }
 
 pub(super) static COMMANDS: &[CommandSpec] = &[
-    row(V0_3, "hset key field value [field value ...]", -4, FAST_WRITE, "Sets fields.", |it| set(it, true)),
-    row(V0_3, "hmset key field value [field value ...]", -4, FAST_WRITE, "Sets fields.", |it| set(it, false)),
-    row(V0_3, "hsetnx key field value", 4, FAST_WRITE, "Sets a field unless it exists.", |it| {
-        on_key(it, |mut it| Ok(Op::Create { field: it.required()?, value: it.required()? }))
+    row(V0_3, "hset key field value [field value ...]", -4, FAST_WRITE)
+        .on_key("Sets fields.", |reader| set(reader, true)),
+    row(V0_3, "hmset key field value [field value ...]", -4, FAST_WRITE)
+        .on_key("Sets fields.", |reader| set(reader, false)),
+    row(V0_3, "hsetnx key field value", 4, FAST_WRITE).on_key("Sets a field unless it exists.", |reader| {
+        on_key(reader, |mut reader| Ok(Op::Create { field: reader.required()?, value: reader.required()? }))
     }),
-    row(V0_3, "hdel key field [field ...]", -3, FAST_CHANGE, "Deletes fields.", |it| {
-        on_key(it, |it| Ok(Op::Delete { fields: it.all() }))
+    row(V0_3, "hdel key field [field ...]", -3, FAST_CHANGE)
+        .on_key("Deletes fields.", |reader| on_key(reader, |reader| Ok(Op::Delete { fields: reader.all() }))),
+    row(V0_3, "hincrby key field increment", 4, FAST_WRITE).on_key("Adds an integer to a field.", |reader| {
+        on_key(reader, |mut reader| Ok(Op::Increment { field: reader.required()?, by: reader.integer()? }))
     }),
-    row(V0_3, "hincrby key field increment", 4, FAST_WRITE, "Adds an integer to a field.", |it| {
-        on_key(it, |mut it| Ok(Op::Increment { field: it.required()?, by: it.integer()? }))
+    row(V0_3, "hincrbyfloat key field float", 4, FAST_WRITE).on_key("Adds a number to a field.", |reader| {
+        on_key(reader, |mut reader| Ok(Op::IncrementFloat { field: reader.required()?, by: reader.required()? }))
     }),
-    row(V0_3, "hincrbyfloat key field float", 4, FAST_WRITE, "Adds a number to a field.", |it| {
-        on_key(it, |mut it| Ok(Op::IncrementFloat { field: it.required()?, by: it.required()? }))
+    row(V0_3, "hget key field", 3, FAST_READ).on_key("Returns the value of a field.", |reader| {
+        on_key(reader, |mut reader| Ok(Op::Get { field: reader.required()? }))
     }),
-    row(V0_3, "hget key field", 3, FAST_READ, "Returns the value of a field.", |it| {
-        on_key(it, |mut it| Ok(Op::Get { field: it.required()? }))
+    row(V0_3, "hmget key field [field ...]", -3, FAST_READ).on_key("Returns the values of fields.", |reader| {
+        on_key(reader, |reader| Ok(Op::GetMany { fields: reader.all() }))
     }),
-    row(V0_3, "hmget key field [field ...]", -3, FAST_READ, "Returns the values of fields.", |it| {
-        on_key(it, |it| Ok(Op::GetMany { fields: it.all() }))
+    row(V0_3, "hgetall key", 2, READ)
+        .on_key("Returns all fields and values.", |reader| on_key(reader, |_| Ok(Op::GetAll(Parts::Both)))),
+    row(V0_3, "hkeys key", 2, READ)
+        .on_key("Returns all fields.", |reader| on_key(reader, |_| Ok(Op::GetAll(Parts::Fields)))),
+    row(V0_3, "hvals key", 2, READ)
+        .on_key("Returns all values.", |reader| on_key(reader, |_| Ok(Op::GetAll(Parts::Values)))),
+    row(V0_3, "hexists key field", 3, FAST_READ).on_key("Returns whether a field exists.", |reader| {
+        on_key(reader, |mut reader| Ok(Op::Exists { field: reader.required()? }))
     }),
-    row(V0_3, "hgetall key", 2, READ, "Returns all fields and values.", |it| {
-        on_key(it, |_| Ok(Op::GetAll(Parts::Both)))
+    row(V0_3, "hstrlen key field", 3, FAST_READ).on_key("Returns the length of a field's value.", |reader| {
+        on_key(reader, |mut reader| Ok(Op::ValueLength { field: reader.required()? }))
     }),
-    row(V0_3, "hkeys key", 2, READ, "Returns all fields.", |it| on_key(it, |_| Ok(Op::GetAll(Parts::Fields)))),
-    row(V0_3, "hvals key", 2, READ, "Returns all values.", |it| on_key(it, |_| Ok(Op::GetAll(Parts::Values)))),
-    row(V0_3, "hexists key field", 3, FAST_READ, "Returns whether a field exists.", |it| {
-        on_key(it, |mut it| Ok(Op::Exists { field: it.required()? }))
+    row(V0_3, "hlen key", 2, FAST_READ)
+        .on_key("Returns the number of fields.", |reader| on_key(reader, |_| Ok(Op::Length))),
+    row(V0_3, "hrandfield key [count [WITHVALUES]]", -2, READ).on_key("Returns random fields.", |reader| {
+        on_key(reader, |reader| {
+            reader.sample_with("WITHVALUES").map(|(sample, with_values)| Op::Random { sample, with_values })
+        })
     }),
-    row(V0_3, "hstrlen key field", 3, FAST_READ, "Returns the length of a field's value.", |it| {
-        on_key(it, |mut it| Ok(Op::ValueLength { field: it.required()? }))
-    }),
-    row(V0_3, "hlen key", 2, FAST_READ, "Returns the number of fields.", |it| on_key(it, |_| Ok(Op::Length))),
-    row(V0_3, "hrandfield key [count [WITHVALUES]]", -2, READ, "Returns random fields.", |it| {
-        on_key(it, |it| it.sample_with("WITHVALUES").map(|(sample, with_values)| Op::Random { sample, with_values }))
-    }),
-    row(V0_3, "hscan key cursor [MATCH pattern] [COUNT count]", -3, READ, "Iterates over the fields.", |it| {
-        on_key(it, |it| it.member_scan().map(Op::Scan))
-    }),
+    row(V0_3, "hscan key cursor [MATCH pattern] [COUNT count]", -3, READ)
+        .on_key("Iterates over the fields.", |reader| on_key(reader, |reader| reader.member_scan().map(Op::Scan))),
 ];
 
 fn on_key(mut reader: ArgumentReader, parse: impl FnOnce(ArgumentReader) -> Result<Op, RequestError>) -> Parsed {

@@ -4,285 +4,94 @@
 //! get those that Redis gives for a key that was just set.
 
 use super::{CHANGE, FAST_CHANGE, FAST_READ, READ, WRITE, execute};
+use crate::redis::RequestError;
 use crate::redis::arguments::{ArgumentReader, expiry_of, integer, is_keyword, value_condition};
 use crate::redis::error::{invalid, quote};
-use crate::redis::key_specs::{KeySpec, NONE, READS_ALL, READS_FIRST, WRITES_ALL, WRITES_FIRST};
-use crate::redis::table::Release::{V0_2, V0_3};
-use crate::redis::table::{CommandSpec, Flags, Parsed};
-use crate::redis::{RequestError, command_info};
+use crate::redis::key_specs::{KeySpec, READS_ALL, READS_SECOND, WRITES_ALL};
+use crate::redis::table::Release::{self, V0_2, V0_3};
+use crate::redis::table::{CommandSpec, Flags, Parsed, Row};
 use skink_engine::command::keyspace::{ExpiryRule, Property, TimeForm};
 use skink_engine::command::{Condition, Expiry, KeyspaceCommand, Unmet};
 
-const READS_SECOND: &[KeySpec] = &[KeySpec::reads(2, 2)];
+const fn row(since: Release, usage: &'static str, arity: i32, flags: Flags) -> Row {
+    Row { since, group: "generic", usage, arity, flags }
+}
 
 pub(super) static COMMANDS: &[CommandSpec] = &[
-    CommandSpec::new(V0_2, "del key [key ...]", -2, CHANGE, WRITES_ALL, "generic", "Deletes keys.", del),
-    CommandSpec::new(
-        V0_2,
-        "unlink key [key ...]",
-        -2,
-        FAST_CHANGE,
-        WRITES_ALL,
-        "generic",
-        "Deletes keys; as DEL.",
-        del,
-    ),
-    CommandSpec::new(
-        V0_2,
-        "delex key [IFEQ current|IFNE current]",
-        -2,
-        FAST_CHANGE,
-        WRITES_FIRST,
-        "string",
-        "Deletes a key, optionally only if it has, or does not have, a value.",
-        delex,
-    ),
-    CommandSpec::new(
-        V0_2,
-        "delifeq key current",
-        3,
-        FAST_CHANGE,
-        WRITES_FIRST,
-        "string",
-        "Deletes a key if it has a value; same as DELEX with IFEQ.",
-        delifeq,
-    ),
-    CommandSpec::new(
-        V0_2,
-        "exists key [key ...]",
-        -2,
-        FAST_READ,
-        READS_ALL,
-        "generic",
-        "Counts how many of the keys exist.",
-        exists,
-    ),
-    CommandSpec::new(
-        V0_2,
-        "touch key [key ...]",
-        -2,
-        FAST_READ,
-        READS_ALL,
-        "generic",
-        "Counts existing keys; same as EXISTS.",
-        exists,
-    ),
-    CommandSpec::new(
-        V0_2,
-        "type key",
-        2,
-        FAST_READ,
-        READS_FIRST,
-        "generic",
-        "Returns the type of a key's value, or none.",
-        |reader| inspect(reader, Property::Type),
-    ),
-    CommandSpec::new(
-        V0_2,
-        "rename key newkey",
-        3,
-        CHANGE,
+    row(V0_2, "del key [key ...]", -2, CHANGE).on_keys(WRITES_ALL, "Deletes keys.", del),
+    row(V0_2, "unlink key [key ...]", -2, FAST_CHANGE).on_keys(WRITES_ALL, "Deletes keys; as DEL.", del),
+    row(V0_2, "delex key [IFEQ current|IFNE current]", -2, FAST_CHANGE)
+        .in_group("string")
+        .on_key("Deletes a key, optionally only if it has, or does not have, a value.", delex),
+    row(V0_2, "delifeq key current", 3, FAST_CHANGE)
+        .in_group("string")
+        .on_key("Deletes a key if it has a value; same as DELEX with IFEQ.", delifeq),
+    row(V0_2, "exists key [key ...]", -2, FAST_READ).on_keys(READS_ALL, "Counts how many of the keys exist.", exists),
+    row(V0_2, "touch key [key ...]", -2, FAST_READ).on_keys(READS_ALL, "Counts existing keys; same as EXISTS.", exists),
+    row(V0_2, "type key", 2, FAST_READ)
+        .on_key("Returns the type of a key's value, or none.", |reader| inspect(reader, Property::Type)),
+    row(V0_2, "rename key newkey", 3, CHANGE).on_keys(
         &[KeySpec::writes(1, 2)],
-        "generic",
         "Moves a value and its expiry to another key, overwriting it.",
         |reader| rename(reader, true),
     ),
-    CommandSpec::new(
-        V0_2,
-        "renamenx key newkey",
-        3,
-        FAST_CHANGE,
+    row(V0_2, "renamenx key newkey", 3, FAST_CHANGE).on_keys(
         &[KeySpec::writes(1, 2)],
-        "generic",
         "Moves a value and its expiry to a key that does not exist.",
         |reader| rename(reader, false),
     ),
-    CommandSpec::new(
-        V0_2,
-        "copy source destination [DB index] [REPLACE]",
-        -3,
-        WRITE,
+    row(V0_2, "copy source destination [DB index] [REPLACE]", -3, WRITE).on_keys(
         &[KeySpec::reads(1, 1), KeySpec::writes(2, 2)],
-        "generic",
         "Copies a value and its expiry to another key.",
         copy,
     ),
-    CommandSpec::new(
-        V0_3,
-        "move key db",
-        3,
-        FAST_CHANGE,
-        WRITES_FIRST,
-        "generic",
-        "Moves a key to another database.",
-        move_key,
+    row(V0_3, "move key db", 3, FAST_CHANGE).on_key("Moves a key to another database.", move_key),
+    row(V0_2, "ttl key", 2, FAST_READ)
+        .on_key("Returns a key's time to live in seconds.", |reader| time_to_live(reader, TimeForm::InSeconds)),
+    row(V0_2, "pttl key", 2, FAST_READ)
+        .on_key("Returns a key's time to live in milliseconds.", |reader| time_to_live(reader, TimeForm::InMs)),
+    row(V0_2, "expiretime key", 2, FAST_READ).on_key("Returns when a key expires, in seconds since 1970.", |reader| {
+        time_to_live(reader, TimeForm::AtSeconds)
+    }),
+    row(V0_2, "pexpiretime key", 2, FAST_READ)
+        .on_key("Returns when a key expires, in milliseconds since 1970.", |reader| {
+            time_to_live(reader, TimeForm::AtMs)
+        }),
+    row(V0_2, "expire key seconds [NX|XX] [GT|LT]", -3, FAST_CHANGE)
+        .on_key("Sets a key's time to live in seconds.", |reader| expire(reader, TimeForm::InSeconds)),
+    row(V0_2, "pexpire key milliseconds [NX|XX] [GT|LT]", -3, FAST_CHANGE)
+        .on_key("Sets a key's time to live in milliseconds.", |reader| expire(reader, TimeForm::InMs)),
+    row(V0_2, "expireat key unix-time-seconds [NX|XX] [GT|LT]", -3, FAST_CHANGE)
+        .on_key("Sets a key's expiry to a Unix time in seconds.", |reader| expire(reader, TimeForm::AtSeconds)),
+    row(V0_2, "pexpireat key unix-time-milliseconds [NX|XX] [GT|LT]", -3, FAST_CHANGE)
+        .on_key("Sets a key's expiry to a Unix time in milliseconds.", |reader| expire(reader, TimeForm::AtMs)),
+    row(V0_2, "persist key", 2, FAST_CHANGE).on_key("Removes a key's expiry.", persist),
+    row(V0_2, "object", -2, Flags::NONE).container("How keys are stored.", OBJECT_SUBCOMMANDS),
+    row(V0_2, "memory", -2, Flags::NONE).in_group("server").container("The size of keys.", MEMORY_SUBCOMMANDS),
+];
+
+const OBJECT_SUBCOMMANDS: &[CommandSpec] = &[
+    row(V0_2, "object|encoding key", 3, READ).on_keys(
+        READS_SECOND,
+        "Returns Redis's name for the kind of value: int, embstr or raw.",
+        |reader| inspect(reader, Property::Encoding),
     ),
-    CommandSpec::new(
-        V0_2,
-        "ttl key",
-        2,
-        FAST_READ,
-        READS_FIRST,
-        "generic",
-        "Returns a key's time to live in seconds.",
-        |reader| time_to_live(reader, TimeForm::InSeconds),
+    row(V0_2, "object|refcount key", 3, READ)
+        .on_keys(READS_SECOND, "Returns 1 if a key exists.", |reader| inspect(reader, Property::References)),
+    row(V0_2, "object|idletime key", 3, READ)
+        .on_keys(READS_SECOND, "Returns 0 if a key exists.", |reader| inspect(reader, Property::IdleTime)),
+    row(V0_2, "object|freq key", 3, READ)
+        .on_keys(READS_SECOND, "Fails: accesses are not counted.", |reader| inspect(reader, Property::Frequency)),
+    row(V0_2, "object|help", 2, Flags::LOADING).help(),
+];
+
+const MEMORY_SUBCOMMANDS: &[CommandSpec] = &[
+    row(V0_2, "memory|usage key [SAMPLES count]", -3, READ).in_group("server").on_keys(
+        READS_SECOND,
+        "Returns the bytes that a key's record takes in its file.",
+        usage,
     ),
-    CommandSpec::new(
-        V0_2,
-        "pttl key",
-        2,
-        FAST_READ,
-        READS_FIRST,
-        "generic",
-        "Returns a key's time to live in milliseconds.",
-        |reader| time_to_live(reader, TimeForm::InMs),
-    ),
-    CommandSpec::new(
-        V0_2,
-        "expiretime key",
-        2,
-        FAST_READ,
-        READS_FIRST,
-        "generic",
-        "Returns when a key expires, in seconds since 1970.",
-        |reader| time_to_live(reader, TimeForm::AtSeconds),
-    ),
-    CommandSpec::new(
-        V0_2,
-        "pexpiretime key",
-        2,
-        FAST_READ,
-        READS_FIRST,
-        "generic",
-        "Returns when a key expires, in milliseconds since 1970.",
-        |reader| time_to_live(reader, TimeForm::AtMs),
-    ),
-    CommandSpec::new(
-        V0_2,
-        "expire key seconds [NX|XX] [GT|LT]",
-        -3,
-        FAST_CHANGE,
-        WRITES_FIRST,
-        "generic",
-        "Sets a key's time to live in seconds.",
-        |reader| expire(reader, TimeForm::InSeconds),
-    ),
-    CommandSpec::new(
-        V0_2,
-        "pexpire key milliseconds [NX|XX] [GT|LT]",
-        -3,
-        FAST_CHANGE,
-        WRITES_FIRST,
-        "generic",
-        "Sets a key's time to live in milliseconds.",
-        |reader| expire(reader, TimeForm::InMs),
-    ),
-    CommandSpec::new(
-        V0_2,
-        "expireat key unix-time-seconds [NX|XX] [GT|LT]",
-        -3,
-        FAST_CHANGE,
-        WRITES_FIRST,
-        "generic",
-        "Sets a key's expiry to a Unix time in seconds.",
-        |reader| expire(reader, TimeForm::AtSeconds),
-    ),
-    CommandSpec::new(
-        V0_2,
-        "pexpireat key unix-time-milliseconds [NX|XX] [GT|LT]",
-        -3,
-        FAST_CHANGE,
-        WRITES_FIRST,
-        "generic",
-        "Sets a key's expiry to a Unix time in milliseconds.",
-        |reader| expire(reader, TimeForm::AtMs),
-    ),
-    CommandSpec::new(V0_2, "persist key", 2, FAST_CHANGE, WRITES_FIRST, "generic", "Removes a key's expiry.", persist),
-    CommandSpec::new(
-        V0_2,
-        "object",
-        -2,
-        Flags::NONE,
-        NONE,
-        "generic",
-        "How keys are stored.",
-        command_info::help_request,
-    )
-    .with_subcommands(&[
-        CommandSpec::new(
-            V0_2,
-            "object|encoding key",
-            3,
-            READ,
-            READS_SECOND,
-            "generic",
-            "Returns Redis's name for the kind of value: int, embstr or raw.",
-            |reader| inspect(reader, Property::Encoding),
-        ),
-        CommandSpec::new(
-            V0_2,
-            "object|refcount key",
-            3,
-            READ,
-            READS_SECOND,
-            "generic",
-            "Returns 1 if a key exists.",
-            |reader| inspect(reader, Property::References),
-        ),
-        CommandSpec::new(
-            V0_2,
-            "object|idletime key",
-            3,
-            READ,
-            READS_SECOND,
-            "generic",
-            "Returns 0 if a key exists.",
-            |reader| inspect(reader, Property::IdleTime),
-        ),
-        CommandSpec::new(
-            V0_2,
-            "object|freq key",
-            3,
-            READ,
-            READS_SECOND,
-            "generic",
-            "Fails: accesses are not counted.",
-            |reader| inspect(reader, Property::Frequency),
-        ),
-        CommandSpec::new(
-            V0_2,
-            "object|help",
-            2,
-            Flags::LOADING,
-            NONE,
-            "generic",
-            "Lists the subcommands.",
-            command_info::help_request,
-        ),
-    ]),
-    CommandSpec::new(V0_2, "memory", -2, Flags::NONE, NONE, "server", "The size of keys.", command_info::help_request)
-        .with_subcommands(&[
-            CommandSpec::new(
-                V0_2,
-                "memory|usage key [SAMPLES count]",
-                -3,
-                READ,
-                READS_SECOND,
-                "server",
-                "Returns the bytes that a key's record takes in its file.",
-                usage,
-            ),
-            CommandSpec::new(
-                V0_2,
-                "memory|help",
-                2,
-                Flags::LOADING,
-                NONE,
-                "server",
-                "Lists the subcommands.",
-                command_info::help_request,
-            ),
-        ]),
+    row(V0_2, "memory|help", 2, Flags::LOADING).in_group("server").help(),
 ];
 
 fn del(reader: ArgumentReader) -> Parsed {

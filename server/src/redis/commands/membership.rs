@@ -2,51 +2,47 @@
 
 use crate::redis::arguments::ArgumentReader;
 use crate::redis::error::invalid;
-use crate::redis::key_specs::NONE;
+use crate::redis::rules::AFTER_ALL;
 use crate::redis::table::Release::{self, V0_2, V0_4};
-use crate::redis::table::{CommandSpec, Flags, Parsed, Parser};
-use crate::redis::{ConnectionRequest, Request, RequestError, command_info};
+use crate::redis::table::{CommandSpec, Flags, Requested, Row};
+use crate::redis::{AdminRequest, RequestError};
 use skink_replication::paxos::{MAX_ADDRESS_LEN, MembershipChange, ReplicaId};
 
 const ADMIN: Flags = Flags::ADMIN.and(Flags::LOADING);
 
-const fn row(
-    since: Release,
-    usage: &'static str,
-    arity: i32,
-    flags: Flags,
-    summary: &'static str,
-    parser: Parser,
-) -> CommandSpec {
-    CommandSpec::new(since, usage, arity, flags, NONE, "server", summary, parser)
+const fn row(since: Release, usage: &'static str, arity: i32, flags: Flags) -> Row {
+    Row { since, group: "server", usage, arity, flags }
 }
 
 pub(super) static COMMANDS: &[CommandSpec] = &[
-    row(V0_2, "replica", -2, ADMIN, "The members of the cluster.", command_info::help_request).with_subcommands(&[
-        row(V0_2, "replica|add number host:port", 4, ADMIN, "Adds a replica.", add),
-        row(V0_2, "replica|remove number", 3, ADMIN, "Removes a replica.", remove),
-        row(V0_2, "replica|help", 2, Flags::LOADING, "Lists the subcommands.", command_info::help_request),
-    ]),
-    row(V0_4, "upgrade", -2, ADMIN, "The cluster version.", command_info::help_request).with_subcommands(&[
-        row(V0_4, "upgrade|finalize", 2, ADMIN, "Raises the cluster version, for good.", |_| {
-            Ok(Request::Connection(ConnectionRequest::FinalizeUpgrade))
-        }),
-        row(V0_4, "upgrade|help", 2, Flags::LOADING, "Lists the subcommands.", command_info::help_request),
-    ]),
+    row(V0_2, "replica", -2, ADMIN).container("The members of the cluster.", REPLICA_SUBCOMMANDS),
+    row(V0_4, "upgrade", -2, ADMIN).container("The cluster version.", UPGRADE_SUBCOMMANDS),
 ];
 
-fn add(mut reader: ArgumentReader) -> Parsed {
+const REPLICA_SUBCOMMANDS: &[CommandSpec] = &[
+    row(V0_2, "replica|add number host:port", 4, ADMIN).runs(AFTER_ALL, "Adds a replica.", add),
+    row(V0_2, "replica|remove number", 3, ADMIN).runs(AFTER_ALL, "Removes a replica.", remove),
+    row(V0_2, "replica|help", 2, Flags::LOADING).help(),
+];
+
+const UPGRADE_SUBCOMMANDS: &[CommandSpec] = &[
+    row(V0_4, "upgrade|finalize", 2, ADMIN)
+        .runs(AFTER_ALL, "Raises the cluster version, for good.", |_| Ok(AdminRequest::FinalizeUpgrade.into())),
+    row(V0_4, "upgrade|help", 2, Flags::LOADING).help(),
+];
+
+fn add(mut reader: ArgumentReader) -> Requested {
     let replica = number(&mut reader)?;
     let address = reader.required()?;
     let address = std::str::from_utf8(&address).ok().filter(|address| is_address(address));
     let address =
         address.ok_or(invalid("the replica address must be HOST:PORT, with a port from 1 to 65535"))?.to_owned();
-    Ok(Request::Connection(ConnectionRequest::ChangeMembers(MembershipChange::Add { replica, address })))
+    Ok(AdminRequest::ChangeMembers(MembershipChange::Add { replica, address }).into())
 }
 
-fn remove(mut reader: ArgumentReader) -> Parsed {
+fn remove(mut reader: ArgumentReader) -> Requested {
     let replica = number(&mut reader)?;
-    Ok(Request::Connection(ConnectionRequest::ChangeMembers(MembershipChange::Remove { replica })))
+    Ok(AdminRequest::ChangeMembers(MembershipChange::Remove { replica }).into())
 }
 
 fn number(reader: &mut ArgumentReader) -> Result<ReplicaId, RequestError> {

@@ -4,9 +4,10 @@ use super::execute;
 use crate::redis::arguments::ArgumentReader;
 use crate::redis::error::invalid;
 use crate::redis::key_specs::NONE;
+use crate::redis::rules::{AFTER_ALL, InMulti, Rules};
 use crate::redis::table::Release::{self, V0_3};
-use crate::redis::table::{CommandSpec, Flags, Parsed, Parser};
-use crate::redis::{ConnectionRequest, Request, RequestError, command_info};
+use crate::redis::table::{CommandSpec, Flags, Parsed, Requested, Row};
+use crate::redis::{LocalRequest, RequestError};
 use SubscriptionKind::{Channel, Pattern, Shard};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -58,61 +59,88 @@ pub enum Question {
 
 const SLOW: Flags = Flags::PUBSUB.and(Flags::LOADING);
 const FAST: Flags = SLOW.and(Flags::FAST);
+/// The replies can be long, but have limits of their own.
+const QUESTION: Rules = AFTER_ALL.in_multi(InMulti::Queued);
+const SUBSCRIPTION: Rules = QUESTION.when_subscribed();
+const SHARD_SUBSCRIPTION: Rules =
+    SUBSCRIPTION.in_multi(InMulti::Fails("ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client"));
 
-const fn spec(
-    since: Release,
-    usage: &'static str,
-    arity: i32,
-    flags: Flags,
-    summary: &'static str,
-    parser: Parser,
-) -> CommandSpec {
-    CommandSpec::new(since, usage, arity, flags, NONE, "pubsub", summary, parser)
+const fn row(since: Release, usage: &'static str, arity: i32, flags: Flags) -> Row {
+    Row { since, group: "pubsub", usage, arity, flags }
 }
 
 pub(super) static COMMANDS: &[CommandSpec] = &[
-    spec(V0_3, "publish channel message", 3, FAST, "Sends a message to subscribers at all replicas.", |it| {
-        publish(it, false)
-    }),
-    spec(V0_3, "subscribe channel [channel ...]", -2, SLOW, "Subscribes to channels.", |it| subscribe(it, Channel)),
-    spec(V0_3, "unsubscribe [channel ...]", -1, SLOW, "Ends subscriptions to channels.", |it| unsubscribe(it, Channel)),
-    spec(V0_3, "psubscribe pattern [pattern ...]", -2, SLOW, "Subscribes to patterns.", |it| subscribe(it, Pattern)),
-    spec(V0_3, "punsubscribe [pattern ...]", -1, SLOW, "Ends subscriptions to patterns.", |it| {
-        unsubscribe(it, Pattern)
-    }),
-    spec(V0_3, "spublish channel message", 3, FAST, "Sends a message to a shard channel.", |it| publish(it, true)),
-    spec(V0_3, "ssubscribe channel [channel ...]", -2, SLOW, "Subscribes to shard channels.", |it| {
-        subscribe(it, Shard)
-    }),
-    spec(V0_3, "sunsubscribe [channel ...]", -1, SLOW, "Ends subscriptions to shard channels.", |it| {
-        unsubscribe(it, Shard)
-    }),
-    spec(V0_3, "pubsub", -2, Flags::NONE, "Describes the subscriptions at all replicas.", |it| Err(it.wrong_arity()))
-        .with_subcommands(QUESTIONS),
+    row(V0_3, "publish channel message", 3, FAST).on_keys(
+        NONE,
+        "Sends a message to subscribers at all replicas.",
+        |reader| publish(reader, false),
+    ),
+    row(V0_3, "subscribe channel [channel ...]", -2, SLOW.and(Flags::SENTINEL)).runs(
+        SUBSCRIPTION,
+        "Subscribes to channels.",
+        |reader| subscribe(reader, Channel),
+    ),
+    row(V0_3, "unsubscribe [channel ...]", -1, SLOW.and(Flags::SENTINEL)).runs(
+        SUBSCRIPTION,
+        "Ends subscriptions to channels.",
+        |reader| unsubscribe(reader, Channel),
+    ),
+    row(V0_3, "psubscribe pattern [pattern ...]", -2, SLOW.and(Flags::SENTINEL)).runs(
+        SUBSCRIPTION,
+        "Subscribes to patterns.",
+        |reader| subscribe(reader, Pattern),
+    ),
+    row(V0_3, "punsubscribe [pattern ...]", -1, SLOW.and(Flags::SENTINEL)).runs(
+        SUBSCRIPTION,
+        "Ends subscriptions to patterns.",
+        |reader| unsubscribe(reader, Pattern),
+    ),
+    row(V0_3, "spublish channel message", 3, FAST)
+        .on_keys(NONE, "Sends a message to a shard channel.", |reader| publish(reader, true)),
+    row(V0_3, "ssubscribe channel [channel ...]", -2, SLOW).runs(
+        SHARD_SUBSCRIPTION,
+        "Subscribes to shard channels.",
+        |reader| subscribe(reader, Shard),
+    ),
+    row(V0_3, "sunsubscribe [channel ...]", -1, SLOW).runs(
+        SUBSCRIPTION,
+        "Ends subscriptions to shard channels.",
+        |reader| unsubscribe(reader, Shard),
+    ),
+    row(V0_3, "pubsub", -2, Flags::NONE).container("Describes the subscriptions at all replicas.", QUESTIONS),
 ];
 
 const QUESTIONS: &[CommandSpec] = &[
-    spec(V0_3, "pubsub|channels [pattern]", -2, SLOW, "Lists the channels that have subscribers.", |it| {
-        names(it, Channel, "channels")
-    }),
-    spec(V0_3, "pubsub|numsub [channel ...]", -2, SLOW, "Counts the subscribers of channels.", |it| {
-        ask(Question::Subscribers(Channel, it.all()))
-    }),
-    spec(V0_3, "pubsub|numpat", 2, SLOW, "Counts the patterns that have subscribers.", |_| ask(Question::PatternCount)),
-    spec(V0_3, "pubsub|shardchannels [pattern]", -2, SLOW, "Lists the shard channels that have subscribers.", |it| {
-        names(it, Shard, "shardchannels")
-    }),
-    spec(V0_3, "pubsub|shardnumsub [channel ...]", -2, SLOW, "Counts the subscribers of shard channels.", |it| {
-        ask(Question::Subscribers(Shard, it.all()))
-    }),
-    spec(V0_3, "pubsub|help", 2, Flags::LOADING, "Lists the subcommands.", command_info::help_request),
+    row(V0_3, "pubsub|channels [pattern]", -2, SLOW).runs(
+        QUESTION,
+        "Lists the channels that have subscribers.",
+        |reader| names(reader, Channel, "channels"),
+    ),
+    row(V0_3, "pubsub|numsub [channel ...]", -2, SLOW).runs(
+        QUESTION,
+        "Counts the subscribers of channels.",
+        |reader| ask(Question::Subscribers(Channel, reader.all())),
+    ),
+    row(V0_3, "pubsub|numpat", 2, SLOW)
+        .runs(QUESTION, "Counts the patterns that have subscribers.", |_| ask(Question::PatternCount)),
+    row(V0_3, "pubsub|shardchannels [pattern]", -2, SLOW).runs(
+        QUESTION,
+        "Lists the shard channels that have subscribers.",
+        |reader| names(reader, Shard, "shardchannels"),
+    ),
+    row(V0_3, "pubsub|shardnumsub [channel ...]", -2, SLOW).runs(
+        QUESTION,
+        "Counts the subscribers of shard channels.",
+        |reader| ask(Question::Subscribers(Shard, reader.all())),
+    ),
+    row(V0_3, "pubsub|help", 2, Flags::LOADING).help(),
 ];
 
-fn request(request: PubSubRequest) -> Parsed {
-    Ok(Request::Connection(ConnectionRequest::PubSub(request)))
+fn request(request: PubSubRequest) -> Requested {
+    Ok(LocalRequest::PubSub(request).into())
 }
 
-fn ask(question: Question) -> Parsed {
+fn ask(question: Question) -> Requested {
     request(PubSubRequest::Ask(question))
 }
 
@@ -122,17 +150,17 @@ fn publish(mut reader: ArgumentReader, is_sharded: bool) -> Parsed {
     execute(Publish { channel, message, is_sharded })
 }
 
-fn subscribe(reader: ArgumentReader, kind: SubscriptionKind) -> Parsed {
+fn subscribe(reader: ArgumentReader, kind: SubscriptionKind) -> Requested {
     let names = reader.all();
     names.iter().try_for_each(|name| kind.check(name))?;
     request(PubSubRequest::Subscribe(kind, names))
 }
 
-fn unsubscribe(reader: ArgumentReader, kind: SubscriptionKind) -> Parsed {
+fn unsubscribe(reader: ArgumentReader, kind: SubscriptionKind) -> Requested {
     request(PubSubRequest::Unsubscribe(kind, reader.all()))
 }
 
-fn names(mut reader: ArgumentReader, kind: SubscriptionKind, subcommand: &'static str) -> Parsed {
+fn names(mut reader: ArgumentReader, kind: SubscriptionKind, subcommand: &'static str) -> Requested {
     let glob = reader.next();
     reader.end().map_err(|_| RequestError::SubcommandArity { subcommand, command: "PUBSUB" })?;
     glob.iter().try_for_each(|glob| Pattern.check(glob))?;

@@ -6,70 +6,53 @@
 use super::{CHANGE, FAST_READ, WRITE, execute};
 use crate::redis::arguments::{ArgumentReader, is_keyword, time_form};
 use crate::redis::error::invalid;
-use crate::redis::key_specs::{NONE, READS_ALL, WRITES_ALL, WRITES_FIRST};
-use crate::redis::table::Release::V0_2;
-use crate::redis::table::{CommandSpec, Flags, Parsed};
-use crate::redis::{ConnectionRequest, Request, RequestError, StatementReply};
+use crate::redis::key_specs::{READS_ALL, WRITES_ALL};
+use crate::redis::rules::{Rules, WaitsFor};
+use crate::redis::table::Release::{self, V0_2};
+use crate::redis::table::{CommandSpec, Flags, Parsed, Requested, Row};
+use crate::redis::{ConnectionRequest, ExportRequest, RequestError, StatementReply};
 use skink_engine::command::{Condition, Expiry, KeyspaceCommand, Put, PutMode, StringCommand, Unmet};
 use skink_engine::position::Revision;
 
+const fn row(since: Release, usage: &'static str, arity: i32, flags: Flags) -> Row {
+    Row { since, group: "generic", usage, arity, flags }
+}
+
 pub(super) static COMMANDS: &[CommandSpec] = &[
-    CommandSpec::new(
+    row(
         V0_2,
         "create key value [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds]",
         -3,
         WRITE,
-        WRITES_FIRST,
-        "generic",
-        "Creates a key; an error if it exists.",
-        create,
     )
+    .on_key("Creates a key; an error if it exists.", create)
     .in_categories(&["write", "string", "slow"]),
-    CommandSpec::new(
-        V0_2,
-        "read key [key ...]",
-        -2,
-        FAST_READ,
-        READS_ALL,
-        "generic",
-        "Returns the value of a key, or the values of keys.",
-        read,
-    )
-    .in_categories(&["read", "string", "fast"]),
-    CommandSpec::new(
+    row(V0_2, "read key [key ...]", -2, FAST_READ)
+        .on_keys(READS_ALL, "Returns the value of a key, or the values of keys.", read)
+        .in_categories(&["read", "string", "fast"]),
+    row(
         V0_2,
         "update key value [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds] \
          [IFVALUE current|IFREVISION revision]",
         -3,
         WRITE,
-        WRITES_FIRST,
-        "generic",
-        "Changes the value of a key; an error if it does not exist or a condition does not hold.",
-        update,
     )
+    .on_key("Changes the value of a key; an error if it does not exist or a condition does not hold.", update)
     .in_categories(&["write", "string", "slow"]),
-    CommandSpec::new(
-        V0_2,
-        "delete key [key ...] [IFVALUE current|IFREVISION revision]",
-        -2,
-        CHANGE,
+    row(V0_2, "delete key [key ...] [IFVALUE current|IFREVISION revision]", -2, CHANGE).on_keys(
         WRITES_ALL,
-        "generic",
         "Deletes keys, or one key if a condition holds.",
         delete_records,
     ),
-    CommandSpec::new(
-        V0_2,
-        "statement <[ROWS|CURSOR] text|NEXT|CLOSE>",
-        -2, // Whether a full disk refuses it depends on the statement.
-        Flags::WRITE,
-        NONE,
-        "generic",
-        "Runs a statement of the shell's language, or pages through its result.",
-        statement,
-    )
-    // Each statement needs the permission of its equivalent command instead.
-    .in_categories(&[]),
+    // Whether a full disk refuses it depends on the statement.
+    row(V0_2, "statement <[ROWS|CURSOR] text|NEXT|CLOSE>", -2, Flags::WRITE.and(Flags::PIECEWISE))
+        .runs(
+            Rules::after(WaitsFor::Contents),
+            "Runs a statement of the shell's language, or pages through its result.",
+            statement,
+        )
+        // Each statement needs the permission of its equivalent command instead.
+        .in_categories(&[]),
 ];
 
 fn create(mut reader: ArgumentReader) -> Parsed {
@@ -141,11 +124,11 @@ fn condition(option: &[u8], reader: &mut ArgumentReader) -> Result<Condition, Re
     Ok(Condition::RevisionIs(Revision::from_raw(revision)))
 }
 
-fn statement(mut reader: ArgumentReader) -> Parsed {
+fn statement(mut reader: ArgumentReader) -> Requested {
     let is_next = |keyword| reader.peek(0).is_some_and(|option| is_keyword(option, keyword));
     let reply = match reader.len() {
-        1 if is_next("NEXT") => return Ok(Request::Connection(ConnectionRequest::CursorNext)),
-        1 if is_next("CLOSE") => return Ok(Request::Connection(ConnectionRequest::CursorClose)),
+        1 if is_next("NEXT") => return Ok(ConnectionRequest::CursorNext),
+        1 if is_next("CLOSE") => return Ok(ExportRequest::End.into()),
         2 if is_next("ROWS") => StatementReply::Rows,
         2 if is_next("CURSOR") => StatementReply::Cursor,
         _ => StatementReply::Plain,
@@ -155,5 +138,5 @@ fn statement(mut reader: ArgumentReader) -> Parsed {
     }
     let text = reader.required()?;
     reader.end()?;
-    Ok(Request::Connection(ConnectionRequest::Statement { text, reply }))
+    Ok(ConnectionRequest::Statement { text, reply })
 }

@@ -1,11 +1,14 @@
 //! Lua scripts: `EVAL`, its relatives, and `SCRIPT`.
 
+use super::READ;
 use crate::redis::arguments::ArgumentReader;
 use crate::redis::error::invalid;
-use crate::redis::key_specs::{KeySpec, NONE};
+use crate::redis::key_specs::KeySpec;
+use crate::redis::rules::LOCAL;
 use crate::redis::table::Release::{self, V0_3};
-use crate::redis::table::{CommandSpec, Flags, Parsed, Parser};
-use crate::redis::{ConnectionRequest, Request, command_info};
+use crate::redis::table::{CommandSpec, Flags, Parsed, Row};
+use crate::redis::{Request, ServerQuery};
+use crate::resp::Frame;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use skink_engine::command::Access;
@@ -44,61 +47,49 @@ pub enum ScriptName {
     Digest(Bytes),
 }
 
+const SCRIPTING: Flags = Flags::NEEDS_DATABASE;
 const WRITES: &[KeySpec] = &[KeySpec::writes(2, -1).counted()];
 const READS: &[KeySpec] = &[KeySpec::reads(2, -1).counted()];
 
-const fn spec(since: Release, usage: &'static str, arity: i32, summary: &'static str, parser: Parser) -> CommandSpec {
-    CommandSpec::new(since, usage, arity, Flags::NONE, NONE, "scripting", summary, parser)
-        .in_categories(&["slow", "scripting"])
-}
-
-const fn read_only(mut spec: CommandSpec) -> CommandSpec {
-    spec.flags = Flags::READ_ONLY;
-    spec.with_keys(READS)
+const fn row(since: Release, usage: &'static str, arity: i32, flags: Flags) -> Row {
+    Row { since, group: "scripting", usage, arity, flags }
 }
 
 pub(super) static COMMANDS: &[CommandSpec] = &[
-    spec(V0_3, "eval script numkeys [key ...] [arg ...]", -3, "Runs a Lua script.", |it| run(it, ScriptName::Source))
+    row(V0_3, "eval script numkeys [key ...] [arg ...]", -3, SCRIPTING)
+        .on_leader("Runs a Lua script.", |reader| run(reader, ScriptName::Source))
         .with_keys(WRITES),
-    spec(V0_3, "evalsha sha1 numkeys [key ...] [arg ...]", -3, "Runs a loaded script.", |it| {
-        run(it, ScriptName::Digest)
-    })
-    .with_keys(WRITES),
-    read_only(spec(
-        V0_3,
-        "eval_ro script numkeys [key ...] [arg ...]",
-        -3,
-        "Runs a Lua script that only reads.",
-        |it| run(it, ScriptName::Source),
-    )),
-    read_only(spec(
-        V0_3,
-        "evalsha_ro sha1 numkeys [key ...] [arg ...]",
-        -3,
-        "Runs a loaded script that only reads.",
-        |it| run(it, ScriptName::Digest),
-    )),
-    spec(V0_3, "script", -2, "Manages the loaded scripts.", |it| Err(it.wrong_arity())).with_subcommands(SUBCOMMANDS),
+    row(V0_3, "evalsha sha1 numkeys [key ...] [arg ...]", -3, SCRIPTING)
+        .on_leader("Runs a loaded script.", |reader| run(reader, ScriptName::Digest))
+        .with_keys(WRITES),
+    row(V0_3, "eval_ro script numkeys [key ...] [arg ...]", -3, READ)
+        .on_leader("Runs a Lua script that only reads.", |reader| run(reader, ScriptName::Source))
+        .with_keys(READS),
+    row(V0_3, "evalsha_ro sha1 numkeys [key ...] [arg ...]", -3, READ)
+        .on_leader("Runs a loaded script that only reads.", |reader| run(reader, ScriptName::Digest))
+        .with_keys(READS),
+    row(V0_3, "script", -2, SCRIPTING)
+        .container("Manages the loaded scripts.", SUBCOMMANDS)
+        .in_categories(&["slow", "scripting"]),
 ];
 
 const SUBCOMMANDS: &[CommandSpec] = &[
-    spec(V0_3, "script|load script", 3, "Loads a script at all replicas, and returns its digest.", |mut it| {
-        request(ScriptRequest::Load(it.required()?))
-    }),
-    spec(V0_3, "script|exists sha1 [sha1 ...]", -3, "Tells which scripts are loaded.", |it| {
-        request(ScriptRequest::Exists(it.all()))
-    }),
-    spec(V0_3, "script|flush [ASYNC|SYNC]", -2, "Removes all scripts.", flush),
-    spec(V0_3, "script|kill", 2, "Waits for the running script, which ends at its time limit.", |_| {
-        request(ScriptRequest::Kill)
-    }),
-    spec(V0_3, "script|debug NO", 3, "Has no effect: there is no Lua debugger.", |mut it| {
-        match it.take_keyword("NO") {
-            true => Ok(Request::Connection(ConnectionRequest::Accepted)),
+    row(V0_3, "script|load script", 3, SCRIPTING)
+        .on_leader("Loads a script at all replicas, and returns its digest.", |mut reader| {
+            request(ScriptRequest::Load(reader.required()?))
+        }),
+    row(V0_3, "script|exists sha1 [sha1 ...]", -3, SCRIPTING)
+        .on_leader("Tells which scripts are loaded.", |reader| request(ScriptRequest::Exists(reader.all()))),
+    row(V0_3, "script|flush [ASYNC|SYNC]", -2, SCRIPTING).on_leader("Removes all scripts.", flush),
+    row(V0_3, "script|kill", 2, SCRIPTING)
+        .on_leader("Waits for the running script, which ends at its time limit.", |_| request(ScriptRequest::Kill)),
+    row(V0_3, "script|debug NO", 3, SCRIPTING).runs(LOCAL, "Has no effect: there is no Lua debugger.", |mut reader| {
+        match reader.take_keyword("NO") {
+            true => Ok(ServerQuery::Constant(Frame::OK).into()),
             false => Err(invalid("Skink has no Lua debugger; use redis.log, which writes to the leader's log")),
         }
     }),
-    spec(V0_3, "script|help", 2, "Lists the subcommands.", command_info::help_request),
+    row(V0_3, "script|help", 2, SCRIPTING).help(),
 ];
 
 fn request(request: ScriptRequest) -> Parsed {

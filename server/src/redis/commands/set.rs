@@ -7,74 +7,72 @@ use crate::redis::arguments::{ArgumentReader, is_keyword};
 use crate::redis::error::invalid;
 use crate::redis::key_specs::{KeySpec, READS_ALL};
 use crate::redis::table::Release::{self, V0_3};
-use crate::redis::table::{CommandSpec, Flags, Parsed, Parser};
+use crate::redis::table::{CommandSpec, Flags, Parsed, Row};
 use skink_engine::command::SetCommand;
 use skink_engine::command::set::SetOperation as Op;
 use skink_engine::command::set::SetOperator::{self, Difference, Intersection, Union};
 
 const STORES: &[KeySpec] = &[KeySpec::writes(1, 1), KeySpec::reads(2, -1)];
 
-const fn row(
-    since: Release,
-    usage: &'static str,
-    arity: i32,
-    flags: Flags,
-    summary: &'static str,
-    parser: Parser,
-) -> CommandSpec {
-    CommandSpec::on_key(since, usage, arity, flags, "set", summary, parser)
+const fn row(since: Release, usage: &'static str, arity: i32, flags: Flags) -> Row {
+    Row { since, group: "set", usage, arity, flags }
 }
 
 pub(super) static COMMANDS: &[CommandSpec] = &[
-    row(V0_3, "sadd key member [member ...]", -3, FAST_WRITE, "Adds members.", |it| {
-        on_key(it, |it| Ok(Op::Add(it.all())))
+    row(V0_3, "sadd key member [member ...]", -3, FAST_WRITE)
+        .on_key("Adds members.", |reader| on_key(reader, |reader| Ok(Op::Add(reader.all())))),
+    row(V0_3, "srem key member [member ...]", -3, FAST_CHANGE)
+        .on_key("Removes members.", |reader| on_key(reader, |reader| Ok(Op::Remove(reader.all())))),
+    row(V0_3, "spop key [count]", -2, FAST_CHANGE).on_key("Removes and returns random members.", |reader| {
+        on_key(reader, |reader| {
+            Ok(Op::Pop(sample(optional(reader, |reader| reader.pop_count().map(|count| count as i64))?)))
+        })
     }),
-    row(V0_3, "srem key member [member ...]", -3, FAST_CHANGE, "Removes members.", |it| {
-        on_key(it, |it| Ok(Op::Remove(it.all())))
+    row(V0_3, "smove source destination member", 4, FAST_CHANGE).on_keys(
+        &[KeySpec::writes(1, 2)],
+        "Moves a member to another set.",
+        |mut reader| {
+            execute(SetCommand::Move {
+                source: reader.required()?,
+                destination: reader.required()?,
+                member: reader.required()?,
+            })
+        },
+    ),
+    row(V0_3, "sismember key member", 3, FAST_READ).on_key("Returns whether a set has a member.", |reader| {
+        on_key(reader, |mut reader| reader.required().map(Op::Contains))
     }),
-    row(V0_3, "spop key [count]", -2, FAST_CHANGE, "Removes and returns random members.", |it| {
-        on_key(it, |it| Ok(Op::Pop(sample(optional(it, |it| it.pop_count().map(|count| count as i64))?))))
+    row(V0_3, "smismember key member [member ...]", -3, FAST_READ)
+        .on_key("Returns which members a set has.", |reader| {
+            on_key(reader, |reader| Ok(Op::ContainsEach(reader.all())))
+        }),
+    row(V0_3, "smembers key", 2, READ).on_key("Returns all members.", |reader| on_key(reader, |_| Ok(Op::Members))),
+    row(V0_3, "scard key", 2, FAST_READ)
+        .on_key("Returns the number of members.", |reader| on_key(reader, |_| Ok(Op::Length))),
+    row(V0_3, "srandmember key [count]", -2, READ).on_key("Returns random members.", |reader| {
+        on_key(reader, |reader| Ok(Op::Random(sample(optional(reader, ArgumentReader::negatable)?))))
     }),
-    row(V0_3, "smove source destination member", 4, FAST_CHANGE, "Moves a member to another set.", |mut it| {
-        execute(SetCommand::Move { source: it.required()?, destination: it.required()?, member: it.required()? })
-    })
-    .with_keys(&[KeySpec::writes(1, 2)]),
-    row(V0_3, "sismember key member", 3, FAST_READ, "Returns whether a set has a member.", |it| {
-        on_key(it, |mut it| it.required().map(Op::Contains))
-    }),
-    row(V0_3, "smismember key member [member ...]", -3, FAST_READ, "Returns which members a set has.", |it| {
-        on_key(it, |it| Ok(Op::ContainsEach(it.all())))
-    }),
-    row(V0_3, "smembers key", 2, READ, "Returns all members.", |it| on_key(it, |_| Ok(Op::Members))),
-    row(V0_3, "scard key", 2, FAST_READ, "Returns the number of members.", |it| on_key(it, |_| Ok(Op::Length))),
-    row(V0_3, "srandmember key [count]", -2, READ, "Returns random members.", |it| {
-        on_key(it, |it| Ok(Op::Random(sample(optional(it, ArgumentReader::negatable)?))))
-    }),
-    row(V0_3, "sscan key cursor [MATCH pattern] [COUNT count]", -3, READ, "Iterates over the members.", |it| {
-        on_key(it, |it| it.member_scan().map(Op::Scan))
-    }),
-    row(V0_3, "sunion key [key ...]", -2, READ, "Returns a union.", |it| combine(it, Union)).with_keys(READS_ALL),
-    row(V0_3, "sinter key [key ...]", -2, READ, "Returns an intersection.", |it| combine(it, Intersection))
-        .with_keys(READS_ALL),
-    row(V0_3, "sdiff key [key ...]", -2, READ, "Returns a difference.", |it| combine(it, Difference))
-        .with_keys(READS_ALL),
-    row(V0_3, "sunionstore destination key [key ...]", -3, WRITE, "Stores a union.", |it| combine(it, Union))
-        .with_keys(STORES),
-    row(V0_3, "sinterstore destination key [key ...]", -3, WRITE, "Stores an intersection.", |it| {
-        combine(it, Intersection)
-    })
-    .with_keys(STORES),
-    row(V0_3, "sdiffstore destination key [key ...]", -3, WRITE, "Stores a difference.", |it| combine(it, Difference))
-        .with_keys(STORES),
-    row(
-        V0_3,
-        "sintercard numkeys key [key ...] [LIMIT count]",
-        -3,
-        READ,
+    row(V0_3, "sscan key cursor [MATCH pattern] [COUNT count]", -3, READ)
+        .on_key("Iterates over the members.", |reader| on_key(reader, |reader| reader.member_scan().map(Op::Scan))),
+    row(V0_3, "sunion key [key ...]", -2, READ).on_keys(READS_ALL, "Returns a union.", |reader| combine(reader, Union)),
+    row(V0_3, "sinter key [key ...]", -2, READ)
+        .on_keys(READS_ALL, "Returns an intersection.", |reader| combine(reader, Intersection)),
+    row(V0_3, "sdiff key [key ...]", -2, READ)
+        .on_keys(READS_ALL, "Returns a difference.", |reader| combine(reader, Difference)),
+    row(V0_3, "sunionstore destination key [key ...]", -3, WRITE)
+        .on_keys(STORES, "Stores a union.", |reader| combine(reader, Union)),
+    row(V0_3, "sinterstore destination key [key ...]", -3, WRITE).on_keys(
+        STORES,
+        "Stores an intersection.",
+        |reader| combine(reader, Intersection),
+    ),
+    row(V0_3, "sdiffstore destination key [key ...]", -3, WRITE)
+        .on_keys(STORES, "Stores a difference.", |reader| combine(reader, Difference)),
+    row(V0_3, "sintercard numkeys key [key ...] [LIMIT count]", -3, READ).on_keys(
+        &[KeySpec::reads(1, 1).counted()],
         "Returns the size of an intersection.",
         sintercard,
-    )
-    .with_keys(&[KeySpec::reads(1, 1).counted()]),
+    ),
 ];
 
 fn on_key(mut reader: ArgumentReader, parse: impl FnOnce(ArgumentReader) -> Result<Op, RequestError>) -> Parsed {

@@ -3,8 +3,8 @@
 use super::{READ, WRITE, execute};
 use crate::redis::arguments::ArgumentReader;
 use crate::redis::key_specs::{KeySpec, Search};
-use crate::redis::table::Release::V0_3;
-use crate::redis::table::{CommandSpec, Flags, Parsed};
+use crate::redis::table::Release::{self, V0_3};
+use crate::redis::table::{CommandSpec, Flags, Parsed, Row};
 use bytes::Bytes;
 use skink_engine::command::sort::Lookup;
 use skink_engine::command::sorted_set::Page;
@@ -12,28 +12,26 @@ use skink_engine::command::{Order, SortCommand};
 
 pub(super) const ORDERS: &[(&str, Order)] = &[("ASC", Order::Ascending), ("DESC", Order::Descending)];
 
+const fn row(since: Release, usage: &'static str, arity: i32, flags: Flags) -> Row {
+    Row { since, group: "generic", usage, arity, flags }
+}
+
 pub(super) static COMMANDS: &[CommandSpec] = &[
-    CommandSpec::on_key(
+    row(
         V0_3,
         "sort key [BY pattern] [LIMIT offset count] [GET pattern ...] [ASC|DESC] [ALPHA] [STORE destination]",
         -2,
         WRITE,
-        "generic",
+    )
+    .on_keys(
+        &[KeySpec::reads(1, 1), KeySpec { search: Search::After("STORE"), ..KeySpec::writes(2, 2) }],
         "Sorts a list, a set or a sorted set.",
         sort,
     )
-    .with_keys(&[KeySpec::reads(1, 1), KeySpec { search: Search::After("STORE"), ..KeySpec::writes(2, 2) }])
     .in_categories(&["write", "set", "sortedset", "list", "slow", "dangerous"]),
-    CommandSpec::on_key(
-        V0_3,
-        "sort_ro key [BY pattern] [LIMIT offset count] [GET pattern ...] [ASC|DESC] [ALPHA]",
-        -2,
-        READ,
-        "generic",
-        "Like SORT, but only reads.",
-        sort,
-    )
-    .in_categories(&["read", "set", "sortedset", "list", "slow", "dangerous"]),
+    row(V0_3, "sort_ro key [BY pattern] [LIMIT offset count] [GET pattern ...] [ASC|DESC] [ALPHA]", -2, READ)
+        .on_key("Like SORT, but only reads.", sort)
+        .in_categories(&["read", "set", "sortedset", "list", "slow", "dangerous"]),
 ];
 
 fn sort(mut reader: ArgumentReader) -> Parsed {

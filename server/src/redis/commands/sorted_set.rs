@@ -1,12 +1,12 @@
 //! Commands on sorted sets, such as `ZADD`, `ZRANGE` and `ZUNIONSTORE`.
 
 use super::{CHANGE, FAST_CHANGE, FAST_READ, FAST_WRITE, READ, WRITE, block, execute};
-use crate::redis::RequestError;
 use crate::redis::arguments::{ArgumentReader, integer};
 use crate::redis::error::invalid;
 use crate::redis::key_specs::KeySpec;
 use crate::redis::table::Release::{self, V0_3};
-use crate::redis::table::{CommandSpec, Flags, Parsed, Parser};
+use crate::redis::table::{CommandSpec, Flags, Parsed, Row};
+use crate::redis::{Awaited, RequestError, Sources};
 use bytes::Bytes;
 use skink_engine::command::Order::{self, Ascending, Descending};
 use skink_engine::command::collection::Indexes;
@@ -19,182 +19,127 @@ pub(super) const NOT_A_FLOAT: &str = "value is not a valid float";
 pub(super) const STORES_ONE: &[KeySpec] = &[KeySpec::writes(1, 1), KeySpec::reads(2, 2)];
 const READS_MANY: &[KeySpec] = &[KeySpec::reads(1, 1).counted()];
 const STORES_MANY: &[KeySpec] = &[KeySpec::writes(1, 1), KeySpec::reads(2, 2).counted()];
+const ENDS: &[(&str, Order)] = &[("MIN", Ascending), ("MAX", Descending)];
 const WAITS: Flags = FAST_CHANGE.and(Flags::BLOCKING);
 
-const fn row(
-    since: Release,
-    usage: &'static str,
-    arity: i32,
-    flags: Flags,
-    summary: &'static str,
-    parser: Parser,
-) -> CommandSpec {
-    CommandSpec::on_key(since, usage, arity, flags, "sorted-set", summary, parser)
+const fn row(since: Release, usage: &'static str, arity: i32, flags: Flags) -> Row {
+    Row { since, group: "sorted-set", usage, arity, flags }
 }
 
-pub(super) static COMMANDS: &[CommandSpec] = &[
-    row(
-        V0_3,
-        "zadd key [NX|XX] [GT|LT] [CH] [INCR] score member [score member ...]",
-        -4,
-        FAST_WRITE,
-        "Sets scores.",
-        |it| on_key(it, zadd),
-    ),
-    row(V0_3, "zincrby key float member", 4, FAST_WRITE, "Adds a number to a score.", |it| {
-        on_key(it, |it| increment(it, Rule::ALWAYS))
-    }),
-    row(V0_3, "zrem key member [member ...]", -3, FAST_CHANGE, "Removes members.", |it| {
-        on_key(it, |it| Ok(Op::Remove(it.all())))
-    }),
-    row(V0_3, "zremrangebyrank key start stop", 4, CHANGE, "Removes a range of ranks.", |it| on_range(it, By::Rank)),
-    row(V0_3, "zremrangebyscore key min max", 4, CHANGE, "Removes a range of scores.", |it| on_range(it, By::Score)),
-    row(V0_3, "zremrangebylex key min max", 4, CHANGE, "Removes a range of members.", |it| on_range(it, By::Member)),
-    row(V0_3, "zpopmin key [count]", -2, FAST_CHANGE, "Removes and returns the lowest members.", |it| {
-        pop(it, Ascending)
-    }),
-    row(V0_3, "zpopmax key [count]", -2, FAST_CHANGE, "Removes and returns the highest members.", |it| {
-        pop(it, Descending)
-    }),
-    row(
-        V0_3,
-        "zmpop numkeys key [key ...] <MIN|MAX> [COUNT count]",
-        -4,
-        CHANGE,
-        "Pops from one of several keys.",
-        |it| execute(pop_first(it)?),
-    )
-    .with_keys(&[KeySpec::writes(1, 1).counted()]),
-    row(V0_3, "bzpopmin key [key ...] timeout", -3, WAITS, "Like ZPOPMIN, but waits.", |it| {
-        wait_and_pop(it, Ascending)
-    })
-    .with_keys(&[KeySpec::writes(1, -2)]),
-    row(V0_3, "bzpopmax key [key ...] timeout", -3, WAITS, "Like ZPOPMAX, but waits.", |it| {
-        wait_and_pop(it, Descending)
-    })
-    .with_keys(&[KeySpec::writes(1, -2)]),
-    row(
-        V0_3,
-        "bzmpop timeout numkeys key [key ...] <MIN|MAX> [COUNT count]",
-        -5,
-        CHANGE.and(Flags::BLOCKING),
-        "Like ZMPOP, but waits.",
-        |mut it| {
-            let timeout = it.timeout();
-            block(pop_first(it)?, timeout?)
-        },
-    )
-    .with_keys(&[KeySpec::writes(2, 2).counted()]),
-    row(V0_3, "zscore key member", 3, FAST_READ, "Returns a score.", |it| {
-        on_key(it, |mut it| it.required().map(Op::Score))
-    }),
-    row(V0_3, "zmscore key member [member ...]", -3, FAST_READ, "Returns scores.", |it| {
-        on_key(it, |it| Ok(Op::Scores(it.all())))
-    }),
-    row(V0_3, "zrank key member", 3, FAST_READ, "Returns a member's rank from the lowest.", |it| rank(it, Ascending)),
-    row(V0_3, "zrevrank key member", 3, FAST_READ, "Returns a member's rank from the highest.", |it| {
-        rank(it, Descending)
-    }),
-    row(V0_3, "zcard key", 2, FAST_READ, "Returns the number of members.", |it| on_key(it, |_| Ok(Op::Length))),
-    row(V0_3, "zcount key min max", 4, FAST_READ, "Counts a range of scores.", |it| on_range(it, By::Score)),
-    row(V0_3, "zlexcount key min max", 4, FAST_READ, "Counts a range of members.", |it| on_range(it, By::Member)),
-    row(
-        V0_3,
-        "zrange key min max [BYSCORE|BYLEX] [REV] [LIMIT offset count] [WITHSCORES]",
-        -4,
-        READ,
-        "Returns a range.",
-        |it| range(it, None),
-    ),
-    row(
-        V0_3,
-        "zrangestore destination source min max [BYSCORE|BYLEX] [REV] [LIMIT offset count]",
-        -5,
-        WRITE,
-        "Stores a range.",
-        |it| range(it, None),
-    )
-    .with_keys(STORES_ONE),
-    row(V0_3, "zrevrange key start stop [WITHSCORES]", -4, READ, "Like ZRANGE REV.", |it| {
-        range(it, Some((By::Rank, Descending)))
-    }),
-    row(V0_3, "zrangebyscore key min max [WITHSCORES] [LIMIT offset count]", -4, READ, "Like ZRANGE BYSCORE.", |it| {
-        range(it, Some((By::Score, Ascending)))
-    }),
-    row(
-        V0_3,
-        "zrevrangebyscore key max min [WITHSCORES] [LIMIT offset count]",
-        -4,
-        READ,
-        "Like ZRANGE BYSCORE REV.",
-        |it| range(it, Some((By::Score, Descending))),
-    ),
-    row(V0_3, "zrangebylex key min max [LIMIT offset count]", -4, READ, "Like ZRANGE BYLEX.", |it| {
-        range(it, Some((By::Member, Ascending)))
-    }),
-    row(V0_3, "zrevrangebylex key max min [LIMIT offset count]", -4, READ, "Like ZRANGE BYLEX REV.", |it| {
-        range(it, Some((By::Member, Descending)))
-    }),
-    row(V0_3, "zrandmember key [count [WITHSCORES]]", -2, READ, "Returns random members.", |it| {
-        on_key(it, |it| it.sample_with("WITHSCORES").map(|(sample, with_scores)| Op::Random { sample, with_scores }))
-    }),
-    row(V0_3, "zscan key cursor [MATCH pattern] [COUNT count]", -3, READ, "Iterates over the members.", |it| {
-        on_key(it, |it| it.member_scan().map(Op::Scan))
-    }),
-    row(
-        V0_3,
-        "zunion numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM|MIN|MAX>] [WITHSCORES]",
-        -3,
-        READ,
-        "Returns a union.",
-        |it| combine(it, Union),
-    )
-    .with_keys(READS_MANY),
-    row(
-        V0_3,
-        "zinter numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM|MIN|MAX>] [WITHSCORES]",
-        -3,
-        READ,
-        "Returns an intersection.",
-        |it| combine(it, Intersection),
-    )
-    .with_keys(READS_MANY),
-    row(V0_3, "zdiff numkeys key [key ...] [WITHSCORES]", -3, READ, "Returns a difference.", |it| {
-        combine(it, Difference)
-    })
-    .with_keys(READS_MANY),
-    row(
-        V0_3,
-        "zunionstore destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM|MIN|MAX>]",
-        -4,
-        WRITE,
-        "Stores a union.",
-        |it| combine(it, Union),
-    )
-    .with_keys(STORES_MANY),
-    row(
-        V0_3,
-        "zinterstore destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM|MIN|MAX>]",
-        -4,
-        WRITE,
-        "Stores an intersection.",
-        |it| combine(it, Intersection),
-    )
-    .with_keys(STORES_MANY),
-    row(V0_3, "zdiffstore destination numkeys key [key ...]", -4, WRITE, "Stores a difference.", |it| {
-        combine(it, Difference)
-    })
-    .with_keys(STORES_MANY),
-    row(
-        V0_3,
-        "zintercard numkeys key [key ...] [LIMIT count]",
-        -3,
-        READ,
-        "Returns the size of an intersection.",
-        zintercard,
-    )
-    .with_keys(READS_MANY),
-];
+pub(super) static COMMANDS: &[CommandSpec] =
+    &[
+        row(V0_3, "zadd key [NX|XX] [GT|LT] [CH] [INCR] score member [score member ...]", -4, FAST_WRITE)
+            .on_key("Sets scores.", |reader| on_key(reader, zadd)),
+        row(V0_3, "zincrby key float member", 4, FAST_WRITE)
+            .on_key("Adds a number to a score.", |reader| on_key(reader, |reader| increment(reader, Rule::ALWAYS))),
+        row(V0_3, "zrem key member [member ...]", -3, FAST_CHANGE)
+            .on_key("Removes members.", |reader| on_key(reader, |reader| Ok(Op::Remove(reader.all())))),
+        row(V0_3, "zremrangebyrank key start stop", 4, CHANGE)
+            .on_key("Removes a range of ranks.", |reader| on_range(reader, By::Rank)),
+        row(V0_3, "zremrangebyscore key min max", 4, CHANGE)
+            .on_key("Removes a range of scores.", |reader| on_range(reader, By::Score)),
+        row(V0_3, "zremrangebylex key min max", 4, CHANGE)
+            .on_key("Removes a range of members.", |reader| on_range(reader, By::Member)),
+        row(V0_3, "zpopmin key [count]", -2, FAST_CHANGE)
+            .on_key("Removes and returns the lowest members.", |reader| pop(reader, Ascending)),
+        row(V0_3, "zpopmax key [count]", -2, FAST_CHANGE)
+            .on_key("Removes and returns the highest members.", |reader| pop(reader, Descending)),
+        row(V0_3, "zmpop numkeys key [key ...] <MIN|MAX> [COUNT count]", -4, CHANGE).on_keys(
+            &[KeySpec::writes(1, 1).counted()],
+            "Pops from one of several keys.",
+            |reader| execute(pop_first(reader)?),
+        ),
+        row(V0_3, "bzpopmin key [key ...] timeout", -3, WAITS).on_keys(
+            &[KeySpec::writes(1, -2)],
+            "Like ZPOPMIN, but waits.",
+            |reader| wait_and_pop(reader, Ascending),
+        ),
+        row(V0_3, "bzpopmax key [key ...] timeout", -3, WAITS).on_keys(
+            &[KeySpec::writes(1, -2)],
+            "Like ZPOPMAX, but waits.",
+            |reader| wait_and_pop(reader, Descending),
+        ),
+        row(V0_3, "bzmpop timeout numkeys key [key ...] <MIN|MAX> [COUNT count]", -5, CHANGE.and(Flags::BLOCKING))
+            .on_keys(&[KeySpec::writes(2, 2).counted()], "Like ZMPOP, but waits.", wait_and_pop_many),
+        row(V0_3, "zscore key member", 3, FAST_READ)
+            .on_key("Returns a score.", |reader| on_key(reader, |mut reader| reader.required().map(Op::Score))),
+        row(V0_3, "zmscore key member [member ...]", -3, FAST_READ)
+            .on_key("Returns scores.", |reader| on_key(reader, |reader| Ok(Op::Scores(reader.all())))),
+        row(V0_3, "zrank key member", 3, FAST_READ)
+            .on_key("Returns a member's rank from the lowest.", |reader| rank(reader, Ascending)),
+        row(V0_3, "zrevrank key member", 3, FAST_READ)
+            .on_key("Returns a member's rank from the highest.", |reader| rank(reader, Descending)),
+        row(V0_3, "zcard key", 2, FAST_READ)
+            .on_key("Returns the number of members.", |reader| on_key(reader, |_| Ok(Op::Length))),
+        row(V0_3, "zcount key min max", 4, FAST_READ)
+            .on_key("Counts a range of scores.", |reader| on_range(reader, By::Score)),
+        row(V0_3, "zlexcount key min max", 4, FAST_READ)
+            .on_key("Counts a range of members.", |reader| on_range(reader, By::Member)),
+        row(V0_3, "zrange key min max [BYSCORE|BYLEX] [REV] [LIMIT offset count] [WITHSCORES]", -4, READ)
+            .on_key("Returns a range.", |reader| range(reader, None)),
+        row(V0_3, "zrangestore destination source min max [BYSCORE|BYLEX] [REV] [LIMIT offset count]", -5, WRITE)
+            .on_keys(STORES_ONE, "Stores a range.", |reader| range(reader, None)),
+        row(V0_3, "zrevrange key start stop [WITHSCORES]", -4, READ)
+            .on_key("Like ZRANGE REV.", |reader| range(reader, Some((By::Rank, Descending)))),
+        row(V0_3, "zrangebyscore key min max [WITHSCORES] [LIMIT offset count]", -4, READ)
+            .on_key("Like ZRANGE BYSCORE.", |reader| range(reader, Some((By::Score, Ascending)))),
+        row(V0_3, "zrevrangebyscore key max min [WITHSCORES] [LIMIT offset count]", -4, READ)
+            .on_key("Like ZRANGE BYSCORE REV.", |reader| range(reader, Some((By::Score, Descending)))),
+        row(V0_3, "zrangebylex key min max [LIMIT offset count]", -4, READ)
+            .on_key("Like ZRANGE BYLEX.", |reader| range(reader, Some((By::Member, Ascending)))),
+        row(V0_3, "zrevrangebylex key max min [LIMIT offset count]", -4, READ)
+            .on_key("Like ZRANGE BYLEX REV.", |reader| range(reader, Some((By::Member, Descending)))),
+        row(V0_3, "zrandmember key [count [WITHSCORES]]", -2, READ).on_key("Returns random members.", |reader| {
+            on_key(reader, |reader| {
+                reader.sample_with("WITHSCORES").map(|(sample, with_scores)| Op::Random { sample, with_scores })
+            })
+        }),
+        row(V0_3, "zscan key cursor [MATCH pattern] [COUNT count]", -3, READ)
+            .on_key("Iterates over the members.", |reader| on_key(reader, |reader| reader.member_scan().map(Op::Scan))),
+        row(
+            V0_3,
+            "zunion numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM|MIN|MAX>] [WITHSCORES]",
+            -3,
+            READ,
+        )
+        .on_keys(READS_MANY, "Returns a union.", |reader| combine(reader, Union)),
+        row(
+            V0_3,
+            "zinter numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM|MIN|MAX>] [WITHSCORES]",
+            -3,
+            READ,
+        )
+        .on_keys(READS_MANY, "Returns an intersection.", |reader| combine(reader, Intersection)),
+        row(V0_3, "zdiff numkeys key [key ...] [WITHSCORES]", -3, READ).on_keys(
+            READS_MANY,
+            "Returns a difference.",
+            |reader| combine(reader, Difference),
+        ),
+        row(
+            V0_3,
+            "zunionstore destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM|MIN|MAX>]",
+            -4,
+            WRITE,
+        )
+        .on_keys(STORES_MANY, "Stores a union.", |reader| combine(reader, Union)),
+        row(
+            V0_3,
+            "zinterstore destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM|MIN|MAX>]",
+            -4,
+            WRITE,
+        )
+        .on_keys(STORES_MANY, "Stores an intersection.", |reader| combine(reader, Intersection)),
+        row(V0_3, "zdiffstore destination numkeys key [key ...]", -4, WRITE).on_keys(
+            STORES_MANY,
+            "Stores a difference.",
+            |reader| combine(reader, Difference),
+        ),
+        row(V0_3, "zintercard numkeys key [key ...] [LIMIT count]", -3, READ).on_keys(
+            READS_MANY,
+            "Returns the size of an intersection.",
+            zintercard,
+        ),
+    ];
 
 impl ArgumentReader {
     /// Takes a number, or fails with this text.
@@ -267,13 +212,21 @@ fn pop(reader: ArgumentReader, order: Order) -> Parsed {
 }
 
 fn pop_first(reader: ArgumentReader) -> Result<SortedSetCommand, RequestError> {
-    let (keys, order, count) = reader.multi_pop(&[("MIN", Ascending), ("MAX", Descending)])?;
+    let (keys, order, count) = reader.multi_pop(ENDS)?;
     Ok(SortedSetCommand::PopFirst { keys, order, count: Some(count) })
 }
 
 fn wait_and_pop(mut reader: ArgumentReader, order: Order) -> Parsed {
     let keys = reader.take(reader.len() as u64 - 1)?;
-    block(SortedSetCommand::PopFirst { keys, order, count: None }, reader.timeout()?)
+    let sources = Sources { keys: keys.clone(), awaited: Awaited::Member, demand: 1, timeout: reader.timeout()? };
+    block(SortedSetCommand::PopFirst { keys, order, count: None }, sources)
+}
+
+fn wait_and_pop_many(mut reader: ArgumentReader) -> Parsed {
+    let timeout = reader.timeout();
+    let (keys, order, count) = reader.multi_pop(ENDS)?;
+    let sources = Sources { keys: keys.clone(), awaited: Awaited::Member, demand: count, timeout: timeout? };
+    block(SortedSetCommand::PopFirst { keys, order, count: Some(count) }, sources)
 }
 
 /// What the bounds of a range are.

@@ -2,12 +2,11 @@
 
 use super::{CHANGE, FAST_CHANGE, FAST_READ, FAST_WRITE, READ, WRITE, block, execute};
 use crate::redis::arguments::{ArgumentReader, integer, is_keyword};
-use crate::redis::command_info::help_request;
 use crate::redis::error::invalid;
-use crate::redis::key_specs::{KeySpec, NONE, Search};
+use crate::redis::key_specs::{KeySpec, READS_SECOND, Search, WRITES_SECOND};
 use crate::redis::table::Release::{self, V0_3};
-use crate::redis::table::{CommandSpec, Flags, Parsed, Parser};
-use crate::redis::{RequestError, quote};
+use crate::redis::table::{CommandSpec, Flags, Parsed, Row};
+use crate::redis::{Awaited, RequestError, Sources, quote};
 use skink_engine::command::stream::{
     Claim, Deferred, DeliveryTime, GroupOperation as GroupOp, Interval, Keep, NewId, Progress, Reader, StreamId,
     StreamOperation as Op, Trim,
@@ -17,28 +16,8 @@ use std::time::Duration;
 
 type Checked<T> = Result<T, RequestError>;
 
-const fn row(
-    since: Release,
-    usage: &'static str,
-    arity: i32,
-    flags: Flags,
-    summary: &'static str,
-    parser: Parser,
-) -> CommandSpec {
-    CommandSpec::on_key(since, usage, arity, flags, "stream", summary, parser)
-}
-
-const fn subrow(
-    since: Release,
-    usage: &'static str,
-    arity: i32,
-    flags: Flags,
-    summary: &'static str,
-    parser: Parser,
-) -> CommandSpec {
-    let keys =
-        if flags.has(Flags::WRITE) { &const { [KeySpec::writes(2, 2)] } } else { &const { [KeySpec::reads(2, 2)] } };
-    row(since, usage, arity, flags, summary, parser).with_keys(keys)
+const fn row(since: Release, usage: &'static str, arity: i32, flags: Flags) -> Row {
+    Row { since, group: "stream", usage, arity, flags }
 }
 
 pub(super) static COMMANDS: &[CommandSpec] = &[
@@ -48,125 +27,102 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
          [field value ...]",
         -5,
         FAST_WRITE,
-        "Appends an entry.",
-        |it| on_key(it, xadd),
-    ),
-    row(
-        V0_3,
-        "xtrim key <MAXLEN|MINID> [=|~] threshold [LIMIT count]",
-        -4,
-        CHANGE,
-        "Removes the oldest entries.",
-        |it| on_key(it, xtrim),
-    ),
-    row(V0_3, "xdel key entry-id [entry-id ...]", -3, FAST_CHANGE, "Removes entries.", |it| {
-        on_key(it, |it| Ok(Op::Delete(ids(it))))
-    }),
-    row(
-        V0_3,
-        "xsetid key last-id [ENTRIESADDED count] [MAXDELETEDID entry-id]",
-        -3,
-        FAST_WRITE,
-        "Sets the last id.",
-        |it| on_key(it, xsetid),
-    ),
-    row(V0_3, "xlen key", 2, FAST_READ, "Returns the number of entries.", |it| on_key(it, |_| Ok(Op::Length))),
-    row(V0_3, "xrange key first-id last-id [COUNT count]", -4, READ, "Returns a range.", |it| {
-        on_key(it, |it| xrange(it, Order::Ascending))
-    }),
-    row(V0_3, "xrevrange key last-id first-id [COUNT count]", -4, READ, "Returns a range, newest first.", |it| {
-        on_key(it, |it| xrange(it, Order::Descending))
-    }),
+    )
+    .on_key("Appends an entry.", |reader| on_key(reader, xadd)),
+    row(V0_3, "xtrim key <MAXLEN|MINID> [=|~] threshold [LIMIT count]", -4, CHANGE)
+        .on_key("Removes the oldest entries.", |reader| on_key(reader, xtrim)),
+    row(V0_3, "xdel key entry-id [entry-id ...]", -3, FAST_CHANGE)
+        .on_key("Removes entries.", |reader| on_key(reader, |reader| Ok(Op::Delete(ids(reader))))),
+    row(V0_3, "xsetid key last-id [ENTRIESADDED count] [MAXDELETEDID entry-id]", -3, FAST_WRITE)
+        .on_key("Sets the last id.", |reader| on_key(reader, xsetid)),
+    row(V0_3, "xlen key", 2, FAST_READ)
+        .on_key("Returns the number of entries.", |reader| on_key(reader, |_| Ok(Op::Length))),
+    row(V0_3, "xrange key first-id last-id [COUNT count]", -4, READ)
+        .on_key("Returns a range.", |reader| on_key(reader, |reader| xrange(reader, Order::Ascending))),
+    row(V0_3, "xrevrange key last-id first-id [COUNT count]", -4, READ)
+        .on_key("Returns a range, newest first.", |reader| on_key(reader, |reader| xrange(reader, Order::Descending))),
     row(
         V0_3,
         "xread [COUNT count] [BLOCK milliseconds] STREAMS key [key ...] entry-id [entry-id ...]",
         -4,
         READ.and(Flags::BLOCKING),
-        "Returns the entries after an id, or waits for some.",
-        |it| xread(it, false),
     )
-    .with_keys(&[KeySpec { search: Search::After("STREAMS"), ..KeySpec::reads(1, -1) }]),
+    .on_keys(
+        &[KeySpec { search: Search::After("STREAMS"), ..KeySpec::reads(1, -1) }],
+        "Returns the entries after an id, or waits for some.",
+        |reader| xread(reader, false),
+    ),
     row(
         V0_3,
         "xreadgroup GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key [key ...] entry-id \
          [entry-id ...]",
         -7,
         CHANGE.and(Flags::BLOCKING),
-        "Delivers new or pending entries to a consumer.",
-        |it| xread(it, true),
     )
-    .with_keys(&[KeySpec { search: Search::After("STREAMS"), ..KeySpec::writes(4, -1) }]),
-    row(V0_3, "xack key group entry-id [entry-id ...]", -4, FAST_CHANGE, "Acknowledges pending entries.", |it| {
-        on_group(it, |it| Ok(GroupOp::Acknowledge(ids(it))))
-    }),
-    row(
-        V0_3,
-        "xpending key group [[IDLE milliseconds] first-id last-id count [consumer]]",
-        -3,
-        READ,
-        "Summarizes or lists pending entries.",
-        |it| on_group(it, xpending),
+    .on_keys(
+        &[KeySpec { search: Search::After("STREAMS"), ..KeySpec::writes(4, -1) }],
+        "Delivers new or pending entries to a consumer.",
+        |reader| xread(reader, true),
     ),
+    row(V0_3, "xack key group entry-id [entry-id ...]", -4, FAST_CHANGE)
+        .on_key("Acknowledges pending entries.", |reader| {
+            on_group(reader, |reader| Ok(GroupOp::Acknowledge(ids(reader))))
+        }),
+    row(V0_3, "xpending key group [[IDLE milliseconds] first-id last-id count [consumer]]", -3, READ)
+        .on_key("Summarizes or lists pending entries.", |reader| on_group(reader, xpending)),
     row(
         V0_3,
         "xclaim key group consumer min-idle-time entry-id [entry-id ...] [IDLE milliseconds] \
          [TIME unix-time-milliseconds] [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID last-id]",
         -6,
         FAST_CHANGE,
-        "Takes over pending entries.",
-        |it| on_group(it, |it| Ok(GroupOp::Claim(defer(xclaim(it))))),
+    )
+    .on_key("Takes over pending entries.", |reader| {
+        on_group(reader, |reader| Ok(GroupOp::Claim(defer(xclaim(reader)))))
+    }),
+    row(V0_3, "xautoclaim key group consumer min-idle-time first-id [COUNT count] [JUSTID]", -6, FAST_CHANGE)
+        .on_key("Finds and takes over idle pending entries.", |reader| on_group(reader, xautoclaim)),
+    row(V0_3, "xgroup", -2, Flags::NONE).container("Manages consumer groups.", XGROUP_SUBCOMMANDS),
+    row(V0_3, "xinfo", -2, Flags::NONE).container("Describes streams.", XINFO_SUBCOMMANDS),
+];
+
+const XGROUP_SUBCOMMANDS: &[CommandSpec] = &[
+    row(V0_3, "xgroup|create key group <last-id|$> [MKSTREAM] [ENTRIESREAD count]", -5, WRITE).on_keys(
+        WRITES_SECOND,
+        "Adds a group.",
+        |reader| on_key(reader, |reader| position_group(reader, true)),
     ),
-    row(
-        V0_3,
-        "xautoclaim key group consumer min-idle-time first-id [COUNT count] [JUSTID]",
-        -6,
-        FAST_CHANGE,
-        "Finds and takes over idle pending entries.",
-        |it| on_group(it, xautoclaim),
+    row(V0_3, "xgroup|setid key group <last-id|$> [ENTRIESREAD count]", -5, CHANGE).on_keys(
+        WRITES_SECOND,
+        "Sets a group's last delivered id.",
+        |reader| on_key(reader, |reader| position_group(reader, false)),
     ),
-    row(V0_3, "xgroup", -2, Flags::NONE, "Manages consumer groups.", help_request).with_keys(NONE).with_subcommands(&[
-        subrow(
-            V0_3,
-            "xgroup|create key group <last-id|$> [MKSTREAM] [ENTRIESREAD count]",
-            -5,
-            WRITE,
-            "Adds a group.",
-            |it| on_key(it, |it| position_group(it, true)),
-        ),
-        subrow(
-            V0_3,
-            "xgroup|setid key group <last-id|$> [ENTRIESREAD count]",
-            -5,
-            CHANGE,
-            "Sets a group's last delivered id.",
-            |it| on_key(it, |it| position_group(it, false)),
-        ),
-        subrow(V0_3, "xgroup|destroy key group", 4, CHANGE, "Removes a group.", |it| {
-            on_group(it, |_| Ok(GroupOp::Destroy))
-        }),
-        subrow(V0_3, "xgroup|createconsumer key group consumer", 5, WRITE, "Adds a consumer.", |it| {
-            on_group(it, |mut it| it.required().map(GroupOp::CreateConsumer))
-        }),
-        subrow(
-            V0_3,
-            "xgroup|delconsumer key group consumer",
-            5,
-            CHANGE,
-            "Removes a consumer and its pending entries.",
-            |it| on_group(it, |mut it| it.required().map(GroupOp::DeleteConsumer)),
-        ),
-        row(V0_3, "xgroup|help", 2, Flags::LOADING, "Lists the subcommands.", help_request).with_keys(NONE),
-    ]),
-    row(V0_3, "xinfo", -2, Flags::NONE, "Describes streams.", help_request).with_keys(NONE).with_subcommands(&[
-        subrow(V0_3, "xinfo|stream key [FULL [COUNT count]]", -3, READ, "Describes a stream.", |it| {
-            on_key(it, |it| Ok(Op::Info(defer(full_count(it)))))
-        }),
-        subrow(V0_3, "xinfo|groups key", 3, READ, "Describes a stream's groups.", |it| on_key(it, |_| Ok(Op::Groups))),
-        subrow(V0_3, "xinfo|consumers key group", 4, READ, "Describes a group's consumers.", |it| {
-            on_group(it, |_| Ok(GroupOp::Consumers))
-        }),
-        row(V0_3, "xinfo|help", 2, Flags::LOADING, "Lists the subcommands.", help_request).with_keys(NONE),
-    ]),
+    row(V0_3, "xgroup|destroy key group", 4, CHANGE)
+        .on_keys(WRITES_SECOND, "Removes a group.", |reader| on_group(reader, |_| Ok(GroupOp::Destroy))),
+    row(V0_3, "xgroup|createconsumer key group consumer", 5, WRITE).on_keys(
+        WRITES_SECOND,
+        "Adds a consumer.",
+        |reader| on_group(reader, |mut reader| reader.required().map(GroupOp::CreateConsumer)),
+    ),
+    row(V0_3, "xgroup|delconsumer key group consumer", 5, CHANGE).on_keys(
+        WRITES_SECOND,
+        "Removes a consumer and its pending entries.",
+        |reader| on_group(reader, |mut reader| reader.required().map(GroupOp::DeleteConsumer)),
+    ),
+    row(V0_3, "xgroup|help", 2, Flags::LOADING).help(),
+];
+
+const XINFO_SUBCOMMANDS: &[CommandSpec] = &[
+    row(V0_3, "xinfo|stream key [FULL [COUNT count]]", -3, READ).on_keys(
+        READS_SECOND,
+        "Describes a stream.",
+        |reader| on_key(reader, |reader| Ok(Op::Info(defer(full_count(reader))))),
+    ),
+    row(V0_3, "xinfo|groups key", 3, READ)
+        .on_keys(READS_SECOND, "Describes a stream's groups.", |reader| on_key(reader, |_| Ok(Op::Groups))),
+    row(V0_3, "xinfo|consumers key group", 4, READ)
+        .on_keys(READS_SECOND, "Describes a group's consumers.", |reader| on_group(reader, |_| Ok(GroupOp::Consumers))),
+    row(V0_3, "xinfo|help", 2, Flags::LOADING).help(),
 ];
 
 fn on_key(mut reader: ArgumentReader, parse: impl FnOnce(ArgumentReader) -> Checked<Op>) -> Parsed {
@@ -347,8 +303,16 @@ fn xread(mut reader: ArgumentReader, is_for_group: bool) -> Parsed {
         after.push(defer(read_position(&text, is_for_group)));
     }
     let reader = names.map(|(group, consumer)| Box::new(Reader { group, consumer, acknowledges }));
-    let command = StreamCommand::Read { keys, after, count, reader };
-    if let Some(timeout) = timeout { block(command, timeout) } else { execute(command) }
+    // With an invalid ID, or one that asks for a consumer's history, there is a reply in any state.
+    let (awaited, may_wait) = match &reader {
+        None => (Awaited::Entry, after.iter().all(Result::is_ok)),
+        Some(reader) => (Awaited::GroupEntry(reader.group.clone()), after.iter().all(|id| *id == Ok(None))),
+    };
+    let command = |keys| StreamCommand::Read { keys, after, count, reader };
+    match timeout {
+        Some(timeout) if may_wait => block(command(keys.clone()), Sources { keys, awaited, demand: count, timeout }),
+        _ => execute(command(keys)),
+    }
 }
 
 fn timeout_ms(reader: &mut ArgumentReader) -> Checked<Option<Duration>> {

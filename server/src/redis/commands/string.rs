@@ -4,9 +4,9 @@ use super::{FAST_CHANGE, FAST_READ, FAST_WRITE, READ, WRITE, execute};
 use crate::redis::RequestError;
 use crate::redis::arguments::{ArgumentReader, is_keyword, time_form, value_condition};
 use crate::redis::error::invalid;
-use crate::redis::key_specs::{KeySpec, READS_ALL, READS_FIRST, WRITES_FIRST};
-use crate::redis::table::Release::V0_2;
-use crate::redis::table::{CommandSpec, Parsed};
+use crate::redis::key_specs::{KeySpec, READS_ALL};
+use crate::redis::table::Release::{self, V0_2};
+use crate::redis::table::{CommandSpec, Flags, Parsed, Row};
 use bytes::Bytes;
 use skink_engine::command::keyspace::TimeForm;
 use skink_engine::command::string::SubsequenceOutput;
@@ -14,191 +14,63 @@ use skink_engine::command::{Expiry, Put, PutMode, StringCommand, Unmet};
 
 const WRITES_PAIRS: &[KeySpec] = &[KeySpec { step: 2, ..KeySpec::writes(1, -1) }];
 
+const fn row(since: Release, usage: &'static str, arity: i32, flags: Flags) -> Row {
+    Row { since, group: "string", usage, arity, flags }
+}
+
 pub(super) static COMMANDS: &[CommandSpec] = &[
-    CommandSpec::new(V0_2, "get key", 2, FAST_READ, READS_FIRST, "string", "Returns the value of a key.", get),
-    CommandSpec::new(
+    row(V0_2, "get key", 2, FAST_READ).on_key("Returns the value of a key.", get),
+    row(
         V0_2,
         "set key value [NX|XX|IFEQ current|IFNE current] [GET] \
          [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|KEEPTTL]",
         -3,
         WRITE,
-        WRITES_FIRST,
-        "string",
-        "Sets the value of a key, optionally only if a condition holds.",
-        set,
-    ),
-    CommandSpec::new(
-        V0_2,
-        "setnx key value",
-        3,
-        FAST_WRITE,
-        WRITES_FIRST,
-        "string",
-        "Sets the value of a key that does not exist.",
-        |reader| put_many(reader, true),
-    ),
-    CommandSpec::new(
-        V0_2,
-        "setex key seconds value",
-        4,
-        WRITE,
-        WRITES_FIRST,
-        "string",
-        "Sets the value of a key and its time to live in seconds.",
-        |reader| set_with_expiry(reader, TimeForm::InSeconds),
-    ),
-    CommandSpec::new(
-        V0_2,
-        "psetex key milliseconds value",
-        4,
-        WRITE,
-        WRITES_FIRST,
-        "string",
-        "Sets the value of a key and its time to live in milliseconds.",
-        |reader| set_with_expiry(reader, TimeForm::InMs),
-    ),
-    CommandSpec::new(
-        V0_2,
-        "getset key value",
-        3,
-        FAST_WRITE,
-        WRITES_FIRST,
-        "string",
-        "Sets the value of a key and returns the previous value.",
-        getset,
-    ),
-    CommandSpec::new(
-        V0_2,
-        "getdel key",
-        2,
-        FAST_CHANGE,
-        WRITES_FIRST,
-        "string",
-        "Returns the value of a key and deletes the key.",
-        getdel,
-    ),
-    CommandSpec::new(
+    )
+    .on_key("Sets the value of a key, optionally only if a condition holds.", set),
+    row(V0_2, "setnx key value", 3, FAST_WRITE)
+        .on_key("Sets the value of a key that does not exist.", |reader| put_many(reader, true)),
+    row(V0_2, "setex key seconds value", 4, WRITE)
+        .on_key("Sets the value of a key and its time to live in seconds.", |reader| {
+            set_with_expiry(reader, TimeForm::InSeconds)
+        }),
+    row(V0_2, "psetex key milliseconds value", 4, WRITE)
+        .on_key("Sets the value of a key and its time to live in milliseconds.", |reader| {
+            set_with_expiry(reader, TimeForm::InMs)
+        }),
+    row(V0_2, "getset key value", 3, FAST_WRITE)
+        .on_key("Sets the value of a key and returns the previous value.", getset),
+    row(V0_2, "getdel key", 2, FAST_CHANGE).on_key("Returns the value of a key and deletes the key.", getdel),
+    row(
         V0_2,
         "getex key [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|PERSIST]",
         -2,
         FAST_CHANGE,
-        WRITES_FIRST,
-        "string",
-        "Returns the value of a key and changes the key's expiry.",
-        getex,
-    ),
-    CommandSpec::new(
-        V0_2,
-        "mget key [key ...]",
-        -2,
-        FAST_READ,
-        READS_ALL,
-        "string",
-        "Returns the values of keys.",
-        mget,
-    ),
-    CommandSpec::new(
-        V0_2,
-        "mset key value [key value ...]",
-        -3,
-        WRITE,
+    )
+    .on_key("Returns the value of a key and changes the key's expiry.", getex),
+    row(V0_2, "mget key [key ...]", -2, FAST_READ).on_keys(READS_ALL, "Returns the values of keys.", mget),
+    row(V0_2, "mset key value [key value ...]", -3, WRITE).on_keys(
         WRITES_PAIRS,
-        "string",
         "Sets the values of keys.",
         |reader| put_many(reader, false),
     ),
-    CommandSpec::new(
-        V0_2,
-        "msetnx key value [key value ...]",
-        -3,
-        WRITE,
+    row(V0_2, "msetnx key value [key value ...]", -3, WRITE).on_keys(
         WRITES_PAIRS,
-        "string",
         "Sets the values of keys if none of them exists.",
         |reader| put_many(reader, true),
     ),
-    CommandSpec::new(V0_2, "incr key", 2, FAST_WRITE, WRITES_FIRST, "string", "Adds one to a number.", |reader| {
-        increment(reader, 1)
-    }),
-    CommandSpec::new(
-        V0_2,
-        "decr key",
-        2,
-        FAST_WRITE,
-        WRITES_FIRST,
-        "string",
-        "Subtracts one from a number.",
-        |reader| increment(reader, -1),
-    ),
-    CommandSpec::new(V0_2, "incrby key increment", 3, FAST_WRITE, WRITES_FIRST, "string", "Adds to a number.", incrby),
-    CommandSpec::new(
-        V0_2,
-        "decrby key decrement",
-        3,
-        FAST_WRITE,
-        WRITES_FIRST,
-        "string",
-        "Subtracts from a number.",
-        decrby,
-    ),
-    CommandSpec::new(
-        V0_2,
-        "incrbyfloat key float",
-        3,
-        FAST_WRITE,
-        WRITES_FIRST,
-        "string",
-        "Adds to a decimal number.",
-        incrbyfloat,
-    ),
-    CommandSpec::new(V0_2, "append key value", 3, FAST_WRITE, WRITES_FIRST, "string", "Appends to a value.", append),
-    CommandSpec::new(
-        V0_2,
-        "strlen key",
-        2,
-        FAST_READ,
-        READS_FIRST,
-        "string",
-        "Returns the length of a value in bytes.",
-        strlen,
-    ),
-    CommandSpec::new(
-        V0_2,
-        "getrange key start end",
-        4,
-        READ,
-        READS_FIRST,
-        "string",
-        "Returns part of a value.",
-        getrange,
-    ),
-    CommandSpec::new(
-        V0_2,
-        "substr key start end",
-        4,
-        READ,
-        READS_FIRST,
-        "string",
-        "Returns part of a value; same as GETRANGE.",
-        getrange,
-    ),
-    CommandSpec::new(
-        V0_2,
-        "setrange key offset value",
-        4,
-        WRITE,
-        WRITES_FIRST,
-        "string",
-        "Overwrites part of a value.",
-        setrange,
-    ),
-    CommandSpec::new(
-        V0_2,
-        "lcs key1 key2 [LEN] [IDX] [MINMATCHLEN length] [WITHMATCHLEN]",
-        -3,
-        READ,
+    row(V0_2, "incr key", 2, FAST_WRITE).on_key("Adds one to a number.", |reader| increment(reader, 1)),
+    row(V0_2, "decr key", 2, FAST_WRITE).on_key("Subtracts one from a number.", |reader| increment(reader, -1)),
+    row(V0_2, "incrby key increment", 3, FAST_WRITE).on_key("Adds to a number.", incrby),
+    row(V0_2, "decrby key decrement", 3, FAST_WRITE).on_key("Subtracts from a number.", decrby),
+    row(V0_2, "incrbyfloat key float", 3, FAST_WRITE).on_key("Adds to a decimal number.", incrbyfloat),
+    row(V0_2, "append key value", 3, FAST_WRITE).on_key("Appends to a value.", append),
+    row(V0_2, "strlen key", 2, FAST_READ).on_key("Returns the length of a value in bytes.", strlen),
+    row(V0_2, "getrange key start end", 4, READ).on_key("Returns part of a value.", getrange),
+    row(V0_2, "substr key start end", 4, READ).on_key("Returns part of a value; same as GETRANGE.", getrange),
+    row(V0_2, "setrange key offset value", 4, WRITE).on_key("Overwrites part of a value.", setrange),
+    row(V0_2, "lcs key1 key2 [LEN] [IDX] [MINMATCHLEN length] [WITHMATCHLEN]", -3, READ).on_keys(
         &[KeySpec::reads(1, 2)],
-        "string",
         "Returns the longest common subsequence of two values.",
         lcs,
     ),

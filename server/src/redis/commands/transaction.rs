@@ -1,43 +1,44 @@
 //! Transaction commands (`MULTI`, `EXEC`, `WATCH`) and the engine command that they produce.
 
 use crate::redis::arguments::ArgumentReader;
-use crate::redis::key_specs::{NONE, READS_ALL};
-use crate::redis::table::Release::V0_2;
-use crate::redis::table::{CommandSpec, Flags, Parsed};
-use crate::redis::{ConnectionRequest, Request, Shape};
+use crate::redis::key_specs::READS_ALL;
+use crate::redis::rules::{AFTER_ALL, AT_ONCE, InMulti, Rules, WaitsFor};
+use crate::redis::table::Release::{self, V0_2};
+use crate::redis::table::{CommandSpec, Flags, Requested, Row};
+use crate::redis::{ConnectionRequest, Shape};
 use crate::resp::Frame;
 use skink_engine::command::{Command, Precondition, Transaction};
 
-const FLAGS: Flags = Flags::NOT_QUEUED.and(Flags::FAST).and(Flags::LOADING);
+const FLAGS: Flags = Flags::FAST.and(Flags::LOADING);
+
+const fn row(since: Release, usage: &'static str, arity: i32, flags: Flags) -> Row {
+    Row { since, group: "transactions", usage, arity, flags }
+}
 
 pub(super) static COMMANDS: &[CommandSpec] = &[
-    CommandSpec::new(V0_2, "multi", 1, FLAGS, NONE, "transactions", "Starts a transaction.", |_| {
-        Ok(Request::Connection(ConnectionRequest::Multi))
-    }),
-    CommandSpec::new(V0_2, "exec", 1, FLAGS, NONE, "transactions", "Executes the commands of a transaction.", |_| {
-        Ok(Request::Connection(ConnectionRequest::Exec))
-    })
-    .in_categories(&["slow", "transaction"]),
-    CommandSpec::new(V0_2, "discard", 1, FLAGS, NONE, "transactions", "Drops the commands of a transaction.", |_| {
-        Ok(Request::Connection(ConnectionRequest::Discard))
-    }),
-    CommandSpec::new(
-        V0_2,
-        "watch key [key ...]",
-        -2,
-        FLAGS,
-        READS_ALL,
-        "transactions",
-        "Aborts the next transaction if any of the keys changes first.",
-        watch,
+    row(V0_2, "multi", 1, FLAGS)
+        .runs(AT_ONCE.in_multi(InMulti::Runs), "Starts a transaction.", |_| Ok(ConnectionRequest::Multi)),
+    row(V0_2, "exec", 1, FLAGS)
+        .runs(
+            Rules::after(WaitsFor::Contents).in_multi(InMulti::Ends),
+            "Executes the commands of a transaction.",
+            |_| Ok(ConnectionRequest::Exec),
+        )
+        .in_categories(&["slow", "transaction"]),
+    row(V0_2, "discard", 1, FLAGS).runs(
+        AT_ONCE.in_multi(InMulti::Runs),
+        "Drops the commands of a transaction.",
+        |_| Ok(ConnectionRequest::Discard),
     ),
-    CommandSpec::new(V0_2, "unwatch", 1, Flags::FAST, NONE, "transactions", "Stops watching all keys.", |_| {
-        Ok(Request::Connection(ConnectionRequest::Unwatch))
-    }),
+    row(V0_2, "watch key [key ...]", -2, FLAGS)
+        .runs(AFTER_ALL.in_multi(InMulti::Runs), "Aborts the next transaction if any of the keys changes first.", watch)
+        .with_keys(READS_ALL),
+    row(V0_2, "unwatch", 1, Flags::FAST)
+        .runs(AT_ONCE.in_multi(InMulti::Ignored), "Stops watching all keys.", |_| Ok(ConnectionRequest::Unwatch)),
 ];
 
-fn watch(reader: ArgumentReader) -> Parsed {
-    Ok(Request::Connection(ConnectionRequest::Watch(reader.all())))
+fn watch(reader: ArgumentReader) -> Requested {
+    Ok(ConnectionRequest::Watch(reader.all()))
 }
 
 /// Combines the commands between `MULTI` and `EXEC` into one, and returns it with the shape of its reply. An entry is a

@@ -1,7 +1,10 @@
 //! Tests of request parsing and of every error text.
 
 use super::super::request::{ClientAttribute, CommandQuery, Credentials, Hello, Password};
-use super::super::{ConnectionRequest, Request, RequestError, Shape, parse};
+use super::super::{
+    AdminRequest, ConnectionRequest, ExportRequest, LocalRequest, Request, RequestError, ServerQuery, Shape, find,
+    parse,
+};
 use super::arguments;
 use crate::redis::StatementReply;
 use crate::resp::{Arguments, Frame, ProtocolVersion};
@@ -179,53 +182,59 @@ fn parses_connection_and_server_commands() {
         password: Password::new("secret".into()),
     };
     let cases = [
-        ("PING", C::Ping(None)),
-        ("ping k", C::Ping(Some(key()))),
-        ("ECHO k", C::Echo(key())),
-        ("HELLO", C::Hello(Hello::default())),
-        ("HELLO 2", C::Hello(Hello { version: Some(ProtocolVersion::Resp2), ..Hello::default() })),
+        ("PING", ServerQuery::Ping(None).into()),
+        ("ping k", ServerQuery::Ping(Some(key())).into()),
+        ("ECHO k", ServerQuery::Constant(Frame::Bulk(key())).into()),
+        ("HELLO", C::Hello(Box::new(Hello::default()))),
+        ("HELLO 2", C::Hello(Box::new(Hello { version: Some(ProtocolVersion::Resp2), ..Hello::default() }))),
         (
             "HELLO 3 setname k auth ann secret",
-            C::Hello(Hello {
+            C::Hello(Box::new(Hello {
                 version: Some(ProtocolVersion::Resp3),
                 auth: Some(credentials(Some("ann"))),
                 name: Some(key()),
                 error: None,
-            }),
+            })),
         ),
         (
             "HELLO 3 auth ann secret WHAT",
-            C::Hello(Hello {
+            C::Hello(Box::new(Hello {
                 version: Some(ProtocolVersion::Resp3),
                 auth: Some(credentials(Some("ann"))),
                 name: None,
                 error: Some(RequestError::Other("Syntax error in HELLO option 'WHAT'".into())),
-            }),
+            })),
         ),
-        ("AUTH secret", C::Auth(credentials(None))),
-        ("AUTH ann secret", C::Auth(credentials(Some("ann")))),
-        ("SELECT 0", C::Select(Space::DEFAULT)),
+        ("AUTH secret", LocalRequest::Auth(credentials(None)).into()),
+        ("AUTH ann secret", LocalRequest::Auth(credentials(Some("ann"))).into()),
+        ("SELECT 0", LocalRequest::Select(Space::DEFAULT).into()),
         ("QUIT", C::Quit),
         ("RESET", C::Reset),
-        ("READONLY", C::Accepted),
-        ("READWRITE", C::Accepted),
-        ("CLIENT ID", C::ClientId),
-        ("client getname", C::ClientGetName),
-        ("CLIENT SETNAME k", C::ClientSetName(key())),
-        ("CLIENT SETINFO lib-name k", C::ClientSetInfo { attribute: ClientAttribute::LibraryName, value: key() }),
-        ("CLIENT SETINFO LIB-VER k", C::ClientSetInfo { attribute: ClientAttribute::LibraryVersion, value: key() }),
-        ("CLIENT NO-EVICT on", C::Accepted),
-        ("CLIENT NO-TOUCH OFF", C::Accepted),
+        ("READONLY", ServerQuery::Constant(Frame::OK).into()),
+        ("READWRITE", ServerQuery::Constant(Frame::OK).into()),
+        ("CLIENT ID", LocalRequest::ClientId.into()),
+        ("client getname", LocalRequest::ClientGetName.into()),
+        ("CLIENT SETNAME k", LocalRequest::ClientSetName(key()).into()),
+        (
+            "CLIENT SETINFO lib-name k",
+            LocalRequest::ClientSetInfo { attribute: ClientAttribute::LibraryName, value: key() }.into(),
+        ),
+        (
+            "CLIENT SETINFO LIB-VER k",
+            LocalRequest::ClientSetInfo { attribute: ClientAttribute::LibraryVersion, value: key() }.into(),
+        ),
+        ("CLIENT NO-EVICT on", ServerQuery::Constant(Frame::OK).into()),
+        ("CLIENT NO-TOUCH OFF", ServerQuery::Constant(Frame::OK).into()),
         ("CLIENT STALE-READS on", C::ClientStaleReads(true)),
         ("client stale-reads OFF", C::ClientStaleReads(false)),
-        ("COMMAND", C::Command(CommandQuery::All)),
-        ("COMMAND COUNT", C::Command(CommandQuery::Count)),
-        ("COMMAND LIST", C::Command(CommandQuery::List(None))),
-        ("COMMAND INFO k l", C::Command(CommandQuery::Info(keys()))),
-        ("COMMAND DOCS", C::Command(CommandQuery::Docs(vec![]))),
-        ("CONFIG GET k l", C::ConfigGet(keys())),
-        ("INFO", C::Info(vec![])),
-        ("INFO k", C::Info(vec![key()])),
+        ("COMMAND", ServerQuery::Command(CommandQuery::All).into()),
+        ("COMMAND COUNT", ServerQuery::Command(CommandQuery::Count).into()),
+        ("COMMAND LIST", ServerQuery::Command(CommandQuery::List(None)).into()),
+        ("COMMAND INFO k l", ServerQuery::Command(CommandQuery::Info(keys())).into()),
+        ("COMMAND DOCS", ServerQuery::Command(CommandQuery::Docs(vec![])).into()),
+        ("CONFIG GET k l", ServerQuery::ConfigGet(keys()).into()),
+        ("INFO", ServerQuery::Info(vec![]).into()),
+        ("INFO k", ServerQuery::Info(vec![key()]).into()),
         ("MULTI", C::Multi),
         ("EXEC", C::Exec),
         ("DISCARD", C::Discard),
@@ -236,39 +245,36 @@ fn parses_connection_and_server_commands() {
         ("STATEMENT rows k", C::Statement { text: key(), reply: StatementReply::Rows }),
         ("STATEMENT cursor k", C::Statement { text: key(), reply: StatementReply::Cursor }),
         ("STATEMENT next", C::CursorNext),
-        ("STATEMENT CLOSE", C::CursorClose),
-        ("CHECKPOINT", C::Checkpoint),
-        ("CHECKPOINT hold 60", C::Hold(std::time::Duration::from_secs(60))),
-        ("CHECKPOINT RELEASE", C::Release),
-        ("SAVE", C::Checkpoint),
-        ("REPLICA ADD 4 host:7380", C::ChangeMembers(MembershipChange::Add { replica, address: "host:7380".into() })),
-        ("replica remove 4", C::ChangeMembers(MembershipChange::Remove { replica })),
-        ("BGSAVE", C::BackgroundSave),
-        ("BGSAVE SCHEDULE", C::BackgroundSave),
-        ("LASTSAVE", C::LastSave),
-        ("ROLE", C::Role),
-        ("WAIT 2 100", C::Wait { replicas: 2, timeout_ms: 100 }),
-        ("TIME", C::Time),
-        ("SLOWLOG GET", C::SlowLogGet(Some(10))),
-        ("SLOWLOG GET -1", C::SlowLogGet(None)),
-        ("SLOWLOG LEN", C::SlowLogLen),
-        ("SLOWLOG RESET", C::SlowLogReset),
-        ("LATENCY LATEST", C::LatencyLatest),
-        ("LATENCY RESET", C::LatencyReset),
+        ("STATEMENT CLOSE", ExportRequest::End.into()),
+        ("CHECKPOINT", AdminRequest::Checkpoint.into()),
+        ("CHECKPOINT hold 60", AdminRequest::Hold(std::time::Duration::from_secs(60)).into()),
+        ("CHECKPOINT RELEASE", AdminRequest::Release.into()),
+        ("SAVE", AdminRequest::Checkpoint.into()),
+        (
+            "REPLICA ADD 4 host:7380",
+            AdminRequest::ChangeMembers(MembershipChange::Add { replica, address: "host:7380".into() }).into(),
+        ),
+        ("replica remove 4", AdminRequest::ChangeMembers(MembershipChange::Remove { replica }).into()),
+        ("BGSAVE", AdminRequest::BackgroundSave.into()),
+        ("BGSAVE SCHEDULE", AdminRequest::BackgroundSave.into()),
+        ("LASTSAVE", ServerQuery::LastSave.into()),
+        ("ROLE", ServerQuery::Role.into()),
+        ("WAIT 2 100", AdminRequest::Wait { replicas: 2, timeout_ms: 100 }.into()),
+        ("TIME", ServerQuery::Time.into()),
+        ("SLOWLOG GET", ServerQuery::SlowLogGet(Some(10)).into()),
+        ("SLOWLOG GET -1", ServerQuery::SlowLogGet(None).into()),
+        ("SLOWLOG LEN", ServerQuery::SlowLogLen.into()),
+        ("SLOWLOG RESET", AdminRequest::SlowLogReset.into()),
+        ("LATENCY LATEST", ServerQuery::Constant(Frame::Array(Vec::new())).into()),
+        ("LATENCY RESET", ServerQuery::Constant(Frame::Integer(0)).into()),
     ];
     for (line, request) in cases {
-        assert_eq!(parse(arguments(line)), Ok(Request::Connection(request)), "{line}");
+        let waits_for = find(&arguments(line)).unwrap().rules.waits_for;
+        assert_eq!(parse(arguments(line)), Ok(Request::Connection(request, waits_for)), "{line}");
     }
-    let answer = |line| match parse(arguments(line)) {
-        Ok(Request::Connection(request)) => request.constant_reply(),
-        other => panic!("{line}: {other:?}"),
-    };
-    assert_eq!(answer("READONLY"), Some(Frame::OK));
-    assert_eq!(answer("CLIENT ID"), None);
     for line in ["CLIENT HELP", "command help", "CONFIG HELP", "SLOWLOG HELP", "LATENCY HELP"] {
-        assert!(
-            matches!(parse(arguments(line)), Ok(Request::Connection(C::Help(spec))) if !spec.subcommands.is_empty())
-        );
+        let Ok(Request::Connection(C::Local(request), _)) = parse(arguments(line)) else { panic!("{line}") };
+        assert!(matches!(request, LocalRequest::Query(ServerQuery::Help(spec)) if !spec.subcommands.is_empty()));
     }
 }
 

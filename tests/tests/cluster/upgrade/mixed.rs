@@ -49,7 +49,9 @@ fn under_load(cluster: &mut Cluster, step: impl FnOnce(&mut Cluster, &Progress))
 
 fn planned(cluster: &mut Cluster, step: impl FnOnce(&mut Cluster)) {
     let (errors, unacknowledged) = under_load(cluster, |cluster, _| step(cluster));
-    assert!(errors.iter().all(|error| error.starts_with(SHUTTING_DOWN)), "{errors:?}");
+    // The previous release has another code for this refusal.
+    let previous = SHUTTING_DOWN.replace("TRYAGAIN", "ERR");
+    assert!(errors.iter().all(|error| error.starts_with(SHUTTING_DOWN) || error.starts_with(&previous)), "{errors:?}");
     assert_eq!(unacknowledged, 0, "a reply was lost");
 }
 

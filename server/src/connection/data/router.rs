@@ -5,12 +5,16 @@
 //! | Write, or a read behind an unanswered write | The replicated log |
 //! | Read of keys | The local state: immediately if it is known to be current, otherwise after a read barrier |
 //! | Range read or count | An operation, once earlier requests are answered |
+//!
+//! The path depends on the replica's state. A command that would overtake earlier requests on its path is deferred, and
+//! routed again once they are answered.
 
-use super::auth::Auth;
-use super::pipeline::{Freshness, Pipeline};
 use super::watch::{self, Watches};
-use super::{ThreadContext, audit, operation};
 use crate::activity::clients::Client;
+use crate::connection::ThreadContext;
+use crate::connection::admin::audit;
+use crate::connection::pipeline::{Freshness, Pipeline, operation};
+use crate::connection::session::auth::Auth;
 use crate::proxy::errors::{admit, refusal_text};
 use crate::proxy::throttle::Permit;
 use crate::redis::{Request, Shape};
@@ -24,26 +28,25 @@ use std::sync::atomic::Ordering;
 const MAX_RANGE_COMMANDS: usize = 32;
 
 /// What routing one command borrows from its connection.
-pub(super) struct Router<'a> {
-    pub(super) context: &'a Rc<ThreadContext>,
-    pub(super) pipeline: &'a mut Pipeline,
-    pub(super) watches: &'a Watches,
-    pub(super) auth: &'a Auth,
-    pub(super) client: &'a Client,
+pub(crate) struct Router<'a> {
+    pub(crate) context: &'a Rc<ThreadContext>,
+    pub(crate) pipeline: &'a mut Pipeline,
+    pub(crate) watches: &'a Watches,
+    pub(crate) auth: &'a Auth,
+    pub(crate) client: &'a Client,
     /// Whether the client asked for a stale read.
-    pub(super) wants_stale: bool,
+    pub(crate) wants_stale: bool,
 }
 
 impl Router<'_> {
-    pub(super) fn execute(&mut self, command: Command, shape: Shape) {
-        if self.pipeline.has_script_calls() {
-            return self.defer(command, shape);
-        }
+    /// Routes a command. No script call may be unanswered.
+    pub(crate) fn execute(&mut self, command: Command, shape: Shape) {
+        debug_assert!(!self.pipeline.has_script_calls(), "commands wait for scripts");
         if let Err(error) = self.context.server.replica.engine().check_version(&command) {
             return self.pipeline.error(format_args!("ERR {error}"));
         }
         if command.is_transaction()
-            && command.parts().iter().filter(|it| it.is_over_ranges()).count() > MAX_RANGE_COMMANDS
+            && command.parts().iter().filter(|part| part.is_over_ranges()).count() > MAX_RANGE_COMMANDS
         {
             return self.pipeline.error(format_args!(
                 "ERR a transaction has at most {MAX_RANGE_COMMANDS} of SCAN, KEYS, READ WHERE, DELETE WHERE, COUNT, \
@@ -58,8 +61,22 @@ impl Router<'_> {
         if access == Access::Read { self.read(command, shape) } else { self.write(command, shape, None) }
     }
 
+    /// Returns whether a script call may be sent, and otherwise answers it.
+    pub(crate) fn admits_call(&mut self, access: Access) -> bool {
+        self.pipeline.calls_mut().note_access(access);
+        if self.redirects(false) {
+            return false;
+        }
+        // Even a call that only reads takes space in the WAL.
+        if let Err(refusal) = self.context.server.replica.admit(true) {
+            self.pipeline.error(refusal_text(&refusal));
+            return false;
+        }
+        true
+    }
+
     /// Sends the client to another replica if the sentinels would. Returns whether that has answered the request.
-    pub(super) fn redirects(&mut self, is_stale_read: bool) -> bool {
+    fn redirects(&mut self, is_stale_read: bool) -> bool {
         if self.context.server.sends_clients_elsewhere() && !is_stale_read {
             self.send_elsewhere();
             return true;
@@ -73,13 +90,13 @@ impl Router<'_> {
 
     /// Refuses a request because the replica is cut off, and ends the connection: only then do client libraries ask the
     /// sentinels again.
-    pub(super) fn send_elsewhere(&mut self) {
+    pub(crate) fn send_elsewhere(&mut self) {
         self.client.dismiss();
         self.pipeline.error(refusal_text(&cut_off_refusal()));
     }
 
     /// Routes a write, with the permit that it has waited for, if any.
-    pub(super) fn write(&mut self, command: Command, mut shape: Shape, permit: Option<Permit>) {
+    pub(crate) fn write(&mut self, command: Command, mut shape: Shape, permit: Option<Permit>) {
         if !command.is_flat() {
             return self.pipeline.error("ERR transactions cannot be nested");
         }
@@ -90,10 +107,7 @@ impl Router<'_> {
         if command.messages().next().is_some() {
             let broker = &self.context.server.broker;
             if broker.is_busy() {
-                return match self.pipeline.is_drained() {
-                    true => self.pipeline.start(operation::await_routing(self.context, command, shape)),
-                    false => self.defer(command, shape),
-                };
+                return self.pipeline.hold_back(command, shape, operation::await_routing);
             }
             match broker.count_receivers(&command, &mut shape) {
                 Ok(work) => self.pipeline.add_work(work),
@@ -107,10 +121,8 @@ impl Router<'_> {
         } else if !sets_expiry || replica.is_ordered_time_confirmed() {
             let observer = audit::mass_deletion(&self.context.server.history, || self.auth.actor(), &command);
             self.pipeline.submit_write(size, command, shape, permit, observer);
-        } else if self.pipeline.is_drained() {
-            self.pipeline.start(operation::confirm_ordered_time(replica, command, shape));
         } else {
-            self.defer(command, shape);
+            self.pipeline.hold_back(command, shape, operation::confirm_ordered_time);
         }
     }
 
@@ -165,7 +177,7 @@ impl Router<'_> {
 
     /// Returns whether a read may be stale. Never after a `WATCH`: the state of a recovering replica can move
     /// backwards, so `EXEC` could validate a read that is older than the watched revision.
-    pub(super) fn may_read_stale(&self) -> bool {
+    pub(crate) fn may_read_stale(&self) -> bool {
         self.wants_stale && self.watches.is_empty()
     }
 

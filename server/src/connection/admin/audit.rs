@@ -3,14 +3,14 @@
 //! A command is recorded when it starts, whether or not it succeeds. Its arguments are left out unless they are known
 //! to hold no password, key or value. A mass deletion is recorded with its outcome instead, which has its revision.
 
-use super::operation::{Operation, OperationResult};
 use crate::auth::needs::Needs;
+use crate::connection::pipeline::operation::{Operation, OperationResult};
 use crate::context::ServerContext;
 use crate::context::reconfigure;
 use crate::history::{Actor, Event, History, Kind};
 use crate::observability::info;
 use crate::proxy::Observer;
-use crate::redis::{AclRequest, CommandSpec, ConnectionRequest, Request};
+use crate::redis::{AdminRequest, CommandSpec, ConnectionRequest};
 use crate::resp::Frame;
 use crate::statement::{ShowTopic, Statement};
 use skink_engine::command::{Action, Command, CommandError, DatabaseCommand, Reply};
@@ -20,19 +20,24 @@ use skink_replication::paxos::MembershipChange;
 use std::sync::Arc;
 
 /// Records a command if it is administrative.
-pub(super) fn command(server: &ServerContext, actor: impl FnOnce() -> Actor, spec: &CommandSpec, request: &Request) {
+pub(crate) fn command(
+    server: &ServerContext,
+    actor: impl FnOnce() -> Actor,
+    spec: &CommandSpec,
+    request: &ConnectionRequest,
+) {
     // `ACL LOG` is a query unless it has this argument.
-    if !spec.is_audited() && !matches!(request, Request::Connection(ConnectionRequest::Acl(AclRequest::ResetLog))) {
+    if !spec.is_audited() && !matches!(request, ConnectionRequest::Admin(AdminRequest::AclResetLog)) {
         return;
     }
     let arguments = match request {
-        Request::Connection(ConnectionRequest::Acl(AclRequest::ResetLog)) => " RESET".into(),
-        Request::Connection(ConnectionRequest::Hold(timeout)) => format!(" {}", timeout.as_secs()),
-        Request::Connection(ConnectionRequest::ChangeMembers(change)) => match change {
+        ConnectionRequest::Admin(AdminRequest::AclResetLog) => " RESET".into(),
+        ConnectionRequest::Admin(AdminRequest::Hold(timeout)) => format!(" {}", timeout.as_secs()),
+        ConnectionRequest::Admin(AdminRequest::ChangeMembers(change)) => match change {
             MembershipChange::Add { replica, address } => format!(" {replica} {address}"),
             MembershipChange::Remove { replica } => format!(" {replica}"),
         },
-        Request::Connection(ConnectionRequest::ConfigSet(pairs)) => reconfigure::valid_pairs(server, pairs),
+        ConnectionRequest::Admin(AdminRequest::ConfigSet(pairs)) => reconfigure::valid_pairs(server, pairs),
         _ => String::new(),
     };
     let name = spec.name.replace('|', " ").to_ascii_uppercase();
@@ -40,14 +45,14 @@ pub(super) fn command(server: &ServerContext, actor: impl FnOnce() -> Actor, spe
 }
 
 /// Records a statement if an equivalent command would be recorded.
-pub(super) fn statement(history: &History, actor: impl FnOnce() -> Actor, statement: &Statement) {
+pub(crate) fn statement(history: &History, actor: impl FnOnce() -> Actor, statement: &Statement) {
     if !matches!(statement, Statement::Command { .. }) && Needs::of_statement(statement).iter().any(Needs::is_audited) {
         history.record(Event::new(Kind::Command, statement.to_text().unwrap_or_default()).by(actor()));
     }
 }
 
 /// If `command` deletes all keys or a range of them, returns the observer that records its outcome.
-pub(super) fn mass_deletion(
+pub(crate) fn mass_deletion(
     history: &Arc<History>,
     actor: impl FnOnce() -> Actor,
     command: &Command,
@@ -88,14 +93,14 @@ pub(super) fn mass_deletion(
 }
 
 /// Answers with the column names and the latest `limit` events, newest first.
-pub(super) fn show_history(server: &Arc<ServerContext>, limit: u32) -> Operation {
+pub(crate) fn show_history(server: &Arc<ServerContext>, limit: u32) -> Operation {
     let server = Arc::clone(server);
     Box::pin(async move {
         if !server.history.loaded().await {
             return OperationResult::Frame(Frame::error("ERR the history is still being loaded; the disk may be slow"));
         }
         let rows = info::show(&server, ShowTopic::History { limit }).into_iter();
-        let frame = |row: Vec<String>| Frame::Array(row.into_iter().map(|it| Frame::bulk(it.into_bytes())).collect());
+        let frame = |row: Vec<String>| Frame::Array(row.into_iter().map(Frame::bulk).collect());
         OperationResult::Frame(Frame::Array(rows.map(frame).collect()))
     })
 }

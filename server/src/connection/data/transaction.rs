@@ -1,12 +1,13 @@
 //! The commands queued between `MULTI` and `EXEC`.
 
-use super::input::ENTRY_OVERHEAD;
-use super::local::{self, ReplyLength};
-use super::pipeline::Pipeline;
 use super::watch::Watches;
 use crate::auth::needs::Needs;
+use crate::connection::pipeline::Pipeline;
+use crate::connection::pipeline::input::ENTRY_OVERHEAD;
 use crate::context::ServerContext;
-use crate::redis::{CommandSpec, ConnectionRequest, PubSubRequest, Request, RequestError};
+use crate::redis::{
+    CommandSpec, ConnectionRequest, InMulti, LocalRequest, PubSubRequest, Request, RequestError, Shape, WaitsFor,
+};
 use crate::resp::{Arguments, Frame, ProtocolVersion, ReplyWriter};
 use bytes::{Bytes, BytesMut};
 use skink_engine::command::{CommandError, Precondition};
@@ -27,20 +28,20 @@ const LOCAL_REPLIES_TOO_LONG: &str =
     "ERR the replies to INFO and other server commands in this transaction exceed 1 MiB; send them outside MULTI";
 
 /// A queued request.
-pub(super) struct Queued {
+pub(crate) struct Queued {
     spec: &'static CommandSpec,
-    /// A command on keys, a script or a [local] request, or else the reply that is already known.
+    /// A command on keys, a script or a [`LocalRequest`], or else the reply that is already known.
     request: Result<Request, Frame>,
 }
 
 /// The bytes of a request's arguments.
-pub(super) struct ArgumentLens {
+pub(crate) struct ArgumentLens {
     total: usize,
     longest: usize,
 }
 
 /// Copies arguments that are about to be queued, so that they do not pin the whole input buffer.
-pub(super) fn detach(arguments: &mut Arguments) -> ArgumentLens {
+pub(crate) fn detach(arguments: &mut Arguments) -> ArgumentLens {
     arguments.iter_mut().for_each(|argument| *argument = Bytes::copy_from_slice(argument));
     let lens = || arguments.iter().skip(1).map(Bytes::len);
     ArgumentLens { total: lens().map(|len| len + size_of::<Bytes>()).sum(), longest: lens().max().unwrap_or(0) }
@@ -63,16 +64,16 @@ enum State {
 
 /// A connection's transaction.
 #[derive(Default)]
-pub(super) struct Transaction(State);
+pub(crate) struct Transaction(State);
 
 impl Transaction {
     /// Returns whether the connection is between `MULTI` and `EXEC`.
-    pub(super) fn is_open(&self) -> bool {
+    pub(crate) fn is_open(&self) -> bool {
         !matches!(self.0, State::Closed)
     }
 
     /// Returns the number of queued commands, or `None` outside a transaction.
-    pub(super) fn queued(&self) -> Option<usize> {
+    pub(crate) fn queued(&self) -> Option<usize> {
         match &self.0 {
             State::Closed => None,
             State::Queuing { commands, .. } => Some(commands.len()),
@@ -81,49 +82,59 @@ impl Transaction {
     }
 
     /// Returns the approximate memory used, in bytes.
-    pub(super) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         match &self.0 {
             State::Queuing { commands, bytes, .. } => bytes + commands.len() * ENTRY_OVERHEAD,
             State::Closed | State::Aborted => 0,
         }
     }
 
+    fn requests(&self) -> &[Queued] {
+        if let State::Queuing { commands, .. } = &self.0 { commands } else { &[] }
+    }
+
     /// Returns the permissions that the queued requests need.
-    pub(super) fn needs(&self) -> impl Iterator<Item = Needs<'_>> {
-        let commands: &[Queued] = if let State::Queuing { commands, .. } = &self.0 { commands } else { &[] };
-        commands.iter().map(|Queued { spec, request }| {
-            request.as_ref().map_or(Needs::of_spec(spec), |it| Needs::of_request(spec, it))
+    pub(crate) fn needs(&self) -> impl Iterator<Item = Needs<'_>> {
+        self.requests().iter().map(|Queued { spec, request }| {
+            request.as_ref().map_or(Needs::of_spec(spec), |request| Needs::of_request(spec, request))
         })
     }
 
     /// Returns the database that a queued `SELECT` has chosen for the commands after it.
-    pub(super) fn database(&self) -> Option<Space> {
+    pub(crate) fn database(&self) -> Option<Space> {
         if let State::Queuing { database, .. } = self.0 { database } else { None }
     }
 
-    /// Returns whether `EXEC` will have requests for the connection to answer.
-    pub(super) fn has_local_requests(&self) -> bool {
-        let is_local = |queued: &Queued| matches!(queued.request, Ok(Request::Connection(_)));
-        matches!(&self.0, State::Queuing { commands, .. } if commands.iter().any(is_local))
+    /// Returns what `EXEC` waits for.
+    pub(crate) fn waits_for(&self, watches: &Watches) -> WaitsFor {
+        if self.requests().iter().any(|queued| matches!(queued.request, Ok(Request::Connection(..)))) {
+            // Local replies must reflect earlier requests, and only one transaction's may be held in memory.
+            WaitsFor::Everything
+        } else if !self.has_scripts() {
+            WaitsFor::Scripts
+        } else if watches.is_empty() {
+            WaitsFor::Commands
+        } else {
+            // An earlier script may still find that a watched key has appeared.
+            WaitsFor::Everything
+        }
     }
 
     /// Returns whether `EXEC` must be a script call.
-    pub(super) fn has_scripts(&self) -> bool {
-        let is_script = |queued: &Queued| matches!(queued.request, Ok(Request::Script { .. }));
-        matches!(&self.0, State::Queuing { commands, .. } if commands.iter().any(is_script))
+    pub(crate) fn has_scripts(&self) -> bool {
+        self.requests().iter().any(|queued| matches!(queued.request, Ok(Request::Script { .. })))
     }
 
     /// Returns the queued requests about subscriptions.
-    pub(super) fn pubsub_requests(&self) -> impl Iterator<Item = &PubSubRequest> {
-        let commands: &[Queued] = if let State::Queuing { commands, .. } = &self.0 { commands } else { &[] };
-        commands.iter().filter_map(|queued| match &queued.request {
-            Ok(Request::Connection(ConnectionRequest::PubSub(request))) => Some(request),
+    pub(crate) fn pubsub_requests(&self) -> impl Iterator<Item = &PubSubRequest> {
+        self.requests().iter().filter_map(|queued| match &queued.request {
+            Ok(Request::Connection(ConnectionRequest::Local(LocalRequest::PubSub(request)), _)) => Some(request),
             _ => None,
         })
     }
 
     /// Handles `MULTI`.
-    pub(super) fn begin(&mut self, pipeline: &mut Pipeline) {
+    pub(crate) fn begin(&mut self, pipeline: &mut Pipeline) {
         if self.is_open() {
             return pipeline.error("ERR MULTI calls can not be nested");
         }
@@ -132,21 +143,21 @@ impl Transaction {
     }
 
     /// Makes `EXEC` fail if a transaction is open, and frees its commands.
-    pub(super) fn abort(&mut self) {
+    pub(crate) fn abort(&mut self) {
         if self.is_open() {
             self.0 = State::Aborted;
         }
     }
 
     /// Drops the transaction and the watched keys.
-    pub(super) fn discard(&mut self, watches: &mut Watches) {
+    pub(crate) fn discard(&mut self, watches: &mut Watches) {
         self.0 = State::Closed;
         watches.clear();
     }
 
     /// Queues a request. As in Redis, one with invalid arguments reports its error in the `EXEC` reply, and the other
     /// commands still execute. If this returns an error, the caller must abort the transaction.
-    pub(super) fn queue(
+    pub(crate) fn queue(
         &mut self,
         server: &ServerContext,
         spec: &'static CommandSpec,
@@ -159,19 +170,28 @@ impl Transaction {
                 let error = CommandError::ValueTooLong { len: lens.longest as u64, max: server.max_value_len() };
                 return Err(format!("ERR {error}"));
             }
-            Ok(Request::Execute { command, shape }) => (command.size(), Ok(Request::Execute { command, shape })),
+            // A blocking command does not wait in a transaction.
+            Ok(Request::Execute { command, .. }) => {
+                (command.size(), Ok(Request::Execute { command, shape: Shape::Plain }))
+            }
             Ok(request @ Request::Script { .. }) => (lens.total, Ok(request)),
-            Ok(Request::Connection(ConnectionRequest::Unwatch)) => (0, Err(Frame::OK)),
-            Ok(_) if spec.name == "ssubscribe" => {
-                (0, Err(Frame::error("ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client")))
-            }
-            Ok(Request::Connection(request)) => {
-                local::reply_length(&request).ok_or("ERR Command not allowed inside a transaction")?;
-                if let (ConnectionRequest::Select(new), State::Queuing { database, .. }) = (&request, &mut self.0) {
-                    *database = Some(*new);
+            Ok(Request::Connection(request, waits_for)) => match (spec.rules.in_multi, request) {
+                (InMulti::Ignored, _) => (0, Err(Frame::OK)),
+                (InMulti::Fails(error), _) => (0, Err(Frame::error(error))),
+                (InMulti::Queued | InMulti::QueuedWithLongReply, ConnectionRequest::Local(request)) => {
+                    if let (LocalRequest::Select(new), State::Queuing { database, .. }) = (&request, &mut self.0) {
+                        *database = Some(*new);
+                    }
+                    if let LocalRequest::Query(query) = &request
+                        && let Some(reply) = query.constant_reply()
+                    {
+                        (lens.total, Err(reply))
+                    } else {
+                        (lens.total, Ok(Request::Connection(request.into(), waits_for)))
+                    }
                 }
-                (lens.total, request.constant_reply().map_or(Ok(Request::Connection(request)), Err))
-            }
+                _ => return Err("ERR Command not allowed inside a transaction".into()),
+            },
             Err(error) => {
                 let text = error.to_string();
                 (text.len(), Err(Frame::error(text)))
@@ -194,7 +214,7 @@ impl Transaction {
     }
 
     /// Handles `EXEC`: either replies, or returns the requests to [`resolve`] and execute, with their preconditions.
-    pub(super) fn exec(
+    pub(crate) fn exec(
         &mut self,
         watches: &mut Watches,
         pipeline: &mut Pipeline,
@@ -220,23 +240,27 @@ impl Transaction {
 }
 
 /// Answers the local requests, and returns each request that remains, or else its reply.
-pub(super) fn resolve(
+pub(crate) fn resolve(
     queued: Vec<Queued>,
-    mut answer: impl FnMut(ConnectionRequest) -> Frame,
+    mut answer: impl FnMut(LocalRequest) -> Frame,
 ) -> Vec<Result<Request, Frame>> {
     let mut replies_len = 0;
-    let entries = queued.into_iter().map(|queued| match queued.request? {
-        request @ (Request::Execute { .. } | Request::Script { .. }) => Ok(request),
-        Request::Connection(request) if local::reply_length(&request) == Some(ReplyLength::Short) => {
-            Err(answer(request))
+    let entries = queued.into_iter().map(|queued| {
+        let request = match queued.request? {
+            Request::Connection(ConnectionRequest::Local(request), _) => request,
+            request => return Ok(request),
+        };
+        if queued.spec.rules.in_multi != InMulti::QueuedWithLongReply {
+            return Err(answer(request));
         }
-        Request::Connection(_) if replies_len >= MAX_LOCAL_REPLIES_LEN => Err(Frame::error(LOCAL_REPLIES_TOO_LONG)),
-        Request::Connection(request) => {
-            let (reply, mut encoded) = (answer(request), BytesMut::new());
-            reply.write(&mut ReplyWriter::new(&mut encoded, ProtocolVersion::default()));
-            replies_len += encoded.len().max(MIN_LOCAL_REPLY_LEN);
-            Err(reply)
+        if replies_len >= MAX_LOCAL_REPLIES_LEN {
+            return Err(Frame::error(LOCAL_REPLIES_TOO_LONG));
         }
+        let reply = answer(request);
+        let mut encoded = BytesMut::new();
+        reply.write(&mut ReplyWriter::new(&mut encoded, ProtocolVersion::default()));
+        replies_len += encoded.len().max(MIN_LOCAL_REPLY_LEN);
+        Err(reply)
     });
     entries.collect()
 }

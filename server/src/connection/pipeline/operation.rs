@@ -1,13 +1,14 @@
 //! Operations: long-running requests that block their own connection but no other.
 
-use super::ThreadContext;
-use super::backup::Transfer;
-use super::export::Snapshot;
-use super::pubsub::Prepared;
+use crate::connection::ThreadContext;
+use crate::connection::admin::backup::Transfer;
+use crate::connection::admin::export::Snapshot;
+use crate::connection::session::pubsub::{Next, Prepared};
+use crate::proxy::errors::{refusal_text, write_error_text};
 use crate::proxy::stall::{CHECK_INTERVAL, StallErrors};
 use crate::proxy::throttle::{Demand, Permit};
 use crate::proxy::{Mailbox, uses_local_clock};
-use crate::redis::{ConnectionRequest, Shape};
+use crate::redis::Shape;
 use crate::resp::Frame;
 use parking_lot::Mutex;
 use skink_engine::command::ReadTime;
@@ -15,7 +16,7 @@ use skink_engine::command::{Command, Precondition, Reply};
 use skink_engine::engine::PinnedCut;
 use skink_engine::error::Fault;
 use skink_engine::key::Space;
-use skink_replication::batch::Refusal;
+use skink_replication::batch::{Refusal, WriteError};
 use skink_replication::node::{ReadBatch, ReadSet, ReadView, ReadyReads};
 use skink_replication::runtime::Replica;
 use std::future::Future;
@@ -30,10 +31,31 @@ use tokio::sync::oneshot::{self, error::RecvError};
 const THROTTLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// An operation in progress.
-pub(super) type Operation = Pin<Box<dyn Future<Output = OperationResult>>>;
+pub(crate) type Operation = Pin<Box<dyn Future<Output = OperationResult>>>;
+
+/// What an operation may have done if a shutdown interrupts it.
+#[derive(Clone, Copy)]
+pub(crate) enum Effect {
+    None,
+    /// It may have changed this replica's files.
+    Partial,
+    /// It may have changed the cluster.
+    Uncertain,
+}
+
+impl Effect {
+    /// Returns the error reply for the interrupted request.
+    pub(crate) fn shutdown_error(self) -> String {
+        match self {
+            Effect::None => refusal_text(&Refusal::ShuttingDown),
+            Effect::Partial => "ERR the server is shutting down; the request was interrupted".into(),
+            Effect::Uncertain => write_error_text(&WriteError::Uncertain("the server is shutting down".into())),
+        }
+    }
+}
 
 /// The outcome of an operation.
-pub(super) enum OperationResult {
+pub(crate) enum OperationResult {
     /// The result of a local read, and its reply shape.
     LocalRead(Result<Reply, Fault>, Shape),
     /// The result of a read through the replicated log, and its reply shape.
@@ -45,7 +67,7 @@ pub(super) enum OperationResult {
     /// A reply.
     Frame(Frame),
     /// A request about subscriptions, or `EXEC`, has what it waited for.
-    Prepared(Box<(ConnectionRequest, Prepared)>),
+    Prepared(Box<Prepared>, Next),
     /// The current revisions of the keys to watch, or the error reply.
     Watch(Result<Vec<Precondition>, String>),
     /// A key watched as absent now exists. The read that detected this must still be executed.
@@ -64,7 +86,7 @@ pub(super) enum OperationResult {
 
 /// Waits until the state includes every write acknowledged so far (a linearizable read barrier), then runs `read` on
 /// the thread that drives the replica. With `allows_stale`, any state between two batches is accepted.
-pub(super) fn read_barrier<T: Send + 'static>(
+pub(crate) fn read_barrier<T: Send + 'static>(
     replica: Arc<Replica>,
     read_set: ReadSet,
     allows_stale: bool,
@@ -85,11 +107,11 @@ pub(super) fn read_barrier<T: Send + 'static>(
         Some(duration) => tell(ReadyReads::Rest, Err(StallErrors::of(duration).refused)),
         None => replica.when_current(ReadBatch { read_sets: vec![read_set], allows_stale, callback: Arc::new(tell) }),
     }
-    unless_stalled(replica, current, |it| it.refused)
+    unless_stalled(replica, current, |errors| errors.refused)
 }
 
 /// Awaits the replica's answer, and fails if the replica stalls, since it cannot report that itself.
-pub(super) async fn unless_stalled<T, E>(
+pub(crate) async fn unless_stalled<T, E>(
     replica: Arc<Replica>,
     mut answer: oneshot::Receiver<Result<T, E>>,
     error: impl FnOnce(StallErrors) -> E,
@@ -106,8 +128,8 @@ pub(super) async fn unless_stalled<T, E>(
 }
 
 /// Holds back a write that sets an expiry until the replica has seen the time of every acknowledged batch.
-pub(super) fn confirm_ordered_time(replica: &Arc<Replica>, command: Command, shape: Shape) -> Operation {
-    let replica = Arc::clone(replica);
+pub(crate) fn confirm_ordered_time(context: &ThreadContext, command: Command, shape: Shape) -> Operation {
+    let replica = Arc::clone(&context.server.replica);
     Box::pin(async move {
         // A read of no keys waits for the headers of old batches, but not for their execution.
         let no_keys = ReadSet::keys(std::iter::empty(), |key| replica.engine().hash(key));
@@ -123,7 +145,7 @@ pub(super) fn confirm_ordered_time(replica: &Arc<Replica>, command: Command, sha
 }
 
 /// Holds back a command that publishes until the earlier messages are routed.
-pub(super) fn await_routing(context: &ThreadContext, command: Command, shape: Shape) -> Operation {
+pub(crate) fn await_routing(context: &ThreadContext, command: Command, shape: Shape) -> Operation {
     let broker = Arc::clone(&context.server.broker);
     Box::pin(async move {
         broker.routed().await;
@@ -132,7 +154,7 @@ pub(super) fn await_routing(context: &ThreadContext, command: Command, shape: Sh
 }
 
 /// Waits for a permit for a heavy write.
-pub(super) fn await_permit(context: &ThreadContext, demand: Demand, command: Command, shape: Shape) -> Operation {
+pub(crate) fn await_permit(context: &ThreadContext, demand: Demand, command: Command, shape: Shape) -> Operation {
     let server = Arc::clone(&context.server);
     Box::pin(async move {
         let timeout = server.replica.request_timeout().unwrap_or(THROTTLE_TIMEOUT);
@@ -143,7 +165,7 @@ pub(super) fn await_permit(context: &ThreadContext, demand: Demand, command: Com
 
 /// Runs a range read on a blocking thread, against a cut pinned between two batches. The cut is up to date unless
 /// `is_stale` is set.
-pub(super) fn read_range(context: &Rc<ThreadContext>, command: Command, shape: Shape, is_stale: bool) -> Operation {
+pub(crate) fn read_range(context: &Rc<ThreadContext>, command: Command, shape: Shape, is_stale: bool) -> Operation {
     let (context, command) = (Rc::clone(context), Arc::new(command));
     Box::pin(async move {
         let replica = &context.server.replica;
@@ -181,14 +203,14 @@ pub(super) fn read_range(context: &Rc<ThreadContext>, command: Command, shape: S
 }
 
 /// Pins a cut between two batches. The cut is up to date unless `is_stale` is set.
-pub(super) async fn pin(replica: Arc<Replica>, is_stale: bool) -> Result<Result<PinnedCut, Refusal>, RecvError> {
+pub(crate) async fn pin(replica: Arc<Replica>, is_stale: bool) -> Result<Result<PinnedCut, Refusal>, RecvError> {
     if is_stale || replica.is_current() {
         let (sender, pinned) = oneshot::channel();
         match replica.keeps_clients_waiting() {
             Some(duration) => drop(sender.send(Err(StallErrors::of(duration).refused))),
             None => replica.pin(move |cut| drop(sender.send(Ok(cut)))),
         }
-        unless_stalled(replica, pinned, |it| it.refused).await
+        unless_stalled(replica, pinned, |errors| errors.refused).await
     } else {
         // Pin inside the barrier's callback, because commands may execute out of order afterwards.
         let pins = Arc::clone(&replica);
@@ -197,7 +219,7 @@ pub(super) async fn pin(replica: Arc<Replica>, is_stale: bool) -> Result<Result<
 }
 
 /// Reads keys through the replicated log.
-pub(super) fn read_through_log(
+pub(crate) fn read_through_log(
     context: &Rc<ThreadContext>,
     mailbox: &Rc<Mailbox>,
     command: Command,
@@ -209,7 +231,7 @@ pub(super) fn read_through_log(
 
 /// Waits for the whole state before submitting a command that may read all of it. Waiting in the replicated log would
 /// block all later commands.
-pub(super) fn submit_when_recovered(replica: &Arc<Replica>, command: Command, shape: Shape) -> Operation {
+pub(crate) fn submit_when_recovered(replica: &Arc<Replica>, command: Command, shape: Shape) -> Operation {
     let whole = read_barrier(Arc::clone(replica), ReadSet::Everything, false, |_| ());
     Box::pin(async move {
         match whole.await {
@@ -221,7 +243,7 @@ pub(super) fn submit_when_recovered(replica: &Arc<Replica>, command: Command, sh
 }
 
 /// Counts the keys between two batches. Counting segment by segment at other times could observe half of a command.
-pub(super) fn count(replica: &Arc<Replica>, database: Space, shape: Shape, is_stale: bool) -> Operation {
+pub(crate) fn count(replica: &Arc<Replica>, database: Space, shape: Shape, is_stale: bool) -> Operation {
     let counted_replica = Arc::clone(replica);
     let count = move |_: &ReadView| {
         Reply::Integer(i64::try_from(counted_replica.engine().key_count_in(database)).unwrap_or(i64::MAX))
@@ -237,7 +259,7 @@ pub(super) fn count(replica: &Arc<Replica>, database: Space, shape: Shape, is_st
 }
 
 /// Runs `work` on a thread of Tokio's blocking pool. Fails if it panics, or without running it if no thread can start.
-pub(super) fn run_blocking<T: Send + 'static>(
+pub(crate) fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> impl Future<Output = Result<T, String>> {
     // If the pool is empty and cannot start a thread, Tokio panics but keeps the task for a later thread. The task

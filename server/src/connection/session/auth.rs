@@ -1,11 +1,11 @@
 //! A connection's user, and the limits on unauthenticated clients.
 
-use super::input::Input;
 use crate::activity::clients::Client;
 use crate::auth::control::Login;
 use crate::auth::denials::Denial;
 use crate::auth::needs::Needs;
 use crate::auth::user::{User, Users};
+use crate::connection::pipeline::input::Input;
 use crate::context::ServerContext;
 use crate::history::Actor;
 use crate::net::Port;
@@ -26,7 +26,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum bytes of unread replies for an unauthenticated client.
 const MAX_UNAUTHENTICATED_OUTPUT: usize = 4 << 10;
 
-pub(super) const NO_AUTH: &str = "NOAUTH Authentication required.";
+pub(crate) const NO_AUTH: &str = "NOAUTH Authentication required.";
 const NO_PASSWORD: &str = "ERR AUTH <password> called without any password configured for the default user. \
                            Are you sure your configuration is correct?";
 
@@ -61,7 +61,7 @@ impl State {
 }
 
 /// Decides what a client may do.
-pub(super) struct Auth {
+pub(crate) struct Auth {
     server: Arc<ServerContext>,
     port: Port,
     slot: Rc<Slot>,
@@ -78,7 +78,7 @@ pub(super) struct Auth {
 }
 
 impl Auth {
-    pub(super) fn new(
+    pub(crate) fn new(
         server: Arc<ServerContext>,
         port: Port,
         slot: Rc<Slot>,
@@ -91,31 +91,31 @@ impl Auth {
     }
 
     /// Returns the connection's user, or `None` if it has not authenticated.
-    pub(super) fn user(&self) -> Option<&Arc<User>> {
+    pub(crate) fn user(&self) -> Option<&Arc<User>> {
         match &self.state {
             State::Authenticated(user) => Some(user),
             State::Unauthenticated { .. } | State::Revoked => None,
         }
     }
 
-    pub(super) fn is_authenticated(&self) -> bool {
+    pub(crate) fn is_authenticated(&self) -> bool {
         self.user().is_some()
     }
 
     /// Identifies the client for the history.
-    pub(super) fn actor(&self) -> Actor {
+    pub(crate) fn actor(&self) -> Actor {
         Actor::new(self.user().map_or("", |user| user.name()), self.address)
     }
 
     /// Checks that the client has authenticated, if this command requires it. The error is the reply.
-    pub(super) fn require_login(&self, spec: &CommandSpec) -> Result<(), &'static str> {
+    pub(crate) fn require_login(&self, spec: &CommandSpec) -> Result<(), &'static str> {
         let is_allowed = self.is_authenticated() || spec.flags.has(Flags::NO_AUTH);
         if is_allowed { Ok(()) } else { Err(NO_AUTH) }
     }
 
     /// Checks the user's permissions after [`Auth::require_login`]. The needs are worked out only for a restricted
     /// user.
-    pub(super) fn authorize<'a, I: IntoIterator<Item = Needs<'a>>>(
+    pub(crate) fn authorize<'a, I: IntoIterator<Item = Needs<'a>>>(
         &self,
         needs: impl FnOnce() -> I,
     ) -> Result<(), Denial> {
@@ -124,13 +124,13 @@ impl Auth {
     }
 
     /// Returns whether the user may send this command with any arguments. Many users lack nothing but channels.
-    pub(super) fn always_allows(&self, spec: &CommandSpec) -> bool {
+    pub(crate) fn always_allows(&self, spec: &CommandSpec) -> bool {
         !spec.flags.has(Flags::PUBSUB) && self.user().is_some_and(|user| user.has_all_commands_and_keys())
     }
 
     /// Adopts the user's current rules. Returns `false` if it was removed or disabled. Unless the users have changed,
     /// this costs one atomic load.
-    pub(super) fn follow_users(&mut self) -> bool {
+    pub(crate) fn follow_users(&mut self) -> bool {
         if self.users.has_changed().unwrap_or(false) {
             let users = Arc::clone(&self.users.borrow_and_update());
             (self.wakeup, self.has_changed) = (None, true);
@@ -142,12 +142,12 @@ impl Auth {
     }
 
     /// Returns whether the user or its rules have changed since the last call.
-    pub(super) fn take_change(&mut self) -> bool {
+    pub(crate) fn take_change(&mut self) -> bool {
         std::mem::take(&mut self.has_changed)
     }
 
     /// Returns `Ready` if the user was removed or disabled. Always call it from the same task.
-    pub(super) fn poll_revoked(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+    pub(crate) fn poll_revoked(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         if !self.follow_users() {
             return Poll::Ready(());
         }
@@ -163,11 +163,11 @@ impl Auth {
     }
 
     /// Returns whether another request may start, given the bytes of unread replies.
-    pub(super) fn allows_requests(&self, unread: usize) -> bool {
+    pub(crate) fn allows_requests(&self, unread: usize) -> bool {
         !self.is_delayed() && (self.is_authenticated() || unread < MAX_UNAUTHENTICATED_OUTPUT)
     }
 
-    pub(super) fn request_limits(&self) -> RequestLimits {
+    pub(crate) fn request_limits(&self) -> RequestLimits {
         match self.state {
             State::Unauthenticated { .. } | State::Revoked => RequestLimits::UNAUTHENTICATED,
             State::Authenticated(_) if self.port == Port::Sentinel => RequestLimits::SENTINEL,
@@ -180,7 +180,7 @@ impl Auth {
 
     /// Checks credentials and returns the reply. Success raises the limits of `input`. A failed attempt does not revoke
     /// an earlier authentication.
-    pub(super) fn authenticate(&mut self, credentials: &Credentials, input: &mut Input) -> Frame {
+    pub(crate) fn authenticate(&mut self, credentials: &Credentials, input: &mut Input) -> Frame {
         match self.verify(credentials) {
             Ok(user) => self.log_in(&user, input),
             Err(reply) => return reply,
@@ -189,7 +189,7 @@ impl Auth {
     }
 
     /// Returns the user that the credentials prove, without switching to it. The error is the reply.
-    pub(super) fn verify(&mut self, credentials: &Credentials) -> Result<Arc<User>, Frame> {
+    pub(crate) fn verify(&mut self, credentials: &Credentials) -> Result<Arc<User>, Frame> {
         if credentials.user.is_none() && !self.server.access.requires_login() && self.is_authenticated() {
             return Err(Frame::error(NO_PASSWORD));
         }
@@ -204,7 +204,7 @@ impl Auth {
     }
 
     /// Switches to a verified user, with the rules that it has now.
-    pub(super) fn log_in(&mut self, user: &User, input: &mut Input) {
+    pub(crate) fn log_in(&mut self, user: &User, input: &mut Input) {
         let state = State::of_user(&self.server.access.users(), user);
         self.has_changed = true;
         if !matches!(std::mem::replace(&mut self.state, state), State::Authenticated(_)) {
@@ -214,7 +214,7 @@ impl Auth {
     }
 
     /// Restores the state and the input limits of a new connection.
-    pub(super) fn reset(&mut self, input: &mut Input) {
+    pub(crate) fn reset(&mut self, input: &mut Input) {
         // An unauthenticated client must not be able to extend its deadline this way.
         if self.is_authenticated() {
             self.state = State::initial(&self.server.access.users(), &self.slot);
@@ -223,19 +223,19 @@ impl Auth {
     }
 
     /// Returns `Ready` if the client has failed to authenticate in time.
-    pub(super) fn poll_timeout(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+    pub(crate) fn poll_timeout(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         match &mut self.state {
             State::Unauthenticated { deadline } => deadline.as_mut().poll(cx),
             State::Authenticated(_) | State::Revoked => Poll::Pending,
         }
     }
 
-    pub(super) fn is_delayed(&self) -> bool {
+    pub(crate) fn is_delayed(&self) -> bool {
         self.delay.is_some()
     }
 
     /// Returns `Ready` once, when the delay of a throttled `AUTH` ends.
-    pub(super) fn poll_delay_end(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+    pub(crate) fn poll_delay_end(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let ended = self.delay.take_if(|delay| delay.as_mut().poll(cx).is_ready());
         if ended.is_some() { Poll::Ready(()) } else { Poll::Pending }
     }

@@ -2,7 +2,7 @@
 //!
 //! Pins keep replaced files on disk, so an idle client must not hold one forever.
 
-use super::operation::run_blocking;
+use crate::connection::pipeline::operation::run_blocking;
 use std::pin::Pin;
 use std::task::Context;
 use std::time::Duration;
@@ -13,14 +13,14 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Why a connection holds nothing.
 #[derive(Clone, Copy)]
-pub(super) enum Absent {
+pub(crate) enum Absent {
     /// Nothing was leased, or an operation has taken it.
     Closed,
     TimedOut,
 }
 
 /// A connection's hold on a `T`.
-pub(super) struct Lease<T: Send + 'static>(Result<(Box<T>, Pin<Box<Sleep>>), Absent>);
+pub(crate) struct Lease<T: Send + 'static>(Result<(Box<T>, Pin<Box<Sleep>>), Absent>);
 
 impl<T: Send + 'static> Default for Lease<T> {
     fn default() -> Self {
@@ -29,26 +29,26 @@ impl<T: Send + 'static> Default for Lease<T> {
 }
 
 impl<T: Send + 'static> Lease<T> {
-    pub(super) fn is_held(&self) -> bool {
+    pub(crate) fn is_held(&self) -> bool {
         self.0.is_ok()
     }
 
-    pub(super) fn get(&self) -> Option<&T> {
+    pub(crate) fn get(&self) -> Option<&T> {
         self.0.as_ref().ok().map(|(value, _)| value.as_ref())
     }
 
     /// Takes the value for an operation.
-    pub(super) fn take(&mut self) -> Result<Box<T>, Absent> {
+    pub(crate) fn take(&mut self) -> Result<Box<T>, Absent> {
         std::mem::replace(&mut self.0, Err(Absent::Closed)).map(|(value, _)| value)
     }
 
     /// Takes the value from a finished operation, and keeps it for the next request.
-    pub(super) fn keep(&mut self, value: Box<T>) {
+    pub(crate) fn keep(&mut self, value: Box<T>) {
         self.0 = Ok((value, Box::pin(tokio::time::sleep(IDLE_TIMEOUT))));
     }
 
     /// Ends the lease if it has been idle for too long, and otherwise arranges a wake-up for that time.
-    pub(super) fn poll_timeout(&mut self, cx: &mut Context<'_>) {
+    pub(crate) fn poll_timeout(&mut self, cx: &mut Context<'_>) {
         if let Ok((_, timeout)) = &mut self.0
             && timeout.as_mut().poll(cx).is_ready()
         {
@@ -58,7 +58,7 @@ impl<T: Send + 'static> Lease<T> {
     }
 
     /// Ends the lease, if there is one.
-    pub(super) fn close(&mut self) {
+    pub(crate) fn close(&mut self) {
         // Unpinning may unmap a file of every segment, which is too slow for an IO thread.
         if let Ok(value) = self.take()
             && tokio::runtime::Handle::try_current().is_ok()

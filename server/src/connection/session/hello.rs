@@ -1,7 +1,7 @@
 //! `HELLO`, on the data port and on the Sentinel port.
 
 use super::auth::Auth;
-use super::input::Input;
+use crate::connection::pipeline::input::Input;
 use crate::net::Port;
 use crate::observability::info;
 use crate::redis::Hello;
@@ -11,7 +11,7 @@ const NEEDS_AUTH: &str = "NOAUTH HELLO must be called with the client already au
     <user> <pass> option can be used to authenticate the client and select the RESP protocol version at the same time";
 
 /// Checks the credentials and options of `HELLO`. The error is the reply.
-pub(super) fn check(hello: &Hello, auth: &mut Auth, input: &mut Input) -> Result<(), Frame> {
+pub(crate) fn check(hello: &Hello, auth: &mut Auth, input: &mut Input) -> Result<(), Frame> {
     let reply = hello.auth.as_ref().map_or(Frame::OK, |credentials| auth.authenticate(credentials, input));
     if reply != Frame::OK {
         return Err(reply);
@@ -23,7 +23,7 @@ pub(super) fn check(hello: &Hello, auth: &mut Auth, input: &mut Input) -> Result
 }
 
 /// Returns the reply for the connection with this ID.
-pub(super) fn reply(port: Port, version: ProtocolVersion, id: u64) -> Frame {
+pub(crate) fn reply(port: Port, version: ProtocolVersion, id: u64) -> Frame {
     let mut fields = vec![
         ("server", Frame::bulk("redis")),
         ("version", Frame::bulk(info::REDIS_VERSION)),

@@ -14,7 +14,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 const NO_FILE: &str = "ERR this server has no ACL file; start it with --acl-file";
 
 /// Executes a subcommand for `caller`, and returns the reply.
-pub(super) fn reply(server: &ServerContext, caller: &User, request: AclRequest) -> Frame {
+pub(crate) fn reply(server: &ServerContext, caller: &User, request: AclRequest) -> Frame {
     let access = &server.access;
     match request {
         AclRequest::WhoAmI => Frame::bulk(caller.name().to_string()),
@@ -22,22 +22,13 @@ pub(super) fn reply(server: &ServerContext, caller: &User, request: AclRequest) 
         AclRequest::List => strings(access.users().iter().map(|user| user.line())),
         AclRequest::GetUser(name) => access.users().get(&name).map_or(Frame::Null, |user| describe(user)),
         AclRequest::Categories(None) => strings(CATEGORIES),
-        AclRequest::Categories(Some(category)) => {
-            strings(table::with_subcommands().filter(|spec| redis::is_in_category(spec, category)).map(|it| it.name))
-        }
+        AclRequest::Categories(Some(category)) => strings(
+            table::with_subcommands().filter(|spec| redis::is_in_category(spec, category)).map(|spec| spec.name),
+        ),
         AclRequest::Log(count) => {
             let shows_keys = caller.check(&Needs::read_all_keys()).is_ok();
             Frame::Array(access.denials.latest(count).into_iter().map(|entry| log_entry(entry, shows_keys)).collect())
         }
-        AclRequest::ResetLog => {
-            access.denials.clear();
-            Frame::OK
-        }
-        AclRequest::Load if server.config.users.is_none() => Frame::error(NO_FILE),
-        AclRequest::Load => match access.reload() {
-            Ok(()) => Frame::OK,
-            Err(error) => Frame::error(format!("ERR {error}; the previous users stay in force")),
-        },
         AclRequest::GeneratePassword(digits) => {
             Frame::bulk((0..digits).map(|_| format!("{:x}", rand::random::<u8>() % 16)).collect::<String>())
         }
@@ -45,6 +36,17 @@ pub(super) fn reply(server: &ServerContext, caller: &User, request: AclRequest) 
             Some(user) => dry_run(user, *arguments).unwrap_or_else(|error| Frame::error(error.to_string())),
             None => Frame::error(format!("ERR User '{}' not found", user[..user.len().min(128)].escape_ascii())),
         },
+    }
+}
+
+/// Executes `ACL LOAD`, and returns the reply.
+pub(crate) fn load(server: &ServerContext) -> Frame {
+    if server.config.users.is_none() {
+        return Frame::error(NO_FILE);
+    }
+    match server.access.reload() {
+        Ok(()) => Frame::OK,
+        Err(error) => Frame::error(format!("ERR {error}; the previous users stay in force")),
     }
 }
 
@@ -102,9 +104,10 @@ fn log_entry(entry: Entry, shows_keys: bool) -> Frame {
 fn dry_run(user: &User, arguments: Arguments) -> Result<Frame, RequestError> {
     let spec = redis::find(&arguments)?;
     let request = spec.parse(arguments);
-    let mut result = user.check(&request.as_ref().map_or(Needs::of_spec(spec), |it| Needs::of_request(spec, it)));
+    let mut result =
+        user.check(&request.as_ref().map_or(Needs::of_spec(spec), |request| Needs::of_request(spec, request)));
     if result.is_ok()
-        && let Request::Connection(ConnectionRequest::Statement { text, .. }) = request?
+        && let Request::Connection(ConnectionRequest::Statement { text, .. }, _) = request?
     {
         let Ok(statements) = statement::parse_script(&text, Limits::default()) else {
             return Err(RequestError::Syntax);

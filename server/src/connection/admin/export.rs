@@ -3,12 +3,12 @@
 //! The cut stays pinned between requests, which keeps replaced segment files on disk. Exports are therefore limited in
 //! number, and end when their client stops reading.
 
-use super::ThreadContext;
 use super::lease::{Absent, Lease};
-use super::operation::{self, Operation, OperationResult, run_blocking};
-use super::pipeline::Pipeline;
+use crate::connection::ThreadContext;
+use crate::connection::pipeline::Pipeline;
+use crate::connection::pipeline::operation::{self, Operation, OperationResult, run_blocking};
 use crate::proxy::uses_local_clock;
-use crate::redis::Shape;
+use crate::redis::{ExportRequest, Shape};
 use crate::resp::Frame;
 use bytes::Bytes;
 use skink_engine::command::{
@@ -31,7 +31,7 @@ const ALREADY_OPEN: &str = "ERR this connection has an export in progress; send 
 const TIMED_OUT: &str = "ERR the export or cursor ended because no page was requested for 10 minutes; start it again";
 
 /// The keys that an export returns.
-pub(super) enum Selection {
+pub(crate) enum Selection {
     /// All keys, for `EXPORT`.
     Everything,
     /// The result of a `READ WHERE`, whose limit is not capped.
@@ -39,7 +39,7 @@ pub(super) enum Selection {
 }
 
 /// The state that an export reads.
-pub(super) struct Snapshot {
+pub(crate) struct Snapshot {
     cut: PinnedCut,
     /// The time at which expiry is evaluated, in milliseconds since the Unix epoch.
     now_ms: u64,
@@ -54,31 +54,31 @@ pub(super) struct Snapshot {
 
 impl Snapshot {
     /// Returns the keys that the export reads.
-    pub(super) fn query(&self) -> &RangeQuery {
+    pub(crate) fn query(&self) -> &RangeQuery {
         &self.query
     }
 
     /// Evaluates a read-only command.
-    pub(super) fn read(&self, command: &Command) -> Result<Reply, Fault> {
+    fn read(&self, command: &Command) -> Result<Reply, Fault> {
         let reply = self.cut.read_local(command, ReadTime { now_ms: self.now_ms, settled_ms: self.now_ms })?;
         Ok(reply.expect("no expiry is uncertain at a settled time"))
     }
 
     /// Returns the time of its reads, as `TIME` does.
-    pub(super) fn time(&self) -> Reply {
+    fn time(&self) -> Reply {
         let parts = [self.now_ms / 1000, self.now_ms % 1000 * 1000];
         Reply::Array(parts.map(|number| Reply::Bytes(number.to_string().into())).into())
     }
 
     /// Answers `STATEMENT NEXT`.
-    pub(super) fn cursor_page(&mut self) -> Result<(Reply, Shape), Fault> {
+    pub(crate) fn cursor_page(&mut self) -> Result<(Reply, Shape), Fault> {
         let entries = self.page(self.database.unwrap_or_default(), self.position.clone())?;
         Ok((Reply::Entries { entries, is_truncated: false }, Shape::Rows))
     }
 
     /// Answers `EXPORT NEXT`. A collection without nodes comes with its elements, which saves a round trip, unless it
     /// is a stream, which has more than its entries.
-    pub(super) fn export_page(&mut self, database: Space, after: Option<Bytes>) -> Result<(Reply, Shape), Fault> {
+    fn export_page(&mut self, database: Space, after: Option<Bytes>) -> Result<(Reply, Shape), Fault> {
         let (mut keys, mut replies) = (Vec::new(), Vec::new());
         for entry in self.page(database, after)? {
             keys.push(entry.key.clone());
@@ -105,7 +105,8 @@ impl Snapshot {
         let max_rows = self.query.limit.min(PAGE_ROWS) as usize;
         let (mut entries, mut bytes) = (Vec::new(), 0);
         self.cut.walk(database, &range, order, &mut |key, stored| {
-            let is_selected = stored.is_visible_at(self.now_ms) && matcher.as_ref().is_none_or(|it| it.matches(key));
+            let is_selected =
+                stored.is_visible_at(self.now_ms) && matcher.as_ref().is_none_or(|glob| glob.matches(key));
             if is_selected && entries.len() < max_rows {
                 bytes += key.len() + stored.value.len();
                 entries.push(stored.to_entry(key, true));
@@ -120,8 +121,31 @@ impl Snapshot {
     }
 }
 
+/// Handles an `EXPORT` subcommand.
+pub(crate) fn execute(
+    request: ExportRequest,
+    lease: &mut Lease<Snapshot>,
+    context: &Rc<ThreadContext>,
+    pipeline: &mut Pipeline,
+) {
+    match request {
+        ExportRequest::Begin => begin(lease, context, pipeline, Selection::Everything),
+        ExportRequest::Next(database, after) => {
+            read(lease, context, pipeline, move |snapshot| snapshot.export_page(database, after))
+        }
+        ExportRequest::Read(command) => {
+            read(lease, context, pipeline, move |snapshot| Ok((snapshot.read(&command)?, Shape::Plain)))
+        }
+        ExportRequest::Time => read(lease, context, pipeline, |snapshot| Ok((snapshot.time(), Shape::Plain))),
+        ExportRequest::End => {
+            lease.close();
+            pipeline.ok();
+        }
+    }
+}
+
 /// Handles `EXPORT BEGIN` and `STATEMENT CURSOR`.
-pub(super) fn begin(
+pub(crate) fn begin(
     lease: &mut Lease<Snapshot>,
     context: &Rc<ThreadContext>,
     pipeline: &mut Pipeline,
@@ -162,7 +186,9 @@ fn pin(context: Rc<ThreadContext>, selection: Selection, permit: OwnedSemaphoreP
         let now_ms = if is_log_blocked { replica.read_time().now_ms.max(cut.time_ms()) } else { cut.time_ms() };
         let reply = match database {
             Some(_) => Reply::Status("OK"),
-            None => Reply::Array(Space::databases().map(|it| Reply::Integer(cut.key_count_in(it) as i64)).collect()),
+            None => {
+                Reply::Array(Space::databases().map(|space| Reply::Integer(cut.key_count_in(space) as i64)).collect())
+            }
         };
         let snapshot = Box::new(Snapshot { cut, now_ms, query, database, position: None, _permit: permit });
         OperationResult::Exported(snapshot, reply, Shape::Plain)
@@ -170,7 +196,7 @@ fn pin(context: Rc<ThreadContext>, selection: Selection, permit: OwnedSemaphoreP
 }
 
 /// Reads from the snapshot on a blocking thread. A fault ends the export, and an empty page ends a cursor.
-pub(super) fn read(
+pub(crate) fn read(
     lease: &mut Lease<Snapshot>,
     context: &ThreadContext,
     pipeline: &mut Pipeline,

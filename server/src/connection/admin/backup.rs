@@ -6,10 +6,10 @@
 //!
 //! The client names files only by number. Each request runs on a blocking thread and holds about 1 MiB.
 
-use super::admin::{client_name, record_gaps, take_checkpoint};
 use super::lease::{Absent, Lease};
-use super::operation::{Operation, OperationResult, run_blocking};
-use super::pipeline::Pipeline;
+use super::{client_name, failure, record_gaps, take_checkpoint};
+use crate::connection::pipeline::Pipeline;
+use crate::connection::pipeline::operation::{Operation, OperationResult, run_blocking};
 use crate::context::ServerContext;
 use crate::history::{Event, History, Kind};
 use crate::redis::{BackupRequest, FileRange};
@@ -22,6 +22,7 @@ use std::sync::Arc;
 use std::time::Instant;
 use tokio::sync::OwnedSemaphorePermit;
 
+const FAILED: &str = "the backup failed";
 const NOT_OPEN: &str = "ERR this connection has no backup in progress; send BACKUP BEGIN first";
 const ALREADY_OPEN: &str = "ERR this connection has a backup in progress; send BACKUP END or RESET";
 const TIMED_OUT: &str = "ERR the backup ended because nothing was requested for 10 minutes; start it again";
@@ -35,7 +36,7 @@ enum Outcome {
 }
 
 /// A backup in progress. Its outcome is logged and recorded when it is dropped.
-pub(super) struct Transfer {
+pub(crate) struct Transfer {
     source: Outgoing,
     history: Arc<History>,
     client: String,
@@ -93,7 +94,7 @@ fn report_failure(history: &History, client: &str, error: &dyn Display) {
 }
 
 /// Handles a `BACKUP` subcommand. The pipeline must be drained.
-pub(super) fn execute(
+pub(crate) fn execute(
     request: BackupRequest,
     lease: &mut Lease<Transfer>,
     server: &Arc<ServerContext>,
@@ -110,10 +111,18 @@ pub(super) fn execute(
         },
         (_, Err(Absent::Closed)) => pipeline.error(NOT_OPEN),
         (_, Err(Absent::TimedOut)) => pipeline.error(TIMED_OUT),
-        (BackupRequest::Hash(range), Ok(transfer)) => pipeline.start(serve(transfer, move |it| it.hashes(range))),
-        (BackupRequest::Read(range), Ok(transfer)) => pipeline.start(serve(transfer, move |it| it.read(range))),
-        (BackupRequest::Archive, Ok(transfer)) => pipeline.start(serve(transfer, |it| Ok(it.source.list()))),
-        (BackupRequest::Open(index), Ok(transfer)) => pipeline.start(serve(transfer, move |it| it.source.open(index))),
+        (BackupRequest::Hash(range), Ok(transfer)) => {
+            pipeline.start(serve(transfer, move |transfer| transfer.hashes(range)))
+        }
+        (BackupRequest::Read(range), Ok(transfer)) => {
+            pipeline.start(serve(transfer, move |transfer| transfer.read(range)))
+        }
+        (BackupRequest::Archive, Ok(transfer)) => {
+            pipeline.start(serve(transfer, |transfer| Ok(transfer.source.list())))
+        }
+        (BackupRequest::Open(index), Ok(transfer)) => {
+            pipeline.start(serve(transfer, move |transfer| transfer.source.open(index)))
+        }
         (BackupRequest::End, Ok(mut transfer)) => {
             transfer.outcome = Outcome::Finished;
             pipeline.ok();
@@ -123,7 +132,8 @@ pub(super) fn execute(
 
 fn begin(server: Arc<ServerContext>, client: String, permit: OwnedSemaphorePermit) -> Operation {
     run(move || {
-        let transfer = Transfer::begin(&server, client, permit).map_err(|error| error.to_string())?;
+        let transfer =
+            Transfer::begin(&server, client, permit).map_err(|error| failure(&server.replica, FAILED, error))?;
         let manifest = transfer.source.manifest().encode();
         Ok((Box::new(transfer), manifest))
     })
@@ -138,17 +148,18 @@ fn serve(
         Ok(bytes) => Ok((transfer, bytes)),
         Err(error) => {
             transfer.outcome = Outcome::Failed(error.to_string());
-            Err(error.to_string())
+            Err(Frame::error(format!("ERR {FAILED}: {error}")))
         }
     })
 }
 
-fn run(work: impl FnOnce() -> Result<(Box<Transfer>, Vec<u8>), String> + Send + 'static) -> Operation {
+fn run(work: impl FnOnce() -> Result<(Box<Transfer>, Vec<u8>), Frame> + Send + 'static) -> Operation {
     let done = run_blocking(work);
     Box::pin(async move {
-        match done.await.unwrap_or_else(Err) {
-            Ok((transfer, bytes)) => OperationResult::Transferred(transfer, Frame::bulk(bytes)),
-            Err(error) => OperationResult::Frame(Frame::error(format!("ERR the backup failed: {error}"))),
+        match done.await {
+            Ok(Ok((transfer, bytes))) => OperationResult::Transferred(transfer, Frame::bulk(bytes)),
+            Ok(Err(reply)) => OperationResult::Frame(reply),
+            Err(error) => OperationResult::Frame(Frame::error(format!("ERR {FAILED}: {error}"))),
         }
     })
 }

@@ -9,10 +9,10 @@
 //! Replies keep the order of requests, so calls form a queue. A request costs no allocation and at most one clock read:
 //! the end of one is the start of the next, and queued requests share a reading.
 
-use super::ThreadContext;
 use crate::activity::clients::Client;
 use crate::activity::counters::ThreadCounters;
 use crate::activity::slow_log::{self, SlowRequest};
+use crate::connection::ThreadContext;
 use crate::redis::CommandSpec;
 use bytes::{Buf, Bytes, BytesMut};
 use skink_engine::command::{Access, Reply};
@@ -39,7 +39,7 @@ struct Call {
 }
 
 /// The unanswered requests of a connection.
-pub(super) struct Calls {
+pub(crate) struct Calls {
     context: Rc<ThreadContext>,
     client: Arc<Client>,
     calls: VecDeque<Call>,
@@ -55,7 +55,7 @@ pub(super) struct Calls {
 }
 
 impl Calls {
-    pub(super) fn new(context: Rc<ThreadContext>, client: Arc<Client>) -> Calls {
+    pub(crate) fn new(context: Rc<ThreadContext>, client: Arc<Client>) -> Calls {
         Calls {
             context,
             client,
@@ -69,26 +69,26 @@ impl Calls {
     }
 
     /// Returns the latest command, and when a request last started or was answered.
-    pub(super) fn latest(&self) -> (Option<&'static CommandSpec>, Instant) {
+    pub(crate) fn latest(&self) -> (Option<&'static CommandSpec>, Instant) {
         (self.latest_command, self.clock.0)
     }
 
     /// Returns the command that is answered next.
-    pub(super) fn oldest(&self) -> Option<&'static CommandSpec> {
+    pub(crate) fn oldest(&self) -> Option<&'static CommandSpec> {
         self.calls.front()?.spec
     }
 
-    pub(super) fn is_waiting(&self) -> bool {
+    pub(crate) fn is_waiting(&self) -> bool {
         !self.calls.is_empty()
     }
 
     /// Returns the bytes of captured arguments.
-    pub(super) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.captured.len()
     }
 
     /// Discards the clock reading. Call this when time may have passed.
-    pub(super) fn forget_time(&mut self) {
+    pub(crate) fn forget_time(&mut self) {
         self.clock.1 = false;
     }
 
@@ -100,7 +100,7 @@ impl Calls {
     }
 
     /// Starts measuring a request.
-    pub(super) fn begin(&mut self, spec: Option<&'static CommandSpec>) {
+    pub(crate) fn begin(&mut self, spec: Option<&'static CommandSpec>) {
         self.context.counters.requests.add(1);
         self.latest_command = spec;
         let started = self.now();
@@ -108,7 +108,7 @@ impl Calls {
     }
 
     /// Measures the newest request from now on, because it has slept.
-    pub(super) fn restart(&mut self) {
+    pub(crate) fn restart(&mut self) {
         self.forget_time();
         let now = self.now();
         if let Some(call) = self.calls.back_mut() {
@@ -117,7 +117,7 @@ impl Calls {
     }
 
     /// Keeps the arguments of the newest request. Without this, it counts as denied.
-    pub(super) fn capture(&mut self, arguments: &[Bytes]) {
+    pub(crate) fn capture(&mut self, arguments: &[Bytes]) {
         let Some(Call { spec: Some(spec), captured_len, .. }) = self.calls.back_mut() else { return };
         let before = self.captured.len();
         if self.context.server.slow_log.threshold_us() >= 0 {
@@ -128,20 +128,20 @@ impl Calls {
     }
 
     /// Records that the client may not run the newest request after all.
-    pub(super) fn deny(&mut self) {
+    pub(crate) fn deny(&mut self) {
         let captured_len = self.calls.back_mut().and_then(|call| call.captured_len.take());
         self.captured.truncate(self.captured.len() - captured_len.unwrap_or(0));
     }
 
     /// Records that the newest request accesses keys. A request that writes at all counts as a write.
-    pub(super) fn note_access(&mut self, access: Access) {
+    pub(crate) fn note_access(&mut self, access: Access) {
         if let Some(call) = self.calls.back_mut().filter(|call| call.access != Some(Access::Write)) {
             call.access = Some(access);
         }
     }
 
     /// Records that the newest request is complete once the pipeline has answered the `queued` entries that it has now.
-    pub(super) fn place(&mut self, queued: usize) {
+    pub(crate) fn place(&mut self, queued: usize) {
         if let Some(call) = self.calls.back_mut() {
             call.ends_at.get_or_insert(self.answered + queued as u64);
         }
@@ -152,12 +152,12 @@ impl Calls {
     }
 
     /// Records that an entry has left the pipeline's queue.
-    pub(super) fn advance(&mut self) {
+    pub(crate) fn advance(&mut self) {
         self.answered += 1;
     }
 
     /// Records the request that `reply` has completed, if any.
-    pub(super) fn finish(&mut self, mut reply: &[u8]) {
+    pub(crate) fn finish(&mut self, mut reply: &[u8]) {
         let answered = self.answered;
         while let Some(call) = self.calls.pop_front_if(|call| call.ends_at.is_some_and(|end| end <= answered)) {
             self.record(&call, std::mem::take(&mut reply).strip_prefix(b"-"));
@@ -197,28 +197,30 @@ impl Calls {
 
 /// Counts the keys that were found and not found.
 #[derive(Default, Clone, Copy)]
-pub(super) struct Lookups {
+pub(crate) struct Lookups {
     hits: u64,
     misses: u64,
 }
 
 impl Lookups {
-    pub(super) fn count(&mut self, is_hit: bool) {
+    pub(crate) fn count(&mut self, is_hit: bool) {
         self.hits += u64::from(is_hit);
         self.misses += u64::from(!is_hit);
     }
 
     /// Counts the keys whose value a reply holds or lacks.
-    pub(super) fn count_reply(&mut self, reply: &Reply) {
+    pub(crate) fn count_reply(&mut self, reply: &Reply) {
         match reply {
             Reply::Value(_) | Reply::Collection { .. } => self.count(true),
             Reply::Missing => self.count(false),
-            Reply::Array(replies) | Reply::Transaction(replies) => replies.iter().for_each(|it| self.count_reply(it)),
+            Reply::Array(replies) | Reply::Transaction(replies) => {
+                replies.iter().for_each(|part| self.count_reply(part))
+            }
             _ => {}
         }
     }
 
-    pub(super) fn add_to(self, counters: &ThreadCounters) {
+    pub(crate) fn add_to(self, counters: &ThreadCounters) {
         counters.hits.add(self.hits);
         counters.misses.add(self.misses);
     }

@@ -16,7 +16,7 @@ use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
 /// Bytes of unread replies at which the server stops reading from a client, unless the shared budget has capacity.
-pub(super) const MAX_OUTPUT: usize = 1 << 20;
+pub(crate) const MAX_OUTPUT: usize = 1 << 20;
 /// Budget in bytes for outputs above `MAX_OUTPUT`, shared by an IO thread's connections. Many clients send a whole
 /// pipeline before reading any reply, and would deadlock if the server stopped reading.
 const OUTPUT_BUDGET: usize = 128 << 20;
@@ -35,7 +35,7 @@ const REPLY_LOST: &str = "UNCERTAIN the write was executed, but its reply was dr
 
 /// The reply memory of one IO thread's connections.
 #[derive(Default)]
-pub(super) struct OutputBudget {
+pub(crate) struct OutputBudget {
     used: Cell<usize>,
     /// Connections that wait for `used` to fall.
     waiters: RefCell<Vec<Waker>>,
@@ -49,7 +49,7 @@ enum Mode {
 }
 
 /// Encoded replies that have not been sent yet.
-pub(super) struct Output {
+pub(crate) struct Output {
     buffer: BytesMut,
     version: ProtocolVersion,
     budget: Rc<OutputBudget>,
@@ -63,7 +63,7 @@ pub(super) struct Output {
 }
 
 impl Output {
-    pub(super) fn new(budget: Rc<OutputBudget>) -> Output {
+    pub(crate) fn new(budget: Rc<OutputBudget>) -> Output {
         Output {
             buffer: BytesMut::new(),
             version: ProtocolVersion::default(),
@@ -75,62 +75,62 @@ impl Output {
         }
     }
 
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.buffer.len()
     }
 
     /// Withdraws the reply at offset `len`.
-    pub(super) fn truncate(&mut self, len: usize) {
+    pub(crate) fn truncate(&mut self, len: usize) {
         self.buffer.truncate(len);
         self.lookups = Lookups::default();
         self.take_withheld();
     }
 
     /// Starts to [withhold](Shape::withholds) replies for a waiter.
-    pub(super) fn begin_blocking(&mut self) {
+    pub(crate) fn begin_blocking(&mut self) {
         self.mode = Mode::Blocking(None);
     }
 
-    pub(super) fn end_blocking(&mut self) {
+    pub(crate) fn end_blocking(&mut self) {
         self.mode = Mode::Plain;
     }
 
-    pub(super) fn is_blocking(&self) -> bool {
+    pub(crate) fn is_blocking(&self) -> bool {
         matches!(self.mode, Mode::Blocking(_))
     }
 
-    pub(super) fn take_withheld(&mut self) -> Option<Reply> {
+    pub(crate) fn take_withheld(&mut self) -> Option<Reply> {
         if let Mode::Blocking(withheld) = &mut self.mode { withheld.take() } else { None }
     }
 
     /// Returns the bytes written at offset `start` and after it, and the lookups behind them.
-    pub(super) fn take_written(&mut self, start: usize) -> (&[u8], Lookups) {
+    pub(crate) fn take_written(&mut self, start: usize) -> (&[u8], Lookups) {
         (self.buffer.get(start..).unwrap_or_default(), std::mem::take(&mut self.lookups))
     }
 
     /// Writes the value of a key, or nil.
-    pub(super) fn write_value(&mut self, value: Option<&[u8]>) {
+    pub(crate) fn write_value(&mut self, value: Option<&[u8]>) {
         self.lookups.count(value.is_some());
         self.writer().optional_bulk(value);
     }
 
-    pub(super) fn version(&self) -> ProtocolVersion {
+    pub(crate) fn version(&self) -> ProtocolVersion {
         self.version
     }
 
-    pub(super) fn set_version(&mut self, version: ProtocolVersion) {
+    pub(crate) fn set_version(&mut self, version: ProtocolVersion) {
         self.version = version;
     }
 
-    pub(super) fn writer(&mut self) -> ReplyWriter<'_> {
+    pub(crate) fn writer(&mut self) -> ReplyWriter<'_> {
         ReplyWriter::new(&mut self.buffer, self.version)
     }
 
-    pub(super) fn write_encoded(&mut self, reply: &[u8]) {
+    pub(crate) fn write_encoded(&mut self, reply: &[u8]) {
         self.buffer.extend_from_slice(reply);
     }
 
-    pub(super) fn encode(&mut self, reply: Reply, shape: &Shape) {
+    pub(crate) fn encode(&mut self, reply: Reply, shape: &Shape) {
         if let Mode::Blocking(withheld) = &mut self.mode
             && shape.withholds(&reply)
         {
@@ -142,14 +142,14 @@ impl Output {
     }
 
     /// Writes the reply to a local read, which bypassed the replicated log.
-    pub(super) fn write_read(&mut self, replica: &Replica, result: Result<Reply, Fault>, shape: &Shape) {
+    pub(crate) fn write_read(&mut self, replica: &Replica, result: Result<Reply, Fault>, shape: &Shape) {
         let start = self.len();
         let result = result.map(|reply| self.encode(reply, shape));
         self.finish_read(replica, start, result.err());
     }
 
     /// Completes a local read that either failed or has written its reply at offset `start`.
-    pub(super) fn finish_read(&mut self, replica: &Replica, start: usize, fault: Option<Fault>) {
+    pub(crate) fn finish_read(&mut self, replica: &Replica, start: usize, fault: Option<Fault>) {
         if let Some(fault) = fault {
             self.writer().error(report_fault(replica, &fault));
         }
@@ -157,7 +157,7 @@ impl Output {
     }
 
     /// Writes the reply to a command that went through the replicated log.
-    pub(super) fn write_logged(
+    pub(crate) fn write_logged(
         &mut self,
         replica: &Replica,
         result: Result<Reply, WriteError>,
@@ -174,7 +174,7 @@ impl Output {
     }
 
     /// Writes a reply within the memory limit, or the error for a request that has none.
-    pub(super) fn write_outcome<T>(
+    pub(crate) fn write_outcome<T>(
         &mut self,
         result: Result<T, WriteError>,
         access: Access,
@@ -190,7 +190,7 @@ impl Output {
     }
 
     /// Returns whether the output stays within the hard limit with `more` bytes.
-    pub(super) fn can_hold(&self, more: usize) -> bool {
+    pub(crate) fn can_hold(&self, more: usize) -> bool {
         let (len, others) = (self.len() + more, self.charged_to_others());
         len <= MAX_OUTPUT || others == 0 || others + len <= HARD_LIMIT
     }
@@ -205,12 +205,12 @@ impl Output {
     }
 
     /// Sends as much as possible. Returns `Ready` if there was progress.
-    pub(super) fn poll_send(&mut self, cx: &mut Context<'_>, socket: &mut Socket) -> Poll<io::Result<()>> {
+    pub(crate) fn poll_send(&mut self, cx: &mut Context<'_>, socket: &mut Socket) -> Poll<io::Result<()>> {
         socket.poll_send(cx, &mut self.buffer)
     }
 
     /// Frees the buffer if it is large and empty.
-    pub(super) fn shrink(&mut self) {
+    pub(crate) fn shrink(&mut self) {
         if self.buffer.is_empty() && self.buffer.capacity() > SMALL_OUTPUT {
             self.buffer = BytesMut::new();
             self.update_charge();
@@ -223,19 +223,19 @@ impl Output {
 
     /// Returns whether the connection's or the thread's budget allows more unread replies. A waiter may always
     /// finish, or a client that does not read would hold up the waiters behind it.
-    pub(super) fn has_capacity(&self) -> bool {
+    pub(crate) fn has_capacity(&self) -> bool {
         self.len() < MAX_OUTPUT
             || self.is_blocking()
             || self.charged_to_others() + self.len().max(self.charged) < OUTPUT_BUDGET
     }
 
     /// Call before yielding, so that [`Output::take_regained_capacity`] detects memory that is freed in the meantime.
-    pub(super) fn note_if_full(&mut self) {
+    pub(crate) fn note_if_full(&mut self) {
         self.was_full = !self.has_capacity();
     }
 
     /// If there is no room, arranges a wake-up for when another connection frees reply memory.
-    pub(super) fn wake_when_freed(&mut self, cx: &Context<'_>) {
+    pub(crate) fn wake_when_freed(&mut self, cx: &Context<'_>) {
         self.note_if_full();
         if self.was_full {
             self.budget.waiters.borrow_mut().push(cx.waker().clone());
@@ -243,13 +243,13 @@ impl Output {
     }
 
     /// Returns whether there is room now but was none when the connection yielded.
-    pub(super) fn take_regained_capacity(&mut self) -> bool {
+    pub(crate) fn take_regained_capacity(&mut self) -> bool {
         std::mem::take(&mut self.was_full) && self.has_capacity()
     }
 
     /// Charges an output above `MAX_OUTPUT` to the thread's budget. Bytes already sent still count, because they share
     /// the allocation.
-    pub(super) fn update_charge(&mut self) {
+    pub(crate) fn update_charge(&mut self) {
         let charge = if self.len() > MAX_OUTPUT { self.len().max(self.charged) } else { 0 };
         if charge == self.charged {
             return;

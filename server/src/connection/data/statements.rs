@@ -3,21 +3,28 @@
 //! A request with one statement returns its result; one with several returns an array of results. Results
 //! have the format of the equivalent Redis commands. With `ROWS`, reads return rows of key, value, revision and expiry.
 
-use super::auth::Auth;
-use super::input::ENTRY_OVERHEAD;
+use super::router::Router;
 use super::watch::Watches;
 use crate::auth::needs::Needs;
-use crate::redis::Shape;
-use crate::statement::{self, Limits, Statement, StatementKind, read_command};
+use crate::connection::admin;
+use crate::connection::admin::audit;
+use crate::connection::pipeline::input::ENTRY_OVERHEAD;
+use crate::connection::pipeline::operation::Effect;
+use crate::connection::session::auth::Auth;
+use crate::observability::info;
+use crate::redis::{AdminRequest, Shape};
+use crate::resp::ReplyWriter;
+use crate::statement::{self, Limits, ShowTopic, Statement, StatementKind, read_command};
 use bytes::Bytes;
 use skink_engine::command::{Action, Command, KeyspaceCommand, StringCommand};
 use skink_engine::key::{Space, ValueType};
 use std::collections::VecDeque;
+use std::net::IpAddr;
 
 /// The statements of a request that have not started yet. They start one by one like separate requests, so that unread
 /// replies apply backpressure.
 #[derive(Default)]
-pub(super) struct PendingStatements {
+pub(crate) struct PendingStatements {
     commands: VecDeque<(Command, Shape)>,
     /// Approximate bytes of the request; charged until its last statement starts.
     bytes: usize,
@@ -25,7 +32,7 @@ pub(super) struct PendingStatements {
 
 impl PendingStatements {
     /// Queues the result of [`parse`].
-    pub(super) fn new(statements: Vec<Statement>, rows: bool, auth: &Auth) -> PendingStatements {
+    pub(crate) fn new(statements: Vec<Statement>, rows: bool, auth: &Auth) -> PendingStatements {
         let bytes = estimate_bytes(&statements);
         let commands = statements.into_iter().filter_map(|statement| {
             let Statement::Command { mut command, .. } = statement else { return None };
@@ -35,15 +42,15 @@ impl PendingStatements {
         PendingStatements { commands: commands.collect(), bytes }
     }
 
-    pub(super) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    pub(super) fn is_finished(&self) -> bool {
+    pub(crate) fn is_finished(&self) -> bool {
         self.commands.is_empty()
     }
 
-    pub(super) fn pop(&mut self) -> Option<(Command, Shape)> {
+    pub(crate) fn pop(&mut self) -> Option<(Command, Shape)> {
         let next = self.commands.pop_front()?;
         if self.commands.is_empty() {
             *self = PendingStatements::default();
@@ -53,7 +60,7 @@ impl PendingStatements {
 }
 
 /// Parses a request's statements and checks that they may run together. The error is the reply.
-pub(super) fn parse(
+pub(crate) fn parse(
     text: &Bytes,
     database: Space,
     max_value_len: usize,
@@ -67,11 +74,11 @@ pub(super) fn parse(
         "ERR WATCH applies to EXEC, not to COMMIT; nothing was executed; use IF REVISION, or UNWATCH"
     } else if statements.len() == 1 {
         return Ok(statements);
-    } else if !statements.iter().all(|it| matches!(it, Statement::Command { .. })) {
+    } else if !statements.iter().all(|statement| matches!(statement, Statement::Command { .. })) {
         "ERR a multi-statement request may only contain statements on keys"
-    } else if statements.iter().any(|it| matches!(it, Statement::Command { command, .. } if command.is_over_ranges())) {
+    } else if statements.iter().any(is_over_ranges) {
         "ERR DELETE WHERE, READ WHERE and COUNT must be sent in a separate request"
-    } else if statements.iter().any(|it| matches!(it, Statement::Command { is_stale: true, .. })) {
+    } else if statements.iter().any(|statement| matches!(statement, Statement::Command { is_stale: true, .. })) {
         "ERR READ STALE must be sent in a separate request"
     } else {
         return Ok(statements);
@@ -79,8 +86,62 @@ pub(super) fn parse(
     Err(error.into())
 }
 
+/// Returns whether a statement may start behind unanswered commands. A stale read may not: if the router deferred it,
+/// it would no longer be stale.
+pub(crate) fn can_queue(statement: &Statement) -> bool {
+    matches!(statement, Statement::Command { command, is_stale: false, .. } if !command.is_over_ranges())
+}
+
+/// Executes the only statement of a request from the client at `address`.
+pub(crate) fn execute(mut router: Router<'_>, address: Option<IpAddr>, statement: Statement, rows: bool) {
+    let server = &router.context.server;
+    audit::statement(&server.history, || router.auth.actor(), &statement);
+    let mut administer = |request| admin::execute(request, server, router.client, address, router.pipeline);
+    match statement {
+        Statement::Command { mut command, is_stale, .. } => {
+            let shape = prepare(&mut command, rows, router.auth);
+            router.wants_stale |= is_stale;
+            router.execute(command, shape);
+        }
+        Statement::Explain(inner) => {
+            let Statement::Command { command, is_stale, .. } = *inner else {
+                return router.pipeline.error("ERR only statements on keys can be explained");
+            };
+            router.wants_stale |= is_stale;
+            let lines = info::explain(server, &command, router.may_read_stale());
+            router.pipeline.reply(|writer| write_strings(writer, &lines));
+        }
+        Statement::Show(ShowTopic::History { limit }) => {
+            router.pipeline.start(audit::show_history(server, limit));
+        }
+        Statement::Show(topic) => {
+            let table = info::show(server, topic);
+            router.pipeline.reply(|writer| {
+                writer.array(table.len());
+                table.iter().for_each(|row| write_strings(writer, row));
+            });
+        }
+        Statement::Checkpoint => administer(AdminRequest::Checkpoint),
+        Statement::Hold(timeout) => administer(AdminRequest::Hold(timeout)),
+        Statement::Release => administer(AdminRequest::Release),
+        Statement::Compact => administer(AdminRequest::Compact),
+        Statement::Backup { folder } => {
+            router.pipeline.start_with_effect(admin::backup(server, address, folder), Effect::Partial);
+        }
+        Statement::Rollback => router.pipeline.reply(|writer| writer.simple("ROLLBACK")),
+        Statement::Begin | Statement::Commit => {
+            router.pipeline.error("ERR BEGIN and COMMIT must be sent in the same request");
+        }
+    }
+}
+
+fn write_strings(writer: &mut ReplyWriter<'_>, strings: &[String]) {
+    writer.array(strings.len());
+    strings.iter().for_each(|string| writer.bulk(string.as_bytes()));
+}
+
 /// Estimates the memory of a request. Each key appears in the command and in the reply shape.
-pub(super) fn estimate_bytes(statements: &[Statement]) -> usize {
+pub(crate) fn estimate_bytes(statements: &[Statement]) -> usize {
     let mut bytes = 0;
     for statement in statements {
         let Statement::Command { command, .. } = statement else { continue };
@@ -88,6 +149,10 @@ pub(super) fn estimate_bytes(statements: &[Statement]) -> usize {
         command.footprint(&mut |_, _| bytes += 2 * size_of::<Bytes>());
     }
     bytes
+}
+
+fn is_over_ranges(statement: &Statement) -> bool {
+    matches!(statement, Statement::Command { command, .. } if command.is_over_ranges())
 }
 
 fn is_writing_transaction(statement: &Statement) -> bool {
@@ -101,17 +166,17 @@ fn one_line(text: &str) -> String {
 
 /// Extends a statement's reads of named keys to collections, and returns its reply shape. Only rows have elements, and
 /// only of the types that the user may read.
-pub(super) fn prepare(command: &mut Command, rows: bool, auth: &Auth) -> Shape {
+fn prepare(command: &mut Command, rows: bool, auth: &Auth) -> Shape {
     let keys = match &mut command.action {
         Action::String(StringCommand::Read { key }) if rows => vec![key.clone()],
         Action::String(StringCommand::ReadMany { keys }) => keys.clone(),
         Action::Transaction(transaction) => {
-            return Shape::Transaction(transaction.commands.iter_mut().map(|it| prepare(it, rows, auth)).collect());
+            return Shape::Transaction(transaction.commands.iter_mut().map(|part| prepare(part, rows, auth)).collect());
         }
         _ => return if rows { Shape::Rows } else { Shape::Plain },
     };
-    let may_read = |it| auth.authorize(|| [Needs::commands(&[read_command(it)]).and_keys_of(command)]).is_ok();
-    let types = ValueType::COLLECTIONS.into_iter().filter(|it| rows && may_read(*it)).collect();
+    let may_read = |kind| auth.authorize(|| [Needs::commands(&[read_command(kind)]).and_keys_of(command)]).is_ok();
+    let types = ValueType::COLLECTIONS.into_iter().filter(|kind| rows && may_read(*kind)).collect();
     let shape = if rows { Shape::RowsOf(keys.clone()) } else { Shape::Plain };
     command.action = KeyspaceCommand::Read { keys, types }.into();
     shape

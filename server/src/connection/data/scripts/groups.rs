@@ -3,8 +3,8 @@
 //! The answer to one group sends the next, on the replica's thread. If the connection did that, its calls would just
 //! miss the next round, and wait for a whole commit more.
 
-use crate::connection::audit;
-use crate::connection::operation::unless_stalled;
+use crate::connection::admin::audit;
+use crate::connection::pipeline::operation::unless_stalled;
 use crate::context::ServerContext;
 use crate::history::Actor;
 use crate::script::call::{self, Answer};
@@ -25,8 +25,8 @@ const MIN_GROUP_LEN: usize = 128 << 10;
 pub(super) struct Backlog {
     /// Encoded, and oldest first.
     pub(super) calls: VecDeque<Bytes>,
-    /// Whether the connection has room for the replies of one more group.
-    pub(super) has_room: bool,
+    /// Whether the connection has capacity for the replies of one more group.
+    pub(super) has_capacity: bool,
     /// The bytes of the calls in the last answer.
     answered_bytes: usize,
 }
@@ -34,7 +34,8 @@ pub(super) struct Backlog {
 impl Backlog {
     /// Calls that do not fit in their round are sent again, so a group is not much more than the last round took.
     fn next_group(&self) -> Vec<Bytes> {
-        let (mut len, max_len) = (0, (2 * self.answered_bytes).clamp(MIN_GROUP_LEN, MAX_CALL_LEN));
+        let max_len = (2 * self.answered_bytes).clamp(MIN_GROUP_LEN, MAX_CALL_LEN);
+        let mut len = 0;
         let fits = |call: &&Bytes| {
             len += call.len();
             len <= max_len.max(call.len())
@@ -45,7 +46,7 @@ impl Backlog {
     /// Removes answered calls, and returns whether to send more at once.
     fn remove(&mut self, count: usize) -> bool {
         self.answered_bytes = self.calls.drain(..count).map(|call| call.len()).sum();
-        std::mem::take(&mut self.has_room) && !self.calls.is_empty()
+        std::mem::take(&mut self.has_capacity) && !self.calls.is_empty()
     }
 }
 
@@ -61,13 +62,19 @@ pub(super) struct GroupAnswer {
 impl SentGroup {
     /// Sends the first calls of a backlog, which must have no group in flight.
     pub(super) fn send(server: &Arc<ServerContext>, backlog: &Arc<Mutex<Backlog>>, actor: Actor) -> SentGroup {
-        let (group, (sender, receiver)) = (backlog.lock().next_group(), oneshot::channel());
+        let group = backlog.lock().next_group();
+        let (sender, receiver) = oneshot::channel();
         let (weak_server, backlog) = (Arc::downgrade(server), Arc::downgrade(backlog));
         let reply = move |outcomes: Vec<CallOutcome>| {
             let Some(server) = weak_server.upgrade() else { return };
             let outcomes: Vec<_> = outcomes.into_iter().map(|outcome| decode(&server, &actor, outcome)).collect();
-            let more = backlog.upgrade().filter(|it| it.lock().remove(outcomes.len()) && !server.broker.is_busy());
-            let next = more.map(|backlog| SentGroup::send(&server, &backlog, actor));
+            let mut next = None;
+            if let Some(backlog) = backlog.upgrade() {
+                let has_more = backlog.lock().remove(outcomes.len());
+                if has_more && !server.broker.is_busy() {
+                    next = Some(SentGroup::send(&server, &backlog, actor));
+                }
+            }
             drop(sender.send(Ok(GroupAnswer { outcomes, next })));
         };
         server.replica.submit_calls(group, Box::new(reply));
@@ -76,7 +83,7 @@ impl SentGroup {
 
     /// Waits for the answer. An error applies to the whole backlog.
     pub(super) async fn answer(self, server: Arc<ServerContext>) -> Result<GroupAnswer, WriteError> {
-        let answer = unless_stalled(Arc::clone(&server.replica), self.0, |it| it.uncertain).await;
+        let answer = unless_stalled(Arc::clone(&server.replica), self.0, |errors| errors.uncertain).await;
         answer.unwrap_or_else(|_| Err(WriteError::Uncertain("the replica has stopped".into())))
     }
 }

@@ -17,20 +17,20 @@ const SMALL_INPUT: usize = 64 << 10;
 /// rejected rather than delayed, because the holders may never finish sending.
 const INPUT_BUDGET: usize = 256 << 20;
 /// Approximate overhead of a queued command or a watched key, in bytes.
-pub(super) const ENTRY_OVERHEAD: usize = 256;
+pub(crate) const ENTRY_OVERHEAD: usize = 256;
 
 /// The error for a request that exceeds the budget.
-pub(super) const OUT_OF_REQUEST_MEMORY: &str =
+pub(crate) const OUT_OF_REQUEST_MEMORY: &str =
     "ERR out of request memory: other clients hold large requests or transactions; try again later";
 
 /// The request memory of one IO thread's connections.
 #[derive(Default)]
-pub(super) struct InputBudget {
+pub(crate) struct InputBudget {
     used: Cell<usize>,
 }
 
 /// Bytes received from a client and not yet decoded.
-pub(super) struct Input {
+pub(crate) struct Input {
     decoder: RequestDecoder,
     buffer: BytesMut,
     /// Upper bound on the bytes of the allocation behind `buffer`. Even a short remainder keeps all of it alive.
@@ -41,21 +41,21 @@ pub(super) struct Input {
 }
 
 impl Input {
-    pub(super) fn new(budget: Rc<InputBudget>, limits: RequestLimits) -> Input {
+    pub(crate) fn new(budget: Rc<InputBudget>, limits: RequestLimits) -> Input {
         Input { decoder: RequestDecoder::new(limits), buffer: BytesMut::new(), allocated: 0, budget, charged: 0 }
     }
 
-    pub(super) fn set_limits(&mut self, limits: RequestLimits) {
+    pub(crate) fn set_limits(&mut self, limits: RequestLimits) {
         self.decoder.set_limits(limits);
     }
 
     /// Returns the bytes received that belong to no started request.
-    pub(super) fn buffered(&self) -> usize {
+    pub(crate) fn buffered(&self) -> usize {
         self.buffer.len() + self.decoder.held()
     }
 
     /// Takes the next request from the buffer. Returns `None` if it is still incomplete.
-    pub(super) fn next_request(&mut self) -> Result<Option<Arguments>, ProtocolError> {
+    pub(crate) fn next_request(&mut self) -> Result<Option<Arguments>, ProtocolError> {
         let request = self.decoder.decode(&mut self.buffer);
         if matches!(request, Ok(Some(_))) && self.allocated > SMALL_INPUT && self.buffer.len() <= SMALL_INPUT {
             // Detach the remaining input from a large request's buffer, so that the buffer is freed with the request.
@@ -66,7 +66,7 @@ impl Input {
     }
 
     /// Reserves capacity for the next socket read, unless [`Input::charge`] fails. Returns whether it did.
-    pub(super) fn reserve(&mut self, retained: Option<usize>) -> bool {
+    pub(crate) fn reserve(&mut self, retained: Option<usize>) -> bool {
         let room = self.decoder.room(&self.buffer, READ_LEN);
         // The capacity may be twice this, but the excess is untouched memory.
         self.allocated = self.allocated.max(self.buffer.len() + room);
@@ -81,13 +81,13 @@ impl Input {
     }
 
     /// Reads from the socket and returns the number of bytes, which is 0 at the end of the stream.
-    pub(super) fn poll_read(&mut self, cx: &mut Context<'_>, socket: &mut Socket) -> Poll<io::Result<usize>> {
+    pub(crate) fn poll_read(&mut self, cx: &mut Context<'_>, socket: &mut Socket) -> Poll<io::Result<usize>> {
         tokio_util::io::poll_read_buf(Pin::new(socket), cx, &mut self.buffer)
     }
 
     /// Charges the input and `retained` other bytes to the thread's budget; `None` charges nothing at all. Returns
     /// whether they fit.
-    pub(super) fn charge(&mut self, retained: Option<usize>) -> bool {
+    pub(crate) fn charge(&mut self, retained: Option<usize>) -> bool {
         let bytes = retained.map_or(0, |retained| self.allocated + self.decoder.held() + retained);
         let charge = if bytes > SMALL_INPUT { bytes } else { 0 };
         let total = self.budget.used.get() - self.charged + charge;

@@ -5,13 +5,13 @@
 //! spends it, and `EXEC` spends it again. Such a read therefore runs with the precondition that the keys are still
 //! absent. If they are not, the transaction is marked to abort and the read is retried as an ordinary one.
 
-use super::ThreadContext;
-use super::input::ENTRY_OVERHEAD;
-use super::operation::{Operation, OperationResult, read_barrier};
-use super::pipeline::Pipeline;
+use crate::connection::ThreadContext;
+use crate::connection::pipeline::Pipeline;
+use crate::connection::pipeline::input::ENTRY_OVERHEAD;
+use crate::connection::pipeline::operation::{Operation, OperationResult, read_barrier};
 use crate::proxy::errors::{refusal_text, report_fault};
 use crate::proxy::{Mailbox, read_at_current_time};
-use crate::redis::{ConnectionRequest, Request, Shape};
+use crate::redis::Shape;
 use bytes::Bytes;
 use skink_engine::command::{
     Action, Command, CommandError, Footprint, KeyspaceCommand, MAX_KEY_LEN, Precondition, Reply, Transaction,
@@ -39,7 +39,7 @@ enum Failure {
 
 /// A connection's watched keys.
 #[derive(Default)]
-pub(super) struct Watches {
+pub(crate) struct Watches {
     preconditions: Vec<Precondition>,
     /// Total bytes of the keys in `preconditions`.
     key_bytes: usize,
@@ -53,33 +53,33 @@ pub(super) struct Watches {
 }
 
 /// The preconditions that a read's keys which were absent when they were watched are still absent.
-pub(super) struct AbsenceGuard {
+pub(crate) struct AbsenceGuard {
     preconditions: Vec<Precondition>,
     /// Whether the read has no other keys, so its reply carries no values.
     covers_all_keys: bool,
 }
 
 impl Watches {
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.preconditions.is_empty()
     }
 
-    pub(super) fn has_failed(&self) -> bool {
+    pub(crate) fn has_failed(&self) -> bool {
         self.failure.is_some()
     }
 
     /// Returns the approximate memory used, in bytes.
-    pub(super) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.key_bytes + self.preconditions.len() * ENTRY_OVERHEAD
     }
 
     /// Stops watching all keys and returns their preconditions.
-    pub(super) fn clear(&mut self) -> Vec<Precondition> {
+    pub(crate) fn clear(&mut self) -> Vec<Precondition> {
         std::mem::take(self).preconditions
     }
 
     /// Handles `WATCH`. If it starts an operation, pass the result to [`Watches::finish`].
-    pub(super) fn watch(
+    pub(crate) fn watch(
         &mut self,
         context: &Rc<ThreadContext>,
         pipeline: &mut Pipeline,
@@ -94,9 +94,6 @@ impl Watches {
         }
         // Copy, so that the keys do not pin the whole input buffer.
         let keys: Vec<Bytes> = keys.iter().map(|key| Bytes::copy_from_slice(key)).collect();
-        if !pipeline.is_drained() {
-            return pipeline.defer(Request::Connection(ConnectionRequest::Watch(keys)));
-        }
         if self.preconditions.len() + keys.len() > MAX_KEYS {
             return self.finish(pipeline, Err("ERR too many keys are watched".into()));
         }
@@ -114,12 +111,16 @@ impl Watches {
     }
 
     /// Answers `WATCH`, given the revisions of its keys or the error reply.
-    pub(super) fn finish(&mut self, pipeline: &mut Pipeline, result: Result<Vec<Precondition>, String>) {
+    pub(crate) fn finish(&mut self, pipeline: &mut Pipeline, result: Result<Vec<Precondition>, String>) {
         let this = Failure::One(self.last_hash);
         match result {
             Ok(found) => {
-                self.key_bytes += found.iter().map(|it| it.key.name.len()).sum::<usize>();
-                self.absent.extend(found.iter().filter(|it| it.revision.is_none()).map(|it| it.key.clone()));
+                for Precondition { key, revision } in &found {
+                    self.key_bytes += key.name.len();
+                    if revision.is_none() {
+                        self.absent.insert(key.clone());
+                    }
+                }
                 self.preconditions.extend(found);
                 self.failure.take_if(|failure| *failure == this);
                 pipeline.ok();
@@ -132,7 +133,7 @@ impl Watches {
     }
 
     /// Records that the user may not watch these keys.
-    pub(super) fn refuse(&mut self, database: Option<Space>, keys: &[Bytes]) {
+    pub(crate) fn refuse(&mut self, database: Option<Space>, keys: &[Bytes]) {
         self.fail(Failure::One(hash(database, keys)));
     }
 
@@ -142,12 +143,12 @@ impl Watches {
     }
 
     /// Returns the preconditions that all keys watched as absent still are, for a script, which may read any of them.
-    pub(super) fn absences(&self) -> Vec<Precondition> {
+    pub(crate) fn absences(&self) -> Vec<Precondition> {
         self.absent.iter().map(|key| Precondition { key: key.clone(), revision: None }).collect()
     }
 
     /// Returns the guard for a read; `None` if it reads a range or none of its keys is watched as absent.
-    pub(super) fn absence_guard(&self, command: &Command) -> Option<AbsenceGuard> {
+    pub(crate) fn absence_guard(&self, command: &Command) -> Option<AbsenceGuard> {
         if self.absent.is_empty() {
             return None;
         }
@@ -161,9 +162,11 @@ impl Watches {
 
     /// Makes `EXEC` abort because a key watched as absent has appeared. It sets a precondition on a revision that no
     /// key has.
-    pub(super) fn invalidate(&mut self) {
+    pub(crate) fn invalidate(&mut self) {
         self.absent = HashSet::new();
-        self.preconditions.iter_mut().take(1).for_each(|it| it.revision = Some(Revision::ZERO));
+        if let Some(first) = self.preconditions.first_mut() {
+            first.revision = Some(Revision::ZERO);
+        }
     }
 }
 
@@ -225,7 +228,7 @@ fn revisions(
 }
 
 /// Executes a read on the condition that the guarded keys are still absent.
-pub(super) fn read_while_absent(
+pub(crate) fn read_while_absent(
     context: &Rc<ThreadContext>,
     mailbox: &Rc<Mailbox>,
     command: Command,

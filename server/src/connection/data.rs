@@ -1,0 +1,8 @@
+//! Requests that read or write keys: commands, blocking commands, scripts, statements and transactions.
+
+pub(super) mod blocking;
+pub(super) mod router;
+pub(super) mod scripts;
+pub(super) mod statements;
+pub(super) mod transaction;
+pub(super) mod watch;

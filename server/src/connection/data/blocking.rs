@@ -1,0 +1,125 @@
+//! Runs the [`Waiter`] of a blocking command. It starts once earlier requests are answered, and later ones wait for it.
+//!
+//! Its probes and attempts pass through the router like any command. The output withholds their replies only if they
+//! had no effect, so an element or an `UNCERTAIN` takes the usual way to the client, and ends the wait.
+
+use super::router::Router;
+use super::watch::Watches;
+use crate::activity::blocking::registry::Signal;
+use crate::activity::blocking::waiter::{Events, Step, Waiter};
+use crate::activity::counters::ThreadCounters;
+use crate::connection::ThreadContext;
+use crate::connection::drain::Stage;
+use crate::connection::pipeline::Pipeline;
+use crate::connection::pipeline::input::{ENTRY_OVERHEAD, Input};
+use crate::net::socket::Socket;
+use crate::redis::Sources;
+use skink_engine::command::Command;
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use tokio::time::Sleep;
+
+/// The most bytes of later requests. They must be read, because the end of the connection can only be seen after them.
+const MAX_LATER_INPUT: usize = 64 << 20;
+const TOO_MUCH_INPUT: &str = "ERR too many requests are waiting behind this blocking command, so it was not executed; \
+    give it a connection of its own";
+
+/// A blocking command in progress.
+pub(crate) struct Blocking {
+    waiter: Waiter,
+    bytes: usize,
+    deadline: Option<Pin<Box<Sleep>>>,
+    is_stale: bool,
+}
+
+impl Blocking {
+    /// Estimates the bytes of a waiting command. The registry has a copy of each key, and may need a queue for it.
+    pub(crate) fn estimate_bytes(command: &Command) -> usize {
+        let mut bytes = 2 * command.size();
+        command.footprint(&mut |_, _| bytes += 4 * ENTRY_OVERHEAD);
+        bytes
+    }
+
+    /// Registers a command's waiter. The pipeline must be drained.
+    pub(crate) fn start(router: Router<'_>, command: Command, sources: Sources) -> Blocking {
+        let bytes = Blocking::estimate_bytes(&command);
+        let is_stale = command.is_read_only() && router.may_read_stale();
+        let deadline = sources.timeout.map(|timeout| Box::pin(tokio::time::sleep(timeout)));
+        let waiter = Waiter::new(&router.context.server.waiters, router.client.id(), command, sources, !is_stale);
+        router.pipeline.output_mut().begin_blocking();
+        Blocking { waiter, bytes, deadline, is_stale }
+    }
+
+    pub(crate) fn waiter(&self) -> &Waiter {
+        &self.waiter
+    }
+
+    /// Returns the approximate memory used, in bytes.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Returns whether it is a stale read, which needs no quorum.
+    pub(crate) fn is_stale(&self) -> bool {
+        self.is_stale
+    }
+
+    /// Returns the waiter's next step, or `None` if it sleeps. No probe or attempt may be in flight.
+    pub(crate) fn next_step(
+        &mut self,
+        cx: &mut Context<'_>,
+        context: &ThreadContext,
+        pipeline: &mut Pipeline,
+        watches: &mut Watches,
+    ) -> Option<Step> {
+        let mut events = Events { reply: pipeline.output_mut().take_withheld(), ..Events::default() };
+        if context.drain.stage() != Stage::Serving {
+            events.signal = Some(Signal::Shutdown);
+        } else if !self.is_stale && context.server.sends_clients_elsewhere() {
+            events.signal = Some(Signal::Outage);
+        }
+        if !self.waiter.is_new()
+            && let Some(deadline) = &mut self.deadline
+        {
+            events.is_overdue = deadline.as_mut().poll(cx).is_ready();
+        }
+        let replica = &context.server.replica;
+        // After a fault, the waiter repeats the probe through the router, which reports it.
+        let read = |probe: &Command| replica.engine().read_local(probe, replica.read_time()).ok()?;
+        let was_asleep = self.waiter.is_asleep();
+        let step = self.waiter.advance(events, cx.waker(), read)?;
+        if was_asleep {
+            pipeline.calls_mut().restart();
+            // A key that is filled and emptied again leaves no revision for `EXEC` to check.
+            if let Step::Attempt(command) = &step
+                && !command.is_read_only()
+                && watches.absence_guard(command).is_some()
+            {
+                watches.invalidate();
+            }
+        }
+        Some(step)
+    }
+}
+
+/// Buffers the requests behind a blocking command, and answers it with an error if they do not fit beside the
+/// `retained` bytes. Returns `Ready` if the client has left.
+pub(crate) fn read_ahead(
+    cx: &mut Context<'_>,
+    socket: &mut Socket,
+    input: &mut Input,
+    retained: Option<usize>,
+    pipeline: &mut Pipeline,
+    counters: &ThreadCounters,
+) -> Poll<io::Result<()>> {
+    while input.buffered() < MAX_LATER_INPUT && input.reserve(retained) {
+        match ready!(input.poll_read(cx, socket))? {
+            0 => return Poll::Ready(Ok(())),
+            len => counters.input_bytes.add(len as u64),
+        }
+    }
+    pipeline.calls_mut().restart();
+    pipeline.error(TOO_MUCH_INPUT);
+    Poll::Pending
+}

@@ -1,0 +1,123 @@
+//! A connection's script calls.
+//!
+//! Calls reach the log on another path than commands do, so either kind waits until the other is answered. Consecutive
+//! calls travel as a group, and one group is in flight at a time. Many libraries multiplex all requests over one
+//! connection, so a cheap command behind an unanswered script becomes a call too, instead of costing its own commit.
+
+mod groups;
+
+use crate::connection::pipeline::Pipeline;
+use crate::connection::session::auth::Auth;
+use crate::context::ServerContext;
+use crate::history::Actor;
+use crate::proxy::stall::StallErrors;
+use crate::redis::Request;
+use crate::resp::{Frame, ProtocolVersion, ReplyWriter};
+use crate::script::call::{self, Answer, Body, Call, Step};
+use bytes::BytesMut;
+use groups::{Backlog, GroupAnswer, SentGroup};
+use parking_lot::Mutex;
+use skink_engine::command::{Command, Footprint, Precondition};
+use skink_replication::batch::WriteError;
+use skink_replication::batch::round::MAX_CALL_LEN;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+type InFlight = Pin<Box<dyn Future<Output = Result<GroupAnswer, WriteError>>>>;
+
+/// The unanswered calls.
+#[derive(Default)]
+pub(crate) struct ScriptCalls {
+    backlog: Arc<Mutex<Backlog>>,
+    /// The number of calls at the end that are plain commands.
+    trailing_commands: usize,
+    in_flight: Option<InFlight>,
+}
+
+/// Returns the call for an `EXEC` that has scripts, given its [resolved](super::transaction::resolve) requests.
+pub(crate) fn exec_body(entries: Vec<Result<Request, Frame>>, version: ProtocolVersion) -> Body {
+    let step = |entry: Result<Request, Frame>| match entry {
+        Ok(Request::Script { database, request }) => Step::Script(database, request),
+        Ok(Request::Execute { command, .. }) => Step::Command(command),
+        Ok(Request::Connection(..)) => unreachable!("local requests are answered"),
+        Err(frame) => {
+            let mut reply = BytesMut::new();
+            frame.write(&mut ReplyWriter::new(&mut reply, version));
+            Step::Answered(reply.freeze())
+        }
+    };
+    Body::Exec(entries.into_iter().map(step).collect())
+}
+
+impl ScriptCalls {
+    /// Returns whether a command can travel with the scripts before it.
+    pub(crate) fn can_carry(&self, pipeline: &Pipeline, command: &Command) -> bool {
+        pipeline.script_calls() > self.trailing_commands
+            // Its reply must count the subscribers of this replica.
+            && command.message().is_none()
+            && command.footprint(&mut |_, _| ()) == Footprint::Keys
+            && pipeline.is_cheap(command)
+    }
+
+    /// Queues a call. No command on keys may be unanswered.
+    pub(crate) fn push(&mut self, pipeline: &mut Pipeline, auth: &Auth, body: Body, watched: Vec<Precondition>) {
+        let access = body.access();
+        let is_command = matches!(body, Body::One(Step::Command(_)));
+        let user = auth.user().expect("scripts require a login");
+        let rules = if user.is_unrestricted() { None } else { Some(user.rules().clone()) };
+        let call = call::encode(&Call { rules, version: pipeline.output().version(), watched, body });
+        if call.len() > MAX_CALL_LEN {
+            let error = format_args!("ERR a request with scripts must have at most {MAX_CALL_LEN} bytes; split it");
+            return pipeline.error(error);
+        }
+        pipeline.add_script_call(call.len(), access);
+        self.trailing_commands = if is_command { self.trailing_commands + 1 } else { 0 };
+        self.backlog.lock().calls.push_back(call);
+    }
+
+    /// Sends the next group if none is in flight. Returns the outcomes of the oldest calls once they arrive.
+    pub(crate) fn poll(
+        &mut self,
+        cx: &mut Context<'_>,
+        server: &Arc<ServerContext>,
+        pipeline: &Pipeline,
+        auth: &Auth,
+    ) -> Poll<Vec<Result<Answer, WriteError>>> {
+        let has_capacity = pipeline.output().has_capacity();
+        if self.in_flight.is_none() && has_capacity {
+            self.in_flight = Some(self.send_group(Arc::clone(server), auth.actor()));
+        }
+        let Some(Poll::Ready(answer)) = self.in_flight.as_mut().map(|group| group.as_mut().poll(cx)) else {
+            self.backlog.lock().has_capacity = has_capacity;
+            return Poll::Pending;
+        };
+        self.in_flight = None;
+        match answer {
+            Ok(GroupAnswer { outcomes, next }) => {
+                if let Some(next) = next {
+                    self.in_flight = Some(Box::pin(next.answer(Arc::clone(server))));
+                }
+                Poll::Ready(outcomes)
+            }
+            Err(error) => {
+                self.backlog = Arc::default();
+                Poll::Ready((0..pipeline.script_calls()).map(|_| Err(error.clone())).collect())
+            }
+        }
+    }
+
+    fn send_group(&self, server: Arc<ServerContext>, actor: Actor) -> InFlight {
+        let backlog = Arc::clone(&self.backlog);
+        Box::pin(async move {
+            // Any script may publish.
+            if server.broker.is_busy() {
+                server.broker.routed().await;
+            }
+            if let Some(duration) = server.replica.keeps_clients_waiting() {
+                return Err(StallErrors::of(duration).refused.into());
+            }
+            SentGroup::send(&server, &backlog, actor).answer(server).await
+        })
+    }
+}

@@ -1,0 +1,361 @@
+//! Passes each request whose turn has come to the part of the connection that handles it, and lends that part what it
+//! uses. Requests that involve several parts, such as `EXEC` and `RESET`, are handled here.
+
+use super::admin::export::Selection;
+use super::admin::{backup, export};
+use super::data::blocking::Blocking;
+use super::data::router::Router;
+use super::data::statements::{self, PendingStatements};
+use super::data::{scripts, transaction};
+use super::dispatch::NO_DATABASE;
+use super::pipeline::input::OUT_OF_REQUEST_MEMORY;
+use super::pipeline::operation::OperationResult;
+use super::session::local::{Changes, Local};
+use super::session::pubsub::{self, Preparation, Prepared};
+use super::session::{Session, hello};
+use super::{Connection, admin};
+use crate::activity::blocking::waiter::Step;
+use crate::activity::pubsub::subscriptions;
+use crate::auth::needs::Needs;
+use crate::net::Port;
+use crate::proxy::errors::refusal_text;
+use crate::redis::{
+    self, ClientFilter, ConnectionRequest, Hello, LocalRequest, PubSubRequest, Request, ServerQuery, Shape, Sources,
+    StatementReply, WaitsFor,
+};
+use crate::resp::{Frame, ProtocolVersion};
+use crate::script::call::Body;
+use crate::statement::Statement;
+use bytes::Bytes;
+use skink_engine::command::{Access, Action, Command, DatabaseCommand, Precondition};
+use skink_replication::batch::WriteError;
+
+impl Connection {
+    /// Handles a request about the connection or the server.
+    pub(super) fn handle(&mut self, request: ConnectionRequest) {
+        use ConnectionRequest as R;
+        let (server, pipeline) = (&self.context.server, &mut self.pipeline);
+        match request {
+            R::Local(request) => self.handle_local(request),
+            R::Admin(request) => admin::execute(request, server, &self.client, self.socket.client, pipeline),
+            R::Export(request) => export::execute(request, &mut self.export, &self.context, pipeline),
+            R::Backup(request) => backup::execute(request, &mut self.backup, server, self.socket.client, pipeline),
+            R::Hello(hello) => self.hello(&hello),
+            R::Reset => self.reset(),
+            R::Quit => {
+                pipeline.ok();
+                self.close();
+            }
+            R::ClientKill(filter) => {
+                if let Some(user) = filter.user.as_ref().filter(|user| server.access.users().get(user).is_none()) {
+                    return pipeline.error(format_args!("ERR No such user '{}'", redis::quote(user)));
+                }
+                let count = self.kill_clients(&filter);
+                self.pipeline.frame(&Frame::Integer(count as i64));
+            }
+            R::ClientKillAddress(address) => {
+                match self.kill_clients(&ClientFilter { address: Some(address), ..ClientFilter::default() }) {
+                    0 => self.pipeline.error("ERR No such client"),
+                    _ => self.pipeline.ok(),
+                }
+            }
+            R::ClientStaleReads(stale_reads) => {
+                self.session.set_stale_reads(stale_reads);
+                pipeline.ok();
+            }
+            R::Multi => self.transaction.begin(pipeline),
+            R::Exec => self.prepare_exec(),
+            R::Discard => self.discard(),
+            R::Watch(keys) => self.watch(&keys),
+            R::Unwatch => {
+                self.watches.clear();
+                pipeline.ok();
+            }
+            R::Statement { text, reply } => self.execute_statements(text, reply),
+            R::CursorNext => self.read_cursor(),
+        }
+    }
+
+    #[inline]
+    pub(super) fn router(&mut self) -> Router<'_> {
+        let wants_stale = self.session.stale_reads();
+        Router {
+            context: &self.context,
+            pipeline: &mut self.pipeline,
+            watches: &self.watches,
+            auth: &self.auth,
+            client: &self.client,
+            wants_stale,
+        }
+    }
+
+    /// Queues a script call.
+    pub(super) fn call(&mut self, body: Body, watched: Vec<Precondition>) {
+        if self.router().admits_call(body.access()) {
+            self.scripts.push(&mut self.pipeline, &self.auth, body, watched);
+        }
+    }
+
+    /// Starts a blocking command outside a transaction.
+    pub(super) fn block(&mut self, command: Command, sources: Sources) {
+        if let Err(error) = command.check_keys() {
+            return self.pipeline.error(format_args!("ERR {error}"));
+        }
+        if !self.charge(Blocking::estimate_bytes(&command)) {
+            return self.pipeline.error(OUT_OF_REQUEST_MEMORY);
+        }
+        self.blocking = Some(Box::new(Blocking::start(self.router(), command, sources)));
+    }
+
+    /// Carries out a step of the blocking command.
+    pub(super) fn take_step(&mut self, step: Step, is_stale: bool) {
+        match step {
+            Step::Answer(reply) => self.pipeline.frame(&reply),
+            Step::Probe(probe) => Router { wants_stale: is_stale, ..self.router() }.execute(probe, Shape::Probe),
+            Step::Attempt(command) => self.attempt(Request::Execute { command, shape: Shape::Attempt }),
+        }
+        self.context.proxy.record_activity(self.session.id(), self.pipeline.has_logged_commands());
+    }
+
+    /// Executes an attempt, unless the user has lost the permission during the wait.
+    fn attempt(&mut self, request: Request) {
+        if !self.auth.follow_users() {
+            return self.close();
+        }
+        match self.auth.authorize(|| self.pipeline.calls().oldest().map(|spec| Needs::of_request(spec, &request))) {
+            Ok(()) => self.execute(request),
+            Err(denial) => self.deny(&Ok(request), &denial),
+        }
+    }
+
+    /// Charges `bytes` more to the memory of requests. Returns whether they fit.
+    fn charge(&mut self, bytes: usize) -> bool {
+        self.input.charge(self.retained_bytes().map(|retained| retained + bytes))
+    }
+
+    fn handle_local(&mut self, request: LocalRequest) {
+        let is_subscribed = self.subscriptions.restrict(self.pipeline.output().version());
+        match request {
+            LocalRequest::PubSub(request) => self.prepare_pubsub(request),
+            LocalRequest::Query(ServerQuery::Ping(text)) if is_subscribed => {
+                self.pipeline.frame(&subscriptions::pong(text))
+            }
+            request => self.answer_and_apply(request, None),
+        }
+    }
+
+    fn prepare_pubsub(&mut self, request: PubSubRequest) {
+        let preparation = Preparation::of([&request], &self.subscriptions);
+        if preparation.changes_subscriptions() && self.context.server.sends_clients_elsewhere() {
+            return self.router().send_elsewhere();
+        }
+        self.pipeline.start(preparation.run(&self.context.server, pubsub::Next::Answer(request)));
+    }
+
+    fn answer_and_apply(&mut self, request: LocalRequest, prepared: Option<&mut Prepared>) {
+        let mut changes = Changes::default();
+        let reply = self.answer(request, prepared, &mut changes);
+        self.pipeline.frame(&reply);
+        self.apply(changes);
+    }
+
+    fn answer(&mut self, request: LocalRequest, prepared: Option<&mut Prepared>, changes: &mut Changes) -> Frame {
+        if matches!(request, LocalRequest::ClientInfo | LocalRequest::ClientList(_)) {
+            self.publish_usage();
+        }
+        let Connection { context, client, session, auth, subscriptions, .. } = self;
+        Local { server: &context.server, client, session, auth, subscriptions, prepared }.answer(request, changes)
+    }
+
+    pub(super) fn apply(&mut self, changes: Changes) {
+        self.subscriptions.commit();
+        changes.apply(&self.client, &mut self.session, &mut self.auth, &mut self.input);
+    }
+
+    fn prepare_exec(&mut self) {
+        if self.transaction.pubsub_requests().next().is_none() {
+            return self.exec(None);
+        }
+        let preparation = Preparation::of(self.transaction.pubsub_requests(), &self.subscriptions);
+        self.pipeline.start(preparation.run(&self.context.server, pubsub::Next::Exec));
+    }
+
+    fn exec(&mut self, mut prepared: Option<Prepared>) {
+        // The user or its rules may have changed since the commands were queued.
+        if let Err(denial) = self.auth.authorize(|| self.transaction.needs()) {
+            self.record_denial(&denial);
+            return self.abort_exec(denial);
+        }
+        let has_scripts = self.transaction.has_scripts();
+        let Some((queued, watched)) = self.transaction.exec(&mut self.watches, &mut self.pipeline) else { return };
+        let mut changes = None;
+        let entries = transaction::resolve(queued, |request| {
+            self.answer(request, prepared.as_mut(), changes.get_or_insert_default())
+        });
+        self.uncommitted = changes;
+        if has_scripts {
+            return self.call(scripts::exec_body(entries, self.pipeline.output().version()), watched);
+        }
+        let commands = entries.into_iter().map(|entry| match entry? {
+            Request::Execute { command, .. } => Ok(command),
+            _ => unreachable!("only commands on keys remain"),
+        });
+        let (command, shape) = redis::transaction(commands.collect(), watched);
+        self.router().execute(command, shape);
+    }
+
+    fn discard(&mut self) {
+        if !self.transaction.is_open() {
+            // Watched keys stay watched.
+            return self.pipeline.error("ERR DISCARD without MULTI");
+        }
+        self.transaction.discard(&mut self.watches);
+        self.pipeline.ok();
+    }
+
+    fn watch(&mut self, keys: &[Bytes]) {
+        if self.transaction.is_open() {
+            self.pipeline.error("ERR WATCH inside MULTI is not allowed");
+        } else if self.context.server.sends_clients_elsewhere() {
+            self.watches.refuse(self.session.database(), keys);
+            self.router().send_elsewhere();
+        } else if let Some(database) = self.session.database() {
+            self.watches.watch(&self.context, &mut self.pipeline, database, keys);
+        } else {
+            self.watches.refuse(None, keys);
+            self.pipeline.error(NO_DATABASE);
+        }
+    }
+
+    /// Closes the matching connections and returns their number. This one closes only after its reply.
+    fn kill_clients(&mut self, filter: &ClientFilter) -> usize {
+        self.publish_usage();
+        let clients = self.context.server.clients.matching(filter, &self.client);
+        for client in &clients {
+            if client.id() == self.client.id() { self.close() } else { client.kill() }
+        }
+        if !clients.is_empty() {
+            tracing::info!(client = %self.client.address(), count = clients.len(), "CLIENT KILL closed connections");
+        }
+        clients.len()
+    }
+
+    /// Handles `RESET`: restores the state of a new connection, keeping the client ID.
+    fn reset(&mut self) {
+        self.auth.reset(&mut self.input);
+        self.session = Session::new(self.session.id());
+        self.client.set_name(b"");
+        self.transaction.discard(&mut self.watches);
+        self.export.close();
+        self.backup.close();
+        self.subscriptions.clear();
+        self.pipeline.reply(|writer| writer.simple("RESET"));
+        self.pipeline.output_mut().set_version(ProtocolVersion::default());
+    }
+
+    fn hello(&mut self, hello: &Hello) {
+        if let Err(error) = hello::check(hello, &mut self.auth, &mut self.input) {
+            return self.pipeline.frame(&error);
+        }
+        if let Some(name) = &hello.name {
+            self.session.set_name(name);
+            self.client.set_name(name);
+        }
+        let version = hello.version.unwrap_or(self.pipeline.output().version());
+        self.pipeline.output_mut().set_version(version);
+        self.pipeline.frame(&hello::reply(Port::Data, version, self.session.id()));
+    }
+
+    /// Handles `STATEMENT`.
+    fn execute_statements(&mut self, text: Bytes, reply: StatementReply) {
+        let Some(database) = self.database() else { return self.pipeline.error(NO_DATABASE) };
+        let statements = match statements::parse(&text, database, self.context.server.max_value_len(), &self.watches) {
+            Ok(statements) => statements,
+            Err(error) => return self.pipeline.error(error),
+        };
+        if let Err(denial) = self.auth.authorize(|| statements.iter().flat_map(Needs::of_statement)) {
+            self.record_denial(&denial);
+            return self.pipeline.error(denial);
+        }
+        let needs_empty_queue = reply == StatementReply::Cursor || !statements.iter().all(statements::can_queue);
+        if needs_empty_queue && !self.pipeline.is_drained() {
+            return self
+                .execute(Request::Connection(ConnectionRequest::Statement { text, reply }, WaitsFor::Everything));
+        }
+        if reply == StatementReply::Cursor {
+            return self.open_cursor(&statements);
+        }
+        let rows = reply == StatementReply::Rows;
+        let address = self.socket.client;
+        match <[Statement; 1]>::try_from(statements) {
+            Ok([statement]) => statements::execute(self.router(), address, statement, rows),
+            Err(statements) => {
+                if !self.charge(statements::estimate_bytes(&statements)) {
+                    return self.pipeline.error(OUT_OF_REQUEST_MEMORY);
+                }
+                self.pipeline.reply(|writer| writer.array(statements.len()));
+                self.statements = PendingStatements::new(statements, rows, &self.auth);
+            }
+        }
+    }
+
+    fn open_cursor(&mut self, statements: &[Statement]) {
+        if let [Statement::Command { command, is_stale, .. }] = statements
+            && let Action::Database(DatabaseCommand::ReadRange(query)) = &command.action
+            && self.watches.is_empty()
+        {
+            let is_stale = *is_stale || self.session.stale_reads();
+            let selection = Selection::Cursor { database: command.database, query: query.clone(), is_stale };
+            export::begin(&mut self.export, &self.context, &mut self.pipeline, selection);
+        } else {
+            self.pipeline.error("ERR a cursor reads exactly one READ WHERE, on a connection without a WATCH");
+        }
+    }
+
+    fn read_cursor(&mut self) {
+        // The user or its rules may have changed since the cursor was opened.
+        if let Err(denial) = self.auth.authorize(|| self.export.get().map(|cursor| Needs::of_cursor(cursor.query()))) {
+            self.record_denial(&denial);
+            return self.pipeline.error(denial);
+        }
+        export::read(&mut self.export, &self.context, &mut self.pipeline, export::Snapshot::cursor_page);
+    }
+
+    /// Answers or continues the request whose operation has finished.
+    pub(super) fn finish_operation(&mut self, result: OperationResult) {
+        let (replica, pipeline) = (&self.context.server.replica, &mut self.pipeline);
+        match result {
+            OperationResult::LocalRead(result, shape) => pipeline.output_mut().write_read(replica, result, &shape),
+            OperationResult::LoggedRead(result, shape) => {
+                pipeline.output_mut().write_logged(replica, result.map_err(WriteError::from), &shape, Access::Read);
+            }
+            OperationResult::Exported(snapshot, reply, shape) => {
+                self.export.keep(snapshot);
+                pipeline.output_mut().write_read(replica, Ok(reply), &shape);
+            }
+            OperationResult::Transferred(transfer, frame) => {
+                self.backup.keep(transfer);
+                pipeline.frame(&frame);
+            }
+            OperationResult::Frame(frame) => pipeline.frame(&frame),
+            OperationResult::Prepared(mut prepared, pubsub::Next::Answer(request)) => {
+                self.answer_and_apply(LocalRequest::PubSub(request), Some(&mut prepared))
+            }
+            OperationResult::Prepared(prepared, pubsub::Next::Exec) => self.exec(Some(*prepared)),
+            OperationResult::Submit(command, shape) => pipeline.submit_logged_read(command, shape),
+            OperationResult::Retry(command, shape) => self.router().execute(command, shape),
+            OperationResult::Admitted(command, shape, permit) => {
+                // Others were active during the wait, so the write must not run on this thread.
+                self.context.proxy.record_activity(self.session.id(), false);
+                self.router().write(command, shape, Some(permit));
+            }
+            OperationResult::WatchedKeyAppeared(command, shape) => {
+                self.watches.invalidate();
+                self.router().execute(command, shape);
+            }
+            OperationResult::Watch(result) => self.watches.finish(pipeline, result),
+            OperationResult::Refused(refusal) => pipeline.error(refusal_text(&refusal)),
+            OperationResult::Close => self.interrupt(),
+        }
+    }
+}

@@ -1,0 +1,148 @@
+//! A connection's requests about subscriptions, and the delivery of its messages.
+//!
+//! These requests may be part of a transaction, so everything that they wait for happens first, in one operation. They
+//! are then answered at once, like other [local](super::local) requests. Unless there is a `PUBSUB` command, the
+//! operation normally finishes without yielding: a wait would delay every subscription that is pipelined behind it.
+
+use super::auth::Auth;
+use crate::activity::pubsub::registry::Loss;
+use crate::activity::pubsub::subscriptions::Subscriptions;
+use crate::auth::needs::Needs;
+use crate::connection::pipeline::Pipeline;
+use crate::connection::pipeline::operation::{self, Operation, OperationResult};
+use crate::context::ServerContext;
+use crate::proxy::errors::refusal_text;
+use crate::redis::{Flags, PubSubRequest, Question};
+use crate::resp::Frame;
+use skink_engine::position::Instance;
+use skink_replication::batch::Refusal;
+use skink_replication::node::ReadSet;
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::task::Context;
+use std::time::Instant;
+
+/// The bytes of unsent output up to which messages are added. The rest stay in the registry, which shares them.
+pub(crate) const MESSAGE_OUTPUT: usize = 64 << 10;
+/// The most `PUBSUB` commands that a transaction answers. Each can take seconds and return megabytes.
+const MAX_QUESTIONS: usize = 8;
+
+/// What a request or a transaction has waited for.
+pub(crate) struct Prepared {
+    /// The instance after which new subscriptions get messages.
+    since: Result<Instance, Refusal>,
+    /// The replies to its `PUBSUB` commands.
+    replies: VecDeque<Frame>,
+}
+
+/// What follows a preparation.
+pub(crate) enum Next {
+    Answer(PubSubRequest),
+    Exec,
+}
+
+/// What a request or a transaction must wait for.
+#[derive(Default)]
+pub(crate) struct Preparation {
+    questions: Vec<Question>,
+    adds: bool,
+    removes: bool,
+}
+
+impl Preparation {
+    pub(crate) fn of<'a>(
+        requests: impl IntoIterator<Item = &'a PubSubRequest>,
+        current: &Subscriptions,
+    ) -> Preparation {
+        let mut preparation = Preparation::default();
+        for request in requests {
+            match request {
+                PubSubRequest::Ask(question) => preparation.questions.push(question.clone()),
+                PubSubRequest::Subscribe(..) => preparation.adds = true,
+                PubSubRequest::Unsubscribe(..) => preparation.removes = !current.is_empty(),
+            }
+        }
+        preparation
+    }
+
+    pub(crate) fn changes_subscriptions(&self) -> bool {
+        self.adds || self.removes
+    }
+
+    pub(crate) fn run(self, server: &Arc<ServerContext>, next: Next) -> Operation {
+        let server = Arc::clone(server);
+        Box::pin(async move {
+            let mut replies = VecDeque::new();
+            for question in self.questions.into_iter().take(MAX_QUESTIONS) {
+                replies.push_back(server.broker.survey(&server.replica, question).await);
+            }
+            let confirmed = if self.adds { confirm_horizon(&server).await } else { Ok(()) };
+            // Messages that this replica has released still belong to the subscriptions that end.
+            if self.removes {
+                server.broker.routed().await;
+            }
+            let since = confirmed.map(|()| server.replica.horizon());
+            OperationResult::Prepared(Box::new(Prepared { since, replies }), next)
+        })
+    }
+}
+
+async fn confirm_horizon(server: &ServerContext) -> Result<(), Refusal> {
+    if !server.broker.horizon.is_recent(&server.replica) {
+        let began = Instant::now();
+        let no_keys = ReadSet::Keys(Default::default());
+        let barrier = operation::read_barrier(Arc::clone(&server.replica), no_keys, false, |_| ());
+        barrier.await.unwrap_or(Err(Refusal::ShuttingDown))?;
+        server.broker.horizon.confirm(began);
+    }
+    Ok(())
+}
+
+impl Prepared {
+    /// Answers one of the requests. The caller must settle the changes to the subscriptions.
+    pub(crate) fn answer(&mut self, request: PubSubRequest, subscriptions: &mut Subscriptions, auth: &Auth) -> Frame {
+        match (request, &self.since) {
+            (PubSubRequest::Subscribe(..), Err(refusal)) => Frame::error(refusal_text(refusal)),
+            (PubSubRequest::Subscribe(kind, names), Ok(since)) => {
+                // The user's rules may have changed during the wait.
+                match auth.authorize(|| [Needs::default().and_channels(kind, &names)]) {
+                    Ok(()) => subscriptions.add(kind, &names, *since),
+                    Err(denial) => Frame::error(denial.to_string()),
+                }
+            }
+            (PubSubRequest::Unsubscribe(kind, names), _) => subscriptions.remove(kind, names),
+            (PubSubRequest::Ask(_), _) => self.replies.pop_front().unwrap_or_else(|| {
+                Frame::error(format!("ERR a transaction has at most {MAX_QUESTIONS} of PUBSUB; send it outside MULTI"))
+            }),
+        }
+    }
+}
+
+/// Moves messages to the output until it has `bytes`. Returns whether there were any. An error ends the connection.
+pub(crate) fn deliver(
+    cx: &Context<'_>,
+    subscriptions: &Subscriptions,
+    auth: &mut Auth,
+    pipeline: &mut Pipeline,
+    bytes: usize,
+) -> Result<bool, Loss> {
+    if !auth.follow_users() {
+        return Err(Loss::Denied);
+    }
+    if subscriptions.is_settled() && auth.take_change() {
+        let needs = || subscriptions.iter().map(|(kind, name)| Needs::default().and_channels(kind, [name]));
+        auth.authorize(needs).map_err(|_| Loss::Denied)?;
+    }
+    let is_within_reply = pipeline.calls().oldest().is_some_and(|spec| spec.flags.has(Flags::PIECEWISE));
+    let output = pipeline.output_mut();
+    let bytes = if is_within_reply { 0 } else { bytes.saturating_sub(output.len()) };
+    let deliveries = subscriptions.take(bytes, cx.waker())?;
+    for delivery in &deliveries {
+        if !output.can_hold(delivery.size()) {
+            return Err(Loss::Slow);
+        }
+        delivery.write(&mut output.writer());
+    }
+    output.update_charge();
+    Ok(!deliveries.is_empty())
+}

@@ -1,0 +1,39 @@
+//! Answers the requests that depend only on the server, for connections and for scripts.
+
+use super::info;
+use crate::activity::slow_log::SlowLog;
+use crate::context::ServerContext;
+use crate::redis::{ServerQuery, command_info};
+use crate::resp::Frame;
+use std::time::UNIX_EPOCH;
+
+/// Returns the reply to a query.
+pub(crate) fn answer(server: &ServerContext, query: ServerQuery) -> Frame {
+    match query {
+        ServerQuery::Constant(_) | ServerQuery::Ping(_) => query.constant_reply().expect("the reply is constant"),
+        ServerQuery::Time => info::time(),
+        ServerQuery::Info(sections) => Frame::bulk(info::info(server, &sections)),
+        ServerQuery::Command(query) => command_info::reply(&query),
+        ServerQuery::Help(spec) => command_info::help(spec),
+        ServerQuery::ConfigGet(patterns) => info::config(server, &patterns),
+        ServerQuery::SlowLogGet(count) => slow_requests(&server.slow_log, count),
+        ServerQuery::SlowLogLen => Frame::Integer(server.slow_log.len() as i64),
+        ServerQuery::LastSave => Frame::Integer(info::last_save(server) as i64),
+        ServerQuery::Role => info::role(),
+    }
+}
+
+/// Returns the latest `count` slow requests, or all of them.
+fn slow_requests(log: &SlowLog, count: Option<usize>) -> Frame {
+    let entries = log.latest(count.unwrap_or(usize::MAX)).into_iter().map(|(id, request)| {
+        Frame::Array(vec![
+            Frame::Integer(id as i64),
+            Frame::Integer(request.answered_at.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs() as i64),
+            Frame::Integer(request.duration_us as i64),
+            Frame::Array(request.arguments().into_iter().map(Frame::bulk).collect()),
+            Frame::bulk(request.client.address().to_string()),
+            Frame::bulk(request.client_name.clone()),
+        ])
+    });
+    Frame::Array(entries.collect())
+}

@@ -185,7 +185,7 @@ fn parses_connection_and_server_commands() {
         ("PING", ServerQuery::Ping(None).into()),
         ("ping k", ServerQuery::Ping(Some(key())).into()),
         ("ECHO k", ServerQuery::Constant(Frame::Bulk(key())).into()),
-        ("HELLO", C::Hello(Box::new(Hello::default()))),
+        ("HELLO", C::Hello(Box::default())),
         ("HELLO 2", C::Hello(Box::new(Hello { version: Some(ProtocolVersion::Resp2), ..Hello::default() }))),
         (
             "HELLO 3 setname k auth ann secret",

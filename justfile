@@ -12,7 +12,8 @@ test:
 
 # Run both test tiers. The second needs root and the programs that .ci/run installs.
 test-all:
-    cargo test --workspace -- --include-ignored
+    cargo test --workspace -- --include-ignored --skip ::solo_
+    cargo test --workspace --tests -- --ignored --test-threads 1 ::solo_
 
 # Run the demo: load, kill -9, restart, check.
 demo:

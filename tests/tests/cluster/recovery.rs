@@ -1,7 +1,8 @@
 //! Recovery of a replica that missed many writes. In every mode, its replies must be correct from the start.
 
 use crate::SMALL;
-use skink_tests::cluster::{others, wait_until};
+use rand::RngExt;
+use skink_tests::cluster::{REPLICAS, others, wait_until};
 use skink_tests::wire::{pipeline, request};
 use skink_tests::{Cluster, Watchdog, Wire};
 
@@ -9,6 +10,8 @@ use skink_tests::{Cluster, Watchdog, Wire};
 const KEYS: usize = 400;
 /// Number of write rounds. The recovering replica misses all but the first.
 const ROUNDS: usize = 6;
+/// The lowest recovery rate. It makes a recovery last for seconds, however fast the machine is.
+const THROTTLED: &[&str] = &["--recovery-rate-mb", "8"];
 
 fn write_round(wire: &mut Wire, round: usize) {
     for key in 0..KEYS {
@@ -113,7 +116,7 @@ fn add_elements(wire: &mut Wire, round: usize) {
 #[ignore = "slow: throttles a hand-off for several seconds"]
 fn collections_are_served_during_a_handoff() {
     let _watchdog = Watchdog::minutes(5, "collections_are_served_during_a_handoff");
-    let mut cluster = Cluster::start(&[SMALL, &["--recovery-rate-mb", "8"]].concat());
+    let mut cluster = Cluster::start(&[SMALL, THROTTLED].concat());
     add_elements(&mut cluster.wire(1), 0);
     cluster.assert_states_equal();
     let late = cluster.follower();
@@ -150,31 +153,23 @@ fn collections_are_served_during_a_handoff() {
 /// Two replicas recover, and their donor is killed during both hand-offs. Together they have all the data, but neither
 /// can be a donor for the other.
 #[test]
-#[ignore = "slow: recovers a large state"]
-fn replicas_restart_after_losing_only_donor() {
-    let _watchdog = Watchdog::minutes(8, "replicas_restart_after_losing_only_donor");
-    let mut cluster = Cluster::start(&[]);
-    // On a slow machine, one hand-off may finish before the donor is killed.
-    let is_shown = (1..=5).any(|round| is_left_alone(&mut cluster, round));
-    assert!(is_shown, "no round interrupted both hand-offs");
-    cluster.finish();
-}
-
-/// Runs one round, and returns whether either replica had to restart.
-fn is_left_alone(cluster: &mut Cluster, round: usize) -> bool {
-    cluster.leader();
-    let value = round.to_string().repeat(64 << 10);
+#[ignore = "runs alone: a replica does not wait for a slow donor"]
+fn solo_replicas_restart_after_losing_only_donor() {
+    let _watchdog = Watchdog::minutes(8, "solo_replicas_restart_after_losing_only_donor");
+    let mut cluster = Cluster::start(THROTTLED);
+    let value = "v".repeat(64 << 10);
     let mut wire = cluster.wire(1);
-    // Write sequentially, so that each is a batch, and enough for the hand-off to take most of a second.
+    // Write sequentially, so that each is a batch, and enough for one hand-off to take eight seconds.
     (0..1100).for_each(|key| assert_eq!(wire.say(&format!("SET key/{key} {value}")), "+OK\\r\\n"));
     for replica in [2, 3] {
         cluster.kill9(replica);
     }
     for replica in [2, 3] {
         cluster.restart(replica);
-        let state = || row(cluster, replica, "state");
-        let is_begun = || !row(cluster, replica, "handoff_from").is_empty() || state() == "up to date";
+        let is_begun = || !row(&cluster, replica, "handoff_from").is_empty();
         wait_until("a hand-off", is_begun, || cluster.server(replica).log());
+        // An election would delay the donor's answer to the next replica.
+        cluster.leader();
     }
     cluster.kill9(1);
     // The replica may restart between a request and its reply.
@@ -187,42 +182,39 @@ fn is_left_alone(cluster: &mut Cluster, round: usize) -> bool {
         let is_there = || read(key).is_ok_and(|reply| reply.ends_with(format!("{value}\r\n").as_bytes()));
         wait_until("a value", is_there, || cluster.server(2).log());
     }
+    assert!([2, 3].iter().any(|replica| cluster.server(*replica).log().contains("replica restarting")));
     cluster.restart(1);
-    [2, 3].iter().any(|replica| cluster.server(*replica).log().contains("replica restarting"))
-}
-
-#[test]
-#[ignore = "slow: recovers a large state"]
-fn full_scan_during_handoff_blocks_no_writes() {
-    let _watchdog = Watchdog::minutes(8, "full_scan_during_handoff_blocks_no_writes");
-    let mut cluster = Cluster::start(&["--request-timeout-ms", "60000"]);
-    let value = "v".repeat(64 << 10);
-    // On a slow machine, the hand-off may finish before this thread sends its request.
-    let is_overtaken = (0..5).any(|_| {
-        let late = cluster.follower();
-        cluster.kill9(late);
-        let mut wire = cluster.wire(others(late)[0]);
-        (0..1100).for_each(|key| assert_eq!(wire.say(&format!("SET key/{key} {value}")), "+OK\\r\\n"));
-        cluster.restart(late);
-        let mut counter = cluster.wire(late);
-        assert_eq!(counter.say("SET key/0 0"), "+OK\\r\\n");
-        assert_eq!([counter.say("MULTI"), counter.say("DBSIZE")], ["+OK\\r\\n", "+QUEUED\\r\\n"]);
-        counter.send(&request(&[b"EXEC"]));
-        let mut wire = cluster.wire(late);
-        (1..=10).for_each(|key| assert_eq!(wire.say(&format!("SET key/{key} 0")), "+OK\\r\\n"));
-        counter.stream().set_nonblocking(true).unwrap();
-        let waits = counter.stream().peek(&mut [0]).is_err();
-        counter.stream().set_nonblocking(false).unwrap();
-        assert_eq!(counter.reply(), b"*1\r\n:1100\r\n");
-        waits
-    });
-    assert!(is_overtaken, "the writes waited for the transaction");
     cluster.finish();
 }
 
 #[test]
-fn replaced_replica_recovers_by_handoff() {
-    let _watchdog = Watchdog::minutes(5, "replaced_replica_recovers_by_handoff");
+#[ignore = "runs alone: a replica does not wait for a slow donor"]
+fn solo_full_scan_during_handoff_blocks_no_writes() {
+    let _watchdog = Watchdog::minutes(8, "solo_full_scan_during_handoff_blocks_no_writes");
+    let mut cluster = Cluster::start(&[THROTTLED, &["--request-timeout-ms", "60000"]].concat());
+    let value = "v".repeat(64 << 10);
+    let late = cluster.follower();
+    cluster.kill9(late);
+    let mut wire = cluster.wire(others(late)[0]);
+    (0..1100).for_each(|key| assert_eq!(wire.say(&format!("SET key/{key} {value}")), "+OK\\r\\n"));
+    cluster.restart(late);
+    let mut counter = cluster.wire(late);
+    assert_eq!(counter.say("SET key/0 0"), "+OK\\r\\n");
+    assert_eq!([counter.say("MULTI"), counter.say("DBSIZE")], ["+OK\\r\\n", "+QUEUED\\r\\n"]);
+    counter.send(&request(&[b"EXEC"]));
+    let mut wire = cluster.wire(late);
+    (1..=10).for_each(|key| assert_eq!(wire.say(&format!("SET key/{key} 0")), "+OK\\r\\n"));
+    counter.stream().set_nonblocking(true).unwrap();
+    assert!(counter.stream().peek(&mut [0]).is_err(), "the writes waited for the transaction");
+    counter.stream().set_nonblocking(false).unwrap();
+    assert_eq!(counter.reply(), b"*1\r\n:1100\r\n");
+    cluster.finish();
+}
+
+#[test]
+#[ignore = "runs alone: a replica does not wait for a slow donor"]
+fn solo_replaced_replica_recovers_by_handoff() {
+    let _watchdog = Watchdog::minutes(5, "solo_replaced_replica_recovers_by_handoff");
     let mut cluster = Cluster::start(SMALL);
     let (new, kept) = (3, 1);
     write_round(&mut cluster.wire(kept), 1);
@@ -233,33 +225,34 @@ fn replaced_replica_recovers_by_handoff() {
         wait_until("a change of the members", || say() == "+OK\\r\\n", say);
     };
     change(format!("REPLICA REMOVE {new}"));
-    let mut addition = Some(format!("REPLICA ADD {new} {}", cluster.addresses().peer(new)));
-    // The replica gets a checkpoint instead if its peers do not yet know that each other's state is complete.
-    let is_handed = (0..5).any(|round| {
-        if round > 0 {
-            cluster.kill9(new);
-        }
-        std::fs::remove_dir_all(cluster.server(new).data()).unwrap();
-        // The first start is ready only once the replica has been added.
-        std::thread::scope(|scope| {
-            if let Some(addition) = addition.take() {
-                scope.spawn(|| change(addition));
-            }
-            cluster.restart(new);
-        });
-        cluster.wait_for_info(new, "replica_state", |state| state == "serving");
-        assert_eq!(cluster.wire(new).say("GET key/7"), "$1\\r\\n1\\r\\n");
-        !row(&cluster, new, "handoff_from").is_empty()
+    std::fs::remove_dir_all(cluster.server(new).data()).unwrap();
+    let addition = format!("REPLICA ADD {new} {}", cluster.addresses().peer(new));
+    // The replica is ready only once it has been added.
+    std::thread::scope(|scope| {
+        scope.spawn(|| change(addition));
+        cluster.restart(new);
     });
-    assert!(is_handed);
+    // It may get a checkpoint, because its peers have yet to learn that each other's state is complete.
+    for replica in REPLICAS {
+        cluster.wait_for_info(replica, "safe_to_stop", |is_safe| is_safe == "1");
+    }
+    assert_eq!(cluster.wire(new).say("GET key/7"), "$1\\r\\n1\\r\\n");
+
+    // Now they know, so the next empty disk gets a hand-off.
+    cluster.kill9(new);
+    std::fs::remove_dir_all(cluster.server(new).data()).unwrap();
+    cluster.restart(new);
+    cluster.wait_for_info(new, "replica_state", |state| state == "serving");
+    assert_eq!(cluster.wire(new).say("GET key/7"), "$1\\r\\n1\\r\\n");
+    assert!(!row(&cluster, new, "handoff_from").is_empty(), "{}", cluster.server(new).log());
     cluster.finish();
 }
 
 #[test]
-#[ignore = "slow: takes several seconds"]
-fn recovery_backlog_is_observable() {
-    let _watchdog = Watchdog::minutes(5, "recovery_backlog_is_observable");
-    let mut cluster = Cluster::start(&[SMALL, &["--recovery", "on-demand"]].concat());
+#[ignore = "runs alone: a busy donor slows a replay to a sixteenth"]
+fn solo_recovery_backlog_is_observable() {
+    let _watchdog = Watchdog::minutes(5, "solo_recovery_backlog_is_observable");
+    let mut cluster = Cluster::start(&[SMALL, THROTTLED, &["--recovery", "on-demand"]].concat());
     let late = cluster.follower();
     let checkpoint = cluster.checkpoint(late);
     write_round(&mut cluster.wire(late), 1);
@@ -273,27 +266,18 @@ fn recovery_backlog_is_observable() {
     // Two keys may have the same digest.
     assert!((KEYS..=KEYS + KEYS / 10).contains(&number("distinct key digests").unwrap()), "{}", shown.text);
 
-    // On a busy machine, this thread may poll too late.
-    assert!((0..5).any(|_| is_seen_catching_up(&mut cluster, late)), "{}", cluster.server(late).log());
-    cluster.wait_for_info(late, "async_loading", |it| it == "0");
+    // Random values cannot be compressed, so their replay takes at least three seconds.
+    let mut value = vec![0_u8; 32 << 10];
+    rand::rng().fill(&mut value[..]);
+    let mut wire = cluster.wire(others(late)[0]);
+    for key in 0..1500 {
+        assert_eq!(wire.call(&[b"SET", format!("long/{}", key % 50).as_bytes(), &value]), b"+OK\r\n");
+    }
+    cluster.restart(late);
+    cluster.wait_for_info(late, "async_loading", |flag| flag == "1");
+    assert_eq!(cluster.info(late, "loading").as_deref(), Some("0"));
+    assert_eq!(cluster.wire(late).say("STRLEN long/49"), format!(":{}\\r\\n", value.len()));
+    cluster.wait_for_info(late, "async_loading", |flag| flag == "0");
     assert_eq!(cluster.wire(late).say("GET key/0"), "$1\\r\\n1\\r\\n");
     cluster.finish();
-}
-
-/// Makes a replica recover for most of a second. Returns whether `INFO` reported that while the replica was serving.
-fn is_seen_catching_up(cluster: &mut Cluster, late: usize) -> bool {
-    if cluster.server_mut(late).is_alive() {
-        cluster.kill9(late);
-    }
-    let (mut wire, value) = (cluster.wire(others(late)[0]), "v".repeat(64 << 10));
-    (0..1500).for_each(|key| assert_eq!(wire.say(&format!("SET long/{} {value}", key % 50)), "+OK\\r\\n"));
-    cluster.restart(late);
-    while row(cluster, late, "state") != "up to date" {
-        assert_eq!(cluster.info(late, "loading").as_deref(), Some("0"));
-        if cluster.info(late, "async_loading").as_deref() == Some("1") {
-            assert_eq!(cluster.wire(late).say("STRLEN long/49"), format!(":{}\\r\\n", value.len()));
-            return true;
-        }
-    }
-    false
 }

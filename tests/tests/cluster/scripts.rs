@@ -95,24 +95,19 @@ fn transfers_survive_partitions() {
 }
 
 #[test]
-fn call_outlasts_a_short_stall_of_the_leader() {
-    let _watchdog = Watchdog::minutes(5, "call_outlasts_a_short_stall_of_the_leader");
+#[ignore = "runs alone: the election must end before the sessions time out"]
+fn solo_call_outlasts_a_short_stall_of_the_leader() {
+    let _watchdog = Watchdog::minutes(5, "solo_call_outlasts_a_short_stall_of_the_leader");
     let cluster = Cluster::start(&patient(&[]));
-    // On a busy machine, the election may take so long that the session ends.
-    let is_answered = |key: usize| {
-        cluster.assert_states_equal();
-        let old = cluster.leader();
-        let mut wire = cluster.wire(others(old)[0]);
-        cluster.server(old).pause();
-        wire.exchange(&format!("EVAL return(redis.call('INCR',{key})) 0"), "");
-        cluster.leader_of(&others(old));
-        std::thread::sleep(Duration::from_millis(500));
-        cluster.server(old).resume();
-        let reply = wire.words();
-        assert!(reply == ":1" || reply.starts_with("-UNCERTAIN"), "{reply}");
-        reply == ":1"
-    };
-    assert!((0..3).any(is_answered));
+    cluster.assert_states_equal();
+    let old = cluster.leader();
+    let mut wire = cluster.wire(others(old)[0]);
+    cluster.server(old).pause();
+    wire.exchange("EVAL return(redis.call('INCR','n')) 0", "");
+    cluster.leader_of(&others(old));
+    std::thread::sleep(Duration::from_millis(500));
+    cluster.server(old).resume();
+    assert_eq!(wire.words(), ":1");
 }
 
 #[test]

@@ -1,10 +1,11 @@
 //! Job queues, caches, locks and other libraries that build on Redis, as listed in `docs/guide/from-redis.md`. The
 //! programs in `frameworks/` make the assertions, and pass against Redis too.
+//!
+//! The servers have their default timeouts. A program that fails on any error reply therefore runs alone.
 
 use super::EXAMPLES;
 use super::program::Program;
 use crate::SMALL;
-use crate::scripts::patient;
 use skink_tests::cluster::{REPLICAS, others};
 use skink_tests::tools::{node_with_redis_clients as node, python_with_redis_py as python};
 use skink_tests::{Cluster, RedisServer, Watchdog, server};
@@ -28,7 +29,7 @@ fn urls(cluster: &Cluster) -> Vec<String> {
 /// Runs a program that takes the URLs of all replicas.
 fn run(mut interpreter: Command, program: &'static str) {
     let _watchdog = Watchdog::minutes(10, program);
-    let cluster = Cluster::start(&patient(&[]));
+    let cluster = Cluster::start(SMALL);
     start(interpreter.arg(program), &urls(&cluster).join(" ")).finish();
     cluster.finish();
 }
@@ -36,7 +37,7 @@ fn run(mut interpreter: Command, program: &'static str) {
 /// Runs a program at one replica, and a worker at each of the others. `worker` returns the arguments for a URL.
 fn run_with_workers(interpreter: fn() -> Command, program: &'static str, worker: fn(&str) -> String) {
     let _watchdog = Watchdog::minutes(10, program);
-    let cluster = Cluster::start(&patient(&[]));
+    let cluster = Cluster::start(SMALL);
     let urls = urls(&cluster);
     let workers = [&urls[1], &urls[2]].map(|url| start(interpreter().env("REDIS_URL", url), &worker(url)));
     start(interpreter().env("REDIS_URL", &urls[0]), program).finish();
@@ -46,7 +47,7 @@ fn run_with_workers(interpreter: fn() -> Command, program: &'static str, worker:
 
 #[test]
 #[ignore = "needs Python and pip"]
-fn celery_runs_tasks() {
+fn solo_celery_runs_tasks() {
     run_with_workers(python, "celery_app.py", |url| {
         format!("-m celery --app celery_app worker --concurrency 2 --logfile /dev/stdout --hostname {url}")
     });
@@ -54,51 +55,51 @@ fn celery_runs_tasks() {
 
 #[test]
 #[ignore = "needs Python and pip"]
-fn rq_runs_jobs() {
+fn solo_rq_runs_jobs() {
     run_with_workers(python, "rq_app.py", |url| format!("-m rq.cli worker --with-scheduler --url {url}"));
 }
 
 #[test]
 #[ignore = "needs Ruby and Sidekiq"]
-fn sidekiq_runs_jobs() {
+fn solo_sidekiq_runs_jobs() {
     run_with_workers(|| Command::new("ruby"), "sidekiq_app.rb", |_| "-S sidekiq --require ./sidekiq_app.rb".into());
 }
 
 #[test]
 #[ignore = "needs Node and npm"]
-fn bullmq_runs_jobs() {
+fn solo_bullmq_runs_jobs() {
     run(node(), "bullmq.js");
 }
 
 #[test]
 #[ignore = "needs Python and pip"]
-fn django_redis_counts_every_increment() {
+fn solo_django_redis_counts_every_increment() {
     run(python(), "django_cache.py");
 }
 
 #[test]
 #[ignore = "needs Python and pip"]
-fn redis_py_lock_is_exclusive() {
+fn solo_redis_py_lock_is_exclusive() {
     run(python(), "redis_py_lock.py");
 }
 
 #[test]
 #[ignore = "needs Node and npm"]
-fn rate_limiter_allows_exactly_its_limit() {
+fn solo_rate_limiter_allows_exactly_its_limit() {
     run(node(), "rate_limiter.js");
 }
 
 #[test]
 #[ignore = "needs Node and npm"]
-fn socket_io_reaches_all_servers() {
+fn solo_socket_io_reaches_all_servers() {
     run(node(), "socket_io.js");
 }
 
 #[test]
 #[ignore = "needs Node and npm"]
-fn job_queue_example_runs() {
-    let _watchdog = Watchdog::minutes(10, "job_queue_example_runs");
-    let cluster = Cluster::start(&patient(&[]));
+fn solo_job_queue_example_runs() {
+    let _watchdog = Watchdog::minutes(10, "solo_job_queue_example_runs");
+    let cluster = Cluster::start(SMALL);
     let host = cluster.addresses().host(cluster.follower());
     let output = start(node().arg(format!("{EXAMPLES}/job-queue.js")), &host).finish();
     assert_eq!(output, ["welcome: sent to ann@example.com"]);
@@ -137,9 +138,9 @@ fn bullmq_completes_every_job_while_each_replica_is_killed() {
 
 #[test]
 #[ignore = "needs Node, npm and redis-server"]
-fn bullmq_finishes_a_queue_imported_from_redis() {
-    let _watchdog = Watchdog::minutes(10, "bullmq_finishes_a_queue_imported_from_redis");
-    let (redis, cluster) = (RedisServer::start(), Cluster::start(&patient(&[])));
+fn solo_bullmq_finishes_a_queue_imported_from_redis() {
+    let _watchdog = Watchdog::minutes(10, "solo_bullmq_finishes_a_queue_imported_from_redis");
+    let (redis, cluster) = (RedisServer::start(), Cluster::start(SMALL));
     let source = format!("redis://{}", redis.wire().stream().peer_addr().unwrap());
     let destination = cluster.addresses().client(cluster.leader());
     start(&mut node(), &format!("bullmq_move.js begin {source}")).finish();

@@ -113,33 +113,28 @@ fn pipeline_of_slow_calls_is_not_sent_again_for_each_round() {
 }
 
 #[test]
-#[ignore = "slow: waits for the script timeout"]
-fn endless_script_causes_no_election() {
-    let _watchdog = Watchdog::minutes(5, "endless_script_causes_no_election");
+#[ignore = "runs alone: a busy machine causes elections"]
+fn solo_endless_script_causes_no_election() {
+    let _watchdog = Watchdog::minutes(5, "solo_endless_script_causes_no_election");
     let cluster = Cluster::start(&[SMALL, PATIENT, &["--script-timeout-ms", "2000"]].concat());
     cluster.assert_states_equal();
     let changes = || REPLICAS.map(|replica| cluster.server(replica).info("leader_changes"));
-    // A busy machine may cause an election, or delay the reads, but not every time.
-    let is_undisturbed = |_| {
-        let (before, mut wire) = (changes(), cluster.wire(cluster.follower()));
-        wire.send(&request(&[b"EVAL", b"redis.call('SET', 'k', 'v') while true do end", b"0"]).repeat(2));
-        std::thread::sleep(Duration::from_millis(200));
-        let mut were_served = true;
-        // Reads are answered during the first call, and writes before the end of the second.
-        for (command, reply) in [("EXISTS k", ":0"), ("INCR n", ":")] {
-            let mut clients = REPLICAS.map(|replica| cluster.wire(replica));
-            clients.iter_mut().for_each(|client| client.exchange(command, ""));
-            if command == "INCR n" {
-                wire.exchange("", "-ERR the script ran for more than");
-            }
-            clients.iter_mut().for_each(|client| client.exchange("", reply));
-            wire.stream().set_nonblocking(true).unwrap();
-            were_served &= wire.stream().peek(&mut [0]).is_err();
-            wire.stream().set_nonblocking(false).unwrap();
+    let (before, mut wire) = (changes(), cluster.wire(cluster.follower()));
+    wire.send(&request(&[b"EVAL", b"redis.call('SET', 'k', 'v') while true do end", b"0"]).repeat(2));
+    std::thread::sleep(Duration::from_millis(200));
+    // Reads are answered during the first call, and writes before the end of the second.
+    for (command, reply) in [("EXISTS k", ":0"), ("INCR n", ":")] {
+        let mut clients = REPLICAS.map(|replica| cluster.wire(replica));
+        clients.iter_mut().for_each(|client| client.exchange(command, ""));
+        if command == "INCR n" {
+            wire.exchange("", "-ERR the script ran for more than");
         }
-        wire.exchange("EVAL return(redis.call('EXISTS','k')) 0", "-ERR the script ran for more than; :0");
-        were_served && changes() == before
-    };
-    assert!((0..5).any(is_undisturbed));
+        clients.iter_mut().for_each(|client| client.exchange("", reply));
+        wire.stream().set_nonblocking(true).unwrap();
+        assert!(wire.stream().peek(&mut [0]).is_err(), "{command} waited for the script");
+        wire.stream().set_nonblocking(false).unwrap();
+    }
+    wire.exchange("EVAL return(redis.call('EXISTS','k')) 0", "-ERR the script ran for more than; :0");
+    assert_eq!(changes(), before);
     cluster.finish();
 }

@@ -7,15 +7,11 @@ use skink_tests::{Server, Watchdog};
 const SHORT_TIMEOUT: &[&str] = &["--script-timeout-ms", "200"];
 const TIMED_OUT: &str = "-ERR the script ran for more than";
 
-/// Checks that a script is aborted for `reason`, although it tries to catch that. On a busy machine, any script may
-/// reach the time limit first.
+/// Checks that a script is aborted for `reason`, although it tries to catch that.
 fn assert_aborts(server: &Server, source: &str, reason: &str) {
     let mut wire = server.wire();
     let reply = eval(&mut wire, &format!("redis.call('SET', 'k', 1) return {{pcall(function() {source} end)}}"));
-    assert!(
-        reply.starts_with("-ERR") && reply.contains(reason) || reply.starts_with(TIMED_OUT),
-        "{source}: {reply:.300}"
-    );
+    assert!(reply.starts_with("-ERR") && reply.contains(reason), "{source}: {reply:.300}");
     wire.exchange("SET other 1; DBSIZE", "+OK; :1");
     wait_for_scripts(server);
 }
@@ -44,25 +40,25 @@ fn time_limit_discards_writes() {
 }
 
 #[test]
-#[ignore = "takes several seconds"]
-fn size_limits_discard_writes() {
-    let _watchdog = Watchdog::minutes(5, "size_limits_discard_writes");
+#[ignore = "runs alone: each script must reach its size limit before the time limit"]
+fn solo_size_limits_discard_writes() {
+    let _watchdog = Watchdog::minutes(5, "solo_size_limits_discard_writes");
     let mut server = Server::start(&[LONG_TIMEOUT, &["--max-value-mb", "1", "--log-file-mb", "4"]].concat());
     for (source, reason) in [
         ("local s = 'x' while true do s = s .. s end", "memory limit"),
         ("local t, s = {}, ('x'):rep(1e6) for i = 1, 100 do t[i] = s .. i end", "memory limit"),
-        ("local t = {('x'):rep(1e6)} for i = 1, 30 do t = {t, t} end return t", "no effect"),
+        ("local t = {('x'):rep(1e6)} for i = 1, 30 do t = {t, t} end return t", "reply limit"),
         ("local t = {('x'):rep(1e6)} for i = 1, 10 do t = {t, t} end cmsgpack.pack(t)", "memory limit"),
         ("local t, s = {}, ('x'):rep(2^20) for i = 1, 61 do t[i] = s end return t", "the reply would have"),
         ("redis.pcall('SET', 'long', ('x'):rep(2^21))", "the value would have"),
-        ("for i = 1, 100 do redis.pcall('SET', i, ('x'):rep(1e6)) end", "no effect"),
+        ("for i = 1, 100 do redis.pcall('SET', i, ('x'):rep(1e6)) end", "bytes in the log"),
         ("pcall(string.rep, 'x', 2e9)", "memory limit"),
         ("redis.pcall('SETBIT', 'bits', 2^28, 1)", "the value would have"),
         ("redis.pcall('SETRANGE', 'long', 2^29 - 1, 'x')", "the value would have"),
         ("redis.pcall('GET', ('k'):rep(5000))", "the key has 5000 bytes"),
         ("redis.pcall('ZADD', 'z', 1, ('m'):rep(5e5))", "a field, member or name"),
         ("return 1 --\0\n + 1", "NUL byte"),
-        ("for i = 1, 70000 do redis.pcall('INCR', 'k') end", "no effect"),
+        ("for i = 1, 70000 do redis.pcall('INCR', 'k') end", "more than 65536 keys or commands"),
     ] {
         assert_aborts(&server, source, reason);
     }

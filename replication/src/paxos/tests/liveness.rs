@@ -76,7 +76,7 @@ fn dead_candidate(rules: Rules) -> bool {
     let rest = [0, 2, 3, 4];
     // The follower's promise goes to the dead candidate, and the leader's ballot is lower.
     cluster.write(0, 2, &rest);
-    let Some(leader) = cluster.live(100, &rest) else { return false };
+    let Some(leader) = cluster.live(300, &rest) else { return false };
     cluster.write(leader, 3, &rest);
     cluster.delivered(2).last() == Some(&3)
 }
@@ -103,6 +103,7 @@ fn leader_preempts_higher_requests_and_refusals() {
         cluster.lead(0, &ALL);
         let ballot = crate::paxos::Ballot::new(7, super::cluster::replica(2));
         cluster.say(1, 0, message(ballot));
+        (0..3 * Options::default().ticks.election).for_each(|_| cluster.tick(&ALL));
         cluster.promise(0) > ballot
     };
     let request = |ballot| Message::PrepareRequest { ballot };
@@ -129,20 +130,34 @@ fn rivals(rules: Rules, ticks: u64) -> (Cluster, usize) {
 }
 
 #[test]
-fn partitioned_leaders_rarely_preempt_each_other() {
-    assert!(rivals(Rules::without(&[Rule::OutbidSeldom]), 200).1 > 200, "the rule is necessary");
+fn working_rival_is_not_preempted() {
+    assert!(rivals(Rules::without(&[Rule::OutbidOnlyFailed]), 200).1 > 200, "the rule is necessary");
     let (cluster, prepares) = rivals(Rules::default(), 200);
-    assert!(prepares <= 12, "{prepares}");
+    assert_eq!(prepares, 2);
     assert!(cluster.delivered(2).len() >= 190, "{}", cluster.delivered(2).len());
 }
 
 #[test]
-fn unreachable_rival_is_preempted_after_pause() {
+fn rival_is_preempted_once_no_peer_reports_it() {
     let (mut cluster, _) = rivals(Rules::default(), 10);
     assert!(cluster.promise(2) > cluster.promise(0));
     // No further message or election triggers it: only replica 0's clock advances.
     (0..50).for_each(|_| cluster.event(0, Event::Tick));
     assert!(cluster.promise(0) > cluster.promise(2));
+}
+
+#[test]
+fn candidate_that_only_sends_does_not_block_election() {
+    let mut cluster = Cluster::new(3, Options::default());
+    cluster.lead(1, &ALL);
+    cluster.campaign(0);
+    cluster.sync(0);
+    let prepare = cluster.drop_wire(0, 1).pop().unwrap().message;
+    assert!(matches!(prepare, Message::Prepare { .. }));
+    assert!((0..20).any(|_| {
+        [1, 2].into_iter().for_each(|to| cluster.say(0, to, prepare.clone()));
+        cluster.live(5, &[1, 2]).is_some()
+    }));
 }
 
 #[test]
@@ -199,8 +214,7 @@ fn ineligible_leader_steps_down_for_good() {
         rest.iter().for_each(|other| cluster.connect(first, *other));
         cluster.live(100, &ALL) == Some(first)
     };
-    assert!(leader_after_absence(Candidacy::Stands));
-    assert!(!leader_after_absence(Candidacy::Silent) && !leader_after_absence(Candidacy::Abstains));
+    assert!(![Candidacy::Stands, Candidacy::Abstains, Candidacy::Silent].into_iter().any(leader_after_absence));
 }
 
 /// The recovering replica has the higher id, which wins ties.

@@ -5,9 +5,9 @@ use crate::auth::denials::Denial;
 use crate::auth::needs::Needs;
 use crate::auth::user::User;
 use crate::context::ServerContext;
-use crate::observability::info;
+use crate::observability::queries;
 use crate::proxy::errors::{admit, report_fault};
-use crate::redis::{self, CommandSpec, ConnectionRequest, Flags, Request, RequestError, Shape, command_info};
+use crate::redis::{self, CommandSpec, ConnectionRequest, Flags, LocalRequest, Request, RequestError, Shape};
 use crate::resp::{Arguments, Frame};
 use bytes::Bytes;
 use skink_engine::command::keyspace::Property;
@@ -39,8 +39,10 @@ impl Environment {
 
     /// Returns the server, unless the round is over.
     pub(super) fn server(&self) -> Result<Arc<ServerContext>, Abort> {
-        let server = self.server.upgrade().filter(|_| !self.is_cancelled.load(Ordering::SeqCst));
-        server.ok_or_else(|| Abort("TRYAGAIN the script was cancelled, and had no effect".into()))
+        match self.server.upgrade() {
+            Some(server) if !self.is_cancelled.load(Ordering::SeqCst) => Ok(server),
+            _ => Err(Abort("TRYAGAIN the script was cancelled, and had no effect".into())),
+        }
     }
 }
 
@@ -64,7 +66,8 @@ impl Execution<'_> {
 
     /// Executes a command that the user may send. A blocking command does not wait.
     pub(super) fn execute(&mut self, command: &Command) -> Result<Frame, Abort> {
-        let (server, mut shape) = (self.environment.server()?, Shape::Plain);
+        let server = self.environment.server()?;
+        let mut shape = Shape::Plain;
         server.replica.engine().check_version(command).map_err(|error| Abort(format!("ERR {error}")))?;
         if !command.is_read_only() {
             admit(&server.replica, command, command.sets_expiry()).map_err(Abort)?;
@@ -104,24 +107,21 @@ impl ScriptHost<'_, '_> {
             && let query = (KeyspaceCommand::Inspect { key: sort.key.clone(), property: Property::Type })
             && self.execute(query.into())? == Frame::simple("set")
         {
-            (sort.by, sort.is_alphabetic) = (Lookup::Element, true);
+            sort.by = Lookup::Element;
+            sort.is_alphabetic = true;
         }
         self.execution.execute(&Command::new(self.database, action))
     }
 
     fn answer(&mut self, request: ConnectionRequest) -> Result<Frame, Abort> {
-        let environment = self.execution.environment;
         Ok(match request {
-            ConnectionRequest::Select(database) => {
+            ConnectionRequest::Local(LocalRequest::Select(database)) => {
                 self.database = database;
                 Frame::OK
             }
-            ConnectionRequest::Time => info::time(),
-            ConnectionRequest::Info(sections) => Frame::bulk(info::info(&*environment.server()?, &sections)),
-            ConnectionRequest::LastSave => Frame::Integer(info::last_save(&*environment.server()?) as i64),
-            ConnectionRequest::Command(query) => command_info::reply(&query),
-            ConnectionRequest::Help(spec) => command_info::help(spec),
-            ConnectionRequest::Ping(_) | ConnectionRequest::Echo(_) if let Some(it) = request.constant_reply() => it,
+            ConnectionRequest::Local(LocalRequest::Query(query)) => {
+                queries::answer(&*self.execution.environment.server()?, query)
+            }
             _ => Frame::error(NOT_ALLOWED),
         })
     }
@@ -139,7 +139,8 @@ impl Host for ScriptHost<'_, '_> {
             Err(_) => return Ok(Frame::error("ERR Unknown Redis command called from script")),
         };
         let longest = arguments.iter().map(Bytes::len).max().unwrap_or(0);
-        let (request, max) = (spec.parse(arguments), self.execution.draft.context().max_value_len);
+        let request = spec.parse(arguments);
+        let max = self.execution.draft.context().max_value_len;
         if let Err(denial) = self.execution.authorize(spec, &request) {
             return Ok(denial_reply(self.execution.denial.insert(denial)));
         }
@@ -152,8 +153,8 @@ impl Host for ScriptHost<'_, '_> {
                 Err(Abort(format!("ERR {}", CommandError::ValueTooLong { len: longest as u64, max })))
             }
             Ok(Request::Execute { command, .. }) => self.execute(command.action),
-            Ok(Request::Connection(request)) => self.answer(request),
-            Ok(Request::Script { .. }) => Ok(Frame::error(NOT_ALLOWED)),
+            Ok(Request::Connection(request, _)) if spec.rules.in_scripts => self.answer(request),
+            Ok(_) => Ok(Frame::error(NOT_ALLOWED)),
             Err(error) => Ok(Frame::error(error.to_string())),
         }
     }

@@ -10,9 +10,11 @@
 //! becomes uncertain only as either ends, so it cannot take effect after a later write of its client.
 
 use super::links::{Links, Route};
-use super::{MAX_WAITING_BYTES, group_size, overloaded};
+use super::{group_size, overloaded};
 use crate::batch::round::{CallOutcome, GroupReply};
 use crate::batch::{Refusal, WriteError};
+use crate::constants::sizes::{CALL_WINDOW_BYTES, MAX_WAITING_BYTES};
+use crate::constants::timeouts::{DEPOSED_PART, LEADER_TIMEOUTS};
 use crate::core::Core;
 use crate::core::context::Context;
 use crate::core::context::output::Output;
@@ -20,13 +22,6 @@ use crate::core::peers::message::ScriptMessage;
 use crate::paxos::Ballot;
 use bytes::Bytes;
 use std::collections::BTreeMap;
-
-/// No group is sent while this many bytes are unanswered, so that calls never fill the queue of a link.
-const WINDOW_BYTES: usize = 16 << 20;
-/// The request timeouts within which a leader answers: one each for its queue, the round and the commit.
-const LEADER_TIMEOUTS: u64 = 3;
-/// A deposed leader out of contact has `1 / DEPOSED_PART` of the request timeout, because it may only have stalled.
-const DEPOSED_PART: u64 = 10;
 
 struct Group {
     calls: Vec<Bytes>,
@@ -64,8 +59,11 @@ impl Forwarding {
     pub(super) fn add(&mut self, core: &mut Core, calls: Vec<Bytes>, reply: GroupReply) {
         self.bytes += group_size(&calls);
         let group = Group { calls, reply, added: core.cx.now };
-        if let Some(refusal) = core.refusal().or_else(|| (self.bytes > MAX_WAITING_BYTES).then(overloaded)) {
+        if let Some(refusal) = core.refusal() {
             return self.fail(&mut core.cx, group, refusal.into());
+        }
+        if self.bytes > MAX_WAITING_BYTES {
+            return self.fail(&mut core.cx, group, overloaded().into());
         }
         self.last_id += 1;
         self.waiting.insert(self.last_id, group);
@@ -80,7 +78,7 @@ impl Forwarding {
         if links.is_closing(Route::Own) {
             return self.refuse_waiting(&mut core.cx);
         }
-        while self.sent_bytes < WINDOW_BYTES
+        while self.sent_bytes < CALL_WINDOW_BYTES
             && !self.waiting.is_empty()
             && let Some(route) = core.ordering.leader().and_then(|leader| Route::to(&core.cx, leader))
             && links.takes_calls(&core.cx, route)
@@ -118,11 +116,15 @@ impl Forwarding {
         if core.paxos().is_standalone() {
             return;
         }
-        let (now, ticks, ballot) = (core.cx.now, core.cx.options.request_ticks(), core.paxos().promise());
-        while let Some(first) = self.waiting.first_entry()
-            && let Some(refusal) =
-                core.refusal().or_else(|| (now >= first.get().added + ticks).then(|| timed_out(core)))
-        {
+        let now = core.cx.now;
+        let ticks = core.cx.options.request_ticks();
+        let ballot = core.paxos().promise();
+        while let Some(first) = self.waiting.first_entry() {
+            let refusal = match core.refusal() {
+                Some(refusal) => refusal,
+                None if now >= first.get().added + ticks => timed_out(core),
+                None => break,
+            };
             let group = first.remove();
             self.fail(&mut core.cx, group, refusal.into());
         }
@@ -146,13 +148,17 @@ impl Forwarding {
     }
 
     fn refuse_waiting(&mut self, cx: &mut Context) {
-        std::mem::take(&mut self.waiting).into_values().for_each(|it| self.fail(cx, it, Refusal::ShuttingDown.into()));
+        for group in std::mem::take(&mut self.waiting).into_values() {
+            self.fail(cx, group, Refusal::ShuttingDown.into());
+        }
     }
 
     /// Fails the sent groups as uncertain with this cause, and refuses the others.
     pub(super) fn shut_down(&mut self, cx: &mut Context, cause: &str) {
         self.refuse_waiting(cx);
-        std::mem::take(&mut self.sent).into_values().for_each(|sent| self.give_up(cx, sent, cause));
+        for sent in std::mem::take(&mut self.sent).into_values() {
+            self.give_up(cx, sent, cause);
+        }
     }
 
     fn give_up(&mut self, cx: &mut Context, sent: Sent, cause: &str) {

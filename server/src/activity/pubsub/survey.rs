@@ -18,7 +18,7 @@ use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::time::{Instant, timeout_at};
 
 /// The time after which a replica that has not answered is left out.
-const TIMEOUT: Duration = Duration::from_secs(2);
+const SURVEY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The most bytes in a question or in one replica's answer.
 const MAX_NOTE_BYTES: usize = 8 << 20;
 /// The most surveys in progress, which bounds the memory of their notes.
@@ -83,8 +83,8 @@ impl Surveys {
             replica.send_note(peer, note.clone());
             receiver
         };
-        let reachable = status.replicas.iter().filter(|it| it.condition != Condition::Unreachable);
-        reachable.map(|it| it.replica).filter(|peer| *peer != status.own).map(ask).collect()
+        let reachable = status.replicas.iter().filter(|member| member.condition != Condition::Unreachable);
+        reachable.map(|member| member.replica).filter(|peer| *peer != status.own).map(ask).collect()
     }
 }
 
@@ -97,7 +97,7 @@ impl Broker {
     pub(crate) async fn survey(&self, replica: &Replica, question: Question) -> Frame {
         let _permit = self.surveys.permits.acquire().await;
         let Some(mut total) = self.answer(&question).await else { return Frame::error(TOO_LARGE) };
-        let deadline = Instant::now() + TIMEOUT;
+        let deadline = Instant::now() + SURVEY_TIMEOUT;
         for answer in self.surveys.send(replica, &question) {
             let Ok(Ok(answer)) = timeout_at(deadline, answer).await else { continue };
             let Some(counts) = answer else { return Frame::error(TOO_LARGE) };
@@ -128,7 +128,7 @@ impl Broker {
         };
         let (all, mut names) = (self.registry.lock().names(kind).cloned().collect::<Vec<_>>(), Vec::new());
         for slice in all.chunks(SLICE_NAMES) {
-            names.extend(slice.iter().filter(|name| matcher.as_ref().is_none_or(|it| it.matches(name))).cloned());
+            names.extend(slice.iter().filter(|name| matcher.as_ref().is_none_or(|glob| glob.matches(name))).cloned());
             tokio::task::yield_now().await;
         }
         fit_in_note(&names).then(|| names.into_iter().map(|name| (name, 0)).collect())

@@ -1,0 +1,225 @@
+//! `EXPORT` and `STATEMENT CURSOR`: read all keys, or those of a range, from one cut, a page per request.
+//!
+//! The cut stays pinned between requests, which keeps replaced segment files on disk. Exports are therefore limited in
+//! number, and end when their client stops reading.
+
+use super::lease::{Absent, Lease};
+use crate::connection::ThreadContext;
+use crate::connection::pipeline::Pipeline;
+use crate::connection::pipeline::operation::{self, Operation, OperationResult, run_blocking};
+use crate::proxy::uses_local_clock;
+use crate::redis::{ExportRequest, Shape};
+use crate::resp::Frame;
+use bytes::Bytes;
+use skink_engine::command::{
+    Command, Entry, Head, KeyspaceCommand, Pattern, Range, RangeQuery, ReadTime, Reply, View, Walk,
+};
+use skink_engine::engine::PinnedCut;
+use skink_engine::error::Fault;
+use skink_engine::key::{Key, Space, ValueType};
+use std::rc::Rc;
+use std::sync::Arc;
+use tokio::sync::OwnedSemaphorePermit;
+
+/// Maximum number of rows in a page.
+const PAGE_ROWS: u32 = 8192;
+/// A page ends with the row that brings its keys and values to this many bytes.
+const PAGE_BYTES: usize = 512 << 10;
+
+const NOT_OPEN: &str = "ERR this connection has no export in progress; send EXPORT BEGIN or STATEMENT CURSOR first";
+const ALREADY_OPEN: &str = "ERR this connection has an export in progress; send EXPORT END or STATEMENT CLOSE";
+const TIMED_OUT: &str = "ERR the export or cursor ended because no page was requested for 10 minutes; start it again";
+
+/// The keys that an export returns.
+pub(crate) enum Selection {
+    /// All keys, for `EXPORT`.
+    Everything,
+    /// The result of a `READ WHERE`, whose limit is not capped.
+    Cursor { database: Space, query: RangeQuery, is_stale: bool },
+}
+
+/// The state that an export reads.
+pub(crate) struct Snapshot {
+    cut: PinnedCut,
+    /// The time at which expiry is evaluated, in milliseconds since the Unix epoch.
+    now_ms: u64,
+    /// The limit is the number of rows left, or `u32::MAX` for all.
+    query: RangeQuery,
+    /// The database of a cursor. An export names one with each page.
+    database: Option<Space>,
+    /// The last key returned.
+    position: Option<Bytes>,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl Snapshot {
+    /// Returns the keys that the export reads.
+    pub(crate) fn query(&self) -> &RangeQuery {
+        &self.query
+    }
+
+    /// Evaluates a read-only command.
+    fn read(&self, command: &Command) -> Result<Reply, Fault> {
+        let reply = self.cut.read_local(command, ReadTime { now_ms: self.now_ms, settled_ms: self.now_ms })?;
+        Ok(reply.expect("no expiry is uncertain at a settled time"))
+    }
+
+    /// Returns the time of its reads, as `TIME` does.
+    fn time(&self) -> Reply {
+        let parts = [self.now_ms / 1000, self.now_ms % 1000 * 1000];
+        Reply::Array(parts.map(|number| Reply::Bytes(number.to_string().into())).into())
+    }
+
+    /// Answers `STATEMENT NEXT`.
+    pub(crate) fn cursor_page(&mut self) -> Result<(Reply, Shape), Fault> {
+        let entries = self.page(self.database.unwrap_or_default(), self.position.clone())?;
+        Ok((Reply::Entries { entries, is_truncated: false }, Shape::Rows))
+    }
+
+    /// Answers `EXPORT NEXT`. A collection without nodes comes with its elements, which saves a round trip, unless it
+    /// is a stream, which has more than its entries.
+    fn export_page(&mut self, database: Space, after: Option<Bytes>) -> Result<(Reply, Shape), Fault> {
+        let (mut keys, mut replies) = (Vec::new(), Vec::new());
+        for entry in self.page(database, after)? {
+            keys.push(entry.key.clone());
+            if entry.value_type == ValueType::String {
+                replies.push(Reply::Value(entry.version));
+                continue;
+            }
+            let head = self.cut.stored(Key::new(database, &entry.key))?.and_then(Head::of);
+            let is_inline = entry.value_type != ValueType::Stream && head.is_some_and(|head| head.tree.is_none());
+            let types = Vec::from_iter(is_inline.then_some(entry.value_type));
+            match self.read(&Command::new(database, KeyspaceCommand::Read { keys: vec![entry.key], types }))? {
+                Reply::Array(collection) => replies.extend(collection),
+                error => return Ok((error, Shape::Plain)),
+            }
+        }
+        Ok((Reply::Array(replies), Shape::RowsOf(keys)))
+    }
+
+    /// Returns the entries after a key, or none at the end.
+    fn page(&mut self, database: Space, after: Option<Bytes>) -> Result<Vec<Entry>, Fault> {
+        let (range, order) = (self.query.narrowed(), self.query.order);
+        let range = after.map_or_else(|| range.clone(), |key| range.after(key, order));
+        let matcher = self.query.pattern.as_ref().map(Pattern::matcher);
+        let max_rows = self.query.limit.min(PAGE_ROWS) as usize;
+        let (mut entries, mut bytes) = (Vec::new(), 0);
+        self.cut.walk(database, &range, order, &mut |key, stored| {
+            let is_selected =
+                stored.is_visible_at(self.now_ms) && matcher.as_ref().is_none_or(|glob| glob.matches(key));
+            if is_selected && entries.len() < max_rows {
+                bytes += key.len() + stored.value.len();
+                entries.push(stored.to_entry(key, true));
+            }
+            if entries.len() < max_rows && bytes < PAGE_BYTES { Walk::On } else { Walk::Stop }
+        })?;
+        self.position = entries.last().map(|entry| entry.key.clone());
+        if self.query.limit != u32::MAX {
+            self.query.limit -= entries.len() as u32;
+        }
+        Ok(entries)
+    }
+}
+
+/// Handles an `EXPORT` subcommand.
+pub(crate) fn execute(
+    request: ExportRequest,
+    lease: &mut Lease<Snapshot>,
+    context: &Rc<ThreadContext>,
+    pipeline: &mut Pipeline,
+) {
+    match request {
+        ExportRequest::Begin => begin(lease, context, pipeline, Selection::Everything),
+        ExportRequest::Next(database, after) => {
+            read(lease, context, pipeline, move |snapshot| snapshot.export_page(database, after))
+        }
+        ExportRequest::Read(command) => {
+            read(lease, context, pipeline, move |snapshot| Ok((snapshot.read(&command)?, Shape::Plain)))
+        }
+        ExportRequest::Time => read(lease, context, pipeline, |snapshot| Ok((snapshot.time(), Shape::Plain))),
+        ExportRequest::End => {
+            lease.close();
+            pipeline.ok();
+        }
+    }
+}
+
+/// Handles `EXPORT BEGIN` and `STATEMENT CURSOR`.
+pub(crate) fn begin(
+    lease: &mut Lease<Snapshot>,
+    context: &Rc<ThreadContext>,
+    pipeline: &mut Pipeline,
+    selection: Selection,
+) {
+    if lease.is_held() {
+        return pipeline.error(ALREADY_OPEN);
+    }
+    lease.close();
+    let (permits, name) = match selection {
+        Selection::Everything => (&context.server.exports, "exports"),
+        Selection::Cursor { .. } => (&context.server.cursors, "cursors"),
+    };
+    match Arc::clone(permits).try_acquire_owned() {
+        Ok(permit) => pipeline.start(pin(Rc::clone(context), selection, permit)),
+        Err(_) => pipeline.error(format_args!("TRYAGAIN too many {name} are open on this replica")),
+    }
+}
+
+/// Pins a cut that includes every acknowledged write, unless it may be stale. Answers an export with its key counts.
+fn pin(context: Rc<ThreadContext>, selection: Selection, permit: OwnedSemaphorePermit) -> Operation {
+    Box::pin(async move {
+        let replica = &context.server.replica;
+        let (query, is_stale, database) = match selection {
+            Selection::Everything => (RangeQuery::new(Range::all(), u32::MAX), false, None),
+            Selection::Cursor { database, query, is_stale } => (query, is_stale, Some(database)),
+        };
+        let is_log_blocked = uses_local_clock(replica, is_stale);
+        // Otherwise the cut would include keys that have expired.
+        if !is_log_blocked && let Err(refusal) = context.proxy.advance_time().await {
+            return OperationResult::Refused(refusal);
+        }
+        let cut = match operation::pin(Arc::clone(replica), is_stale).await {
+            Ok(Ok(cut)) => cut,
+            Ok(Err(refusal)) => return OperationResult::Refused(refusal),
+            Err(_) => return OperationResult::Close,
+        };
+        let now_ms = if is_log_blocked { replica.read_time().now_ms.max(cut.time_ms()) } else { cut.time_ms() };
+        let reply = match database {
+            Some(_) => Reply::Status("OK"),
+            None => {
+                Reply::Array(Space::databases().map(|space| Reply::Integer(cut.key_count_in(space) as i64)).collect())
+            }
+        };
+        let snapshot = Box::new(Snapshot { cut, now_ms, query, database, position: None, _permit: permit });
+        OperationResult::Exported(snapshot, reply, Shape::Plain)
+    })
+}
+
+/// Reads from the snapshot on a blocking thread. A fault ends the export, and an empty page ends a cursor.
+pub(crate) fn read(
+    lease: &mut Lease<Snapshot>,
+    context: &ThreadContext,
+    pipeline: &mut Pipeline,
+    read: impl FnOnce(&mut Snapshot) -> Result<(Reply, Shape), Fault> + Send + 'static,
+) {
+    let mut snapshot = match lease.take() {
+        Ok(snapshot) => snapshot,
+        Err(Absent::Closed) => return pipeline.error(NOT_OPEN),
+        Err(Absent::TimedOut) => return pipeline.error(TIMED_OUT),
+    };
+    let permits = Arc::clone(&context.server.range_reads);
+    pipeline.start(Box::pin(async move {
+        let permit = permits.acquire_owned().await;
+        let page = run_blocking(move || {
+            let _permit = permit;
+            let (reply, shape) = read(&mut snapshot)?;
+            let is_empty = matches!(&reply, Reply::Entries { entries, .. } if entries.is_empty());
+            Ok(((!is_empty || snapshot.database.is_none()).then_some(snapshot), reply, shape))
+        });
+        match page.await {
+            Ok(Ok((Some(snapshot), reply, shape))) => OperationResult::Exported(snapshot, reply, shape),
+            Ok(last) => OperationResult::LocalRead(last.map(|(_, reply, _)| reply), Shape::Rows),
+            Err(error) => OperationResult::Frame(Frame::error(format!("ERR the export failed: {error}"))),
+        }
+    }));
+}

@@ -1,0 +1,198 @@
+//! Chooses how a command on keys executes.
+//!
+//! | Command | Path |
+//! | --- | --- |
+//! | Write, or a read behind an unanswered write | The replicated log |
+//! | Read of keys | The local state: immediately if it is known to be current, otherwise after a read barrier |
+//! | Range read or count | An operation, once earlier requests are answered |
+//!
+//! The path depends on the replica's state. A command that would overtake earlier requests on its path is deferred, and
+//! routed again once they are answered.
+
+use super::watch::{self, Watches};
+use crate::activity::clients::Client;
+use crate::connection::ThreadContext;
+use crate::connection::admin::audit;
+use crate::connection::pipeline::{Freshness, Pipeline, operation};
+use crate::connection::session::auth::Auth;
+use crate::proxy::errors::{admit, refusal_text};
+use crate::proxy::throttle::Permit;
+use crate::redis::{Request, Shape};
+use crate::sentinel::cut_off_refusal;
+use skink_engine::command::{Access, Command, DatabaseCommand, Footprint};
+use skink_replication::runtime::Replica;
+use std::rc::Rc;
+use std::sync::atomic::Ordering;
+
+/// Maximum number of range commands in a transaction. Every replica blocks on them and buffers their results.
+const MAX_RANGE_COMMANDS: usize = 32;
+
+/// What routing one command borrows from its connection.
+pub(crate) struct Router<'a> {
+    pub(crate) context: &'a Rc<ThreadContext>,
+    pub(crate) pipeline: &'a mut Pipeline,
+    pub(crate) watches: &'a Watches,
+    pub(crate) auth: &'a Auth,
+    pub(crate) client: &'a Client,
+    /// Whether the client asked for a stale read.
+    pub(crate) wants_stale: bool,
+}
+
+impl Router<'_> {
+    /// Routes a command. No script call may be unanswered.
+    pub(crate) fn execute(&mut self, command: Command, shape: Shape) {
+        debug_assert!(!self.pipeline.has_script_calls(), "commands wait for scripts");
+        if let Err(error) = self.context.server.replica.engine().check_version(&command) {
+            return self.pipeline.error(format_args!("ERR {error}"));
+        }
+        if command.is_transaction()
+            && command.parts().iter().filter(|part| part.is_over_ranges()).count() > MAX_RANGE_COMMANDS
+        {
+            return self.pipeline.error(format_args!(
+                "ERR a transaction has at most {MAX_RANGE_COMMANDS} of SCAN, KEYS, READ WHERE, DELETE WHERE, COUNT, \
+                 RANDOMKEY and FLUSHDB; nothing was executed"
+            ));
+        }
+        let access = if command.is_read_only() { Access::Read } else { Access::Write };
+        self.pipeline.calls_mut().note_access(access);
+        if self.redirects(access == Access::Read && self.may_read_stale()) {
+            return;
+        }
+        if access == Access::Read { self.read(command, shape) } else { self.write(command, shape, None) }
+    }
+
+    /// Returns whether a script call may be sent, and otherwise answers it.
+    pub(crate) fn admits_call(&mut self, access: Access) -> bool {
+        self.pipeline.calls_mut().note_access(access);
+        if self.redirects(false) {
+            return false;
+        }
+        // Even a call that only reads takes space in the WAL.
+        if let Err(refusal) = self.context.server.replica.admit(true) {
+            self.pipeline.error(refusal_text(&refusal));
+            return false;
+        }
+        true
+    }
+
+    /// Sends the client to another replica if the sentinels would. Returns whether that has answered the request.
+    fn redirects(&mut self, is_stale_read: bool) -> bool {
+        if self.context.server.sends_clients_elsewhere() && !is_stale_read {
+            self.send_elsewhere();
+            return true;
+        }
+        // The request gets its usual reply, but the end of the connection makes the client ask the sentinels again.
+        if self.context.server.sentinel.as_ref().is_some_and(|sentinel| sentinel.is_full_alone()) {
+            self.client.dismiss();
+        }
+        false
+    }
+
+    /// Refuses a request because the replica is cut off, and ends the connection: only then do client libraries ask the
+    /// sentinels again.
+    pub(crate) fn send_elsewhere(&mut self) {
+        self.client.dismiss();
+        self.pipeline.error(refusal_text(&cut_off_refusal()));
+    }
+
+    /// Routes a write, with the permit that it has waited for, if any.
+    pub(crate) fn write(&mut self, command: Command, mut shape: Shape, permit: Option<Permit>) {
+        if !command.is_flat() {
+            return self.pipeline.error("ERR transactions cannot be nested");
+        }
+        if !self.pipeline.has_logged_commands() && !self.pipeline.is_drained() {
+            // Earlier reads that are still pending must not see this write.
+            return self.defer(command, shape);
+        }
+        if command.messages().next().is_some() {
+            let broker = &self.context.server.broker;
+            if broker.is_busy() {
+                return self.pipeline.hold_back(command, shape, operation::await_routing);
+            }
+            match broker.count_receivers(&command, &mut shape) {
+                Ok(work) => self.pipeline.add_work(work),
+                Err(error) => return self.pipeline.error(error),
+            }
+        }
+        let replica = &self.context.server.replica;
+        let (size, sets_expiry) = (command.size(), command.sets_expiry());
+        if let Err(error) = admit_write(replica, &command, size, sets_expiry) {
+            self.pipeline.error(error);
+        } else if !sets_expiry || replica.is_ordered_time_confirmed() {
+            let observer = audit::mass_deletion(&self.context.server.history, || self.auth.actor(), &command);
+            self.pipeline.submit_write(size, command, shape, permit, observer);
+        } else {
+            self.pipeline.hold_back(command, shape, operation::confirm_ordered_time);
+        }
+    }
+
+    fn read(&mut self, command: Command, shape: Shape) {
+        let replica = &self.context.server.replica;
+        let guard = self.watches.absence_guard(&command);
+        // `EXEC` has already cleared the watched keys.
+        let has_preconditions = !command.preconditions().is_empty();
+        // A removed replica never catches up, so it reports its removal instead of serving stale reads.
+        let is_removed = || replica.statistics().is_removed.load(Ordering::Relaxed);
+        let is_stale = self.may_read_stale() && !has_preconditions && !is_removed();
+        if guard.is_none() && command.footprint(&mut |_, _| ()) != Footprint::Everything {
+            return self.read_keys(command, shape, is_stale);
+        }
+        if !self.pipeline.is_drained() {
+            return self.defer(command, shape);
+        }
+        let operation = match guard {
+            Some(guard) => watch::read_while_absent(self.context, self.pipeline.mailbox(), command, shape, guard),
+            None if command.action == DatabaseCommand::Count.into() => {
+                operation::count(replica, command.database, shape, is_stale)
+            }
+            None if command.is_over_ranges() => operation::read_range(self.context, command, shape, is_stale),
+            // What remains is a transaction or a `SORT` that may read any key.
+            None if replica.is_current() => return self.pipeline.submit_logged_read(command, shape),
+            None => operation::submit_when_recovered(replica, command, shape),
+        };
+        self.pipeline.start(operation);
+    }
+
+    fn read_keys(&mut self, command: Command, shape: Shape, is_stale: bool) {
+        if self.pipeline.has_logged_commands() {
+            return self.pipeline.submit_logged_read(command, shape);
+        }
+        let replica = &self.context.server.replica;
+        let freshness = match is_stale {
+            true => Freshness::Stale,
+            false if replica.is_current() => Freshness::Local,
+            false => Freshness::ReadIndex,
+        };
+        if freshness != Freshness::ReadIndex {
+            if self.pipeline.is_drained() && self.pipeline.try_read(&command, &shape, freshness) {
+                return;
+            }
+            // Without workers, the read succeeds as soon as the queue is empty.
+            if replica.time_slices().is_none() {
+                return self.defer(command, shape);
+            }
+        }
+        self.pipeline.submit_read(command, shape, freshness);
+    }
+
+    /// Returns whether a read may be stale. Never after a `WATCH`: the state of a recovering replica can move
+    /// backwards, so `EXEC` could validate a read that is older than the watched revision.
+    pub(crate) fn may_read_stale(&self) -> bool {
+        self.wants_stale && self.watches.is_empty()
+    }
+
+    fn defer(&mut self, command: Command, shape: Shape) {
+        self.pipeline.defer(Request::Execute { command, shape });
+    }
+}
+
+/// Checks a write against the size limits and the replica's condition. The error is the reply.
+fn admit_write(replica: &Replica, command: &Command, size: usize, sets_expiry: bool) -> Result<(), String> {
+    let max = replica.max_batch_len();
+    if size > max {
+        return Err(format!("ERR the command takes {size} bytes in the log; at most {max} are allowed"));
+    }
+    // Reject it here: it would fail on every replica, after replicating a header of several megabytes.
+    command.check_keys().map_err(|error| format!("ERR {error}"))?;
+    admit(replica, command, sets_expiry)
+}

@@ -84,7 +84,9 @@ fn formats_are_stable() {
 
 #[test]
 fn every_truncation_is_rejected() {
-    for (records, format) in [samples(), parts(), Vec::new()].iter().flat_map(|rows| FORMATS.map(|format| (rows, format))) {
+    for (records, format) in
+        [samples(), parts(), Vec::new()].iter().flat_map(|rows| FORMATS.map(|format| (rows, format)))
+    {
         let bytes = written(records, format);
         // Only the final line break is optional.
         for len in 0..bytes.len() - 1 {

@@ -34,11 +34,12 @@ pub enum Search {
     After(&'static str),
 }
 
+// The usual positions of keys: none, the first argument (one key), the second argument, or all arguments.
 pub(super) const NONE: &[KeySpec] = &[];
-pub(super) const READS_FIRST: &[KeySpec] = &[KeySpec::reads(1, 1)];
+pub(super) const READS_ONE_KEY: &[KeySpec] = &[KeySpec::reads(1, 1)];
 pub(super) const READS_SECOND: &[KeySpec] = &[KeySpec::reads(2, 2)];
 pub(super) const READS_ALL: &[KeySpec] = &[KeySpec::reads(1, -1)];
-pub(super) const WRITES_FIRST: &[KeySpec] = &[KeySpec::writes(1, 1)];
+pub(super) const WRITES_ONE_KEY: &[KeySpec] = &[KeySpec::writes(1, 1)];
 pub(super) const WRITES_SECOND: &[KeySpec] = &[KeySpec::writes(2, 2)];
 pub(super) const WRITES_ALL: &[KeySpec] = &[KeySpec::writes(1, -1)];
 

@@ -5,7 +5,7 @@
 
 use super::arguments::ArgumentReader;
 use super::commands::FAMILIES;
-use super::key_specs::{KeySpec, NONE, READS_FIRST, WRITES_FIRST};
+use super::key_specs::{KeySpec, NONE, READS_ONE_KEY, WRITES_ONE_KEY};
 use super::rules::{ON_KEYS, REPORT, Rules, SCRIPT_CALL};
 use super::{ConnectionRequest, Request, RequestError, command_info};
 use crate::resp::Arguments;
@@ -175,7 +175,7 @@ impl Row {
 
     /// Completes an engine command whose only key is its first argument.
     pub(super) const fn on_key(self, summary: &'static str, parser: Parser<Request>) -> CommandSpec {
-        let keys = if self.flags.has(Flags::WRITE) { WRITES_FIRST } else { READS_FIRST };
+        let keys = if self.flags.has(Flags::WRITE) { WRITES_ONE_KEY } else { READS_ONE_KEY };
         self.on_keys(keys, summary, parser)
     }
 

@@ -8,7 +8,7 @@ check:
 
 # Run the first test tier, which needs only the compilers.
 test:
-    cargo test --workspace
+    cargo quick-test
 
 # Run both test tiers. The second needs root and the programs that .ci/run installs.
 test-all:

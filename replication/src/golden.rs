@@ -1,6 +1,6 @@
 //! Golden-file checks for encodings that other releases write to disk or send over the network.
 //!
-//! `tests/golden.rs` does the same for types that are public. `SKINK_REGENERATE_GOLDEN=1` rewrites the files.
+//! `tests/integration/golden.rs` does the same for public types. `SKINK_REGENERATE_GOLDEN=1` rewrites the files.
 
 use std::fmt::Debug;
 use std::fs;

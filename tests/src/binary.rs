@@ -61,8 +61,11 @@ fn build() -> PathBuf {
     }
     // Building a test too makes cargo use the same features as the test build, so only the shell needs compiling. That
     // includes `testing`, whose switches and constructors the binary does not use.
+    cargo.args(["build", "--workspace", "--bin", "skink", "--test", "tidy"]);
+    if !cfg!(feature = "second-tier") {
+        cargo.args(["--exclude", "skink-benches", "--no-default-features"]);
+    }
     let output = cargo
-        .args(["build", "--workspace", "--bin", "skink", "--test", "tidy"])
         .args(["--message-format", "json", "--profile", profile])
         .current_dir(env!("CARGO_MANIFEST_DIR"))
         .stdin(Stdio::null())

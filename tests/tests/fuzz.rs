@@ -74,7 +74,7 @@ fn try_target(target: &Target, seed: u64, time: Duration) {
             let text: String =
                 input.iter().flat_map(|byte| std::ascii::escape_default(*byte)).map(char::from).collect();
             panic!(
-                "{} fails on input {number}, b\"{text}\"; reproduce with: SKINK_FUZZ_SEED={seed} cargo test -p skink-tests --test fuzz",
+                "{} fails on input {number}, b\"{text}\"; reproduce with: SKINK_FUZZ_SEED={seed} cargo test --workspace --test fuzz",
                 target.name
             );
         }

@@ -396,6 +396,7 @@ impl Drop for Pool {
 }
 
 #[cfg(test)]
+#[cfg(feature = "shuttle")]
 mod explored;
 #[cfg(test)]
 mod tests;

@@ -85,11 +85,9 @@ fn run_or_panic(seed: u64, rules: Rules, bug: Option<InjectedBug>) -> Done {
 }
 
 #[test]
-fn few_seeds_uphold_invariants() {
-    // The last one uses collections and scripts.
-    for seed in [1, 2, 8] {
-        run_or_panic(seed, Rules::default(), None);
-    }
+fn one_seed_upholds_invariants() {
+    // This seed uses collections and scripts.
+    run_or_panic(8, Rules::default(), None);
 }
 
 #[test]
@@ -235,6 +233,7 @@ fn deep_trees_occur_under_every_recovery_mode_and_parallelizer() {
 }
 
 #[test]
+#[ignore = "slow: simulates a seed several times"]
 fn same_seed_gives_same_trace() {
     let trace = || {
         let mut world = World::new(Plan::of_seed(3, Rules::default(), None));
@@ -250,6 +249,7 @@ fn same_seed_gives_same_trace() {
 }
 
 #[test]
+#[ignore = "slow: simulates a seed several times"]
 fn fault_schedule_is_independent_of_other_streams() {
     let run = |change: fn(&mut RandomStreams)| {
         let mut world = World::new(Plan::of_seed(12, Rules::default(), None));

@@ -1,14 +1,20 @@
 //! Tests every command through a real client library, in RESP2 and RESP3, and the ordering guarantees within and
 //! between connections.
 
-mod bits;
 mod catalog;
-mod databases;
 mod expiry;
-mod keys;
-mod order;
 mod statements;
 mod transactions;
+
+#[cfg(feature = "second-tier")]
+mod bits;
+#[cfg(feature = "second-tier")]
+mod databases;
+#[cfg(feature = "second-tier")]
+mod keys;
+#[cfg(feature = "second-tier")]
+mod order;
+#[cfg(feature = "second-tier")]
 mod values;
 
 use redis::{Connection, Value};

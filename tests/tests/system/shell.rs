@@ -1,11 +1,18 @@
 //! `skink shell` with input from `-c` or a pipe, and with a private server or a remote one.
 
+#[cfg(feature = "second-tier")]
 mod collections;
+#[cfg(feature = "second-tier")]
 mod connect;
+#[cfg(feature = "second-tier")]
 mod hung;
+#[cfg(feature = "second-tier")]
 mod input;
+#[cfg(feature = "second-tier")]
 mod output;
+#[cfg(feature = "second-tier")]
 mod ranges;
+#[cfg(feature = "second-tier")]
 mod terminal;
 
 use skink_tests::server::verify;

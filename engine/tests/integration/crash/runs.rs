@@ -1,7 +1,7 @@
 //! Runs with random crashes.
 
-use crate::oracle::{Commands, Oracle};
-use crate::replica::{Machine, Replica};
+use super::oracle::{Commands, Oracle};
+use super::replica::{Machine, Replica};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use skink_engine::env::sim::Faults;

@@ -6,7 +6,6 @@
 //! ```
 //!
 //! `SKINK_SEEDS=from..to` overrides the default seeds. A failure prints the command that reproduces it.
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers too")]
 
 mod flips;
 mod oracle;
@@ -30,7 +29,7 @@ impl Drop for Reproduce {
         if std::thread::panicking() {
             let (test, seed) = (self.test, self.seed);
             eprintln!(
-                "SKINK_SEEDS={seed}..{} cargo test -p skink-engine --test crash -- --include-ignored {test}",
+                "SKINK_SEEDS={seed}..{} cargo test --workspace --test integration -- --include-ignored {test}",
                 seed + 1
             );
         }

@@ -1,8 +1,4 @@
 //! The load generator against a small server in this process, which checks what arrives.
-#![allow(
-    clippy::unwrap_used,
-    reason = "a test may panic; clippy exempts only functions marked as tests, not their helpers"
-)]
 
 use skink_benches::load::{Control, Load, LoadError, OnError, Wait, Writes, run, run_until};
 use skink_benches::workload::Workload;

@@ -1,8 +1,8 @@
 //! Bit flips: after any one bit of a stopped replica's data directory changes, the next process either names the
 //! corrupt file or returns correct results.
 
-use crate::oracle::{Commands, Oracle};
-use crate::replica::{Machine, root};
+use super::oracle::{Commands, Oracle};
+use super::replica::{Machine, root};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use skink_engine::error::Fault;

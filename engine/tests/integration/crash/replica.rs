@@ -2,7 +2,7 @@
 //!
 //! Its methods return only fatal faults; a full disk is tolerated.
 
-use crate::oracle::{Batch, Header, MAX_VALUE_LEN, Oracle, context};
+use super::oracle::{Batch, Header, MAX_VALUE_LEN, Oracle, context};
 use bytes::Bytes;
 use rand::RngExt;
 use rand::rngs::StdRng;

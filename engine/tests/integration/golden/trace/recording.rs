@@ -168,7 +168,7 @@ fn insert(value_type: ValueType, key: &Bytes, elements: impl Iterator<Item = Byt
 
 /// Runs each sample of the encoding test on a key of each type.
 fn every_variant(recorder: &mut Recorder<'_>, version: ClusterVersion) {
-    let samples = std::fs::read_to_string(crate::fixtures(&format!("commands/{version}.txt"))).unwrap();
+    let samples = std::fs::read_to_string(crate::golden::fixtures(&format!("commands/{version}.txt"))).unwrap();
     let key = Bytes::from("key");
     for value_type in ValueType::COLLECTIONS.into_iter().chain([ValueType::String]) {
         let mut is_changed = true;

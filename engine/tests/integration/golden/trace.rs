@@ -17,7 +17,7 @@ fn version_6_reproduces_its_trace() {
 }
 
 fn replay(version: ClusterVersion) {
-    let path = crate::fixtures(&format!("traces/{version}.zst"));
+    let path = crate::golden::fixtures(&format!("traces/{version}.zst"));
     if !path.exists() && std::env::var_os("SKINK_REGENERATE_GOLDEN").is_some_and(|value| value == "1") {
         let encoded = postcard::to_stdvec(&recording::record(version)).unwrap();
         fs::write(&path, zstd::encode_all(&encoded[..], 19).unwrap()).unwrap();

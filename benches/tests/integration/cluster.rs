@@ -1,5 +1,4 @@
 //! Runs the scenarios on real processes of other systems. `skink-bench report --quick` covers Skink.
-#![allow(clippy::unwrap_used, reason = "tests: a failure is a panic")]
 
 use skink_benches::cluster::{Cluster, Contender, System};
 use skink_benches::scenario::{self, TRAFFIC};

@@ -2,9 +2,7 @@
 //!
 //! After any fault, acknowledged writes are present and refused writes are absent. A fault stops the replica
 //! immediately.
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers too")]
 
-#[path = "single/gate.rs"]
 mod gate;
 
 use gate::Gate;

@@ -2,11 +2,9 @@
 //!
 //! The fixtures in `tests/golden` are data directories and a WAL, without the trailing zeros of preallocated files.
 //! After a deliberate format change, regenerate them with
-//! `SKINK_REGENERATE_GOLDEN=1 cargo test --workspace --test golden written`.
+//! `SKINK_REGENERATE_GOLDEN=1 cargo test --workspace --test integration written`.
 //! The fixtures of a released version must stay readable, so a new version gets a new folder.
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers too")]
 
-#[path = "trace/replay.rs"]
 mod trace;
 
 use bytes::Bytes;

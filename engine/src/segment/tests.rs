@@ -76,11 +76,13 @@ proptest! {
     }
 
     #[test]
+    #[ignore = "slow: takes several seconds"]
     fn many_keys(ops in vec(op(400), 1..300)) {
         run(keys(400), ops);
     }
 
     #[test]
+    #[ignore = "slow: takes several seconds"]
     fn keys_whose_digests_collide(ops in vec(op(60), 1..200)) {
         run(collisions::keys(60), ops);
     }

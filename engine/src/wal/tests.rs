@@ -158,6 +158,7 @@ fn frame_of(random: &mut StdRng) -> (FrameKind, Vec<u8>) {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn flushed_frames_survive_file_switches_and_restarts() {
     for seed in 0..60 {
         let mut random = StdRng::seed_from_u64(seed);

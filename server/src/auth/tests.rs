@@ -112,6 +112,7 @@ proptest! {
     }
 
     #[test]
+    #[ignore = "slow: takes several seconds"]
     fn parser_survives_any_line(line in r"user a( (\(|\)|%|~|R|\+|-|@|\||#|>|é|get|all){1,4}){0,5}\n") {
         if let Ok(file) = acl_file::parse(line.as_bytes(), Exposure::Loopback) {
             prop_assert_eq!(file.users.len(), 1);

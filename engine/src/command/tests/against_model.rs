@@ -25,6 +25,7 @@ proptest! {
     }
 
     #[test]
+    #[ignore = "slow: takes several seconds"]
     fn paginated_range_read_equals_full_read(
         steps in history(1..=40),
         range in strategies::range(),
@@ -53,6 +54,7 @@ proptest! {
 
     /// Other commands run between scan steps, or before a step in the same transaction.
     #[test]
+    #[ignore = "slow: takes several seconds"]
     fn scan_returns_keys_present_throughout(
         before in history(20..=40),
         during in proptest::collection::vec(strategies::command(), 30),

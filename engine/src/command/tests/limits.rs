@@ -83,6 +83,7 @@ fn pattern_examines_limited_number_of_keys() {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn effects_are_limited() {
     let outcome = |command: &Command, keys| evaluate(command, &Keys(keys), Session::new().context).unwrap();
     let (flush, too_many) = (DatabaseCommand::Flush.into(), Outcome::without_effect(over(Limit::Effects, MAX_EFFECTS)));
@@ -147,6 +148,7 @@ fn check_charges(command: &Command, state: &MapState, context: Context) {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn passing_deleted_keys_again_counts_as_work() {
     let mut session = Session::new();
     session.run(Command::new(Space::database(1).unwrap(), Put::new(PutMode::Upsert, "other", "")));

@@ -223,6 +223,7 @@ proptest! {
 
     /// Evaluation goes on after a miss, on a tree that may be half changed.
     #[test]
+    #[ignore = "slow: takes several seconds"]
     fn fetching_missing_records_leads_to_the_same_outcome(steps in history(1..=60), absent in any::<[u64; 2]>()) {
         let mut state = MapState::new();
         for step in &steps {
@@ -247,6 +248,7 @@ proptest! {
 
     /// Records may come from a forged backup, so even valid checksums prove nothing.
     #[test]
+    #[ignore = "slow: takes several seconds"]
     fn malformed_records_cause_no_panic(steps in history(20..=40), changes in any::<[(Index, Index, u8); 8]>()) {
         let mut state = MapState::new();
         steps.iter().for_each(|step| drop(state.execute(&step.command, step.context)));

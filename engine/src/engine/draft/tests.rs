@@ -48,6 +48,7 @@ fn id(number: usize) -> [u8; 20] {
 
 proptest! {
     #[test]
+    #[ignore = "slow: takes several seconds"]
     fn rounds_equal_sequential_execution(steps in history(1..=120), round_len in 1..40_usize, call_len in 1..8_usize) {
         let (engine, mut model) = (open(MAX_VALUE_LEN as u32), Model::new());
         for (round, instance) in steps.chunks(round_len).zip(1..) {

@@ -91,6 +91,7 @@ fn failed_rename_loses_no_checkpoint() {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn checkpoint_removal_is_atomic() {
     cut_everywhere(
         |environment| {

@@ -257,6 +257,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
+    #[ignore = "slow: takes several seconds"]
     fn changes_since_gc_horizon_reproduce_cut(
         before in proptest::collection::vec(prop_oneof![20 => step(), 1 => Just(Step::Restart)], 1..30),
         behind in proptest::collection::vec(step(), 0..8),

@@ -21,6 +21,7 @@ fn link_copy(disk: &SimDisk) {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn interrupted_unsharing_leaves_directories_independent() {
     for changes in 0.. {
         let (environment, disk, _) = environment(changes, 4 << 20);

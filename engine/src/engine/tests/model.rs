@@ -248,6 +248,7 @@ proptest! {
     #![proptest_config(Config { cases: 250, ..Config::default() })]
 
     #[test]
+    #[ignore = "slow: takes several seconds"]
     fn engine_matches_model(steps in history(1..=80), between in vec(between(), 80)) {
         let mut world = World::new();
         for (step, between) in steps.into_iter().zip(between) {

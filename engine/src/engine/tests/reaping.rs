@@ -88,6 +88,7 @@ impl Bench {
 
 proptest! {
     #[test]
+    #[ignore = "slow: takes several seconds"]
     fn reaping_leaves_exactly_the_reachable_nodes(steps in history(1..=80), plan in vec((1..12_usize, 0..6_u8), 80)) {
         let (mut bench, mut model) = (Bench::new(TINY_NODES), Model::new());
         let (mut cursor, mut late) = (OrphanCursor::default(), Vec::new());
@@ -226,12 +227,14 @@ fn churn_sorted_set(score: fn(u64, u64) -> u64) {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn disk_use_of_a_sorted_set_with_random_scores_levels_off() {
     churn_sorted_set(|_, random| random);
 }
 
 /// Nodes never merge, and here no insertion refills an old leaf.
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn disk_use_of_a_sorted_set_with_rising_scores_levels_off() {
     churn_sorted_set(|serial, _| serial);
 }

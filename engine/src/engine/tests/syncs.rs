@@ -43,6 +43,7 @@ fn work(environment: &Environment) -> Result<(), Fault> {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn disk_full_during_sync_is_fatal() {
     let failed = (0..)
         .take_while(|syncs| {

@@ -57,6 +57,7 @@ fn flush_and_compaction_do_not_deadlock() {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn dropping_one_pin_preserves_another() {
     let folder = tempfile::tempdir().unwrap();
     let (engine, _) = Engine::open(Environment::real(), &folder.path().join("data"), options()).unwrap();

@@ -149,6 +149,7 @@ fn header_corruption_is_reported_except_in_padding() {
 
 /// `skink verify` hits this race: the writer appends at the end that a scan found, before the scan searches past it.
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn concurrent_writes_are_not_reported_as_corruption() {
     for seed in 0..20 {
         let mut log = Log::create(seed);

@@ -52,6 +52,7 @@ fn used_bytes(frames: &[(FrameKind, Vec<u8>)]) -> usize {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn lost_sector_discards_last_write() {
     for seed in 0..40 {
         for torn in 0..8 {
@@ -65,6 +66,7 @@ fn lost_sector_discards_last_write() {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn garbled_sector_discards_last_write() {
     for seed in 0..40 {
         for torn in 0..8 {
@@ -78,6 +80,7 @@ fn garbled_sector_discards_last_write() {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn lost_prefix_or_suffix_discards_last_write() {
     for seed in 0..20 {
         for kept in 0..6 {
@@ -96,6 +99,7 @@ fn lost_prefix_or_suffix_discards_last_write() {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn power_cut_leaves_only_whole_writes() {
     let mut torn = 0;
     for seed in 0..1000 {

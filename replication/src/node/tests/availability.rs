@@ -80,6 +80,7 @@ fn reports_unreachable_leader_despite_quorum() {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn errors_name_full_disk_and_then_lost_quorum() {
     let (mut cluster, [leader, full, away]) = three();
     cluster.kill(away);

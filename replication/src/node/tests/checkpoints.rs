@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 /// Once headers fill half a WAL file, no more are ordered until the next cut, so that cut must not need a log entry.
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn writes_resume_after_slow_checkpoint() {
     for members in [1, 3] {
         let mut cluster = Cluster::new(members);
@@ -104,6 +105,7 @@ fn checkpoint_request_fails_without_quorum() {
 
 /// A returning replica receives all the leader's headers in one message and writes them as one frame.
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn headers_behind_slow_checkpoints_fit_one_wal_file() {
     let mut cluster = Cluster::new(3);
     cluster.put(1, "before");

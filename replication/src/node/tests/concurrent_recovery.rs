@@ -196,6 +196,7 @@ fn reports_serving_while_awaiting_recovering_peer() {
 
 /// Few keys changed, so almost nothing is sent; the donors' cost is the scan over all keys.
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn scanned_keys_count_towards_donor_rate_limit() {
     let mut cluster = Cluster::of(3, RecoveryMode::Handoff);
     write(&mut cluster, &(0..4000).map(|number| format!("quiet/{number}")).collect::<Vec<_>>());

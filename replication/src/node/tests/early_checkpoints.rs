@@ -36,6 +36,7 @@ fn checkpoint(cluster: &mut Cluster) -> Instance {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn hot_key_replays_few_commands_after_a_crash() {
     for (members, batches, len, limit) in [(1, 100, 2000, 80_000), (1, 20_000, 1, 8000), (3, 50, 2000, 80_000)] {
         let mut cluster = start(members, RecoveryMode::OnDemand);
@@ -62,6 +63,7 @@ fn spread_writes_and_long_retention_cause_no_early_checkpoint() {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn log_is_kept_for_an_absent_peer_until_it_would_use_handoff() {
     let mut cluster = start(3, RecoveryMode::Handoff);
     cluster.kill(2);

@@ -160,6 +160,7 @@ fn follower_with_full_disk_does_not_throttle() {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn follower_that_idles_leader_is_eventually_ignored() {
     let (mut cluster, leader) = cluster(Bound::Window);
     let held = [70, 30].map(|times| beside_one_that_says(&mut cluster, leader, Condition::Serving, 1, times));

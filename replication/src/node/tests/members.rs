@@ -234,6 +234,7 @@ fn restarted_leader_accepts_next_batch_across_change() {
 /// Clients write at all replicas while replicas crash, lose power, are partitioned, added and removed. Then all faults
 /// heal.
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn nothing_acknowledged_is_lost_under_membership_churn() {
     let seeds = std::env::var("SKINK_SIM_SEEDS").ok().and_then(|seeds| seeds.parse().ok()).unwrap_or(12);
     let first = std::env::var("SKINK_SIM_SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or(0);

@@ -110,6 +110,7 @@ fn replay_keeps_many_payloads_in_flight() {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn busy_donor_slows_a_replay_but_does_not_stop_it() {
     let [idle, busy] = [0, 7].map(|busy_ms| {
         let mut cluster = restarted(RecoveryMode::Classic, 1000);

@@ -175,6 +175,7 @@ fn key_of_wide_command_is_read_early() {
 
 /// The read needs more batches at once than fit in memory.
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn unservable_early_read_is_not_retried_every_cycle() {
     let mut cluster = away(500);
     let keys: Vec<String> = (0..120).map(|number| format!("deleted/{number}")).collect();

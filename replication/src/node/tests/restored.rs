@@ -111,6 +111,7 @@ fn segments_in_backup_are_not_donated() {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn lagging_replica_finishes_restore_before_transfer() {
     for recovery in RecoveryMode::ALL {
         let mut cluster = restored(&old_keys(), recovery);

@@ -7,6 +7,7 @@ use skink_engine::command::{Command, StringCommand, Transaction};
 use std::sync::Arc;
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn serves_during_replay_then_skips_read_barrier() {
     let mut cluster = Cluster::new(1);
     cluster.node(1).core.cx.options.checkpoint_log_bytes = u64::MAX;

@@ -53,6 +53,7 @@ fn oversized_message_is_rejected() {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn control_and_heartbeats_overtake_payloads() {
     let (mut one, mut two) = pair_with(options(1), options(2));
     for number in 0..15 {

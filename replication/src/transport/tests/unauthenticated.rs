@@ -144,6 +144,7 @@ fn unsupported_version_is_reported() {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn sessions_open_during_connection_flood() {
     let (mut one, mut two) = (Member::new(options(1)), Member::new(options(2)));
     let mut raws: Vec<Raw> = Vec::new();

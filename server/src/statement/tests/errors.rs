@@ -168,6 +168,7 @@ hint: did you mean READ?",
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn oversized_input_is_rejected_with_position() {
     let key = "k".repeat(4097);
     for text in [

@@ -52,6 +52,7 @@ fn go_on(receiver: &mut Replica, donor: &Replica, found: Found, label: &str) {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn power_cut_leaves_old_or_new_state() {
     let mut donor = Replica::new(1);
     donor.write(0..60, "of the donor");

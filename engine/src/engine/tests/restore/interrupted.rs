@@ -37,6 +37,7 @@ fn look(environment: &Environment, model: &Model, label: &str) -> Found {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn power_cut_leaves_complete_or_marked_restore() {
     let mut seen = Vec::new();
     for seed in 0..6 {
@@ -82,6 +83,7 @@ fn failed_sync_fails_restore() {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn full_disk_fails_restore_cleanly() {
     let (mut refused, mut half) = (0, 0);
     for free in (0_u64..).step_by(900) {

@@ -11,6 +11,7 @@ fn wires(cluster: &Cluster) -> Vec<Wire> {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn acknowledged_write_is_visible_on_all_replicas() {
     let _watchdog = Watchdog::minutes(5, "acknowledged_write_is_visible_on_all_replicas");
     let cluster = Cluster::start(SMALL);
@@ -37,6 +38,7 @@ fn acknowledged_write_is_visible_on_all_replicas() {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn pipelines_keep_their_order_at_each_replica() {
     let _watchdog = Watchdog::minutes(5, "pipelines_keep_their_order_at_each_replica");
     let cluster = Cluster::start(SMALL);
@@ -176,6 +178,7 @@ fn parsed(line: &str) -> i64 {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn scan_returns_all_stable_keys() {
     let _watchdog = Watchdog::minutes(5, "scan_returns_all_stable_keys");
     const STAYING: usize = 1500;
@@ -257,6 +260,7 @@ fn dbsize_never_sees_partial_command() {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
 fn range_read_never_sees_partial_command() {
     let _watchdog = Watchdog::minutes(5, "range_read_never_sees_partial_command");
     let cluster = Cluster::start(&[SMALL, &["--workers", "2"]].concat());

@@ -1,22 +1,13 @@
 //! Online backups and restores: a restored directory holds the state at the backup's cut and supports a working server.
 
-#[cfg(feature = "second-tier")]
 mod collections;
-#[cfg(feature = "second-tier")]
 mod compact;
-#[cfg(feature = "second-tier")]
 mod copies;
-#[cfg(feature = "second-tier")]
 mod hard_links;
-#[cfg(feature = "second-tier")]
 mod holds;
-#[cfg(feature = "second-tier")]
 mod point_in_time;
-#[cfg(feature = "second-tier")]
 mod remote;
-#[cfg(feature = "second-tier")]
 mod scripts;
-#[cfg(feature = "second-tier")]
 mod targets;
 
 use skink_tests::server::{Ended, run, verify};

@@ -3,7 +3,6 @@
 #![allow(clippy::unwrap_used, reason = "tests: a failure is a panic")]
 #![cfg_attr(not(feature = "second-tier"), allow(dead_code, reason = "the tiers share their helpers"))]
 
-mod backup;
 mod commands;
 mod crash;
 mod pubsub;
@@ -12,6 +11,8 @@ mod shell;
 
 #[cfg(feature = "second-tier")]
 mod access;
+#[cfg(feature = "second-tier")]
+mod backup;
 #[cfg(feature = "second-tier")]
 mod demo;
 #[cfg(feature = "second-tier")]

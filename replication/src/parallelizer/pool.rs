@@ -388,6 +388,7 @@ impl Drop for Pool {
 }
 
 #[cfg(test)]
+#[cfg(feature = "shuttle")]
 mod explored;
 #[cfg(test)]
 mod tests;

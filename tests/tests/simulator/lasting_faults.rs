@@ -78,7 +78,7 @@ pub fn node_options(plan: &Plan, options: NodeOptions) -> NodeOptions {
         order: paxos::Options { ticks, gate: plan.gate, rules: plan.rules, ..paxos::Options::default() },
         request_timeout: Duration::from_secs(5),
         flow_window: 32 << 20,
-        out_of_order_bytes: 64 << 20,
+        out_of_order_bytes: 32 << 20,
         recovery: RecoveryMode::Handoff,
         handoff: if plan.has_slow_donors { slow } else { fast },
         ..options

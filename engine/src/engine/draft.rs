@@ -9,6 +9,7 @@ use crate::command::{
     Command, CommandError, Context, Footprint, Guard, MAX_KEYS_PER_COMMAND, Reply, Stepwise, Transaction,
 };
 use crate::error::Fault;
+use crate::store::view_of;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use thiserror::Error;
@@ -78,7 +79,7 @@ impl Draft {
 
         self.is_writing.store(!command.is_read_only(), Ordering::Relaxed);
         let evaluated = match footprint {
-            Footprint::Keys => engine.store.snapshot(command).and_then(|base| self.steps.evaluate(command, &base)),
+            Footprint::Keys => view_of(&engine.store, command).and_then(|base| self.steps.evaluate(command, &base)),
             // Locking all segments would stop other clients' reads.
             Footprint::Everything => self.steps.evaluate(command, &engine.pin(revision.instance(), now_ms)),
         };

@@ -11,15 +11,16 @@ pub(super) mod output;
 
 use super::ThreadContext;
 use crate::activity::clients::Client;
+use crate::config::sizes::{MAX_CONNECTION_BYTES, MAX_OUTPUT, MAX_THREAD_BYTES};
 use crate::proxy::errors::refusal_text;
 use crate::proxy::throttle::{Balance, Demand, Permit};
-use crate::proxy::{Delivery, MAX_CONNECTION_BYTES, MAX_THREAD_BYTES, Mailbox, Observer, read_at_current_time};
+use crate::proxy::{Delivery, Mailbox, Observer, read_at_current_time};
 use crate::redis::{Request, Shape, WaitsFor};
 use crate::resp::{Frame, ReplyWriter};
 use bytes::{Bytes, BytesMut};
 use calls::Calls;
 use operation::{Effect, Operation, OperationResult};
-use output::{MAX_OUTPUT, Output};
+use output::Output;
 use skink_engine::command::{
     Access, Action, Command, Estimate, MAX_KEY_LEN, MAX_REPLY_LEN, Reply, Size, StringCommand,
 };

@@ -4,14 +4,9 @@
 //! request only from when it dequeues it, and in its own ticks, so the proxy also enforces a wall-clock limit.
 
 use super::{Delivery, InFlight, Proxy, State};
+use crate::config::timeouts::REQUEST_GRACE;
 use skink_replication::batch::{Refusal, WriteError};
 use std::time::{Duration, Instant};
-
-/// Interval between stall checks.
-pub const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// Wall-clock time allowed beyond the request timeout. The replica's own timeout gives a better error, so it fires
-/// first.
-const GRACE: Duration = Duration::from_secs(5);
 
 /// The errors for the clients of a stalled replica.
 pub struct StallErrors {
@@ -25,7 +20,7 @@ impl StallErrors {
     /// Returns the errors for a stall of this duration.
     pub fn of(duration: Duration) -> StallErrors {
         let why = format!("this replica has been stalled for {} s; its disk may be unresponsive", duration.as_secs());
-        let refused = Refusal::CatchingUp(format!("{why}; the request was not executed: use another replica"));
+        let refused = Refusal::Unavailable(format!("{why}; the request was not executed: use another replica"));
         let uncertain = WriteError::Uncertain(why);
         StallErrors { uncertain, refused }
     }
@@ -48,7 +43,7 @@ impl State {
         while let Some(pending) = self.pending.pop_front_if(|first| is_overdue(first.since)) {
             self.bytes -= pending.bytes;
             self.pending_bytes -= pending.bytes;
-            let refused = Refusal::CatchingUp(format!("{}; the request was not executed", why()));
+            let refused = Refusal::Unavailable(format!("{}; the request was not executed", why()));
             pending.owner.fill(pending.position, Delivery::Reply(Err(refused.into()), None));
             count += 1;
         }
@@ -57,10 +52,10 @@ impl State {
 }
 
 impl Proxy {
-    /// Fails the commands that have exceeded the request timeout by more than `GRACE`.
+    /// Fails the commands that have exceeded the request timeout by more than `REQUEST_GRACE`.
     pub(super) fn fail_overdue(&self) {
         if let Some(timeout) = self.replica.request_timeout() {
-            let count = self.state.borrow_mut().fail_overdue(Instant::now(), timeout + GRACE);
+            let count = self.state.borrow_mut().fail_overdue(Instant::now(), timeout + REQUEST_GRACE);
             self.counters.refused.add(count as u64);
         }
     }
@@ -124,7 +119,7 @@ mod tests {
         let counts = [11, 12, 13, 14].map(|now| state.fail_overdue(at(now), Duration::from_secs(10)));
         assert_eq!(counts, [0, 1, 1, 0]);
         assert!(matches!(mailbox.take(), Some(Delivery::Reply(Err(WriteError::Uncertain(_)), _))));
-        assert!(matches!(mailbox.take(), Some(Delivery::Reply(Err(WriteError::Refused(Refusal::CatchingUp(_))), _))));
+        assert!(matches!(mailbox.take(), Some(Delivery::Reply(Err(WriteError::Refused(Refusal::Unavailable(_))), _))));
         assert!(mailbox.take().is_none());
         assert_eq!((state.in_flight.len(), state.pending.len(), state.bytes, state.pending_bytes), (1, 1, 17, 7));
     }

@@ -3,11 +3,11 @@
 //! A large message would delay consensus on the control channel, and a full payload channel drops it. It therefore
 //! waits here until the payload channel has capacity.
 
+use crate::constants::timeouts::CONTACT_TIMEOUT;
 use crate::core::context::Context;
 use crate::core::context::output::Channel;
 use crate::core::ordering::proposals::SMALL_NEW_PAYLOAD;
 use crate::core::peers::message::{PeerMessage, ScriptMessage};
-use crate::core::peers::statuses::RECENT;
 use crate::paxos::{ReplicaId, SessionNumber};
 use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
@@ -33,7 +33,7 @@ impl Route {
     pub(super) fn is_new(self, cx: &Context) -> bool {
         let Route::Peer(peer, number) = self else { return false };
         let Some(session) = cx.peers.session(peer) else { return false };
-        session.number == number && cx.now < session.since + cx.options.ticks(RECENT)
+        session.number == number && cx.now < session.since + cx.options.ticks(CONTACT_TIMEOUT)
     }
 
     /// Like `is_open`, but a peer must also have reported recently.

@@ -7,8 +7,8 @@
 //! included a local client's batch, this replica would never learn the reply. So it first holds new batches and
 //! executes those in flight out of order; the held batches follow the cut.
 
-use super::ANSWER_TICKS;
 use crate::batch::LocalBatch;
+use crate::constants::timeouts::DONOR_ANSWER_TICKS;
 use crate::core::Core;
 use crate::core::context::output::BatchReply;
 use crate::core::peers::Peers;
@@ -178,7 +178,7 @@ impl Recovery {
         let peer = match &mut self.phase {
             Phase::SeekingDonor(_) | Phase::Resuming(..) => return true,
             Phase::Handoff(handoff)
-                if self.pending_fast_forward.is_some() || handoff.awaits_later_cut(now, ANSWER_TICKS) =>
+                if self.pending_fast_forward.is_some() || handoff.awaits_later_cut(now, DONOR_ANSWER_TICKS) =>
             {
                 return true;
             }
@@ -295,7 +295,7 @@ impl Recovery {
         self.abandon_fast_forward(&mut core.cx);
         let (began, peers) = (self.search.began, &core.cx.peers);
         let others = core.configuration().members().iter().filter(|member| **member != core.cx.id).count();
-        let may_connect = core.cx.now.saturating_sub(began) < ANSWER_TICKS && peers.connected().len() < others;
+        let may_connect = core.cx.now.saturating_sub(began) < DONOR_ANSWER_TICKS && peers.connected().len() < others;
         let next = peers.connected().find(|peer| !self.search.tried.contains(peer));
         match (next, trigger) {
             (Some(next), Trigger::Start | Trigger::Gap) => self.ask_donor(core, next, trigger),

@@ -1,11 +1,12 @@
 //! Operations: long-running requests that block their own connection but no other.
 
+use crate::config::timeouts::{STALL_CHECK_INTERVAL, THROTTLE_TIMEOUT};
 use crate::connection::ThreadContext;
 use crate::connection::admin::backup::Transfer;
 use crate::connection::admin::export::Snapshot;
 use crate::connection::session::pubsub::{Next, Prepared};
 use crate::proxy::errors::{refusal_text, write_error_text};
-use crate::proxy::stall::{CHECK_INTERVAL, StallErrors};
+use crate::proxy::stall::StallErrors;
 use crate::proxy::throttle::{Demand, Permit};
 use crate::proxy::{Mailbox, uses_local_clock};
 use crate::redis::Shape;
@@ -24,11 +25,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::oneshot::{self, error::RecvError};
-
-/// The longest wait for the throttle on a standalone server, which has no request timeout.
-const THROTTLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// An operation in progress.
 pub(crate) type Operation = Pin<Box<dyn Future<Output = OperationResult>>>;
@@ -119,7 +116,7 @@ pub(crate) async fn unless_stalled<T, E>(
     loop {
         tokio::select! {
             answer = &mut answer => return answer,
-            () = tokio::time::sleep(CHECK_INTERVAL) => {}
+            () = tokio::time::sleep(STALL_CHECK_INTERVAL) => {}
         }
         if let Some(duration) = replica.keeps_clients_waiting() {
             return Ok(Err(error(StallErrors::of(duration))));

@@ -13,11 +13,12 @@ use super::pipeline::Pipeline;
 use super::pipeline::operation::{Effect, Operation, OperationResult, run_blocking, unless_stalled};
 use crate::activity::clients::Client;
 use crate::config::backup_dir;
+use crate::config::timeouts::STALL_CHECK_INTERVAL;
 use crate::context::{ServerContext, reconfigure};
 use crate::history::{Event, History, Kind};
 use crate::observability::info;
 use crate::proxy::errors::write_error_text;
-use crate::proxy::stall::{CHECK_INTERVAL, StallErrors};
+use crate::proxy::stall::StallErrors;
 use crate::redis::AdminRequest;
 use crate::resp::Frame;
 use crate::statement::Literal;
@@ -306,7 +307,7 @@ fn take_checkpoint(replica: &Replica) -> Result<(), Fault> {
     let (sender, done) = mpsc::channel();
     replica.checkpoint(Box::new(move |result| drop(sender.send(result))));
     loop {
-        match done.recv_timeout(CHECK_INTERVAL) {
+        match done.recv_timeout(STALL_CHECK_INTERVAL) {
             Ok(result) => return result.map(drop).map_err(Fault::Refused),
             Err(RecvTimeoutError::Disconnected) => return Err(Fault::Refused("the server is stopping".into())),
             Err(RecvTimeoutError::Timeout) => {}

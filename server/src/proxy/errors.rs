@@ -37,7 +37,7 @@ pub(crate) fn refusal_text(refusal: &Refusal) -> String {
     let code = match refusal {
         Refusal::DiskFull(_) => "DISKFULL",
         Refusal::NoMajority(_) => "CLUSTERDOWN",
-        Refusal::CatchingUp(_) | Refusal::ShuttingDown => "TRYAGAIN",
+        Refusal::Unavailable(_) | Refusal::ShuttingDown => "TRYAGAIN",
         Refusal::Rejected(_) => "ERR",
     };
     format!("{code} {refusal}")

@@ -6,6 +6,7 @@ use super::value::ListenAddress;
 use super::{ClusterSettings, LogLevel, Parallelizer, Recovery, Settings};
 use crate::client::DEFAULT_ADDRESS;
 use crate::client::secret;
+use skink_replication::constants::timeouts::DEFAULT_REQUEST_TIMEOUT;
 use skink_replication::parallelizer::{DEFAULT_BITMAP_BITS, Kind};
 use skink_replication::paxos::ReplicaId;
 use skink_replication::recovery::RecoveryMode;
@@ -19,8 +20,6 @@ use std::path::PathBuf;
 use std::time::Duration;
 use thiserror::Error;
 
-/// The default time that a request waits for a quorum.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The lowest recovery rate in MiB per second. Data is sent in chunks, which a lower limit could not spread out.
 const MIN_RECOVERY_RATE_MB: u32 = 8;
 
@@ -138,6 +137,8 @@ impl SettingsError {
 pub enum Warning {
     /// A two-replica cluster needs both replicas for a quorum.
     TwoReplicas,
+    /// `--pin-workers` is set, but has no effect.
+    PinWorkers,
     /// Other users can read a secret.
     OpenSecret {
         /// The secret's file.
@@ -172,6 +173,9 @@ impl fmt::Display for Warning {
         match self {
             Warning::TwoReplicas => {
                 f.write_str("a cluster of two replicas tolerates no failure: writes stop if either one is down")
+            }
+            Warning::PinWorkers => {
+                f.write_str("--pin-workers has no effect: remove it, and use taskset to restrict the server's CPUs")
             }
             Warning::OpenSecret { path, mode } => {
                 let path = path.display();
@@ -262,7 +266,6 @@ pub(super) fn check(settings: Settings) -> Result<Checked, SettingsError> {
     }
     config.replica.workers =
         settings.workers.map_or_else(|| config.default_workers(), |workers| workers.get() as usize);
-    config.replica.pin_workers = settings.pin_workers.unwrap_or(false);
     if let Some(recovery) = settings.recovery {
         config.replica.recovery = match recovery {
             Recovery::Classic => RecoveryMode::Classic,
@@ -272,6 +275,9 @@ pub(super) fn check(settings: Settings) -> Result<Checked, SettingsError> {
         };
     }
     let mut warnings = Vec::new();
+    if settings.pin_workers == Some(true) {
+        warnings.push(Warning::PinWorkers);
+    }
     config.users = match (settings.acl_file, settings.password_file) {
         (Some(_), Some(_)) => return Err(SettingsError::TwoUserFiles),
         (acl, passwords) => acl.map(UserFile::Acl).or(passwords.map(UserFile::Passwords)),
@@ -433,7 +439,7 @@ fn cluster(
         peers: members.iter().map(|(replica, address)| (*replica, address.to_string())).collect(),
         // The server loads the peer certificate.
         tls: None,
-        request_timeout: request_timeout.unwrap_or(REQUEST_TIMEOUT),
+        request_timeout: request_timeout.unwrap_or(DEFAULT_REQUEST_TIMEOUT),
     }))
 }
 

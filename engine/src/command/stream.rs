@@ -132,7 +132,7 @@ impl Trim {
 /// The entries that a [`Trim`] keeps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Keep {
-    /// This many.
+    /// The newest entries, up to this number.
     Newest(u64),
     /// Those with at least this id.
     From(StreamId),
@@ -194,12 +194,6 @@ impl StreamCommand {
     /// Creates a command on one stream.
     pub fn one(key: Bytes, operation: StreamOperation) -> StreamCommand {
         StreamCommand::One { key, operation: Box::new(operation) }
-    }
-
-    /// Returns the [probe](Self::Probe) for a group's read.
-    pub fn probe(&self) -> Option<StreamCommand> {
-        let Self::Read { keys, reader: Some(reader), .. } = self else { return None };
-        Some(Self::Probe { keys: keys.clone(), group: reader.group.clone() })
     }
 
     pub(super) fn describe(&self) -> Description<'_> {

@@ -1,6 +1,7 @@
 //! Replica and cluster settings.
 
-use crate::core::options::{DEFAULT_CHECKPOINT_LOG_BYTES, DEFAULT_SCRIPT_TIMEOUT};
+use crate::constants::timeouts::{DEFAULT_SCRIPT_TIMEOUT, SCRIPT_PART};
+use crate::core::options::DEFAULT_CHECKPOINT_LOG_BYTES;
 use crate::parallelizer::Kind;
 use crate::paxos::ReplicaId;
 use crate::recovery::RecoveryMode;
@@ -28,8 +29,6 @@ pub struct ReplicaOptions {
     /// The number of executing threads, including the replica thread. With 0 or 1, the replica thread executes
     /// sequentially.
     pub workers: usize,
-    /// Whether to pin each worker to one CPU.
-    pub pin_workers: bool,
     /// The recovery mode.
     pub recovery: RecoveryMode,
     /// The rate at which this replica sends data to recovering peers, in bytes per second; `None` for no limit.
@@ -48,7 +47,8 @@ impl ReplicaOptions {
     /// Returns the time limit of a script. In a cluster it is at most half the request timeout, or the writes that wait
     /// for a script would become uncertain.
     pub fn effective_script_timeout(&self) -> Duration {
-        self.script_timeout.min(self.cluster.as_ref().map_or(Duration::MAX, |cluster| cluster.request_timeout / 2))
+        self.script_timeout
+            .min(self.cluster.as_ref().map_or(Duration::MAX, |cluster| cluster.request_timeout / SCRIPT_PART))
     }
 }
 
@@ -76,7 +76,6 @@ impl Default for ReplicaOptions {
             retention: None,
             parallelizer: Kind::Table,
             workers: 0,
-            pin_workers: false,
             recovery: RecoveryMode::default(),
             recovery_rate: Some(200 << 20),
             scrub_bytes_per_second: 4 << 20,

@@ -3,11 +3,8 @@
 //! Some operations of an interpreter cannot be interrupted. The node ends the round at its deadline anyway, and the
 //! next round gets a new thread. A stuck thread keeps nothing of the replica alive, and exits if its call ever returns.
 
-use super::standalone::Standalone;
-use super::{Job, Replica, Shared};
 use crate::batch::Refusal;
-use crate::batch::round::{Ending, GroupReply, Round};
-use bytes::Bytes;
+use crate::batch::round::{Ending, Round};
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, Receiver, Sender};
@@ -21,11 +18,11 @@ const MAX_STUCK: usize = 2;
 pub type Interpreter = Box<dyn FnMut(&mut Round)>;
 
 /// What a script thread needs.
-struct Setup {
-    create: Box<dyn Fn() -> Interpreter + Send + Sync>,
-    stack_size: usize,
-    shared: Weak<Shared>,
-    standalone: Weak<Standalone>,
+pub(super) struct Setup {
+    pub(super) create: Box<dyn Fn() -> Interpreter + Send + Sync>,
+    pub(super) stack_size: usize,
+    /// Makes the replica collect a round's results. It must not keep the replica alive.
+    pub(super) on_round_end: Box<dyn Fn() + Send + Sync>,
 }
 
 /// Exists while a thread is busy with a round.
@@ -58,9 +55,14 @@ struct State {
 }
 
 impl ScriptThreads {
+    pub(super) fn set_up(&self, setup: Setup) {
+        assert!(self.setup.set(Arc::new(setup)).is_ok(), "a replica has one interpreter");
+    }
+
     /// Passes a round to a free thread. Until there is an interpreter, its calls are left for a later round.
     pub(super) fn run(&self, mut round: Box<Round>) {
-        let (Some(setup), mut state) = (self.setup.get(), self.state.lock()) else { return };
+        let Some(setup) = self.setup.get() else { return };
+        let mut state = self.state.lock();
         let is_free = state.rounds.last().is_none_or(|round| round.strong_count() == 0);
         state.rounds.retain(|round| round.strong_count() > 0);
         let thread = match state.current.take() {
@@ -73,10 +75,12 @@ impl ScriptThreads {
                 let is_cancelled = Arc::clone(round.cancel_flag());
                 let busy = Arc::new(Busy { is_cancelled, overdue_since: OnceLock::new() });
                 state.rounds.push(Arc::downgrade(&busy));
-                state.current = thread.send((round, busy)).is_ok().then_some(thread);
+                if thread.send((round, busy)).is_ok() {
+                    state.current = Some(thread);
+                }
             }
             Err(why) => {
-                let refusal = Refusal::CatchingUp(format!("the request was not executed, because {why}"));
+                let refusal = Refusal::Unavailable(format!("the request was not executed, because {why}"));
                 while round.run_next(|_, _| Ending::Refuse(refusal.clone())) {}
             }
         }
@@ -84,7 +88,8 @@ impl ScriptThreads {
 
     /// Describes the threads that are still busy `limit` after their round has ended, if any. Call this regularly.
     pub(super) fn stuck(&self, limit: Duration) -> Option<String> {
-        let count = self.state.lock().rounds.iter().filter_map(Weak::upgrade).filter(|it| it.is_stuck(limit)).count();
+        let count =
+            self.state.lock().rounds.iter().filter_map(Weak::upgrade).filter(|busy| busy.is_stuck(limit)).count();
         (count > 0).then(|| format!("scripts that cannot be interrupted: {count}; at {MAX_STUCK}, all are refused"))
     }
 }
@@ -92,7 +97,8 @@ impl ScriptThreads {
 fn spawn(setup: Arc<Setup>) -> std::io::Result<Sender<Work>> {
     let (sender, rounds) = mpsc::channel();
     let builder = std::thread::Builder::new().name("skink-script".into()).stack_size(setup.stack_size);
-    builder.spawn(move || serve(&setup, &rounds)).map(|_| sender)
+    builder.spawn(move || serve(&setup, &rounds))?;
+    Ok(sender)
 }
 
 fn serve(setup: &Setup, rounds: &Receiver<Work>) {
@@ -102,28 +108,6 @@ fn serve(setup: &Setup, rounds: &Receiver<Work>) {
         // In this order, so that the next round finds this thread free.
         drop(busy);
         drop(round);
-        if let Some(standalone) = setup.standalone.upgrade() {
-            standalone.help();
-        } else if let Some(shared) = setup.shared.upgrade() {
-            shared.wake_up();
-        }
-    }
-}
-
-impl Replica {
-    /// Sets how script calls run. `create` is called once on each script thread, which has `stack_size` bytes of stack.
-    ///
-    /// # Panics
-    /// Panics if this was called before.
-    pub fn set_interpreter(&self, stack_size: usize, create: impl Fn() -> Interpreter + Send + Sync + 'static) {
-        let standalone = self.standalone.as_ref().map_or_else(Weak::new, Arc::downgrade);
-        let setup = Setup { create: Box::new(create), stack_size, shared: Arc::downgrade(&self.shared), standalone };
-        assert!(self.shared.script_threads.setup.set(Arc::new(setup)).is_ok(), "a replica has one interpreter");
-    }
-
-    /// Submits script calls, as [`Node::submit_calls`](crate::node::Node::submit_calls) does. `reply` is called on
-    /// whichever thread is running the replica, and must not block.
-    pub fn submit_calls(&self, calls: Vec<Bytes>, reply: GroupReply) {
-        self.shared.push(Job::Calls(calls, reply)).unwrap_or_else(Job::refuse);
+        (setup.on_round_end)();
     }
 }

@@ -1,6 +1,7 @@
 //! Tests of the flow control window with a numeric model of an overloaded leader and one member.
 
-use super::{CALM, CREDIT, EXEMPT_TICKS, Instance, ReplicaId, Stage, Standing, TIMEOUT, TOLERANCE, Window};
+use super::{CALM, CREDIT, EXEMPT_TICKS, Instance, ReplicaId, Stage, Standing, Window};
+use crate::constants::timeouts::{LAG_TOLERANCE_TICKS, PROGRESS_TIMEOUT_TICKS};
 
 /// Batches per window, and batches that the leader can order per tick.
 const SIZE: u64 = 1000;
@@ -76,7 +77,7 @@ fn hiccups_stalls_and_catching_up_do_not_throttle() {
 fn stalled_member_is_skipped_then_must_catch_up() {
     let mut load = Overload::default();
     load.run(1000, SPEED / 2);
-    assert!(load.run(1000, 0) >= (1000 - TIMEOUT) * SPEED);
+    assert!(load.run(1000, 0) >= (1000 - PROGRESS_TIMEOUT_TICKS) * SPEED);
     load.run(100, SPEED);
     assert_eq!(load.run(1000, SPEED), 1000 * SPEED / 8 * 7);
     load.run(10_000, SPEED);
@@ -98,7 +99,7 @@ fn only_lagging_ticks_count_toward_tolerance() {
         window.note(WHO, Standing { done: *now, overdue, may_hold: true }, at(now + 1), *now);
         window.members[&WHO].tolerated_lag.is_some()
     });
-    assert_eq!(first_hold, Some(10 * (TOLERANCE + 1)));
+    assert_eq!(first_hold, Some(10 * (LAG_TOLERANCE_TICKS + 1)));
 }
 
 #[test]

@@ -289,7 +289,7 @@ impl Pipeline {
         self.deferred.take()
     }
 
-    /// Starts an operation that changes nothing. Its reply would precede those in the queue, which must be empty.
+    /// Starts an operation that is safe to repeat. Its reply would precede those in the queue, which must be empty.
     pub(super) fn start(&mut self, operation: Operation) {
         self.start_with_effect(operation, Effect::None);
     }

@@ -95,3 +95,11 @@ fn indexes_are_unique_and_dense() {
     indexes.sort_unstable();
     assert!(indexes.iter().copied().eq(0..indexes.len()));
 }
+
+#[test]
+fn steps_of_exports_and_backups_need_access_to_all_keys() {
+    for spec in ["export", "backup"].iter().flat_map(|name| lookup(name.as_bytes()).unwrap().subcommands) {
+        let is_harmless = ["export|end", "export|help", "backup|help"].contains(&spec.name);
+        assert_eq!(spec.flags.has(Flags::REVEALS_ALL), !is_harmless, "{spec:?}");
+    }
+}

@@ -19,9 +19,14 @@ fn healed(busy_keys: usize) -> Cluster {
     (options.slice_batches, options.handoff.busy_keys) = (1, busy_keys);
     cluster.cut_off(3);
     cluster.until("the others have a leader", |cluster| cluster.leader().is_some());
+    // The burst must not cause a hand-off between the others, whose checkpoint would trim the log.
+    let lag = cluster.node(1).core.cx.options.handoff.lag;
+    (1..=2).for_each(|number| cluster.node(number).core.cx.options.handoff.lag = 100 * MISSED);
     let answers: Vec<_> = busy(MISSED).iter().map(|key| cluster.update(1, key)).collect();
     cluster.until("all are answered", |_| answers.iter().all(|answer| answer.lock().is_some()));
     cluster.run(30);
+    cluster.until("both have executed it", |cluster| cluster.node(1).executed() == cluster.node(2).executed());
+    (1..=2).for_each(|number| cluster.node(number).core.cx.options.handoff.lag = lag);
     cluster.heal();
     cluster
 }

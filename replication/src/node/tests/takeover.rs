@@ -191,7 +191,8 @@ fn replica_that_keeps_losing_the_lead_takes_over_less_often() {
             cluster.node(1).core.ordering.paxos.campaign();
         }
     }
-    assert!((3..=5).contains(&takeovers), "{takeovers}");
+    // It leads at the start, and then waits 60, 120, 240, 480 and 960 ticks.
+    assert!((4..=6).contains(&takeovers), "{takeovers}");
 }
 
 #[test]

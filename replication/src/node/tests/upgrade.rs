@@ -125,6 +125,7 @@ fn finalization_during_handoff_takes_effect_after_it() {
     slow(&mut cluster);
     cluster.heal();
     cluster.until("the hand-off begins", |cluster| cluster.node(3).handoff().is_some());
+    cluster.until("both are in contact", |cluster| cluster.node(1).core.cx.are_in_contact(id(1), id(3)));
     let answer = finalize(&mut cluster, 1);
     outcome(&mut cluster, &answer).unwrap();
     assert!(!cluster.node(3).handoff().unwrap().is_done);

@@ -277,7 +277,7 @@ fn fault_schedule_is_independent_of_other_streams() {
 
 /// The rules whose absence this simulator must detect. The others show rarely here, if at all, and are left to the
 /// consensus simulator.
-const SHOWN: [Rule; 20] = [
+const SHOWN: [Rule; 19] = [
     Rule::MarkGap,
     Rule::OneFrame,
     Rule::GapInSync,
@@ -296,7 +296,6 @@ const SHOWN: [Rule; 20] = [
     Rule::MissBlocksKeys,
     Rule::MissLeavesUnsettled,
     Rule::ConfirmLeadership,
-    Rule::IndexFromStart,
     Rule::GuardRounds,
 ];
 

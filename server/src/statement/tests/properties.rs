@@ -21,6 +21,7 @@ fn bytes() -> impl Strategy<Value = Bytes> {
         "\\PC{0,8}".prop_map(Bytes::from),
         vec(any::<u8>(), 0..12).prop_map(Bytes::from),
     ]
+    .boxed()
 }
 
 fn condition() -> impl Strategy<Value = Option<Condition>> {
@@ -64,6 +65,7 @@ fn range_query() -> impl Strategy<Value = RangeQuery> {
         .prop_filter("a WHERE without a condition", |query| query.pattern.is_some() || query.range != Range::all())
 }
 
+/// Boxed, because an unoptimized build would otherwise overflow the stack with copies of the generator's state.
 fn command() -> impl Strategy<Value = Statement> {
     let statement = |(command, kind)| Statement::Command { command, kind, is_stale: false };
     prop_oneof![
@@ -92,6 +94,7 @@ fn command() -> impl Strategy<Value = Statement> {
             .prop_map(|(key, by)| (Command::from(StringCommand::Increment { key, by }), StatementKind::Increment)),
     ]
     .prop_map(statement)
+    .boxed()
 }
 
 fn stale_if_it_reads(statement: Statement) -> Statement {

@@ -217,11 +217,13 @@ impl Cluster {
         Ok(primary)
     }
 
-    /// Cuts the leader off from its peers for good, and waits for its successor. The contender must have proxies.
-    pub fn cut_off_leader(&mut self) -> Result<()> {
+    /// Cuts the leader off from its peers for good, and waits for its successor. Returns the old leader's index.
+    /// The contender must have proxies.
+    pub fn cut_off_leader(&mut self) -> Result<usize> {
         let leader = self.leader()?;
         self.network.isolate(leader);
-        self.primary(Some(leader)).map(drop)
+        self.primary(Some(leader))?;
+        Ok(leader)
     }
 
     /// Starts a server that is down as a replica of the current primary, and waits until another failure is tolerable.

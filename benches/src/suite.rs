@@ -141,6 +141,8 @@ pub enum Section {
     Jobs,
     /// BullMQ's lost jobs and outage when servers are killed or cut off.
     JobFailover,
+    /// Sidekiq's lost and repeated jobs when the primary is killed or cut off.
+    Sidekiq,
     /// Latency in round trips between distant replicas.
     RoundTrips,
     /// Throughput of one server on lists, sets, hashes and sorted sets.
@@ -189,6 +191,7 @@ impl Section {
             Self::Sentinel => run.sentinel(),
             Self::Jobs => run.jobs(),
             Self::JobFailover => run.job_failover(),
+            Self::Sidekiq => run.sidekiq(),
             Self::RoundTrips => run.round_trips(),
             Self::Collections => run.collections(),
             Self::CollectionSize => run.collection_size(),

@@ -1,4 +1,5 @@
-//! Experiments with a real BullMQ queue and worker, which `benches/bullmq/load.js` runs in one Node process.
+//! Experiments with real job queues. One process adds and runs the jobs: `benches/bullmq/load.js` for BullMQ, and
+//! `benches/sidekiq/load.rb` for Sidekiq.
 
 use crate::Result;
 use crate::cluster::{Cluster, Process, TIMEOUT, wait_for};
@@ -14,9 +15,10 @@ use std::time::Duration;
 
 const SOURCE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/bullmq");
 const LIBRARIES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/libraries/bullmq");
-/// The adds in flight, and the worker's concurrency.
+const SIDEKIQ_LOAD: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/sidekiq/load.rb");
+/// BullMQ's adds in flight, and its worker's concurrency.
 const CONCURRENCY: usize = 32;
-/// Jobs per second during faults. The rate is fixed, because a faster system would have more jobs to lose.
+/// BullMQ's jobs per second during faults. The rate is fixed, because a faster system would have more jobs to lose.
 const FAULT_RATE: u32 = 1000;
 
 /// What happens to the servers while jobs run.
@@ -24,12 +26,64 @@ const FAULT_RATE: u32 = 1000;
 pub enum Fault {
     /// This many servers are killed and restarted in turn. The primary is next, unless it has had its turn.
     Kills(usize),
+    /// The current primary is killed and restarted, this many times.
+    PrimaryKills(usize),
     /// The primary is cut off from its peers for good. Clients still reach it.
     Partition,
 }
 
-/// Installs the pinned libraries unless they are present, and describes their versions. Fails without Node or npm.
-pub fn install() -> Result<String> {
+impl Fault {
+    fn failures(self) -> usize {
+        match self {
+            Self::Kills(kills) | Self::PrimaryKills(kills) => kills,
+            Self::Partition => 1,
+        }
+    }
+
+    /// Returns how many of `jobs` jobs are released at a time.
+    ///
+    /// There is a step for each failure, and a last one, so that the final counts come from the final primary. Every
+    /// failure thus happens under load, however long the cluster takes to recover from the previous one.
+    fn step(self, jobs: usize) -> usize {
+        jobs.div_ceil(self.failures() + 1)
+    }
+
+    /// Runs all steps but the last, each with its failure. Returns the server that remains cut off, if any.
+    fn inject(self, cluster: &mut Cluster, queue: &mut Queue, step: usize) -> Result<Option<usize>> {
+        let mut spared: Vec<usize> = (0..cluster.contender().replicas).collect();
+        let mut cut_off = None;
+        for first in (0..self.failures()).map(|failure| failure * step) {
+            queue.release_step()?;
+            queue.wait_for_adds(first + step / 5)?;
+            match self {
+                Self::Kills(_) | Self::PrimaryKills(_) => {
+                    let mut victim = cluster.primary(None)?;
+                    if let Self::Kills(_) = self {
+                        victim = spared.remove(spared.iter().position(|server| *server == victim).unwrap_or(0));
+                    }
+                    cluster.kill(victim);
+                    // The outage must end without the victim.
+                    queue.wait_for_adds(first + step / 2)?;
+                    cluster.rejoin(victim)?;
+                }
+                Self::Partition => cut_off = Some(cluster.cut_off_leader()?),
+            }
+            queue.wait_for_adds(first + step)?;
+        }
+        Ok(cut_off)
+    }
+}
+
+/// Describes the versions of Sidekiq, its Redis client and Ruby. Fails unless Sidekiq 6 is installed.
+pub fn sidekiq_versions() -> Result<String> {
+    let versions = r#"puts "Sidekiq #{Sidekiq::VERSION} with redis-rb #{Redis::VERSION} on Ruby #{RUBY_VERSION}""#;
+    machine::output("ruby", &["-r", "sidekiq", "-e", versions])
+        .filter(|versions| versions.starts_with("Sidekiq 6."))
+        .ok_or_else(|| "Sidekiq 6 is not installed".into())
+}
+
+/// Installs the pinned BullMQ unless it is present, and describes the versions. Fails without Node or npm.
+pub fn install_bullmq() -> Result<String> {
     fs::create_dir_all(LIBRARIES)?;
     fs::copy(format!("{SOURCE}/package.json"), format!("{LIBRARIES}/package.json"))?;
     let versions = "const { bullmq, ioredis } = require(process.argv[1] + '/package.json').dependencies; \
@@ -49,48 +103,62 @@ pub fn throughput(mut cluster: Cluster, window: Duration) -> Result<Vec<Measurem
     Ok(vec![Measurement::new("rate", "/s", queue.completed.len() as f64 / seconds)])
 }
 
-/// Runs `jobs` jobs through Sentinel, and measures what the fault costs.
-///
-/// The jobs are released in steps: one for each failure, and a last one, so that the final counts come from the final
-/// primary. Every failure thus happens under load, however long the cluster takes to recover from the previous one.
-pub fn survive(mut cluster: Cluster, fault: Fault, jobs: usize) -> Result<Vec<Measurement>> {
-    let failures = if let Fault::Kills(kills) = fault { kills } else { 1 };
-    let step = jobs.div_ceil(failures + 1);
+/// Returns the sentinels as `HOST:PORT,...`, and the first primary as `MONITORED_ADDRESS=CLIENT_ADDRESS`.
+fn sentinels_and_alias(cluster: &Cluster) -> (String, String) {
     let sentinels = cluster.sentinels().iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
-    let alias = format!("{}={}", cluster.monitored_address(), cluster.endpoint(0).address);
-    let mut queue = Queue::start(&format!(
+    (sentinels, format!("{}={}", cluster.monitored_address(), cluster.endpoint(0).address))
+}
+
+/// Runs `jobs` Sidekiq jobs through Sentinel and the fault. Counts the lost and the repeated ones, once the primary has
+/// held no job for `quiet_seconds`.
+pub fn sidekiq_failover(
+    mut cluster: Cluster,
+    fault: Fault,
+    jobs: usize,
+    quiet_seconds: usize,
+) -> Result<Vec<Measurement>> {
+    let step = fault.step(jobs);
+    let (sentinels, alias) = sentinels_and_alias(&cluster);
+    let mut sidekiq = Command::new("sidekiq");
+    sidekiq.args(["--concurrency", "10", "--require", SIDEKIQ_LOAD]).env("SENTINELS", sentinels).env("ALIAS", alias);
+    for (name, number) in [("JOBS", jobs), ("STEP", step), ("QUIET_SECONDS", quiet_seconds)] {
+        sidekiq.env(name, number.to_string());
+    }
+    let mut queue = Queue::start(sidekiq)?;
+    if let Some(cut_off) = fault.inject(&mut cluster, &mut queue, step)? {
+        // Sidekiq never leaves a primary that accepts its writes.
+        cluster.kill(cut_off);
+    }
+    queue.release_step()?;
+    queue.wait_until_done()?;
+    cluster.check_running()?;
+    ["lost", "repeated"].into_iter().map(|name| Ok(Measurement::new(name, "jobs", queue.total(name)?))).collect()
+}
+
+/// Runs `jobs` BullMQ jobs through Sentinel, and measures what the fault costs.
+pub fn bullmq_failover(mut cluster: Cluster, fault: Fault, jobs: usize) -> Result<Vec<Measurement>> {
+    let step = fault.step(jobs);
+    let (sentinels, alias) = sentinels_and_alias(&cluster);
+    let mut queue = Queue::bullmq(&format!(
         "--sentinels {sentinels} --alias {alias} --jobs {jobs} --step {step} --rate {FAULT_RATE}"
     ))?;
-    let mut spared: Vec<usize> = (0..cluster.contender().replicas).collect();
-    for first in (0..failures).map(|failure| failure * step) {
-        queue.release_step()?;
-        queue.wait_for_adds(first + step / 5)?;
-        match fault {
-            Fault::Kills(_) => {
-                let primary = cluster.primary(None)?;
-                let victim = spared.remove(spared.iter().position(|server| *server == primary).unwrap_or(0));
-                cluster.kill(victim);
-                // The outage must end without the victim.
-                queue.wait_for_adds(first + step / 2)?;
-                cluster.rejoin(victim)?;
-            }
-            Fault::Partition => cluster.cut_off_leader()?,
-        }
-        queue.wait_for_adds(first + step)?;
-    }
+    fault.inject(&mut cluster, &mut queue, step)?;
     queue.release_step()?;
     queue.wait_until_done()?;
     cluster.check_running()?;
     let pauses = queue.added.chunks(step).flat_map(|adds| adds.windows(2)).map(|it| it[1].1.saturating_sub(it[0].1));
     let delays = queue.added.iter().filter_map(|(id, added)| Some(queue.completed.get(id)?.saturating_sub(*added)));
-    let total = |name: &str| queue.totals.get(name).copied().ok_or_else(|| format!("load.js did not report {name}"));
     Ok(vec![
         Measurement::time("outage", pauses.max().unwrap_or_default()),
         Measurement::time("slowest", delays.max().unwrap_or_default()),
-        Measurement::new("lost", "jobs", total("lost")?),
-        Measurement::new("repeated", "jobs", total("repeated")?),
-        Measurement::new("failed", "jobs", total("failed")?),
-        Measurement::new("forgotten", "jobs", total("added")? - total("completed")? - total("failed")?),
+        Measurement::new("lost", "jobs", queue.total("lost")?),
+        Measurement::new("repeated", "jobs", queue.total("repeated")?),
+        Measurement::new("failed", "jobs", queue.total("failed")?),
+        Measurement::new(
+            "forgotten",
+            "jobs",
+            queue.total("added")? - queue.total("completed")? - queue.total("failed")?,
+        ),
     ])
 }
 
@@ -115,7 +183,7 @@ pub fn restart(mut cluster: Cluster, outage: Duration) -> Result<Vec<Measurement
     Ok(vec![sets, measure(&mut cluster, "restart-jobs", b"bull:load:id")?])
 }
 
-/// A running `load.js`, and what it has reported. Times count from the Unix epoch.
+/// A running `load.js` or `load.rb`, and what it has reported. Times count from the Unix epoch.
 struct Queue {
     process: Process,
     /// A file, because a pipe would block the program while nobody reads it.
@@ -130,22 +198,32 @@ struct Queue {
 }
 
 impl Queue {
-    fn start(arguments: &str) -> Result<Self> {
-        let (file, mut node) = (tempfile::NamedTempFile::new()?, Command::new("node"));
-        node.arg(format!("{SOURCE}/load.js")).args(format!("{arguments} --concurrency {CONCURRENCY}").split(' '));
-        node.env("NODE_PATH", format!("{LIBRARIES}/node_modules")).stdin(Stdio::piped()).stdout(file.reopen()?);
-        let (process, output) = (Process(node.spawn()?), BufReader::new(file.into_file()));
+    fn start(mut command: Command) -> Result<Self> {
+        let file = tempfile::NamedTempFile::new()?;
+        command.stdin(Stdio::piped()).stdout(file.reopen()?);
+        let (process, output) = (Process(command.spawn()?), BufReader::new(file.into_file()));
         let (partial_line, last_error, added, completed, totals) = Default::default();
         Ok(Self { process, output, partial_line, last_error, added, completed, totals })
     }
 
+    fn bullmq(arguments: &str) -> Result<Self> {
+        let mut node = Command::new("node");
+        node.arg(format!("{SOURCE}/load.js")).args(format!("{arguments} --concurrency {CONCURRENCY}").split(' '));
+        node.env("NODE_PATH", format!("{LIBRARIES}/node_modules"));
+        Self::start(node)
+    }
+
     fn at_leader(cluster: &mut Cluster, time: Duration) -> Result<Self> {
         let address = cluster.leader().map(|leader| cluster.endpoint(leader).address)?;
-        Self::start(&format!("--address {address} --jobs Infinity --seconds {}", time.as_secs_f64()))
+        Self::bullmq(&format!("--address {address} --jobs Infinity --seconds {}", time.as_secs_f64()))
+    }
+
+    fn total(&self, name: &str) -> Result<f64> {
+        Ok(*self.totals.get(name).ok_or_else(|| format!("the load did not report {name}"))?)
     }
 
     fn release_step(&mut self) -> Result<()> {
-        Ok(self.process.0.stdin.as_mut().ok_or("load.js has no input")?.write_all(b"\n")?)
+        Ok(self.process.0.stdin.as_mut().ok_or("the load has no input")?.write_all(b"\n")?)
     }
 
     fn wait_for_adds(&mut self, count: usize) -> Result<()> {
@@ -161,11 +239,11 @@ impl Queue {
             let exit = self.process.0.try_wait()?;
             self.read()?;
             match (condition(self), exit) {
-                (false, Some(status)) => Err(format!("load.js ended with {status}").into()),
+                (false, Some(status)) => Err(format!("the load ended with {status}").into()),
                 (holds, _) => Ok(holds),
             }
         });
-        outcome.map_err(|error| format!("{error}; BullMQ's last error: {:?}", self.last_error).into())
+        outcome.map_err(|error| format!("{error}; the client's last error: {:?}", self.last_error).into())
     }
 
     fn read(&mut self) -> Result<()> {

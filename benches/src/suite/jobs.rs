@@ -1,4 +1,4 @@
-//! The sections with BullMQ. Every measurement gets new servers, because it needs an empty queue.
+//! The sections with BullMQ and Sidekiq. Every measurement gets new servers, because it needs an empty queue.
 
 use super::{NO_REWRITES, Run, thousands};
 use crate::Result;
@@ -9,23 +9,54 @@ use crate::workload::Workload;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// Makes sure that a job library can run, and describes its versions.
+type PrepareClient = fn() -> Result<String>;
+
 impl Run<'_> {
     pub(super) fn jobs(&mut self) {
         let settings = self.settings;
         let contenders = [self.skink_and_valkey("1", 1), self.skink_and_valkey("3", 3)].concat();
-        self.with_bullmq(contenders, |cluster| jobs::throughput(cluster, settings.window()));
+        self.with_client(jobs::install_bullmq, contenders, |cluster| jobs::throughput(cluster, settings.window()));
         let replicated = settings.contender("skink-3", System::Skink, 3);
-        self.with_bullmq([replicated], |cluster| jobs::restart(cluster, settings.outage()));
+        self.with_client(jobs::install_bullmq, [replicated], |cluster| jobs::restart(cluster, settings.outage()));
     }
 
     pub(super) fn job_failover(&mut self) {
         // Each of Valkey's failovers takes seconds.
         let (count, kills) = if self.settings.quick { (200, 1) } else { (10_000, 3) };
         self.results.set_fact("jobs", thousands(count as u64));
-        let cases = [("kills", Fault::Kills(kills), None), ("partition", Fault::Partition, Some(Duration::ZERO))];
-        for (case, fault, round_trip) in cases {
+        self.under_faults(jobs::install_bullmq, &[Fault::Kills(kills), Fault::Partition], |cluster, fault| {
+            jobs::bullmq_failover(cluster, fault, count)
+        });
+    }
+
+    pub(super) fn sidekiq(&mut self) {
+        let kills = 5;
+        let faults = [Fault::Partition, Fault::PrimaryKills(kills)];
+        // The smoke test has only the partition, which ends with a kill, and does not wait for redeliveries.
+        let (count, faults, quiet_seconds) =
+            if self.settings.quick { (300, &faults[..1], 0) } else { (6000, &faults[..], 3) };
+        self.results.set_fact("jobs", thousands(count as u64));
+        self.results.set_fact("kills", kills);
+        self.under_faults(jobs::sidekiq_versions, faults, |cluster, fault| {
+            jobs::sidekiq_failover(cluster, fault, count, quiet_seconds)
+        });
+    }
+
+    /// Measures both systems with their sentinels, under each fault.
+    fn under_faults(
+        &mut self,
+        client: PrepareClient,
+        faults: &[Fault],
+        measure: impl Fn(Cluster, Fault) -> Result<Vec<Measurement>>,
+    ) {
+        for &fault in faults {
+            let (case, round_trip) = match fault {
+                Fault::Kills(_) | Fault::PrimaryKills(_) => ("kills", None),
+                Fault::Partition => ("partition", Some(Duration::ZERO)),
+            };
             let contenders = self.skink_and_valkey(case, 3).map(|it| Contender { round_trip, ..it.with_sentinels() });
-            self.with_bullmq(contenders, |cluster| jobs::survive(cluster, fault, count));
+            self.with_client(client, contenders, |cluster| measure(cluster, fault));
         }
     }
 
@@ -34,14 +65,15 @@ impl Run<'_> {
         [contender("skink", System::Skink), contender("valkey", System::Valkey).options(NO_REWRITES)]
     }
 
-    fn with_bullmq(
+    fn with_client(
         &mut self,
+        client: PrepareClient,
         contenders: impl IntoIterator<Item = Contender>,
         measure: impl Fn(Cluster) -> Result<Vec<Measurement>>,
     ) {
-        match jobs::install() {
+        match client() {
             Ok(versions) => self.results.set_fact("client", versions),
-            Err(error) => return self.results.add_failure("bullmq", &error),
+            Err(error) => return self.results.add_failure("client", &error),
         }
         let (settings, contenders) = (self.settings, self.installed(contenders));
         let workload = Arc::new(Workload::new(1000, 100, 1));

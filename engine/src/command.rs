@@ -19,6 +19,7 @@
 // The families.
 pub mod bitmap;
 pub mod database;
+pub mod delivery;
 pub mod geo;
 pub mod hash;
 pub mod hyperloglog;
@@ -64,6 +65,7 @@ mod tests;
 pub use bitmap::BitmapCommand;
 pub use budget::Limit;
 pub use database::DatabaseCommand;
+pub use delivery::DeliveryCommand;
 pub use description::{Access, Description, Estimate, Footprint, Keys, Size, Usage};
 pub use double::Double;
 pub(crate) use evaluation::evaluate_with_work;
@@ -147,6 +149,8 @@ pub enum Action {
     Publish(Publish),
     /// Raises the cluster version to at least this one: [`Reply::Written`]. It is never part of a transaction.
     Finalize(ClusterVersion),
+    /// A pop that keeps its element until it is confirmed, or the return of such an element.
+    Delivery(DeliveryCommand),
 }
 
 /// A transaction is described and evaluated through its parts, so here it stands for a nested one.
@@ -173,6 +177,7 @@ impl Action {
             Action::Sort(command) => command.describe(),
             Action::Stream(command) => command.describe(),
             Action::Publish(command) => command.describe(),
+            Action::Delivery(command) => command.describe(),
             Action::Finalize(version) => {
                 Description { since: *version, keys: Keys::All, usage: Usage::Write, ..Description::NOTHING }
             }
@@ -196,6 +201,7 @@ impl Action {
             Action::Sort(command) => command.evaluate(cx),
             Action::Stream(command) => command.evaluate(cx),
             Action::Publish(command) => command.evaluate(cx),
+            Action::Delivery(command) => command.evaluate(cx),
             // The version is not a record, so the store changes it itself.
             Action::Finalize(_) => Ok(Reply::Written(cx.context.revision)),
         }

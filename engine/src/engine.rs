@@ -52,7 +52,7 @@ pub use crate::checkpoint::{CheckpointInfo, Cut, MAX_HOLD, PinnedCheckpoint, Spa
 pub use crate::directory::create::{EngineOptions, Identity};
 pub use crate::maintenance::{Compaction, CompactionStatus};
 pub use crate::pacing::debt::Gauges;
-pub use crate::store::{Among, ChangeFeed, Found, OrphanCursor, PinnedCut, Version};
+pub use crate::store::{Among, ChangeFeed, Found, OpenDelivery, OrphanCursor, PinnedCut, Version};
 pub use draft::{Draft, DraftError};
 pub use open::Opened;
 pub use outbox::Published;
@@ -629,6 +629,17 @@ impl Engine {
     /// Notes that this replica does not [search for orphans](Engine::find_orphans), so that they cause no debt here.
     pub fn stop_reaping(&self) {
         self.debt.set_reaper_behind(false);
+    }
+
+    /// Lists the [deliveries](crate::command::delivery) that are neither confirmed nor returned, in no particular order.
+    pub fn open_deliveries(&self) -> Result<Vec<OpenDelivery>, Fault> {
+        self.store.open_deliveries()
+    }
+
+    /// Returns the command that pushes a delivery's element back to its list, or `None` if it is no longer open. The
+    /// command may be lost, delayed or repeated.
+    pub fn return_command(&self, open: OpenDelivery) -> Result<Option<Command>, Fault> {
+        self.store.return_command(open)
     }
 
     /// Returns the latest corruption skipped since the previous call, by the expiry scan or by a compaction that ran

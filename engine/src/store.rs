@@ -4,6 +4,7 @@
 //! to [`HandoffReceiver`]. It knows which files cuts still reference, but nothing about checkpoints.
 
 mod changes;
+mod deliveries;
 mod execute;
 mod generations;
 mod handoff;
@@ -16,6 +17,7 @@ mod snapshot;
 mod view;
 
 pub use changes::ChangeFeed;
+pub use deliveries::OpenDelivery;
 pub use handoff::{Among, Found, Version};
 pub use orphans::OrphanCursor;
 pub(crate) use orphans::find_orphans;

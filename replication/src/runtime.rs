@@ -51,7 +51,7 @@ pub(crate) use job::Job;
 
 use crate::batch::round::GroupReply;
 use crate::batch::{LocalBatch, Refusal, WriteError};
-use crate::cluster::status::{ClusterStatus, Condition, PublishedStatus};
+use crate::cluster::status::{ClusterStatus, Condition, Incidents, PublishedStatus};
 use crate::constants::sizes::MAX_BODY_LEN;
 pub use crate::core::peers::users::UsersFingerprint;
 use crate::node::ChangeReply;
@@ -122,6 +122,7 @@ pub(crate) struct Shared {
     pub(crate) recovery: Mutex<Option<RecoveryReport>>,
     /// The last published status of all replicas.
     pub(crate) cluster_status: Mutex<PublishedStatus>,
+    incidents: Mutex<Incidents>,
     pub(crate) alarms: Alarms,
     /// `None` until the server has reported its users.
     users: Mutex<Option<UsersFingerprint>>,
@@ -156,6 +157,7 @@ impl Shared {
             sleeper: OnceLock::new(),
             recovery: Mutex::new(None),
             cluster_status: Mutex::new(PublishedStatus::now(node.status())),
+            incidents: Mutex::default(),
             alarms: Alarms::default(),
             users: Mutex::default(),
             corruption: Corruption::default(),
@@ -395,6 +397,16 @@ impl Replica {
     /// Returns the replica's counters.
     pub fn statistics(&self) -> &Statistics {
         &self.shared.statistics
+    }
+
+    /// Returns [`Node::incidents`].
+    pub fn incidents(&self) -> Incidents {
+        *self.shared.incidents.lock()
+    }
+
+    /// Returns whether this replica is the leader. A standalone replica always is.
+    pub fn leads(&self) -> bool {
+        self.shared.leads.load(Ordering::Relaxed)
     }
 
     /// Returns the progress of the current or last recovery; `None` until the first report is published.
@@ -665,16 +677,20 @@ impl Replica {
         self.shared.engine.directory().root().to_path_buf()
     }
 
-    /// Begins a graceful shutdown: tells the peers, and hands over the leadership. The replica serves requests until
-    /// [`Replica::stop`] is called.
-    pub fn begin_shutdown(&self) {
-        self.shared.leadership_transfer.begin();
-        let _ = self.shared.push(Job::BeginShutdown);
+    /// Ends [`Replica::wait_for_shutdown_request`], and has no other effect.
+    pub fn request_shutdown(&self) {
+        self.shared.leadership_transfer.request();
     }
 
-    /// Blocks until [`Replica::begin_shutdown`] has been called and another replica leads, none can, or a second has
-    /// passed. Also returns when the replica has stopped.
-    pub fn wait_for_leadership_transfer(&self) {
+    /// Blocks until [`Replica::request_shutdown`] has been called or the replica has stopped.
+    pub fn wait_for_shutdown_request(&self) {
+        self.shared.leadership_transfer.wait_for_request();
+    }
+
+    /// Begins a graceful shutdown: tells the peers, and blocks until another replica leads, none can, or a second has
+    /// passed. The replica serves requests until [`Replica::stop`] is called.
+    pub fn transfer_leadership(&self) {
+        let _ = self.shared.push(Job::BeginShutdown);
         self.shared.leadership_transfer.wait();
     }
 

@@ -2,8 +2,11 @@
 
 mod advertised;
 pub(crate) mod backup_dir;
+mod queue_pattern;
 pub(crate) mod sizes;
 pub(crate) mod timeouts;
+
+pub use queue_pattern::{InvalidPattern, QueuePattern};
 
 use crate::net::peer_tls::PeerCertificate;
 use crate::net::tls::Certificate;
@@ -73,6 +76,8 @@ pub struct ServerConfig {
     pub io_threads: usize,
     /// Maximum number of concurrent client connections, until `CONFIG SET` changes it.
     pub max_connections: usize,
+    /// The lists whose popped elements return unless they are confirmed.
+    pub redeliver: Vec<QueuePattern>,
     /// The file of users. Without it, only local clients are accepted, and they may do everything without a password.
     pub users: Option<UserFile>,
     /// Enables TLS, which is then optional for local clients and required for remote ones.
@@ -102,6 +107,7 @@ impl ServerConfig {
             replica: ReplicaOptions::default(),
             io_threads: 0,
             max_connections: 10_000,
+            redeliver: QueuePattern::defaults(),
             users: None,
             certificate: None,
             client_ca: None,

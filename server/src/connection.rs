@@ -13,6 +13,7 @@
 //! | [`data`] | Commands on keys, scripts, statements and transactions |
 //! | [`session`] | The client's user, options and subscriptions |
 //! | [`admin`] | Administration, export and backup |
+//! | [`deliveries`] | The confirmation and return of popped jobs |
 //! | [`pipeline`] | Buffers, unanswered requests and the order of replies |
 //!
 //! Only the first three see the whole [`Connection`]. To bound memory, the server stops reading from a client that
@@ -20,6 +21,7 @@
 
 mod admin;
 mod data;
+pub(crate) mod deliveries;
 mod dispatch;
 pub(crate) mod drain;
 mod handlers;
@@ -33,6 +35,7 @@ use crate::activity::clients::{Client, Usage};
 use crate::activity::counters::ThreadCounters;
 use crate::activity::pubsub::subscriptions::Subscriptions;
 use crate::config::sizes::MAX_OUTPUT;
+use crate::config::timeouts::MIN_RETURN_DELAY;
 use crate::context::ServerContext;
 use crate::net::Port;
 use crate::net::admission::Slot;
@@ -45,6 +48,7 @@ use data::scripts::ScriptCalls;
 use data::statements::PendingStatements;
 use data::transaction::Transaction;
 use data::watch::Watches;
+use deliveries::Deliveries;
 use drain::{Drain, Stage};
 use pipeline::Pipeline;
 use pipeline::input::{Input, InputBudget, OUT_OF_REQUEST_MEMORY};
@@ -66,6 +70,7 @@ pub(crate) struct ThreadContext {
     pub(crate) counters: Arc<ThreadCounters>,
     pub(crate) drain: Drain,
     proxy: Rc<Proxy>,
+    deliveries: Deliveries,
     input_budget: Rc<InputBudget>,
     output_budget: Rc<OutputBudget>,
 }
@@ -73,7 +78,7 @@ pub(crate) struct ThreadContext {
 impl ThreadContext {
     pub(crate) fn new(server: Arc<ServerContext>, proxy: Rc<Proxy>, counters: Arc<ThreadCounters>) -> ThreadContext {
         let (drain, input_budget, output_budget) = Default::default();
-        ThreadContext { server, counters, drain, proxy, input_budget, output_budget }
+        ThreadContext { server, counters, drain, proxy, deliveries: Deliveries::new(), input_budget, output_budget }
     }
 }
 
@@ -149,7 +154,10 @@ impl Connection {
                 return match self.state {
                     _ if self.context.drain.stage() != Stage::Serving => self.socket.close_after_delivery().await,
                     State::Lingering => self.socket.linger().await,
-                    _ => self.socket.close().await,
+                    _ => {
+                        self.await_arrival().await;
+                        self.socket.close().await;
+                    }
                 };
             }
             let was_blocked = !self.can_start();
@@ -162,6 +170,18 @@ impl Connection {
             }
             if std::future::poll_fn(|cx| self.poll_events(cx, has_more, was_blocked)).await.is_err() {
                 return;
+            }
+        }
+    }
+
+    /// Waits for the acknowledgement of the last popped element, which cannot be seen once the socket is closed.
+    async fn await_arrival(&mut self) {
+        let (consumer, socket) = (self.pipeline.consumer(), &self.socket);
+        if !consumer.check_arrival(socket) {
+            tokio::select! {
+                () = std::future::poll_fn(|cx| consumer.poll_arrival(cx, socket)) => {}
+                () = socket.failure() => {}
+                () = tokio::time::sleep(MIN_RETURN_DELAY) => {}
             }
         }
     }
@@ -296,6 +316,7 @@ impl Connection {
             progressed |= self.pipeline.output_mut().poll_send(cx, &mut self.socket)?.is_ready();
             self.context.counters.output_bytes.add((unsent - self.pipeline.output().len()) as u64);
         }
+        let _ = self.pipeline.consumer().poll_arrival(cx, &self.socket);
         // After sending, so that a user who removes itself gets the reply to `ACL LOAD`.
         if self.auth.poll_revoked(cx).is_ready() {
             return Poll::Ready(Err(io::ErrorKind::PermissionDenied.into()));
@@ -416,6 +437,8 @@ impl Connection {
             0 => self.close(),
             len => self.context.counters.input_bytes.add(len as u64),
         }
+        // A pop among the new requests confirms only what has arrived.
+        self.pipeline.consumer().check_arrival(&self.socket);
         Poll::Ready(Ok(()))
     }
 
@@ -448,5 +471,11 @@ impl Connection {
             return self.close();
         }
         self.pipeline.report_shutdown();
+    }
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        self.pipeline.consumer().check_arrival(&self.socket);
     }
 }

@@ -14,6 +14,7 @@ use crate::net::admission::Admission;
 use crate::net::peer_tls::PeerTlsFiles;
 use crate::net::tls::{NotAfter, Tls};
 use crate::proxy::throttle::Throttle;
+use crate::redelivery::Redelivery;
 use crate::sentinel::Sentinel;
 use crate::util::log_limiter::LogLimiter;
 use parking_lot::Mutex;
@@ -50,6 +51,8 @@ pub struct ServerContext {
     pub(crate) broker: Arc<Broker>,
     /// The clients that wait in blocking commands.
     pub(crate) waiters: Arc<Mutex<Registry>>,
+    /// The lists that are job queues, and the counts of returned jobs.
+    pub(crate) redelivery: Redelivery,
     /// Statistics of client requests.
     pub counters: Counters,
     /// The latest slow requests.

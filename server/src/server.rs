@@ -1,7 +1,8 @@
 //! Starting and stopping a server.
 //!
 //! ```text
-//! shutdown: hand over leadership -> announce the switch -> stop accepting -> drain -> stop the replica, checkpoint
+//! shutdown: confirm deliveries -> hand over leadership -> announce the switch -> stop accepting -> drain
+//!           -> stop the replica, checkpoint
 //! ```
 
 mod io_thread;
@@ -24,6 +25,7 @@ use crate::net::peer_tls::PeerTlsFiles;
 use crate::net::tls::{CertificateError, Tls};
 use crate::observability::http::HttpServer;
 use crate::proxy::throttle::Throttle;
+use crate::redelivery::Redelivery;
 use crate::sentinel::Sentinel;
 use crate::sentinel::topology::Topology;
 use crate::util::log_limiter::LogLimiter;
@@ -118,7 +120,7 @@ impl Stopper {
     /// Starts a graceful shutdown, which [`RunningServer::wait`] carries out: another replica takes the lead, every
     /// request that has started is answered, and a final checkpoint is taken.
     pub fn stop(&self) {
-        self.replica.begin_shutdown();
+        self.replica.request_shutdown();
     }
 }
 
@@ -221,6 +223,7 @@ pub fn start_reporting(config: ServerConfig, on_waiting: fn()) -> Result<Running
     let throttle = Throttle::new(config.replica.workers);
     let context = Arc::new(ServerContext {
         replica: Arc::clone(&replica),
+        redelivery: Redelivery::new(Arc::clone(&replica), &config.redeliver),
         config,
         address,
         started,
@@ -293,8 +296,11 @@ impl RunningServer {
     /// # Errors
     /// Returns the fault that stopped the server, if any.
     pub fn wait(self) -> Result<(), Fault> {
-        let ServerContext { replica, sentinel, .. } = self.context.as_ref();
-        replica.wait_for_leadership_transfer();
+        let ServerContext { replica, sentinel, redelivery, .. } = self.context.as_ref();
+        replica.wait_for_shutdown_request();
+        // Until workers have recorded their jobs, they need all their connections, and may open new ones.
+        redelivery.finish();
+        replica.transfer_leadership();
         sentinel.iter().for_each(|sentinel| sentinel.announce_master(&Topology::of(replica)));
         // The IO threads begin to drain when no more connections can come.
         self.listeners.iter().for_each(|listener| listener.close());

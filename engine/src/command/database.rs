@@ -170,6 +170,8 @@ fn flush(cx: &mut Evaluation<'_>) -> Evaluated {
     let own = cx.view.count(cx.database)?;
     if own == Space::databases().map(|it| cx.view.count(it)).sum::<Result<u64, _>>()? {
         cx.flush_all()?;
+        // A database without keys may still have open deliveries.
+        super::delivery::rewrite(cx)?;
     } else if own > MAX_EFFECTS as u64 {
         cx.spend(Limit::Effects, own)?;
     } else if own > 0 {

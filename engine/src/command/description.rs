@@ -1,6 +1,7 @@
 //! What is known about a command before it is evaluated. Locks, key digests, permissions and admission all follow from
 //! its [`Description`], which has no defaults and does not allocate.
 
+use super::delivery::Slot;
 use super::tree::{OrphanPart, WORK_PER_ENTRY};
 use super::{ClusterVersion, Command, MAX_REPLY_LEN, MAX_WORK, MAX_WRITTEN_LEN, Pattern, RangeQuery};
 use crate::key::{Key, Space};
@@ -44,6 +45,13 @@ pub enum Keys<'a> {
         destination: &'a Bytes,
         /// The destination's database, or `None` for the command's.
         database: Option<Space>,
+    },
+    /// Lists, and the record of a delivery from one of them.
+    Delivery {
+        /// The lists.
+        lists: &'a [Bytes],
+        /// The name of the record.
+        slot: &'a Slot,
     },
     /// The owners, anchors and nodes of these orphans, in any space.
     Orphans(&'a [OrphanPart]),
@@ -233,6 +241,10 @@ impl<'a> Description<'a> {
         match self.keys {
             Keys::Listed(names) => names.iter().for_each(own),
             Keys::Entries(entries) => entries.iter().for_each(|(name, _)| own(name)),
+            Keys::Delivery { lists, slot } => {
+                lists.iter().for_each(own);
+                visit(slot.key(), self.usage);
+            }
             Keys::Orphans(parts) => visit_orphans(parts, &mut |key| visit(key, self.usage)),
             Keys::Transfer { sources, destination, database: other } => {
                 sources.iter().for_each(own);
@@ -362,6 +374,8 @@ impl Estimate {
             (description.keys, has_destination) = (Keys::Listed(sources), true);
         } else if let Keys::Indirect { source, destination } = description.keys {
             (description.keys, has_destination) = (Keys::one(source), destination.is_some());
+        } else if let Keys::Delivery { lists, .. } = description.keys {
+            description.keys = Keys::Listed(lists);
         }
         let mut lens = smallvec::SmallVec::<[usize; 2]>::new();
         let add = |total: &mut usize, more: usize, max| *total = total.saturating_add(more).min(max);

@@ -193,15 +193,15 @@ impl ListOperation {
     }
 }
 
-fn open(cx: &mut Evaluation<'_>, key: &Bytes) -> Evaluated<Tree> {
+pub(super) fn open(cx: &mut Evaluation<'_>, key: &Bytes) -> Evaluated<Tree> {
     Tree::open(cx, key, ValueType::List)
 }
 
-fn push(cx: &mut Evaluation<'_>, list: &mut Tree, side: Side, element: &[u8]) -> Evaluated<()> {
+pub(super) fn push(cx: &mut Evaluation<'_>, list: &mut Tree, side: Side, element: &[u8]) -> Evaluated<()> {
     list.insert_at(cx, if side == Side::Left { 0 } else { list.len() }, element)
 }
 
-fn pop(cx: &mut Evaluation<'_>, list: &mut Tree, side: Side, count: Option<u64>) -> Evaluated {
+pub(super) fn pop(cx: &mut Evaluation<'_>, list: &mut Tree, side: Side, count: Option<u64>) -> Evaluated {
     let (ranks, order) = side.outermost(list, count.unwrap_or(1));
     let reply = match (list.exists(), count) {
         (false, None) => Reply::Null,

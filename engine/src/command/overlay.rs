@@ -74,10 +74,11 @@ impl<'a> Overlay<'a> {
     }
 
     fn change(&mut self, key: KeyBuf, change: Change) -> Result<(), Fault> {
-        // No command counts the internal spaces.
-        let added = match key.space.is_database() {
-            true => i64::from(change.shown().is_some()) - i64::from(self.contains(key.as_key())?),
-            false => 0,
+        // No command counts the other internal spaces.
+        let added = if key.space.is_database() || key.space == Space::DELIVERIES {
+            i64::from(change.shown().is_some()) - i64::from(self.contains(key.as_key())?)
+        } else {
+            0
         };
         let changes = self.spaces.entry(key.space).or_default();
         changes.added += added;

@@ -68,6 +68,19 @@ impl Pattern {
         self.matcher().matches(key)
     }
 
+    /// Returns whether every character class is closed and not empty, and every `\` is followed by a byte. Like Redis,
+    /// matching accepts other patterns too.
+    pub fn is_well_formed(&self) -> bool {
+        let mut at = 0;
+        while let Some((_, next)) = self.element(at) {
+            if matches!(self.text().get(at..next), None | Some(b"\\" | b"[]" | b"[^]")) {
+                return false;
+            }
+            at = next;
+        }
+        true
+    }
+
     /// Returns the prefix that every matching key starts with.
     pub fn literal_prefix(&self) -> Vec<u8> {
         let mut prefix = Vec::new();

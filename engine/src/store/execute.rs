@@ -6,7 +6,7 @@ use super::view::Locked;
 use crate::command::{Action, Command, DatabaseCommand, Footprint, Keys, KeyspaceCommand, Reply, evaluate_with_work};
 use crate::command::{Context, Effect, Effects, Head, Outcome, ReadTime, Size, Stored, View, evaluate, read_local};
 use crate::error::Fault;
-use crate::key::{Key, SegmentId, record_len};
+use crate::key::{Key, SegmentId, Space, record_len};
 use crate::position::{Instance, Revision};
 use crate::segment::{Content, Guard, Installed};
 use smallvec::SmallVec;
@@ -197,10 +197,12 @@ impl Store {
             Keys::Range(_) => true,
             // The counts are stable, because nothing runs beside a write to all keys.
             Keys::Database => {
-                command.is_transaction() || (1..self.key_count()).contains(&self.key_count_in(command.database))
+                command.is_transaction()
+                    || self.key_count_in(Space::DELIVERIES) > 0
+                    || (1..self.key_count()).contains(&self.key_count_in(command.database))
             }
             Keys::Listed(_) | Keys::Entries(_) | Keys::Transfer { .. } | Keys::Orphans(_) => false,
-            Keys::Indirect { .. } | Keys::Scan(_) | Keys::All => false,
+            Keys::Delivery { .. } | Keys::Indirect { .. } | Keys::Scan(_) | Keys::All => false,
         })
     }
 

@@ -19,9 +19,8 @@ const RECORDS_PER_COMMAND: usize = 500;
 /// name.
 const RECORDS_PER_TREE: usize = 2;
 const NAME_BYTES_PER_RECORD: usize = 32;
-/// The keys that are listed, and the new keys that are sorted, each time that a segment is locked.
+/// The keys that are listed each time that a segment is locked.
 const LISTED_PER_LOCK: usize = 12;
-const SORTED_PER_LOCK: usize = 512;
 
 /// Where the search for orphans continues. The default is the start of a pass.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -147,12 +146,7 @@ impl<'s> Listing<'s> {
     }
 
     fn fetch(&mut self, segment: usize, from: NodeId) -> Result<(), Fault> {
-        let guard = loop {
-            let mut guard = self.store.lock_segment(segment)?;
-            if guard.installed_mut().sort_some(SORTED_PER_LOCK)? {
-                break guard;
-            }
-        };
+        let guard = self.store.lock_sorted(segment)?;
         let (installed, start) = (guard.installed(), from.key_or_anchor());
         let range = Range { start: Bound::Included(Bytes::copy_from_slice(start.name)), end: Bound::Unbounded };
         for (count, offset) in

@@ -7,7 +7,7 @@ use crate::command::{Context, ReadTime, Stored, View, Walk, evaluate, read_local
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf, SegmentId, Space};
 use crate::position::Instance;
-use crate::segment::{Reading, SegmentCut, SegmentFile, Totals};
+use crate::segment::{Guard, Reading, SegmentCut, SegmentFile, Totals};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::cmp::Ordering;
@@ -19,6 +19,20 @@ const FIRST_CHUNK: usize = 4;
 const MAX_CHUNK: usize = 256;
 /// The most keys whose pinned versions a cut remembers.
 const MAX_REMEMBERED: usize = 4096;
+/// The new keys that background work sorts each time that it locks a segment.
+const SORTED_PER_LOCK: usize = 512;
+
+impl Store {
+    /// Locks a segment once all its keys are sorted. Commands can execute between the steps of sorting.
+    pub(super) fn lock_sorted(&self, segment: usize) -> Result<Guard<'_>, Fault> {
+        loop {
+            let mut guard = self.lock_segment(segment)?;
+            if guard.installed_mut().sort_some(SORTED_PER_LOCK)? {
+                return Ok(guard);
+            }
+        }
+    }
+}
 
 /// Maps `(segment, range, limit)` to the offsets of the newest records in the range, in the order of the walk.
 type ChunkOf<'a> = dyn Fn(usize, &Range, usize) -> Result<Vec<u64>, Fault> + 'a;

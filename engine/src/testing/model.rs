@@ -8,6 +8,7 @@
 mod bitmap;
 mod collection;
 mod database;
+mod delivery;
 mod geo;
 mod hash;
 mod hyperloglog;
@@ -86,6 +87,7 @@ impl Model {
             Action::HyperLogLog(command) => execution.hyperloglog(command),
             Action::Hash(command) => execution.hash(command),
             Action::List(command) => execution.lists(command),
+            Action::Delivery(command) => execution.delivery(command),
             Action::Set(command) => execution.sets(command),
             Action::SortedSet(command) => execution.sorted_sets(command),
             Action::Geo(command) => execution.geo(command),
@@ -178,6 +180,7 @@ fn names(command: &Command) -> Vec<&Bytes> {
         Action::HyperLogLog(command) => hyperloglog::names(command),
         Action::Hash(command) => vec![&command.key],
         Action::List(command) => list::names(command),
+        Action::Delivery(command) => delivery::names(command),
         Action::Set(command) => set::names(command),
         Action::SortedSet(command) => sorted_set::names(command),
         Action::Geo(command) => geo::names(command),

@@ -157,6 +157,19 @@ impl ClusterStatus {
     }
 }
 
+/// Counts, since a replica started, of the events that may have made clients' requests fail.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Incidents {
+    /// The replica began to refuse requests for lack of a quorum or a leader.
+    pub outages: u64,
+    /// The replica lost its leader, or learned of a new one.
+    pub leader_changes: u64,
+    /// A peer disconnected or fell silent, without having announced a shutdown.
+    pub peer_failures: u64,
+    /// The server stalled, or refused writes. The replica leaves this count to its server.
+    pub local_failures: u64,
+}
+
 /// The instance after which a replica's backlog is counted. An empty replica gets everything up to the `start` of its
 /// membership as one snapshot, which counts as one batch: most of those instances may be a restore's revision step, and
 /// were never batches.

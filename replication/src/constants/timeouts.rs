@@ -87,6 +87,8 @@ pub(crate) const STATUS_TICKS: u64 = 10;
 pub(crate) const CONTACT_TIMEOUT: Duration = Duration::from_millis(500);
 /// Ticks without a quorum or a leader after which a replica reports that, even if it has no requests.
 pub(crate) const ISOLATION_TICKS: u64 = 100;
+/// Silence after which a peer counts as failed, so that the jobs of its clients may be redelivered.
+pub const PEER_FAILURE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Ticks needed to learn the peers' progress after a stall.
 pub(crate) const STALL_DOUBT_TICKS: u64 = 100;
 /// Ticks for which a corrupt replica stays up, so that its alarm reaches the others.

@@ -1,11 +1,12 @@
 //! Health and leader eligibility: a replica defers to its peers while it is recovering, its disk is full, its state is
 //! corrupt or it is shutting down.
 
+mod incidents;
 mod readiness;
 mod state_loss;
 pub(crate) mod takeover;
 
-use crate::cluster::status::Condition;
+use crate::cluster::status::{Condition, Incidents};
 use crate::constants::timeouts::{
     ABSTAIN_PERIOD_TICKS, ABSTAIN_TICKS, ALARM_DELAY_TICKS, CORRUPTION_STAGGER_TICKS, DISK_FULL_TICKS,
     STALL_DOUBT_TICKS,
@@ -14,6 +15,7 @@ use crate::core::Core;
 use crate::core::checkpoint::Checkpoints;
 use crate::paxos::{Candidacy, Rule};
 use crate::recovery::Recovery;
+use incidents::IncidentCounter;
 use readiness::Readiness;
 use skink_engine::error::Fault;
 use state_loss::StateLoss;
@@ -39,6 +41,7 @@ pub(crate) struct Health {
     is_stopping: bool,
     readiness: Readiness,
     state_loss: StateLoss,
+    incidents: IncidentCounter,
 }
 
 impl Health {
@@ -52,6 +55,11 @@ impl Health {
         let abstains = recovery.is_recovering() || needs_checkpoint(core, recovery);
         self.leaderless_recovering = if abstains { count_leaderless(core, self.leaderless_recovering) } else { 0 };
         self.watch_disk_space(core);
+        self.incidents.tick(core);
+    }
+
+    pub(crate) fn incidents(&self) -> Incidents {
+        self.incidents.counts()
     }
 
     /// Returns whether the cluster can rely on this replica; see [`readiness`].

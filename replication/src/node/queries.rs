@@ -2,7 +2,7 @@
 
 use super::Node;
 use crate::batch::WriteError;
-use crate::cluster::status::{ClusterStatus, Condition, ReplicaStatus};
+use crate::cluster::status::{ClusterStatus, Condition, Incidents, ReplicaStatus};
 use crate::core::peers::clocks::OrderedTime;
 use crate::parallelizer::driver::ParallelExecutor;
 use crate::parallelizer::pool::TimeSlices;
@@ -107,6 +107,11 @@ impl Node {
             overdue: self.overdue_members(),
             peer_overdue: configuration.members().iter().flat_map(broken_links).collect(),
         }
+    }
+
+    /// Returns the counts of outages, leader changes and failed peers, as of the last tick.
+    pub fn incidents(&self) -> Incidents {
+        self.health.incidents()
     }
 
     /// Returns the other members that have not reported recently.

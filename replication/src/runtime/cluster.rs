@@ -275,6 +275,7 @@ impl Runner {
             let missed = (now - self.next_tick).as_millis() / TICK.as_millis();
             let ticks = if is_idle { 1 + missed.min(u128::from(IDLE_TICKS) - 1) as u32 } else { 1 };
             (0..ticks).try_for_each(|_| self.node.tick())?;
+            *self.shared.incidents.lock() = self.node.incidents();
             // Ticks missed because of a slow disk or a busy CPU are skipped.
             self.next_tick = (self.next_tick + ticks * TICK).max(now);
             if self.background.wants_checkpoint() {

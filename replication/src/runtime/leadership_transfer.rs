@@ -3,13 +3,13 @@
 
 use crate::constants::timeouts::LEADERSHIP_TRANSFER_TIMEOUT;
 use parking_lot::{Condvar, Mutex};
-use std::time::Instant;
 
-#[derive(Default, Clone, Copy, PartialEq, Eq)]
+#[derive(Default, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum State {
     #[default]
     NotRequested,
-    Until(Instant),
+    Requested,
+    Running,
     Finished,
 }
 
@@ -21,12 +21,14 @@ pub(super) struct LeadershipTransfer {
 }
 
 impl LeadershipTransfer {
-    pub(super) fn begin(&self) {
+    pub(super) fn request(&self) {
         let mut state = self.state.lock();
-        if *state == State::NotRequested {
-            *state = State::Until(Instant::now() + LEADERSHIP_TRANSFER_TIMEOUT);
-            self.changed.notify_all();
-        }
+        *state = State::Requested.max(*state);
+        self.changed.notify_all();
+    }
+
+    pub(super) fn wait_for_request(&self) {
+        self.changed.wait_while(&mut self.state.lock(), |state| *state == State::NotRequested);
     }
 
     /// Records that there is nothing more to wait for, which is also true once the replica has stopped.
@@ -36,16 +38,14 @@ impl LeadershipTransfer {
     }
 
     pub(super) fn has_begun(&self) -> bool {
-        *self.state.lock() != State::NotRequested
+        *self.state.lock() >= State::Running
     }
 
     /// Blocks until the leadership transfer has finished or timed out. The waiter keeps the time, because the replica
     /// thread may be blocked on its disk.
     pub(super) fn wait(&self) {
         let mut state = self.state.lock();
-        self.changed.wait_while(&mut state, |state| *state == State::NotRequested);
-        if let State::Until(deadline) = *state {
-            self.changed.wait_while_until(&mut state, |state| *state != State::Finished, deadline);
-        }
+        *state = State::Running.max(*state);
+        self.changed.wait_while_for(&mut state, |state| *state != State::Finished, LEADERSHIP_TRANSFER_TIMEOUT);
     }
 }

@@ -303,6 +303,10 @@ impl Peer {
             && session.stream(channel).is_readable()
             && let Err(error) = session.receive(id, channel, host, now)
         {
+            // Heartbeats are read first, but the peer's last status tells a planned shutdown from a failure.
+            if channel == Channel::Heartbeat {
+                let _ = session.receive(id, Channel::Control, host, now);
+            }
             self.fail("the session ended with", &error, host, now);
         }
     }

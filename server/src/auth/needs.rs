@@ -186,7 +186,7 @@ impl<'a> Needs<'a> {
             description.named_keys(command.database, |key, usage| self.keys.push((Keys::One(key.name), usage.into())));
             let unnamed = match description.keys {
                 command::Keys::Listed(_) | command::Keys::Entries(_) | command::Keys::Transfer { .. } => continue,
-                command::Keys::Orphans(_) => Keys::All,
+                command::Keys::Orphans(_) | command::Keys::Delivery { .. } => Keys::All,
                 command::Keys::Range(query) => Keys::of_query(query),
                 command::Keys::Scan(pattern) => {
                     Keys::Some(Range::prefix(&pattern.map(Pattern::literal_prefix).unwrap_or_default()), pattern)

@@ -1,6 +1,8 @@
 //! The server's timeouts for requests and shutdown. They build on [`skink_replication::constants::timeouts`].
 
-use skink_replication::constants::timeouts::{DEFAULT_REQUEST_TIMEOUT, DEFAULT_SCRIPT_TIMEOUT, MAX_SCRIPT_TIMEOUT};
+use skink_replication::constants::timeouts::{
+    DEFAULT_REQUEST_TIMEOUT, DEFAULT_SCRIPT_TIMEOUT, MAX_SCRIPT_TIMEOUT, PEER_FAILURE_TIMEOUT,
+};
 use std::time::Duration;
 
 // Requests
@@ -23,8 +25,27 @@ const _: () = {
     assert!(MAX_SCRIPT_TIMEOUT.as_millis() < THROTTLE_TIMEOUT.as_millis(), "a throttled write outlasts a script");
 };
 
+// Redelivery
+
+/// Interval at which an IO thread with open deliveries checks and confirms them.
+pub(crate) const CONFIRMATION_INTERVAL: Duration = Duration::from_millis(100);
+/// Time without an incident after which a client is taken to have recorded its job.
+pub(crate) const QUIET_PERIOD: Duration = Duration::from_secs(2);
+/// Interval at which the leader lists the open deliveries.
+pub(crate) const RETURN_INTERVAL: Duration = Duration::from_secs(1);
+/// The least time for which a delivery stays open before its element returns.
+pub(crate) const MIN_RETURN_DELAY: Duration = Duration::from_secs(10);
+
+const _: () = {
+    assert!(2 * PEER_FAILURE_TIMEOUT.as_millis() <= QUIET_PERIOD.as_millis(), "a silent peer is noticed in time");
+    assert!(DEFAULT_REQUEST_TIMEOUT.as_millis() + QUIET_PERIOD.as_millis() < MIN_RETURN_DELAY.as_millis());
+    assert!(2 * QUIET_PERIOD.as_millis() < CONFIRMING_TIME.as_millis());
+};
+
 // Shutdown, in the order of its stages
 
+/// The longest wait for open deliveries to be confirmed. That normally takes one quiet period.
+pub(crate) const CONFIRMING_TIME: Duration = Duration::from_secs(5);
 /// Time for busy connections to become idle. It is short, because some clients never pause.
 pub(crate) const FINISHING_TIME: Duration = Duration::from_millis(500);
 /// Time after that for the requests already started, before the replica is told to stop.

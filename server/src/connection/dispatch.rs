@@ -125,6 +125,7 @@ impl Connection {
         self.pipeline.has_script_calls()
             && self.watches.is_empty()
             && !self.session.stale_reads()
+            && !self.context.server.redelivery.covers(command)
             && self.scripts.can_carry(&self.pipeline, command)
     }
 

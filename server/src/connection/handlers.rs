@@ -8,6 +8,7 @@ use super::data::router::Router;
 use super::data::statements::{self, PendingStatements};
 use super::data::{scripts, transaction};
 use super::dispatch::NO_DATABASE;
+use super::drain::Stage;
 use super::pipeline::input::OUT_OF_REQUEST_MEMORY;
 use super::pipeline::operation::OperationResult;
 use super::session::local::{Changes, Local};
@@ -110,11 +111,18 @@ impl Connection {
     /// Carries out a step of the blocking command.
     pub(super) fn take_step(&mut self, step: Step, is_stale: bool) {
         match step {
+            Step::Answer(_) if self.dismisses_worker() => self.close(),
             Step::Answer(reply) => self.pipeline.frame(&reply),
             Step::Probe(probe) => Router { wants_stale: is_stale, ..self.router() }.execute(probe, Shape::Probe),
             Step::Attempt(command) => self.attempt(Request::Execute { command, shape: Shape::Attempt }),
         }
         self.context.proxy.record_activity(self.session.id(), self.pipeline.has_logged_commands());
+    }
+
+    /// Returns whether a shutdown ends the wait for a job. The connection then closes without a reply, because Celery
+    /// and RQ reconnect after that, but exit after an error.
+    fn dismisses_worker(&self) -> bool {
+        self.context.drain.stage() != Stage::Serving && self.blocking.as_ref().is_some_and(|pop| pop.awaits_job())
     }
 
     /// Executes an attempt, unless the user has lost the permission during the wait.
@@ -323,6 +331,7 @@ impl Connection {
 
     /// Answers or continues the request whose operation has finished.
     pub(super) fn finish_operation(&mut self, result: OperationResult) {
+        let dismisses_worker = self.dismisses_worker();
         let (replica, pipeline) = (&self.context.server.replica, &mut self.pipeline);
         match result {
             OperationResult::LocalRead(result, shape) => pipeline.output_mut().write_read(replica, result, &shape),
@@ -354,6 +363,7 @@ impl Connection {
                 self.router().execute(command, shape);
             }
             OperationResult::Watch(result) => self.watches.finish(pipeline, result),
+            OperationResult::Refused(_) if dismisses_worker => self.close(),
             OperationResult::Refused(refusal) => pipeline.error(refusal_text(&refusal)),
             OperationResult::Close => self.interrupt(),
         }

@@ -5,6 +5,7 @@
 //! until the queue is empty.
 
 pub(super) mod calls;
+mod consumer;
 pub(super) mod input;
 pub(super) mod operation;
 pub(super) mod output;
@@ -15,14 +16,16 @@ use crate::config::sizes::{MAX_CONNECTION_BYTES, MAX_OUTPUT, MAX_THREAD_BYTES};
 use crate::proxy::errors::refusal_text;
 use crate::proxy::throttle::{Balance, Demand, Permit};
 use crate::proxy::{Delivery, Mailbox, Observer, read_at_current_time};
+use crate::redelivery::TakeOutcome;
 use crate::redis::{Request, Shape, WaitsFor};
 use crate::resp::{Frame, ReplyWriter};
 use bytes::{Bytes, BytesMut};
 use calls::Calls;
+use consumer::Consumer;
 use operation::{Effect, Operation, OperationResult};
 use output::Output;
 use skink_engine::command::{
-    Access, Action, Command, Estimate, MAX_KEY_LEN, MAX_REPLY_LEN, Reply, Size, StringCommand,
+    Access, Action, Command, DeliveryCommand, Estimate, MAX_KEY_LEN, MAX_REPLY_LEN, Reply, Size, StringCommand,
 };
 use skink_engine::key::{Key, ValueType};
 use skink_engine::position::Instance;
@@ -42,7 +45,7 @@ const MAX_SLICE_WORK: u64 = 16 << 20;
 /// An unanswered request.
 enum Entry {
     /// A command in the replicated log, with the approximate bytes of request and reply.
-    Logged { shape: Shape, bytes: usize, access: Access },
+    Logged { shape: Shape, bytes: usize, access: Access, is_take: bool },
     /// A read that executes when the mailbox reports that it is ready.
     Read { command: Command, shape: Shape, bytes: usize, freshness: Freshness },
     /// A script call, with the bytes of its request. The queue then has no logged commands or reads.
@@ -103,6 +106,7 @@ pub(crate) struct Pipeline {
     deferred: Option<Request>,
     output: Output,
     calls: Calls,
+    consumer: Consumer,
     has_answered_with_array: bool,
 }
 
@@ -122,6 +126,7 @@ impl Pipeline {
             deferred: None,
             has_answered_with_array: false,
             output: Output::new(Rc::clone(&context.output_budget)),
+            consumer: Consumer::new(Rc::clone(&context), client.id()),
             calls: Calls::new(Rc::clone(&context), client),
             context,
         }
@@ -133,6 +138,10 @@ impl Pipeline {
 
     pub(super) fn calls_mut(&mut self) -> &mut Calls {
         &mut self.calls
+    }
+
+    pub(super) fn consumer(&mut self) -> &mut Consumer {
+        &mut self.consumer
     }
 
     /// Accounts for the reply that was written at `reply_start`, if any. `is_last` tells that the newest request has no
@@ -306,7 +315,7 @@ impl Pipeline {
         &mut self,
         command: Command,
         shape: Shape,
-        wait: impl FnOnce(&ThreadContext, Command, Shape) -> Operation,
+        wait: impl FnOnce(&Rc<ThreadContext>, Command, Shape) -> Operation,
     ) {
         if self.is_drained() {
             self.start(wait(&self.context, command, shape));
@@ -403,7 +412,7 @@ impl Pipeline {
     }
 
     /// Passes a command to the proxy, behind the connection's earlier ones.
-    fn submit(&mut self, size: usize, estimate: Estimate, command: Command, shape: Shape, access: Access) {
+    fn submit(&mut self, size: usize, estimate: Estimate, mut command: Command, shape: Shape, access: Access) {
         let Growth { total, largest } = self.growth;
         let reply = (total - largest).saturating_mul(estimate.returned_values).saturating_add(estimate.reply_bytes);
         let bytes = size + estimate.rewritten_bytes + estimate.work as usize + reply.min(MAX_REPLY_LEN);
@@ -413,7 +422,12 @@ impl Pipeline {
         }
         self.queued_bytes += bytes;
         self.logged += 1;
-        self.queue.push_back(Entry::Logged { shape, bytes, access });
+        let mut is_take = false;
+        if let Action::Delivery(DeliveryCommand::Take { slot, .. }) = &mut command.action {
+            *slot = self.consumer.begin_take();
+            is_take = true;
+        }
+        self.queue.push_back(Entry::Logged { shape, bytes, access, is_take });
         self.context.proxy.submit(command, access == Access::Write, size, bytes, &self.mailbox);
     }
 
@@ -514,8 +528,16 @@ impl Pipeline {
         let (replica, reply_start) = (&self.context.server.replica, self.output.len());
         match (self.queue.pop_front(), delivery) {
             (Some(Entry::Encoded(reply)), _) => self.output.write_encoded(&reply),
-            (Some(Entry::Logged { shape, access, .. }), Some(Delivery::Reply(result, _charge))) => {
+            (Some(Entry::Logged { shape, access, is_take, .. }), Some(Delivery::Reply(result, _charge))) => {
+                let take = is_take.then(|| TakeOutcome::of(result.as_ref()));
                 self.output.write_logged(replica, result, &shape, access);
+                if let Some(mut outcome) = take {
+                    // The output replaces a reply for which it has no memory.
+                    if outcome == TakeOutcome::Element && self.output.is_error_at(reply_start) {
+                        outcome = TakeOutcome::Uncertain;
+                    }
+                    self.consumer.finish_take(outcome, self.output.end());
+                }
                 self.logged -= 1;
             }
             (Some(Entry::Read { command, shape, freshness, .. }), Some(Delivery::ReadReady(Ok(_view)))) => {

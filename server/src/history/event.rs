@@ -35,6 +35,8 @@ pub(crate) enum Kind {
     /// A client deleted a range of keys.
     Delete,
     BackupFinished,
+    /// Unconfirmed deliveries were returned or dropped.
+    Redelivery,
 }
 
 impl Kind {
@@ -50,6 +52,7 @@ impl Kind {
             Kind::Command => "command",
             Kind::Flush => "flush",
             Kind::Delete => "delete",
+            Kind::Redelivery => "redelivery",
         }
     }
 }

@@ -3,11 +3,11 @@
 
 use std::os::fd::{AsRawFd, BorrowedFd};
 
-/// Returns whether the peer has acknowledged every byte written to a TCP socket; `false` if that is unknown.
-pub(super) fn is_empty(socket: BorrowedFd<'_>) -> bool {
+/// Returns the bytes written to a TCP socket that the peer has not acknowledged, or `None` if that is unknown.
+pub(super) fn len(socket: BorrowedFd<'_>) -> Option<u64> {
     let mut len: libc::c_int = 0;
     // SAFETY: the descriptor is open while it is borrowed. `TIOCOUTQ`, which is `SIOCOUTQ`, writes one `int` through
     // the pointer and does not keep it.
     let result = unsafe { libc::ioctl(socket.as_raw_fd(), libc::TIOCOUTQ, &raw mut len) };
-    result == 0 && len == 0
+    if result == 0 { len.try_into().ok() } else { None }
 }

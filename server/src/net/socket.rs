@@ -19,7 +19,7 @@ use std::os::fd::AsFd;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, Interest, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
@@ -48,8 +48,9 @@ pub(crate) struct Socket {
     pub(crate) client: Option<IpAddr>,
     /// The address at which the client reached this machine.
     pub(crate) local: Option<IpAddr>,
-    /// Whether sent data is still buffered and needs a flush.
-    needs_flush: bool,
+    /// The bytes that [`Socket::poll_send`] has taken, and how many of them are known to have left the TLS buffer.
+    sent_len: u64,
+    flushed_len: u64,
 }
 
 impl Socket {
@@ -67,7 +68,7 @@ impl Socket {
         let local = socket.local_addr().ok().map(|address| address.ip().to_canonical());
         let is_local = client.is_some_and(|client| client.is_loopback() || Some(client) == local);
         let socket = TcpStream::from_std(socket)?;
-        let mut plain = Socket { stream: Stream::Plain(socket), client, local, needs_flush: false };
+        let mut plain = Socket { stream: Stream::Plain(socket), client, local, sent_len: 0, flushed_len: 0 };
         let (Some(tls), Stream::Plain(socket)) = (tls, &plain.stream) else { return Ok(plain) };
         let mut first = [0];
         let begins = socket.peek(&mut first);
@@ -81,7 +82,13 @@ impl Socket {
             let Stream::Plain(socket) = plain.stream else { unreachable!("it is not encrypted yet") };
             let handshake = TlsAcceptor::from(tls.get()).accept(socket);
             let stream = tokio::time::timeout(HANDSHAKE_TIME, handshake).await??;
-            return Ok(Socket { stream: Stream::Encrypted(Box::new(stream)), client, local, needs_flush: false });
+            return Ok(Socket {
+                stream: Stream::Encrypted(Box::new(stream)),
+                client,
+                local,
+                sent_len: 0,
+                flushed_len: 0,
+            });
         }
         if may_be_plain {
             return Ok(plain);
@@ -97,26 +104,49 @@ impl Socket {
         while !bytes.is_empty() {
             match Pin::new(&mut *self).poll_write(context, bytes) {
                 Poll::Ready(Ok(0)) => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
-                Poll::Ready(Ok(written)) => bytes.advance(written),
+                Poll::Ready(Ok(written)) => {
+                    bytes.advance(written);
+                    self.sent_len += written as u64;
+                }
                 Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
                 Poll::Pending => break,
             }
             has_moved = true;
-            self.needs_flush = matches!(self.stream, Stream::Encrypted(_));
         }
-        if self.needs_flush
-            && bytes.is_empty()
+        if self.needs_flush()
             && let Poll::Ready(result) = Pin::new(&mut *self).poll_flush(context)
         {
             result?;
-            (self.needs_flush, has_moved) = (false, true);
+            (self.flushed_len, has_moved) = (self.sent_len, true);
         }
         if has_moved { Poll::Ready(Ok(())) } else { Poll::Pending }
     }
 
     /// Returns whether buffered data must still be flushed by [`Socket::poll_send`].
     pub(crate) fn needs_flush(&self) -> bool {
-        self.needs_flush
+        self.flushed_len < self.sent_len
+    }
+
+    /// Returns a lower bound on the bytes of [`Socket::poll_send`] that the client's kernel has acknowledged.
+    pub(crate) fn acknowledged_len(&self) -> u64 {
+        // With TLS, the queue is longer than its plain text.
+        self.unacknowledged_len().map_or(0, |queued| self.flushed_len.saturating_sub(queued))
+    }
+
+    fn unacknowledged_len(&self) -> Option<u64> {
+        send_queue::len(self.tcp().as_fd())
+    }
+
+    fn tcp(&self) -> &TcpStream {
+        match &self.stream {
+            Stream::Plain(stream) => stream,
+            Stream::Encrypted(stream) => stream.get_ref().0,
+        }
+    }
+
+    /// Completes when the connection fails, as it does if the client has closed it before a reply came.
+    pub(crate) async fn failure(&self) {
+        let _ = self.tcp().ready(Interest::ERROR).await;
     }
 
     /// Closes the connection, with a TLS close notification if it is encrypted.
@@ -153,10 +183,7 @@ impl Socket {
             return;
         }
         loop {
-            let was_delivered = send_queue::is_empty(match &self.stream {
-                Stream::Plain(stream) => stream.as_fd(),
-                Stream::Encrypted(stream) => stream.get_ref().0.as_fd(),
-            });
+            let was_delivered = self.unacknowledged_len() == Some(0);
             match tokio::time::timeout(QUIET_TIME, poll_fn(|context| self.poll_discard_some(context))).await {
                 Ok(false) => return,
                 Err(_) if was_delivered => return,

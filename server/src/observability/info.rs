@@ -138,6 +138,9 @@ fn sections(server: &ServerContext) -> Vec<(&'static str, Fields)> {
                 ("pubsub_channels", server.broker.name_count(SubscriptionKind::Channel).to_string()),
                 ("pubsub_patterns", server.broker.name_count(SubscriptionKind::Pattern).to_string()),
                 ("pubsubshard_channels", server.broker.name_count(SubscriptionKind::Shard).to_string()),
+                ("deliveries_open", engine.key_count_in(Space::DELIVERIES).to_string()),
+                ("deliveries_returned", count(&server.redelivery.returned)),
+                ("deliveries_dropped", count(&server.redelivery.dropped)),
                 ("ordered_commands", count(&statistics.commands)),
                 ("ordered_batches", count(&statistics.batches)),
                 ("parallel_batches", count(&statistics.parallel_batches)),
@@ -290,6 +293,7 @@ pub(crate) fn settings(server: &ServerContext) -> Vec<(&'static str, String)> {
         ("save", String::new()),
         ("recovery.mode", config.replica.recovery.to_string()),
         ("retention_seconds", config.replica.retention.unwrap_or_default().as_secs().to_string()),
+        ("redeliver", config.redeliver.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")),
         ("requirepass", String::new()),
         // An alias of `parallelizer`.
         ("scheduler", config.replica.parallelizer.to_string()),

@@ -11,6 +11,7 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::registry::Registry;
 use skink_engine::command::ClusterVersion;
+use skink_engine::key::Space;
 use skink_replication::cluster::status::{Condition, Role};
 use skink_replication::types::alarm::Alarm;
 use skink_replication::types::metrics::Histogram;
@@ -40,7 +41,7 @@ impl fmt::Debug for ServerCollector {
 impl Collector for ServerCollector {
     fn encode(&self, encoder: DescriptorEncoder) -> fmt::Result {
         let mut page = Page(encoder);
-        [health, clients, requests, cluster, work, state, resources]
+        [health, clients, requests, deliveries, cluster, work, state, resources]
             .iter()
             .try_for_each(|part| part(&mut page, &self.0))
     }
@@ -188,6 +189,15 @@ fn work(page: &mut Page, server: &ServerContext) -> fmt::Result {
         "Time of the last checkpoint; 0 before the first.",
         since_1970,
     )
+}
+
+fn deliveries(page: &mut Page, server: &ServerContext) -> fmt::Result {
+    let open = server.replica.engine().key_count_in(Space::DELIVERIES);
+    page.gauge("skink_deliveries_open", "Popped jobs in the cluster whose delivery is not confirmed yet.", open)?;
+    let help = "Unconfirmed jobs that this replica, as the leader, has returned to their queues.";
+    page.counter("skink_deliveries_returned", help, server.redelivery.returned.load(Ordering::Relaxed))?;
+    let help = "Unconfirmed jobs that this replica, as the leader, has dropped because their key was no longer a list.";
+    page.counter("skink_deliveries_dropped", help, server.redelivery.dropped.load(Ordering::Relaxed))
 }
 
 fn state(page: &mut Page, server: &ServerContext) -> fmt::Result {

@@ -202,6 +202,8 @@ pub enum ExportRequest {
     Read(Box<Command>),
     /// `EXPORT READ db TIME`: answer with the time of the pinned cut.
     Time,
+    /// `EXPORT DELIVERIES`: answer with the number of open deliveries in the pinned cut.
+    Deliveries,
 }
 
 impl From<LocalRequest> for ConnectionRequest {

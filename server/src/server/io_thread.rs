@@ -6,7 +6,7 @@ use crate::activity::clients::Client;
 use crate::activity::health::HealthReports;
 use crate::config::timeouts::{ANSWERING_TIME, BLOCKING_TASKS_TIMEOUT, ENDING_TIME, FINISHING_TIME};
 use crate::connection::drain::Stage;
-use crate::connection::{Connection, SentinelConnection, ThreadContext};
+use crate::connection::{Connection, SentinelConnection, ThreadContext, deliveries};
 use crate::context::ServerContext;
 use crate::net::admission::Slot;
 use crate::net::socket::Socket;
@@ -44,7 +44,8 @@ pub fn run(
     let local = tokio::task::LocalSet::new();
     local.block_on(&runtime, async move {
         // One thread does this for the whole server.
-        if proxy == 1 {
+        let is_first = proxy == 1;
+        if is_first {
             tokio::task::spawn_local(alarms::watch(Arc::clone(&server)));
             tokio::task::spawn_local(Arc::clone(&server.clients).close_idle());
             let reports = HealthReports::start(Arc::clone(&server.replica));
@@ -66,6 +67,10 @@ pub fn run(
             tokio::task::spawn_local(fail_requests_when_cut_off(sentinel, Rc::clone(&proxy)));
         }
         let context = Rc::new(ThreadContext::new(server, proxy, counters));
+        let confirmations = tokio::task::spawn_local(deliveries::confirm(Rc::clone(&context)));
+        if is_first {
+            tokio::task::spawn_local(deliveries::return_overdue(Rc::clone(&context)));
+        }
         while let Some(Accepted { socket, slot, sentinel }) = sockets.recv().await {
             context.counters.connections.add(u64::from(sentinel.is_none()));
             let listed = sentinel.as_ref().map_or(&context.server.clients, |it| &it.clients).register(&socket);
@@ -81,6 +86,8 @@ pub fn run(
                 }
             });
         }
+        // Draining may keep a worker from recording its job.
+        confirmations.abort();
         let ShutdownSignals { drained, mut replica_stopped } = signals;
         context.drain.run_stage(Stage::Finishing, FINISHING_TIME).await;
         context.drain.run_stage(Stage::Answering, ANSWERING_TIME).await;

@@ -109,11 +109,20 @@ fn export(arguments: &ExportArguments) -> Result<(), ExportError> {
             bar.set_position(count);
         }
     }
+    // Release 0.3.0 has no deliveries, and answers with an error.
+    let deliveries = client.request(&[b"EXPORT", b"DELIVERIES"]).map_err(ExportError::Interrupted)?;
     // The cut also ends with its connection, so a failure to release it does not matter.
     drop(client.request(&[b"EXPORT", b"END"]));
     writer.finish().and_then(|()| output.commit()).map_err(unwritable)?;
     drop(bar);
     let _ = writeln!(io::stderr(), "exported {}", progress::keys(count));
+    if let Reply::Integer(open @ 1..) = deliveries {
+        let _ = writeln!(
+            io::stderr(),
+            "warning: the export leaves out open deliveries ({open} in all databases), which are jobs that were popped \
+             but not confirmed; stop the workers, wait until INFO shows deliveries_open:0, and export again"
+        );
+    }
     Ok(())
 }
 

@@ -55,7 +55,28 @@ pub fn run(arguments: &UpgradeArguments) -> Result<ExitCode, UpgradeError> {
         let text = format!("cluster version {version}, as far as {address} knows; {ADVICE}\n");
         return Ok(report::output(&text));
     }
-    Ok(report::output(&format!("cluster version {version}: the upgrade is finalized\n")))
+    let mut text = format!("cluster version {version}: the upgrade is finalized\n");
+    if arguments.finalize {
+        text += &describe_redelivery(&mut client);
+    }
+    Ok(report::output(&text))
+}
+
+/// Returns a line about the lists whose pops behave differently from now on.
+fn describe_redelivery(client: &mut Client) -> String {
+    let patterns = match &client.request(&[b"CONFIG", b"GET", b"redeliver"]) {
+        Ok(Reply::Array(pair)) if let [_, Reply::Bulk(patterns)] = &pair[..] => patterns.escape_ascii().to_string(),
+        // The user may lack the permission.
+        _ => "the setting".into(),
+    };
+    let address = client.address();
+    if patterns.is_empty() {
+        return format!("redelivery is off at {address} (--redeliver): a failure can lose a popped job\n");
+    }
+    format!(
+        "redelivery is on at {address} for lists that match {patterns} (--redeliver): after a failure, a popped \
+         element may return to its list\n"
+    )
 }
 
 fn ask(client: &mut Client) -> Result<Info, UpgradeError> {

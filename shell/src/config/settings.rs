@@ -98,6 +98,10 @@ pub struct Settings {
     /// How long a Lua script may run while other writes wait [default: 1000]
     #[arg(long, value_name = "MS")]
     pub script_timeout_ms: Option<Bounded<10, { MAX_SCRIPT_TIMEOUT.as_millis() as u32 }>>,
+    /// Lists that are job queues: an element popped from one returns if a failure may have lost it; replaces the
+    /// default patterns, or `off` for none [default: queue:*,rq:queue:*,celery*]
+    #[arg(long, value_name = "PATTERN,...", value_delimiter = ',')]
+    pub redeliver: Option<Vec<String>>,
     /// Take a checkpoint after this many seconds, if there were writes [default: 300]
     #[arg(long, value_name = "N")]
     pub checkpoint_seconds: Option<Bounded<1, { u32::MAX }>>,
@@ -273,6 +277,7 @@ impl Settings {
             checkpoint_log_mb,
             recovery_rate_mb,
             script_timeout_ms,
+            redeliver,
             checkpoint_seconds,
             retention,
             parallelizer,
@@ -305,6 +310,7 @@ impl Settings {
             checkpoint_log_mb: checkpoint_log_mb.or(other.checkpoint_log_mb),
             script_timeout_ms: script_timeout_ms.or(other.script_timeout_ms),
             recovery_rate_mb: recovery_rate_mb.or(other.recovery_rate_mb),
+            redeliver: redeliver.or(other.redeliver),
             checkpoint_seconds: checkpoint_seconds.or(other.checkpoint_seconds),
             retention: retention.or(other.retention),
             parallelizer: parallelizer.or(other.parallelizer),

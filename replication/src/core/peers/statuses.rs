@@ -1,7 +1,7 @@
 //! The statuses that peers have reported, and what they imply about the quorum.
 
 use crate::cluster::status::{Condition, ReplicaStatus, Role};
-use crate::constants::timeouts::{CONTACT_TIMEOUT, ISOLATION_TICKS, UNREACHABLE_TIMEOUT};
+use crate::constants::timeouts::{CONTACT_TIMEOUT, ISOLATION_TICKS, PEER_FAILURE_TIMEOUT, UNREACHABLE_TIMEOUT};
 use crate::core::peers::message::PeerMessageError;
 use crate::paxos::{Configuration, ReplicaId};
 use skink_engine::position::Instance;
@@ -27,6 +27,10 @@ pub(crate) struct PeerStatuses {
     voteless_since: Option<u64>,
     /// Whether a leader has reported the decided index since a quorum became reachable.
     has_met_leader: bool,
+    /// The peers that are expected to keep reporting, and when each counts as failed if it does not.
+    deadlines: BTreeMap<ReplicaId, Duration>,
+    /// How often one of those has disconnected or missed its deadline.
+    failures: u64,
 }
 
 /// The connectivity of this replica at one tick.
@@ -44,6 +48,16 @@ impl PeerStatuses {
     pub(crate) fn on_report(&mut self, peer: ReplicaId, status: ReplicaStatus, time: Duration) {
         // A peer reports only on itself.
         self.heard.insert(peer, (ReplicaStatus { replica: peer, ..status }, time));
+        if matches!(status.condition, Condition::Stopped | Condition::Removed) {
+            self.deadlines.remove(&peer);
+        } else {
+            self.deadlines.insert(peer, time + PEER_FAILURE_TIMEOUT);
+        }
+    }
+
+    /// Returns how often a peer has disconnected or fallen silent without having announced a shutdown.
+    pub(crate) fn failures(&self) -> u64 {
+        self.failures
     }
 
     /// Ages the reports, and tracks for how long a quorum, a leader or voters have been missing. Returns whether a
@@ -57,6 +71,7 @@ impl PeerStatuses {
         time: Duration,
     ) -> bool {
         self.time = time;
+        self.failures += self.deadlines.extract_if(.., |_, deadline| *deadline <= time).count() as u64;
         // If no peer is serving either, this replica is as good as any, and a recovering peer should let it lead.
         let are_others_serving = self.leaderless_since.is_some() || self.serving(own, configuration) > 0;
         let is_leaderless = reach.has_quorum && !reach.has_leader && are_others_serving;
@@ -103,6 +118,7 @@ impl PeerStatuses {
     }
 
     pub(crate) fn lost(&mut self, peer: ReplicaId) {
+        self.failures += u64::from(self.deadlines.remove(&peer).is_some());
         if let Some((status, _)) = self.heard.get_mut(&peer) {
             status.condition = Condition::Unreachable;
         }

@@ -137,6 +137,9 @@ pub(crate) fn execute(
             read(lease, context, pipeline, move |snapshot| Ok((snapshot.read(&command)?, Shape::Plain)))
         }
         ExportRequest::Time => read(lease, context, pipeline, |snapshot| Ok((snapshot.time(), Shape::Plain))),
+        ExportRequest::Deliveries => read(lease, context, pipeline, |snapshot| {
+            Ok((Reply::Integer(snapshot.cut.key_count_in(Space::DELIVERIES) as i64), Shape::Plain))
+        }),
         ExportRequest::End => {
             lease.close();
             pipeline.ok();

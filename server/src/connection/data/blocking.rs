@@ -31,6 +31,7 @@ pub(crate) struct Blocking {
     bytes: usize,
     deadline: Option<Pin<Box<Sleep>>>,
     is_stale: bool,
+    awaits_job: bool,
 }
 
 impl Blocking {
@@ -46,9 +47,15 @@ impl Blocking {
         let bytes = Blocking::estimate_bytes(&command);
         let is_stale = command.is_read_only() && router.may_read_stale();
         let deadline = sources.timeout.map(|timeout| Box::pin(tokio::time::sleep(timeout)));
+        let redelivery = &router.context.server.redelivery;
+        redelivery.hint_at_setting(&command);
+        let awaits_job = redelivery.covers(&command);
+        if awaits_job {
+            router.context.deliveries.begin_pop(router.client.id());
+        }
         let waiter = Waiter::new(&router.context.server.waiters, router.client.id(), command, sources, !is_stale);
         router.pipeline.output_mut().begin_blocking();
-        Blocking { waiter, bytes, deadline, is_stale }
+        Blocking { waiter, bytes, deadline, is_stale, awaits_job }
     }
 
     pub(crate) fn waiter(&self) -> &Waiter {
@@ -63,6 +70,11 @@ impl Blocking {
     /// Returns whether it is a stale read, which needs no quorum.
     pub(crate) fn is_stale(&self) -> bool {
         self.is_stale
+    }
+
+    /// Returns whether it is a pop with redelivery.
+    pub(crate) fn awaits_job(&self) -> bool {
+        self.awaits_job
     }
 
     /// Returns the waiter's next step, or `None` if it sleeps. No probe or attempt may be in flight.

@@ -19,7 +19,7 @@ use crate::proxy::errors::{admit, refusal_text};
 use crate::proxy::throttle::Permit;
 use crate::redis::{Request, Shape};
 use crate::sentinel::cut_off_refusal;
-use skink_engine::command::{Access, Command, DatabaseCommand, Footprint};
+use skink_engine::command::{Access, Action, Command, DatabaseCommand, Footprint};
 use skink_replication::runtime::Replica;
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
@@ -96,13 +96,19 @@ impl Router<'_> {
     }
 
     /// Routes a write, with the permit that it has waited for, if any.
-    pub(crate) fn write(&mut self, command: Command, mut shape: Shape, permit: Option<Permit>) {
+    pub(crate) fn write(&mut self, mut command: Command, mut shape: Shape, permit: Option<Permit>) {
         if !command.is_flat() {
             return self.pipeline.error("ERR transactions cannot be nested");
         }
         if !self.pipeline.has_logged_commands() && !self.pipeline.is_drained() {
             // Earlier reads that are still pending must not see this write.
             return self.defer(command, shape);
+        }
+        self.context.server.redelivery.substitute(&mut command);
+        if matches!(command.action, Action::Delivery(_))
+            && !self.context.deliveries.admit_take(&self.context.server, self.client.id())
+        {
+            return self.pipeline.hold_back(command, shape, |context, _, _| operation::await_drain(context));
         }
         if command.messages().next().is_some() {
             let broker = &self.context.server.broker;

@@ -125,7 +125,7 @@ pub(crate) async fn unless_stalled<T, E>(
 }
 
 /// Holds back a write that sets an expiry until the replica has seen the time of every acknowledged batch.
-pub(crate) fn confirm_ordered_time(context: &ThreadContext, command: Command, shape: Shape) -> Operation {
+pub(crate) fn confirm_ordered_time(context: &Rc<ThreadContext>, command: Command, shape: Shape) -> Operation {
     let replica = Arc::clone(&context.server.replica);
     Box::pin(async move {
         // A read of no keys waits for the headers of old batches, but not for their execution.
@@ -142,11 +142,20 @@ pub(crate) fn confirm_ordered_time(context: &ThreadContext, command: Command, sh
 }
 
 /// Holds back a command that publishes until the earlier messages are routed.
-pub(crate) fn await_routing(context: &ThreadContext, command: Command, shape: Shape) -> Operation {
+pub(crate) fn await_routing(context: &Rc<ThreadContext>, command: Command, shape: Shape) -> Operation {
     let broker = Arc::clone(&context.server.broker);
     Box::pin(async move {
         broker.routed().await;
         OperationResult::Retry(command, shape)
+    })
+}
+
+/// Holds back a take during a shutdown, until its client can go to another replica.
+pub(crate) fn await_drain(context: &Rc<ThreadContext>) -> Operation {
+    let context = Rc::clone(context);
+    Box::pin(async move {
+        context.drain.begun().await;
+        OperationResult::Refused(Refusal::ShuttingDown)
     })
 }
 

@@ -44,6 +44,8 @@ enum Mode {
 /// Encoded replies that have not been sent yet.
 pub(crate) struct Output {
     buffer: BytesMut,
+    /// The bytes that have left the buffer.
+    sent_len: u64,
     version: ProtocolVersion,
     budget: Rc<OutputBudget>,
     /// Bytes charged to `budget`.
@@ -59,6 +61,7 @@ impl Output {
     pub(crate) fn new(budget: Rc<OutputBudget>) -> Output {
         Output {
             buffer: BytesMut::new(),
+            sent_len: 0,
             version: ProtocolVersion::default(),
             budget,
             charged: 0,
@@ -70,6 +73,16 @@ impl Output {
 
     pub(crate) fn len(&self) -> usize {
         self.buffer.len()
+    }
+
+    /// Returns the bytes of all replies so far, including those that have been sent.
+    pub(crate) fn end(&self) -> u64 {
+        self.sent_len + self.len() as u64
+    }
+
+    /// Returns whether the reply at offset `start` is an error.
+    pub(crate) fn is_error_at(&self, start: usize) -> bool {
+        self.buffer.get(start) == Some(&b'-')
     }
 
     /// Withdraws the reply at offset `len`.
@@ -199,7 +212,10 @@ impl Output {
 
     /// Sends as much as possible. Returns `Ready` if there was progress.
     pub(crate) fn poll_send(&mut self, cx: &mut Context<'_>, socket: &mut Socket) -> Poll<io::Result<()>> {
-        socket.poll_send(cx, &mut self.buffer)
+        let end = self.end();
+        let polled = socket.poll_send(cx, &mut self.buffer);
+        self.sent_len = end - self.len() as u64;
+        polled
     }
 
     /// Frees the buffer if it is large and empty.

@@ -12,7 +12,7 @@ use skink_replication::paxos::ReplicaId;
 use skink_replication::recovery::RecoveryMode;
 use skink_replication::runtime::ClusterOptions;
 use skink_replication::types::address::Endpoint;
-use skink_server::{Certificate, PeerCertificate, SentinelConfig, ServerConfig, UserFile};
+use skink_server::{Certificate, InvalidPattern, PeerCertificate, SentinelConfig, ServerConfig, UserFile};
 use std::fmt;
 use std::io;
 use std::net::SocketAddr;
@@ -41,6 +41,9 @@ pub enum SettingsError {
     /// The recovery rate limit is too low.
     #[error("--recovery-rate-mb {0} is too low: use at least {MIN_RECOVERY_RATE_MB}, or 0 for no limit")]
     RecoveryRate(u32),
+    /// A pattern for redelivery is invalid.
+    #[error("the --redeliver pattern `{0:.100}` is invalid: {1}")]
+    Redeliver(String, InvalidPattern),
     /// A cluster setting was given without the others that it requires.
     #[error(
         "{given} needs {missing}: a clustered replica requires both --replica and --cluster, or `replica` in \
@@ -240,6 +243,14 @@ pub(super) fn check(settings: Settings) -> Result<Checked, SettingsError> {
     }
     if let Some(ms) = settings.script_timeout_ms {
         config.replica.script_timeout = Duration::from_millis(ms.get().into());
+    }
+    match settings.redeliver.as_deref() {
+        None => {}
+        Some([only]) if only.is_empty() || only == "off" => config.redeliver.clear(),
+        Some(texts) => {
+            let parse = |text: &String| text.parse().map_err(|error| SettingsError::Redeliver(text.clone(), error));
+            config.redeliver = texts.iter().map(parse).collect::<Result<_, _>>()?;
+        }
     }
     if let Some(mb) = settings.recovery_rate_mb.map(|mb| mb.get()) {
         if (1..MIN_RECOVERY_RATE_MB).contains(&mb) {

@@ -1,0 +1,50 @@
+//! The search for open deliveries. It reads the live state with one segment locked at a time. It needs no cut, because
+//! a return has no effect unless the record still has the revision that was found.
+
+use super::Store;
+use crate::command::delivery::{Delivery, Slot};
+use crate::command::{Command, DeliveryCommand, Order, Range};
+use crate::error::Fault;
+use crate::key::Space;
+use crate::position::Revision;
+use crate::segment::Kind;
+
+/// A delivery that is neither confirmed nor returned. Deliveries sort from the oldest to the newest.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct OpenDelivery {
+    revision: Revision,
+    slot: Slot,
+    /// The bytes of its record's value.
+    pub len: u32,
+}
+
+impl Store {
+    pub(crate) fn open_deliveries(&self) -> Result<Vec<OpenDelivery>, Fault> {
+        let mut found = Vec::new();
+        for (index, segment) in self.segments.iter().enumerate() {
+            if segment.count(Space::DELIVERIES).keys == 0 {
+                continue;
+            }
+            let guard = self.lock_sorted(index)?;
+            let installed = guard.installed();
+            for offset in installed.range_offsets(Space::DELIVERIES, &Range::all(), Order::Ascending, usize::MAX)? {
+                let record = installed.record(offset)?;
+                let name = record.key.name.try_into().map_err(|_| installed.damaged(offset, "invalid delivery key"))?;
+                if record.head.kind == Kind::Put {
+                    let (revision, len) = (record.head.revision, record.head.value_len);
+                    found.push(OpenDelivery { revision, slot: Slot(name), len });
+                }
+            }
+        }
+        Ok(found)
+    }
+
+    pub(crate) fn return_command(&self, open: OpenDelivery) -> Result<Option<Command>, Fault> {
+        let OpenDelivery { revision, slot, .. } = open;
+        self.read(slot.key(), 0, |record| {
+            let record = record.filter(|record| record.revision == revision)?;
+            let Delivery { database, key, .. } = Delivery::decode(record.value)?;
+            Some(Command::new(database, DeliveryCommand::Return { slot, revision, key }))
+        })
+    }
+}

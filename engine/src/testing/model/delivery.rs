@@ -1,0 +1,47 @@
+//! The model's deliveries, in terms of its pops and pushes.
+
+use super::{Checked, Execution};
+use crate::command::delivery::{DROPPED, Delivery, RETURNED};
+use crate::command::list::ListOperation;
+use crate::command::{DeliveryCommand, ListCommand, Reply};
+use crate::key::ValueType;
+use crate::testing::state::Record;
+use bytes::Bytes;
+
+pub(super) fn names(command: &DeliveryCommand) -> Vec<&Bytes> {
+    match command {
+        DeliveryCommand::Take { keys, .. } => keys.iter().collect(),
+        DeliveryCommand::Return { key, .. } => vec![key],
+    }
+}
+
+impl Execution<'_> {
+    pub(super) fn delivery(&mut self, command: &DeliveryCommand) -> Checked {
+        match command.clone() {
+            DeliveryCommand::Take { keys, is_kept, side, slot, names_key } => {
+                let reply = self.lists(&ListCommand::PopFirst { keys: keys.clone(), side, count: None })?;
+                self.model.entries.remove(&slot.key().to_buf());
+                let Reply::Array(pair) = &reply else { return Ok(if names_key { reply } else { Reply::Null }) };
+                let [Reply::Bytes(key), Reply::Bytes(element)] = &pair[..] else { unreachable!("a pop's reply") };
+                if keys.iter().position(|other| other == key).is_some_and(|index| is_kept[index]) {
+                    let delivery =
+                        Delivery { database: self.database, key: key.clone(), side, element: element.clone() };
+                    let record = Record::new(ValueType::String, delivery.encode());
+                    self.model
+                        .entries
+                        .insert(slot.key().to_buf(), Record { revision: self.context.revision, ..record });
+                }
+                Ok(if names_key { reply } else { Reply::Bytes(element.clone()) })
+            }
+            DeliveryCommand::Return { slot, revision, key } => {
+                let Some(record) = self.model.get(slot.key(), 0).filter(|record| record.revision == revision) else {
+                    return Ok(Reply::Null);
+                };
+                let Delivery { side, element, .. } = Delivery::decode(&record.value).expect("the model wrote it");
+                self.model.entries.remove(&slot.key().to_buf());
+                let operation = ListOperation::Push { side, elements: vec![element], only_if_exists: false };
+                Ok(if self.lists(&ListCommand::One { key, operation }).is_ok() { RETURNED } else { DROPPED })
+            }
+        }
+    }
+}

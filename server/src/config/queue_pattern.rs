@@ -1,0 +1,79 @@
+//! The patterns that select lists for redelivery.
+
+use skink_engine::command::{Matcher, Pattern};
+use std::fmt;
+use std::str::FromStr;
+use thiserror::Error;
+
+/// The key names of Sidekiq's, RQ's and Celery's queues.
+const DEFAULTS: [&str; 3] = ["queue:*", "rq:queue:*", "celery*"];
+/// Maximum length of a pattern, in bytes.
+const MAX_LEN: usize = 1024;
+
+/// A well-formed glob, in the syntax of `KEYS`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct QueuePattern(String);
+
+/// Why a text is not a [`QueuePattern`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
+pub enum InvalidPattern {
+    /// It is empty or too long.
+    #[error("a pattern must have 1 to {MAX_LEN} bytes")]
+    Length,
+    /// It looks like a list of patterns, or like a part of one.
+    #[error("a pattern cannot contain a comma, or begin or end with a space; use ? to match such a character")]
+    Separator,
+    /// It is not a well-formed glob.
+    #[error("each [ needs at least one character and a ], and each \\ needs a character to escape")]
+    Syntax,
+}
+
+impl QueuePattern {
+    pub(super) fn defaults() -> Vec<QueuePattern> {
+        DEFAULTS.map(|text| QueuePattern(text.into())).into()
+    }
+
+    pub(crate) fn matcher(&self) -> Matcher {
+        Pattern::Glob(self.0.clone().into()).matcher()
+    }
+}
+
+impl FromStr for QueuePattern {
+    type Err = InvalidPattern;
+
+    fn from_str(text: &str) -> Result<QueuePattern, InvalidPattern> {
+        if !(1..=MAX_LEN).contains(&text.len()) {
+            Err(InvalidPattern::Length)
+        } else if text.contains(',') || text.trim() != text {
+            Err(InvalidPattern::Separator)
+        } else if !Pattern::Glob(text.to_owned().into()).is_well_formed() {
+            Err(InvalidPattern::Syntax)
+        } else {
+            Ok(QueuePattern(text.into()))
+        }
+    }
+}
+
+impl fmt::Display for QueuePattern {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{DEFAULTS, InvalidPattern, QueuePattern};
+
+    #[test]
+    fn malformed_patterns_are_refused() {
+        for text in DEFAULTS.into_iter().chain(["q[0-9]", r"a\[", r"a\\", r"[\]]", "my queue"]) {
+            assert_eq!(text.parse::<QueuePattern>().err(), None, "{text}");
+        }
+        for text in ["q[", "q[0-9", "q[]", "q[^]", r"q\", r"[a\]"] {
+            assert_eq!(text.parse::<QueuePattern>(), Err(InvalidPattern::Syntax), "{text}");
+        }
+        assert_eq!(" b*".parse::<QueuePattern>(), Err(InvalidPattern::Separator));
+        assert_eq!("a*,b*".parse::<QueuePattern>(), Err(InvalidPattern::Separator));
+        assert_eq!("a".repeat(2000).parse::<QueuePattern>(), Err(InvalidPattern::Length));
+    }
+}

@@ -1,0 +1,169 @@
+//! An IO thread's part in [redelivery](crate::redelivery): the tasks that confirm and return deliveries.
+
+use super::ThreadContext;
+use super::pipeline::operation::{read_barrier, run_blocking};
+use crate::config::timeouts::{
+    CONFIRMATION_INTERVAL, MIN_RETURN_DELAY, QUIET_PERIOD, RETURN_INTERVAL, UNREADY_AFTER_STALL,
+};
+use crate::context::ServerContext;
+use crate::history::{Event, Kind};
+use crate::proxy::errors::report_fault;
+use crate::proxy::{Delivery, Mailbox, Proxy};
+use crate::redelivery::{Deletion, Ledger, Returner, TakePermit};
+use skink_engine::command::delivery::{DROPPED, RETURNED};
+use skink_engine::command::{Command, Reply};
+use skink_engine::key::Space;
+use skink_replication::cluster::status::Incidents;
+use skink_replication::node::ReadSet;
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use tokio::sync::Notify;
+use tokio::time::sleep;
+
+/// The deliveries to the connections of one IO thread.
+pub(super) struct Deliveries {
+    pub(super) ledger: RefCell<Ledger>,
+    /// Held until the ledger is idle.
+    permit: Cell<Option<TakePermit>>,
+    has_popped: Notify,
+    local_failures: Cell<u64>,
+}
+
+impl Deliveries {
+    pub(super) fn new() -> Deliveries {
+        Deliveries {
+            ledger: RefCell::new(Ledger::new(rand::random(), QUIET_PERIOD)),
+            permit: Cell::default(),
+            has_popped: Notify::new(),
+            local_failures: Cell::default(),
+        }
+    }
+
+    /// Confirms a connection's earlier deliveries, because it pops again.
+    pub(super) fn begin_pop(&self, connection: u64) {
+        self.ledger.borrow_mut().begin_pop(connection);
+        self.has_popped.notify_one();
+    }
+
+    /// Like [`Deliveries::begin_pop`], and returns whether the take may be submitted now.
+    pub(super) fn admit_take(&self, server: &ServerContext, connection: u64) -> bool {
+        self.begin_pop(connection);
+        let Some(permit) = server.redelivery.permit() else { return false };
+        self.permit.set(Some(permit));
+        true
+    }
+
+    pub(super) fn incidents(&self, server: &ServerContext) -> Incidents {
+        Incidents { local_failures: self.local_failures.get(), ..server.replica.incidents() }
+    }
+}
+
+/// Confirms the deliveries of an IO thread. This never returns.
+pub(crate) async fn confirm(context: Rc<ThreadContext>) {
+    loop {
+        context.deliveries.has_popped.notified().await;
+        tokio::select! {
+            () = delete_confirmed(&context) => {}
+            () = end_quiet_periods(&context) => {}
+        }
+        context.deliveries.permit.set(None);
+    }
+}
+
+/// Deletes the confirmed records that no take overwrites. This never returns.
+async fn delete_confirmed(context: &ThreadContext) {
+    let ledger = &context.deliveries.ledger;
+    loop {
+        sleep(CONFIRMATION_INTERVAL).await;
+        if context.server.replica.admit(true).is_ok() {
+            let deletions = ledger.borrow_mut().begin_deletions();
+            let replies = execute(&context.proxy, deletions.iter().map(Deletion::command).collect()).await;
+            for (deletion, reply) in deletions.into_iter().zip(replies) {
+                ledger.borrow_mut().finish_deletion(deletion, reply.is_some());
+            }
+        }
+    }
+}
+
+/// Runs the ledger's barriers and counts this server's failures, until the ledger is idle.
+async fn end_quiet_periods(context: &ThreadContext) {
+    let ThreadContext { server, deliveries, .. } = context;
+    let refused_commands = || server.counters.sum(|counters| &counters.refused);
+    while !deliveries.ledger.borrow().is_idle(server.started.elapsed()) {
+        let (began, refused) = (server.started.elapsed(), refused_commands());
+        let mut has_passed = None;
+        if deliveries.ledger.borrow().needs_barrier(began) {
+            let no_keys = ReadSet::keys(std::iter::empty(), |key| server.replica.engine().hash(key));
+            let barrier = read_barrier(Arc::clone(&server.replica), no_keys, false, |_| ()).await;
+            has_passed = Some(matches!(barrier, Ok(Ok(()))));
+        }
+        // After a stall, this also lets the connections notice which clients have given up.
+        sleep(CONFIRMATION_INTERVAL).await;
+        let stall = server.replica.stalled_for().max(server.started.elapsed() - began);
+        if stall >= UNREADY_AFTER_STALL || refused_commands() != refused || server.replica.admit(false).is_err() {
+            deliveries.local_failures.update(|count| count + 1);
+        }
+        if let Some(has_passed) = has_passed {
+            deliveries.ledger.borrow_mut().finish_barrier(began, has_passed, deliveries.incidents(server));
+        }
+    }
+}
+
+/// Returns overdue elements to their lists while this replica leads. This never returns.
+pub(crate) async fn return_overdue(context: Rc<ThreadContext>) {
+    let replica = &context.server.replica;
+    let delay = MIN_RETURN_DELAY.max(2 * replica.request_timeout().unwrap_or_default());
+    let mut current = None;
+    loop {
+        sleep(RETURN_INTERVAL).await;
+        let mut returner = current.take().unwrap_or_else(|| Returner::new(delay));
+        if !replica.leads() || replica.engine().key_count_in(Space::DELIVERIES) == 0 {
+            continue;
+        }
+        let engine = Arc::clone(replica.engine());
+        // Time is counted in intervals, so that a pause of the process makes nothing overdue.
+        let step = run_blocking(move || (returner.step(&engine, RETURN_INTERVAL), returner));
+        let Ok((commands, returner)) = step.await else { continue };
+        current = Some(returner);
+        match commands {
+            Ok(commands) if replica.admit(false).is_ok() => {
+                report_returns(&context.server, &execute(&context.proxy, commands).await);
+            }
+            Ok(_) => {}
+            Err(fault) => drop(report_fault(replica, &fault)),
+        }
+    }
+}
+
+fn report_returns(server: &ServerContext, replies: &[Option<Reply>]) {
+    let outcomes = [
+        (RETURNED, &server.redelivery.returned, "returned to their queues"),
+        (DROPPED, &server.redelivery.dropped, "dropped because their key is no longer a list"),
+    ];
+    for (outcome, counter, text) in outcomes {
+        let count = replies.iter().flatten().filter(|reply| **reply == outcome).count();
+        if count > 0 {
+            counter.fetch_add(count as u64, Ordering::Relaxed);
+            tracing::warn!(count, "unconfirmed deliveries {text}");
+            server.history.record(Event::new(Kind::Redelivery, format_args!("unconfirmed deliveries {text}: {count}")));
+        }
+    }
+}
+
+/// Executes writes in order. A write that is refused or uncertain has no reply.
+async fn execute(proxy: &Proxy, commands: Vec<Command>) -> Vec<Option<Reply>> {
+    let (mailbox, count) = (Rc::<Mailbox>::default(), commands.len());
+    for command in commands {
+        let size = command.size();
+        proxy.submit(command, true, size, size, &mailbox);
+    }
+    let mut replies = Vec::with_capacity(count);
+    while replies.len() < count {
+        std::future::poll_fn(|cx| mailbox.poll(cx)).await;
+        let Some(Delivery::Reply(result, _)) = mailbox.take() else { unreachable!("only writes were submitted") };
+        replies.push(result.ok());
+    }
+    replies
+}

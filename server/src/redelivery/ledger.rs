@@ -1,0 +1,218 @@
+//! The deliveries of one proxy, and the rules that confirm them.
+//!
+//! ```text
+//! free --> taking --> sent --> arrived ---------- the connection's next pop ---------> confirmed --> taking
+//!  ^        |  |       |          |----- a quiet period, and then a read barrier ----->  ^  |
+//!  |- null -'  |       |          '-- an incident --> doubtful -- the next pop ----------'  '--> deleting --.
+//!  |           v       v                                 v                                                  |
+//!  |           abandoned: the outcome is uncertain, or the connection has closed                            |
+//!  '--------------------------------------------------------------------------------------------------------'
+//! ```
+//!
+//! A reply has *arrived* when the client's kernel has acknowledged it. That is not enough: Celery and RQ record a job
+//! with further requests, Celery on another connection, and drop it if one fails. They pop again on the same connection
+//! only if all have succeeded.
+//!
+//! A confirmed slot is overwritten by the next take, so a busy consumer adds no command. All commands on a slot pass
+//! through one proxy, which keeps them in order (O3). An abandoned slot is never used again, and the leader returns its
+//! element.
+
+use skink_engine::command::delivery::{self, Slot};
+use skink_engine::command::{Command, CommandError, Reply};
+use skink_replication::batch::WriteError;
+use skink_replication::cluster::status::Incidents;
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+/// The most slots in one command, which fits the smallest WAL file.
+const SLOTS_PER_DELETION: usize = 1024;
+
+/// What a take has done to its slot.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TakeOutcome {
+    /// It has popped an element, which is in its reply.
+    Element,
+    /// It has found no element, and emptied the slot.
+    Empty,
+    /// It has had no effect.
+    Failed,
+    /// It may have popped an element, or may still do so, but the client will not get it.
+    Uncertain,
+}
+
+impl TakeOutcome {
+    /// Classifies the result of a take.
+    pub fn of(result: Result<&Reply, &WriteError>) -> TakeOutcome {
+        match result {
+            Ok(Reply::Bytes(_) | Reply::Array(_)) => TakeOutcome::Element,
+            Ok(Reply::Null | Reply::NullArray) => TakeOutcome::Empty,
+            Ok(Reply::Failed(CommandError::WrongType)) | Err(WriteError::Refused(_)) => TakeOutcome::Failed,
+            Ok(_) | Err(WriteError::Uncertain(_)) => TakeOutcome::Uncertain,
+        }
+    }
+}
+
+/// Confirmed slots whose records are being deleted.
+#[derive(Debug)]
+pub struct Deletion(Vec<Slot>);
+
+impl Deletion {
+    /// Returns the command to submit through the ledger's proxy.
+    pub fn command(&self) -> Command {
+        delivery::confirm(&self.0)
+    }
+}
+
+struct Delivery {
+    slot: Slot,
+    /// The counts when its take began.
+    incidents: Incidents,
+}
+
+impl Delivery {
+    /// Returns whether the client may have failed to record the job.
+    fn is_doubtful(&self, now: Incidents, has_closed: bool) -> bool {
+        let before = self.incidents;
+        let has_peer_failed = now.peer_failures != before.peer_failures;
+        // The client's other connection is likely to be at the leader, and may hang for long. A planned transfer of
+        // the leadership fails no request.
+        let has_leader_failed = has_peer_failed && now.leader_changes != before.leader_changes;
+        // Most clients are unaffected by these failures. One that drops its job also closes its connection.
+        let has_given_up = has_closed && (has_peer_failed || now.local_failures != before.local_failures);
+        now.outages != before.outages || has_leader_failed || has_given_up
+    }
+}
+
+/// The unconfirmed deliveries of one connection, oldest first.
+#[derive(Default)]
+struct Consumer {
+    taking: VecDeque<Delivery>,
+    /// With the position in the connection's output at which the reply ends.
+    sent: VecDeque<(Delivery, u64)>,
+    /// With the end of the quiet period.
+    arrived: VecDeque<(Delivery, Duration)>,
+    doubtful: Vec<Slot>,
+    has_closed: bool,
+}
+
+/// The slots of one proxy. A consumer is a connection's ID, and times are those of a monotonic clock.
+pub struct Ledger {
+    quiet_period: Duration,
+    last_slot: u128,
+    /// Slots without a record. Reusing them keeps tombstones few.
+    free: Vec<Slot>,
+    /// Slots whose record, if any, may be overwritten or deleted.
+    confirmed: Vec<Slot>,
+    deletions_in_flight: usize,
+    consumers: BTreeMap<u64, Consumer>,
+    /// The end of the latest quiet period.
+    busy_until: Duration,
+}
+
+impl Ledger {
+    /// Creates a ledger that numbers its slots from `random`, so that no other ledger ever uses one of them.
+    pub fn new(random: u128, quiet_period: Duration) -> Ledger {
+        Ledger {
+            quiet_period,
+            last_slot: random,
+            free: Vec::new(),
+            confirmed: Vec::new(),
+            deletions_in_flight: 0,
+            consumers: BTreeMap::new(),
+            busy_until: Duration::ZERO,
+        }
+    }
+
+    /// Confirms the deliveries that have arrived at a consumer, because it asks for another element.
+    pub fn begin_pop(&mut self, consumer: u64) {
+        if let Some(consumer) = self.consumers.get_mut(&consumer) {
+            self.confirmed.append(&mut consumer.doubtful);
+            self.confirmed.extend(consumer.arrived.drain(..).map(|(delivery, _)| delivery.slot));
+        }
+    }
+
+    /// Returns the slot for a take that is submitted now.
+    pub fn begin_take(&mut self, consumer: u64, incidents: Incidents) -> Slot {
+        let slot = self.confirmed.pop().or_else(|| self.free.pop()).unwrap_or_else(|| {
+            self.last_slot = self.last_slot.wrapping_add(1);
+            Slot(self.last_slot.to_be_bytes())
+        });
+        self.consumers.entry(consumer).or_default().taking.push_back(Delivery { slot, incidents });
+        slot
+    }
+
+    /// Records the outcome of a consumer's oldest take, whose reply ends `reply_end` bytes into its output.
+    pub fn finish_take(&mut self, consumer: u64, outcome: TakeOutcome, reply_end: u64) {
+        let Some(consumer) = self.consumers.get_mut(&consumer) else { return };
+        let Some(delivery) = consumer.taking.pop_front() else { return };
+        match outcome {
+            TakeOutcome::Element => consumer.sent.push_back((delivery, reply_end)),
+            TakeOutcome::Empty => self.free.push(delivery.slot),
+            TakeOutcome::Failed => self.confirmed.push(delivery.slot),
+            TakeOutcome::Uncertain => {}
+        }
+    }
+
+    /// Records that a consumer has acknowledged the first `len` bytes of its output.
+    pub fn acknowledge(&mut self, consumer: u64, len: u64, now: Duration) {
+        let Some(consumer) = self.consumers.get_mut(&consumer) else { return };
+        while let Some((delivery, _)) = consumer.sent.pop_front_if(|(_, reply_end)| *reply_end <= len) {
+            self.busy_until = now + self.quiet_period;
+            consumer.arrived.push_back((delivery, self.busy_until));
+        }
+    }
+
+    /// Abandons the deliveries of a closed connection, except for those that a quiet period may still confirm.
+    pub fn close(&mut self, consumer: u64) {
+        if let Some(Consumer { arrived, .. }) = self.consumers.remove(&consumer)
+            && !arrived.is_empty()
+        {
+            self.consumers.insert(consumer, Consumer { arrived, has_closed: true, ..Consumer::default() });
+        }
+    }
+
+    /// Returns whether a quiet period has ended. The caller then runs a read barrier, which exposes a partition that
+    /// has not been detected yet.
+    pub fn needs_barrier(&self, now: Duration) -> bool {
+        self.consumers.values().any(|consumer| consumer.arrived.front().is_some_and(|(_, end)| *end <= now))
+    }
+
+    /// Decides on the deliveries whose quiet period had ended when a barrier `began`. `incidents` are the counts now.
+    pub fn finish_barrier(&mut self, began: Duration, has_passed: bool, incidents: Incidents) {
+        self.consumers.retain(|_, consumer| {
+            while let Some((delivery, _)) = consumer.arrived.pop_front_if(|(_, end)| *end <= began) {
+                if has_passed && !delivery.is_doubtful(incidents, consumer.has_closed) {
+                    self.confirmed.push(delivery.slot);
+                } else {
+                    consumer.doubtful.push(delivery.slot);
+                }
+            }
+            !(consumer.has_closed && consumer.arrived.is_empty())
+        });
+    }
+
+    /// Takes the confirmed slots that no take has reused. Each deletion must be [finished](Ledger::finish_deletion).
+    pub fn begin_deletions(&mut self) -> Vec<Deletion> {
+        let slots = std::mem::take(&mut self.confirmed);
+        let deletions: Vec<_> = slots.chunks(SLOTS_PER_DELETION).map(|slots| Deletion(slots.to_vec())).collect();
+        self.deletions_in_flight += deletions.len();
+        deletions
+    }
+
+    /// Frees the slots of a deletion, or keeps them for another attempt if it is not known to have executed.
+    pub fn finish_deletion(&mut self, Deletion(slots): Deletion, has_executed: bool) {
+        self.deletions_in_flight -= 1;
+        if has_executed { self.free.extend(slots) } else { self.confirmed.extend(slots) }
+    }
+
+    /// Returns whether there is nothing to do until the next pop. This lasts for a quiet period even after a confirmed
+    /// delivery, so that a shutdown lets workers finish the jobs that they have prefetched.
+    pub fn is_idle(&self, now: Duration) -> bool {
+        let is_settled =
+            |consumer: &Consumer| consumer.taking.is_empty() && consumer.sent.is_empty() && consumer.arrived.is_empty();
+        now >= self.busy_until
+            && self.confirmed.is_empty()
+            && self.deletions_in_flight == 0
+            && self.consumers.values().all(is_settled)
+    }
+}

@@ -7,7 +7,7 @@
 //! | `{{ranked SECTION METRIC CONTENDER...}}` | The same, with the best in bold unless its range overlaps another. |
 //! | `{{ratio SECTION METRIC A B}}` | The median of A over that of B, or "tie" if their ranges overlap. |
 //! | `{{lists SECTION METRIC CONTENDER...}}` | One table cell per contender, with all values in order. |
-//! | `{{warnings SECTION...}}` | A warning for each section that had failures, ran on a busy host, or has the fact `caveat`. |
+//! | `{{warnings SECTION...}}` | A warning for each section that had failures or ran on a busy host. |
 
 use super::Sections;
 use crate::Result;
@@ -79,8 +79,7 @@ fn warnings(name: &str, results: &Results) -> String {
     let stolen = results.fact("stolen-percent").and_then(|text| text.parse::<u64>().ok());
     let noise =
         stolen.filter(|it| *it >= NOISY_PERCENT).map(|it| format!("the hypervisor withheld {it}% of the CPU time"));
-    let warnings =
-        ["failures", "caveat"].into_iter().filter_map(|fact| results.fact(fact)).map(str::to_owned).chain(noise);
+    let warnings = results.fact("failures").map(str::to_owned).into_iter().chain(noise);
     warnings.map(|warning| format!("\n\n**Warning:** in the {name} section, {warning}.")).collect()
 }
 

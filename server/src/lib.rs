@@ -10,7 +10,7 @@
 //! | `observability` | `INFO`, `SHOW`, alarms, metrics, health checks and the web console |
 //! | `context` | State shared by all threads, and `CONFIG SET` |
 //! | `sentinel` | The master that the Sentinel port names, its replies and its events |
-//! | `proxy`, `auth`, [`redelivery`] | Batching of commands and reads; access control; the return of popped jobs |
+//! | `proxy`, `auth` | Batching of commands and reads, and the [`redelivery`] of popped jobs; access control |
 //! | `config` | Settings, and the timeouts and size limits that depend on each other |
 //! | `history` | The event history |
 //! | `activity` | What clients do: open connections, blocked clients, subscriptions, counters and the slow log |
@@ -27,7 +27,6 @@ mod history;
 mod net;
 mod observability;
 mod proxy;
-pub mod redelivery;
 pub mod redis;
 pub mod resp;
 pub mod script;
@@ -40,6 +39,7 @@ pub use auth::file::UserFileError;
 pub use config::{InvalidPattern, LogControl, QueuePattern, SentinelConfig, ServerConfig, UserFile};
 pub use net::peer_tls::PeerCertificate;
 pub use net::tls::{Certificate, CertificateError};
+pub use proxy::redelivery;
 pub use server::limits::{check_offline_memory, reserve_descriptors};
 pub use server::{Reloader, RunningServer, StartError, Stopper, start, start_reporting};
 pub use skink_replication::transport::cryptography;

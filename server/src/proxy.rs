@@ -17,6 +17,7 @@ pub(crate) mod errors;
 mod overlap;
 mod quota;
 mod reads;
+pub mod redelivery;
 mod reply_memory;
 pub mod stall;
 pub(crate) mod throttle;

@@ -1,4 +1,4 @@
-//! An IO thread's part in [redelivery](crate::redelivery): the tasks that confirm and return deliveries.
+//! An IO thread's part in [redelivery](crate::proxy::redelivery): the tasks that confirm and return deliveries.
 
 use super::ThreadContext;
 use super::pipeline::operation::{read_barrier, run_blocking};
@@ -8,8 +8,8 @@ use crate::config::timeouts::{
 use crate::context::ServerContext;
 use crate::history::{Event, Kind};
 use crate::proxy::errors::report_fault;
+use crate::proxy::redelivery::{Deletion, Ledger, Returner, TakePermit};
 use crate::proxy::{Delivery, Mailbox, Proxy};
-use crate::redelivery::{Deletion, Ledger, Returner, TakePermit};
 use skink_engine::command::delivery::{DROPPED, RETURNED};
 use skink_engine::command::{Command, Reply};
 use skink_engine::key::Space;

@@ -65,7 +65,7 @@ pub fn run(arguments: &UpgradeArguments) -> Result<ExitCode, UpgradeError> {
 /// Returns a line about the lists whose pops behave differently from now on.
 fn describe_redelivery(client: &mut Client) -> String {
     let patterns = match &client.request(&[b"CONFIG", b"GET", b"redeliver"]) {
-        Ok(Reply::Array(pair)) if let [_, Reply::Bulk(patterns)] = &pair[..] => patterns.escape_ascii().to_string(),
+        Ok(Reply::Map(pairs)) if let [(_, Reply::Bulk(patterns))] = &pairs[..] => patterns.escape_ascii().to_string(),
         // The user may lack the permission.
         _ => "the setting".into(),
     };

@@ -59,6 +59,8 @@ mod point_in_time;
 #[cfg(feature = "second-tier")]
 mod pubsub;
 #[cfg(feature = "second-tier")]
+mod redelivery;
+#[cfg(feature = "second-tier")]
 mod restarts;
 #[cfg(feature = "second-tier")]
 mod restored;

@@ -1,9 +1,9 @@
-//! Tells the IO thread's [ledger](crate::redelivery::Ledger) what becomes of one connection's takes.
+//! Tells the IO thread's [ledger](crate::proxy::redelivery::Ledger) what becomes of one connection's takes.
 
 use crate::config::timeouts::CONFIRMATION_INTERVAL;
 use crate::connection::ThreadContext;
 use crate::net::socket::Socket;
-use crate::redelivery::TakeOutcome;
+use crate::proxy::redelivery::TakeOutcome;
 use skink_engine::command::delivery::Slot;
 use std::pin::Pin;
 use std::rc::Rc;

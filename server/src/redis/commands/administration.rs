@@ -3,7 +3,7 @@
 use crate::redis::arguments::{ArgumentReader, is_keyword};
 use crate::redis::error::invalid;
 use crate::redis::rules::{AFTER_ALL, AT_ONCE, InMulti, LOCAL, REPORT};
-use crate::redis::table::Release::{self, V0_2, V0_3};
+use crate::redis::table::Release::{self, V0_2, V0_3, V0_4};
 use crate::redis::table::{CommandSpec, Flags, Requested, Row, Secrets};
 use crate::redis::{AdminRequest, CommandFilter, CommandQuery, ExportRequest, Request, RequestError, ServerQuery};
 use crate::resp::{Frame, parse_integer};

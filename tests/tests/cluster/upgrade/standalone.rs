@@ -149,3 +149,23 @@ fn previous_release_accepts_the_shipped_configurations() {
         assert!(ended.text.contains("--recovery-rate-mb 1 is too low"), "{arguments:?}: {}", ended.text);
     }
 }
+
+#[test]
+#[ignore = "builds the previous release"]
+fn redelivery_begins_with_finalization() {
+    let _watchdog = watchdog("redelivery_begins_with_finalization");
+    let folder = tempfile::tempdir().unwrap();
+    let mut server = start_previous(folder.path());
+    let pop = "RPUSH queue:a job; BRPOP queue:a 0; EXPORT BEGIN; EXPORT DELIVERIES";
+    server.stop();
+    restart_as(&mut server, Current);
+    server.wire().exchange(pop, ":1; *2 queue:a job; *16; :0");
+    for release in [Previous, Current] {
+        server.kill9();
+        restart_as(&mut server, release);
+        server.wire().exchange("LLEN queue:a", ":0");
+    }
+    let text = super::try_finalize(&server).text;
+    assert!(text.contains("match queue:*,rq:queue:*,celery* (--redeliver)"), "{text}");
+    let _stuck = crate::redelivery::pop_without_reading(&server, "queue:a");
+}

@@ -114,6 +114,7 @@ const OWN: &[(Needs, &str)] = &[
     (Nothing, "STATEMENT BEGIN;ROLLBACK"),
     (NoKey, "CLIENT SETINFO LIB-NAME x, CLIENT NO-TOUCH off, CLIENT STALE-READS on, CLUSTER INFO"),
     (NoKey, "CHECKPOINT, CHECKPOINT RELEASE, CHECKPOINT HELP, EXPORT HELP, BACKUP HELP, COMPACT"),
+    (NoKey, "EXPORT DELIVERIES"),
     (NoKey, "EXPORT END, REPLICA ADD 4 127.0.0.1:1, REPLICA REMOVE 4, REPLICA HELP, UPGRADE FINALIZE, UPGRADE HELP"),
     // These reveal entries and change a group. Redis asks for only one of the two permissions.
     (Both, "XREADGROUP GROUP g c STREAMS KEY >, XCLAIM KEY g c 0 1, XAUTOCLAIM KEY g c 0 1"),

@@ -290,6 +290,7 @@ const SERVER: &[(&str, &str)] = &[
     ("EXPORT READ 0 EXPORT READ 0 GET k", "-ERR EXPORT READ runs only..."),
     ("EXPORT NEXT 15", "[]"),
     ("EXPORT NEXT 16", "-ERR..."),
+    ("EXPORT DELIVERIES", ":0"),
     ("EXPORT END", "+OK"),
     ("EXPORT NEXT 0", "-ERR this connection has no export in progress..."),
     ("EXPORT HELP", "[..."),

@@ -1,0 +1,153 @@
+//! Redelivery as plain clients see it: which pops it covers, what confirms a delivery, and what returns it.
+
+use crate::SMALL;
+use skink_tests::cluster::{others, wait_until};
+use skink_tests::server::run;
+use skink_tests::wire::pipeline;
+use skink_tests::{Cluster, Server, Watchdog, Wire};
+use std::io::Write;
+use std::net::TcpStream;
+
+/// More than a client's kernel accepts before the client reads.
+const UNREAD_LEN: usize = 900 << 10;
+
+/// Pushes and pops `job` behind replies that the client does not read, so that the delivery stays open.
+pub fn pop_without_reading(server: &Server, queue: &str) -> TcpStream {
+    let open = server.info("deliveries_open");
+    assert_eq!(server.wire().call(&[b"SET", b"filler", &vec![0; UNREAD_LEN]]), b"+OK\r\n");
+    let mut client = TcpStream::connect(server.address()).unwrap();
+    client.write_all(&pipeline(&[&format!("RPUSH {queue} job"), "GET filler", &format!("BRPOP {queue} 0")])).unwrap();
+    server.wait_for_info("deliveries_open", |now| now == open + 1);
+    client
+}
+
+/// Waits until no delivery is open, and checks what the queue then has.
+fn assert_settles(server: &Server, queue: &str, elements: &str) {
+    let mut wire = server.wire();
+    // The replica has seen all pops once it has executed a later write.
+    wire.insist_on("SET barrier 1");
+    server.wait_for_info("deliveries_open", |open| open == 0);
+    wire.exchange(&format!("LRANGE {queue} 0 -1"), elements);
+}
+
+#[test]
+#[ignore = "waits for the return delay"]
+fn undelivered_jobs_return_and_are_reported() {
+    let _watchdog = Watchdog::minutes(5, "undelivered_jobs_return_and_are_reported");
+    let mut server = Server::start(SMALL);
+    let [left, _retyped, _stuck] = ["queue:a", "rq:queue:b", "celery"].map(|queue| pop_without_reading(&server, queue));
+    drop(left);
+    server.wire().exchange("FLUSHDB; SET rq:queue:b text; RPUSH queue:a later", "+OK; +OK; :1");
+    // The delay starts again.
+    server.kill9();
+    server.restart();
+    let exported = run(["export", "--connect", server.address()]).text;
+    assert!(exported.contains("leaves out open deliveries (3 in"), "{exported}");
+
+    server.wire().exchange("BLMOVE celery done LEFT LEFT 0", "job");
+    assert_settles(&server, "queue:a", "*2 later job");
+    server.wait_for_info("deliveries_returned", |count| count == 2);
+    server.wait_for_info("deliveries_dropped", |count| count == 1);
+    let history = || String::from_utf8(server.wire().call(&[b"STATEMENT", b"SHOW HISTORY"])).unwrap();
+    wait_until("the events", || history().contains("returned to") && history().contains("dropped because"), history);
+    assert!(!run(["export", "--connect", server.address()]).text.contains("warning"));
+    server.stop();
+    server.assert_verifies();
+}
+
+#[test]
+#[ignore = "waits for the return delay"]
+fn only_single_pops_from_matching_lists_return() {
+    let _watchdog = Watchdog::minutes(5, "only_single_pops_from_matching_lists_return");
+    let server = Server::start(&[SMALL, &["--redeliver", "jobs?", "--redeliver", "other"]].concat());
+    let mut wire = server.wire();
+    wire.exchange("RPUSH jobs1 a b c d e f; RPUSH lock token; RPUSH queue:a job", ":6; :1; :1");
+    let mut stuck = pop_without_reading(&server, "other");
+    let pops = "BLPOP lock jobs1 0; BLPOP queue:a 0; LPOP jobs1 1; MULTI; LPOP jobs1; EXEC; \
+                EVAL return(redis.call('LPOP','jobs1')) 0; LPOP jobs1; BLPOP lock jobs1 0; RPOP jobs1";
+    stuck.write_all(&pipeline(&Vec::from_iter(pops.split("; ")))).unwrap();
+    server.wait_for_info("deliveries_returned", |count| count == 4);
+    wire.exchange("EXISTS lock queue:a; SORT jobs1 ALPHA", ":0; *3 d e f");
+    assert_eq!(server.log().matches("--redeliver").count(), 1, "{}", server.log());
+
+    let folder = tempfile::tempdir().unwrap();
+    let ended = run(["serve", "--data", folder.path().to_str().unwrap(), "--redeliver", "jobs["]);
+    assert!(ended.code != Some(0) && ended.text.contains("pattern `jobs[` is invalid"), "{}", ended.text);
+}
+
+#[test]
+#[ignore = "a stall would return jobs"]
+fn solo_received_jobs_are_confirmed_however_the_client_continues() {
+    let _watchdog = Watchdog::minutes(5, "solo_received_jobs_are_confirmed_however_the_client_continues");
+    let server = Server::start(SMALL);
+    let [mut idle, mut waiting, mut half_closed, mut pipelining, mut failing] = [(); 5].map(|()| server.wire());
+    idle.exchange(&format!("RPUSH queue:a{}; SET queue:text v", " job".repeat(3006)), ":3006; +OK");
+    idle.exchange("BRPOP queue:a 0", "*2 queue:a job");
+    server.wire().exchange("LPOP queue:a", "job");
+    server.wire().exchange("LPOP queue:a; QUIT", "job; +OK");
+    half_closed.send(b"BRPOP queue:a 0\r\n");
+    half_closed.finish();
+    half_closed.exchange("", "*2 queue:a job");
+    waiting.exchange("RPOP queue:a", "job");
+    waiting.send(b"BRPOP queue:empty 0\r\n");
+    failing.exchange("RPOP queue:a", "job");
+    failing.exchange("RPOP queue:text; RPOP queue:empty; BRPOP queue:empty 0.01", "-WRONGTYPE; ; *-1");
+    pipelining.exchange(&["RPOP queue:a"; 3000].join("; "), &["job"; 3000].join("; "));
+    assert_settles(&server, "queue:a", "*0");
+}
+
+/// Returns a client that has received the only job of a queue.
+fn worker(server: &Server, queue: &str) -> Wire {
+    let mut wire = server.wire();
+    wire.exchange(&format!("RPUSH {queue} job; BRPOP {queue} 0"), &format!(":1; *2 {queue} job"));
+    wire
+}
+
+#[test]
+#[ignore = "a stall would return jobs"]
+fn solo_planned_restart_returns_nothing() {
+    let _watchdog = Watchdog::minutes(5, "solo_planned_restart_returns_nothing");
+    let mut cluster = Cluster::start(SMALL);
+    // A leader without deliveries of its own stops during the quiet period of the others.
+    let leader = cluster.leader();
+    let _busy = worker(cluster.server(others(leader)[0]), "queue:a");
+    drop(worker(cluster.server(others(leader)[1]), "queue:a"));
+    cluster.server_mut(leader).stop();
+    cluster.restart(leader);
+    assert_settles(cluster.server(leader), "queue:a", "*0");
+
+    let leader = cluster.leader();
+    let [_busy, mut popping] = [(); 2].map(|()| worker(cluster.server(leader), "queue:a"));
+    cluster.server(leader).ask_to_stop();
+    std::thread::sleep(std::time::Duration::from_millis(500));
+    // A worker can still record its job, even on a new connection, but gets no further one.
+    cluster.wire(leader).exchange("RPUSH queue:a next", ":1");
+    popping.send(b"BRPOP queue:a 0\r\n");
+    assert_eq!(popping.rest(), b"");
+    assert!(cluster.server_mut(leader).wait_for_end().success());
+    assert_settles(cluster.server(others(leader)[0]), "queue:a", "*1 next");
+}
+
+#[test]
+#[ignore = "waits for the return delay, and a stall would return other jobs"]
+fn solo_failure_of_another_replica_returns_the_jobs_that_it_may_have_lost() {
+    let _watchdog = Watchdog::minutes(5, "solo_failure_of_another_replica_returns_the_jobs_that_it_may_have_lost");
+    let mut cluster = Cluster::start(SMALL);
+    let leader = cluster.leader();
+    let [home, follower] = others(leader)[..] else { unreachable!("there are three replicas") };
+    let [_unaffected, gives_up] = ["queue:kept", "queue:closed"].map(|queue| worker(cluster.server(home), queue));
+    cluster.kill9(follower);
+    drop(gives_up);
+    cluster.server(home).wait_for_info("deliveries_open", |open| open < 2);
+    cluster.restart(follower);
+    cluster.wait_for_info(follower, "ready", |ready| ready == "1");
+
+    let [mut continues, mut hangs] = ["queue:kept", "queue:hung"].map(|queue| worker(cluster.server(home), queue));
+    // Only a pop confirms.
+    hangs.exchange("HSET job status started", ":1");
+    cluster.kill9(leader);
+    continues.send(b"BRPOP queue:empty 0\r\n");
+    for (queue, elements) in [("queue:kept", "*0"), ("queue:closed", "*1 job"), ("queue:hung", "*1 job")] {
+        assert_settles(cluster.server(home), queue, elements);
+    }
+}

@@ -4,6 +4,7 @@ mod backups;
 mod checkpoints;
 mod collection_defects;
 mod compaction;
+mod deliveries;
 mod full_disk;
 mod handoff;
 mod hard_links;

@@ -6,6 +6,7 @@
 mod bitmap;
 mod collection;
 mod database;
+mod delivery;
 mod geo;
 mod hash;
 mod hyperloglog;
@@ -46,10 +47,12 @@ pub struct Step {
     pub context: Context,
 }
 
-/// Generates a sequence of commands. The time between two commands varies from 0 to 300 ms.
+/// Generates a sequence of commands. The time between two commands varies from 0 to 300 ms. Only histories
+/// have deliveries; the other strategies generate commands of the oldest cluster version.
 pub fn history(len: RangeInclusive<usize>) -> impl Strategy<Value = Vec<Step>> {
     // Half of the histories favor one collection type, so that its collections grow and its commands meet.
-    let favoring = collection_commands().into_iter().map(|it| prop_oneof![5 => it, 1 => command()].boxed());
+    let families = collection_commands().into_iter().chain([delivery::command()]);
+    let favoring = families.map(|family| prop_oneof![5 => family, 1 => command()].boxed());
     prop_oneof![history_of(command(), len.clone()), Union::new(favoring.map(|it| history_of(it, len.clone())))]
 }
 
@@ -64,7 +67,7 @@ fn history_of(command: BoxedStrategy<Command>, len: RangeInclusive<usize>) -> im
             let revision = Revision::from_raw(number);
             Step { command, context: Context { revision, now_ms, max_value_len } }
         });
-        steps.collect()
+        delivery::match_returns(steps.collect())
     })
 }
 

@@ -1,5 +1,6 @@
 //! Runs simulations and collects their results.
 
+use crate::checkers::jobs::{self, Jobs};
 use crate::checkers::t4::{self, Trees};
 use crate::computing_commands::Kinds;
 use crate::injected_bugs::InjectedBug;
@@ -41,6 +42,7 @@ pub struct Done {
     /// Commands that point-in-time restores replayed.
     pub restored_commands: u64,
     pub trees: Trees,
+    pub jobs: Jobs,
     pub finalization: Finalization,
     pub recoveries: Recoveries,
     /// The kinds of commands that were executed as a write or as part of one.
@@ -109,6 +111,7 @@ pub fn run_plan(plan: Plan) -> Result<Done, String> {
         let done = Done {
             restored_commands,
             trees,
+            jobs: jobs::check(&world)?,
             finalization: world.finalization,
             instances: world.last().get(),
             batches: world.reference.batches_executed() as u64,

@@ -7,7 +7,7 @@ use crate::history::{Call, Ending};
 use crate::injected_bugs::InjectedBug;
 use crate::operations::{Request, mostly_overwriting, outcome_of, random_request, with_flushes};
 use crate::plan::{MS, Plan};
-use crate::process::PROXIES;
+use crate::process::{PROXIES, QUEUE_PROXY};
 use crate::world::{Next, Told, World};
 use skink_engine::command::Reply;
 use skink_replication::batch::{BatchOutcome, LocalBatch, Refusal, WriteError};
@@ -87,6 +87,12 @@ impl Clients {
         }
     }
 
+    /// Returns an unused operation number.
+    pub fn next_operation(&mut self) -> u64 {
+        self.last += 1;
+        self.last
+    }
+
     pub fn proxy_of(&self, client: usize) -> u16 {
         self.clients[client].proxy
     }
@@ -113,8 +119,7 @@ impl World {
             self.goes_elsewhere(number);
             return Ok(());
         }
-        self.clients.last += 1;
-        let operation = self.clients.last;
+        let operation = self.clients.next_operation();
         let choose = match (self.plan.overwrites, self.plan.flushes) {
             _ if self.plan.collections && self.random.workload.percent(75) => crate::collections::request,
             (true, _) => mostly_overwriting,
@@ -157,6 +162,9 @@ impl World {
         for proxy in 1..=PROXIES {
             self.hand_in_reads(at, proxy);
             self.hand_in_writes(at, proxy);
+        }
+        if self.plan.queues {
+            self.hand_in_writes(at, QUEUE_PROXY);
         }
     }
 
@@ -243,6 +251,13 @@ impl World {
         if let Some(process) = &mut self.machines[at].process {
             let proxy = process.proxy(proxy);
             proxy.in_flight = proxy.in_flight.saturating_sub(1);
+            process.deliveries.refusals += u64::from(fate == Fate::Refused);
+        }
+        if proxy == QUEUE_PROXY {
+            // Each of these operations has one command, and the first follows the tag.
+            for ((operation, _), index) in operations.iter().zip(1..) {
+                self.queues.outcomes.insert(*operation, outcome.clone().map(|mut replies| replies.swap_remove(index)));
+            }
         }
         match outcome {
             Ok(replies) => {

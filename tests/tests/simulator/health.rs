@@ -1,5 +1,6 @@
 //! The final phase of a run: all faults are healed, and the cluster must make progress and converge.
 
+use crate::checkers::jobs;
 use crate::plan::MS;
 use crate::world::{Next, World};
 use skink_engine::env::sim::Faults;
@@ -136,6 +137,7 @@ impl World {
     fn is_at_rest(&self) -> bool {
         self.clients.are_idle()
             && self.scripts.are_idle()
+            && jobs::held(self.reference.model()) == 0
             && self.members().into_iter().all(|at| self.what_is_left(at).is_none())
     }
 

@@ -37,10 +37,14 @@ pub enum InjectedBug {
     StateIsNotEmpty,
     /// A write with an uncertain outcome is reported as not executed.
     UncertainIsRefused,
+    /// A delivery is confirmed when its reply is sent.
+    SendingConfirms,
+    /// A delivery is confirmed when the client's kernel acknowledges its reply.
+    ArrivalConfirms,
 }
 
 impl InjectedBug {
-    pub const ALL: [InjectedBug; 14] = [
+    pub const ALL: [InjectedBug; 16] = [
         InjectedBug::LogIsNotDurable,
         InjectedBug::ReadsDoNotWait,
         InjectedBug::ReadsIgnorePendingWrite,
@@ -55,6 +59,8 @@ impl InjectedBug {
         InjectedBug::BatchesGetTwoIds,
         InjectedBug::StateIsNotEmpty,
         InjectedBug::UncertainIsRefused,
+        InjectedBug::SendingConfirms,
+        InjectedBug::ArrivalConfirms,
     ];
 
     /// Returns the checker that must detect this bug, if it targets a specific one.
@@ -65,6 +71,7 @@ impl InjectedBug {
             InjectedBug::BatchesGetTwoIds => Some("O3"),
             InjectedBug::StateIsNotEmpty => Some("S2"),
             InjectedBug::UncertainIsRefused => Some("REFUSED"),
+            InjectedBug::SendingConfirms | InjectedBug::ArrivalConfirms => Some("JOBS"),
             _ => None,
         }
     }

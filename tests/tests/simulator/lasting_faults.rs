@@ -190,6 +190,7 @@ fn run(fault: Fault, seed: u64, rules: Rules) -> Result<(), String> {
         flushes: false,
         collections: false,
         scripts: true,
+        queues: false,
         retention: None,
         rules,
         has_lasting_faults: true,

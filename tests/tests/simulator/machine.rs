@@ -2,6 +2,7 @@
 
 use crate::campaign::Recoveries;
 use crate::clock::WallClock;
+use crate::deliveries::Deliveries;
 use crate::disk_log::{DiskLog, NO_PROMISE, Source};
 use crate::injected_bugs::{InjectedBug, UnsyncedDisk};
 use crate::plan::{MAX_FILE_LEN, Plan, replica};
@@ -176,7 +177,7 @@ impl Machine {
         }
         self.life += 1;
         self.verified = self.log.floor();
-        self.process = Some(Process::new(engine, node));
+        self.process = Some(Process::new(engine, node, Deliveries::new(self.index, self.life)));
         Ok(())
     }
 

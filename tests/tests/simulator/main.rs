@@ -22,6 +22,7 @@ mod clients;
 mod clock;
 mod collections;
 mod computing_commands;
+mod deliveries;
 mod disk_log;
 mod faults;
 mod health;
@@ -35,6 +36,7 @@ mod network;
 mod operations;
 mod plan;
 mod process;
+mod queues;
 #[path = "../../../replication/tests/ordering/random.rs"]
 mod random;
 mod random_commands;
@@ -139,6 +141,7 @@ fn whole_replicas_uphold_invariants() {
     let started = Instant::now();
     let (mut runs, mut operations, mut changes, mut sync_losses, mut stops, mut doubts) = (0, 0, 0, 0, 0, 0);
     let mut by_mode = RecoveryMode::ALL.map(|_| Recoveries::default());
+    let (mut plain_pops, mut dropped_jobs) = (0, 0);
     let is_fixed = seconds.is_none();
     let run = |seed: u64| (seed, run_or_panic(seed, rules, bug));
     let all: Vec<(u64, Done)> = match seconds {
@@ -165,6 +168,8 @@ fn whole_replicas_uphold_invariants() {
         sync_losses += done.sync_losses;
         stops += done.stops;
         doubts += done.doubts;
+        plain_pops += done.jobs.popped;
+        dropped_jobs += done.jobs.dropped_after_incident;
         let plan = Plan::of_seed(seed, rules, bug);
         let is_of_all =
             |mode: &RecoveryMode| plan.members > 1 && (0..plan.members).all(|at| plan.recovery(at) == *mode);
@@ -172,7 +177,7 @@ fn whole_replicas_uphold_invariants() {
             by_mode[mode] = by_mode[mode].plus(done.recoveries);
         }
         let [classic, speedy, on_demand, handoff] = by_mode;
-        is_covered = ![changes as u64, sync_losses, stops, doubts].contains(&0)
+        is_covered = ![changes as u64, sync_losses, stops, doubts, plain_pops, dropped_jobs].contains(&0)
             && ![classic.transfers, speedy.out_of_order_commands, handoff.handoffs].contains(&0)
             && [speedy, on_demand, handoff].iter().all(|mode| mode.out_of_order_reads > 0);
         if is_covered && runs >= planned {
@@ -230,6 +235,37 @@ fn deep_trees_occur_under_every_recovery_mode_and_parallelizer() {
             has_recovered && parallelizers.len() == 4
         });
         assert!(is_covered, "{mode:?}: {parallelizers:?}, {recoveries:?}, {read_misses} reads lacked nodes");
+    }
+}
+
+#[test]
+#[ignore = "slow: simulates seeds for each recovery mode"]
+fn jobs_return_after_an_upgrade_under_every_recovery_mode() {
+    for mode in RecoveryMode::ALL {
+        let mut plans = (1..=MAX_SEEDS)
+            .map(|seed| Plan::of_seed(seed, Rules::default(), None))
+            .filter(|plan| plan.queues && plan.version < ClusterVersion::V7 && plan.members == 3)
+            .filter(|plan| (0..plan.members).all(|at| plan.recovery(at) == mode));
+        let is_covered = plans.any(|plan| {
+            let jobs = run_or_panic(plan.seed, Rules::default(), None).jobs;
+            println!("{mode:?}, seed {}: {jobs:?}", plan.seed);
+            jobs.returned > 0
+        });
+        assert!(is_covered, "{mode:?}");
+    }
+}
+
+#[test]
+#[ignore = "slow: simulates clusters of each size"]
+fn no_job_returns_without_faults() {
+    for members in [1, 3, 5] {
+        let usual = Plan::of_seed(1, Rules::default(), None);
+        let plan = Plan { members, clients: 0, queues: true, version: ClusterVersion::NEWEST, ..usual };
+        let mut world = World::new(plan);
+        world.has_faults = false;
+        world.run_for(plan.faulty_ms + 1500).unwrap();
+        let jobs = checkers::jobs::check(&world).unwrap();
+        assert!(jobs.taken > 50 && jobs.returned == 0, "{members} members: {jobs:?}");
     }
 }
 

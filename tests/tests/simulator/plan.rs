@@ -53,6 +53,8 @@ pub struct Plan {
     pub collections: bool,
     /// Whether further clients call scripts.
     pub scripts: bool,
+    /// Whether further clients produce and consume jobs.
+    pub queues: bool,
     /// How much history the replicas archive.
     pub retention: Option<Duration>,
     /// The cluster version at the start. Unless it is the newest, the operator tries to finalize the upgrade.
@@ -92,6 +94,9 @@ impl Plan {
             (true, 0) => [25, 40, 15, 60],
             (true, _) => [60, 30, 100, 60],
         };
+        let flushes = seed % 13 == 5 && is_usual;
+        let collections = (matches!(seed % 13, 7..11) || seed % 26 == 18) && is_usual || is_about_nodes;
+        let is_about_jobs = matches!(bug, Some(InjectedBug::SendingConfirms | InjectedBug::ArrivalConfirms));
         Plan {
             seed,
             members,
@@ -102,9 +107,11 @@ impl Plan {
             has_slow_donors: false,
             clients: 4 + (seed / 3 % 3) as usize * 3,
             overwrites: seed % 13 < 3 && is_usual || is_about_overwrites,
-            flushes: seed % 13 == 5 && is_usual,
-            collections: (matches!(seed % 13, 7..11) || seed % 26 == 18) && is_usual || is_about_nodes,
+            flushes,
+            collections,
             scripts: matches!(seed % 17, 4..12) && is_usual || rules == Rules::without(&[Rule::GuardRounds]),
+            // A flush deletes jobs, and runs with collections are the slowest already.
+            queues: seed % 29 % 2 == 1 && is_usual && !flushes && !collections || is_about_jobs,
             retention: (seed % 23 == 2 && is_usual && !loses_syncs).then_some(RETENTION),
             version: if seed % 7 < 3 && is_usual { ClusterVersion::OLDEST } else { ClusterVersion::NEWEST },
             gate: if seed % 5 < 2 { Gate::Strict } else { Gate::Eager },

@@ -1,5 +1,6 @@
 //! A simulated process: its node, its engine, and the state of the threads around them.
 
+use crate::deliveries::Deliveries;
 use bytes::Bytes;
 use skink_engine::command::Command;
 use skink_engine::engine::{CheckedIncoming, CheckpointInfo, Cut, Engine, Incoming, OrphanCursor};
@@ -8,14 +9,16 @@ use skink_engine::key::KeyBuf;
 use skink_engine::position::Instance;
 use skink_replication::batch::round::GroupReply;
 use skink_replication::batch::{BatchEncoder, LocalCommand};
-use skink_replication::node::Node;
+use skink_replication::node::{Node, ReadBatch};
 use skink_replication::paxos::{Configuration, MembershipChange, ReplicaId, SessionNumber};
 use skink_replication::runtime::CheckpointReply;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-/// Number of proxies per process, numbered from 1.
+/// Number of proxies per process for ordinary clients, numbered from 1.
 pub const PROXIES: u16 = 3;
+/// The further proxy for job queues.
+pub const QUEUE_PROXY: u16 = PROXIES + 1;
 
 /// An input queued for the node's next cycle.
 pub enum Input {
@@ -44,6 +47,7 @@ pub enum Input {
     Change(MembershipChange),
     Calls(Vec<Bytes>, GroupReply),
     CloseCalls,
+    Barrier(ReadBatch),
     Finalize,
     /// A peer reported its configuration.
     Discovered {
@@ -85,6 +89,7 @@ pub struct Process {
     pub is_wake_planned: bool,
     pub sessions: BTreeMap<ReplicaId, SessionNumber>,
     pub proxies: Vec<Proxy>,
+    pub deliveries: Deliveries,
     pub encoder: BatchEncoder,
     pub jobs: VecDeque<Job>,
     /// The cursor for the next scan for expired keys.
@@ -109,7 +114,7 @@ pub struct Process {
 }
 
 impl Process {
-    pub fn new(engine: Arc<Engine>, node: Node) -> Process {
+    pub fn new(engine: Arc<Engine>, node: Node, deliveries: Deliveries) -> Process {
         Process {
             settled_ms: node.settled_time_ms().unwrap_or_default(),
             released: node.executed(),
@@ -122,7 +127,8 @@ impl Process {
             is_tick_due: false,
             is_wake_planned: false,
             sessions: BTreeMap::new(),
-            proxies: (0..PROXIES).map(|_| Proxy::default()).collect(),
+            proxies: (0..QUEUE_PROXY).map(|_| Proxy::default()).collect(),
+            deliveries,
             encoder: BatchEncoder::default(),
             jobs: VecDeque::new(),
             sweep_cursor: 0,
@@ -142,6 +148,8 @@ impl Process {
     /// Returns whether the node has pending work.
     pub fn has_work(&self) -> bool {
         let has_clients = |proxy: &Proxy| !proxy.writes.is_empty() || !proxy.reads.is_empty();
-        self.node.has_work() || !self.inputs.is_empty() || self.is_tick_due || self.proxies.iter().any(has_clients)
+        // The proxy for job queues is often full, and would keep the node spinning. It waits for the next cycle.
+        let proxies = &self.proxies[..usize::from(PROXIES)];
+        self.node.has_work() || !self.inputs.is_empty() || self.is_tick_due || proxies.iter().any(has_clients)
     }
 }

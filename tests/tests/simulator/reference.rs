@@ -79,7 +79,7 @@ pub fn entry_digest<E>(
 
 /// Returns the [`entry_digest`] of one of the model's records, or 0 for a stored script.
 pub fn record_digest(key: &KeyBuf, record: &Record) -> u64 {
-    if !key.space.is_database() {
+    if key.space == Space::SCRIPTS {
         return 0;
     }
     let alone = || Model::from(Records::from([(key.clone(), record.clone())]));

@@ -154,6 +154,7 @@ impl World {
                 Input::IncomingChecked(checked) => node.incoming_checked(checked)?,
                 Input::Calls(calls, reply) => node.submit_calls(calls, reply),
                 Input::CloseCalls => node.close_calls(),
+                Input::Barrier(reads) => node.when_current(reads),
                 Input::Finalize => node.finalize_upgrade(Box::new(drop)),
                 Input::Sweep(keys) => node.sweep(keys),
                 Input::Reap(commands) => node.propose_cleanup(commands, None),

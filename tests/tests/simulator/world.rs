@@ -9,6 +9,7 @@ use crate::lasting_faults::Progress;
 use crate::machine::Machine;
 use crate::network::{Channel, Network};
 use crate::plan::{MS, Plan};
+use crate::queues::{self, Queues};
 use crate::random::RandomStreams;
 use crate::reference::Reference;
 use crate::scripts::{self, Scripts};
@@ -43,6 +44,7 @@ pub enum Next {
     Room(usize),
     Client(usize),
     Script(scripts::Event),
+    Queue(queues::Event),
     Look { at: usize, life: u64 },
     Part { at: usize, life: u64 },
     Change,
@@ -89,6 +91,7 @@ pub struct World {
     pub batches: Batches,
     pub clients: Clients,
     pub scripts: Scripts,
+    pub queues: Queues,
     pub history: History,
     pub checkers: Checkers,
     pub progress: Progress,
@@ -130,6 +133,7 @@ impl World {
             batches: Batches::default(),
             clients: Clients::new(&plan),
             scripts: Scripts::default(),
+            queues: Queues::default(),
             history: History::default(),
             checkers: Checkers::default(),
             progress: Progress::default(),
@@ -156,6 +160,9 @@ impl World {
         if plan.scripts {
             let clients = if plan.has_lasting_faults { plan.members } else { scripts::CLIENTS };
             (0..clients).for_each(|client| world.plan_calls(client));
+        }
+        if plan.queues {
+            world.plan_queues();
         }
         if plan.loses_syncs {
             world.plan_in(400 * MS, Next::LoseSyncs);
@@ -285,6 +292,7 @@ impl World {
             }
             Next::Client(client) => self.client_acts(client),
             Next::Script(event) => self.script_event(event),
+            Next::Queue(event) => self.queue_event(event),
             Next::Timeout { operation } => {
                 self.gives_up(operation);
                 Ok(())

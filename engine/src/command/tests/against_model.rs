@@ -117,10 +117,11 @@ fn all_short_classes_match_model() {
     }
 }
 
-/// Checks that both have the same keys and contents, including the expired ones.
+/// Checks that both have the same deliveries, keys and contents, including expired keys.
 pub(super) fn assert_same(model: &Model, state: &MapState, after: &Command) {
     let context = Context { revision: Revision::ZERO, now_ms: 0, max_value_len: 0 };
-    for (read, expected) in strategies::databases().into_iter().flat_map(|database| model.read_back(database, 0)) {
+    let spaces = strategies::databases().into_iter().chain([Space::DELIVERIES]);
+    for (read, expected) in spaces.flat_map(|space| model.read_back(space, 0)) {
         assert_eq!(state.evaluate(&read, context).reply, expected, "{read:?} after {after:?}");
     }
 }

@@ -9,12 +9,14 @@ mod sorted_set;
 mod stream;
 
 use crate::command::bitmap::{BitOperator, BitRange, BitUnit, Field, FieldAction, FieldEncoding, Overflow};
+use crate::command::delivery::{Delivery, Slot};
 use crate::command::keyspace::{ExpiryRule, Property, TimeForm};
+use crate::command::list::Side;
 use crate::command::string::SubsequenceOutput;
 use crate::command::{
-    Action, BitmapCommand, ClusterVersion, Command, Condition, DatabaseCommand, Expiry, HyperLogLogCommand,
-    KeyspaceCommand, Order, OrphanPart, Pattern, Precondition, Publish, Put, PutMode, Range, RangeQuery, StringCommand,
-    Transaction, TreeId, Unmet,
+    Action, BitmapCommand, ClusterVersion, Command, Condition, DatabaseCommand, DeliveryCommand, Expiry,
+    HyperLogLogCommand, KeyspaceCommand, Order, OrphanPart, Pattern, Precondition, Publish, Put, PutMode, Range,
+    RangeQuery, StringCommand, Transaction, TreeId, Unmet,
 };
 use crate::key::{KeyBuf, Space};
 use crate::position::Revision;
@@ -61,7 +63,16 @@ pub(super) fn samples() -> Vec<Command> {
     all.push(sorted_set::sort().into());
     all.extend(stream::samples().into_iter().map(Command::from));
     all.push(Action::Finalize(ClusterVersion::V7).into());
+    all.extend(delivery().map(Command::from));
     all
+}
+
+fn delivery() -> [DeliveryCommand; 2] {
+    let slot = Slot(*b"0123456789abcdef");
+    [
+        DeliveryCommand::Take { keys: keys(), is_kept: vec![true, false], side: Side::Right, slot, names_key: false },
+        DeliveryCommand::Return { slot, revision: Revision::from_raw(7), key: key() },
+    ]
 }
 
 fn database() -> Vec<DatabaseCommand> {
@@ -215,6 +226,15 @@ fn encodings_match_newest_version() {
         assert_eq!(line, expected, "the encoding has changed at {command:?}; that needs a new cluster version");
     }
     assert_eq!(lines.len(), golden.lines().count(), "the commands have changed; that needs a new cluster version");
+}
+
+#[test]
+fn delivery_record_keeps_its_encoding() {
+    let delivery =
+        Delivery { database: Space::database(15).unwrap(), key: key(), side: Side::Right, element: "job".into() };
+    let bytes = b"\x0f\x03key\x01\x03job";
+    assert_eq!(delivery.encode(), bytes[..]);
+    assert_eq!(Delivery::decode(bytes), Some(delivery));
 }
 
 #[test]

@@ -6,7 +6,8 @@ use super::{Session, put, transaction};
 use crate::command::hash::HashOperation;
 use crate::command::keyspace::{ExpiryRule, Property};
 use crate::command::{
-    Action, CommandError, Condition, Expiry, HashCommand, KeyspaceCommand, Reply, StreamCommand, StringCommand,
+    Action, CommandError, Condition, DeliveryCommand, Expiry, HashCommand, KeyspaceCommand, Reply, StreamCommand,
+    StringCommand,
 };
 use crate::key::{Space, ValueType};
 use crate::testing::model::{Model, agree};
@@ -36,6 +37,7 @@ fn only_commands_that_need_another_type_fail() {
             ) => false,
             Action::String(_) | Action::Bitmap(_) | Action::HyperLogLog(_) | Action::List(_) | Action::Set(_) => true,
             Action::SortedSet(_) | Action::Geo(_) | Action::Sort(_) => true,
+            Action::Delivery(command) => matches!(command, DeliveryCommand::Take { .. }),
             Action::Publish(_) | Action::Finalize(_) => false,
             Action::Keyspace(KeyspaceCommand::DeleteIf { condition, .. }) => compares_value(condition),
             Action::Keyspace(_) | Action::Database(_) | Action::Transaction(_) | Action::Hash(_) => false,

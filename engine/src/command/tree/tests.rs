@@ -230,7 +230,7 @@ proptest! {
             let (mut records, mut bits) = (state.entries().clone(), absent[0] & absent[1]);
             records.retain(|key, _| {
                 bits = bits.rotate_left(1);
-                key.space.is_database() || bits & 1 == 0
+                key.space.is_database() || key.space == Space::DELIVERIES || bits & 1 == 0
             });
             let outcome = loop {
                 match evaluate(&step.command, &MapState::from(records.clone()), step.context) {

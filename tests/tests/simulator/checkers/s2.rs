@@ -8,11 +8,12 @@ use skink_engine::key::Space;
 use skink_engine::position::Instance;
 use skink_engine::testing::strategies::databases;
 
-/// Computes the state's digest by reading every key.
+/// Computes the state's digest by reading every key and delivery.
 pub fn digest(engine: &Engine) -> Result<Result<u64, String>, Fault> {
     let mut sum = 0_u64;
     // Keys in any other database are wrong, and must show in the digest.
-    for database in Space::databases().filter(|it| databases().contains(it) || engine.key_count_in(*it) > 0) {
+    let spaces = Space::databases().chain([Space::DELIVERIES]);
+    for database in spaces.filter(|space| databases().contains(space) || engine.key_count_in(*space) > 0) {
         let all = DatabaseCommand::ReadRange(RangeQuery::new(Range::all(), u32::MAX));
         let reply = engine.execute(&Command::new(database, all), UNEXPIRED)?;
         let Reply::Entries { entries, is_truncated: false } = reply else { return Ok(Err(format!("S2: {reply:?}"))) };

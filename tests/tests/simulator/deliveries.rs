@@ -1,0 +1,161 @@
+//! A server's part in redelivery: it drives the real ledger and returner, as an IO thread does.
+
+use crate::plan::MS;
+use crate::process::Input;
+use crate::queues::Event;
+use crate::world::{Next, World};
+use skink_engine::error::Fault;
+use skink_replication::cluster::status::Incidents;
+use skink_replication::node::{Node, ReadBatch, ReadSet, ReadyReads};
+use skink_server::redelivery::{Deletion, Ledger, Returner};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+/// The ledger's quiet period.
+pub const QUIET_PERIOD: u64 = 200 * MS;
+/// The returner's delay. It is below some request timeouts, so that returns race with confirmations.
+pub const RETURN_DELAY: u64 = 500 * MS;
+/// The time between two steps of each.
+const INTERVAL: u64 = 25 * MS;
+
+/// The state of one process.
+pub struct Deliveries {
+    pub ledger: Ledger,
+    /// The number of batches that the process has refused.
+    pub refusals: u64,
+    /// When the running barrier began, and whether it has passed.
+    barrier: Option<(Duration, Arc<OnceLock<bool>>)>,
+    /// The deletions in flight, with their operations.
+    deletions: Vec<(u64, Deletion)>,
+    returner: Option<Returner>,
+    /// The operations of the returns in flight.
+    returns: Vec<u64>,
+}
+
+impl Deliveries {
+    pub fn new(at: usize, life: u64) -> Deliveries {
+        let first_slot = (at as u128) << 96 | u128::from(life) << 64;
+        Deliveries {
+            ledger: Ledger::new(first_slot, Duration::from_micros(QUIET_PERIOD)),
+            refusals: 0,
+            barrier: None,
+            deletions: Vec::new(),
+            returner: None,
+            returns: Vec::new(),
+        }
+    }
+
+    pub fn incidents(&self, node: &Node) -> Incidents {
+        Incidents { local_failures: self.refusals, ..node.incidents() }
+    }
+}
+
+impl World {
+    /// Runs one step in every process that is not paused, and schedules the next.
+    pub fn settle_deliveries(&mut self) -> Result<(), String> {
+        self.plan_in(INTERVAL, Next::Queue(Event::Settle));
+        for at in 0..self.machines.len() {
+            if self.machines[at].paused_until > self.now {
+                continue;
+            }
+            self.end_quiet_periods(at);
+            self.delete_confirmed(at);
+            match self.return_overdue(at) {
+                Err(fault) if !fault.is_transient() => self.failed(at, &fault)?,
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn end_quiet_periods(&mut self, at: usize) {
+        let Some(process) = &mut self.machines[at].process else { return };
+        let (deliveries, now) = (&mut process.deliveries, Duration::from_micros(self.now));
+        if let Some((began, outcome)) = &deliveries.barrier {
+            let Some(has_passed) = outcome.get() else { return };
+            deliveries.ledger.finish_barrier(*began, *has_passed, deliveries.incidents(&process.node));
+            deliveries.barrier = None;
+        }
+        if deliveries.ledger.needs_barrier(now) {
+            let outcome = Arc::new(OnceLock::new());
+            deliveries.barrier = Some((now, Arc::clone(&outcome)));
+            let callback = Arc::new(move |ready, result: Result<_, _>| {
+                if ready != ReadyReads::Some(Vec::new()) {
+                    outcome.get_or_init(|| result.is_ok());
+                }
+            });
+            let read_sets = vec![ReadSet::keys(std::iter::empty(), |key| process.engine.hash(key))];
+            self.input(at, Input::Barrier(ReadBatch { read_sets, allows_stale: false, callback }));
+        }
+    }
+
+    fn delete_confirmed(&mut self, at: usize) {
+        let Some(process) = &mut self.machines[at].process else { return };
+        let (Deliveries { ledger, deletions, .. }, outcomes) = (&mut process.deliveries, &self.queues.outcomes);
+        if !deletions.iter().all(|(operation, _)| outcomes.contains_key(operation)) {
+            return;
+        }
+        for (operation, deletion) in deletions.drain(..) {
+            ledger.finish_deletion(deletion, outcomes[&operation].is_ok());
+        }
+        for deletion in ledger.begin_deletions() {
+            let operation = self.submit_for_queue(at, deletion.command());
+            self.machines[at].process.as_mut().unwrap().deliveries.deletions.push((operation, deletion));
+        }
+    }
+
+    fn return_overdue(&mut self, at: usize) -> Result<(), Fault> {
+        let Some(process) = &mut self.machines[at].process else { return Ok(()) };
+        let (Deliveries { returner, returns, .. }, status) = (&mut process.deliveries, process.node.status());
+        returns.retain(|operation| !self.queues.outcomes.contains_key(operation));
+        if status.leader != Some(status.own) {
+            *returner = None;
+        } else if returns.is_empty() {
+            let returner = returner.get_or_insert_with(|| Returner::new(Duration::from_micros(RETURN_DELAY)));
+            for command in returner.step(&process.engine, Duration::from_micros(INTERVAL))? {
+                let operation = self.submit_for_queue(at, command);
+                self.machines[at].process.as_mut().unwrap().deliveries.returns.push(operation);
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Duration, Returner};
+    use bytes::Bytes;
+    use skink_engine::command::delivery::{RETURNED, Slot};
+    use skink_engine::command::list::{ListOperation, Side};
+    use skink_engine::command::{Command, Context, DeliveryCommand, ListCommand, Reply};
+    use skink_engine::engine::{Engine, EngineOptions};
+    use skink_engine::env::sim::environment;
+    use skink_engine::position::Revision;
+
+    #[test]
+    fn overdue_jobs_return_in_their_order_and_large_ones_later() {
+        let options =
+            EngineOptions { segments: 4, log_file_len: 1 << 20, max_value_len: 100_000, ..EngineOptions::default() };
+        let (engine, _) = Engine::open(environment(1, 4 << 20).0, crate::machine::root(), options).unwrap();
+        let mut revisions = (1..).map(Revision::from_raw);
+        let mut run = |command: Command| {
+            let context = Context { revision: revisions.next().unwrap(), now_ms: 0, max_value_len: 100_000 };
+            engine.execute(&command, context).unwrap()
+        };
+        let on_queue = |operation| Command::from(ListCommand::One { key: "queue".into(), operation });
+        let jobs: [Bytes; 4] = [vec![0; 100_000].into(), "a".into(), "b".into(), "c".into()];
+        run(on_queue(ListOperation::Push { side: Side::Left, elements: jobs.to_vec(), only_if_exists: false }));
+        for slot in [0, 2, 3, 1].map(|number| Slot([number; 16])) {
+            let (keys, is_kept) = (vec!["queue".into()], vec![true]);
+            run(DeliveryCommand::Take { keys, is_kept, side: Side::Right, slot, names_key: false }.into());
+        }
+        let mut returner = Returner::new(Duration::from_secs(2));
+        for count in [0, 0, 3, 1, 0] {
+            let commands = returner.step(&engine, Duration::from_secs(1)).unwrap();
+            assert_eq!(commands.into_iter().map(&mut run).collect::<Vec<_>>(), vec![RETURNED; count]);
+        }
+        for job in jobs {
+            assert_eq!(run(on_queue(ListOperation::Pop { side: Side::Right, count: None })), Reply::Bytes(job));
+        }
+    }
+}

@@ -21,6 +21,8 @@ pub const MAX_EXAMINED_KEYS: usize = 1 << 20;
 /// A random key is chosen among this many neighbors. The first key after a random cursor would favor the keys that
 /// follow wide gaps.
 const SAMPLE_LEN: usize = 16;
+/// Deleting this many keys one by one takes only milliseconds.
+pub(crate) const FEW_KEYS: u64 = 4096;
 
 /// A command on a whole database or a range of its keys.
 #[allow(missing_docs, reason = "each variant describes its fields")]
@@ -168,9 +170,10 @@ fn delete_range(cx: &mut Evaluation<'_>, query: &RangeQuery) -> Evaluated {
 
 fn flush(cx: &mut Evaluation<'_>) -> Evaluated {
     let own = cx.view.count(cx.database)?;
-    if own == Space::databases().map(|it| cx.view.count(it)).sum::<Result<u64, _>>()? {
+    let is_only_database = own == Space::databases().map(|space| cx.view.count(space)).sum::<Result<u64, _>>()?;
+    // Rewritten deliveries lose their age and order, so a small database is rather deleted key by key.
+    if is_only_database && (own > FEW_KEYS || cx.view.count(Space::DELIVERIES)? == 0) {
         cx.flush_all()?;
-        // A database without keys may still have open deliveries.
         super::delivery::rewrite(cx)?;
     } else if own > MAX_EFFECTS as u64 {
         cx.spend(Limit::Effects, own)?;

@@ -166,8 +166,10 @@ pub struct Incidents {
     pub leader_changes: u64,
     /// A peer disconnected or fell silent, without having announced a shutdown.
     pub peer_failures: u64,
-    /// The server stalled, or refused writes. The replica leaves this count to its server.
-    pub local_failures: u64,
+    /// The server refused writes, or timed them out. The replica leaves this count and the next to its server.
+    pub refusals: u64,
+    /// The server was unresponsive.
+    pub stalls: u64,
 }
 
 /// The instance after which a replica's backlog is counted. An empty replica gets everything up to the `start` of its

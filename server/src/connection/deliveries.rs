@@ -28,7 +28,8 @@ pub(super) struct Deliveries {
     /// Held until the ledger is idle.
     permit: Cell<Option<TakePermit>>,
     has_popped: Notify,
-    local_failures: Cell<u64>,
+    refusals: Cell<u64>,
+    stalls: Cell<u64>,
 }
 
 impl Deliveries {
@@ -37,7 +38,8 @@ impl Deliveries {
             ledger: RefCell::new(Ledger::new(rand::random(), QUIET_PERIOD)),
             permit: Cell::default(),
             has_popped: Notify::new(),
-            local_failures: Cell::default(),
+            refusals: Cell::default(),
+            stalls: Cell::default(),
         }
     }
 
@@ -56,7 +58,7 @@ impl Deliveries {
     }
 
     pub(super) fn incidents(&self, server: &ServerContext) -> Incidents {
-        Incidents { local_failures: self.local_failures.get(), ..server.replica.incidents() }
+        Incidents { refusals: self.refusals.get(), stalls: self.stalls.get(), ..server.replica.incidents() }
     }
 }
 
@@ -101,9 +103,11 @@ async fn end_quiet_periods(context: &ThreadContext) {
         }
         // After a stall, this also lets the connections notice which clients have given up.
         sleep(CONFIRMATION_INTERVAL).await;
-        let stall = server.replica.stalled_for().max(server.started.elapsed() - began);
-        if stall >= UNREADY_AFTER_STALL || refused_commands() != refused || server.replica.admit(false).is_err() {
-            deliveries.local_failures.update(|count| count + 1);
+        if server.replica.stalled_for().max(server.started.elapsed() - began) >= UNREADY_AFTER_STALL {
+            deliveries.stalls.update(|count| count + 1);
+        }
+        if refused_commands() != refused || server.replica.admit(false).is_err() {
+            deliveries.refusals.update(|count| count + 1);
         }
         if let Some(has_passed) = has_passed {
             deliveries.ledger.borrow_mut().finish_barrier(began, has_passed, deliveries.incidents(server));

@@ -104,8 +104,10 @@ impl Redelivery {
 
     /// Logs the first blocking pop on a list that no pattern matches.
     pub(crate) fn hint_at_setting(&self, command: &Command) {
+        // Each Celery worker first waits on a list of control replies, which must not use up the hint.
+        let may_hold_jobs = |key: &&Bytes| !self.is_queue(key) && memchr::memmem::find(key, b".pidbox").is_none();
         if !self.hint.is_completed()
-            && let Some(key) = Pop::of(command).and_then(|pop| pop.keys.iter().find(|key| !self.is_queue(key)))
+            && let Some(key) = Pop::of(command).and_then(|pop| pop.keys.iter().find(may_hold_jobs))
         {
             self.hint.call_once(|| {
                 tracing::info!(

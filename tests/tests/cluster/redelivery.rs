@@ -3,6 +3,7 @@
 use crate::SMALL;
 use skink_tests::cluster::{others, wait_until};
 use skink_tests::server::run;
+use skink_tests::small_disk::SmallDisk;
 use skink_tests::wire::pipeline;
 use skink_tests::{Cluster, Server, Watchdog, Wire};
 use std::io::Write;
@@ -62,6 +63,7 @@ fn only_single_pops_from_matching_lists_return() {
     let server = Server::start(&[SMALL, &["--redeliver", "jobs?", "--redeliver", "other"]].concat());
     let mut wire = server.wire();
     wire.exchange("RPUSH jobs1 a b c d e f; RPUSH lock token; RPUSH queue:a job", ":6; :1; :1");
+    wire.exchange("BRPOP id.reply.celery.pidbox 0.01", "*-1");
     let mut stuck = pop_without_reading(&server, "other");
     let pops = "BLPOP lock jobs1 0; BLPOP queue:a 0; LPOP jobs1 1; MULTI; LPOP jobs1; EXEC; \
                 EVAL return(redis.call('LPOP','jobs1')) 0; LPOP jobs1; BLPOP lock jobs1 0; RPOP jobs1";
@@ -69,6 +71,7 @@ fn only_single_pops_from_matching_lists_return() {
     server.wait_for_info("deliveries_returned", |count| count == 4);
     wire.exchange("EXISTS lock queue:a; SORT jobs1 ALPHA", ":0; *3 d e f");
     assert_eq!(server.log().matches("--redeliver").count(), 1, "{}", server.log());
+    assert!(server.log().contains("\"lock\""), "{}", server.log());
 
     let folder = tempfile::tempdir().unwrap();
     let ended = run(["serve", "--data", folder.path().to_str().unwrap(), "--redeliver", "jobs["]);
@@ -150,4 +153,28 @@ fn solo_failure_of_another_replica_returns_the_jobs_that_it_may_have_lost() {
     for (queue, elements) in [("queue:kept", "*0"), ("queue:closed", "*1 job"), ("queue:hung", "*1 job")] {
         assert_settles(cluster.server(home), queue, elements);
     }
+}
+
+#[test]
+#[ignore = "needs root to mount a file system"]
+fn job_returns_if_a_full_disk_keeps_its_worker_from_recording_it() {
+    let _watchdog = Watchdog::minutes(5, "job_returns_if_a_full_disk_keeps_its_worker_from_recording_it");
+    let disk = SmallDisk::mount(40);
+    disk.put("ballast", 14 << 20);
+    let server = Server::on(&disk.path("data"), SMALL);
+    let mut worker = server.wire();
+    worker.exchange("RPUSH celery job", ":1");
+    let is_full = (0..200).any(|number| {
+        disk.put(&format!("filler-{number}"), 256 << 10);
+        // The server caches the free space briefly.
+        std::thread::sleep(std::time::Duration::from_millis(30));
+        worker.say("SET probe 1").starts_with("-DISKFULL")
+    });
+    assert!(is_full);
+    // After such an error, Celery drops the task, but stays connected until its other tasks end.
+    worker.exchange("BRPOP celery 0; HSET unacked tag job", "*2 celery job; -DISKFULL");
+    std::thread::sleep(std::time::Duration::from_secs(3));
+    disk.remove("ballast");
+    server.wait_for_info("deliveries_open", |open| open == 0);
+    worker.exchange("LRANGE celery 0 -1", "*1 job");
 }

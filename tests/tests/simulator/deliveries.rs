@@ -46,7 +46,7 @@ impl Deliveries {
     }
 
     pub fn incidents(&self, node: &Node) -> Incidents {
-        Incidents { local_failures: self.refusals, ..node.incidents() }
+        Incidents { refusals: self.refusals, ..node.incidents() }
     }
 }
 

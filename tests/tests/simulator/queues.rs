@@ -247,7 +247,7 @@ impl World {
             None | Some(Err(_)) => {
                 if recording.is_doubtful || has_peer_failed {
                     self.queues.dropped_after_incident += u64::from(counts.is_some());
-                } else if !has_grown(|counts| counts.local_failures) {
+                } else if !has_grown(|counts| counts.refusals) {
                     // Nothing is promised for this failure, so the consumer keeps the job.
                     self.queues.received.insert(recording.job);
                 }

@@ -77,11 +77,7 @@ fn check_footprint(Step { command, context }: &Step, state: &MapState) -> Outcom
                 let max = context.max_value_len;
                 let max = if is_string(key, *value_type) { max } else { max_record_value_len(max) };
                 assert!(value.len() <= max, "a value of {} bytes", value.len());
-                let is_rewritten = is_unconfined && key.space == Space::DELIVERIES;
-                assert!(
-                    seen.insert(key) && (is_written(key) || is_rewritten),
-                    "one effect for a key, in the footprint"
-                );
+                assert!(seen.insert(key) && is_written(key), "one effect for a key, in the footprint");
             }
             Effect::Delete { key } => {
                 assert!(state.entries().contains_key(key), "deletes a key that does not exist");
@@ -102,7 +98,7 @@ fn check_flags(Step { command, context }: &Step, state: &MapState, outcome: &Out
     for effect in &outcome.effects {
         let Effect::Put { ref key, value_type, expires_at_ms, .. } = *effect else { continue };
         let shrinks = !is_string(key, value_type) && state.entries().contains_key(key);
-        // A take only moves its element, and a flush writes the same deliveries again.
+        // A take only moves its element.
         let is_moved = key.space == Space::DELIVERIES;
         assert!(shrinks || is_moved || !command.only_deletes(), "{command:?} does not only delete");
         if command.sets_expiry() {

@@ -1,12 +1,13 @@
 //! Tests of what becomes of an open delivery when its slot, its list or its database changes.
 
 use super::{context, options};
+use crate::command::database::FEW_KEYS;
 use crate::command::delivery::{DROPPED, RETURNED, Slot, confirm};
 use crate::command::keyspace::{ExpiryRule, TimeForm};
 use crate::command::list::{ListOperation, Side};
 use crate::command::{
     Command, Context, DatabaseCommand, DeliveryCommand, Expiry, Guard, KeyspaceCommand, ListCommand, MAX_KEY_LEN, Put,
-    PutMode, Reply, Transaction,
+    PutMode, Reply, StringCommand, Transaction,
 };
 use crate::engine::{Draft, Engine};
 use crate::env::sim::environment;
@@ -120,10 +121,26 @@ fn key_of_another_type_fails_take_and_drops_returned_element() {
 
 /// Flushing the only database that has keys replaces the whole state.
 #[test]
+fn flush_of_small_database_leaves_delivery_unchanged() {
+    let mut bench = Bench::new();
+    let command = bench.return_command();
+    bench.run(DatabaseCommand::Flush);
+    assert_eq!(bench.run(command), RETURNED);
+    bench.assert_settled(&["a"]);
+}
+
+/// Returns commands that fill and flush two databases in turn. Each flush replaces the whole state.
+fn large_flushes() -> Vec<Command> {
+    let entries = (0..=FEW_KEYS).map(|number| (number.to_string().into(), Bytes::new())).collect();
+    let fill = StringCommand::PutMany { entries, only_if_none_exists: false };
+    let commands = |database| [Command::new(database, fill.clone()), Command::new(database, DatabaseCommand::Flush)];
+    Space::databases().take(2).flat_map(commands).collect()
+}
+
+#[test]
 fn delivery_outlives_flushes_of_databases() {
-    let flushes = [0, 1].map(|number| Command::new(Space::database(number).unwrap(), DatabaseCommand::Flush));
-    let both = Transaction { preconditions: vec![], commands: flushes.to_vec(), all_or_nothing: true, guard: None };
-    for commands in [flushes.to_vec(), vec![both.into()]] {
+    let both = Transaction { preconditions: vec![], commands: large_flushes(), all_or_nothing: true, guard: None };
+    for commands in [large_flushes(), vec![both.into()]] {
         let mut bench = Bench::new();
         for command in commands {
             bench.run(command);
@@ -138,8 +155,8 @@ fn delivery_outlives_flushes_in_draft() {
     let mut bench = Bench::new();
     let Context { revision, now_ms, .. } = bench.context;
     let mut draft = Draft::new(&bench.engine, Guard { revision, now_ms }, 1 << 20);
-    for _ in 0..2 {
-        assert_eq!(draft.evaluate(&DatabaseCommand::Flush.into()).unwrap(), Reply::Written(revision));
+    for command in large_flushes() {
+        assert!(!draft.evaluate(&command).unwrap().is_failure());
     }
     bench.run(draft.close().unwrap());
     assert_eq!(bench.run(bench.return_command()), RETURNED);

@@ -2,7 +2,6 @@
 
 use super::{Checked, Execution, ONE_OF, SOME_OF, entry, matches};
 use crate::command::{CommandError, DatabaseCommand, Entry, Limit, MAX_RANGE_LIMIT, Order, Range, RangeQuery, Reply};
-use crate::key::Space;
 use crate::testing::state::Record;
 use bytes::Bytes;
 use std::ops::RangeBounds;
@@ -42,12 +41,6 @@ impl Execution<'_> {
             DatabaseCommand::Count => Reply::Integer(self.model.visible(self.database, 0).count() as i64),
             DatabaseCommand::Flush => {
                 self.model.entries.retain(|key, _| key.space != self.database);
-                // With the last database, the whole state is replaced, and the deliveries are written again.
-                if !self.model.entries.keys().any(|key| key.space.is_database()) {
-                    for (_, record) in self.model.entries.iter_mut().filter(|(key, _)| key.space == Space::DELIVERIES) {
-                        record.revision = revision;
-                    }
-                }
                 Reply::Written(revision)
             }
             DatabaseCommand::FlushAll => {

@@ -77,9 +77,11 @@ impl Delivery {
         // The client's other connection is likely to be at the leader, and may hang for long. A planned transfer of
         // the leadership fails no request.
         let has_leader_failed = has_peer_failed && now.leader_changes != before.leader_changes;
-        // Most clients are unaffected by these failures. One that drops its job also closes its connection.
-        let has_given_up = has_closed && (has_peer_failed || now.local_failures != before.local_failures);
-        now.outages != before.outages || has_leader_failed || has_given_up
+        // After an error reply, Celery drops its job but stays connected until its other jobs end.
+        let has_sent_errors = now.outages != before.outages || now.refusals != before.refusals;
+        // Most clients are unaffected by these failures. One that times out or loses a connection closes its others.
+        let has_given_up = has_closed && (has_peer_failed || now.stalls != before.stalls);
+        has_leader_failed || has_sent_errors || has_given_up
     }
 }
 

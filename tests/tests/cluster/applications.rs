@@ -4,6 +4,7 @@
 #[path = "../../../docs/examples/connect.rs"]
 mod example;
 mod frameworks;
+mod job_queues;
 mod program;
 mod writer;
 
@@ -173,5 +174,8 @@ fn guide_shows_the_examples_that_run() {
     assert_eq!(shown, examples, "the guide's code blocks are the files in docs/examples");
     let read = |path| fs::read_to_string(format!("{EXAMPLES}/{path}")).unwrap();
     assert!(read("../../README.md").contains(&read("job-queue.js")));
-    assert!(read("../guide/from-redis.md").contains(&read("failover/bullmq.js")));
+    for entry in fs::read_dir(format!("{EXAMPLES}/failover")).unwrap() {
+        let settings = fs::read_to_string(entry.unwrap().path()).unwrap();
+        assert!(read("../guide/job-queues.md").contains(&settings), "{settings}");
+    }
 }

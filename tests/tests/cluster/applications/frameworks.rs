@@ -34,35 +34,26 @@ fn run(mut interpreter: Command, program: &'static str) {
     cluster.finish();
 }
 
-/// Runs a program at one replica, and a worker at each of the others. `worker` returns the arguments for a URL.
-fn run_with_workers(interpreter: fn() -> Command, program: &'static str, worker: fn(&str) -> String) {
-    let _watchdog = Watchdog::minutes(10, program);
+#[test]
+#[ignore = "needs Python, pip, Ruby and Sidekiq"]
+fn solo_celery_rq_and_sidekiq_run_jobs() {
+    let _watchdog = Watchdog::minutes(10, "solo_celery_rq_and_sidekiq_run_jobs");
     let cluster = Cluster::start(SMALL);
     let urls = urls(&cluster);
-    let workers = [&urls[1], &urls[2]].map(|url| start(interpreter().env("REDIS_URL", url), &worker(url)));
-    start(interpreter().env("REDIS_URL", &urls[0]), program).finish();
+    let start_all = |url: &str, [celery, rq, sidekiq]: [&str; 3]| {
+        [(python(), celery), (python(), rq), (Command::new("ruby"), sidekiq)]
+            .map(|(mut interpreter, arguments)| start(interpreter.env("REDIS_URL", url), arguments))
+    };
+    let workers = [&urls[1], &urls[2]].map(|url| {
+        let celery = format!("-m celery --app celery_app worker --concurrency 2 --logfile /dev/stdout -n {url}");
+        let rq = format!("-m rq.cli worker --with-scheduler --url {url}");
+        start_all(url, [&celery, &rq, "-S sidekiq --require ./sidekiq_app.rb"])
+    });
+    for program in start_all(&urls[0], ["celery_app.py", "rq_app.py", "sidekiq_app.rb"]) {
+        program.finish();
+    }
     drop(workers);
     cluster.finish();
-}
-
-#[test]
-#[ignore = "needs Python and pip"]
-fn solo_celery_runs_tasks() {
-    run_with_workers(python, "celery_app.py", |url| {
-        format!("-m celery --app celery_app worker --concurrency 2 --logfile /dev/stdout --hostname {url}")
-    });
-}
-
-#[test]
-#[ignore = "needs Python and pip"]
-fn solo_rq_runs_jobs() {
-    run_with_workers(python, "rq_app.py", |url| format!("-m rq.cli worker --with-scheduler --url {url}"));
-}
-
-#[test]
-#[ignore = "needs Ruby and Sidekiq"]
-fn solo_sidekiq_runs_jobs() {
-    run_with_workers(|| Command::new("ruby"), "sidekiq_app.rb", |_| "-S sidekiq --require ./sidekiq_app.rb".into());
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! An application's process, which runs beside the test.
 
-use rustix::process::{Pid, Signal, kill_process_group};
+use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use skink_tests::watchdog;
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::process::CommandExt;
@@ -40,6 +40,15 @@ impl Program {
         let lines = self.by_ref().collect();
         assert!(self.process.wait().unwrap().success(), "{} failed", self.name);
         lines
+    }
+
+    pub fn has_exited(&mut self) -> bool {
+        self.process.try_wait().unwrap().is_some()
+    }
+
+    /// Sends SIGTERM to the program, but not to its children.
+    pub fn ask_to_stop(&self) {
+        kill_process(Pid::from_child(&self.process), Signal::TERM).unwrap();
     }
 
     pub fn kill(&mut self) {

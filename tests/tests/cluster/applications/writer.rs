@@ -25,12 +25,19 @@ pub enum Settings {
     Defaults,
 }
 
-/// Returns a command that runs a Python script of this folder, which can import the guide's examples.
-pub fn python(script: &str) -> Command {
+/// Returns a command for a Python that can import the guide's examples.
+pub fn python_with_examples() -> Command {
     let mut command = tools::python_with_redis_py();
     let libraries = command.get_envs().find(|(name, _)| *name == "PYTHONPATH").and_then(|(_, path)| path).unwrap();
     let path = std::env::join_paths([libraries, super::EXAMPLES.as_ref()]).unwrap();
-    command.env("PYTHONPATH", path).arg(format!("{SCRIPTS}/{script}")).stdin(Stdio::null());
+    command.env("PYTHONPATH", path);
+    command
+}
+
+/// Returns a command that runs a Python script of this folder.
+pub fn python(script: &str) -> Command {
+    let mut command = python_with_examples();
+    command.arg(format!("{SCRIPTS}/{script}")).stdin(Stdio::null());
     command
 }
 

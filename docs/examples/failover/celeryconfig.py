@@ -1,0 +1,7 @@
+# celeryconfig.py
+broker_url = result_backend = "sentinel://10.0.0.1:27379;sentinel://10.0.0.2:27379;sentinel://10.0.0.3:27379"
+result_backend_transport_options = {"master_name": "skink", "sentinel_kwargs": {"socket_timeout": 1}}
+broker_transport_options = {**result_backend_transport_options, "socket_timeout": 11, "health_check_interval": 10}
+redis_socket_timeout = 11
+result_backend_always_retry = True
+task_acks_late = True  # Run a task again if its worker is lost.

@@ -8,6 +8,9 @@
 //   --rate N                    add at most N jobs a second
 //   --lock MILLISECONDS         how long a job stays locked without renewal
 //   --step N                    wait for a line on stdin before each N jobs
+//   --warm-up N                 complete N jobs before `ready`, which are neither reported nor counted
+//
+// If BULLMQ_POSTGRES_URL is set, the queue is in that PostgreSQL database instead.
 //
 // Each line of output is `MILLISECONDS EVENT DETAIL`, with Unix time. The events are `ready`, `added ID` and
 // `completed ID` when the server acknowledges them, `error MESSAGE`, and finally `done NAME=COUNT ...`.
@@ -15,12 +18,12 @@
 const { createInterface } = require("node:readline");
 const { setTimeout: sleep } = require("node:timers/promises");
 const { parseArgs } = require("node:util");
-const { Queue, Worker } = require("bullmq");
+const { Queue, Worker, createPostgresBackend, setDefaultBackendFactory } = require("bullmq");
 const failover = require("../../docs/examples/failover/bullmq.js");
 
 const defaults = {
   address: "127.0.0.1:7379", sentinels: "", name: "skink", alias: "",
-  jobs: 10000, seconds: Infinity, concurrency: 32, rate: Infinity, lock: 5000, step: 0,
+  jobs: 10000, seconds: Infinity, concurrency: 32, rate: Infinity, lock: 5000, step: 0, "warm-up": 0,
 };
 const options = Object.fromEntries(Object.keys(defaults).map((name) => [name, { type: "string" }]));
 const flags = { ...defaults, ...parseArgs({ options }).values };
@@ -46,23 +49,34 @@ async function main() {
   const [named, actual] = flags.alias.split("=");
   if (actual) settings.connection.natMap = { [named]: node(actual) };
   const concurrency = Number(flags.concurrency);
+  const connectionString = process.env.BULLMQ_POSTGRES_URL;
+  if (connectionString) {
+    setDefaultBackendFactory(createPostgresBackend);
+    settings.connection = { connectionString, migrate: true, max: concurrency };
+  }
   const runs = [];
+  let completions = 0;
   const queue = new Queue("load", settings).on("error", reportError);
   // Short locks return abandoned jobs to the queue in seconds instead of a minute.
   const workerSettings = { ...settings, concurrency, lockDuration: Number(flags.lock), stalledInterval: 2000 };
-  const worker = new Worker("load", async (job) => ++runs[job.data.number], workerSettings);
-  worker.on("error", reportError).on("completed", (job) => report("completed", job.data.number));
+  const worker = new Worker("load", async (job) => job.name === "job" && ++runs[job.data.number], workerSettings);
+  worker.on("error", reportError).on("completed", () => completions++);
   await Promise.all([queue.waitUntilReady(), worker.waitUntilReady()]);
+  const warmUp = Number(flags["warm-up"]);
+  await Promise.all(Array.from({ length: warmUp }, () => queue.add("warm-up", {}, { removeOnComplete: true })));
+  while (completions < warmUp) await sleep(10);
+  worker.on("completed", (job) => report("completed", job.data.number));
   report("ready");
 
-  const began = Date.now();
   const input = flags.step > 0 && createInterface({ input: process.stdin })[Symbol.asyncIterator]();
-  let permission;
+  let permission = input && input.next();
+  await permission;
+  const began = Date.now();
   let due = 0;
   const produce = async () => {
     while (runs.length < flags.jobs && Date.now() - began < flags.seconds * 1000) {
       const number = runs.push(0) - 1;
-      if (input && number % flags.step === 0) permission = input.next();
+      if (input && number > 0 && number % flags.step === 0) permission = input.next();
       await permission;
       due = Math.max(due + 1000 / flags.rate, Date.now()); // No burst follows a pause.
       const ahead = due - Date.now();
@@ -73,6 +87,8 @@ async function main() {
     }
   };
   await Promise.all(Array.from({ length: concurrency }, produce));
+  // Counting scans rows in PostgreSQL, so it waits until the worker is idle.
+  for (let seen; seen !== completions; await sleep(100)) seen = completions;
   while (await retry(() => queue.getJobCountByTypes("waiting", "active", "delayed"))) await sleep(100);
 
   // `completed` and `failed` are the server's counts. A `lost` job was acknowledged, but never ran.

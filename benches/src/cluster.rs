@@ -7,10 +7,12 @@ mod contender;
 mod endpoint;
 mod network;
 mod ports;
+mod postgres;
 mod sentinels;
 
 pub use contender::{Contender, System};
 pub use endpoint::Endpoint;
+pub use postgres::Postgres;
 pub use sentinels::MASTER_NAME;
 
 use crate::load::{self, Control, Load, LoadError, Outcome, Wait, Writes};
@@ -126,6 +128,12 @@ impl Cluster {
     pub fn memory(&self, server: usize) -> Result<Memory> {
         let process = self.servers[server].process.as_ref();
         Ok(process.and_then(|Process(child)| Memory::of(child.id())).ok_or("the server is down")?)
+    }
+
+    /// Returns the CPU time of all servers together, since their last start. Fails if one is down.
+    pub fn cpu_time(&self) -> Result<Duration> {
+        let times = self.servers.iter().map(|server| machine::process_cpu_time(server.process.as_ref()?.0.id()));
+        Ok(times.sum::<Option<Duration>>().ok_or("a server is down")?)
     }
 
     /// Returns the addresses of the sentinels, if the contender has any.

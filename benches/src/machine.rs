@@ -1,5 +1,6 @@
-//! Describes the machine, and reads its CPU usage and the memory of processes from the kernel.
+//! Describes the machine, and reads its CPU usage and the CPU time and memory of processes from the kernel.
 
+use rustix::param::clock_ticks_per_second;
 use std::ffi::OsStr;
 use std::fs;
 use std::process::Command;
@@ -30,6 +31,47 @@ impl Memory {
     pub fn of(process: u32) -> Option<Self> {
         let field = |name| bytes_field(&format!("/proc/{process}/status"), name);
         Some(Self { anonymous: field("RssAnon")?, resident: field("VmRSS")? })
+    }
+}
+
+/// Returns the user and system time of a running process and its children, including those that have exited. Of a
+/// running child, only the main thread counts.
+pub fn process_cpu_time(process: u32) -> Option<Duration> {
+    loop {
+        let before = ProcessStat::of(process)?;
+        let all = fs::read_dir("/proc").ok()?.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
+        let children = all.filter(|other| ProcessStat::of(*other).is_some_and(|stat| stat.parent == process));
+        // Ticks are too coarse for dozens of children that each run briefly.
+        let running: Duration = children.filter_map(main_thread_time).sum();
+        // A child that was reaped during the scan may be in neither sum.
+        if ProcessStat::of(process)?.reaped_faults == before.reaped_faults {
+            return Some(Duration::from_secs_f64(before.ticks as f64 / clock_ticks_per_second() as f64) + running);
+        }
+    }
+}
+
+fn main_thread_time(process: u32) -> Option<Duration> {
+    let text = fs::read_to_string(format!("/proc/{process}/schedstat")).ok()?;
+    text.split(' ').next()?.parse().ok().map(Duration::from_nanos)
+}
+
+/// Fields of proc_pid_stat(5).
+struct ProcessStat {
+    parent: u32,
+    /// The page faults of reaped children. Unlike their ticks, this grows with every child.
+    reaped_faults: u64,
+    /// The CPU time of the process and its reaped children.
+    ticks: u64,
+}
+
+impl ProcessStat {
+    fn of(process: u32) -> Option<Self> {
+        let text = fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
+        // Field 3 follows the name, which may contain spaces and parentheses.
+        let fields = text.rsplit_once(')')?.1;
+        let field = |number: usize| fields.split_whitespace().nth(number - 3)?.parse::<u64>().ok();
+        let ticks = (14..=17).map(field).sum::<Option<u64>>()?;
+        Some(Self { parent: field(4)?.try_into().ok()?, reaped_faults: field(11)?, ticks })
     }
 }
 
@@ -97,7 +139,22 @@ pub fn wait_until_idle(limit: Duration) {
 
 #[cfg(test)]
 mod tests {
-    use super::CpuTime;
+    use super::{CpuTime, process_cpu_time};
+    use std::io::{BufRead, BufReader};
+    use std::process::{Command, Stdio};
+
+    #[test]
+    fn cpu_time_includes_running_and_exited_children() {
+        // Each child uses 200 ms. The first exits, and the second waits for the end of its input.
+        let spin = "while read ns rest < /proc/self/schedstat && [ $ns -lt 200000000 ]; do :; done";
+        let script = format!("({spin}); ({spin}; echo; read line); true");
+        let mut shell =
+            Command::new("sh").args(["-c", &script]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        BufReader::new(shell.stdout.take().unwrap()).read_line(&mut String::new()).unwrap();
+        let time = process_cpu_time(shell.id());
+        shell.wait().unwrap();
+        assert!(time.unwrap().as_millis() >= 350, "{time:?}");
+    }
 
     #[test]
     fn guest_time_is_not_counted_twice() {

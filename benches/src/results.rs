@@ -20,7 +20,7 @@ const COUNTS: [&str; 4] = ["writes", "jobs", "errors", "kills"];
 pub struct Measurement {
     /// The name by which templates refer to the value.
     pub metric: String,
-    /// `ms`, `ns`, `/s`, `MB`, `GB`, `bytes`, `%`, `million`, a count such as `jobs`, or `x` for a ratio.
+    /// `ms`, `µs`, `ns`, `/s`, `MB`, `GB`, `bytes`, `%`, `million`, a count such as `jobs`, or `x` for a ratio.
     pub unit: &'static str,
     /// The value.
     pub value: f64,
@@ -65,7 +65,7 @@ impl Series {
 
     /// Returns whether every value is better than every value of `other`. Otherwise the difference may be noise.
     pub fn beats(&self, other: &Self) -> bool {
-        if ["ms", "ns"].contains(&self.unit.as_str()) { self.is_below(other) } else { other.is_below(self) }
+        if ["ms", "µs", "ns"].contains(&self.unit.as_str()) { self.is_below(other) } else { other.is_below(self) }
     }
 
     /// Formats the ratio of the medians, or "tie" if neither series beats the other.

@@ -64,6 +64,9 @@ pub struct Settings {
     /// The etcd binary. It is used only if this program was built with the `etcd` feature.
     #[arg(long, value_name = "PROGRAM", default_value = "etcd")]
     etcd: PathBuf,
+    /// The PostgreSQL server binary.
+    #[arg(long, value_name = "PROGRAM", default_value = "postgres")]
+    postgres: PathBuf,
 }
 
 fn parse_scale(text: &str) -> std::result::Result<f64, &'static str> {
@@ -106,6 +109,7 @@ impl Settings {
             System::Valkey => self.valkey.clone(),
             System::Kvrocks => self.kvrocks.clone(),
             System::Etcd => self.etcd.clone(),
+            System::Postgres => self.postgres.clone(),
         };
         Contender::new(name, system, program, replicas)
     }
@@ -137,7 +141,7 @@ pub enum Section {
     Failures,
     /// Outage and lost writes of Sentinel clients when the primary is killed.
     Sentinel,
-    /// BullMQ's jobs per second, and a restart under that load.
+    /// BullMQ's jobs per second and server CPU time per job, and a restart under that load.
     Jobs,
     /// BullMQ's lost jobs and outage when servers are killed or cut off.
     JobFailover,

@@ -18,6 +18,8 @@ pub enum System {
     Kvrocks,
     /// etcd.
     Etcd,
+    /// PostgreSQL, without replicas. It serves only BullMQ, and runs as a [`Postgres`](super::Postgres).
+    Postgres,
 }
 
 /// A system in one configuration.
@@ -98,6 +100,7 @@ impl Contender {
                  --rdbcompression no --repl-diskless-sync-delay 0"
             ),
             System::Kvrocks => format!("--dir DATA --bind 127.0.0.1 --port {port} --rocksdb.write_options.sync yes"),
+            System::Postgres => format!("-D DATA -h 127.0.0.1 -p {port} -k EMPTY"),
             // The quota is the largest that etcd's manual recommends, and old revisions are compacted.
             System::Etcd => format!(
                 "--name {number} --data-dir DATA --initial-cluster {members} --logger zap --log-level error \

@@ -2,7 +2,7 @@
 //! `benches/sidekiq/load.rb` for Sidekiq.
 
 use crate::Result;
-use crate::cluster::{Cluster, Process, TIMEOUT, wait_for};
+use crate::cluster::{Cluster, Postgres, Process, TIMEOUT, wait_for};
 use crate::load::{Load, OnError};
 use crate::machine::{self, wait_until_idle};
 use crate::results::Measurement;
@@ -18,6 +18,7 @@ const LIBRARIES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/librarie
 const SIDEKIQ_LOAD: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/sidekiq/load.rb");
 /// BullMQ's adds in flight, and its worker's concurrency.
 const CONCURRENCY: usize = 32;
+const WARM_UP_JOBS: usize = 10 * CONCURRENCY;
 /// BullMQ's jobs per second during faults. The rate is fixed, because a faster system would have more jobs to lose.
 const FAULT_RATE: u32 = 1000;
 
@@ -93,14 +94,59 @@ pub fn install_bullmq() -> Result<String> {
         .ok_or_else(|| format!("cannot install BullMQ; check that `npm install` works in {LIBRARIES}").into())
 }
 
-/// Adds jobs at the leader for `window`, and measures their rate until the last has completed.
+/// Adds jobs at the leader for `window`. Measures their rate until the last has completed, and the CPU time of all
+/// servers per job.
 pub fn throughput(mut cluster: Cluster, window: Duration) -> Result<Vec<Measurement>> {
+    measure_jobs(bullmq_at_leader(&mut cluster, window)?, window, || cluster.cpu_time())
+}
+
+/// Like [`throughput`], with BullMQ's PostgreSQL backend.
+pub fn postgres_throughput(server: &Postgres, window: Duration) -> Result<Vec<Measurement>> {
+    let mut load = bullmq_for(window);
+    load.env("BULLMQ_POSTGRES_URL", server.url());
+    measure_jobs(load, window, || server.cpu_time())
+}
+
+fn measure_jobs(
+    mut load: Command,
+    window: Duration,
+    cpu_time: impl Fn() -> Result<Duration>,
+) -> Result<Vec<Measurement>> {
     wait_until_idle(window / 2);
-    let mut queue = Queue::at_leader(&mut cluster, window)?;
+    // The warm-up opens the connections and loads the scripts. The measured jobs follow in a single step.
+    load.args(["--warm-up", &WARM_UP_JOBS.to_string(), "--step", "Infinity"]);
+    let mut queue = Queue::start(load)?;
+    queue.wait_for("the warm-up", |queue| queue.is_ready)?;
+    let cpu_before = cpu_time()?;
+    queue.release_step()?;
     queue.wait_until_done()?;
+    let cpu = cpu_time()?.saturating_sub(cpu_before);
     let (first, last) = queue.added.first().zip(queue.completed.values().max()).ok_or("no job completed")?;
     let seconds = last.saturating_sub(first.1).max(window).as_secs_f64();
-    Ok(vec![Measurement::new("rate", "/s", queue.completed.len() as f64 / seconds)])
+    let jobs = queue.completed.len() as f64;
+    Ok(vec![
+        Measurement::new("rate", "/s", jobs / seconds),
+        Measurement::new("cpu", "µs", cpu.as_secs_f64() * 1e6 / jobs),
+    ])
+}
+
+/// Returns the command that runs `load.js` with space-separated `arguments`.
+fn bullmq(arguments: &str) -> Command {
+    let mut node = Command::new("node");
+    node.arg(format!("{SOURCE}/load.js")).args(format!("{arguments} --concurrency {CONCURRENCY}").split(' '));
+    node.env("NODE_PATH", format!("{LIBRARIES}/node_modules"));
+    node
+}
+
+fn bullmq_for(time: Duration) -> Command {
+    bullmq(&format!("--jobs Infinity --seconds {}", time.as_secs_f64()))
+}
+
+fn bullmq_at_leader(cluster: &mut Cluster, time: Duration) -> Result<Command> {
+    let leader = cluster.leader()?;
+    let mut load = bullmq_for(time);
+    load.args(["--address", &cluster.endpoint(leader).address.to_string()]);
+    Ok(load)
 }
 
 /// Returns the sentinels as `HOST:PORT,...`, and the first primary as `MONITORED_ADDRESS=CLIENT_ADDRESS`.
@@ -139,9 +185,9 @@ pub fn sidekiq_failover(
 pub fn bullmq_failover(mut cluster: Cluster, fault: Fault, jobs: usize) -> Result<Vec<Measurement>> {
     let step = fault.step(jobs);
     let (sentinels, alias) = sentinels_and_alias(&cluster);
-    let mut queue = Queue::bullmq(&format!(
+    let mut queue = Queue::start(bullmq(&format!(
         "--sentinels {sentinels} --alias {alias} --jobs {jobs} --step {step} --rate {FAULT_RATE}"
-    ))?;
+    )))?;
     fault.inject(&mut cluster, &mut queue, step)?;
     queue.release_step()?;
     queue.wait_until_done()?;
@@ -178,7 +224,7 @@ pub fn restart(mut cluster: Cluster, outage: Duration) -> Result<Vec<Measurement
     let load = Load { on_error: OnError::Retry, ..load };
     let (_, sets) = cluster.under_load(&load, |cluster, _| measure(cluster, "restart-set", &key))?;
     cluster.wait_until_ready()?;
-    let mut queue = Queue::at_leader(&mut cluster, outage + TIMEOUT)?;
+    let mut queue = Queue::start(bullmq_at_leader(&mut cluster, outage + TIMEOUT)?)?;
     queue.wait_for_adds(1)?;
     Ok(vec![sets, measure(&mut cluster, "restart-jobs", b"bull:load:id")?])
 }
@@ -190,6 +236,7 @@ struct Queue {
     output: BufReader<File>,
     partial_line: String,
     last_error: String,
+    is_ready: bool,
     /// The acknowledged jobs, in order.
     added: Vec<(u64, Duration)>,
     completed: HashMap<u64, Duration>,
@@ -203,19 +250,7 @@ impl Queue {
         command.stdin(Stdio::piped()).stdout(file.reopen()?);
         let (process, output) = (Process(command.spawn()?), BufReader::new(file.into_file()));
         let (partial_line, last_error, added, completed, totals) = Default::default();
-        Ok(Self { process, output, partial_line, last_error, added, completed, totals })
-    }
-
-    fn bullmq(arguments: &str) -> Result<Self> {
-        let mut node = Command::new("node");
-        node.arg(format!("{SOURCE}/load.js")).args(format!("{arguments} --concurrency {CONCURRENCY}").split(' '));
-        node.env("NODE_PATH", format!("{LIBRARIES}/node_modules"));
-        Self::start(node)
-    }
-
-    fn at_leader(cluster: &mut Cluster, time: Duration) -> Result<Self> {
-        let address = cluster.leader().map(|leader| cluster.endpoint(leader).address)?;
-        Self::bullmq(&format!("--address {address} --jobs Infinity --seconds {}", time.as_secs_f64()))
+        Ok(Self { process, output, partial_line, last_error, is_ready: false, added, completed, totals })
     }
 
     fn total(&self, name: &str) -> Result<f64> {
@@ -250,6 +285,7 @@ impl Queue {
         while self.output.read_line(&mut self.partial_line)? > 0 && self.partial_line.ends_with('\n') {
             let time = |text: &str| text.parse().map(Duration::from_millis);
             match self.partial_line.trim_end().splitn(3, ' ').collect::<Vec<_>>()[..] {
+                [_, "ready"] => self.is_ready = true,
                 [at, "added", id] => self.added.push((id.parse()?, time(at)?)),
                 [at, "completed", id] => drop(self.completed.insert(id.parse()?, time(at)?)),
                 [_, "error", text] => text.clone_into(&mut self.last_error),

@@ -1,8 +1,8 @@
 //! The sections with BullMQ and Sidekiq. Every measurement gets new servers, because it needs an empty queue.
 
-use super::{NO_REWRITES, Run, thousands};
+use super::{NO_REWRITES, Run, Settings, thousands};
 use crate::Result;
-use crate::cluster::{Cluster, Contender, System};
+use crate::cluster::{Cluster, Contender, Postgres, System};
 use crate::results::Measurement;
 use crate::scenario::jobs::{self, Fault};
 use crate::workload::Workload;
@@ -12,13 +12,26 @@ use std::time::Duration;
 /// Makes sure that a job library can run, and describes its versions.
 type PrepareClient = fn() -> Result<String>;
 
+fn start(settings: &Settings, contender: &Contender) -> Result<Cluster> {
+    Cluster::start(contender.clone(), Arc::new(Workload::new(1000, 100, 1)), settings.folder()?)
+}
+
 impl Run<'_> {
     pub(super) fn jobs(&mut self) {
         let settings = self.settings;
-        let contenders = [self.skink_and_valkey("1", 1), self.skink_and_valkey("3", 3)].concat();
-        self.with_client(jobs::install_bullmq, contenders, |cluster| jobs::throughput(cluster, settings.window()));
+        let mut contenders = [self.skink_and_valkey("1", 1), self.skink_and_valkey("3", 3)].concat();
+        contenders.push(settings.contender("postgres-1", System::Postgres, 1));
+        self.with_client(jobs::install_bullmq, contenders, |contender| {
+            if contender.system == System::Postgres {
+                jobs::postgres_throughput(&Postgres::start(contender, settings.folder()?)?, settings.window())
+            } else {
+                jobs::throughput(start(settings, contender)?, settings.window())
+            }
+        });
         let replicated = settings.contender("skink-3", System::Skink, 3);
-        self.with_client(jobs::install_bullmq, [replicated], |cluster| jobs::restart(cluster, settings.outage()));
+        self.with_client(jobs::install_bullmq, [replicated], |contender| {
+            jobs::restart(start(settings, contender)?, settings.outage())
+        });
     }
 
     pub(super) fn job_failover(&mut self) {
@@ -50,13 +63,14 @@ impl Run<'_> {
         faults: &[Fault],
         measure: impl Fn(Cluster, Fault) -> Result<Vec<Measurement>>,
     ) {
+        let settings = self.settings;
         for &fault in faults {
             let (case, round_trip) = match fault {
                 Fault::Kills(_) | Fault::PrimaryKills(_) => ("kills", None),
                 Fault::Partition => ("partition", Some(Duration::ZERO)),
             };
             let contenders = self.skink_and_valkey(case, 3).map(|it| Contender { round_trip, ..it.with_sentinels() });
-            self.with_client(client, contenders, |cluster| measure(cluster, fault));
+            self.with_client(client, contenders, |contender| measure(start(settings, contender)?, fault));
         }
     }
 
@@ -69,14 +83,13 @@ impl Run<'_> {
         &mut self,
         client: PrepareClient,
         contenders: impl IntoIterator<Item = Contender>,
-        measure: impl Fn(Cluster) -> Result<Vec<Measurement>>,
+        measure: impl Fn(&Contender) -> Result<Vec<Measurement>>,
     ) {
         match client() {
             Ok(versions) => self.results.set_fact("client", versions),
             Err(error) => return self.results.add_failure("client", &error),
         }
-        let (settings, contenders) = (self.settings, self.installed(contenders));
-        let workload = Arc::new(Workload::new(1000, 100, 1));
-        self.rounds(contenders, |it| measure(Cluster::start(it.clone(), Arc::clone(&workload), settings.folder()?)?));
+        let contenders = self.installed(contenders);
+        self.rounds(contenders, |contender| measure(contender));
     }
 }

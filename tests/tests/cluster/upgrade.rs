@@ -2,6 +2,7 @@
 
 mod directories;
 mod mixed;
+mod queues;
 mod standalone;
 
 use skink_tests::cluster::{REPLICAS, wait_until};

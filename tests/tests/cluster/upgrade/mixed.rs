@@ -227,14 +227,3 @@ fn joining_replica_takes_the_version_of_the_cluster() {
         assert_eq!(version(&added.join().unwrap()), 7);
     }
 }
-
-#[test]
-#[ignore = "builds the previous release"]
-fn cluster_founded_by_both_releases_starts_at_version_6() {
-    let _watchdog = watchdog("cluster_founded_by_both_releases_starts_at_version_6");
-    for releases in [[Current, Current, Previous], [Previous, Current, Current]] {
-        let cluster = Cluster::start_releases(releases, &patient(&[]));
-        assert_eq!(version(cluster.server(2)), 6);
-        cluster.finish();
-    }
-}

@@ -38,6 +38,12 @@ pub(super) struct Layer {
 }
 
 impl Layer {
+    /// Returns whether a key has a version, or `None` if that depends on the base.
+    pub(super) fn contains(&self, key: Key<'_>) -> Option<bool> {
+        let change = self.spaces.get(&key.space).and_then(|changes| changes.by_name.get(key.name));
+        change.map(|change| change.shown().is_some()).or(self.hides_base.then_some(false))
+    }
+
     /// Returns an overlay whose further changes have this revision.
     pub(super) fn over(self, base: &dyn View, revision: Revision) -> Overlay<'_> {
         Overlay { base: Some(base).filter(|_| !self.hides_base), revision, spaces: self.spaces }

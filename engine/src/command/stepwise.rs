@@ -9,6 +9,7 @@ use super::overlay::{Layer, Overlay};
 use super::transaction::WORK_PER_CHANGE;
 use super::{Command, Context, Guard, Limit, Outcome, Reply, Transaction, View, evaluate};
 use crate::error::Fault;
+use crate::key::Key;
 
 pub(crate) struct Stepwise {
     /// The context of the open transaction.
@@ -31,6 +32,11 @@ impl Stepwise {
     /// Returns the commands of the open transaction.
     pub(crate) fn commands(&self) -> &[Command] {
         &self.commands
+    }
+
+    /// Returns whether the effects so far leave a key with a version, or `None` if they do not affect it.
+    pub(crate) fn contains(&self, key: Key<'_>) -> Option<bool> {
+        self.layer.contains(key)
     }
 
     /// Evaluates a command on `base` and all earlier effects, and adds it to the open transaction if it has any.

@@ -71,7 +71,7 @@ impl Draft {
     /// # Errors
     /// Fails at a limit or on a fault. Any other failure is a [`Reply::Failed`], and has no effect.
     pub fn evaluate(&mut self, command: &Command) -> Result<Reply, DraftError> {
-        let engine = self.engine.upgrade().ok_or_else(|| Fault::Superseded("the replica has stopped".into()))?;
+        let engine = self.engine()?;
         let Context { revision, now_ms, .. } = self.context();
         let earlier_commands = self.commands().len();
         let mut keys = 0;
@@ -79,7 +79,7 @@ impl Draft {
 
         self.is_writing.store(!command.is_read_only(), Ordering::Relaxed);
         let evaluated = match footprint {
-            Footprint::Keys => view_of(&engine.store, command).and_then(|base| self.steps.evaluate(command, &base)),
+            Footprint::Keys => self.steps.evaluate(command, &view_of(&engine.store, command)),
             // Locking all segments would stop other clients' reads.
             Footprint::Everything => self.steps.evaluate(command, &engine.pin(revision.instance(), now_ms)),
         };
@@ -96,6 +96,10 @@ impl Draft {
         }
         self.check_size()?;
         Ok(reply)
+    }
+
+    fn engine(&self) -> Result<Arc<Engine>, Fault> {
+        self.engine.upgrade().ok_or_else(|| Fault::Superseded("the replica has stopped".into()))
     }
 
     /// Checks that the open transaction fits in a batch.

@@ -8,7 +8,7 @@ use crate::command::{Context, Effect, Effects, Head, Outcome, ReadTime, Size, St
 use crate::error::Fault;
 use crate::key::{Key, SegmentId, Space, record_len};
 use crate::position::{Instance, Revision};
-use crate::segment::{Content, Guard, Installed};
+use crate::segment::{Content, Guard, Installed, Kind};
 use smallvec::SmallVec;
 use std::cell::RefCell;
 use std::sync::atomic::Ordering;
@@ -108,6 +108,13 @@ impl Store {
         let guard = self.lock_segment(hash.segment(self.place.segments).index())?;
         let stored = guard.installed().stored(hash, key)?;
         Ok(f(stored.filter(|stored| stored.is_visible_at(now_ms))))
+    }
+
+    /// Returns whether a key has a version, even an expired one, without reading or verifying the value.
+    pub(crate) fn contains(&self, key: Key<'_>) -> Result<bool, Fault> {
+        let hash = self.hash(key);
+        let guard = self.lock_segment(hash.segment(self.place.segments).index())?;
+        Ok(guard.installed().newest(hash, key)?.is_some_and(|record| record.head.kind == Kind::Put))
     }
 
     /// Returns the size of a key's value, even if it has expired, without verifying the value. The size is 0 if the key

@@ -10,14 +10,13 @@
 //!   again. If that keeps happening, it must go through the log.
 
 use super::Store;
-use super::view::Locked;
 use crate::command::{Command, Footprint, Order, Range, Stored, View, Walk};
 use crate::error::Fault;
 use crate::key::{Key, Space};
 use crate::position::Revision;
 use crate::segment::SegmentFile;
 use smallvec::SmallVec;
-use std::cell::Cell;
+use std::cell::{Cell, OnceCell};
 
 /// A read gives up when it has been overtaken this many times.
 const MAX_ATTEMPTS: usize = 3;
@@ -33,8 +32,9 @@ struct Held<'c> {
 
 struct Snapshot<'a> {
     store: &'a Store,
+    command: &'a Command,
     /// In key order.
-    records: SmallVec<[Held<'a>; 1]>,
+    records: OnceCell<SmallVec<[Held<'a>; 1]>>,
 }
 
 /// Calls `evaluate` with a consistent view of a command's keys and their nodes, more than once if necessary.
@@ -52,7 +52,8 @@ pub(super) fn with_nodes<T>(
         if attempts == MAX_ATTEMPTS {
             return Ok(None);
         }
-        let snapshot = Snapshot::take(store, command, &store.lock_for(command)?)?;
+        let snapshot = Snapshot::new(store, command);
+        snapshot.records()?;
         match evaluate(&snapshot) {
             Err(Fault::Missing(_)) if snapshot.is_outdated() => attempts += 1,
             // A hand-off may have just ended. Only a state that cannot change proves corruption.
@@ -64,13 +65,24 @@ pub(super) fn with_nodes<T>(
     evaluate(&locked).map(Some).map_err(|fault| if store.is_adopting() { fault } else { store.as_corruption(fault) })
 }
 
-/// Returns a view of a command's keys and their nodes. It is consistent only while nothing writes to those keys.
-pub(crate) fn view_of<'a>(store: &'a Store, command: &'a Command) -> Result<impl View + 'a, Fault> {
-    Snapshot::take(store, command, &store.lock_for(command)?)
+/// Returns a view of a command's keys and their nodes, which looks nothing up until it is used. It is consistent only
+/// while nothing writes to those keys.
+pub(crate) fn view_of<'a>(store: &'a Store, command: &'a Command) -> impl View + 'a {
+    Snapshot::new(store, command)
 }
 
 impl<'a> Snapshot<'a> {
-    fn take(store: &'a Store, command: &'a Command, locked: &Locked<'_>) -> Result<Snapshot<'a>, Fault> {
+    fn new(store: &'a Store, command: &'a Command) -> Snapshot<'a> {
+        Snapshot { store, command, records: OnceCell::new() }
+    }
+
+    /// Returns the records of the footprint as they were at the first call.
+    fn records(&self) -> Result<&[Held<'a>], Fault> {
+        if let Some(records) = self.records.get() {
+            return Ok(records);
+        }
+        let Snapshot { store, command, .. } = *self;
+        let locked = store.lock_for(command)?;
         let (mut keys, mut records) = (SmallVec::<[Key<'a>; 2]>::new(), SmallVec::new());
         command.footprint(&mut |key, _| keys.push(key));
         keys.sort_unstable();
@@ -83,18 +95,19 @@ impl<'a> Snapshot<'a> {
                 records.push(Held { key, file, offset, revision, is_verified: Cell::new(false) });
             }
         }
-        Ok(Snapshot { store, records })
+        Ok(self.records.get_or_init(|| records))
     }
 
     fn is_outdated(&self) -> bool {
-        self.records.iter().any(|held| self.store.revision_of(held.key) != Some(held.revision))
+        self.records.get().into_iter().flatten().any(|held| self.store.revision_of(held.key) != Some(held.revision))
     }
 }
 
 impl View for Snapshot<'_> {
     fn stored(&self, key: Key<'_>) -> Result<Option<Stored<'_>>, Fault> {
-        let Ok(index) = self.records.binary_search_by_key(&key, |held| held.key) else { return Ok(None) };
-        let Held { file, offset, is_verified, .. } = &self.records[index];
+        let records = self.records()?;
+        let Ok(index) = records.binary_search_by_key(&key, |held| held.key) else { return Ok(None) };
+        let Held { file, offset, is_verified, .. } = &records[index];
         let record = file.record(*offset)?;
         // A failed check aborts the command.
         if is_verified.replace(true) { Ok(record.stored_unverified()) } else { file.stored(&record) }
@@ -102,6 +115,13 @@ impl View for Snapshot<'_> {
 
     fn fetch(&self, key: Key<'_>, visit: &mut dyn FnMut(Stored<'_>)) -> Result<(), Fault> {
         self.store.read(key, 0, |stored| stored.into_iter().for_each(visit))
+    }
+
+    fn contains(&self, key: Key<'_>) -> Result<bool, Fault> {
+        if key.space.is_database() && self.records.get().is_some() {
+            return Ok(self.stored(key)?.is_some());
+        }
+        self.store.contains(key)
     }
 
     fn walk(&self, _: Space, _: &Range, _: Order, _: &mut dyn FnMut(&[u8], Stored<'_>) -> Walk) -> Result<(), Fault> {

@@ -6,7 +6,7 @@
 use super::{Draft, DraftError};
 use crate::command::script_index::{INDEX_NAME, IndexEntry, ScriptId};
 use crate::command::{Action, Command, KeyspaceCommand, Put, PutMode, Reply, StringCommand};
-use crate::key::Space;
+use crate::key::{Key, Space};
 use bytes::Bytes;
 
 /// Maximum number of pinned scripts.
@@ -22,7 +22,11 @@ impl Draft {
     /// # Errors
     /// This and the other methods on scripts fail as [`Draft::evaluate`] does.
     pub fn has_script(&mut self, id: &ScriptId) -> Result<bool, DraftError> {
-        Ok(self.on_scripts(KeyspaceCommand::Exists { keys: vec![Bytes::copy_from_slice(id)] })? == Reply::Integer(1))
+        let key = Key::new(Space::SCRIPTS, id);
+        match self.steps.contains(key) {
+            Some(is_stored) => Ok(is_stored),
+            None => Ok(self.engine()?.store.contains(key)?),
+        }
     }
 
     /// Returns the source of a stored script.

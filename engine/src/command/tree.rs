@@ -98,14 +98,14 @@ impl Tree {
 
     fn decode(cx: &mut Evaluation<'_>, name: &Bytes, stored: Stored<'_>) -> Evaluated<Tree> {
         let head = Head::decode(stored.value).ok_or_else(|| malformed(name))?;
-        let root = Node::decode(head.root).filter(|root| root.is_leaf() == head.tree.is_none());
-        let root = root.ok_or_else(|| malformed(name))?;
+        let root = Node::decode(head.root).filter(|(root, _)| root.is_leaf() == head.tree.is_none());
+        let (root, len) = root.ok_or_else(|| malformed(name))?;
         cx.spend(Limit::Work, root.work())?;
         Ok(Tree {
             expires_at_ms: stored.expires_at_ms,
             exists: true,
             metadata: head.metadata.to_vec(),
-            len: root.count(),
+            len,
             data_len: head.data_len,
             root,
             nodes: Nodes::of(&head),

@@ -1,5 +1,7 @@
 //! Unsigned LEB128 numbers, and byte strings that are prefixed with their length in that form.
 
+use std::ops::Range;
+
 #[inline]
 pub(super) fn put(out: &mut impl Extend<u8>, mut number: u64) {
     while number >= 0x80 {
@@ -33,4 +35,17 @@ pub(super) fn take(input: &mut &[u8]) -> Option<u64> {
 pub(super) fn take_bytes<'a>(input: &mut &'a [u8]) -> Option<&'a [u8]> {
     let len = take(input)?;
     input.split_off(..len as usize)
+}
+
+/// Returns the range of the byte string whose length is at `offset`. The range may end beyond `input`.
+#[inline]
+pub(super) fn bytes_at(input: &[u8], offset: usize) -> Option<Range<usize>> {
+    let first = *input.get(offset)?;
+    if first < 0x80 {
+        return Some(offset + 1..offset + 1 + usize::from(first));
+    }
+    let mut rest = &input[offset..];
+    let len = take_bytes(&mut rest)?.len();
+    let end = input.len() - rest.len();
+    Some(end - len..end)
 }

@@ -28,7 +28,7 @@ struct Check<'t, 'f> {
 /// Checks the collection under `owner`, and takes all its records.
 pub(crate) fn check_collection(owner: Key<'_>, stored: Stored<'_>, take: &mut Take<'_>) -> Result<(), CheckError> {
     let defect = |what: &str| Err(CheckError::Defect(what.into()));
-    let decoded = Head::of(stored).and_then(|head| Some((head, Node::decode(head.root)?)));
+    let decoded = Head::of(stored).and_then(|head| Some((head, Node::decode(head.root)?.0)));
     let Some((head, root)) = decoded.filter(|(head, root)| root.is_leaf() == head.tree.is_none()) else {
         return defect("its head cannot be decoded");
     };
@@ -64,7 +64,7 @@ impl Check<'_, '_> {
             let defect = |what| CheckError::Defect(format!("its node {} {what}", link.number));
             let record = (self.take)(tree.node(link.number)).map_err(CheckError::Fault)?;
             let record = record.ok_or_else(|| defect("is missing, or linked twice"))?;
-            match Node::decode(&record.value).ok_or_else(|| defect("cannot be decoded"))? {
+            match Node::decode(&record.value).ok_or_else(|| defect("cannot be decoded"))?.0 {
                 _ if link.number > self.last_number => return Err(defect("has a number that is still to be assigned")),
                 _ if record.revision != link.revision => return Err(defect("has the wrong revision")),
                 child if child.levels() + 1 != node.levels() => return Err(defect("has the wrong height")),

@@ -14,6 +14,7 @@ use crate::command::missing::TryEach;
 use crate::command::{Limit, Order, Walk, varint};
 use crate::key::KeyBuf;
 use crate::position::Revision;
+use std::num::NonZero;
 use std::ops::Range;
 
 /// The work of finding and verifying a record, apart from its bytes.
@@ -41,6 +42,12 @@ pub(super) struct Link {
 impl Link {
     /// The number of a node that has no record yet.
     pub(super) const UNSAVED: u64 = 0;
+
+    #[inline]
+    fn decode(bytes: &[u8; LINK_LEN]) -> Link {
+        let at = |at: usize| u64::from_be_bytes(*bytes[at..].first_chunk().expect("a link has these bytes"));
+        Link { number: at(0) >> 16, count: at(6) >> 16, revision: Revision::from_raw(at(12)) }
+    }
 
     fn encode(self) -> [u8; LINK_LEN] {
         let mut bytes = [0; LINK_LEN];
@@ -89,18 +96,27 @@ pub(super) struct Node {
 
 /// The entries of one node.
 impl Node {
-    pub(super) fn decode(mut value: &[u8]) -> Option<Node> {
-        let (height, data) = (*value.split_off_first()?, varint::take_bytes(&mut value)?);
-        let (mut rest, mut ends) = (data, Vec::with_capacity(64));
-        while !rest.is_empty() {
-            varint::take_bytes(&mut rest)?;
-            varint::take_bytes(&mut rest).filter(|value| height == 0 || value.len() == LINK_LEN)?;
-            ends.push((data.len() - rest.len()) as u32);
+    /// Returns a node and its [count](Node::count), or `None` if it is malformed.
+    pub(super) fn decode(mut value: &[u8]) -> Option<(Node, u64)> {
+        let (height, entries) = (*value.split_off_first()?, varint::take_bytes(&mut value)?);
+        let (mut end, mut ends, mut count) = (0, Vec::with_capacity(64), 0);
+        while end < entries.len() {
+            let value = varint::bytes_at(entries, varint::bytes_at(entries, end)?.end)?;
+            end = value.end;
+            ends.push(end as u32);
+            count += match height {
+                0 => 1,
+                _ => NonZero::new(Link::decode(entries.get(value)?.try_into().ok()?).count)?.get(),
+            };
+        }
+        if end > entries.len() || height >= u8::MAX / 2 || height > 0 && ends.is_empty() {
+            return None;
         }
         let children = std::iter::repeat_with(|| None).take(if height == 0 { 0 } else { ends.len() }).collect();
-        let node = Node { height, data: data.to_vec(), ends, children, is_changed: false };
-        let has_entries_below = || node.len() > 0 && (0..node.len()).all(|index| node.link(index).count > 0);
-        (node.is_leaf() || height < u8::MAX / 2 && has_entries_below()).then_some(node)
+        // The padding is room for an insert.
+        let mut data = Vec::with_capacity(entries.len() + value.len());
+        data.extend_from_slice(entries);
+        Some((Node { height, data, ends, children, ..Node::default() }, count))
     }
 
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
@@ -152,9 +168,7 @@ impl Node {
 
     #[inline]
     pub(super) fn link(&self, index: usize) -> Link {
-        let bytes = &self.data[self.ends[index] as usize - LINK_LEN..][..LINK_LEN];
-        let at = |at: usize| u64::from_be_bytes(std::array::from_fn(|byte| bytes[at + byte]));
-        Link { number: at(0) >> 16, count: at(6) >> 16, revision: Revision::from_raw(at(12)) }
+        Link::decode(self.data[..self.ends[index] as usize].last_chunk().expect("decoding has checked the links"))
     }
 
     fn set_link(&mut self, index: usize, link: Link) {
@@ -203,7 +217,8 @@ impl Node {
         let (mut low, mut high) = (0, self.len());
         while low < high {
             let middle = low.midpoint(high);
-            match self.entry(middle).0.cmp(key) {
+            let other = varint::bytes_at(&self.data, self.start(middle)).expect("decoding has checked the entries");
+            match self.data[other].cmp(key) {
                 std::cmp::Ordering::Less => low = middle + 1,
                 std::cmp::Ordering::Equal => return Ok(middle),
                 std::cmp::Ordering::Greater => high = middle,

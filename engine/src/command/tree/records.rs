@@ -173,8 +173,8 @@ impl Nodes {
         let (key, mut found) = (Key::new(Space::NODES, &name), None);
         cx.view.fetch(key, &mut |it| found = (it.revision == link.revision).then(|| Node::decode(it.value)))?;
         let node = found.ok_or_else(|| Fault::Missing(vec![key.to_buf()]))?;
-        let node = node.filter(|it| (it.levels(), it.count()) == (levels, link.count));
-        let node = node.ok_or_else(|| malformed(&name))?;
+        let node = node.filter(|(node, count)| (node.levels(), *count) == (levels, link.count));
+        let (node, _) = node.ok_or_else(|| malformed(&name))?;
         cx.spend(Limit::Work, node.work())?;
         Ok(node)
     }

@@ -96,7 +96,7 @@ pub use sorted_set::SortedSetCommand;
 pub(crate) use stepwise::Stepwise;
 pub use stream::StreamCommand;
 pub use string::{Put, PutMode, StringCommand};
-pub use transaction::{Guard, Precondition, Transaction};
+pub use transaction::{Drafted, Guard, Precondition, Transaction};
 pub(crate) use tree::{CheckError, check_collection};
 pub use tree::{Head, NodeId, OrphanPart, TreeId, max_record_value_len};
 pub(crate) use version::AtomicVersion;

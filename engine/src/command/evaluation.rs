@@ -32,6 +32,17 @@ pub enum Effect {
     Flush,
 }
 
+impl Effect {
+    /// Returns the key that it changes, unless it is a flush.
+    #[inline]
+    pub(crate) fn key(&self) -> Option<&KeyBuf> {
+        match self {
+            Effect::Put { key, .. } | Effect::Delete { key } => Some(key),
+            Effect::Flush => None,
+        }
+    }
+}
+
 /// A command's effects. Most commands have at most one.
 pub type Effects = SmallVec<[Effect; 1]>;
 

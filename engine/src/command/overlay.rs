@@ -5,7 +5,7 @@ use crate::error::Fault;
 use crate::key::{Key, KeyBuf, Space, ValueType};
 use crate::position::Revision;
 use bytes::Bytes;
-use std::collections::BTreeMap;
+use std::collections::btree_map::{BTreeMap, Entry};
 use std::ops::Bound;
 
 /// The latest change to a key.
@@ -67,29 +67,36 @@ impl<'a> Overlay<'a> {
     }
 
     pub(super) fn apply(&mut self, effects: Effects) -> Result<(), Fault> {
-        for effect in effects {
-            match effect {
-                Effect::Put { key, value_type, value, expires_at_ms } => {
-                    self.change(key, Change::Put { value_type, value, revision: self.revision, expires_at_ms })?;
-                }
-                Effect::Delete { key } => self.change(key, Change::Delete)?,
-                Effect::Flush => *self = Overlay::new(None, self.revision),
-            }
-        }
-        Ok(())
+        effects.into_iter().try_for_each(|effect| self.apply_one(effect).map(drop))
     }
 
-    fn change(&mut self, key: KeyBuf, change: Change) -> Result<(), Fault> {
-        // No command counts the other internal spaces.
-        let added = if key.space.is_database() || key.space == Space::DELIVERIES {
-            i64::from(change.shown().is_some()) - i64::from(self.contains(key.as_key())?)
-        } else {
-            0
+    /// Applies an effect. Returns whether its key had a version, or `None` if only the base knows that.
+    pub(super) fn apply_one(&mut self, effect: Effect) -> Result<Option<bool>, Fault> {
+        let (KeyBuf { space, name }, change) = match effect {
+            Effect::Put { key, value_type, value, expires_at_ms } => {
+                (key, Change::Put { value_type, value, revision: self.revision, expires_at_ms })
+            }
+            Effect::Delete { key } => (key, Change::Delete),
+            Effect::Flush => {
+                *self = Overlay::new(None, self.revision);
+                return Ok(None);
+            }
         };
-        let changes = self.spaces.entry(key.space).or_default();
-        changes.added += added;
-        changes.by_name.insert(key.name, change);
-        Ok(())
+        // No command counts the other internal spaces.
+        let is_counted = space.is_database() || space == Space::DELIVERIES;
+        let changes = self.spaces.entry(space).or_default();
+        let entry = changes.by_name.entry(name);
+        let existed = match (&entry, self.base) {
+            (Entry::Occupied(earlier), _) => Some(earlier.get().shown().is_some()),
+            (Entry::Vacant(_), None) => Some(false),
+            (Entry::Vacant(new), Some(base)) if is_counted => Some(base.contains(Key::new(space, new.key()))?),
+            (Entry::Vacant(_), Some(_)) => None,
+        };
+        if is_counted {
+            changes.added += i64::from(change.shown().is_some()) - i64::from(existed == Some(true));
+        }
+        entry.insert_entry(change);
+        Ok(existed)
     }
 
     /// Returns one effect per key, in key order. A key that was created and deleted again has none.

@@ -55,7 +55,7 @@ impl Session {
 }
 
 fn transaction(commands: Vec<Command>) -> Command {
-    Transaction { preconditions: vec![], commands, all_or_nothing: false, guard: None }.into()
+    Transaction { preconditions: vec![], commands, all_or_nothing: false, guard: None, drafted: None }.into()
 }
 
 fn over(limit: Limit, max: usize) -> Reply {

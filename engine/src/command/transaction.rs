@@ -10,6 +10,7 @@ use crate::key::KeyBuf;
 use crate::position::Revision;
 use serde::{Deserialize, Deserializer, Serialize, de::Error};
 use std::cell::Cell;
+use std::sync::Arc;
 
 /// The work of iterating past a key that the transaction has changed.
 pub(super) const WORK_PER_CHANGE: u64 = 256;
@@ -46,6 +47,28 @@ pub struct Transaction {
     pub all_or_nothing: bool,
     /// If this differs from where the transaction executes, it has no effect and the reply is [`Reply::Aborted`].
     pub guard: Option<Guard>,
+    /// Its outcome under the guard, if this process has drafted it. This is not part of the encoding.
+    #[serde(skip)]
+    pub drafted: Option<Arc<Drafted>>,
+}
+
+/// What evaluating a guarded transaction would produce, so that the leader need not do so a second time.
+#[derive(Debug, PartialEq)]
+pub struct Drafted {
+    pub(super) outcome: Outcome,
+    pub(super) work: u64,
+}
+
+impl Eq for Drafted {}
+
+impl Command {
+    /// Returns the drafted outcome and its units of [work](Limit::Work), if there is one and its guard passes.
+    #[inline]
+    pub(crate) fn drafted(&self, context: Context) -> Option<(&Outcome, u64)> {
+        let Action::Transaction(Transaction { guard, drafted: Some(drafted), .. }) = &self.action else { return None };
+        let passes = *guard == Some(Guard { revision: context.revision, now_ms: context.now_ms });
+        passes.then_some((&drafted.outcome, drafted.work))
+    }
 }
 
 impl From<Transaction> for Action {
@@ -58,7 +81,7 @@ impl From<Transaction> for Action {
 impl Transaction {
     /// Creates a transaction that applies only where `guard` says.
     pub fn guarded(guard: Guard, commands: Vec<Command>) -> Transaction {
-        Transaction { preconditions: Vec::new(), commands, all_or_nothing: false, guard: Some(guard) }
+        Transaction { preconditions: Vec::new(), commands, all_or_nothing: false, guard: Some(guard), drafted: None }
     }
 
     /// Returns the replies and the combined effects, or no effects if the transaction does not commit.
@@ -145,7 +168,13 @@ mod tests {
     use crate::command::{Command, DatabaseCommand, Transaction};
 
     fn transaction(commands: Vec<Command>) -> Command {
-        Command::from(Transaction { preconditions: Vec::new(), commands, all_or_nothing: true, guard: None })
+        Command::from(Transaction {
+            preconditions: Vec::new(),
+            commands,
+            all_or_nothing: true,
+            guard: None,
+            drafted: None,
+        })
     }
 
     #[test]

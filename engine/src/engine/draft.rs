@@ -51,7 +51,7 @@ impl Draft {
         Draft { engine: Arc::downgrade(engine), steps, max_size, size: 0, keys: 0, is_writing: Arc::default() }
     }
 
-    /// Returns a flag that is set while a write is evaluated. If it has effects, execution repeats that work.
+    /// Returns a flag that is set while a write is evaluated. If it has effects, the followers repeat that work.
     pub fn write_flag(&self) -> &Arc<AtomicBool> {
         &self.is_writing
     }
@@ -71,7 +71,7 @@ impl Draft {
     /// # Errors
     /// Fails at a limit or on a fault. Any other failure is a [`Reply::Failed`], and has no effect.
     pub fn evaluate(&mut self, command: &Command) -> Result<Reply, DraftError> {
-        let engine = self.engine()?;
+        let engine = upgrade(&self.engine)?;
         let Context { revision, now_ms, .. } = self.context();
         let earlier_commands = self.commands().len();
         let mut keys = 0;
@@ -98,10 +98,6 @@ impl Draft {
         Ok(reply)
     }
 
-    fn engine(&self) -> Result<Arc<Engine>, Fault> {
-        self.engine.upgrade().ok_or_else(|| Fault::Superseded("the replica has stopped".into()))
-    }
-
     /// Checks that the open transaction fits in a batch.
     fn check_size(&self) -> Result<(), DraftError> {
         let excess = if self.keys.max(self.commands().len()) > MAX_KEYS_PER_COMMAND {
@@ -121,6 +117,13 @@ impl Draft {
     pub fn close(&mut self) -> Option<Transaction> {
         self.size = 0;
         self.keys = 0;
-        if self.commands().is_empty() { None } else { Some(self.steps.close()) }
+        if self.commands().is_empty() {
+            return None;
+        }
+        Some(self.steps.close(|key| upgrade(&self.engine)?.store.contains(key)))
     }
+}
+
+fn upgrade(engine: &Weak<Engine>) -> Result<Arc<Engine>, Fault> {
+    engine.upgrade().ok_or_else(|| Fault::Superseded("the replica has stopped".into()))
 }

@@ -118,7 +118,9 @@ mod tests {
     #[test]
     fn only_successful_parts_of_committed_transactions_publish() {
         let commands = ["a", "b", "c"].map(publish).into();
-        let command = Transaction { preconditions: Vec::new(), commands, all_or_nothing: false, guard: None }.into();
+        let command =
+            Transaction { preconditions: Vec::new(), commands, all_or_nothing: false, guard: None, drafted: None }
+                .into();
         let (outbox, error) = (&mut Outbox::default(), || CommandError::KeyExists);
         let committed = Reply::Transaction(vec![Reply::Integer(0), Reply::Failed(error()), Reply::Integer(0)]);
         let replies =

@@ -31,6 +31,16 @@ impl Store {
             self.set_version(self.version().max(version));
             return Ok(Reply::Written(context.revision));
         }
+        if let Some((outcome, work)) = command.drafted(context).filter(|_| self.is_in_order(context.revision)) {
+            debug_assert_eq!(
+                with_nodes(self, command, |view| evaluate_with_work(command, view, context))?,
+                Some((outcome.clone(), work)),
+                "L2: a transaction has the outcome that it had on its draft"
+            );
+            self.collection_work.fetch_add(if command.reaches_nodes() { work } else { 0 }, Ordering::Relaxed);
+            self.apply(&mut self.lock_for_effects(command, &outcome.effects)?, &outcome.effects, context.revision)?;
+            return Ok(outcome.reply.clone());
+        }
         if command.reaches_nodes() {
             let outcome = with_nodes(self, command, |view| evaluate_with_work(command, view, context))?;
             let (Outcome { reply, effects }, work) = outcome.expect("E1: no conflicting command runs at the same time");
@@ -52,6 +62,11 @@ impl Store {
             self.expired.fetch_add(outcome.effects.len() as u64, Ordering::Relaxed);
         }
         Ok(outcome.reply)
+    }
+
+    /// Returns whether the state is complete, and nothing from this revision's instance on has executed out of order.
+    pub(super) fn is_in_order(&self, revision: Revision) -> bool {
+        revision.instance().get() > self.ahead.load(Ordering::Relaxed) && !self.is_adopting()
     }
 
     pub(crate) fn dry_run(&self, command: &Command, context: Context) -> Result<(), Fault> {

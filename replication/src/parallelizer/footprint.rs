@@ -135,7 +135,13 @@ mod tests {
         let read = |key: &'static str| Command::from(StringCommand::Read { key: key.into() });
         let write = |key: &'static str| Command::from(Put::new(PutMode::Upsert, key, "1"));
         let transaction = |commands| {
-            Command::from(Transaction { preconditions: Vec::new(), commands, all_or_nothing: true, guard: None })
+            Command::from(Transaction {
+                preconditions: Vec::new(),
+                commands,
+                all_or_nothing: true,
+                guard: None,
+                drafted: None,
+            })
         };
         let commands = [
             write("a"),

@@ -73,7 +73,13 @@ impl Interpreter {
         };
         let execution = Execution { environment: &self.environment, draft, user, denial: None };
         let mut run = CallRun { vm, execution, version, reply: BytesMut::new(), has_watched_key_changed: false };
-        let check = Transaction { preconditions: watched, commands: Vec::new(), all_or_nothing: false, guard: None };
+        let check = Transaction {
+            preconditions: watched,
+            commands: Vec::new(),
+            all_or_nothing: false,
+            guard: None,
+            drafted: None,
+        };
         let result = run.body(&check.into(), &body);
         if let Err(Abort(error)) = &result {
             run.reply.clear();

@@ -77,6 +77,7 @@ pub fn group(statements: Vec<Statement>) -> Result<Vec<Statement>, GroupError> {
                     commands: begun.commands,
                     all_or_nothing: true,
                     guard: None,
+                    drafted: None,
                 };
                 grouped.push(Statement::Command {
                     command: Command::from(transaction),

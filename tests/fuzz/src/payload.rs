@@ -27,6 +27,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
         commands: vec![put.clone(), Command::from(DatabaseCommand::Count)],
         all_or_nothing: true,
         guard: None,
+        drafted: None,
     });
     vec![
         encode(std::slice::from_ref(&put)).to_vec(),

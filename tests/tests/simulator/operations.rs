@@ -90,6 +90,7 @@ pub fn with_flushes(random: &mut Random, known: &Model, number: u64) -> Request 
             commands: databases().map(flush).into(),
             all_or_nothing: true,
             guard: None,
+            drafted: None,
         }
         .into(),
         _ => return Request { tracked: None, ..random_request(random, known, number) },
@@ -201,7 +202,8 @@ fn on_accounts(random: &mut Random, number: u64) -> Request {
     } else {
         Action::Transfer { from, to, amount }
     };
-    let transaction = Transaction { preconditions: Vec::new(), commands, all_or_nothing: true, guard: None };
+    let transaction =
+        Transaction { preconditions: Vec::new(), commands, all_or_nothing: true, guard: None, drafted: None };
     Request { tracked: Some((object, action)), commands: vec![ordered(Command::from(transaction))] }
 }
 
@@ -214,6 +216,7 @@ fn on_everything() -> Request {
         commands: vec![Command::from(DatabaseCommand::FlushAll)],
         all_or_nothing: true,
         guard: None,
+        drafted: None,
     };
     Request { tracked: None, commands: vec![ordered(Command::from(transaction))] }
 }

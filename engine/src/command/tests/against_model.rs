@@ -74,7 +74,7 @@ proptest! {
                 let transaction = crate::command::Transaction {
                     preconditions: vec![],
                     commands: vec![other, scan.clone()],
-                    all_or_nothing: false, guard: None,
+                    all_or_nothing: false, guard: None, drafted: None
                 };
                 match state.execute(&Command::from(transaction), context) {
                     Reply::Transaction(mut replies) => replies.pop().unwrap(),

@@ -46,7 +46,7 @@ pub(super) fn samples() -> Vec<Command> {
     ];
     let commands = vec![Command::new(other, DatabaseCommand::Count)];
     let guard = Some(crate::command::Guard { revision: Revision::from_raw(8), now_ms: 9 });
-    let mut all = vec![Transaction { preconditions, commands, all_or_nothing: true, guard }.into()];
+    let mut all = vec![Transaction { preconditions, commands, all_or_nothing: true, guard, drafted: None }.into()];
     all.push(Publish { channel: key(), message: "text".into(), is_sharded: true }.into());
     all.extend(database().into_iter().map(Command::from));
     all.extend(keyspace(other).into_iter().map(Command::from));

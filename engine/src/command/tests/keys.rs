@@ -13,7 +13,7 @@ use std::cell::Cell;
 use std::collections::BTreeSet;
 
 fn transaction(commands: Vec<Command>) -> Command {
-    Command::from(Transaction { preconditions: Vec::new(), commands, all_or_nothing: true, guard: None })
+    Command::from(Transaction { preconditions: Vec::new(), commands, all_or_nothing: true, guard: None, drafted: None })
 }
 
 fn picks(count: u64) -> impl Iterator<Item = Command> {

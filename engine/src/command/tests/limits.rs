@@ -37,7 +37,13 @@ fn too_many_matches_delete_nothing() {
     assert_eq!(run(delete(u32::MAX)), too_many);
     let commands = vec![delete(MAX_RANGE_LIMIT), delete(1)];
     assert_eq!(
-        run(Command::from(Transaction { preconditions: vec![], commands, all_or_nothing: false, guard: None })),
+        run(Command::from(Transaction {
+            preconditions: vec![],
+            commands,
+            all_or_nothing: false,
+            guard: None,
+            drafted: None
+        })),
         too_many
     );
     assert!(matches!(run(delete(1)), Reply::RangeDeleted { count: 1, .. }));

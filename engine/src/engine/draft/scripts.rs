@@ -3,7 +3,7 @@
 //! These are ordinary commands on strings. The log holds their outcome, so eviction may depend on what only the leader
 //! knows.
 
-use super::{Draft, DraftError};
+use super::{Draft, DraftError, upgrade};
 use crate::command::script_index::{INDEX_NAME, IndexEntry, ScriptId};
 use crate::command::{Action, Command, KeyspaceCommand, Put, PutMode, Reply, StringCommand};
 use crate::key::{Key, Space};
@@ -25,7 +25,7 @@ impl Draft {
         let key = Key::new(Space::SCRIPTS, id);
         match self.steps.contains(key) {
             Some(is_stored) => Ok(is_stored),
-            None => Ok(self.engine()?.store.contains(key)?),
+            None => Ok(upgrade(&self.engine)?.store.contains(key)?),
         }
     }
 

@@ -139,7 +139,13 @@ fn large_flushes() -> Vec<Command> {
 
 #[test]
 fn delivery_outlives_flushes_of_databases() {
-    let both = Transaction { preconditions: vec![], commands: large_flushes(), all_or_nothing: true, guard: None };
+    let both = Transaction {
+        preconditions: vec![],
+        commands: large_flushes(),
+        all_or_nothing: true,
+        guard: None,
+        drafted: None,
+    };
     for commands in [large_flushes(), vec![both.into()]] {
         let mut bench = Bench::new();
         for command in commands {

@@ -29,6 +29,7 @@ pub(super) fn command() -> BoxedStrategy<Command> {
         commands: databases().map(|database| Command::new(database, DatabaseCommand::Flush)).into(),
         all_or_nothing: false,
         guard: None,
+        drafted: None,
     };
     prop_oneof![
         16 => in_database(list::command()),

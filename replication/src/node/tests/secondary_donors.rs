@@ -55,6 +55,7 @@ fn secondary_donor_without_tombstones_sends_nothing() {
         commands: vec![Command::from(Put::new(PutMode::Upsert, "witness", "it was gone"))],
         all_or_nothing: true,
         guard: None,
+        drafted: None,
     });
     let mut answers = vec![cluster.execute(donor, if_it_is_gone)];
     answers.push(cluster.execute(donor, Command::from(KeyspaceCommand::Delete { keys: vec![last.clone().into()] })));

@@ -94,7 +94,13 @@ fn command(random: &mut StdRng) -> LocalCommand {
         0 => Command::from(DatabaseCommand::FlushAll),
         1..10 => {
             let commands = (0..random.random_range(0..10)).map(|_| single_command(random)).collect();
-            Command::from(Transaction { preconditions: Vec::new(), commands, all_or_nothing: true, guard: None })
+            Command::from(Transaction {
+                preconditions: Vec::new(),
+                commands,
+                all_or_nothing: true,
+                guard: None,
+                drafted: None,
+            })
         }
         _ => single_command(random),
     };
@@ -326,6 +332,7 @@ fn unawaited_long_replies_are_dropped() {
         commands,
         all_or_nothing: true,
         guard: None,
+        drafted: None,
     })]);
     // Execute on workers, and then inline.
     for workers in [2, 1] {

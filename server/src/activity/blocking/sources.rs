@@ -39,7 +39,7 @@ pub(super) fn probe(command: &Command, sources: &Sources) -> Command {
         };
         commands.push(Command::new(command.database, action));
     }
-    Transaction { preconditions: Vec::new(), commands, all_or_nothing: false, guard: None }.into()
+    Transaction { preconditions: Vec::new(), commands, all_or_nothing: false, guard: None, drafted: None }.into()
 }
 
 /// Splits the reply to a probe into one for each source, unless it has failed as a whole.

@@ -238,7 +238,13 @@ pub(crate) fn read_while_absent(
     let (context, mailbox) = (Rc::clone(context), Rc::clone(mailbox));
     let guarded = Command::from(match command.action.clone() {
         Action::Transaction(transaction) => Transaction { preconditions, ..transaction },
-        _ => Transaction { preconditions, commands: vec![command.clone()], all_or_nothing: false, guard: None },
+        _ => Transaction {
+            preconditions,
+            commands: vec![command.clone()],
+            all_or_nothing: false,
+            guard: None,
+            drafted: None,
+        },
     });
     Box::pin(async move {
         let replica = &context.server.replica;

@@ -48,5 +48,8 @@ pub fn transaction(entries: Vec<Result<Command, Frame>>, preconditions: Vec<Prec
     for entry in entries {
         shapes.push(entry.map(|command| commands.push(command)).map_or_else(Shape::Answer, |()| Shape::Plain));
     }
-    (Transaction { preconditions, commands, all_or_nothing: false, guard: None }.into(), Shape::Transaction(shapes))
+    (
+        Transaction { preconditions, commands, all_or_nothing: false, guard: None, drafted: None }.into(),
+        Shape::Transaction(shapes),
+    )
 }

@@ -104,7 +104,7 @@ impl Recorder<'_> {
 }
 
 fn transaction(commands: Vec<Command>) -> Transaction {
-    Transaction { preconditions: Vec::new(), commands, all_or_nothing: false, guard: None }
+    Transaction { preconditions: Vec::new(), commands, all_or_nothing: false, guard: None, drafted: None }
 }
 
 fn delete(key: &Bytes) -> Command {
@@ -352,7 +352,7 @@ fn transactions(recorder: &mut Recorder<'_>) {
             assert_eq!(reply == Reply::Aborted, revision_error + time_error_ms > 0);
             let revision = recorder.execution.engine.revision_of(b"h0"[..].into());
             let preconditions = vec![Precondition { key: "h0".into(), revision }];
-            recorder.run(Transaction { preconditions, commands, all_or_nothing: true, guard: None });
+            recorder.run(Transaction { preconditions, commands, all_or_nothing: true, guard: None, drafted: None });
         }
     }
     recorder.run(DatabaseCommand::Flush);

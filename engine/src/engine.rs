@@ -182,6 +182,29 @@ impl Engine {
             .inspect(|reply| self.outbox.lock().record(command, reply, context.revision))
     }
 
+    /// Executes the first of these consecutive commands together, and returns their replies. The outcome is that of
+    /// [`Engine::execute`], but a collection is read only once, and each changed record is written once.
+    ///
+    /// The group ends at about 1 MiB, or before a command that must execute alone, so it may be empty. Nothing that
+    /// conflicts with any of the commands may run meanwhile. If the disk is full, the group has no effect.
+    pub fn execute_group<'c>(
+        &self,
+        commands: impl Iterator<Item = (&'c Command, Context)> + Clone,
+    ) -> Result<Vec<Reply>, Fault> {
+        let replies = self.store.execute_group(commands.clone())?;
+        for ((command, context), reply) in commands.zip(&replies) {
+            if command.messages().next().is_some() {
+                self.outbox.lock().record(command, reply, context.revision);
+            }
+        }
+        Ok(replies)
+    }
+
+    /// Counts the commands on collections that share a key with an earlier one, and so would gain from a group.
+    pub fn repeated_collections<'c>(&self, commands: impl Iterator<Item = &'c Command>) -> usize {
+        self.store.repeated_collections(commands)
+    }
+
     /// Takes the messages that have been published up to `executed`. Every command up to there must have been executed
     /// here, except for those up to `skipped`, whose effects may have come from another replica.
     pub fn take_published(&self, executed: Instance, skipped: Instance) -> Published {

@@ -7,6 +7,7 @@ mod changes;
 mod deliveries;
 mod execute;
 mod generations;
+mod group;
 mod handoff;
 mod layout;
 mod orphans;

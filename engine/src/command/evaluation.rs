@@ -2,7 +2,9 @@
 //! work and reply bytes to the budget as they are produced.
 
 use super::budget::Budget;
-use super::{Action, Command, CommandError, Limit, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, Reply, Stored, TreeId, View};
+use super::{
+    Action, Command, CommandError, Limit, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, OpenTrees, Reply, Stored, TreeId, View,
+};
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf, Space, ValueType};
 use crate::position::Revision;
@@ -77,7 +79,7 @@ pub struct Context {
 /// # Errors
 /// Fails only on a fault of the view. A command error is returned as [`Reply::Failed`].
 pub fn evaluate(command: &Command, view: &dyn View, context: Context) -> Result<Outcome, Fault> {
-    evaluate_within(command, view, context, &mut Budget::new(context.max_value_len))
+    evaluate_within(command, view, context, &mut Budget::new(context.max_value_len), None)
 }
 
 /// Like [`evaluate`], but also returns the units of [work](Limit::Work) done.
@@ -86,8 +88,18 @@ pub(crate) fn evaluate_with_work(
     view: &dyn View,
     context: Context,
 ) -> Result<(Outcome, u64), Fault> {
+    evaluate_on_trees(command, view, context, None)
+}
+
+/// Like [`evaluate_with_work`], with the trees that earlier commands on this view have left open.
+pub(crate) fn evaluate_on_trees(
+    command: &Command,
+    view: &dyn View,
+    context: Context,
+    trees: Option<&mut OpenTrees>,
+) -> Result<(Outcome, u64), Fault> {
     let mut budget = Budget::new(context.max_value_len);
-    let outcome = evaluate_within(command, view, context, &mut budget)?;
+    let outcome = evaluate_within(command, view, context, &mut budget, trees)?;
     Ok((outcome, budget.spent(Limit::Work).min(super::MAX_WORK)))
 }
 
@@ -97,11 +109,14 @@ fn evaluate_within(
     view: &dyn View,
     context: Context,
     budget: &mut Budget,
+    trees: Option<&mut OpenTrees>,
 ) -> Result<Outcome, Fault> {
     match (command.check_keys(), &command.action) {
         (Err(error), _) => Ok(Outcome::without_effect(Reply::Failed(error))),
-        (Ok(()), Action::Transaction(transaction)) => transaction.evaluate(view, context, budget),
-        (Ok(()), _) => evaluate_part(command, view, context, budget),
+        (Ok(()), Action::Transaction(transaction)) => {
+            transaction.evaluate(view, context, budget, trees.unwrap_or(&mut OpenTrees::default()))
+        }
+        (Ok(()), _) => evaluate_part(command, view, context, budget, trees),
     }
 }
 
@@ -112,15 +127,25 @@ pub(super) fn evaluate_part(
     view: &dyn View,
     context: Context,
     budget: &mut Budget,
+    trees: Option<&mut OpenTrees>,
 ) -> Result<Outcome, Fault> {
     let before = budget.spent(Limit::ReplyBytes);
-    let mut cx = Evaluation { view, database: command.database, context, budget, effects: Effects::new() };
+    let earlier_work = budget.spent(Limit::Work);
+    let mut cx =
+        Evaluation { view, database: command.database, context, trees, budget, earlier_work, effects: Effects::new() };
     let result = command.action.evaluate(&mut cx).and_then(|reply| {
         // Charge whatever the command has put into its reply without paying for it in advance.
         let paid = cx.budget.spent(Limit::ReplyBytes) - before;
         cx.spend(Limit::ReplyBytes, (reply.data_len() as u64).saturating_sub(paid))?;
         Ok(reply)
     });
+    if let Some(trees) = cx.trees.take() {
+        trees.add_work(cx.work());
+        if result.is_err() && cx.has_effects() {
+            // A tree that was saved before the failure has changes that will not happen.
+            *trees = OpenTrees::default();
+        }
+    }
     match result {
         Ok(reply) => Ok(Outcome { reply, effects: cx.effects }),
         Err(Stop::Failed(error)) => Ok(Outcome::without_effect(Reply::Failed(error))),
@@ -172,7 +197,10 @@ pub(super) struct Evaluation<'a> {
     /// The database in which names are looked up and written.
     pub(super) database: Space,
     pub(super) context: Context,
+    pub(super) trees: Option<&'a mut OpenTrees>,
     budget: &'a mut Budget,
+    /// The work of the transaction's earlier commands.
+    earlier_work: u64,
     effects: Effects,
 }
 
@@ -199,6 +227,15 @@ impl<'a> Evaluation<'a> {
     #[inline]
     pub(super) fn spend(&mut self, limit: Limit, amount: u64) -> Evaluated<()> {
         Ok(self.budget.spend(limit, amount)?)
+    }
+
+    /// Returns the units of work that this command has done.
+    pub(super) fn work(&self) -> u64 {
+        self.budget.spent(Limit::Work) - self.earlier_work
+    }
+
+    pub(super) fn has_effects(&self) -> bool {
+        !self.effects.is_empty()
     }
 
     /// Checks the length of a value, before it is built.
@@ -231,7 +268,7 @@ impl<'a> Evaluation<'a> {
         value: Bytes,
         expires_at_ms: u64,
     ) -> Evaluated<()> {
-        self.pay_for_change(key.name.len() + value.len())?;
+        self.begin_change(&key, value.len())?;
         self.effects.push(Effect::Put { key, value_type, value, expires_at_ms });
         Ok(())
     }
@@ -243,7 +280,7 @@ impl<'a> Evaluation<'a> {
 
     /// Deletes a record of any space that the view has.
     pub(super) fn delete_record(&mut self, key: KeyBuf) -> Evaluated<()> {
-        self.pay_for_change(key.name.len())?;
+        self.begin_change(&key, 0)?;
         self.effects.push(Effect::Delete { key });
         Ok(())
     }
@@ -260,9 +297,13 @@ impl<'a> Evaluation<'a> {
         TreeId::new(self.context.revision, self.budget.trees)
     }
 
+    /// Pays for changing a record, and closes the tree whose head it is.
     #[inline]
-    fn pay_for_change(&mut self, len: usize) -> Evaluated<()> {
+    fn begin_change(&mut self, key: &KeyBuf, value_len: usize) -> Evaluated<()> {
+        if let Some(trees) = self.trees.as_mut().filter(|_| key.space.is_database()) {
+            trees.remove(key.as_key());
+        }
         self.spend(Limit::Effects, 1)?;
-        self.spend(Limit::WrittenBytes, len as u64)
+        self.spend(Limit::WrittenBytes, (key.name.len() + value_len) as u64)
     }
 }

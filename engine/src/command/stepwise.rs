@@ -8,7 +8,10 @@ use super::budget::Budget;
 use super::evaluation::evaluate_part;
 use super::overlay::{Layer, Overlay};
 use super::transaction::WORK_PER_CHANGE;
-use super::{Command, Context, Drafted, Effect, Effects, Guard, Limit, Outcome, Reply, Transaction, View, evaluate};
+use super::{
+    Command, Context, Drafted, Effect, Effects, Guard, Limit, OpenTrees, Outcome, Reply, Transaction, View,
+    evaluate_on_trees,
+};
 use crate::error::Fault;
 use crate::key::Key;
 use std::sync::Arc;
@@ -48,6 +51,7 @@ pub(crate) struct Stepwise {
     context: Context,
     /// The effects of all transactions, including the open one.
     layer: Layer,
+    trees: OpenTrees,
     budget: Budget,
     commands: Vec<Command>,
     /// `None` if the open transaction must be evaluated again.
@@ -59,6 +63,7 @@ impl Stepwise {
         Stepwise {
             context,
             layer: Layer::default(),
+            trees: OpenTrees::default(),
             budget: Budget::new(context.max_value_len),
             commands: Vec::new(),
             journal: Some(Journal::default()),
@@ -83,7 +88,7 @@ impl Stepwise {
     pub(crate) fn evaluate(&mut self, command: &Command, base: &dyn View) -> Result<Reply, Fault> {
         let mut overlay = std::mem::take(&mut self.layer).over(base, self.context.revision);
         let reply = if command.is_read_only() {
-            evaluate(command, &overlay, self.context).map(|outcome| outcome.reply)
+            evaluate_on_trees(command, &overlay, self.context, Some(&mut self.trees)).map(|(outcome, _)| outcome.reply)
         } else {
             self.write(command, &mut overlay)
         };
@@ -97,7 +102,8 @@ impl Stepwise {
         if let Err(error) = command.check_keys().and_then(|()| budget.spend(Limit::Work, WORK_PER_CHANGE * scanned)) {
             return Ok(Reply::Failed(error));
         }
-        let Outcome { reply, effects } = evaluate_part(command, overlay, self.context, &mut budget)?;
+        let Outcome { reply, effects } =
+            evaluate_part(command, overlay, self.context, &mut budget, Some(&mut self.trees))?;
         if !effects.is_empty() || command.published(&reply).next().is_some() {
             self.budget = budget;
             self.commands.push(command.clone());

@@ -4,7 +4,7 @@ use super::budget::Budget;
 use super::evaluation::evaluate_part;
 use super::missing::add_missing;
 use super::overlay::Overlay;
-use super::{Action, Command, CommandError, Context, Keys, Limit, Outcome, Reply, View};
+use super::{Action, Command, CommandError, Context, Keys, Limit, OpenTrees, Outcome, Reply, View};
 use crate::error::Fault;
 use crate::key::KeyBuf;
 use crate::position::Revision;
@@ -85,7 +85,13 @@ impl Transaction {
     }
 
     /// Returns the replies and the combined effects, or no effects if the transaction does not commit.
-    pub(super) fn evaluate(&self, view: &dyn View, context: Context, budget: &mut Budget) -> Result<Outcome, Fault> {
+    pub(super) fn evaluate(
+        &self,
+        view: &dyn View,
+        context: Context,
+        budget: &mut Budget,
+        trees: &mut OpenTrees,
+    ) -> Result<Outcome, Fault> {
         if self.guard.is_some_and(|guard| guard != Guard { revision: context.revision, now_ms: context.now_ms }) {
             return Ok(Outcome::without_effect(Reply::Aborted));
         }
@@ -107,15 +113,15 @@ impl Transaction {
             }
             // Scan results differ between replicas, so they must not affect whether the transaction commits (E2).
             if let Keys::Scan(_) = command.action.describe().keys {
-                replies.push(evaluate_part(command, &overlay, context, &mut scan_budget)?.reply);
+                replies.push(evaluate_part(command, &overlay, context, &mut scan_budget, None)?.reply);
                 continue;
             }
             let Outcome { reply, effects } =
-                evaluate_part(command, &overlay, context, budget).map_err(|mut fault| {
+                evaluate_part(command, &overlay, context, budget, Some(trees)).map_err(|mut fault| {
                     let rest = self.commands[index + 1..].iter().filter(|it| it.reaches_nodes());
                     add_missing(
                         &mut fault,
-                        &mut rest.map(|it| Ok(evaluate_part(it, &overlay, context, budget).map(drop)?)),
+                        &mut rest.map(|it| Ok(evaluate_part(it, &overlay, context, budget, None).map(drop)?)),
                     );
                     fault
                 })?;

@@ -17,12 +17,14 @@
 
 mod check;
 mod node;
+mod open;
 mod orphan;
 mod records;
 #[cfg(test)]
 mod tests;
 
 pub(crate) use check::{CheckError, check_collection};
+pub(crate) use open::OpenTrees;
 pub use orphan::OrphanPart;
 pub(super) use orphan::reap;
 pub use records::{Head, NodeId, TreeId, max_record_value_len};
@@ -31,7 +33,8 @@ use super::evaluation::{Evaluated, Evaluation, Stop};
 use super::missing::add_missing;
 use super::{CommandError, Limit, MAX_KEY_LEN, Order, Stored, Walk};
 use crate::error::Fault;
-use crate::key::{KeyBuf, ValueType};
+use crate::key::{Key, KeyBuf, ValueType};
+use crate::position::Revision;
 use bytes::Bytes;
 use node::{Edges, Node, Place};
 use records::{Nodes, malformed};
@@ -57,8 +60,8 @@ pub(super) struct Tree {
     owner: KeyBuf,
     value_type: ValueType,
     expires_at_ms: u64,
-    /// Whether the owner has a visible record.
-    exists: bool,
+    /// The revision of the owner's record, if it has a visible one.
+    revision: Option<Revision>,
     metadata: Vec<u8>,
     len: u64,
     data_len: u64,
@@ -69,15 +72,20 @@ pub(super) struct Tree {
 impl Tree {
     /// Opens the collection under a key, or an empty one if there is none. Fails if the key holds another type.
     pub(super) fn open(cx: &mut Evaluation<'_>, name: &Bytes, value_type: ValueType) -> Evaluated<Tree> {
-        match cx.typed(name, value_type)? {
-            Some(stored) => Tree::decode(cx, name, stored),
-            None => Ok(Tree::empty(cx, name, value_type)),
-        }
+        let Some(stored) = cx.typed(name, value_type)? else { return Ok(Tree::empty(cx, name, value_type)) };
+        let key = Key::new(cx.database, name);
+        let Some(mut tree) = cx.trees.as_mut().and_then(|trees| trees.take(key, stored.revision)) else {
+            return Tree::decode(cx, name, stored);
+        };
+        tree.nodes.opening += 1;
+        cx.spend(Limit::Work, tree.root.work())?;
+        Ok(tree)
     }
 
     /// Creates an empty collection without an expiry. Saving it replaces whatever the key holds.
     pub(super) fn replacing(cx: &mut Evaluation<'_>, name: &Bytes, value_type: ValueType) -> Evaluated<Tree> {
-        let mut tree = Tree { exists: cx.lookup(name)?.is_some(), ..Tree::empty(cx, name, value_type) };
+        let mut tree =
+            Tree { revision: cx.lookup(name)?.map(|stored| stored.revision), ..Tree::empty(cx, name, value_type) };
         tree.touch();
         Ok(tree)
     }
@@ -87,7 +95,7 @@ impl Tree {
             owner: KeyBuf::new(cx.database, name.clone()),
             value_type,
             expires_at_ms: 0,
-            exists: false,
+            revision: None,
             metadata: Vec::new(),
             len: 0,
             data_len: 0,
@@ -103,7 +111,7 @@ impl Tree {
         cx.spend(Limit::Work, root.work())?;
         Ok(Tree {
             expires_at_ms: stored.expires_at_ms,
-            exists: true,
+            revision: Some(stored.revision),
             metadata: head.metadata.to_vec(),
             len,
             data_len: head.data_len,
@@ -123,7 +131,7 @@ impl Tree {
 
     /// Returns whether the key existed when it was opened.
     pub(super) fn exists(&self) -> bool {
-        self.exists
+        self.revision.is_some()
     }
 
     /// Returns the number of entries.
@@ -293,16 +301,32 @@ impl Tree {
 
     /// Like [`Tree::save`], for a type whose entries are not its [elements](Head::elements).
     pub(super) fn save_counting(mut self, cx: &mut Evaluation<'_>, elements: u64) -> Evaluated<()> {
+        // The nodes of a large change are freed as they are written.
+        let stays_open = cx.trees.is_some() && cx.work() <= open::MAX_WORK;
         if !self.root.is_changed {
+            // The command may have replaced the key, or opened it twice.
+            if self.exists()
+                && !cx.has_effects()
+                && let Some(trees) = &mut cx.trees
+            {
+                trees.remove(self.owner.as_key());
+                trees.keep(self);
+            }
             return Ok(());
         }
         self.nodes.delete_removed(cx, self.root.is_leaf())?;
         if self.len == 0 && self.value_type != ValueType::Stream {
-            return if self.exists { cx.delete_record(self.owner) } else { Ok(()) };
+            return if self.exists() { cx.delete_record(self.owner) } else { Ok(()) };
         }
-        self.root.save_children(cx, &mut self.nodes, &self.owner)?;
+        self.root.save_children(cx, &mut self.nodes, &self.owner, stays_open)?;
         let head = self.nodes.encode_head(elements, self.data_len, &self.metadata, &self.root);
-        cx.put_record(self.owner, self.value_type, head, self.expires_at_ms)
+        cx.put_record(self.owner.clone(), self.value_type, head, self.expires_at_ms)?;
+        if stays_open && let Some(trees) = &mut cx.trees {
+            self.root.is_changed = false;
+            self.revision = Some(cx.context.revision);
+            trees.keep(self);
+        }
+        Ok(())
     }
 }
 

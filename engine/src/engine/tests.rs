@@ -6,6 +6,7 @@ mod collection_defects;
 mod compaction;
 mod deliveries;
 mod full_disk;
+mod groups;
 mod handoff;
 mod hard_links;
 mod images;

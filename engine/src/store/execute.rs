@@ -37,17 +37,13 @@ impl Store {
                 Some((outcome.clone(), work)),
                 "L2: a transaction has the outcome that it had on its draft"
             );
-            self.collection_work.fetch_add(if command.reaches_nodes() { work } else { 0 }, Ordering::Relaxed);
-            self.apply(&mut self.lock_for_effects(command, &outcome.effects)?, &outcome.effects, context.revision)?;
+            self.commit(&outcome.effects, |_| context.revision, if command.reaches_nodes() { work } else { 0 })?;
             return Ok(outcome.reply.clone());
         }
         if command.reaches_nodes() {
             let outcome = with_nodes(self, command, |view| evaluate_with_work(command, view, context))?;
             let (Outcome { reply, effects }, work) = outcome.expect("E1: no conflicting command runs at the same time");
-            self.collection_work.fetch_add(work, Ordering::Relaxed);
-            if !effects.is_empty() {
-                self.apply(&mut self.lock_for_effects(command, &effects)?, &effects, context.revision)?;
-            }
+            self.commit(&effects, |_| context.revision, work)?;
             return Ok(reply);
         }
         let mut locked = self.lock_for(command)?;
@@ -56,7 +52,7 @@ impl Store {
             outcome.effects = without_older(outcome.effects, &locked, context.revision)?;
         }
         if !outcome.effects.is_empty() {
-            self.apply(&mut locked, &outcome.effects, context.revision)?;
+            self.apply(&mut locked, &outcome.effects, |_| context.revision)?;
         }
         if let Action::Keyspace(KeyspaceCommand::Sweep { .. }) = command.action {
             self.expired.fetch_add(outcome.effects.len() as u64, Ordering::Relaxed);
@@ -175,15 +171,24 @@ impl Store {
         }
     }
 
-    fn lock_for_effects(&self, command: &Command, effects: &Effects) -> Result<Locked<'_>, Fault> {
-        let segments = effects.iter().map(|effect| match effect {
-            Effect::Put { key, .. } | Effect::Delete { key } => {
-                Some(self.hash(key.as_key()).segment(self.place.segments))
-            }
-            Effect::Flush => None,
-        });
-        let segments: Option<SmallVec<[SegmentId; 16]>> = segments.collect();
-        segments.map_or_else(|| self.lock_all(command), |mut segments| self.lock_each(&mut segments))
+    /// Applies effects that were evaluated without locks, and counts their work on collections.
+    pub(super) fn commit(
+        &self,
+        effects: &[Effect],
+        revision_at: impl Fn(usize) -> Revision,
+        work: u64,
+    ) -> Result<(), Fault> {
+        if !effects.is_empty() {
+            self.apply(&mut self.lock_for_effects(effects)?, effects, revision_at)?;
+        }
+        self.collection_work.fetch_add(work, Ordering::Relaxed);
+        Ok(())
+    }
+
+    fn lock_for_effects(&self, effects: &[Effect]) -> Result<Locked<'_>, Fault> {
+        let segment_of = |effect: &Effect| Some(self.hash(effect.key()?.as_key()).segment(self.place.segments));
+        let segments: Option<SmallVec<[SegmentId; 16]>> = effects.iter().map(segment_of).collect();
+        self.lock_each(&mut segments.unwrap_or_else(|| (0..self.place.segments).map(SegmentId).collect()))
     }
 
     fn lock_each(&self, segments: &mut [SegmentId]) -> Result<Locked<'_>, Fault> {
@@ -228,15 +233,19 @@ impl Store {
         })
     }
 
-    fn apply(&self, locked: &mut Locked<'_>, effects: &Effects, revision: Revision) -> Result<(), Fault> {
-        let mut rest = &effects[..];
+    /// Applies all effects or none. `revision_at` maps the position of an effect to its revision.
+    fn apply(
+        &self,
+        locked: &mut Locked<'_>,
+        effects: &[Effect],
+        revision_at: impl Fn(usize) -> Revision,
+    ) -> Result<(), Fault> {
         // Reserving space is the only step that can fail, so do it before changing anything.
-        match effects.as_slice() {
+        match effects {
             [Effect::Flush, after @ ..] => {
                 let room = space_for(locked, after);
                 self.flush(locked, &room)?;
-                self.note_state_replaced(revision.instance());
-                rest = after;
+                self.note_state_replaced(revision_at(0).instance());
             }
             [one @ (Effect::Put { key, .. } | Effect::Delete { key })] => {
                 let hash = locked.hash(key.as_key());
@@ -249,14 +258,15 @@ impl Store {
                 }
             }
         }
-        for effect in rest {
+        for (at, effect) in effects.iter().enumerate() {
+            let revision = revision_at(at);
             let (key, content) = match effect {
                 Effect::Put { key, value_type, value, expires_at_ms } => (
                     key,
                     Content { value: Some(value), value_type: *value_type, revision, expires_at_ms: *expires_at_ms },
                 ),
                 Effect::Delete { key } => (key, Content::tombstone(revision)),
-                Effect::Flush => unreachable!("a flush comes first"),
+                Effect::Flush => continue,
             };
             let hash = locked.hash(key.as_key());
             locked.guard_mut(hash).append(hash, key.as_key(), &content)?;
@@ -321,7 +331,7 @@ fn without_older(effects: Effects, locked: &Locked<'_>, revision: Revision) -> R
     Ok(left)
 }
 
-fn effect_len(effect: &Effect) -> u64 {
+pub(super) fn effect_len(effect: &Effect) -> u64 {
     match effect {
         Effect::Put { key, value, .. } => record_len(key.name.len(), value.len()),
         Effect::Delete { key } => record_len(key.name.len(), 0),

@@ -10,7 +10,7 @@
 
 use crate::batch::LocalCommand;
 use crate::parallelizer::pool::{Done, Options, Pool, TimeSlices, Work};
-use crate::parallelizer::work::Executor;
+use crate::parallelizer::work::{Executor, Remaining};
 use skink_engine::command::Context;
 use skink_engine::command::{Command, CommandError, Corruption, Reply};
 use skink_engine::engine::Engine;
@@ -74,6 +74,15 @@ impl Executor for OnEngine {
             }
             result => result,
         }
+    }
+
+    fn execute_group(&self, commands: Remaining<'_>, time_ms: u64) -> Result<Vec<Reply>, Fault> {
+        let context = |revision| Context { revision, now_ms: time_ms, max_value_len: self.max_value_len };
+        self.engine.execute_group(commands.map(|(command, revision)| (command, context(revision))))
+    }
+
+    fn repeated_collections(&self, commands: &[LocalCommand]) -> usize {
+        self.engine.repeated_collections(commands.iter().map(|local| &local.command))
     }
 
     fn prefetch(&self, commands: &[LocalCommand]) {
@@ -148,7 +157,7 @@ impl ParallelExecutor for Workers {
 #[cfg(any(test, feature = "testing"))]
 pub mod simulated {
     use super::{Done, ParallelExecutor, Work};
-    use crate::parallelizer::work::Executor;
+    use crate::parallelizer::work::{self, Executor};
     use crate::parallelizer::{BatchNumber, Footprints, Kind, Parallelizer, Unit, build};
     use skink_engine::command::Reply;
     use skink_engine::error::Fault;
@@ -172,6 +181,8 @@ pub mod simulated {
         slots: VecDeque<Slot>,
         /// Each worker's current unit and the number of its commands already executed.
         busy: Vec<Option<(Unit, usize)>>,
+        /// A fatal fault of a batch that was executed in groups, as the real pool does.
+        inline_fault: Option<Fault>,
     }
 
     impl<E: Executor + Send, H: Fn(Key<'_>) -> KeyHash + Send> Simulated<E, H> {
@@ -188,6 +199,7 @@ pub mod simulated {
                 submitted: 0,
                 slots: VecDeque::new(),
                 busy,
+                inline_fault: None,
             }
         }
 
@@ -218,6 +230,10 @@ pub mod simulated {
             let Some(Slot { work, indexes, replies }) = slot else {
                 panic!("E1: a batch is retained until its commands are complete")
             };
+            if replies[number].is_some() {
+                self.busy[worker] = Some((unit, executed + 1));
+                return Ok(true);
+            }
             let revision = work.instance.revision(indexes[number]);
             let result = self.executor.execute(&work.commands[number].command, revision, work.time_ms);
             let is_done = result.is_ok();
@@ -244,11 +260,21 @@ pub mod simulated {
                 own
             });
             let indexes = indexes.collect();
-            let replies = vec![None; work.commands.len()];
+            let mut executed = Vec::new();
+            if self.slots.is_empty() && work::prefers_groups(&work.commands, &self.executor) {
+                let inline = work::Work { instance: work.instance, time_ms: work.time_ms, commands: &work.commands };
+                let result = work::execute_in_order(&inline, &self.executor, &mut executed);
+                self.inline_fault = result.err().filter(|fault| !fault.is_transient());
+            }
+            let mut replies: Vec<_> = executed.into_iter().map(Some).collect();
+            replies.resize(work.commands.len(), None);
             self.slots.push_back(Slot { work, indexes, replies });
         }
 
         fn join(&mut self, done: &mut Vec<Done>) -> Result<Option<String>, Fault> {
+            if let Some(fault) = self.inline_fault.take() {
+                return Err(fault);
+            }
             let mut stalled = None;
             let mut idle = 0;
             // Start from a random worker. A full round without progress means that everything is done or stalled.

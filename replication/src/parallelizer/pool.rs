@@ -13,7 +13,8 @@
 //! Waking a thread takes longer than executing tens of cheap commands. If recent commands were cheap, few arrive
 //! together and no other batch is in flight, `submit` therefore executes the batch inline and sequentially, bypassing
 //! the parallelizer. It does the same for a while after the threads had to wait for a CPU, because each wake-up then
-//! costs milliseconds.
+//! costs milliseconds. A batch whose commands mostly share their collections also runs inline, in groups: workers would
+//! take those commands one after another, and read and write the same nodes for each.
 //!
 //! A command that hits a full disk stays incomplete. Commands that conflict with it wait, and the others continue. It
 //! is retried when the pool's owner asks. Any other fault, or a panic, stops the pool.
@@ -272,7 +273,10 @@ impl Pool {
     /// # Panics
     /// If the batch's instance is not after the previous batch's.
     pub fn submit(&mut self, work: Work, hash: impl Fn(Key<'_>) -> KeyHash) {
-        if self.in_work_queue > 0 || self.has_failed || self.is_worth_workers() {
+        if self.in_work_queue > 0
+            || self.has_failed
+            || self.is_worth_workers() && !work::prefers_groups(&work.commands, &*self.executor)
+        {
             return self.hand_over(Batch::new(work, Vec::new()), hash);
         }
         let mut replies = Vec::new();

@@ -17,13 +17,48 @@ pub struct Work<'a> {
     pub commands: &'a [LocalCommand],
 }
 
-/// Executes single commands.
+/// The commands of a batch from some position on, each with its revision.
+#[derive(Debug, Clone)]
+pub struct Remaining<'a> {
+    commands: &'a [LocalCommand],
+    revision: Revision,
+}
+
+impl<'a> Iterator for Remaining<'a> {
+    type Item = (&'a Command, Revision);
+
+    #[inline]
+    fn next(&mut self) -> Option<Self::Item> {
+        let (local, revision) = (self.commands.split_off_first()?, self.revision);
+        // Local reads have no revision of their own: they see the writes of the commands before them.
+        if local.is_ordered && !self.commands.is_empty() {
+            self.revision = revision.instance().revision(revision.index().saturating_add(1));
+        }
+        Some((&local.command, revision))
+    }
+}
+
+/// Executes commands.
 pub trait Executor: Sync {
     /// Executes a command at its revision and time.
     ///
     /// # Errors
     /// A storage fault. The caller must stop.
     fn execute(&self, command: &Command, revision: Revision, time_ms: u64) -> Result<Reply, Fault>;
+
+    /// Executes none or more of the next commands as a [group](skink_engine::engine::Engine::execute_group), and returns
+    /// their replies.
+    ///
+    /// # Errors
+    /// A storage fault. None of the commands has been executed.
+    fn execute_group(&self, _commands: Remaining<'_>, _time_ms: u64) -> Result<Vec<Reply>, Fault> {
+        Ok(Vec::new())
+    }
+
+    /// Counts the commands that would gain from a group.
+    fn repeated_collections(&self, _commands: &[LocalCommand]) -> usize {
+        0
+    }
 
     /// Prefetches the data for commands that are about to be executed.
     fn prefetch(&self, _commands: &[LocalCommand]) {}
@@ -59,6 +94,14 @@ impl ReplyBudget {
 
 /// Number of commands prefetched at a time.
 pub(crate) const PREFETCH_COUNT: usize = 16;
+/// A batch executes in groups if more than one in this many commands gains from that. A group costs each of the others
+/// about a fifth of that gain.
+const GROUPING_SHARE: usize = 4;
+
+/// Returns whether at least half of a batch gains from groups, which are then better than workers.
+pub(crate) fn prefers_groups(commands: &[LocalCommand], executor: &dyn Executor) -> bool {
+    commands.len() > 1 && 2 * executor.repeated_collections(commands) >= commands.len()
+}
 
 /// Executes a batch sequentially on the calling thread and appends one reply per command. Commands that already have a
 /// reply are skipped, so after a transient fault a second call resumes where the first one stopped.
@@ -69,20 +112,27 @@ pub fn execute_in_order(work: &Work<'_>, executor: &dyn Executor, replies: &mut 
     let executed = replies.len();
     replies.reserve(work.commands.len() - executed);
     let room = ReplyBudget { taken: replies.iter().map(Reply::size).sum::<usize>().into() };
-    let mut index = 0_u16;
-    for (number, local) in work.commands.iter().enumerate() {
-        if number >= executed {
-            if (number - executed).is_multiple_of(PREFETCH_COUNT) {
-                executor.prefetch(&work.commands[number..(number + PREFETCH_COUNT).min(work.commands.len())]);
+    let mut remaining = Remaining { commands: work.commands, revision: work.instance.revision(0) };
+    remaining.by_ref().take(executed).for_each(drop);
+    let count = remaining.commands.len();
+    let mut forms_groups = count > 1 && GROUPING_SHARE * executor.repeated_collections(remaining.commands) > count;
+    loop {
+        if forms_groups {
+            match executor.execute_group(remaining.clone(), work.time_ms) {
+                Ok(group) => {
+                    remaining.by_ref().take(group.len()).for_each(drop);
+                    replies.extend(group.into_iter().map(|reply| room.keep(reply)));
+                }
+                // Single commands may still fit on the disk.
+                Err(fault) if fault.is_transient() => forms_groups = false,
+                Err(fault) => return Err(fault),
             }
-            replies.push(room.keep(executor.execute(&local.command, work.instance.revision(index), work.time_ms)?));
+        } else if (replies.len() - executed).is_multiple_of(PREFETCH_COUNT) {
+            executor.prefetch(&remaining.commands[..remaining.commands.len().min(PREFETCH_COUNT)]);
         }
-        // Local reads have no revision of their own: they see the writes of the commands before them.
-        if local.is_ordered && number + 1 < work.commands.len() {
-            index = index.saturating_add(1);
-        }
+        let Some((command, revision)) = remaining.next() else { return Ok(()) };
+        replies.push(room.keep(executor.execute(command, revision, work.time_ms)?));
     }
-    Ok(())
 }
 
 #[cfg(test)]

@@ -141,7 +141,7 @@ fn check_charges(command: &Command, state: &MapState, context: Context) {
     let mut budget = Budget::new(context.max_value_len);
     // The second round starts from a used budget, as in a transaction.
     for round in [1, 2] {
-        let Outcome { reply, effects } = evaluate_part(command, state, context, &mut budget).unwrap();
+        let Outcome { reply, effects } = evaluate_part(command, state, context, &mut budget, None).unwrap();
         let lens = effects.iter().filter_map(|effect| match effect {
             Effect::Put { key, value, .. } => Some(key.name.len() + value.len()),
             Effect::Delete { key } => Some(key.name.len()),

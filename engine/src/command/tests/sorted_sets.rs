@@ -18,7 +18,7 @@ fn work_allows_a_million_small_members() {
     session.run(one(Op::Add { entries, rule: Rule::ALWAYS, counts_changes: false }));
     let work = |command: SortedSetCommand| {
         let mut budget = Budget::new(DEFAULT_MAX_VALUE_LEN);
-        let outcome = evaluate_part(&command.into(), &session.state, session.context, &mut budget).unwrap();
+        let outcome = evaluate_part(&command.into(), &session.state, session.context, &mut budget, None).unwrap();
         assert!(!outcome.reply.is_failure());
         budget.spent(Limit::Work)
     };

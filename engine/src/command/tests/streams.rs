@@ -39,7 +39,7 @@ fn with_entries(len: u64) -> Session {
 /// Asserts that the work limit allows for this many times the command's work.
 fn assert_fits(session: &Session, times: u64, command: StreamCommand) {
     let (command, mut budget) = (command.into(), Budget::new(DEFAULT_MAX_VALUE_LEN));
-    assert!(!evaluate_part(&command, &session.state, session.context, &mut budget).unwrap().reply.is_failure());
+    assert!(!evaluate_part(&command, &session.state, session.context, &mut budget, None).unwrap().reply.is_failure());
     let work = budget.spent(Limit::Work);
     assert!(work * times <= MAX_WORK, "{work} units for {command:?}");
 }

@@ -92,6 +92,8 @@ pub(super) struct Node {
     children: Vec<Option<Box<Node>>>,
     /// Whether it must be saved. If so, its parent must be saved too.
     pub(super) is_changed: bool,
+    /// The last [opening](Nodes::opening) of the tree that has paid for loading it.
+    paid_in: u32,
 }
 
 /// The entries of one node.
@@ -278,10 +280,13 @@ impl Node {
 /// The subtree below a node.
 impl Node {
     fn child(&mut self, cx: &mut Evaluation<'_>, nodes: &Nodes, index: usize) -> Evaluated<&mut Node> {
-        let child = match self.children[index].take() {
-            Some(child) => child,
+        let mut child = match self.children[index].take() {
+            Some(child) if child.is_changed || child.paid_in == nodes.opening => child,
+            // The work is part of the replicated limits, so it must not depend on what is in memory (E2).
+            Some(child) => cx.spend(Limit::Work, child.work()).map(|()| child)?,
             None => Box::new(nodes.load(cx, self.link(index), self.height.into())?),
         };
+        child.paid_in = nodes.opening;
         Ok(self.children[index].insert(child))
     }
 
@@ -418,6 +423,7 @@ impl Node {
             ends: left.ends.drain(at..).map(|end| end - start as u32).collect(),
             children: left.children.split_off(at.min(left.children.len())),
             is_changed: true,
+            paid_in: left.paid_in,
         };
         left.data.shrink_to(2 * max_len);
         let key = match left.is_leaf() {
@@ -529,11 +535,15 @@ impl Node {
         cx: &mut Evaluation<'_>,
         nodes: &mut Nodes,
         owner: &KeyBuf,
+        stays_open: bool,
     ) -> Evaluated<()> {
         for index in 0..self.children.len() {
             if let Some(mut child) = self.children[index].take_if(|child| child.is_changed) {
-                child.save_children(cx, nodes, owner)?;
+                child.save_children(cx, nodes, owner, stays_open)?;
                 self.set_link(index, nodes.save(cx, owner, self.link(index), &child)?);
+                child.is_changed = false;
+                child.paid_in = nodes.opening;
+                self.children[index] = stays_open.then_some(child);
             }
         }
         Ok(())

@@ -160,11 +160,13 @@ pub(super) struct Nodes {
     last_number: u64,
     /// The stored nodes that are no longer linked. Each has been loaded, so this replica has it.
     removed: Vec<u64>,
+    /// How often the tree has been opened again while it stayed in memory.
+    pub(super) opening: u32,
 }
 
 impl Nodes {
     pub(super) fn of(head: &Head<'_>) -> Nodes {
-        Nodes { tree: head.tree, last_number: head.last_number, removed: Vec::new() }
+        Nodes { tree: head.tree, last_number: head.last_number, ..Nodes::default() }
     }
 
     /// Reads the node that a link names, which must have this many levels.

@@ -76,6 +76,7 @@ fn guard_fails_at_any_other_revision_or_time() {
     let mut draft = begin(&engine, 7, 1000);
     draft.evaluate(&put("key", "value")).unwrap();
     let (context, command) = close(&mut draft).unwrap();
+    assert!(command.drafted(context).is_some());
     assert!(!command.is_blind(), "recovery must not take its write for granted");
     let instance = context.revision.instance();
     for (revision, now_ms) in

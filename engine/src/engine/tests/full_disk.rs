@@ -17,7 +17,7 @@ fn open(segments: u16) -> (Engine, SimDisk) {
 }
 
 /// Limits the disk so that `free` bytes remain.
-fn fill(disk: &SimDisk, free: u64) {
+pub(super) fn fill(disk: &SimDisk, free: u64) {
     let used: u64 = disk.paths().iter().map(|path| disk.metadata(path).unwrap().len).sum();
     disk.set_faults(Faults { capacity: used + free, ..Faults::default() });
 }

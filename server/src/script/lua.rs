@@ -124,7 +124,7 @@ impl Vm {
         self.limits.enforce(&self.lua, || {
             let result =
                 self.environment.enter(&self.lua, keys, arguments).and_then(|()| self.call(script, host, reply));
-            result.and(self.environment.leave())
+            result.and(self.environment.leave(&self.lua))
         })
     }
 

@@ -1,6 +1,7 @@
 //! The global variables of scripts: runs the prelude, and supplies the functions that it cannot express in Lua.
 
 use super::errors::{self, PRELUDE_CHUNK};
+use super::limits::{Reservation, check_limits};
 use super::{hex, sha1};
 use crate::redis::REDIS_VERSION;
 use crate::util::log_limiter::LogLimiter;
@@ -47,12 +48,13 @@ impl Environment {
     /// Sets `KEYS`, `ARGV` and the random seed for the next script.
     pub(super) fn enter(&self, lua: &Lua, keys: &[Bytes], arguments: &[Bytes]) -> mlua::Result<()> {
         self.random_state.set(rand::random());
-        let table = |strings: &[Bytes]| lua.create_sequence_from(strings.iter().map(LuaString::wrap));
-        self.set_inputs([Some(table(keys)?), Some(table(arguments)?)])
+        let _reservation = Reservation::new(lua, keys.iter().chain(arguments).map(|string| string.len() + 1).sum());
+        self.set_inputs([Some(sequence(lua, keys)?), Some(sequence(lua, arguments)?)])
     }
 
     /// Drops `KEYS` and `ARGV`, and with them whatever the script stored there.
-    pub(super) fn leave(&self) -> mlua::Result<()> {
+    pub(super) fn leave(&self, lua: &Lua) -> mlua::Result<()> {
+        let _reservation = Reservation::new(lua, 0);
         self.set_inputs([None, None])
     }
 
@@ -63,6 +65,18 @@ impl Environment {
         self.globals.set_readonly(true);
         result
     }
+}
+
+fn sequence(lua: &Lua, strings: &[Bytes]) -> mlua::Result<Table> {
+    let table = lua.create_table_with_capacity(strings.len(), 0)?;
+    for (index, string) in (1_usize..).zip(strings) {
+        // mlua exempts the garbage of its protected calls from the limit, so it must be collected in time.
+        if index.is_multiple_of(1024) {
+            check_limits(lua)?;
+        }
+        table.raw_seti(index, LuaString::wrap(string))?;
+    }
+    Ok(table)
 }
 
 /// Returns a number in `[0, 1)` from POSIX's `lrand48`, so that a seed gives the same sequence as in Redis.

@@ -14,6 +14,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 pub(super) const MAX_MEMORY: usize = 64 << 20;
 /// The least growth of the heap between full collections, in bytes. It also bounds the garbage that a script inherits.
 const MIN_COLLECTED: usize = 4 << 20;
+/// The most bytes of heap that one byte of input becomes. In MessagePack it can be a table (up to 64) and a slot in its
+/// parent (48 while the parent doubles).
+pub(super) const MAX_EXPANSION: usize = 128;
 
 /// The limits of the running script. Sizes are those of the whole heap, in bytes.
 #[derive(Default)]
@@ -79,6 +82,31 @@ impl Limits {
     fn schedule_collection(&self, lua: &Lua) {
         let size = lua.used_memory();
         self.collection_size.set(size + (self.max_size.get().saturating_sub(size) / 3).max(MIN_COLLECTED));
+    }
+}
+
+/// Lifts the allocator's limit while Rust builds values that are certain to fit. No Lua code may run meanwhile.
+///
+/// Under a limit, mlua makes a protected call for each string, table and store, which costs more than the operation.
+pub(super) struct Reservation<'a> {
+    lua: &'a Lua,
+    limit: usize,
+}
+
+impl<'a> Reservation<'a> {
+    /// Covers the values in `input_len` bytes, of which each takes at least one. Returns `None`, and leaves the limit
+    /// in force, if they might not fit.
+    pub(super) fn new(lua: &'a Lua, input_len: usize) -> Option<Reservation<'a>> {
+        let reservation = Reservation { lua, limit: lua.set_memory_limit(0).ok()? };
+        // The margin is for what any allocation can cause: a new page, or the doubling of the VM's table of strings.
+        let room = reservation.limit.checked_sub(lua.used_memory() + MAX_MEMORY / 2)?;
+        (input_len <= room / MAX_EXPANSION).then_some(reservation)
+    }
+}
+
+impl Drop for Reservation<'_> {
+    fn drop(&mut self) {
+        self.lua.set_memory_limit(self.limit).expect("a limit that was lifted can be set");
     }
 }
 

@@ -2,10 +2,12 @@
 
 use super::compiler::MAX_CACHED_SCRIPTS;
 use super::from_lua::MAX_DEPTH;
-use super::{Abort, Host, MAX_SOURCE_LEN, STACK_SIZE, Vm, hex, sha1};
+use super::limits::{MAX_EXPANSION, MAX_MEMORY, Reservation, root_cause};
+use super::{Abort, Host, MAX_SOURCE_LEN, STACK_SIZE, Vm, hex, sha1, to_lua};
 use crate::resp::ProtocolVersion::{Resp2, Resp3};
 use crate::resp::{Arguments, Frame, ProtocolVersion, ReplyWriter};
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
+use mlua::{Function, LuaString, Value};
 use skink_engine::command::{Form, Item, Sequence};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -221,6 +223,103 @@ fn memory_limit_ignores_garbage() {
         }
         expect(vm, "local s = ('x'):rep(2^22) for i = 1, 40 do s = s .. i end return 'done'", "done");
     });
+}
+
+#[test]
+fn conversions_count_toward_the_memory_limit() {
+    with_vm(|vm| {
+        let bombs = [
+            "redis.pcall('scalars')",
+            "select(2, pcall(cjson.decode, '[0' .. (',[]'):rep(99) .. ']'))",
+            r"select(2, pcall(cmsgpack.unpack, ('\145'):rep(99) .. 0))",
+            r"select(2, pcall(cmsgpack.unpack, ('\145'):rep(99))) .. i .. text",
+        ];
+        expect(vm, "return #('x'):rep(1000):rep(66000)", ":66000000");
+        for bomb in bombs {
+            // The first conversion has a reservation, which must not outlast it.
+            let source = format!(
+                "local text = ('x'):rep(1000) local function f(i) return {bomb} end
+                f(0) local ballast = text:rep(66000)
+                for i = 1, 40000 do ARGV[i] = f(i) end redis.call('unreachable')"
+            );
+            expect(vm, &source, "aborted: ERR script exceeded the memory limit");
+        }
+    });
+}
+
+fn reply(vm: &Vm, frame: &Frame) -> mlua::Result<()> {
+    to_lua::convert(&vm.lua, frame, Resp2, &mut BytesMut::new()).map(drop)
+}
+
+fn decode(vm: &Vm, decoder: &str, input: &[u8]) -> mlua::Result<Value> {
+    vm.lua.load(decoder).eval::<Function>()?.call(LuaString::wrap(input))
+}
+
+#[test]
+fn the_allocator_stops_a_conversion_that_does_not_fit() {
+    /// Builds values from a string of the given length, or from so many small elements that they need as much.
+    type Bomb = fn(&Vm, usize) -> mlua::Result<()>;
+    let small = 1 << 18;
+    // Enough for a reservation, but not for that of a bomb.
+    let large = MAX_MEMORY / 2 + small;
+    let bombs: [(usize, Bomb); 9] = [
+        (large, |vm, len| vm.environment.enter(&vm.lua, &[vec![0; len].into()], &[])),
+        (large, |vm, len| vm.environment.enter(&vm.lua, &[], &vec![Bytes::new(); len / 16])),
+        (large, |vm, len| reply(vm, &Frame::bulk(vec![0; len]))),
+        (large, |vm, len| reply(vm, &Frame::Array(vec![Frame::bulk(vec![0; len])]))),
+        (small, |vm, len| reply(vm, &Frame::Array(vec![Frame::OK; len / 32]))),
+        (large, |vm, len| decode(vm, "cjson.decode", format!("\"{}\"", "x".repeat(len / 2)).as_bytes()).map(drop)),
+        (small, |vm, len| decode(vm, "cjson.decode", format!("[{}0]", "[],".repeat(len / 32)).as_bytes()).map(drop)),
+        (large, |vm, len| {
+            let input = [&[0xc6][..], &(len as u32 / 2).to_be_bytes(), &vec![0; len / 2]].concat();
+            decode(vm, "cmsgpack.unpack", &input).map(drop)
+        }),
+        (small, |vm, len| decode(vm, "cmsgpack.unpack", &[vec![0xdd], vec![0x90; len / 32]].concat()).map(drop)),
+    ];
+    for (index, (room, bomb)) in bombs.into_iter().enumerate() {
+        with_vm(|vm| {
+            let limit = vm.lua.used_memory() + room;
+            vm.lua.set_memory_limit(limit).unwrap();
+            assert_eq!(Reservation::new(&vm.lua, 1).is_some(), room == large);
+            let error = bomb(vm, room + small).expect_err(&format!("bomb {index}"));
+            assert!(matches!(root_cause(&error), mlua::Error::MemoryError(_)), "bomb {index}: {error}");
+        });
+    }
+}
+
+#[test]
+fn garbage_of_a_long_conversion_stays_near_the_limit() {
+    let conversions: [fn(&Vm) -> mlua::Result<()>; 2] = [
+        |vm| vm.environment.enter(&vm.lua, &[], &vec![Bytes::new(); 50_000]),
+        |vm| reply(vm, &Frame::Array(vec![Frame::bulk(""); 50_000])),
+    ];
+    for convert in conversions {
+        with_vm(|vm| {
+            let result = vm.limits.enforce(&vm.lua, || {
+                let _ballast = vm.lua.create_string(vec![0; MAX_MEMORY - (1 << 20)])?;
+                // Luau's own collector now waits for the heap to double.
+                vm.lua.gc_collect()?;
+                convert(vm)?;
+                assert!(vm.lua.used_memory() < MAX_MEMORY + (5 << 20), "{} bytes", vm.lua.used_memory());
+                Ok(())
+            });
+            assert_eq!(result, Ok(()));
+        });
+    }
+}
+
+#[test]
+fn the_densest_inputs_fit_their_reservation() {
+    // Empty arrays, nested arrays, and maps whose keys and values are maps.
+    for element in [&b"\x90"[..], b"\x91\x91\x91\x90", b"\x83\x80\x80\x80\x80\x80\x80"] {
+        with_vm(|vm| {
+            // The last element doubles the array.
+            let input = [b"\xdc\x10\x01", &element.repeat(0x1001)[..]].concat();
+            let before = vm.lua.used_memory();
+            let _value = decode(vm, "cmsgpack.unpack", &input).unwrap();
+            assert!(vm.lua.used_memory() - before <= input.len() * MAX_EXPANSION, "{element:?}");
+        });
+    }
 }
 
 #[test]

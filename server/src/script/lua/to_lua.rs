@@ -2,7 +2,7 @@
 //!
 //! The reply is encoded and read back, so a script sees the same shapes as a client of the same protocol version.
 
-use super::limits::check_limits;
+use super::limits::{Reservation, check_limits};
 use crate::resp::{Frame, ProtocolVersion, ReplyWriter};
 use bytes::BytesMut;
 use mlua::{Lua, Value};
@@ -17,6 +17,7 @@ pub(super) fn convert(
 ) -> mlua::Result<Value> {
     buffer.clear();
     frame.write(&mut ReplyWriter::new(buffer, version));
+    let _reservation = Reservation::new(lua, buffer.len());
     read(lua, &mut &buffer[..])
 }
 

@@ -6,6 +6,7 @@
 use super::call::FirstError;
 use super::json::{ARRAY_MARKER, Settings};
 use super::{MAX_DEPTH, check_limits};
+use crate::script::lua::limits::Reservation;
 use mlua::{Error, Lua, Table, Value};
 use serde::de::{self, DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
 use skink_engine::command::Double;
@@ -19,6 +20,7 @@ pub(super) fn decode(lua: &Lua, settings: Settings, text: &[u8]) -> mlua::Result
     if text.get(..2).is_some_and(|start| start.contains(&0)) {
         return Err(Error::runtime("JSON parser does not support UTF-16 or UTF-32"));
     }
+    let _reservation = Reservation::new(lua, text.len());
     let mut marker = None;
     if settings.mark_arrays {
         let table = lua.create_table_from([(ARRAY_MARKER, true)])?;

@@ -2,6 +2,7 @@
 
 use super::call::{Call, FirstError, MAX_RESULTS, Output, define, shape};
 use super::{MAX_DEPTH, check_limits};
+use crate::script::lua::limits::Reservation;
 use mlua::{Error, ExternalResult, Lua, MultiValue, Table, Value};
 use rmp::encode;
 use rmp_serde::decode::Error::{InvalidDataRead, InvalidMarkerRead};
@@ -73,6 +74,7 @@ fn unpack(call: &Call, limit: i32, offset: i32) -> mlua::Result<MultiValue> {
     let mut parser = rmp_serde::Deserializer::new(input.get(offset as usize..).ok_or_else(beyond_end)?);
     let mut values = MultiValue::new();
     let error = FirstError::default();
+    let _reservation = Reservation::new(call.lua, parser.get_ref().len());
     while !parser.get_ref().is_empty() && (wants_all || values.len() < limit as usize) {
         if values.len() == MAX_RESULTS {
             return Err(Error::runtime(

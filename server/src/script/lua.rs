@@ -21,7 +21,7 @@ use bytes::{Bytes, BytesMut};
 use compiler::Cache;
 use environment::Environment;
 use from_lua::ReplyEncoder;
-use limits::{Limits, check_limits, out_of_memory};
+use limits::{Limits, Reservation, check_limits, out_of_memory};
 use mlua::{Lua, LuaOptions, MultiValue, StdLib, Value};
 use sha1::{Digest, Sha1};
 use std::rc::Rc;
@@ -130,20 +130,22 @@ impl Vm {
 
     fn call(&self, script: &Script, host: &mut dyn Host, reply: &mut ReplyWriter<'_>) -> mlua::Result<()> {
         let protocol = |is_resp3| if is_resp3 { ProtocolVersion::Resp3 } else { ProtocolVersion::Resp2 };
-        let mut buffer = BytesMut::new();
-        // Returns the result, and whether it is an error table.
+        let mut buffer = BytesMut::with_capacity(512);
+        // Returns the result, and whether it is an error table. The interrupt at its call has checked the limits.
         let serve = |lua: &Lua, (is_acl_check, is_resp3, values): (bool, bool, MultiValue)| {
-            check_limits(lua)?;
-            let frame = match from_lua::arguments(lua, values)? {
+            let frame = match from_lua::arguments(lua, &values)? {
                 Err(text) => Frame::error(text),
                 Ok(arguments) if is_acl_check => host.is_allowed(arguments).map_or_else(Frame::error, Frame::Boolean),
                 Ok(arguments) => host.call(arguments).map_err(|abort| limits::abort(lua, abort))?,
             };
             Ok((to_lua::convert(lua, &frame, protocol(is_resp3), &mut buffer)?, matches!(frame, Frame::Error(_))))
         };
-        let (succeeded, result, line, is_resp3): (bool, Value, Option<usize>, bool) = self
-            .lua
-            .scope(|scope| self.environment.runner.call((&script.function, scope.create_function_mut(serve)?)))?;
+        let (succeeded, result, line, is_resp3): (bool, Value, Option<usize>, bool) = self.lua.scope(|scope| {
+            let reservation = Reservation::new(&self.lua, 1);
+            let serve = scope.create_function_mut(serve)?;
+            drop(reservation);
+            self.environment.runner.call((&script.function, serve))
+        })?;
         if succeeded {
             return self.encoder.write(&self.lua, &result, protocol(is_resp3), reply);
         }

@@ -45,11 +45,13 @@ impl Environment {
         Ok(Environment { runner, globals: lua.globals(), input_names, random_state })
     }
 
-    /// Sets `KEYS`, `ARGV` and the random seed for the next script.
+    /// Sets `KEYS`, `ARGV` and the random seed for the next script, and freezes the globals.
     pub(super) fn enter(&self, lua: &Lua, keys: &[Bytes], arguments: &[Bytes]) -> mlua::Result<()> {
         self.random_state.set(rand::random());
         let _reservation = Reservation::new(lua, keys.iter().chain(arguments).map(|string| string.len() + 1).sum());
-        self.set_inputs([Some(sequence(lua, keys)?), Some(sequence(lua, arguments)?)])
+        self.set_inputs([Some(sequence(lua, keys)?), Some(sequence(lua, arguments)?)])?;
+        self.globals.set_readonly(true);
+        Ok(())
     }
 
     /// Drops `KEYS` and `ARGV`, and with them whatever the script stored there.
@@ -60,10 +62,7 @@ impl Environment {
 
     fn set_inputs(&self, tables: [Option<Table>; 2]) -> mlua::Result<()> {
         self.globals.set_readonly(false);
-        let result =
-            self.input_names.iter().zip(tables).try_for_each(|(name, table)| self.globals.raw_set(name, table));
-        self.globals.set_readonly(true);
-        result
+        self.input_names.iter().zip(tables).try_for_each(|(name, table)| self.globals.raw_set(name, table))
     }
 }
 

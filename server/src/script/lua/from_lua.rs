@@ -13,14 +13,14 @@ use skink_engine::command::{Double, MAX_REPLY_LEN};
 pub(super) const MAX_DEPTH: usize = 1000;
 
 /// Returns a command's arguments, or the error reply if the values cannot be arguments.
-pub(super) fn arguments(lua: &Lua, values: MultiValue) -> mlua::Result<Result<Arguments, &'static str>> {
+pub(super) fn arguments(lua: &Lua, values: &MultiValue) -> mlua::Result<Result<Arguments, &'static str>> {
     if values.is_empty() {
         return Ok(Err("ERR Please specify at least one argument for this redis lib call"));
     }
     let mut arguments = Arguments::with_capacity(values.len());
     let mut bytes_left = MAX_MEMORY;
     for value in values {
-        let bytes: &[u8] = match (&value, number(&value)) {
+        let bytes: &[u8] = match (value, number(value)) {
             (Value::String(text), _) => &text.as_bytes(),
             (_, Some(number)) => &Double(number).text(),
             _ => return Ok(Err("ERR Lua redis lib command arguments must be strings or integers")),
@@ -112,13 +112,14 @@ impl Encoding<'_, '_> {
             }
             return Ok(());
         }
-        let len = table.sequence_values::<Value>().try_fold(0, |len, entry| entry.map(|_| len + 1))?;
+        // Any value converts to a `bool`, for which mlua creates no reference.
+        let len = table.sequence_values::<bool>().try_fold(0, |len, entry| entry.map(|_| len + 1))?;
         self.out.array(len);
         (1..=len).try_for_each(|index| self.value(&table.raw_get(index)?, depth))
     }
 
     fn entries(&mut self, table: &Table, is_map: bool, depth: usize) -> mlua::Result<()> {
-        let len = table.pairs::<Value, Value>().try_fold(0, |len, entry| entry.map(|_| len + 1))?;
+        let len = table.pairs::<bool, bool>().try_fold(0, |len, entry| entry.map(|_| len + 1))?;
         if is_map {
             self.out.map(len)
         } else {

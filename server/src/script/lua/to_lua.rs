@@ -1,12 +1,12 @@
 //! Converts a command's reply to a Lua value.
 //!
-//! The reply is encoded and read back, so a script sees the same shapes as a client of the same protocol version.
+//! Any reply but an integer or a string is encoded and read back, so a script sees the same shapes as a client of the
+//! same protocol version.
 
 use super::limits::{Reservation, check_limits};
 use crate::resp::{Frame, ProtocolVersion, ReplyWriter};
 use bytes::BytesMut;
 use mlua::{Lua, Value};
-use std::str::FromStr;
 
 /// Converts `frame`, with `buffer` as scratch space.
 pub(super) fn convert(
@@ -15,10 +15,19 @@ pub(super) fn convert(
     version: ProtocolVersion,
     buffer: &mut BytesMut,
 ) -> mlua::Result<Value> {
-    buffer.clear();
-    frame.write(&mut ReplyWriter::new(buffer, version));
-    let _reservation = Reservation::new(lua, buffer.len());
-    read(lua, &mut &buffer[..])
+    match frame {
+        Frame::Integer(number) => Ok(Value::Number(*number as f64)),
+        Frame::Bulk(bytes) => {
+            let _reservation = Reservation::new(lua, bytes.len() + 1);
+            lua.create_string(bytes).map(Value::String)
+        }
+        _ => {
+            buffer.clear();
+            frame.write(&mut ReplyWriter::new(buffer, version));
+            let _reservation = Reservation::new(lua, buffer.len());
+            read(lua, &mut &buffer[..])
+        }
+    }
 }
 
 /// Consumes one reply. Recursion is bounded because only the server builds frames.
@@ -29,7 +38,7 @@ fn read(lua: &Lua, input: &mut &[u8]) -> mlua::Result<Value> {
     let tagged = |tag: &str, value: Value| lua.create_table_from([(tag, value)]).map(Value::Table);
     match (sigil, text) {
         (b'$' | b'*', b"-1") => Ok(Value::Boolean(false)),
-        (b'$', _) => string(take_line(input, parse(text)?)?),
+        (b'$', _) => string(take_line(input, length(text))?),
         (b':', _) => parse(text).map(Value::Number),
         (b'_', _) => Ok(Value::Nil),
         (b'#', _) => Ok(Value::Boolean(text == b"t")),
@@ -39,14 +48,14 @@ fn read(lua: &Lua, input: &mut &[u8]) -> mlua::Result<Value> {
         (b'%' | b'~', _) => {
             let table = lua.create_table()?;
             let is_map = *sigil == b'%';
-            for _ in 0..parse::<usize>(text)? {
+            for _ in 0..length(text) {
                 check_limits(lua)?;
                 table.raw_set(read(lua, input)?, if is_map { read(lua, input)? } else { Value::Boolean(true) })?;
             }
             tagged(if is_map { "map" } else { "set" }, Value::Table(table))
         }
         (b'*' | b'>', _) => {
-            let len = parse(text)?;
+            let len = length(text);
             let table = lua.create_table_with_capacity(len, 0)?;
             for index in 1..=len {
                 check_limits(lua)?;
@@ -63,7 +72,11 @@ fn take_line<'a>(input: &mut &'a [u8], len: usize) -> mlua::Result<&'a [u8]> {
     input.split_off(..len + 2).map(|line| &line[..len]).ok_or_else(malformed)
 }
 
-fn parse<T: FromStr>(text: &[u8]) -> mlua::Result<T> {
+fn length(digits: &[u8]) -> usize {
+    digits.iter().fold(0, |length, digit| length * 10 + usize::from(digit - b'0'))
+}
+
+fn parse(text: &[u8]) -> mlua::Result<f64> {
     str::from_utf8(text).ok().and_then(|text| text.parse().ok()).ok_or_else(malformed)
 }
 

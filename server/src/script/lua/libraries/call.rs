@@ -1,7 +1,7 @@
 //! What the library functions share: arguments with the coercions and errors of Lua 5.1, and bounded results.
 
 use super::{check_limits, out_of_memory};
-use crate::script::lua::limits::MAX_MEMORY;
+use crate::script::lua::limits::{MAX_MEMORY, Reservation};
 use mlua::{BorrowedBytes, Error, IntoLuaMulti, Lua, LuaString, MultiValue, Result, Table, Value};
 use std::{cell::Cell, fmt::Display};
 
@@ -132,6 +132,7 @@ impl<'a> Output<'a> {
     }
 
     pub fn finish(self) -> Result<LuaString> {
+        let _reservation = Reservation::new(self.lua, self.len() + 1);
         self.lua.create_string(self.bytes)
     }
 }

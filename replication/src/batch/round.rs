@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// A round starts no further call after this time, because other writes wait for it.
+/// A round starts no further call after this time and its extension, because other writes wait for it.
 pub(crate) const TIME_SLICE: Duration = Duration::from_millis(5);
 
 /// The reply to a call, or why there is none.
@@ -60,9 +60,19 @@ pub(crate) struct RoundHandle {
     results: Arc<Mutex<Results>>,
     is_cancelled: Arc<AtomicBool>,
     is_writing: Arc<AtomicBool>,
+    extension: Arc<Mutex<Duration>>,
 }
 
 impl RoundHandle {
+    /// Returns for how long after [`TIME_SLICE`] the round may start calls.
+    pub(crate) fn extension(&self) -> Duration {
+        *self.extension.lock()
+    }
+
+    pub(crate) fn set_extension(&self, extension: Duration) {
+        *self.extension.lock() = extension;
+    }
+
     pub(crate) fn is_writing(&self) -> bool {
         self.is_writing.load(Ordering::Relaxed)
     }
@@ -93,6 +103,7 @@ pub struct Round {
     clock: Arc<dyn Clock>,
     /// When the first call began.
     began: Option<Duration>,
+    extension: Arc<Mutex<Duration>>,
     results: Arc<Mutex<Results>>,
     is_cancelled: Arc<AtomicBool>,
 }
@@ -101,7 +112,12 @@ impl Round {
     pub(crate) fn new(engine: &Arc<Engine>, guard: Guard, max_len: usize, calls: Vec<Bytes>) -> (Round, RoundHandle) {
         let draft = Draft::new(engine, guard, max_len);
         let is_writing = Arc::clone(draft.write_flag());
-        let handle = RoundHandle { results: Arc::default(), is_cancelled: Arc::default(), is_writing };
+        let handle = RoundHandle {
+            results: Arc::default(),
+            is_cancelled: Arc::default(),
+            is_writing,
+            extension: Arc::default(),
+        };
         let round = Round {
             calls: calls.into_iter(),
             draft,
@@ -109,6 +125,7 @@ impl Round {
             reply_capacity: MAX_CALL_LEN,
             clock: Arc::clone(&engine.environment().clock),
             began: None,
+            extension: Arc::clone(&handle.extension),
             results: Arc::clone(&handle.results),
             is_cancelled: Arc::clone(&handle.is_cancelled),
         };
@@ -125,7 +142,7 @@ impl Round {
     pub fn run_next(&mut self, run: impl FnOnce(&Bytes, &mut Draft) -> Ending) -> bool {
         let now = self.clock.elapsed();
         let began = *self.began.get_or_insert(now);
-        if now >= began + TIME_SLICE || self.is_cancelled.load(Ordering::SeqCst) {
+        if now >= began + TIME_SLICE + *self.extension.lock() || self.is_cancelled.load(Ordering::SeqCst) {
             return false;
         }
         let Some(call) = self.calls.next() else { return false };

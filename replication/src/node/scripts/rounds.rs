@@ -8,6 +8,9 @@
 //!
 //! No proposal is ordered while holding or running, so that the batch directly follows the state that the calls read.
 //! That only makes it likely: safety rests on the guards (L2). If they fail, the calls run again.
+//!
+//! No call runs while a batch commits. So that a slow commit does not leave the script thread mostly idle, a round is
+//! extended to the duration of the last commit, for as long as no proposal waits.
 
 use super::links::{Links, Route};
 use super::{group_size, overloaded};
@@ -28,6 +31,9 @@ use skink_engine::command::{Action, CommandError, Guard, Reply, Transaction};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
+
+/// A round is extended by at most one part in this many of the script timeout, however long a commit has stalled.
+const EXTENSION_PART: u32 = 10;
 
 /// Calls of one client.
 struct Group {
@@ -70,6 +76,8 @@ struct Running {
     guard: Guard,
     /// The time for the header. Unlike the guard's, it may be behind the log's.
     clock_ms: u64,
+    /// When it began, on the monotonic clock and in ticks.
+    began: Duration,
     since: u64,
     /// The ticks that found it evaluating a write. They count twice towards the deadline, because other writers also
     /// wait while its batch executes.
@@ -96,6 +104,8 @@ struct Proposed {
     /// The first calls of those groups.
     calls: Vec<Completed>,
     outcome: Arc<Mutex<Option<BatchOutcome>>>,
+    /// When it was proposed, on the monotonic clock.
+    at: Duration,
 }
 
 #[derive(Default)]
@@ -105,6 +115,8 @@ pub(super) struct Rounds {
     queued_bytes: usize,
     state: State,
     proposed: Option<Proposed>,
+    /// The time from the last round's proposal to its outcome.
+    commit_time: Duration,
 }
 
 impl Rounds {
@@ -175,7 +187,13 @@ impl Rounds {
         if let Some(outcome) = outcome
             && let Some(proposed) = self.proposed.take()
         {
+            self.commit_time = core.cx.elapsed().saturating_sub(proposed.at);
             self.settle(core, links, proposed, outcome);
+        }
+        if let State::Running(running) = &self.state
+            && has_waiting_proposals(core)
+        {
+            running.end_extension(core);
         }
         let max_drain = core.cx.options.request_timeout / DRAIN_PART;
         let max_run = core.cx.options.script_timeout;
@@ -188,7 +206,8 @@ impl Rounds {
                 State::Open
             }
             State::Running(running)
-                if running.handle.is_finished() || is_late(core, running.since, running.write_ticks, max_run) =>
+                if running.handle.is_finished()
+                    || is_late(core, running.charged_since(core), running.write_ticks, max_run) =>
             {
                 self.propose(core, recovery, running)
             }
@@ -263,13 +282,19 @@ impl Rounds {
         let guard = Guard { revision: core.executed().next().revision(0), now_ms };
         let max_len = batch::max_len(&cx.engine, (!core.paxos().is_standalone()).then_some(MAX_BODY_LEN));
         let (round, handle) = Round::new(&cx.engine, guard, max_len, calls);
+        if !has_waiting_proposals(core) {
+            let max_extension = cx.options.script_timeout / EXTENSION_PART;
+            handle.set_extension(self.commit_time.saturating_sub(TIME_SLICE).min(max_extension));
+        }
+        let began = cx.elapsed();
         core.cx.emit(Output::RunRound(Box::new(round)));
-        Some(Running { handle, groups, ballot, guard, clock_ms, since: core.cx.now, write_ticks: 0 })
+        Some(Running { handle, groups, ballot, guard, clock_ms, began, since: core.cx.now, write_ticks: 0 })
     }
 
     /// Ends a round, proposes the writes of its complete calls, and returns the next state.
     fn propose(&mut self, core: &mut Core, recovery: &Recovery, running: Running) -> State {
-        let Running { handle, mut groups, guard, clock_ms, since, .. } = running;
+        let since = running.charged_since(core);
+        let Running { handle, mut groups, guard, clock_ms, .. } = running;
         let Results { stage, mut calls, mut transactions } = handle.end();
         if stage == Stage::InCall {
             let text = format!(
@@ -305,7 +330,7 @@ impl Rounds {
         let next = yield_after(core, since);
         let batch = LocalBatch { time_ms: clock_ms, ..core.ordering.own_batch(&core.cx, transactions) };
         let slot = Arc::new(Mutex::new(None));
-        self.proposed = Some(Proposed { groups, calls, outcome: Arc::clone(&slot) });
+        self.proposed = Some(Proposed { groups, calls, outcome: Arc::clone(&slot), at: core.cx.elapsed() });
         let reply = Box::new(move |outcome| *slot.lock() = Some(outcome));
         let gate = recovery.proposal_gate(core);
         core.ordering.submit_with_checked_time(&mut core.cx, gate, ROUND_PROXY, batch, Some(reply));
@@ -347,6 +372,18 @@ impl Rounds {
 }
 
 impl Running {
+    /// Shortens the extension to the part that has passed.
+    fn end_extension(&self, core: &Core) {
+        let passed = core.cx.elapsed().saturating_sub(self.began + TIME_SLICE);
+        self.handle.set_extension(self.handle.extension().min(passed));
+    }
+
+    /// Returns the tick from which the round's time counts. Its extension delays no write, and must not take time from
+    /// the last call.
+    fn charged_since(&self, core: &Core) -> u64 {
+        self.since + self.handle.extension().div_duration_f64(core.cx.options.tick) as u64
+    }
+
     /// Returns whether the round's instance is still free. Stop signs and barriers are not held back.
     fn is_current(&self, core: &Core, recovery: &Recovery) -> bool {
         can_run(core, recovery)
@@ -364,6 +401,10 @@ fn can_run(core: &Core, recovery: &Recovery) -> bool {
     can_propose && !core.is_replaying() && !recovery.phase().is_handoff() && !recovery.needs_written_wal()
 }
 
+fn has_waiting_proposals(core: &Core) -> bool {
+    core.ordering.queue().waiting() > 0
+}
+
 /// Returns whether the state reflects the whole log.
 fn is_drained(core: &Core) -> bool {
     core.executed() == core.paxos().accepted() && core.execution.is_in_order()
@@ -376,8 +417,8 @@ fn is_late(core: &Core, since: u64, reserved_ticks: u64, limit: Duration) -> boo
 
 /// Returns the state after a hold. If writes have waited beyond the time slice, they get as much time to themselves.
 fn yield_after(core: &Core, since: u64) -> State {
-    let excess = (core.cx.now - since).saturating_sub(core.cx.options.ticks(TIME_SLICE));
-    if excess > 0 && core.ordering.queue().waiting() > 0 {
+    let excess = core.cx.now.saturating_sub(since + core.cx.options.ticks(TIME_SLICE));
+    if excess > 0 && has_waiting_proposals(core) {
         State::Yielding { until: core.cx.now + excess }
     } else {
         State::Open

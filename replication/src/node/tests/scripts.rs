@@ -151,6 +151,55 @@ fn deadline_reserves_time_to_execute_the_writes() {
     }
 }
 
+/// Commits a round in `ms` milliseconds of the leader's clock.
+fn commit_in(cluster: &mut Cluster, leader: u8, ms: u64) {
+    let (answer, round) = begin(cluster, leader, &["other"]);
+    finish(round);
+    cluster.cycle(id(leader));
+    cluster.advance_clock(leader, ms);
+    wait(cluster, &answer);
+}
+
+#[test]
+fn round_lasts_as_long_as_a_commit_until_a_write_waits() {
+    // Each call takes 4 ms.
+    for (commit_ms, write_after, expected) in
+        [(0, None, 2), (40, None, 10), (400, None, 27), (40, Some(1), 2), (40, Some(7), 7)]
+    {
+        let (mut cluster, leader, follower) = three();
+        commit_in(&mut cluster, leader, commit_ms);
+        let (answer, mut round) = begin(&mut cluster, leader, &["n"; 30]);
+        let mut calls = 0;
+        while round.run_next(interpret) {
+            calls += 1;
+            cluster.advance_clock(leader, 4);
+            if write_after == Some(calls) {
+                cluster.write(follower, "held");
+            }
+            settle(&mut cluster);
+        }
+        drop(round);
+        assert_eq!(values(&mut cluster, &answer).len(), expected, "{commit_ms} ms, a write after {write_after:?}");
+    }
+}
+
+#[test]
+fn extension_postpones_the_deadline_unless_a_write_waits() {
+    for (has_write, expected) in [(false, 105), (true, 100)] {
+        let (mut cluster, leader, _) = three();
+        commit_in(&mut cluster, leader, 60);
+        let (_, round) = begin(&mut cluster, leader, &["n"]);
+        if has_write {
+            cluster.write(leader, "held");
+        }
+        let last = (0..200).find(|_| {
+            cluster.tick();
+            round.cancel_flag().load(Ordering::SeqCst)
+        });
+        assert_eq!(last, Some(expected));
+    }
+}
+
 #[test]
 fn round_that_never_runs_is_repeated() {
     let (mut cluster, _, follower) = three();

@@ -7,12 +7,13 @@
 //!
 //! A *base* is a checkpoint, kept through hard links. A *span* is an immutable file with the batches that were executed
 //! between two instances. The replication layer copies them from the WAL before each checkpoint, so the WAL is trimmed
-//! as usual and startup reads nothing here.
+//! as usual and startup reads nothing here. Short spans are then merged into longer ones.
 //!
 //! The database never depends on its archive. After a failure the archive continues at a new base, and on a full disk
 //! it is given up before writes are refused.
 
 mod corruption;
+mod merge;
 mod span;
 mod timeline;
 
@@ -74,6 +75,14 @@ struct Upkeep {
     considered: Option<Instance>,
     /// Whether the folder may hold files that are not in the timeline.
     has_garbage: bool,
+    /// The spans up to this instance are not merged: a backup reads them or has them, or their merge has failed.
+    sealed: Instance,
+}
+
+impl Upkeep {
+    fn seal(&mut self, timeline: &Timeline) {
+        self.sealed = timeline.spans.iter().map(|span| span.extent.to.instance).fold(self.sealed, Ord::max);
+    }
 }
 
 /// The contents of an archive, which stay on disk until this value is dropped or the disk runs low on space.
@@ -117,9 +126,13 @@ impl Archive {
         }
     }
 
-    /// Keeps the current contents from expiring.
+    /// Keeps the current contents from expiring, and from being merged.
     pub fn pin(&self) -> PinnedArchive {
-        self.locked(|_| PinnedArchive { timeline: self.timeline(), _pin: Arc::clone(&self.pins) })
+        self.locked(|upkeep| {
+            let timeline = self.timeline();
+            upkeep.seal(&timeline);
+            PinnedArchive { timeline, _pin: Arc::clone(&self.pins) }
+        })
     }
 
     /// Starts a span at the end of the range that includes the newest checkpoint, which becomes a base if there is no
@@ -159,7 +172,7 @@ impl Archive {
             let loaded = self.load().inspect_err(|fault| tracing::warn!(%fault, "cannot read the archive"));
             self.is_read.store(true, Ordering::Release);
             // Files that could not be read are not garbage.
-            Upkeep { considered: None, has_garbage: loaded.unwrap_or(false) }
+            Upkeep { considered: None, has_garbage: loaded.unwrap_or(false), sealed: Instance::ZERO }
         }))
     }
 
@@ -174,6 +187,9 @@ impl Archive {
         let (mut timeline, damage) = Timeline::read(disk, &self.folder)?;
         for fault in damage {
             tracing::warn!(%fault, "a file of the archive is unusable, which leaves a gap in the restorable history");
+        }
+        if let Err(fault) = self.remove_covered(&mut timeline.spans) {
+            tracing::warn!(%fault, "failed to remove redundant files of the archive");
         }
         // Startup fell back to an older checkpoint, and overwrites the bytes that these bases share with it (S1).
         let newest = self.checkpoints.last_checkpoint();
@@ -321,6 +337,14 @@ impl Archive {
         Ok(upkeep.has_garbage)
     }
 
+    /// Durably gives a finished span its name.
+    fn publish(&self, span: Span) -> Result<Span, Fault> {
+        let path = self.folder.join(span.name());
+        self.data.disk().rename(&span.path, &path).map_err(Fault::io("renaming", &span.path))?;
+        self.sync(&self.folder)?;
+        Ok(Span { path, ..span })
+    }
+
     fn sync(&self, folder: &Path) -> Result<(), Fault> {
         self.data.disk().sync_folder(folder).map_err(Fault::sync(folder))
     }
@@ -365,16 +389,11 @@ impl Extension<'_> {
     /// # Errors
     /// Those of [`Extension::append`].
     pub fn finish(mut self, to: Mark, version: ClusterVersion) -> Result<(), Fault> {
-        let Archive { data, folder, .. } = self.archive;
-        let span = self.writer.finish(data.format.shape.cluster, version.into(), self.from, to)?;
-        let path = folder.join(span.name());
+        let span = self.writer.finish(self.archive.data.format.shape.cluster, version.into(), self.from, to)?;
         self.archive.locked(|_| {
             self.check_start()?;
-            data.disk().rename(&span.path, &path).map_err(Fault::io("renaming", &span.path))?;
-            self.archive.sync(folder)?;
-            self.archive.change(|timeline| {
-                timeline.merge(Timeline { spans: vec![Span { path, ..span }], ..Timeline::default() })
-            });
+            let spans = vec![self.archive.publish(span)?];
+            self.archive.change(|timeline| timeline.merge(Timeline { spans, ..Timeline::default() }));
             Ok(())
         })
     }

@@ -370,6 +370,13 @@ impl Worker {
         }
         self.common.wants_checkpoint.store(false, Ordering::Relaxed);
         let _ = self.shared.push(Job::CheckpointDone(result.as_ref().ok().copied()));
+        // Early checkpoints leave many short spans. A backup or a shutdown should not wait for their merge.
+        if result.is_ok()
+            && !is_requested
+            && let Err(fault) = engine.archive().merge_spans()
+        {
+            tracing::warn!(%fault, "failed to merge files of the archive");
+        }
         result.map(drop)
     }
 

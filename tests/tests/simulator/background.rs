@@ -1,5 +1,6 @@
 //! A process's background thread: checkpoints, verification of donor transfers, compaction, WAL preallocation, sweeps.
 
+use crate::checkers::point_in_time;
 use crate::injected_bugs::InjectedBug;
 use crate::plan::MS;
 use crate::process::{Input, Job};
@@ -48,6 +49,9 @@ impl World {
                 let _ = archiver::archive(&process.engine, &first, &cut, &mut || ());
                 let result = process.engine.checkpoint(&cut, false);
                 let answer = result.as_ref().map(|info| *info).map_err(ToString::to_string);
+                if result.is_ok() && replies.is_empty() {
+                    self.merged_spans += point_in_time::merge_spans(process.engine.archive())?;
+                }
                 replies.into_iter().for_each(|reply| reply(answer.clone()));
                 match result {
                     Err(fault) if !fault.is_transient() => return self.failed(at, &fault),

@@ -41,6 +41,8 @@ pub struct Done {
     pub read_misses: u64,
     /// Commands that point-in-time restores replayed.
     pub restored_commands: u64,
+    /// Files that merges have saved in the archives.
+    pub merged_spans: usize,
     pub trees: Trees,
     pub jobs: Jobs,
     pub finalization: Finalization,
@@ -110,6 +112,7 @@ pub fn run_plan(plan: Plan) -> Result<Done, String> {
         let restored_commands = plan.retention.map_or(Ok(0), |_| crate::checkers::point_in_time::check(&mut world))?;
         let done = Done {
             restored_commands,
+            merged_spans: world.merged_spans,
             trees,
             jobs: jobs::check(&world)?,
             finalization: world.finalization,

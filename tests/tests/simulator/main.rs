@@ -100,12 +100,15 @@ fn point_in_time_restores_equal_the_model() {
     let plans =
         (first..first + number("SKINK_SIM_COUNT").unwrap_or(12)).map(|it| Plan::of_seed(it, Rules::default(), None));
     let mut restored_commands = 0;
+    let mut merged_spans = 0;
     for plan in plans.filter(|plan| !plan.loses_syncs) {
         let done = campaign::run_plan(Plan { retention: Some(plan::RETENTION), ..plan });
         let done = done.unwrap_or_else(|what| panic!("{what}\nreproduce: SKINK_SIM_FIRST={}", plan.seed));
         restored_commands += done.restored_commands;
+        merged_spans += done.merged_spans;
     }
     assert!(restored_commands > 0, "no restore replayed anything");
+    assert!(merged_spans > 0, "no spans were merged");
 }
 
 #[test]

@@ -108,6 +108,8 @@ pub struct World {
     pub last_loss: Option<u64>,
     /// Number of times a disk lost synced writes.
     pub sync_losses: u64,
+    /// Files that merges have saved in the archives.
+    pub merged_spans: usize,
     /// Number of graceful shutdowns.
     pub stops: u64,
     pub finalization: Finalization,
@@ -145,6 +147,7 @@ impl World {
             unrest: 0,
             last_loss: None,
             sync_losses: 0,
+            merged_spans: 0,
             stops: 0,
             finalization: Finalization::default(),
             trace: None,

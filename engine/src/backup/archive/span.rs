@@ -143,11 +143,22 @@ impl Span {
 
     /// Verifies the span and copies it durably to a new file.
     pub(crate) fn copy(&self, disk: &dyn Disk, to: &Path) -> Result<(), Fault> {
-        let (mut reader, mut writer) = (self.read(disk)?, SpanWriter::create(disk, to)?);
-        while let Some(batch) = reader.next_batch()? {
-            writer.append(&batch)?;
+        Span::concatenate(disk, std::slice::from_ref(self), to).map(drop)
+    }
+
+    /// Verifies one or more consecutive spans, and copies them durably into one new file.
+    pub(super) fn concatenate(disk: &dyn Disk, parts: &[Span], to: &Path) -> Result<Span, Fault> {
+        let (first, last) = (&parts[0], &parts[parts.len() - 1]);
+        let mut writer = SpanWriter::create(disk, to)?;
+        // A range may start at this time, even if the first part has no batch.
+        writer.first_ms = Some(first.extent.first_ms);
+        for part in parts {
+            let mut reader = part.read(disk)?;
+            while let Some(batch) = reader.next_batch()? {
+                writer.append(&batch)?;
+            }
         }
-        writer.finish(self.cluster, self.cluster_version, self.extent.from, self.extent.to).map(drop)
+        writer.finish(last.cluster, last.cluster_version, first.extent.from, last.extent.to)
     }
 }
 

@@ -69,6 +69,19 @@ impl Replica {
         (0..count).for_each(|_| self.hour(Some(len)).unwrap());
     }
 
+    /// Keeps so much that the only bases are the empty state and the first checkpoint.
+    fn with_long_retention(self) -> Replica {
+        self.engine.archive().set_retention(Some(Duration::from_millis(1000 * HOUR_MS)));
+        self
+    }
+
+    fn merged_hours(&self, count: usize) {
+        for _ in 0..count {
+            self.hours(1, 1000);
+            self.engine.archive().merge_spans().unwrap();
+        }
+    }
+
     fn maintain(&self) -> Result<(), Fault> {
         while self.engine.maintain(&|_| ())? {}
         Ok(())
@@ -158,9 +171,65 @@ fn power_cut_at_any_step_leaves_no_gap() {
 }
 
 #[test]
-fn history_is_given_up_before_writes_are_refused() {
+fn merges_keep_every_batch_and_spare_the_spans_of_a_running_backup() {
+    let (replica, (remote, ..)) = (Replica::new(1).with_long_retention(), environment(2, 4 << 20));
+    replica.merged_hours(3);
+    let mut source = replica.engine.outgoing_backup().unwrap();
+    replica.merged_hours(16);
+    assert_eq!((replica.ranges(), replica.files()), (vec![(0, 19)], 2 + 3));
+    assert_eq!(verify(&replica.environment, Path::new("/data")).unwrap().archived_batches, 19);
+    let repository = Repository::open(&remote, Path::new("/backups")).unwrap();
+    repository.add(&source.manifest().clone(), &mut source, &|_, _| ()).unwrap();
+    drop(repository);
+    assert_eq!(remote_ranges(&remote), [(0, 3)]);
+    replica.back_up(&remote).unwrap();
+    assert_eq!(remote_ranges(&remote), [(0, 19)]);
+}
+
+#[test]
+fn merges_stop_at_bases() {
     let replica = Replica::new(1);
-    replica.engine.archive().set_retention(Some(Duration::from_millis(1000 * HOUR_MS)));
+    for _ in 0..4 {
+        replica.merged_hours(1);
+        let timeline = replica.engine.archive().timeline();
+        assert!(timeline.bases[1..].iter().all(|base| timeline.spans.iter().any(|span| span.extent.to == base.mark)));
+    }
+}
+
+#[test]
+fn power_cut_at_any_step_of_a_merge_keeps_the_range() {
+    for changes in 0.. {
+        let replica = Replica::new(changes).with_long_retention();
+        replica.hours(4, 1000);
+        let ranges = replica.engine.archive().timeline().ranges();
+        replica.disk.set_faults(Faults { changes_until_power_cut: Some(changes), ..Faults::default() });
+        let is_done = replica.engine.archive().merge_spans().is_ok() && replica.disk.is_powered();
+        let replica = replica.power_cut();
+        // A restore or the previous release reads the folder without any repair.
+        let (found, _) = Timeline::read(&replica.disk, Path::new("/data/archive")).unwrap();
+        assert!(found.ranges() == ranges && replica.damage("/data").is_empty(), "{changes}: {found:?}");
+        replica.engine.archive().merge_spans().unwrap();
+        assert_eq!((replica.engine.archive().timeline().ranges(), replica.files()), (ranges, 2 + 2), "{changes}");
+        if is_done {
+            break;
+        }
+    }
+}
+
+#[test]
+fn corrupt_span_fails_one_merge_and_loses_no_other_span() {
+    let replica = Replica::new(1).with_long_retention();
+    replica.hours(3, 1000);
+    replica.disk.flip_bit(&replica.engine.archive().timeline().spans[2].path, 500, 0).unwrap();
+    assert!(matches!(replica.engine.archive().merge_spans(), Err(Fault::Corrupt { .. })));
+    assert_eq!(replica.files(), 2 + 3);
+    replica.merged_hours(2);
+    assert_eq!((replica.files(), replica.damage("/data").len()), (2 + 4, 1));
+}
+
+#[test]
+fn history_is_given_up_before_writes_are_refused() {
+    let replica = Replica::new(1).with_long_retention();
     replica.disk.set_faults(Faults { capacity: 24 << 20, ..Faults::default() });
     for _ in 0..16 {
         let _ = replica.hour(Some(2 << 20));

@@ -38,7 +38,7 @@ pub struct Extent {
     pub from: Mark,
     /// The state after it.
     pub to: Mark,
-    /// The ordered time of its first batch, or of its end if it has none.
+    /// The ordered time of its first batch, or of a cut that no batch of it precedes.
     pub first_ms: u64,
 }
 

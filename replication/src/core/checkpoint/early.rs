@@ -13,8 +13,6 @@ const LINK_NS: u64 = 40_000;
 const SYNC_NS: u64 = 100_000;
 /// Early checkpoints take at most one part in this many of the time.
 const TIME_PART: u32 = 10;
-/// The most early checkpoints in the archive's retention period. Each adds a file to it.
-const MAX_SPANS: u32 = 10_000;
 
 /// The last cut, or the checkpoint that the state was loaded from.
 pub(super) struct LastCut {
@@ -31,8 +29,7 @@ impl LastCut {
             return false;
         }
         let cost = cost(&self.segments, &engine.segment_cuts());
-        let pause = (cost * TIME_PART).max(engine.archive().retention().unwrap_or_default() / MAX_SPANS);
-        replay >= cost && core.cx.now >= self.tick + options.ticks(pause)
+        replay >= cost && core.cx.now >= self.tick + options.ticks(cost * TIME_PART)
     }
 
     /// Returns whether a peer may need the WAL before this cut, which the next checkpoint would trim.

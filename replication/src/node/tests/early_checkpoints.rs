@@ -53,12 +53,12 @@ fn hot_key_replays_few_commands_after_a_crash() {
 }
 
 #[test]
-fn spread_writes_and_long_retention_cause_no_early_checkpoint() {
+fn only_a_hot_key_causes_an_early_checkpoint_even_with_retention() {
     for (keys, retention) in [(50, None), (1, Some(Duration::from_secs(7 * 86_400)))] {
         let mut cluster = start(1, RecoveryMode::OnDemand);
         cluster.node(1).core.cx.engine.archive().set_retention(retention);
         increment(&mut cluster, 50, 2000, keys);
-        assert_eq!(checkpoint(&mut cluster), Instance::ZERO);
+        assert_eq!(checkpoint(&mut cluster) > Instance::ZERO, keys == 1);
     }
 }
 

@@ -6,7 +6,8 @@ use skink_tests::Release::{self, Current, Previous};
 use skink_tests::Server;
 use skink_tests::collections::{contents, execute, fill};
 use skink_tests::server::run_release;
-use std::path::Path;
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
 
 fn start_previous(folder: &Path) -> Server {
     Server::try_release_on(
@@ -125,6 +126,36 @@ fn restores_keep_the_version_of_their_point() {
     for flags in [&[][..], &["--until", &points[2].0]] {
         let ended = try_restore(Previous, &backups, &refused, flags);
         assert!(ended.code == Some(1) && !refused.exists(), "{flags:?}: {ended:?}");
+    }
+}
+
+#[test]
+#[ignore = "builds the previous release"]
+fn previous_release_continues_the_history_after_early_checkpoints() {
+    let _watchdog = watchdog("previous_release_continues_the_history_after_early_checkpoints");
+    let folder = tempfile::tempdir().unwrap();
+    let mut server = start_previous(folder.path());
+    server.stop();
+    restart_as(&mut server, Current);
+    let mut points = vec![(mark(&server), contents(&server))];
+    // Nothing expires here, so only a merge removes a span.
+    let mut spans: BTreeSet<PathBuf> = BTreeSet::new();
+    while spans.iter().all(|span| span.exists()) {
+        execute(&server, std::iter::repeat_n("INCR hot", 5000));
+        let entries = std::fs::read_dir(server.data().join("archive")).into_iter().flatten();
+        spans
+            .extend(entries.map(|entry| entry.unwrap().path()).filter(|path| path.extension() == Some("wal".as_ref())));
+    }
+    points.push((mark(&server), contents(&server)));
+    server.kill9();
+    assert_verifies(Previous, server.data());
+    restart_as(&mut server, Previous);
+    mark(&server);
+    let backups = folder.path().join("backups");
+    back_up(Previous, &server, &backups);
+    assert_eq!(server.info("restorable_ranges"), 1);
+    for (point, expected) in points {
+        assert!(contents(&restore(Previous, &backups, &["--until", &point])) == expected, "{point}");
     }
 }
 

@@ -5,6 +5,7 @@ use crate::machine::root;
 use crate::plan::MAX_VALUE_LEN;
 use crate::reference::{Reference, record_digest};
 use crate::world::World;
+use skink_engine::backup::archive::Archive;
 use skink_engine::command::Context;
 use skink_engine::engine::{Engine, EngineOptions, Interrupt, RestoreOptions};
 use skink_engine::env::Environment;
@@ -38,6 +39,17 @@ pub fn check(world: &mut World) -> Result<u64, String> {
         }
     }
     Ok(replayed)
+}
+
+/// Merges spans, which must keep the ranges even if it fails. Returns the number of files that this saved.
+pub fn merge_spans(archive: &Archive) -> Result<usize, String> {
+    let before = archive.timeline();
+    let result = archive.merge_spans();
+    let after = archive.timeline();
+    if before.ranges() != after.ranges() {
+        return Err(format!("RESTORE: a merge ({result:?}) changed {:?} to {:?}", before.ranges(), after.ranges()));
+    }
+    Ok(before.spans.len() - after.spans.len())
 }
 
 fn check_target(

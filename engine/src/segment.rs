@@ -105,6 +105,7 @@ impl State {
     }
 }
 
+#[expect(clippy::large_enum_variant, reason = "there is only one for each segment")]
 enum Phase {
     Waiting(SegmentCut),
     Installed(Box<Installed>),

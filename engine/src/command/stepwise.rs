@@ -16,8 +16,8 @@ use crate::error::Fault;
 use crate::key::Key;
 use std::sync::Arc;
 
-/// A transaction keeps its outcome up to this many bytes of writes and replies.
-const MAX_DRAFTED_LEN: u64 = 1 << 20;
+/// The transactions of a draft keep their outcomes until their writes and replies add up to this many bytes.
+const MAX_DRAFTED_LEN: u64 = 16 << 20;
 
 /// What the commands of a transaction have produced, in order.
 #[derive(Default)]
@@ -56,6 +56,8 @@ pub(crate) struct Stepwise {
     commands: Vec<Command>,
     /// `None` if the open transaction must be evaluated again.
     journal: Option<Journal>,
+    /// The bytes that the closed transactions have written and replied.
+    closed_len: u64,
 }
 
 impl Stepwise {
@@ -67,6 +69,7 @@ impl Stepwise {
             budget: Budget::new(context.max_value_len),
             commands: Vec::new(),
             journal: Some(Journal::default()),
+            closed_len: 0,
         }
     }
 
@@ -112,6 +115,10 @@ impl Stepwise {
         Ok(reply)
     }
 
+    fn len(&self) -> u64 {
+        self.closed_len + self.budget.spent(Limit::WrittenBytes) + self.budget.spent(Limit::ReplyBytes)
+    }
+
     fn record(
         &mut self,
         command: &Command,
@@ -119,9 +126,8 @@ impl Stepwise {
         effects: Effects,
         overlay: &mut Overlay<'_>,
     ) -> Result<(), Fault> {
-        let len = self.budget.spent(Limit::WrittenBytes) + self.budget.spent(Limit::ReplyBytes);
         // The work of a range is only an upper bound here, because it counts the changes of earlier transactions.
-        if len > MAX_DRAFTED_LEN || command.is_over_ranges() || effects.first() == Some(&Effect::Flush) {
+        if self.len() > MAX_DRAFTED_LEN || command.is_over_ranges() || effects.first() == Some(&Effect::Flush) {
             self.journal = None;
         }
         let Some(journal) = &mut self.journal else { return overlay.apply(effects) };
@@ -142,6 +148,7 @@ impl Stepwise {
         let Context { revision, now_ms, max_value_len } = self.context;
         let next = revision.index().checked_add(1).expect("a batch can number all transactions");
         self.context.revision = revision.instance().revision(next);
+        self.closed_len = self.len();
         self.budget = Budget::new(max_value_len);
         Transaction { drafted, ..Transaction::guarded(Guard { revision, now_ms }, std::mem::take(&mut self.commands)) }
     }

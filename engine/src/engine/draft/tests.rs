@@ -185,3 +185,15 @@ fn write_flag_is_set_only_during_a_write() {
         observer.is_finished()
     }));
 }
+
+#[test]
+fn drafted_effects_are_bounded_for_the_whole_draft() {
+    let engine = open(1 << 20);
+    let rewrite = StringCommand::WritePart { key: "key".into(), offset: 1_000_000, bytes: "x".into() }.into();
+    let mut draft = begin(&engine, 1, 1000);
+    let kept = (0..40).filter_map(|_| {
+        draft.evaluate(&rewrite).unwrap();
+        draft.close().unwrap().drafted
+    });
+    assert_eq!(kept.count(), 16);
+}

@@ -138,8 +138,11 @@ const EXPORT_SUBCOMMANDS: &[CommandSpec] = &[
         "Runs a read of keys, or TIME, on the snapshot.",
         export_read,
     ),
-    row(V0_4, "export|deliveries", 2, READ)
-        .runs(AFTER_ALL, "Counts the snapshot's open deliveries.", |_| Ok(ExportRequest::Deliveries.into())),
+    row(V0_4, "export|deliveries", 2, READ.and(Flags::REVEALS_ALL)).runs(
+        AFTER_ALL,
+        "Counts the snapshot's open deliveries.",
+        |_| Ok(ExportRequest::Deliveries.into()),
+    ),
     row(V0_3, "export|end", 2, READ).runs(AFTER_ALL, "Releases the snapshot.", |_| Ok(ExportRequest::End.into())),
     row(V0_2, "export|help", 2, ANY_TIME).help(),
 ];

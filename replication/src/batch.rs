@@ -14,7 +14,7 @@ use crate::types::header::{Content, Digests, Header};
 use bytes::Bytes;
 use compression::Compression;
 use serde::{Deserialize, Serialize};
-use skink_engine::command::{self, ClusterVersion, Command, Reply};
+use skink_engine::command::{self, ClusterVersion, Command, Reply, ScriptId};
 use skink_engine::engine::Engine;
 use skink_engine::error::Fault;
 use skink_engine::key::{Key, KeyHash};
@@ -170,6 +170,14 @@ pub enum Refusal {
     /// The replica is shutting down.
     #[error("the server is shutting down; the request was not executed")]
     ShuttingDown,
+    /// Like `Rejected`, for a script that has exceeded a limit or was killed. Needs cluster version 7.
+    #[error("{reason}")]
+    ScriptAborted {
+        /// The script's digest.
+        script: Box<ScriptId>,
+        /// What has ended it, and what to do.
+        reason: Box<str>,
+    },
 }
 
 /// Why a write has no reply. The variant, not the text, says whether it may take effect.

@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 use skink_replication::runtime::Replica;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
 use tokio::sync::Semaphore;
 
@@ -65,6 +65,10 @@ pub struct ServerContext {
     pub peer_tls: Option<Arc<PeerTlsFiles>>,
     /// Rate limiter for log lines about failed client connections.
     pub warning_limiter: LogLimiter,
+    /// The number of calls of this replica's clients that exceeded a limit or were killed.
+    pub(crate) aborted_calls: AtomicU64,
+    /// Rate limiter for log lines about them.
+    pub(crate) abort_limiter: LogLimiter,
     /// Whether the last `BGSAVE` failed. Each pending `BGSAVE` holds a clone, so the reference count tracks them.
     pub saving: Arc<AtomicBool>,
     /// Permits for heavy writes.

@@ -238,6 +238,8 @@ pub fn start_reporting(config: ServerConfig, on_waiting: fn()) -> Result<Running
         counters: Counters::new(io_threads),
         slow_log: SlowLog::default(),
         warning_limiter: LogLimiter::default(),
+        aborted_calls: 0.into(),
+        abort_limiter: LogLimiter::default(),
         access,
         throttle,
         range_reads: Arc::new(tokio::sync::Semaphore::new(MAX_RANGE_READS)),

@@ -113,6 +113,14 @@ tests:
           - {labels: '{alertname="SkinkSlowWrites"}', value: 1}
           - {labels: '{alertname="SkinkSlowWalSyncs"}', value: 1}
 
+  - name: one aborted call is reported for a while
+    interval: 1m
+    input_series:
+      - {series: 'skink_calls_aborted_total{instance="a"}', values: 0x10 1x30}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 12m, exp_samples: [{labels: '{alertname="SkinkCallsAborted"}', value: 1}]}
+      - {expr: *firing, eval_time: 30m, exp_samples: []}
+
   - name: a backup from any replica counts
     interval: 1h
     input_series:

@@ -128,6 +128,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} keeps refusing commands."
           description: Run skink status, and look at the errors that clients get.
+      - alert: SkinkCallsAborted
+        expr: increase(skink_calls_aborted_total[15m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "A script or large request sent to {{ $labels.instance }} exceeded a limit or was killed."
+          description: Its client may hide the error. Run SHOW HISTORY there, and see "Aborted calls" in scripts.md.
       - alert: SkinkConnectionsExhausted
         expr: skink_clients > 0.9 * skink_max_clients or skink_alarm{name="connection_limit"} == 1
         for: 2m

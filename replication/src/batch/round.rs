@@ -7,7 +7,7 @@ use super::{Refusal, WriteError};
 use crate::constants::sizes::MAX_CALL_LEN;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use skink_engine::command::{Command, Guard};
+use skink_engine::command::{Command, Guard, ScriptId};
 use skink_engine::engine::{Draft, Engine};
 use skink_engine::env::Clock;
 use std::sync::Arc;
@@ -16,6 +16,12 @@ use std::time::Duration;
 
 /// A round starts no further call after this time and its extension, because other writes wait for it.
 pub(crate) const TIME_SLICE: Duration = Duration::from_millis(5);
+
+/// The one call that is not opaque: alone in its group, it overtakes all others and kills the running script. Needs
+/// cluster version 7.
+pub const KILL_CALL: &[u8] = b"";
+/// The reply to [`KILL_CALL`] if a script was busy. Otherwise the reply is empty.
+pub const KILLED: &[u8] = b"killed";
 
 /// The reply to a call, or why there is none.
 pub type CallOutcome = Result<Bytes, WriteError>;
@@ -37,6 +43,8 @@ pub enum Ending {
 pub(crate) struct Completed {
     pub(crate) reply: Result<Bytes, Refusal>,
     pub(crate) has_writes: bool,
+    /// The script in which it has ended, if any.
+    pub(crate) script: Option<ScriptId>,
 }
 
 #[derive(Default, Clone, Copy, PartialEq, Eq)]
@@ -51,8 +59,20 @@ pub(crate) enum Stage {
 #[derive(Default)]
 pub(crate) struct Results {
     pub(crate) stage: Stage,
+    /// The script that the current call is running.
+    pub(crate) script: Option<ScriptId>,
     pub(crate) calls: Vec<Completed>,
     pub(crate) transactions: Vec<Command>,
+}
+
+/// Tells the node which script a round is running.
+pub struct CurrentScript(Arc<Mutex<Results>>);
+
+impl CurrentScript {
+    /// Names the script, or `None` for a plain command. This holds until the call ends.
+    pub fn set(&self, script: Option<ScriptId>) {
+        self.0.lock().script = script;
+    }
 }
 
 /// The node's end of a round. Dropping it cancels the round.
@@ -75,6 +95,10 @@ impl RoundHandle {
 
     pub(crate) fn is_writing(&self) -> bool {
         self.is_writing.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn script(&self) -> Option<ScriptId> {
+        self.results.lock().script
     }
 
     pub(crate) fn is_finished(&self) -> bool {
@@ -137,6 +161,11 @@ impl Round {
         &self.is_cancelled
     }
 
+    /// Returns where calls name their scripts. Only a named script can be killed, or get the short time limit.
+    pub fn current_script(&self) -> CurrentScript {
+        CurrentScript(Arc::clone(&self.results))
+    }
+
     /// Runs the next call, and returns `false` if there is none. A call may run again in a later round, so `run` must
     /// have no effects outside the draft.
     pub fn run_next(&mut self, run: impl FnOnce(&Bytes, &mut Draft) -> Ending) -> bool {
@@ -165,10 +194,11 @@ impl Round {
         }
         let mut results = self.results.lock();
         results.stage = Stage::BetweenCalls;
+        let script = results.script.take();
         if fits {
             self.batch_capacity -= batch_len;
             self.reply_capacity -= reply_len;
-            results.calls.push(Completed { reply, has_writes: transaction.is_some() });
+            results.calls.push(Completed { reply, script, has_writes: transaction.is_some() });
             results.transactions.extend(transaction);
         }
         true

@@ -159,6 +159,12 @@ pub const DEFAULT_SCRIPT_TIMEOUT: Duration = Duration::from_secs(1);
 pub const MAX_SCRIPT_TIMEOUT: Duration = Duration::from_secs(5);
 /// A script runs for at most `1 / SCRIPT_PART` of the request timeout, or the writes behind it would become uncertain.
 pub(crate) const SCRIPT_PART: u32 = 2;
+/// `SCRIPT KILL` spares a script that ends within this time.
+pub(crate) const SCRIPT_BUSY_TIME: Duration = Duration::from_millis(500);
+/// The time limit of a script after a long call of it was aborted.
+pub(crate) const SHORT_SCRIPT_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long that limit applies.
+pub(crate) const SCRIPT_PENALTY_TIME: Duration = Duration::from_secs(300);
 /// A script round waits for earlier writes for at most `1 / DRAIN_PART` of the request timeout. The script timeout
 /// would not do, because it may be shorter than a commit.
 pub(crate) const DRAIN_PART: u32 = 4;
@@ -179,6 +185,7 @@ const _: () = {
     assert!(request / (DRAIN_PART as u64) + request / (SCRIPT_PART as u64) < request, "a write outlasts a round");
     assert!(ticks(DEFAULT_SCRIPT_TIMEOUT) <= request / SCRIPT_PART as u64, "the default applies in full");
     assert!(ticks(DEFAULT_SCRIPT_TIMEOUT) <= ticks(MAX_SCRIPT_TIMEOUT));
+    assert!(ticks(SCRIPT_BUSY_TIME) < ticks(SHORT_SCRIPT_TIMEOUT), "a retried script can be killed");
     assert!(ticks(MAX_THROTTLE_HOLD) <= request / THROTTLE_PART as u64);
 };
 

@@ -11,9 +11,10 @@
 mod forwarding;
 mod links;
 mod rounds;
+mod runaways;
 
 use crate::batch::Refusal;
-use crate::batch::round::GroupReply;
+use crate::batch::round::{GroupReply, KILL_CALL};
 use crate::core::Core;
 use crate::core::peers::message::ScriptMessage;
 use crate::paxos::{ReplicaId, SessionNumber};
@@ -137,6 +138,10 @@ impl Scripts {
 /// Returns the memory that a group of calls takes, in bytes.
 fn group_size(calls: &[Bytes]) -> usize {
     calls.iter().map(|call| size_of::<Bytes>() + call.len()).sum()
+}
+
+fn is_kill(calls: &[Bytes]) -> bool {
+    calls == [KILL_CALL]
 }
 
 fn overloaded() -> Refusal {

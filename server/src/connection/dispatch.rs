@@ -7,17 +7,18 @@
 
 use super::Connection;
 use super::admin::audit;
+use super::data::scripts::aborts::{self, Caller};
 use super::data::transaction;
 use crate::activity::pubsub::subscriptions;
 use crate::auth::denials::Denial;
 use crate::auth::needs::Needs;
 use crate::redis::{
-    self, ConnectionRequest, Flags, InMulti, LocalRequest, Request, RequestError, Shape, WaitsFor, table,
+    self, ConnectionRequest, Flags, InMulti, LocalRequest, Request, RequestError, ScriptRequest, Shape, WaitsFor, table,
 };
 use crate::resp::Arguments;
 use crate::script::call::{Body, Step};
 use bytes::Bytes;
-use skink_engine::command::{Command, CommandError};
+use skink_engine::command::{ClusterVersion, Command, CommandError};
 use skink_engine::key::Space;
 use std::fmt::Display;
 
@@ -72,7 +73,13 @@ impl Connection {
             request if let Some(lens) = queued_lens => {
                 match self.transaction.queue(&self.context.server, spec, request, lens) {
                     Ok(()) => self.pipeline.reply(|writer| writer.simple("QUEUED")),
-                    Err(error) => self.reject(error),
+                    Err(error) => {
+                        if self.transaction.fails_at_limit(&error) {
+                            let reason = error.trim_start_matches("ERR ");
+                            Caller::of(&self.auth).report_abort(&self.context.server, None, reason);
+                        }
+                        self.reject(error)
+                    }
                 }
             }
             // A tree has room for a slightly longer element, but no transaction or import could write it again.
@@ -100,6 +107,11 @@ impl Connection {
                 self.call(Body::One(Step::Command(command)), Vec::new())
             }
             Request::Execute { command, shape } => self.router().execute(command, shape),
+            Request::Script { request: ScriptRequest::Kill, .. }
+                if self.context.server.replica.engine().decided_version() >= ClusterVersion::V7 =>
+            {
+                self.pipeline.start(aborts::kill(&self.context.server, self.auth.actor()))
+            }
             Request::Script { database, request } => {
                 self.call(Body::One(Step::Script(database, request)), self.watches.absences())
             }
@@ -116,6 +128,7 @@ impl Connection {
             }
             // Every statement waits for these. Only parsing tells whether one waits for more.
             Request::Connection(ConnectionRequest::Statement { .. }, WaitsFor::Contents) => WaitsFor::Scripts,
+            Request::Script { request: ScriptRequest::Kill, .. } => WaitsFor::Everything,
             _ => request.waits_for(),
         }
     }

@@ -93,7 +93,7 @@ impl Connection {
     /// Queues a script call.
     pub(super) fn call(&mut self, body: Body, watched: Vec<Precondition>) {
         if self.router().admits_call(body.access()) {
-            self.scripts.push(&mut self.pipeline, &self.auth, body, watched);
+            self.scripts.push(&self.context.server, &mut self.pipeline, &self.auth, body, watched);
         }
     }
 

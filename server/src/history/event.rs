@@ -37,6 +37,8 @@ pub(crate) enum Kind {
     BackupFinished,
     /// Unconfirmed deliveries were returned or dropped.
     Redelivery,
+    /// A call exceeded a limit, or was killed. Needs cluster version 7.
+    Abort,
 }
 
 impl Kind {
@@ -53,6 +55,7 @@ impl Kind {
             Kind::Flush => "flush",
             Kind::Delete => "delete",
             Kind::Redelivery => "redelivery",
+            Kind::Abort => "abort",
         }
     }
 }

@@ -133,6 +133,8 @@ fn requests(page: &mut Page, server: &ServerContext) -> fmt::Result {
     page.histogram("skink_command_seconds", help, &counters.merged(|it| &it.logged))?;
     let help = "Commands refused, for example for lack of a quorum or of disk space.";
     page.counter("skink_commands_refused", help, counters.sum(|it| &it.refused))?;
+    let help = "Scripts and large requests of this replica's clients that exceeded a limit or were killed.";
+    page.counter("skink_calls_aborted", help, server.aborted_calls.load(Ordering::Relaxed))?;
     page.counter("skink_keyspace_hits", "Lookups of keys that exist.", totals.hits)?;
     page.counter("skink_keyspace_misses", "Lookups of keys that do not exist.", totals.misses)?;
     page.counter("skink_received_bytes", "Bytes of requests received from clients.", totals.input_bytes)?;

@@ -38,7 +38,7 @@ pub(crate) fn refusal_text(refusal: &Refusal) -> String {
         Refusal::DiskFull(_) => "DISKFULL",
         Refusal::NoMajority(_) => "CLUSTERDOWN",
         Refusal::Unavailable(_) | Refusal::ShuttingDown => "TRYAGAIN",
-        Refusal::Rejected(_) => "ERR",
+        Refusal::Rejected(_) | Refusal::ScriptAborted { .. } => "ERR",
     };
     format!("{code} {refusal}")
 }

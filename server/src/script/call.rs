@@ -1,9 +1,11 @@
 //! What a connection sends to the leader, and what it gets back. The postcard encodings of these types are part of the
 //! peer protocol.
 
+use super::lua::{Sha, sha1};
 use crate::auth::denials::Denial;
-use crate::redis::ScriptRequest;
+use crate::redis::{ScriptName, ScriptRequest};
 use crate::resp::ProtocolVersion;
+use crate::util::parse_hex;
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -44,6 +46,15 @@ impl Body {
             Body::One(step) => std::slice::from_ref(step),
             Body::Exec(steps) => steps,
         }
+    }
+
+    /// Returns the digest of the first script that the call would run.
+    pub(crate) fn first_script(&self) -> Option<Sha> {
+        self.steps().iter().find_map(|step| match step {
+            Step::Script(_, ScriptRequest::Run { script: ScriptName::Source(source), .. }) => Some(sha1(source)),
+            Step::Script(_, ScriptRequest::Run { script: ScriptName::Digest(digest), .. }) => parse_hex(digest),
+            _ => None,
+        })
     }
 
     /// Returns whether a client could observe that the call has run. Storing a script again does no harm.

@@ -80,7 +80,7 @@ impl Execution<'_> {
                 Ok(shape.present(reply))
             }
             // Redis would execute this command, so the caller does not expect to end halfway.
-            Reply::Failed(error) if error.is_limit() => Err(Abort(format!("ERR {error}"))),
+            Reply::Failed(error) if error.is_limit() => Err(over_limit(&error)),
             reply => Ok(shape.present(reply)),
         }
     }
@@ -150,7 +150,7 @@ impl Host for ScriptHost<'_, '_> {
         }
         match request {
             Ok(Request::Execute { .. }) if longest > max => {
-                Err(Abort(format!("ERR {}", CommandError::ValueTooLong { len: longest as u64, max })))
+                Err(over_limit(&CommandError::ValueTooLong { len: longest as u64, max }))
             }
             Ok(Request::Execute { command, .. }) => self.execute(command.action),
             Ok(Request::Connection(request, _)) if spec.rules.in_scripts => self.answer(request),
@@ -166,6 +166,17 @@ impl Host for ScriptHost<'_, '_> {
             Err(_) => Err("ERR Invalid command passed to redis.acl_check_cmd()".into()),
         }
     }
+}
+
+/// Aborts a call in which a command has exceeded a limit, and says what to do unless the error does.
+fn over_limit(error: &CommandError) -> Abort {
+    let advice = match error {
+        CommandError::KeyTooLong { .. } => "; use a shorter key",
+        CommandError::ValueTooLong { .. } => "; split the value",
+        CommandError::TooManyKeys { .. } => "; split the command",
+        _ => "",
+    };
+    Abort(format!("ERR {error}{advice}"))
 }
 
 fn denial_reply(denial: &Denial) -> Frame {

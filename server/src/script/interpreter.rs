@@ -9,11 +9,11 @@ use crate::proxy::errors::refusal_text;
 use crate::redis::{ScriptName, ScriptRequest};
 use crate::resp::{Frame, ProtocolVersion, ReplyWriter};
 use bytes::{Bytes, BytesMut};
-use skink_engine::command::{Access, Command, DatabaseCommand, Reply, Transaction};
+use skink_engine::command::{Access, ClusterVersion, Command, DatabaseCommand, Reply, Transaction};
 use skink_engine::engine::Draft;
 use skink_engine::key::Space;
 use skink_replication::batch::Refusal;
-use skink_replication::batch::round::{Ending, Round, reply_too_long};
+use skink_replication::batch::round::{CurrentScript, Ending, Round, reply_too_long};
 use skink_replication::constants::sizes::MAX_CALL_LEN;
 use std::collections::HashMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -22,6 +22,7 @@ use std::sync::Arc;
 /// The parsed permissions of callers are forgotten when there are this many.
 const MAX_USERS: usize = 1024;
 
+pub(crate) const NOT_BUSY: &str = "NOTBUSY No scripts in execution right now.";
 const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
 
 /// Lets the server's replica run scripts whenever it leads.
@@ -44,12 +45,13 @@ impl Interpreter {
     fn run_round(&mut self, round: &mut Round, idle_vm: &mut Option<Vm>) {
         let is_cancelled = Arc::clone(round.cancel_flag());
         self.environment.begin_round(Arc::clone(&is_cancelled));
+        let current_script = round.current_script();
         while round.run_next(|call, draft| {
             // A call changes nothing but the draft and the VM, and a panic discards both.
             let run = AssertUnwindSafe(|| {
                 let mut vm = idle_vm.take().map_or_else(Vm::new, Ok)?;
                 vm.set_cancel_flag(Arc::clone(&is_cancelled));
-                let ending = self.run_call(&mut vm, call, draft);
+                let ending = self.run_call(&mut vm, call, draft, &current_script);
                 *idle_vm = Some(vm);
                 ending
             });
@@ -58,7 +60,13 @@ impl Interpreter {
         }) {}
     }
 
-    fn run_call(&mut self, vm: &mut Vm, call: &Bytes, draft: &mut Draft) -> Result<Ending, String> {
+    fn run_call(
+        &mut self,
+        vm: &mut Vm,
+        call: &Bytes,
+        draft: &mut Draft,
+        current_script: &CurrentScript,
+    ) -> Result<Ending, String> {
         let Call { rules, version, watched, body } =
             call::decode(call).map_err(|error| format!("invalid call: {error}"))?;
         if self.users.len() >= MAX_USERS {
@@ -72,7 +80,8 @@ impl Interpreter {
             None => None,
         };
         let execution = Execution { environment: &self.environment, draft, user, denial: None };
-        let mut run = CallRun { vm, execution, version, reply: BytesMut::new(), has_watched_key_changed: false };
+        let mut run =
+            CallRun { vm, current_script, execution, version, reply: BytesMut::new(), has_watched_key_changed: false };
         let check = Transaction {
             preconditions: watched,
             commands: Vec::new(),
@@ -82,6 +91,10 @@ impl Interpreter {
         };
         let result = run.body(&check.into(), &body);
         if let Err(Abort(error)) = &result {
+            // The caller's replica reports a refusal. The other codes are for temporary conditions of the server.
+            if let Some(reason) = error.strip_prefix("ERR ") {
+                return Ok(Ending::Refuse(Refusal::Rejected(reason.into())));
+            }
             run.reply.clear();
             run.write(&Frame::error(error.clone()));
         }
@@ -104,6 +117,7 @@ fn widest_flush(draft: &Draft) -> Option<Command> {
 /// A call in progress.
 struct CallRun<'a> {
     vm: &'a mut Vm,
+    current_script: &'a CurrentScript,
     execution: Execution<'a>,
     version: ProtocolVersion,
     reply: BytesMut,
@@ -135,7 +149,10 @@ impl CallRun<'_> {
     fn step(&mut self, step: &Step) -> Result<(), Abort> {
         match step {
             Step::Script(database, request) => self.script(*database, request)?,
-            Step::Command(command) => self.execution.execute(command).map(|reply| self.write(&reply))?,
+            Step::Command(command) => {
+                self.current_script.set(None);
+                self.execution.execute(command).map(|reply| self.write(&reply))?
+            }
             Step::Answered(reply) => self.reply.extend_from_slice(reply),
         }
         if self.reply.len() > MAX_CALL_LEN { Err(Abort(refusal_text(&reply_too_long()))) } else { Ok(()) }
@@ -143,12 +160,21 @@ impl CallRun<'_> {
 
     fn script(&mut self, database: Space, request: &ScriptRequest) -> Result<(), Abort> {
         let disk_space = self.execution.environment.server()?.replica.admit(false);
+        if let ScriptRequest::Run { script: ScriptName::Source(source), .. } | ScriptRequest::Load(source) = request
+            && source.len() > lua::MAX_SOURCE_LEN
+            && self.execution.environment.server()?.replica.engine().decided_version() >= ClusterVersion::V7
+        {
+            // Unlike the compiler's other errors, this is a limit (L5).
+            self.current_script.set(Some(lua::sha1(source)));
+            self.compile(source).map_err(Abort)?;
+        }
         let reply = match request {
             ScriptRequest::Run { script, keys, arguments, access } => match self.find(script, disk_space.is_ok())? {
                 Ok(script) if *access == Access::Read && script.has_shebang && !script.is_read_only => {
                     Frame::error("ERR Can not execute a script with write flag using *_ro command.")
                 }
                 Ok(script) => {
+                    self.current_script.set(Some(script.sha));
                     let access = if script.is_read_only { Access::Read } else { *access };
                     let mut host = ScriptHost { execution: &mut self.execution, database, access };
                     let mut writer = ReplyWriter::new(&mut self.reply, self.version);
@@ -175,7 +201,7 @@ impl CallRun<'_> {
             }
             ScriptRequest::Flush => self.execution.on_draft(Draft::remove_scripts).map(|()| Frame::OK)?,
             // This request has waited for its turn, so any script that was running has ended.
-            ScriptRequest::Kill => Frame::error("NOTBUSY No scripts in execution right now."),
+            ScriptRequest::Kill => Frame::error(NOT_BUSY),
         };
         self.write(&reply);
         Ok(())

@@ -1,6 +1,8 @@
 //! Lua scripts on a single server: their effects on other clients, their storage, and how the shell prints them.
 
 #[cfg(feature = "second-tier")]
+mod aborts;
+#[cfg(feature = "second-tier")]
 mod hostile;
 
 use skink_tests::server::run;

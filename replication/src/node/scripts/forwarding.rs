@@ -10,7 +10,7 @@
 //! becomes uncertain only as either ends, so it cannot take effect after a later write of its client.
 
 use super::links::{Links, Route};
-use super::{group_size, overloaded};
+use super::{group_size, is_kill, overloaded};
 use crate::batch::round::{CallOutcome, GroupReply};
 use crate::batch::{Refusal, WriteError};
 use crate::constants::sizes::{CALL_WINDOW_BYTES, MAX_WAITING_BYTES};
@@ -62,7 +62,7 @@ impl Forwarding {
         if let Some(refusal) = core.refusal() {
             return self.fail(&mut core.cx, group, refusal.into());
         }
-        if self.bytes > MAX_WAITING_BYTES {
+        if self.bytes > MAX_WAITING_BYTES && !is_kill(&group.calls) {
             return self.fail(&mut core.cx, group, overloaded().into());
         }
         self.last_id += 1;
@@ -78,18 +78,22 @@ impl Forwarding {
         if links.is_closing(Route::Own) {
             return self.refuse_waiting(&mut core.cx);
         }
-        while self.sent_bytes < CALL_WINDOW_BYTES
-            && !self.waiting.is_empty()
+        while !self.waiting.is_empty()
             && let Some(route) = core.ordering.leader().and_then(|leader| Route::to(&core.cx, leader))
             && links.takes_calls(&core.cx, route)
             && self.declined_by != Some(route)
-            && let Some((id, group)) = self.waiting.pop_first()
+            && let Some((id, group)) = self.take_sendable()
         {
             let ballot = core.paxos().promise();
             links.send(&mut core.cx, route, ScriptMessage::Run { id, ballot, calls: group.calls.clone() });
             self.sent_bytes += group_size(&group.calls);
             self.sent.insert(id, Sent { group, route, ballot, since: core.cx.now });
         }
+    }
+
+    /// Takes the oldest waiting group. If the window is full, which a busy script can cause, takes only a kill.
+    fn take_sendable(&mut self) -> Option<(u64, Group)> {
+        self.waiting.extract_if(.., |_, group| self.sent_bytes < CALL_WINDOW_BYTES || is_kill(&group.calls)).next()
     }
 
     /// Sends `Closed` to a stopping peer once it has answered all calls.

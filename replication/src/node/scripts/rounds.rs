@@ -13,7 +13,8 @@
 //! extended to the duration of the last commit, for as long as no proposal waits.
 
 use super::links::{Links, Route};
-use super::{group_size, overloaded};
+use super::runaways::{Cause, Runaways};
+use super::{group_size, is_kill, overloaded};
 use crate::batch::round::{CallOutcome, Completed, Results, Round, RoundHandle, Stage, TIME_SLICE};
 use crate::batch::{self, BatchOutcome, LocalBatch, Refusal, WriteError};
 use crate::constants::sizes::{MAX_BODY_LEN, MAX_GROUP_CALLS, MAX_ROUND_CALLS, MAX_WAITING_BYTES};
@@ -117,6 +118,7 @@ pub(super) struct Rounds {
     proposed: Option<Proposed>,
     /// The time from the last round's proposal to its outcome.
     commit_time: Duration,
+    runaways: Runaways,
 }
 
 impl Rounds {
@@ -136,6 +138,8 @@ impl Rounds {
         };
         if !is_member || !group.is_current(core) || !(1..=MAX_GROUP_CALLS).contains(&group.calls.len()) {
             group.decline(core, links);
+        } else if is_kill(&group.calls) {
+            self.runaways.add_kill(origin, id);
         } else if self.queued_bytes > MAX_WAITING_BYTES {
             group.refuse(core, links, overloaded());
         } else {
@@ -197,6 +201,12 @@ impl Rounds {
         }
         let max_drain = core.cx.options.request_timeout / DRAIN_PART;
         let max_run = core.cx.options.script_timeout;
+        let interruption = match &self.state {
+            State::Running(running) => {
+                self.runaways.interruption(&core.cx, &running.handle, running.charged_since(core))
+            }
+            _ => None,
+        };
         self.state = match std::mem::take(&mut self.state) {
             State::Yielding { until } if core.cx.now >= until => State::Open,
             State::Holding { since } if is_late(core, since, 0, max_drain) => yield_after(core, since),
@@ -207,12 +217,16 @@ impl Rounds {
             }
             State::Running(running)
                 if running.handle.is_finished()
+                    || interruption.is_some()
                     || is_late(core, running.charged_since(core), running.write_ticks, max_run) =>
             {
-                self.propose(core, recovery, running)
+                self.propose(core, recovery, running, interruption.unwrap_or(Cause::Timeout))
             }
             state => state,
         };
+        if !matches!(self.state, State::Running(_)) {
+            self.runaways.dismiss_kills(&mut core.cx, links);
+        }
         self.prune_queue(core, recovery, links);
     }
 
@@ -291,19 +305,21 @@ impl Rounds {
         Some(Running { handle, groups, ballot, guard, clock_ms, began, since: core.cx.now, write_ticks: 0 })
     }
 
-    /// Ends a round, proposes the writes of its complete calls, and returns the next state.
-    fn propose(&mut self, core: &mut Core, recovery: &Recovery, running: Running) -> State {
+    /// Ends a round, proposes the writes of its complete calls, and returns the next state. A call that is still
+    /// running is aborted for `cause`.
+    fn propose(&mut self, core: &mut Core, recovery: &Recovery, running: Running, cause: Cause) -> State {
         let since = running.charged_since(core);
         let Running { handle, mut groups, guard, clock_ms, .. } = running;
-        let Results { stage, mut calls, mut transactions } = handle.end();
+        let Results { stage, script, mut calls, mut transactions } = handle.end();
         if stage == Stage::InCall {
             let text = format!(
                 "the script ran for more than {} ms (writes count twice), so it had no effect; do less in each call, \
                  or raise --script-timeout-ms",
                 core.cx.options.script_timeout.as_millis()
             );
-            calls.push(Completed { reply: Err(Refusal::Rejected(text)), has_writes: false });
+            calls.push(Completed { reply: Err(Refusal::Rejected(text)), has_writes: false, script });
         }
+        self.runaways.review(&core.cx, &mut calls, since, (stage == Stage::InCall).then_some(cause));
         // The groups in which no call has run wait for the next round.
         let mut begun_groups = 0;
         let mut covered_calls = 0;
@@ -343,12 +359,14 @@ impl Rounds {
             |reply: &Reply| matches!(reply, Reply::Transaction(_) | Reply::Failed(CommandError::ReplyLost));
         let error = match outcome {
             Ok(replies) if replies.iter().all(|reply| *reply == Reply::Aborted) => {
+                self.runaways.settle_kills(&mut core.cx, links, true);
                 return self.put_back(proposed.groups);
             }
             Ok(replies) if replies.iter().all(has_applied) => None,
             Ok(_) => Some(WriteError::Uncertain("L2: a script round applied only in part, which is a bug".into())),
             Err(error) => Some(error),
         };
+        self.runaways.settle_kills(&mut core.cx, links, false);
         let mut outcomes = proposed.calls.into_iter().map(|call| match &error {
             None => call.reply.map_err(WriteError::from),
             Some(error) if call.has_writes => Err(error.clone()),

@@ -1,5 +1,7 @@
 //! Script rounds. Each call increments the key that it names, and its reply is the new value.
 
+mod runaways;
+
 use super::cluster::{Answer, Cluster, id};
 use super::cycle::at_rest;
 use super::handoff::{busy, missed, report, slow};

@@ -15,7 +15,7 @@ use skink_engine::position::Instance;
 use std::path::Path;
 use std::sync::Arc;
 
-fn unfinalized(members: u8, recovery: RecoveryMode) -> Cluster {
+pub(super) fn unfinalized(members: u8, recovery: RecoveryMode) -> Cluster {
     let mut cluster = Cluster::on(members, recovery, |environment| {
         Engine::open(environment.clone(), Path::new("/data"), EngineOptions { version: V6, ..ENGINE }).unwrap();
         Instance::ZERO

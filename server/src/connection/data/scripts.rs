@@ -4,16 +4,17 @@
 //! calls travel as a group, and one group is in flight at a time. Many libraries multiplex all requests over one
 //! connection, so a cheap command behind an unanswered script becomes a call too, instead of costing its own commit.
 
+pub(crate) mod aborts;
 mod groups;
 
 use crate::connection::pipeline::Pipeline;
 use crate::connection::session::auth::Auth;
 use crate::context::ServerContext;
-use crate::history::Actor;
 use crate::proxy::stall::StallErrors;
 use crate::redis::Request;
 use crate::resp::{Frame, ProtocolVersion, ReplyWriter};
 use crate::script::call::{self, Answer, Body, Call, Step};
+use aborts::Caller;
 use bytes::BytesMut;
 use groups::{Backlog, GroupAnswer, SentGroup};
 use parking_lot::Mutex;
@@ -61,19 +62,28 @@ impl ScriptCalls {
     }
 
     /// Queues a call. No command on keys may be unanswered.
-    pub(crate) fn push(&mut self, pipeline: &mut Pipeline, auth: &Auth, body: Body, watched: Vec<Precondition>) {
+    pub(crate) fn push(
+        &mut self,
+        server: &ServerContext,
+        pipeline: &mut Pipeline,
+        auth: &Auth,
+        body: Body,
+        watched: Vec<Precondition>,
+    ) {
         let access = body.access();
         let is_command = matches!(body, Body::One(Step::Command(_)));
         let user = auth.user().expect("scripts require a login");
         let rules = if user.is_unrestricted() { None } else { Some(user.rules().clone()) };
-        let call = call::encode(&Call { rules, version: pipeline.output().version(), watched, body });
-        if call.len() > MAX_CALL_LEN {
-            let error = format_args!("ERR a request with scripts must have at most {MAX_CALL_LEN} bytes; split it");
-            return pipeline.error(error);
+        let call = Call { rules, version: pipeline.output().version(), watched, body };
+        let encoded = call::encode(&call);
+        if encoded.len() > MAX_CALL_LEN {
+            let reason = format!("a request with scripts must have at most {MAX_CALL_LEN} bytes; split it");
+            Caller::of(auth).report_abort(server, call.body.first_script().as_ref(), &reason);
+            return pipeline.error(format_args!("ERR {reason}"));
         }
-        pipeline.add_script_call(call.len(), access);
+        pipeline.add_script_call(encoded.len(), access);
         self.trailing_commands = if is_command { self.trailing_commands + 1 } else { 0 };
-        self.backlog.lock().calls.push_back(call);
+        self.backlog.lock().calls.push_back(encoded);
     }
 
     /// Sends the next group if none is in flight. Returns the outcomes of the oldest calls once they arrive.
@@ -86,7 +96,7 @@ impl ScriptCalls {
     ) -> Poll<Vec<Result<Answer, WriteError>>> {
         let has_capacity = pipeline.output().has_capacity();
         if self.in_flight.is_none() && has_capacity {
-            self.in_flight = Some(self.send_group(Arc::clone(server), auth.actor()));
+            self.in_flight = Some(self.send_group(Arc::clone(server), Caller::of(auth)));
         }
         let Some(Poll::Ready(answer)) = self.in_flight.as_mut().map(|group| group.as_mut().poll(cx)) else {
             self.backlog.lock().has_capacity = has_capacity;
@@ -107,7 +117,7 @@ impl ScriptCalls {
         }
     }
 
-    fn send_group(&self, server: Arc<ServerContext>, actor: Actor) -> InFlight {
+    fn send_group(&self, server: Arc<ServerContext>, caller: Caller) -> InFlight {
         let backlog = Arc::clone(&self.backlog);
         Box::pin(async move {
             // Any script may publish.
@@ -117,7 +127,7 @@ impl ScriptCalls {
             if let Some(duration) = server.replica.keeps_clients_waiting() {
                 return Err(StallErrors::of(duration).refused.into());
             }
-            SentGroup::send(&server, &backlog, actor).answer(server).await
+            SentGroup::send(&server, &backlog, caller).answer(server).await
         })
     }
 }

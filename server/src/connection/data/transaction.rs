@@ -19,6 +19,8 @@ const MAX_COMMANDS: usize = 65_535;
 const TOO_LARGE: &str = "ERR the transaction is too large: it must have at most 65535 commands and fit in one log \
     write; use a pipeline without MULTI";
 
+const NOT_ALLOWED: &str = "ERR Command not allowed inside a transaction";
+
 /// The bytes of replies to a transaction's local requests after which those with long replies fail.
 const MAX_LOCAL_REPLIES_LEN: usize = 1 << 20;
 /// Each counts as at least this long, because even a short one can take much work.
@@ -190,7 +192,7 @@ impl Transaction {
                         (lens.total, Ok(Request::Connection(request.into(), waits_for)))
                     }
                 }
-                _ => return Err("ERR Command not allowed inside a transaction".into()),
+                _ => return Err(NOT_ALLOWED.into()),
             },
             Err(error) => {
                 let text = error.to_string();
@@ -198,6 +200,11 @@ impl Transaction {
             }
         };
         self.push(server, len, Queued { spec, request })
+    }
+
+    /// Returns whether an error of [`Transaction::queue`] is the transaction's first, and is due to a limit.
+    pub(crate) fn fails_at_limit(&self, error: &str) -> bool {
+        matches!(self.0, State::Queuing { .. }) && error != NOT_ALLOWED
     }
 
     fn push(&mut self, server: &ServerContext, len: usize, queued: Queued) -> Result<(), String> {

@@ -102,6 +102,10 @@ impl Auth {
         self.user().is_some()
     }
 
+    pub(crate) fn client(&self) -> &Arc<Client> {
+        &self.client
+    }
+
     /// Identifies the client for the history.
     pub(crate) fn actor(&self) -> Actor {
         Actor::new(self.user().map_or("", |user| user.name()), self.address)

@@ -82,7 +82,7 @@ const SUBCOMMANDS: &[CommandSpec] = &[
         .on_leader("Tells which scripts are loaded.", |reader| request(ScriptRequest::Exists(reader.all()))),
     row(V0_3, "script|flush [ASYNC|SYNC]", -2, SCRIPTING).on_leader("Removes all scripts.", flush),
     row(V0_3, "script|kill", 2, SCRIPTING)
-        .on_leader("Waits for the running script, which ends at its time limit.", |_| request(ScriptRequest::Kill)),
+        .on_leader("Ends the busy script, and discards its writes.", |_| request(ScriptRequest::Kill)),
     row(V0_3, "script|debug NO", 3, SCRIPTING).runs(LOCAL, "Has no effect: there is no Lua debugger.", |mut reader| {
         match reader.take_keyword("NO") {
             true => Ok(ServerQuery::Constant(Frame::OK).into()),

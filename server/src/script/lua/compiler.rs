@@ -19,7 +19,7 @@ pub struct Script {
     /// Whether the source starts with a `#!lua` line.
     pub has_shebang: bool,
     pub(super) function: Function,
-    pub(super) sha: Sha,
+    pub(crate) sha: Sha,
     bytecode_len: usize,
 }
 

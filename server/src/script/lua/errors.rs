@@ -33,7 +33,8 @@ pub(super) fn translate(lua: &Lua, error: Value) -> mlua::Result<Value> {
             // Luau reports these two conditions only by their texts. The second may hide the first.
             "not enough memory" => return Err(out_of_memory(lua)),
             "error in error handling" => {
-                let text = "ERR script ran out of memory or stack while it handled an error, and had no effect";
+                let text = "ERR script ran out of memory or stack while it handled an error, and had no effect; \
+                            use less of them";
                 return Err(abort(lua, Abort(text.into())));
             }
             text if text.ends_with("resulting string too large") || text.ends_with("error: block too big") => {

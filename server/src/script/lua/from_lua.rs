@@ -85,7 +85,10 @@ impl Encoding<'_, '_> {
             _ => self.out.null(),
         }
         if self.out.buffered_len() > self.max_len {
-            let text = format!("ERR script exceeded the reply limit of {} MiB and had no effect", MAX_REPLY_LEN >> 20);
+            let text = format!(
+                "ERR script exceeded the reply limit of {} MiB and had no effect; return less at a time",
+                MAX_REPLY_LEN >> 20
+            );
             return Err(abort(self.lua, Abort(text)));
         }
         Ok(())

@@ -129,7 +129,10 @@ pub(super) fn out_of_memory(lua: &Lua) -> mlua::Error {
 }
 
 fn memory_abort() -> Abort {
-    Abort(format!("ERR script exceeded the memory limit of {} MiB and had no effect", MAX_MEMORY >> 20))
+    Abort(format!(
+        "ERR script exceeded the memory limit of {} MiB and had no effect; process less data in each call",
+        MAX_MEMORY >> 20
+    ))
 }
 
 /// Returns an error without the tracebacks and argument positions that mlua wraps around it.

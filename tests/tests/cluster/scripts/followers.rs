@@ -6,7 +6,7 @@ use crate::blocking::blocked;
 use crate::restarts::PATIENT;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use skink_tests::cluster::{REPLICAS, others};
+use skink_tests::cluster::{REPLICAS, others, wait_until};
 use skink_tests::wire::request;
 use skink_tests::{Certificates, Cluster, Watchdog};
 use std::io::Write;
@@ -136,5 +136,43 @@ fn solo_endless_script_causes_no_election() {
     }
     wire.exchange("EVAL return(redis.call('EXISTS','k')) 0", "-ERR the script ran for more than; :0");
     assert_eq!(changes(), before);
+    cluster.finish();
+}
+
+#[test]
+#[ignore = "runs alone: a busy machine causes elections"]
+fn solo_follower_kills_an_endless_script_while_writers_wait() {
+    let _watchdog = Watchdog::minutes(5, "solo_follower_kills_an_endless_script_while_writers_wait");
+    let cluster = Cluster::start(SMALL);
+    cluster.assert_states_equal();
+    let changes = || REPLICAS.map(|replica| cluster.server(replica).info("leader_changes"));
+    let (before, leader) = (changes(), cluster.leader());
+    let followers = others(leader);
+    let mut caller = cluster.wire(followers[0]);
+    let source = "redis.call('SET', 'n', 100) redis.log(redis.LOG_WARNING, 'spinning') while true do end";
+    let sha = load_script(&mut caller, source);
+    caller.exchange(&format!("EVALSHA {sha} 0"), "");
+    let log = || cluster.server(leader).log();
+    wait_until("the script to start", || log().contains("spinning"), log);
+    let mut writers = Vec::new();
+    for replica in REPLICAS {
+        for write in ["INCR n", "EVAL return(redis.call('INCR','n')) 0"] {
+            let mut writer = cluster.wire(replica);
+            writer.exchange(write, "");
+            writers.push(writer);
+        }
+    }
+    // Longer than the request timeout.
+    std::thread::sleep(Duration::from_secs(6));
+    cluster.wire(followers[1]).exchange("EXISTS n; SCRIPT KILL", ":0; +OK");
+    caller.exchange("", "-ERR Script killed by user with SCRIPT KILL...");
+    for mut writer in writers {
+        writer.exchange("", ":");
+    }
+    caller.exchange("GET n; SCRIPT KILL", "6; -NOTBUSY");
+    let history = cluster.show(followers[0], "HISTORY");
+    assert!(history.iter().any(|row| row[1] == "abort" && row[5].contains(&sha)), "{history:?}");
+    assert_eq!(changes(), before);
+    drop(caller);
     cluster.finish();
 }

@@ -3,16 +3,16 @@
 //! The answer to one group sends the next, on the replica's thread. If the connection did that, its calls would just
 //! miss the next round, and wait for a whole commit more.
 
+use super::aborts::Caller;
 use crate::connection::admin::audit;
 use crate::connection::pipeline::operation::unless_stalled;
 use crate::context::ServerContext;
-use crate::history::Actor;
 use crate::script::call::{self, Answer};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use skink_engine::command::Reply;
-use skink_replication::batch::WriteError;
 use skink_replication::batch::round::CallOutcome;
+use skink_replication::batch::{Refusal, WriteError};
 use skink_replication::constants::sizes::{MAX_CALL_LEN, MAX_GROUP_CALLS};
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -62,18 +62,18 @@ pub(super) struct GroupAnswer {
 
 impl SentGroup {
     /// Sends the first calls of a backlog, which must have no group in flight.
-    pub(super) fn send(server: &Arc<ServerContext>, backlog: &Arc<Mutex<Backlog>>, actor: Actor) -> SentGroup {
+    pub(super) fn send(server: &Arc<ServerContext>, backlog: &Arc<Mutex<Backlog>>, caller: Caller) -> SentGroup {
         let group = backlog.lock().next_group();
         let (sender, receiver) = oneshot::channel();
         let (weak_server, backlog) = (Arc::downgrade(server), Arc::downgrade(backlog));
         let reply = move |outcomes: Vec<CallOutcome>| {
             let Some(server) = weak_server.upgrade() else { return };
-            let outcomes: Vec<_> = outcomes.into_iter().map(|outcome| decode(&server, &actor, outcome)).collect();
+            let outcomes: Vec<_> = outcomes.into_iter().map(|outcome| decode(&server, &caller, outcome)).collect();
             let mut next = None;
             if let Some(backlog) = backlog.upgrade() {
                 let has_more = backlog.lock().remove(outcomes.len());
                 if has_more && !server.broker.is_busy() {
-                    next = Some(SentGroup::send(&server, &backlog, actor));
+                    next = Some(SentGroup::send(&server, &backlog, caller));
                 }
             }
             drop(sender.send(Ok(GroupAnswer { outcomes, next })));
@@ -89,12 +89,19 @@ impl SentGroup {
     }
 }
 
-/// Decodes an answer. Its flush is recorded here, because the client may have left.
-fn decode(server: &ServerContext, actor: &Actor, outcome: CallOutcome) -> Result<Answer, WriteError> {
+/// Decodes an answer. Its flush or abort is recorded here, because the client may have left.
+fn decode(server: &ServerContext, caller: &Caller, outcome: CallOutcome) -> Result<Answer, WriteError> {
+    match &outcome {
+        Err(WriteError::Refused(Refusal::Rejected(reason))) => caller.report_abort(server, None, reason),
+        Err(WriteError::Refused(Refusal::ScriptAborted { script, reason })) => {
+            caller.report_abort(server, Some(script), reason)
+        }
+        _ => {}
+    }
     let invalid = |error| WriteError::Uncertain(format!("the leader's answer is invalid: {error}"));
     let answer: Answer = call::decode(&outcome?).map_err(invalid)?;
     if let Some((flush, revision)) = &answer.flush
-        && let Some(record) = audit::mass_deletion(&server.history, || actor.clone(), flush)
+        && let Some(record) = audit::mass_deletion(&server.history, || caller.actor.clone(), flush)
     {
         record(Ok(&Reply::Written(*revision)));
     }

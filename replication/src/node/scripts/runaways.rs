@@ -1,0 +1,144 @@
+//! Ends runaway scripts before the script timeout: by `SCRIPT KILL`, and by the short time limit.
+//!
+//! A kill applies only to the round in which it arrives, and only once that is busy. A round starts no call that late,
+//! so the victim is the call that has kept it running.
+//!
+//! A script that has held back writes in vain gets a penalty: for a while it has the short limit, so that retries do
+//! not repeat the whole stall. A call under the short limit never earns a penalty, so each one expires.
+
+use super::links::{Links, Route};
+use crate::batch::Refusal;
+use crate::batch::round::{Completed, KILLED, RoundHandle};
+use crate::constants::timeouts::{SCRIPT_BUSY_TIME, SCRIPT_PENALTY_TIME, SHORT_SCRIPT_TIMEOUT};
+use crate::core::context::Context;
+use crate::core::peers::message::ScriptMessage;
+use bytes::Bytes;
+use skink_engine::command::{ClusterVersion, ScriptId};
+
+/// All scripts have the short limit while this many have a penalty for a timeout. A client that formats its arguments
+/// into the source never sends the same script twice.
+const MAX_TIMED_OUT_SCRIPTS: usize = 3;
+
+/// Why a call is aborted.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Cause {
+    Kill,
+    Timeout,
+    /// The short limit, the reason for it, and the tick at which it expires.
+    ShortTimeout {
+        reason: &'static str,
+        until: u64,
+    },
+    OtherLimit,
+}
+
+struct Penalty {
+    script: ScriptId,
+    cause: Cause,
+    /// The tick at which it expires.
+    until: u64,
+}
+
+#[derive(Default)]
+pub(super) struct Runaways {
+    /// The origins and ids of the kills that wait for the running round to become busy.
+    waiting_kills: Vec<(Route, u64)>,
+    /// Those that have ended a round. They wait for its guard, because the call runs again if that fails.
+    proposed_kills: Vec<(Route, u64)>,
+    /// Oldest first. There are few, because each has taken a busy round.
+    penalties: Vec<Penalty>,
+}
+
+impl Runaways {
+    pub(super) fn add_kill(&mut self, origin: Route, id: u64) {
+        self.waiting_kills.push((origin, id));
+    }
+
+    /// Returns why a round whose time counts from the tick `since` must end early, if it must.
+    pub(super) fn interruption(&self, cx: &Context, round: &RoundHandle, since: u64) -> Option<Cause> {
+        if cx.now <= since + cx.options.ticks(SCRIPT_BUSY_TIME) {
+            return None;
+        }
+        let script = round.script()?;
+        if !self.waiting_kills.is_empty() {
+            return Some(Cause::Kill);
+        }
+        self.short_limit(cx, script).filter(|_| is_long(cx, since))
+    }
+
+    fn short_limit(&self, cx: &Context, script: ScriptId) -> Option<Cause> {
+        let active = || self.penalties.iter().filter(|penalty| cx.now < penalty.until);
+        let own = active().find(|penalty| penalty.script == script).map(|penalty| match penalty.cause {
+            Cause::Kill => (penalty.until, "an earlier call was killed"),
+            Cause::OtherLimit => (penalty.until, "an earlier call exceeded a size limit"),
+            Cause::Timeout | Cause::ShortTimeout { .. } => (penalty.until, "an earlier call timed out"),
+        });
+        let common = active().filter(|penalty| penalty.cause == Cause::Timeout).nth_back(MAX_TIMED_OUT_SCRIPTS - 1);
+        let (until, reason) = own.max(common.map(|penalty| (penalty.until, "several scripts have timed out")))?;
+        Some(Cause::ShortTimeout { reason, until })
+    }
+
+    /// Completes the errors of a round's aborted calls, and gives the last one its penalty. `interruption` is set if
+    /// that call has not ended by itself.
+    pub(super) fn review(&mut self, cx: &Context, calls: &mut [Completed], since: u64, interruption: Option<Cause>) {
+        if let Some(Completed { reply: Err(Refusal::Rejected(text)), script, .. }) = calls.last_mut() {
+            let cause = interruption.unwrap_or(Cause::OtherLimit);
+            let short_ms = SHORT_SCRIPT_TIMEOUT.as_millis();
+            if cause == Cause::Kill {
+                *text = "Script killed by user with SCRIPT KILL... It had no effect".into();
+                self.proposed_kills.append(&mut self.waiting_kills);
+            } else if let Cause::ShortTimeout { reason, until } = cause {
+                let seconds = cx.options.tick.mul_f64((until - cx.now) as f64).as_secs() + 1;
+                *text = format!(
+                    "the script ran for more than {short_ms} ms, so it had no effect; this short time limit applies \
+                     because {reason} (see SHOW HISTORY); do less in each call, or retry when it expires in {seconds} s"
+                );
+            }
+            if let Some(script) = *script
+                && (cause == Cause::Kill || is_long(cx, since))
+                && self.penalize(cx, script, cause)
+            {
+                let seconds = SCRIPT_PENALTY_TIME.as_secs();
+                *text += &format!("; for the next {seconds} s, this script has a time limit of {short_ms} ms");
+            }
+        }
+        for call in calls {
+            if let (Err(Refusal::Rejected(text)), Some(script)) = (&call.reply, call.script)
+                && cx.engine.decided_version() >= ClusterVersion::V7
+            {
+                call.reply = Err(Refusal::ScriptAborted { script: Box::new(script), reason: text.as_str().into() });
+            }
+        }
+    }
+
+    /// Gives a script the short limit, and returns whether it had a longer one.
+    fn penalize(&mut self, cx: &Context, script: ScriptId, cause: Cause) -> bool {
+        let has_long_limit = cx.engine.decided_version() >= ClusterVersion::V7
+            && cx.options.script_timeout > SHORT_SCRIPT_TIMEOUT
+            && self.short_limit(cx, script).is_none();
+        if has_long_limit {
+            self.penalties.retain(|penalty| cx.now < penalty.until);
+            self.penalties.push(Penalty { script, cause, until: cx.now + cx.options.ticks(SCRIPT_PENALTY_TIME) });
+        }
+        has_long_limit
+    }
+
+    /// Tells the waiting kills that no script is busy. Call this while no round runs.
+    pub(super) fn dismiss_kills(&mut self, cx: &mut Context, links: &mut Links) {
+        for (origin, id) in self.waiting_kills.drain(..) {
+            links.send(cx, origin, ScriptMessage::Ran { id, outcomes: vec![Ok(Bytes::new())] });
+        }
+    }
+
+    /// Answers the kills that have ended the last round. If its calls run again, they are declined, and so sent again.
+    pub(super) fn settle_kills(&mut self, cx: &mut Context, links: &mut Links, runs_again: bool) {
+        for (origin, id) in self.proposed_kills.drain(..) {
+            let outcomes = if runs_again { Vec::new() } else { vec![Ok(KILLED.into())] };
+            links.send(cx, origin, ScriptMessage::Ran { id, outcomes });
+        }
+    }
+}
+
+fn is_long(cx: &Context, since: u64) -> bool {
+    cx.now > since + cx.options.ticks(SHORT_SCRIPT_TIMEOUT)
+}

@@ -1,0 +1,62 @@
+//! `SCRIPT KILL`, and the reports of aborted calls, whose errors some clients hide.
+
+use crate::activity::clients::Client;
+use crate::connection::pipeline::operation::{Operation, OperationResult, unless_stalled};
+use crate::connection::session::auth::Auth;
+use crate::context::ServerContext;
+use crate::history::{Actor, Event, Kind};
+use crate::resp::Frame;
+use crate::script::interpreter::NOT_BUSY;
+use crate::script::lua::{self, Sha};
+use skink_engine::command::ClusterVersion;
+use skink_replication::batch::round::{CallOutcome, KILL_CALL, KILLED};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use tokio::sync::oneshot;
+
+/// The client that has sent a call.
+pub(crate) struct Caller {
+    pub(super) actor: Actor,
+    client: Arc<Client>,
+}
+
+impl Caller {
+    pub(crate) fn of(auth: &Auth) -> Caller {
+        Caller { actor: auth.actor(), client: Arc::clone(auth.client()) }
+    }
+
+    /// Counts, logs and records a call that has exceeded a limit or was killed.
+    pub(crate) fn report_abort(&self, server: &ServerContext, script: Option<&Sha>, reason: &str) {
+        let total = server.aborted_calls.fetch_add(1, Ordering::Relaxed) + 1;
+        let subject = script.map_or_else(|| "request".into(), |sha| format!("script {}", lua::hex(sha)));
+        let name = match &*self.client.name() {
+            [] => String::new(),
+            name => format!(" ({:.40})", String::from_utf8_lossy(name)),
+        };
+        let detail = format!("{subject} from {}{name}: {reason}", self.client.address());
+        if server.abort_limiter.may_log() {
+            tracing::warn!(total, "aborted {detail}");
+        }
+        // After a rollback, release 0.3.0 would take a kind that it does not know for corruption.
+        let is_finalized = server.replica.engine().decided_version() >= ClusterVersion::V7;
+        let kind = if is_finalized { Kind::Abort } else { Kind::Command };
+        server.history.record(Event::new(kind, detail).by(self.actor.clone()));
+    }
+}
+
+/// Asks the leader to kill the busy script. Needs cluster version 7.
+pub(crate) fn kill(server: &ServerContext, actor: Actor) -> Operation {
+    server.history.record(Event::new(Kind::Command, "SCRIPT KILL").by(actor));
+    let (sender, receiver) = oneshot::channel();
+    let reply = move |mut outcomes: Vec<CallOutcome>| drop(sender.send(outcomes.remove(0)));
+    server.replica.submit_calls(vec![KILL_CALL.into()], Box::new(reply));
+    let outcome = unless_stalled(Arc::clone(&server.replica), receiver, |errors| errors.uncertain);
+    Box::pin(async move {
+        match outcome.await {
+            Ok(Ok(reply)) if reply == KILLED => OperationResult::Frame(Frame::OK),
+            Ok(Ok(_)) => OperationResult::Frame(Frame::error(NOT_BUSY)),
+            Ok(Err(error)) => OperationResult::Refused(error.for_read()),
+            Err(_) => OperationResult::Close,
+        }
+    })
+}

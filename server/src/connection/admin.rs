@@ -16,7 +16,7 @@ use crate::config::backup_dir;
 use crate::config::timeouts::STALL_CHECK_INTERVAL;
 use crate::context::{ServerContext, reconfigure};
 use crate::history::{Event, History, Kind};
-use crate::observability::info;
+use crate::observability::{info, queries};
 use crate::proxy::errors::write_error_text;
 use crate::proxy::stall::StallErrors;
 use crate::redis::AdminRequest;
@@ -98,7 +98,7 @@ fn failure(replica: &Replica, what: &str, error: impl Display) -> Frame {
 /// Handles `WAIT`. Every acknowledged write is durable on a quorum. Nothing more is tracked, so a request for more
 /// replicas waits for its timeout.
 fn wait(replica: &Replica, pipeline: &mut Pipeline, replicas: i64, timeout_ms: u64) {
-    let others = (replica.status().replicas.len() / 2) as i64;
+    let others = queries::peers_in_quorum(replica);
     if replicas <= others || timeout_ms == 0 {
         return pipeline.reply(|writer| writer.integer(others));
     }

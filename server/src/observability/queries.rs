@@ -5,6 +5,7 @@ use crate::activity::slow_log::SlowLog;
 use crate::context::ServerContext;
 use crate::redis::{ServerQuery, command_info};
 use crate::resp::Frame;
+use skink_replication::runtime::Replica;
 use std::time::UNIX_EPOCH;
 
 /// Returns the reply to a query.
@@ -21,6 +22,11 @@ pub(crate) fn answer(server: &ServerContext, query: ServerQuery) -> Frame {
         ServerQuery::LastSave => Frame::Integer(info::last_save(server) as i64),
         ServerQuery::Role => info::role(),
     }
+}
+
+/// Returns the reply to `WAIT`: the number of other replicas that are certain to have an acknowledged write.
+pub(crate) fn peers_in_quorum(replica: &Replica) -> i64 {
+    (replica.status().replicas.len() / 2) as i64
 }
 
 /// Returns the latest `count` slow requests, or all of them.

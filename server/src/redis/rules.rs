@@ -41,8 +41,7 @@ pub struct Rules {
     pub waits_for: WaitsFor,
     /// Its treatment in a transaction.
     pub in_multi: InMulti,
-    /// Whether a script may call it. Of the connection's requests, a script can answer only `SELECT` and a
-    /// [`ServerQuery`](super::ServerQuery).
+    /// Whether a script may call it. This holds for every command that Redis does not flag as `noscript`.
     pub in_scripts: bool,
     /// Whether a RESP2 connection that has subscriptions may send it.
     pub when_subscribed: bool,

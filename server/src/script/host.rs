@@ -5,9 +5,13 @@ use crate::auth::denials::Denial;
 use crate::auth::needs::Needs;
 use crate::auth::user::User;
 use crate::context::ServerContext;
+use crate::history::{Event, Kind};
 use crate::observability::queries;
 use crate::proxy::errors::{admit, report_fault};
-use crate::redis::{self, CommandSpec, ConnectionRequest, Flags, LocalRequest, Request, RequestError, Shape};
+use crate::redis::{
+    self, AdminRequest, CommandSpec, ConnectionRequest, Flags, LocalRequest, PubSubRequest, Question, Request,
+    RequestError, Shape,
+};
 use crate::resp::{Arguments, Frame};
 use bytes::Bytes;
 use skink_engine::command::keyspace::Property;
@@ -15,11 +19,15 @@ use skink_engine::command::sort::Lookup;
 use skink_engine::command::{Access, Action, Command, CommandError, KeyspaceCommand, Reply};
 use skink_engine::engine::{Draft, DraftError};
 use skink_engine::key::Space;
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 /// Redis also refuses a value with more bytes, with an error that a script can catch.
 const REDIS_MAX_VALUE_LEN: u64 = 512 << 20;
+/// How often a command that waits for other replicas checks whether its round is cancelled.
+const CANCEL_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// What the calls of one script thread share.
 pub(super) struct Environment {
@@ -122,7 +130,32 @@ impl ScriptHost<'_, '_> {
             ConnectionRequest::Local(LocalRequest::Query(query)) => {
                 queries::answer(&*self.execution.environment.server()?, query)
             }
+            ConnectionRequest::Local(LocalRequest::PubSub(PubSubRequest::Ask(question))) => self.survey(question)?,
+            ConnectionRequest::Admin(AdminRequest::Wait { .. }) => {
+                Frame::Integer(queries::peers_in_quorum(&self.execution.environment.server()?.replica))
+            }
+            ConnectionRequest::Admin(AdminRequest::SlowLogReset) => {
+                let server = self.execution.environment.server()?;
+                server.history.record(Event::new(Kind::Command, "SLOWLOG RESET in a script"));
+                server.slow_log.clear();
+                Frame::OK
+            }
             _ => Frame::error(NOT_ALLOWED),
+        })
+    }
+
+    /// Answers `PUBSUB`. Blocks until the other replicas have answered or timed out, or the round is cancelled.
+    fn survey(&self, question: Question) -> Result<Frame, Abort> {
+        let server = self.execution.environment.server()?;
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
+        runtime.expect("a runtime without IO or threads needs no system resources").block_on(async {
+            let mut survey = pin!(server.broker.survey(&server.replica, question));
+            loop {
+                if let Ok(reply) = tokio::time::timeout(CANCEL_CHECK_INTERVAL, &mut survey).await {
+                    return Ok(reply);
+                }
+                self.execution.environment.server()?;
+            }
         })
     }
 }
@@ -144,6 +177,9 @@ impl Host for ScriptHost<'_, '_> {
         if let Err(denial) = self.execution.authorize(spec, &request) {
             return Ok(denial_reply(self.execution.denial.insert(denial)));
         }
+        if !spec.rules.in_scripts {
+            return Ok(Frame::error(NOT_ALLOWED));
+        }
         let writes = || matches!(&request, Ok(Request::Execute { command, .. }) if !command.is_read_only());
         if self.access == Access::Read && (spec.flags.has(Flags::WRITE) || writes()) {
             return Ok(Frame::error(READ_ONLY));
@@ -153,7 +189,7 @@ impl Host for ScriptHost<'_, '_> {
                 Err(over_limit(&CommandError::ValueTooLong { len: longest as u64, max }))
             }
             Ok(Request::Execute { command, .. }) => self.execute(command.action),
-            Ok(Request::Connection(request, _)) if spec.rules.in_scripts => self.answer(request),
+            Ok(Request::Connection(request, _)) => self.answer(request),
             Ok(_) => Ok(Frame::error(NOT_ALLOWED)),
             Err(error) => Ok(Frame::error(error.to_string())),
         }

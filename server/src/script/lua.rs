@@ -4,6 +4,7 @@
 //! no state passes between them. The prelude lists what they can reach.
 
 mod compiler;
+mod dialect;
 mod environment;
 mod errors;
 mod from_lua;
@@ -21,9 +22,10 @@ use bytes::{Bytes, BytesMut};
 use compiler::Cache;
 use environment::Environment;
 use from_lua::ReplyEncoder;
-use limits::{Limits, Reservation, check_limits, out_of_memory};
+use limits::{Limits, MAX_MEMORY, Reservation, V6_MAX_MEMORY, check_limits, out_of_memory};
 use mlua::{Lua, LuaOptions, MultiValue, StdLib, Value};
 use sha1::{Digest, Sha1};
+use skink_engine::command::ClusterVersion;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -90,6 +92,11 @@ impl Vm {
         self.limits.set_cancel_flag(flag);
     }
 
+    /// From now on, scripts have the memory limit of `version`. A new VM has that of the oldest version.
+    pub fn set_cluster_version(&mut self, version: ClusterVersion) {
+        self.limits.set_max_memory(if version >= ClusterVersion::V7 { MAX_MEMORY } else { V6_MAX_MEMORY });
+    }
+
     /// Returns a compiled script, unless the bounded cache has dropped it.
     pub fn cached(&mut self, sha: &Sha) -> Option<Script> {
         self.cache.get(sha)
@@ -133,7 +140,7 @@ impl Vm {
         let mut buffer = BytesMut::with_capacity(512);
         // Returns the result, and whether it is an error table. The interrupt at its call has checked the limits.
         let serve = |lua: &Lua, (is_acl_check, is_resp3, values): (bool, bool, MultiValue)| {
-            let frame = match from_lua::arguments(lua, &values)? {
+            let frame = match from_lua::arguments(lua, &values, self.limits.max_memory())? {
                 Err(text) => Frame::error(text),
                 Ok(arguments) if is_acl_check => host.is_allowed(arguments).map_or_else(Frame::error, Frame::Boolean),
                 Ok(arguments) => host.call(arguments).map_err(|abort| limits::abort(lua, abort))?,

@@ -58,13 +58,13 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         .in_categories(&["admin", "fast", "dangerous"]),
     row(V0_2, "cluster subcommand", -2, ADMIN)
         .in_group("cluster")
-        .runs(AT_ONCE, "Fails: Redis Cluster is not supported.", |_| {
+        .runs(AT_ONCE.in_scripts(), "Fails: Redis Cluster is not supported.", |_| {
             Err(invalid("This instance has cluster support disabled"))
         })
         .in_categories(&["slow"]),
     row(V0_2, "wait replicas milliseconds", 3, Flags::NONE)
         .in_group("generic")
-        .runs(AFTER_ALL, "Waits until earlier writes are replicated.", wait)
+        .runs(AFTER_ALL.in_scripts(), "Waits until earlier writes are replicated.", wait)
         .in_categories(&["slow", "connection"]),
     row(V0_2, "slowlog", -2, ADMIN).container("The log of slow commands.", SLOWLOG_SUBCOMMANDS),
     row(V0_2, "latency", -2, ADMIN).container("Latency monitoring commands.", LATENCY_SUBCOMMANDS),
@@ -150,16 +150,17 @@ const EXPORT_SUBCOMMANDS: &[CommandSpec] = &[
 /// These wait, because statistics include a request only once it is answered.
 const SLOWLOG_SUBCOMMANDS: &[CommandSpec] = &[
     row(V0_2, "slowlog|get [count]", -2, QUERY.and(Flags::REVEALS_ALL)).runs(
-        AFTER_ALL.in_multi(InMulti::QueuedWithLongReply),
+        AFTER_ALL.in_multi(InMulti::QueuedWithLongReply).in_scripts(),
         "Returns the log's latest entries.",
         slowlog_get,
     ),
     row(V0_2, "slowlog|len", 2, QUERY).runs(
-        AFTER_ALL.in_multi(InMulti::Queued),
+        AFTER_ALL.in_multi(InMulti::Queued).in_scripts(),
         "Returns the number of entries.",
         |_| Ok(ServerQuery::SlowLogLen.into()),
     ),
-    row(V0_2, "slowlog|reset", 2, ADMIN).runs(AFTER_ALL, "Empties the log.", |_| Ok(AdminRequest::SlowLogReset.into())),
+    row(V0_2, "slowlog|reset", 2, ADMIN)
+        .runs(AFTER_ALL.in_scripts(), "Empties the log.", |_| Ok(AdminRequest::SlowLogReset.into())),
     row(V0_2, "slowlog|help", 2, ANY_TIME).help(),
 ];
 

@@ -49,8 +49,16 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         "Resets the connection.",
         |_| Ok(ConnectionRequest::Reset),
     ),
-    row(V0_2, "readonly", 1, ANY_TIME).in_group("cluster").runs(LOCAL, "Accepted, but has no effect.", accept),
-    row(V0_2, "readwrite", 1, ANY_TIME).in_group("cluster").runs(LOCAL, "Accepted, but has no effect.", accept),
+    row(V0_2, "readonly", 1, ANY_TIME).in_group("cluster").runs(
+        LOCAL.in_scripts(),
+        "Accepted, but has no effect.",
+        accept,
+    ),
+    row(V0_2, "readwrite", 1, ANY_TIME).in_group("cluster").runs(
+        LOCAL.in_scripts(),
+        "Accepted, but has no effect.",
+        accept,
+    ),
     row(V0_2, "client", -2, ANY_TIME.and(Flags::SENTINEL)).container("Client connection commands.", CLIENT_SUBCOMMANDS),
 ];
 

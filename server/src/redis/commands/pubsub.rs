@@ -60,8 +60,8 @@ pub enum Question {
 const SLOW: Flags = Flags::PUBSUB.and(Flags::LOADING);
 const FAST: Flags = SLOW.and(Flags::FAST);
 /// The replies can be long, but have limits of their own.
-const QUESTION: Rules = AFTER_ALL.in_multi(InMulti::Queued);
-const SUBSCRIPTION: Rules = QUESTION.when_subscribed();
+const QUESTION: Rules = AFTER_ALL.in_multi(InMulti::Queued).in_scripts();
+const SUBSCRIPTION: Rules = AFTER_ALL.in_multi(InMulti::Queued).when_subscribed();
 const SHARD_SUBSCRIPTION: Rules =
     SUBSCRIPTION.in_multi(InMulti::Fails("ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client"));
 

@@ -1,7 +1,7 @@
 //! Compiles scripts, and caches the most recently used ones.
 
-use super::Sha;
 use super::errors::{SCRIPT_CHUNK, excerpt};
+use super::{Sha, dialect};
 use mlua::chunk::{ChunkMode, Compiler};
 use mlua::{Function, Lua};
 use std::collections::HashMap;
@@ -28,15 +28,16 @@ impl Script {
         if source.len() > MAX_SOURCE_LEN {
             return Err(format!("ERR script is longer than {MAX_SOURCE_LEN} bytes; pass its data as arguments"));
         }
-        // Luau would silently take it for the end of the source.
-        if source.contains(&0) {
-            return Err("ERR script contains a NUL byte; write it as \\0, or pass binary data as arguments".into());
-        }
         let has_shebang = source.starts_with(b"#!");
         let start = if has_shebang { memchr::memchr(b'\n', source).ok_or("ERR Invalid script shebang")? } else { 0 };
         let (shebang, body) = source.split_at(start);
         let is_read_only = has_shebang && forbids_writes(&String::from_utf8_lossy(shebang))?;
-        let (function, bytecode_len) = load(lua, body).map_err(|error| {
+        let body = dialect::translate(body);
+        // Luau would silently take it for the end of the source.
+        if body.contains(&0) {
+            return Err("ERR Error compiling script (new function): NUL byte outside a string or comment".into());
+        }
+        let (function, bytecode_len) = load(lua, &body).map_err(|error| {
             let message = match error {
                 mlua::Error::SyntaxError { message, .. } => message,
                 other => other.to_string(),

@@ -3,7 +3,7 @@
 //! A small heap can refer to one string or table many times, so both conversions bound their output.
 
 use super::Abort;
-use super::limits::{MAX_MEMORY, abort, check_limits, out_of_memory};
+use super::limits::{abort, check_limits, out_of_memory};
 use crate::resp::{Arguments, ProtocolVersion, ReplyWriter};
 use bytes::Bytes;
 use mlua::{Lua, LuaString, MultiValue, Table, Value};
@@ -12,13 +12,17 @@ use skink_engine::command::{Double, MAX_REPLY_LEN};
 /// Maximum nesting of tables in a reply.
 pub(super) const MAX_DEPTH: usize = 1000;
 
-/// Returns a command's arguments, or the error reply if the values cannot be arguments.
-pub(super) fn arguments(lua: &Lua, values: &MultiValue) -> mlua::Result<Result<Arguments, &'static str>> {
+/// Returns a command's arguments, or the error reply if the values cannot be arguments. Aborts beyond `max_bytes`.
+pub(super) fn arguments(
+    lua: &Lua,
+    values: &MultiValue,
+    max_bytes: usize,
+) -> mlua::Result<Result<Arguments, &'static str>> {
     if values.is_empty() {
         return Ok(Err("ERR Please specify at least one argument for this redis lib call"));
     }
     let mut arguments = Arguments::with_capacity(values.len());
-    let mut bytes_left = MAX_MEMORY;
+    let mut bytes_left = max_bytes;
     for value in values {
         let bytes: &[u8] = match (value, number(value)) {
             (Value::String(text), _) => &text.as_bytes(),

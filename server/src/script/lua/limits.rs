@@ -11,7 +11,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The bytes by which a script may grow the heap.
-pub(super) const MAX_MEMORY: usize = 64 << 20;
+pub(super) const MAX_MEMORY: usize = 256 << 20;
+/// The same at cluster version 6.
+pub(super) const V6_MAX_MEMORY: usize = 64 << 20;
+/// The bytes that a [`Reservation`] leaves for new pages, of which each size class may need one.
+const PAGE_MARGIN: usize = 2 << 20;
 /// The least growth of the heap between full collections, in bytes. It also bounds the garbage that a script inherits.
 const MIN_COLLECTED: usize = 4 << 20;
 /// The most bytes of heap that one byte of input becomes. In MessagePack it can be a table (up to 64) and a slot in its
@@ -23,6 +27,8 @@ pub(super) const MAX_EXPANSION: usize = 128;
 pub(super) struct Limits {
     cancel_flag: RefCell<Arc<AtomicBool>>,
     abort: RefCell<Option<Abort>>,
+    /// The bytes by which each script may grow the heap.
+    max_memory: Cell<usize>,
     max_size: Cell<usize>,
     /// The size at which the running script's garbage is collected.
     collection_size: Cell<usize>,
@@ -32,7 +38,7 @@ pub(super) struct Limits {
 
 impl Limits {
     pub(super) fn install(lua: &Lua) -> Rc<Limits> {
-        let limits = Rc::new(Limits::default());
+        let limits = Rc::new(Limits { max_memory: Cell::new(V6_MAX_MEMORY), ..Limits::default() });
         lua.set_app_data(limits.clone());
         let shared = limits.clone();
         lua.set_interrupt(move |lua| shared.check(lua).map(|()| VmState::Continue));
@@ -43,9 +49,17 @@ impl Limits {
         self.cancel_flag.replace(flag);
     }
 
+    pub(super) fn max_memory(&self) -> usize {
+        self.max_memory.get()
+    }
+
+    pub(super) fn set_max_memory(&self, bytes: usize) {
+        self.max_memory.set(bytes);
+    }
+
     /// Calls `run` under the limits. It must turn a script's ordinary errors into replies, since any `Err` aborts.
     pub(super) fn enforce(&self, lua: &Lua, run: impl FnOnce() -> mlua::Result<()>) -> Result<(), Abort> {
-        self.max_size.set(lua.used_memory() + MAX_MEMORY);
+        self.max_size.set(lua.used_memory() + self.max_memory());
         self.schedule_collection(lua);
         let result = lua.set_memory_limit(self.max_size.get()).and_then(|_| run());
         let result = result.and(lua.set_memory_limit(0));
@@ -54,7 +68,7 @@ impl Limits {
             (Some(abort), _) => Err(abort),
             (None, Ok(_)) => Ok(()),
             (None, Err(error)) => Err(match root_cause(&error) {
-                mlua::Error::MemoryError(_) | mlua::Error::StackError => memory_abort(),
+                mlua::Error::MemoryError(_) | mlua::Error::StackError => memory_abort(lua),
                 _ => Abort("ERR script failed while the VM handled its result or error, and had no effect".into()),
             }),
         }
@@ -98,8 +112,8 @@ impl<'a> Reservation<'a> {
     /// in force, if they might not fit.
     pub(super) fn new(lua: &'a Lua, input_len: usize) -> Option<Reservation<'a>> {
         let reservation = Reservation { lua, limit: lua.set_memory_limit(0).ok()? };
-        // The margin is for what any allocation can cause: a new page, or the doubling of the VM's table of strings.
-        let room = reservation.limit.checked_sub(lua.used_memory() + MAX_MEMORY / 2)?;
+        // Any allocation can double the VM's table of strings, to 16 bytes for each string of at least 32.
+        let room = reservation.limit.checked_sub(lua.used_memory() * 3 / 2 + PAGE_MARGIN)?;
         (input_len <= room / MAX_EXPANSION).then_some(reservation)
     }
 }
@@ -125,13 +139,18 @@ pub(super) fn abort(lua: &Lua, reason: Abort) -> mlua::Error {
 
 /// Aborts the script as being over the memory limit.
 pub(super) fn out_of_memory(lua: &Lua) -> mlua::Error {
-    abort(lua, memory_abort())
+    abort(lua, memory_abort(lua))
 }
 
-fn memory_abort() -> Abort {
+/// Returns the running script's memory limit, in bytes. It also bounds each buffer outside the heap.
+pub(super) fn max_memory(lua: &Lua) -> usize {
+    lua.app_data_ref::<Rc<Limits>>().map_or(MAX_MEMORY, |limits| limits.max_memory())
+}
+
+fn memory_abort(lua: &Lua) -> Abort {
     Abort(format!(
         "ERR script exceeded the memory limit of {} MiB and had no effect; process less data in each call",
-        MAX_MEMORY >> 20
+        max_memory(lua) >> 20
     ))
 }
 

@@ -5,6 +5,7 @@ local translate = native.translate
 local error, rawget, rawlen, select, tonumber, type = error, rawget, rawlen, select, tonumber, type
 local floor, find, format, freeze, isfrozen = math.floor, string.find, string.format, table.freeze, table.isfrozen
 local luau = { gsub = string.gsub, resume = coroutine.resume, tostring = tostring, unpack = unpack, xpcall = xpcall }
+local pack = table.pack
 
 -- The state of the running script.
 local host, is_resp3, error_line
@@ -76,6 +77,9 @@ end
 -- The behaviour of Lua 5.1, where Luau differs.
 
 _VERSION, math.mod, string.gfind = "Lua 5.1", math.fmod, string.gmatch
+
+-- Builds the implicit `arg` table; see dialect.rs.
+__skink_pack = pack
 
 function tostring(value)
     -- Short integers look the same either way, and Luau prints them faster.

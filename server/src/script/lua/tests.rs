@@ -2,13 +2,13 @@
 
 use super::compiler::MAX_CACHED_SCRIPTS;
 use super::from_lua::MAX_DEPTH;
-use super::limits::{MAX_EXPANSION, MAX_MEMORY, Reservation, root_cause};
+use super::limits::{MAX_EXPANSION, Reservation, V6_MAX_MEMORY, root_cause};
 use super::{Abort, Host, MAX_SOURCE_LEN, STACK_SIZE, Vm, hex, sha1, to_lua};
 use crate::resp::ProtocolVersion::{Resp2, Resp3};
 use crate::resp::{Arguments, Frame, ProtocolVersion, ReplyWriter};
 use bytes::{Bytes, BytesMut};
 use mlua::{Function, LuaString, Value};
-use skink_engine::command::{Form, Item, Sequence};
+use skink_engine::command::{ClusterVersion, Form, Item, Sequence};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -156,6 +156,17 @@ fn provides_the_redis_api_and_lua_5_1() {
 }
 
 #[test]
+fn translation_keeps_lines_and_syntax_errors() {
+    with_vm(|vm| {
+        let source = "local function f(...) --[[\0\n]] local s = [[\n\0\r\n]] .. '\0\\\n' error(arg[2]) end f(5, 6)";
+        expect(vm, source, "-ERR user_script:5: 6 script: SHA, on @user_script:5.");
+        for rest in ["\0 + 1", ", '\0", ", '\\", ", [[\0", ", [=[]]", ", [=", "--[[\0", "end ...", ", function(...)"] {
+            expect(vm, &format!("return arg {rest}"), "ERR Error compiling script");
+        }
+    });
+}
+
+#[test]
 fn parses_the_shebang() {
     with_vm(|vm| {
         let script = vm.compile([0; 20], b"#!lua flags=allow-oom,no-writes\n").unwrap();
@@ -215,6 +226,18 @@ fn aborts_cannot_be_caught() {
 }
 
 #[test]
+fn memory_limit_follows_the_cluster_version() {
+    with_vm(|vm| {
+        let allocate = |mib| format!("return #('x'):rep(2^20):rep({mib}) / 2^20");
+        vm.set_cluster_version(ClusterVersion::V7);
+        expect(vm, &allocate(65), ":65");
+        expect(vm, &allocate(257), "memory limit of 256 MiB");
+        vm.set_cluster_version(ClusterVersion::V6);
+        expect(vm, &allocate(65), "memory limit of 64 MiB");
+    });
+}
+
+#[test]
 fn memory_limit_ignores_garbage() {
     with_vm(|vm| {
         let keep = |mib| format!("local s = ('x'):rep(2^20) for i = 1, {mib} do ARGV[i] = s .. i end return 'done'");
@@ -261,7 +284,7 @@ fn the_allocator_stops_a_conversion_that_does_not_fit() {
     type Bomb = fn(&Vm, usize) -> mlua::Result<()>;
     let small = 1 << 18;
     // Enough for a reservation, but not for that of a bomb.
-    let large = MAX_MEMORY / 2 + small;
+    let large = 3 << 20;
     let bombs: [(usize, Bomb); 9] = [
         (large, |vm, len| vm.environment.enter(&vm.lua, &[vec![0; len].into()], &[])),
         (large, |vm, len| vm.environment.enter(&vm.lua, &[], &vec![Bytes::new(); len / 16])),
@@ -296,11 +319,11 @@ fn garbage_of_a_long_conversion_stays_near_the_limit() {
     for convert in conversions {
         with_vm(|vm| {
             let result = vm.limits.enforce(&vm.lua, || {
-                let _ballast = vm.lua.create_string(vec![0; MAX_MEMORY - (1 << 20)])?;
+                let _ballast = vm.lua.create_string(vec![0; V6_MAX_MEMORY - (1 << 20)])?;
                 // Luau's own collector now waits for the heap to double.
                 vm.lua.gc_collect()?;
                 convert(vm)?;
-                assert!(vm.lua.used_memory() < MAX_MEMORY + (5 << 20), "{} bytes", vm.lua.used_memory());
+                assert!(vm.lua.used_memory() < V6_MAX_MEMORY + (5 << 20), "{} bytes", vm.lua.used_memory());
                 Ok(())
             });
             assert_eq!(result, Ok(()));

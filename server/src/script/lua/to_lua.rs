@@ -8,6 +8,9 @@ use crate::resp::{Frame, ProtocolVersion, ReplyWriter};
 use bytes::BytesMut;
 use mlua::{Lua, Value};
 
+/// The most bytes of scratch space that are kept for the next reply.
+const MAX_KEPT_BUFFER_LEN: usize = 1 << 20;
+
 /// Converts `frame`, with `buffer` as scratch space.
 pub(super) fn convert(
     lua: &Lua,
@@ -25,7 +28,11 @@ pub(super) fn convert(
             buffer.clear();
             frame.write(&mut ReplyWriter::new(buffer, version));
             let _reservation = Reservation::new(lua, buffer.len());
-            read(lua, &mut &buffer[..])
+            let value = read(lua, &mut &buffer[..]);
+            if buffer.len() > MAX_KEPT_BUFFER_LEN {
+                *buffer = BytesMut::new();
+            }
+            value
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Differential tests of scripts, and the means by which other tests send their commands through one.
 
-use crate::scripts::{LONG_TIMEOUT, check};
+use crate::scripts::{LONG_TIMEOUT, check, eval};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -59,6 +59,16 @@ EVAL "return redis.error_reply('word')" 0; EVAL "return redis.status_reply('fine
 EVAL "error('text')" 0; EVAL "\nerror({err = 'MY error'})" 0; EVAL "return missing" 0; EVAL "global = 1" 0
 EVAL "redis.call('GET', {})" 0; EVAL "redis.call('SET', 'k', 0.1) redis.call('INCR', 'k')" 0; GET k
 EVAL "return {pcall(redis.call, 'LPOP', 'k')}" 0; EVAL "return redis.pcall('LPOP', 'k').err" 0
+EVAL "local function f(a, ...) return {arg.n, #arg, unpack(arg)} end return {f(), f(1, 2, 3), f(1, nil, 3)}" 0
+EVAL "local t, select, table = {} function t:f(arg, ... --[[)]] )(type)(1) return arg end return t:f(1, 2)" 0
+EVAL "local arg = 1 local function f(...) if arg then end do local a = ... end return type(arg) end return f(2)" 0
+EVAL "local function f(...) local function g(...) return ... end return g(arg, '...') end return {f(1), ...}" 0
+EVAL "local function f(...) return function() return arg end end return f(1)(2)" 0; EVAL "return arg" 0
+EVAL "local arg = {'function(...)', [=[function(...)]]]=]} -- function(\nreturn (function() return arg end)(...)" 0
+EVAL "return {'\x001', \"'\x00\", '\\\x00', '\\\\\x00', '\\'\x00', '\\1\x00', '\\x41\\u0041\\z \\\\x'}" 0
+EVAL "return {[[\x001\\n\"]], [==[\r\n\x00]]\r\n\n\r\r--]==], type[[\n]], [[]]}" 0
+EVAL "return 1 -- '\x00\n + 1 --[=[\x00]]\n]=] + 1 --[\x00\r + 1" 0; SCRIPT LOAD "return '\x00'"
+$CALL PUBSUB NUMSUB c; $CALL PUBSUB CHANNELS; $CALL PUBSUB NUMPAT; $CALL SLOWLOG RESET; $CALL CLIENT NO-EVICT x
 $CALL; $CALL nonsense; $CALL GET; $CALL SET k v x; $CALL OBJECT x; $CALL OBJECT; $CALL OBJECT ENCODING
 $CALL MULTI; $CALL EXEC; $CALL WATCH k; $CALL SUBSCRIBE c; $CALL EVAL return 0; $CALL SCRIPT FLUSH; $CALL AUTH x
 $CALL CONFIG GET x; $CALL CLIENT ID; $CALL QUIT; $CALL HELLO; $CALL SAVE; $CALL ACL WHOAMI; $CALL ROLE
@@ -115,6 +125,29 @@ fn scripts_match_redis() {
         let differences: Vec<_> = theirs.iter().zip(&ours).filter(|(theirs, ours)| theirs != ours).collect();
         assert!(differences.is_empty(), "{hello}: Redis and Skink: {differences:#?}");
     }
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn scripts_may_call_what_redis_allows() {
+    let _watchdog = Watchdog::minutes(5, "scripts_may_call_what_redis_allows");
+    let (redis, skink) = (RedisServer::start(), Server::start(LONG_TIMEOUT));
+    let (mut theirs, mut ours) = (redis.wire(), skink.wire());
+    for spec in table::with_subcommands().filter(|spec| spec.subcommands.is_empty() || spec.arity == -1) {
+        theirs.exchange(&format!("COMMAND INFO {}", spec.name), "");
+        let info = theirs.words();
+        // The flags are the third array of the reply. A command that Redis lacks has none.
+        let Some(flags) = info.split('*').nth(3) else { continue };
+        // Redis allows these since 7.2, and does not wait.
+        let may_block = spec.flags.has(Flags::BLOCKING) || spec.name == "wait";
+        let mut words: Vec<_> = spec.name.split('|').collect();
+        words.resize(spec.arity.unsigned_abs() as usize, "0");
+        let reply = ours.say(&format!("EVAL return(redis.pcall(unpack(ARGV))) 0 {}", words.join(" ")));
+        let is_refused = reply.contains("not allowed from script");
+        assert_eq!(is_refused, flags.contains("+noscript") && !may_block, "{}: {reply:.200}", spec.name);
+    }
+    let api = "local t = {} for name in pairs(redis) do t[#t + 1] = name end table.sort(t) return t";
+    assert_eq!(eval(&mut ours, api), eval(&mut theirs, api));
 }
 
 /// A statement, and what Redis gets instead.

@@ -1,7 +1,7 @@
 //! What the library functions share: arguments with the coercions and errors of Lua 5.1, and bounded results.
 
 use super::{check_limits, out_of_memory};
-use crate::script::lua::limits::{MAX_MEMORY, Reservation};
+use crate::script::lua::limits::{Reservation, max_memory};
 use mlua::{BorrowedBytes, Error, IntoLuaMulti, Lua, LuaString, MultiValue, Result, Table, Value};
 use std::{cell::Cell, fmt::Display};
 
@@ -110,11 +110,12 @@ pub(super) fn shape(lua: &Lua, table: &Table) -> Result<(u32, Option<u32>)> {
 pub(super) struct Output<'a> {
     pub lua: &'a Lua,
     bytes: Vec<u8>,
+    max_len: usize,
 }
 
 impl<'a> Output<'a> {
     pub fn new(lua: &'a Lua) -> Self {
-        Output { lua, bytes: Vec::with_capacity(128) }
+        Output { lua, bytes: Vec::with_capacity(128), max_len: max_memory(lua) }
     }
 
     pub fn len(&self) -> usize {
@@ -128,7 +129,7 @@ impl<'a> Output<'a> {
 
     /// Returns the buffer, to which the caller appends at most `length` bytes.
     pub fn buffer_for(&mut self, length: usize) -> Result<&mut Vec<u8>> {
-        if self.len() + length > MAX_MEMORY { Err(out_of_memory(self.lua)) } else { Ok(&mut self.bytes) }
+        if self.len() + length > self.max_len { Err(out_of_memory(self.lua)) } else { Ok(&mut self.bytes) }
     }
 
     pub fn finish(self) -> Result<LuaString> {

@@ -200,6 +200,7 @@ impl Node {
         }
         let Node { core, reads, checkpoints, recovery, health, .. } = self;
         core.cx.now += 1;
+        requests::advance_clock(core);
         // Expire requests first, because the next step clears the disk-full state in order to retry.
         requests::expire(core, reads, recovery);
         health.tick(core, recovery, checkpoints);
@@ -207,7 +208,7 @@ impl Node {
         health.stop_if_corrupt(core)?;
         core.ordering.paxos.set_candidacy(health.candidacy(core, recovery));
         core.ordering.tick(core.cx.now, |ordering| checkpoints.lacks_frame_for_cuts(ordering))?;
-        if core.ordering.is_repeat_due(core.cx.now) {
+        if core.ordering.is_repeat_due(core.cx.request_clock.now()) {
             recovery.propose_all(core);
         }
         self.tick_status();
@@ -450,6 +451,10 @@ impl Node {
             PeerMessage::Addresses(addresses) => core.cx.peers.on_addresses(core.cx.id, peer, addresses),
             PeerMessage::Note(bytes) => core.cx.emit(Output::Note(peer, bytes)),
             PeerMessage::Script(message) => self.scripts.received(core, peer, message),
+            PeerMessage::Busy => {
+                core.cx.peers.statuses.renew(peer, time);
+                core.cx.request_clock.on_busy();
+            }
             PeerMessage::Ping(sent) => core.cx.send(peer, PeerMessage::Pong(sent)),
             PeerMessage::Pong(sent) => core.cx.peers.link(peer).on_round_trip(time.saturating_sub(sent)),
             PeerMessage::Propose(headers) => core.ordering.enqueue(&mut core.cx, headers),
@@ -491,7 +496,7 @@ impl Node {
             // Paxos messages are held together with their session.
             PeerMessage::Order(_) => false,
             PeerMessage::Ping(_) | PeerMessage::Pong(_) | PeerMessage::Note(_) | PeerMessage::Script(_) => false,
-            PeerMessage::Payload { .. } | PeerMessage::Status(..) | PeerMessage::Digest(_) => false,
+            PeerMessage::Payload { .. } | PeerMessage::Status(..) | PeerMessage::Busy | PeerMessage::Digest(_) => false,
             PeerMessage::Summary(_)
             | PeerMessage::Diverged(_)
             | PeerMessage::Alarms(_)

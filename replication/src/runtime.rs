@@ -53,6 +53,7 @@ use crate::batch::round::GroupReply;
 use crate::batch::{LocalBatch, Refusal, WriteError};
 use crate::cluster::status::{ClusterStatus, Condition, Incidents, PublishedStatus};
 use crate::constants::sizes::MAX_BODY_LEN;
+use crate::constants::timeouts::{MAX_BUSY_TIME, STALL_THRESHOLD};
 pub use crate::core::peers::users::UsersFingerprint;
 use crate::node::ChangeReply;
 use crate::node::{Node, ReadAhead, ReadBatch, ReadyReads};
@@ -170,6 +171,21 @@ impl Shared {
             clock,
             turns: node.time_slices(),
         }
+    }
+
+    /// Records that the replica thread is working, and whether the request clock stands still.
+    fn beat(&self, is_paused: bool) {
+        let pause = match self.options.cluster {
+            _ if !is_paused => Duration::ZERO,
+            Some(_) => STALL_THRESHOLD,
+            // It has no responder that would beat during a long turn.
+            None => MAX_BUSY_TIME,
+        };
+        self.pulse.beat(&*self.clock, pause);
+    }
+
+    fn request_time(&self) -> Duration {
+        self.pulse.request_time(&*self.clock)
     }
 
     /// Queues a job, or returns it if the queue is closed.
@@ -334,7 +350,7 @@ impl Replica {
         let log_preparation = LogPreparation::start(Arc::clone(&shared))?;
         let roster = cluster_identity.map(members::Roster::new);
         let (transport, events) = connector.end()?;
-        let transport = SharedTransport::new(transport, events, roster.is_some())?;
+        let transport = SharedTransport::new(transport, events, &shared)?;
         let runner =
             cluster::Runner::new(began, Arc::clone(&shared), node, transport, roster, background, log_preparation);
         if shared.options.cluster.is_some() {
@@ -419,10 +435,16 @@ impl Replica {
         self.shared.is_stalled.load(Ordering::Relaxed)
     }
 
-    /// Returns the time since a cluster member's event loop last ran. This is a few milliseconds unless the disk is
+    /// Returns the time since a cluster member's event loop last made progress. This is short unless the disk is
     /// unresponsive or the process was paused.
     pub fn stalled_for(&self) -> Duration {
-        self.shared.pulse.age(&*self.shared.clock)
+        if self.is_clustered() { self.shared.pulse.age(&*self.shared.clock) } else { Duration::ZERO }
+    }
+
+    /// Returns the time on the request clock, which stands still while requests wait for a long script or command. Use
+    /// it for every timeout that such a wait must not trigger.
+    pub fn request_time(&self) -> Duration {
+        self.shared.request_time()
     }
 
     /// Returns the duration of the current stall if it exceeds the request timeout.

@@ -174,8 +174,8 @@ struct InFlight {
     payload_bytes: usize,
     /// Arrival time of the first command.
     since: Instant,
-    /// Arrival time of the last command.
-    until: Instant,
+    /// Arrival time of the last command, on the request clock.
+    until: Duration,
     sent: Instant,
 }
 
@@ -190,6 +190,8 @@ struct Pending {
     bytes: usize,
     /// Its arrival time, or slightly earlier.
     since: Instant,
+    /// The same on the request clock.
+    request_time: Duration,
     observer: Option<Observer>,
 }
 
@@ -214,8 +216,8 @@ struct State {
     last_batch: u64,
     overlap: Overlap,
     encoder: BatchEncoder,
-    /// Arrival time of the first command since the last flush.
-    turn: Option<Instant>,
+    /// Arrival time of the first command since the last flush, and the same on the request clock.
+    turn: Option<(Instant, Duration)>,
 }
 
 /// The proxy of one IO thread.
@@ -275,9 +277,9 @@ impl Proxy {
         let mut state = self.state.borrow_mut();
         let local = LocalCommand { command, is_ordered };
         // Read the clock once for all commands that arrive before the next flush.
-        let since = state.turn.get_or_insert_with(Instant::now);
+        let (since, request_time) = *state.turn.get_or_insert_with(|| (Instant::now(), self.replica.request_time()));
         let (owner, position) = (Rc::clone(mailbox), mailbox.reserve());
-        let pending = Pending { local, owner, position, size, bytes, since: *since, observer: None };
+        let pending = Pending { local, owner, position, size, bytes, since, request_time, observer: None };
         state.pending.push_back(pending);
         state.bytes += bytes;
         let was_short = state.pending_bytes < MAX_BATCH_BYTES;
@@ -346,7 +348,7 @@ impl Proxy {
             let (mut commands, mut owners) = (Vec::with_capacity(count), Vec::with_capacity(count));
             let (mut len, mut bytes) = (0, 0);
             let since = state.pending.front().map_or_else(Instant::now, |first| first.since);
-            let (mut until, mut observers) = (since, Vec::new());
+            let (mut until, mut observers) = (Duration::ZERO, Vec::new());
             // Two limits apply: the batch must fit the WAL, and all its replies are in memory at once.
             while commands.len() < MAX_BATCH_COMMANDS && len.max(bytes) < MAX_BATCH_BYTES {
                 let next_len = state.pending.front().map_or(0, |next| next.size);
@@ -356,7 +358,7 @@ impl Proxy {
                 let Some(next) = state.pending.pop_front() else { break };
                 len += next_len;
                 bytes += next.bytes;
-                until = next.since;
+                until = next.request_time;
                 observers.extend(next.observer.map(|observer| (commands.len(), observer)));
                 commands.push(next.local);
                 owners.push((next.owner, next.position));

@@ -197,6 +197,11 @@ impl PublishedStatus {
         PublishedStatus { at: Instant::now(), status }
     }
 
+    /// Keeps the status valid, while the replica is too busy to publish another.
+    pub(crate) fn renew(&mut self) {
+        self.at = Instant::now();
+    }
+
     /// Returns the status. If it is stale, peers are marked unreachable and a serving replica is marked stalled.
     pub(crate) fn current(&self) -> ClusterStatus {
         let mut status = self.status.clone();

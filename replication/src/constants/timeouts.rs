@@ -52,8 +52,11 @@ pub(crate) const STALL_THRESHOLD: Duration = Duration::from_millis(500);
 pub(crate) const RESPONDER_INTERVAL: Duration = Duration::from_millis(30);
 /// Time without a completed page fault or computation after which the responder takes the replica thread to be stuck.
 pub(crate) const RESPONDER_PROGRESS_TIMEOUT: Duration = Duration::from_secs(1);
-/// The longest turn that the responder covers. Other threads' reads can continue while the replica thread is stuck.
+/// The longest turn that the responder covers for page faults. Those may be other threads' while the replica thread is
+/// stuck.
 pub(crate) const RESPONDER_MAX_TURN: Duration = Duration::from_secs(10);
+/// How long the responder covers a WAL write, for each whole MiB in it. Any working disk is faster.
+pub(crate) const WAL_TIME_PER_MIB: Duration = Duration::from_millis(50);
 /// Ticks for which a replica that should not lead lets its peers elect a leader among themselves. A recovering
 /// leader first waits as long for a takeover.
 pub(crate) const ABSTAIN_TICKS: u64 = 100;
@@ -154,11 +157,29 @@ pub(crate) const FETCH_RETRY_TICKS: u64 = 5;
 /// Ticks after which an unanswered batch is proposed again. It is far longer than a commit, so duplicates are rare.
 pub(crate) const REPROPOSE_TICKS: u64 = 30;
 /// Default time for which a script may run, and so hold back other writes.
-pub const DEFAULT_SCRIPT_TIMEOUT: Duration = Duration::from_secs(1);
-/// The longest script timeout that can be configured: the time after which Redis reports a script as busy.
-pub const MAX_SCRIPT_TIMEOUT: Duration = Duration::from_secs(5);
-/// A script runs for at most `1 / SCRIPT_PART` of the request timeout, or the writes behind it would become uncertain.
+pub(crate) const DEFAULT_SCRIPT_TIMEOUT: Duration = Duration::from_secs(30);
+/// The longest script timeout that can be configured.
+pub const MAX_SCRIPT_TIMEOUT: Duration = Duration::from_secs(300);
+/// The default and the longest script timeout at cluster version 6, where a script does not pause the request clock.
+pub(crate) const V6_DEFAULT_SCRIPT_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const V6_MAX_SCRIPT_TIMEOUT: Duration = Duration::from_secs(5);
+/// A script then runs for at most `1 / SCRIPT_PART` of the request timeout, or the writes behind it would become
+/// uncertain. At any version, writes hold back the waiting scripts for no longer.
 pub(crate) const SCRIPT_PART: u32 = 2;
+/// The longest time that writes have to themselves after a long script.
+pub(crate) const MAX_YIELD: Duration = Duration::from_secs(1);
+/// A script that still runs this long after the end of its round is stuck.
+pub(crate) const SCRIPT_STUCK_TIMEOUT: Duration = Duration::from_secs(1);
+/// A member is busy once a script round, or a turn of its replica thread, has lasted this long.
+pub(crate) const BUSY_THRESHOLD: Duration = Duration::from_millis(200);
+/// With a short request timeout, `1 / BUSY_PART` of that is enough for a round.
+pub(crate) const BUSY_PART: u32 = 4;
+/// Ticks between a leader's reports that it is busy, and for which each pauses the request clock.
+pub(crate) const BUSY_REPORT_TICKS: u64 = 3;
+pub(crate) const BUSY_LEASE_TICKS: u64 = 10;
+/// The longest time for which one turn, or the commit of a long round, counts as busy. It is many times what the
+/// largest batch takes.
+pub(crate) const MAX_BUSY_TIME: Duration = Duration::from_secs(60);
 /// `SCRIPT KILL` spares a script that ends within this time.
 pub(crate) const SCRIPT_BUSY_TIME: Duration = Duration::from_millis(500);
 /// The time limit of a script after a long call of it was aborted.
@@ -183,9 +204,12 @@ const _: () = {
     assert!(TAKEOVER_TICKS + MAX_FAILOVER_TICKS + REPROPOSE_TICKS < request, "a write survives a change of leader");
     assert!(ticks(SESSION_IDLE_TIMEOUT) + REPROPOSE_TICKS < request, "a write outlasts a dead session");
     assert!(request / (DRAIN_PART as u64) + request / (SCRIPT_PART as u64) < request, "a write outlasts a round");
-    assert!(ticks(DEFAULT_SCRIPT_TIMEOUT) <= request / SCRIPT_PART as u64, "the default applies in full");
+    assert!(ticks(V6_DEFAULT_SCRIPT_TIMEOUT) <= request / SCRIPT_PART as u64, "the default applies in full");
     assert!(ticks(DEFAULT_SCRIPT_TIMEOUT) <= ticks(MAX_SCRIPT_TIMEOUT));
     assert!(ticks(SCRIPT_BUSY_TIME) < ticks(SHORT_SCRIPT_TIMEOUT), "a retried script can be killed");
+    assert!(STATUS_TICKS + ticks(BUSY_THRESHOLD) + BUSY_LEASE_TICKS < ticks(CONTACT_TIMEOUT), "it stays in contact");
+    assert!(2 * BUSY_REPORT_TICKS < BUSY_LEASE_TICKS && 2 * ticks(RESPONDER_INTERVAL) < BUSY_LEASE_TICKS);
+    assert!(BUSY_LEASE_TICKS < ticks(BUSY_THRESHOLD), "the request clock runs between two long rounds");
     assert!(ticks(MAX_THROTTLE_HOLD) <= request / THROTTLE_PART as u64);
 };
 
@@ -220,11 +244,11 @@ const _: () = {
 pub(crate) const LEADERSHIP_TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time allowed at shutdown for pending requests that lack a quorum or disk space. It covers an election.
 pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(2);
-/// The same while they can commit. A script may delay them by the leader's script timeout.
+/// The same while they can commit, on the request clock. It covers a script that does not pause that clock.
 pub(crate) const STOP_TIMEOUT_WITH_QUORUM: Duration = Duration::from_secs(7);
 
 const _: () = {
     assert!(MAX_FAILOVER_TICKS < ticks(LEADERSHIP_TRANSFER_TIMEOUT));
     assert!(MAX_FAILOVER_TICKS + REPROPOSE_TICKS < ticks(STOP_TIMEOUT));
-    assert!(ticks(MAX_SCRIPT_TIMEOUT) + ticks(STOP_TIMEOUT) <= ticks(STOP_TIMEOUT_WITH_QUORUM));
+    assert!(ticks(V6_MAX_SCRIPT_TIMEOUT) + ticks(STOP_TIMEOUT) <= ticks(STOP_TIMEOUT_WITH_QUORUM));
 };

@@ -1,6 +1,7 @@
 //! What every component of a node shares: identity, settings, the engine, the time, the peers and the outbox.
 
 pub(crate) mod output;
+mod request_clock;
 
 use crate::core::options::NodeOptions;
 use crate::core::peers::message::PeerMessage;
@@ -11,6 +12,8 @@ use crate::types::alarm::AlarmSet;
 use crate::types::header::BatchId;
 use bytes::Bytes;
 use output::{Channel, Output, PendingReply};
+use request_clock::RequestClock;
+use skink_engine::command::ClusterVersion;
 use skink_engine::directory::catalog::Catalog;
 use skink_engine::engine::Engine;
 use skink_engine::env::Clock;
@@ -30,6 +33,7 @@ pub(crate) struct Context {
     pub(crate) engine: Arc<Engine>,
     /// Ticks since startup.
     pub(crate) now: u64,
+    pub(crate) request_clock: RequestClock,
     pub(crate) peers: Peers,
     outputs: Vec<Output>,
     /// Something changed, so another cycle may find work.
@@ -40,8 +44,18 @@ pub(crate) struct Context {
 
 impl Context {
     pub(crate) fn new(id: ReplicaId, incarnation: u64, options: NodeOptions, engine: Arc<Engine>) -> Context {
-        let peers = Peers::default();
-        Context { id, incarnation, options, engine, now: 0, peers, outputs: Vec::new(), needs_cycle: true, pause: None }
+        Context {
+            id,
+            incarnation,
+            options,
+            engine,
+            now: 0,
+            request_clock: RequestClock::default(),
+            peers: Peers::default(),
+            outputs: Vec::new(),
+            needs_cycle: true,
+            pause: None,
+        }
     }
 
     pub(crate) fn clock(&self) -> &dyn Clock {
@@ -51,6 +65,16 @@ impl Context {
     /// Returns the monotonic time.
     pub(crate) fn elapsed(&self) -> Duration {
         self.clock().elapsed()
+    }
+
+    /// Returns whether the cluster version lets requests wait for a busy member, and so allows long scripts.
+    pub(crate) fn allows_long_scripts(&self) -> bool {
+        self.engine.decided_version() >= ClusterVersion::V7
+    }
+
+    /// Returns how long a script may run at the current cluster version.
+    pub(crate) fn script_timeout(&self) -> Duration {
+        if self.allows_long_scripts() { self.options.script_timeout } else { self.options.v6_script_timeout }
     }
 
     /// Opens the catalog of the data directory.

@@ -115,7 +115,7 @@ impl Node {
         recovery.begin_cycle(core);
         let is_learner = learner::is_learner(core, recovery);
         core.ordering.paxos.learn_ahead(is_learner);
-        if let Some(read) = self.reads.close_group(core.cx.now) {
+        if let Some(read) = self.reads.close_group(core.cx.request_clock.now()) {
             core.ordering.paxos.handle(Event::ReadArrived { read });
         }
         self.scripts.advance(core, recovery);

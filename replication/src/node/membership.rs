@@ -333,7 +333,7 @@ impl Members {
         self.answer_if_in_force(core);
         if let Some(Pending { change, since, .. }) = &self.pending {
             let waited = core.cx.now.saturating_sub(*since);
-            if waited >= core.cx.options.request_ticks() {
+            if core.cx.now >= core.cx.request_clock.restarted(*since) + core.cx.options.request_ticks() {
                 let cause = self.timeout_cause(core, change);
                 self.answer(&mut core.cx, Err(WriteError::Uncertain(cause)));
             } else if waited.is_multiple_of(RESUBMIT_TICKS) {

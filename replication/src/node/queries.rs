@@ -162,6 +162,16 @@ impl Node {
         self.core.is_stalled()
     }
 
+    /// Returns whether requests are waiting for a long script or command, so that their timeouts do not run.
+    pub(crate) fn is_request_clock_paused(&self) -> bool {
+        self.core.cx.request_clock.is_paused_at(self.core.cx.now)
+    }
+
+    /// Returns the number of bytes that wait for the next WAL write.
+    pub(crate) fn unwritten_bytes(&self) -> usize {
+        self.core.ordering.wal.gathered()
+    }
+
     /// Returns whether execution is waiting for disk space.
     pub fn is_full(&self) -> bool {
         self.core.is_full()

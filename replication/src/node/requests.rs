@@ -47,12 +47,30 @@ fn fail_parked_reads(cx: &mut Context, reads: Vec<ReleasedReads>, refusal: &Refu
     reads.into_iter().for_each(|it| cx.emit(Output::ReleaseReads(it.callback, it.ready_reads, Err(refusal.clone()))));
 }
 
+/// Advances the request clock by a tick, unless a busy member is all that requests wait for.
+pub(crate) fn advance_clock(core: &mut Core) {
+    let cx = &core.cx;
+    let is_working = |member: ReplicaId| {
+        member == cx.id
+            || cx.are_in_contact(cx.id, member)
+                && core.statuses().has_vote(member)
+                && core.statuses().of(member).condition != Condition::DiskFull
+    };
+    let configuration = core.configuration();
+    let is_paused = cx.request_clock.is_any_busy()
+        && !core.lacks_disk_space()
+        && core.ordering.leader().is_some_and(is_working)
+        && configuration.members().iter().filter(|member| is_working(**member)).count() >= configuration.majority();
+    core.cx.request_clock.tick(core.cx.now, is_paused);
+}
+
 /// Fails the requests that have timed out. If no quorum responds, new requests are rejected until one does.
 pub(crate) fn expire(core: &mut Core, reads: &mut WaitingReads, recovery: &Recovery) {
     if core.paxos().is_standalone() {
         return expire_standalone(core, reads);
     }
-    let (now, ticks, ms) = (core.cx.now, core.cx.options.request_ticks(), core.cx.options.request_timeout.as_millis());
+    let now = core.cx.request_clock.now();
+    let (ticks, ms) = (core.cx.options.request_ticks(), core.cx.options.request_timeout.as_millis());
     let (Late { mut decided, unknown }, late_reads) =
         (core.ordering.batches.expired(now, ticks), reads.expired(now, ticks));
     decided.extend(core.execution.take_late(now, ticks));
@@ -73,7 +91,8 @@ pub(crate) fn expire(core: &mut Core, reads: &mut WaitingReads, recovery: &Recov
     }
     let (ordering, unindexed) = (&core.ordering, late_reads.without_index);
     // While timed-out batches remain, no write is accepted, so no further timeout would reveal the lost quorum.
-    let is_cut_off = core.statuses().is_cut_off(now) && (ordering.leads() || !ordering.reaches_leader(&core.cx.peers));
+    let is_cut_off =
+        core.statuses().is_cut_off(core.cx.now) && (ordering.leads() || !ordering.reaches_leader(&core.cx.peers));
     let is_lost_since = is_cut_off && !ordering.is_down() && ordering.batches.is_any_given_up();
     if unknown.is_empty() && unindexed.is_empty() && !is_lost_since {
         return;
@@ -108,7 +127,7 @@ fn expire_standalone(core: &mut Core, reads: &mut WaitingReads) {
     if !core.lacks_disk_space() {
         return;
     }
-    let (now, ticks) = (core.cx.now, core.cx.options.request_ticks());
+    let (now, ticks) = (core.cx.request_clock.now(), core.cx.options.request_ticks());
     let (late, begun) = (core.ordering.batches.expired(now, ticks), core.execution.take_late(now, ticks));
     let waiting = late.decided.into_iter().chain(late.unknown).chain(begun);
     core.cx.answer_uncertain(waiting, "the disk is full, and the write is waiting for free space");

@@ -81,7 +81,7 @@ impl Scripts {
     }
 
     pub(super) fn tick(&mut self, core: &mut Core) {
-        self.rounds.tick();
+        self.rounds.tick(core);
         self.forwarding.expire(core);
         self.links.forget_ended_sessions(&core.cx);
         self.unclosed.retain(|route| route.is_responsive(&core.cx) || route.is_new(&core.cx));

@@ -246,7 +246,7 @@ impl Speedy {
 /// Returns how many ticks the oldest request has waited.
 pub(super) fn longest_wait(core: &Core, reads: &WaitingReads) -> u64 {
     let oldest = reads.oldest_parked().into_iter().chain(core.ordering.batches.oldest_tick()).min();
-    oldest.map_or(0, |since| core.cx.now.saturating_sub(since))
+    oldest.map_or(0, |since| core.cx.request_clock.now().saturating_sub(since))
 }
 
 /// Returns whether to avoid out-of-order execution that no client waits for. A replica whose state is in order can

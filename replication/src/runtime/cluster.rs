@@ -29,6 +29,7 @@ use crate::paxos::{self, Leadership, ReplicaId, SessionNumber, Ticks};
 use crate::transport::{Channel, TransportEvent};
 use crate::types::wire::{WireVersion, WireVersions};
 use bytes::Bytes;
+use skink_engine::command::ClusterVersion;
 use skink_engine::error::Fault;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -74,7 +75,8 @@ pub(super) fn node_options(options: &ReplicaOptions, log_file_len: u64) -> NodeO
             .cluster
             .as_ref()
             .map_or(STANDALONE_DISK_FULL_TIMEOUT, |cluster| cluster.request_timeout),
-        script_timeout: options.effective_script_timeout(),
+        script_timeout: options.effective_script_timeout(ClusterVersion::NEWEST),
+        v6_script_timeout: options.effective_script_timeout(ClusterVersion::V6),
         recovery: options.recovery,
         slice_batches: DEFAULT_SLICE_BATCHES,
         out_of_order_lag: DEFAULT_OUT_OF_ORDER_LAG,
@@ -98,7 +100,8 @@ pub(super) struct Runner {
     events: Vec<TransportEvent>,
     next_tick: Instant,
     status_due: Instant,
-    is_stopping: Option<Instant>,
+    /// When the replica was told to stop, on the request clock.
+    is_stopping: Option<Duration>,
     /// The membership state; `None` on a standalone server.
     pub(super) roster: Option<Roster>,
     watch: RecoveryTracker,
@@ -217,7 +220,8 @@ impl Runner {
             Some(_) if self.node.can_commit() => STOP_TIMEOUT_WITH_QUORUM,
             Some(_) => STOP_TIMEOUT,
         };
-        let is_late = |asked: Instant| self.node.outstanding() == 0 || asked.elapsed() >= timeout();
+        let is_late =
+            |asked| self.node.outstanding() == 0 || self.shared.request_time().saturating_sub(asked) >= timeout();
         self.shared.must_stop.load(Ordering::Acquire) || self.is_stopping.is_some_and(is_late)
     }
 
@@ -258,9 +262,7 @@ impl Runner {
             self.node.on_thread_stall();
             self.shared.expiry_guard.require_confirmation();
         }
-        if self.shared.options.cluster.is_some() {
-            self.shared.pulse.beat(&*self.shared.clock);
-        }
+        self.shared.beat(self.node.is_request_clock_paused());
         let mut events = std::mem::take(&mut self.events);
         for event in events.drain(..) {
             self.event(event)?;
@@ -340,7 +342,7 @@ impl Runner {
             Job::BeginShutdown => self.node.begin_shutdown(),
             Job::Stop if self.is_stopping.is_some() => {}
             Job::Stop => {
-                self.is_stopping = Some(Instant::now());
+                self.is_stopping = Some(self.shared.request_time());
                 self.node.close_calls();
                 self.shared.statistics.is_serving.store(false, Ordering::Relaxed);
                 self.shared.queue.lock().is_closed = true;
@@ -352,8 +354,8 @@ impl Runner {
     fn cycle(&mut self) -> Result<(), Fault> {
         let mut next = Some(Step::Begin);
         while let Some(step) = next {
-            // Rule 13: a replica whose WAL write stalls is silent.
-            self.transport.set_reply(|| self.node.heartbeat_reply().filter(|_| step != Step::Write));
+            let write_len = (step == Step::Write).then(|| self.node.unwritten_bytes());
+            self.transport.begin_step(write_len, || self.node.heartbeat_reply());
             let link_capacity =
                 |peer| DONATION_BACKLOG.saturating_sub(self.transport.lock().backlog(peer, Channel::Payload));
             let write_started = (step == Step::Write).then(Instant::now);

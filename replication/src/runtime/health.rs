@@ -2,6 +2,7 @@
 
 use super::Shared;
 use crate::cluster::status::Condition;
+use crate::constants::timeouts::SCRIPT_STUCK_TIMEOUT;
 use crate::node::Node;
 use crate::types::alarm::Alarm;
 
@@ -26,7 +27,7 @@ pub(super) fn check(shared: &Shared, node: &mut Node) {
         alarms.raise(Alarm::Corruption, fault.to_string());
     }
     alarms.update(Alarm::UsersDiffer, differing_users(shared, node));
-    alarms.update(Alarm::ScriptStuck, shared.script_threads.stuck(shared.options.effective_script_timeout()));
+    alarms.update(Alarm::ScriptStuck, shared.script_threads.stuck(SCRIPT_STUCK_TIMEOUT));
     node.report_alarms(alarms.active());
 }
 

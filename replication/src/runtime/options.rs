@@ -1,12 +1,15 @@
 //! Replica and cluster settings.
 
-use crate::constants::timeouts::{DEFAULT_SCRIPT_TIMEOUT, SCRIPT_PART};
+use crate::constants::timeouts::{
+    DEFAULT_SCRIPT_TIMEOUT, SCRIPT_PART, V6_DEFAULT_SCRIPT_TIMEOUT, V6_MAX_SCRIPT_TIMEOUT,
+};
 use crate::core::options::DEFAULT_CHECKPOINT_LOG_BYTES;
 use crate::parallelizer::Kind;
 use crate::paxos::ReplicaId;
 use crate::recovery::RecoveryMode;
 use crate::transport::TlsSource;
 use crate::types::address::Advertised;
+use skink_engine::command::ClusterVersion;
 use skink_engine::engine::EngineOptions;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -35,8 +38,8 @@ pub struct ReplicaOptions {
     pub recovery_rate: Option<u64>,
     /// The scrubber's read rate in bytes per second; 0 disables it.
     pub scrub_bytes_per_second: u64,
-    /// How long a script may run; see [`ReplicaOptions::effective_script_timeout`].
-    pub script_timeout: Duration,
+    /// How long a script may run, or `None` for the default; see [`ReplicaOptions::effective_script_timeout`].
+    pub script_timeout: Option<Duration>,
     /// The cluster settings; `None` for a standalone server.
     pub cluster: Option<ClusterOptions>,
     /// The addresses at which clients reach this replica; `None` if it serves none over the network.
@@ -44,11 +47,14 @@ pub struct ReplicaOptions {
 }
 
 impl ReplicaOptions {
-    /// Returns the time limit of a script. In a cluster it is at most half the request timeout, or the writes that wait
-    /// for a script would become uncertain.
-    pub fn effective_script_timeout(&self) -> Duration {
-        self.script_timeout
-            .min(self.cluster.as_ref().map_or(Duration::MAX, |cluster| cluster.request_timeout / SCRIPT_PART))
+    /// Returns the time limit of a script at a cluster version. At version 6 it is short, or the writes that wait for a
+    /// script would become uncertain.
+    pub fn effective_script_timeout(&self, version: ClusterVersion) -> Duration {
+        if version >= ClusterVersion::V7 {
+            return self.script_timeout.unwrap_or(DEFAULT_SCRIPT_TIMEOUT);
+        }
+        let share = self.cluster.as_ref().map_or(Duration::MAX, |cluster| cluster.request_timeout / SCRIPT_PART);
+        self.script_timeout.unwrap_or(V6_DEFAULT_SCRIPT_TIMEOUT).min(V6_MAX_SCRIPT_TIMEOUT).min(share)
     }
 }
 
@@ -79,7 +85,7 @@ impl Default for ReplicaOptions {
             recovery: RecoveryMode::default(),
             recovery_rate: Some(200 << 20),
             scrub_bytes_per_second: 4 << 20,
-            script_timeout: DEFAULT_SCRIPT_TIMEOUT,
+            script_timeout: None,
             cluster: None,
             advertised: None,
         }

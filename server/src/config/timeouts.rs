@@ -1,8 +1,6 @@
 //! The server's timeouts for requests and shutdown. They build on [`skink_replication::constants::timeouts`].
 
-use skink_replication::constants::timeouts::{
-    DEFAULT_REQUEST_TIMEOUT, DEFAULT_SCRIPT_TIMEOUT, MAX_SCRIPT_TIMEOUT, PEER_FAILURE_TIMEOUT,
-};
+use skink_replication::constants::timeouts::{DEFAULT_REQUEST_TIMEOUT, PEER_FAILURE_TIMEOUT};
 use std::time::Duration;
 
 // Requests
@@ -11,8 +9,7 @@ use std::time::Duration;
 pub(crate) const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// A replica that stalls for this long is neither serving nor ready. Health checks then fail before requests do.
 pub(crate) const UNREADY_AFTER_STALL: Duration = Duration::from_secs(1);
-/// Wall-clock time allowed beyond the request timeout. The replica's own timeout gives a better error, so it fires
-/// first.
+/// Time allowed beyond the request timeout. The replica's own timeout gives a better error, so it fires first.
 pub(crate) const REQUEST_GRACE: Duration = Duration::from_secs(5);
 /// The longest wait for the throttle on a standalone server, which has no request timeout. It is long, because the
 /// client has no other replica to turn to.
@@ -22,7 +19,6 @@ const _: () = {
     assert!(10 * STALL_CHECK_INTERVAL.as_millis() <= DEFAULT_REQUEST_TIMEOUT.as_millis());
     assert!(STALL_CHECK_INTERVAL.as_millis() < REQUEST_GRACE.as_millis(), "a stall is reported as such");
     assert!(UNREADY_AFTER_STALL.as_millis() < DEFAULT_REQUEST_TIMEOUT.as_millis());
-    assert!(MAX_SCRIPT_TIMEOUT.as_millis() < THROTTLE_TIMEOUT.as_millis(), "a throttled write outlasts a script");
 };
 
 // Redelivery
@@ -59,6 +55,5 @@ pub(crate) const ENDING_TIME: Duration = Duration::from_secs(2);
 pub(crate) const BLOCKING_TASKS_TIMEOUT: Duration = Duration::from_secs(2);
 
 const _: () = {
-    assert!(2 * DEFAULT_SCRIPT_TIMEOUT.as_millis() < ANSWERING_TIME.as_millis(), "a script can wait for another");
     assert!(FINISHING_TIME.as_millis() + ANSWERING_TIME.as_millis() < DRAIN_TIMEOUT.as_millis());
 };

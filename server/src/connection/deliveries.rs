@@ -95,6 +95,7 @@ async fn end_quiet_periods(context: &ThreadContext) {
     let refused_commands = || server.counters.sum(|counters| &counters.refused);
     while !deliveries.ledger.borrow().is_idle(server.started.elapsed()) {
         let (began, refused) = (server.started.elapsed(), refused_commands());
+        let request_time = server.replica.request_time();
         let mut has_passed = None;
         if deliveries.ledger.borrow().needs_barrier(began) {
             let no_keys = ReadSet::keys(std::iter::empty(), |key| server.replica.engine().hash(key));
@@ -103,7 +104,8 @@ async fn end_quiet_periods(context: &ThreadContext) {
         }
         // After a stall, this also lets the connections notice which clients have given up.
         sleep(CONFIRMATION_INTERVAL).await;
-        if server.replica.stalled_for().max(server.started.elapsed() - began) >= UNREADY_AFTER_STALL {
+        let waited = server.replica.request_time().saturating_sub(request_time);
+        if server.replica.stalled_for().max(waited) >= UNREADY_AFTER_STALL {
             deliveries.stalls.update(|count| count + 1);
         }
         if refused_commands() != refused || server.replica.admit(false).is_err() {
@@ -121,14 +123,16 @@ pub(crate) async fn return_overdue(context: Rc<ThreadContext>) {
     let delay = MIN_RETURN_DELAY.max(2 * replica.request_timeout().unwrap_or_default());
     let mut current = None;
     loop {
+        let began = replica.request_time();
         sleep(RETURN_INTERVAL).await;
+        // Neither a long script, which holds back confirmations, nor a pause of the process makes anything overdue.
+        let elapsed = replica.request_time().saturating_sub(began).min(RETURN_INTERVAL);
         let mut returner = current.take().unwrap_or_else(|| Returner::new(delay));
         if !replica.leads() || replica.engine().key_count_in(Space::DELIVERIES) == 0 {
             continue;
         }
         let engine = Arc::clone(replica.engine());
-        // Time is counted in intervals, so that a pause of the process makes nothing overdue.
-        let step = run_blocking(move || (returner.step(&engine, RETURN_INTERVAL), returner));
+        let step = run_blocking(move || (returner.step(&engine, elapsed), returner));
         let Ok((commands, returner)) = step.await else { continue };
         current = Some(returner);
         match commands {

@@ -287,7 +287,10 @@ pub(crate) fn settings(server: &ServerContext) -> Vec<(&'static str, String)> {
         ("notify-keyspace-events", String::new()),
         ("parallelizer", config.replica.parallelizer.to_string()),
         ("port", server.address.port().to_string()),
-        ("script.timeout_ms", config.replica.effective_script_timeout().as_millis().to_string()),
+        (
+            "script.timeout_ms",
+            config.replica.effective_script_timeout(server.replica.engine().decided_version()).as_millis().to_string(),
+        ),
         ("recovery.rate_bytes", config.replica.recovery_rate.unwrap_or(0).to_string()),
         ("proto-max-bulk-len", shape.max_value_len.to_string()),
         ("save", String::new()),

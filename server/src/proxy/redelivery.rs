@@ -26,7 +26,7 @@ use skink_engine::command::{Action, ClusterVersion, Command, DeliveryCommand, Li
 use skink_replication::runtime::Replica;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Once};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Keeps a shutdown waiting, while an IO thread has deliveries to confirm.
 #[derive(Clone, Default)]
@@ -127,9 +127,9 @@ impl Redelivery {
     /// Lets no more takes start, and blocks for a limited time until the IO threads have confirmed their deliveries.
     pub(crate) fn finish(&self) {
         let Some(TakePermit(holders)) = self.permit.lock().take() else { return };
-        let deadline = Instant::now() + CONFIRMING_TIME;
+        let deadline = self.replica.request_time() + CONFIRMING_TIME;
         while Arc::strong_count(&holders) > 1 && !self.replica.has_stopped() {
-            if Instant::now() >= deadline {
+            if self.replica.request_time() >= deadline {
                 return tracing::warn!("stopping with unconfirmed deliveries; their jobs will return to their queues");
             }
             std::thread::sleep(Duration::from_millis(10));

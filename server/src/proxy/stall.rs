@@ -1,12 +1,12 @@
 //! Timeouts for the clients of a stalled or slow replica.
 //!
 //! A stalled replica cannot report its own stall, so the proxy tells clients to use another one. A slow replica times a
-//! request only from when it dequeues it, and in its own ticks, so the proxy also enforces a wall-clock limit.
+//! request only from when it dequeues it, and in its own ticks, so the proxy also enforces a limit in real time.
 
 use super::{Delivery, InFlight, Proxy, State};
 use crate::config::timeouts::REQUEST_GRACE;
 use skink_replication::batch::{Refusal, WriteError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// The errors for the clients of a stalled replica.
 pub struct StallErrors {
@@ -27,9 +27,9 @@ impl StallErrors {
 }
 
 impl State {
-    /// Fails the commands that have waited longer than `limit`, and returns their number.
-    fn fail_overdue(&mut self, now: Instant, limit: Duration) -> usize {
-        let is_overdue = |since: Instant| now.saturating_duration_since(since) > limit;
+    /// Fails the commands that have waited longer than `limit` on the request clock, and returns their number.
+    fn fail_overdue(&mut self, now: Duration, limit: Duration) -> usize {
+        let is_overdue = |since| now.saturating_sub(since) > limit;
         let why =
             || format!("this replica or the others are too slow: the command has waited for {} ms", limit.as_millis());
         let mut count = 0;
@@ -40,7 +40,7 @@ impl State {
                 count += 1;
             }
         }
-        while let Some(pending) = self.pending.pop_front_if(|first| is_overdue(first.since)) {
+        while let Some(pending) = self.pending.pop_front_if(|first| is_overdue(first.request_time)) {
             self.bytes -= pending.bytes;
             self.pending_bytes -= pending.bytes;
             let refused = Refusal::Unavailable(format!("{}; the request was not executed", why()));
@@ -55,7 +55,7 @@ impl Proxy {
     /// Fails the commands that have exceeded the request timeout by more than `REQUEST_GRACE`.
     pub(super) fn fail_overdue(&self) {
         if let Some(timeout) = self.replica.request_timeout() {
-            let count = self.state.borrow_mut().fail_overdue(Instant::now(), timeout + REQUEST_GRACE);
+            let count = self.state.borrow_mut().fail_overdue(self.replica.request_time(), timeout + REQUEST_GRACE);
             self.counters.refused.add(count as u64);
         }
     }
@@ -98,12 +98,12 @@ mod tests {
     #[test]
     fn overdue_commands_fail_and_batches_keep_slots() {
         let (start, mailbox, mut state) = (Instant::now(), Rc::<Mailbox>::default(), State::default());
-        let at = |seconds| start + Duration::from_secs(seconds);
+        let at = Duration::from_secs;
         let owners = vec![(Rc::clone(&mailbox), mailbox.reserve())];
         state
             .in_flight
-            .insert(1, InFlight { owners, bytes: 10, payload_bytes: 5, since: at(0), until: at(1), sent: at(1) });
-        for since in [at(2), at(9)] {
+            .insert(1, InFlight { owners, bytes: 10, payload_bytes: 5, since: start, until: at(1), sent: start });
+        for request_time in [at(2), at(9)] {
             let local = LocalCommand { command: Command::from(DatabaseCommand::Flush), is_ordered: true };
             state.pending.push_back(Pending {
                 size: 0,
@@ -111,7 +111,8 @@ mod tests {
                 owner: Rc::clone(&mailbox),
                 position: mailbox.reserve(),
                 bytes: 7,
-                since,
+                since: start,
+                request_time,
                 observer: None,
             });
         }

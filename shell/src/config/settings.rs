@@ -95,7 +95,7 @@ pub struct Settings {
     /// Send recovering replicas at most this many MiB per second: at least 8, or 0 for no limit [default: 200]
     #[arg(long, value_name = "N")]
     pub recovery_rate_mb: Option<Bounded<0, { u32::MAX }>>,
-    /// How long a Lua script may run while other writes wait [default: 1000]
+    /// How long a Lua script may run while other writes wait [default: 30000]
     #[arg(long, value_name = "MS")]
     pub script_timeout_ms: Option<Bounded<10, { MAX_SCRIPT_TIMEOUT.as_millis() as u32 }>>,
     /// Lists that are job queues: an element popped from one returns if a failure may have lost it; replaces the

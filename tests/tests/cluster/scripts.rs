@@ -1,6 +1,7 @@
 //! Scripts under crashes, pauses, partitions, planned restarts and membership changes.
 
 pub mod bank;
+mod bystanders;
 mod followers;
 
 use crate::SMALL;
@@ -113,7 +114,7 @@ fn solo_call_outlasts_a_short_stall_of_the_leader() {
 #[test]
 fn paused_script_is_not_reported_as_stuck() {
     let _watchdog = Watchdog::minutes(5, "paused_script_is_not_reported_as_stuck");
-    let server = Server::start(SMALL);
+    let server = Server::start(&[SMALL, &["--script-timeout-ms", "1000"]].concat());
     let mut wire = server.wire();
     let endless = load_script(&mut wire, "while true do end");
     wire.exchange(&format!("EVALSHA {endless} 0"), "");

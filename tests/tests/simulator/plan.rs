@@ -53,6 +53,8 @@ pub struct Plan {
     pub collections: bool,
     /// Whether further clients call scripts.
     pub scripts: bool,
+    /// Whether some of those calls log their records, as if they had outgrown a transaction.
+    pub large_calls: bool,
     /// Whether further clients produce and consume jobs.
     pub queues: bool,
     /// How much history the replicas archive.
@@ -110,6 +112,7 @@ impl Plan {
             flushes,
             collections,
             scripts: matches!(seed % 17, 4..12) && is_usual || rules == Rules::without(&[Rule::GuardRounds]),
+            large_calls: matches!(seed % 17, 8..12) && is_usual,
             // A flush deletes jobs, and runs with collections are the slowest already.
             queues: seed % 29 % 2 == 1 && is_usual && !flushes && !collections || is_about_jobs,
             retention: (seed % 23 == 2 && is_usual && !loses_syncs).then_some(RETENTION),
@@ -192,6 +195,7 @@ impl Plan {
             checkpoint_replay: Duration::from_micros(if self.seed % 11 < 3 { 200 } else { 100_000 }),
             request_timeout: Duration::from_millis([250, 600, 1500][(self.seed / 7 % 3) as usize]),
             script_timeout: Duration::from_millis([20, 120][(self.seed / 17 % 2) as usize]),
+            v6_script_timeout: Duration::from_millis([20, 120][(self.seed / 17 % 2) as usize]),
             recovery: self.recovery(index),
             // Small values, so that there often is a backlog to execute ahead of.
             slice_batches: [1, 4, 64][(self.seed / 3 % 3) as usize],

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! A batch stays here until it is executed, even after its client has received a timeout, because a gap in the sequence
-//! would block all later batches (O3).
+//! would block all later batches (O3). All ticks here are those of the request clock.
 
 use crate::batch::{LocalBatch, LocalCommand};
 use crate::core::context::output::{BatchReply, PendingReply};

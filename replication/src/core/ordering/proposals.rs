@@ -82,7 +82,7 @@ impl Ordering {
         batch: LocalBatch,
         reply: Option<BatchReply>,
     ) -> Option<BatchId> {
-        let id = self.batches.add(self.global_proxy(proxy), batch, reply, cx.now)?;
+        let id = self.batches.add(self.global_proxy(proxy), batch, reply, cx.request_clock.now())?;
         if let Some(own) = self.batches.get(&id) {
             self.broadcast_payload(cx, &own.header, &own.payload);
             self.propose(cx, gate, vec![Arc::clone(&own.header)]);
@@ -136,7 +136,7 @@ impl Ordering {
         if self.has_unread_wal() {
             return;
         }
-        let all = self.batches.propose_all(cx.now);
+        let all = self.batches.propose_all(cx.request_clock.now());
         if let Some(leader) = self.leader().filter(|leader| *leader != self.id) {
             // The leader requests large payloads itself if it lacks them.
             for (header, payload) in

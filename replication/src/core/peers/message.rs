@@ -98,6 +98,8 @@ pub enum PeerMessage {
     Note(Bytes),
     /// A message about script calls.
     Script(ScriptMessage),
+    /// The sender works on a long script or command, and its last status still holds. From cluster version 7.
+    Busy,
 }
 
 /// A message between the leader and a replica whose clients call scripts.
@@ -207,6 +209,7 @@ mod kind {
     pub const PONG: u8 = 23;
     pub const NOTE: u8 = 24;
     pub const SCRIPT: u8 = 25;
+    pub const BUSY: u8 = 26;
 }
 
 #[derive(Serialize, Deserialize)]
@@ -264,6 +267,7 @@ impl PeerMessage {
             PeerMessage::Pong(sent) => (extend(head(kind::PONG), sent), none),
             PeerMessage::Note(bytes) => (head(kind::NOTE), bytes.clone()),
             PeerMessage::Script(message) => (extend(head(kind::SCRIPT), message), none),
+            PeerMessage::Busy => (head(kind::BUSY), none),
             PeerMessage::Change(change) => (extend(head(kind::CHANGE), change), none),
             PeerMessage::ChangeRefused { configuration, why } => {
                 (extend(head(kind::CHANGE_REFUSED), &(configuration, why)), none)
@@ -331,6 +335,7 @@ impl PeerMessage {
             kind::PONG => PeerMessage::Pong(whole(&rest)?),
             kind::NOTE => PeerMessage::Note(rest),
             kind::SCRIPT => PeerMessage::Script(whole(&rest)?),
+            kind::BUSY if version.supports(ClusterVersion::V7) => whole(&rest).map(|()| PeerMessage::Busy)?,
             kind::CHANGE => PeerMessage::Change(whole(&rest)?),
             kind::CHANGE_REFUSED => {
                 let (configuration, why) = whole(&rest)?;

@@ -55,6 +55,13 @@ impl PeerStatuses {
         }
     }
 
+    /// Renews the last report of a peer that is too busy to send another.
+    pub(crate) fn renew(&mut self, peer: ReplicaId, time: Duration) {
+        if self.has_reported(peer) {
+            self.on_report(peer, self.heard[&peer].0, time);
+        }
+    }
+
     /// Returns how often a peer has disconnected or fallen silent without having announced a shutdown.
     pub(crate) fn failures(&self) -> u64 {
         self.failures

@@ -126,19 +126,20 @@ impl Forwarding {
         while let Some(first) = self.waiting.first_entry() {
             let refusal = match core.refusal() {
                 Some(refusal) => refusal,
-                None if now >= first.get().added + ticks => timed_out(core),
+                None if now >= core.cx.request_clock.restarted(first.get().added) + ticks => timed_out(core),
                 None => break,
             };
             let group = first.remove();
             self.fail(&mut core.cx, group, refusal.into());
         }
+        let waited = |sent: &Sent| now - core.cx.request_clock.restarted(sent.since);
         let is_lost = |_: &u64, sent: &mut Sent| match sent.route {
             Route::Own => false,
-            route if route.works_both_ways(&core.cx) => now >= sent.since + LEADER_TIMEOUTS * ticks,
+            route if route.works_both_ways(&core.cx) => waited(sent) >= LEADER_TIMEOUTS * ticks,
             route if !route.is_open(&core.cx) => true,
             // The reports of a removed leader are ignored, but it answers until its session ends.
-            Route::Peer(peer, _) if !core.configuration().has_member(peer) => now >= sent.since + ticks,
-            _ => now >= sent.since + if sent.ballot == ballot { ticks } else { ticks / DEPOSED_PART },
+            Route::Peer(peer, _) if !core.configuration().has_member(peer) => waited(sent) >= ticks,
+            _ => waited(sent) >= if sent.ballot == ballot { ticks } else { ticks / DEPOSED_PART },
         };
         for (_, sent) in self.sent.extract_if(.., is_lost).collect::<Vec<_>>() {
             if let Route::Peer(peer, session) = sent.route

@@ -16,13 +16,15 @@ use super::links::{Links, Route};
 use super::runaways::{Cause, Runaways};
 use super::{group_size, is_kill, overloaded};
 use crate::batch::round::{CallOutcome, Completed, Results, Round, RoundHandle, Stage, TIME_SLICE};
-use crate::batch::{self, BatchOutcome, LocalBatch, Refusal, WriteError};
+use crate::batch::{self, BatchOutcome, LocalBatch, LocalCommand, Refusal, WriteError};
 use crate::constants::sizes::{MAX_BODY_LEN, MAX_GROUP_CALLS, MAX_ROUND_CALLS, MAX_WAITING_BYTES};
-use crate::constants::timeouts::DRAIN_PART;
+use crate::constants::timeouts::{
+    BUSY_PART, BUSY_REPORT_TICKS, BUSY_THRESHOLD, DRAIN_PART, MAX_BUSY_TIME, MAX_YIELD, SCRIPT_PART,
+};
 use crate::core::Core;
-use crate::core::context::output::Output;
+use crate::core::context::output::{Channel, Output};
 use crate::core::ordering::proposals::{ProposalGate, ROUND_PROXY};
-use crate::core::peers::message::ScriptMessage;
+use crate::core::peers::message::{PeerMessage, ScriptMessage};
 use crate::node::requests::write_refusal;
 use crate::paxos::{Ballot, Leadership, Rule};
 use crate::recovery::Recovery;
@@ -33,7 +35,9 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A round is extended by at most one part in this many of the script timeout, however long a commit has stalled.
+/// The longest extension of a round, however long a commit has stalled.
+const MAX_EXTENSION: Duration = Duration::from_millis(100);
+/// With a short script timeout, it is one part in this many of that.
 const EXTENSION_PART: u32 = 10;
 
 /// Calls of one client.
@@ -80,8 +84,8 @@ struct Running {
     /// When it began, on the monotonic clock and in ticks.
     began: Duration,
     since: u64,
-    /// The ticks that found it evaluating a write. They count twice towards the deadline, because other writers also
-    /// wait while its batch executes.
+    /// At cluster version 6, the ticks that found it evaluating a write. They count twice towards the deadline, because
+    /// the timeouts of other writers also run while its batch executes.
     write_ticks: u64,
 }
 
@@ -118,6 +122,8 @@ pub(super) struct Rounds {
     proposed: Option<Proposed>,
     /// The time from the last round's proposal to its outcome.
     commit_time: Duration,
+    /// The tick until which the last round and its commit may pause the request clocks; 0 if it is short.
+    busy_until: u64,
     runaways: Runaways,
 }
 
@@ -178,11 +184,24 @@ impl Rounds {
         }
     }
 
-    pub(super) fn tick(&mut self) {
-        if let State::Running(running) = &mut self.state
-            && running.handle.is_writing()
-        {
-            running.write_ticks += 1;
+    /// Accounts for a round's time. A long round makes this replica busy, until its batch is executed.
+    pub(super) fn tick(&mut self, core: &mut Core) {
+        let cx = &mut core.cx;
+        if let State::Running(running) = &mut self.state {
+            let threshold = BUSY_THRESHOLD.min(cx.options.request_timeout / BUSY_PART);
+            if !cx.allows_long_scripts() {
+                running.write_ticks += u64::from(running.handle.is_writing());
+            } else if cx.now >= running.since + cx.options.ticks(threshold) {
+                self.busy_until = cx.now + cx.options.ticks(MAX_BUSY_TIME);
+            }
+        } else if self.proposed.is_none() || !core.ordering.leads() {
+            return;
+        }
+        if cx.now < self.busy_until {
+            cx.request_clock.on_busy();
+            if cx.now.is_multiple_of(BUSY_REPORT_TICKS) {
+                cx.broadcast(Channel::Control, &PeerMessage::Busy);
+            }
         }
     }
 
@@ -200,7 +219,7 @@ impl Rounds {
             running.end_extension(core);
         }
         let max_drain = core.cx.options.request_timeout / DRAIN_PART;
-        let max_run = core.cx.options.script_timeout;
+        let max_run = core.cx.script_timeout();
         let interruption = match &self.state {
             State::Running(running) => {
                 self.runaways.interruption(&core.cx, &running.handle, running.charged_since(core))
@@ -297,10 +316,11 @@ impl Rounds {
         let max_len = batch::max_len(&cx.engine, (!core.paxos().is_standalone()).then_some(MAX_BODY_LEN));
         let (round, handle) = Round::new(&cx.engine, guard, max_len, calls);
         if !has_waiting_proposals(core) {
-            let max_extension = cx.options.script_timeout / EXTENSION_PART;
+            let max_extension = MAX_EXTENSION.min(cx.script_timeout() / EXTENSION_PART);
             handle.set_extension(self.commit_time.saturating_sub(TIME_SLICE).min(max_extension));
         }
         let began = cx.elapsed();
+        self.busy_until = 0;
         core.cx.emit(Output::RunRound(Box::new(round)));
         Some(Running { handle, groups, ballot, guard, clock_ms, began, since: core.cx.now, write_ticks: 0 })
     }
@@ -310,12 +330,12 @@ impl Rounds {
     fn propose(&mut self, core: &mut Core, recovery: &Recovery, running: Running, cause: Cause) -> State {
         let since = running.charged_since(core);
         let Running { handle, mut groups, guard, clock_ms, .. } = running;
-        let Results { stage, script, mut calls, mut transactions } = handle.end();
+        let Results { stage, script, mut calls, mut transactions, encoded } = handle.end();
         if stage == Stage::InCall {
             let text = format!(
-                "the script ran for more than {} ms (writes count twice), so it had no effect; do less in each call, \
+                "the script ran for more than {} ms, so it had no effect; do less in each call, \
                  or raise --script-timeout-ms",
-                core.cx.options.script_timeout.as_millis()
+                core.cx.script_timeout().as_millis()
             );
             calls.push(Completed { reply: Err(Refusal::Rejected(text)), has_writes: false, script });
         }
@@ -344,7 +364,13 @@ impl Rounds {
             }
         }
         let next = yield_after(core, since);
-        let batch = LocalBatch { time_ms: clock_ms, ..core.ordering.own_batch(&core.cx, transactions) };
+        let batch = match encoded {
+            Some((content, payload)) => {
+                let commands = transactions.into_iter().map(|command| LocalCommand { command, is_ordered: true });
+                LocalBatch { proxy: 0, time_ms: clock_ms, commands: commands.collect(), content, payload }
+            }
+            None => LocalBatch { time_ms: clock_ms, ..core.ordering.own_batch(&core.cx, transactions) },
+        };
         let slot = Arc::new(Mutex::new(None));
         self.proposed = Some(Proposed { groups, calls, outcome: Arc::clone(&slot), at: core.cx.elapsed() });
         let reply = Box::new(move |outcome| *slot.lock() = Some(outcome));
@@ -356,7 +382,7 @@ impl Rounds {
     /// Answers the calls of a round, or queues them again if its guards have failed.
     fn settle(&mut self, core: &mut Core, links: &mut Links, proposed: Proposed, outcome: BatchOutcome) {
         let has_applied =
-            |reply: &Reply| matches!(reply, Reply::Transaction(_) | Reply::Failed(CommandError::ReplyLost));
+            |reply: &Reply| matches!(reply, Reply::Transaction(_) | Reply::Written(_) | Reply::Failed(CommandError::ReplyLost));
         let error = match outcome {
             Ok(replies) if replies.iter().all(|reply| *reply == Reply::Aborted) => {
                 self.runaways.settle_kills(&mut core.cx, links, true);
@@ -433,11 +459,13 @@ fn is_late(core: &Core, since: u64, reserved_ticks: u64, limit: Duration) -> boo
     core.cx.now + reserved_ticks > since + core.cx.options.ticks(limit)
 }
 
-/// Returns the state after a hold. If writes have waited beyond the time slice, they get as much time to themselves.
+/// Returns the state after a hold. If writes have waited beyond the time slice, they get as much time to themselves,
+/// but not so much that the waiting calls time out.
 fn yield_after(core: &Core, since: u64) -> State {
     let excess = core.cx.now.saturating_sub(since + core.cx.options.ticks(TIME_SLICE));
     if excess > 0 && has_waiting_proposals(core) {
-        State::Yielding { until: core.cx.now + excess }
+        let longest = MAX_YIELD.min(core.cx.options.request_timeout / SCRIPT_PART);
+        State::Yielding { until: core.cx.now + excess.min(core.cx.options.ticks(longest)) }
     } else {
         State::Open
     }
@@ -446,7 +474,7 @@ fn yield_after(core: &Core, since: u64) -> State {
 /// Returns the error for a group that has waited too long. As for writes, a standalone server has no time limit unless
 /// its disk is full.
 fn timeout(core: &Core, group: &Group) -> Option<Refusal> {
-    if core.cx.now < group.since + core.cx.options.request_ticks() {
+    if core.cx.now < core.cx.request_clock.restarted(group.since) + core.cx.options.request_ticks() {
         return None;
     }
     let text = |why| format!("{why}; the request was not executed, try again later");

@@ -5,9 +5,11 @@ mod runaways;
 use super::cluster::{Answer, Cluster, id};
 use super::cycle::at_rest;
 use super::handoff::{busy, missed, report, slow};
+use super::upgrade::unfinalized;
 use crate::batch::round::{CallOutcome, Ending, Round};
 use crate::batch::{BatchOutcome, Refusal, WriteError};
 use crate::constants::sizes::MAX_GROUP_CALLS;
+use crate::core::options::RecoveryMode;
 use crate::node::message::{PeerMessage, ScriptMessage};
 use crate::node::{Channel, Output, Step};
 use crate::paxos::{Ballot, MembershipChange};
@@ -135,9 +137,12 @@ fn deadline_keeps_complete_calls_fails_the_running_one_and_yields_to_writes() {
 }
 
 #[test]
-fn deadline_reserves_time_to_execute_the_writes() {
-    for (write_ticks, expected) in [(0, 100), (30, 70), (100, 50)] {
-        let (mut cluster, leader, _) = three();
+fn deadline_is_short_and_counts_writes_twice_until_the_upgrade_is_finalized() {
+    for (is_finalized, write_ticks, expected) in [(false, 0, 100), (false, 30, 70), (false, 100, 50), (true, 100, 150)]
+    {
+        let mut cluster = if is_finalized { three().0 } else { unfinalized(3, RecoveryMode::Handoff) };
+        let leader = cluster.leader().unwrap();
+        cluster.node(leader).core.cx.options.script_timeout = Duration::from_millis(1500);
         let (_, mut round) = begin(&mut cluster, leader, &["n"]);
         let is_cancelled = Arc::clone(round.cancel_flag());
         assert!(round.run_next(|call, draft| {
@@ -147,10 +152,94 @@ fn deadline_reserves_time_to_execute_the_writes() {
                 is_cancelled.load(Ordering::SeqCst)
             });
             assert_eq!(last, Some(expected));
+            assert!((1..=3).all(|at| cluster.node(at).is_request_clock_paused() == is_finalized));
             interpret(call, draft)
         }));
         assert_eq!(count(&mut cluster, leader), 0);
     }
+}
+
+/// Like `three`, with a request timeout of 100 ticks and a far longer script timeout.
+fn impatient() -> (Cluster, u8, u8) {
+    let (mut cluster, leader, follower) = three();
+    for at in 1..=3 {
+        let options = &mut cluster.node(at).core.cx.options;
+        options.request_timeout = Duration::from_secs(1);
+        options.script_timeout = Duration::from_secs(30);
+    }
+    (cluster, leader, follower)
+}
+
+#[test]
+fn writes_and_calls_outlast_several_long_rounds() {
+    let (mut cluster, leader, _) = impatient();
+    let incidents = [1, 2, 3].map(|at| cluster.node(at).incidents());
+    cluster.rounds = Some(Vec::new());
+    let calls = [1, 2, 3, 1, 2, 3].map(|at| call(&mut cluster, at, &["n"]));
+    for _ in &calls {
+        cluster.until("a round begins", |cluster| cluster.rounds.as_ref().is_some_and(|rounds| !rounds.is_empty()));
+        let mut round = cluster.rounds.as_mut().unwrap().remove(0);
+        let writes = [1, 2, 3].map(|at| cluster.write(at, "held"));
+        assert!(round.run_next(|call, draft| {
+            cluster.run(150);
+            interpret(call, draft)
+        }));
+        assert!(writes.iter().all(|write| write.lock().is_none()));
+        drop(round);
+        for write in &writes {
+            wait(&mut cluster, write).unwrap();
+        }
+    }
+    let mut all = calls.map(|answer| values(&mut cluster, &answer)[0]);
+    all.sort_unstable();
+    assert_eq!((all, cluster.leader()), ([1, 2, 3, 4, 5, 6], Some(leader)));
+    assert_eq!([1, 2, 3].map(|at| cluster.node(at).incidents()), incidents);
+}
+
+#[test]
+fn requests_outlast_the_slow_commit_of_a_long_round() {
+    let (mut cluster, _, follower) = impatient();
+    let (answer, round) = begin(&mut cluster, follower, &["n"]);
+    cluster.run(30);
+    cluster.loses = Some(|message| matches!(message, PeerMessage::Payload { .. }));
+    finish(round);
+    let writes = [1, 2, 3].map(|at| cluster.write(at, "held"));
+    cluster.run(400);
+    assert!(answer.lock().is_none());
+    cluster.loses = None;
+    assert_eq!(values(&mut cluster, &answer), [1]);
+    assert!(writes.iter().all(|write| wait(&mut cluster, write).is_ok()));
+    cluster.run(20);
+    assert!((1..=3).all(|at| !cluster.node(at).is_request_clock_paused()));
+}
+
+#[test]
+fn long_round_does_not_hide_a_partition() {
+    for is_leader in [false, true] {
+        let (mut cluster, leader, follower) = impatient();
+        let (_, _round) = begin(&mut cluster, leader, &["n"]);
+        cluster.run(30);
+        let apart = if is_leader { leader } else { follower };
+        // It still hears the others.
+        cluster.silent = (1..=3).map(|to| (apart, to)).collect();
+        let write = cluster.write(apart, "lost");
+        // The contact timeout, and then the request timeout.
+        (0..160).for_each(|_| cluster.tick_with_delay());
+        assert!(matches!(*write.lock(), Some(Err(WriteError::Uncertain(_)))));
+        assert_eq!(cluster.node(follower % 3 + 1).status().leader != Some(id(leader)), is_leader);
+    }
+}
+
+#[test]
+fn busy_peer_stays_in_contact_without_statuses() {
+    let (mut cluster, leader, follower) = three();
+    cluster.loses = Some(|message| matches!(message, PeerMessage::Status(..)));
+    for _ in 0..80 {
+        cluster.say(follower, leader, |_| PeerMessage::Busy.encode(WireVersion::NEWEST).0);
+        cluster.advance_clock(leader, 10);
+        cluster.tick();
+    }
+    assert_eq!(cluster.node(leader).status().overdue, [id(follower % 3 + 1)]);
 }
 
 /// Commits a round in `ms` milliseconds of the leader's clock.

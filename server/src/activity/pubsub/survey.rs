@@ -15,7 +15,7 @@ use skink_replication::runtime::Replica;
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::time::Duration;
 use tokio::sync::{Notify, Semaphore, oneshot};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::timeout;
 
 /// The time after which a replica that has not answered is left out.
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -92,14 +92,25 @@ fn fit_in_note(names: &[Bytes]) -> bool {
     names.iter().map(|name| name.len() + 8).sum::<usize>() <= MAX_NOTE_BYTES
 }
 
+/// Waits for an answer until a deadline on the request clock.
+async fn receive_by<T>(replica: &Replica, deadline: Duration, mut answer: oneshot::Receiver<T>) -> Option<T> {
+    loop {
+        match timeout(deadline.saturating_sub(replica.request_time()), &mut answer).await {
+            Ok(result) => return result.ok(),
+            Err(_) if replica.request_time() >= deadline => return None,
+            Err(_) => {}
+        }
+    }
+}
+
 impl Broker {
     /// Returns the reply to a question.
     pub(crate) async fn survey(&self, replica: &Replica, question: Question) -> Frame {
         let _permit = self.surveys.permits.acquire().await;
         let Some(mut total) = self.answer(&question).await else { return Frame::error(TOO_LARGE) };
-        let deadline = Instant::now() + SURVEY_TIMEOUT;
+        let deadline = replica.request_time() + SURVEY_TIMEOUT;
         for answer in self.surveys.send(replica, &question) {
-            let Ok(Ok(answer)) = timeout_at(deadline, answer).await else { continue };
+            let Some(answer) = receive_by(replica, deadline, answer).await else { continue };
             let Some(counts) = answer else { return Frame::error(TOO_LARGE) };
             for (name, count) in counts {
                 total.entry(name).and_modify(|sum| *sum = sum.saturating_add(count)).or_insert(count);

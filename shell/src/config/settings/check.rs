@@ -241,9 +241,7 @@ pub(super) fn check(settings: Settings) -> Result<Checked, SettingsError> {
     if let Some(mb) = settings.checkpoint_log_mb {
         config.replica.checkpoint_log_bytes = u64::from(mb.get()) << 20;
     }
-    if let Some(ms) = settings.script_timeout_ms {
-        config.replica.script_timeout = Duration::from_millis(ms.get().into());
-    }
+    config.replica.script_timeout = settings.script_timeout_ms.map(|ms| Duration::from_millis(ms.get().into()));
     match settings.redeliver.as_deref() {
         None => {}
         Some([only]) if only.is_empty() || only == "off" => config.redeliver.clear(),

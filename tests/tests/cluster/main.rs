@@ -41,6 +41,8 @@ mod guide;
 #[cfg(feature = "second-tier")]
 mod hostile;
 #[cfg(feature = "second-tier")]
+mod large_calls;
+#[cfg(feature = "second-tier")]
 mod libraries;
 #[cfg(feature = "second-tier")]
 mod long_commands;

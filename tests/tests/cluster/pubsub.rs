@@ -70,6 +70,7 @@ fn subscriptions_are_counted_everywhere_and_outlive_the_leader() {
         wire.exchange(&format!("PSUBSCRIBE p p{replica}; SSUBSCRIBE s{replica}"), "*3; *3; *3");
     }
     wait_for_reply(&cluster, 1, "PUBSUB NUMSUB c d c", "*6 c :3 d :0 c :3");
+    wait_for_reply(&cluster, 1, "EVAL return(redis.call('PUBSUB','NUMSUB','c')) 0", "*2 c :3");
     wait_for_reply(&cluster, 2, "PUBSUB NUMPAT", ":4");
     wait_for_reply(&cluster, 3, "PUBSUB SHARDCHANNELS s[12]", "*2 s1 s2");
     let old = cluster.leader();

@@ -63,6 +63,15 @@ fn solo_bullmq_runs_jobs() {
 }
 
 #[test]
+#[ignore = "needs Node and npm"]
+fn solo_bullmq_trims_a_backlog_and_adds_a_wide_flow() {
+    let _watchdog = Watchdog::minutes(10, "solo_bullmq_trims_a_backlog_and_adds_a_wide_flow");
+    let cluster = Cluster::start(&[]);
+    start(node().arg("bullmq_backlog.js"), &urls(&cluster).join(" ")).finish();
+    cluster.finish();
+}
+
+#[test]
 #[ignore = "needs Python and pip"]
 fn solo_django_redis_counts_every_increment() {
     run(python(), "django_cache.py");

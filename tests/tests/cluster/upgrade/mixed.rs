@@ -2,6 +2,7 @@
 
 use super::{assert_no_way_back, copy, finalize, restart_as, try_finalize, version, wait_until_healthy, watchdog};
 use crate::disks::{lose_disk, wait_until_back};
+use crate::large_calls::increment_in_transaction;
 use crate::load::Progress;
 use crate::scripts::{SHUTTING_DOWN, bank, patient};
 use skink_tests::Release::{self, Current, Previous};
@@ -132,6 +133,35 @@ fn each_release_leads_and_recovers_the_other() {
     cluster.finish();
 }
 
+/// Returns requests that need cluster version 7, each with a part of its error before that, and its integer reply
+/// after. They are quick even on a busy machine, and leave no key behind.
+fn large_calls() -> [(String, &'static str, u32); 4] {
+    let script = |source: &str| format!("EVAL {} 0", source.replace(' ', "\t"));
+    let many_keys = "local t = {} for i = 1, 2000 do t[i] = i end
+        for i = 1, 66 do redis.call('MSET', unpack(t)) end return redis.call('DEL', unpack(t))";
+    let rewrites = "for i = 1, 300 do redis.call('SETBIT', 'bits', 8e6 - i, 1) end return redis.call('DEL', 'bits')";
+    let names: String = (0..70_000).map(|number| format!(" {number}")).collect();
+    [
+        (script(many_keys), "more than 65536 keys or commands", 1000),
+        (script(rewrites), "would write more than 269484032 bytes", 1),
+        (script("return #('x'):rep(2^20):rep(65) / 2^20"), "memory limit of 64 MiB", 65),
+        (format!("DEL{names}"), "names more than 65536 keys", 0),
+    ]
+}
+
+/// Checks this at replica 1, which runs this release, while `leader` leads.
+fn assert_refuses_large_calls(cluster: &mut Cluster, leader: usize) {
+    cluster.make_leader(leader);
+    let mut wire = cluster.wire(1);
+    for (request, error, _) in large_calls() {
+        let reply = wire.insist_on(&request);
+        assert!(reply.starts_with("-ERR") && reply.contains(error), "{request:.200}: {reply}");
+    }
+    let reply = increment_in_transaction(&mut wire, 66);
+    assert!(reply.starts_with("-EXECABORT"), "{reply:.200}");
+    assert_eq!(wire.insist_on("EXISTS 1 bits count"), ":0\\r\\n");
+}
+
 /// Checks that replica 1 refuses to finalize because of exactly these members.
 fn assert_blocked_by(cluster: &Cluster, members: &[usize]) {
     // A member that has stalled for half a second is named too.
@@ -153,6 +183,8 @@ fn finalization_needs_every_member_and_excludes_the_previous_release() {
     let (expected, old_data) = (contents(cluster.server(1)), cluster.folder().join("old"));
     switch(&mut cluster, 1, Current);
     assert_blocked_by(&cluster, &[2, 3]);
+    assert_refuses_large_calls(&mut cluster, 3);
+    assert_refuses_large_calls(&mut cluster, 1);
     switch(&mut cluster, 2, Current);
     assert_blocked_by(&cluster, &[3]);
     switch(&mut cluster, 3, Current);
@@ -165,6 +197,9 @@ fn finalization_needs_every_member_and_excludes_the_previous_release() {
     switch(&mut cluster, 1, Current);
 
     finalize(cluster.server(1));
+    for (request, _, reply) in large_calls() {
+        assert_eq!(cluster.wire(1).insist_on(&request), format!(":{reply}\\r\\n"), "{request:.200}");
+    }
     for replica in REPLICAS {
         assert_eq!(version(cluster.server(replica)), 7);
         cluster.kill9(replica);

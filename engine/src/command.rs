@@ -17,6 +17,7 @@
 //! [`ClusterVersion`].
 
 // The families.
+mod apply;
 pub mod bitmap;
 pub mod database;
 pub mod delivery;
@@ -62,9 +63,10 @@ mod view;
 #[cfg(test)]
 mod tests;
 
+pub use apply::Apply;
 pub use bitmap::BitmapCommand;
 pub use budget::Limit;
-pub use database::DatabaseCommand;
+pub use database::{DatabaseCommand, Flush};
 pub use delivery::DeliveryCommand;
 pub use description::{Access, Description, Estimate, Footprint, Keys, Size, Usage};
 pub use double::Double;
@@ -89,8 +91,8 @@ pub use sequence::{Form, Item, Sequence};
 pub use set::SetCommand;
 pub use shared::{bytes as shared_bytes, share};
 pub use sizes::{
-    DEFAULT_MAX_VALUE_LEN, HIGHEST_MAX_VALUE_LEN, MAX_EFFECTS, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, MAX_RANGE_LIMIT,
-    MAX_REPLY_LEN, MAX_WORK, MAX_WRITTEN_LEN,
+    DEFAULT_MAX_VALUE_LEN, HIGHEST_MAX_VALUE_LEN, MAX_DRAFT_MEMORY, MAX_EFFECTS, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND,
+    MAX_RANGE_LIMIT, MAX_REPLY_LEN, MAX_WORK, MAX_WRITTEN_LEN,
 };
 pub use sort::SortCommand;
 pub use sorted_set::SortedSetCommand;
@@ -152,6 +154,8 @@ pub enum Action {
     Finalize(ClusterVersion),
     /// A pop that keeps its element until it is confirmed, or the return of such an element.
     Delivery(DeliveryCommand),
+    /// The changed records of a call that has outgrown a transaction.
+    Apply(Box<Apply>),
 }
 
 /// A transaction is described and evaluated through its parts, so here it stands for a nested one.
@@ -179,6 +183,7 @@ impl Action {
             Action::Stream(command) => command.describe(),
             Action::Publish(command) => command.describe(),
             Action::Delivery(command) => command.describe(),
+            Action::Apply(_) => Apply::DESCRIPTION,
             Action::Finalize(version) => {
                 Description { since: *version, keys: Keys::All, usage: Usage::Write, ..Description::NOTHING }
             }
@@ -188,7 +193,7 @@ impl Action {
     #[inline]
     fn evaluate(&self, cx: &mut Evaluation<'_>) -> Evaluated {
         match self {
-            Action::Transaction(_) => Err(CommandError::NestedTransaction.into()),
+            Action::Transaction(_) | Action::Apply(_) => Err(CommandError::NestedTransaction.into()),
             Action::Database(command) => command.evaluate(cx),
             Action::Keyspace(command) => command.evaluate(cx),
             Action::String(command) => command.evaluate(cx),
@@ -248,9 +253,20 @@ impl Command {
             Action::Transaction(_) | Action::Database(_) | Action::String(_) | Action::Bitmap(_) => false,
             Action::Keyspace(KeyspaceCommand::Read { types, .. }) => !types.is_empty(),
             Action::Keyspace(command) => matches!(command.describe().keys, Keys::Transfer { .. }),
-            Action::HyperLogLog(_) | Action::Finalize(_) => false,
+            Action::HyperLogLog(_) | Action::Finalize(_) | Action::Apply(_) => false,
             _ => true,
         })
+    }
+
+    /// Returns the widest flush that the command contains.
+    pub fn flush(&self) -> Option<Flush> {
+        let flushes = self.parts().iter().filter_map(|part| match &part.action {
+            Action::Database(DatabaseCommand::Flush) => Some(Flush::Database(part.database)),
+            Action::Database(DatabaseCommand::FlushAll) => Some(Flush::All),
+            Action::Apply(apply) => apply.flush,
+            _ => None,
+        });
+        flushes.max()
     }
 
     /// Returns whether this is a transaction.

@@ -93,13 +93,26 @@ impl BatchEncoder {
             }
             None => Bytes::from(plain.into_boxed_slice()),
         };
-        let content = Content::Commands {
-            payload_len: payload.len() as u32,
-            payload_crc: crc32fast::hash(&payload),
-            digests: Digests::of(ordered(), hash),
-        };
-        (content, payload)
+        (content_of(&payload, Digests::of(ordered(), hash)), payload)
     }
+}
+
+/// Encodes a batch that ends with an [`Apply`](command::Apply), without holding its uncompressed form in memory.
+/// Returns `None` if the payload would have more than `max_len` bytes.
+fn encode_large(commands: &[&Command], max_len: usize) -> Option<(Content, Bytes)> {
+    let plain_len = postcard::serialize_with_flavor(commands, postcard::ser_flavors::Size::default()).ok()?;
+    if plain_len > MAX_PLAIN_LEN {
+        return None;
+    }
+    let version = commands.iter().map(|command| command.since()).max()?;
+    let mut prefix = extend(Vec::new(), &(2 * u16::from(version) + 1));
+    prefix.extend_from_slice(&(plain_len as u32).to_le_bytes());
+    let payload = Bytes::from(compression::compress_bounded(prefix, commands, max_len).ok()?);
+    Some((content_of(&payload, Digests::Everything), payload))
+}
+
+fn content_of(payload: &[u8], digests: Digests) -> Content {
+    Content::Commands { payload_len: payload.len() as u32, payload_crc: crc32fast::hash(payload), digests }
 }
 
 /// Why a payload cannot be decoded.
@@ -292,6 +305,15 @@ mod tests {
             let mut local = ordered(&commands);
             local.push(LocalCommand { command: Command::from(DatabaseCommand::Count), is_ordered: false });
             let (_, payload) = BatchEncoder::default().encode(&local, |key| KeyHash::of(key, 1));
+            prop_assert_eq!(decode(&payload).unwrap(), commands);
+        }
+
+        #[test]
+        fn large_payload_round_trips_unless_it_is_too_long(commands in commands(0..50)) {
+            let commands = [commands, vec![DatabaseCommand::FlushAll.into()]].concat();
+            let encode = |max_len| super::encode_large(&Vec::from_iter(&commands), max_len);
+            let (_, payload) = encode(usize::MAX).unwrap();
+            prop_assert!(encode(payload.len()).is_some() && encode(payload.len() - 1).is_none());
             prop_assert_eq!(decode(&payload).unwrap(), commands);
         }
 

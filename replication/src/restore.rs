@@ -18,7 +18,7 @@ mod survivor;
 mod target;
 
 pub use clock::{ClockReset, ClockResetReport, DeadlineShift};
-pub use replay::{Flush, Landmark, PointReport};
+pub use replay::{Landmark, PointReport};
 pub use source::History;
 pub use survivor::{Loss, LossCause, ReplayReport};
 pub use target::{Target, format_range, format_time};

@@ -41,6 +41,7 @@ use crate::net::Port;
 use crate::net::admission::Slot;
 use crate::net::socket::Socket;
 use crate::proxy::Proxy;
+use crate::redis::Request;
 use admin::lease::Lease;
 use admin::{backup, export};
 use data::blocking::{self, Blocking};
@@ -260,7 +261,7 @@ impl Connection {
         if let Some(request) = self.pipeline.take_deferred() {
             self.execute(request);
         } else if let Some((command, shape)) = self.statements.pop() {
-            self.router().execute(command, shape);
+            self.execute(Request::Execute { command, shape });
         } else if self.state == State::Draining {
             return false;
         } else {

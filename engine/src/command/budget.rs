@@ -1,7 +1,11 @@
 //! The limits of one command or transaction. They are counts, not times, so every replica refuses the same commands.
 //! Exceeding one cancels the whole transaction.
 
-use super::{CommandError, MAX_EFFECTS, MAX_KEY_LEN, MAX_RANGE_LIMIT, MAX_REPLY_LEN, MAX_WORK, MAX_WRITTEN_LEN};
+use super::sizes::BACKLOG_FACTOR;
+use super::{
+    CommandError, MAX_EFFECTS, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, MAX_RANGE_LIMIT, MAX_REPLY_LEN, MAX_WORK,
+    MAX_WRITTEN_LEN,
+};
 
 /// A resource of which a command or transaction may use only so much.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,6 +23,9 @@ pub enum Limit {
 }
 
 impl Limit {
+    const ALL: [Limit; 5] =
+        [Limit::Work, Limit::ReplyBytes, Limit::WrittenBytes, Limit::Effects, Limit::RangeDeletions];
+
     /// Returns the limit's value. It always allows for one value of `max_value_len` bytes.
     #[inline]
     pub fn max(self, max_value_len: usize) -> u64 {
@@ -58,26 +65,68 @@ impl Limit {
     }
 }
 
+/// Which limits apply. Those above the first exist from cluster version 7.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Allowance {
+    Standard,
+    /// More work, for removing a long range of elements. Each can be removed only once, so this cannot be repeated.
+    LongRemoval,
+    /// More work, longer replies and any number of keys, for one command of a call. Only the leader evaluates it.
+    Call,
+}
+
 /// What a command or transaction has used of each [`Limit`].
 #[derive(Clone)]
 pub(super) struct Budget {
     max_value_len: usize,
-    spent: [u64; 5],
+    allowance: Allowance,
+    spent: [u64; Limit::ALL.len()],
     /// The number of tree ids given out.
     pub(super) trees: u32,
 }
 
 impl Budget {
     pub(super) fn new(max_value_len: usize) -> Budget {
-        Budget { max_value_len, spent: Default::default(), trees: 0 }
+        Budget { max_value_len, allowance: Allowance::Standard, spent: Default::default(), trees: 0 }
+    }
+
+    /// Returns a fresh budget for the next command of the call whose totals this holds.
+    pub(super) fn next_in_call(&self) -> Budget {
+        Budget { allowance: Allowance::Call, spent: Default::default(), ..*self }
+    }
+
+    /// Adds what such a command has spent, and fails if a total is over its limit.
+    pub(super) fn add(&mut self, command: &Budget) -> Result<(), CommandError> {
+        self.trees = command.trees;
+        Limit::ALL.into_iter().try_for_each(|limit| self.spend(limit, command.spent(limit)))
+    }
+
+    pub(super) fn allow(&mut self, allowance: Allowance) {
+        self.allowance = self.allowance.max(allowance);
+    }
+
+    /// Returns the most keys that the command may name.
+    pub(super) fn max_keys(&self) -> usize {
+        if self.allowance == Allowance::Call { usize::MAX } else { MAX_KEYS_PER_COMMAND }
     }
 
     /// Adds to what is spent, and fails if the total is over the limit.
     #[inline]
     pub(super) fn spend(&mut self, limit: Limit, amount: u64) -> Result<(), CommandError> {
-        let (spent, max) = (&mut self.spent[limit as usize], limit.max(self.max_value_len));
+        let spent = &mut self.spent[limit as usize];
         *spent = spent.saturating_add(amount);
-        if *spent > max { Err(CommandError::OverLimit { limit, max }) } else { Ok(()) }
+        if *spent > limit.max(self.max_value_len) { self.check_allowance(limit) } else { Ok(()) }
+    }
+
+    #[cold]
+    fn check_allowance(&self, limit: Limit) -> Result<(), CommandError> {
+        let standard = limit.max(self.max_value_len);
+        let max = match (limit, self.allowance) {
+            (Limit::Work, Allowance::LongRemoval | Allowance::Call) => BACKLOG_FACTOR * MAX_WORK,
+            (Limit::ReplyBytes, Allowance::Call) => standard.max(BACKLOG_FACTOR * MAX_REPLY_LEN as u64),
+            _ => standard,
+        };
+        if self.spent(limit) > max { Err(CommandError::OverLimit { limit, max }) } else { Ok(()) }
     }
 
     pub(super) fn spent(&self, limit: Limit) -> u64 {

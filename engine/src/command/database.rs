@@ -3,7 +3,7 @@
 //! Their size says nothing about their cost, and a replica executes nothing else while one of them writes. Both the
 //! keys that they delete and those that they pass over on the way are therefore limited.
 
-use super::ClusterVersion::V6;
+use super::ClusterVersion::{V6, V7};
 use super::description::Cost;
 use super::evaluation::{Evaluated, Evaluation};
 use super::sizes::MAX_PAGE_BYTES;
@@ -30,7 +30,8 @@ pub(crate) const FEW_KEYS: u64 = 4096;
 pub enum DatabaseCommand {
     /// Reads a range in the query's order: [`Reply::Entries`].
     ReadRange(RangeQuery),
-    /// Replies with an array of the keys in a range (`KEYS`). Fails if they do not fit in one page.
+    /// Replies with an array of the keys in a range (`KEYS`). Fails beyond [`MAX_EXAMINED_KEYS`] or the limit on a
+    /// reply, and at cluster version 6 beyond one page.
     ListRange(RangeQuery),
     /// Counts the keys in a range that match the query's pattern. The query's limit is ignored.
     CountRange(RangeQuery),
@@ -49,6 +50,15 @@ pub enum DatabaseCommand {
     Flush,
     /// Deletes all keys of all databases: [`Reply::Written`].
     FlushAll,
+}
+
+/// What a command has emptied. A wider flush is greater.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Flush {
+    /// One database.
+    Database(Space),
+    /// All databases.
+    All,
 }
 
 impl From<DatabaseCommand> for Action {
@@ -80,6 +90,7 @@ impl DatabaseCommand {
             Self::ReadRange(query) => {
                 read_range(cx, query).map(|(entries, is_truncated)| Reply::Entries { entries, is_truncated })
             }
+            Self::ListRange(query) if cx.view.version() >= V7 => list_range(cx, query),
             Self::ListRange(query) => match read_range(cx, query)? {
                 (_, true) => Err(CommandError::TooLarge("too many keys match for one reply; use SCAN".into()).into()),
                 (entries, false) => Ok(Reply::Array(entries.into_iter().map(|it| Reply::Bytes(it.key)).collect())),
@@ -142,6 +153,26 @@ fn read_range(cx: &mut Evaluation<'_>, query: &RangeQuery) -> Evaluated<(Vec<Ent
         Ok(Walk::On)
     })?;
     Ok((entries, is_truncated))
+}
+
+fn list_range(cx: &mut Evaluation<'_>, query: &RangeQuery) -> Evaluated {
+    let mut keys = Vec::new();
+    walk(cx, query, |cx, key, matched| {
+        if keys.len() == query.limit as usize {
+            return Ok(Walk::Stop);
+        }
+        if matched.is_none() {
+            return Ok(Walk::On);
+        }
+        if keys.len() == MAX_EXAMINED_KEYS {
+            let text = format!("more than {MAX_EXAMINED_KEYS} keys match, which is too many for one reply; use SCAN");
+            return Err(CommandError::TooLarge(text.into()).into());
+        }
+        cx.spend(Limit::ReplyBytes, key.len() as u64)?;
+        keys.push(Reply::Bytes(Bytes::copy_from_slice(key)));
+        Ok(Walk::On)
+    })?;
+    Ok(Reply::Array(keys))
 }
 
 fn delete_range(cx: &mut Evaluation<'_>, query: &RangeQuery) -> Evaluated {

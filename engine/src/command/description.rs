@@ -3,7 +3,9 @@
 
 use super::delivery::Slot;
 use super::tree::{OrphanPart, WORK_PER_ENTRY};
-use super::{ClusterVersion, Command, MAX_REPLY_LEN, MAX_WORK, MAX_WRITTEN_LEN, Pattern, RangeQuery};
+use super::{
+    ClusterVersion, Command, MAX_KEYS_PER_COMMAND, MAX_REPLY_LEN, MAX_WORK, MAX_WRITTEN_LEN, Pattern, RangeQuery,
+};
 use crate::key::{Key, Space};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -15,6 +17,10 @@ const FEW_ELEMENTS: u64 = 4;
 const MIN_LINEAR_WORK: u64 = 2 << 10;
 /// The bytes of a typical leaf of a collection.
 const LEAF_LEN: u64 = 768;
+/// Up to this many commands, each may rewrite 32 KiB before their transaction exceeds a limit.
+const MANY_PARTS: usize = MAX_WRITTEN_LEN / (32 << 10);
+/// Up to this many changed elements, each may take 16,384 units of work: it can read and write several nodes.
+const MANY_ELEMENTS: u64 = MAX_WORK / (16 << 10);
 
 /// The keys, flags and cost of a command other than a transaction.
 #[derive(Debug, Clone, Copy)]
@@ -339,8 +345,34 @@ impl Command {
         // A digest takes up to 6 bytes. The rest keeps a batch of tiny commands from growing too much when decoded.
         let mut overhead = 16 * self.parts().len().max(1);
         self.footprint(&mut |_, _| overhead += 10);
-        let encoded = postcard::serialize_with_flavor(self, postcard::ser_flavors::Size::default());
-        overhead + encoded.expect("every command has an encoding")
+        overhead + self.encoded_len()
+    }
+
+    /// Returns the bytes of the command's encoding.
+    pub fn encoded_len(&self) -> usize {
+        let len = postcard::serialize_with_flavor(self, postcard::ser_flavors::Size::default());
+        len.expect("every command has an encoding")
+    }
+
+    /// Returns whether a write with this estimate and [size](Command::size) comes so near a limit that it should be
+    /// [drafted](crate::engine::Draft). The estimate does not know how the write itself grows its collections.
+    #[inline]
+    pub fn is_large(&self, estimate: Estimate, size: usize) -> bool {
+        let is_heavy = estimate.work > MAX_WORK / 2 || estimate.rewritten_bytes > MAX_WRITTEN_LEN / 2;
+        is_heavy || size as u64 > MANY_ELEMENTS && self.has_many_changes()
+    }
+
+    fn has_many_changes(&self) -> bool {
+        let scattered = self.descriptions().filter(|description| description.cost.is_scattered);
+        let elements = scattered.map(|description| description.cost.elements).fold(0, u64::saturating_add);
+        elements > MANY_ELEMENTS || self.parts().len() > MANY_PARTS || self.has_too_many_keys()
+    }
+
+    /// Returns whether the command names more than [`MAX_KEYS_PER_COMMAND`] keys.
+    pub fn has_too_many_keys(&self) -> bool {
+        let mut count = 0;
+        self.footprint(&mut |_, _| count += 1);
+        count > MAX_KEYS_PER_COMMAND
     }
 
     /// Estimates the command's cost. `size_of` returns the size of a key's current value.

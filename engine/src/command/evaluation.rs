@@ -1,18 +1,20 @@
 //! Evaluation: what a family's code reads and writes through. It hides expired keys, checks types, and charges effects,
 //! work and reply bytes to the budget as they are produced.
 
-use super::budget::Budget;
+use super::budget::{Allowance, Budget};
 use super::{
-    Action, Command, CommandError, Limit, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, OpenTrees, Reply, Stored, TreeId, View,
+    Action, ClusterVersion, Command, CommandError, Limit, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, OpenTrees, Reply, Stored,
+    TreeId, View, shared,
 };
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf, Space, ValueType};
 use crate::position::Revision;
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 
 /// A change to the state.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Effect {
     /// Sets a key's value.
     Put {
@@ -21,6 +23,7 @@ pub enum Effect {
         /// The value's type.
         value_type: ValueType,
         /// The new value.
+        #[serde(deserialize_with = "shared::bytes")]
         value: Bytes,
         /// The expiry time in milliseconds since the Unix epoch, or 0 for none.
         expires_at_ms: u64,
@@ -104,17 +107,21 @@ pub(crate) fn evaluate_on_trees(
 }
 
 #[inline(always)]
-fn evaluate_within(
+pub(super) fn evaluate_within(
     command: &Command,
     view: &dyn View,
     context: Context,
     budget: &mut Budget,
     trees: Option<&mut OpenTrees>,
 ) -> Result<Outcome, Fault> {
-    match (command.check_keys(), &command.action) {
+    match (command.check_keys_up_to(budget.max_keys()), &command.action) {
         (Err(error), _) => Ok(Outcome::without_effect(Reply::Failed(error))),
         (Ok(()), Action::Transaction(transaction)) => {
             transaction.evaluate(view, context, budget, trees.unwrap_or(&mut OpenTrees::default()))
+        }
+        (Ok(()), Action::Apply(apply)) => {
+            let (reply, effects, _) = apply.evaluate(context);
+            Ok(Outcome { reply, effects: effects.into() })
         }
         (Ok(()), _) => evaluate_part(command, view, context, budget, trees),
     }
@@ -159,12 +166,16 @@ impl Command {
     /// # Errors
     /// A key is too long, or there are too many.
     pub fn check_keys(&self) -> Result<(), CommandError> {
+        self.check_keys_up_to(MAX_KEYS_PER_COMMAND)
+    }
+
+    pub(super) fn check_keys_up_to(&self, max: usize) -> Result<(), CommandError> {
         let (mut longest, mut count) = (0, 0);
         self.footprint(&mut |key, _| (longest, count) = (longest.max(key.name.len()), count + 1));
         if longest > MAX_KEY_LEN {
             Err(CommandError::KeyTooLong { len: longest, max: MAX_KEY_LEN })
-        } else if count > MAX_KEYS_PER_COMMAND {
-            Err(CommandError::TooManyKeys { max: MAX_KEYS_PER_COMMAND })
+        } else if count > max {
+            Err(CommandError::TooManyKeys { max })
         } else {
             Ok(())
         }
@@ -227,6 +238,13 @@ impl<'a> Evaluation<'a> {
     #[inline]
     pub(super) fn spend(&mut self, limit: Limit, amount: u64) -> Evaluated<()> {
         Ok(self.budget.spend(limit, amount)?)
+    }
+
+    /// Raises the limit on work for the removal of a long range of elements.
+    pub(super) fn allow_long_removal(&mut self) {
+        if self.view.version() >= ClusterVersion::V7 {
+            self.budget.allow(Allowance::LongRemoval);
+        }
     }
 
     /// Returns the units of work that this command has done.

@@ -1,6 +1,7 @@
 //! A view that layers a transaction's changes over the state.
 
-use super::{Effect, Effects, Order, Range, Stored, View, Walk};
+use super::sizes::CHANGE_OVERHEAD;
+use super::{ClusterVersion, Effect, Effects, Order, Range, Stored, View, Walk};
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf, Space, ValueType};
 use crate::position::Revision;
@@ -9,15 +10,28 @@ use std::collections::btree_map::{BTreeMap, Entry};
 use std::ops::Bound;
 
 /// The latest change to a key.
-enum Change {
-    Put { value_type: ValueType, value: Bytes, revision: Revision, expires_at_ms: u64 },
-    Delete,
+struct Change {
+    /// `None` deletes the key.
+    put: Option<Put>,
+    revision: Revision,
+    /// Whether the key had a version before this revision, or `None` if only the base knows that.
+    existed: Option<bool>,
+}
+
+struct Put {
+    value_type: ValueType,
+    value: Bytes,
+    expires_at_ms: u64,
 }
 
 impl Change {
     fn shown(&self) -> Option<Stored<'_>> {
-        let &Change::Put { value_type, ref value, revision, expires_at_ms } = self else { return None };
-        Some(Stored { value_type, value, revision, expires_at_ms })
+        let &Put { value_type, ref value, expires_at_ms } = self.put.as_ref()?;
+        Some(Stored { value_type, value, revision: self.revision, expires_at_ms })
+    }
+
+    fn value_len(&self) -> usize {
+        self.put.as_ref().map_or(0, |put| put.value.len())
     }
 }
 
@@ -33,37 +47,77 @@ struct Changes {
 /// The changes of an overlay without its base, which need not stay locked between two commands.
 #[derive(Default)]
 pub(super) struct Layer {
-    hides_base: bool,
+    /// The revision of the last flush, which hides the base.
+    flushed_at: Option<Revision>,
     spaces: BTreeMap<Space, Changes>,
+    memory: usize,
 }
 
 impl Layer {
     /// Returns whether a key has a version, or `None` if that depends on the base.
     pub(super) fn contains(&self, key: Key<'_>) -> Option<bool> {
         let change = self.spaces.get(&key.space).and_then(|changes| changes.by_name.get(key.name));
-        change.map(|change| change.shown().is_some()).or(self.hides_base.then_some(false))
+        change.map(|change| change.put.is_some()).or(self.flushed_at.map(|_| false))
+    }
+
+    /// Estimates the bytes that the changes of the latest revision take.
+    pub(super) fn memory(&self) -> usize {
+        self.memory
+    }
+
+    /// Prepares for changes of a higher revision.
+    pub(super) fn end_revision(&mut self) {
+        self.memory = 0;
     }
 
     /// Returns an overlay whose further changes have this revision.
     pub(super) fn over(self, base: &dyn View, revision: Revision) -> Overlay<'_> {
-        Overlay { base: Some(base).filter(|_| !self.hides_base), revision, spaces: self.spaces }
+        Overlay { version: base.version(), base: self.flushed_at.is_none().then_some(base), revision, layer: self }
+    }
+
+    /// Returns the effects of the latest revision: one per key, in key order. A key that it has created and deleted
+    /// again has none.
+    pub(super) fn into_effects(
+        self,
+        revision: Revision,
+        is_in_base: impl Fn(Key<'_>) -> Result<bool, Fault>,
+    ) -> Result<Effects, Fault> {
+        let mut effects = Effects::from_iter((self.flushed_at == Some(revision)).then_some(Effect::Flush));
+        effects.reserve_exact(self.spaces.values().map(|changes| changes.by_name.len()).sum());
+        for (space, changes) in self.spaces {
+            for (name, change) in changes.by_name.into_iter().filter(|(_, change)| change.revision == revision) {
+                let key = KeyBuf::new(space, name);
+                if let Some(Put { value_type, value, expires_at_ms }) = change.put {
+                    effects.push(Effect::Put { key, value_type, value, expires_at_ms });
+                } else if change.existed.map_or_else(|| is_in_base(key.as_key()), Ok)? {
+                    effects.push(Effect::Delete { key });
+                }
+            }
+        }
+        Ok(effects)
     }
 }
 
 pub(super) struct Overlay<'a> {
     /// `None` is the empty state, which a flush leaves.
     base: Option<&'a dyn View>,
+    version: ClusterVersion,
     revision: Revision,
-    spaces: BTreeMap<Space, Changes>,
+    layer: Layer,
 }
 
 impl<'a> Overlay<'a> {
-    pub(super) fn new(base: Option<&'a dyn View>, revision: Revision) -> Self {
-        Overlay { base, revision, spaces: BTreeMap::new() }
+    pub(super) fn new(base: &'a dyn View, revision: Revision) -> Self {
+        Layer::default().over(base, revision)
+    }
+
+    /// Returns an overlay on nothing, for commands on strings. Those are the same at all versions.
+    pub(super) fn empty(revision: Revision) -> Self {
+        Overlay { base: None, version: ClusterVersion::OLDEST, revision, layer: Layer::default() }
     }
 
     pub(super) fn into_layer(self) -> Layer {
-        Layer { hides_base: self.base.is_none(), spaces: self.spaces }
+        self.layer
     }
 
     pub(super) fn apply(&mut self, effects: Effects) -> Result<(), Fault> {
@@ -72,51 +126,46 @@ impl<'a> Overlay<'a> {
 
     /// Applies an effect. Returns whether its key had a version, or `None` if only the base knows that.
     pub(super) fn apply_one(&mut self, effect: Effect) -> Result<Option<bool>, Fault> {
-        let (KeyBuf { space, name }, change) = match effect {
+        let (KeyBuf { space, name }, put) = match effect {
             Effect::Put { key, value_type, value, expires_at_ms } => {
-                (key, Change::Put { value_type, value, revision: self.revision, expires_at_ms })
+                (key, Some(Put { value_type, value, expires_at_ms }))
             }
-            Effect::Delete { key } => (key, Change::Delete),
+            Effect::Delete { key } => (key, None),
             Effect::Flush => {
-                *self = Overlay::new(None, self.revision);
+                self.base = None;
+                self.layer = Layer { flushed_at: Some(self.revision), ..Layer::default() };
                 return Ok(None);
             }
         };
         // No command counts the other internal spaces.
         let is_counted = space.is_database() || space == Space::DELIVERIES;
-        let changes = self.spaces.entry(space).or_default();
+        let changes = self.layer.spaces.entry(space).or_default();
         let entry = changes.by_name.entry(name);
         let existed = match (&entry, self.base) {
-            (Entry::Occupied(earlier), _) => Some(earlier.get().shown().is_some()),
+            (Entry::Occupied(earlier), _) => Some(earlier.get().put.is_some()),
             (Entry::Vacant(_), None) => Some(false),
             (Entry::Vacant(new), Some(base)) if is_counted => Some(base.contains(Key::new(space, new.key()))?),
             (Entry::Vacant(_), Some(_)) => None,
         };
         if is_counted {
-            changes.added += i64::from(change.shown().is_some()) - i64::from(existed == Some(true));
+            changes.added += i64::from(put.is_some()) - i64::from(existed == Some(true));
         }
+        let mut change = Change { put, revision: self.revision, existed };
+        match &entry {
+            Entry::Occupied(earlier) if earlier.get().revision == self.revision => {
+                change.existed = earlier.get().existed;
+                self.layer.memory -= earlier.get().value_len();
+            }
+            _ => self.layer.memory += CHANGE_OVERHEAD + entry.key().len(),
+        }
+        self.layer.memory += change.value_len();
         entry.insert_entry(change);
         Ok(existed)
     }
 
-    /// Returns one effect per key, in key order. A key that was created and deleted again has none.
-    pub(super) fn into_effects(mut self) -> Result<Effects, Fault> {
-        let mut effects = Effects::from_iter(self.base.is_none().then_some(Effect::Flush));
-        for (space, changes) in std::mem::take(&mut self.spaces) {
-            for (name, change) in changes.by_name {
-                let key = KeyBuf::new(space, name);
-                match change {
-                    Change::Put { value_type, value, expires_at_ms, .. } => {
-                        effects.push(Effect::Put { key, value_type, value, expires_at_ms });
-                    }
-                    Change::Delete if self.base.map_or(Ok(false), |base| base.contains(key.as_key()))? => {
-                        effects.push(Effect::Delete { key })
-                    }
-                    Change::Delete => {}
-                }
-            }
-        }
-        Ok(effects)
+    /// See [`Layer::into_effects`].
+    pub(super) fn into_effects(self) -> Result<Effects, Fault> {
+        self.layer.into_effects(self.revision, |key| self.base.map_or(Ok(false), |base| base.contains(key)))
     }
 
     /// Returns the number of keys of a space that have been written or deleted.
@@ -126,7 +175,7 @@ impl<'a> Overlay<'a> {
 
     fn changes(&self, space: Space) -> &Changes {
         static NONE: Changes = Changes { by_name: BTreeMap::new(), added: 0 };
-        self.spaces.get(&space).unwrap_or(&NONE)
+        self.layer.spaces.get(&space).unwrap_or(&NONE)
     }
 
     fn in_base(&self, key: Key<'_>) -> Result<Option<Stored<'a>>, Fault> {
@@ -135,6 +184,10 @@ impl<'a> Overlay<'a> {
 }
 
 impl View for Overlay<'_> {
+    fn version(&self) -> ClusterVersion {
+        self.version
+    }
+
     fn stored(&self, key: Key<'_>) -> Result<Option<Stored<'_>>, Fault> {
         match self.changes(key.space).by_name.get(key.name) {
             Some(change) => Ok(change.shown()),

@@ -17,7 +17,7 @@ impl PendingWrite {
     /// Evaluates a command. The result has no keys if the command is not blind, or fails, for example on an oversized
     /// value.
     pub fn of(command: &Command, context: Context) -> PendingWrite {
-        let outcome = command.is_blind().then(|| evaluate(command, &Overlay::new(None, context.revision), context));
+        let outcome = command.is_blind().then(|| evaluate(command, &Overlay::empty(context.revision), context));
         let effects = outcome.map(|outcome| outcome.expect("an empty view has no faults").effects);
         PendingWrite { context, effects: effects.unwrap_or_default() }
     }
@@ -41,7 +41,7 @@ impl PendingWrite {
 
     /// Like [`Engine::read_local`](crate::engine::Engine::read_local), on a state that has only these keys.
     pub fn read_local(&self, command: &Command, time: ReadTime) -> Result<Option<Reply>, Fault> {
-        let mut view = Overlay::new(None, self.context.revision);
+        let mut view = Overlay::empty(self.context.revision);
         view.apply(self.effects.clone())?;
         read_local(command, &view, time, self.context.max_value_len)
     }

@@ -27,6 +27,14 @@ pub const MAX_REPLY_LEN: usize = 64 << 20;
 pub const MAX_WRITTEN_LEN: usize = 256 << 20;
 /// The most keys written or deleted. It bounds the memory of many small effects.
 pub const MAX_EFFECTS: usize = 1 << 20;
+/// In a call, a single command may do this many times [`MAX_WORK`], and reply with this many times [`MAX_REPLY_LEN`].
+/// That is enough to read or remove a backlog of 300,000 jobs of 700 bytes.
+pub(super) const BACKLOG_FACTOR: u64 = 4;
+/// The most bytes of memory that the changes and messages of one call take, not counting one value of the maximum
+/// length. Only the last change to each record counts.
+pub const MAX_DRAFT_MEMORY: usize = 512 << 20;
+/// The bytes that one change counts besides its key and value: its entry in a map, and its allocations.
+pub(super) const CHANGE_OVERHEAD: usize = 256;
 
 const _: () = {
     assert!(DEFAULT_MAX_VALUE_LEN <= HIGHEST_MAX_VALUE_LEN);
@@ -37,5 +45,6 @@ const _: () = {
         MAX_KEYS_PER_COMMAND + MAX_RANGE_LIMIT as usize <= MAX_EFFECTS,
         "all named keys and a range can be deleted"
     );
+    assert!(MAX_WRITTEN_LEN + MAX_EFFECTS * CHANGE_OVERHEAD <= MAX_DRAFT_MEMORY, "any transaction fits in a draft");
     assert!(MAX_KEYS_PER_COMMAND * MAX_KEY_LEN <= MAX_WRITTEN_LEN, "all named keys can be deleted, however long");
 };

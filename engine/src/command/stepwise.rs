@@ -3,14 +3,16 @@
 //! Only commands with effects are kept. They are charged as [`Transaction`] charges them, so the finished transaction
 //! has the same effects when it executes, and cannot exceed a limit then (L2). Unless they are large, those effects
 //! stay attached to it.
+//!
+//! From cluster version 7, a transaction that outgrows those limits forgets its commands, and becomes an [`Apply`].
 
 use super::budget::Budget;
-use super::evaluation::evaluate_part;
+use super::evaluation::{evaluate_part, evaluate_within};
 use super::overlay::{Layer, Overlay};
 use super::transaction::WORK_PER_CHANGE;
 use super::{
-    Command, Context, Drafted, Effect, Effects, Guard, Limit, OpenTrees, Outcome, Reply, Transaction, View,
-    evaluate_on_trees,
+    Apply, ClusterVersion, Command, Context, Drafted, Effect, Effects, Flush, Guard, Limit, OpenTrees, Outcome,
+    Publish, Reply, Transaction, View,
 };
 use crate::error::Fault;
 use crate::key::Key;
@@ -46,29 +48,46 @@ impl Journal {
     }
 }
 
+/// How the open transaction will be logged.
+enum Form {
+    Commands {
+        commands: Vec<Command>,
+        /// `None` if they must be evaluated again.
+        journal: Option<Journal>,
+    },
+    /// As the changes in the layer.
+    Records {
+        messages: Vec<Publish>,
+        /// The bytes that the messages take.
+        memory: usize,
+    },
+}
+
 pub(crate) struct Stepwise {
     /// The context of the open transaction.
     context: Context,
+    version: ClusterVersion,
     /// The effects of all transactions, including the open one.
     layer: Layer,
     trees: OpenTrees,
+    /// What the commands of the open transaction have spent.
     budget: Budget,
-    commands: Vec<Command>,
-    /// `None` if the open transaction must be evaluated again.
-    journal: Option<Journal>,
+    form: Form,
+    flush: Option<Flush>,
     /// The bytes that the closed transactions have written and replied.
     closed_len: u64,
 }
 
 impl Stepwise {
-    pub(crate) fn new(context: Context) -> Stepwise {
+    pub(crate) fn new(context: Context, version: ClusterVersion) -> Stepwise {
         Stepwise {
             context,
+            version,
             layer: Layer::default(),
             trees: OpenTrees::default(),
             budget: Budget::new(context.max_value_len),
-            commands: Vec::new(),
-            journal: Some(Journal::default()),
+            form: Form::Commands { commands: Vec::new(), journal: Some(Journal::default()) },
+            flush: None,
             closed_len: 0,
         }
     }
@@ -77,9 +96,25 @@ impl Stepwise {
         self.context
     }
 
-    /// Returns the commands of the open transaction.
-    pub(crate) fn commands(&self) -> &[Command] {
-        &self.commands
+    /// Returns the number of commands in the open transaction, or `None` if it will be logged as records.
+    pub(crate) fn command_count(&self) -> Option<usize> {
+        match &self.form {
+            Form::Commands { commands, .. } => Some(commands.len()),
+            Form::Records { .. } => None,
+        }
+    }
+
+    /// Returns the widest flush of the open transaction.
+    pub(crate) fn flush(&self) -> Option<Flush> {
+        self.flush
+    }
+
+    /// Estimates the bytes of the records and messages that the open transaction will log.
+    pub(crate) fn record_memory(&self) -> usize {
+        match self.form {
+            Form::Commands { .. } => 0,
+            Form::Records { memory, .. } => memory + self.layer.memory(),
+        }
     }
 
     /// Returns whether the effects so far leave a key with a version, or `None` if they do not affect it.
@@ -87,31 +122,53 @@ impl Stepwise {
         self.layer.contains(key)
     }
 
+    /// Returns whether a transaction may be logged as records.
+    pub(crate) fn can_log_records(&self) -> bool {
+        self.version >= ClusterVersion::V7
+    }
+
+    /// Makes the open transaction log its records instead of its commands.
+    pub(crate) fn log_records(&mut self) {
+        if let Form::Commands { commands, .. } = &self.form {
+            let messages: Vec<Publish> = commands.iter().filter_map(Command::message).cloned().collect();
+            self.form = Form::Records { memory: messages.iter().map(Publish::size).sum(), messages };
+        }
+    }
+
     /// Evaluates a command on `base` and all earlier effects, and adds it to the open transaction if it has any.
     pub(crate) fn evaluate(&mut self, command: &Command, base: &dyn View) -> Result<Reply, Fault> {
         let mut overlay = std::mem::take(&mut self.layer).over(base, self.context.revision);
-        let reply = if command.is_read_only() {
-            evaluate_on_trees(command, &overlay, self.context, Some(&mut self.trees)).map(|(outcome, _)| outcome.reply)
-        } else {
-            self.write(command, &mut overlay)
-        };
+        let reply =
+            if command.is_read_only() { self.read(command, &overlay) } else { self.write(command, &mut overlay) };
         self.layer = overlay.into_layer();
         reply
     }
 
+    fn read(&mut self, command: &Command, overlay: &Overlay<'_>) -> Result<Reply, Fault> {
+        let mut budget =
+            if self.can_log_records() { self.budget.next_in_call() } else { Budget::new(self.context.max_value_len) };
+        Ok(evaluate_within(command, overlay, self.context, &mut budget, Some(&mut self.trees))?.reply)
+    }
+
     fn write(&mut self, command: &Command, overlay: &mut Overlay<'_>) -> Result<Reply, Fault> {
-        let mut budget = self.budget.clone();
+        let mut budget = if self.can_log_records() { self.budget.next_in_call() } else { self.budget.clone() };
         let scanned = if command.is_over_ranges() { overlay.changed_keys(command.database) } else { 0 };
-        if let Err(error) = command.check_keys().and_then(|()| budget.spend(Limit::Work, WORK_PER_CHANGE * scanned)) {
+        let checked = command.check_keys_up_to(budget.max_keys());
+        if let Err(error) = checked.and_then(|()| budget.spend(Limit::Work, WORK_PER_CHANGE * scanned)) {
             return Ok(Reply::Failed(error));
         }
         let Outcome { reply, effects } =
             evaluate_part(command, overlay, self.context, &mut budget, Some(&mut self.trees))?;
-        if !effects.is_empty() || command.published(&reply).next().is_some() {
-            self.budget = budget;
-            self.commands.push(command.clone());
-            self.record(command, &reply, effects, overlay)?;
+        if effects.is_empty() && command.published(&reply).next().is_none() {
+            return Ok(reply);
         }
+        if !self.can_log_records() {
+            self.budget = budget;
+        } else if self.budget.add(&budget).is_err() {
+            self.log_records();
+        }
+        self.flush = self.flush.max(command.flush());
+        self.record(command, &reply, effects, overlay)?;
         Ok(reply)
     }
 
@@ -126,11 +183,23 @@ impl Stepwise {
         effects: Effects,
         overlay: &mut Overlay<'_>,
     ) -> Result<(), Fault> {
+        let is_long = self.len() > MAX_DRAFTED_LEN;
+        let journal = match &mut self.form {
+            Form::Commands { commands, journal } => {
+                commands.push(command.clone());
+                journal
+            }
+            Form::Records { messages, memory } => {
+                *memory += command.message().map_or(0, Publish::size);
+                messages.extend(command.message().cloned());
+                return overlay.apply(effects);
+            }
+        };
         // The work of a range is only an upper bound here, because it counts the changes of earlier transactions.
-        if self.len() > MAX_DRAFTED_LEN || command.is_over_ranges() || effects.first() == Some(&Effect::Flush) {
-            self.journal = None;
+        if is_long || command.is_over_ranges() || effects.first() == Some(&Effect::Flush) {
+            *journal = None;
         }
-        let Some(journal) = &mut self.journal else { return overlay.apply(effects) };
+        let Some(journal) = journal else { return overlay.apply(effects) };
         journal.replies.push(reply.clone());
         for effect in effects {
             let existed = overlay.apply_one(effect.clone())?;
@@ -139,17 +208,26 @@ impl Stepwise {
         Ok(())
     }
 
-    /// Closes the open transaction, and opens one at the next revision.
-    pub(crate) fn close(&mut self, is_in_base: impl Fn(Key<'_>) -> Result<bool, Fault>) -> Transaction {
+    /// Closes the open transaction, and opens one at the next revision. An [`Apply`] takes the changes with it, so
+    /// nothing may be evaluated after one.
+    pub(crate) fn close(&mut self, is_in_base: impl Fn(Key<'_>) -> Result<bool, Fault>) -> Result<Command, Fault> {
+        let guard = Guard::of(self.context);
+        let flush = self.flush.take();
+        let (commands, journal) = match &mut self.form {
+            Form::Commands { commands, journal } => (std::mem::take(commands), journal.replace(Journal::default())),
+            Form::Records { messages, .. } => {
+                let effects = std::mem::take(&mut self.layer).into_effects(guard.revision, is_in_base)?.into_vec();
+                return Ok(Apply { guard, effects, messages: std::mem::take(messages), flush }.into());
+            }
+        };
         // A fault shows again when the transaction is evaluated.
-        let outcome =
-            self.journal.replace(Journal::default()).and_then(|journal| journal.into_outcome(is_in_base).ok());
+        let outcome = journal.and_then(|journal| journal.into_outcome(is_in_base).ok());
         let drafted = outcome.map(|outcome| Arc::new(Drafted { outcome, work: self.budget.spent(Limit::Work) }));
-        let Context { revision, now_ms, max_value_len } = self.context;
-        let next = revision.index().checked_add(1).expect("a batch can number all transactions");
-        self.context.revision = revision.instance().revision(next);
+        let next = guard.revision.index().checked_add(1).expect("a batch can number all transactions");
+        self.context.revision = guard.revision.instance().revision(next);
         self.closed_len = self.len();
-        self.budget = Budget::new(max_value_len);
-        Transaction { drafted, ..Transaction::guarded(Guard { revision, now_ms }, std::mem::take(&mut self.commands)) }
+        self.budget = Budget::new(self.context.max_value_len);
+        self.layer.end_revision();
+        Ok(Transaction { drafted, ..Transaction::guarded(guard, commands) }.into())
     }
 }

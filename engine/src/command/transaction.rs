@@ -34,6 +34,13 @@ pub struct Guard {
     pub now_ms: u64,
 }
 
+impl Guard {
+    /// Returns the guard that passes in this context.
+    pub fn of(context: Context) -> Guard {
+        Guard { revision: context.revision, now_ms: context.now_ms }
+    }
+}
+
 /// Several commands that execute atomically.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Transaction {
@@ -66,7 +73,7 @@ impl Command {
     #[inline]
     pub(crate) fn drafted(&self, context: Context) -> Option<(&Outcome, u64)> {
         let Action::Transaction(Transaction { guard, drafted: Some(drafted), .. }) = &self.action else { return None };
-        let passes = *guard == Some(Guard { revision: context.revision, now_ms: context.now_ms });
+        let passes = *guard == Some(Guard::of(context));
         passes.then_some((&drafted.outcome, drafted.work))
     }
 }
@@ -92,7 +99,7 @@ impl Transaction {
         budget: &mut Budget,
         trees: &mut OpenTrees,
     ) -> Result<Outcome, Fault> {
-        if self.guard.is_some_and(|guard| guard != Guard { revision: context.revision, now_ms: context.now_ms }) {
+        if self.guard.is_some_and(|guard| guard != Guard::of(context)) {
             return Ok(Outcome::without_effect(Reply::Aborted));
         }
         for Precondition { key, revision } in &self.preconditions {
@@ -101,7 +108,7 @@ impl Transaction {
                 return Ok(Outcome::without_effect(Reply::Aborted));
             }
         }
-        let mut overlay = Overlay::new(Some(view), context.revision);
+        let mut overlay = Overlay::new(view, context.revision);
         let mut replies = Vec::with_capacity(self.commands.len());
         let mut scan_budget = budget.clone();
         for (index, command) in self.commands.iter().enumerate() {

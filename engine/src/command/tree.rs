@@ -47,6 +47,9 @@ const WORK_PER_PUSH: u64 = 96;
 pub(super) const WORK_PER_ENTRY: u64 = 32;
 /// A tree of more than about this many leaves is cleared by leaving its nodes to the reaper.
 const MAX_CLEARED_LEAVES: u64 = 64;
+/// Removing more entries than this at once may exceed the standard limit on work. Nothing tells beforehand how much a
+/// trim removes, so the server cannot make it a call.
+const LONG_REMOVAL: u64 = 1024;
 /// A walk that misses a node also asks for this many times the entries that it has passed, and for this many bytes
 /// beyond, which the next pops or pages will need.
 const READ_AHEAD_FACTOR: u64 = 8;
@@ -268,6 +271,9 @@ impl Tree {
             (self.root, self.nodes, self.len, self.data_len) = Default::default();
             self.touch();
             return Ok(());
+        }
+        if ranks.end.min(self.len) > ranks.start.saturating_add(LONG_REMOVAL) {
+            cx.allow_long_removal();
         }
         self.remove_if(cx, ranks, |_, _, _| Ok(true)).map(drop)
     }

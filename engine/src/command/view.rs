@@ -1,6 +1,6 @@
 //! Read access to the state, as evaluation needs it.
 
-use super::{CommandError, Entry, Head, Order, Range, Versioned};
+use super::{ClusterVersion, CommandError, Entry, Head, Order, Range, Versioned};
 use crate::error::Fault;
 use crate::key::{Key, Space, ValueType};
 use crate::position::Revision;
@@ -74,6 +74,9 @@ pub enum Walk {
 
 /// Read access to the state. A view includes expired keys; evaluation hides them. Its errors are storage faults.
 pub trait View {
+    /// Returns the cluster version of the state.
+    fn version(&self) -> ClusterVersion;
+
     /// Returns a key's version, even if it has expired.
     fn stored(&self, key: Key<'_>) -> Result<Option<Stored<'_>>, Fault>;
 

@@ -6,7 +6,7 @@ mod tests;
 
 use super::Engine;
 use crate::command::{
-    Command, CommandError, Context, Footprint, Guard, MAX_KEYS_PER_COMMAND, Reply, Stepwise, Transaction,
+    Command, CommandError, Context, Flush, Footprint, Guard, MAX_DRAFT_MEMORY, MAX_KEYS_PER_COMMAND, Reply, Stepwise,
 };
 use crate::error::Fault;
 use crate::store::view_of;
@@ -17,7 +17,7 @@ use thiserror::Error;
 /// An upper bound on the bytes that a transaction adds to the [sizes](Command::size) of its commands.
 const TRANSACTION_OVERHEAD: usize = 64;
 
-/// Why the open transaction of a [`Draft`] must not be closed. If it has commands, the draft is then unusable.
+/// Why the open transaction of a [`Draft`] must not be closed. If it has writes, the draft is then unusable.
 #[derive(Debug, Error)]
 pub enum DraftError {
     /// It exceeds a limit.
@@ -43,11 +43,12 @@ pub struct Draft {
 }
 
 impl Draft {
-    /// Begins a draft whose first transaction has the guard `first`. The [size](Command::size) of each is at most
-    /// `max_size` bytes.
+    /// Begins a draft whose first transaction has the guard `first`. One whose [size](Command::size) exceeds `max_size`
+    /// bytes is logged as its records, or fails at cluster version 6.
     pub fn new(engine: &Arc<Engine>, first: Guard, max_size: usize) -> Draft {
         let max_value_len = engine.format().shape.max_value_len as usize;
-        let steps = Stepwise::new(Context { revision: first.revision, now_ms: first.now_ms, max_value_len });
+        let context = Context { revision: first.revision, now_ms: first.now_ms, max_value_len };
+        let steps = Stepwise::new(context, engine.version());
         Draft { engine: Arc::downgrade(engine), steps, max_size, size: 0, keys: 0, is_writing: Arc::default() }
     }
 
@@ -61,9 +62,23 @@ impl Draft {
         self.steps.context()
     }
 
-    /// Returns the commands of the open transaction: those that had effects or published a message.
-    pub fn commands(&self) -> &[Command] {
-        self.steps.commands()
+    /// Returns whether a command has had effects or published a message since the last transaction was closed. This
+    /// stays true once the draft has ended.
+    pub fn has_writes(&self) -> bool {
+        self.steps.command_count() != Some(0)
+    }
+
+    /// Returns the widest flush of the open transaction.
+    pub fn flush(&self) -> Option<Flush> {
+        self.steps.flush()
+    }
+
+    /// Makes transactions of more than `max_size` bytes log their records, if the cluster version allows that.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn log_records_beyond(&mut self, max_size: usize) {
+        if self.steps.can_log_records() {
+            self.max_size = max_size;
+        }
     }
 
     /// Evaluates the next command, which may be a transaction only if it is read-only.
@@ -73,7 +88,7 @@ impl Draft {
     pub fn evaluate(&mut self, command: &Command) -> Result<Reply, DraftError> {
         let engine = upgrade(&self.engine)?;
         let Context { revision, now_ms, .. } = self.context();
-        let earlier_commands = self.commands().len();
+        let earlier_commands = self.steps.command_count();
         let mut keys = 0;
         let footprint = command.footprint(&mut |_, _| keys += 1);
 
@@ -85,7 +100,7 @@ impl Draft {
         };
         self.is_writing.store(false, Ordering::Relaxed);
 
-        let has_joined_transaction = self.commands().len() > earlier_commands;
+        let has_joined_transaction = self.steps.command_count() > earlier_commands;
         if has_joined_transaction {
             self.size += command.size();
             self.keys += keys;
@@ -98,29 +113,49 @@ impl Draft {
         Ok(reply)
     }
 
-    /// Checks that the open transaction fits in a batch.
-    fn check_size(&self) -> Result<(), DraftError> {
-        let excess = if self.keys.max(self.commands().len()) > MAX_KEYS_PER_COMMAND {
-            format!("have more than {MAX_KEYS_PER_COMMAND} keys or commands")
-        } else if self.size + TRANSACTION_OVERHEAD > self.max_size {
-            format!("take more than {} bytes in the log", self.max_size)
-        } else {
-            return Ok(());
-        };
-        Err(DraftError::OverLimit(format!("the writes {excess}, so they had no effect; split them")))
+    /// Checks that the commands of the open transaction fit in a batch, or else its records in memory.
+    fn check_size(&mut self) -> Result<(), DraftError> {
+        if let Some(excess) = self.excess_of_commands() {
+            if !self.steps.can_log_records() {
+                return Err(DraftError::OverLimit(format!("the writes {excess}, so they had no effect; split them")));
+            }
+            self.steps.log_records();
+        }
+        if self.steps.record_memory() > MAX_DRAFT_MEMORY + self.context().max_value_len {
+            return Err(DraftError::OverLimit(format!(
+                "the changes of one call exceeded the memory limit of {} MiB, so they had no effect; change fewer \
+                 keys or jobs at a time",
+                MAX_DRAFT_MEMORY >> 20
+            )));
+        }
+        Ok(())
     }
 
-    /// Closes the open transaction and returns it, unless it has no commands.
+    fn excess_of_commands(&self) -> Option<String> {
+        if self.keys.max(self.steps.command_count()?) > MAX_KEYS_PER_COMMAND {
+            Some(format!("have more than {MAX_KEYS_PER_COMMAND} keys or commands"))
+        } else if self.size + TRANSACTION_OVERHEAD > self.max_size {
+            Some(format!("take more than {} bytes in the log", self.max_size))
+        } else {
+            None
+        }
+    }
+
+    /// Closes the open transaction and returns it, unless it has no writes. If it has outgrown the limits of a
+    /// transaction, the result is an [`Apply`](crate::command::Apply), which ends the draft.
+    ///
+    /// # Errors
+    /// Fails on a fault, which also ends the draft.
     ///
     /// # Panics
     /// Panics if there are more transactions than a batch holds.
-    pub fn close(&mut self) -> Option<Transaction> {
+    pub fn close(&mut self) -> Result<Option<Command>, Fault> {
         self.size = 0;
         self.keys = 0;
-        if self.commands().is_empty() {
-            return None;
+        if !self.has_writes() {
+            return Ok(None);
         }
-        Some(self.steps.close(|key| upgrade(&self.engine)?.store.contains(key)))
+        self.steps.close(|key| upgrade(&self.engine)?.store.contains(key)).map(Some)
     }
 }
 

@@ -31,6 +31,11 @@ impl Store {
             self.set_version(self.version().max(version));
             return Ok(Reply::Written(context.revision));
         }
+        if let Action::Apply(apply) = &command.action {
+            let (reply, effects, work) = apply.evaluate(context);
+            self.commit(effects, |_| context.revision, work)?;
+            return Ok(reply);
+        }
         if let Some((outcome, work)) = command.drafted(context).filter(|_| self.is_in_order(context.revision)) {
             debug_assert_eq!(
                 with_nodes(self, command, |view| evaluate_with_work(command, view, context))?,
@@ -213,8 +218,8 @@ impl Store {
     }
 
     #[inline]
-    fn locked<'s>(&self, guards: SmallVec<[Guard<'s>; 1]>) -> Locked<'s> {
-        Locked { guards, seed: self.place.seed, segments: self.place.segments, checked: RefCell::default() }
+    fn locked<'s>(&'s self, guards: SmallVec<[Guard<'s>; 1]>) -> Locked<'s> {
+        Locked { guards, store: self, checked: RefCell::default() }
     }
 
     /// Returns whether the command needs keys in sorted order. Sorting reads every key added since the last index

@@ -7,8 +7,8 @@
 use super::execute::effect_len;
 use super::{Store, prefetch, view_of};
 use crate::command::{
-    Action, Command, Context, Effect, Footprint, KeyspaceCommand, OpenTrees, Order, Outcome, Range, Reply, Stored,
-    View, Walk, evaluate_on_trees, evaluate_with_work,
+    Action, ClusterVersion, Command, Context, Effect, Footprint, KeyspaceCommand, OpenTrees, Order, Outcome, Range,
+    Reply, Stored, View, Walk, evaluate_on_trees, evaluate_with_work,
 };
 use crate::error::Fault;
 use crate::key::{Key, Space};
@@ -82,6 +82,10 @@ struct GroupView<'a> {
 }
 
 impl View for GroupView<'_> {
+    fn version(&self) -> ClusterVersion {
+        self.base.version()
+    }
+
     fn stored(&self, key: Key<'_>) -> Result<Option<Stored<'_>>, Fault> {
         self.changes.get(key).map_or_else(|| self.base.stored(key), Ok)
     }

@@ -2,7 +2,7 @@
 
 use super::Store;
 use super::view;
-use crate::command::{Command, Order, Range, Reply};
+use crate::command::{ClusterVersion, Command, Order, Range, Reply};
 use crate::command::{Context, ReadTime, Stored, View, Walk, evaluate, read_local};
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf, SegmentId, Space};
@@ -253,6 +253,10 @@ impl PinnedCut {
 }
 
 impl View for PinnedCut {
+    fn version(&self) -> ClusterVersion {
+        self.store.version()
+    }
+
     fn stored(&self, key: Key<'_>) -> Result<Option<Stored<'_>>, Fault> {
         let hash = self.store.hash(key);
         let segment = hash.segment(self.segment_count()).index();

@@ -10,7 +10,7 @@
 //!   again. If that keeps happening, it must go through the log.
 
 use super::Store;
-use crate::command::{Command, Footprint, Order, Range, Stored, View, Walk};
+use crate::command::{ClusterVersion, Command, Footprint, Order, Range, Stored, View, Walk};
 use crate::error::Fault;
 use crate::key::{Key, Space};
 use crate::position::Revision;
@@ -104,6 +104,10 @@ impl<'a> Snapshot<'a> {
 }
 
 impl View for Snapshot<'_> {
+    fn version(&self) -> ClusterVersion {
+        self.store.version()
+    }
+
     fn stored(&self, key: Key<'_>) -> Result<Option<Stored<'_>>, Fault> {
         let records = self.records()?;
         let Ok(index) = records.binary_search_by_key(&key, |held| held.key) else { return Ok(None) };

@@ -1,7 +1,8 @@
 //! A command's view of the state: the segments that it touches, locked.
 
+use super::Store;
 use super::range::merge;
-use crate::command::{Order, Range};
+use crate::command::{ClusterVersion, Order, Range};
 use crate::command::{Stored, View, Walk};
 use crate::error::Fault;
 use crate::key::{Key, KeyHash, SegmentId, Space};
@@ -20,15 +21,14 @@ const MAX_PASSED: usize = 64 << 10;
 /// Locked segments. They are locked in ascending order to prevent deadlock.
 pub(super) struct Locked<'s> {
     pub(super) guards: SmallVec<[Guard<'s>; 1]>,
-    pub(super) seed: u64,
-    pub(super) segments: u16,
+    pub(super) store: &'s Store,
     /// The segment and offset of each long value already verified.
     pub(super) checked: RefCell<BTreeSet<(SegmentId, u64)>>,
 }
 
 impl<'s> Locked<'s> {
     pub(super) fn hash(&self, key: Key<'_>) -> KeyHash {
-        KeyHash::of(key, self.seed)
+        self.store.hash(key)
     }
 
     fn position(&self, id: SegmentId) -> usize {
@@ -42,21 +42,29 @@ impl<'s> Locked<'s> {
     }
 
     pub(super) fn guard(&self, hash: KeyHash) -> &Guard<'s> {
-        &self.guards[self.position(hash.segment(self.segments))]
+        &self.guards[self.position(hash.segment(self.store.place.segments))]
     }
 
     pub(super) fn guard_mut(&mut self, hash: KeyHash) -> &mut Guard<'s> {
-        let position = self.position(hash.segment(self.segments));
+        let position = self.position(hash.segment(self.store.place.segments));
         &mut self.guards[position]
     }
 
     fn all(&self) -> &[Guard<'s>] {
-        assert_eq!(self.guards.len(), usize::from(self.segments), "a whole-keyspace command must lock all segments");
+        assert_eq!(
+            self.guards.len(),
+            usize::from(self.store.place.segments),
+            "a whole-keyspace command must lock all segments"
+        );
         &self.guards
     }
 }
 
 impl View for Locked<'_> {
+    fn version(&self) -> ClusterVersion {
+        self.store.version()
+    }
+
     fn stored(&self, key: Key<'_>) -> Result<Option<Stored<'_>>, Fault> {
         let hash = self.hash(key);
         let guard = self.guard(hash);
@@ -114,7 +122,7 @@ impl View for Locked<'_> {
     }
 
     fn random_cursor(&self, seed: u64) -> u64 {
-        random_cursor(seed, self.segments)
+        random_cursor(seed, self.store.place.segments)
     }
 
     fn count(&self, space: Space) -> Result<u64, Fault> {

@@ -80,6 +80,7 @@ impl Model {
             Action::Transaction(transaction) => self.transaction(transaction, context),
             Action::Publish(command) => execution.check_len(command.message.len()).map(|()| Reply::Integer(0)),
             Action::Finalize(_) => Ok(Reply::Written(context.revision)),
+            Action::Apply(_) => panic!("the model has no records of trees; give it the commands of the call"),
             Action::Database(command) => execution.database(command),
             Action::Keyspace(command) => execution.keyspace(command),
             Action::String(command) => execution.string(command),
@@ -173,7 +174,7 @@ pub fn agree(model: &Reply, reply: &Reply) -> bool {
 fn names(command: &Command) -> Vec<&Bytes> {
     match &command.action {
         Action::Transaction(transaction) => transaction::names(transaction),
-        Action::Database(_) | Action::Publish(_) | Action::Finalize(_) => vec![],
+        Action::Database(_) | Action::Publish(_) | Action::Finalize(_) | Action::Apply(_) => vec![],
         Action::Keyspace(command) => keyspace::names(command),
         Action::String(command) => string::names(command),
         Action::Bitmap(command) => bitmap::names(command),

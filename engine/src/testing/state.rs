@@ -1,8 +1,8 @@
 //! An in-memory state: the simplest [`View`] that effects can be applied to.
 
 use crate::command::{
-    Command, Context, DatabaseCommand, Effect, Order, Outcome, Range, Reply, Stored, Versioned, View, Walk, evaluate,
-    evaluate_with_work,
+    Action, ClusterVersion, Command, Context, DatabaseCommand, Effect, Order, Outcome, Range, Reply, Stored, Versioned,
+    View, Walk, evaluate, evaluate_with_work,
 };
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf, Space, ValueType};
@@ -45,11 +45,12 @@ impl Record {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct MapState {
     entries: Records,
+    version: ClusterVersion,
 }
 
 impl From<Records> for MapState {
     fn from(entries: Records) -> MapState {
-        MapState { entries }
+        MapState { entries, ..MapState::default() }
     }
 }
 
@@ -99,6 +100,9 @@ impl MapState {
         for effect in outcome.effects {
             self.apply(effect, context);
         }
+        if let Action::Finalize(version) = command.action {
+            self.version = self.version.max(version);
+        }
         (outcome.reply, work)
     }
 
@@ -108,6 +112,10 @@ impl MapState {
 }
 
 impl View for MapState {
+    fn version(&self) -> ClusterVersion {
+        self.version
+    }
+
     fn stored(&self, key: Key<'_>) -> Result<Option<Stored<'_>>, Fault> {
         Ok(self.entries.get(&key.to_buf()).map(Record::stored))
     }

@@ -2,7 +2,9 @@
 //!
 //! The zstd contexts are reused, because creating one takes longer than compressing a small payload.
 
+use skink_engine::command::Command;
 use std::cell::RefCell;
+use std::io::{self, BufWriter, Write};
 use zstd::bulk::{Compressor, Decompressor};
 
 /// Payloads shorter than this, in bytes, are not compressed.
@@ -54,6 +56,32 @@ impl Compression {
             }
         }
     }
+}
+
+/// A buffer that refuses to grow beyond a length.
+struct Bounded {
+    bytes: Vec<u8>,
+    max_len: usize,
+}
+
+impl Write for Bounded {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.bytes.len() + bytes.len() > self.max_len {
+            return Err(io::ErrorKind::FileTooLarge.into());
+        }
+        self.bytes.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Appends the compressed encoding of `commands` to `prefix`. Fails as soon as the result exceeds `max_len` bytes.
+pub(crate) fn compress_bounded(prefix: Vec<u8>, commands: &[&Command], max_len: usize) -> io::Result<Vec<u8>> {
+    let encoder = zstd::Encoder::new(Bounded { bytes: prefix, max_len }, LEVEL)?;
+    let writer = postcard::to_io(commands, BufWriter::new(encoder)).map_err(io::Error::other)?;
+    Ok(writer.into_inner()?.finish()?.bytes)
 }
 
 /// Decompresses a payload of known length, allocating at most `len` bytes.

@@ -3,11 +3,12 @@
 //! Calls and replies are opaque here. The node keeps a handle, and its runtime runs the [`Round`], possibly on
 //! a thread that never returns. The node can therefore end a round at any time, and keep the calls that are complete.
 
-use super::{Refusal, WriteError};
+use super::{Refusal, WriteError, encode_large};
 use crate::constants::sizes::MAX_CALL_LEN;
+use crate::types::header::Content;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use skink_engine::command::{Command, Guard, ScriptId};
+use skink_engine::command::{Action, Command, Guard, ScriptId};
 use skink_engine::engine::{Draft, Engine};
 use skink_engine::env::Clock;
 use std::sync::Arc;
@@ -63,6 +64,8 @@ pub(crate) struct Results {
     pub(crate) script: Option<ScriptId>,
     pub(crate) calls: Vec<Completed>,
     pub(crate) transactions: Vec<Command>,
+    /// Their header content and payload, if the last is large. Encoding it would stall the replica's thread.
+    pub(crate) encoded: Option<(Content, Bytes)>,
 }
 
 /// Tells the node which script a round is running.
@@ -121,6 +124,8 @@ impl Drop for RoundHandle {
 pub struct Round {
     calls: std::vec::IntoIter<Bytes>,
     draft: Draft,
+    /// The most bytes in the batch.
+    max_len: usize,
     /// The bytes left for transactions, and for replies.
     batch_capacity: usize,
     reply_capacity: usize,
@@ -145,6 +150,7 @@ impl Round {
         let round = Round {
             calls: calls.into_iter(),
             draft,
+            max_len,
             batch_capacity: max_len,
             reply_capacity: MAX_CALL_LEN,
             clock: Arc::clone(&engine.environment().clock),
@@ -176,20 +182,35 @@ impl Round {
         }
         let Some(call) = self.calls.next() else { return false };
         self.results.lock().stage = Stage::InCall;
-        let (reply, transaction) = match run(&call, &mut self.draft) {
+        let (mut reply, mut transaction) = match run(&call, &mut self.draft) {
             Ending::Commit(reply) | Ending::Discard(reply) if reply.len() > MAX_CALL_LEN => {
                 (Err(reply_too_long()), None)
             }
-            Ending::Commit(reply) => (Ok(reply), self.draft.close().map(Command::from)),
+            Ending::Commit(reply) => match self.draft.close() {
+                Ok(transaction) => (Ok(reply), transaction),
+                Err(fault) => (Err(Refusal::Unavailable(format!("{fault}; the request was not executed"))), None),
+            },
             Ending::Discard(reply) => (Ok(reply), None),
             Ending::Refuse(refusal) => (Err(refusal), None),
         };
+        let mut encoded = None;
+        let batch_len = match &transaction {
+            Some(large @ Command { action: Action::Apply(_), .. }) => {
+                let earlier = self.results.lock().transactions.clone();
+                encoded = encode_large(&Vec::from_iter(earlier.iter().chain([large])), self.max_len);
+                if encoded.is_none() {
+                    reply = Err(changes_too_long(self.max_len));
+                    transaction = None;
+                }
+                0
+            }
+            transaction => transaction.as_ref().map_or(0, Command::size),
+        };
         // The first call always fits. Any other that does not is left for the next round.
-        let batch_len = transaction.as_ref().map_or(0, Command::size);
         let reply_len = reply.as_ref().map_or(0, Bytes::len);
         let fits = batch_len <= self.batch_capacity && reply_len <= self.reply_capacity;
-        // No later call may see writes that will not happen.
-        if !fits || !self.draft.commands().is_empty() {
+        // No later call may see writes that will not happen, or follow a large one.
+        if !fits || self.draft.has_writes() {
             self.calls = Default::default();
         }
         let mut results = self.results.lock();
@@ -200,6 +221,7 @@ impl Round {
             self.reply_capacity -= reply_len;
             results.calls.push(Completed { reply, script, has_writes: transaction.is_some() });
             results.transactions.extend(transaction);
+            results.encoded = encoded;
         }
         true
     }
@@ -209,6 +231,14 @@ impl Drop for Round {
     fn drop(&mut self) {
         self.results.lock().stage = Stage::Finished;
     }
+}
+
+fn changes_too_long(max_len: usize) -> Refusal {
+    Refusal::Rejected(format!(
+        "the changes of one call exceeded the log limit of {} MiB after compression, so they had no effect; change \
+         fewer keys or jobs at a time",
+        max_len.div_ceil(1 << 20)
+    ))
 }
 
 /// Returns the error for a call whose reply exceeds [`MAX_CALL_LEN`].

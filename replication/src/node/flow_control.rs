@@ -77,8 +77,10 @@ impl FlowControl {
             self.clear();
         }
         // A round had its turn when it began, and its batch is useless anywhere but at the next instance.
-        if let Some(header) = core.ordering.queue().next(core.ordering.global_proxy(ROUND_PROXY)).cloned() {
-            self.order(core, &header)?;
+        while let Some(header) = core.ordering.queue().next(core.ordering.global_proxy(ROUND_PROXY)).cloned() {
+            if !matches!(self.order(core, &header)?, Ordered::Appended) {
+                break;
+            }
         }
         let had_room = !self.throttle.is_holding() && self.is_window_open(core, recovery, checkpoints);
         let mut proxies = core.ordering.queue().proxies();

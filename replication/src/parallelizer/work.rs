@@ -94,8 +94,8 @@ impl ReplyBudget {
 
 /// Number of commands prefetched at a time.
 pub(crate) const PREFETCH_COUNT: usize = 16;
-/// A batch executes in groups if more than one in this many commands gains from that. A group costs each of the others
-/// about a fifth of that gain.
+/// A batch executes in groups if more than one in this many commands gains from that. The others pay for the lookups
+/// in the group. The value is an estimate.
 const GROUPING_SHARE: usize = 4;
 
 /// Returns whether at least half of a batch gains from groups, which are then better than workers.

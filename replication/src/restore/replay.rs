@@ -10,10 +10,9 @@ use crate::batch;
 use crate::parallelizer::driver::OnEngine;
 use crate::parallelizer::work::Executor;
 use skink_engine::backup::archive::{ArchivedBatch, Mark};
-use skink_engine::command::{Action, Command, DatabaseCommand};
+use skink_engine::command::Flush;
 use skink_engine::engine::{Engine, Interrupt};
 use skink_engine::error::Fault;
-use skink_engine::key::Space;
 use skink_engine::position::{Instance, Revision};
 use skink_engine::wal::BodyReader;
 use std::ops::ControlFlow;
@@ -28,15 +27,6 @@ pub struct Landmark {
     pub time_ms: u64,
     /// What it emptied, if it is `FLUSHALL` or `FLUSHDB`. For a transaction, the widest of its flushes.
     pub flush: Option<Flush>,
-}
-
-/// What a command emptied.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Flush {
-    /// One database.
-    Database(Space),
-    /// All databases.
-    All,
 }
 
 /// Where a point-in-time restore stopped.
@@ -162,7 +152,7 @@ impl<'a> Replay<'a> {
         }
         let commands = batch::decode(payload)?;
         for (index, command) in (0..=u16::MAX).zip(&commands) {
-            let landmark = Landmark { revision: instance.revision(index), time_ms, flush: flush_of(command) };
+            let landmark = Landmark { revision: instance.revision(index), time_ms, flush: command.flush() };
             if !self.target.includes(instance, index, time_ms) {
                 self.report.next = Some(landmark);
                 return Ok(ControlFlow::Break(()));
@@ -193,13 +183,4 @@ impl<'a> Replay<'a> {
             _ => Ok(()),
         }
     }
-}
-
-fn flush_of(command: &Command) -> Option<Flush> {
-    let flush = |part: &Command| match part.action {
-        Action::Database(DatabaseCommand::Flush) => Some(Flush::Database(part.database)),
-        Action::Database(DatabaseCommand::FlushAll) => Some(Flush::All),
-        _ => None,
-    };
-    command.parts().iter().filter_map(flush).max()
 }

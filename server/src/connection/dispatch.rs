@@ -104,7 +104,7 @@ impl Connection {
         match request {
             Request::Execute { command, shape: Shape::Blocking(sources) } => self.block(command, *sources),
             Request::Execute { command, .. } if self.pipeline.has_script_calls() => {
-                self.call(Body::One(Step::Command(command)), Vec::new())
+                self.router().call(Body::One(Step::Command(command)), Vec::new())
             }
             Request::Execute { command, shape } => self.router().execute(command, shape),
             Request::Script { request: ScriptRequest::Kill, .. }
@@ -113,7 +113,8 @@ impl Connection {
                 self.pipeline.start(aborts::kill(&self.context.server, self.auth.actor()))
             }
             Request::Script { database, request } => {
-                self.call(Body::One(Step::Script(database, request)), self.watches.absences())
+                let watched = self.watches.absences();
+                self.router().call(Body::One(Step::Script(database, request)), watched)
             }
             Request::Connection(request, _) => self.handle(request),
         }

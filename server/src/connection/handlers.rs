@@ -25,10 +25,9 @@ use crate::redis::{
     StatementReply, WaitsFor,
 };
 use crate::resp::{Frame, ProtocolVersion};
-use crate::script::call::Body;
 use crate::statement::Statement;
 use bytes::Bytes;
-use skink_engine::command::{Access, Action, Command, DatabaseCommand, Precondition};
+use skink_engine::command::{Access, Action, Command, DatabaseCommand};
 use skink_replication::batch::WriteError;
 
 impl Connection {
@@ -83,17 +82,11 @@ impl Connection {
         Router {
             context: &self.context,
             pipeline: &mut self.pipeline,
+            scripts: &mut self.scripts,
             watches: &self.watches,
             auth: &self.auth,
             client: &self.client,
             wants_stale,
-        }
-    }
-
-    /// Queues a script call.
-    pub(super) fn call(&mut self, body: Body, watched: Vec<Precondition>) {
-        if self.router().admits_call(body.access()) {
-            self.scripts.push(&self.context.server, &mut self.pipeline, &self.auth, body, watched);
         }
     }
 
@@ -202,7 +195,8 @@ impl Connection {
         });
         self.uncommitted = changes;
         if has_scripts {
-            return self.call(scripts::exec_body(entries, self.pipeline.output().version()), watched);
+            let body = scripts::exec_body(entries, self.pipeline.output().version());
+            return self.router().call(body, watched);
         }
         let commands = entries.into_iter().map(|entry| match entry? {
             Request::Execute { command, .. } => Ok(command),

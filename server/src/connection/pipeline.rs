@@ -363,12 +363,13 @@ impl Pipeline {
     pub(super) fn submit_write(
         &mut self,
         size: usize,
+        estimate: Estimate,
         command: Command,
         shape: Shape,
         mut permit: Option<Permit>,
         observer: Option<Observer>,
     ) {
-        let (server, estimate) = (&self.context.server, self.estimate(&command));
+        let server = &self.context.server;
         let weight = estimate.rewritten_bytes as u64 + estimate.work;
         if permit.is_none()
             && let Some(due) = self.balance.charge(size as u64, weight, Instant::now)
@@ -403,7 +404,7 @@ impl Pipeline {
 
     /// Estimates what a command makes each replica examine and write, and its reply, which can far exceed its own size.
     /// That depends on how pending writes grow the values.
-    fn estimate(&self, command: &Command) -> Estimate {
+    pub(super) fn estimate(&self, command: &Command) -> Estimate {
         let engine = self.context.server.replica.engine();
         command.estimate(&|key| {
             let size = engine.size_of(key);

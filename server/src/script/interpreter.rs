@@ -9,7 +9,7 @@ use crate::proxy::errors::refusal_text;
 use crate::redis::{ScriptName, ScriptRequest};
 use crate::resp::{Frame, ProtocolVersion, ReplyWriter};
 use bytes::{Bytes, BytesMut};
-use skink_engine::command::{Access, ClusterVersion, Command, DatabaseCommand, Reply, Transaction};
+use skink_engine::command::{Access, ClusterVersion, Command, DatabaseCommand, Flush, Reply, Transaction};
 use skink_engine::engine::Draft;
 use skink_engine::key::Space;
 use skink_replication::batch::Refusal;
@@ -103,15 +103,16 @@ impl Interpreter {
         if result.is_err() {
             return Ok(Ending::Discard(call::encode(&answer)));
         }
-        answer.flush = widest_flush(draft).map(|flush| (flush, draft.context().revision));
+        answer.flush = draft.flush().map(|flush| (flush_command(flush), draft.context().revision));
         Ok(Ending::Commit(call::encode(&answer)))
     }
 }
 
-/// Returns the open transaction's `FLUSHALL`, or else its first `FLUSHDB`.
-fn widest_flush(draft: &Draft) -> Option<Command> {
-    let mut flushes = [DatabaseCommand::FlushAll.into(), DatabaseCommand::Flush.into()].into_iter();
-    flushes.find_map(|flush| draft.commands().iter().find(|command| command.action == flush)).cloned()
+fn flush_command(flush: Flush) -> Command {
+    match flush {
+        Flush::Database(database) => Command::new(database, DatabaseCommand::Flush),
+        Flush::All => DatabaseCommand::FlushAll.into(),
+    }
 }
 
 /// A call in progress.
@@ -175,6 +176,8 @@ impl CallRun<'_> {
                 }
                 Ok(script) => {
                     self.current_script.set(Some(script.sha));
+                    let version = self.execution.environment.server()?.replica.engine().decided_version();
+                    self.vm.set_cluster_version(version);
                     let access = if script.is_read_only { Access::Read } else { *access };
                     let mut host = ScriptHost { execution: &mut self.execution, database, access };
                     let mut writer = ReplyWriter::new(&mut self.reply, self.version);

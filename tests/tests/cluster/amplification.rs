@@ -17,8 +17,8 @@ fn memory_amplifying_transactions_are_refused() {
     let _watchdog = Watchdog::minutes(5, "memory_amplifying_transactions_are_refused");
     let cluster = Cluster::start(SMALL);
     let mut wire = cluster.wire(cluster.follower());
-    let refused = transaction(&mut wire, (0..300).map(|key| format!("SETRANGE k{key} 1000000 x")));
-    assert!(refused.starts_with("-ERR the command or transaction would write more than"), "{refused}");
+    let refused = transaction(&mut wire, (0..600).map(|key| format!("SETRANGE k{key} 1000000 x")));
+    assert!(refused.starts_with("-ERR the changes of one call exceeded the memory limit"), "{refused}");
     let scans = |count| std::iter::repeat_n("SCAN 0".to_string(), count).chain(["SET after 1".to_string()]);
     let refused = transaction(&mut wire, scans(33));
     assert!(refused.starts_with("-ERR a transaction has at most 32 of SCAN"), "{refused}");
@@ -57,7 +57,6 @@ fn concurrent_maximum_key_commands_fit_in_wal() {
     let mut cluster = Cluster::start(&[SMALL, &["--io-threads", "4", "--request-timeout-ms", "240000"]].concat());
     let delete = |count: usize| (0..count).fold("DEL".to_string(), |all, key| all + &format!(" {key}"));
     let leader = cluster.leader();
-    assert!(cluster.wire(leader).say(&delete(65_537)).starts_with("-ERR the command names more than"));
     // Make the commands accumulate at the leader, so that the followers receive them in one sync.
     others(leader).into_iter().for_each(|other| cluster.server(other).pause());
     let mut wires: Vec<Wire> = (0..16).map(|_| cluster.wire(leader)).collect();

@@ -43,6 +43,8 @@ pub struct Done {
     pub restored_commands: u64,
     /// Files that merges have saved in the archives.
     pub merged_spans: usize,
+    /// Script calls that have logged their records.
+    pub large_calls: u64,
     pub trees: Trees,
     pub jobs: Jobs,
     pub finalization: Finalization,
@@ -113,6 +115,7 @@ pub fn run_plan(plan: Plan) -> Result<Done, String> {
         let done = Done {
             restored_commands,
             merged_spans: world.merged_spans,
+            large_calls: world.reference.large_calls(),
             trees,
             jobs: jobs::check(&world)?,
             finalization: world.finalization,

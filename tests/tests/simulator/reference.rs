@@ -5,11 +5,12 @@ use crate::batches::{Batches, batch_of};
 use crate::checkers::agreement::check_same;
 use crate::checkers::messages;
 use crate::checkers::o3::Once;
+use crate::checkers::scripts::{Observation, TAG};
 use crate::disk_log::Slot;
 use crate::plan::MAX_VALUE_LEN;
 use bytes::Bytes;
 use skink_engine::command::{self, Access, Action, ClusterVersion, Command, Footprint, Reply};
-use skink_engine::command::{Context, Publish};
+use skink_engine::command::{Apply, Context, Effect, Publish, Transaction};
 use skink_engine::key::{KeyBuf, Space, ValueType};
 use skink_engine::position::{Instance, Revision};
 use skink_engine::testing::model::{self, Model};
@@ -60,6 +61,10 @@ pub struct Reference {
     barriers: Vec<Barrier>,
     steps: Vec<Step>,
     messages: Vec<(Instance, Publish)>,
+    /// The writes of each run of a script.
+    runs: BTreeMap<usize, Vec<Command>>,
+    /// The number of calls that have logged their records.
+    large_calls: u64,
 }
 
 /// Returns a key's contribution to the state digest. `read` executes the command that shows a collection's contents.
@@ -103,6 +108,8 @@ impl Reference {
             barriers: Vec::new(),
             steps: Vec::new(),
             messages: Vec::new(),
+            runs: BTreeMap::new(),
+            large_calls: 0,
         }
     }
 
@@ -172,6 +179,31 @@ impl Reference {
         &self.messages
     }
 
+    pub fn large_calls(&self) -> u64 {
+        self.large_calls
+    }
+
+    /// Remembers the writes of a script's run, in case the log has only its records.
+    pub fn note_run(&mut self, number: usize, seen: &[Observation]) {
+        let writes = seen.iter().filter_map(|observation| match observation {
+            Observation::Reply(command, reply) if !command.is_read_only() && !reply.is_failure() => {
+                Some(command.clone())
+            }
+            _ => None,
+        });
+        self.runs.insert(number, writes.collect());
+    }
+
+    /// Returns the transaction that a large call stands for. The model executes that, so every checker compares what
+    /// the replicas get from the records with what the commands give.
+    fn commands_of(&self, apply: &Apply) -> Option<Command> {
+        let number: usize = apply.effects.iter().find_map(|effect| match effect {
+            Effect::Put { key, value, .. } if key.name == TAG => str::from_utf8(value).ok()?.parse().ok(),
+            _ => None,
+        })?;
+        Some(Transaction::guarded(apply.guard, self.runs.get(&number)?.clone()).into())
+    }
+
     /// Returns one step per header.
     pub fn steps(&self) -> &[Step] {
         &self.steps
@@ -212,10 +244,17 @@ impl Reference {
     fn execute(
         &mut self,
         instance: Instance,
-        commands: Vec<Command>,
+        mut commands: Vec<Command>,
         mut digest: u64,
         batches: &Batches,
     ) -> Result<u64, String> {
+        if let Some(last) = commands.last_mut()
+            && let Action::Apply(apply) = &last.action
+        {
+            self.version_at(instance).allow(last.since()).map_err(|error| format!("U1: {error}"))?;
+            self.large_calls += 1;
+            *last = self.commands_of(apply).ok_or_else(|| format!("SCRIPTS: no run has produced {apply:?}"))?;
+        }
         let number = batch_of(&commands);
         let local = match number.and_then(|number| batches.commands(number)) {
             Some(local) => local.to_vec(),

@@ -199,6 +199,10 @@ impl World {
     fn run_call(&mut self, call: usize, draft: &mut Draft) -> Result<Ending, DraftError> {
         let evaluate = |draft: &mut Draft, it: Command| draft.evaluate(&it).map(|reply| Observation::Reply(it, reply));
         let (number, mut seen) = (self.checkers.scripts.runs.len(), Vec::new());
+        if self.plan.large_calls && call.is_multiple_of(4) {
+            // The limit is reached after one to five commands.
+            draft.log_records_beyond(64 + call % 160);
+        }
         let mut program = self.scripts.programs[call].iter().cloned();
         while let Some(instruction) = program.next() {
             seen.push(match instruction {
@@ -221,9 +225,10 @@ impl World {
             }
         }
         let commits = !matches!(seen.last(), Some(Observation::Discarded));
-        let has_writes = commits && !draft.commands().is_empty();
+        let has_writes = commits && draft.has_writes();
         if has_writes {
             seen.push(evaluate(draft, Put::new(PutMode::Upsert, TAG, number.to_string()).into())?);
+            self.reference.note_run(number, &seen);
         }
         if commits {
             seen.push(evaluate(draft, StringCommand::Read { key: TAG.into() }.into())?);

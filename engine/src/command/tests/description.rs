@@ -5,9 +5,9 @@ use crate::command::collection::Indexes;
 use crate::command::keyspace::Property;
 use crate::command::list::ListOperation;
 use crate::command::{
-    Access, Action, Command, Effect, Footprint, HyperLogLogCommand, KeyspaceCommand, ListCommand, MAX_REPLY_LEN,
-    MAX_WRITTEN_LEN, Order, Outcome, Put, PutMode, Range, Reply, Size, Stored, StringCommand, View, Walk, evaluate,
-    max_record_value_len,
+    Access, Action, ClusterVersion, Command, Effect, Footprint, HyperLogLogCommand, KeyspaceCommand, ListCommand,
+    MAX_REPLY_LEN, MAX_WRITTEN_LEN, Order, Outcome, Put, PutMode, Range, Reply, Size, Stored, StringCommand, View,
+    Walk, evaluate, max_record_value_len,
 };
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf, Space, ValueType};
@@ -36,6 +36,10 @@ proptest! {
 struct Confined<'a>(&'a MapState, &'a BTreeMap<KeyBuf, Access>, &'a Command);
 
 impl View for Confined<'_> {
+    fn version(&self) -> ClusterVersion {
+        self.0.version()
+    }
+
     fn stored(&self, key: Key<'_>) -> Result<Option<Stored<'_>>, Fault> {
         assert!(self.1.contains_key(&key.to_buf()), "{key:?} is not in the footprint");
         self.0.stored(key)

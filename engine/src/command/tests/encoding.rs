@@ -14,11 +14,11 @@ use crate::command::keyspace::{ExpiryRule, Property, TimeForm};
 use crate::command::list::Side;
 use crate::command::string::SubsequenceOutput;
 use crate::command::{
-    Action, BitmapCommand, ClusterVersion, Command, Condition, DatabaseCommand, DeliveryCommand, Expiry,
-    HyperLogLogCommand, KeyspaceCommand, Order, OrphanPart, Pattern, Precondition, Publish, Put, PutMode, Range,
-    RangeQuery, StringCommand, Transaction, TreeId, Unmet,
+    Action, Apply, BitmapCommand, ClusterVersion, Command, Condition, DatabaseCommand, DeliveryCommand, Effect, Expiry,
+    Flush, Guard, HyperLogLogCommand, KeyspaceCommand, Order, OrphanPart, Pattern, Precondition, Publish, Put, PutMode,
+    Range, RangeQuery, StringCommand, Transaction, TreeId, Unmet,
 };
-use crate::key::{KeyBuf, Space};
+use crate::key::{KeyBuf, Space, ValueType};
 use crate::position::Revision;
 use bytes::Bytes;
 use std::collections::BTreeSet;
@@ -45,7 +45,7 @@ pub(super) fn samples() -> Vec<Command> {
         Precondition { key: KeyBuf::new(other, key()), revision: None },
     ];
     let commands = vec![Command::new(other, DatabaseCommand::Count)];
-    let guard = Some(crate::command::Guard { revision: Revision::from_raw(8), now_ms: 9 });
+    let guard = Some(Guard { revision: Revision::from_raw(8), now_ms: 9 });
     let mut all = vec![Transaction { preconditions, commands, all_or_nothing: true, guard, drafted: None }.into()];
     all.push(Publish { channel: key(), message: "text".into(), is_sharded: true }.into());
     all.extend(database().into_iter().map(Command::from));
@@ -64,7 +64,18 @@ pub(super) fn samples() -> Vec<Command> {
     all.extend(stream::samples().into_iter().map(Command::from));
     all.push(Action::Finalize(ClusterVersion::V7).into());
     all.extend(delivery().map(Command::from));
+    all.extend([Flush::Database(other), Flush::All].map(apply));
     all
+}
+
+fn apply(flush: Flush) -> Command {
+    let effects = vec![
+        Effect::Flush,
+        Effect::Put { key: key().into(), value_type: ValueType::Hash, value: "head".into(), expires_at_ms: 300 },
+        Effect::Delete { key: KeyBuf::new(Space::NODES, key()) },
+    ];
+    let messages = vec![Publish { channel: key(), message: "text".into(), is_sharded: false }];
+    Apply { guard: Guard { revision: Revision::from_raw(8), now_ms: 9 }, effects, messages, flush: Some(flush) }.into()
 }
 
 fn delivery() -> [DeliveryCommand; 2] {
@@ -108,10 +119,7 @@ fn keyspace(database: Space) -> Vec<KeyspaceCommand> {
     all.extend(forms.map(|form| KeyspaceCommand::TimeToLive { key: key(), form }));
     let rules = [Always, IfNone, IfSome, IfLater, IfEarlier, IfSomeAndEarlier];
     all.extend(rules.map(|rule| KeyspaceCommand::SetExpiry { key: key(), expiry: Expiry::InMs(500), rule }));
-    all.push(KeyspaceCommand::Read {
-        keys: vec![key()],
-        types: (0..).map_while(crate::key::ValueType::from_number).collect(),
-    });
+    all.push(KeyspaceCommand::Read { keys: vec![key()], types: (0..).map_while(ValueType::from_number).collect() });
     let properties = [Type, Encoding, References, IdleTime, Frequency, Size];
     all.extend(properties.map(|property| KeyspaceCommand::Inspect { key: key(), property }));
     let tree = TreeId::new(Revision::from_raw(7), 1);

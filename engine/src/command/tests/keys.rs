@@ -3,8 +3,8 @@
 use super::{Session, over, put};
 use crate::command::database::MAX_EXAMINED_KEYS;
 use crate::command::{
-    Command, DatabaseCommand, Expiry, KeyspaceCommand, Limit, MAX_WRITTEN_LEN, Order, Put, PutMode, Range, Reply,
-    Stored, Transaction, View, Walk, evaluate,
+    ClusterVersion, Command, DatabaseCommand, Expiry, KeyspaceCommand, Limit, MAX_WRITTEN_LEN, Order, Put, PutMode,
+    Range, Reply, Stored, Transaction, View, Walk, evaluate,
 };
 use crate::error::Fault;
 use crate::key::{Key, Space, ValueType};
@@ -80,6 +80,10 @@ fn random_key_reaches_every_key() {
 struct Expired(Cell<usize>);
 
 impl View for Expired {
+    fn version(&self) -> ClusterVersion {
+        ClusterVersion::NEWEST
+    }
+
     fn stored(&self, _: Key<'_>) -> Result<Option<Stored<'_>>, Fault> {
         Ok(None)
     }

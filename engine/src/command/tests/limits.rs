@@ -3,11 +3,14 @@
 
 use super::{Session, over, put, transaction};
 use crate::command::budget::Budget;
+use crate::command::collection::Indexes;
 use crate::command::database::MAX_EXAMINED_KEYS;
-use crate::command::evaluation::evaluate_part;
+use crate::command::evaluation::{evaluate_part, evaluate_within};
+use crate::command::list::{ListOperation, Side};
 use crate::command::{
-    Command, Context, DatabaseCommand, Effect, Entry, Expiry, Limit, MAX_EFFECTS, MAX_RANGE_LIMIT, Order, Outcome,
-    Pattern, Put, PutMode, Range, RangeQuery, Reply, Stored, Transaction, View, Walk, evaluate,
+    Action, ClusterVersion, Command, Context, DatabaseCommand, Effect, Entry, Expiry, Limit, ListCommand, MAX_EFFECTS,
+    MAX_RANGE_LIMIT, MAX_WORK, Order, Outcome, Pattern, Put, PutMode, Range, RangeQuery, Reply, Stored, Transaction,
+    View, Walk, evaluate,
 };
 use crate::error::Fault;
 use crate::key::{Key, Space, ValueType};
@@ -54,6 +57,10 @@ fn too_many_matches_delete_nothing() {
 struct Keys(usize);
 
 impl View for Keys {
+    fn version(&self) -> ClusterVersion {
+        ClusterVersion::NEWEST
+    }
+
     fn stored(&self, _: Key<'_>) -> Result<Option<Stored<'_>>, Fault> {
         Ok(None)
     }
@@ -165,4 +172,32 @@ fn passing_deleted_keys_again_counts_as_work() {
         |count| transaction(vec![[put("x", "", Expiry::Never), DatabaseCommand::Flush.into()]; count].concat());
     assert_eq!(session.run(flushes(500)), over(Limit::Work, crate::command::MAX_WORK as usize));
     assert!(matches!(session.run(flushes(2)), Reply::Transaction(_)));
+}
+
+#[test]
+fn listing_is_bounded_by_count() {
+    let list = DatabaseCommand::ListRange(RangeQuery::new(Range::all(), u32::MAX)).into();
+    let reply = |count| evaluate(&list, &Keys(count), Session::new().context).unwrap().reply;
+    assert!(matches!(reply(MAX_EXAMINED_KEYS), Reply::Array(keys) if keys.len() == MAX_EXAMINED_KEYS));
+    assert!(reply(MAX_EXAMINED_KEYS + 1).is_failure());
+}
+
+#[test]
+fn only_a_long_removal_at_version_7_may_exceed_the_standard_work() {
+    let mut session = Session::new();
+    let on_list = |operation| Command::from(ListCommand::One { key: "list".into(), operation });
+    session.run(on_list(ListOperation::Push {
+        side: Side::Right,
+        elements: vec!["job".into(); 2000],
+        only_if_exists: false,
+    }));
+    let trims = |session: &Session, start| {
+        let mut budget = Budget::new(session.context.max_value_len);
+        budget.spend(Limit::Work, MAX_WORK - 10_000).unwrap();
+        let trim = on_list(ListOperation::Trim(Indexes { start, stop: -1 }));
+        !evaluate_within(&trim, &session.state, session.context, &mut budget, None).unwrap().reply.is_failure()
+    };
+    assert!(!trims(&session, 1500));
+    session.run(Action::Finalize(ClusterVersion::V7));
+    assert!(trims(&session, 1500) && !trims(&session, 500));
 }

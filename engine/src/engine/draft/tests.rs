@@ -3,7 +3,8 @@
 use super::scripts::MAX_EVICTABLE;
 use super::{Draft, DraftError};
 use crate::command::{
-    Command, Context, DatabaseCommand, Guard, MAX_KEYS_PER_COMMAND, Put, PutMode, Reply, StringCommand, Transaction,
+    Action, ClusterVersion, Command, Context, DatabaseCommand, Effect, Guard, KeyspaceCommand, MAX_DRAFT_MEMORY,
+    MAX_KEYS_PER_COMMAND, Publish, Put, PutMode, Reply, StringCommand, Transaction,
 };
 use crate::engine::{Engine, EngineOptions};
 use crate::env::sim::environment;
@@ -29,7 +30,7 @@ fn begin(engine: &Arc<Engine>, instance: u64, now_ms: u64) -> Draft {
 }
 
 fn close(draft: &mut Draft) -> Option<(Context, Command)> {
-    Some((draft.context(), draft.close()?.into()))
+    Some((draft.context(), draft.close().unwrap()?))
 }
 
 fn execute(engine: &Engine, (context, command): (Context, Command)) {
@@ -93,8 +94,9 @@ fn guard_fails_at_any_other_revision_or_time() {
 
 /// A transaction that fails only when it executes would invalidate the later ones of its round (L2).
 #[test]
-fn draft_stops_exactly_where_execution_would() {
+fn draft_stops_exactly_where_execution_would_at_version_6() {
     let engine = open(1 << 20);
+    engine.adopt_version(ClusterVersion::V6);
     let rewrite = StringCommand::WritePart { key: "key".into(), offset: 1_000_000, bytes: "x".into() }.into();
     for (command, instance) in [(put("key", "x"), 1), (rewrite, 2)] {
         let mut draft = begin(&engine, instance, 1000);
@@ -114,7 +116,8 @@ fn transaction_fits_its_maximum_size() {
     let sizes = (0..1000).map_while(|len| {
         let mut draft = Draft::new(&engine, guard, 500);
         draft.evaluate(&put("key", vec![0; len])).ok()?;
-        Some(close(&mut draft)?.1.size())
+        let (_, command) = close(&mut draft)?;
+        command.is_transaction().then(|| command.size())
     });
     assert!((400..=500).contains(&sizes.max().unwrap()));
 }
@@ -159,7 +162,7 @@ fn stored_bytes_are_bounded() {
     let mut draft = begin(&engine, 1, 1000);
     for number in 0..40 {
         draft.cache_script(id(number), &source, |_| 0).unwrap();
-        draft.close();
+        draft.close().unwrap();
     }
     assert_eq!((0..40).filter(|number| draft.has_script(&id(*number)).unwrap()).count(), 16);
     (100..116).for_each(|number| draft.pin_script(id(number), &source).unwrap());
@@ -193,7 +196,54 @@ fn drafted_effects_are_bounded_for_the_whole_draft() {
     let mut draft = begin(&engine, 1, 1000);
     let kept = (0..40).filter_map(|_| {
         draft.evaluate(&rewrite).unwrap();
-        draft.close().unwrap().drafted
+        let (context, command) = close(&mut draft).unwrap();
+        command.drafted(context).map(drop)
     });
     assert_eq!(kept.count(), 16);
+}
+
+#[test]
+fn call_beyond_any_limit_of_a_transaction_logs_only_its_last_record() {
+    let engine = open(1 << 20);
+    let rewrite = StringCommand::WritePart { key: "key".into(), offset: 1_000_000, bytes: "x".into() }.into();
+    let delete = KeyspaceCommand::Delete { keys: vec!["key".into(); MAX_KEYS_PER_COMMAND + 1] }.into();
+    let calls =
+        [(put("key", "x"), MAX_KEYS_PER_COMMAND + 1), (rewrite, 700), (put("key", vec![0; 1 << 20]), 33), (delete, 1)];
+    for ((command, count), instance) in calls.into_iter().zip(1..) {
+        let mut draft = begin(&engine, instance, 1000);
+        assert!((0..count).all(|_| !draft.evaluate(&command).unwrap().is_failure()));
+        let (context, command) = close(&mut draft).unwrap();
+        assert!(matches!(&command.action, Action::Apply(apply) if apply.effects.len() == 1));
+        assert_eq!(engine.execute(&command, context).unwrap(), Reply::Written(context.revision));
+        assert_eq!(engine.revision_of("key".into()), Some(context.revision));
+    }
+}
+
+#[test]
+fn memory_of_records_and_messages_is_bounded() {
+    let (engine, value) = (open(1 << 20), Bytes::from(vec![0; 1 << 20]));
+    let mut draft = begin(&engine, 1, 1000);
+    let commands = (0..1000).map(|number| match number % 2 {
+        0 => Put::new(PutMode::Upsert, number.to_string(), value.clone()).into(),
+        _ => Publish { channel: "channel".into(), message: value.clone(), is_sharded: false }.into(),
+    });
+    assert_eq!(commands.take_while(|command| draft.evaluate(command).is_ok()).count(), MAX_DRAFT_MEMORY >> 20);
+}
+
+#[test]
+fn misplaced_or_malformed_records_have_no_effect() {
+    let engine = open(100);
+    let mut draft = begin(&engine, 1, 1000);
+    draft.log_records_beyond(64);
+    draft.evaluate(&put("key", "value")).unwrap();
+    draft.evaluate(&Publish { channel: "channel".into(), message: "text".into(), is_sharded: false }.into()).unwrap();
+    let (context, command) = close(&mut draft).unwrap();
+    assert_eq!(engine.execute(&command, Context { now_ms: 1001, ..context }).unwrap(), Reply::Aborted);
+    for invalid in [Effect::Flush, Effect::Delete { key: "key".into() }, Effect::Delete { key: [b'z'; 5000].into() }] {
+        let Action::Apply(mut apply) = command.action.clone() else { panic!("{command:?}") };
+        apply.effects.push(invalid);
+        assert!(engine.execute(&Action::Apply(apply).into(), context).unwrap().is_failure());
+    }
+    assert_eq!(engine.key_count(), 0);
+    assert_eq!(engine.take_published(Instance::MAX, Instance::ZERO).messages, []);
 }

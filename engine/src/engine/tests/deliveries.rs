@@ -164,7 +164,7 @@ fn delivery_outlives_flushes_in_draft() {
     for command in large_flushes() {
         assert!(!draft.evaluate(&command).unwrap().is_failure());
     }
-    bench.run(draft.close().unwrap());
+    bench.run(draft.close().unwrap().unwrap());
     assert_eq!(bench.run(bench.return_command()), RETURNED);
     bench.assert_settled(&["a"]);
 }

@@ -2,7 +2,7 @@
 
 use super::full_disk::fill;
 use crate::command::list::{ListOperation, Side};
-use crate::command::{Command, Context, Guard, KeyspaceCommand, ListCommand, Reply, Transaction};
+use crate::command::{Command, Context, Guard, KeyspaceCommand, ListCommand, Reply};
 use crate::engine::{Among, Draft, Engine, EngineOptions, Identity};
 use crate::env::sim::{Faults, SimDisk, environment};
 use crate::error::Fault;
@@ -147,15 +147,53 @@ proptest! {
                 for command in call.iter().flat_map(|step| step.command.parts()).filter(|part| !part.is_transaction()) {
                     draft.evaluate(command).unwrap();
                 }
-                drafted.extend(draft.close());
+                drafted.extend(draft.close().unwrap());
             }
-            let decoded = drafted.iter().map(|own| Transaction { drafted: None, ..own.clone() }.into());
-            let expected = follower.execute_singly(&batch_of(instance, now_ms, decoded));
-            let batch = batch_of(instance, now_ms, drafted.into_iter().map(Command::from));
+            let received = drafted.iter().map(decoded);
+            let expected = follower.execute_singly(&batch_of(instance, now_ms, received));
+            let batch = batch_of(instance, now_ms, drafted);
             assert_eq!(leader.execute_in_groups(&batch, &mut lens), expected);
             leader.assert_equals(&follower);
         }
     }
+
+    /// The last call of each round is large, so its records must not include those of the earlier calls.
+    #[test]
+    #[ignore = "slow: takes several seconds"]
+    fn records_equal_commands(
+        steps in history(1..=150),
+        call_len in 1..30_usize,
+        calls in 1..4_usize,
+        max_size in 64..400_usize,
+    ) {
+        let mut replicas = [Replica::open(), Replica::open()];
+        for (round, instance) in steps.chunks(calls * call_len).zip(1..) {
+            let guard = Guard { revision: Instance::new(instance).unwrap().revision(0), now_ms: round[0].context.now_ms };
+            let mut results = Vec::new();
+            for (replica, last_size) in replicas.iter_mut().zip([1 << 20, max_size]) {
+                let (mut draft, mut batch) = (Draft::new(&replica.engine, guard, 1 << 20), Vec::new());
+                for (call, number) in round.chunks(call_len).zip(1..) {
+                    if number == calls {
+                        draft.log_records_beyond(last_size);
+                    }
+                    for part in call.iter().flat_map(|step| step.command.parts()).filter(|part| !part.is_transaction()) {
+                        draft.evaluate(part).unwrap();
+                    }
+                    batch.extend(draft.close().unwrap().as_ref().map(decoded));
+                }
+                let flushes: Vec<_> = batch.iter().map(Command::flush).collect();
+                replica.execute_in_groups(&batch_of(instance, guard.now_ms, batch), &mut [3].iter().cycle());
+                let messages = replica.engine.take_published(guard.revision.instance(), Instance::ZERO);
+                results.push((State { work: 0, ..replica.state() }, messages, flushes));
+            }
+            assert_eq!(results[0], results[1]);
+        }
+    }
+}
+
+/// Returns a command as another replica receives it.
+fn decoded(command: &Command) -> Command {
+    postcard::from_bytes(&postcard::to_stdvec(command).unwrap()).unwrap()
 }
 
 fn push(key: &'static str) -> Command {

@@ -42,7 +42,7 @@ fn fill(engine: &Engine) {
 
 fn lock(engine: &Engine, segments: std::ops::Range<usize>) -> Locked<'_> {
     let guards = segments.map(|index| store(engine).lock_segment(index).unwrap()).collect();
-    let mut locked = Locked { guards, seed: engine.format().shape.seed, segments: 4, checked: RefCell::default() };
+    let mut locked = Locked { guards, store: store(engine), checked: RefCell::default() };
     locked.guards.iter_mut().for_each(|guard| guard.installed_mut().sort().unwrap());
     locked
 }

@@ -22,6 +22,7 @@ use crate::parallelizer::work::execute_in_order;
 use crate::paxos::{Barrier, Delivered, DeliveredContent, StopSign};
 use crate::types::deduplication::Verdict;
 use crate::types::header::{BatchId, Content, Header};
+use skink_engine::command::Action;
 use skink_engine::engine::Engine;
 use skink_engine::error::Fault;
 use skink_engine::position::{Instance, LogPosition};
@@ -359,7 +360,9 @@ impl Execution {
             let Some((commands, waiter)) = self.take_commands(cx, ordering, &batch, reader)? else { break };
             let (time_ms, _) = ahead.deliver(instance, &header);
             count += commands.len() as u64;
-            bytes += payload_len as usize;
+            // A large call may be thousands of times longer than its payload, so it fills the slice.
+            let is_large = commands.last().is_some_and(|last| matches!(last.command.action, Action::Apply(_)));
+            bytes += if is_large { max_bytes } else { payload_len as usize };
             self.workers.submit(
                 pool::Work { instance, time_ms, commands, is_awaited: waiter.is_some() },
                 header,

@@ -376,13 +376,20 @@ impl Rounds {
         let reply = Box::new(move |outcome| *slot.lock() = Some(outcome));
         let gate = recovery.proposal_gate(core);
         core.ordering.submit_with_checked_time(&mut core.cx, gate, ROUND_PROXY, batch, Some(reply));
+        // The held writes carry the time of their arrival. Advance the log's time first, or a lock that one of them takes
+        // could have expired before it is acknowledged.
+        if self.busy_until > 0 {
+            let empty = core.ordering.own_batch(&core.cx, Vec::new());
+            core.ordering.submit(&mut core.cx, gate, ROUND_PROXY, empty, None);
+        }
         next
     }
 
     /// Answers the calls of a round, or queues them again if its guards have failed.
     fn settle(&mut self, core: &mut Core, links: &mut Links, proposed: Proposed, outcome: BatchOutcome) {
-        let has_applied =
-            |reply: &Reply| matches!(reply, Reply::Transaction(_) | Reply::Written(_) | Reply::Failed(CommandError::ReplyLost));
+        let has_applied = |reply: &Reply| {
+            matches!(reply, Reply::Transaction(_) | Reply::Written(_) | Reply::Failed(CommandError::ReplyLost))
+        };
         let error = match outcome {
             Ok(replies) if replies.iter().all(|reply| *reply == Reply::Aborted) => {
                 self.runaways.settle_kills(&mut core.cx, links, true);

@@ -13,7 +13,7 @@ use crate::constants::timeouts::{SCRIPT_BUSY_TIME, SCRIPT_PENALTY_TIME, SHORT_SC
 use crate::core::context::Context;
 use crate::core::peers::message::ScriptMessage;
 use bytes::Bytes;
-use skink_engine::command::{ClusterVersion, ScriptId};
+use skink_engine::command::ScriptId;
 
 /// All scripts have the short limit while this many have a penalty for a timeout. A client that formats its arguments
 /// into the source never sends the same script twice.
@@ -104,7 +104,7 @@ impl Runaways {
         }
         for call in calls {
             if let (Err(Refusal::Rejected(text)), Some(script)) = (&call.reply, call.script)
-                && cx.engine.decided_version() >= ClusterVersion::V7
+                && cx.allows_long_scripts()
             {
                 call.reply = Err(Refusal::ScriptAborted { script: Box::new(script), reason: text.as_str().into() });
             }
@@ -113,8 +113,8 @@ impl Runaways {
 
     /// Gives a script the short limit, and returns whether it had a longer one.
     fn penalize(&mut self, cx: &Context, script: ScriptId, cause: Cause) -> bool {
-        let has_long_limit = cx.engine.decided_version() >= ClusterVersion::V7
-            && cx.options.script_timeout > SHORT_SCRIPT_TIMEOUT
+        let has_long_limit = cx.allows_long_scripts()
+            && cx.script_timeout() > SHORT_SCRIPT_TIMEOUT
             && self.short_limit(cx, script).is_none();
         if has_long_limit {
             self.penalties.retain(|penalty| cx.now < penalty.until);

@@ -15,7 +15,7 @@ use crate::node::{Channel, Output, Step};
 use crate::paxos::{Ballot, MembershipChange};
 use crate::types::wire::WireVersion;
 use bytes::Bytes;
-use skink_engine::command::{Command, Reply, StringCommand};
+use skink_engine::command::{Command, Expiry, Put, PutMode, Reply, StringCommand};
 use skink_engine::engine::Draft;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -194,6 +194,19 @@ fn writes_and_calls_outlast_several_long_rounds() {
     all.sort_unstable();
     assert_eq!((all, cluster.leader()), ([1, 2, 3, 4, 5, 6], Some(leader)));
     assert_eq!([1, 2, 3].map(|at| cluster.node(at).incidents()), incidents);
+}
+
+#[test]
+fn lock_that_has_waited_for_a_long_round_gets_its_whole_lifetime() {
+    let (mut cluster, leader, follower) = impatient();
+    let lock = Command::from(Put { expiry: Expiry::InMs(1000), ..Put::new(PutMode::Create, "lock", "owner") });
+    let (_, round) = begin(&mut cluster, leader, &["n"]);
+    let first = cluster.execute(follower, lock.clone());
+    cluster.run(300);
+    finish(round);
+    assert!(!wait(&mut cluster, &first).unwrap()[0].is_failure());
+    let second = cluster.execute(leader, lock);
+    assert!(wait(&mut cluster, &second).unwrap()[0].is_failure());
 }
 
 #[test]

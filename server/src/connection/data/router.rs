@@ -5,10 +5,12 @@
 //! | Write, or a read behind an unanswered write | The replicated log |
 //! | Read of keys | The local state: immediately if it is known to be current, otherwise after a read barrier |
 //! | Range read or count | An operation, once earlier requests are answered |
+//! | Anything that may exceed the limits of those paths | A script call, from cluster version 7 |
 //!
 //! The path depends on the replica's state. A command that would overtake earlier requests on its path is deferred, and
 //! routed again once they are answered.
 
+use super::scripts::{self, ScriptCalls};
 use super::watch::{self, Watches};
 use crate::activity::clients::Client;
 use crate::connection::ThreadContext;
@@ -18,8 +20,12 @@ use crate::connection::session::auth::Auth;
 use crate::proxy::errors::{admit, refusal_text};
 use crate::proxy::throttle::Permit;
 use crate::redis::{Request, Shape};
+use crate::script::call::{Body, Step};
 use crate::sentinel::cut_off_refusal;
-use skink_engine::command::{Access, Action, Command, DatabaseCommand, Footprint};
+use skink_engine::command::{
+    Access, Action, ClusterVersion, Command, DatabaseCommand, Footprint, MAX_KEYS_PER_COMMAND, Precondition,
+};
+use skink_replication::constants::sizes::MAX_CALL_LEN;
 use skink_replication::runtime::Replica;
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
@@ -31,6 +37,7 @@ const MAX_RANGE_COMMANDS: usize = 32;
 pub(crate) struct Router<'a> {
     pub(crate) context: &'a Rc<ThreadContext>,
     pub(crate) pipeline: &'a mut Pipeline,
+    pub(crate) scripts: &'a mut ScriptCalls,
     pub(crate) watches: &'a Watches,
     pub(crate) auth: &'a Auth,
     pub(crate) client: &'a Client,
@@ -61,18 +68,17 @@ impl Router<'_> {
         if access == Access::Read { self.read(command, shape) } else { self.write(command, shape, None) }
     }
 
-    /// Returns whether a script call may be sent, and otherwise answers it.
-    pub(crate) fn admits_call(&mut self, access: Access) -> bool {
-        self.pipeline.calls_mut().note_access(access);
+    /// Queues a script call. No command on keys may be unanswered.
+    pub(crate) fn call(&mut self, body: Body, watched: Vec<Precondition>) {
+        self.pipeline.calls_mut().note_access(body.access());
         if self.redirects(false) {
-            return false;
+            return;
         }
         // Even a call that only reads takes space in the WAL.
-        if let Err(refusal) = self.context.server.replica.admit(true) {
-            self.pipeline.error(refusal_text(&refusal));
-            return false;
+        match self.context.server.replica.admit(true) {
+            Ok(()) => self.scripts.push(&self.context.server, self.pipeline, self.auth, body, watched),
+            Err(refusal) => self.pipeline.error(refusal_text(&refusal)),
         }
-        true
     }
 
     /// Sends the client to another replica if the sentinels would. Returns whether that has answered the request.
@@ -110,6 +116,10 @@ impl Router<'_> {
         {
             return self.pipeline.hold_back(command, shape, |context, _, _| operation::await_drain(context));
         }
+        let (size, estimate) = (command.size(), self.pipeline.estimate(&command));
+        if command.is_large(estimate, size) && estimate.reply_bytes < MAX_CALL_LEN && self.can_call(&command, &shape) {
+            return self.call_large(command, shape);
+        }
         if command.messages().next().is_some() {
             let broker = &self.context.server.broker;
             if broker.is_busy() {
@@ -121,18 +131,54 @@ impl Router<'_> {
             }
         }
         let replica = &self.context.server.replica;
-        let (size, sets_expiry) = (command.size(), command.sets_expiry());
+        let sets_expiry = command.sets_expiry();
         if let Err(error) = admit_write(replica, &command, size, sets_expiry) {
             self.pipeline.error(error);
         } else if !sets_expiry || replica.is_ordered_time_confirmed() {
             let observer = audit::mass_deletion(&self.context.server.history, || self.auth.actor(), &command);
-            self.pipeline.submit_write(size, command, shape, permit, observer);
+            self.pipeline.submit_write(size, estimate, command, shape, permit, observer);
         } else {
             self.pipeline.hold_back(command, shape, operation::confirm_ordered_time);
         }
     }
 
+    /// Returns whether a call can carry a command, and reply in its shape.
+    fn can_call(&self, command: &Command, shape: &Shape) -> bool {
+        let has_redis_reply = match &command.action {
+            Action::Transaction(transaction) => !transaction.all_or_nothing && matches!(shape, Shape::Transaction(_)),
+            _ => *shape == Shape::Plain,
+        };
+        // The other paths allow a little more, and a standalone server may have much longer values.
+        let fits_only_in_batch =
+            || command.encoded_len() + command.parts().len() > MAX_CALL_LEN && !command.has_too_many_keys();
+        has_redis_reply
+            && self.context.server.replica.engine().decided_version() >= ClusterVersion::V7
+            && !fits_only_in_batch()
+    }
+
+    fn call_large(&mut self, command: Command, shape: Shape) {
+        if !self.pipeline.is_drained() {
+            return self.defer(command, shape);
+        }
+        match (command, shape) {
+            (Command { action: Action::Transaction(transaction), .. }, Shape::Transaction(shapes)) => {
+                let mut commands = transaction.commands.into_iter();
+                let entries = shapes.into_iter().filter_map(|shape| match shape {
+                    Shape::Answer(reply) => Some(Err(reply)),
+                    shape => Some(Ok(Request::Execute { command: commands.next()?, shape })),
+                });
+                self.call(scripts::exec_body(entries, self.pipeline.output().version()), transaction.preconditions);
+            }
+            (command, _) => self.call(Body::One(Step::Command(command)), self.watches.absences()),
+        }
+    }
+
     fn read(&mut self, command: Command, shape: Shape) {
+        let mut keys = 0;
+        let footprint = command.footprint(&mut |_, _| keys += 1);
+        if keys > MAX_KEYS_PER_COMMAND && self.can_call(&command, &shape) {
+            return self.call_large(command, shape);
+        }
         let replica = &self.context.server.replica;
         let guard = self.watches.absence_guard(&command);
         // `EXEC` has already cleared the watched keys.
@@ -140,7 +186,7 @@ impl Router<'_> {
         // A removed replica never catches up, so it reports its removal instead of serving stale reads.
         let is_removed = || replica.statistics().is_removed.load(Ordering::Relaxed);
         let is_stale = self.may_read_stale() && !has_preconditions && !is_removed();
-        if guard.is_none() && command.footprint(&mut |_, _| ()) != Footprint::Everything {
+        if guard.is_none() && footprint != Footprint::Everything {
             return self.read_keys(command, shape, is_stale);
         }
         if !self.pipeline.is_drained() {

@@ -36,8 +36,8 @@ pub(crate) struct ScriptCalls {
     in_flight: Option<InFlight>,
 }
 
-/// Returns the call for an `EXEC` that has scripts, given its [resolved](super::transaction::resolve) requests.
-pub(crate) fn exec_body(entries: Vec<Result<Request, Frame>>, version: ProtocolVersion) -> Body {
+/// Returns the call for an `EXEC`, given its [resolved](super::transaction::resolve) requests.
+pub(crate) fn exec_body(entries: impl IntoIterator<Item = Result<Request, Frame>>, version: ProtocolVersion) -> Body {
     let step = |entry: Result<Request, Frame>| match entry {
         Ok(Request::Script { database, request }) => Step::Script(database, request),
         Ok(Request::Execute { command, .. }) => Step::Command(command),
@@ -77,7 +77,8 @@ impl ScriptCalls {
         let call = Call { rules, version: pipeline.output().version(), watched, body };
         let encoded = call::encode(&call);
         if encoded.len() > MAX_CALL_LEN {
-            let reason = format!("a request with scripts must have at most {MAX_CALL_LEN} bytes; split it");
+            let reason =
+                format!("a request with scripts or very many keys must have at most {MAX_CALL_LEN} bytes; split it");
             Caller::of(auth).report_abort(server, call.body.first_script().as_ref(), &reason);
             return pipeline.error(format_args!("ERR {reason}"));
         }

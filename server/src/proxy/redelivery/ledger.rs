@@ -207,7 +207,7 @@ impl Ledger {
         if has_executed { self.free.extend(slots) } else { self.confirmed.extend(slots) }
     }
 
-    /// Returns whether there is nothing to do until the next pop. This lasts for a quiet period even after a confirmed
+    /// Returns whether there is nothing to do until the next pop. A ledger stays busy for a quiet period after its last
     /// delivery, so that a shutdown lets workers finish the jobs that they have prefetched.
     pub fn is_idle(&self, now: Duration) -> bool {
         let is_settled =

@@ -33,7 +33,7 @@ impl Returner {
         self.ages = engine.open_deliveries()?.into_iter().map(|open| (open, age(open))).collect();
         let (mut commands, mut bytes) = (Vec::new(), 0);
         for (open, age) in self.ages.iter().rev() {
-            // Whole seconds keep ordinary jobs in one step, and so in their order.
+            // Rounded down, so that small jobs of equal age return in the same step, which keeps their order.
             let sending_time = Duration::from_secs((TIME_PER_BYTE * open.len).as_secs());
             if *age >= self.delay + sending_time
                 && bytes < STEP_BYTES

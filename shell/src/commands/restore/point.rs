@@ -1,7 +1,8 @@
 //! The point that `--until` and `--before` name, and the part of the report about it.
 
 use crate::config::cli::RestoreArguments;
-use skink_replication::restore::{Flush, Landmark, PointReport, Target, format_time};
+use skink_engine::command::Flush;
+use skink_replication::restore::{Landmark, PointReport, Target, format_time};
 
 /// Returns the last point to restore, if the command line names one.
 pub(super) fn target(arguments: &RestoreArguments) -> Option<Target> {

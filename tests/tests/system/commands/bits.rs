@@ -35,7 +35,9 @@ fn only_a_changed_bit_aborts_a_watch() {
 #[test]
 fn commands_beyond_a_limit_change_nothing() {
     let too_much = "-ERR the command or transaction needs more than 536870912 units of work, so it had no effect...";
-    let combine = format!("BITOP OR new{}", " long".repeat(537));
+    // These writes are large requests.
+    let too_much_for_call = too_much.replace("536870912", "2147483648");
+    let combine = format!("BITOP OR new{}", " long".repeat(2148));
     let dialogue = [
         ("SETBIT new 134217728 1", "-ERR the value would have 16777217 bytes..."),
         ("BITFIELD new SET u8 0 1 INCRBY i64 4294967295 1", "-ERR the value would have 536870920 bytes..."),
@@ -44,11 +46,11 @@ fn commands_beyond_a_limit_change_nothing() {
         ("INCRBYFLOAT new inf", "-ERR increment would produce NaN or Infinity"),
         ("SETBIT long 7999999 1", ":0"),
         ("LCS long long", too_much),
-        (&combine, too_much),
+        (&combine, &too_much_for_call),
         ("MULTI", "+OK"),
         ("SET new 1", "+QUEUED"),
         ("LCS long long LEN", "+QUEUED"),
-        ("EXEC", too_much),
+        ("EXEC", &too_much_for_call),
         ("EXISTS new", ":0"),
     ];
     run("commands_beyond_a_limit_change_nothing", &dialogue);

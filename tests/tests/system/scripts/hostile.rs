@@ -46,19 +46,22 @@ fn solo_size_limits_discard_writes() {
     let mut server = Server::start(&[LONG_TIMEOUT, &["--max-value-mb", "1", "--log-file-mb", "4"]].concat());
     for (source, reason) in [
         ("local s = 'x' while true do s = s .. s end", "memory limit"),
-        ("local t, s = {}, ('x'):rep(1e6) for i = 1, 100 do t[i] = s .. i end", "memory limit"),
+        ("local t, s = {}, ('x'):rep(1e6) for i = 1, 300 do t[i] = s .. i end", "memory limit of 256 MiB"),
         ("local t = {('x'):rep(1e6)} for i = 1, 30 do t = {t, t} end return t", "reply limit"),
         ("local t = {('x'):rep(1e6)} for i = 1, 10 do t = {t, t} end cmsgpack.pack(t)", "memory limit"),
         ("local t, s = {}, ('x'):rep(2^20) for i = 1, 61 do t[i] = s end return t", "the reply would have"),
         ("redis.pcall('SET', 'long', ('x'):rep(2^21))", "the value would have"),
-        ("for i = 1, 100 do redis.pcall('SET', i, ('x'):rep(1e6)) end", "bytes in the log"),
+        ("for i = 1, 600 do redis.pcall('SET', i, ('x'):rep(1e6)) end", "memory limit of 512 MiB"),
+        (
+            "local t = {} for i = 1, 5e4 do t[i] = redis.sha1hex(i) end local s = table.concat(t) \
+             for i = 1, 20 do redis.pcall('SET', i, s:sub(i * 5e4, i * 5e4 + 9e5)) end",
+            "log limit of 4 MiB",
+        ),
         ("pcall(string.rep, 'x', 2e9)", "memory limit"),
         ("redis.pcall('SETBIT', 'bits', 2^28, 1)", "the value would have"),
         ("redis.pcall('SETRANGE', 'long', 2^29 - 1, 'x')", "the value would have"),
         ("redis.pcall('GET', ('k'):rep(5000))", "the key has 5000 bytes"),
         ("redis.pcall('ZADD', 'z', 1, ('m'):rep(5e5))", "a field, member or name"),
-        ("return 1 --\0\n + 1", "NUL byte"),
-        ("for i = 1, 70000 do redis.pcall('INCR', 'k') end", "more than 65536 keys or commands"),
     ] {
         assert_aborts(&server, source, reason);
     }

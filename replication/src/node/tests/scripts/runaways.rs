@@ -33,7 +33,9 @@ fn run_script(mut round: Round, script: u8, during: impl FnOnce()) {
 }
 
 fn patient(mut cluster: Cluster) -> Cluster {
-    cluster.node(1).core.cx.options.script_timeout = Duration::from_secs(2);
+    let options = &mut cluster.node(1).core.cx.options;
+    options.script_timeout = Duration::from_secs(2);
+    options.v6_script_timeout = options.script_timeout;
     cluster
 }
 

@@ -49,7 +49,7 @@ pub use statistics::Statistics;
 
 pub(crate) use job::Job;
 
-use crate::batch::round::GroupReply;
+use crate::batch::round::{GroupReply, Interest};
 use crate::batch::{LocalBatch, Refusal, WriteError};
 use crate::cluster::status::{ClusterStatus, Condition, Incidents, PublishedStatus};
 use crate::constants::sizes::MAX_BODY_LEN;
@@ -111,6 +111,8 @@ pub(crate) struct Shared {
     settled_ms: AtomicU64,
     /// Whether this replica is the leader. A standalone replica always is.
     pub(crate) leads: AtomicBool,
+    /// See [`Replica::awaits_long_script`].
+    pub(crate) awaits_long_script: AtomicBool,
     /// Start position of the next WAL file.
     pub(crate) next_wal_file: AtomicU64,
     pub(crate) must_stop: AtomicBool,
@@ -151,6 +153,7 @@ impl Shared {
             time_ms: AtomicU64::new(node.time_ms()),
             settled_ms: AtomicU64::new(node.settled_time_ms().unwrap_or_default()),
             leads: AtomicBool::default(),
+            awaits_long_script: AtomicBool::default(),
             next_wal_file: AtomicU64::new(node.next_wal_file().get()),
             must_stop: AtomicBool::new(false),
             statistics: Statistics::default(),
@@ -447,6 +450,13 @@ impl Replica {
         self.shared.request_time()
     }
 
+    /// Returns whether the leader runs a long script. A write that is submitted now waits for it, and cannot be
+    /// withdrawn.
+    #[inline]
+    pub fn awaits_long_script(&self) -> bool {
+        self.shared.awaits_long_script.load(Ordering::Relaxed) && self.keeps_clients_waiting().is_none()
+    }
+
     /// Returns the duration of the current stall if it exceeds the request timeout.
     pub fn keeps_clients_waiting(&self) -> Option<Duration> {
         let timeout = self.request_timeout()?;
@@ -532,8 +542,8 @@ impl Replica {
 
     /// Submits script calls, as [`Node::submit_calls`] does. `reply` is called on
     /// whichever thread is running the replica, and must not block.
-    pub fn submit_calls(&self, calls: Vec<Bytes>, reply: GroupReply) {
-        self.shared.push(Job::Calls(calls, reply)).unwrap_or_else(Job::refuse);
+    pub fn submit_calls(&self, calls: Vec<Bytes>, interest: Option<Interest>, reply: GroupReply) {
+        self.shared.push(Job::Calls(calls, interest, reply)).unwrap_or_else(Job::refuse);
     }
 
     /// Sets the receiver of all later notices. It runs on the thread that drives the replica, and must not block.

@@ -34,8 +34,8 @@ pub(crate) use sentinel::SentinelConnection;
 use crate::activity::clients::{Client, Usage};
 use crate::activity::counters::ThreadCounters;
 use crate::activity::pubsub::subscriptions::Subscriptions;
-use crate::config::sizes::MAX_OUTPUT;
-use crate::config::timeouts::MIN_RETURN_DELAY;
+use crate::config::sizes::{MAX_OUTPUT, SMALL_INPUT};
+use crate::config::timeouts::{HALF_CLOSE_TIME, MIN_RETURN_DELAY};
 use crate::context::ServerContext;
 use crate::net::Port;
 use crate::net::admission::Slot;
@@ -46,6 +46,7 @@ use admin::lease::Lease;
 use admin::{backup, export};
 use data::blocking::{self, Blocking};
 use data::scripts::ScriptCalls;
+use data::scripts::aborts::Caller;
 use data::statements::PendingStatements;
 use data::transaction::Transaction;
 use data::watch::Watches;
@@ -57,6 +58,7 @@ use pipeline::operation::OperationResult;
 use pipeline::output::OutputBudget;
 use session::auth::Auth;
 use session::{Session, local, pubsub};
+use skink_replication::batch::WriteError;
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -99,6 +101,8 @@ pub(crate) struct Connection {
     context: Rc<ThreadContext>,
     client: Arc<Client>,
     socket: Socket,
+    /// Whether the socket has reported the end of the input. Requests may still be buffered.
+    has_input_ended: bool,
     state: State,
     input: Input,
     pipeline: Pipeline,
@@ -129,6 +133,7 @@ impl Connection {
             session: Session::new(client.id()),
             transaction: Transaction::default(),
             uncommitted: None,
+            has_input_ended: false,
             watches: Watches::default(),
             scripts: ScriptCalls::default(),
             blocking: None,
@@ -148,6 +153,9 @@ impl Connection {
                 self.state = State::Draining;
             }
             self.pipeline.collect_replies();
+            while let Some(error) = self.pipeline.take_exceeded_limit() {
+                Caller::of(&self.auth).report_abort(&self.context.server, None, &error.to_string());
+            }
             let has_more = self.start_burst();
             self.publish_usage();
             if self.state != State::Open && self.is_answered() {
@@ -331,6 +339,9 @@ impl Connection {
             return Poll::Ready(Ok(()));
         }
         if !self.can_start() {
+            if self.context.server.replica.awaits_long_script() {
+                self.watch_for_departure(cx)?;
+            }
             // All other events have a waker registered. Do not read from the socket: this is the backpressure.
             self.pipeline.output_mut().wake_when_freed(cx);
             return Poll::Pending;
@@ -365,7 +376,8 @@ impl Connection {
                     self.watches.invalidate();
                 }
             }
-            self.pipeline.answer_script_call(outcome.map(|answer| answer.reply));
+            let invalid = |error| WriteError::Uncertain(format!("the leader's answer is invalid: {error}"));
+            self.pipeline.answer_script_call(outcome.and_then(|answer| answer.into_reply().map_err(invalid)));
         }
         true
     }
@@ -435,12 +447,42 @@ impl Connection {
         }
         match ready!(self.input.poll_read(cx, &mut self.socket))? {
             // The socket is read only after all complete requests have started, so only their replies remain.
-            0 => self.close(),
+            0 => {
+                self.end_input()?;
+                self.close();
+            }
             len => self.context.counters.input_bytes.add(len as u64),
         }
         // A pop among the new requests confirms only what has arrived.
         self.pipeline.consumer().check_arrival(&self.socket);
         Poll::Ready(Ok(()))
+    }
+
+    /// Reads a little ahead while requests wait for a long script, to notice if the client gives up.
+    fn watch_for_departure(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+        while self.state == State::Open
+            && !self.has_input_ended
+            && self.input.buffered() < SMALL_INPUT
+            && self.input.reserve(self.retained_bytes())
+        {
+            match self.input.poll_read(cx, &mut self.socket)? {
+                Poll::Ready(0) => self.end_input()?,
+                Poll::Ready(len) => self.context.counters.input_bytes.add(len as u64),
+                Poll::Pending => break,
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails if the client has given up on requests that wait for a long script. Ending the connection withdraws them.
+    /// Otherwise a pop would lose its job, and a write that the client retries would execute twice.
+    fn end_input(&mut self) -> io::Result<()> {
+        let (_, requested_at) = self.pipeline.calls().latest();
+        let has_given_up = !std::mem::replace(&mut self.has_input_ended, true)
+            && !self.pipeline.is_idle()
+            && self.context.server.replica.awaits_long_script()
+            && requested_at.elapsed() > HALF_CLOSE_TIME;
+        if has_given_up { Err(io::ErrorKind::TimedOut.into()) } else { Ok(()) }
     }
 
     /// Returns whether the client is a stale reader, or is copying a snapshot.

@@ -9,6 +9,7 @@ use super::{
 use crate::key::{Key, Space};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use std::collections::HashMap;
 
 /// Visiting this many elements is too cheap to be worth looking up a collection's size.
 const FEW_ELEMENTS: u64 = 4;
@@ -190,6 +191,8 @@ pub struct Estimate {
     pub rewritten_bytes: usize,
     /// The bytes by which it grows values without carrying them.
     pub growth_bytes: usize,
+    /// The bytes of the elements that it passes.
+    pub visited_bytes: usize,
     /// Its units of [work](MAX_WORK), which also exceed the bytes of any reply that is computed.
     pub work: u64,
 }
@@ -355,17 +358,37 @@ impl Command {
     }
 
     /// Returns whether a write with this estimate and [size](Command::size) comes so near a limit that it should be
-    /// [drafted](crate::engine::Draft). The estimate does not know how the write itself grows its collections.
+    /// [drafted](crate::engine::Draft). The estimate does not know how the write itself grows its values.
     #[inline]
     pub fn is_large(&self, estimate: Estimate, size: usize) -> bool {
-        let is_heavy = estimate.work > MAX_WORK / 2 || estimate.rewritten_bytes > MAX_WRITTEN_LEN / 2;
-        is_heavy || size as u64 > MANY_ELEMENTS && self.has_many_changes()
+        let most_rewritten_growth = (size + estimate.growth_bytes).saturating_mul(self.parts().len());
+        // Reading a byte of a collection costs up to two units.
+        estimate.work + 2 * estimate.visited_bytes as u64 > MAX_WORK / 2
+            || estimate.rewritten_bytes > MAX_WRITTEN_LEN / 2
+            || (size as u64 > MANY_ELEMENTS && self.has_many_changes())
+            || (most_rewritten_growth > MAX_WRITTEN_LEN / 2 && self.rewritten_growth() > MAX_WRITTEN_LEN / 2)
+    }
+
+    /// Estimates the bytes that the parts of a transaction rewrite of what earlier parts have written.
+    fn rewritten_growth(&self) -> usize {
+        let (mut lens, mut total) = (HashMap::<Key<'_>, usize>::new(), 0_usize);
+        for part in self.parts().iter().filter(|part| !part.reaches_nodes()) {
+            let (rewrites, carried) = (part.action.describe().cost.rewrites, part.encoded_len());
+            part.footprint(&mut |key, _| {
+                let len = lens.entry(key).or_default();
+                total = total.saturating_add(rewrites.map_or(0, |_| *len));
+                *len = len.saturating_add(carried).max(rewrites.unwrap_or(0) as usize);
+            });
+        }
+        total
     }
 
     fn has_many_changes(&self) -> bool {
         let scattered = self.descriptions().filter(|description| description.cost.is_scattered);
         let elements = scattered.map(|description| description.cost.elements).fold(0, u64::saturating_add);
-        elements > MANY_ELEMENTS || self.parts().len() > MANY_PARTS || self.has_too_many_keys()
+        // In a transaction, each element may rewrite a whole path of its tree.
+        let max_elements = if self.is_transaction() { MANY_PARTS as u64 } else { MANY_ELEMENTS };
+        elements > max_elements || self.parts().len() > MANY_PARTS || self.has_too_many_keys()
     }
 
     /// Returns whether the command names more than [`MAX_KEYS_PER_COMMAND`] keys.
@@ -414,7 +437,9 @@ impl Estimate {
         description.named_keys(part.database, |key, _| {
             let Size { value_len, elements, data_len } = size_of(key);
             let visited = cost.elements.min(elements);
-            lens.push(if visited == 0 { value_len } else { (data_len / elements * visited) as usize });
+            let visited_bytes = (data_len / elements.max(1) * visited) as usize;
+            lens.push(if visited == 0 { value_len } else { visited_bytes });
+            add(&mut self.visited_bytes, visited_bytes, MAX_WRITTEN_LEN);
             self.work = self.work.saturating_add(visited.saturating_mul(WORK_PER_ENTRY));
             if cost.is_scattered {
                 add(

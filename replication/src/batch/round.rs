@@ -11,8 +11,8 @@ use parking_lot::Mutex;
 use skink_engine::command::{Action, Command, Guard, ScriptId};
 use skink_engine::engine::{Draft, Engine};
 use skink_engine::env::Clock;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 /// A round starts no further call after this time and its extension, because other writes wait for it.
@@ -29,6 +29,9 @@ pub type CallOutcome = Result<Bytes, WriteError>;
 
 /// Receives the outcomes of the first calls of a group. There is at least one, and the other calls did not run.
 pub type GroupReply = Box<dyn FnOnce(Vec<CallOutcome>) + Send>;
+
+/// Is alive while a client waits for its group. After that, a group that waits behind a long round is withdrawn.
+pub type Interest = Weak<dyn Send + Sync>;
 
 /// How a call has ended.
 pub enum Ending {
@@ -104,6 +107,10 @@ impl RoundHandle {
         self.results.lock().script
     }
 
+    pub(crate) fn completed_calls(&self) -> usize {
+        self.results.lock().calls.len()
+    }
+
     pub(crate) fn is_finished(&self) -> bool {
         self.results.lock().stage == Stage::Finished
     }
@@ -167,7 +174,7 @@ impl Round {
         &self.is_cancelled
     }
 
-    /// Returns where calls name their scripts. Only a named script can be killed, or get the short time limit.
+    /// Returns where calls name their scripts.
     pub fn current_script(&self) -> CurrentScript {
         CurrentScript(Arc::clone(&self.results))
     }
@@ -184,7 +191,7 @@ impl Round {
         self.results.lock().stage = Stage::InCall;
         let (mut reply, mut transaction) = match run(&call, &mut self.draft) {
             Ending::Commit(reply) | Ending::Discard(reply) if reply.len() > MAX_CALL_LEN => {
-                (Err(reply_too_long()), None)
+                (Err(reply_too_long(MAX_CALL_LEN)), None)
             }
             Ending::Commit(reply) => match self.draft.close() {
                 Ok(transaction) => (Ok(reply), transaction),
@@ -241,9 +248,9 @@ fn changes_too_long(max_len: usize) -> Refusal {
     ))
 }
 
-/// Returns the error for a call whose reply exceeds [`MAX_CALL_LEN`].
-pub fn reply_too_long() -> Refusal {
+/// Returns the error for a call whose reply exceeds `max_len` bytes.
+pub fn reply_too_long(max_len: usize) -> Refusal {
     Refusal::Rejected(format!(
-        "the reply would have more than {MAX_CALL_LEN} bytes, so the request had no effect; return less at a time"
+        "the reply would have more than {max_len} bytes, so the request had no effect; return less at a time"
     ))
 }

@@ -167,6 +167,11 @@ impl Node {
         self.core.cx.request_clock.is_paused_at(self.core.cx.now)
     }
 
+    /// Returns whether the leader of a working cluster runs a long script.
+    pub(crate) fn awaits_long_script(&self) -> bool {
+        self.is_request_clock_paused() && self.scripts.is_round_long(&self.core)
+    }
+
     /// Returns the number of bytes that wait for the next WAL write.
     pub(crate) fn unwritten_bytes(&self) -> usize {
         self.core.ordering.wal.gathered()

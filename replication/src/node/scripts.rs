@@ -14,7 +14,8 @@ mod rounds;
 mod runaways;
 
 use crate::batch::Refusal;
-use crate::batch::round::{GroupReply, KILL_CALL};
+use crate::batch::round::{GroupReply, Interest, KILL_CALL};
+use crate::constants::timeouts::BUSY_LEASE_TICKS;
 use crate::core::Core;
 use crate::core::peers::message::ScriptMessage;
 use crate::paxos::{ReplicaId, SessionNumber};
@@ -32,11 +33,13 @@ pub(super) struct Scripts {
     links: Links,
     /// During a shutdown, the peers that may still have calls in flight to this replica.
     unclosed: Vec<Route>,
+    /// The tick until which the leader's last report of a long round holds.
+    long_round_until: u64,
 }
 
 impl Scripts {
-    pub(super) fn submit(&mut self, core: &mut Core, calls: Vec<Bytes>, reply: GroupReply) {
-        self.forwarding.add(core, calls, reply);
+    pub(super) fn submit(&mut self, core: &mut Core, calls: Vec<Bytes>, interest: Option<Interest>, reply: GroupReply) {
+        self.forwarding.add(core, calls, interest, reply);
     }
 
     pub(super) fn received(&mut self, core: &mut Core, peer: ReplicaId, message: ScriptMessage) {
@@ -51,6 +54,12 @@ impl Scripts {
                     self.forwarding.confirm_when_answered(route);
                 }
             }
+            ScriptMessage::Running if core.ordering.leader() == Some(peer) => {
+                self.long_round_until = core.cx.now + BUSY_LEASE_TICKS;
+                self.forwarding.withdraw_abandoned(&mut core.cx, &mut self.links);
+            }
+            ScriptMessage::Running => {}
+            ScriptMessage::Withdraw { id } => self.rounds.withdraw(route, id),
             ScriptMessage::Closed => self.unclosed.retain(|other| *other != route),
         }
     }
@@ -70,6 +79,10 @@ impl Scripts {
         }
     }
 
+    pub(super) fn is_round_long(&self, core: &Core) -> bool {
+        core.cx.now < self.long_round_until
+    }
+
     /// Returns whether the leader must order nothing.
     pub(super) fn holds_proposals(&self) -> bool {
         self.rounds.holds_proposals()
@@ -81,7 +94,8 @@ impl Scripts {
     }
 
     pub(super) fn tick(&mut self, core: &mut Core) {
-        self.rounds.tick(core);
+        self.rounds.tick(core, &mut self.links);
+        self.receive_own(core);
         self.forwarding.expire(core);
         self.links.forget_ended_sessions(&core.cx);
         self.unclosed.retain(|route| route.is_responsive(&core.cx) || route.is_new(&core.cx));

@@ -323,7 +323,7 @@ impl Runner {
     fn job(&mut self, job: Job) -> Result<(), Fault> {
         match job {
             Job::Batch(..) | Job::Calls(..) | Job::FinalizeUpgrade(_) if self.is_stopping.is_some() => job.refuse(),
-            Job::Calls(calls, reply) => self.node.submit_calls(calls, reply),
+            Job::Calls(calls, interest, reply) => self.node.submit_calls(calls, interest, reply),
             Job::Batch(batch, reply) => {
                 let proxy = u16::try_from(batch.proxy).expect("a server has few proxies");
                 self.node.submit(proxy, *batch, reply);
@@ -473,6 +473,7 @@ impl Runner {
             shared.settled_ms.store(settled_ms, Ordering::Release);
         }
         shared.expiry_guard.publish(self.node.ordered_time());
+        shared.awaits_long_script.store(self.node.awaits_long_script(), Ordering::Relaxed);
         shared.leads.store(self.node.leads(), Ordering::Relaxed);
         let statistics = &shared.statistics;
         statistics.instance.store(self.node.settled().get(), Ordering::Relaxed);

@@ -15,6 +15,11 @@ pub(crate) const REQUEST_GRACE: Duration = Duration::from_secs(5);
 /// client has no other replica to turn to.
 pub(crate) const THROTTLE_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// How often a write that waits for a long script checks whether that has ended. The leader starts no other for 0.2 s.
+pub(crate) const SCRIPT_CHECK_INTERVAL: Duration = Duration::from_millis(40);
+/// A client that ends its input this soon after a request has not timed out. It may still read the reply.
+pub(crate) const HALF_CLOSE_TIME: Duration = Duration::from_millis(100);
+
 const _: () = {
     assert!(10 * STALL_CHECK_INTERVAL.as_millis() <= DEFAULT_REQUEST_TIMEOUT.as_millis());
     assert!(STALL_CHECK_INTERVAL.as_millis() < REQUEST_GRACE.as_millis(), "a stall is reported as such");

@@ -25,7 +25,8 @@ use consumer::Consumer;
 use operation::{Effect, Operation, OperationResult};
 use output::Output;
 use skink_engine::command::{
-    Access, Action, Command, DeliveryCommand, Estimate, MAX_KEY_LEN, MAX_REPLY_LEN, Reply, Size, StringCommand,
+    Access, Action, Command, CommandError, DeliveryCommand, Estimate, MAX_KEY_LEN, MAX_REPLY_LEN, Reply, Size,
+    StringCommand,
 };
 use skink_engine::key::{Key, ValueType};
 use skink_engine::position::Instance;
@@ -108,6 +109,8 @@ pub(crate) struct Pipeline {
     calls: Calls,
     consumer: Consumer,
     has_answered_with_array: bool,
+    /// The errors of writes that have exceeded a limit, until they are reported.
+    exceeded_limits: Vec<CommandError>,
 }
 
 impl Pipeline {
@@ -125,6 +128,7 @@ impl Pipeline {
             effect: Effect::None,
             deferred: None,
             has_answered_with_array: false,
+            exceeded_limits: Vec::new(),
             output: Output::new(Rc::clone(&context.output_budget)),
             consumer: Consumer::new(Rc::clone(&context), client.id()),
             calls: Calls::new(Rc::clone(&context), client),
@@ -170,6 +174,10 @@ impl Pipeline {
     /// Returns whether the latest reply is an array, which is how `EXEC` tells the client that it has committed.
     pub(super) fn has_answered_with_array(&self) -> bool {
         self.has_answered_with_array
+    }
+
+    pub(super) fn take_exceeded_limit(&mut self) -> Option<CommandError> {
+        self.exceeded_limits.pop()
     }
 
     pub(super) fn output(&self) -> &Output {
@@ -530,6 +538,9 @@ impl Pipeline {
         match (self.queue.pop_front(), delivery) {
             (Some(Entry::Encoded(reply)), _) => self.output.write_encoded(&reply),
             (Some(Entry::Logged { shape, access, is_take, .. }), Some(Delivery::Reply(result, _charge))) => {
+                if let (Access::Write, Ok(Reply::Failed(error @ CommandError::OverLimit { .. }))) = (access, &result) {
+                    self.exceeded_limits.push(error.clone());
+                }
                 let take = is_take.then(|| TakeOutcome::of(result.as_ref()));
                 self.output.write_logged(replica, result, &shape, access);
                 if let Some(mut outcome) = take {

@@ -12,6 +12,14 @@ use serde::{Deserialize, Serialize};
 use skink_engine::command::{Access, Command, Precondition, share, shared_bytes};
 use skink_engine::key::Space;
 use skink_engine::position::Revision;
+use skink_replication::constants::sizes::MAX_CALL_LEN;
+use std::io;
+
+/// The most bytes in a reply that is compressed to fit in a message. Some libraries' scripts return the whole backlog
+/// that they have moved. Needs cluster version 7.
+pub(crate) const MAX_LONG_REPLY_LEN: usize = 256 << 20;
+/// Precedes a compressed reply. No RESP value begins with it.
+const COMPRESSED: u8 = 0;
 
 /// One atomic request.
 #[derive(Serialize, Deserialize)]
@@ -72,7 +80,7 @@ impl Body {
 /// The reply to a call, and what else its connection must know.
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Answer {
-    /// The reply, in the call's protocol.
+    /// The reply, in the call's protocol, and [compressed](compress_reply) if it is long.
     #[serde(deserialize_with = "shared_bytes")]
     pub(crate) reply: Bytes,
     pub(crate) has_watched_key_changed: bool,
@@ -89,4 +97,24 @@ pub(crate) fn encode(message: &impl Serialize) -> Bytes {
 /// Decodes a call or an answer, whose values share `bytes`.
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &Bytes) -> postcard::Result<T> {
     share(bytes, || postcard::from_bytes(bytes))
+}
+
+/// Compresses a reply that would not fit in a message. The result may still be too long.
+pub(crate) fn compress_reply(reply: Bytes) -> io::Result<Bytes> {
+    if reply.len() <= MAX_CALL_LEN {
+        return Ok(reply);
+    }
+    let mut compressed = vec![COMPRESSED];
+    zstd::stream::copy_encode(&reply[..], &mut compressed, 1)?;
+    Ok(compressed.into())
+}
+
+impl Answer {
+    /// Returns the reply to send to the client.
+    pub(crate) fn into_reply(self) -> io::Result<Bytes> {
+        match self.reply.split_first() {
+            Some((&COMPRESSED, rest)) => zstd::bulk::decompress(rest, MAX_LONG_REPLY_LEN).map(Bytes::from),
+            _ => Ok(self.reply),
+        }
+    }
 }

@@ -99,7 +99,8 @@ impl Interpreter {
             run.write(&Frame::error(error.clone()));
         }
         let CallRun { reply, has_watched_key_changed, execution: Execution { denial, draft, .. }, .. } = run;
-        let mut answer = Answer { reply: reply.freeze(), has_watched_key_changed, denial, flush: None };
+        let reply = call::compress_reply(reply.freeze()).map_err(|error| error.to_string())?;
+        let mut answer = Answer { reply, has_watched_key_changed, denial, flush: None };
         if result.is_err() {
             return Ok(Ending::Discard(call::encode(&answer)));
         }
@@ -156,7 +157,12 @@ impl CallRun<'_> {
             }
             Step::Answered(reply) => self.reply.extend_from_slice(reply),
         }
-        if self.reply.len() > MAX_CALL_LEN { Err(Abort(refusal_text(&reply_too_long()))) } else { Ok(()) }
+        if self.reply.len() <= MAX_CALL_LEN {
+            return Ok(());
+        }
+        let version = self.execution.environment.server()?.replica.engine().decided_version();
+        let max_len = if version >= ClusterVersion::V7 { call::MAX_LONG_REPLY_LEN } else { MAX_CALL_LEN };
+        if self.reply.len() > max_len { Err(Abort(refusal_text(&reply_too_long(max_len)))) } else { Ok(()) }
     }
 
     fn script(&mut self, database: Space, request: &ScriptRequest) -> Result<(), Abort> {

@@ -65,6 +65,13 @@ fn move_due_jobs(wire: &mut Wire) {
     assert_long_reply(&wire.words(), &expected);
 }
 
+/// Few commands pass all of the long jobs.
+fn search_in_transaction(wire: &mut Wire) {
+    wire.exchange("MULTI", "+OK");
+    (0..20).for_each(|_| wire.exchange("LREM ready 1 missing", "+QUEUED"));
+    wire.exchange("EXEC", &format!("*20{}", " :0".repeat(20)));
+}
+
 /// Each `SETBIT` rewrites a string of 1.2 MB.
 fn add_to_bloom_filter(wire: &mut Wire) {
     wire.exchange("SETBIT filter 9599999 0", ":0");
@@ -84,6 +91,21 @@ fn clear_cache(wire: &mut Wire) {
     wire.exchange("KEYS cache:*; GET kept", "*0; v");
 }
 
+/// The value does not exist yet, and its rewrites add up to 400 MB.
+fn append_in_transaction(wire: &mut Wire) {
+    wire.exchange("MULTI", "+OK");
+    for _ in 0..200 {
+        wire.exchange(&format!("APPEND log {}", "x".repeat(20_000)), "+QUEUED");
+    }
+    assert!(wire.say("EXEC").starts_with("*200"));
+    wire.exchange("STRLEN log", ":4000000");
+}
+
+fn return_more_than_one_message(wire: &mut Wire) {
+    send_script(wire, "return ('x'):rep(7e7)", &[]);
+    assert!(wire.reply() == format!("$70000000\r\n{}\r\n", "x".repeat(70_000_000)).as_bytes());
+}
+
 fn run_long_transaction(wire: &mut Wire) {
     let counts: String = (1..=70_000).map(|count| format!(" :{count}")).collect();
     assert_long_reply(&increment_in_transaction(wire, 70), &format!("*70000{counts}"));
@@ -97,8 +119,11 @@ fn solo_work_on_a_backlog_finishes() {
     let cluster = Cluster::start(&[]);
     let mut wire = cluster.wire(cluster.follower());
     move_due_jobs(&mut wire);
+    search_in_transaction(&mut wire);
     add_to_bloom_filter(&mut wire);
     clear_cache(&mut wire);
+    append_in_transaction(&mut wire);
+    return_more_than_one_message(&mut wire);
     run_long_transaction(&mut wire);
     cluster.finish();
 }

@@ -152,7 +152,7 @@ impl World {
                     node.checkpoint_done(info.as_ref());
                 }
                 Input::IncomingChecked(checked) => node.incoming_checked(checked)?,
-                Input::Calls(calls, reply) => node.submit_calls(calls, reply),
+                Input::Calls(calls, reply) => node.submit_calls(calls, None, reply),
                 Input::CloseCalls => node.close_calls(),
                 Input::Barrier(reads) => node.when_current(reads),
                 Input::Finalize => node.finalize_upgrade(Box::new(drop)),

@@ -125,6 +125,13 @@ pub enum ScriptMessage {
     Closing,
     /// The response to `Closing`: all calls that the sender has sent are answered.
     Closed,
+    /// The sender's round is long and still runs. It repeats this until the round ends. From cluster version 7.
+    Running,
+    /// Asks the leader to decline a group that has not begun, because its client has left. From cluster version 7.
+    Withdraw {
+        /// The group.
+        id: u64,
+    },
 }
 
 impl From<Handoff> for PeerMessage {

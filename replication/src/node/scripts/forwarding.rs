@@ -11,7 +11,7 @@
 
 use super::links::{Links, Route};
 use super::{group_size, is_kill, overloaded};
-use crate::batch::round::{CallOutcome, GroupReply};
+use crate::batch::round::{CallOutcome, GroupReply, Interest};
 use crate::batch::{Refusal, WriteError};
 use crate::constants::sizes::{CALL_WINDOW_BYTES, MAX_WAITING_BYTES};
 use crate::constants::timeouts::{DEPOSED_PART, LEADER_TIMEOUTS};
@@ -25,9 +25,16 @@ use std::collections::BTreeMap;
 
 struct Group {
     calls: Vec<Bytes>,
+    interest: Option<Interest>,
     reply: GroupReply,
     /// The tick at which it was added.
     added: u64,
+}
+
+impl Group {
+    fn is_abandoned(&self) -> bool {
+        self.interest.as_ref().is_some_and(|interest| interest.strong_count() == 0)
+    }
 }
 
 struct Sent {
@@ -35,6 +42,7 @@ struct Sent {
     route: Route,
     ballot: Ballot,
     since: u64,
+    is_withdrawn: bool,
 }
 
 #[derive(Default)]
@@ -56,9 +64,9 @@ impl Forwarding {
         self.waiting.len() + self.sent.len()
     }
 
-    pub(super) fn add(&mut self, core: &mut Core, calls: Vec<Bytes>, reply: GroupReply) {
+    pub(super) fn add(&mut self, core: &mut Core, calls: Vec<Bytes>, interest: Option<Interest>, reply: GroupReply) {
         self.bytes += group_size(&calls);
-        let group = Group { calls, reply, added: core.cx.now };
+        let group = Group { calls, interest, reply, added: core.cx.now };
         if let Some(refusal) = core.refusal() {
             return self.fail(&mut core.cx, group, refusal.into());
         }
@@ -87,13 +95,24 @@ impl Forwarding {
             let ballot = core.paxos().promise();
             links.send(&mut core.cx, route, ScriptMessage::Run { id, ballot, calls: group.calls.clone() });
             self.sent_bytes += group_size(&group.calls);
-            self.sent.insert(id, Sent { group, route, ballot, since: core.cx.now });
+            self.sent.insert(id, Sent { group, route, ballot, since: core.cx.now, is_withdrawn: false });
         }
     }
 
     /// Takes the oldest waiting group. If the window is full, which a busy script can cause, takes only a kill.
     fn take_sendable(&mut self) -> Option<(u64, Group)> {
         self.waiting.extract_if(.., |_, group| self.sent_bytes < CALL_WINDOW_BYTES || is_kill(&group.calls)).next()
+    }
+
+    /// Takes back the groups whose clients have given up. One that pops a job would lose it.
+    pub(super) fn withdraw_abandoned(&mut self, cx: &mut Context, links: &mut Links) {
+        for (_, group) in self.waiting.extract_if(.., |_, group| group.is_abandoned()).collect::<Vec<_>>() {
+            self.fail(cx, group, abandoned());
+        }
+        for (&id, sent) in self.sent.iter_mut().filter(|(_, sent)| !sent.is_withdrawn && sent.group.is_abandoned()) {
+            sent.is_withdrawn = true;
+            links.send(cx, sent.route, ScriptMessage::Withdraw { id });
+        }
     }
 
     /// Sends `Closed` to a stopping peer once it has answered all calls.
@@ -103,9 +122,13 @@ impl Forwarding {
 
     pub(super) fn answered(&mut self, cx: &mut Context, route: Route, id: u64, outcomes: Vec<CallOutcome>) {
         let is_expected = |_: &u64, sent: &mut Sent| sent.route == route && outcomes.len() <= sent.group.calls.len();
-        let Some((_, Sent { group, .. })) = self.sent.extract_if(id..=id, is_expected).next() else { return };
+        let Some((_, Sent { group, is_withdrawn, .. })) = self.sent.extract_if(id..=id, is_expected).next() else {
+            return;
+        };
         self.sent_bytes -= group_size(&group.calls);
-        if outcomes.is_empty() {
+        if outcomes.is_empty() && is_withdrawn {
+            self.fail(cx, group, abandoned());
+        } else if outcomes.is_empty() {
             self.declined_by = Some(route);
             self.waiting.insert(id, group);
         } else {
@@ -180,6 +203,10 @@ impl Forwarding {
         self.bytes -= group_size(&group.calls);
         cx.emit(Output::AnswerCalls(group.reply, outcomes));
     }
+}
+
+fn abandoned() -> WriteError {
+    Refusal::Unavailable("the client has left; the request was not executed".into()).into()
 }
 
 fn timed_out(core: &Core) -> Refusal {

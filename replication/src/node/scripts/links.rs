@@ -125,6 +125,6 @@ fn len(message: &ScriptMessage) -> usize {
     match message {
         ScriptMessage::Run { calls, .. } => calls.iter().map(Bytes::len).sum(),
         ScriptMessage::Ran { outcomes, .. } => outcomes.iter().flatten().map(Bytes::len).sum(),
-        ScriptMessage::Closing | ScriptMessage::Closed => 0,
+        ScriptMessage::Closing | ScriptMessage::Closed | ScriptMessage::Running | ScriptMessage::Withdraw { .. } => 0,
     }
 }

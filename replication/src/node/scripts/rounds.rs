@@ -13,13 +13,13 @@
 //! extended to the duration of the last commit, for as long as no proposal waits.
 
 use super::links::{Links, Route};
-use super::runaways::{Cause, Runaways};
+use super::runaways::{Cause, Runaways, subject};
 use super::{group_size, is_kill, overloaded};
 use crate::batch::round::{CallOutcome, Completed, Results, Round, RoundHandle, Stage, TIME_SLICE};
 use crate::batch::{self, BatchOutcome, LocalBatch, LocalCommand, Refusal, WriteError};
 use crate::constants::sizes::{MAX_BODY_LEN, MAX_GROUP_CALLS, MAX_ROUND_CALLS, MAX_WAITING_BYTES};
 use crate::constants::timeouts::{
-    BUSY_PART, BUSY_REPORT_TICKS, BUSY_THRESHOLD, DRAIN_PART, MAX_BUSY_TIME, MAX_YIELD, SCRIPT_PART,
+    BUSY_LEASE_TICKS, BUSY_PART, BUSY_REPORT_TICKS, BUSY_THRESHOLD, DRAIN_PART, MAX_BUSY_TIME, MAX_YIELD, SCRIPT_PART,
 };
 use crate::core::Core;
 use crate::core::context::output::{Channel, Output};
@@ -48,6 +48,7 @@ struct Group {
     calls: Vec<Bytes>,
     /// The tick at which it arrived.
     since: u64,
+    is_withdrawn: bool,
 }
 
 impl Group {
@@ -70,6 +71,7 @@ impl Group {
         matches!(core.paxos().leadership(), Leadership::Leads | Leadership::Prepares)
             && self.ballot == core.paxos().promise()
             && self.origin.is_open(&core.cx)
+            && !self.is_withdrawn
     }
 }
 
@@ -137,7 +139,7 @@ impl Rounds {
         ballot: Ballot,
         calls: Vec<Bytes>,
     ) {
-        let group = Group { origin, id, ballot, calls, since: core.cx.now };
+        let group = Group { origin, id, ballot, calls, since: core.cx.now, is_withdrawn: false };
         let is_member = match origin {
             Route::Own => true,
             Route::Peer(peer, _) => core.configuration().has_member(peer),
@@ -151,6 +153,15 @@ impl Rounds {
         } else {
             self.queued_bytes += group_size(&group.calls);
             self.queue.push_back(group);
+        }
+    }
+
+    /// Keeps a group from beginning. A call that is already running continues, so that its backlog is cleared.
+    pub(super) fn withdraw(&mut self, origin: Route, id: u64) {
+        let in_round = if let State::Running(running) = &mut self.state { &mut running.groups[..] } else { &mut [] };
+        let mut groups = in_round.iter_mut().chain(&mut self.queue);
+        if let Some(group) = groups.find(|group| (group.origin, group.id) == (origin, id)) {
+            group.is_withdrawn = true;
         }
     }
 
@@ -185,7 +196,7 @@ impl Rounds {
     }
 
     /// Accounts for a round's time. A long round makes this replica busy, until its batch is executed.
-    pub(super) fn tick(&mut self, core: &mut Core) {
+    pub(super) fn tick(&mut self, core: &mut Core, links: &mut Links) {
         let cx = &mut core.cx;
         if let State::Running(running) = &mut self.state {
             let threshold = BUSY_THRESHOLD.min(cx.options.request_timeout / BUSY_PART);
@@ -201,6 +212,10 @@ impl Rounds {
             cx.request_clock.on_busy();
             if cx.now.is_multiple_of(BUSY_REPORT_TICKS) {
                 cx.broadcast(Channel::Control, &PeerMessage::Busy);
+                if matches!(self.state, State::Running(_)) {
+                    cx.broadcast(Channel::Control, &PeerMessage::Script(ScriptMessage::Running));
+                    links.send(cx, Route::Own, ScriptMessage::Running);
+                }
             }
         }
     }
@@ -239,7 +254,13 @@ impl Rounds {
                     || interruption.is_some()
                     || is_late(core, running.charged_since(core), running.write_ticks, max_run) =>
             {
-                self.propose(core, recovery, running, interruption.unwrap_or(Cause::Timeout))
+                self.propose(core, recovery, running, Some(interruption.unwrap_or(Cause::Timeout)))
+            }
+            // The earlier clients of a long round could give up on calls that have taken effect. Commit those now.
+            State::Running(running)
+                if self.busy_until > 0 && running.handle.completed_calls() >= running.groups[0].calls.len() =>
+            {
+                self.propose(core, recovery, running, None)
             }
             state => state,
         };
@@ -326,20 +347,22 @@ impl Rounds {
     }
 
     /// Ends a round, proposes the writes of its complete calls, and returns the next state. A call that is still
-    /// running is aborted for `cause`.
-    fn propose(&mut self, core: &mut Core, recovery: &Recovery, running: Running, cause: Cause) -> State {
+    /// running is aborted for `cause`, or else starts again in a later round.
+    fn propose(&mut self, core: &mut Core, recovery: &Recovery, running: Running, cause: Option<Cause>) -> State {
         let since = running.charged_since(core);
         let Running { handle, mut groups, guard, clock_ms, .. } = running;
         let Results { stage, script, mut calls, mut transactions, encoded } = handle.end();
-        if stage == Stage::InCall {
+        let cause = cause.filter(|_| stage == Stage::InCall);
+        if cause.is_some() {
             let text = format!(
-                "the script ran for more than {} ms, so it had no effect; do less in each call, \
+                "the {} ran for more than {} ms, so it had no effect; do less in each call, \
                  or raise --script-timeout-ms",
+                subject(script),
                 core.cx.script_timeout().as_millis()
             );
             calls.push(Completed { reply: Err(Refusal::Rejected(text)), has_writes: false, script });
         }
-        self.runaways.review(&core.cx, &mut calls, since, (stage == Stage::InCall).then_some(cause));
+        self.runaways.review(&core.cx, &mut calls, since, cause);
         // The groups in which no call has run wait for the next round.
         let mut begun_groups = 0;
         let mut covered_calls = 0;
@@ -363,7 +386,11 @@ impl Rounds {
                 }
             }
         }
-        let next = yield_after(core, since);
+        let next = match yield_after(core, since) {
+            // Connections hold their writes back until they learn that the round is over.
+            State::Open if self.busy_until > 0 => State::Yielding { until: core.cx.now + 2 * BUSY_LEASE_TICKS },
+            next => next,
+        };
         let batch = match encoded {
             Some((content, payload)) => {
                 let commands = transactions.into_iter().map(|command| LocalCommand { command, is_ordered: true });

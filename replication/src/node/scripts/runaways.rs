@@ -33,7 +33,8 @@ pub(super) enum Cause {
 }
 
 struct Penalty {
-    script: ScriptId,
+    /// `None` stands for all large requests without a script.
+    script: Option<ScriptId>,
     cause: Cause,
     /// The tick at which it expires.
     until: u64,
@@ -59,14 +60,13 @@ impl Runaways {
         if cx.now <= since + cx.options.ticks(SCRIPT_BUSY_TIME) {
             return None;
         }
-        let script = round.script()?;
         if !self.waiting_kills.is_empty() {
             return Some(Cause::Kill);
         }
-        self.short_limit(cx, script).filter(|_| is_long(cx, since))
+        self.short_limit(cx, round.script()).filter(|_| is_long(cx, since))
     }
 
-    fn short_limit(&self, cx: &Context, script: ScriptId) -> Option<Cause> {
+    fn short_limit(&self, cx: &Context, script: Option<ScriptId>) -> Option<Cause> {
         let active = || self.penalties.iter().filter(|penalty| cx.now < penalty.until);
         let own = active().find(|penalty| penalty.script == script).map(|penalty| match penalty.cause {
             Cause::Kill => (penalty.until, "an earlier call was killed"),
@@ -83,6 +83,7 @@ impl Runaways {
     pub(super) fn review(&mut self, cx: &Context, calls: &mut [Completed], since: u64, interruption: Option<Cause>) {
         if let Some(Completed { reply: Err(Refusal::Rejected(text)), script, .. }) = calls.last_mut() {
             let cause = interruption.unwrap_or(Cause::OtherLimit);
+            let subject = subject(*script);
             let short_ms = SHORT_SCRIPT_TIMEOUT.as_millis();
             if cause == Cause::Kill {
                 *text = "Script killed by user with SCRIPT KILL... It had no effect".into();
@@ -90,16 +91,13 @@ impl Runaways {
             } else if let Cause::ShortTimeout { reason, until } = cause {
                 let seconds = cx.options.tick.mul_f64((until - cx.now) as f64).as_secs() + 1;
                 *text = format!(
-                    "the script ran for more than {short_ms} ms, so it had no effect; this short time limit applies \
+                    "the {subject} ran for more than {short_ms} ms, so it had no effect; this short time limit applies \
                      because {reason} (see SHOW HISTORY); do less in each call, or retry when it expires in {seconds} s"
                 );
             }
-            if let Some(script) = *script
-                && (cause == Cause::Kill || is_long(cx, since))
-                && self.penalize(cx, script, cause)
-            {
+            if (cause == Cause::Kill || is_long(cx, since)) && self.penalize(cx, *script, cause) {
                 let seconds = SCRIPT_PENALTY_TIME.as_secs();
-                *text += &format!("; for the next {seconds} s, this script has a time limit of {short_ms} ms");
+                *text += &format!("; for the next {seconds} s, this {subject} has a time limit of {short_ms} ms");
             }
         }
         for call in calls {
@@ -112,7 +110,7 @@ impl Runaways {
     }
 
     /// Gives a script the short limit, and returns whether it had a longer one.
-    fn penalize(&mut self, cx: &Context, script: ScriptId, cause: Cause) -> bool {
+    fn penalize(&mut self, cx: &Context, script: Option<ScriptId>, cause: Cause) -> bool {
         let has_long_limit = cx.allows_long_scripts()
             && cx.script_timeout() > SHORT_SCRIPT_TIMEOUT
             && self.short_limit(cx, script).is_none();
@@ -137,6 +135,11 @@ impl Runaways {
             links.send(cx, origin, ScriptMessage::Ran { id, outcomes });
         }
     }
+}
+
+/// Names a call in an error.
+pub(super) fn subject(script: Option<ScriptId>) -> &'static str {
+    if script.is_some() { "script" } else { "request" }
 }
 
 fn is_long(cx: &Context, since: u64) -> bool {

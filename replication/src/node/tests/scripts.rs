@@ -41,7 +41,7 @@ pub(super) fn finish(mut round: Round) {
 pub(super) fn call(cluster: &mut Cluster, at: u8, keys: &[&str]) -> Outcomes {
     let answer = Outcomes::default();
     let (told, calls) = (Arc::clone(&answer), keys.iter().map(|key| key.to_string().into()).collect());
-    cluster.node(at).submit_calls(calls, Box::new(move |outcomes| *told.lock() = Some(outcomes)));
+    cluster.node(at).submit_calls(calls, None, Box::new(move |outcomes| *told.lock() = Some(outcomes)));
     answer
 }
 
@@ -207,6 +207,40 @@ fn lock_that_has_waited_for_a_long_round_gets_its_whole_lifetime() {
     assert!(!wait(&mut cluster, &first).unwrap()[0].is_failure());
     let second = cluster.execute(leader, lock);
     assert!(wait(&mut cluster, &second).unwrap()[0].is_failure());
+}
+
+#[test]
+fn calls_of_clients_that_leave_during_a_long_round_do_not_run() {
+    let (mut cluster, leader, _) = impatient();
+    let (_, round) = begin(&mut cluster, leader, &["n"]);
+    let client: Arc<dyn Send + Sync> = Arc::new(());
+    for at in 1..=3 {
+        cluster.node(at).submit_calls(vec!["n".into()], Some(Arc::downgrade(&client)), Box::new(drop));
+    }
+    cluster.run(50);
+    let patient = call(&mut cluster, leader, &["n"]);
+    drop(client);
+    cluster.run(10);
+    assert!((1..=3).all(|at| cluster.node(at).awaits_long_script()));
+    finish(round);
+    assert_eq!(values(&mut cluster, &patient), [2]);
+    cluster.run(50);
+    assert_eq!(count(&mut cluster, leader), 2);
+    assert!((1..=3).all(|at| !cluster.node(at).awaits_long_script() && cluster.node(at).scripts.outstanding() == 0));
+}
+
+#[test]
+fn earlier_client_of_a_round_does_not_wait_for_its_long_call() {
+    let (mut cluster, leader, _) = impatient();
+    let short = call(&mut cluster, leader, &["n"]);
+    let (long, mut round) = begin(&mut cluster, leader, &["n"]);
+    assert!(round.run_next(interpret));
+    assert!(round.run_next(|call, draft| {
+        cluster.run(30);
+        assert!(short.lock().is_some());
+        interpret(call, draft)
+    }));
+    assert_eq!([short, long].map(|answer| values(&mut cluster, &answer)), [[1], [2]]);
 }
 
 #[test]

@@ -110,6 +110,9 @@ impl Router<'_> {
             // Earlier reads that are still pending must not see this write.
             return self.defer(command, shape);
         }
+        if self.context.server.replica.awaits_long_script() {
+            return self.pipeline.hold_back(command, shape, operation::await_script);
+        }
         self.context.server.redelivery.substitute(&mut command);
         if matches!(command.action, Action::Delivery(_))
             && !self.context.deliveries.admit_take(&self.context.server, self.client.id())

@@ -1,6 +1,6 @@
 //! Operations: long-running requests that block their own connection but no other.
 
-use crate::config::timeouts::{STALL_CHECK_INTERVAL, THROTTLE_TIMEOUT};
+use crate::config::timeouts::{SCRIPT_CHECK_INTERVAL, STALL_CHECK_INTERVAL, THROTTLE_TIMEOUT};
 use crate::connection::ThreadContext;
 use crate::connection::admin::backup::Transfer;
 use crate::connection::admin::export::Snapshot;
@@ -71,7 +71,7 @@ pub(crate) enum OperationResult {
     WatchedKeyAppeared(Command, Shape),
     /// The whole state is available, so this read can be submitted to the replicated log.
     Submit(Command, Shape),
-    /// A write has waited for the ordered time to be confirmed or for messages to be routed, and is checked again.
+    /// A write has waited for a script, for the ordered time or for messages to be routed, and is checked again.
     Retry(Command, Shape),
     /// A heavy write has waited for its permit, and is checked again.
     Admitted(Command, Shape, Permit),
@@ -138,6 +138,17 @@ pub(crate) fn confirm_ordered_time(context: &Rc<ThreadContext>, command: Command
             Ok(Err(refusal)) => OperationResult::Refused(refusal),
             Err(_) => OperationResult::Close,
         }
+    })
+}
+
+/// Holds back a write until a long script has ended, so that it is dropped if its client gives up.
+pub(crate) fn await_script(context: &Rc<ThreadContext>, command: Command, shape: Shape) -> Operation {
+    let replica = Arc::clone(&context.server.replica);
+    Box::pin(async move {
+        while replica.awaits_long_script() {
+            tokio::time::sleep(SCRIPT_CHECK_INTERVAL).await;
+        }
+        OperationResult::Retry(command, shape)
     })
 }
 

@@ -3,11 +3,11 @@
 //! A small heap can refer to one string or table many times, so both conversions bound their output.
 
 use super::Abort;
-use super::limits::{abort, check_limits, out_of_memory};
+use super::limits::{abort, check_limits, max_memory, out_of_memory};
 use crate::resp::{Arguments, ProtocolVersion, ReplyWriter};
 use bytes::Bytes;
 use mlua::{Lua, LuaString, MultiValue, Table, Value};
-use skink_engine::command::{Double, MAX_REPLY_LEN};
+use skink_engine::command::Double;
 
 /// Maximum nesting of tables in a reply.
 pub(super) const MAX_DEPTH: usize = 1000;
@@ -60,7 +60,7 @@ impl ReplyEncoder {
         script_version: ProtocolVersion,
         out: &mut ReplyWriter<'_>,
     ) -> mlua::Result<()> {
-        let max_len = out.buffered_len() + MAX_REPLY_LEN;
+        let max_len = out.buffered_len() + max_memory(lua);
         Encoding { lua, tags: &self.tags, script_version, out, max_len }.value(value, 0)
     }
 }
@@ -91,7 +91,7 @@ impl Encoding<'_, '_> {
         if self.out.buffered_len() > self.max_len {
             let text = format!(
                 "ERR script exceeded the reply limit of {} MiB and had no effect; return less at a time",
-                MAX_REPLY_LEN >> 20
+                max_memory(self.lua) >> 20
             );
             return Err(abort(self.lua, Abort(text)));
         }

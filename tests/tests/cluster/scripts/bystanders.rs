@@ -35,7 +35,7 @@ fn solo_long_script_fails_no_other_client() {
     };
     wait_until("all to serve", || health().iter().all(|(serves, ..)| *serves), String::new);
     let mut caller = cluster.wire(cluster.follower());
-    caller.exchange("SET k old; RPUSH queue:a job job job", "+OK; :3");
+    caller.exchange("SET k old; RPUSH queue:a job job job; RPUSH plain job", "+OK; :3; :1");
     let before = health();
     let [mut workers, mut readers] = [(); 2].map(|()| REPLICAS.map(|replica| cluster.wire(replica)));
     workers.iter_mut().for_each(|worker| worker.exchange("BRPOP queue:a 0", "*2 queue:a job"));
@@ -51,6 +51,15 @@ fn solo_long_script_fails_no_other_client() {
         }
     }
     readers.iter_mut().for_each(|reader| reader.exchange("GET k", "old"));
+    // These clients come once the script is known to be long, and time out.
+    std::thread::sleep(Duration::from_secs(2));
+    let pops = ["RPOP plain", "BRPOP plain 2", "EVAL redis.call('RPOP','plain') 0"];
+    let mut impatient = REPLICAS.map(|replica| pops.map(|pop| (cluster.wire(replica), pop)));
+    impatient.iter_mut().flatten().for_each(|(wire, pop)| wire.exchange(pop, ""));
+    std::thread::sleep(Duration::from_secs(1));
+    drop(impatient);
+    // This one never meant to read its reply.
+    cluster.wire(1).exchange("SET unanswered 1", "");
     while readers.iter_mut().all(|reader| reader.call(&[b"GET", b"k"]) == b"$3\r\nold\r\n") {
         assert_eq!(health(), before);
         std::thread::sleep(Duration::from_millis(200));
@@ -59,7 +68,8 @@ fn solo_long_script_fails_no_other_client() {
     caller.exchange("", ":1");
     waiting.iter_mut().for_each(|(wire, reply)| wire.exchange("", reply));
     leader.wait_for_info("deliveries_open", |open| open == 0);
-    caller.exchange("LLEN queue:a", ":0");
+    wait_until("the last write", || cluster.wire(1).say("EXISTS unanswered").starts_with(":1"), String::new);
+    caller.exchange("LLEN queue:a; EVAL return(redis.call('LLEN','plain')) 0", ":0; :1");
     assert_eq!(health(), before);
     cluster.finish();
 }

@@ -14,7 +14,7 @@ fn restores_keep_scripts_and_undo_their_flush() {
     let server = Server::start(&[SMALL, LONG_TIMEOUT, &options].concat());
     let mut wire = server.wire();
     let count = format!("EVALSHA {} 0", load(&mut wire, "return redis.call('INCR', 'n')"));
-    assert!(eval(&mut wire, "redis.call('FLUSHALL') return ('x'):rep(1e8)").contains("had no effect"));
+    assert!(eval(&mut wire, "redis.call('FLUSHALL') return ('x'):rep(3e8)").contains("had no effect"));
     let flush = r#"EVAL "redis.call('INCR', 'n') return redis.call('FLUSHALL')" 0"#;
     check(&mut wire, &format!("{count}; GET n; {count}; {flush}; {count}"), ":1; 1; :2; +OK; :1");
     check(&mut wire, r#"STATEMENT "BACKUP TO 'backup'""#, "*");

@@ -1,6 +1,7 @@
 //! What the bit commands, `INCRBYFLOAT` and `LCS` do beyond their ordinary replies: expiry, `WATCH` and limits.
 
 use super::check;
+use skink_tests::cluster::wait_until;
 use skink_tests::wire::pipeline;
 use skink_tests::{Server, Watchdog};
 
@@ -61,15 +62,18 @@ fn transaction_parses_a_limited_number_of_long_floats() {
     let _watchdog = Watchdog::minutes(5, "transaction_parses_a_limited_number_of_long_floats");
     let server = Server::start(&[]);
     let mut wire = server.wire();
-    for (line, expected) in [("INCRBYFLOAT short 0.1", "*8194"), ("INCRBYFLOAT long 1e4000", "-ERR the command or")] {
+    // No estimate knows that the transaction itself makes the value long, so it is not a large request.
+    for (first, expected) in [("SET number 0.1", "*8001"), ("SET number 1e4000", "-ERR the command or")] {
         wire.say("MULTI");
-        for _ in 0..34 {
-            wire.send(&pipeline(&[line; 241]));
-            (0..241).for_each(|_| assert_eq!(wire.reply(), b"+QUEUED\r\n"));
+        wire.say(first);
+        for _ in 0..32 {
+            wire.send(&pipeline(&["INCRBYFLOAT number 0.1"; 250]));
+            (0..250).for_each(|_| assert_eq!(wire.reply(), b"+QUEUED\r\n"));
         }
         let reply = wire.say("EXEC");
         assert!(reply.starts_with(expected), "{reply:.100}");
     }
+    wait_until("the report", || server.log().contains("aborted request from"), || server.log());
 }
 
 /// The server pauses such a pipeline for other clients, and must resume it without further input.

@@ -53,7 +53,7 @@ fn every_exceeded_limit_is_reported() {
         ("pcall(string.rep, 'x', 2e9)", "memory limit"),
         ("redis.pcall('SET', 'k', ('x'):rep(2^21))", "--max-value-mb"),
         ("redis.pcall('GET', ('k'):rep(5000))", "use a shorter key"),
-        ("local t, s = {}, ('x'):rep(2^20) for i = 1, 61 do t[i] = s end return t", "the reply would have"),
+        ("local t = {('x'):rep(1e6)} for i = 1, 9 do t = {t, t} end return t", "reply limit"),
         (&" ".repeat(300_000), "pass its data as arguments"),
     ] {
         assert!(eval(&mut wire, source).contains(reason), "{reason}");

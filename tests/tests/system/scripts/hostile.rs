@@ -49,7 +49,11 @@ fn solo_size_limits_discard_writes() {
         ("local t, s = {}, ('x'):rep(1e6) for i = 1, 300 do t[i] = s .. i end", "memory limit of 256 MiB"),
         ("local t = {('x'):rep(1e6)} for i = 1, 30 do t = {t, t} end return t", "reply limit"),
         ("local t = {('x'):rep(1e6)} for i = 1, 10 do t = {t, t} end cmsgpack.pack(t)", "memory limit"),
-        ("local t, s = {}, ('x'):rep(2^20) for i = 1, 61 do t[i] = s end return t", "the reply would have"),
+        (
+            "local t = {} for i = 1, 5e4 do t[i] = redis.sha1hex(i) end local s = table.concat(t) \
+             t = {} for i = 1, 70 do t[i] = s end return t",
+            "the reply would have",
+        ),
         ("redis.pcall('SET', 'long', ('x'):rep(2^21))", "the value would have"),
         ("for i = 1, 600 do redis.pcall('SET', i, ('x'):rep(1e6)) end", "memory limit of 512 MiB"),
         (

@@ -12,6 +12,8 @@ use std::time::Duration;
 /// Ticks between the short limit and the timeout of [`patient`], and beyond both.
 const SLOW: usize = 120;
 const ENDLESS: usize = 220;
+/// Stands for a large plain request.
+const NO_SCRIPT: u8 = 0;
 
 fn kill(cluster: &mut Cluster, at: u8) -> Outcomes {
     call(cluster, at, &[str::from_utf8(KILL_CALL).unwrap()])
@@ -25,7 +27,7 @@ fn has_killed(cluster: &mut Cluster, kill: &Outcomes) -> bool {
 fn run_script(mut round: Round, script: u8, during: impl FnOnce()) {
     let current = round.current_script();
     assert!(round.run_next(|call, draft| {
-        current.set(Some([script; 20]));
+        current.set((script != NO_SCRIPT).then_some([script; 20]));
         let ending = interpret(call, draft);
         during();
         ending
@@ -145,7 +147,7 @@ fn short_limit_applies_to_all_while_three_scripts_have_timed_out() {
 #[test]
 fn kills_shorten_the_limit_only_of_their_victims() {
     let cluster = &mut patient(Cluster::new(1));
-    for script in 1..=3 {
+    for script in NO_SCRIPT..=3 {
         let (_, round) = begin(cluster, 1, &["n"]);
         let kill = kill(cluster, 1);
         run_script(round, script, || assert!(has_killed(cluster, &kill)));

@@ -49,7 +49,7 @@ pub(crate) fn kill(server: &ServerContext, actor: Actor) -> Operation {
     server.history.record(Event::new(Kind::Command, "SCRIPT KILL").by(actor));
     let (sender, receiver) = oneshot::channel();
     let reply = move |mut outcomes: Vec<CallOutcome>| drop(sender.send(outcomes.remove(0)));
-    server.replica.submit_calls(vec![KILL_CALL.into()], Box::new(reply));
+    server.replica.submit_calls(vec![KILL_CALL.into()], None, Box::new(reply));
     let outcome = unless_stalled(Arc::clone(&server.replica), receiver, |errors| errors.uncertain);
     Box::pin(async move {
         match outcome.await {

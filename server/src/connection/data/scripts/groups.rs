@@ -66,6 +66,7 @@ impl SentGroup {
         let group = backlog.lock().next_group();
         let (sender, receiver) = oneshot::channel();
         let (weak_server, backlog) = (Arc::downgrade(server), Arc::downgrade(backlog));
+        let interest = backlog.clone();
         let reply = move |outcomes: Vec<CallOutcome>| {
             let Some(server) = weak_server.upgrade() else { return };
             let outcomes: Vec<_> = outcomes.into_iter().map(|outcome| decode(&server, &caller, outcome)).collect();
@@ -78,7 +79,7 @@ impl SentGroup {
             }
             drop(sender.send(Ok(GroupAnswer { outcomes, next })));
         };
-        server.replica.submit_calls(group, Box::new(reply));
+        server.replica.submit_calls(group, Some(interest), Box::new(reply));
         SentGroup(receiver)
     }
 

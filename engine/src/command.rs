@@ -43,6 +43,7 @@ mod evaluation;
 mod float;
 mod local_read;
 mod missing;
+mod notification;
 mod options;
 mod overlay;
 mod pattern;
@@ -52,6 +53,7 @@ mod range;
 mod reply;
 pub(crate) mod script_index;
 mod sequence;
+mod settings;
 mod shared;
 mod sizes;
 mod stepwise;
@@ -80,6 +82,7 @@ pub use keyspace::KeyspaceCommand;
 pub use list::ListCommand;
 pub use local_read::ReadTime;
 pub(crate) use local_read::read_local;
+pub use notification::{EventClass, InvalidNotifications, KeyEvent, Message, Notifications};
 pub use options::{Condition, Expiry, Unmet};
 pub use pattern::{Matcher, Pattern};
 pub use pending::PendingWrite;
@@ -89,6 +92,8 @@ pub use reply::{CommandError, Corruption, Entry, Reply, Versioned};
 pub use script_index::ScriptId;
 pub use sequence::{Form, Item, Sequence};
 pub use set::SetCommand;
+pub(crate) use settings::AtomicSettings;
+pub use settings::Settings;
 pub use shared::{bytes as shared_bytes, share};
 pub use sizes::{
     DEFAULT_MAX_VALUE_LEN, HIGHEST_MAX_VALUE_LEN, MAX_DRAFT_MEMORY, MAX_EFFECTS, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND,
@@ -156,6 +161,8 @@ pub enum Action {
     Delivery(DeliveryCommand),
     /// The changed records of a call that has outgrown a transaction.
     Apply(Box<Apply>),
+    /// Selects the keyspace notifications: [`Reply::Written`]. It is never part of a transaction.
+    SetNotifications(Notifications),
 }
 
 /// A transaction is described and evaluated through its parts, so here it stands for a nested one.
@@ -183,10 +190,8 @@ impl Action {
             Action::Stream(command) => command.describe(),
             Action::Publish(command) => command.describe(),
             Action::Delivery(command) => command.describe(),
-            Action::Apply(_) => Apply::DESCRIPTION,
-            Action::Finalize(version) => {
-                Description { since: *version, keys: Keys::All, usage: Usage::Write, ..Description::NOTHING }
-            }
+            Action::Apply(_) | Action::SetNotifications(_) => Description::barrier(ClusterVersion::V7),
+            Action::Finalize(version) => Description::barrier(*version),
         }
     }
 
@@ -208,8 +213,8 @@ impl Action {
             Action::Stream(command) => command.evaluate(cx),
             Action::Publish(command) => command.evaluate(cx),
             Action::Delivery(command) => command.evaluate(cx),
-            // The version is not a record, so the store changes it itself.
-            Action::Finalize(_) => Ok(Reply::Written(cx.context.revision)),
+            // The settings are not a record, so the store changes them itself.
+            Action::Finalize(_) | Action::SetNotifications(_) => Ok(Reply::Written(cx.context.revision)),
         }
     }
 }
@@ -253,7 +258,7 @@ impl Command {
             Action::Transaction(_) | Action::Database(_) | Action::String(_) | Action::Bitmap(_) => false,
             Action::Keyspace(KeyspaceCommand::Read { types, .. }) => !types.is_empty(),
             Action::Keyspace(command) => matches!(command.describe().keys, Keys::Transfer { .. }),
-            Action::HyperLogLog(_) | Action::Finalize(_) | Action::Apply(_) => false,
+            Action::HyperLogLog(_) | Action::Finalize(_) | Action::Apply(_) | Action::SetNotifications(_) => false,
             _ => true,
         })
     }

@@ -40,7 +40,6 @@
 
 mod draft;
 mod open;
-mod outbox;
 mod restore;
 
 #[cfg(test)]
@@ -52,10 +51,9 @@ pub use crate::checkpoint::{CheckpointInfo, Cut, MAX_HOLD, PinnedCheckpoint, Spa
 pub use crate::directory::create::{EngineOptions, Identity};
 pub use crate::maintenance::{Compaction, CompactionStatus};
 pub use crate::pacing::debt::Gauges;
-pub use crate::store::{Among, ChangeFeed, Found, OpenDelivery, OrphanCursor, PinnedCut, Version};
+pub use crate::store::{Among, ChangeFeed, Found, OpenDelivery, OrphanCursor, PinnedCut, Published, Version};
 pub use draft::{Draft, DraftError};
 pub use open::Opened;
-pub use outbox::Published;
 pub use restore::{Interrupt, Lineage, RestoreError, RestoreInfo, RestoreOptions, RestoreSource, Rewrite};
 
 use crate::backup::Backups;
@@ -63,7 +61,7 @@ use crate::backup::archive::Archive;
 use crate::checkpoint::Checkpoints;
 use crate::checkpoint::transfer::Receiver;
 use crate::command::{Access, ClusterVersion, Command, NotFinalized, Reply};
-use crate::command::{Context, ReadTime, Size, Stored};
+use crate::command::{Context, ReadTime, Settings, Size, Stored};
 use crate::directory::manifest::{Manifest, ProxyPosition};
 use crate::directory::{Directory, Format, OpenDirectory};
 use crate::env::Environment;
@@ -77,8 +75,6 @@ use crate::position::{Instance, LogPosition, Revision};
 use crate::segment::SegmentCut;
 use crate::store::{self, Store};
 use crate::wal::LogFiles;
-use outbox::Outbox;
-use parking_lot::Mutex;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -96,7 +92,6 @@ pub struct Engine {
     archive: Arc<Archive>,
     backups: Arc<Backups>,
     maintenance: Maintenance,
-    outbox: Mutex<Outbox>,
 }
 
 impl Engine {
@@ -131,7 +126,13 @@ impl Engine {
 
     /// Returns the cluster version of the state. It trails the decided version while older commands are replayed.
     pub fn version(&self) -> ClusterVersion {
-        self.store.version()
+        self.settings().version
+    }
+
+    /// Returns the state's replicated settings.
+    #[inline]
+    pub fn settings(&self) -> Settings {
+        self.store.settings()
     }
 
     /// Returns the highest cluster version known to be decided. A command that is ordered from now on executes at this
@@ -155,9 +156,9 @@ impl Engine {
         self.data.record_version(version)
     }
 
-    /// Gives the state the cluster version of a donor's cut. It must be [recorded](Engine::record_version) first.
-    pub fn adopt_version(&self, version: ClusterVersion) {
-        self.store.set_version(version);
+    /// Gives the state the settings of a donor's cut. Their version must be [recorded](Engine::record_version) first.
+    pub fn adopt_settings(&self, settings: Settings) {
+        self.store.set_settings(settings);
     }
 
     // Commands
@@ -174,12 +175,7 @@ impl Engine {
     /// [`Engine::note_ahead`] for an exception.
     #[inline]
     pub fn execute(&self, command: &Command, context: Context) -> Result<Reply, Fault> {
-        if command.messages().next().is_none() {
-            return self.store.execute(command, context);
-        }
-        self.store
-            .execute(command, context)
-            .inspect(|reply| self.outbox.lock().record(command, reply, context.revision))
+        self.store.execute(command, context)
     }
 
     /// Executes the first of these consecutive commands together, and returns their replies. The outcome is that of
@@ -191,13 +187,7 @@ impl Engine {
         &self,
         commands: impl Iterator<Item = (&'c Command, Context)> + Clone,
     ) -> Result<Vec<Reply>, Fault> {
-        let replies = self.store.execute_group(commands.clone())?;
-        for ((command, context), reply) in commands.zip(&replies) {
-            if command.messages().next().is_some() {
-                self.outbox.lock().record(command, reply, context.revision);
-            }
-        }
-        Ok(replies)
+        self.store.execute_group(commands)
     }
 
     /// Counts the commands on collections that share a key with an earlier one, and so would gain from a group.
@@ -208,7 +198,13 @@ impl Engine {
     /// Takes the messages that have been published up to `executed`. Every command up to there must have been executed
     /// here, except for those up to `skipped`, whose effects may have come from another replica.
     pub fn take_published(&self, executed: Instance, skipped: Instance) -> Published {
-        self.outbox.lock().release(executed, skipped)
+        self.store.take_published(executed, skipped)
+    }
+
+    /// Takes the keys that commands have found expired, and that are still there at `now_ms`. Sweeping them emits their
+    /// `expired` events. There are none while those events are off.
+    pub fn take_expired_reads(&self, now_ms: u64) -> Result<Vec<KeyBuf>, Fault> {
+        self.store.take_expired_reads(now_ms)
     }
 
     /// Returns the feed of changes to watched keys.

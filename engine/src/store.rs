@@ -11,6 +11,7 @@ mod group;
 mod handoff;
 mod layout;
 mod orphans;
+mod outbox;
 mod pins;
 mod prefetch;
 mod range;
@@ -22,12 +23,13 @@ pub use deliveries::OpenDelivery;
 pub use handoff::{Among, Found, Version};
 pub use orphans::OrphanCursor;
 pub(crate) use orphans::find_orphans;
+pub use outbox::Published;
 pub(crate) use prefetch::{prefetch, prefetch_keys};
 pub use range::PinnedCut;
 pub(crate) use snapshot::view_of;
 pub(crate) use view::scan;
 
-use crate::command::{AtomicVersion, ClusterVersion};
+use crate::command::{AtomicSettings, EventClass, Settings};
 use crate::directory::OpenDirectory;
 use crate::directory::manifest::Manifest;
 use crate::error::Fault;
@@ -37,11 +39,17 @@ use crate::segment::{Guard, Place, Segment, SegmentCut, backup_backed_len};
 use generations::Generations;
 use handoff::HandoffReceiver;
 use layout::Layout;
+use outbox::Outbox;
+use parking_lot::Mutex;
 use pins::Pins;
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
+
+/// The most expired keys that wait for a prompt sweep. Further ones are left to the regular one.
+const MAX_EXPIRED_READS: usize = 16_384;
 
 /// The segments of one data directory.
 pub(crate) struct Store {
@@ -51,8 +59,11 @@ pub(crate) struct Store {
     layout: Layout,
     pins: Pins,
     changes: Arc<ChangeFeed>,
-    /// The cluster version of the state. During a hand-off, that of the donor's cut.
-    version: AtomicVersion,
+    outbox: Mutex<Outbox>,
+    /// Expired keys that commands have looked for, while subscribers wait for `expired` events.
+    expired_reads: Mutex<BTreeSet<KeyBuf>>,
+    /// During a hand-off, those of the donor's cut.
+    settings: AtomicSettings,
     /// The highest instance with a command that was executed out of order. See [`Store::note_ahead`].
     ahead: AtomicU64,
     /// Whether a hand-off is being received. See [`Store::set_adopting`].
@@ -81,7 +92,9 @@ impl Store {
             layout: Layout::new(next_generation),
             pins: Pins::default(),
             changes: Arc::default(),
-            version: AtomicVersion::new(manifest.version),
+            outbox: Mutex::default(),
+            expired_reads: Mutex::default(),
+            settings: AtomicSettings::new(manifest.settings),
             ahead: AtomicU64::new(0),
             expired: AtomicU64::new(0),
             collection_work: AtomicU64::new(0),
@@ -90,14 +103,40 @@ impl Store {
         }
     }
 
-    pub(crate) fn version(&self) -> ClusterVersion {
-        self.version.get()
+    #[inline]
+    pub(crate) fn settings(&self) -> Settings {
+        self.settings.get()
     }
 
-    /// Sets the state's cluster version, which the data directory must have recorded. No command may be in flight.
-    pub(crate) fn set_version(&self, version: ClusterVersion) {
-        assert!(version <= self.data.decided_version(), "U2: FORMAT has a version before the state has it");
-        self.version.set(version);
+    /// Sets the state's settings, whose version the data directory must have recorded. No command may be in flight.
+    pub(crate) fn set_settings(&self, settings: Settings) {
+        assert!(settings.version <= self.data.decided_version(), "U2: FORMAT has a version before the state has it");
+        self.settings.set(settings);
+    }
+
+    pub(crate) fn take_published(&self, executed: Instance, skipped: Instance) -> Published {
+        self.outbox.lock().release(executed, skipped)
+    }
+
+    #[cold]
+    fn note_expired(&self, key: Key<'_>) {
+        if self.settings().notifications.include(EventClass::Expired) {
+            let mut keys = self.expired_reads.lock();
+            if keys.len() < MAX_EXPIRED_READS {
+                keys.insert(key.to_buf());
+            }
+        }
+    }
+
+    pub(crate) fn take_expired_reads(&self, now_ms: u64) -> Result<Vec<KeyBuf>, Fault> {
+        let (noted, mut expired) = (std::mem::take(&mut *self.expired_reads.lock()), Vec::new());
+        for key in noted {
+            // The command that looked for it may have replaced it.
+            if self.read(key.as_key(), 0, |stored| stored.is_some_and(|stored| !stored.is_visible_at(now_ms)))? {
+                expired.push(key);
+            }
+        }
+        Ok(expired)
     }
 
     pub(crate) fn place(&self) -> &Place {
@@ -286,7 +325,7 @@ impl Store {
         }
         let replaced = self.layout.mark_referenced();
         self.layout.clear_cuts();
-        self.set_version(manifest.version);
+        self.set_settings(manifest.settings);
         *self.place.checkpoint.lock() = Some(folder.to_path_buf());
         drop((no_cut, held));
         self.changes.record_all();

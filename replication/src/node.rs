@@ -76,7 +76,7 @@ use crate::types::address::Advertised;
 use crate::types::alarm::AlarmSet;
 use crate::types::wire::WireVersion;
 use bytes::Bytes;
-use skink_engine::command::{Action, ClusterVersion, Command, KeyspaceCommand};
+use skink_engine::command::{Action, ClusterVersion, Command, EventClass, KeyspaceCommand};
 use skink_engine::directory::manifest::Manifest;
 use skink_engine::engine::{CheckedIncoming, CheckpointInfo, Cut, Engine, Opened, Published};
 use skink_engine::error::Fault;
@@ -587,25 +587,33 @@ impl Node {
         self.core.ordering.submit(&mut self.core.cx, gate, proxy, batch, reply);
     }
 
-    /// Proposes the deletion of expired keys. Does nothing unless this replica leads.
+    /// Proposes the deletion of expired keys. A follower does so only while subscribers wait for their events.
     pub fn sweep(&mut self, keys: Vec<KeyBuf>) {
         // One command per key, so that executing one out of order does not depend on the other keys.
         let commands = keys
             .into_iter()
             .map(|key| Command::new(key.space, KeyspaceCommand::Sweep { keys: vec![key.name] }))
             .collect();
-        self.propose_cleanup(commands, None);
+        if self.core.ordering.leads() || self.core.cx.engine.settings().notifications.include(EventClass::Expired) {
+            self.propose_within_capacity(commands, None);
+        }
     }
 
     /// Proposes commands that sweep expired keys or reap orphans. Drops them, and `reply`, unless this replica leads
     /// and has capacity.
     pub fn propose_cleanup(&mut self, commands: Vec<Command>, reply: Option<BatchReply>) {
+        if self.core.ordering.leads() {
+            self.propose_within_capacity(commands, reply);
+        }
+    }
+
+    fn propose_within_capacity(&mut self, commands: Vec<Command>, reply: Option<BatchReply>) {
         let core = &mut self.core;
         // With a full disk or without a quorum, the same keys would be proposed again and again.
         let (count, bytes) = core.ordering.batches.unawaited();
         let has_capacity = !core.lacks_disk_space() && count < MAX_SWEEPS && bytes < MAX_SWEEP_BYTES;
         // During replay, keys that have expired in the old state are removed by the sweeps among the old commands.
-        if core.ordering.leads() && core.refusal().is_none() && has_capacity && !core.is_replaying() {
+        if core.refusal().is_none() && has_capacity && !core.is_replaying() {
             let batch = core.ordering.own_batch(&core.cx, commands);
             self.propose(OWN_PROXY, batch, reply);
         }

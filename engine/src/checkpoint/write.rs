@@ -1,7 +1,7 @@
 //! Takes a cut and writes it as a checkpoint: syncs the segment files, then commits a folder of links to them.
 
 use super::{Checkpoints, Retention, quick_check};
-use crate::command::ClusterVersion;
+use crate::command::Settings;
 use crate::directory::manifest::{MAX_ORDERING_LEN, Manifest, ProxyPosition};
 use crate::env::map::POPULATE_STEP;
 use crate::env::{DiskFile, Open};
@@ -34,8 +34,8 @@ pub struct Cut {
     pub instance: Instance,
     /// The time of that instance, in milliseconds since the Unix epoch.
     pub time_ms: u64,
-    /// The cluster version after that instance.
-    pub version: ClusterVersion,
+    /// The replicated settings after that instance.
+    pub settings: Settings,
     /// The WAL position at which replay resumes.
     pub log_position: LogPosition,
     /// The deduplication window: the batch ids delivered so far.
@@ -127,7 +127,7 @@ impl Checkpoints {
     ) -> Cut {
         assert!(ordering.len() <= MAX_ORDERING_LEN, "consensus state exceeds MAX_ORDERING_LEN");
         let (segments, replaced) = self.store.generations().cut(instance);
-        Cut { instance, time_ms, version: self.store.version(), log_position, proxies, ordering, segments, replaced }
+        Cut { instance, time_ms, settings: self.store.settings(), log_position, proxies, ordering, segments, replaced }
     }
 
     /// Makes a cut durable as a checkpoint, then removes older checkpoints and the segment and WAL files that no
@@ -178,7 +178,7 @@ impl Checkpoints {
             segments: cut.segments.clone(),
             ordering: cut.ordering.clone(),
             images: BTreeSet::new(),
-            version: cut.version,
+            settings: cut.settings,
         };
         let previous = retention.newest_folder();
         let folder = Manifest::folder(&self.data.directory.checkpoints(), cut.instance);

@@ -4,10 +4,7 @@
 //! for each record, however it was computed. The command names no keys, so it conflicts with all others.
 
 use super::database::Flush;
-use super::{
-    Action, ClusterVersion, CommandError, Context, Description, Effect, Guard, Keys, MAX_KEY_LEN, Publish, Reply,
-    Usage, max_record_value_len,
-};
+use super::{Action, CommandError, Context, Effect, Guard, MAX_KEY_LEN, Message, Reply, max_record_value_len};
 use serde::{Deserialize, Serialize};
 
 /// The work of writing one record. It makes a checkpoint follow soon, so that recovery rarely replays a large call.
@@ -21,8 +18,8 @@ pub struct Apply {
     pub guard: Guard,
     /// The changes, at most one per key, in key order.
     pub effects: Vec<Effect>,
-    /// The published messages, in order.
-    pub messages: Vec<Publish>,
+    /// The messages and keyspace notifications, in order.
+    pub messages: Vec<Message>,
     /// The widest flush among the commands, for the report of a point-in-time restore.
     pub flush: Option<Flush>,
 }
@@ -34,18 +31,20 @@ impl From<Apply> for Action {
 }
 
 impl Apply {
-    pub(super) const DESCRIPTION: Description<'static> =
-        Description { since: ClusterVersion::V7, keys: Keys::All, usage: Usage::Write, ..Description::NOTHING };
-
-    /// Returns the reply, the effects to apply, and their units of [work](super::MAX_WORK).
-    pub(crate) fn evaluate(&self, context: Context) -> (Reply, &[Effect], u64) {
+    /// Returns the reply if the command has no effect here.
+    pub(crate) fn refusal(&self, context: Context) -> Option<Reply> {
         if self.guard != Guard::of(context) {
-            return (Reply::Aborted, &[], 0);
+            Some(Reply::Aborted)
+        } else if !self.is_valid(context.max_value_len) {
+            Some(Reply::Failed(CommandError::Other("the changes of a script are malformed".into())))
+        } else {
+            None
         }
-        if !self.is_valid(context.max_value_len) {
-            return (Reply::Failed(CommandError::Other("the changes of a script are malformed".into())), &[], 0);
-        }
-        (Reply::Written(context.revision), &self.effects, WORK_PER_RECORD * self.effects.len() as u64)
+    }
+
+    /// Returns the units of [work](super::MAX_WORK) of applying the effects.
+    pub(crate) fn work(&self) -> u64 {
+        WORK_PER_RECORD * self.effects.len() as u64
     }
 
     /// Returns whether a segment can store the effects. A flush has no key, so it sorts first.

@@ -9,7 +9,7 @@ use super::ClusterVersion::V6;
 use super::description::Cost;
 use super::evaluation::{Evaluated, Evaluation};
 use super::string::{or_empty, string};
-use super::{Action, CommandError, Description, Keys, Limit, Reply, Usage};
+use super::{Action, CommandError, Description, EventClass, Keys, Limit, Reply, Usage};
 use crate::key::ValueType;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -198,6 +198,7 @@ fn combine(cx: &mut Evaluation<'_>, operator: BitOperator, destination: &Bytes, 
     } else if cx.lookup(destination)?.is_some() {
         cx.delete(destination)?;
     }
+    cx.notify_result(EventClass::String, "set", destination);
     Ok(Reply::Integer(len as i64))
 }
 

@@ -8,8 +8,8 @@ use super::description::Cost;
 use super::evaluation::{Evaluated, Evaluation};
 use super::sizes::MAX_PAGE_BYTES;
 use super::{
-    Action, CommandError, Description, Entry, Keys, Limit, MAX_EFFECTS, MAX_RANGE_LIMIT, Pattern, Range, RangeQuery,
-    Reply, Stored, Usage, Walk,
+    Action, CommandError, Description, Entry, EventClass, Keys, Limit, MAX_EFFECTS, MAX_RANGE_LIMIT, Pattern, Range,
+    RangeQuery, Reply, Stored, Usage, Walk,
 };
 use crate::key::{Key, KeyHash, Space};
 use bytes::Bytes;
@@ -90,7 +90,7 @@ impl DatabaseCommand {
             Self::ReadRange(query) => {
                 read_range(cx, query).map(|(entries, is_truncated)| Reply::Entries { entries, is_truncated })
             }
-            Self::ListRange(query) if cx.view.version() >= V7 => list_range(cx, query),
+            Self::ListRange(query) if cx.version() >= V7 => list_range(cx, query),
             Self::ListRange(query) => match read_range(cx, query)? {
                 (_, true) => Err(CommandError::TooLarge("too many keys match for one reply; use SCAN".into()).into()),
                 (entries, false) => Ok(Reply::Array(entries.into_iter().map(|it| Reply::Bytes(it.key)).collect())),
@@ -192,6 +192,7 @@ fn delete_range(cx: &mut Evaluation<'_>, query: &RangeQuery) -> Evaluated {
         if matched.is_some() {
             cx.spend(Limit::RangeDeletions, 1)?;
             cx.delete(&Bytes::copy_from_slice(key))?;
+            cx.notify(EventClass::Generic, "del", key);
             count += 1;
         }
         Ok(Walk::On)

@@ -17,7 +17,7 @@ use super::description::Cost;
 use super::evaluation::{Evaluated, Evaluation};
 use super::list::{self, Side};
 use super::{
-    Action, Command, CommandError, Description, Keys, KeyspaceCommand, Order, Range, Reply, Usage, Walk,
+    Action, Command, CommandError, Description, EventClass, Keys, KeyspaceCommand, Order, Range, Reply, Usage, Walk,
     max_record_value_len,
 };
 use crate::key::{Key, Space, ValueType};
@@ -111,6 +111,7 @@ impl DeliveryCommand {
                     let mut list = list::open(cx, key)?;
                     let Reply::Bytes(element) = list::pop(cx, &mut list, *side, None)? else { continue };
                     list.save(cx)?;
+                    cx.notify_change(EventClass::List, side.pop_event(), key);
                     if *is_kept {
                         let delivery =
                             Delivery { database: cx.database, key: key.clone(), side: *side, element: element.clone() };
@@ -136,6 +137,7 @@ impl DeliveryCommand {
                 let mut list = list::open(cx, key)?;
                 list::push(cx, &mut list, delivery.side, &delivery.element)?;
                 list.save(cx)?;
+                cx.notify(EventClass::List, delivery.side.push_event(), key);
                 Ok(RETURNED)
             }
         }

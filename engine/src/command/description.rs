@@ -243,6 +243,11 @@ impl<'a> Description<'a> {
         cost: Cost::SMALL,
     };
 
+    /// Describes a write that conflicts with all other commands.
+    pub(super) fn barrier(since: ClusterVersion) -> Description<'a> {
+        Description { since, keys: Keys::All, usage: Usage::Write, ..Description::NOTHING }
+    }
+
     /// Calls `visit` with each key that a command on `database` names, in the order of the sources and the destination.
     #[inline(always)]
     pub fn named_keys(&self, database: Space, mut visit: impl FnMut(Key<'a>, Usage)) -> Footprint {

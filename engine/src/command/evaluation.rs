@@ -3,8 +3,8 @@
 
 use super::budget::{Allowance, Budget};
 use super::{
-    Action, ClusterVersion, Command, CommandError, Limit, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, OpenTrees, Reply, Stored,
-    TreeId, View, shared,
+    Action, ClusterVersion, Command, CommandError, EventClass, KeyEvent, Limit, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND,
+    Message, OpenTrees, Publish, Reply, Settings, Stored, TreeId, View, shared,
 };
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf, Space, ValueType};
@@ -58,11 +58,13 @@ pub struct Outcome {
     pub reply: Reply,
     /// The changes, at most one per key.
     pub effects: Effects,
+    /// What subscribers are told, in order.
+    pub messages: Vec<Message>,
 }
 
 impl Outcome {
     pub(super) fn without_effect(reply: Reply) -> Outcome {
-        Outcome { reply, effects: Effects::new() }
+        Outcome { reply, effects: Effects::new(), messages: Vec::new() }
     }
 }
 
@@ -119,10 +121,14 @@ pub(super) fn evaluate_within(
         (Ok(()), Action::Transaction(transaction)) => {
             transaction.evaluate(view, context, budget, trees.unwrap_or(&mut OpenTrees::default()))
         }
-        (Ok(()), Action::Apply(apply)) => {
-            let (reply, effects, _) = apply.evaluate(context);
-            Ok(Outcome { reply, effects: effects.into() })
-        }
+        (Ok(()), Action::Apply(apply)) => Ok(match apply.refusal(context) {
+            Some(reply) => Outcome::without_effect(reply),
+            None => Outcome {
+                reply: Reply::Written(context.revision),
+                effects: apply.effects.clone().into(),
+                messages: apply.messages.clone(),
+            },
+        }),
         (Ok(()), _) => evaluate_part(command, view, context, budget, trees),
     }
 }
@@ -138,8 +144,17 @@ pub(super) fn evaluate_part(
 ) -> Result<Outcome, Fault> {
     let before = budget.spent(Limit::ReplyBytes);
     let earlier_work = budget.spent(Limit::Work);
-    let mut cx =
-        Evaluation { view, database: command.database, context, trees, budget, earlier_work, effects: Effects::new() };
+    let mut cx = Evaluation {
+        view,
+        database: command.database,
+        context,
+        trees,
+        budget,
+        earlier_work,
+        settings: view.settings(),
+        effects: Effects::new(),
+        messages: Vec::new(),
+    };
     let result = command.action.evaluate(&mut cx).and_then(|reply| {
         // Charge whatever the command has put into its reply without paying for it in advance.
         let paid = cx.budget.spent(Limit::ReplyBytes) - before;
@@ -154,7 +169,7 @@ pub(super) fn evaluate_part(
         }
     }
     match result {
-        Ok(reply) => Ok(Outcome { reply, effects: cx.effects }),
+        Ok(reply) => Ok(Outcome { reply, effects: cx.effects, messages: cx.messages }),
         Err(Stop::Failed(error)) => Ok(Outcome::without_effect(Reply::Failed(error))),
         Err(Stop::Fault(fault)) => Err(*fault),
     }
@@ -212,13 +227,26 @@ pub(super) struct Evaluation<'a> {
     budget: &'a mut Budget,
     /// The work of the transaction's earlier commands.
     earlier_work: u64,
+    settings: Settings,
     effects: Effects,
+    messages: Vec<Message>,
 }
 
 impl<'a> Evaluation<'a> {
+    /// Returns the cluster version at which the command executes.
+    pub(super) fn version(&self) -> ClusterVersion {
+        self.settings.version
+    }
+
     /// Returns a key's version, whatever its type, unless it has expired.
     pub(super) fn lookup(&self, name: &[u8]) -> Evaluated<Option<Stored<'a>>> {
-        Ok(self.view.stored(Key::new(self.database, name))?.filter(|it| it.is_visible_at(self.context.now_ms)))
+        let key = Key::new(self.database, name);
+        let stored = self.view.stored(key)?;
+        if stored.is_some_and(|stored| !stored.is_visible_at(self.context.now_ms)) {
+            self.view.note_expired(key);
+            return Ok(None);
+        }
+        Ok(stored)
     }
 
     /// Like [`Evaluation::lookup`], but fails if the key holds another type.
@@ -242,7 +270,7 @@ impl<'a> Evaluation<'a> {
 
     /// Raises the limit on work for the removal of a long range of elements.
     pub(super) fn allow_long_removal(&mut self) {
-        if self.view.version() >= ClusterVersion::V7 {
+        if self.version() >= ClusterVersion::V7 {
             self.budget.allow(Allowance::LongRemoval);
         }
     }
@@ -286,7 +314,7 @@ impl<'a> Evaluation<'a> {
         value: Bytes,
         expires_at_ms: u64,
     ) -> Evaluated<()> {
-        self.begin_change(&key, value.len())?;
+        self.begin_change(&key, Some(&value))?;
         self.effects.push(Effect::Put { key, value_type, value, expires_at_ms });
         Ok(())
     }
@@ -298,7 +326,7 @@ impl<'a> Evaluation<'a> {
 
     /// Deletes a record of any space that the view has.
     pub(super) fn delete_record(&mut self, key: KeyBuf) -> Evaluated<()> {
-        self.begin_change(&key, 0)?;
+        self.begin_change(&key, None)?;
         self.effects.push(Effect::Delete { key });
         Ok(())
     }
@@ -317,11 +345,81 @@ impl<'a> Evaluation<'a> {
 
     /// Pays for changing a record, and closes the tree whose head it is.
     #[inline]
-    fn begin_change(&mut self, key: &KeyBuf, value_len: usize) -> Evaluated<()> {
+    fn begin_change(&mut self, key: &KeyBuf, value: Option<&Bytes>) -> Evaluated<()> {
         if let Some(trees) = self.trees.as_mut().filter(|_| key.space.is_database()) {
             trees.remove(key.as_key());
         }
+        if self.settings.notifications.are_on() && key.space.is_database() {
+            self.notify_replaced(key.as_key(), value.is_some())?;
+        }
         self.spend(Limit::Effects, 1)?;
-        self.spend(Limit::WrittenBytes, (key.name.len() + value_len) as u64)
+        self.spend(Limit::WrittenBytes, (key.name.len() + value.map_or(0, Bytes::len)) as u64)
+    }
+
+    pub(super) fn publish(&mut self, message: Publish) {
+        self.messages.push(Message::Publish(message));
+    }
+
+    /// Emits a keyspace notification, if the flags select it.
+    #[inline]
+    pub(super) fn notify(&mut self, class: EventClass, event: &'static str, name: &[u8]) {
+        if self.settings.notifications.include(class) {
+            self.insert_event(self.messages.len(), event, Key::new(self.database, name));
+        }
+    }
+
+    /// Emits an event if the command has changed the key, and then `del` if it has deleted it.
+    pub(super) fn notify_change(&mut self, class: EventClass, event: &'static str, name: &[u8]) {
+        let Some(effect) = self.effect_to_notify(name) else { return };
+        let is_deleted = matches!(effect, Effect::Delete { .. });
+        self.notify(class, event, name);
+        if is_deleted {
+            self.notify(EventClass::Generic, "del", name);
+        }
+    }
+
+    /// Emits an event if the command has written the key, or else `del` if it has deleted it.
+    pub(super) fn notify_result(&mut self, class: EventClass, event: &'static str, name: &[u8]) {
+        match self.effect_to_notify(name) {
+            Some(Effect::Delete { .. }) => self.notify(EventClass::Generic, "del", name),
+            Some(_) => self.notify(class, event, name),
+            None => {}
+        }
+    }
+
+    fn effect_to_notify(&self, name: &[u8]) -> Option<&Effect> {
+        if !self.settings.notifications.are_on() {
+            return None;
+        }
+        self.effects.iter().rfind(|effect| effect.key().map(KeyBuf::as_key) == Some(Key::new(self.database, name)))
+    }
+
+    /// Emits the events that depend on what a change replaces. Every expired record is replaced or deleted exactly
+    /// once, by a sweep or by a write, so this is the only source of `expired`.
+    #[inline(never)]
+    fn notify_replaced(&mut self, key: Key<'_>, is_put: bool) -> Evaluated<()> {
+        let flags = self.settings.notifications;
+        if !flags.depend_on_old_records() {
+            return Ok(());
+        }
+        let was_visible = self.view.stored(key)?.map(|stored| stored.is_visible_at(self.context.now_ms));
+        // They precede the events that the command has emitted for this key before saving it.
+        let is_own = |message: &&Message| matches!(message, Message::Event(event) if event.key.as_key() == key);
+        let position = self.messages.len() - self.messages.iter().rev().take_while(is_own).count();
+        if is_put && was_visible != Some(true) && flags.include(EventClass::New) {
+            self.insert_event(position, "new", key);
+        }
+        if was_visible == Some(false) && flags.include(EventClass::Expired) {
+            self.insert_event(position, "expired", key);
+        }
+        Ok(())
+    }
+
+    #[inline(never)]
+    fn insert_event(&mut self, position: usize, event: &'static str, key: Key<'_>) {
+        if key.space.is_database() {
+            let event = KeyEvent { name: event.into(), key: key.to_buf(), flags: self.settings.notifications };
+            self.messages.insert(position, Message::Event(event));
+        }
     }
 }

@@ -203,7 +203,7 @@ impl Search {
                 for Found { member, score, distance } in found {
                     result.push(cx, &members[member], if distances { distance } else { score })?;
                 }
-                result.store(cx, destination)
+                result.store(cx, destination, "geosearchstore")
             }
             SearchOutput::Reply { distance, score, position } => {
                 let details: usize = [distance, score, position].into_iter().map(usize::from).sum();

@@ -10,7 +10,7 @@ use super::evaluation::{Evaluated, Evaluation};
 use super::missing::TryEach;
 use super::tree::Tree;
 use super::view::parse_integer;
-use super::{Action, CommandError, Description, Float, Form, Item, Keys, Limit, Reply, Sequence, Usage};
+use super::{Action, CommandError, Description, EventClass, Float, Form, Item, Keys, Limit, Reply, Sequence, Usage};
 use super::{shared, varint};
 use crate::key::ValueType;
 use bytes::Bytes;
@@ -148,7 +148,24 @@ impl HashCommand {
                 scan.evaluate(cx, &mut hash.0, fields, position, |cx, to, it| to.push(cx, Item::Bytes(split(it).1)))?
             }
         };
-        hash.0.save(cx).map(|()| reply)
+        hash.0.save(cx)?;
+        if let Some(event) = self.operation.event() {
+            cx.notify_change(EventClass::Hash, event, &self.key);
+        }
+        Ok(reply)
+    }
+}
+
+impl HashOperation {
+    /// Returns the keyspace notification for a change.
+    fn event(&self) -> Option<&'static str> {
+        match self {
+            Self::Set { .. } | Self::Create { .. } => Some("hset"),
+            Self::Delete { .. } => Some("hdel"),
+            Self::Increment { .. } => Some("hincrby"),
+            Self::IncrementFloat { .. } => Some("hincrbyfloat"),
+            _ => None,
+        }
     }
 }
 

@@ -7,7 +7,7 @@ pub use sketch::register_of;
 use super::ClusterVersion::V6;
 use super::description::Cost;
 use super::evaluation::{Evaluated, Evaluation};
-use super::{Action, Description, Keys, Limit, Reply, Usage};
+use super::{Action, Description, EventClass, Keys, Limit, Reply, Usage};
 use crate::key::ValueType;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -78,7 +78,9 @@ fn decode(cx: &mut Evaluation<'_>, encoded: Encoded<'_>) -> Evaluated<Sketch> {
 
 fn write(cx: &mut Evaluation<'_>, key: &Bytes, sketch: Sketch) -> Evaluated<()> {
     let expires_at_ms = cx.lookup(key)?.map_or(0, |stored| stored.expires_at_ms);
-    cx.put(key, ValueType::String, sketch.encode().into(), expires_at_ms)
+    cx.put(key, ValueType::String, sketch.encode().into(), expires_at_ms)?;
+    cx.notify(EventClass::String, "pfadd", key);
+    Ok(())
 }
 
 fn add(cx: &mut Evaluation<'_>, key: &Bytes, elements: &[Bytes]) -> Evaluated<bool> {

@@ -4,7 +4,9 @@ use super::ClusterVersion::V6;
 use super::description::Cost;
 use super::evaluation::{Evaluated, Evaluation};
 use super::tree::{OrphanPart, Tree, reap};
-use super::{Action, CommandError, Condition, Description, Expiry, Head, Keys, Reply, Stored, Unmet, Usage, preview};
+use super::{
+    Action, CommandError, Condition, Description, EventClass, Expiry, Head, Keys, Reply, Stored, Unmet, Usage, preview,
+};
 use crate::key::{Key, Space, ValueType, record_len};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -131,10 +133,10 @@ impl KeyspaceCommand {
     pub(super) fn evaluate(&self, cx: &mut Evaluation<'_>) -> Evaluated {
         let (now_ms, flag) = (cx.context.now_ms, |holds| Reply::Integer(i64::from(holds)));
         Ok(match self {
-            Self::Delete { keys } => delete(cx, keys, |stored| stored.is_visible_at(now_ms))?,
-            Self::Sweep { keys } => delete(cx, keys, |stored| !stored.is_visible_at(now_ms))?,
+            Self::Delete { keys } => delete(cx, keys, Target::Visible)?,
+            Self::Sweep { keys } => delete(cx, keys, Target::Expired)?,
             Self::DeleteIf { key, condition, unmet } => match (condition.check(cx.lookup(key)?)?, unmet) {
-                (None, _) => delete(cx, std::slice::from_ref(key), |stored| stored.is_visible_at(now_ms))?,
+                (None, _) => delete(cx, std::slice::from_ref(key), Target::Visible)?,
                 (Some(_), Unmet::Skip) => flag(false),
                 (Some(error), Unmet::Fail) => return Err(error.into()),
             },
@@ -164,11 +166,28 @@ impl KeyspaceCommand {
     }
 }
 
-fn delete(cx: &mut Evaluation<'_>, keys: &[Bytes], which: impl Fn(Stored<'_>) -> bool) -> Evaluated {
+/// The keys that a deletion applies to.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Target {
+    Visible,
+    Expired,
+}
+
+fn delete(cx: &mut Evaluation<'_>, keys: &[Bytes], target: Target) -> Evaluated {
     let (mut seen, mut count) = (HashSet::new(), 0);
     for key in keys {
-        if cx.view.stored(Key::new(cx.database, key))?.is_some_and(&which) && (keys.len() == 1 || seen.insert(key)) {
+        let is_target = match target {
+            Target::Visible => cx.lookup(key)?.is_some(),
+            Target::Expired => cx
+                .view
+                .stored(Key::new(cx.database, key))?
+                .is_some_and(|stored| !stored.is_visible_at(cx.context.now_ms)),
+        };
+        if is_target && (keys.len() == 1 || seen.insert(key)) {
             cx.delete(key)?;
+            if target == Target::Visible {
+                cx.notify(EventClass::Generic, "del", key);
+            }
             count += 1;
         }
     }
@@ -213,6 +232,7 @@ pub(super) fn set_expiry(
         Some(new) => cx.put(key, stored.value_type, Bytes::copy_from_slice(stored.value), new)?,
         None => cx.delete(key)?,
     }
+    cx.notify_result(EventClass::Generic, if new == Some(0) { "persist" } else { "expire" }, key);
     Ok(true)
 }
 
@@ -249,7 +269,17 @@ fn transfer(
         }
         cx.put(destination, stored.value_type, Bytes::copy_from_slice(stored.value), stored.expires_at_ms)
     })?;
-    if source == Source::Deleted { cx.delete(from).map(|()| true) } else { Ok(true) }
+    let is_rename = database == cx.database;
+    let event = match source {
+        Source::Kept => "copy_to",
+        Source::Deleted => {
+            cx.delete(from)?;
+            cx.notify(EventClass::Generic, if is_rename { "rename_from" } else { "move_from" }, from);
+            if is_rename { "rename_to" } else { "move_to" }
+        }
+    };
+    cx.in_database(database, |cx| cx.notify(EventClass::Generic, event, destination));
+    Ok(true)
 }
 
 /// Returns the name of the encoding that Redis would probably use.

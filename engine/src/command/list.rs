@@ -5,7 +5,7 @@ use super::collection::{Indexes, reply_with};
 use super::description::Cost;
 use super::evaluation::{Evaluated, Evaluation};
 use super::tree::Tree;
-use super::{Action, CommandError, Description, Form, Item, Keys, Order, Reply, Sequence, Usage, Walk};
+use super::{Action, CommandError, Description, EventClass, Form, Item, Keys, Order, Reply, Sequence, Usage, Walk};
 use crate::key::ValueType;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -62,6 +62,14 @@ pub enum Side {
 }
 
 impl Side {
+    pub(super) fn push_event(self) -> &'static str {
+        if self == Side::Left { "lpush" } else { "rpush" }
+    }
+
+    pub(super) fn pop_event(self) -> &'static str {
+        if self == Side::Left { "lpop" } else { "rpop" }
+    }
+
     /// Returns the ranks of up to `count` elements on this side, and the order that starts with the outermost.
     fn outermost(self, list: &Tree, count: u64) -> (Range<u64>, Order) {
         match self {
@@ -97,14 +105,20 @@ impl ListCommand {
             Self::One { key, operation } => {
                 let mut list = open(cx, key)?;
                 let reply = operation.evaluate(cx, &mut list)?;
-                list.save(cx).map(|()| reply)
+                list.save(cx)?;
+                if let Some(event) = operation.event() {
+                    cx.notify_change(EventClass::List, event, key);
+                }
+                Ok(reply)
             }
             Self::PopFirst { keys, side, count } => {
                 for key in keys {
                     let mut list = open(cx, key)?;
                     if list.exists() {
                         let reply = vec![reply_with(cx, key)?, pop(cx, &mut list, *side, *count)?];
-                        return list.save(cx).map(|()| Reply::Array(reply));
+                        list.save(cx)?;
+                        cx.notify_change(EventClass::List, side.pop_event(), key);
+                        return Ok(Reply::Array(reply));
                     }
                 }
                 Ok(Reply::NullArray)
@@ -116,13 +130,29 @@ impl ListCommand {
                     std::mem::replace(&mut list, open(cx, destination)?).save(cx)?;
                 }
                 push(cx, &mut list, *to, &element)?;
-                list.save(cx).map(|()| Reply::Bytes(element))
+                list.save(cx)?;
+                cx.notify(EventClass::List, to.push_event(), destination);
+                cx.notify_change(EventClass::List, from.pop_event(), source);
+                Ok(Reply::Bytes(element))
             }
         }
     }
 }
 
 impl ListOperation {
+    /// Returns the keyspace notification for a change.
+    fn event(&self) -> Option<&'static str> {
+        match self {
+            Self::Push { side, .. } => Some(side.push_event()),
+            Self::Pop { side, .. } => Some(side.pop_event()),
+            Self::Insert { .. } => Some("linsert"),
+            Self::Set { .. } => Some("lset"),
+            Self::Remove { .. } => Some("lrem"),
+            Self::Trim(_) => Some("ltrim"),
+            _ => None,
+        }
+    }
+
     fn describe(&self) -> (ClusterVersion, Usage, Cost) {
         match self {
             Self::Push { .. } | Self::Set { .. } => (V6, Usage::Write, Cost::SMALL),

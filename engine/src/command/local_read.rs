@@ -4,7 +4,7 @@
 //! example, renew a lease that a local read has just reported as gone. Only the replicated log can settle this. A local
 //! read therefore returns no result if it sees a key that has expired by the clock but not yet by the log's time.
 
-use super::{ClusterVersion, Command, Context, Order, Range, Reply, Stored, View, Walk, evaluate};
+use super::{Command, Context, Order, Range, Reply, Settings, Stored, View, Walk, evaluate};
 use crate::error::Fault;
 use crate::key::{Key, Space};
 use crate::position::Revision;
@@ -64,8 +64,12 @@ impl ObservedView<'_> {
 }
 
 impl View for ObservedView<'_> {
-    fn version(&self) -> ClusterVersion {
-        self.view.version()
+    fn settings(&self) -> Settings {
+        self.view.settings()
+    }
+
+    fn note_expired(&self, key: Key<'_>) {
+        self.view.note_expired(key);
     }
 
     fn stored(&self, key: Key<'_>) -> Result<Option<Stored<'_>>, Fault> {

@@ -1,7 +1,7 @@
 //! A view that layers a transaction's changes over the state.
 
 use super::sizes::CHANGE_OVERHEAD;
-use super::{ClusterVersion, Effect, Effects, Order, Range, Stored, View, Walk};
+use super::{Effect, Effects, Order, Range, Settings, Stored, View, Walk};
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf, Space, ValueType};
 use crate::position::Revision;
@@ -72,7 +72,7 @@ impl Layer {
 
     /// Returns an overlay whose further changes have this revision.
     pub(super) fn over(self, base: &dyn View, revision: Revision) -> Overlay<'_> {
-        Overlay { version: base.version(), base: self.flushed_at.is_none().then_some(base), revision, layer: self }
+        Overlay { settings: base.settings(), base: self.flushed_at.is_none().then_some(base), revision, layer: self }
     }
 
     /// Returns the effects of the latest revision: one per key, in key order. A key that it has created and deleted
@@ -101,7 +101,7 @@ impl Layer {
 pub(super) struct Overlay<'a> {
     /// `None` is the empty state, which a flush leaves.
     base: Option<&'a dyn View>,
-    version: ClusterVersion,
+    settings: Settings,
     revision: Revision,
     layer: Layer,
 }
@@ -111,9 +111,9 @@ impl<'a> Overlay<'a> {
         Layer::default().over(base, revision)
     }
 
-    /// Returns an overlay on nothing, for commands on strings. Those are the same at all versions.
+    /// Returns an overlay on nothing, for commands on strings. Their effects and replies depend on no setting.
     pub(super) fn empty(revision: Revision) -> Self {
-        Overlay { base: None, version: ClusterVersion::OLDEST, revision, layer: Layer::default() }
+        Overlay { base: None, settings: Settings::default(), revision, layer: Layer::default() }
     }
 
     pub(super) fn into_layer(self) -> Layer {
@@ -184,8 +184,14 @@ impl<'a> Overlay<'a> {
 }
 
 impl View for Overlay<'_> {
-    fn version(&self) -> ClusterVersion {
-        self.version
+    fn settings(&self) -> Settings {
+        self.settings
+    }
+
+    fn note_expired(&self, key: Key<'_>) {
+        if let Some(base) = self.base {
+            base.note_expired(key);
+        }
     }
 
     fn stored(&self, key: Key<'_>) -> Result<Option<Stored<'_>>, Fault> {

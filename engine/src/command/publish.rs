@@ -32,6 +32,9 @@ impl Publish {
 
     pub(super) fn evaluate(&self, cx: &mut Evaluation<'_>) -> Evaluated {
         cx.check_value_len(self.message.len() as u64)?;
+        // Copy, so that a short message does not pin the payload of its batch.
+        let [channel, message] = [&self.channel, &self.message].map(|bytes| Bytes::copy_from_slice(bytes));
+        cx.publish(Publish { channel, message, ..*self });
         Ok(Reply::Integer(0))
     }
 
@@ -51,23 +54,6 @@ impl Command {
     /// Returns the messages that the command or its parts try to publish.
     #[inline]
     pub fn messages(&self) -> impl Iterator<Item = &Publish> {
-        self.parts().iter().flat_map(Command::own_messages)
-    }
-
-    #[inline]
-    fn own_messages(&self) -> &[Publish] {
-        match &self.action {
-            Action::Publish(message) => std::slice::from_ref(message),
-            Action::Apply(apply) => &apply.messages,
-            _ => &[],
-        }
-    }
-
-    /// Returns the messages that the command has published, given its reply.
-    pub(crate) fn published<'a>(&'a self, reply: &'a Reply) -> impl Iterator<Item = &'a Publish> {
-        let replies = if let Reply::Transaction(replies) = reply { &replies[..] } else { std::slice::from_ref(reply) };
-        let parts = self.parts().iter().zip(replies);
-        let succeeded = parts.filter(|(_, reply)| matches!(reply, Reply::Integer(_) | Reply::Written(_)));
-        succeeded.flat_map(|(part, _)| part.own_messages())
+        self.parts().iter().filter_map(Command::message)
     }
 }

@@ -8,7 +8,7 @@ use super::evaluation::{Evaluated, Evaluation};
 use super::missing::TryEach;
 use super::tree::{Tree, WORK_PER_ENTRY};
 use super::view::parse_integer;
-use super::{Action, Description, Form, Item, Keys, Limit, Order, Reply, Sequence, Usage, Walk};
+use super::{Action, Description, EventClass, Form, Item, Keys, Limit, Order, Reply, Sequence, Usage, Walk};
 use crate::key::ValueType;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -92,7 +92,11 @@ impl SetCommand {
             Self::One { key, operation } => {
                 let mut set = open(cx, key)?;
                 let reply = operation.evaluate(cx, &mut set)?;
-                set.save(cx).map(|()| reply)
+                set.save(cx)?;
+                if let Some(event) = operation.event() {
+                    cx.notify_change(EventClass::Set, event, key);
+                }
+                Ok(reply)
             }
             Self::Move { source, destination, member } => {
                 move_member(cx, source, destination, member).map(|is_moved| Reply::Integer(is_moved.into()))
@@ -106,7 +110,14 @@ impl SetCommand {
                 let members = Members::combine(cx, *operator, &mut sets, 0..u64::MAX)?;
                 let mut set = Tree::replacing(cx, destination, ValueType::Set)?;
                 members.keys().try_for_each(|key| set.push(cx, key, &[]))?;
-                set.save(cx).map(|()| Reply::count(members.len()))
+                set.save(cx)?;
+                let event = match operator {
+                    SetOperator::Union => "sunionstore",
+                    SetOperator::Intersection => "sinterstore",
+                    SetOperator::Difference => "sdiffstore",
+                };
+                cx.notify_result(EventClass::Set, event, destination);
+                Ok(Reply::count(members.len()))
             }
             Self::CountCommon { keys, limit } => {
                 let mut sets = open_all(cx, keys, SetOperator::Intersection)?;
@@ -123,6 +134,16 @@ impl SetCommand {
 }
 
 impl SetOperation {
+    /// Returns the keyspace notification for a change.
+    fn event(&self) -> Option<&'static str> {
+        match self {
+            Self::Add(_) => Some("sadd"),
+            Self::Remove(_) => Some("srem"),
+            Self::Pop(_) => Some("spop"),
+            _ => None,
+        }
+    }
+
     fn describe(&self) -> (ClusterVersion, Usage, Cost) {
         match self {
             Self::Add(members) => (V6, Usage::Write, Cost::changes(members.len() as u64)),
@@ -211,7 +232,10 @@ fn move_member(cx: &mut Evaluation<'_>, source: &Bytes, destination: &Bytes, mem
         add(cx, &mut to, member)?;
     }
     from.save(cx)?;
-    to.save(cx).map(|()| is_moved)
+    cx.notify_change(EventClass::Set, "srem", source);
+    to.save(cx)?;
+    cx.notify_change(EventClass::Set, "sadd", destination);
+    Ok(is_moved)
 }
 
 /// Redis returns a small set of integers in numeric order.

@@ -8,7 +8,9 @@ use super::hash::Hash;
 use super::set::numeric_order;
 use super::sorted_set::{Page, SortedSet};
 use super::tree::Tree;
-use super::{Action, CommandError, Description, Double, Form, Item, Keys, Limit, MAX_KEY_LEN, Order, Reply, Sequence};
+use super::{
+    Action, CommandError, Description, Double, EventClass, Form, Item, Keys, Limit, MAX_KEY_LEN, Order, Reply, Sequence,
+};
 use super::{Usage, Walk};
 use crate::key::ValueType;
 use bytes::Bytes;
@@ -119,9 +121,11 @@ impl SortCommand {
                 }
             }
         }
-        let Some(list) = list else { return Ok(reply.into()) };
+        let Some((list, destination)) = list.zip(self.destination.as_ref()) else { return Ok(reply.into()) };
         let len = list.len();
-        list.save(cx).map(|()| Reply::count(len))
+        list.save(cx)?;
+        cx.notify_result(EventClass::List, "sortstore", destination);
+        Ok(Reply::count(len))
     }
 
     /// Returns the page of the sorted elements.

@@ -20,7 +20,9 @@ use super::description::Cost;
 use super::evaluation::{Evaluated, Evaluation};
 use super::missing::TryEach;
 use super::set::SetOperator;
-use super::{Action, CommandError, Description, Double, Form, Item, Keys, Order, Reply, Sequence, Usage, Walk};
+use super::{
+    Action, CommandError, Description, Double, EventClass, Form, Item, Keys, Order, Reply, Sequence, Usage, Walk,
+};
 use bytes::Bytes;
 use computed::Operand;
 use serde::{Deserialize, Serialize};
@@ -196,7 +198,11 @@ impl SortedSetCommand {
             Self::One { key, operation } => {
                 let mut set = SortedSet::open(cx, key)?;
                 let reply = operation.evaluate(cx, &mut set)?;
-                set.save(cx).map(|()| reply)
+                set.save(cx)?;
+                if let Some(event) = operation.event() {
+                    cx.notify_change(EventClass::SortedSet, event, key);
+                }
+                Ok(reply)
             }
             Self::Range { key, selection, order, page, output } => {
                 let (mut set, mut found) = (SortedSet::open(cx, key)?, Computed::default());
@@ -205,7 +211,7 @@ impl SortedSetCommand {
                     return list(cx, &mut set, ranks, *order, *output == Output::WithScores);
                 };
                 set.walk(cx, ranks, Order::Ascending, |cx, member, score| found.push(cx, member, score).map(on))?;
-                found.store(cx, destination)
+                found.store(cx, destination, "zrangestore")
             }
             Self::PopFirst { keys, order, count } => {
                 for key in keys {
@@ -214,7 +220,9 @@ impl SortedSetCommand {
                         let header = count.map(|count| Item::Array(count.min(set.len()) as usize));
                         let reply = Sequence::of(Form::Array, [Item::Bytes(key)].into_iter().chain(header));
                         let reply = pop(cx, &mut set, *order, *count, reply)?;
-                        return set.save(cx).map(|()| reply);
+                        set.save(cx)?;
+                        cx.notify_change(EventClass::SortedSet, pop_event(*order), key);
+                        return Ok(reply);
                     }
                 }
                 Ok(Reply::NullArray)
@@ -222,8 +230,13 @@ impl SortedSetCommand {
             Self::Combine { operator, sources, weights, aggregate, output } => {
                 let mut operands = Operand::open_all(cx, sources, weights, *operator)?;
                 let combined = Computed::combine(cx, *operator, *aggregate, &mut operands, 0..u64::MAX)?;
+                let event = match operator {
+                    SetOperator::Union => "zunionstore",
+                    SetOperator::Intersection => "zinterstore",
+                    SetOperator::Difference => "zdiffstore",
+                };
                 match output {
-                    Output::Store(destination) => combined.store(cx, destination),
+                    Output::Store(destination) => combined.store(cx, destination, event),
                     _ => combined.into_reply(cx, *output == Output::WithScores),
                 }
             }
@@ -251,6 +264,20 @@ impl Output {
 }
 
 impl SortedSetOperation {
+    /// Returns the keyspace notification for a change.
+    fn event(&self) -> Option<&'static str> {
+        match self {
+            Self::Add { .. } => Some("zadd"),
+            Self::Increment { .. } => Some("zincr"),
+            Self::Remove(_) => Some("zrem"),
+            Self::RemoveRange(Selection::Indexes(_)) => Some("zremrangebyrank"),
+            Self::RemoveRange(Selection::Scores(_)) => Some("zremrangebyscore"),
+            Self::RemoveRange(Selection::Members(_)) => Some("zremrangebylex"),
+            Self::Pop { order, .. } => Some(pop_event(*order)),
+            _ => None,
+        }
+    }
+
     fn describe(&self) -> (ClusterVersion, Usage, Cost) {
         match self {
             Self::Add { entries, .. } => (V6, Usage::Write, Cost::changes(entries.len() as u64)),
@@ -341,6 +368,10 @@ impl Rule {
             (Some(old), Updates::IfLess) => Ok(new < old),
         }
     }
+}
+
+fn pop_event(order: Order) -> &'static str {
+    if order == Order::Ascending { "zpopmin" } else { "zpopmax" }
 }
 
 fn count(ranks: &Range<u64>) -> u64 {

@@ -11,8 +11,8 @@ use super::evaluation::{evaluate_part, evaluate_within};
 use super::overlay::{Layer, Overlay};
 use super::transaction::WORK_PER_CHANGE;
 use super::{
-    Apply, ClusterVersion, Command, Context, Drafted, Effect, Effects, Flush, Guard, Limit, OpenTrees, Outcome,
-    Publish, Reply, Transaction, View,
+    Apply, ClusterVersion, Command, Context, Drafted, Effect, Effects, Flush, Guard, Limit, Message, OpenTrees,
+    Outcome, Reply, Transaction, View,
 };
 use crate::error::Fault;
 use crate::key::Key;
@@ -32,7 +32,11 @@ struct Journal {
 impl Journal {
     /// Returns the outcome that [`Transaction`] computes: the last effect on each key, in key order, except for keys
     /// that were created and deleted again.
-    fn into_outcome(mut self, is_in_base: impl Fn(Key<'_>) -> Result<bool, Fault>) -> Result<Outcome, Fault> {
+    fn into_outcome(
+        mut self,
+        messages: Vec<Message>,
+        is_in_base: impl Fn(Key<'_>) -> Result<bool, Fault>,
+    ) -> Result<Outcome, Fault> {
         self.effects.sort_by(|(one, _), (other, _)| one.key().cmp(&other.key()));
         let (mut all, mut effects) = (self.effects.into_iter().peekable(), Effects::new());
         while let Some((mut effect, existed)) = all.next() {
@@ -44,7 +48,7 @@ impl Journal {
                 _ => effects.push(effect),
             }
         }
-        Ok(Outcome { reply: Reply::Transaction(self.replies), effects })
+        Ok(Outcome { reply: Reply::Transaction(self.replies), effects, messages })
     }
 }
 
@@ -56,11 +60,7 @@ enum Form {
         journal: Option<Journal>,
     },
     /// As the changes in the layer.
-    Records {
-        messages: Vec<Publish>,
-        /// The bytes that the messages take.
-        memory: usize,
-    },
+    Records,
 }
 
 pub(crate) struct Stepwise {
@@ -74,6 +74,9 @@ pub(crate) struct Stepwise {
     budget: Budget,
     form: Form,
     flush: Option<Flush>,
+    /// Its messages, and the bytes that they take.
+    messages: Vec<Message>,
+    message_memory: usize,
     /// The bytes that the closed transactions have written and replied.
     closed_len: u64,
 }
@@ -88,6 +91,8 @@ impl Stepwise {
             budget: Budget::new(context.max_value_len),
             form: Form::Commands { commands: Vec::new(), journal: Some(Journal::default()) },
             flush: None,
+            messages: Vec::new(),
+            message_memory: 0,
             closed_len: 0,
         }
     }
@@ -100,7 +105,7 @@ impl Stepwise {
     pub(crate) fn command_count(&self) -> Option<usize> {
         match &self.form {
             Form::Commands { commands, .. } => Some(commands.len()),
-            Form::Records { .. } => None,
+            Form::Records => None,
         }
     }
 
@@ -113,7 +118,7 @@ impl Stepwise {
     pub(crate) fn record_memory(&self) -> usize {
         match self.form {
             Form::Commands { .. } => 0,
-            Form::Records { memory, .. } => memory + self.layer.memory(),
+            Form::Records => self.message_memory + self.layer.memory(),
         }
     }
 
@@ -129,10 +134,7 @@ impl Stepwise {
 
     /// Makes the open transaction log its records instead of its commands.
     pub(crate) fn log_records(&mut self) {
-        if let Form::Commands { commands, .. } = &self.form {
-            let messages: Vec<Publish> = commands.iter().filter_map(Command::message).cloned().collect();
-            self.form = Form::Records { memory: messages.iter().map(Publish::size).sum(), messages };
-        }
+        self.form = Form::Records;
     }
 
     /// Evaluates a command on `base` and all earlier effects, and adds it to the open transaction if it has any.
@@ -157,9 +159,9 @@ impl Stepwise {
         if let Err(error) = checked.and_then(|()| budget.spend(Limit::Work, WORK_PER_CHANGE * scanned)) {
             return Ok(Reply::Failed(error));
         }
-        let Outcome { reply, effects } =
+        let Outcome { reply, effects, messages } =
             evaluate_part(command, overlay, self.context, &mut budget, Some(&mut self.trees))?;
-        if effects.is_empty() && command.published(&reply).next().is_none() {
+        if effects.is_empty() && messages.is_empty() {
             return Ok(reply);
         }
         if !self.can_log_records() {
@@ -168,6 +170,8 @@ impl Stepwise {
             self.log_records();
         }
         self.flush = self.flush.max(command.flush());
+        self.message_memory += messages.iter().map(Message::size).sum::<usize>();
+        self.messages.extend(messages);
         self.record(command, &reply, effects, overlay)?;
         Ok(reply)
     }
@@ -184,17 +188,8 @@ impl Stepwise {
         overlay: &mut Overlay<'_>,
     ) -> Result<(), Fault> {
         let is_long = self.len() > MAX_DRAFTED_LEN;
-        let journal = match &mut self.form {
-            Form::Commands { commands, journal } => {
-                commands.push(command.clone());
-                journal
-            }
-            Form::Records { messages, memory } => {
-                *memory += command.message().map_or(0, Publish::size);
-                messages.extend(command.message().cloned());
-                return overlay.apply(effects);
-            }
-        };
+        let Form::Commands { commands, journal } = &mut self.form else { return overlay.apply(effects) };
+        commands.push(command.clone());
         // The work of a range is only an upper bound here, because it counts the changes of earlier transactions.
         if is_long || command.is_over_ranges() || effects.first() == Some(&Effect::Flush) {
             *journal = None;
@@ -213,15 +208,17 @@ impl Stepwise {
     pub(crate) fn close(&mut self, is_in_base: impl Fn(Key<'_>) -> Result<bool, Fault>) -> Result<Command, Fault> {
         let guard = Guard::of(self.context);
         let flush = self.flush.take();
+        let messages = std::mem::take(&mut self.messages);
+        self.message_memory = 0;
         let (commands, journal) = match &mut self.form {
             Form::Commands { commands, journal } => (std::mem::take(commands), journal.replace(Journal::default())),
-            Form::Records { messages, .. } => {
+            Form::Records => {
                 let effects = std::mem::take(&mut self.layer).into_effects(guard.revision, is_in_base)?.into_vec();
-                return Ok(Apply { guard, effects, messages: std::mem::take(messages), flush }.into());
+                return Ok(Apply { guard, effects, messages, flush }.into());
             }
         };
         // A fault shows again when the transaction is evaluated.
-        let outcome = journal.and_then(|journal| journal.into_outcome(is_in_base).ok());
+        let outcome = journal.and_then(|journal| journal.into_outcome(messages, is_in_base).ok());
         let drafted = outcome.map(|outcome| Arc::new(Drafted { outcome, work: self.budget.spent(Limit::Work) }));
         let next = guard.revision.index().checked_add(1).expect("a batch can number all transactions");
         self.context.revision = guard.revision.instance().revision(next);

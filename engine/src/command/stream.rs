@@ -251,11 +251,18 @@ impl StreamOperation {
             Self::CreateGroup { creates_stream: false, .. } if !exists => return fail(NO_KEY_FOR_GROUP),
             Self::Add { id, fields, trim, .. } => {
                 let id = stream.add(cx, *id, fields)?;
+                stream.notify(cx, "xadd");
                 trim.map(|trim| stream.trim(cx, trim)).transpose()?;
                 id.into()
             }
             Self::Trim(trim) => Reply::count(stream.trim(cx, *trim)?),
-            Self::Delete(ids) => count_if(ids, |id| stream.delete(cx, id))?,
+            Self::Delete(ids) => {
+                let count = count_if(ids, |id| stream.delete(cx, id))?;
+                if count != Reply::Integer(0) {
+                    stream.notify(cx, "xdel");
+                }
+                count
+            }
             Self::SetId { last_id, entries_added, max_deleted_id } => {
                 stream.set_id(cx, *last_id, *entries_added, *max_deleted_id).map(|()| written)?
             }
@@ -298,6 +305,7 @@ impl GroupOperation {
         Ok(match self {
             Self::SetId(progress) => {
                 group.set_progress(cx, *checked(progress)?)?;
+                group.stream.notify(cx, "xgroup-setid");
                 Reply::Written(cx.context.revision)
             }
             Self::Destroy => group.destroy(cx).map(|()| Reply::Integer(1))?,

@@ -9,12 +9,13 @@ use super::description::Cost;
 use super::evaluation::{Evaluated, Evaluation};
 use super::keyspace::{ExpiryRule, set_expiry};
 use super::{
-    Action, CommandError, Condition, Description, Expiry, Float, Keys, Limit, Reply, Stored, Unmet, Usage, shared,
+    Action, CommandError, Condition, Description, EventClass, Expiry, Float, Keys, Limit, Reply, Stored, Unmet, Usage,
+    shared,
 };
 use crate::key::ValueType;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use std::collections::HashSet;
+use std::collections::HashMap;
 
 /// A command on strings. Unless it says otherwise, it fails on a key of another type.
 #[allow(missing_docs, reason = "each variant describes its fields")]
@@ -201,6 +202,7 @@ impl StringCommand {
             Self::ReadAndDelete { key } => {
                 let Some(stored) = string(cx, key)? else { return Ok(Reply::Missing) };
                 cx.delete(key)?;
+                cx.notify(EventClass::Generic, "del", key);
                 reply_with(cx, Some(stored))
             }
             Self::ReadAndExpire { key, expiry } => {
@@ -260,8 +262,17 @@ fn put(cx: &mut Evaluation<'_>, put: &Put) -> Evaluated {
         Some(_) if !put.return_previous => return Ok(Reply::Null),
         Some(_) => {}
         None => match put.expiry.resolve(cx.context.now_ms, stored)? {
-            Some(expires_at_ms) => cx.put(&put.key, ValueType::String, put.value.clone(), expires_at_ms)?,
-            None if stored.is_some() => cx.delete(&put.key)?,
+            Some(expires_at_ms) => {
+                cx.put(&put.key, ValueType::String, put.value.clone(), expires_at_ms)?;
+                cx.notify(EventClass::String, "set", &put.key);
+                if put.expiry.is_time() {
+                    cx.notify(EventClass::Generic, "expire", &put.key);
+                }
+            }
+            None if stored.is_some() => {
+                cx.delete(&put.key)?;
+                cx.notify(EventClass::Generic, "del", &put.key);
+            }
             None => {}
         },
     }
@@ -275,9 +286,13 @@ fn put_many(cx: &mut Evaluation<'_>, entries: &[(Bytes, Bytes)], only_if_none_ex
             return Ok(Reply::Integer(0));
         }
     }
-    let mut seen = HashSet::with_capacity(entries.len());
-    let latest: Vec<_> = entries.iter().rev().filter(|(key, _)| seen.insert(key)).collect();
-    latest.into_iter().rev().try_for_each(|(key, value)| cx.put(key, ValueType::String, value.clone(), 0))?;
+    let mut latest: HashMap<&Bytes, &Bytes> = entries.iter().map(|(key, value)| (key, value)).collect();
+    for (key, _) in entries {
+        if let Some(value) = latest.remove(key) {
+            cx.put(key, ValueType::String, value.clone(), 0)?;
+        }
+        cx.notify(EventClass::String, "set", key);
+    }
     Ok(if only_if_none_exists { Reply::Integer(1) } else { Reply::Written(cx.context.revision) })
 }
 
@@ -296,6 +311,7 @@ fn write_part(cx: &mut Evaluation<'_>, key: &Bytes, offset: Option<u64>, bytes: 
     value.resize(len as usize, 0);
     value[start as usize..][..bytes.len()].copy_from_slice(bytes);
     replace(cx, key, stored, value.into())?;
+    cx.notify(EventClass::String, if offset.is_some() { "setrange" } else { "append" }, key);
     Ok(Reply::Integer(len as i64))
 }
 
@@ -304,6 +320,7 @@ fn increment(cx: &mut Evaluation<'_>, key: &Bytes, by: i64) -> Evaluated {
     let present = stored.map_or(Some(0), Stored::to_integer).ok_or(CommandError::NotAnInteger)?;
     let sum = present.checked_add(by).ok_or(CommandError::IntegerOverflow)?;
     replace(cx, key, stored, sum.to_string().into())?;
+    cx.notify(EventClass::String, "incrby", key);
     Ok(Reply::Integer(sum))
 }
 
@@ -316,6 +333,7 @@ fn increment_float(cx: &mut Evaluation<'_>, key: &Bytes, by: &[u8]) -> Evaluated
     cx.spend(Limit::Work, sum.work_to_show())?;
     let sum = Bytes::from(sum.to_string());
     replace(cx, key, stored, sum.clone())?;
+    cx.notify(EventClass::String, "incrbyfloat", key);
     Ok(Reply::Bytes(sum))
 }
 

@@ -8,6 +8,7 @@ mod encoding;
 mod expiry;
 mod keys;
 mod limits;
+mod notifications;
 mod open_trees;
 mod partial;
 mod sorted_sets;

@@ -110,6 +110,7 @@ impl Transaction {
         }
         let mut overlay = Overlay::new(view, context.revision);
         let mut replies = Vec::with_capacity(self.commands.len());
+        let mut messages = Vec::new();
         let mut scan_budget = budget.clone();
         for (index, command) in self.commands.iter().enumerate() {
             // An iteration passes the keys that earlier commands have deleted, without seeing them.
@@ -123,7 +124,7 @@ impl Transaction {
                 replies.push(evaluate_part(command, &overlay, context, &mut scan_budget, None)?.reply);
                 continue;
             }
-            let Outcome { reply, effects } =
+            let Outcome { reply, effects, messages: own_messages } =
                 evaluate_part(command, &overlay, context, budget, Some(trees)).map_err(|mut fault| {
                     let rest = self.commands[index + 1..].iter().filter(|it| it.reaches_nodes());
                     add_missing(
@@ -141,13 +142,14 @@ impl Transaction {
                 }
                 reply => {
                     replies.push(reply);
+                    messages.extend(own_messages);
                     overlay.apply(effects)?;
                     continue;
                 }
             };
             return Ok(Outcome::without_effect(Reply::RolledBack { index, error }));
         }
-        Ok(Outcome { reply: Reply::Transaction(replies), effects: overlay.into_effects()? })
+        Ok(Outcome { reply: Reply::Transaction(replies), effects: overlay.into_effects()?, messages })
     }
 }
 

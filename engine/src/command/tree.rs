@@ -132,6 +132,11 @@ impl Tree {
         tree.save_counting(cx, Head::of(stored).map_or(0, |head| head.elements))
     }
 
+    /// Returns the name of the collection's key.
+    pub(super) fn name(&self) -> &[u8] {
+        &self.owner.name
+    }
+
     /// Returns whether the key existed when it was opened.
     pub(super) fn exists(&self) -> bool {
         self.revision.is_some()

@@ -1,6 +1,6 @@
 //! Read access to the state, as evaluation needs it.
 
-use super::{ClusterVersion, CommandError, Entry, Head, Order, Range, Versioned};
+use super::{CommandError, Entry, Head, Order, Range, Settings, Versioned};
 use crate::error::Fault;
 use crate::key::{Key, Space, ValueType};
 use crate::position::Revision;
@@ -74,8 +74,11 @@ pub enum Walk {
 
 /// Read access to the state. A view includes expired keys; evaluation hides them. Its errors are storage faults.
 pub trait View {
-    /// Returns the cluster version of the state.
-    fn version(&self) -> ClusterVersion;
+    /// Returns the state's settings.
+    fn settings(&self) -> Settings;
+
+    /// Records that a command has looked for a key that has expired. This does not affect the state.
+    fn note_expired(&self, _key: Key<'_>) {}
 
     /// Returns a key's version, even if it has expired.
     fn stored(&self, key: Key<'_>) -> Result<Option<Stored<'_>>, Fault>;

@@ -7,7 +7,7 @@
 //! Each step is durable before the next one starts, so FORMAT always tells whether the directory is complete.
 
 use super::{Directory, Format, Stage};
-use crate::command::{ClusterVersion, DEFAULT_MAX_VALUE_LEN};
+use crate::command::{ClusterVersion, DEFAULT_MAX_VALUE_LEN, Settings};
 use crate::directory::manifest::{Manifest, Shape};
 use crate::env::{BLOCK, Environment};
 use crate::error::Fault;
@@ -102,7 +102,7 @@ pub(super) fn create(
         segments: vec![SegmentCut::default(); usize::from(options.segments)],
         ordering: Vec::new(),
         images: BTreeSet::new(),
-        version: options.version,
+        settings: Settings::at(options.version),
     };
     let (format, log_files, writer) =
         make(environment, directory, Stage::BeingMade, options.log_file_len, manifest, |_| Ok(()))?;
@@ -148,7 +148,7 @@ pub(crate) fn make(
         directory: (environment.random)(),
         shape: manifest.shape,
         log_file_len,
-        version: manifest.version,
+        version: manifest.settings.version,
         upgraded_at: Instance::ZERO,
     };
     directory.write_format(environment, &format)?;

@@ -3,7 +3,7 @@
 //! A checkpoint is a folder `checkpoints/<instance>/` with a `MANIFEST` file and hard links to the segment files and
 //! index images. Bytes of a segment file beyond the length in the manifest are not part of the checkpoint.
 
-use crate::command::ClusterVersion;
+use crate::command::{ClusterVersion, Settings};
 use crate::env::Disk;
 use crate::error::Fault;
 use crate::files::page;
@@ -24,7 +24,7 @@ pub(crate) const NEW_NAME: &str = "MANIFEST.new";
 const MAX_LEN: u64 = 16 << 20;
 /// The most parts of its archive that a backup's manifest lists. At 38 bytes each, they fill under half of [`MAX_LEN`].
 const MAX_PARTS: usize = 200_000;
-/// The newest format version: a [`Manifest`], each segment's counts per space, and the cluster version.
+/// The newest format version: a [`Manifest`], each segment's counts per space, and the replicated settings.
 pub(crate) const VERSION: u32 = 5;
 /// The format that is written at cluster version 6, which it does not state.
 const VERSION_WITHOUT_CLUSTER_VERSION: u32 = 4;
@@ -91,9 +91,9 @@ pub struct Manifest {
     /// The segments whose image belongs to this checkpoint. A folder that checkpoints are copied into repeatedly may
     /// hold other images under the same names, left by another data directory; they would index the wrong records.
     pub images: BTreeSet<SegmentId>,
-    /// The cluster version after `instance`.
+    /// The replicated settings after `instance`.
     #[serde(skip)]
-    pub version: ClusterVersion,
+    pub settings: Settings,
 }
 
 impl Manifest {
@@ -119,9 +119,9 @@ impl Manifest {
 
     fn encode_with_tail(&self, tail: impl Serialize) -> Vec<u8> {
         let spaces: Vec<&SpaceCounts> = self.segments.iter().map(|cut| &cut.totals.spaces).collect();
-        match self.version {
+        match self.settings.version {
             ClusterVersion::V6 => page::encode_version(MAGIC, VERSION_WITHOUT_CLUSTER_VERSION, &(self, spaces, tail)),
-            version => page::encode_version(MAGIC, VERSION, &(self, spaces, version, tail)),
+            _ => page::encode_version(MAGIC, VERSION, &(self, spaces, self.settings, tail)),
         }
     }
 
@@ -168,15 +168,15 @@ impl Manifest {
     }
 
     fn decode_with_tail<T: DeserializeOwned>(bytes: &[u8]) -> Result<(Manifest, T), String> {
-        let ((mut manifest, spaces, version, tail), padding) = match page::version_of(MAGIC, bytes) {
+        let ((mut manifest, spaces, settings, tail), padding) = match page::version_of(MAGIC, bytes) {
             Some(format @ VERSION_WITHOUT_SPACES) => {
                 let ((manifest, tail), padding) = page::decode_version::<(Manifest, T)>(MAGIC, format, bytes)?;
                 let spaces: Vec<_> = manifest.segments.iter().map(|cut| cut.totals.in_default_space()).collect();
-                ((manifest, spaces, ClusterVersion::V6, tail), padding)
+                ((manifest, spaces, Settings::default(), tail), padding)
             }
             Some(format @ VERSION_WITHOUT_CLUSTER_VERSION) => {
                 let ((manifest, spaces, tail), padding) = page::decode_version(MAGIC, format, bytes)?;
-                ((manifest, spaces, ClusterVersion::V6, tail), padding)
+                ((manifest, spaces, Settings::default(), tail), padding)
             }
             _ => page::decode_version(MAGIC, VERSION, bytes)?,
         };
@@ -190,7 +190,7 @@ impl Manifest {
             return Err(format!("its consensus state has {} bytes, more than the limit", manifest.ordering.len()));
         }
         manifest.segments.iter_mut().zip(spaces).for_each(|(cut, spaces)| cut.totals.spaces = spaces);
-        Ok((Manifest { version, ..manifest }, tail))
+        Ok((Manifest { settings, ..manifest }, tail))
     }
 
     /// Returns the segments that have a file, each with its cut.
@@ -222,7 +222,7 @@ impl Manifest {
 
 #[cfg(test)]
 mod tests {
-    use super::{ClusterVersion, MAX_ORDERING_LEN, Manifest, Shape};
+    use super::{ClusterVersion, MAX_ORDERING_LEN, Manifest, Settings, Shape};
     use crate::position::{Instance, LogPosition};
     use crate::segment::SegmentCut;
 
@@ -237,14 +237,14 @@ mod tests {
             segments: vec![SegmentCut::default(); usize::from(segments)],
             ordering,
             images: [crate::key::SegmentId(1)].into(),
-            version: ClusterVersion::NEWEST,
+            settings: Settings { version: ClusterVersion::NEWEST, notifications: "KEA".parse().unwrap() },
         }
     }
 
     #[test]
     fn list_of_parts_is_optional_and_follows_the_fields() {
         for version in [ClusterVersion::V6, ClusterVersion::V7] {
-            check_list_of_parts(Manifest { version, ..manifest(2, Vec::new()) });
+            check_list_of_parts(Manifest { settings: Settings::at(version), ..manifest(2, Vec::new()) });
         }
     }
 

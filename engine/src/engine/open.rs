@@ -78,7 +78,7 @@ impl Engine {
         directory.put_incoming_aside(environment)?;
         let (mut retention, manifest) = Retention::load(&data)?;
         // A copy of a running directory may have a `FORMAT` file that is older than its checkpoint.
-        data.record_version(manifest.version)?;
+        data.record_version(manifest.settings.version)?;
         let newest = retention.newest_folder();
         let backup_backed = match &newest {
             Some(newest) => lazy_restore::backup_backed(environment, directory, &manifest, newest)?,
@@ -153,20 +153,8 @@ impl Engine {
             backups: backups.clone(),
         };
         let maintenance = Maintenance::new(components, obsolete_files);
-        let outbox = Default::default();
-        let engine = Engine {
-            data,
-            store,
-            space,
-            debt,
-            writeback,
-            checkpoints,
-            receiver,
-            archive,
-            backups,
-            maintenance,
-            outbox,
-        };
+        let engine =
+            Engine { data, store, space, debt, writeback, checkpoints, receiver, archive, backups, maintenance };
         Ok((engine, Opened { manifest, log, writer }))
     }
 }

@@ -220,7 +220,7 @@ impl RestoreSource {
         let (disk, backup, id) = (environment.disk.as_ref(), self.files.folder(), format.directory);
         // A backup on read-only storage must still be restorable.
         let unprotected = is_on_demand.then(|| repository::mark_in_use(disk, backup, id, directory.root()));
-        let format = Format { version: result.version, ..format };
+        let format = Format { version: result.settings.version, ..format };
         complete(environment, directory, format).inspect_err(|_| repository::unmark_in_use(disk, backup, id))?;
         Ok(RestoreInfo {
             instance: result.instance,

@@ -4,7 +4,9 @@ use super::Store;
 use super::snapshot::with_nodes;
 use super::view::Locked;
 use crate::command::{Action, Command, DatabaseCommand, Footprint, Keys, KeyspaceCommand, Reply, evaluate_with_work};
-use crate::command::{Context, Effect, Effects, Head, Outcome, ReadTime, Size, Stored, View, evaluate, read_local};
+use crate::command::{
+    Context, Effect, Effects, Head, Message, Outcome, ReadTime, Size, Stored, View, evaluate, read_local,
+};
 use crate::error::Fault;
 use crate::key::{Key, SegmentId, Space, record_len};
 use crate::position::{Instance, Revision};
@@ -26,15 +28,19 @@ impl Store {
         if let Action::Database(DatabaseCommand::Count) = command.action {
             return Ok(Reply::Integer(i64::try_from(self.key_count_in(command.database)).unwrap_or(i64::MAX)));
         }
-        if let Action::Finalize(version) = command.action {
-            self.data.record_version(version)?;
-            self.set_version(self.version().max(version));
+        if let Action::Finalize(_) | Action::SetNotifications(_) = command.action {
+            let settings = self.settings().after(&command.action);
+            self.data.record_version(settings.version)?;
+            self.set_settings(settings);
             return Ok(Reply::Written(context.revision));
         }
         if let Action::Apply(apply) = &command.action {
-            let (reply, effects, work) = apply.evaluate(context);
-            self.commit(effects, |_| context.revision, work)?;
-            return Ok(reply);
+            if let Some(reply) = apply.refusal(context) {
+                return Ok(reply);
+            }
+            self.commit(&apply.effects, |_| context.revision, apply.work())?;
+            self.publish(apply.messages.clone(), context.revision);
+            return Ok(Reply::Written(context.revision));
         }
         if let Some((outcome, work)) = command.drafted(context).filter(|_| self.is_in_order(context.revision)) {
             debug_assert_eq!(
@@ -43,12 +49,15 @@ impl Store {
                 "L2: a transaction has the outcome that it had on its draft"
             );
             self.commit(&outcome.effects, |_| context.revision, if command.reaches_nodes() { work } else { 0 })?;
+            self.publish(outcome.messages.clone(), context.revision);
             return Ok(outcome.reply.clone());
         }
         if command.reaches_nodes() {
             let outcome = with_nodes(self, command, |view| evaluate_with_work(command, view, context))?;
-            let (Outcome { reply, effects }, work) = outcome.expect("E1: no conflicting command runs at the same time");
+            let (Outcome { reply, effects, messages }, work) =
+                outcome.expect("E1: no conflicting command runs at the same time");
             self.commit(&effects, |_| context.revision, work)?;
+            self.publish(messages, context.revision);
             return Ok(reply);
         }
         let mut locked = self.lock_for(command)?;
@@ -62,7 +71,23 @@ impl Store {
         if let Action::Keyspace(KeyspaceCommand::Sweep { .. }) = command.action {
             self.expired.fetch_add(outcome.effects.len() as u64, Ordering::Relaxed);
         }
+        if self.settings().notifications.depend_on_old_records()
+            && !self.is_in_order(context.revision)
+            && command.is_blind()
+        {
+            // It may have replaced another record than at the other replicas.
+            self.outbox.lock().record_gap(context.revision.instance());
+        }
+        self.publish(outcome.messages, context.revision);
         Ok(outcome.reply)
+    }
+
+    /// Passes the messages of a command that has taken effect to the outbox.
+    #[inline]
+    pub(super) fn publish(&self, messages: Vec<Message>, revision: Revision) {
+        if !messages.is_empty() {
+            self.outbox.lock().record(messages, revision);
+        }
     }
 
     /// Returns whether the state is complete, and nothing from this revision's instance on has executed out of order.
@@ -123,7 +148,11 @@ impl Store {
         let hash = self.hash(key);
         let guard = self.lock_segment(hash.segment(self.place.segments).index())?;
         let stored = guard.installed().stored(hash, key)?;
-        Ok(f(stored.filter(|stored| stored.is_visible_at(now_ms))))
+        let visible = stored.filter(|stored| stored.is_visible_at(now_ms));
+        if stored.is_some() && visible.is_none() {
+            self.note_expired(key);
+        }
+        Ok(f(visible))
     }
 
     /// Returns whether a key has a version, even an expired one, without reading or verifying the value.

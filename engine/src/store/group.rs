@@ -7,8 +7,8 @@
 use super::execute::effect_len;
 use super::{Store, prefetch, view_of};
 use crate::command::{
-    Action, ClusterVersion, Command, Context, Effect, Footprint, KeyspaceCommand, OpenTrees, Order, Outcome, Range,
-    Reply, Stored, View, Walk, evaluate_on_trees, evaluate_with_work,
+    Action, Command, Context, Effect, Footprint, KeyspaceCommand, OpenTrees, Order, Outcome, Range, Reply, Settings,
+    Stored, View, Walk, evaluate_on_trees, evaluate_with_work,
 };
 use crate::error::Fault;
 use crate::key::{Key, Space};
@@ -82,8 +82,12 @@ struct GroupView<'a> {
 }
 
 impl View for GroupView<'_> {
-    fn version(&self) -> ClusterVersion {
-        self.base.version()
+    fn settings(&self) -> Settings {
+        self.base.settings()
+    }
+
+    fn note_expired(&self, key: Key<'_>) {
+        self.base.note_expired(key);
     }
 
     fn stored(&self, key: Key<'_>) -> Result<Option<Stored<'_>>, Fault> {
@@ -118,6 +122,7 @@ impl Store {
         let (effects, revisions, index) = Default::default();
         let mut changes = Changes { store: self, effects, revisions, index, len: 0 };
         let (mut trees, mut replies) = (OpenTrees::default(), Vec::new());
+        let mut published = Vec::new();
         let (mut reply_len, mut collection_work) = (0, 0);
         while changes.len + reply_len < MAX_LEN
             && let Some((command, context)) = commands.next()
@@ -128,17 +133,26 @@ impl Store {
                 prefetch(self, next.filter(|command| !command.reaches_nodes()));
             }
             // A fault is classified and reported when its command executes alone.
-            let Ok((Outcome { reply, effects }, work)) = changes.evaluate(command, context, &mut trees) else { break };
+            let Ok((Outcome { reply, effects, messages }, work)) = changes.evaluate(command, context, &mut trees)
+            else {
+                break;
+            };
             for effect in effects {
                 changes.add(effect, context.revision);
             }
             if command.reaches_nodes() {
                 collection_work += work;
             }
+            if !messages.is_empty() {
+                published.push((messages, context.revision));
+            }
             reply_len += reply.size() as u64;
             replies.push(reply);
         }
         self.commit(&changes.effects, |at| changes.revisions[at], collection_work)?;
+        for (messages, revision) in published {
+            self.publish(messages, revision);
+        }
         Ok(replies)
     }
 

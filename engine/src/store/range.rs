@@ -2,7 +2,7 @@
 
 use super::Store;
 use super::view;
-use crate::command::{ClusterVersion, Command, Order, Range, Reply};
+use crate::command::{Command, Order, Range, Reply, Settings};
 use crate::command::{Context, ReadTime, Stored, View, Walk, evaluate, read_local};
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf, SegmentId, Space};
@@ -253,8 +253,12 @@ impl PinnedCut {
 }
 
 impl View for PinnedCut {
-    fn version(&self) -> ClusterVersion {
-        self.store.version()
+    fn settings(&self) -> Settings {
+        self.store.settings()
+    }
+
+    fn note_expired(&self, key: Key<'_>) {
+        self.store.note_expired(key);
     }
 
     fn stored(&self, key: Key<'_>) -> Result<Option<Stored<'_>>, Fault> {

@@ -10,7 +10,7 @@
 //!   again. If that keeps happening, it must go through the log.
 
 use super::Store;
-use crate::command::{ClusterVersion, Command, Footprint, Order, Range, Stored, View, Walk};
+use crate::command::{Command, Footprint, Order, Range, Settings, Stored, View, Walk};
 use crate::error::Fault;
 use crate::key::{Key, Space};
 use crate::position::Revision;
@@ -104,8 +104,12 @@ impl<'a> Snapshot<'a> {
 }
 
 impl View for Snapshot<'_> {
-    fn version(&self) -> ClusterVersion {
-        self.store.version()
+    fn settings(&self) -> Settings {
+        self.store.settings()
+    }
+
+    fn note_expired(&self, key: Key<'_>) {
+        self.store.note_expired(key);
     }
 
     fn stored(&self, key: Key<'_>) -> Result<Option<Stored<'_>>, Fault> {

@@ -2,7 +2,7 @@
 
 use super::Store;
 use super::range::merge;
-use crate::command::{ClusterVersion, Order, Range};
+use crate::command::{Order, Range, Settings};
 use crate::command::{Stored, View, Walk};
 use crate::error::Fault;
 use crate::key::{Key, KeyHash, SegmentId, Space};
@@ -61,8 +61,12 @@ impl<'s> Locked<'s> {
 }
 
 impl View for Locked<'_> {
-    fn version(&self) -> ClusterVersion {
-        self.store.version()
+    fn settings(&self) -> Settings {
+        self.store.settings()
+    }
+
+    fn note_expired(&self, key: Key<'_>) {
+        self.store.note_expired(key);
     }
 
     fn stored(&self, key: Key<'_>) -> Result<Option<Stored<'_>>, Fault> {

@@ -31,8 +31,8 @@ use crate::command::list::ListOperation;
 use crate::command::set::SetOperation;
 use crate::command::stream::{StreamCommand, StreamOperation};
 use crate::command::{
-    Action, Command, CommandError, Condition, Context, DatabaseCommand, Entry, Expiry, HashCommand, ListCommand,
-    MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, Range, RangeQuery, Reply, SetCommand, StringCommand,
+    Action, ClusterVersion, Command, CommandError, Condition, Context, DatabaseCommand, Entry, Expiry, HashCommand,
+    ListCommand, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, Range, RangeQuery, Reply, SetCommand, Settings, StringCommand,
 };
 use crate::key::{Key, KeyBuf, Space, ValueType};
 use crate::position::Revision;
@@ -47,19 +47,31 @@ const ONE_OF: &str = "one of";
 const UNSPECIFIED: &str = "unspecified";
 
 /// The model's state.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Model {
     entries: Records,
+    settings: Settings,
+}
+
+impl Default for Model {
+    fn default() -> Model {
+        Model::at(ClusterVersion::NEWEST)
+    }
 }
 
 impl From<Records> for Model {
     fn from(entries: Records) -> Model {
-        Model { entries }
+        Model { entries, ..Model::default() }
     }
 }
 
 impl Model {
-    /// Creates an empty state.
+    /// Creates an empty state at this cluster version.
+    pub fn at(version: ClusterVersion) -> Model {
+        Model { entries: Records::new(), settings: Settings::at(version) }
+    }
+
+    /// Creates an empty state at the newest cluster version.
     pub fn new() -> Model {
         Model::default()
     }
@@ -67,6 +79,11 @@ impl Model {
     /// Returns all keys and their records, including expired ones.
     pub fn entries(&self) -> &Records {
         &self.entries
+    }
+
+    /// Returns the replicated settings.
+    pub fn settings(&self) -> Settings {
+        self.settings
     }
 
     /// Executes a command.
@@ -79,7 +96,10 @@ impl Model {
             _ if names.len() > MAX_KEYS_PER_COMMAND => Err(CommandError::TooManyKeys { max: MAX_KEYS_PER_COMMAND }),
             Action::Transaction(transaction) => self.transaction(transaction, context),
             Action::Publish(command) => execution.check_len(command.message.len()).map(|()| Reply::Integer(0)),
-            Action::Finalize(_) => Ok(Reply::Written(context.revision)),
+            Action::Finalize(_) | Action::SetNotifications(_) => {
+                self.settings = self.settings.after(&command.action);
+                Ok(Reply::Written(context.revision))
+            }
             Action::Apply(_) => panic!("the model has no records of trees; give it the commands of the call"),
             Action::Database(command) => execution.database(command),
             Action::Keyspace(command) => execution.keyspace(command),
@@ -174,7 +194,11 @@ pub fn agree(model: &Reply, reply: &Reply) -> bool {
 fn names(command: &Command) -> Vec<&Bytes> {
     match &command.action {
         Action::Transaction(transaction) => transaction::names(transaction),
-        Action::Database(_) | Action::Publish(_) | Action::Finalize(_) | Action::Apply(_) => vec![],
+        Action::Database(_)
+        | Action::Publish(_)
+        | Action::Finalize(_)
+        | Action::Apply(_)
+        | Action::SetNotifications(_) => vec![],
         Action::Keyspace(command) => keyspace::names(command),
         Action::String(command) => string::names(command),
         Action::Bitmap(command) => bitmap::names(command),

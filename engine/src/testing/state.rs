@@ -1,8 +1,8 @@
 //! An in-memory state: the simplest [`View`] that effects can be applied to.
 
 use crate::command::{
-    Action, ClusterVersion, Command, Context, DatabaseCommand, Effect, Order, Outcome, Range, Reply, Stored, Versioned,
-    View, Walk, evaluate, evaluate_with_work,
+    ClusterVersion, Command, Context, DatabaseCommand, Effect, Effects, Order, Outcome, Range, Reply, Settings, Stored,
+    Versioned, View, Walk, evaluate, evaluate_with_work,
 };
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf, Space, ValueType};
@@ -42,10 +42,16 @@ impl Record {
 }
 
 /// Keys and their records in a map.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MapState {
     entries: Records,
-    version: ClusterVersion,
+    settings: Settings,
+}
+
+impl Default for MapState {
+    fn default() -> MapState {
+        MapState::at(ClusterVersion::NEWEST)
+    }
 }
 
 impl From<Records> for MapState {
@@ -55,7 +61,12 @@ impl From<Records> for MapState {
 }
 
 impl MapState {
-    /// Creates an empty state.
+    /// Creates an empty state at this cluster version.
+    pub fn at(version: ClusterVersion) -> MapState {
+        MapState { entries: Records::new(), settings: Settings::at(version) }
+    }
+
+    /// Creates an empty state at the newest cluster version.
     pub fn new() -> MapState {
         MapState::default()
     }
@@ -97,13 +108,16 @@ impl MapState {
     /// Like [`MapState::execute`], but also returns the units of [work](crate::command::MAX_WORK) charged.
     pub fn execute_with_work(&mut self, command: &Command, context: Context) -> (Reply, u64) {
         let (outcome, work) = evaluate_with_work(command, self, context).expect("a map has no faults");
-        for effect in outcome.effects {
+        self.commit(command, outcome.effects, context);
+        (outcome.reply, work)
+    }
+
+    /// Applies all effects of a command, and its change to the settings.
+    pub fn commit(&mut self, command: &Command, effects: Effects, context: Context) {
+        for effect in effects {
             self.apply(effect, context);
         }
-        if let Action::Finalize(version) = command.action {
-            self.version = self.version.max(version);
-        }
-        (outcome.reply, work)
+        self.settings = self.settings.after(&command.action);
     }
 
     fn in_space(&self, space: Space) -> impl DoubleEndedIterator<Item = (&Bytes, &Record)> {
@@ -112,8 +126,8 @@ impl MapState {
 }
 
 impl View for MapState {
-    fn version(&self) -> ClusterVersion {
-        self.version
+    fn settings(&self) -> Settings {
+        self.settings
     }
 
     fn stored(&self, key: Key<'_>) -> Result<Option<Stored<'_>>, Fault> {

@@ -56,7 +56,10 @@ pub fn archive(engine: &Engine, first: &Configuration, cut: &Cut, pause: &mut dy
         }
     }
     if let Some(end) = deliveries().next_back().map(Delivery::mark) {
-        span.finish(Mark { digest: (end.instance == cut.instance).then(|| cut.digest()), ..end }, cut.version)?;
+        span.finish(
+            Mark { digest: (end.instance == cut.instance).then(|| cut.digest()), ..end },
+            cut.settings.version,
+        )?;
     }
     match log.end {
         Some(Break::Corruption(fault)) => Err(fault),

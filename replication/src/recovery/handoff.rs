@@ -166,7 +166,7 @@ impl Recovery {
     ) -> Result<(), Fault> {
         let is_awaited = self.phase.awaits(from);
         match (message, self.phase.handoff_mut()) {
-            (Handoff::Pinned(offer), _) => match core.cx.engine.record_version(offer.version) {
+            (Handoff::Pinned(offer), _) => match core.cx.engine.record_version(offer.settings.version) {
                 Ok(()) => self.pinned(core, checkpoints, from, offer),
                 // The disk is full. The request times out, as if the donor had not answered.
                 Err(fault) if fault.is_transient() => core.cx.send(from, Handoff::Done { instance: offer.instance }),
@@ -224,7 +224,7 @@ impl Recovery {
 
     /// Handles a peer's offer of a pinned cut.
     fn pinned(&mut self, core: &mut Core, checkpoints: &mut Checkpoints, from: ReplicaId, offer: CutOffer) {
-        let CutOffer { instance, time_ms, fast_forward, version } = offer;
+        let CutOffer { instance, time_ms, fast_forward, settings } = offer;
         let base = core.executed();
         // A key deleted out of order may have left no tombstone, so an earlier cut would resurrect it.
         let is_recent = instance > base && instance >= core.execution.last_out_of_order();
@@ -251,7 +251,7 @@ impl Recovery {
         {
             let checked_log_end = self.search.reported_log_end(from);
             self.pending_fast_forward =
-                Some(PendingFastForward { donor: from, record: *record, version, checked_log_end });
+                Some(PendingFastForward { donor: from, record: *record, settings, checked_log_end });
             return core.cx.wake();
         }
         let objection = if trigger == Trigger::Gap {
@@ -269,7 +269,7 @@ impl Recovery {
         tracing::info!(donor = %from, %instance, base = %self.settled(core), "hand-off started");
         // Take the time from the cut: reads do not wait for the headers that would supply it.
         core.execution.note_time_ahead(time_ms);
-        core.cx.engine.adopt_version(version);
+        core.cx.engine.adopt_settings(settings);
         // The effects of those payloads arrive as versions.
         core.ordering.paxos.skip_payloads(instance);
         self.begin_handoff(core, checkpoints, Some(from), base, instance);

@@ -451,12 +451,15 @@ impl Worker {
     fn sweep(&mut self) -> Result<(), Fault> {
         let engine = &self.shared.engine;
         let begun = Instant::now();
-        // Only the leader proposes sweeps.
+        // The sweep rechecks each key at its ordered time; the local clock only selects candidates.
+        let now_ms = engine.environment().clock.now_ms();
+        for keys in engine.take_expired_reads(now_ms)?.chunks(SWEEP_KEYS) {
+            let _ = self.shared.push(Job::Sweep(keys.to_vec()));
+        }
+        // Only the leader scans for expired keys.
         if engine.expiring_count() == 0 || begun < self.sweep_due || !self.shared.leads.load(Ordering::Relaxed) {
             return Ok(());
         }
-        // The sweep rechecks each key at its ordered time; the local clock only selects candidates.
-        let now_ms = engine.environment().clock.now_ms();
         for _ in 0..MAX_LOOKS {
             let (keys, cursor) = engine.expired_keys(self.sweep_cursor, now_ms, SWEEP_LOOK)?;
             self.sweep_cursor = cursor;

@@ -43,11 +43,11 @@ pub(super) fn restored_in(environment: &Environment, root: &Path) -> Result<Rest
     }
     let manifest = newest_checkpoint(environment, &directory)?;
     let shape = manifest.shape;
-    // The ordered time, the deduplication window and the cluster version decide what later commands do, so replicas
+    // The ordered time, the deduplication window and the settings decide what later commands do, so replicas
     // must start with the same ones.
     let mut state = extend(Vec::new(), &(manifest.digest(), manifest.time_ms, &manifest.proxies));
-    if manifest.version > ClusterVersion::V6 {
-        state = extend(state, &manifest.version);
+    if manifest.settings.version > ClusterVersion::V6 {
+        state = extend(state, &manifest.settings);
     }
     Ok(Restored {
         instance: manifest.instance,

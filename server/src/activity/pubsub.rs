@@ -21,7 +21,7 @@ use crate::redis::{Shape, SubscriptionKind};
 use horizon::HorizonTracker;
 use parking_lot::Mutex;
 use registry::{Limits, Loss, Registry};
-use skink_engine::command::{Command, MAX_WORK, Publish};
+use skink_engine::command::{Command, MAX_WORK, Message};
 use skink_engine::engine::Published;
 use skink_engine::position::Instance;
 use skink_replication::runtime::{Notice, Replica};
@@ -41,7 +41,7 @@ const MAX_INBOX_BYTES: usize = 128 << 20;
 const TIME_SLICE: Duration = Duration::from_millis(1);
 
 enum Event {
-    Message(Instance, Publish),
+    Message(Instance, Message),
     Gap(Instance),
     /// Dropped once the earlier events are handled.
     Marker(oneshot::Sender<()>),
@@ -181,7 +181,10 @@ impl Broker {
             let mut registry = self.registry.lock();
             let event = self.inbox.lock().pop();
             match event {
-                Some(Event::Message(instance, message)) => registry.publish(instance, message),
+                Some(Event::Message(instance, Message::Publish(message))) => registry.publish(instance, message),
+                Some(Event::Message(instance, Message::Event(event))) => {
+                    event.into_messages().for_each(|message| registry.publish(instance, message));
+                }
                 Some(Event::Gap(instance)) => registry.disconnect_before(instance, Loss::Gap),
                 Some(Event::Marker(marker)) => drop(marker),
                 None => return true,

@@ -45,6 +45,8 @@ pub struct Done {
     pub merged_spans: usize,
     /// Script calls that have logged their records.
     pub large_calls: u64,
+    /// Keyspace notifications that replicas have released.
+    pub events: usize,
     pub trees: Trees,
     pub jobs: Jobs,
     pub finalization: Finalization,
@@ -116,6 +118,7 @@ pub fn run_plan(plan: Plan) -> Result<Done, String> {
             restored_commands,
             merged_spans: world.merged_spans,
             large_calls: world.reference.large_calls(),
+            events: world.events,
             trees,
             jobs: jobs::check(&world)?,
             finalization: world.finalization,

@@ -260,21 +260,22 @@ fn jobs_return_after_an_upgrade_under_every_recovery_mode() {
 
 #[test]
 #[ignore = "slow: simulates seeds for each recovery mode"]
-fn records_of_large_calls_equal_their_commands_under_every_recovery_mode() {
+fn large_calls_and_keyspace_notifications_occur_under_every_recovery_mode() {
     for mode in RecoveryMode::ALL {
         let mut plans = (1..=MAX_SEEDS)
             .map(|seed| Plan::of_seed(seed, Rules::default(), None))
             .filter(|plan| plan.large_calls && plan.collections && plan.members > 1)
             .filter(|plan| (0..plan.members).all(|at| plan.recovery(at) == mode));
         let is_covered = plans.any(|plan| {
-            let Done { large_calls, recoveries, .. } = run_or_panic(plan.seed, Rules::default(), None);
-            println!("{mode:?}, seed {}: {large_calls} large calls, {recoveries:?}", plan.seed);
+            let done = campaign::run_plan(Plan { notifications: true, ..plan });
+            let Done { large_calls, events, recoveries, .. } = done.unwrap_or_else(|what| panic!("{what}"));
+            println!("{mode:?}, seed {}: {large_calls} large calls, {events} events, {recoveries:?}", plan.seed);
             let recovered = match mode {
                 RecoveryMode::Classic => recoveries.transfers,
                 RecoveryMode::Speedy | RecoveryMode::OnDemand => recoveries.out_of_order_commands,
                 RecoveryMode::Handoff => recoveries.handoffs,
             };
-            large_calls >= 10 && recovered > 0
+            large_calls >= 10 && events >= 100 && recovered > 0
         });
         assert!(is_covered, "{mode:?}");
     }

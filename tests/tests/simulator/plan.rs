@@ -55,6 +55,8 @@ pub struct Plan {
     pub scripts: bool,
     /// Whether some of those calls log their records, as if they had outgrown a transaction.
     pub large_calls: bool,
+    /// Whether the operator turns keyspace notifications on, and keeps changing them.
+    pub notifications: bool,
     /// Whether further clients produce and consume jobs.
     pub queues: bool,
     /// How much history the replicas archive.
@@ -113,6 +115,7 @@ impl Plan {
             collections,
             scripts: matches!(seed % 17, 4..12) && is_usual || rules == Rules::without(&[Rule::GuardRounds]),
             large_calls: matches!(seed % 17, 8..12) && is_usual,
+            notifications: seed % 31 % 3 == 0 && is_usual,
             // A flush deletes jobs, and runs with collections are the slowest already.
             queues: seed % 29 % 2 == 1 && is_usual && !flushes && !collections || is_about_jobs,
             retention: (seed % 23 == 2 && is_usual && !loses_syncs).then_some(RETENTION),

@@ -2,7 +2,7 @@
 
 use crate::deliveries::Deliveries;
 use bytes::Bytes;
-use skink_engine::command::Command;
+use skink_engine::command::{Command, Notifications};
 use skink_engine::engine::{CheckedIncoming, CheckpointInfo, Cut, Engine, Incoming, OrphanCursor};
 use skink_engine::error::Fault;
 use skink_engine::key::KeyBuf;
@@ -49,6 +49,7 @@ pub enum Input {
     CloseCalls,
     Barrier(ReadBatch),
     Finalize,
+    SetNotifications(Notifications),
     /// A peer reported its configuration.
     Discovered {
         peer: ReplicaId,

@@ -7,14 +7,14 @@ use crate::checkers::messages;
 use crate::checkers::o3::Once;
 use crate::checkers::scripts::{Observation, TAG};
 use crate::disk_log::Slot;
-use crate::plan::MAX_VALUE_LEN;
+use crate::plan::{MAX_VALUE_LEN, Plan};
 use bytes::Bytes;
 use skink_engine::command::{self, Access, Action, ClusterVersion, Command, Footprint, Reply};
-use skink_engine::command::{Apply, Context, Effect, Publish, Transaction};
+use skink_engine::command::{Apply, Context, Effect, Message, Settings, Transaction};
 use skink_engine::key::{KeyBuf, Space, ValueType};
 use skink_engine::position::{Instance, Revision};
 use skink_engine::testing::model::{self, Model};
-use skink_engine::testing::state::{Record, Records};
+use skink_engine::testing::state::{MapState, Record, Records};
 use skink_replication::batch::{self, LocalCommand};
 use skink_replication::paxos::{Barrier, Configuration, Entry, ReplicaId};
 use skink_replication::types::header::Content;
@@ -49,9 +49,11 @@ pub struct Reference {
     chosen: Vec<Slot>,
     /// All configurations, starting with the initial one.
     configurations: Vec<Configuration>,
-    /// Each cluster version, with the first instance after which the state has it.
-    versions: Vec<(Instance, ClusterVersion)>,
+    /// All settings, each with the first instance after which the state has them.
+    settings: Vec<(Instance, Settings)>,
     model: Model,
+    /// If there are keyspace notifications, the state on which sequential execution gives the expected events.
+    mirror: Option<MapState>,
     time_ms: u64,
     once: Once,
     /// The state digest after each instance, starting with instance 1.
@@ -60,7 +62,7 @@ pub struct Reference {
     executed: BTreeMap<u64, Executed>,
     barriers: Vec<Barrier>,
     steps: Vec<Step>,
-    messages: Vec<(Instance, Publish)>,
+    messages: Vec<(Instance, Message)>,
     /// The writes of each run of a script.
     runs: BTreeMap<usize, Vec<Command>>,
     /// The number of calls that have logged their records.
@@ -94,13 +96,14 @@ pub fn record_digest(key: &KeyBuf, record: &Record) -> u64 {
 }
 
 impl Reference {
-    /// Creates an empty log with this initial configuration and cluster version.
-    pub fn new(configuration: Configuration, version: ClusterVersion) -> Reference {
+    /// Creates an empty log with the initial configuration and cluster version of a plan.
+    pub fn new(plan: &Plan) -> Reference {
         Reference {
             chosen: Vec::new(),
-            configurations: vec![configuration],
-            versions: vec![(Instance::ZERO, version)],
-            model: Model::default(),
+            configurations: vec![plan.configuration()],
+            settings: vec![(Instance::ZERO, Settings::at(plan.version))],
+            model: Model::at(plan.version),
+            mirror: plan.notifications.then(|| MapState::at(plan.version)),
             time_ms: 0,
             once: Once::default(),
             digests: Vec::new(),
@@ -131,7 +134,16 @@ impl Reference {
 
     /// Returns the cluster version after an instance.
     pub fn version_at(&self, instance: Instance) -> ClusterVersion {
-        self.versions.iter().rfind(|(since, _)| *since <= instance).unwrap().1
+        self.settings_at(instance).version
+    }
+
+    /// Returns the model before the first instance.
+    pub fn initial_model(&self) -> Model {
+        Model::at(self.version_at(Instance::ZERO))
+    }
+
+    pub fn settings_at(&self, instance: Instance) -> Settings {
+        self.settings.iter().rfind(|(since, _)| *since <= instance).unwrap().1
     }
 
     /// Returns the number of membership changes.
@@ -175,7 +187,7 @@ impl Reference {
     }
 
     /// Returns the published messages, in order.
-    pub fn messages(&self) -> &[(Instance, Publish)] {
+    pub fn messages(&self) -> &[(Instance, Message)] {
         &self.messages
     }
 
@@ -266,8 +278,8 @@ impl Reference {
         for (at, LocalCommand { command, is_ordered }) in local.iter().enumerate() {
             let revision = instance.revision(index);
             let context = Context { revision, now_ms: self.time_ms, max_value_len: MAX_VALUE_LEN as usize };
-            if let Action::Finalize(version) = command.action {
-                self.versions.push((instance, version));
+            if let Action::Finalize(_) | Action::SetNotifications(_) = command.action {
+                self.settings.push((instance, self.model.settings().after(&command.action)));
             }
             self.version_at(instance).allow(command.since()).map_err(|error| format!("U1: {error}"))?;
             let mut written = Vec::new();
@@ -297,7 +309,15 @@ impl Reference {
             step.writes.extend((!command.is_read_only()).then(|| (command.clone(), revision)));
             replies.push(self.model.execute(command, context));
             digest = digest.wrapping_sub(before).wrapping_add(sum(&self.model));
-            self.messages.extend(messages::published(command, &replies[at]).map(|message| (instance, message)));
+            let messages = match &mut self.mirror {
+                Some(mirror) => {
+                    let outcome = mirror.evaluate(command, context);
+                    mirror.commit(command, outcome.effects, context);
+                    outcome.messages
+                }
+                None => messages::published(command, &replies[at]).map(Message::Publish).collect(),
+            };
+            self.messages.extend(messages.into_iter().map(|message| (instance, message)));
             if *is_ordered && at + 1 < local.len() {
                 index += 1;
             }

@@ -12,6 +12,7 @@ use crate::plan::{MS, TICK, index};
 use crate::process::{Input, Job, Phase};
 use crate::world::{Next, Told, World};
 use bytes::Bytes;
+use skink_engine::command::Action;
 use skink_engine::engine::CheckpointInfo;
 use skink_engine::error::Fault;
 use skink_replication::batch::WriteError;
@@ -156,6 +157,9 @@ impl World {
                 Input::CloseCalls => node.close_calls(),
                 Input::Barrier(reads) => node.when_current(reads),
                 Input::Finalize => node.finalize_upgrade(Box::new(drop)),
+                Input::SetNotifications(flags) => {
+                    node.propose_cleanup(vec![Action::SetNotifications(flags).into()], None)
+                }
                 Input::Sweep(keys) => node.sweep(keys),
                 Input::Reap(commands) => node.propose_cleanup(commands, None),
                 Input::Change(change) => {

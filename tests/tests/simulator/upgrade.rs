@@ -1,4 +1,5 @@
-//! The operator finalizes an upgrade: at a random moment, during a hand-off, or just before a replica crashes.
+//! The operator finalizes an upgrade: at a random moment, during a hand-off, or just before a replica crashes. It also
+//! changes the other replicated setting, the keyspace notifications.
 
 use crate::plan::MS;
 use crate::process::Input;
@@ -36,7 +37,24 @@ impl World {
         Ok(())
     }
 
-    /// Checks that a replica's state has the version of its instance, and that its directory is never ahead of the log
+    /// Asks whichever replica leads to change the flags, and plans the next change.
+    pub fn set_notifications(&mut self) {
+        if !self.has_faults {
+            return;
+        }
+        let are_on = self.reference.model().settings().notifications.are_on();
+        self.plan_in(if are_on { 900 * MS } else { 100 * MS }, Next::SetNotifications);
+        let choices = ["KEA", "EAn", "Ex", "Kg$lshzt", "Eg$lshzt", ""];
+        let flags = choices[self.random.workload.below(choices.len() as u64) as usize].parse().unwrap();
+        for at in 0..self.machines.len() {
+            if self.machines[at].process.as_ref().is_some_and(|process| process.engine.version() >= ClusterVersion::V7)
+            {
+                self.input(at, Input::SetNotifications(flags));
+            }
+        }
+    }
+
+    /// Checks that a replica's state has the settings of its instance, and that its directory is never ahead of the log
     /// or behind the state (U2).
     pub fn check_version(&mut self, at: usize) -> Result<(), String> {
         let Some(process) = &self.machines[at].process else { return Ok(()) };
@@ -57,9 +75,9 @@ impl World {
             None if process.node.settled() < process.node.executed() || process.node.is_full() => return Ok(()),
             None => process.node.executed(),
         };
-        let expected = self.reference.version_at(instance);
-        if version != expected {
-            return Err(format!("VERSION: {at} has version {version} at {instance}, expected {expected}"));
+        let (settings, expected) = (process.engine.settings(), self.reference.settings_at(instance));
+        if settings != expected {
+            return Err(format!("SETTINGS: {at} has {settings:?} at {instance}, expected {expected:?}"));
         }
         Ok(())
     }

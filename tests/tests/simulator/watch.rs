@@ -242,7 +242,7 @@ impl World {
                 }
             }
         }
-        reads::check(&self.checkers.heard, self.reference.steps(), FIRST)
+        reads::check(&self.checkers.heard, self.reference.steps(), self.reference.initial_model(), FIRST)
     }
 
     /// Checks that transfers conserve the total balance, unless the workload overwrites accounts.

@@ -49,6 +49,7 @@ pub enum Next {
     Part { at: usize, life: u64 },
     Change,
     Finalize,
+    SetNotifications,
     Operate,
     Read { at: usize, life: u64, operation: u64, view: ReadView },
     Timeout { operation: u64 },
@@ -91,6 +92,8 @@ pub struct World {
     pub batches: Batches,
     pub clients: Clients,
     pub scripts: Scripts,
+    /// The keyspace notifications that all replicas have released.
+    pub events: usize,
     pub queues: Queues,
     pub history: History,
     pub checkers: Checkers,
@@ -131,10 +134,11 @@ impl World {
             machines: (0..plan.members + plan.spares).map(|index| Machine::new(index, &plan, clock.beside())).collect(),
             clock,
             network: Network::new(plan.members + plan.spares),
-            reference: Reference::new(plan.configuration(), plan.version),
+            reference: Reference::new(&plan),
             batches: Batches::default(),
             clients: Clients::new(&plan),
             scripts: Scripts::default(),
+            events: 0,
             queues: Queues::default(),
             history: History::default(),
             checkers: Checkers::default(),
@@ -175,6 +179,9 @@ impl World {
             world.plan_in(delay, Next::IsolateLeader);
         }
         world.plan_in(plan.seed % 19 * 150 * MS, Next::Finalize);
+        if plan.notifications {
+            world.plan_in(100 * MS, Next::SetNotifications);
+        }
         if plan.spares > 0 {
             world.plan_in(300 * MS, Next::Change);
             world.plan_in(300 * MS, Next::Operate);
@@ -305,6 +312,10 @@ impl World {
                 Ok(())
             }
             Next::Finalize => self.finalize(),
+            Next::SetNotifications => {
+                self.set_notifications();
+                Ok(())
+            }
             Next::Operate => self.operate(),
             Next::Fault => self.fault(),
             Next::IsolateLeader => {

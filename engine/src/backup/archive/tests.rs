@@ -59,7 +59,7 @@ impl Replica {
             && let Some(mut span) = self.engine.archive().extend()?.filter(|span| span.after() < instance)
         {
             span.append(&ArchivedBatch { instance, time_ms, payload: vec![7; len].into() })?;
-            span.finish(Mark { instance, time_ms, digest: Some(cut.digest()) }, cut.version)?;
+            span.finish(Mark { instance, time_ms, digest: Some(cut.digest()) }, cut.settings.version)?;
         }
         self.engine.checkpoint(&cut, false)?;
         self.maintain()

@@ -4,7 +4,7 @@
 use crate::command::description::Cost;
 use crate::command::evaluation::{Evaluated, Evaluation};
 use crate::command::string::{or_empty, replace, string};
-use crate::command::{Limit, Reply, Usage};
+use crate::command::{EventClass, Limit, Reply, Usage};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
@@ -107,6 +107,7 @@ pub(super) fn evaluate(cx: &mut Evaluation<'_>, key: &Bytes, fields: &[Field]) -
     let results = fields.iter().map(|field| apply(&mut value, field).map_or(Reply::Null, Reply::Integer)).collect();
     if let Cow::Owned(value) = value {
         replace(cx, key, stored, value.into())?;
+        cx.notify(EventClass::String, "setbit", key);
     }
     Ok(results)
 }

@@ -7,7 +7,7 @@ use crate::command::evaluation::{Evaluated, Evaluation};
 use crate::command::missing::TryEach;
 use crate::command::set::{ENTRIES_PER_SEARCH, SetOperator};
 use crate::command::tree::{Tree, WORK_PER_ENTRY};
-use crate::command::{Double, Limit, Order, Reply, Walk};
+use crate::command::{Double, EventClass, Limit, Order, Reply, Walk};
 use crate::key::ValueType;
 use bytes::Bytes;
 use std::ops::Range;
@@ -212,7 +212,12 @@ impl Computed {
     }
 
     /// Replaces a key by this sorted set, and replies with its size.
-    pub(in crate::command) fn store(mut self, cx: &mut Evaluation<'_>, destination: &Bytes) -> Evaluated {
+    pub(in crate::command) fn store(
+        mut self,
+        cx: &mut Evaluation<'_>,
+        destination: &Bytes,
+        event: &'static str,
+    ) -> Evaluated {
         let mut tree = Tree::replacing(cx, destination, ValueType::SortedSet)?;
         self.sort(cx, Entry::by_hash)?;
         for (encoded, member) in self.entries.iter().map(|entry| entry.by_score(&self.data)) {
@@ -222,6 +227,8 @@ impl Computed {
         for (encoded, member) in self.entries.iter().map(|entry| entry.by_score(&self.data)) {
             tree.push(cx, &score_key(encoded, member), &[])?;
         }
-        tree.save_counting(cx, self.len()).map(|()| Reply::count(self.len()))
+        tree.save_counting(cx, self.len())?;
+        cx.notify_result(EventClass::SortedSet, event, destination);
+        Ok(Reply::count(self.len()))
     }
 }

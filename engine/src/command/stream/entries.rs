@@ -4,7 +4,7 @@ use super::id::Path;
 use super::{Interval, Keep, NewId, StreamId, Trim, fail};
 use crate::command::evaluation::{Evaluated, Evaluation};
 use crate::command::tree::Tree;
-use crate::command::{Form, Item, Order, Sequence, Walk, varint};
+use crate::command::{EventClass, Form, Item, Order, Sequence, Walk, varint};
 use crate::key::ValueType;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -47,6 +47,11 @@ impl Stream {
             self.tree.set_metadata(encode(&self.counters));
         }
         self.tree.save_counting(cx, self.counters.len)
+    }
+
+    /// Emits a keyspace notification about this stream.
+    pub(super) fn notify(&self, cx: &mut Evaluation<'_>, event: &'static str) {
+        cx.notify(EventClass::Stream, event, self.tree.name());
     }
 
     pub(super) fn counters(&self) -> Counters {
@@ -111,6 +116,9 @@ impl Stream {
         };
         self.tree.remove_ranks(cx, start..start + count)?;
         self.counters.len -= count;
+        if count > 0 {
+            self.notify(cx, "xtrim");
+        }
         Ok(count)
     }
 
@@ -139,6 +147,7 @@ impl Stream {
         }
         let max_deleted_id = if max_deleted_id == StreamId::ZERO { old.max_deleted_id } else { max_deleted_id };
         self.counters = Counters { last_id, entries_added, max_deleted_id, ..old };
+        self.notify(cx, "xsetid");
         Ok(())
     }
 

@@ -77,12 +77,14 @@ impl<'a> Group<'a> {
         let last_id = progress.last_id.unwrap_or(stream.counters().last_id);
         let state = State { number: stream.new_number(), last_id, entries_read: progress.entries_read };
         let is_new = stream.tree.put(cx, &Path::groups().bytes(name), &encode(&state))?;
+        stream.notify(cx, "xgroup-create");
         if is_new { Ok(()) } else { Err(CommandError::GroupExists.into()) }
     }
 
     pub(super) fn destroy(self, cx: &mut Evaluation<'_>) -> Evaluated<()> {
         let ranks = Path::in_group(self.state.number).ranks(cx, &mut self.stream.tree)?;
         self.stream.tree.remove_ranks(cx, ranks)?;
+        self.stream.notify(cx, "xgroup-destroy");
         self.stream.tree.remove(cx, &self.key).map(drop)
     }
 
@@ -128,6 +130,9 @@ impl<'a> Group<'a> {
         let (key, old) = (self.consumers().bytes(name), self.consumer(cx, name)?);
         let number = old.map_or_else(|| self.stream.new_number(), |old| old.number);
         let consumer = Consumer { number, seen_at_ms: cx.context.now_ms };
+        if old.is_none() {
+            self.stream.notify(cx, "xgroup-createconsumer");
+        }
         if old != Some(consumer) {
             self.stream.tree.put(cx, &key, &encode(&consumer))?;
         }
@@ -137,6 +142,7 @@ impl<'a> Group<'a> {
     /// Returns the number of entries that were pending for it.
     pub(super) fn delete_consumer(&mut self, cx: &mut Evaluation<'_>, name: &[u8]) -> Evaluated<u64> {
         let consumer @ Some(_) = self.consumer(cx, name)? else { return Ok(0) };
+        self.stream.notify(cx, "xgroup-delconsumer");
         let (key, all, own) = (self.consumers().bytes(name), self.pending_ids(None), self.pending_ids(consumer));
         let (tree, mut ids) = (&mut self.stream.tree, Vec::new());
         let ranks = own.ranks(cx, tree)?;

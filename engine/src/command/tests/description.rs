@@ -5,9 +5,9 @@ use crate::command::collection::Indexes;
 use crate::command::keyspace::Property;
 use crate::command::list::ListOperation;
 use crate::command::{
-    Access, Action, ClusterVersion, Command, Effect, Footprint, HyperLogLogCommand, KeyspaceCommand, ListCommand,
-    MAX_REPLY_LEN, MAX_WRITTEN_LEN, Order, Outcome, Put, PutMode, Range, Reply, Size, Stored, StringCommand, View,
-    Walk, evaluate, max_record_value_len,
+    Access, Action, Command, Effect, Footprint, HyperLogLogCommand, KeyspaceCommand, ListCommand, MAX_REPLY_LEN,
+    MAX_WRITTEN_LEN, Order, Outcome, Put, PutMode, Range, Reply, Settings, Size, Stored, StringCommand, View, Walk,
+    evaluate, max_record_value_len,
 };
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf, Space, ValueType};
@@ -36,8 +36,8 @@ proptest! {
 struct Confined<'a>(&'a MapState, &'a BTreeMap<KeyBuf, Access>, &'a Command);
 
 impl View for Confined<'_> {
-    fn version(&self) -> ClusterVersion {
-        self.0.version()
+    fn settings(&self) -> Settings {
+        self.0.settings()
     }
 
     fn stored(&self, key: Key<'_>) -> Result<Option<Stored<'_>>, Fault> {

@@ -15,8 +15,8 @@ use crate::command::list::Side;
 use crate::command::string::SubsequenceOutput;
 use crate::command::{
     Action, Apply, BitmapCommand, ClusterVersion, Command, Condition, DatabaseCommand, DeliveryCommand, Effect, Expiry,
-    Flush, Guard, HyperLogLogCommand, KeyspaceCommand, Order, OrphanPart, Pattern, Precondition, Publish, Put, PutMode,
-    Range, RangeQuery, StringCommand, Transaction, TreeId, Unmet,
+    Flush, Guard, HyperLogLogCommand, KeyEvent, KeyspaceCommand, Message, Order, OrphanPart, Pattern, Precondition,
+    Publish, Put, PutMode, Range, RangeQuery, StringCommand, Transaction, TreeId, Unmet,
 };
 use crate::key::{KeyBuf, Space, ValueType};
 use crate::position::Revision;
@@ -65,6 +65,7 @@ pub(super) fn samples() -> Vec<Command> {
     all.push(Action::Finalize(ClusterVersion::V7).into());
     all.extend(delivery().map(Command::from));
     all.extend([Flush::Database(other), Flush::All].map(apply));
+    all.push(Action::SetNotifications("Egx".parse().unwrap()).into());
     all
 }
 
@@ -74,7 +75,10 @@ fn apply(flush: Flush) -> Command {
         Effect::Put { key: key().into(), value_type: ValueType::Hash, value: "head".into(), expires_at_ms: 300 },
         Effect::Delete { key: KeyBuf::new(Space::NODES, key()) },
     ];
-    let messages = vec![Publish { channel: key(), message: "text".into(), is_sharded: false }];
+    let messages = vec![
+        Message::Publish(Publish { channel: key(), message: "text".into(), is_sharded: false }),
+        Message::Event(KeyEvent { name: "hset".into(), key: key().into(), flags: "Kh".parse().unwrap() }),
+    ];
     Apply { guard: Guard { revision: Revision::from_raw(8), now_ms: 9 }, effects, messages, flush: Some(flush) }.into()
 }
 

@@ -4,7 +4,7 @@ use super::{Session, over, put};
 use crate::command::database::MAX_EXAMINED_KEYS;
 use crate::command::{
     ClusterVersion, Command, DatabaseCommand, Expiry, KeyspaceCommand, Limit, MAX_WRITTEN_LEN, Order, Put, PutMode,
-    Range, Reply, Stored, Transaction, View, Walk, evaluate,
+    Range, Reply, Settings, Stored, Transaction, View, Walk, evaluate,
 };
 use crate::error::Fault;
 use crate::key::{Key, Space, ValueType};
@@ -80,8 +80,8 @@ fn random_key_reaches_every_key() {
 struct Expired(Cell<usize>);
 
 impl View for Expired {
-    fn version(&self) -> ClusterVersion {
-        ClusterVersion::NEWEST
+    fn settings(&self) -> Settings {
+        Settings::at(ClusterVersion::NEWEST)
     }
 
     fn stored(&self, _: Key<'_>) -> Result<Option<Stored<'_>>, Fault> {

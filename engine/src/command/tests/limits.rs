@@ -9,8 +9,8 @@ use crate::command::evaluation::{evaluate_part, evaluate_within};
 use crate::command::list::{ListOperation, Side};
 use crate::command::{
     Action, ClusterVersion, Command, Context, DatabaseCommand, Effect, Entry, Expiry, Limit, ListCommand, MAX_EFFECTS,
-    MAX_RANGE_LIMIT, MAX_WORK, Order, Outcome, Pattern, Put, PutMode, Range, RangeQuery, Reply, Stored, Transaction,
-    View, Walk, evaluate,
+    MAX_RANGE_LIMIT, MAX_WORK, Order, Outcome, Pattern, Put, PutMode, Range, RangeQuery, Reply, Settings, Stored,
+    Transaction, View, Walk, evaluate,
 };
 use crate::error::Fault;
 use crate::key::{Key, Space, ValueType};
@@ -57,8 +57,8 @@ fn too_many_matches_delete_nothing() {
 struct Keys(usize);
 
 impl View for Keys {
-    fn version(&self) -> ClusterVersion {
-        ClusterVersion::NEWEST
+    fn settings(&self) -> Settings {
+        Settings::at(ClusterVersion::NEWEST)
     }
 
     fn stored(&self, _: Key<'_>) -> Result<Option<Stored<'_>>, Fault> {
@@ -148,7 +148,7 @@ fn check_charges(command: &Command, state: &MapState, context: Context) {
     let mut budget = Budget::new(context.max_value_len);
     // The second round starts from a used budget, as in a transaction.
     for round in [1, 2] {
-        let Outcome { reply, effects } = evaluate_part(command, state, context, &mut budget, None).unwrap();
+        let Outcome { reply, effects, .. } = evaluate_part(command, state, context, &mut budget, None).unwrap();
         let lens = effects.iter().filter_map(|effect| match effect {
             Effect::Put { key, value, .. } => Some(key.name.len() + value.len()),
             Effect::Delete { key } => Some(key.name.len()),
@@ -184,7 +184,7 @@ fn listing_is_bounded_by_count() {
 
 #[test]
 fn only_a_long_removal_at_version_7_may_exceed_the_standard_work() {
-    let mut session = Session::new();
+    let mut session = Session { state: MapState::at(ClusterVersion::V6), ..Session::new() };
     let on_list = |operation| Command::from(ListCommand::One { key: "list".into(), operation });
     session.run(on_list(ListOperation::Push {
         side: Side::Right,

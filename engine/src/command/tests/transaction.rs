@@ -161,7 +161,7 @@ fn read_only_transaction_has_no_effects() {
         Command::from(KeyspaceCommand::Exists { keys: vec!["k".into(), "k".into()] }),
     ]);
     assert!(reads.is_read_only());
-    let Outcome { reply, effects } = session.state.evaluate(&reads, session.context);
+    let Outcome { reply, effects, .. } = session.state.evaluate(&reads, session.context);
     assert!(effects.is_empty());
     assert_eq!(replies(reply)[1..], [Reply::Integer(1), Reply::Integer(2)]);
 }

@@ -5,8 +5,8 @@ use crate::command::collection::Indexes;
 use crate::command::hash::{HashOperation, Parts};
 use crate::command::list::{ListOperation, Side};
 use crate::command::{
-    ClusterVersion, Command, Context, Effect, HashCommand, KeyspaceCommand, ListCommand, Order, Range, Reply, Stored,
-    View, Walk, evaluate,
+    ClusterVersion, Command, Context, Effect, HashCommand, KeyspaceCommand, ListCommand, Order, Range, Reply, Settings,
+    Stored, View, Walk, evaluate,
 };
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf, Space, ValueType};
@@ -26,8 +26,8 @@ const MAX_VALUE_LEN: usize = 1 << 20;
 struct Recorded<'a>(&'a MapState, RefCell<BTreeSet<KeyBuf>>);
 
 impl View for Recorded<'_> {
-    fn version(&self) -> ClusterVersion {
-        ClusterVersion::NEWEST
+    fn settings(&self) -> Settings {
+        Settings::at(ClusterVersion::NEWEST)
     }
 
     fn stored(&self, key: Key<'_>) -> Result<Option<Stored<'_>>, Fault> {

@@ -4,7 +4,7 @@ use super::scripts::MAX_EVICTABLE;
 use super::{Draft, DraftError};
 use crate::command::{
     Action, ClusterVersion, Command, Context, DatabaseCommand, Effect, Guard, KeyspaceCommand, MAX_DRAFT_MEMORY,
-    MAX_KEYS_PER_COMMAND, Publish, Put, PutMode, Reply, StringCommand, Transaction,
+    MAX_KEYS_PER_COMMAND, Publish, Put, PutMode, Reply, Settings, StringCommand, Transaction,
 };
 use crate::engine::{Engine, EngineOptions};
 use crate::env::sim::environment;
@@ -96,7 +96,7 @@ fn guard_fails_at_any_other_revision_or_time() {
 #[test]
 fn draft_stops_exactly_where_execution_would_at_version_6() {
     let engine = open(1 << 20);
-    engine.adopt_version(ClusterVersion::V6);
+    engine.adopt_settings(Settings::at(ClusterVersion::V6));
     let rewrite = StringCommand::WritePart { key: "key".into(), offset: 1_000_000, bytes: "x".into() }.into();
     for (command, instance) in [(put("key", "x"), 1), (rewrite, 2)] {
         let mut draft = begin(&engine, instance, 1000);

@@ -2,7 +2,7 @@
 
 use super::full_disk::fill;
 use crate::command::list::{ListOperation, Side};
-use crate::command::{Command, Context, Guard, KeyspaceCommand, ListCommand, Reply};
+use crate::command::{Command, Context, Guard, KeyspaceCommand, ListCommand, Reply, Settings};
 use crate::engine::{Among, Draft, Engine, EngineOptions, Identity};
 use crate::env::sim::{Faults, SimDisk, environment};
 use crate::error::Fault;
@@ -19,7 +19,7 @@ use std::sync::Arc;
 /// The first write to a segment needs disk space, so with many of them a full disk strikes at varying points.
 const SEGMENTS: u16 = 12;
 
-/// An engine with tiny nodes.
+/// An engine with tiny nodes, which emits all keyspace notifications.
 struct Replica {
     engine: Arc<Engine>,
     disk: SimDisk,
@@ -44,6 +44,7 @@ impl Replica {
             ..EngineOptions::default()
         };
         let (engine, _) = Engine::open(environment, Path::new("/data"), options).unwrap();
+        engine.adopt_settings(Settings { notifications: "KEAn".parse().unwrap(), ..engine.settings() });
         Replica { engine: Arc::new(engine), disk, disk_faults: 0 }
     }
 
@@ -102,9 +103,10 @@ impl Replica {
         replies
     }
 
-    fn assert_equals(&self, reference: &Replica) {
+    fn assert_equals(&self, reference: &Replica, instance: u64) {
         assert_eq!(self.state(), reference.state());
-        let messages = |replica: &Replica| replica.engine.take_published(Instance::MAX, Instance::ZERO);
+        let messages =
+            |replica: &Replica| replica.engine.take_published(Instance::new(instance).unwrap(), Instance::ZERO);
         assert_eq!(messages(self), messages(reference));
     }
 }
@@ -127,7 +129,7 @@ proptest! {
         for (steps, instance) in steps.chunks(batch_len).zip(1..) {
             let batch = batch_of(instance, steps[0].context.now_ms, steps.iter().map(|step| step.command.clone()));
             assert_eq!(grouped.execute_in_groups(&batch, &mut lens), reference.execute_singly(&batch));
-            grouped.assert_equals(&reference);
+            grouped.assert_equals(&reference, instance);
         }
     }
 
@@ -153,7 +155,7 @@ proptest! {
             let expected = follower.execute_singly(&batch_of(instance, now_ms, received));
             let batch = batch_of(instance, now_ms, drafted);
             assert_eq!(leader.execute_in_groups(&batch, &mut lens), expected);
-            leader.assert_equals(&follower);
+            leader.assert_equals(&follower, instance);
         }
     }
 
@@ -206,7 +208,7 @@ fn group_writes_each_record_once_and_waits_for_space() {
     let (reference, mut grouped) = (Replica::open(), Replica::open());
     let batch = batch_of(1, 1000, vec![push("list"); 200]);
     assert_eq!(grouped.execute_in_groups(&batch, &mut [200].iter()), reference.execute_singly(&batch));
-    grouped.assert_equals(&reference);
+    grouped.assert_equals(&reference, 1);
     assert_eq!(grouped.engine.written_bytes(), grouped.engine.live_bytes());
     assert!(grouped.disk_faults > 1, "the disk must be full in the middle of the group");
 }

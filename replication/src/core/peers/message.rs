@@ -258,8 +258,8 @@ impl PeerMessage {
             PeerMessage::Transfer(Transfer::Declined { instance }) => {
                 (extend(head(kind::TRANSFER_DECLINED), instance), none)
             }
-            PeerMessage::Handoff(handoff @ Handoff::Pinned(offer)) if offer.version > ClusterVersion::V6 => {
-                (extend(head(kind::HANDOFF), &(handoff, offer.version)), none)
+            PeerMessage::Handoff(handoff @ Handoff::Pinned(offer)) if offer.settings.version > ClusterVersion::V6 => {
+                (extend(head(kind::HANDOFF), &(handoff, offer.settings)), none)
             }
             PeerMessage::Handoff(handoff) => {
                 let fields = extend(head(kind::HANDOFF), handoff);
@@ -370,7 +370,7 @@ fn handoff(bytes: &Bytes) -> Result<Handoff, PeerMessageError> {
     if let Handoff::Pinned(offer) = &mut handoff
         && !rest.is_empty()
     {
-        offer.version = whole(&rest)?;
+        offer.settings = whole(&rest)?;
         return Ok(handoff);
     }
     match handoff.versions_mut() {

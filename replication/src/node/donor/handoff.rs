@@ -248,7 +248,12 @@ impl HandoffDonor {
         }
         tracing::info!(%peer, instance = %executed, missing, "serving hand-off to a recovering replica");
         let fast_forward = fast_forward().map(Box::new);
-        Some(Handoff::Pinned(CutOffer { instance: executed, time_ms, fast_forward, version: core.cx.engine.version() }))
+        Some(Handoff::Pinned(CutOffer {
+            instance: executed,
+            time_ms,
+            fast_forward,
+            settings: core.cx.engine.settings(),
+        }))
     }
 
     /// Handles a fault while serving a peer. After corruption, the peer is redirected to another donor, and this

@@ -6,7 +6,7 @@ use crate::core::peers::message::handoff::{CutOffer, Handoff};
 use crate::paxos::SessionNumber;
 use crate::recovery::RecoveryMode;
 use crate::types::wire::WireVersion;
-use skink_engine::command::ClusterVersion;
+use skink_engine::command::{ClusterVersion, Settings};
 
 const HOUR: u64 = 3_600_000;
 
@@ -47,7 +47,12 @@ fn reads_use_donor_time_when_clock_lags() {
     assert!(node.machine_ms().max(node.read_time_ms()) < time_ms);
     node.inject(
         id(1),
-        Handoff::Pinned(CutOffer { instance, time_ms, fast_forward: None, version: ClusterVersion::NEWEST }),
+        Handoff::Pinned(CutOffer {
+            instance,
+            time_ms,
+            fast_forward: None,
+            settings: Settings::at(ClusterVersion::NEWEST),
+        }),
     )
     .unwrap();
     assert_eq!(node.handoff().map(|it| it.instance), Some(instance));

@@ -6,7 +6,7 @@ use crate::core::peers::message::handoff::{CutOffer, Handoff};
 use crate::node::message::Transfer;
 use crate::recovery::Fallback;
 use crate::recovery::RecoveryMode;
-use skink_engine::command::ClusterVersion;
+use skink_engine::command::{ClusterVersion, Settings};
 
 #[test]
 fn late_answer_cannot_skip_newly_accepted_entries() {
@@ -42,7 +42,7 @@ fn late_answer_cannot_skip_newly_accepted_entries() {
                 instance,
                 time_ms: fast_forward.time_ms,
                 fast_forward: Some(Box::new(fast_forward)),
-                version: ClusterVersion::NEWEST,
+                settings: Settings::at(ClusterVersion::NEWEST),
             }),
         )
         .unwrap();

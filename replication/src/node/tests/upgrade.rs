@@ -41,7 +41,7 @@ fn outcome(cluster: &mut Cluster, answer: &Answer<BatchOutcome>) -> Result<(), S
 fn versions(cluster: &mut Cluster, number: u8) -> [ClusterVersion; 3] {
     let engine = &cluster.node(number).core.cx.engine;
     let format = engine.directory().read_format(engine.environment()).unwrap();
-    [engine.version(), format.version, engine.newest_checkpoint().unwrap().manifest().version]
+    [engine.version(), format.version, engine.newest_checkpoint().unwrap().manifest().settings.version]
 }
 
 /// Gives replica 1 a session in which the stopped replica 3 runs the previous release.

@@ -19,7 +19,7 @@ use crate::core::context::Context;
 use crate::core::peers::message::handoff::Handoff;
 use crate::paxos::{Candidacy, Event, ReplicaId};
 use crate::recovery::Recovery;
-use skink_engine::command::ClusterVersion;
+use skink_engine::command::Settings;
 use skink_engine::error::Fault;
 use skink_engine::position::Instance;
 
@@ -27,8 +27,8 @@ use skink_engine::position::Instance;
 pub(in crate::recovery) struct PendingFastForward {
     pub(super) donor: ReplicaId,
     pub(super) record: FastForward,
-    /// The cluster version at the cut. It is not stored, because a resumed hand-off gets it from its next donor.
-    pub(super) version: ClusterVersion,
+    /// The settings at the cut. They are not stored, because a resumed hand-off gets them from its next donor.
+    pub(super) settings: Settings,
     /// A lower bound on the local log end that the donor has checked.
     pub(super) checked_log_end: Instance,
 }
@@ -60,7 +60,7 @@ impl Recovery {
     ) -> Result<(), Fault> {
         let is_possible =
             !core.ordering.wal.has_work() && core.execution.may_leave_order() && !checkpoints.is_in_flight();
-        let Some(PendingFastForward { donor, record, version, checked_log_end }) =
+        let Some(PendingFastForward { donor, record, settings, checked_log_end }) =
             self.pending_fast_forward.take_if(|_| is_possible)
         else {
             return Ok(());
@@ -92,7 +92,7 @@ impl Recovery {
         core.ordering.paxos.handle(Event::CheckpointInstalled { checkpoint: metadata.at(instance) });
         core.ordering.paxos.learn_incarnations(&metadata.incarnations);
         self.replace_state(core, record.progress());
-        core.cx.engine.adopt_version(version);
+        core.cx.engine.adopt_settings(settings);
         self.fast_forwarded = instance;
         self.search.gap_closed();
         checkpoints.requeue_skipped(&core.execution.progress().ids);

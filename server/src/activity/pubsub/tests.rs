@@ -8,7 +8,7 @@ use crate::redis::Question;
 use crate::redis::SubscriptionKind::{self, Channel, Pattern, Shard};
 use crate::resp::Frame;
 use parking_lot::Mutex;
-use skink_engine::command::Publish;
+use skink_engine::command::{Message, Publish};
 use skink_engine::position::Instance;
 use std::sync::Arc;
 use std::task::Waker;
@@ -107,7 +107,8 @@ fn subscriptions_beyond_a_limit_change_nothing() {
 #[test]
 fn full_inbox_becomes_a_gap() {
     let mut inbox = Inbox::default();
-    (1..=3).for_each(|number| inbox.push(Event::Message(at(number), message("a", MAX_INBOX_BYTES / 2))));
+    (1..=3)
+        .for_each(|number| inbox.push(Event::Message(at(number), Message::Publish(message("a", MAX_INBOX_BYTES / 2)))));
     assert!(matches!((inbox.pop(), inbox.pop(), inbox.bytes), (Some(Event::Gap(last)), None, 0) if last == at(3)));
 }
 

@@ -1,8 +1,10 @@
-//! Published messages: a replica releases those of the reference log, once and in order, except in the gaps that it
-//! announces. It announces one only for state that comes from another replica.
+//! Published messages and keyspace notifications: a replica releases those of the reference log, once and in order,
+//! except in the gaps that it announces. It announces one only for state that comes from another replica, or for the
+//! events of writes that it has executed out of order.
 
 use crate::world::World;
-use skink_engine::command::{Action, Command, Publish, Reply, Transaction};
+use skink_engine::command::{Action, Command, Message, Publish, Reply, Transaction};
+use skink_engine::position::Instance;
 use skink_replication::paxos::Rules;
 
 /// Adds messages to some of the transactions, and replaces some of the other commands with one.
@@ -38,12 +40,14 @@ pub fn check(world: &mut World, at: usize) -> Result<(), String> {
     if process.node.horizon() < process.released.max(process.node.last_out_of_order()) {
         return Err(format!("MESSAGES: a subscription at {at} would begin before what it has executed"));
     }
-    if published.gap.is_some_and(|gap| gap > process.came_with && process.node.is_in_order()) {
+    let out_of_order = if world.plan.notifications { process.node.last_out_of_order() } else { Instance::ZERO };
+    if published.gap.is_some_and(|gap| gap > process.came_with.max(out_of_order) && process.node.is_in_order()) {
         return Err(format!("MESSAGES: {at} announces a gap up to {after} without having skipped anything"));
     }
     let all = world.reference.messages();
     let [start, end] = [after, process.released].map(|last| all.partition_point(|(instance, _)| *instance <= last));
     if published.messages == all[start..end] {
+        world.events += published.messages.iter().filter(|(_, message)| matches!(message, Message::Event(_))).count();
         return Ok(());
     }
     Err(format!("MESSAGES: from {after} to {executed}, {at} releases {published:?} instead of {:?}", &all[start..end]))

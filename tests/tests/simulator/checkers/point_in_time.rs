@@ -10,7 +10,6 @@ use skink_engine::command::Context;
 use skink_engine::engine::{Engine, EngineOptions, Interrupt, RestoreOptions};
 use skink_engine::env::Environment;
 use skink_engine::position::Revision;
-use skink_engine::testing::model::Model;
 use skink_replication::restore::{History, Request, Scope, Target, restore};
 use std::error::Error;
 use std::path::PathBuf;
@@ -65,8 +64,7 @@ fn check_target(
     if report.restored.instance <= reference.last() {
         return Err("revisions would be reused".into());
     }
-    let mut model = Model::default();
-    let mut last = Revision::ZERO;
+    let mut model = reference.initial_model();
     for step in reference.steps() {
         for (command, revision) in step.writes.iter().filter(|(_, revision)| match target {
             Target::Revision(last) => *revision <= last,
@@ -74,13 +72,12 @@ fn check_target(
         }) {
             let context = Context { revision: *revision, now_ms: step.time_ms, max_value_len: MAX_VALUE_LEN as usize };
             model.execute(command, context);
-            last = *revision;
         }
     }
     let digests = model.entries().iter().map(|(key, record)| record_digest(key, record));
     let (engine, _) = Engine::open(environment.clone(), &folder, EngineOptions::default())?;
-    if [engine.version(), engine.format().version] != [reference.version_at(last.instance()); 2] {
-        return Err("the cluster version differs from the model's".into());
+    if engine.settings() != model.settings() || engine.format().version != engine.version() {
+        return Err("the settings differ from the model's".into());
     }
     if s2::digest(&engine)?? != digests.fold(0, u64::wrapping_add) {
         return Err("the state differs from the model's".into());

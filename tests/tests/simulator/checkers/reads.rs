@@ -69,11 +69,11 @@ impl Walk<'_> {
 }
 
 /// Checks all reads against the log. `first` is the context for reading the initial state.
-pub fn check(heard: &Heard, steps: &[Step], first: Context) -> Result<(), String> {
+pub fn check(heard: &Heard, steps: &[Step], model: Model, first: Context) -> Result<(), String> {
     let mut waiting: Vec<&Read> = heard.reads.iter().collect();
     waiting.sort_unstable_by_key(|read| std::cmp::Reverse(read.invoked));
     let unplaced = heard.reads.iter().map(|read| read.returned).chain(heard.answered.values().copied()).collect();
-    let mut walk = Walk { waiting, open: Vec::new(), unplaced, model: Model::default() };
+    let mut walk = Walk { waiting, open: Vec::new(), unplaced, model };
     let mut context = first;
     walk.place(context);
     for step in steps {
@@ -123,7 +123,7 @@ mod tests {
             Step { batch: Some(1), time_ms: 10, writes: vec![(put, revision)] },
             Step { batch: Some(2), time_ms: 30, writes: Vec::new() },
         ];
-        check(&heard, &steps, FIRST).is_ok()
+        check(&heard, &steps, Model::new(), FIRST).is_ok()
     }
 
     #[test]

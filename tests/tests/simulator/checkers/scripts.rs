@@ -58,7 +58,7 @@ pub struct Calls {
     pub runs: Vec<Run>,
 }
 
-#[derive(Default, Clone)]
+#[derive(Clone)]
 struct State {
     model: Model,
     scripts: BTreeSet<u8>,
@@ -76,7 +76,8 @@ impl Calls {
             |&(number, run): &(usize, &Run)| !run.has_writes && self.calls[run.call].fate == Fate::Acknowledged(number);
         let mut reads: Vec<_> = self.runs.iter().enumerate().filter(is_read).collect();
         reads.sort_by_key(|(_, run)| std::cmp::Reverse(run.revision));
-        let (mut state, mut placed) = (State::default(), BTreeMap::new());
+        let (mut state, mut placed) =
+            (State { model: reference.initial_model(), scripts: BTreeSet::new() }, BTreeMap::new());
         let instances = (1..=reference.last().get()).filter_map(Instance::new);
         let headers = instances.filter(|it| matches!(reference.slot(*it), Some(Slot::Entry(Entry::Header(_)))));
         for (instance, step) in headers.zip(reference.steps()) {

@@ -21,14 +21,15 @@ pub struct Trees {
 
 /// Checks the end of a run.
 pub fn check(world: &World) -> Result<Trees, String> {
-    let (mut state, mut trees) = (MapState::new(), Trees::default());
+    let (mut state, mut trees) = (MapState::at(world.plan.version), Trees::default());
     for step in world.reference.steps() {
         for (command, revision) in &step.writes {
             let context = Context { revision: *revision, now_ms: step.time_ms, max_value_len: MAX_VALUE_LEN as usize };
             let is_cleanup = step.batch.is_none() && !matches!(command.action, Action::Transaction(_));
             let (mut types, mut has_branch) = (0, false);
-            for effect in state.evaluate(command, context).effects {
-                match &effect {
+            let effects = state.evaluate(command, context).effects;
+            for effect in &effects {
+                match effect {
                     Effect::Put { key, value, .. } if key.space == Space::NODES => has_branch |= value[0] > 0,
                     Effect::Put { value_type, .. } if *value_type != ValueType::String => {
                         types = 1 << *value_type as u8
@@ -36,8 +37,8 @@ pub fn check(world: &World) -> Result<Trees, String> {
                     Effect::Delete { key } if is_cleanup && !key.space.is_database() => trees.reaped += 1,
                     _ => {}
                 }
-                state.apply(effect, context);
             }
+            state.commit(command, effects, context);
             trees.deep_types |= if has_branch { types } else { 0 };
         }
     }

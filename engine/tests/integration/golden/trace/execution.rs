@@ -66,7 +66,7 @@ impl Execution {
         };
         let (engine, _) = Engine::open(Environment::real(), &folder.path().join("data"), options).unwrap();
         let context = Context { revision: first_revision, now_ms: 0, max_value_len: MAX_VALUE_LEN };
-        Execution { engine, context, mirror: MapState::new(), _folder: folder }
+        Execution { engine, context, mirror: MapState::at(ClusterVersion::V6), _folder: folder }
     }
 
     pub fn execute(&mut self, Step { elapsed_ms, command }: &Step) -> (Reply, Observation) {

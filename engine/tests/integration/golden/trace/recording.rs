@@ -363,7 +363,9 @@ fn limits(recorder: &mut Recorder<'_>) {
     for (value_type, _) in TYPES {
         // Find the longest element that the type accepts, without recording the attempts.
         let add = |len: usize| insert(value_type, &key, [long(len)].into_iter()).parts()[0].clone();
-        let is_accepted = |len: &usize| !MapState::new().execute(&add(*len), recorder.execution.context).is_failure();
+        let is_accepted = |len: &usize| {
+            !MapState::at(ClusterVersion::V6).execute(&add(*len), recorder.execution.context).is_failure()
+        };
         let too_long = Vec::from_iter(0..2 * MAX_VALUE_LEN).partition_point(is_accepted);
         recorder.run(add(too_long));
         recorder.run(add(too_long - 1));

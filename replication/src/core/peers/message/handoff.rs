@@ -17,7 +17,7 @@
 use crate::cluster::metadata::fast_forward::FastForward;
 use bytes::{Buf, Bytes};
 use serde::{Deserialize, Serialize};
-use skink_engine::command::ClusterVersion;
+use skink_engine::command::Settings;
 use skink_engine::engine::Version;
 use skink_engine::key::{Key, KeyBuf, Space, ValueType};
 use skink_engine::position::{Instance, Revision};
@@ -120,9 +120,9 @@ pub struct CutOffer {
     pub time_ms: u64,
     /// The consensus and execution state at the cut, if the receiver may fast-forward to it.
     pub fast_forward: Option<Box<FastForward>>,
-    /// The cluster version at the cut. On the wire it comes last, and version 6 is left out.
+    /// The settings at the cut. On the wire they come last, and are left out at cluster version 6.
     #[serde(skip)]
-    pub version: ClusterVersion,
+    pub settings: Settings,
 }
 
 impl Handoff {
@@ -281,9 +281,9 @@ pub(crate) fn samples() -> Vec<Handoff> {
             instance,
             time_ms: fast_forward.time_ms,
             fast_forward: Some(Box::new(fast_forward)),
-            version: ClusterVersion::V6,
+            settings: Settings::default(),
         }),
-        Handoff::Pinned(CutOffer { instance, time_ms: 300, fast_forward: None, version: ClusterVersion::V6 }),
+        Handoff::Pinned(CutOffer { instance, time_ms: 300, fast_forward: None, settings: Settings::default() }),
         Handoff::Refused,
         Handoff::SmallLag,
         Handoff::PullKeys { instance, hashes: hashes.clone() },

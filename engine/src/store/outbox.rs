@@ -1,4 +1,4 @@
-//! Puts published messages back into log order.
+//! Puts published messages and keyspace notifications back into log order.
 //!
 //! ```text
 //! commands, in any order --record--> held, by revision --release: all earlier commands have executed--> subscribers
@@ -6,9 +6,8 @@
 //!
 //! Each instance is released at most once: either with all of its messages, or as part of a gap.
 
-use crate::command::{Command, Publish, Reply};
+use crate::command::Message;
 use crate::position::{Instance, Revision};
-use bytes::Bytes;
 use std::collections::BTreeMap;
 
 /// The bytes of held messages beyond which they become a gap. Only out-of-order execution holds them for long.
@@ -20,48 +19,47 @@ pub struct Published {
     /// The instance up to which messages may be missing. The gap precedes `messages`.
     pub gap: Option<Instance>,
     /// The messages with their instances, in log order.
-    pub messages: Vec<(Instance, Publish)>,
+    pub messages: Vec<(Instance, Message)>,
 }
 
 /// The messages of executed commands that have not been released.
 #[derive(Default)]
 pub(super) struct Outbox {
-    /// By revision, and then by position in the transaction.
-    held: BTreeMap<(Revision, usize), Publish>,
+    held: BTreeMap<Revision, Vec<Message>>,
     bytes: usize,
     released: Instance,
-    /// The last instance with a message that there was no room for.
+    /// The last instance with a message that there was no room for, or that is unknown.
     dropped: Instance,
 }
 
 impl Outbox {
     /// Holds the messages of an executed command. A replica whose state is replaced may execute a command again.
-    pub(super) fn record(&mut self, command: &Command, reply: &Reply, revision: Revision) {
+    pub(super) fn record(&mut self, messages: Vec<Message>, revision: Revision) {
         if self.bytes > MAX_HELD_BYTES {
-            self.dropped = self.dropped.max(revision.instance());
+            self.record_gap(revision.instance());
         } else if revision.instance() > self.released {
-            for (position, published) in command.published(reply).enumerate() {
-                self.held.entry((revision, position)).or_insert_with(|| {
-                    self.bytes += published.size();
-                    // Copy, so that a short message does not pin the payload of its batch.
-                    let [channel, message] =
-                        [&published.channel, &published.message].map(|it| Bytes::copy_from_slice(it));
-                    Publish { channel, message, ..*published }
-                });
-            }
+            self.held.entry(revision).or_insert_with(|| {
+                self.bytes += messages.iter().map(Message::size).sum::<usize>();
+                messages
+            });
         }
     }
 
-    /// See [`Engine::take_published`](super::Engine::take_published).
+    /// Records that messages of this instance may be missing.
+    pub(super) fn record_gap(&mut self, instance: Instance) {
+        self.dropped = self.dropped.max(instance);
+    }
+
+    /// See [`Engine::take_published`](crate::engine::Engine::take_published).
     pub(super) fn release(&mut self, executed: Instance, skipped: Instance) -> Published {
         let missing = skipped.max(self.dropped);
         let mut published = Published { gap: (missing > self.released).then_some(missing), messages: Vec::new() };
         self.released = self.released.max(executed).max(missing);
-        while let Some(first) = self.held.first_entry().filter(|it| it.key().0.instance() <= self.released) {
-            let ((revision, _), message) = first.remove_entry();
-            self.bytes -= message.size();
+        while let Some(first) = self.held.first_entry().filter(|first| first.key().instance() <= self.released) {
+            let (revision, messages) = first.remove_entry();
+            self.bytes -= messages.iter().map(Message::size).sum::<usize>();
             if revision.instance() > missing {
-                published.messages.push((revision.instance(), message));
+                published.messages.extend(messages.into_iter().map(|message| (revision.instance(), message)));
             }
         }
         published
@@ -71,27 +69,30 @@ impl Outbox {
 #[cfg(test)]
 mod tests {
     use super::{MAX_HELD_BYTES, Outbox};
-    use crate::command::{Command, CommandError, Publish, Reply, Transaction};
+    use crate::command::{Message, Publish};
     use crate::position::Instance;
 
     fn at(number: u64) -> Instance {
         Instance::new(number).unwrap()
     }
 
-    fn publish(text: &str) -> Command {
-        Publish { channel: "c".into(), message: text.to_owned().into(), is_sharded: false }.into()
+    fn publish(text: &str) -> Message {
+        Message::Publish(Publish { channel: "c".into(), message: text.to_owned().into(), is_sharded: false })
     }
 
     fn record(outbox: &mut Outbox, messages: &[(u64, u16, &str)]) {
         for (instance, index, text) in messages {
-            outbox.record(&publish(text), &Reply::Integer(0), at(*instance).revision(*index));
+            outbox.record(vec![publish(text)], at(*instance).revision(*index));
         }
     }
 
     /// Returns the gap's instance, followed by the messages.
     fn release(outbox: &mut Outbox, executed: u64, skipped: u64) -> String {
         let published = outbox.release(at(executed), at(skipped));
-        let texts = published.messages.iter().map(|(_, it)| it.message.escape_ascii().to_string());
+        let texts = published.messages.iter().map(|(_, message)| match message {
+            Message::Publish(published) => published.message.escape_ascii().to_string(),
+            Message::Event(event) => event.name.to_string(),
+        });
         published.gap.map(|gap| gap.to_string()).into_iter().chain(texts).collect()
     }
 
@@ -113,19 +114,5 @@ mod tests {
         assert_eq!((release(outbox, 6, 5), outbox.bytes), ("9".into(), 0));
         record(outbox, &[(7, 0, "d"), (10, 0, "e")]);
         assert_eq!(release(outbox, 10, 5), "e");
-    }
-
-    #[test]
-    fn only_successful_parts_of_committed_transactions_publish() {
-        let commands = ["a", "b", "c"].map(publish).into();
-        let command =
-            Transaction { preconditions: Vec::new(), commands, all_or_nothing: false, guard: None, drafted: None }
-                .into();
-        let (outbox, error) = (&mut Outbox::default(), || CommandError::KeyExists);
-        let committed = Reply::Transaction(vec![Reply::Integer(0), Reply::Failed(error()), Reply::Integer(0)]);
-        let replies =
-            [Reply::Aborted, Reply::Failed(error()), Reply::RolledBack { index: 1, error: error() }, committed];
-        replies.iter().zip(0..).for_each(|(reply, index)| outbox.record(&command, reply, at(1).revision(index)));
-        assert_eq!(release(outbox, 1, 0), "ac");
     }
 }

@@ -1,0 +1,58 @@
+//! The part of the replicated state that is not a record.
+//!
+//! It travels in manifests and in a donor's offer of a cut. A record would be erased by a flush, and could arrive in a
+//! hand-off after the records that depend on it. The commands that change it conflict with all others.
+
+use super::{Action, AtomicVersion, ClusterVersion, Notifications};
+use serde::{Deserialize, Serialize};
+use std::sync::atomic::{AtomicU16, Ordering};
+
+/// The replicated settings. The default is what files and messages of cluster version 6 imply.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Settings {
+    /// The cluster version.
+    pub version: ClusterVersion,
+    /// The keyspace notifications to publish.
+    pub notifications: Notifications,
+}
+
+impl Settings {
+    /// Returns the settings of a new cluster at this version.
+    pub fn at(version: ClusterVersion) -> Settings {
+        Settings { version, ..Settings::default() }
+    }
+
+    /// Returns the settings after an action.
+    pub fn after(self, action: &Action) -> Settings {
+        match *action {
+            Action::Finalize(version) => Settings { version: self.version.max(version), ..self },
+            Action::SetNotifications(notifications) => Settings { notifications, ..self },
+            _ => self,
+        }
+    }
+}
+
+/// Settings that threads share. They change only while no command is in flight.
+pub(crate) struct AtomicSettings {
+    version: AtomicVersion,
+    notifications: AtomicU16,
+}
+
+impl AtomicSettings {
+    pub(crate) fn new(Settings { version, notifications }: Settings) -> AtomicSettings {
+        AtomicSettings { version: AtomicVersion::new(version), notifications: AtomicU16::new(notifications.0) }
+    }
+
+    #[inline]
+    pub(crate) fn get(&self) -> Settings {
+        Settings {
+            version: self.version.get(),
+            notifications: Notifications(self.notifications.load(Ordering::Acquire)),
+        }
+    }
+
+    pub(crate) fn set(&self, settings: Settings) {
+        self.version.set(settings.version);
+        self.notifications.store(settings.notifications.0, Ordering::Release);
+    }
+}

@@ -7,4 +7,5 @@ pub(crate) mod clients;
 pub(crate) mod counters;
 pub(crate) mod health;
 pub(crate) mod pubsub;
+pub(crate) mod samples;
 pub(crate) mod slow_log;

@@ -60,6 +60,8 @@ pub struct SentinelConfig {
 pub struct ServerConfig {
     /// The data directory; created if it does not exist.
     pub data: PathBuf,
+    /// The absolute path of the configuration file, for `INFO`.
+    pub config_file: Option<PathBuf>,
     /// The folder below which `BACKUP TO` writes; see [`ServerConfig::effective_backup_dir`].
     pub backup_dir: Option<PathBuf>,
     /// The address to listen on for clients.
@@ -99,6 +101,7 @@ impl ServerConfig {
     pub fn new(data: PathBuf, listen: SocketAddr) -> ServerConfig {
         ServerConfig {
             data,
+            config_file: None,
             backup_dir: None,
             listen,
             advertise: None,

@@ -480,6 +480,7 @@ impl Connection {
         let (_, requested_at) = self.pipeline.calls().latest();
         let has_given_up = !std::mem::replace(&mut self.has_input_ended, true)
             && !self.pipeline.is_idle()
+            && !self.pipeline.calls().are_all_silent()
             && self.context.server.replica.awaits_long_script()
             && requested_at.elapsed() > HALF_CLOSE_TIME;
         if has_given_up { Err(io::ErrorKind::TimedOut.into()) } else { Ok(()) }

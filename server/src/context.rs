@@ -6,6 +6,7 @@ use crate::activity::blocking::registry::Registry;
 use crate::activity::clients::Clients;
 use crate::activity::counters::Counters;
 use crate::activity::pubsub::Broker;
+use crate::activity::samples::Samples;
 use crate::activity::slow_log::SlowLog;
 use crate::auth::control::AccessControl;
 use crate::config::ServerConfig;
@@ -55,6 +56,8 @@ pub struct ServerContext {
     pub(crate) redelivery: Redelivery,
     /// Statistics of client requests.
     pub counters: Counters,
+    /// Their current rates, and the peak of memory.
+    pub(crate) samples: Mutex<Samples>,
     /// The latest slow requests.
     pub slow_log: SlowLog,
     /// The users, and the record of what they were denied.

@@ -38,13 +38,14 @@ pub(crate) use error::quote;
 pub use key_specs::{KeySpec, Search};
 pub use request::{
     AdminRequest, BackupRequest, ClientAttribute, CommandFilter, CommandQuery, ConnectionRequest, Credentials,
-    ExportRequest, FileRange, Hello, LocalRequest, Password, Request, ServerQuery, StatementReply,
+    ExportRequest, FileRange, Hello, LocalRequest, Password, ReplyMode, Request, ServerQuery, StatementReply,
 };
 pub use rules::{InMulti, Rules, WaitsFor};
 pub use shape::{Awaited, RESULT_TOO_LARGE, Shape, Sources};
 pub use table::{CommandSpec, Flags, Release, Secrets, find};
 
 use crate::resp::Arguments;
+use skink_engine::command::ClusterVersion;
 
 /// Parses a request's arguments.
 ///
@@ -57,5 +58,10 @@ pub fn parse(arguments: Arguments) -> Result<Request, RequestError> {
     find(&arguments)?.parse(arguments)
 }
 
-/// The version of Redis whose commands clients may expect.
-pub(crate) const REDIS_VERSION: &str = "7.0.0";
+/// Returns the version of Redis whose commands clients may expect.
+pub(crate) fn redis_version(version: ClusterVersion) -> &'static str {
+    match version {
+        ClusterVersion::V6 => "7.0.0",
+        ClusterVersion::V7 => "7.2.0",
+    }
+}

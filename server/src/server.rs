@@ -236,6 +236,7 @@ pub fn start_reporting(config: ServerConfig, on_waiting: fn()) -> Result<Running
         broker: Broker::attach(&replica),
         waiters: Registry::shared(Arc::clone(replica.engine().changes())),
         counters: Counters::new(io_threads),
+        samples: Default::default(),
         slow_log: SlowLog::default(),
         warning_limiter: LogLimiter::default(),
         aborted_calls: 0.into(),

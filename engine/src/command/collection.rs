@@ -3,7 +3,7 @@
 use super::description::Cost;
 use super::evaluation::{Evaluated, Evaluation};
 use super::tree::Tree;
-use super::{CommandError, Form, Item, Limit, MAX_KEY_LEN, Order, Pattern, Reply, Sequence, Walk};
+use super::{ClusterVersion, CommandError, Form, Item, Limit, MAX_KEY_LEN, Order, Pattern, Reply, Sequence, Walk};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
@@ -124,16 +124,19 @@ pub(super) fn walk_as_redis<K: Ord>(
 impl MemberScan {
     /// The most members that the first step returns at once, whatever its limit, as Redis does.
     pub const WHOLE_LEN: u64 = 128;
+    /// From cluster version 7, it does so only if no member or value has more bytes than this.
+    pub const WHOLE_ELEMENT_LEN: usize = 64;
 
     /// Replies with the next cursor and the matching members. These must be the first `members` entries of the tree,
     /// under their [`member_key`] with `prefix`. `sort_key` orders a result that is complete, by member and value.
-    /// `push_value` appends what follows a member.
+    /// `push_value` appends what follows a member, and `value_len` returns its bytes if it is a string.
     pub(super) fn evaluate<K: Ord>(
         &self,
         cx: &mut Evaluation<'_>,
         tree: &mut Tree,
         (prefix, members): (&[u8], u64),
         sort_key: impl Fn(&[u8], &[u8]) -> K,
+        value_len: impl Fn(&[u8]) -> usize,
         push_value: impl Fn(&mut Evaluation<'_>, &mut Sequence, &[u8]) -> Evaluated<()>,
     ) -> Evaluated {
         if let Some(error) = self.error.clone().filter(|_| tree.exists()) {
@@ -155,7 +158,15 @@ impl MemberScan {
             Ok(())
         };
         let mut next = 0;
-        if self.cursor == 0 && members <= MemberScan::WHOLE_LEN && is_small(tree) {
+        let mut is_whole = self.cursor == 0 && members <= MemberScan::WHOLE_LEN && is_small(tree);
+        if is_whole && members > self.limit.into() && cx.version() >= ClusterVersion::V7 {
+            tree.walk(cx, 0..members, Order::Ascending, |_, key, value| {
+                let member_len = key.len().saturating_sub(prefix.len() + HASH_LEN);
+                is_whole = member_len.max(value_len(value)) <= MemberScan::WHOLE_ELEMENT_LEN;
+                Ok(if is_whole { Walk::On } else { Walk::Stop })
+            })?;
+        }
+        if is_whole {
             let sort_key = |key: &[u8], value: &[u8]| key.strip_prefix(prefix).map(|it| sort_key(member_of(it), value));
             walk_as_redis(cx, tree, sort_key, visit)?;
         } else if let Ok(cursor) = u32::try_from(self.cursor) {

@@ -145,7 +145,10 @@ impl HashCommand {
             Op::Random { sample, with_values: false } => hash.random(cx, *sample, Form::Array, Parts::Fields)?,
             Op::Scan(scan) => {
                 let fields = (&[][..], hash.0.len());
-                scan.evaluate(cx, &mut hash.0, fields, position, |cx, to, it| to.push(cx, Item::Bytes(split(it).1)))?
+                let value_len = |value: &[u8]| split(value).1.len();
+                scan.evaluate(cx, &mut hash.0, fields, position, value_len, |cx, to, value| {
+                    to.push(cx, Item::Bytes(split(value).1))
+                })?
             }
         };
         hash.0.save(cx)?;

@@ -194,7 +194,9 @@ impl SetOperation {
                 let ranks = sample.draw(cx, len)?;
                 sample.reply(at_ranks(cx, set, &ranks, Form::Array)?)
             }
-            Self::Scan(scan) => scan.evaluate(cx, set, (&[], len), |it, _| parse_integer(it), |_, _, _| Ok(()))?,
+            Self::Scan(scan) => {
+                scan.evaluate(cx, set, (&[], len), |member, _| parse_integer(member), |_| 0, |_, _, _| Ok(()))?
+            }
         })
     }
 }

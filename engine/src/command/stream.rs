@@ -3,7 +3,7 @@
 //! | key | value |
 //! | --- | --- |
 //! | 0, group's name | its number, last delivered id and count of entries read |
-//! | 1, group's number, 0, consumer's name | its number, and when it was last seen |
+//! | 1, group's number, 0, consumer's name | its number, when it was last seen, and (from version 7) last active |
 //! | 1, group's number, 1, id | a pending entry: its consumer's name, and the time and count of its deliveries |
 //! | 1, group's number, 2, consumer's number, id | nothing: this indexes the pending entries by consumer |
 //! | 2, id | an entry: its number of fields, then each field and value with its length |
@@ -20,7 +20,7 @@ mod info;
 
 pub use id::{Interval, StreamId};
 
-use super::ClusterVersion::{self, V6};
+use super::ClusterVersion::{self, V6, V7};
 use super::description::Cost;
 use super::evaluation::{Evaluated, Evaluation};
 use super::missing::TryEach;
@@ -48,6 +48,8 @@ pub enum StreamCommand {
     /// Replies with an array of each stream's number of entries that are new to the group. If a stream or its group is
     /// gone, fails with the error for a client that was waiting for it.
     Probe { keys: Vec<Bytes>, group: Bytes },
+    /// Replies with the number of streams that have the group, but not the consumer.
+    MissingConsumers { keys: Vec<Bytes>, group: Bytes, consumer: Bytes },
 }
 
 /// What [`StreamCommand::One`] does.
@@ -121,12 +123,15 @@ pub struct Trim {
     /// The entries that stay.
     pub keep: Keep,
     /// Makes it approximate: it removes at most this many, and either all entries or a multiple of [`Trim::STEP`].
+    /// From cluster version 7, it also removes the rest once that has [`Trim::STEP_BYTES`].
     pub limit: Option<u64>,
 }
 
 impl Trim {
     /// The number of entries that Redis stores, and trims, together.
     pub const STEP: u64 = 100;
+    /// The bytes at which Redis ends such a block early.
+    pub const STEP_BYTES: u64 = 4096;
 }
 
 /// The entries that a [`Trim`] keeps.
@@ -204,6 +209,7 @@ impl StreamCommand {
                 let (usage, most) = if reader.is_some() { (Usage::Update, 1024) } else { (Usage::Read, u64::MAX) };
                 (Keys::Listed(keys), (V6, usage, Cost::returns(most.min(*count))))
             }
+            Self::MissingConsumers { keys, .. } => (Keys::Listed(keys), (V7, Usage::Read, Cost::SMALL)),
             Self::LastIds { keys } | Self::Probe { keys, .. } => (Keys::Listed(keys), (V6, Usage::Read, Cost::SMALL)),
         };
         Description { since, keys, usage, sets_expiry: false, cost }
@@ -222,6 +228,7 @@ impl StreamCommand {
                 ids.collect::<Evaluated<_>>().map(Reply::Array)
             }
             Self::Probe { keys, group } => delivery::probe(cx, keys, group),
+            Self::MissingConsumers { keys, group, consumer } => delivery::missing_consumers(cx, keys, group, consumer),
         }
     }
 }
@@ -252,10 +259,10 @@ impl StreamOperation {
             Self::Add { id, fields, trim, .. } => {
                 let id = stream.add(cx, *id, fields)?;
                 stream.notify(cx, "xadd");
-                trim.map(|trim| stream.trim(cx, trim)).transpose()?;
+                trim.map(|trim| stream.trim(cx, trim, Some(fields))).transpose()?;
                 id.into()
             }
-            Self::Trim(trim) => Reply::count(stream.trim(cx, *trim)?),
+            Self::Trim(trim) => Reply::count(stream.trim(cx, *trim, None)?),
             Self::Delete(ids) => {
                 let count = count_if(ids, |id| stream.delete(cx, id))?;
                 if count != Reply::Integer(0) {
@@ -310,7 +317,9 @@ impl GroupOperation {
             }
             Self::Destroy => group.destroy(cx).map(|()| Reply::Integer(1))?,
             Self::CreateConsumer(name) if group.consumer(cx, name)?.is_some() => Reply::Integer(0),
-            Self::CreateConsumer(name) => group.see_consumer(cx, name).map(|_| Reply::Integer(1))?,
+            Self::CreateConsumer(name) => {
+                group.see_consumer(cx, name, groups::Activity::Attempt).map(|_| Reply::Integer(1))?
+            }
             Self::DeleteConsumer(name) => Reply::count(group.delete_consumer(cx, name)?),
             Self::Acknowledge(ids) => count_if(ids, |id| group.acknowledge(cx, id))?,
             Self::Claim(arguments) => {

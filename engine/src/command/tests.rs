@@ -4,6 +4,7 @@ mod against_model;
 mod computed;
 mod databases;
 mod description;
+mod element_sizes;
 mod encoding;
 mod expiry;
 mod keys;

@@ -272,6 +272,11 @@ impl Clients {
         self.all().iter().filter(|client| client.details.lock().usage.is_blocked).count()
     }
 
+    /// Returns a measure of each connection.
+    pub(crate) fn measure(&self, measure: fn(&Usage) -> usize) -> impl Iterator<Item = usize> {
+        self.all().into_iter().map(move |client| measure(&client.details.lock().usage))
+    }
+
     /// Calls [`Client::dismiss`] for every connection.
     pub(crate) fn dismiss_all(&self) {
         self.all().iter().for_each(|client| client.dismiss());

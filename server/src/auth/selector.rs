@@ -6,6 +6,7 @@ use super::needs::{KeyAccess, Keys, Needs};
 use crate::redis::{self, CATEGORIES, CommandSpec, SubscriptionKind, names, table};
 use bytes::Bytes;
 use skink_engine::command::{Matcher, Pattern};
+use skink_engine::key::Space;
 use std::collections::HashSet;
 
 /// The commands and keys that a list of rules allows. The default allows none.
@@ -92,6 +93,13 @@ impl Selector {
             ("resetkeys", _) => self.keys.clear(),
             ("allchannels", _) => self.channels = vec![channel_rule(b"*")],
             ("resetchannels", _) => self.channels.clear(),
+            ("alldbs", _) => {}
+            (name, _) if name == "resetdbs" || name.starts_with("db=") => {
+                let listed: Vec<_> = name.split(['=', ',']).collect();
+                if !(0..Space::DATABASE_COUNT).all(|number| listed.contains(&number.to_string().as_str())) {
+                    return Err("a user cannot be restricted to some databases; use alldbs and key patterns".into());
+                }
+            }
             (_, [b'&', glob @ ..]) => self.channels.push(channel_rule(glob)),
             (_, [b'~', glob @ ..]) => self.add_keys(glob, KeyAccess::READ_WRITE),
             (_, [b'%', ..]) => {
@@ -102,6 +110,7 @@ impl Selector {
                 let access = KeyAccess { read: letters.contains('r'), write: letters.contains('w') };
                 self.add_keys(&rule[letters.len() + 2..], access);
             }
+            (name, [b'+', ..]) if self.allows_any_first_argument(&name[1..]) => self.command_rules.push(lower),
             (_, [sign @ (b'+' | b'-'), ..]) => {
                 for spec in named_commands(&lower[1..])? {
                     match sign {
@@ -116,6 +125,12 @@ impl Selector {
             }
         }
         Ok(())
+    }
+
+    /// Returns whether `name` has the form `command|argument`, and the whole command is already allowed.
+    fn allows_any_first_argument(&self, name: &str) -> bool {
+        let spec = name.split_once('|').and_then(|(command, _)| table::lookup(command.as_bytes()));
+        spec.is_some_and(|spec| spec.subcommands.is_empty() && self.commands.contains(spec.name))
     }
 
     fn allow_all_commands(&mut self) {
@@ -149,9 +164,21 @@ impl Selector {
 
     /// Returns all rules, in the order in which Redis lists them.
     pub(super) fn rules(&self) -> Vec<u8> {
+        self.rules_with(self.command_rules())
+    }
+
+    /// Returns the rules without those that name none of Skink's commands, which another release might reject.
+    pub(super) fn effective_rules(&self) -> Vec<u8> {
+        let has_effect = |name: &str| name == "@all" || named_commands(name).is_ok_and(|specs| !specs.is_empty());
+        let mut rules = self.command_rules.clone();
+        rules.retain(|rule| has_effect(&rule[1..]));
+        self.rules_with(rules.join(" ").into())
+    }
+
+    fn rules_with(&self, command_rules: Vec<u8>) -> Vec<u8> {
         let channels = self.channel_rules();
         let reset = if channels == b"&*" { Vec::new() } else { b"resetchannels".into() };
-        let mut parts = vec![self.key_rules(), reset, channels, self.command_rules()];
+        let mut parts = vec![self.key_rules(), reset, channels, command_rules];
         parts.retain(|part| !part.is_empty());
         parts.join(&b' ')
     }
@@ -166,7 +193,7 @@ fn channel_rule(glob: &[u8]) -> (Bytes, Matcher) {
 fn named_commands(name: &str) -> Result<Vec<&'static CommandSpec>, String> {
     let shown: String = name.chars().take(64).collect();
     if let Some(category) = name.strip_prefix('@') {
-        return match CATEGORIES.contains(&category) || names::is_module_category(category) {
+        return match CATEGORIES.contains(&category) || names::is_missing_category(category) {
             true => Ok(table::with_subcommands().filter(|spec| redis::is_in_category(spec, category)).collect()),
             false => Err(format!("unknown category '{shown}'; ACL CAT lists the categories")),
         };

@@ -60,6 +60,9 @@ fn errors_have_a_position_and_quote_no_password() {
         ("user a -config|sett", 8, "unknown command 'config|sett'"),
         ("user a -@dangerus", 8, "unknown category '@dangerus'"),
         ("user a +select|0", 8, "first argument"),
+        ("user a +@all -select|0", 14, "first argument"),
+        ("user a db=0,1", 8, "some databases"),
+        ("user a (resetdbs)", 9, "some databases"),
         ("user a %X~secret", 8, "must start with"),
         ("user a %~secret", 8, "must start with"),
         ("user a (+get ~a", 8, "not closed"),
@@ -72,6 +75,13 @@ fn errors_have_a_position_and_quote_no_password() {
         assert_eq!((error.line, error.column), (2, column), "{line}: {error:?}");
         assert!(error.problem.contains(problem) && !error.problem.contains("secret"), "{line}: {error:?}");
     }
+}
+
+#[test]
+fn rules_for_the_leader_omit_what_an_older_release_rejects() {
+    let text = b"user a ~a alldbs +@all -@array -vadd +select|0 -del -@hash (alldbs +script|show +get)\n";
+    let users = acl_file::parse(text, Exposure::Loopback).unwrap().users;
+    assert_eq!(users[0].rules(), "~a resetchannels +@all -del -@hash\nresetchannels -@all +get");
 }
 
 #[test]

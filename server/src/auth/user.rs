@@ -68,7 +68,7 @@ impl User {
     pub(super) fn new(name: &str, is_enabled: bool, passwords: Passwords, selectors: Vec<Selector>) -> User {
         let is_unrestricted = selectors.iter().any(Selector::is_unrestricted);
         let has_all_commands_and_keys = selectors.iter().any(Selector::has_all_commands_and_keys);
-        let rules = selectors.iter().map(Selector::rules).collect::<Vec<_>>().join(&b'\n').into();
+        let rules = selectors.iter().map(Selector::effective_rules).collect::<Vec<_>>().join(&b'\n').into();
         User { name: name.into(), is_enabled, passwords, selectors, is_unrestricted, has_all_commands_and_keys, rules }
     }
 

@@ -37,7 +37,7 @@ impl Connection {
         let (server, pipeline) = (&self.context.server, &mut self.pipeline);
         match request {
             R::Local(request) => self.handle_local(request),
-            R::Admin(request) => admin::execute(request, server, &self.client, self.socket.client, pipeline),
+            R::Admin(request) => admin::execute(request, &self.context, &self.client, self.socket.client, pipeline),
             R::Export(request) => export::execute(request, &mut self.export, &self.context, pipeline),
             R::Backup(request) => backup::execute(request, &mut self.backup, server, self.socket.client, pipeline),
             R::Hello(hello) => self.hello(&hello),
@@ -61,6 +61,10 @@ impl Connection {
             }
             R::ClientStaleReads(stale_reads) => {
                 self.session.set_stale_reads(stale_reads);
+                pipeline.ok();
+            }
+            R::ClientReply(mode) => {
+                pipeline.calls_mut().set_reply_mode(mode);
                 pipeline.ok();
             }
             R::Multi => self.transaction.begin(pipeline),
@@ -141,6 +145,9 @@ impl Connection {
             LocalRequest::Query(ServerQuery::Ping(text)) if is_subscribed => {
                 self.pipeline.frame(&subscriptions::pong(text))
             }
+            LocalRequest::Query(ServerQuery::ConfigGet(patterns)) => {
+                admin::settings::get(&self.context.server, patterns, &mut self.pipeline)
+            }
             request => self.answer_and_apply(request, None),
         }
     }
@@ -185,7 +192,7 @@ impl Connection {
         // The user or its rules may have changed since the commands were queued.
         if let Err(denial) = self.auth.authorize(|| self.transaction.needs()) {
             self.record_denial(&denial);
-            return self.abort_exec(denial);
+            return self.abort_exec(self.auth.explain(&denial));
         }
         let has_scripts = self.transaction.has_scripts();
         let Some((queued, watched)) = self.transaction.exec(&mut self.watches, &mut self.pipeline) else { return };
@@ -251,6 +258,7 @@ impl Connection {
         self.export.close();
         self.backup.close();
         self.subscriptions.clear();
+        self.pipeline.calls_mut().reset_reply_mode();
         self.pipeline.reply(|writer| writer.simple("RESET"));
         self.pipeline.output_mut().set_version(ProtocolVersion::default());
     }
@@ -265,7 +273,7 @@ impl Connection {
         }
         let version = hello.version.unwrap_or(self.pipeline.output().version());
         self.pipeline.output_mut().set_version(version);
-        self.pipeline.frame(&hello::reply(Port::Data, version, self.session.id()));
+        self.pipeline.frame(&hello::reply(&self.context.server, Port::Data, version, self.session.id()));
     }
 
     /// Handles `STATEMENT`.
@@ -277,7 +285,7 @@ impl Connection {
         };
         if let Err(denial) = self.auth.authorize(|| statements.iter().flat_map(Needs::of_statement)) {
             self.record_denial(&denial);
-            return self.pipeline.error(denial);
+            return self.pipeline.error(self.auth.explain(&denial));
         }
         let needs_empty_queue = reply == StatementReply::Cursor || !statements.iter().all(statements::can_queue);
         if needs_empty_queue && !self.pipeline.is_drained() {
@@ -318,7 +326,7 @@ impl Connection {
         // The user or its rules may have changed since the cursor was opened.
         if let Err(denial) = self.auth.authorize(|| self.export.get().map(|cursor| Needs::of_cursor(cursor.query()))) {
             self.record_denial(&denial);
-            return self.pipeline.error(denial);
+            return self.pipeline.error(self.auth.explain(&denial));
         }
         export::read(&mut self.export, &self.context, &mut self.pipeline, export::Snapshot::cursor_page);
     }

@@ -164,10 +164,16 @@ impl Pipeline {
         }
         let (reply, lookups) = self.output.take_written(reply_start);
         lookups.add_to(&self.context.counters);
+        let is_suppressed = self.calls.suppresses(reply);
         // An operation still owes the reply of the request that started it.
         if self.operation.is_none() {
             self.has_answered_with_array = matches!(reply, [b'*', b'0'..=b'9', ..]);
             self.calls.finish(reply);
+        }
+        if is_suppressed {
+            // The output does not fill up, so only this makes the connection yield between large replies.
+            self.work += reply.len() as u64;
+            self.output.discard(reply_start);
         }
     }
 
@@ -348,7 +354,7 @@ impl Pipeline {
             write(&mut self.output.writer());
         } else {
             let mut bytes = BytesMut::new();
-            write(&mut ReplyWriter::new(&mut bytes, self.output.version()));
+            write(&mut ReplyWriter::new(&mut bytes, self.output.version()).at(self.output.cluster_version()));
             self.queued_bytes += bytes.len();
             self.queue.push_back(Entry::Encoded(bytes.freeze()));
         }

@@ -15,7 +15,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Remaining validity below which a certificate raises an alarm. ACME clients renew a 90-day certificate 30 days ahead.
 const EXPIRY_WARNING: Duration = Duration::from_secs(14 * 24 * 3600);
 
-/// Checks the conditions and updates the history periodically, until the event loop ends.
+/// Checks the conditions and updates the history and the samples periodically, until the event loop ends.
 pub(crate) async fn watch(server: Arc<ServerContext>) {
     let alarms = server.replica.alarms();
     let mut turned_away = 0;
@@ -44,6 +44,9 @@ pub(crate) async fn watch(server: Arc<ServerContext>) {
         check_certificate(alarms, server.certificate_expiry(), now);
         alarms.update(Alarm::LowDisk, low_disk(&server));
         server.update_history();
+        let (memory, _) = super::process::resident_memory();
+        server.samples.lock().record_memory(memory);
+        server.samples.lock().record_traffic(&server.counters);
         tokio::time::sleep(CHECK_INTERVAL).await;
     }
 }

@@ -14,7 +14,6 @@ use crate::context::ServerContext;
 use crate::context::reconfigure;
 use crate::history::Event;
 use crate::observability::process;
-pub(crate) use crate::redis::REDIS_VERSION;
 use crate::redis::SubscriptionKind;
 use crate::resp::Frame;
 use crate::statement::ShowTopic;
@@ -74,17 +73,30 @@ fn sections(server: &ServerContext) -> Vec<(&'static str, Fields)> {
     let is_loading = replication::is_catching_up(&status);
     let debt = engine.debt();
     let (totals, cpu) = (server.counters.since_reset(), process::cpu_time());
+    let samples = *server.samples.lock();
+    let largest = |bytes| server.clients.measure(bytes).max().unwrap_or(0).to_string();
+    let path = |path: Option<PathBuf>| path.unwrap_or_default().to_string_lossy().replace(['\r', '\n'], " ");
+    let supervisor = if std::env::var_os("NOTIFY_SOCKET").is_some() { "systemd" } else { "no" };
+    let blocking_keys = server.waiters.lock().key_count();
     let mut all = vec![
         (
             "Server",
             vec![
-                ("redis_version", REDIS_VERSION.to_string()),
+                ("redis_version", redis_version(server).to_string()),
                 ("skink_version", SKINK_VERSION.to_string()),
                 ("cluster_version", engine.decided_version().to_string()),
                 ("max_cluster_version", ClusterVersion::NEWEST.to_string()),
                 ("redis_mode", "standalone".to_string()),
+                ("os", process::operating_system()),
+                ("multiplexing_api", "epoll".to_string()),
                 ("arch_bits", usize::BITS.to_string()),
                 ("process_id", std::process::id().to_string()),
+                ("process_supervised", supervisor.to_string()),
+                ("run_id", process::RUN_ID.clone()),
+                ("executable", path(std::env::current_exe().ok())),
+                ("config_file", path(server.config.config_file.clone())),
+                ("io_threads_active", u8::from(server.config.effective_io_threads() > 1).to_string()),
+                ("server_time_usec", UNIX_EPOCH.elapsed().unwrap_or_default().as_micros().to_string()),
                 ("tcp_port", server.address.port().to_string()),
                 ("uptime_in_seconds", server.started.elapsed().as_secs().to_string()),
                 ("uptime_in_days", (server.started.elapsed().as_secs() / 86_400).to_string()),
@@ -95,10 +107,13 @@ fn sections(server: &ServerContext) -> Vec<(&'static str, Fields)> {
             vec![
                 ("connected_clients", server.admission.counts().open.to_string()),
                 ("maxclients", server.admission.limit().to_string()),
+                ("client_recent_max_input_buffer", largest(|usage| usage.input_bytes)),
+                ("client_recent_max_output_buffer", largest(|usage| usage.output_bytes)),
+                ("total_blocking_keys", blocking_keys.to_string()),
                 ("blocked_clients", server.clients.blocked_count().to_string()),
             ],
         ),
-        ("Memory", memory(engine)),
+        ("Memory", memory(server)),
         (
             "Persistence",
             vec![
@@ -110,7 +125,9 @@ fn sections(server: &ServerContext) -> Vec<(&'static str, Fields)> {
                 ("rdb_bgsave_in_progress", u8::from(Arc::strong_count(&server.saving) > 1).to_string()),
                 ("rdb_last_bgsave_status", if has_failed { "err" } else { "ok" }.to_string()),
                 ("rdb_last_save_time", last_save(server).to_string()),
+                ("rdb_saves", count(&statistics.checkpoints)),
                 ("aof_enabled", "1".to_string()),
+                ("aof_last_write_status", if replica.is_stalled() { "err" } else { "ok" }.to_string()),
                 ("last_checkpoint_instance", replica.last_checkpoint().to_string()),
                 ("instance", count(&statistics.instance)),
                 ("writes_refused_for_disk_space", u8::from(replica.admit(false).is_err()).to_string()),
@@ -124,6 +141,9 @@ fn sections(server: &ServerContext) -> Vec<(&'static str, Fields)> {
                 ("total_commands_processed", totals.requests.to_string()),
                 ("total_net_input_bytes", totals.input_bytes.to_string()),
                 ("total_net_output_bytes", totals.output_bytes.to_string()),
+                ("instantaneous_ops_per_sec", format!("{:.0}", samples.requests.per_second)),
+                ("instantaneous_input_kbps", format!("{:.2}", samples.input_bytes.per_second / 1024.0)),
+                ("instantaneous_output_kbps", format!("{:.2}", samples.output_bytes.per_second / 1024.0)),
                 ("total_error_replies", totals.errors.values().sum::<u64>().to_string()),
                 ("keyspace_hits", totals.hits.to_string()),
                 ("keyspace_misses", totals.misses.to_string()),
@@ -201,6 +221,11 @@ fn sections(server: &ServerContext) -> Vec<(&'static str, Fields)> {
     all
 }
 
+/// Returns the version of Redis that the server reports.
+pub(crate) fn redis_version(server: &ServerContext) -> &'static str {
+    crate::redis::redis_version(server.replica.engine().decided_version())
+}
+
 /// Returns the reply to `TIME`: this machine's seconds and microseconds since the Unix epoch.
 pub(crate) fn time() -> Frame {
     let now = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
@@ -216,15 +241,34 @@ pub(crate) fn last_save(server: &ServerContext) -> u64 {
     }
 }
 
-fn memory(engine: &Engine) -> Fields {
+/// Formats bytes as Redis does, as in `12.50M`.
+fn human(bytes: u64) -> String {
+    match bytes.max(1).ilog(1024) as usize {
+        0 => format!("{bytes}B"),
+        power => format!("{:.2}{}", bytes as f64 / (1_u64 << (10 * power)) as f64, &"BKMGTPE"[power..=power]),
+    }
+}
+
+fn memory(server: &ServerContext) -> Fields {
+    let (engine, system) = (server.replica.engine(), process::system_memory());
     let (own, all) = process::resident_memory();
+    let peak = server.samples.lock().record_memory(own);
+    let buffers = server.clients.measure(|usage| usage.input_bytes + usage.queued_bytes + usage.output_bytes);
     vec![
         ("used_memory", own.to_string()),
-        ("used_memory_human", format!("{:.2}M", own as f64 / f64::from(1 << 20))),
+        ("used_memory_human", human(own)),
         ("used_memory_rss", all.to_string()),
+        ("used_memory_rss_human", human(all)),
+        ("used_memory_peak", peak.to_string()),
+        ("used_memory_peak_human", human(peak)),
+        ("used_memory_peak_perc", format!("{:.2}%", 100.0 * own as f64 / peak.max(1) as f64)),
+        ("total_system_memory", system.to_string()),
+        ("total_system_memory_human", human(system)),
+        ("mem_clients_normal", buffers.sum::<usize>().to_string()),
         // One record is the index.
         ("number_of_cached_scripts", engine.key_count_in(Space::SCRIPTS).saturating_sub(1).to_string()),
         ("maxmemory", "0".to_string()),
+        ("maxmemory_human", human(0)),
         ("maxmemory_policy", "noeviction".to_string()),
     ]
 }
@@ -284,7 +328,6 @@ pub(crate) fn settings(server: &ServerContext) -> Vec<(&'static str, String)> {
         ("tls_client_ca", file(config.client_ca.as_ref())),
         ("maxmemory", "0".to_string()),
         ("maxmemory-policy", "noeviction".to_string()),
-        ("notify-keyspace-events", String::new()),
         ("parallelizer", config.replica.parallelizer.to_string()),
         ("port", server.address.port().to_string()),
         (

@@ -1,6 +1,8 @@
 //! The resources that this process uses, from `/proc`. A value that cannot be read is 0.
 
 use std::fs;
+use std::hash::{BuildHasher, RandomState};
+use std::sync::LazyLock;
 
 /// CPU time of all threads.
 pub(super) struct CpuTime {
@@ -22,13 +24,29 @@ pub(super) fn cpu_time() -> CpuTime {
 /// Returns resident memory in bytes: first without, then with the reclaimable pages of mapped files.
 pub(super) fn resident_memory() -> (u64, u64) {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let bytes = |name: &str| {
-        let line = status.lines().find_map(|line| line.strip_prefix(name));
-        let kib = line.and_then(|line| line.trim().split(' ').next()?.parse::<u64>().ok());
-        kib.unwrap_or(0) * 1024
-    };
-    (bytes("RssAnon:"), bytes("VmRSS:"))
+    (bytes_in(&status, "RssAnon:"), bytes_in(&status, "VmRSS:"))
 }
+
+/// Returns the machine's memory in bytes.
+pub(super) fn system_memory() -> u64 {
+    bytes_in(&fs::read_to_string("/proc/meminfo").unwrap_or_default(), "MemTotal:")
+}
+
+fn bytes_in(text: &str, name: &str) -> u64 {
+    let line = text.lines().find_map(|line| line.strip_prefix(name));
+    let kib = line.and_then(|line| line.trim().split(' ').next()?.parse::<u64>().ok());
+    kib.unwrap_or(0) * 1024
+}
+
+/// Returns the kernel's name and release, and the architecture.
+pub(super) fn operating_system() -> String {
+    let release = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
+    format!("Linux {} {}", release.trim(), std::env::consts::ARCH)
+}
+
+/// 40 random hexadecimal digits that identify this process.
+pub(super) static RUN_ID: LazyLock<String> =
+    LazyLock::new(|| (0..5).map(|part| format!("{:08x}", RandomState::new().hash_one(part) as u32)).collect());
 
 pub(super) fn open_descriptors() -> usize {
     // The listing includes its own descriptor.

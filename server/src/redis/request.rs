@@ -1,7 +1,7 @@
 //! Parsed client requests.
 
 use super::rules::{ON_KEYS, SCRIPT_CALL, WaitsFor};
-use super::{AclRequest, ClientFilter, CommandSpec, PubSubRequest, RequestError, ScriptRequest, Shape};
+use super::{AclRequest, ClientFilter, CommandSpec, PubSubRequest, ScriptRequest, Shape};
 use crate::resp::{Frame, ProtocolVersion};
 use bytes::Bytes;
 use skink_engine::command::Command;
@@ -64,6 +64,8 @@ pub enum ConnectionRequest {
     ClientKillAddress(Bytes),
     /// `CLIENT STALE-READS`: whether this connection's reads may be served from the possibly stale local state.
     ClientStaleReads(bool),
+    /// `CLIENT REPLY`.
+    ClientReply(ReplyMode),
     /// `MULTI`.
     Multi,
     /// `EXEC`.
@@ -185,6 +187,8 @@ pub enum AdminRequest {
         /// The timeout in milliseconds; 0 means no limit.
         timeout_ms: u64,
     },
+    /// `WAITAOF`: answer with 1, for the local disk, and the number of other replicas known to have earlier writes.
+    WaitDurable,
     /// `SLOWLOG RESET`.
     SlowLogReset,
 }
@@ -289,8 +293,6 @@ pub struct Hello {
     pub auth: Option<Credentials>,
     /// `SETNAME`.
     pub name: Option<Bytes>,
-    /// An error in the options after `AUTH`. As in Redis, it is reported only if authentication succeeds.
-    pub error: Option<RequestError>,
 }
 
 /// A client's credentials.
@@ -364,4 +366,15 @@ pub enum CommandFilter {
     Category(Bytes),
     /// The commands whose name matches a glob.
     Pattern(Bytes),
+}
+
+/// Which of a connection's requests get a reply.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ReplyMode {
+    /// All.
+    On,
+    /// None.
+    Off,
+    /// All but the next.
+    Skip,
 }

@@ -71,6 +71,7 @@ pub fn run(arguments: ServeArguments, variables: &Variables) -> ExitCode {
     let code = match checked {
         Ok(mut checked) => {
             checked.config.log_control = Some(logging::subscribe(checked.log, format, Arc::clone(&log)));
+            checked.config.config_file = arguments.config.and_then(|path| std::path::absolute(path).ok());
             variables.summary().iter().for_each(|summary| tracing::info!("{summary}"));
             variables.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
             signals.and_then(|signals| serve(checked, arguments.end_with_stdin, signals, &log))

@@ -3,6 +3,7 @@
 
 mod catalog;
 mod expiry;
+mod reply_modes;
 mod statements;
 mod transactions;
 

@@ -3,6 +3,7 @@
 mod clients;
 mod commands;
 mod config;
+mod info;
 mod statistics;
 
 use skink_tests::Wire;

@@ -152,11 +152,19 @@ impl SortedSet {
     pub(super) fn scan(&mut self, cx: &mut Evaluation<'_>, scan: &MemberScan) -> Evaluated {
         let members = (BY_MEMBER, self.len());
         let sort_key = |member: &[u8], value: &[u8]| score_key(split(value).0, member);
-        scan.evaluate(cx, &mut self.0, members, sort_key, |cx, to, value| {
-            let score = Double(score_of(value));
-            cx.spend(Limit::Work, score.work_to_show())?;
-            to.push(cx, Item::Bytes(&score.text()))
-        })
+        scan.evaluate(
+            cx,
+            &mut self.0,
+            members,
+            sort_key,
+            |_| 0,
+            |cx, to, value| {
+                let score = Double(score_of(value));
+                cx.spend(Limit::Work, score.work_to_show())?;
+                let text = score.text(cx.version());
+                to.push(cx, Item::Bytes(&text))
+            },
+        )
     }
 
     /// Sets the score of a member whose present score is `old`. Returns whether that is a change.

@@ -4,11 +4,16 @@ use super::id::Path;
 use super::{Interval, Keep, NewId, StreamId, Trim, fail};
 use crate::command::evaluation::{Evaluated, Evaluation};
 use crate::command::tree::Tree;
-use crate::command::{EventClass, Form, Item, Order, Sequence, Walk, varint};
+use crate::command::{ClusterVersion, EventClass, Form, Item, Order, Sequence, Walk, varint};
 use crate::key::ValueType;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
+
+/// About the bytes that Redis needs for an entry besides its fields.
+const ENTRY_OVERHEAD: u64 = 10;
+/// One in this many additions of small entries measures what an approximate trim would leave.
+const MEASURING_INTERVAL: u64 = 16;
 
 /// The metadata of a stream's tree.
 #[derive(Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
@@ -103,15 +108,24 @@ impl Stream {
         Ok(id)
     }
 
-    /// Returns the number of entries removed.
-    pub(super) fn trim(&mut self, cx: &mut Evaluation<'_>, Trim { keep, limit }: Trim) -> Evaluated<u64> {
+    /// Returns the number of entries removed. `added` has the fields of the entry that the command has added.
+    pub(super) fn trim(
+        &mut self,
+        cx: &mut Evaluation<'_>,
+        Trim { keep, limit }: Trim,
+        added: Option<&[(Bytes, Bytes)]>,
+    ) -> Evaluated<u64> {
         let (start, len) = (self.ranks().start, self.counters.len);
         let excess = match keep {
             Keep::Newest(kept) => len.saturating_sub(kept),
             Keep::From(id) => self.tree.rank(cx, &Path::entries().id(id))?.saturating_sub(start),
         };
         let count = match limit.map(|limit| limit.min(excess)) {
-            Some(most) if most < len => most - most % Trim::STEP,
+            Some(most) if most < len => {
+                let rounded = most - most % Trim::STEP;
+                let rest = start + rounded..start + most;
+                if cx.version() >= ClusterVersion::V7 && self.fills_step(cx, rest, added)? { most } else { rounded }
+            }
             _ => excess,
         };
         self.tree.remove_ranks(cx, start..start + count)?;
@@ -120,6 +134,29 @@ impl Stream {
             self.notify(cx, "xtrim");
         }
         Ok(count)
+    }
+
+    /// Returns whether these entries are found to have [`Trim::STEP_BYTES`]. Measuring them reads the other end of the
+    /// tree, so an addition does it only at intervals, or if as many entries like its own would have that size.
+    fn fills_step(
+        &mut self,
+        cx: &mut Evaluation<'_>,
+        ranks: Range<u64>,
+        added: Option<&[(Bytes, Bytes)]>,
+    ) -> Evaluated<bool> {
+        let count = ranks.end - ranks.start;
+        let is_due = added.is_none_or(|fields| {
+            let len = 1 + fields.iter().map(|(field, value)| field.len() + value.len() + 2).sum::<usize>();
+            count % MEASURING_INTERVAL == 1 || count * (len as u64 + ENTRY_OVERHEAD) >= Trim::STEP_BYTES
+        });
+        let mut bytes = 0;
+        if is_due && count > 0 {
+            self.tree.walk(cx, ranks, Order::Ascending, |_, _, value| {
+                bytes += value.len() as u64 + ENTRY_OVERHEAD;
+                Ok(if bytes < Trim::STEP_BYTES { Walk::On } else { Walk::Stop })
+            })?;
+        }
+        Ok(bytes >= Trim::STEP_BYTES)
     }
 
     /// Returns whether the entry existed.
@@ -202,7 +239,7 @@ impl Stream {
 
     /// Returns what is known about the positions of ids among all entries ever added.
     pub(super) fn positions(&mut self, cx: &mut Evaluation<'_>) -> Evaluated<Positions> {
-        Ok(Positions { counters: self.counters, first_id: self.first_id(cx, Order::Ascending)? })
+        Ok(Positions { version: cx.version(), counters: self.counters, first_id: self.first_id(cx, Order::Ascending)? })
     }
 }
 
@@ -223,12 +260,31 @@ fn push_entry(cx: &mut Evaluation<'_>, reply: &mut Sequence, id: StreamId, value
 pub(super) struct Positions {
     counters: Counters,
     first_id: StreamId,
+    version: ClusterVersion,
 }
 
 impl Positions {
+    /// Returns the number of entries after a group's last id. It is negative if a client has set too high a count.
+    pub(super) fn lag(&self, id: StreamId, counted: Option<u64>) -> Option<i64> {
+        let Counters { len, max_deleted_id, entries_added, .. } = self.counters;
+        if self.version >= ClusterVersion::V7 && (len == 0 || id.max(max_deleted_id) < self.first_id) {
+            return Some(len as i64);
+        }
+        self.of(id, counted).map(|read| entries_added.wrapping_sub(read) as i64)
+    }
+
+    /// Returns a group's count of entries read, after it has moved from `previous` to the next entry, `id`.
+    pub(super) fn after_read(&self, previous: StreamId, id: StreamId, counted: Option<u64>) -> Option<u64> {
+        let may_have_skipped = previous < self.first_id || previous <= self.counters.max_deleted_id;
+        if self.version >= ClusterVersion::V7 && may_have_skipped {
+            return self.of(id, None);
+        }
+        self.of(id, counted.map(|read| super::add(read, 1)))
+    }
+
     /// Returns the number of entries ever added up to `id`. `counted` is the group's own count, which holds unless
     /// entries from `id` on were deleted.
-    pub(super) fn of(&self, id: StreamId, counted: Option<u64>) -> Option<u64> {
+    fn of(&self, id: StreamId, counted: Option<u64>) -> Option<u64> {
         let Counters { len, last_id, max_deleted_id, entries_added, .. } = self.counters;
         let has_gaps = len > 0 && max_deleted_id >= self.first_id;
         if entries_added == 0 {

@@ -3,7 +3,7 @@
 
 use super::{Checked, Execution, fail, matches};
 use crate::command::collection::{Indexes, MemberScan, Sample, member_hash};
-use crate::command::{CommandError, Form, Item, Reply, Sequence};
+use crate::command::{ClusterVersion, CommandError, Form, Item, Reply, Sequence};
 use crate::key::ValueType;
 use crate::testing::state::Record;
 use bytes::Bytes;
@@ -67,12 +67,18 @@ pub(super) fn choose<T: Clone>(members: &[(Bytes, T)], sample: Sample) -> Vec<(B
 }
 
 /// Replies to a scan step. `members` is in the order of a complete reply, and has what follows each member in it.
-pub(super) fn scan(members: &[(Bytes, Option<Bytes>)], scan: &MemberScan) -> Checked {
+pub(super) fn scan(members: &[(Bytes, Option<Bytes>)], scan: &MemberScan, version: ClusterVersion) -> Checked {
     if let Some(error) = scan.error.as_ref().filter(|_| !members.is_empty()) {
         return fail(error);
     }
     let (mut page, mut next) = (members.to_vec(), 0);
-    if scan.cursor != 0 || members.len() as u64 > MemberScan::WHOLE_LEN {
+    let mut elements = members.iter().flat_map(|(member, value)| [member].into_iter().chain(value));
+    let has_long =
+        version >= ClusterVersion::V7 && elements.any(|element| element.len() > MemberScan::WHOLE_ELEMENT_LEN);
+    if scan.cursor != 0
+        || has_long && members.len() > scan.limit as usize
+        || members.len() as u64 > MemberScan::WHOLE_LEN
+    {
         page = in_hash_order(members);
         page.retain(|(member, _)| u64::from(member_hash(member)) >= scan.cursor);
         let rest = page.split_off(page.len().min(scan.limit.max(1) as usize));

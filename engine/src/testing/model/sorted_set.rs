@@ -199,14 +199,24 @@ impl Execution<'_> {
             Op::Rank { member, order } => {
                 listed(&set, *order).iter().position(|(other, _)| other == member).map_or(Reply::Null, count)
             }
+            Op::RankWithScore { member, order } => {
+                let rank = listed(&set, *order).iter().position(|(other, _)| other == member);
+                rank.map_or(Reply::NullArray, |rank| Reply::Array(vec![count(rank), Reply::Double(set[member])]))
+            }
             Op::Count(selection) => count(select(&set, selection, Order::Ascending).len()),
             Op::Length => count(set.len()),
             Op::Random { sample, with_scores } => {
                 sample.reply(sequence(&choose(&listed(&set, Order::Descending), *sample), *with_scores))
             }
             Op::Scan(step) => {
-                let shown = |(member, score)| (member, Some(Bytes::copy_from_slice(&Double(score).text())));
-                scan(&Vec::from_iter(listed(&set, Order::Ascending).into_iter().map(shown)), step)?
+                let shown = |(member, score)| {
+                    (member, Some(Bytes::copy_from_slice(&Double(score).text(self.model.settings.version))))
+                };
+                scan(
+                    &Vec::from_iter(listed(&set, Order::Ascending).into_iter().map(shown)),
+                    step,
+                    self.model.settings().version,
+                )?
             }
         };
         if changes > 0 || set != before {

@@ -5,12 +5,13 @@ use crate::command::stream::{
     Claim, Deferred, DeliveryTime, GroupOperation as GroupOp, Keep, NewId, Reader, StreamId as Id,
     StreamOperation as Op, Trim,
 };
-use crate::command::{CommandError, Context, Form, Item, Order, Reply, Sequence, StreamCommand};
+use crate::command::{ClusterVersion, CommandError, Context, Form, Item, Order, Reply, Sequence, StreamCommand};
 use crate::key::ValueType;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
+const NO_GROUP_TO_READ: &str = "No such key '<key>' or consumer group '<group>' in XREADGROUP with GROUP option";
 const KEY_REQUIRED: &str = "The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use \
                             the MKSTREAM option to create an empty stream automatically.";
 
@@ -21,15 +22,23 @@ struct Stream {
     last: Id,
     max_deleted: Id,
     added: u64,
+    /// Whether the command runs at cluster version 6.
+    #[serde(skip)]
+    is_v6: bool,
 }
 
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 struct Group {
     last: Id,
     read: Option<u64>,
-    /// When each consumer was last seen.
-    consumers: BTreeMap<Bytes, u64>,
+    consumers: BTreeMap<Bytes, Consumer>,
     pending: BTreeMap<Id, Pending>,
+}
+
+#[derive(PartialEq, Serialize, Deserialize)]
+struct Consumer {
+    seen_ms: u64,
+    active_ms: Option<u64>,
 }
 
 #[derive(PartialEq, Serialize, Deserialize)]
@@ -42,9 +51,10 @@ struct Pending {
 pub(super) fn names(command: &StreamCommand) -> Vec<&Bytes> {
     match command {
         StreamCommand::One { key, .. } => vec![key],
-        StreamCommand::Read { keys, .. } | StreamCommand::LastIds { keys } | StreamCommand::Probe { keys, .. } => {
-            keys.iter().collect()
-        }
+        StreamCommand::Read { keys, .. }
+        | StreamCommand::LastIds { keys }
+        | StreamCommand::Probe { keys, .. }
+        | StreamCommand::MissingConsumers { keys, .. } => keys.iter().collect(),
     }
 }
 
@@ -86,13 +96,16 @@ fn no_group<T>(template: &str, key: &[u8], group: &[u8]) -> Checked<T> {
 
 impl Execution<'_> {
     pub(super) fn streams(&mut self, command: &StreamCommand) -> Checked {
-        let (load, mut copies) = (|key: &Bytes| self.load::<Stream>(key, ValueType::Stream), BTreeMap::new());
+        let is_v6 = self.model.settings.version == ClusterVersion::V6;
+        let load = |key: &Bytes| self.load::<Stream>(key, ValueType::Stream).map(|stream| Stream { is_v6, ..stream });
+        let mut copies = BTreeMap::new();
         let reply = match command {
             StreamCommand::One { key, operation } => copies.entry(key).or_insert(load(key)?).execute(
                 key,
                 self.get(key).is_some(),
                 operation,
                 self.context,
+                self.model.settings().version,
             )?,
             StreamCommand::Read { keys, after, count, reader } => {
                 let mut found = Vec::new();
@@ -103,11 +116,7 @@ impl Execution<'_> {
                         Some(reader) if stream.groups.contains_key(&reader.group) => {
                             stream.deliver(reader, *valid(after)?, *count, self.context.now_ms)
                         }
-                        Some(reader) => {
-                            let error =
-                                "No such key '<key>' or consumer group '<group>' in XREADGROUP with GROUP option";
-                            return no_group(error, key, &reader.group);
-                        }
+                        Some(reader) => return no_group(NO_GROUP_TO_READ, key, &reader.group),
                     };
                     found.extend(ids.map(|ids| (Reply::Bytes(key.clone()), stream.show(&ids, *count))));
                 }
@@ -116,11 +125,20 @@ impl Execution<'_> {
             StreamCommand::LastIds { keys } => {
                 Reply::Array(keys.iter().map(|key| Ok(text(load(key)?.last))).collect::<Checked<_>>()?)
             }
+            StreamCommand::MissingConsumers { keys, group, consumer } => {
+                let streams = keys.iter().map(load).collect::<Checked<Vec<_>>>()?;
+                let groups = streams.iter().filter_map(|stream| stream.groups.get(group));
+                len(groups.filter(|group| !group.consumers.contains_key(consumer)))
+            }
             StreamCommand::Probe { keys, group } => {
                 let counts = keys.iter().map(|key| {
-                    let stream = self.get(key).and(load(key).ok()).ok_or(CommandError::StreamGone)?;
+                    if is_v6 && self.get(key).and(load(key).ok()).is_none() {
+                        return Err(CommandError::StreamGone);
+                    }
+                    let stream = load(key)?;
                     match stream.groups.get(group) {
                         Some(group) => Ok(len(stream.after(group.last, u64::MAX).unwrap_or_default())),
+                        None if !is_v6 => no_group(NO_GROUP_TO_READ, key, group),
                         None => no_group("the consumer group this client was blocked on no longer exists", key, group),
                     }
                 });
@@ -134,16 +152,23 @@ impl Execution<'_> {
 }
 
 impl Stream {
-    fn execute(&mut self, key: &Bytes, exists: bool, operation: &Op, context: Context) -> Checked {
+    fn execute(
+        &mut self,
+        key: &Bytes,
+        exists: bool,
+        operation: &Op,
+        context: Context,
+        version: ClusterVersion,
+    ) -> Checked {
         Ok(match operation {
             Op::Add { only_if_exists: true, .. } if !exists => Reply::Null,
             Op::Add { id, fields, trim, .. } => {
                 (self.last, self.added) = (self.new_id(*id, context.now_ms)?, self.added + 1);
                 self.entries.insert(self.last, fields.iter().cloned().flat_map(<[Bytes; 2]>::from).collect());
-                trim.iter().for_each(|trim| drop(self.trim(*trim)));
+                trim.iter().for_each(|trim| drop(self.trim(*trim, Some(self.last), version)));
                 text(self.last)
             }
-            Op::Trim(trim) => self.trim(*trim),
+            Op::Trim(trim) => self.trim(*trim, None, version),
             Op::Delete(_) if !exists => Reply::Integer(0),
             Op::Delete(ids) => {
                 let deleted = valid(ids)?.iter().filter(|id| self.entries.remove(id).is_some());
@@ -216,19 +241,25 @@ impl Stream {
         }
     }
 
-    fn trim(&mut self, trim: Trim) -> Reply {
-        let (ids, mut removed): (Vec<_>, _) = (self.entries.keys().copied().collect(), 0);
-        for block in ids.chunks(if trim.limit.is_some() { 100 } else { 1 }) {
-            let is_needed = match trim.keep {
-                Keep::Newest(count) => ((self.entries.len() - block.len()) as u64) < count,
-                Keep::From(first) => block.iter().any(|id| *id >= first),
-            };
-            if is_needed || trim.limit.is_some_and(|limit| removed + block.len() as u64 > limit) {
-                break;
-            }
-            removed += block.iter().filter_map(|id| self.entries.remove(id)).count() as u64;
+    fn trim(&mut self, trim: Trim, added: Option<Id>, version: ClusterVersion) -> Reply {
+        let mut ids: Vec<_> = self.entries.keys().copied().collect();
+        match trim.keep {
+            Keep::Newest(count) => ids.truncate(ids.len().saturating_sub(count as usize)),
+            Keep::From(first) => ids.retain(|id| *id < first),
         }
-        Reply::count(removed)
+        ids.truncate(trim.limit.unwrap_or(u64::MAX) as usize);
+        if trim.limit.is_some() && ids.len() < self.entries.len() {
+            let rest = ids.split_off(ids.len() / 100 * 100);
+            let guess = |id: Id| 11 + self.entries[&id].iter().map(|string| string.len() + 1).sum::<usize>();
+            let size = |id: &Id| {
+                10 + postcard::to_stdvec(self.entries[id].as_chunks::<2>().0).expect("it is plain data").len()
+            };
+            let is_measured = added.is_none_or(|id| rest.len() % 16 == 1 || rest.len() * guess(id) >= 4096);
+            if version >= ClusterVersion::V7 && is_measured && rest.iter().map(size).sum::<usize>() >= 4096 {
+                ids.extend(rest);
+            }
+        }
+        len(ids.iter().filter_map(|id| self.entries.remove(id)))
     }
 
     /// Returns up to `count` of the higher ids, if there are any.
@@ -260,17 +291,20 @@ impl Stream {
     }
 
     fn deliver(&mut self, reader: &Reader, after: Option<Id>, count: u64, at_ms: u64) -> Option<Vec<Id>> {
+        self.groups.get_mut(&reader.group)?.register(&reader.consumer, at_ms, self.is_v6);
         let group = &self.groups[&reader.group];
         let own = || group.owned(Some(&reader.consumer)).map(|(id, _)| *id);
-        let ids = match after {
+        let ids: Vec<Id> = match after {
             Some(after) => own().filter(|id| *id > after).take(count as usize).collect(),
             None => self.after(group.last, count)?,
         };
         let mut group = self.groups.remove(&reader.group)?;
-        group.consumers.insert(reader.consumer.clone(), at_ms);
+        group.see(&reader.consumer, at_ms, self.is_v6 || after.is_none() && reader.acknowledges && !ids.is_empty());
         for &id in ids.iter().filter(|id| self.entries.contains_key(id)) {
             if after.is_none() {
-                (group.last, group.read) = (id, self.entries_read(id, group.read.map(|read| read + 1)));
+                let is_consecutive = group.last > self.max_deleted && self.entries.keys().any(|id| *id <= group.last);
+                let counted = group.read.filter(|_| self.is_v6 || is_consecutive);
+                (group.last, group.read) = (id, self.entries_read(id, counted.map(|read| read + 1)));
             }
             if after.is_some() || reader.acknowledges {
                 let count = after.map_or(1, |_| group.pending[&id].count + 1);
@@ -300,15 +334,21 @@ impl Stream {
             let (name, read) = (Reply::Bytes(name.clone()), group.read.map_or(Reply::Null, Reply::count));
             let lag = self.entries_read(group.last, group.read);
             let lag = lag.map_or(Reply::Null, |read| Reply::Integer(self.added as i64 - read as i64));
+            let has_all_ahead = self.entries.keys().all(|id| *id > group.last && *id > self.max_deleted);
+            let lag = if has_all_ahead && !self.is_v6 { len(&self.entries) } else { lag };
             let Some(count) = full else {
                 let values = [name, len(&group.consumers), len(&group.pending), text(group.last), read, lag];
                 return report("name consumers pending last-delivered-id entries-read lag", values);
             };
             let rows = |owner| packed(group.owned(owner).map(|(id, it)| it.row(*id, owner.is_none(), it.at_ms)), count);
-            let consumers = group.consumers.iter().map(|(it, seen)| {
-                let values =
-                    [Reply::Bytes(it.clone()), Reply::count(*seen), len(group.owned(Some(it))), rows(Some(it))];
-                report("name seen-time pel-count pending", values)
+            let consumers = group.consumers.iter().map(|(name, consumer)| {
+                let (owned, rows) = (len(group.owned(Some(name))), rows(Some(name)));
+                let (name, seen) = (Reply::Bytes(name.clone()), Reply::count(consumer.seen_ms));
+                if self.is_v6 {
+                    return report("name seen-time pel-count pending", [name, seen, owned, rows]);
+                }
+                let active = consumer.active_ms.map_or(Reply::Integer(-1), Reply::count);
+                report("name seen-time active-time pel-count pending", [name, seen, active, owned, rows])
             });
             let consumers = Reply::Array(consumers.collect());
             let values = [name, text(group.last), read, lag, len(&group.pending), rows(None), consumers];
@@ -326,6 +366,17 @@ impl Pending {
 }
 
 impl Group {
+    fn see(&mut self, name: &Bytes, seen_ms: u64, is_active: bool) {
+        let active_ms = is_active.then_some(seen_ms).or_else(|| self.consumers.get(name)?.active_ms);
+        self.consumers.insert(name.clone(), Consumer { seen_ms, active_ms });
+    }
+
+    fn register(&mut self, name: &Bytes, now_ms: u64, is_v6: bool) {
+        if !is_v6 && !self.consumers.contains_key(name) {
+            self.see(name, now_ms, false);
+        }
+    }
+
     fn owned(&self, owner: Option<&Bytes>) -> impl Iterator<Item = (&Id, &Pending)> {
         self.pending.iter().filter(move |(_, it)| owner.is_none_or(|owner| it.owner == owner))
     }
@@ -339,7 +390,7 @@ impl Group {
             }
             GroupOp::Destroy => Reply::Integer(1),
             GroupOp::CreateConsumer(name) => {
-                len((!self.consumers.contains_key(name)).then(|| self.consumers.insert(name.clone(), now_ms)))
+                len((!self.consumers.contains_key(name)).then(|| self.see(name, now_ms, stream.is_v6)))
             }
             GroupOp::DeleteConsumer(name) => {
                 self.consumers.remove(name);
@@ -349,9 +400,11 @@ impl Group {
             GroupOp::Claim(arguments) => {
                 let (claim, ids, last) = valid(arguments)?;
                 self.last = self.last.max(*last);
+                self.register(&claim.consumer, now_ms, stream.is_v6);
                 packed(ids.iter().filter_map(|id| self.claim(stream, claim, *id, now_ms)), u64::MAX)
             }
             &GroupOp::AutoClaim { ref claim, start, count } => {
+                self.register(&claim.consumer, now_ms, stream.is_v6);
                 let (mut next, mut claimed, mut dropped) = (Id::ZERO, Vec::new(), Vec::new());
                 for (examined, id) in (0..).zip(Vec::from_iter(self.pending.range(start..).map(|(id, _)| *id))) {
                     if examined / 10 == count || (claimed.len() + dropped.len()) as u64 == count {
@@ -383,9 +436,11 @@ impl Group {
                 let all = all.filter(|(id, _, idle_ms)| (ids.first..=ids.last).contains(id) && idle_ms >= min_idle_ms);
                 packed(all.map(|(id, it, idle_ms)| it.row(id, true, idle_ms)), *count)
             }
-            GroupOp::Consumers => Reply::Array(Vec::from_iter(self.consumers.iter().map(|(name, seen)| {
-                let idle = Reply::count(now_ms.saturating_sub(*seen));
-                report("name pending idle", [Reply::Bytes(name.clone()), len(self.owned(Some(name))), idle])
+            GroupOp::Consumers => Reply::Array(Vec::from_iter(self.consumers.iter().map(|(name, consumer)| {
+                let since = |at_ms| Reply::count(now_ms.saturating_sub(at_ms));
+                let (idle, inactive) = (since(consumer.seen_ms), consumer.active_ms.map_or(Reply::Integer(-1), since));
+                let names = if stream.is_v6 { "name pending idle" } else { "name pending idle inactive" };
+                report(names, [Reply::Bytes(name.clone()), len(self.owned(Some(name))), idle, inactive])
             }))),
         })
     }
@@ -405,7 +460,7 @@ impl Group {
         };
         let count = claim.deliveries.unwrap_or(count + u64::from(!claim.only_ids));
         self.pending.insert(id, Pending { owner: claim.consumer.clone(), at_ms, count });
-        self.consumers.insert(claim.consumer.clone(), now_ms);
+        self.see(&claim.consumer, now_ms, true);
         Some(if claim.only_ids { text(id) } else { Reply::Array(stream.entry(id)) })
     }
 }

@@ -105,6 +105,11 @@ impl Registry {
         Arc::new(Mutex::new(Registry { changes, queues: HashMap::new(), waiters: HashMap::new(), last_ticket: 0 }))
     }
 
+    /// Returns the number of keys that have waiters.
+    pub(crate) fn key_count(&self) -> usize {
+        self.queues.len()
+    }
+
     /// Signals the first waiter of each queue for a key that has changed.
     pub(super) fn signal_key(&mut self, key: &KeyBuf) {
         let queues = self.queues.get(key).into_iter().flat_map(HashMap::values);

@@ -113,7 +113,10 @@ impl Router<'_> {
         if self.context.server.replica.awaits_long_script() {
             return self.pipeline.hold_back(command, shape, operation::await_script);
         }
-        self.context.server.redelivery.substitute(&mut command);
+        // A pop without a reply only discards its element, so there is no delivery to confirm.
+        if !self.pipeline.calls().is_newest_silent() {
+            self.context.server.redelivery.substitute(&mut command);
+        }
         if matches!(command.action, Action::Delivery(_))
             && !self.context.deliveries.admit_take(&self.context.server, self.client.id())
         {
@@ -123,11 +126,11 @@ impl Router<'_> {
         if command.is_large(estimate, size) && estimate.reply_bytes < MAX_CALL_LEN && self.can_call(&command, &shape) {
             return self.call_large(command, shape);
         }
-        if command.messages().next().is_some() {
-            let broker = &self.context.server.broker;
-            if broker.is_busy() {
-                return self.pipeline.hold_back(command, shape, operation::await_routing);
-            }
+        let (broker, publishes) = (&self.context.server.broker, command.messages().next().is_some());
+        if broker.is_busy() && (publishes || self.context.server.replica.engine().settings().notifications.are_on()) {
+            return self.pipeline.hold_back(command, shape, operation::await_routing);
+        }
+        if publishes {
             match broker.count_receivers(&command, &mut shape) {
                 Ok(work) => self.pipeline.add_work(work),
                 Err(error) => return self.pipeline.error(error),

@@ -1,4 +1,4 @@
-//! Measures a connection's requests from dispatch to reply, for the statistics and the slow log.
+//! Follows a connection's requests from dispatch to reply, for the statistics, the slow log and `CLIENT REPLY`.
 //!
 //! ```text
 //! begin --> capture --> place -----------------------------> finish
@@ -13,7 +13,7 @@ use crate::activity::clients::Client;
 use crate::activity::counters::ThreadCounters;
 use crate::activity::slow_log::{self, SlowRequest};
 use crate::connection::ThreadContext;
-use crate::redis::CommandSpec;
+use crate::redis::{CommandSpec, ReplyMode};
 use bytes::{Buf, Bytes, BytesMut};
 use skink_engine::command::{Access, Reply};
 use skink_replication::types::metrics::rounded_micros;
@@ -36,6 +36,8 @@ struct Call {
     access: Option<Access>,
     /// The value of [`Calls::answered`] at which its reply is written, once that is known.
     ends_at: Option<u64>,
+    /// Whether the client wants no reply.
+    is_silent: bool,
 }
 
 /// The unanswered requests of a connection.
@@ -52,6 +54,7 @@ pub(crate) struct Calls {
     /// The latest clock reading, and whether it is recent enough to use again.
     clock: (Instant, bool),
     latest_command: Option<&'static CommandSpec>,
+    reply_mode: ReplyMode,
 }
 
 impl Calls {
@@ -65,6 +68,7 @@ impl Calls {
             answered: 0,
             clock: (Instant::now(), false),
             latest_command: None,
+            reply_mode: ReplyMode::On,
         }
     }
 
@@ -104,7 +108,46 @@ impl Calls {
         self.context.counters.requests.add(1);
         self.latest_command = spec;
         let started = self.now();
-        self.calls.push_back(Call { spec, started, captured_len: None, access: None, ends_at: None });
+        let is_silent = self.reply_mode != ReplyMode::On;
+        if self.reply_mode == ReplyMode::Skip {
+            self.reply_mode = ReplyMode::On;
+        }
+        self.calls.push_back(Call { spec, started, captured_len: None, access: None, ends_at: None, is_silent });
+    }
+
+    /// Handles `CLIENT REPLY`, which is the newest request.
+    pub(crate) fn set_reply_mode(&mut self, mode: ReplyMode) {
+        if let Some(call) = self.calls.back_mut() {
+            call.is_silent = mode != ReplyMode::On;
+        }
+        if (self.reply_mode, mode) != (ReplyMode::Off, ReplyMode::Skip) {
+            self.reply_mode = mode;
+        }
+    }
+
+    /// Handles `RESET`, which gets its reply after `OFF`, but not after `SKIP`.
+    pub(crate) fn reset_reply_mode(&mut self) {
+        if self.reply_mode == ReplyMode::Off {
+            self.set_reply_mode(ReplyMode::On);
+        }
+    }
+
+    /// Returns whether the client wants no reply to the newest request.
+    pub(crate) fn is_newest_silent(&self) -> bool {
+        self.calls.back().is_some_and(|call| call.is_silent)
+    }
+
+    /// Returns whether the client wants no reply to any unanswered request.
+    pub(crate) fn are_all_silent(&self) -> bool {
+        self.calls.iter().all(|call| call.is_silent)
+    }
+
+    /// Returns whether this reply to the oldest request must not be sent. Confirmations of subscriptions are pushes,
+    /// which always are.
+    #[inline]
+    pub(crate) fn suppresses(&self, reply: &[u8]) -> bool {
+        let is_push = |spec: &CommandSpec| spec.changes_subscriptions() && matches!(reply, [b'*' | b'>', ..]);
+        self.calls.front().is_some_and(|call| call.is_silent && !call.spec.is_some_and(is_push))
     }
 
     /// Measures the newest request from now on, because it has slept.

@@ -7,7 +7,7 @@ use crate::proxy::errors::{refusal_text, report_fault, write_error_text};
 use crate::redis::Shape;
 use crate::resp::{ProtocolVersion, ReplyWriter};
 use bytes::BytesMut;
-use skink_engine::command::{Access, CommandError, Reply};
+use skink_engine::command::{Access, ClusterVersion, CommandError, Reply};
 use skink_engine::error::Fault;
 use skink_replication::batch::WriteError;
 use skink_replication::runtime::Replica;
@@ -47,6 +47,8 @@ pub(crate) struct Output {
     /// The bytes that have left the buffer.
     sent_len: u64,
     version: ProtocolVersion,
+    /// The cluster version at the latest request.
+    cluster_version: ClusterVersion,
     budget: Rc<OutputBudget>,
     /// Bytes charged to `budget`.
     charged: usize,
@@ -63,6 +65,7 @@ impl Output {
             buffer: BytesMut::new(),
             sent_len: 0,
             version: ProtocolVersion::default(),
+            cluster_version: ClusterVersion::OLDEST,
             budget,
             charged: 0,
             was_full: false,
@@ -90,6 +93,16 @@ impl Output {
         self.buffer.truncate(len);
         self.lookups = Lookups::default();
         self.take_withheld();
+    }
+
+    /// Drops the reply at offset `start`, and frees its memory if it is most of a large buffer.
+    #[cold]
+    pub(crate) fn discard(&mut self, start: usize) {
+        if self.len() > SMALL_OUTPUT.max(2 * start) {
+            self.buffer = BytesMut::from(&self.buffer[..start]);
+        } else {
+            self.buffer.truncate(start);
+        }
     }
 
     /// Starts to [withhold](Shape::withholds) replies for a waiter.
@@ -129,7 +142,15 @@ impl Output {
     }
 
     pub(crate) fn writer(&mut self) -> ReplyWriter<'_> {
-        ReplyWriter::new(&mut self.buffer, self.version)
+        ReplyWriter::new(&mut self.buffer, self.version).at(self.cluster_version)
+    }
+
+    pub(crate) fn cluster_version(&self) -> ClusterVersion {
+        self.cluster_version
+    }
+
+    pub(crate) fn set_cluster_version(&mut self, version: ClusterVersion) {
+        self.cluster_version = version;
     }
 
     pub(crate) fn write_encoded(&mut self, reply: &[u8]) {

@@ -3,9 +3,9 @@
 use super::clients;
 use crate::redis::arguments::{ArgumentReader, is_keyword};
 use crate::redis::error::{invalid, quote};
-use crate::redis::request::{ClientAttribute, Credentials, Hello, Password};
+use crate::redis::request::{ClientAttribute, Credentials, Hello, Password, ReplyMode};
 use crate::redis::rules::{AFTER_ALL, AT_ONCE, InMulti, LOCAL, REPORT, Rules, WaitsFor};
-use crate::redis::table::Release::{self, V0_2, V0_3};
+use crate::redis::table::Release::{self, V0_2, V0_3, V0_4};
 use crate::redis::table::{CommandSpec, Flags, Requested, Row, Secrets};
 use crate::redis::{ConnectionRequest, LocalRequest, RequestError, ServerQuery};
 use crate::resp::{Frame, ProtocolVersion, parse_integer};
@@ -77,6 +77,11 @@ const CLIENT_SUBCOMMANDS: &[CommandSpec] = &[
         .runs(LOCAL, "Accepted, but has no effect.", accept_switch)
         .in_categories(&["admin", "slow", "dangerous", "connection"]),
     row(V0_2, "client|no-touch <ON|OFF>", 3, ANY_TIME).runs(LOCAL, "Accepted, but has no effect.", accept_switch),
+    row(V0_4, "client|reply <ON|OFF|SKIP>", 3, ANY_TIME).runs(
+        AT_ONCE,
+        "Turns replies on or off, or skips the next one.",
+        client_reply,
+    ),
     row(V0_2, "client|stale-reads <ON|OFF>", 3, ANY_TIME).runs(
         AT_ONCE,
         "Sets whether reads may be served from this replica's possibly stale state.",
@@ -126,14 +131,6 @@ fn hello(mut reader: ArgumentReader) -> Requested {
             },
         );
     }
-    match hello_options(&mut reader, &mut hello) {
-        Err(error) if hello.auth.is_some() => hello.error = Some(error),
-        outcome => outcome?,
-    }
-    Ok(ConnectionRequest::Hello(Box::new(hello)))
-}
-
-fn hello_options(reader: &mut ArgumentReader, hello: &mut Hello) -> Result<(), RequestError> {
     while let Some(option) = reader.next() {
         if is_keyword(&option, "AUTH") && reader.len() >= 2 {
             let (user, password) = (reader.required()?, Password::new(reader.required()?));
@@ -147,7 +144,7 @@ fn hello_options(reader: &mut ArgumentReader, hello: &mut Hello) -> Result<(), R
             return Err(invalid(format!("Syntax error in HELLO option '{}'", quote(&option))));
         }
     }
-    Ok(())
+    Ok(ConnectionRequest::Hello(Box::new(hello)))
 }
 
 fn auth(mut reader: ArgumentReader) -> Requested {
@@ -172,15 +169,15 @@ fn client_setname(mut reader: ArgumentReader) -> Requested {
 
 fn client_setinfo(mut reader: ArgumentReader) -> Requested {
     let option = reader.required()?;
-    let (attribute, name) = if is_keyword(&option, "LIB-NAME") {
-        (ClientAttribute::LibraryName, "lib-name")
+    let attribute = if is_keyword(&option, "LIB-NAME") {
+        ClientAttribute::LibraryName
     } else if is_keyword(&option, "LIB-VER") {
-        (ClientAttribute::LibraryVersion, "lib-ver")
+        ClientAttribute::LibraryVersion
     } else {
         return Err(invalid(format!("Unrecognized option '{}'", quote(&option))));
     };
     let value = visible(reader.required()?)
-        .ok_or_else(|| invalid(format!("{name} cannot contain spaces, newlines or special characters.")))?;
+        .ok_or_else(|| invalid(format!("{} cannot contain spaces, newlines or special characters.", quote(&option))))?;
     Ok(LocalRequest::ClientSetInfo { attribute, value }.into())
 }
 
@@ -196,6 +193,15 @@ fn accept(_: ArgumentReader) -> Requested {
 fn accept_switch(mut reader: ArgumentReader) -> Requested {
     switch(&mut reader)?;
     accept(reader)
+}
+
+fn client_reply(mut reader: ArgumentReader) -> Requested {
+    Ok(ConnectionRequest::ClientReply(match reader.required()? {
+        mode if is_keyword(&mode, "ON") => ReplyMode::On,
+        mode if is_keyword(&mode, "OFF") => ReplyMode::Off,
+        mode if is_keyword(&mode, "SKIP") => ReplyMode::Skip,
+        _ => return Err(RequestError::Syntax),
+    }))
 }
 
 fn client_stale_reads(mut reader: ArgumentReader) -> Requested {

@@ -3,7 +3,7 @@
 use super::secret;
 use crate::scripts::LONG_TIMEOUT;
 use skink_tests::cluster::wait_until;
-use skink_tests::{Cluster, Server, Watchdog, Wire};
+use skink_tests::{Cluster, RedisServer, Server, Watchdog, Wire};
 use std::path::Path;
 
 const ADMIN: &str = "user admin on >admin ~* +@all\n";
@@ -327,4 +327,32 @@ fn blocked_client_needs_its_permissions_when_it_is_woken() {
     app.exchange("PING", "-NOPERM; +PONG");
     assert_eq!(old.rest(), b"");
     admin.exchange("BLPOP l 0", "*2 l a");
+}
+
+#[test]
+#[ignore = "needs redis8-server and valkey-server"]
+fn file_saved_by_current_redis_or_valkey_loads() {
+    let _watchdog = Watchdog::minutes(5, "file_saved_by_current_redis_or_valkey_loads");
+    for (program, own_rule) in
+        [("redis8-server", "-@array"), ("valkey-server", "db=0,1,2,3,4,5,6,7,8,9,10,11,12,13,14,15")]
+    {
+        let folder = tempfile::tempdir().unwrap();
+        let file = secret(folder.path(), "saved", "");
+        let redis = RedisServer::start_program(program, &["--aclfile", file.to_str().unwrap()]);
+        let mut theirs = redis.wire();
+        for (request, prefix) in [("COMMAND LIST", ""), ("ACL CAT", "@")] {
+            theirs.exchange(request, "");
+            for name in theirs.words().split(' ').skip(1) {
+                theirs.exchange(&format!("ACL SETUSER -{prefix}{name} +@all -{prefix}{name}"), "+OK");
+            }
+        }
+        let rules = "on >app skip-sanitize-payload ~a &c +@all -del -debug +debug|sleep +select|0 (%R~b +get) ()";
+        theirs.exchange(&format!("ACL SETUSER app {rules} {own_rule}; ACL SAVE"), "+OK; +OK");
+        let server = start(folder.path(), &std::fs::read_to_string(&file).unwrap());
+        for wire in [theirs, server.wire()] {
+            let mut wire = login(wire, "app");
+            wire.exchange("SELECT 1; SET a 1; DEL a; SET b 1; PUBLISH d m", "+OK; +OK; -NOPERM; -NOPERM; -NOPERM");
+            wire.exchange("EVAL return(redis.call('get','b')or(7)) 0; EVAL redis.call('del','a') 0", ":7; -");
+        }
+    }
 }

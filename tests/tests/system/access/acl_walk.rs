@@ -25,11 +25,12 @@ enum Needs {
 }
 use Needs::{Both, Either, NoKey, Nothing, Read, ReadAll, ReadRange, Write, WriteAll};
 
-/// Requests that Redis 7.0 also has. `KEY` stands for each of [`KEYS`].
+/// Requests that Redis 7.2 also has. `KEY` stands for each of [`KEYS`].
 const SHARED: &[(Needs, &str)] = &[
     (Nothing, "AUTH nobody, HELLO 2, RESET, QUIT"),
     (NoKey, "PING, ECHO x, SELECT 0, SELECT 1, READONLY, READWRITE, MULTI, EXEC, DISCARD, UNWATCH, WAIT 0 1"),
-    (NoKey, "CLIENT ID, CLIENT GETNAME, CLIENT SETNAME x, CLIENT NO-EVICT off, CLIENT HELP"),
+    (NoKey, "WAITAOF 0 0 1, CLIENT SETINFO LIB-NAME x, CLIENT NO-TOUCH off"),
+    (NoKey, "CLIENT ID, CLIENT GETNAME, CLIENT SETNAME x, CLIENT NO-EVICT off, CLIENT REPLY on, CLIENT HELP"),
     (NoKey, "COMMAND, COMMAND COUNT, COMMAND LIST, COMMAND INFO get, COMMAND DOCS get, COMMAND HELP"),
     (NoKey, "CONFIG GET databases, CONFIG HELP, INFO, TIME, SAVE, BGSAVE, LASTSAVE"),
     (
@@ -112,7 +113,7 @@ const OWN: &[(Needs, &str)] = &[
     // Unlike in Redis, every user may check the role, as Sentinel clients do.
     (Nothing, "ROLE"),
     (Nothing, "STATEMENT BEGIN;ROLLBACK"),
-    (NoKey, "CLIENT SETINFO LIB-NAME x, CLIENT NO-TOUCH off, CLIENT STALE-READS on, CLUSTER INFO"),
+    (NoKey, "CLIENT STALE-READS on, CLUSTER INFO"),
     (NoKey, "CHECKPOINT, CHECKPOINT RELEASE, CHECKPOINT HELP, EXPORT HELP, BACKUP HELP, COMPACT"),
     (NoKey, "EXPORT END, REPLICA ADD 4 127.0.0.1:1, REPLICA REMOVE 4, REPLICA HELP, UPGRADE FINALIZE, UPGRADE HELP"),
     // These reveal entries and change a group. Redis asks for only one of the two permissions.
@@ -361,14 +362,14 @@ fn every_command_obeys_the_rules_in_a_script() {
         }
         for key in KEYS {
             let reply = wire.words();
-            let is_denied = is_denied(&reply) || reply.starts_with("-ERR The user executing the script can't");
+            let is_denied = is_denied(&reply) || reply.starts_with("-ERR ACL failure in script");
             assert_eq!(!is_denied, needs.are_met("limited", key), "{line} with {key}: {reply}");
         }
     }
 }
 
 #[test]
-#[ignore = "needs redis-server"]
+#[ignore = "needs redis72-server"]
 fn redis_allows_the_same_with_the_file_that_it_saves() {
     let _watchdog = Watchdog::minutes(10, "redis_allows_the_same_with_the_file_that_it_saves");
     let folder = tempfile::tempdir().unwrap();
@@ -385,7 +386,9 @@ user split on >split ~[rw]:? +get (%W~* +@write) (~secret:* +@keyspace)
     let skink = Server::start(&["--acl-file", path.to_str().unwrap()]);
     let mut ours = skink.wire();
     for request in ["ACL USERS", "ACL CAT", "ACL GETUSER limited", "ACL GETUSER app", "ACL GENPASS 0", "ACL LOG x"] {
-        assert_eq!(ours.say(request), theirs.say(request), "{request}");
+        // This flag only concerns `RESTORE`.
+        let expected = theirs.say(request).replace(r"*2\r\n$2\r\non\r\n$16\r\nsanitize-payload", r"*1\r\n$2\r\non");
+        assert_eq!(ours.say(request), expected, "{request}");
     }
     for user in ["powerless", "limited", "reader", "writer", "app", "safe", "fast", "split"] {
         for ((needs, line), key) in requests(SHARED).flat_map(|request| KEYS.map(|key| (request, key))) {

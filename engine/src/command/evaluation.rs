@@ -368,6 +368,14 @@ impl<'a> Evaluation<'a> {
         }
     }
 
+    /// Emits `new` for an existing key that Redis would delete and then create.
+    pub(super) fn notify_recreated(&mut self, name: &[u8]) -> Evaluated<()> {
+        if self.settings.notifications.include(EventClass::New) && self.lookup(name)?.is_some() {
+            self.notify(EventClass::New, "new", name);
+        }
+        Ok(())
+    }
+
     /// Emits an event if the command has changed the key, and then `del` if it has deleted it.
     pub(super) fn notify_change(&mut self, class: EventClass, event: &'static str, name: &[u8]) {
         let Some(effect) = self.effect_to_notify(name) else { return };

@@ -259,6 +259,7 @@ fn transfer(
         return Ok(false);
     }
     cx.in_database(database, |cx| {
+        cx.notify_recreated(destination)?;
         match (Head::of(stored).and_then(|head| head.tree), source) {
             (Some(_), Source::Kept) => return Tree::copy(cx, stored, destination),
             (Some(tree), Source::Deleted) => {
@@ -291,9 +292,10 @@ fn encoding(cx: &mut Evaluation<'_>, key: &Bytes, stored: Stored<'_>) -> Evaluat
         ValueType::String if stored.to_integer().is_some() => "int",
         ValueType::String if stored.value.len() <= MAX_EMBEDDED_LEN => "embstr",
         ValueType::String => "raw",
-        ValueType::List => "quicklist",
         ValueType::Set if is_compact(512) && super::set::has_only_integers(cx, key)? => "intset",
         ValueType::Hash | ValueType::SortedSet if is_compact(128) => "listpack",
+        ValueType::List | ValueType::Set if cx.version() >= super::ClusterVersion::V7 && is_compact(128) => "listpack",
+        ValueType::List => "quicklist",
         ValueType::Set | ValueType::Hash => "hashtable",
         ValueType::SortedSet => "skiplist",
         ValueType::Stream => "stream",

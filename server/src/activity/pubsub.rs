@@ -27,18 +27,21 @@ use skink_engine::position::Instance;
 use skink_replication::runtime::{Notice, Replica};
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use subscriptions::Subscriptions;
 use survey::Surveys;
 use tokio::sync::{Notify, oneshot};
 
 const LIMITS: Limits = Limits { subscriptions: 1 << 18, name_len: 1024, queue_bytes: 32 << 20, total_bytes: 256 << 20 };
-/// The bytes in the inbox beyond which this replica's publishers wait.
+/// The bytes in the inbox beyond which this replica's publishers wait. With keyspace notifications, all writes do.
 const BUSY_INBOX_BYTES: usize = 1 << 20;
 /// The bytes in the inbox beyond which messages become a gap.
 const MAX_INBOX_BYTES: usize = 128 << 20;
 /// How long routing runs before the connections of its thread have a turn.
 const TIME_SLICE: Duration = Duration::from_millis(1);
+/// About how many matches and deliveries routing performs for each time that it takes the locks and reads the clock.
+const ROUTING_STEP: usize = 256;
 
 enum Event {
     Message(Instance, Message),
@@ -85,6 +88,8 @@ impl Inbox {
 pub(crate) struct Broker {
     registry: Arc<Mutex<Registry>>,
     inbox: Mutex<Inbox>,
+    /// Follows the size of the inbox, so that writes need not lock it.
+    is_busy: AtomicBool,
     has_events: Notify,
     surveys: Surveys,
     pub(crate) horizon: HorizonTracker,
@@ -94,8 +99,8 @@ impl Broker {
     /// Creates the broker that listens to `replica`.
     pub(crate) fn attach(replica: &Replica) -> Arc<Broker> {
         let (registry, surveys) = (Registry::shared(LIMITS), Surveys::new());
-        let (inbox, has_events, horizon) = Default::default();
-        let broker = Arc::new(Broker { registry, inbox, has_events, surveys, horizon });
+        let (inbox, is_busy, has_events, horizon) = Default::default();
+        let broker = Arc::new(Broker { registry, inbox, is_busy, has_events, surveys, horizon });
         let listener = Arc::clone(&broker);
         replica.listen(move |notice| match notice {
             Notice::Note(peer, bytes) => listener.surveys.receive(peer, bytes),
@@ -108,10 +113,14 @@ impl Broker {
     }
 
     fn push(&self, events: impl IntoIterator<Item = Event>) {
-        let mut inbox = self.inbox.lock();
-        events.into_iter().for_each(|event| inbox.push(event));
-        drop(inbox);
+        self.change_inbox(|inbox| events.into_iter().for_each(|event| inbox.push(event)));
         self.has_events.notify_one();
+    }
+
+    fn change_inbox(&self, change: impl FnOnce(&mut Inbox)) {
+        let mut inbox = self.inbox.lock();
+        change(&mut inbox);
+        self.is_busy.store(inbox.bytes > BUSY_INBOX_BYTES, Ordering::Relaxed);
     }
 
     /// Returns the empty subscriptions of the connection with this ID.
@@ -126,7 +135,7 @@ impl Broker {
 
     /// Returns whether messages arrive faster than they are routed.
     pub(crate) fn is_busy(&self) -> bool {
-        self.inbox.lock().bytes > BUSY_INBOX_BYTES
+        self.is_busy.load(Ordering::Relaxed)
     }
 
     /// Completes when the messages that the replica has released so far are in their subscribers' queues. A short
@@ -175,19 +184,26 @@ impl Broker {
 
     /// Handles events for one time slice. Returns whether none are left.
     fn route_slice(&self) -> bool {
-        let began = Instant::now();
+        let (began, mut events) = (Instant::now(), Vec::new());
         loop {
-            // Several threads may route. Taking each event under this lock keeps them in order.
+            // Several threads may route. Taking events under this lock keeps them in order.
             let mut registry = self.registry.lock();
-            let event = self.inbox.lock().pop();
-            match event {
-                Some(Event::Message(instance, Message::Publish(message))) => registry.publish(instance, message),
-                Some(Event::Message(instance, Message::Event(event))) => {
-                    event.into_messages().for_each(|message| registry.publish(instance, message));
+            let fan_out = registry.max_fan_out();
+            let count = ROUTING_STEP.div_ceil(fan_out.max(1));
+            self.change_inbox(|inbox| events.extend(std::iter::from_fn(|| inbox.pop()).take(count)));
+            if events.is_empty() {
+                return true;
+            }
+            for event in events.drain(..) {
+                match event {
+                    Event::Message(..) if fan_out == 0 => {}
+                    Event::Message(instance, Message::Publish(message)) => registry.publish(instance, message),
+                    Event::Message(instance, Message::Event(event)) => {
+                        event.into_messages().for_each(|message| registry.publish(instance, message));
+                    }
+                    Event::Gap(instance) => registry.disconnect_before(instance, Loss::Gap),
+                    Event::Marker(marker) => drop(marker),
                 }
-                Some(Event::Gap(instance)) => registry.disconnect_before(instance, Loss::Gap),
-                Some(Event::Marker(marker)) => drop(marker),
-                None => return true,
             }
             if began.elapsed() >= TIME_SLICE {
                 return self.inbox.lock().events.is_empty();

@@ -8,20 +8,23 @@ pub(super) mod audit;
 pub(super) mod backup;
 pub(super) mod export;
 pub(super) mod lease;
+pub(super) mod settings;
 
+use super::ThreadContext;
 use super::pipeline::Pipeline;
 use super::pipeline::operation::{Effect, Operation, OperationResult, run_blocking, unless_stalled};
 use crate::activity::clients::Client;
 use crate::config::backup_dir;
 use crate::config::timeouts::STALL_CHECK_INTERVAL;
-use crate::context::{ServerContext, reconfigure};
+use crate::context::ServerContext;
 use crate::history::{Event, History, Kind};
-use crate::observability::{info, queries};
+use crate::observability::queries;
 use crate::proxy::errors::write_error_text;
 use crate::proxy::stall::StallErrors;
 use crate::redis::AdminRequest;
 use crate::resp::Frame;
 use crate::statement::Literal;
+use skink_engine::command::ClusterVersion;
 use skink_engine::engine::{CompactionStatus, MAX_HOLD};
 use skink_engine::error::Fault;
 use skink_replication::batch::WriteError;
@@ -31,6 +34,7 @@ use std::fmt::Display;
 use std::net::IpAddr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
+use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
@@ -44,13 +48,13 @@ const COMPACTION_POLL: Duration = Duration::from_millis(20);
 /// Handles a request of `client`, whose IP address is `address`.
 pub(super) fn execute(
     request: AdminRequest,
-    server: &Arc<ServerContext>,
+    context: &Rc<ThreadContext>,
     client: &Client,
     address: Option<IpAddr>,
     pipeline: &mut Pipeline,
 ) {
     use AdminRequest as R;
-    let replica = &server.replica;
+    let (server, replica) = (&context.server, &context.server.replica);
     match request {
         R::Checkpoint => pipeline.start(checkpoint(Arc::clone(replica))),
         R::Hold(timeout) => pipeline.start_with_effect(hold(server, address, timeout), Effect::Partial),
@@ -59,6 +63,10 @@ pub(super) fn execute(
         R::ChangeMembers(change) => pipeline.start_with_effect(change_members(replica, change), Effect::Uncertain),
         R::FinalizeUpgrade => pipeline.start_with_effect(finalize_upgrade(replica), Effect::Uncertain),
         R::Wait { replicas, timeout_ms } => wait(replica, pipeline, replicas, timeout_ms),
+        R::WaitDurable => match replica.engine().decided_version().allow(ClusterVersion::V7) {
+            Ok(()) => pipeline.frame(&Frame::Array([1, queries::peers_in_quorum(replica)].map(Frame::Integer).into())),
+            Err(error) => pipeline.error(format_args!("ERR {error}")),
+        },
         R::BackgroundSave => {
             if server.save_in_background() {
                 pipeline.reply(|writer| writer.simple("Background saving started"));
@@ -69,10 +77,7 @@ pub(super) fn execute(
         R::ClientUnblock { id, with_error } => {
             pipeline.frame(&Frame::Integer(server.waiters.lock().unblock(id, with_error).into()));
         }
-        R::ConfigSet(pairs) => match reconfigure::set(server, &info::settings(server), &pairs, client.address()) {
-            Ok(()) => pipeline.ok(),
-            Err(error) => pipeline.error(error),
-        },
+        R::ConfigSet(pairs) => settings::set(context, &pairs, client.address(), pipeline),
         R::ConfigResetStat => {
             server.counters.reset();
             pipeline.ok();

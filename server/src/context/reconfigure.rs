@@ -1,12 +1,17 @@
-//! `CONFIG SET`: the settings that can change while the server runs. A change is local and lasts until a restart.
+//! `CONFIG SET`: the settings that can change while the server runs. A change is local and lasts until a restart,
+//! except for the keyspace notifications, which are replicated.
 
 use crate::activity::slow_log;
 use crate::context::ServerContext;
 use crate::redis::quote;
 use bytes::Bytes;
 use parking_lot::Mutex;
+use skink_engine::command::Notifications;
 use std::ops::RangeInclusive;
 use tracing::level_filters::LevelFilter;
+
+/// The name of the replicated setting.
+pub(crate) const NOTIFICATIONS: &str = "notify-keyspace-events";
 
 /// A setting that can change.
 struct Setting {
@@ -17,16 +22,24 @@ struct Setting {
     prepare: fn(&ServerContext, &str) -> Result<Change, String>,
 }
 
-/// A change that has been checked, and so cannot fail.
-type Change = Box<dyn FnOnce(&ServerContext)>;
+/// A change that has been checked.
+enum Change {
+    /// It affects only this replica, and cannot fail.
+    Local(Box<dyn FnOnce(&ServerContext)>),
+    Notifications(Notifications),
+}
 
-static SETTINGS: [Setting; 5] = [
+fn local(change: impl FnOnce(&ServerContext) + 'static) -> Change {
+    Change::Local(Box::new(change))
+}
+
+static SETTINGS: [Setting; 6] = [
     Setting {
         name: "loglevel",
         get: |server| server.config.log_control.as_ref().map(|log| log.level()),
         prepare: |_, value| {
             let level = log_level(value)?;
-            Ok(Box::new(move |server| server.config.log_control.iter().for_each(|log| log.set_level(level))))
+            Ok(local(move |server| server.config.log_control.iter().for_each(|log| log.set_level(level))))
         },
     },
     Setting {
@@ -35,15 +48,20 @@ static SETTINGS: [Setting; 5] = [
         prepare: |server, value| {
             let limit = integer(value, 1..=server.connection_capacity.try_into().unwrap_or(i64::MAX))
                 .map_err(|error| format!("{error}; the maximum depends on the open file limit"))?;
-            Ok(Box::new(move |server| server.admissions().for_each(|port| port.set_limit(limit as usize))))
+            Ok(local(move |server| server.admissions().for_each(|port| port.set_limit(limit as usize))))
         },
+    },
+    Setting {
+        name: NOTIFICATIONS,
+        get: |server| Some(server.replica.engine().settings().notifications.to_string()),
+        prepare: |_, value| value.parse().map(Change::Notifications).map_err(|error| error.to_string()),
     },
     Setting {
         name: "slowlog-log-slower-than",
         get: |server| Some(server.slow_log.threshold_us().to_string()),
         prepare: |_, value| {
             let threshold_us = integer(value, -1..=i64::MAX)?;
-            Ok(Box::new(move |server| server.slow_log.set_threshold_us(threshold_us)))
+            Ok(local(move |server| server.slow_log.set_threshold_us(threshold_us)))
         },
     },
     Setting {
@@ -51,7 +69,7 @@ static SETTINGS: [Setting; 5] = [
         get: |server| Some(server.slow_log.max_len().to_string()),
         prepare: |_, value| {
             let max_len = integer(value, 0..=slow_log::MAX_LEN as i64)?;
-            Ok(Box::new(move |server| server.slow_log.set_max_len(max_len as usize)))
+            Ok(local(move |server| server.slow_log.set_max_len(max_len as usize)))
         },
     },
     Setting {
@@ -59,7 +77,7 @@ static SETTINGS: [Setting; 5] = [
         get: |server| Some(server.clients.idle_timeout_seconds().to_string()),
         prepare: |_, value| {
             let seconds = integer(value, 0..=i32::MAX.into())?;
-            Ok(Box::new(move |server| server.clients.set_idle_timeout_seconds(seconds as u64)))
+            Ok(local(move |server| server.clients.set_idle_timeout_seconds(seconds as u64)))
         },
     },
 ];
@@ -91,8 +109,11 @@ pub(crate) fn settings(server: &ServerContext) -> impl Iterator<Item = (&'static
 pub(crate) fn valid_pairs(server: &ServerContext, pairs: &[(Bytes, Bytes)]) -> String {
     let valid = SETTINGS.iter().filter_map(|setting| {
         let (_, value) = pairs.iter().find(|(name, _)| name.eq_ignore_ascii_case(setting.name.as_bytes()))?;
-        let value = str::from_utf8(value).ok().filter(|value| (setting.prepare)(server, value).is_ok())?;
-        Some(format!(" {} {value}", setting.name))
+        let value = str::from_utf8(value).ok()?;
+        Some(match (setting.prepare)(server, value).ok()? {
+            Change::Local(_) => format!(" {} {value}", setting.name),
+            Change::Notifications(flags) => format!(" {} '{flags}'", setting.name),
+        })
     });
     valid.collect()
 }
@@ -101,10 +122,6 @@ pub(crate) fn valid_pairs(server: &ServerContext, pairs: &[(Bytes, Bytes)]) -> S
 fn advice(name: &str) -> String {
     let flag = match name {
         "appendfsync" | "appendonly" | "save" => return "it cannot change: every write is durable".into(),
-        "notify-keyspace-events" => {
-            return "it cannot change: Skink has no keyspace notifications; send PUBLISH with the write, in MULTI"
-                .into();
-        }
         "databases" | "maxmemory" | "maxmemory-policy" => {
             return "it cannot change: Skink lacks this feature of Redis".into();
         }
@@ -128,18 +145,15 @@ fn advice(name: &str) -> String {
     format!("it cannot change while the server runs; restart with --{}", flag.replace(['_', '.'], "-"))
 }
 
-/// Applies all of the changes or none. `known` lists all settings, fixed ones included. `client` is for the log.
+/// Checks the changes of a request. `known` lists all settings, fixed ones included.
 ///
 /// # Errors
 /// A setting is unknown, repeated or fixed, or its value is invalid. The error is the reply.
-pub(crate) fn set(
+pub(crate) fn check(
     server: &ServerContext,
     known: &[(&str, String)],
     pairs: &[(Bytes, Bytes)],
-    client: &str,
-) -> Result<(), String> {
-    /// Keeps concurrent requests from interleaving their changes.
-    static APPLYING: Mutex<()> = Mutex::new(());
+) -> Result<Changes, String> {
     let mut changes: Vec<(&Setting, Change)> = Vec::new();
     for (name, value) in pairs {
         let Some((name, _)) = known.iter().find(|(known, _)| name.eq_ignore_ascii_case(known.as_bytes())) else {
@@ -149,18 +163,37 @@ pub(crate) fn set(
         let change = match SETTINGS.iter().find(|setting| setting.name == *name) {
             None => Err(advice(name)),
             Some(_) if changes.iter().any(|(earlier, _)| earlier.name == *name) => Err("duplicate parameter".into()),
-            Some(setting) => {
-                (setting.prepare)(server, str::from_utf8(value).unwrap_or_default()).map(|it| (setting, it))
-            }
+            Some(setting) => (setting.prepare)(server, &String::from_utf8_lossy(value)).map(|change| (setting, change)),
         };
         let failure = |why| format!("ERR CONFIG SET failed (possibly related to argument '{name}') - {why}");
         changes.push(change.map_err(failure)?);
     }
-    let _applying = APPLYING.lock();
-    for (setting, change) in changes {
-        change(server);
-        let value = (setting.get)(server).unwrap_or_default();
-        tracing::info!(%client, setting = setting.name, %value, "setting changed");
+    Ok(Changes(changes))
+}
+
+/// The checked changes of one request.
+pub(crate) struct Changes(Vec<(&'static Setting, Change)>);
+
+impl Changes {
+    /// Returns the flags that the caller must replicate before it applies the rest.
+    pub(crate) fn notifications(&self) -> Option<Notifications> {
+        self.0.iter().find_map(|(_, change)| match change {
+            Change::Notifications(flags) => Some(*flags),
+            Change::Local(_) => None,
+        })
     }
-    Ok(())
+
+    /// Applies the local changes, and logs all of them with the client's address.
+    pub(crate) fn apply(self, server: &ServerContext, client: &str) {
+        /// Keeps concurrent requests from interleaving their changes.
+        static APPLYING: Mutex<()> = Mutex::new(());
+        let _applying = APPLYING.lock();
+        for (setting, change) in self.0 {
+            if let Change::Local(change) = change {
+                change(server);
+            }
+            let value = (setting.get)(server).unwrap_or_default();
+            tracing::info!(%client, setting = setting.name, %value, "setting changed");
+        }
+    }
 }

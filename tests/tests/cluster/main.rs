@@ -53,6 +53,8 @@ mod memory;
 #[cfg(feature = "second-tier")]
 mod namespaces;
 #[cfg(feature = "second-tier")]
+mod notifications;
+#[cfg(feature = "second-tier")]
 mod parallelizers;
 #[cfg(feature = "second-tier")]
 mod pauses;

@@ -28,6 +28,8 @@ mod introspection;
 #[cfg(feature = "second-tier")]
 mod larger_than_memory;
 #[cfg(feature = "second-tier")]
+mod notifications;
+#[cfg(feature = "second-tier")]
 mod pace;
 #[cfg(feature = "second-tier")]
 mod packaging;

@@ -16,7 +16,6 @@ fn subscribed_connection_is_restricted_in_resp2_only() {
     wire.exchange("", ">4 pmessage c* cd x");
     wire.exchange(&format!("PSUBSCRIBE {}", "*".repeat(257)), "-ERR the pattern must have at most 256 bytes");
     wire.exchange(&format!("PUBLISH {} x", "c".repeat(1025)), "-ERR the channel must have at most 1024 bytes");
-    assert!(wire.say("CONFIG SET notify-keyspace-events KEA").contains("has no keyspace notifications"));
     wire.exchange("QUIT", "+OK");
     assert_eq!(wire.rest(), b"");
 }

@@ -5,6 +5,7 @@ mod cli;
 mod collections;
 mod equality;
 mod libraries;
+mod notifications;
 mod pubsub;
 mod random;
 mod random_bits;

@@ -239,6 +239,11 @@ impl Registry {
         matching(&self.topics, message).map(|(_, topic)| topic.subscribers.len()).sum()
     }
 
+    /// Returns an upper bound on the subscriptions that one message can match. It is 0 only without subscribers.
+    pub(super) fn max_fan_out(&self) -> usize {
+        self.subscribers.len() * (1 + self.names(Kind::Pattern).len())
+    }
+
     /// Estimates the most steps that matching a message with all patterns takes.
     pub(super) fn matching_work(&self, message: &Publish) -> u64 {
         (self.names(Kind::Pattern).len() * 8 * (message.channel.len() + 1)) as u64

@@ -96,7 +96,7 @@ pub(crate) fn can_queue(statement: &Statement) -> bool {
 pub(crate) fn execute(mut router: Router<'_>, address: Option<IpAddr>, statement: Statement, rows: bool) {
     let server = &router.context.server;
     audit::statement(&server.history, || router.auth.actor(), &statement);
-    let mut administer = |request| admin::execute(request, server, router.client, address, router.pipeline);
+    let mut administer = |request| admin::execute(request, router.context, router.client, address, router.pipeline);
     match statement {
         Statement::Command { mut command, is_stale, .. } => {
             let shape = prepare(&mut command, rows, router.auth);

@@ -152,7 +152,7 @@ pub(crate) fn await_script(context: &Rc<ThreadContext>, command: Command, shape:
     })
 }
 
-/// Holds back a command that publishes until the earlier messages are routed.
+/// Holds back a command that may publish messages or events until the earlier messages are routed.
 pub(crate) fn await_routing(context: &Rc<ThreadContext>, command: Command, shape: Shape) -> Operation {
     let broker = Arc::clone(&context.server.broker);
     Box::pin(async move {

@@ -4,9 +4,9 @@ use crate::redis::arguments::{ArgumentReader, is_keyword};
 use crate::redis::error::invalid;
 use crate::redis::rules::{AFTER_ALL, AT_ONCE, InMulti, LOCAL, REPORT};
 use crate::redis::table::Release::{self, V0_2, V0_3, V0_4};
-use crate::redis::table::{CommandSpec, Flags, Requested, Row, Secrets};
+use crate::redis::table::{AtV6, CommandSpec, Flags, Requested, Row, Secrets};
 use crate::redis::{AdminRequest, CommandFilter, CommandQuery, ExportRequest, Request, RequestError, ServerQuery};
-use crate::resp::{Frame, parse_integer};
+use crate::resp::Frame;
 use bytes::Bytes;
 
 const ANY_TIME: Flags = Flags::LOADING;
@@ -66,6 +66,11 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         .in_group("generic")
         .runs(AFTER_ALL.in_scripts(), "Waits until earlier writes are replicated.", wait)
         .in_categories(&["slow", "connection"]),
+    row(V0_4, "waitaof local replicas milliseconds", 4, Flags::NONE)
+        .in_group("generic")
+        .runs(AFTER_ALL, "Confirms that earlier writes are durable.", waitaof)
+        .in_categories(&["slow", "connection"])
+        .with_v6(AtV6::Missing),
     row(V0_2, "slowlog", -2, ADMIN).container("The log of slow commands.", SLOWLOG_SUBCOMMANDS),
     row(V0_2, "latency", -2, ADMIN).container("Latency monitoring commands.", LATENCY_SUBCOMMANDS),
 ];
@@ -101,10 +106,13 @@ const COMMAND_SUBCOMMANDS: &[CommandSpec] = &[
 ];
 
 const CONFIG_SUBCOMMANDS: &[CommandSpec] = &[
-    row(V0_2, "config|get pattern [pattern ...]", -3, QUERY)
-        .runs(REPORT, "Returns settings.", |reader| Ok(ServerQuery::ConfigGet(names(reader)?).into())),
+    row(V0_2, "config|get pattern [pattern ...]", -3, QUERY).runs(
+        AFTER_ALL.in_multi(InMulti::QueuedWithLongReply),
+        "Returns settings.",
+        |reader| Ok(ServerQuery::ConfigGet(names(reader)?).into()),
+    ),
     row(V0_2, "config|set name value [name value ...]", -4, ADMIN)
-        .runs(AT_ONCE, "Changes settings of this replica until it restarts.", config_set)
+        .runs(AFTER_ALL, "Changes this replica's settings, or the cluster's keyspace notifications.", config_set)
         .with_secrets(Secrets::Settings),
     row(V0_2, "config|resetstat", 2, ADMIN)
         .runs(AFTER_ALL, "Resets the request statistics in INFO.", |_| Ok(AdminRequest::ConfigResetStat.into())),
@@ -246,10 +254,16 @@ fn bgsave(mut reader: ArgumentReader) -> Requested {
 }
 
 fn wait(mut reader: ArgumentReader) -> Requested {
-    let replicas = reader.integer()?;
-    let timeout = parse_integer(&reader.required()?).ok_or(invalid("timeout is not an integer or out of range"))?;
-    let timeout_ms = u64::try_from(timeout).map_err(|_| invalid("timeout is negative"))?;
-    Ok(AdminRequest::Wait { replicas, timeout_ms }.into())
+    Ok(AdminRequest::Wait { replicas: reader.integer()?, timeout_ms: reader.timeout_ms()? }.into())
+}
+
+fn waitaof(mut reader: ArgumentReader) -> Requested {
+    if !matches!(reader.integer()?, 0 | 1) {
+        return Err(invalid("value is out of range, value must between 0 and 1"));
+    }
+    reader.at_least(0, "value is out of range, must be positive")?;
+    reader.timeout_ms()?;
+    Ok(AdminRequest::WaitDurable.into())
 }
 
 /// Number of entries that `SLOWLOG GET` returns by default, as in Redis.

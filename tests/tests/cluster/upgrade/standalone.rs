@@ -54,8 +54,11 @@ fn either_release_opens_the_directory_until_finalization() {
         assert!(contents(&server) == expected, "round {round}");
     }
     assert_eq!(version(&server), 6);
+    let set_flags = "CONFIG SET notify-keyspace-events ; CONFIG SET notify-keyspace-events KEA";
+    server.wire().exchange(set_flags, "+OK; -ERR this command needs cluster version 7");
     let expected = contents(&server);
     finalize(&server);
+    server.wire().exchange(set_flags, "+OK; +OK");
     for end in ends {
         end(&mut server);
         assert_no_way_back(&mut server);
@@ -199,4 +202,39 @@ fn redelivery_begins_with_finalization() {
     let text = super::try_finalize(&server).text;
     assert!(text.contains("match queue:*,rq:queue:*,celery* (--redeliver)"), "{text}");
     let _stuck = crate::redelivery::pop_without_reading(&server, "queue:a");
+}
+
+#[test]
+#[ignore = "builds the previous release"]
+fn redis_version_and_replies_change_at_finalization() {
+    let _watchdog = watchdog("redis_version_and_replies_change_at_finalization");
+    let folder = tempfile::tempdir().unwrap();
+    let mut server = start_previous(folder.path());
+    execute(&server, ["ZADD z 0.1 a", "XGROUP CREATE s g 0 MKSTREAM", "XGROUP CREATECONSUMER s g c"]);
+    server.stop();
+    restart_as(&mut server, Current);
+    let (long, short) = ("0.10000000000000001", r"0.1\r");
+    let cases = [
+        ("INFO server", "redis_version:7.0.0", "redis_version:7.2.0"),
+        ("HELLO", "7.0.0", "7.2.0"),
+        ("EVAL return(redis.REDIS_VERSION) 0", "7.0.0", "7.2.0"),
+        ("COMMAND INFO waitaof", "$-1", "waitaof"),
+        ("COMMAND INFO zrank", ":3", ":-3"),
+        ("WAITAOF 1 0 0", "needs cluster version 7", ":1"),
+        ("ZRANK z a WITHSCORE", "needs cluster version 7", short),
+        ("ZSCORE z a", long, short),
+        ("ZSCAN z 0", long, short),
+        ("EVAL return(redis.call('ECHO',0.1)) 0", long, short),
+        ("EVAL return(redis.call('ZSCORE','z','a')) 0", long, short),
+        ("XREADGROUP GROUP g d BLOCK 1 STREAMS s >", "*-1", "*-1"),
+        ("XINFO CONSUMERS s g", r"*1\r\n*6", r"*2\r\n*8"),
+    ];
+    let mut wire = server.wire();
+    let mut check = |request: &str, part: &str| {
+        let reply = wire.say(request);
+        assert!(reply.contains(part), "{request}: {reply}");
+    };
+    cases.iter().for_each(|(request, before, _)| check(request, before));
+    finalize(&server);
+    cases.iter().for_each(|(request, _, after)| check(request, after));
 }

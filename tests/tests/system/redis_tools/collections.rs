@@ -56,6 +56,25 @@ pub fn names() -> impl Iterator<Item = String> {
     forms.flat_map(|form| form.split(' ').next().unwrap().split('|')).map(str::to_lowercase)
 }
 
+/// Returns, for each family, commands that fill small collections, and then random ones with comparable effects.
+pub fn samples(seed: u64) -> impl Iterator<Item = Vec<Vec<String>>> {
+    FAMILIES.iter().map(move |family| {
+        let mut generator = Generator { family, random: StdRng::seed_from_u64(seed), size: 4, only_key: None };
+        let mut commands = Vec::new();
+        for key in KEYS {
+            generator.only_key = Some(key);
+            commands.extend([family.fill; 3].iter().chain(family.prepare).map(|form| generator.words(form)));
+        }
+        generator.only_key = None;
+        let random = (0..60).map(|_| {
+            let form = generator.one_of(family.forms);
+            generator.words(&form)
+        });
+        commands.extend(random.filter(|words| (family.special)(words).is_none()));
+        commands
+    })
+}
+
 /// The commands of one type.
 struct Family {
     forms: &'static [&'static str],
@@ -390,7 +409,7 @@ fn compare(test: &'static str, family: &'static Family) {
 
 /// Clients route and retry commands by these.
 #[test]
-#[ignore = "needs redis-server"]
+#[ignore = "needs redis72-server"]
 fn arities_and_keys_match_redis() {
     let _watchdog = Watchdog::minutes(5, "arities_and_keys_match_redis");
     let (redis, skink) = (RedisServer::start(), Server::start(&[]));

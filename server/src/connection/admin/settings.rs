@@ -1,0 +1,83 @@
+//! `CONFIG GET` and `CONFIG SET`. They need a quorum only for `notify-keyspace-events`, which is replicated.
+
+use crate::connection::ThreadContext;
+use crate::connection::pipeline::Pipeline;
+use crate::connection::pipeline::operation::{Effect, OperationResult, read_barrier};
+use crate::context::ServerContext;
+use crate::context::reconfigure::{self, NOTIFICATIONS};
+use crate::observability::info;
+use crate::proxy::errors::{admit, refusal_text, write_error_text};
+use crate::proxy::{Delivery, Mailbox};
+use crate::resp::Frame;
+use bytes::Bytes;
+use skink_engine::command::{Action, Command, Notifications, Pattern};
+use skink_replication::batch::Refusal;
+use skink_replication::node::ReadSet;
+use skink_replication::runtime::Replica;
+use std::rc::Rc;
+use std::sync::Arc;
+
+/// Handles `CONFIG GET` outside a transaction.
+pub(crate) fn get(server: &Arc<ServerContext>, patterns: Vec<Bytes>, pipeline: &mut Pipeline) {
+    // Monitoring tools ask for `*`, and must get an answer during an outage.
+    let asks_for_flags = |pattern: &Bytes| {
+        let pattern = pattern.to_ascii_lowercase();
+        pattern.starts_with(b"notify") && Pattern::Glob(pattern.into()).matches(NOTIFICATIONS.as_bytes())
+    };
+    if !patterns.iter().any(asks_for_flags) {
+        return pipeline.frame(&info::config(server, &patterns));
+    }
+    let server = Arc::clone(server);
+    pipeline.start(Box::pin(async move {
+        match read_flags(&server.replica).await {
+            Ok(_) => OperationResult::Frame(info::config(&server, &patterns)),
+            Err(refusal) => OperationResult::Refused(refusal),
+        }
+    }));
+}
+
+/// Handles `CONFIG SET` from the client at this address. After an error, no local setting has changed.
+pub(super) fn set(context: &Rc<ThreadContext>, pairs: &[(Bytes, Bytes)], client: &str, pipeline: &mut Pipeline) {
+    let changes = match reconfigure::check(&context.server, &info::settings(&context.server), pairs) {
+        Ok(changes) => changes,
+        Err(error) => return pipeline.error(error),
+    };
+    let Some(flags) = changes.notifications() else {
+        changes.apply(&context.server, client);
+        return pipeline.ok();
+    };
+    let (context, client) = (Rc::clone(context), client.to_owned());
+    let operation = async move {
+        if let Err(error) = write_flags(&context, flags).await {
+            return OperationResult::Frame(Frame::error(error));
+        }
+        changes.apply(&context.server, &client);
+        OperationResult::Frame(Frame::OK)
+    };
+    pipeline.start_with_effect(Box::pin(operation), Effect::Uncertain);
+}
+
+/// Reads the flags linearizably. Their changes conflict with everything, so even a read of no keys waits for them.
+async fn read_flags(replica: &Arc<Replica>) -> Result<Notifications, Refusal> {
+    let source = Arc::clone(replica);
+    let no_keys = ReadSet::Keys(Default::default());
+    let flags = read_barrier(Arc::clone(replica), no_keys, false, move |_| source.engine().settings().notifications);
+    flags.await.unwrap_or(Err(Refusal::ShuttingDown))
+}
+
+/// Replicates the flags. The error is the reply.
+async fn write_flags(context: &ThreadContext, flags: Notifications) -> Result<(), String> {
+    let replica = &context.server.replica;
+    // Every instance of an application sets them at startup, and a write stalls the clients of a recovering replica.
+    if read_flags(replica).await.map_err(|refusal| refusal_text(&refusal))? == flags {
+        return Ok(());
+    }
+    let command = Command::from(Action::SetNotifications(flags));
+    replica.engine().check_version(&command).map_err(|error| format!("ERR {error}"))?;
+    admit(replica, &command, false)?;
+    let (mailbox, size) = (Rc::<Mailbox>::default(), command.size());
+    context.proxy.submit(command, true, size, size, &mailbox);
+    std::future::poll_fn(|cx| mailbox.poll(cx)).await;
+    let Some(Delivery::Reply(result, _)) = mailbox.take() else { unreachable!("a command gets a reply") };
+    result.map(drop).map_err(|error| write_error_text(&error))
+}

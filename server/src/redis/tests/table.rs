@@ -3,6 +3,11 @@
 use super::super::table::{all, lookup, with_subcommands};
 use super::super::{CommandQuery, Flags, command_info, key_specs, syntax};
 use crate::resp::Frame;
+use skink_engine::command::ClusterVersion;
+
+fn describe(query: &CommandQuery) -> Frame {
+    command_info::reply(query, ClusterVersion::NEWEST)
+}
 
 #[test]
 fn lookup_matches_only_exact_names() {
@@ -35,7 +40,7 @@ fn table_is_consistent() {
 #[test]
 fn command_describes_commands() {
     let count = i64::try_from(all().count()).unwrap();
-    assert_eq!(command_info::reply(&CommandQuery::Count), Frame::Integer(count));
+    assert_eq!(describe(&CommandQuery::Count), Frame::Integer(count));
     let statuses = |names: &[&'static str]| Frame::Set(names.iter().map(|name| Frame::simple(*name)).collect());
     let get = Frame::Array(vec![
         Frame::bulk("get"),
@@ -50,25 +55,22 @@ fn command_describes_commands() {
         Frame::Array(vec![]),
     ]);
     let names = vec!["GET".into(), "nope".into(), "client|nope".into()];
-    assert_eq!(
-        command_info::reply(&CommandQuery::Info(names.clone())),
-        Frame::Array(vec![get, Frame::Null, Frame::Null])
-    );
+    assert_eq!(describe(&CommandQuery::Info(names.clone())), Frame::Array(vec![get, Frame::Null, Frame::Null]));
     let docs = Frame::Map(vec![
         (Frame::bulk("summary"), Frame::bulk("Returns the value of a key.")),
         (Frame::bulk("since"), Frame::bulk("0.2.0")),
         (Frame::bulk("group"), Frame::bulk("string")),
         (Frame::bulk("arguments"), syntax::describe(&syntax::parse("key"), &mut (0..1))),
     ]);
-    assert_eq!(command_info::reply(&CommandQuery::Docs(names)), Frame::Map(vec![(Frame::bulk("get"), docs)]));
+    assert_eq!(describe(&CommandQuery::Docs(names)), Frame::Map(vec![(Frame::bulk("get"), docs)]));
     for name in ["hset", "move", "client|unblock"] {
-        let reply = command_info::reply(&CommandQuery::Docs(vec![name.into()]));
+        let reply = describe(&CommandQuery::Docs(vec![name.into()]));
         assert!(format!("{reply:?}").contains("0.3.0"), "{reply:?}");
     }
     for query in [CommandQuery::All, CommandQuery::Info(vec![])] {
-        assert!(matches!(command_info::reply(&query), Frame::Array(commands) if commands.len() as i64 == count));
+        assert!(matches!(describe(&query), Frame::Array(commands) if commands.len() as i64 == count));
     }
-    let client_id = command_info::reply(&CommandQuery::Info(vec!["CLIENT|ID".into()]));
+    let client_id = describe(&CommandQuery::Info(vec!["CLIENT|ID".into()]));
     assert!(matches!(client_id, Frame::Array(infos) if matches!(infos[0], Frame::Array(_))));
 }
 
@@ -80,7 +82,7 @@ fn help_lists_subcommands() {
         "GET pattern [pattern ...]",
         "    Returns settings.",
         "SET name value [name value ...]",
-        "    Changes settings of this replica until it restarts.",
+        "    Changes this replica's settings, or the cluster's keyspace notifications.",
         "RESETSTAT",
         "    Resets the request statistics in INFO.",
         "HELP",

@@ -41,8 +41,16 @@ proptest! {
                     [&before, &model].map(|model| model.get(key.as_key(), context.now_ms).is_some());
                 let what = format!("{names:?} for {key:?} from {command:?}");
                 assert_eq!(count(&["expired"]), usize::from(old.is_some() && !was_visible && old != new), "{what}");
-                let removals = count(&["del", "rename_from", "move_from"]);
-                assert_eq!(usize::from(was_visible) + count(&["new"]), usize::from(is_visible) + removals, "{what}");
+                let mut exists = was_visible;
+                for (index, name) in names.iter().enumerate() {
+                    // As in Redis, these create their destination anew, without a `del`.
+                    let replaces = names.get(index + 1).is_some_and(|next| next == "rename_to" || next == "copy_to");
+                    if ["new", "del", "rename_from", "move_from"].contains(&name.as_ref()) {
+                        assert!(if name == "new" { !exists || replaces } else { exists }, "{what}");
+                        exists = name == "new";
+                    }
+                }
+                assert_eq!(exists, is_visible, "{what}");
                 // Deliveries and acknowledgements change a stream without an event.
                 if new.is_some_and(|record| record.value_type != ValueType::Stream) {
                     assert_eq!(names.len() > count(&["expired", "new"]), old != new, "{what}");

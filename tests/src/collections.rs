@@ -52,6 +52,9 @@ pub fn contents(server: &Server) -> Vec<(u8, Vec<u8>, i64, Value)> {
                     };
                 let mut value = redis::Cmd::new().arg(before).arg(&key).arg(after).query(connection)?;
                 remove_seen_times(&mut value);
+                if let (["ZRANGE"], Value::Array(items)) = (before, &mut value) {
+                    items.iter_mut().skip(1).step_by(2).for_each(parse_score);
+                }
                 all.push((database, key.clone(), redis::cmd("PEXPIRETIME").arg(key).query(connection)?, value));
             }
         }
@@ -60,10 +63,19 @@ pub fn contents(server: &Server) -> Vec<(u8, Vec<u8>, i64, Value)> {
     read().expect("the reads succeed")
 }
 
+/// The text of a score depends on the cluster version.
+fn parse_score(score: &mut Value) {
+    if let Value::BulkString(text) = score {
+        *score = Value::Double(String::from_utf8_lossy(text).parse().expect("a score is a number"));
+    }
+}
+
 fn remove_seen_times(value: &mut Value) {
     let Value::Array(items) = value else { return };
     if let Some(at) = items.iter().position(|it| matches!(it, Value::BulkString(name) if name == b"seen-time")) {
-        items.remove(at + 1);
+        // From cluster version 7, `active-time` follows.
+        let has_active_time = items[at + 2] == Value::BulkString(b"active-time".into());
+        items.drain(at..at + if has_active_time { 4 } else { 2 });
     }
     items.iter_mut().for_each(remove_seen_times);
 }

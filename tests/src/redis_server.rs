@@ -18,7 +18,7 @@ pub struct RedisServer {
 }
 
 impl RedisServer {
-    /// Starts Redis with a single database, like Skink.
+    /// Starts Redis 7.2, which must be on the PATH as `redis72-server`.
     ///
     /// # Panics
     /// Panics if Redis does not start.
@@ -31,7 +31,7 @@ impl RedisServer {
     /// # Panics
     /// Panics if Redis does not start.
     pub fn start_with(arguments: &[&str]) -> RedisServer {
-        RedisServer::start_program("redis-server", arguments)
+        RedisServer::start_program("redis72-server", arguments)
     }
 
     /// Starts another program with the same options, such as `valkey-server`.

@@ -1,8 +1,13 @@
-//! Doubles, such as scores and coordinates, and their text in Redis 7.0.
+//! Doubles, such as scores and coordinates, and their text in Redis.
 
+use super::ClusterVersion;
 use rustc_apfloat::{Float as _, Round, ieee};
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
+use std::io::Write;
+
+/// Redis prints all digits of an integer up to this magnitude.
+const MAX_PLAIN_INTEGER: f64 = (1_u64 << 62) as f64;
 
 /// A 64-bit float in a command. Two are equal if their bits are.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
@@ -49,9 +54,41 @@ impl Double {
         }
     }
 
+    /// Returns the text that clients get: that of Redis 7.2 from cluster version 7, and of Redis 7.0 before.
+    pub fn text(self, version: ClusterVersion) -> SmallVec<[u8; 32]> {
+        if version >= ClusterVersion::V7 && self.0.is_finite() { self.shortest_text() } else { self.printf_text() }
+    }
+
+    /// Returns the fewest digits that identify a finite number, with an exponent where Redis uses one.
+    fn shortest_text(self) -> SmallVec<[u8; 32]> {
+        let magnitude = self.0.abs();
+        let mut text = SmallVec::from_slice(if self.0.is_sign_negative() { b"-" } else { b"" });
+        let mut write = |parts: &[&str]| parts.iter().for_each(|part| text.extend_from_slice(part.as_bytes()));
+        if magnitude <= MAX_PLAIN_INTEGER && magnitude as u64 as f64 == magnitude {
+            write(&[itoa::Buffer::new().format(magnitude as u64)]);
+            return text;
+        }
+        let mut buffer = [b' '; 24];
+        write!(&mut buffer[..], "{magnitude:e}").expect("17 digits and an exponent fit");
+        let scientific = str::from_utf8(buffer.trim_ascii_end()).expect("a number is ASCII");
+        let (mantissa, exponent) = scientific.split_once('e').expect("a finite number has an exponent");
+        let (first, rest) = mantissa.split_once('.').unwrap_or((mantissa, ""));
+        let power: isize = exponent.parse().expect("an exponent is an integer");
+        let zeros = |count: isize| &"0000000"[..count as usize];
+        // The powers of ten of the first and the last digit.
+        match (power, power - rest.len() as isize) {
+            (_, last @ 0..=7) => write(&[first, rest, zeros(last)]),
+            (-3..0, _) | (..0, -6..) => write(&["0.", zeros(-power - 1), first, rest]),
+            (0..=3, _) | (_, -6..0) => write(&[first, &rest[..power as usize], ".", &rest[power as usize..]]),
+            (..0, _) => write(&[scientific]),
+            _ => write(&[mantissa, "e+", exponent]),
+        }
+        text
+    }
+
     /// Returns the text that C prints for `%.17g`: 17 significant digits without trailing zeros, and with an exponent
     /// only below 0.0001 and from 1e17.
-    pub fn text(self) -> SmallVec<[u8; 32]> {
+    fn printf_text(self) -> SmallVec<[u8; 32]> {
         let (magnitude, mut buffer) = (self.0.abs(), itoa::Buffer::new());
         let mut text = SmallVec::from_slice(if self.0.is_sign_negative() && !self.0.is_nan() { b"-" } else { b"" });
         let mut write = |part: &str| text.extend_from_slice(part.as_bytes());
@@ -86,11 +123,21 @@ impl Double {
 
 #[cfg(test)]
 mod tests {
+    use super::ClusterVersion::{V6, V7};
     use super::Double;
     use proptest::prelude::{any, prop_oneof, proptest};
 
     #[test]
-    fn texts_match_redis() {
+    fn shortest_texts_match_redis_7_2() {
+        let texts = "-0 0.1 -12.5 0.000001 1e-7 0.0012345678 1.2345e-4 1234.1234567 12345.123456 1.23451234567e+4 \
+            4611686018427387904 5e+18 9223372036854776000 12345678901230000000 1.23456789011e+19 5e-324 -inf";
+        for text in texts.split(' ') {
+            assert_eq!(Double(text.parse().unwrap()).text(V7).escape_ascii().to_string(), text);
+        }
+    }
+
+    #[test]
+    fn texts_match_redis_7_0() {
         for (text, shown) in [
             ("-0", "-0"),
             ("+.50", "0.5"),
@@ -106,7 +153,7 @@ mod tests {
             ("0X.8p-1", "0.25"),
             ("-Infinity", "-inf"),
         ] {
-            assert_eq!(Double::parse(text.as_bytes()).expect(text).text().escape_ascii().to_string(), shown);
+            assert_eq!(Double::parse(text.as_bytes()).expect(text).text(V6).escape_ascii().to_string(), shown);
         }
         for text in ["", " 1", "1 ", "1e", "0x", "nan", "1e309", "1e-400", "0xep-9999", "--1", "1\0"] {
             assert_eq!(Double::parse(text.as_bytes()), None, "{text}");
@@ -116,10 +163,11 @@ mod tests {
     proptest! {
         #[test]
         fn text_has_17_digits_and_round_trips(number in prop_oneof![any::<f64>(), 0.0..0.002, -9.0..9.0, 0.0..1e16]) {
-            let text = Double(number).text().escape_ascii().to_string();
+            let text = Double(number).text(V6).escape_ascii().to_string();
             let digits = |it: &str| it.split('e').next().unwrap().replace(['-', '.'], "").trim_matches('0').to_owned();
             assert_eq!(digits(&text), digits(&format!("{number:.16e}")));
             assert_eq!(Double::parse(text.as_bytes()), Some(Double(number)));
+            assert_eq!(Double::parse(&Double(number).text(V7)), Some(Double(number)));
         }
     }
 }

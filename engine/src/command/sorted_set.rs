@@ -14,7 +14,7 @@ mod stored;
 pub(super) use computed::Computed;
 pub(super) use stored::SortedSet;
 
-use super::ClusterVersion::{self, V6};
+use super::ClusterVersion::{self, V6, V7};
 use super::collection::{Indexes, MemberScan, Sample};
 use super::description::Cost;
 use super::evaluation::{Evaluated, Evaluation};
@@ -75,6 +75,8 @@ pub enum SortedSetOperation {
     Random { sample: Sample, with_scores: bool },
     /// Replies with a cursor, and an array in which members and the texts of their scores alternate.
     Scan(MemberScan),
+    /// Replies with an array of a member's rank and score, or with a null array.
+    RankWithScore { member: Bytes, order: Order },
 }
 
 /// Which scores a command may set.
@@ -289,6 +291,7 @@ impl SortedSetOperation {
                 (V6, Usage::Take, Cost { is_scattered: true, ..Cost::returns(count.unwrap_or(1)) })
             }
             Self::Score(_) | Self::Rank { .. } | Self::Count(_) => (V6, Usage::Read, Cost::SMALL),
+            Self::RankWithScore { .. } => (V7, Usage::Read, Cost::SMALL),
             Self::Scores(members) => (V6, Usage::Read, Cost::examines(members.len() as u64)),
             Self::Length => (V6, Usage::Inspect, Cost::SMALL),
             Self::Random { sample, .. } => (V6, Usage::Read, sample.cost()),
@@ -338,6 +341,13 @@ impl SortedSetOperation {
             Self::Rank { member, order } => match set.rank(cx, member)? {
                 Some(offset) => Reply::count(Page { offset, count: 1 }.of(0..len, *order).start),
                 None => Reply::Null,
+            },
+            Self::RankWithScore { member, order } => match set.score(cx, member)? {
+                Some(score) => {
+                    let rank = Self::Rank { member: member.clone(), order: *order }.evaluate(cx, set)?;
+                    Reply::Array(vec![rank, Reply::Double(score)])
+                }
+                None => Reply::NullArray,
             },
             Self::Count(selection) => Reply::count(count(&set.select(cx, selection, Order::Ascending)?)),
             Self::Length => Reply::count(len),

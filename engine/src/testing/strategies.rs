@@ -22,7 +22,10 @@ mod transaction;
 pub use database::{order, pattern, range};
 
 use super::state::{Record, Records};
-use crate::command::{Action, Command, Condition, Context, Expiry, MAX_KEY_LEN, Publish, Unmet};
+use crate::command::sorted_set::SortedSetOperation;
+use crate::command::{
+    Action, Command, Condition, Context, Expiry, MAX_KEY_LEN, Publish, SortedSetCommand, StreamCommand, Unmet,
+};
 use crate::key::{KeyBuf, Space, ValueType};
 use crate::position::Revision;
 use bytes::Bytes;
@@ -48,12 +51,27 @@ pub struct Step {
 }
 
 /// Generates a sequence of commands. The time between two commands varies from 0 to 300 ms. Only histories
-/// have deliveries; the other strategies generate commands of the oldest cluster version.
+/// have commands of newer cluster versions; the other strategies generate those of the oldest.
 pub fn history(len: RangeInclusive<usize>) -> impl Strategy<Value = Vec<Step>> {
     // Half of the histories favor one collection type, so that its collections grow and its commands meet.
     let families = collection_commands().into_iter().chain([delivery::command()]);
+    let families = families.map(|family| prop_oneof![2 => family.clone(), 1 => family.prop_map(newer_relative)]);
     let favoring = families.map(|family| prop_oneof![5 => family, 1 => command()].boxed());
     prop_oneof![history_of(command(), len.clone()), Union::new(favoring.map(|it| history_of(it, len.clone())))]
+}
+
+/// Replaces a command by a similar one of cluster version 7, if there is one.
+fn newer_relative(command: Command) -> Command {
+    let action = match command.action {
+        Action::SortedSet(SortedSetCommand::One { key, operation: SortedSetOperation::Rank { member, order } }) => {
+            SortedSetCommand::One { key, operation: SortedSetOperation::RankWithScore { member, order } }.into()
+        }
+        Action::Stream(StreamCommand::Read { keys, reader: Some(reader), .. }) => {
+            StreamCommand::MissingConsumers { keys, group: reader.group, consumer: reader.consumer }.into()
+        }
+        action => action,
+    };
+    Command { action, ..command }
 }
 
 fn history_of(command: BoxedStrategy<Command>, len: RangeInclusive<usize>) -> impl Strategy<Value = Vec<Step>> {

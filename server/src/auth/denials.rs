@@ -15,7 +15,7 @@ const GROUPING_TIME: Duration = Duration::from_secs(60);
 /// Maximum bytes kept of a key or a name that a client sent.
 const MAX_QUOTED_LEN: usize = 128;
 
-/// Why a request is denied. The error's text is the reply.
+/// Why a request is denied. The error's text is the reply where the user's name is not at hand.
 #[derive(Debug, Clone, PartialEq, Eq, Error, Serialize, Deserialize)]
 pub(crate) enum Denial {
     #[error("WRONGPASS invalid username-password pair or user is disabled.")]
@@ -23,7 +23,7 @@ pub(crate) enum Denial {
     #[error("NOPERM this user has no permissions to run the '{0}' command")]
     Command(Cow<'static, str>),
     /// Holds the start of the key.
-    #[error("NOPERM this user has no permissions to access one of the keys used as arguments")]
+    #[error("NOPERM No permissions to access a key")]
     Key(Bytes),
     #[error(
         "NOPERM this request can reach keys that this user has no permissions to access; limit it to a prefix of the \
@@ -33,7 +33,7 @@ pub(crate) enum Denial {
     #[error("NOPERM this request needs permission to {} all keys", if *.write { "write" } else { "read" })]
     AllKeys { write: bool },
     /// Holds the start of the channel or pattern.
-    #[error("NOPERM this user has no permissions to access one of the channels used as arguments")]
+    #[error("NOPERM No permissions to access a channel")]
     Channel(Bytes),
 }
 
@@ -44,6 +44,17 @@ impl Denial {
 
     pub(super) fn channel(name: &[u8]) -> Denial {
         Denial::Channel(start_of(name))
+    }
+
+    /// Returns a text without an error code, which names the user and the command, key or channel.
+    pub(crate) fn details(&self, user: &str) -> String {
+        let action = match self {
+            Denial::Command(name) => format!("run the '{name}' command"),
+            Denial::Key(key) => format!("access the '{}' key", String::from_utf8_lossy(key)),
+            Denial::Channel(name) => format!("access the '{}' channel", String::from_utf8_lossy(name)),
+            _ => return self.to_string().trim_start_matches("NOPERM ").to_string(),
+        };
+        format!("User {user} has no permissions to {action}")
     }
 
     /// Returns the reason as `ACL LOG` names it.

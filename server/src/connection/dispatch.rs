@@ -28,6 +28,7 @@ pub(super) const NO_DATABASE: &str = "ERR this connection's last SELECT failed; 
 impl Connection {
     /// Handles a decoded request. Every request passes through here exactly once, even if it is queued or deferred.
     pub(super) fn dispatch(&mut self, mut arguments: Arguments) {
+        self.pipeline.output_mut().set_cluster_version(self.context.server.replica.engine().decided_version());
         let found = redis::find(&arguments);
         self.pipeline.calls_mut().begin(found.as_ref().ok().copied());
         let spec = match found {
@@ -148,7 +149,7 @@ impl Connection {
     pub(super) fn deny(&mut self, request: &Result<Request, RequestError>, denial: &Denial) {
         self.record_denial(denial);
         match request {
-            Ok(Request::Connection(ConnectionRequest::Exec, _)) => return self.abort_exec(denial),
+            Ok(Request::Connection(ConnectionRequest::Exec, _)) => return self.abort_exec(self.auth.explain(denial)),
             Ok(Request::Connection(ConnectionRequest::Watch(keys), _)) => {
                 self.watches.refuse(self.session.database(), keys)
             }
@@ -159,7 +160,7 @@ impl Connection {
             }
             _ => {}
         }
-        self.reject(denial);
+        self.reject(self.auth.explain(denial));
     }
 
     /// Counts the newest request as rejected, and adds it to `ACL LOG`.

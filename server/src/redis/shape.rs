@@ -62,7 +62,7 @@ pub enum Awaited {
 }
 
 impl Shape {
-    /// Returns whether a reply goes to the connection's waiter instead of the client. Its command has had no effect.
+    /// Returns whether a reply goes to the connection's waiter instead of the client. Its command has taken nothing.
     pub(crate) fn withholds(&self, reply: &Reply) -> bool {
         match (self, reply) {
             (Shape::Probe, _) | (Shape::Attempt, Reply::Null | Reply::NullArray) => true,

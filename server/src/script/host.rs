@@ -216,11 +216,8 @@ fn over_limit(error: &CommandError) -> Abort {
 }
 
 fn denial_reply(denial: &Denial) -> Frame {
-    let action = match denial {
-        Denial::Login | Denial::Command(_) => "run this command or subcommand",
-        Denial::Key(_) => "access at least one of the keys mentioned in the command arguments",
-        Denial::Channel(_) => "publish to the channel mentioned in the command",
-        Denial::Range | Denial::AllKeys { .. } => return Frame::error(denial.to_string()),
-    };
-    Frame::error(format!("ERR The user executing the script can't {action}"))
+    match denial {
+        Denial::Range | Denial::AllKeys { .. } => Frame::error(denial.to_string()),
+        _ => Frame::error(denial.to_string().replacen("NOPERM", "ERR ACL failure in script:", 1)),
+    }
 }

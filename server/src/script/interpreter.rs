@@ -80,8 +80,20 @@ impl Interpreter {
             None => None,
         };
         let execution = Execution { environment: &self.environment, draft, user, denial: None };
-        let mut run =
-            CallRun { vm, current_script, execution, version, reply: BytesMut::new(), has_watched_key_changed: false };
+        // Without a server, the round is over and its replies are dropped.
+        let cluster_version = self
+            .environment
+            .server()
+            .map_or(ClusterVersion::OLDEST, |server| server.replica.engine().decided_version());
+        let mut run = CallRun {
+            vm,
+            current_script,
+            execution,
+            version,
+            cluster_version,
+            reply: BytesMut::new(),
+            has_watched_key_changed: false,
+        };
         let check = Transaction {
             preconditions: watched,
             commands: Vec::new(),
@@ -122,13 +134,14 @@ struct CallRun<'a> {
     current_script: &'a CurrentScript,
     execution: Execution<'a>,
     version: ProtocolVersion,
+    cluster_version: ClusterVersion,
     reply: BytesMut,
     has_watched_key_changed: bool,
 }
 
 impl CallRun<'_> {
     fn write(&mut self, frame: &Frame) {
-        frame.write(&mut ReplyWriter::new(&mut self.reply, self.version));
+        frame.write(&mut ReplyWriter::new(&mut self.reply, self.version).at(self.cluster_version));
     }
 
     /// `check` is an empty transaction that aborts if a watched key has changed.
@@ -160,8 +173,7 @@ impl CallRun<'_> {
         if self.reply.len() <= MAX_CALL_LEN {
             return Ok(());
         }
-        let version = self.execution.environment.server()?.replica.engine().decided_version();
-        let max_len = if version >= ClusterVersion::V7 { call::MAX_LONG_REPLY_LEN } else { MAX_CALL_LEN };
+        let max_len = if self.cluster_version >= ClusterVersion::V7 { call::MAX_LONG_REPLY_LEN } else { MAX_CALL_LEN };
         if self.reply.len() > max_len { Err(Abort(refusal_text(&reply_too_long(max_len)))) } else { Ok(()) }
     }
 
@@ -169,7 +181,7 @@ impl CallRun<'_> {
         let disk_space = self.execution.environment.server()?.replica.admit(false);
         if let ScriptRequest::Run { script: ScriptName::Source(source), .. } | ScriptRequest::Load(source) = request
             && source.len() > lua::MAX_SOURCE_LEN
-            && self.execution.environment.server()?.replica.engine().decided_version() >= ClusterVersion::V7
+            && self.cluster_version >= ClusterVersion::V7
         {
             // Unlike the compiler's other errors, this is a limit (L5).
             self.current_script.set(Some(lua::sha1(source)));
@@ -182,11 +194,10 @@ impl CallRun<'_> {
                 }
                 Ok(script) => {
                     self.current_script.set(Some(script.sha));
-                    let version = self.execution.environment.server()?.replica.engine().decided_version();
-                    self.vm.set_cluster_version(version);
+                    self.vm.set_cluster_version(self.cluster_version);
                     let access = if script.is_read_only { Access::Read } else { *access };
                     let mut host = ScriptHost { execution: &mut self.execution, database, access };
-                    let mut writer = ReplyWriter::new(&mut self.reply, self.version);
+                    let mut writer = ReplyWriter::new(&mut self.reply, self.version).at(self.cluster_version);
                     return self.vm.run(&script, keys, arguments, &mut host, &mut writer);
                 }
                 Err(error) => Frame::error(error),

@@ -129,23 +129,27 @@ impl Vm {
     ) -> Result<(), Abort> {
         libraries::reset(&self.lua);
         self.limits.enforce(&self.lua, || {
-            let result =
-                self.environment.enter(&self.lua, keys, arguments).and_then(|()| self.call(script, host, reply));
+            let result = self
+                .environment
+                .enter(&self.lua, reply.cluster_version(), keys, arguments)
+                .and_then(|()| self.call(script, host, reply));
             result.and(self.environment.leave(&self.lua))
         })
     }
 
     fn call(&self, script: &Script, host: &mut dyn Host, reply: &mut ReplyWriter<'_>) -> mlua::Result<()> {
         let protocol = |is_resp3| if is_resp3 { ProtocolVersion::Resp3 } else { ProtocolVersion::Resp2 };
+        let version = reply.cluster_version();
         let mut buffer = BytesMut::with_capacity(512);
         // Returns the result, and whether it is an error table. The interrupt at its call has checked the limits.
         let serve = |lua: &Lua, (is_acl_check, is_resp3, values): (bool, bool, MultiValue)| {
-            let frame = match from_lua::arguments(lua, &values, self.limits.max_memory())? {
+            let frame = match from_lua::arguments(lua, &values, self.limits.max_memory(), version)? {
                 Err(text) => Frame::error(text),
                 Ok(arguments) if is_acl_check => host.is_allowed(arguments).map_or_else(Frame::error, Frame::Boolean),
                 Ok(arguments) => host.call(arguments).map_err(|abort| limits::abort(lua, abort))?,
             };
-            Ok((to_lua::convert(lua, &frame, protocol(is_resp3), &mut buffer)?, matches!(frame, Frame::Error(_))))
+            let value = to_lua::convert(lua, &frame, protocol(is_resp3), version, &mut buffer)?;
+            Ok((value, matches!(frame, Frame::Error(_))))
         };
         let (succeeded, result, line, is_resp3): (bool, Value, Option<usize>, bool) = self.lua.scope(|scope| {
             let reservation = Reservation::new(&self.lua, 1);

@@ -56,25 +56,28 @@ const CASES: &[&[(usize, &str, &str)]] = &[
     // Other types leave a waiter asleep, and one that fails passes the element on.
     &[
         (0, "BRPOPLPUSH l k 0", BLOCKS),
-        (3, "BLPOP k l 0", BLOCKS),
+        (3, "BLPOP l 0", BLOCKS),
         (1, "MSET k v l v; DEL l; ZADD l 1 a; DEL l; RPUSH l a", "+OK; :1; :1; :1; :1"),
         (0, "", "-WRONGTYPE"),
         (3, "", "*2 l a"),
+        (3, "BLPOP m l 0", BLOCKS),
+        (1, "SET m v; RPUSH l a", "+OK; :1"),
+        (3, "", "-WRONGTYPE"),
     ],
     &[
         (0, "XREADGROUP GROUP g c BLOCK 3000 STREAMS s >; XGROUP CREATE s g 0 MKSTREAM", "-NOGROUP No such; +OK"),
         (0, "XREADGROUP GROUP g c BLOCK 0 STREAMS s 0", "*1 *2 s *0"),
         (0, "XREADGROUP GROUP g c BLOCK 0 STREAMS s >", BLOCKS),
         (3, "XREADGROUP GROUP g d BLOCK 0 STREAMS s >", BLOCKS),
-        (1, "XADD s 1-0 f v", "1-0"),
+        (1, "XGROUP CREATECONSUMER s g d; XADD s 1-0 f v", ":0; 1-0"),
         (0, "", "*1 *2 s *1 *2 1-0 *2 f v"),
         (1, "XGROUP DESTROY s g; XGROUP CREATE s h $", ":1; +OK"),
-        (3, "", "-NOGROUP the consumer group this client was blocked on no longer exists"),
+        (3, "", "-NOGROUP No such key"),
         (2, "XREADGROUP GROUP h c BLOCK 0 STREAMS s >", BLOCKS),
         (0, "XREAD BLOCK 0 STREAMS t s $ $", BLOCKS),
         (3, "XREAD BLOCK 0 STREAMS s 1", BLOCKS),
         (1, "FLUSHALL", "+OK"),
-        (2, "", "-UNBLOCKED the stream key no longer exists"),
+        (2, "", "-NOGROUP No such key"),
         (1, "XADD s 1-0 f v; XADD s 2-0 f w", "1-0; 2-0"),
         (0, "", "*1 *2 s *1 *2 2-0 *2 f w"),
         (3, "", "*1 *2 s *1 *2 2-0 *2 f w"),
@@ -143,7 +146,7 @@ fn cases_pass_on_three_replicas() {
 }
 
 #[test]
-#[ignore = "needs redis-server"]
+#[ignore = "needs redis72-server"]
 fn cases_pass_on_redis() {
     let _watchdog = Watchdog::minutes(5, "cases_pass_on_redis");
     let redis = RedisServer::start();
@@ -165,7 +168,8 @@ fn only_elements_cause_log_entries() {
         let count = || REPLICAS.iter().map(|replica| cluster.server(*replica).info("blocked_clients")).sum::<u64>();
         wait_until("the number of blocked clients", || count() == expected, || count().to_string());
     };
-    wire.exchange("XGROUP CREATE s g 0 MKSTREAM", "+OK");
+    wire.exchange("XGROUP CREATE s g 0 MKSTREAM; XGROUP CREATECONSUMER s g c", "+OK; :1");
+    cluster.assert_states_equal();
     let before = logged();
     let mut waiters: Vec<Wire> = REPLICAS.repeat(EACH as usize).into_iter().map(|it| cluster.wire(it)).collect();
     for waiter in &mut waiters {

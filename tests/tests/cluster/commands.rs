@@ -32,6 +32,7 @@ fn acknowledged_write_is_visible_on_all_replicas() {
         }
     }
     assert_eq!(wires[1].say("FLUSHALL"), "+OK\\r\\n");
+    wires[1].exchange("WAITAOF 1 1 0", "*2 :1 :1");
     assert_eq!(wires[1].say("WAIT 1 10"), ":1\\r\\n", "one other replica has what is acknowledged");
     wires.iter_mut().for_each(|wire| assert_eq!(wire.say("DBSIZE"), ":0\\r\\n"));
     cluster.finish();

@@ -1,9 +1,10 @@
 //! Delivers entries to clients: reads of several streams, with or without a group, and claims.
 
 use super::entries::Stream;
-use super::groups::{Deliveries, Group};
+use super::groups::{Activity, Deliveries, Group};
 use super::id::Path;
 use super::{Claim, Deferred, DeliveryTime, Interval, Progress, Reader, StreamId, checked, no_key_or_group};
+use crate::command::ClusterVersion::V7;
 use crate::command::collection::reply_with;
 use crate::command::evaluation::{Evaluated, Evaluation};
 use crate::command::missing::TryEach;
@@ -30,8 +31,7 @@ pub(super) fn read(
             Entry::Vacant(entry) => entry.insert(Stream::open(cx, key)?),
         };
         let entries = if let Some(reader) = reader {
-            let missing = || no_key_or_group(key, &reader.group, " in XREADGROUP with GROUP option");
-            let mut group = Group::open(cx, stream, &reader.group)?.ok_or_else(missing)?;
+            let mut group = open_for_read(cx, stream, key, &reader.group)?;
             match *checked(after)? {
                 Some(id) => Some(reader.read_pending(cx, &mut group, id, count)?),
                 None => reader.read_new(cx, &mut group, count)?,
@@ -51,13 +51,40 @@ pub(super) fn read(
     Ok(if found.is_empty() { Reply::NullArray } else { Reply::PairMap(found) })
 }
 
+fn open_for_read<'a>(
+    cx: &mut Evaluation<'_>,
+    stream: &'a mut Stream,
+    key: &[u8],
+    group: &[u8],
+) -> Evaluated<Group<'a>> {
+    let missing = || no_key_or_group(key, group, " in XREADGROUP with GROUP option").into();
+    Group::open(cx, stream, group)?.ok_or_else(missing)
+}
+
+pub(super) fn missing_consumers(cx: &mut Evaluation<'_>, keys: &[Bytes], group: &[u8], consumer: &[u8]) -> Evaluated {
+    let mut count = 0;
+    for key in keys {
+        let mut stream = Stream::open(cx, key)?;
+        if let Some(mut group) = Group::open(cx, &mut stream, group)? {
+            count += u64::from(group.consumer(cx, consumer)?.is_none());
+        }
+    }
+    Ok(Reply::count(count))
+}
+
 pub(super) fn probe(cx: &mut Evaluation<'_>, keys: &[Bytes], group: &[u8]) -> Evaluated {
     let gone = || CommandError::NoGroup("the consumer group this client was blocked on no longer exists".into());
     let mut counts = Vec::new();
     for key in keys {
-        cx.lookup(key)?.filter(|it| it.value_type == ValueType::Stream).ok_or(CommandError::StreamGone)?;
+        if cx.version() < V7 {
+            cx.lookup(key)?.filter(|stored| stored.value_type == ValueType::Stream).ok_or(CommandError::StreamGone)?;
+        }
         let mut stream = Stream::open(cx, key)?;
-        let last_id = Group::open(cx, &mut stream, group)?.ok_or_else(gone)?.last_id();
+        let last_id = if cx.version() >= V7 {
+            open_for_read(cx, &mut stream, key, group)?.last_id()
+        } else {
+            Group::open(cx, &mut stream, group)?.ok_or_else(gone)?.last_id()
+        };
         let new = Path::entries().ranks_of(cx, &mut stream.tree, Interval::after(last_id))?;
         counts.push(Reply::count(new.end - new.start));
     }
@@ -68,15 +95,17 @@ impl Reader {
     fn read_new(&self, cx: &mut Evaluation<'_>, group: &mut Group<'_>, count: u64) -> Evaluated<Option<Sequence>> {
         let (mut last_id, mut entries_read) = (group.last_id(), group.entries_read());
         if !group.stream.has_entries_after(cx, last_id)? {
+            group.register_consumer(cx, &self.consumer)?;
             return Ok(None);
         }
         let (positions, mut pending) = (group.stream.positions(cx)?, Vec::new());
         let entries = group.stream.range(cx, Interval::after(last_id), Order::Ascending, count, |id| {
-            (last_id, entries_read) = (id, positions.of(id, entries_read.map(|read| super::add(read, 1))));
+            (last_id, entries_read) = (id, positions.after_read(last_id, id, entries_read));
             pending.extend(self.acknowledges.then_some(id));
         })?;
         group.set_progress(cx, Progress { last_id: Some(last_id), entries_read })?;
-        let (consumer, first) = (group.see_consumer(cx, &self.consumer)?, Deliveries::first(cx));
+        let activity = if pending.is_empty() { Activity::Attempt } else { Activity::Delivery };
+        let (consumer, first) = (group.see_consumer(cx, &self.consumer, activity)?, Deliveries::first(cx));
         pending.into_iter().try_for_each(|id| group.assign(cx, id, (&self.consumer, consumer), first))?;
         Ok(Some(entries))
     }
@@ -88,7 +117,7 @@ impl Reader {
         after: StreamId,
         count: u64,
     ) -> Evaluated<Sequence> {
-        let (consumer, mut pending) = (group.see_consumer(cx, &self.consumer)?, Vec::new());
+        let (consumer, mut pending) = (group.see_consumer(cx, &self.consumer, Activity::Attempt)?, Vec::new());
         group.walk_pending(cx, Some(consumer), Interval::after(after), |_, id, (_, deliveries)| {
             pending.push((id, super::add(deliveries.count, 1)));
             Ok(if (pending.len() as u64) < count { Walk::On } else { Walk::Stop })
@@ -114,6 +143,7 @@ impl Claim {
     ) -> Evaluated {
         let last_id = Some(last_id.max(group.last_id()));
         group.set_progress(cx, Progress { last_id, entries_read: group.entries_read() })?;
+        group.register_consumer(cx, &self.consumer)?;
         let mut claimed = Sequence::new(Form::Array);
         ids.iter().try_each(|id| self.attempt(cx, group, *id, &mut claimed).map(drop))?;
         Ok(claimed.into())
@@ -126,6 +156,7 @@ impl Claim {
         first: StreamId,
         count: u64,
     ) -> Evaluated {
+        group.register_consumer(cx, &self.consumer)?;
         let (mut claimed, mut dropped) = (Sequence::new(Form::Array), Sequence::new(Form::Array));
         let (path, mut rest) = (group.pending_ids(None), Interval { first, ..Interval::ALL });
         let mut attempts = 0..count.saturating_mul(ATTEMPTS_PER_CLAIM);
@@ -168,7 +199,7 @@ impl Claim {
             last_at_ms: at_ms.unwrap_or(now_ms).min(now_ms),
             count: self.deliveries.unwrap_or(super::add(old.count, (!self.only_ids).into())),
         };
-        let consumer = group.see_consumer(cx, &self.consumer)?;
+        let consumer = group.see_consumer(cx, &self.consumer, Activity::Delivery)?;
         group.assign(cx, id, (&self.consumer, consumer), deliveries)?;
         if self.only_ids {
             id.push_to(cx, claimed)?;

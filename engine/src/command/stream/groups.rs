@@ -3,6 +3,7 @@
 use super::entries::{Stream, encode};
 use super::id::Path;
 use super::{Interval, Progress, StreamId};
+use crate::command::ClusterVersion::V7;
 use crate::command::evaluation::{Evaluated, Evaluation};
 use crate::command::missing::TryEach;
 use crate::command::tree::Tree;
@@ -23,10 +24,30 @@ struct State {
 }
 
 /// The value under a consumer's name.
-#[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Serialize)]
 pub(super) struct Consumer {
     number: u64,
     pub(super) seen_at_ms: u64,
+    /// The time of its last [`Activity::Delivery`].
+    pub(super) active_at_ms: Option<u64>,
+}
+
+impl Consumer {
+    /// A value from cluster version 6 has one time, which stands for both.
+    fn decode(value: &[u8]) -> postcard::Result<Consumer> {
+        let ((number, seen_at_ms), rest) = postcard::take_from_bytes(value)?;
+        let active_at_ms = if rest.is_empty() { Some(seen_at_ms) } else { postcard::from_bytes(rest)? };
+        Ok(Consumer { number, seen_at_ms, active_at_ms })
+    }
+}
+
+/// Why a consumer is seen.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Activity {
+    /// It claims an entry, or reads a new one that it must acknowledge.
+    Delivery,
+    /// Anything else.
+    Attempt,
 }
 
 /// The deliveries of a pending entry.
@@ -122,19 +143,39 @@ impl<'a> Group<'a> {
 
     pub(super) fn consumer(&mut self, cx: &mut Evaluation<'_>, name: &[u8]) -> Evaluated<Option<Consumer>> {
         let key = self.consumers().bytes(name);
-        get(cx, &mut self.stream.tree, &key)
+        let Some(value) = self.stream.tree.get(cx, &key)? else { return Ok(None) };
+        cx.spend(Limit::Work, value.len() as u64)?;
+        Consumer::decode(value).map(Some).map_err(|_| self.stream.tree.malformed().into())
     }
 
-    /// Records that a consumer is active, and creates it if necessary.
-    pub(super) fn see_consumer(&mut self, cx: &mut Evaluation<'_>, name: &[u8]) -> Evaluated<Consumer> {
+    /// From cluster version 7, creates a consumer that asks for entries, even if it gets none. A known consumer stays
+    /// unchanged, so that polling writes nothing.
+    pub(super) fn register_consumer(&mut self, cx: &mut Evaluation<'_>, name: &[u8]) -> Evaluated<()> {
+        if cx.version() >= V7 && self.consumer(cx, name)?.is_none() {
+            self.see_consumer(cx, name, Activity::Attempt)?;
+        }
+        Ok(())
+    }
+
+    /// Updates a consumer's times, and creates it if necessary.
+    pub(super) fn see_consumer(
+        &mut self,
+        cx: &mut Evaluation<'_>,
+        name: &[u8],
+        activity: Activity,
+    ) -> Evaluated<Consumer> {
         let (key, old) = (self.consumers().bytes(name), self.consumer(cx, name)?);
         let number = old.map_or_else(|| self.stream.new_number(), |old| old.number);
-        let consumer = Consumer { number, seen_at_ms: cx.context.now_ms };
+        let seen_at_ms = cx.context.now_ms;
+        let is_active = activity == Activity::Delivery || cx.version() < V7;
+        let active_at_ms = if is_active { Some(seen_at_ms) } else { old.and_then(|old| old.active_at_ms) };
+        let consumer = Consumer { number, seen_at_ms, active_at_ms };
         if old.is_none() {
             self.stream.notify(cx, "xgroup-createconsumer");
         }
         if old != Some(consumer) {
-            self.stream.tree.put(cx, &key, &encode(&consumer))?;
+            let value = if cx.version() >= V7 { encode(&consumer) } else { encode(&(number, seen_at_ms)) };
+            self.stream.tree.put(cx, &key, &value)?;
         }
         Ok(consumer)
     }

@@ -4,12 +4,15 @@ use super::entries::Stream;
 use super::groups::{Consumer, Group};
 use super::id::Path;
 use super::{Interval, Trim};
+use crate::command::ClusterVersion::V7;
 use crate::command::evaluation::{Evaluated, Evaluation};
 use crate::command::{Form, Item, Limit, Order, Reply, Sequence, Walk};
 use bytes::Bytes;
 
 /// The work of building a field of a report, and of encoding it for the client.
 const WORK_PER_FIELD: u64 = 256;
+/// Stands for the time of something that has not happened.
+const NEVER: Reply = Reply::Integer(-1);
 
 fn map(cx: &mut Evaluation<'_>, fields: Vec<(&'static str, Reply)>) -> Evaluated {
     cx.spend(Limit::Work, WORK_PER_FIELD * fields.len() as u64)?;
@@ -43,12 +46,11 @@ pub(super) fn stream(cx: &mut Evaluation<'_>, stream: &mut Stream, full: Option<
 }
 
 pub(super) fn groups(cx: &mut Evaluation<'_>, stream: &mut Stream, full: Option<u64>) -> Evaluated {
-    let (positions, added, mut reports) = (stream.positions(cx)?, stream.counters().entries_added, Vec::new());
+    let (positions, mut reports) = (stream.positions(cx)?, Vec::new());
     for rank in Path::groups().ranks(cx, &mut stream.tree)? {
         let name = Path::groups().name_at(cx, &mut stream.tree, rank)?;
         let Some(mut group) = Group::open(cx, stream, &name)? else { return Err(stream.tree.malformed().into()) };
-        // The lag is negative if a client has set too high a count.
-        let lag = positions.of(group.last_id(), group.entries_read()).map(|read| added.wrapping_sub(read) as i64);
+        let lag = positions.lag(group.last_id(), group.entries_read());
         let mut fields = vec![
             ("name", Reply::Bytes(name)),
             ("last-delivered-id", group.last_id().into()),
@@ -83,11 +85,18 @@ pub(super) fn consumers(cx: &mut Evaluation<'_>, group: &mut Group<'_>, full: Op
     let reports = list_consumers(cx, group)?.into_iter().map(|(name, consumer, pending)| {
         let (mut fields, pending) = (vec![("name", Reply::Bytes(name))], Reply::count(pending));
         if let Some(count) = full {
-            fields.extend([("seen-time", Reply::count(consumer.seen_at_ms)), ("pel-count", pending)]);
+            fields.push(("seen-time", Reply::count(consumer.seen_at_ms)));
+            if cx.version() >= V7 {
+                fields.push(("active-time", consumer.active_at_ms.map_or(NEVER, Reply::count)));
+            }
+            fields.push(("pel-count", pending));
             fields.push(("pending", full_pending(cx, group, Some(consumer), count)?));
         } else {
-            let idle_ms = cx.context.now_ms.saturating_sub(consumer.seen_at_ms);
-            fields.extend([("pending", pending), ("idle", Reply::count(idle_ms))]);
+            let elapsed = |at_ms| Reply::count(cx.context.now_ms.saturating_sub(at_ms));
+            fields.extend([("pending", pending), ("idle", elapsed(consumer.seen_at_ms))]);
+            if cx.version() >= V7 {
+                fields.push(("inactive", consumer.active_at_ms.map_or(NEVER, elapsed)));
+            }
         }
         map(cx, fields)
     });

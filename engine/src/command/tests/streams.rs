@@ -82,5 +82,20 @@ fn probe_counts_what_the_read_would_return() {
     );
     session.run(on_group(GroupOp::Destroy));
     assert!(matches!(session.run(probe.clone()), Reply::Failed(CommandError::NoGroup(_))));
-    assert_eq!(Session::with("key", "string").run(probe), Reply::Failed(CommandError::StreamGone));
+    assert_eq!(Session::with("key", "string").run(probe), Reply::Failed(CommandError::WrongType));
+}
+
+#[test]
+fn empty_poll_changes_the_state_only_to_create_its_consumer() {
+    let claim = Claim { consumer: "consumer".into(), ..Claim::default() };
+    let auto_claim = on_group(GroupOp::AutoClaim { claim, start: StreamId::ZERO, count: 1 });
+    for poll in [read(Some("consumer"), 1), auto_claim] {
+        let mut session = with_entries(0);
+        for is_first in [true, false] {
+            let before = session.state.entries().clone();
+            session.context.now_ms += 1;
+            session.run(poll.clone());
+            assert_eq!(*session.state.entries() != before, is_first, "{poll:?}");
+        }
+    }
 }

@@ -6,8 +6,7 @@ use super::{Session, put, transaction};
 use crate::command::hash::HashOperation;
 use crate::command::keyspace::{ExpiryRule, Property};
 use crate::command::{
-    Action, CommandError, Condition, DeliveryCommand, Expiry, HashCommand, KeyspaceCommand, Reply, StreamCommand,
-    StringCommand,
+    Action, CommandError, Condition, DeliveryCommand, Expiry, HashCommand, KeyspaceCommand, Reply, StringCommand,
 };
 use crate::key::{Space, ValueType};
 use crate::testing::model::{Model, agree};
@@ -29,14 +28,13 @@ fn only_commands_that_need_another_type_fail() {
     let compares_value = |condition: &Condition| !matches!(condition, Condition::RevisionIs(_));
     for command in samples() {
         let needs_other = match &command.action {
-            Action::Stream(command) => !matches!(command, StreamCommand::Probe { .. }),
             Action::String(StringCommand::Put(put)) => put.return_previous || put.condition.iter().any(compares_value),
             // `LCS` has an error of its own.
             Action::String(
                 StringCommand::PutMany { .. } | StringCommand::ReadMany { .. } | StringCommand::Subsequence { .. },
             ) => false,
             Action::String(_) | Action::Bitmap(_) | Action::HyperLogLog(_) | Action::List(_) | Action::Set(_) => true,
-            Action::SortedSet(_) | Action::Geo(_) | Action::Sort(_) => true,
+            Action::SortedSet(_) | Action::Geo(_) | Action::Sort(_) | Action::Stream(_) => true,
             Action::Delivery(command) => matches!(command, DeliveryCommand::Take { .. }),
             Action::Apply(_) => continue,
             Action::Publish(_) | Action::Finalize(_) | Action::SetNotifications(_) => false,

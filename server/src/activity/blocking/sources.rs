@@ -42,6 +42,13 @@ pub(super) fn probe(command: &Command, sources: &Sources) -> Command {
     Transaction { preconditions: Vec::new(), commands, all_or_nothing: false, guard: None, drafted: None }.into()
 }
 
+/// For an `XREADGROUP`, returns the read-only command that counts the consumers that it would create.
+pub(super) fn missing_consumers(command: &Command) -> Option<Command> {
+    let Action::Stream(StreamCommand::Read { keys, reader: Some(reader), .. }) = &command.action else { return None };
+    let (keys, group, consumer) = (keys.clone(), reader.group.clone(), reader.consumer.clone());
+    Some(Command::new(command.database, StreamCommand::MissingConsumers { keys, group, consumer }))
+}
+
 /// Splits the reply to a probe into one for each source, unless it has failed as a whole.
 pub(super) fn split(reply: Reply) -> Vec<Reply> {
     if let Reply::Transaction(replies) | Reply::Array(replies) = reply { replies } else { vec![reply] }
@@ -76,24 +83,4 @@ pub(super) fn resolve(command: &mut Command, probed: &[Reply]) {
             *after = Ok(StreamId::parse(id, 0));
         }
     }
-}
-
-/// Returns the command without the sources that failed the probe, because they have another type.
-pub(super) fn without_failed(mut command: Command, probed: &[Reply]) -> Command {
-    fn retain<T>(items: &mut Vec<T>, probed: &[Reply]) {
-        let mut probed = probed.iter();
-        items.retain(|_| !probed.next().is_some_and(Reply::is_failure));
-    }
-    match &mut command.action {
-        Action::List(ListCommand::PopFirst { keys, .. })
-        | Action::SortedSet(SortedSetCommand::PopFirst { keys, .. }) => {
-            retain(keys, probed);
-        }
-        Action::Stream(StreamCommand::Read { keys, after, .. }) => {
-            retain(keys, probed);
-            retain(after, probed);
-        }
-        _ => {}
-    }
-    command
 }

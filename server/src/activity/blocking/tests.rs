@@ -78,7 +78,7 @@ impl World {
     /// Returns a world in which the clients 0, 1 and so on are asleep. The stream `s` has the group `g`.
     fn with(lines: &[&str]) -> World {
         let mut world = World::new();
-        world.run("XGROUP CREATE s g 0 MKSTREAM");
+        world.run("XGROUP CREATE s g 0 MKSTREAM; XGROUP CREATECONSUMER s g c");
         (0..).zip(lines).for_each(|(id, line)| world.block(id, line));
         world.settle();
         assert_eq!((world.clients.len(), world.attempts), (lines.len(), 0));
@@ -297,9 +297,9 @@ fn source_that_is_replaced_during_an_attempt_releases_only_groups() {
     world.run("RPUSH l a b; XADD s * f v");
     assert_eq!(world.wake(), [0, 1, 2, 3]);
     world.run("MSET l x s x d x");
-    world.expect(&[(3, "-UNBLOCKED the stream key")]);
+    world.expect(&[(3, "-WRONGTYPE")]);
     world.run("RPUSH m c; XADD t * f w");
-    world.expect(&[(0, "c"), (2, "w")]);
+    world.expect(&[(0, "-WRONGTYPE"), (2, "-WRONGTYPE")]);
     world.block(4, "BLPOP l 0");
     world.run("DEL l; RPUSH l e");
     world.expect(&[(1, "-WRONGTYPE"), (4, "e")]);

@@ -14,7 +14,7 @@
 
 use super::registry::{Registry, Signal, Ticket};
 use super::sources;
-use crate::redis::{Shape, Sources};
+use crate::redis::{Awaited, Shape, Sources};
 use crate::resp::Frame;
 use parking_lot::Mutex;
 use skink_engine::command::{Command, CommandError, Reply};
@@ -45,7 +45,7 @@ pub(crate) enum Step {
     Probe(Command),
     /// Execute the command. Unless the reply is withheld, send it and drop the waiter.
     Attempt(Command),
-    /// Send this reply and drop the waiter. It has had no effect.
+    /// Send this reply and drop the waiter. It has taken nothing.
     Answer(Frame),
 }
 
@@ -125,7 +125,9 @@ impl Waiter {
 
     fn next_step(&mut self, events: Events, waker: &Waker, read: impl Fn(&Command) -> Option<Reply>) -> Option<Step> {
         match self.phase {
-            Phase::New => return self.look(read).or_else(|| Some(self.probe())),
+            Phase::New => {
+                return self.look(&read).or_else(|| self.create_consumer(&read)).or_else(|| Some(self.probe()));
+            }
             Phase::Attempting => self.ticket.requeue(),
             Phase::Probing | Phase::Asleep => {}
         }
@@ -182,6 +184,12 @@ impl Waiter {
         Some(Step::Answer(Shape::Plain.present(reply)))
     }
 
+    /// Makes an attempt if the local state lacks the command's consumer, so that its group lists it while it waits.
+    fn create_consumer(&self, read: impl Fn(&Command) -> Option<Reply>) -> Option<Step> {
+        let missing = read(&sources::missing_consumers(&self.command)?)?;
+        matches!(missing, Reply::Integer(1..)).then(|| Step::Attempt(self.command.clone()))
+    }
+
     /// Examines the local state.
     fn look(&self, read: impl Fn(&Command) -> Option<Reply>) -> Option<Step> {
         let probe = sources::probe(&self.command, &self.sources);
@@ -201,13 +209,14 @@ impl Waiter {
             // The command has its own errors, and may find an element first.
             return Some(Step::Attempt(self.command.clone()));
         }
-        if let Some(gone) = failures.find(|reply| **reply != Reply::Failed(CommandError::WrongType)) {
+        let is_group = matches!(self.sources.awaited, Awaited::GroupEntry(_));
+        if let Some(gone) = failures.find(|reply| is_group || **reply != Reply::Failed(CommandError::WrongType)) {
             return Some(Step::Answer(Shape::Plain.present(gone.clone())));
         }
         if !self.ticket.claim(probed.iter().map(sources::supply)) {
             return None;
         }
-        Some(Step::Attempt(sources::without_failed(self.command.clone(), probed)))
+        Some(Step::Attempt(self.command.clone()))
     }
 
     fn probe(&self) -> Step {

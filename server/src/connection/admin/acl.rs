@@ -116,6 +116,6 @@ fn dry_run(user: &User, arguments: Arguments) -> Result<Frame, RequestError> {
     }
     Ok(match result {
         Ok(()) => Frame::OK,
-        Err(denial) => Frame::bulk(denial.to_string().trim_start_matches("NOPERM ").to_string()),
+        Err(denial) => Frame::bulk(denial.details(user.name())),
     })
 }

@@ -1,7 +1,7 @@
 //! Runs the [`Waiter`] of a blocking command. It starts once earlier requests are answered, and later ones wait for it.
 //!
 //! Its probes and attempts pass through the router like any command. The output withholds their replies only if they
-//! had no effect, so an element or an `UNCERTAIN` takes the usual way to the client, and ends the wait.
+//! took nothing, so an element or an `UNCERTAIN` takes the usual way to the client, and ends the wait.
 
 use super::router::Router;
 use super::watch::Watches;
@@ -98,7 +98,10 @@ impl Blocking {
         }
         let replica = &context.server.replica;
         // After a fault, the waiter repeats the probe through the router, which reports it.
-        let read = |probe: &Command| replica.engine().read_local(probe, replica.read_time()).ok()?;
+        let read = |probe: &Command| {
+            replica.engine().check_version(probe).ok()?;
+            replica.engine().read_local(probe, replica.read_time()).ok()?
+        };
         let was_asleep = self.waiter.is_asleep();
         let step = self.waiter.advance(events, cx.waker(), read)?;
         if was_asleep {

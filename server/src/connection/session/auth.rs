@@ -127,6 +127,14 @@ impl Auth {
         needs().into_iter().try_for_each(|needs| user.check(&needs))
     }
 
+    /// Returns the error reply for a denial.
+    pub(crate) fn explain(&self, denial: &Denial) -> String {
+        match (denial, self.user()) {
+            (Denial::Command(_), Some(user)) => format!("NOPERM {}", denial.details(user.name())),
+            _ => denial.to_string(),
+        }
+    }
+
     /// Returns whether the user may send this command with any arguments. Many users lack nothing but channels.
     pub(crate) fn always_allows(&self, spec: &CommandSpec) -> bool {
         !spec.flags.has(Flags::PUBSUB) && self.user().is_some_and(|user| user.has_all_commands_and_keys())

@@ -2,31 +2,30 @@
 
 use super::auth::Auth;
 use crate::connection::pipeline::input::Input;
+use crate::context::ServerContext;
 use crate::net::Port;
 use crate::observability::info;
 use crate::redis::Hello;
 use crate::resp::{Frame, ProtocolVersion};
 
-const NEEDS_AUTH: &str = "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO AUTH \
-    <user> <pass> option can be used to authenticate the client and select the RESP protocol version at the same time";
+const NEEDS_AUTH: &str = "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO \
+    <proto> AUTH <user> <pass> option can be used to authenticate the client and select the RESP protocol version at \
+    the same time";
 
-/// Checks the credentials and options of `HELLO`. The error is the reply.
+/// Checks the credentials of `HELLO`. The error is the reply.
 pub(crate) fn check(hello: &Hello, auth: &mut Auth, input: &mut Input) -> Result<(), Frame> {
     let reply = hello.auth.as_ref().map_or(Frame::OK, |credentials| auth.authenticate(credentials, input));
     if reply != Frame::OK {
         return Err(reply);
     }
-    if let Some(error) = &hello.error {
-        return Err(Frame::error(error.to_string()));
-    }
     if auth.is_authenticated() { Ok(()) } else { Err(Frame::error(NEEDS_AUTH)) }
 }
 
 /// Returns the reply for the connection with this ID.
-pub(crate) fn reply(port: Port, version: ProtocolVersion, id: u64) -> Frame {
+pub(crate) fn reply(server: &ServerContext, port: Port, version: ProtocolVersion, id: u64) -> Frame {
     let mut fields = vec![
         ("server", Frame::bulk("redis")),
-        ("version", Frame::bulk(info::REDIS_VERSION)),
+        ("version", Frame::bulk(info::redis_version(server))),
         ("proto", Frame::Integer(version.number())),
         ("id", Frame::Integer(id as i64)),
     ];

@@ -1,6 +1,6 @@
 //! `INFO` on the Sentinel port. Every user may read it, so it describes only that port.
 
-use super::{REDIS_VERSION, SKINK_VERSION};
+use super::{SKINK_VERSION, redis_version};
 use crate::context::ServerContext;
 use crate::sentinel::Sentinel;
 use crate::sentinel::reply::Report;
@@ -10,7 +10,7 @@ use bytes::Bytes;
 pub(crate) fn info(server: &ServerContext, sentinel: &Sentinel, report: &Report<'_>, wanted: &[Bytes]) -> String {
     let counts = sentinel.admission.counts();
     let process = vec![
-        format!("redis_version:{REDIS_VERSION}"),
+        format!("redis_version:{}", redis_version(server)),
         format!("skink_version:{SKINK_VERSION}"),
         "redis_mode:sentinel".to_string(),
         format!("tcp_port:{}", sentinel.address.port()),

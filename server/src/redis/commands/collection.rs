@@ -59,6 +59,17 @@ impl ArgumentReader {
         self.end().map(|()| (keys, side, count))
     }
 
+    /// Takes a timeout in milliseconds.
+    pub(super) fn timeout_ms(&mut self) -> Result<u64, RequestError> {
+        /// Redis refuses a deadline that overflows, as this timeout's does at any time since 2004.
+        const TOO_LONG: i64 = i64::MAX - (1 << 40);
+        match self.integer().map_err(|_| invalid("timeout is not an integer or out of range"))? {
+            ..0 => Err(invalid("timeout is negative")),
+            TOO_LONG.. => Err(invalid("timeout is out of range")),
+            ms => Ok(ms as u64),
+        }
+    }
+
     /// Takes the seconds that a command may block. `None` is for ever.
     pub(super) fn timeout(&mut self) -> Result<Option<Duration>, RequestError> {
         let seconds = std::str::from_utf8(&self.required()?).ok().and_then(|text| text.parse::<f64>().ok());

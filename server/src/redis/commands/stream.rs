@@ -281,7 +281,8 @@ fn xread(mut reader: ArgumentReader, is_for_group: bool) -> Parsed {
     };
     while !option(&mut reader, "STREAMS") {
         if option(&mut reader, "BLOCK") {
-            timeout = Some(timeout_ms(&mut reader)?);
+            let ms = reader.timeout_ms()?;
+            timeout = Some((ms > 0).then(|| Duration::from_millis(ms)));
         } else if option(&mut reader, "COUNT") {
             count = or_all(or_zero(reader.integer()?));
         } else if reader.len() > 2 && reader.take_keyword("GROUP") {
@@ -293,7 +294,10 @@ fn xread(mut reader: ArgumentReader, is_for_group: bool) -> Parsed {
         }
     }
     if reader.len() % 2 == 1 {
-        return Err(invalid("Unbalanced XREAD list of streams: for each stream key an ID or '$' must be specified."));
+        let (name, id) = if is_for_group { ("xreadgroup", '>') } else { ("xread", '$') };
+        let text =
+            format!("Unbalanced '{name}' list of streams: for each stream key an ID or '{id}' must be specified.");
+        return Err(invalid(text));
     } else if is_for_group && names.is_none() {
         return Err(invalid("Missing GROUP option for XREADGROUP"));
     }
@@ -312,15 +316,6 @@ fn xread(mut reader: ArgumentReader, is_for_group: bool) -> Parsed {
     match timeout {
         Some(timeout) if may_wait => block(command(keys.clone()), Sources { keys, awaited, demand: count, timeout }),
         _ => execute(command(keys)),
-    }
-}
-
-fn timeout_ms(reader: &mut ArgumentReader) -> Checked<Option<Duration>> {
-    match reader.integer().map_err(|_| invalid("timeout is not an integer or out of range"))? {
-        ..0 => Err(invalid("timeout is negative")),
-        0 => Ok(None),
-        i64::MAX => Err(invalid("timeout is out of range")),
-        ms => Ok(Some(Duration::from_millis(ms as u64))),
     }
 }
 

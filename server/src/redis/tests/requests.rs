@@ -2,8 +2,7 @@
 
 use super::super::request::{ClientAttribute, CommandQuery, Credentials, Hello, Password};
 use super::super::{
-    AdminRequest, ConnectionRequest, ExportRequest, LocalRequest, Request, RequestError, ServerQuery, Shape, find,
-    parse,
+    AdminRequest, ConnectionRequest, ExportRequest, LocalRequest, Request, ServerQuery, Shape, find, parse,
 };
 use super::arguments;
 use crate::redis::StatementReply;
@@ -193,16 +192,6 @@ fn parses_connection_and_server_commands() {
                 version: Some(ProtocolVersion::Resp3),
                 auth: Some(credentials(Some("ann"))),
                 name: Some(key()),
-                error: None,
-            })),
-        ),
-        (
-            "HELLO 3 auth ann secret WHAT",
-            C::Hello(Box::new(Hello {
-                version: Some(ProtocolVersion::Resp3),
-                auth: Some(credentials(Some("ann"))),
-                name: None,
-                error: Some(RequestError::Other("Syntax error in HELLO option 'WHAT'".into())),
             })),
         ),
         ("AUTH secret", LocalRequest::Auth(credentials(None)).into()),
@@ -375,14 +364,14 @@ fn errors_have_redis_texts() {
         ("HELLO 1", "NOPROTO unsupported protocol version"),
         ("HELLO 4", "NOPROTO unsupported protocol version"),
         ("HELLO 3 AUTH user", "ERR Syntax error in HELLO option 'AUTH'"),
-        ("HELLO 3 WHAT", "ERR Syntax error in HELLO option 'WHAT'"),
+        ("HELLO 3 AUTH ann secret WHAT", "ERR Syntax error in HELLO option 'WHAT'"),
         ("HELLO 3 SETNAME \u{fc}", "ERR Client names cannot contain spaces, newlines or special characters."),
         ("AUTH a b c", syntax),
         ("SELECT a", not_an_integer),
         ("SELECT 2147483648", "ERR value is out of range, value must between -2147483648 and 2147483647"),
         ("CLIENT SETNAME a\nb", "ERR Client names cannot contain spaces, newlines or special characters."),
         ("CLIENT SETINFO lib-what a", "ERR Unrecognized option 'lib-what'"),
-        ("CLIENT SETINFO LIB-NAME a\tb", "ERR lib-name cannot contain spaces, newlines or special characters."),
+        ("CLIENT SETINFO LIB-NAME a\tb", "ERR LIB-NAME cannot contain spaces, newlines or special characters."),
         ("CLIENT NO-EVICT maybe", syntax),
         ("CLIENT STALE-READS maybe", syntax),
         ("WAIT a 1", not_an_integer),

@@ -1,6 +1,6 @@
 -- Turns Luau's globals into those of a Redis script, freezes them, and returns the function that runs a script.
 
-local native, version = ...
+local native = ...
 local translate = native.translate
 local error, rawget, rawlen, select, tonumber, type = error, rawget, rawlen, select, tonumber, type
 local floor, find, format, freeze, isfrozen = math.floor, string.find, string.format, table.freeze, table.isfrozen
@@ -126,11 +126,9 @@ end
 
 -- The Redis API.
 
-local major, minor, patch = version:match("(%d+)%.(%d+)%.(%d+)")
 redis = {
     LOG_DEBUG = 0, LOG_VERBOSE = 1, LOG_NOTICE = 2, LOG_WARNING = 3,
     REPL_NONE = 0, REPL_AOF = 1, REPL_SLAVE = 2, REPL_REPLICA = 2, REPL_ALL = 3,
-    REDIS_VERSION = version, REDIS_VERSION_NUM = major * 65536 + minor * 256 + patch,
 }
 server = redis
 

@@ -85,7 +85,7 @@ fn converts_for_resp2() {
         ("return setmetatable({}, {__index=error, __len=error})", "*0"),
         ("return redis.call('scalars')", "*4 +OK :1 $-1 :-7"),
         ("return {redis.call('map'), redis.call('pairs')}", "*2 *2 $1 a $3 1.5 *2 $1 a $3 1.5"),
-        ("return redis.call('echo', 0.1)", "$19 0.10000000000000001"),
+        ("return redis.call('echo', 0.1)", "$3 0.1"),
         ("return server.call('echo', 2^53)", "$16 9007199254740992"),
         ("return #redis.call('echo', '\\r\\n\\0\\255')", ":4"),
     ];
@@ -138,7 +138,7 @@ fn provides_the_redis_api_and_lua_5_1() {
         "redis.acl_check_cmd('get', 'public') and redis.acl_check_cmd('get', 'private') == false",
         "redis.replicate_commands() and pcall(redis.set_repl, redis.REPL_NONE) and not pcall(redis.set_repl, 4)",
         "pcall(redis.log, redis.LOG_WARNING, 'a', nil, 1) and not pcall(redis.log, 4, 'a')",
-        "redis.REDIS_VERSION_NUM == 0x70000",
+        "redis.REDIS_VERSION_NUM == 0x70200",
         "tostring(0.1 + 0.2) == '0.3' and tostring(1e14) == '1e+14' and 10 / 2 .. '' == '5'",
         "table.getn({1}) + math.mod(7, 4) + math.pow(2, 2) == 8 and string.gfind('ab', '.')() == 'a'",
         "('a-b'):gsub('%-', '%%%-%0') == 'a%--b'",
@@ -271,7 +271,7 @@ fn conversions_count_toward_the_memory_limit() {
 }
 
 fn reply(vm: &Vm, frame: &Frame) -> mlua::Result<()> {
-    to_lua::convert(&vm.lua, frame, Resp2, &mut BytesMut::new()).map(drop)
+    to_lua::convert(&vm.lua, frame, Resp2, ClusterVersion::NEWEST, &mut BytesMut::new()).map(drop)
 }
 
 fn decode(vm: &Vm, decoder: &str, input: &[u8]) -> mlua::Result<Value> {
@@ -286,8 +286,8 @@ fn the_allocator_stops_a_conversion_that_does_not_fit() {
     // Enough for a reservation, but not for that of a bomb.
     let large = 3 << 20;
     let bombs: [(usize, Bomb); 9] = [
-        (large, |vm, len| vm.environment.enter(&vm.lua, &[vec![0; len].into()], &[])),
-        (large, |vm, len| vm.environment.enter(&vm.lua, &[], &vec![Bytes::new(); len / 16])),
+        (large, |vm, len| vm.environment.enter(&vm.lua, ClusterVersion::NEWEST, &[vec![0; len].into()], &[])),
+        (large, |vm, len| vm.environment.enter(&vm.lua, ClusterVersion::NEWEST, &[], &vec![Bytes::new(); len / 16])),
         (large, |vm, len| reply(vm, &Frame::bulk(vec![0; len]))),
         (large, |vm, len| reply(vm, &Frame::Array(vec![Frame::bulk(vec![0; len])]))),
         (small, |vm, len| reply(vm, &Frame::Array(vec![Frame::OK; len / 32]))),
@@ -313,7 +313,7 @@ fn the_allocator_stops_a_conversion_that_does_not_fit() {
 #[test]
 fn garbage_of_a_long_conversion_stays_near_the_limit() {
     let conversions: [fn(&Vm) -> mlua::Result<()>; 2] = [
-        |vm| vm.environment.enter(&vm.lua, &[], &vec![Bytes::new(); 50_000]),
+        |vm| vm.environment.enter(&vm.lua, ClusterVersion::NEWEST, &[], &vec![Bytes::new(); 50_000]),
         |vm| reply(vm, &Frame::Array(vec![Frame::bulk(""); 50_000])),
     ];
     for convert in conversions {

@@ -137,7 +137,7 @@ fn bullmq_completes_every_job_while_each_replica_is_killed() {
 }
 
 #[test]
-#[ignore = "needs Node, npm and redis-server"]
+#[ignore = "needs Node, npm and redis72-server"]
 fn solo_bullmq_finishes_a_queue_imported_from_redis() {
     let _watchdog = Watchdog::minutes(10, "solo_bullmq_finishes_a_queue_imported_from_redis");
     let (redis, cluster) = (RedisServer::start(), Cluster::start(SMALL));

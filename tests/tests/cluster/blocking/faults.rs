@@ -72,7 +72,7 @@ fn waiter_is_served_by_a_replica_that_skips_the_push() {
         }
         cluster.network().heal();
         waiter.exchange("", "*2 l a");
-        consumer.exchange("", "-UNBLOCKED");
+        consumer.exchange("", "-NOGROUP");
         let log = || cluster.server(late).log();
         let skip = || ["hand-off complete", "installed checkpoint"].into_iter().find(|line| log().contains(line));
         wait_until("the push to be skipped", || skip().is_some(), log);

@@ -60,7 +60,7 @@ fn callers_replica_decides_the_permissions() {
         for user in ["app", &format!("only{replica}")] {
             wire.exchange(&format!("AUTH {user} secret; EVALSHA {set} 0 {replica}"), "+OK; +OK");
             for other in others(replica) {
-                wire.exchange(&format!("EVALSHA {set} 0 {other}"), "-ERR The user executing the script can't access");
+                wire.exchange(&format!("EVALSHA {set} 0 {other}"), "-ERR ACL failure in script: No permissions");
             }
         }
         wire.exchange("ACL LOG", "");

@@ -16,8 +16,8 @@ fn channel_rules_apply_to_requests_and_to_existing_subscriptions() {
         ["admin", "none", "app", "app", "app"].map(|user| login(server.wire(), user));
     none.exchange("PUBLISH news x; SUBSCRIBE a; UNSUBSCRIBE a; PUBSUB NUMPAT", "-NOPERM; -NOPERM; *3; :0");
     for request in ["PUBLISH b x", "SPUBLISH b x", "SUBSCRIBE a b", "SSUBSCRIBE b", "PSUBSCRIBE ab*"] {
-        app.exchange(request, "-NOPERM this user has no permissions to access one of the channels");
-        admin.exchange(&format!("ACL DRYRUN app {request}"), "this user has no permissions");
+        app.exchange(request, "-NOPERM No permissions to access a channel");
+        admin.exchange(&format!("ACL DRYRUN app {request}"), "User app has no permissions");
     }
     admin.exchange("ACL LOG 1", "*1 *20 count :1 reason channel context toplevel object ab* username app");
     assert!(admin.say("INFO stats").contains("acl_access_denied_channel:7"));

@@ -8,7 +8,7 @@ const WRONG: &[u8] = b"-WRONGPASS invalid username-password pair or user is disa
 const UNKNOWN: &[u8] = b"-NOAUTH Authentication required.\r\n";
 
 #[test]
-#[ignore = "needs redis-server"]
+#[ignore = "needs redis72-server"]
 fn authentication_replies_match_redis() {
     let _watchdog = Watchdog::minutes(5, "authentication_replies_match_redis");
     let folder = tempfile::tempdir().unwrap();
@@ -16,7 +16,7 @@ fn authentication_replies_match_redis() {
     let skink = Server::start(&["--password-file", passwords.to_str().unwrap()]);
     let redis = RedisServer::start_with(&["--requirepass", PASSWORD]);
     let (mut skink, mut redis) = (skink.wire(), redis.wire());
-    let requests: [&[&str]; 30] = [
+    let requests: [&[&str]; 29] = [
         &["GET", "k"],
         &["SET", "k"],
         &["NONSENSE", "k"],
@@ -40,7 +40,6 @@ fn authentication_replies_match_redis() {
         &["AUTH", "wrong"],
         &["GET", "k"],
         &["MULTI"],
-        &["AUTH", "wrong"],
         &["AUTH", "default", PASSWORD],
         &["EXEC"],
         &["RESET"],
@@ -55,6 +54,8 @@ fn authentication_replies_match_redis() {
         let (ours, theirs) = (skink.reply(), redis.reply());
         assert_eq!(ours.escape_ascii().to_string(), theirs.escape_ascii().to_string(), "{words:?}");
     }
+    // Redis leaves this error out of its reply.
+    skink.exchange("MULTI; AUTH wrong; EXEC", "+OK; +QUEUED; *1 -WRONGPASS");
 }
 
 #[test]

@@ -7,7 +7,7 @@ use skink_tests::Watchdog;
 
 const ADMIN: &str = "user admin on >admin ~* &* +@all\n";
 const CALL: &str = "EVAL return(redis.call(unpack(ARGV))) 0";
-const DENIED: &str = "-ERR The user executing the script can't";
+const DENIED: &str = "-ERR ACL failure in script";
 
 #[test]
 fn scripts_have_the_current_permissions_of_their_caller() {

@@ -160,7 +160,7 @@ fn every_type_moves_in_and_out_without_a_write_to_the_source() {
 }
 
 #[test]
-#[ignore = "needs redis-server"]
+#[ignore = "needs redis72-server"]
 fn comparison_reports_each_kind_of_difference() {
     let _watchdog = Watchdog::minutes(5, "comparison_reports_each_kind_of_difference");
     let stream = "XADD ? 1 f v; XADD ? 2 f v; XGROUP CREATE ? g 0; XREADGROUP GROUP g c COUNT 1 STREAMS ? >";
@@ -206,7 +206,7 @@ fn comparison_reports_each_kind_of_difference() {
 }
 
 #[test]
-#[ignore = "needs redis-server"]
+#[ignore = "needs redis72-server"]
 fn keys_may_expire_at_any_step() {
     let _watchdog = Watchdog::minutes(5, "keys_may_expire_at_any_step");
     let (source, skink) = (RedisServer::start(), Server::start(&[]));
@@ -255,7 +255,7 @@ fn what_cannot_be_copied_is_reported_by_key() {
 }
 
 #[test]
-#[ignore = "needs redis-server"]
+#[ignore = "needs redis72-server"]
 fn interruptions_leave_no_staging_keys() {
     let _watchdog = Watchdog::minutes(5, "interruptions_leave_no_staging_keys");
     let (source, skink) = (RedisServer::start(), Server::start(&[]));
@@ -273,7 +273,7 @@ fn interruptions_leave_no_staging_keys() {
 }
 
 #[test]
-#[ignore = "needs redis-server"]
+#[ignore = "needs redis72-server"]
 fn kind_of_source_and_credentials_are_checked() {
     let _watchdog = Watchdog::minutes(5, "kind_of_source_and_credentials_are_checked");
     let password = tempfile::NamedTempFile::new().unwrap();
@@ -299,10 +299,10 @@ fn kind_of_source_and_credentials_are_checked() {
 }
 
 #[test]
-#[ignore = "needs redis-server"]
+#[ignore = "needs redis72-server"]
 fn unreachable_databases_and_hidden_writes_are_reported() {
     let _watchdog = Watchdog::minutes(5, "unreachable_databases_and_hidden_writes_are_reported");
-    let source = RedisServer::start_program("redis-server", &["--rename-command", "SELECT", "choose"]);
+    let source = RedisServer::start_with(&["--rename-command", "SELECT", "choose"]);
     let (skink, from) = (Server::start(&[]), address(&source));
     execute(source.wire(), "SET a 1; SAVE");
     let wire = std::sync::Mutex::new(Some(source.wire()));

@@ -91,6 +91,8 @@ impl Pair {
     fn may_send(&self, words: &Words) -> bool {
         let is_excluded = match (name(words).as_str(), words.get(1).map(Vec::as_slice)) {
             ("client", Some(b"NO-EVICT")) | ("slowlog", Some(b"RESET")) => true,
+            // Redis leaves the error for a wrong password out of the reply to `EXEC`.
+            ("auth", _) => words.len() == 3,
             (name, _) => ["hello", "wait", "bgsave", "dbsize", "scan", "keys"].contains(&name),
         };
         self.queued.is_none() || !is_excluded
@@ -272,7 +274,7 @@ fn compare(names: &[&str], version: &str, route: Route, redis: &RedisServer, ski
 }
 
 #[test]
-#[ignore = "needs redis-server"]
+#[ignore = "needs redis72-server"]
 fn replies_match_redis_byte_for_byte() {
     let test = "replies_match_redis_byte_for_byte";
     let _watchdog = Watchdog::minutes(5, test);
@@ -287,7 +289,7 @@ fn replies_match_redis_byte_for_byte() {
 }
 
 #[test]
-#[ignore = "needs redis-server"]
+#[ignore = "needs redis72-server"]
 fn commands_in_scripts_match_redis() {
     let test = "commands_in_scripts_match_redis";
     let _watchdog = Watchdog::minutes(5, test);
@@ -298,7 +300,7 @@ fn commands_in_scripts_match_redis() {
 
 /// These commands have so many cases that they need a run of their own, on keys that mostly exist.
 #[test]
-#[ignore = "needs redis-server"]
+#[ignore = "needs redis72-server"]
 fn computing_commands_match_redis() {
     let test = "computing_commands_match_redis";
     let _watchdog = Watchdog::minutes(5, test);
@@ -378,7 +380,7 @@ fn every_shared_command_is_compared() {
     let _watchdog = Watchdog::minutes(5, "every_shared_command_is_compared");
     let server = Server::start(&[]);
     let all: Vec<String> = redis::cmd("COMMAND").arg("LIST").query(&mut server.connect()).unwrap();
-    // Skip Skink's own commands, those that describe the server, QUIT, and those that Redis 7.0 lacks.
+    // Skip Skink's own commands, those that describe the server, QUIT, and those that Redis 7.2 lacks.
     let left_out =
         ["create", "read", "update", "delete", "statement", "checkpoint", "replica", "upgrade", "delex", "cluster"];
     let left_out = [

@@ -35,7 +35,7 @@ fn frames(wire: &mut Wire, line: &str) -> Vec<String> {
 }
 
 #[test]
-#[ignore = "needs redis-server"]
+#[ignore = "needs redis72-server"]
 fn pubsub_matches_redis() {
     let _watchdog = Watchdog::minutes(5, "pubsub_matches_redis");
     let mut random = StdRng::seed_from_u64(seed("pubsub_matches_redis"));

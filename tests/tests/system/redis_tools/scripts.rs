@@ -16,11 +16,10 @@ pub(super) enum Route {
 }
 
 impl Route {
-    /// Redis 7.0 refuses some blocking commands in a script, whereas Skink runs them without waiting.
+    /// Redis refuses the option `BLOCK` in a script, whereas Skink ignores it.
     pub(super) fn uses_script(self, words: &[impl AsRef<[u8]>]) -> bool {
         let flags = table::lookup(words[0].as_ref()).map_or(Flags::NONE, |spec| spec.flags);
-        let has = |option: &[u8]| words.iter().any(|word| word.as_ref() == option);
-        let may_block = flags.has(Flags::BLOCKING) && (has(b"BLOCK") || !has(b"STREAMS"));
+        let may_block = words.iter().any(|word| word.as_ref() == b"BLOCK");
         self == Route::Script && (flags.has(Flags::WRITE) || flags.has(Flags::READ_ONLY)) && !may_block
     }
 
@@ -68,6 +67,10 @@ EVAL "local arg = {'function(...)', [=[function(...)]]]=]} -- function(\nreturn 
 EVAL "return {'\x001', \"'\x00\", '\\\x00', '\\\\\x00', '\\'\x00', '\\1\x00', '\\x41\\u0041\\z \\\\x'}" 0
 EVAL "return {[[\x001\\n\"]], [==[\r\n\x00]]\r\n\n\r\r--]==], type[[\n]], [[]]}" 0
 EVAL "return 1 -- '\x00\n + 1 --[=[\x00]]\n]=] + 1 --[\x00\r + 1" 0; SCRIPT LOAD "return '\x00'"
+EVAL "for i, n in ipairs(ARGV) do ARGV[i] = redis.call('ECHO', n * 1) end return ARGV" 0 -0 1e8 4e18 5e18 1e-6 1e-7
+ZADD f 12345.1234567 a .00012345 b 12345678901230000000 c 123456789011e8 d; ZRANGE f 0 -1 WITHSCORES; ZSCAN f 0
+WAITAOF 2 0 0; WAITAOF x 0 0; WAITAOF 0 -1 0; WAITAOF 0 0 -1; CLIENT SETINFO Lib-Ver 'a b'; CLIENT NO-TOUCH x
+ACL DRYRUN app GET b; ACL DRYRUN app DEL a; ACL DRYRUN app PUBLISH c x
 $CALL PUBSUB NUMSUB c; $CALL PUBSUB CHANNELS; $CALL PUBSUB NUMPAT; $CALL SLOWLOG RESET; $CALL CLIENT NO-EVICT x
 $CALL; $CALL nonsense; $CALL GET; $CALL SET k v x; $CALL OBJECT x; $CALL OBJECT; $CALL OBJECT ENCODING
 $CALL MULTI; $CALL EXEC; $CALL WATCH k; $CALL SUBSCRIBE c; $CALL EVAL return 0; $CALL SCRIPT FLUSH; $CALL AUTH x
@@ -78,7 +81,7 @@ $CALL HGETALL h; $CALL SMEMBERS s; $CALL ZRANGE z 0 1 WITHSCORES; $CALL XREAD ST
 $RESP3 HGETALL h; $RESP3 SMEMBERS s; $RESP3 ZRANGE z 0 1 WITHSCORES; $RESP3 XREAD STREAMS x 0; $RESP3 MGET k none k
 $RESP3 ZSCORE z m; $RESP3 LPOP none 1; $RESP3 HRANDFIELD h 1 WITHVALUES; $RESP3 ZPOPMIN z 1; $RESP3 SISMEMBER s m
 SADD s 10 9 z a; $CALL SORT s BY nosort; $CALL SORT_RO s BY nosort DESC LIMIT 1 2; $CALL SORT l BY nosort DESC
-$CALL BLMPOP 0 1 l LEFT; $CALL BLMPOP 0 1 none LEFT; $CALL BZMPOP 0 1 none MIN
+OBJECT ENCODING s; OBJECT ENCODING l; $CALL BLMPOP 0 1 l LEFT; $CALL BLMPOP 0 1 none LEFT; $CALL BZMPOP 0 1 none MIN
 EVAL "redis.call('SELECT', 1) return redis.call('SET', 'k', 'one')" 0; GET k; SELECT 1; $CALL GET k; SELECT 0
 EVAL "redis.call('SET', 'e', 1, 'PX', 1) for i = 1, 2e5 do end return redis.call('GETDEL', 'e')" 0
 EVAL_RO "return redis.call('GET', 'k')" 0; EVAL_RO "return redis.call('DEL', 'none')" 0
@@ -109,7 +112,7 @@ fn replies(wire: &mut Wire, line: &str, then: fn(&mut Wire)) -> Vec<String> {
 }
 
 #[test]
-#[ignore = "needs redis-server"]
+#[ignore = "needs redis72-server"]
 fn scripts_match_redis() {
     let _watchdog = Watchdog::minutes(5, "scripts_match_redis");
     let mut users = tempfile::NamedTempFile::new().unwrap();
@@ -122,13 +125,16 @@ fn scripts_match_redis() {
             wire.say(hello);
             REQUESTS.lines().flat_map(|line| replies(&mut wire, line, |_| ())).collect::<Vec<_>>()
         });
+        // The leader, which runs the script, has only the user's rules.
+        let theirs: Vec<_> =
+            theirs.iter().map(|reply| reply.replace("script: User app", "script: this user")).collect();
         let differences: Vec<_> = theirs.iter().zip(&ours).filter(|(theirs, ours)| theirs != ours).collect();
         assert!(differences.is_empty(), "{hello}: Redis and Skink: {differences:#?}");
     }
 }
 
 #[test]
-#[ignore = "needs redis-server"]
+#[ignore = "needs redis72-server"]
 fn scripts_may_call_what_redis_allows() {
     let _watchdog = Watchdog::minutes(5, "scripts_may_call_what_redis_allows");
     let (redis, skink) = (RedisServer::start(), Server::start(LONG_TIMEOUT));
@@ -138,13 +144,11 @@ fn scripts_may_call_what_redis_allows() {
         let info = theirs.words();
         // The flags are the third array of the reply. A command that Redis lacks has none.
         let Some(flags) = info.split('*').nth(3) else { continue };
-        // Redis allows these since 7.2, and does not wait.
-        let may_block = spec.flags.has(Flags::BLOCKING) || spec.name == "wait";
         let mut words: Vec<_> = spec.name.split('|').collect();
         words.resize(spec.arity.unsigned_abs() as usize, "0");
         let reply = ours.say(&format!("EVAL return(redis.pcall(unpack(ARGV))) 0 {}", words.join(" ")));
         let is_refused = reply.contains("not allowed from script");
-        assert_eq!(is_refused, flags.contains("+noscript") && !may_block, "{}: {reply:.200}", spec.name);
+        assert_eq!(is_refused, flags.contains("+noscript"), "{}: {reply:.200}", spec.name);
     }
     let api = "local t = {} for name in pairs(redis) do t[#t + 1] = name end table.sort(t) return t";
     assert_eq!(eval(&mut ours, api), eval(&mut theirs, api));
@@ -190,7 +194,7 @@ const PARTS: &[&str] = &[
 ];
 
 #[test]
-#[ignore = "needs redis-server"]
+#[ignore = "needs redis72-server"]
 fn mixed_pipelines_match_redis() {
     let test = "mixed_pipelines_match_redis";
     let _watchdog = Watchdog::minutes(5, test);

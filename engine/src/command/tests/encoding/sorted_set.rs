@@ -23,6 +23,7 @@ pub(super) fn sorted_set() -> Vec<SortedSetCommand> {
         Op::Scores(keys()),
         Op::Rank { member: member(), order },
         Op::Count(Selection::Members([Edge::After(member()), Edge::End].into())),
+        Op::RankWithScore { member: member(), order },
         Op::Length,
         Op::Random { sample: SAMPLE, with_scores: true },
         Op::Scan(scan()),

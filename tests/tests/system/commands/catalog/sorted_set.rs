@@ -23,7 +23,7 @@ pub(super) const SORTED_SETS: &[(&str, &str)] = &[
     ("ZREVRANGE z 0 1", r#"["x" "h"]"#),
     ("ZRANGEBYSCORE z -inf -0", r#"["a" "b"]"#),
     ("ZREVRANGEBYSCORE z 3 (2", r#"["e"]"#),
-    ("ZSCAN z 0 MATCH c", r#"["0" ["c" "0.10000000000000001"]]"#),
+    ("ZSCAN z 0 MATCH c", r#"["0" ["c" "0.1"]]"#),
     ("ZRANGESTORE z2 z -2 -1", ":2"),
     ("ZUNION 2 z1 z2", r#"["h" "x"]"#),
     ("ZINTER 2 z1 z2", r#"["x"]"#),

@@ -11,7 +11,7 @@ pub(super) const STREAMS: &[(&str, &str)] = &[
     ("XREAD STREAMS stream $", "nil"),
     ("XGROUP SETID stream g $", "+OK"),
     ("XREADGROUP GROUP g c STREAMS stream >", "nil"),
-    ("XGROUP CREATECONSUMER stream g c", ":1"),
+    ("XGROUP CREATECONSUMER stream g c", ":0"),
     ("XCLAIM stream g c 0 1-0 1-5 FORCE JUSTID", r#"["1-0" "1-5"]"#),
     ("XPENDING stream g", r#"[:2 "1-0" "1-5" [["c" "2"]]]"#),
     ("XDEL stream 1", ":1"),

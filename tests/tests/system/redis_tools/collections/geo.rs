@@ -74,7 +74,7 @@ fn store_distances(pair: &mut Pair, words: &[String]) {
 }
 
 #[test]
-#[ignore = "needs redis-server"]
+#[ignore = "needs redis72-server"]
 fn geo_matches_redis() {
     compare("geo_matches_redis", &FAMILY);
 }

@@ -32,7 +32,7 @@ pub(super) const FAMILY: Family = Family {
 };
 
 #[test]
-#[ignore = "needs redis-server"]
+#[ignore = "needs redis72-server"]
 fn hashes_match_redis() {
     compare("hashes_match_redis", &FAMILY);
 }

@@ -13,7 +13,7 @@ pub(super) const FAMILY: Family = Family {
 };
 
 #[test]
-#[ignore = "needs redis-server"]
+#[ignore = "needs redis72-server"]
 fn hyperloglogs_match_redis() {
     compare("hyperloglogs_match_redis", &FAMILY);
 }
@@ -24,7 +24,7 @@ fn get(wire: &mut Wire) -> Vec<u8> {
 }
 
 #[test]
-#[ignore = "needs redis-server"]
+#[ignore = "needs redis72-server"]
 fn values_move_between_redis_and_skink() {
     let test = "values_move_between_redis_and_skink";
     let _watchdog = Watchdog::minutes(5, test);

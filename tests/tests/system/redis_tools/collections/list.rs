@@ -1,6 +1,6 @@
 //! Lists.
 
-use super::{Family, compare};
+use super::{Family, call, compare};
 
 pub(super) const FAMILY: Family = Family {
     forms: &[
@@ -25,11 +25,18 @@ pub(super) const FAMILY: Family = Family {
     fill: "LPUSH|RPUSH <key> { <member> }",
     read_all: &["LRANGE <key> 0 -1"],
     word: |it, _| it.word("0.002|0.002|0.002|2e-3|-1|x"),
+    // In a small list, Redis truncates the index of `LSET` to 32 bits.
+    special: |words| match words {
+        [name, _, index, _] if name == "LSET" && index.len() > 10 => {
+            Some(|pair, words| assert!(call(&mut pair.skink, words).is_error()))
+        }
+        _ => None,
+    },
     ..Family::PLAIN
 };
 
 #[test]
-#[ignore = "needs redis-server"]
+#[ignore = "needs redis72-server"]
 fn lists_match_redis() {
     compare("lists_match_redis", &FAMILY);
 }

@@ -43,7 +43,7 @@ fn pop(pair: &mut Pair, words: &[String]) {
 }
 
 #[test]
-#[ignore = "needs redis-server"]
+#[ignore = "needs redis72-server"]
 fn sets_match_redis() {
     compare("sets_match_redis", &FAMILY);
 }

@@ -33,7 +33,7 @@ pub(super) const FAMILY: Family = Family {
 };
 
 #[test]
-#[ignore = "needs redis-server"]
+#[ignore = "needs redis72-server"]
 fn sort_matches_redis() {
     compare("sort_matches_redis", &FAMILY);
 }

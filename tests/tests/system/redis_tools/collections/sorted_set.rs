@@ -1,6 +1,7 @@
 //! Sorted sets. Ranges of members are a family of their own, because they need equal scores.
 
 use super::{Family, Generator, Value, compare};
+use skink_engine::command::{ClusterVersion, Double};
 
 pub(super) const FAMILY: Family = Family {
     forms: &[
@@ -11,6 +12,7 @@ pub(super) const FAMILY: Family = Family {
         "ZINCRBY <key> <score> <member>",
         "ZREM|ZMSCORE <key> { <member> }",
         "ZSCORE|ZRANK|ZREVRANK <key> <member>",
+        "ZRANK|ZREVRANK <key> <member> WITHSCORE",
         "ZCARD <key>",
         "ZCOUNT|ZREMRANGEBYSCORE <key> <bound> <bound>",
         "ZREMRANGEBYRANK <key> <index> <index>",
@@ -67,12 +69,16 @@ fn word(it: &mut Generator, kind: &str) -> String {
     }
 }
 
-/// Depending on its encoding, Redis keeps the sign of zero, and `ZSCAN` shows a large integer without an exponent.
+/// Depending on its encoding, Redis keeps the sign of zero, and `ZSCAN` shows 17 digits. Elsewhere, its
+/// algorithm sometimes misses the shortest or the closest digits.
 fn normalize(words: &[String], reply: &mut Value) {
     match reply {
         Value::Text(_, text) if text == "-0" => *text = "0".into(),
-        Value::Text(_, text) if words[0] == "ZSCAN" && text.contains("e+1") => {
-            *text = format!("{:.0}", text.parse::<f64>().unwrap());
+        Value::Text('$' | ',', text)
+            if (words[0] == "ZSCAN" || text.len() >= 17)
+                && let Ok(number) = text.parse() =>
+        {
+            *text = Double(number).text(ClusterVersion::NEWEST).escape_ascii().to_string();
         }
         Value::Many(_, all) => all.iter_mut().for_each(|reply| normalize(words, reply)),
         _ => {}
@@ -80,13 +86,13 @@ fn normalize(words: &[String], reply: &mut Value) {
 }
 
 #[test]
-#[ignore = "needs redis-server"]
+#[ignore = "needs redis72-server"]
 fn sorted_sets_match_redis() {
     compare("sorted_sets_match_redis", &FAMILY);
 }
 
 #[test]
-#[ignore = "needs redis-server"]
+#[ignore = "needs redis72-server"]
 fn ranges_of_members_match_redis() {
     compare("ranges_of_members_match_redis", &EQUAL_SCORES);
 }

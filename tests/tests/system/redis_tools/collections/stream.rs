@@ -48,15 +48,12 @@ pub(super) const FAMILY: Family = Family {
     normalize: |_, words, reply| {
         if ["XINFO", "XPENDING"].contains(&&*words[0]) {
             round_times(reply);
-        } else if reply.texts() == ["ERR Elements are too large to be stored"] {
-            // Redis sometimes reports this by mistake when a millisecond has no sequence numbers left.
-            let error = "ERR The ID specified in XADD is equal or smaller than the target stream top item";
-            *reply = Value::Text('-', error.into());
         }
     },
     special: |words| match &*words[0] {
         "XADD" if words.contains(&"*".into()) => Some(automatic_id),
         "XTRIM" if words.contains(&"~".into()) => Some(approximate_trim),
+        "XSETID" => Some(set_id),
         _ => None,
     },
 };
@@ -88,7 +85,9 @@ fn round_times(reply: &mut Value) {
         let [Value::Text(_, name), Value::Text(':', number)] = &mut all[at - 1..=at] else { continue };
         if name.starts_with("radix-tree") {
             number.clear();
-        } else if is_delivery || name == "idle" || name == "seen-time" {
+        } else if is_delivery
+            || ["idle", "inactive", "seen-time", "active-time"].contains(&name.as_str()) && number != "-1"
+        {
             let (ms, now_ms) = (number.parse::<u64>().unwrap(), now_ms());
             *number = format!("{} {}", ms > now_ms / 2, (ms.min(ms.abs_diff(now_ms)) + DAY_MS / 2) / DAY_MS);
         }
@@ -117,8 +116,17 @@ fn approximate_trim(pair: &mut Pair, words: &[String]) {
     }
 }
 
+/// Unlike Redis, Skink accepts an id below the highest deleted one.
+fn set_id(pair: &mut Pair, words: &[String]) {
+    let redis = call(&mut pair.redis, words);
+    if !redis.texts()[0].ends_with("current max_deleted_entry_id") {
+        let skink = call(&mut pair.skink, words);
+        pair.assert_same(&[redis, skink]);
+    }
+}
+
 #[test]
-#[ignore = "needs redis-server"]
+#[ignore = "needs redis72-server"]
 fn streams_match_redis() {
     compare("streams_match_redis", &FAMILY);
 }

@@ -70,6 +70,8 @@ pub struct ServerContext {
     pub warning_limiter: LogLimiter,
     /// The number of calls of this replica's clients that exceeded a limit or were killed.
     pub(crate) aborted_calls: AtomicU64,
+    /// The bytes of the Lua heap after the last round at this replica.
+    pub(crate) lua_memory: AtomicU64,
     /// Rate limiter for log lines about them.
     pub(crate) abort_limiter: LogLimiter,
     /// Whether the last `BGSAVE` failed. Each pending `BGSAVE` holds a clone, so the reference count tracks them.

@@ -240,6 +240,7 @@ pub fn start_reporting(config: ServerConfig, on_waiting: fn()) -> Result<Running
         slow_log: SlowLog::default(),
         warning_limiter: LogLimiter::default(),
         aborted_calls: 0.into(),
+        lua_memory: 0.into(),
         abort_limiter: LogLimiter::default(),
         access,
         throttle,

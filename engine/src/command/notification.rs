@@ -1,7 +1,8 @@
 //! Keyspace notifications, as in <https://redis.io/docs/latest/develop/pubsub/keyspace-notifications/>.
 //!
 //! Only the flags are replicated. Every replica derives the same events while it evaluates a command, and they travel
-//! with its effects, like the messages that it publishes. They cost no budget, so the flags never change the state.
+//! with its effects, like the messages that it publishes. They cost no budget, so the flags never change what a logged
+//! command does. A large call logs them, so they count toward its limits.
 
 use super::Publish;
 use crate::key::KeyBuf;

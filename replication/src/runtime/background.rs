@@ -354,9 +354,12 @@ impl Worker {
                         false => self.checkpoint_time = Some(info.duration),
                     }
                 }
-                self.shared.statistics.checkpoints.fetch_add(1, Ordering::Relaxed);
+                let statistics = &self.shared.statistics;
+                statistics.last_checkpoint_seconds.store(info.duration.as_secs(), Ordering::Relaxed);
+                statistics.commands_at_checkpoint.store(statistics.commands.load(Ordering::Relaxed), Ordering::Relaxed);
+                statistics.checkpoints.fetch_add(1, Ordering::Relaxed);
                 let now_ms = engine.environment().clock.now_ms();
-                self.shared.statistics.last_checkpoint_ms.store(now_ms, Ordering::Relaxed);
+                statistics.last_checkpoint_ms.store(now_ms, Ordering::Relaxed);
                 Ok(*info)
             }
             Err(fault) => {

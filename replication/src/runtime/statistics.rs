@@ -42,6 +42,10 @@ pub struct Statistics {
     pub instance: AtomicU64,
     /// When the last checkpoint completed, in milliseconds since 1970.
     pub last_checkpoint_ms: AtomicU64,
+    /// How long it took, in seconds.
+    pub last_checkpoint_seconds: AtomicU64,
+    /// The value of `commands` when it completed.
+    pub commands_at_checkpoint: AtomicU64,
     /// [`Node::checkpoint_stall`](crate::node::Node::checkpoint_stall), in microseconds.
     pub checkpoint_stall_us: AtomicU64,
     /// Approximate time for which this replica, as leader, throttled writes because a member lagged, in milliseconds.

@@ -78,6 +78,10 @@ fn sections(server: &ServerContext) -> Vec<(&'static str, Fields)> {
     let path = |path: Option<PathBuf>| path.unwrap_or_default().to_string_lossy().replace(['\r', '\n'], " ");
     let supervisor = if std::env::var_os("NOTIFY_SOCKET").is_some() { "systemd" } else { "no" };
     let blocking_keys = server.waiters.lock().key_count();
+    let saved_commands = statistics.commands_at_checkpoint.load(Ordering::Relaxed);
+    let changes = statistics.commands.load(Ordering::Relaxed).saturating_sub(saved_commands);
+    let has_saved = statistics.checkpoints.load(Ordering::Relaxed) > 0;
+    let save_seconds = if has_saved { count(&statistics.last_checkpoint_seconds) } else { "-1".into() };
     let mut all = vec![
         (
             "Server",
@@ -125,6 +129,8 @@ fn sections(server: &ServerContext) -> Vec<(&'static str, Fields)> {
                 ("rdb_bgsave_in_progress", u8::from(Arc::strong_count(&server.saving) > 1).to_string()),
                 ("rdb_last_bgsave_status", if has_failed { "err" } else { "ok" }.to_string()),
                 ("rdb_last_save_time", last_save(server).to_string()),
+                ("rdb_last_bgsave_time_sec", save_seconds),
+                ("rdb_changes_since_last_save", changes.to_string()),
                 ("rdb_saves", count(&statistics.checkpoints)),
                 ("aof_enabled", "1".to_string()),
                 ("aof_last_write_status", if replica.is_stalled() { "err" } else { "ok" }.to_string()),
@@ -253,6 +259,7 @@ fn memory(server: &ServerContext) -> Fields {
     let (engine, system) = (server.replica.engine(), process::system_memory());
     let (own, all) = process::resident_memory();
     let peak = server.samples.lock().record_memory(own);
+    let lua = server.lua_memory.load(Ordering::Relaxed);
     let buffers = server.clients.measure(|usage| usage.input_bytes + usage.queued_bytes + usage.output_bytes);
     vec![
         ("used_memory", own.to_string()),
@@ -262,6 +269,8 @@ fn memory(server: &ServerContext) -> Fields {
         ("used_memory_peak", peak.to_string()),
         ("used_memory_peak_human", human(peak)),
         ("used_memory_peak_perc", format!("{:.2}%", 100.0 * own as f64 / peak.max(1) as f64)),
+        ("used_memory_lua", lua.to_string()),
+        ("used_memory_lua_human", human(lua)),
         ("total_system_memory", system.to_string()),
         ("total_system_memory_human", human(system)),
         ("mem_clients_normal", buffers.sum::<usize>().to_string()),

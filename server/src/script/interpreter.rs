@@ -18,6 +18,7 @@ use skink_replication::constants::sizes::MAX_CALL_LEN;
 use std::collections::HashMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// The parsed permissions of callers are forgotten when there are this many.
 const MAX_USERS: usize = 1024;
@@ -58,6 +59,9 @@ impl Interpreter {
             let ending = catch_unwind(run).unwrap_or_else(|_| Err("internal error; see the leader's log".into()));
             ending.unwrap_or_else(|why| Ending::Refuse(Refusal::Rejected(format!("the script had no effect: {why}"))))
         }) {}
+        if let Ok(server) = self.environment.server() {
+            server.lua_memory.store(idle_vm.as_ref().map_or(0, Vm::used_memory) as u64, Ordering::Relaxed);
+        }
     }
 
     fn run_call(

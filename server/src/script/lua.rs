@@ -87,6 +87,11 @@ impl Vm {
         create().map_err(|error| format!("ERR cannot start the Lua VM: {error}"))
     }
 
+    /// Returns the bytes of the heap.
+    pub fn used_memory(&self) -> usize {
+        self.lua.used_memory()
+    }
+
     /// From now on, running code aborts as soon as `flag` is set.
     pub fn set_cancel_flag(&mut self, flag: Arc<AtomicBool>) {
         self.limits.set_cancel_flag(flag);

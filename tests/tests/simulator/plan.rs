@@ -115,7 +115,7 @@ impl Plan {
             collections,
             scripts: matches!(seed % 17, 4..12) && is_usual || rules == Rules::without(&[Rule::GuardRounds]),
             large_calls: matches!(seed % 17, 8..12) && is_usual,
-            notifications: seed % 31 % 3 == 0 && is_usual,
+            notifications: (seed % 31).is_multiple_of(3) && is_usual,
             // A flush deletes jobs, and runs with collections are the slowest already.
             queues: seed % 29 % 2 == 1 && is_usual && !flushes && !collections || is_about_jobs,
             retention: (seed % 23 == 2 && is_usual && !loses_syncs).then_some(RETENTION),

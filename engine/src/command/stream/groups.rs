@@ -149,7 +149,7 @@ impl<'a> Group<'a> {
     }
 
     /// From cluster version 7, creates a consumer that asks for entries, even if it gets none. A known consumer stays
-    /// unchanged, so that polling writes nothing.
+    /// unchanged, so that polling changes no record.
     pub(super) fn register_consumer(&mut self, cx: &mut Evaluation<'_>, name: &[u8]) -> Evaluated<()> {
         if cx.version() >= V7 && self.consumer(cx, name)?.is_none() {
             self.see_consumer(cx, name, Activity::Attempt)?;

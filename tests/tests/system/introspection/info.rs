@@ -11,9 +11,9 @@ const OMITTED: &[&str] = &[
     "reads_processed writes_processed reply_buffer_ clients_in_timeout_table _on_nokey",
     "expired_stale_perc expired_time_cap_ expire_cycle_",
     // Its allocator, and the accounting of a heap that holds the data.
-    "allocator defrag fragmentation overhead _dataset _startup lazyfree _memory_lua _memory_vm_ _memory_scripts",
+    "allocator defrag fragmentation overhead _dataset _startup lazyfree _memory_vm_ _memory_scripts",
     // Forks, RDB files and AOF rewrites.
-    "fork _cow_ _children current_save_ rdb_changes_ bgsave_time_ rdb_last_load_ rewrite mem_aof_buffer",
+    "fork _cow_ _children current_save_ current_bgsave_time_ rdb_last_load_ rewrite mem_aof_buffer",
     // Its replication.
     "master_ slave repl_ _replication_ sync_ unexpected_error_replies",
     // Features that Skink lacks.
@@ -62,4 +62,18 @@ fn info_follows_the_process_and_its_clients() {
     server.kill9();
     server.restart();
     assert_ne!(fields(&mut server.wire())["run_id"], before["run_id"]);
+}
+
+#[test]
+fn info_follows_scripts_and_checkpoints() {
+    let _watchdog = Watchdog::minutes(5, "info_follows_scripts_and_checkpoints");
+    let server = Server::start(&[]);
+    let mut wire = server.wire();
+    assert_eq!(fields(&mut wire)["used_memory_lua"], "0");
+    wire.exchange("EVAL return(1) 0", ":1");
+    server.wait_for_info("used_memory_lua", |bytes| bytes > 0);
+    server.wait_for_info("rdb_changes_since_last_save", |count| count > 0);
+    wire.exchange("SAVE", "+OK");
+    server.wait_for_info("rdb_changes_since_last_save", |count| count == 0);
+    assert_ne!(fields(&mut wire)["rdb_last_bgsave_time_sec"], "-1");
 }

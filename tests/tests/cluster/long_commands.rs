@@ -15,7 +15,7 @@ fn commands_near_the_limits_cause_no_election() {
     let _watchdog = Watchdog::minutes(10, "commands_near_the_limits_cause_no_election");
     // A slow WAL write does cause an election, so keep the disk out of this.
     let disk = SmallDisk::mount(8 << 10);
-    let options = ["--segments", "16", "--request-timeout-ms", "60000"];
+    let options = ["--segments", "16", "--request-timeout-ms", "60000", "--script-timeout-ms", "300000"];
     let cluster = Cluster::start_on(&options, |_: &Path, replica| disk.path(&format!("data-{replica}")));
     let mut wire = cluster.wire(cluster.leader());
     for start in (0..ELEMENTS).step_by(PART) {
@@ -27,10 +27,8 @@ fn commands_near_the_limits_cause_no_election() {
     let before = elections();
     for (command, reply) in [
         ("SUNIONSTORE union set", ":1000000"),
-        (
-            "SUNIONSTORE union set set set set set set set set set set",
-            "-ERR the command or transaction needs more than",
-        ),
+        // This exceeds the work of a logged command, so the leader drafts it and logs its records.
+        ("SUNIONSTORE union set set set set set set set set set set", ":1000000"),
         ("SRANDMEMBER set -9999999999", "-ERR the command or transaction needs more than"),
         ("COPY union copy DB 1", ":1"),
         ("SCARD union", ":1000000"),

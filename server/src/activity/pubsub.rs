@@ -40,8 +40,6 @@ const BUSY_INBOX_BYTES: usize = 1 << 20;
 const MAX_INBOX_BYTES: usize = 128 << 20;
 /// How long routing runs before the connections of its thread have a turn.
 const TIME_SLICE: Duration = Duration::from_millis(1);
-/// About how many matches and deliveries routing performs for each time that it takes the locks and reads the clock.
-const ROUTING_STEP: usize = 256;
 
 enum Event {
     Message(Instance, Message),
@@ -117,10 +115,11 @@ impl Broker {
         self.has_events.notify_one();
     }
 
-    fn change_inbox(&self, change: impl FnOnce(&mut Inbox)) {
+    fn change_inbox<T>(&self, change: impl FnOnce(&mut Inbox) -> T) -> T {
         let mut inbox = self.inbox.lock();
-        change(&mut inbox);
+        let result = change(&mut inbox);
         self.is_busy.store(inbox.bytes > BUSY_INBOX_BYTES, Ordering::Relaxed);
+        result
     }
 
     /// Returns the empty subscriptions of the connection with this ID.
@@ -184,26 +183,19 @@ impl Broker {
 
     /// Handles events for one time slice. Returns whether none are left.
     fn route_slice(&self) -> bool {
-        let (began, mut events) = (Instant::now(), Vec::new());
+        let began = Instant::now();
         loop {
-            // Several threads may route. Taking events under this lock keeps them in order.
+            // Several threads may route. Taking each event under this lock keeps them in order.
             let mut registry = self.registry.lock();
-            let fan_out = registry.max_fan_out();
-            let count = ROUTING_STEP.div_ceil(fan_out.max(1));
-            self.change_inbox(|inbox| events.extend(std::iter::from_fn(|| inbox.pop()).take(count)));
-            if events.is_empty() {
-                return true;
-            }
-            for event in events.drain(..) {
-                match event {
-                    Event::Message(..) if fan_out == 0 => {}
-                    Event::Message(instance, Message::Publish(message)) => registry.publish(instance, message),
-                    Event::Message(instance, Message::Event(event)) => {
-                        event.into_messages().for_each(|message| registry.publish(instance, message));
-                    }
-                    Event::Gap(instance) => registry.disconnect_before(instance, Loss::Gap),
-                    Event::Marker(marker) => drop(marker),
+            let Some(event) = self.change_inbox(Inbox::pop) else { return true };
+            match event {
+                Event::Message(..) if !registry.has_subscribers() => {}
+                Event::Message(instance, Message::Publish(message)) => registry.publish(instance, message),
+                Event::Message(instance, Message::Event(event)) => {
+                    event.into_messages().for_each(|message| registry.publish(instance, message));
                 }
+                Event::Gap(instance) => registry.disconnect_before(instance, Loss::Gap),
+                Event::Marker(marker) => drop(marker),
             }
             if began.elapsed() >= TIME_SLICE {
                 return self.inbox.lock().events.is_empty();

@@ -239,9 +239,8 @@ impl Registry {
         matching(&self.topics, message).map(|(_, topic)| topic.subscribers.len()).sum()
     }
 
-    /// Returns an upper bound on the subscriptions that one message can match. It is 0 only without subscribers.
-    pub(super) fn max_fan_out(&self) -> usize {
-        self.subscribers.len() * (1 + self.names(Kind::Pattern).len())
+    pub(super) fn has_subscribers(&self) -> bool {
+        !self.subscribers.is_empty()
     }
 
     /// Estimates the most steps that matching a message with all patterns takes.

@@ -65,7 +65,7 @@ impl Limit {
     }
 }
 
-/// Which limits apply. Those above the first exist from cluster version 7.
+/// Which limits apply. Cluster version 6 has only `Standard`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Allowance {
     Standard,

@@ -75,7 +75,7 @@ impl Store {
             && !self.is_in_order(context.revision)
             && command.is_blind()
         {
-            // It may have replaced another record than at the other replicas.
+            // Out of order, a blind write may see the wrong old record, so `expired` and `new` are unreliable.
             self.outbox.lock().record_gap(context.revision.instance());
         }
         self.publish(outcome.messages, context.revision);

@@ -30,7 +30,7 @@ pub type CallOutcome = Result<Bytes, WriteError>;
 /// Receives the outcomes of the first calls of a group. There is at least one, and the other calls did not run.
 pub type GroupReply = Box<dyn FnOnce(Vec<CallOutcome>) + Send>;
 
-/// Is alive while a client waits for its group. After that, a group that waits behind a long round is withdrawn.
+/// A weak reference to a client's connection state. Once that is dropped, its calls behind a long round are withdrawn.
 pub type Interest = Weak<dyn Send + Sync>;
 
 /// How a call has ended.

@@ -256,7 +256,7 @@ impl Rounds {
             {
                 self.propose(core, recovery, running, Some(interruption.unwrap_or(Cause::Timeout)))
             }
-            // The earlier clients of a long round could give up on calls that have taken effect. Commit those now.
+            // Commit the finished calls now, before their clients time out. The long call restarts in a later round.
             State::Running(running)
                 if self.busy_until > 0 && running.handle.completed_calls() >= running.groups[0].calls.len() =>
             {

@@ -53,7 +53,7 @@ impl From<PageError> for ExportError {
         match error {
             PageError::Client(error) => ExportError::Interrupted(error),
             PageError::Refused(text) | PageError::Unsupported(text) => ExportError::Refused(text),
-            PageError::Unexpected => ExportError::Unexpected,
+            PageError::Unexpected | PageError::Written => ExportError::Unexpected,
         }
     }
 }

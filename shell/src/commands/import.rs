@@ -8,6 +8,7 @@ mod keyspace;
 mod migration;
 mod source;
 mod target;
+mod writers;
 mod writes;
 
 use crate::client::{AccessError, ClientError, Timeouts};

@@ -38,6 +38,9 @@ pub enum PageError {
     /// A reply has the wrong shape, or contradicts an earlier one.
     #[error("unexpected reply: the data changed while it was read, or the server is not compatible with Redis 7")]
     Unexpected,
+    /// A client has written to a server that must not change.
+    #[error("a client wrote to it")]
+    Written,
 }
 
 /// Sends a command. An error reply is [`Refused`].

@@ -3,6 +3,7 @@
 //! Small keys are read many at a time. Any other key, and any key for which that fails, is read on its own and in
 //! pages; only that path explains an error.
 
+use super::writers::{Info, WriterDetector};
 use crate::client::{Budget, Client, Collection, Reply, elements_of};
 use crate::dump::pages::PageError::{self, Refused, Unexpected, Unsupported};
 use crate::dump::{Part, Rebuild, Value, check_lengths, pages};
@@ -80,6 +81,8 @@ pub struct Keyspace<'a> {
     pub max_value_len: usize,
     /// Whether the server can expire the fields of a hash.
     pub has_field_expiry: bool,
+    /// For the source: its detector of writers, and the number of this database.
+    pub detector: Option<(&'a mut WriterDetector, u32)>,
 }
 
 impl Keyspace<'_> {
@@ -91,6 +94,10 @@ impl Keyspace<'_> {
 
     /// Returns a reply to each request, which is null for an empty one. Fails on errors that concern the whole server.
     pub fn pipeline<'a>(&mut self, requests: impl Iterator<Item = Vec<&'a [u8]>>) -> Result<Vec<Reply>, PageError> {
+        // Every group of small keys and every part of a large one passes here.
+        if self.detector.as_ref().is_some_and(|(detector, _)| detector.is_due()) {
+            self.check_writers()?;
+        }
         let requests = Vec::from_iter(requests);
         let mut budget = self.budget(1);
         let mut all = Vec::new();
@@ -136,6 +143,24 @@ impl Keyspace<'_> {
 
     pub fn is_skink(&mut self) -> Result<bool, PageError> {
         self.knows(&[b"CLIENT", b"STALE-READS", b"OFF"])
+    }
+
+    pub fn info(&mut self) -> Result<Info, PageError> {
+        match self.request(&[b"INFO"]) {
+            Ok(Reply::Verbatim(text) | Reply::Bulk(text)) => Ok(Info::parse(&String::from_utf8_lossy(&text))),
+            Ok(_) | Err(Refused(_)) => Ok(Info::default()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Fails with [`PageError::Written`] if this is the source, and a client has certainly written to it.
+    pub fn check_writers(&mut self) -> Result<(), PageError> {
+        let Some((detector, database)) = &mut self.detector else { return Ok(()) };
+        let mut server = Keyspace { client: self.client, detector: None, ..*self };
+        if detector.info().counts_changes() {
+            detector.check_info(server.info()?)?;
+        }
+        detector.check_size(*database, server.size()?)
     }
 
     /// Returns the number of keys.

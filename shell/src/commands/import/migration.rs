@@ -5,6 +5,7 @@
 //! 3. The sweep scans the destination. It removes staging keys, and reports the other keys that the source lacks.
 //!
 //! No pass remembers keys, and each step can be repeated: a scan may return a key twice, and a replica may fail.
+//! Every pass stops when a [writer](super::writers) is detected at the source.
 
 use super::BATCH_BYTES;
 use super::keyspace::{KeyInfo, Keyspace, Scan, concerns_request, groups, unsigned};
@@ -40,6 +41,11 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const SHOWN_KEY_LEN: usize = 512;
 /// The most keys that are listed only because `--replace` has kept them.
 const SHOWN_KEPT: u64 = 20;
+/// The import stops at this many differences that only a writer explains.
+const MAX_MISMATCHES: u64 = 100;
+const NOT_COPIED: &str = "not copied";
+const RESTART_ADVICE: &str = "Then empty the destination's databases with FLUSHDB, and run the import again. Or run it \
+    again with --replace, which keeps the keys that the source has deleted since, such as finished jobs";
 
 /// Why a copy from Redis failed.
 #[derive(Debug, Error)]
@@ -49,10 +55,19 @@ pub enum MigrationError {
     Rejected(#[source] Failure),
     /// It failed later.
     #[error("the import stopped partway; to finish it, run it again with --replace")]
-    Incomplete(#[from] Failure),
+    Incomplete(#[source] Failure),
     /// A client wrote to the source.
-    #[error("the source changed during the import; stop its writers, and run the import again with --replace")]
+    #[error(
+        "a client wrote to the source, so the import stopped, and the copy is incomplete; stop its writers, including \
+         queue workers and schedulers (CLIENT LIST at the source shows them). {RESTART_ADVICE}"
+    )]
     Written,
+    /// Many keys have changed on one side since the copy.
+    #[error(
+        "{MAX_MISMATCHES} keys have changed since the copy, so the import stopped: a client writes to the source or \
+         the destination; stop its writers. {RESTART_ADVICE}"
+    )]
+    Mismatches,
     /// The two sides differ in this number of keys.
     #[error(
         "the two sides differ in {}, listed above; all other keys were imported. Fix the causes, check that no writers \
@@ -60,6 +75,16 @@ pub enum MigrationError {
         progress::keys(*.0)
     )]
     Differences(u64),
+}
+
+impl From<Failure> for MigrationError {
+    fn from(failure: Failure) -> MigrationError {
+        match failure {
+            Failure::Source(PageError::Written) => MigrationError::Written,
+            Failure::Mismatches => MigrationError::Mismatches,
+            failure => MigrationError::Incomplete(failure),
+        }
+    }
 }
 
 /// What ends a step.
@@ -77,6 +102,9 @@ pub enum Failure {
     /// The options do not fit the servers.
     #[error("{0}")]
     Usage(String),
+    /// Many keys have changed on one side since the copy.
+    #[error("too many keys differ")]
+    Mismatches,
 }
 
 impl From<TargetError> for Failure {
@@ -105,9 +133,7 @@ pub fn run(
     if kept > 0 {
         report::warn(&format!("kept {} that only the destination has", progress::keys(kept)));
     }
-    if migration.source.was_written().map_err(Failure::Source)? {
-        return Err(MigrationError::Written);
-    }
+    migration.source.keyspace().check_writers().map_err(Failure::Source)?;
     if migration.differences > 0 {
         return Err(MigrationError::Differences(migration.differences));
     }
@@ -129,6 +155,8 @@ struct Migration {
     bar: ProgressBar,
     hasher: RandomState,
     differences: u64,
+    /// How many of them are known to be keys that cannot be copied.
+    uncopied: u64,
 }
 
 impl Migration {
@@ -178,6 +206,7 @@ impl Migration {
             bar: ProgressBar::hidden(),
             hasher: RandomState::new(),
             differences: 0,
+            uncopied: 0,
         })
     }
 
@@ -216,9 +245,16 @@ impl Migration {
         let _ = self.bar.suspend(|| io::stderr().write_all(line.as_bytes()));
     }
 
-    fn report(&mut self, database: u32, key: &[u8], what: &str) {
+    /// Lists a difference, unless a writer turns out to be its cause.
+    fn report(&mut self, database: u32, key: &[u8], what: &str) -> Result<(), Failure> {
+        if what.starts_with(NOT_COPIED) {
+            self.uncopied += 1;
+        } else {
+            self.source.keyspace().check_writers()?;
+        }
         self.differences += 1;
         self.print(database, key, what);
+        if self.differences >= self.uncopied + MAX_MISMATCHES { Err(Failure::Mismatches) } else { Ok(()) }
     }
 
     fn pass(&mut self, pass: Pass) -> Result<(), Failure> {
@@ -237,9 +273,10 @@ impl Migration {
                         Pass::Copy => self.copy(from, infos)?,
                         Pass::Compare if to.is_some() => self.compare(from, infos)?,
                         Pass::Compare => {
-                            let what = "not copied: Skink has databases 0 to 15; name a database in both URLs";
+                            let what =
+                                format!("{NOT_COPIED}: Skink has databases 0 to 15; name a database in both URLs");
                             for info in infos {
-                                self.report(from, &info.key, what);
+                                self.report(from, &info.key, &what)?;
                             }
                         }
                     }
@@ -267,7 +304,10 @@ impl Migration {
         for info in others {
             match self.retry(|this| this.copy_key(info)) {
                 Err(Failure::Source(error)) if concerns_key(&error) => {}
-                Err(failure) if is_rejection(&failure) => self.print(database, &info.key, &failure.to_string()),
+                Err(failure) if is_rejection(&failure) => {
+                    self.uncopied += 1;
+                    self.print(database, &info.key, &failure.to_string());
+                }
                 copied => copied?,
             }
             self.bar.inc(1);
@@ -318,7 +358,7 @@ impl Migration {
                 && !self.has_expired(info)?
                 && let Some(what) = self.difference(info)?
             {
-                self.report(database, &info.key, &what);
+                self.report(database, &info.key, &what)?;
             }
             self.bar.inc(1);
         }
@@ -346,7 +386,7 @@ impl Migration {
         };
         let original = match digest(self.source.keyspace(), info)? {
             Ok(original) => original,
-            Err(error) => return Ok(Some(format!("not copied: {error}"))),
+            Err(error) => return Ok(Some(format!("{NOT_COPIED}: {error}"))),
         };
         let value_type = |info: &KeyInfo| info.shape.as_ref().ok().map(|shape| shape.value_type);
         let Some(copied) = self.ask(|mut target| target.describe(std::slice::from_ref(&info.key)))?.pop() else {
@@ -399,7 +439,7 @@ impl Migration {
                             self.print(to.get().into(), &info.key, "only in the destination");
                         }
                     } else {
-                        self.report(to.get().into(), &info.key, "only in the destination");
+                        self.report(to.get().into(), &info.key, "only in the destination")?;
                     }
                 }
             }
@@ -415,7 +455,7 @@ fn row(info: &KeyInfo, value: Value) -> (u64, Record) {
 /// Returns whether other keys can still be read after this error.
 fn concerns_key(error: &PageError) -> bool {
     match error {
-        PageError::Client(_) => false,
+        PageError::Client(_) | PageError::Written => false,
         PageError::Refused(text) => concerns_request(text),
         PageError::Unsupported(_) | PageError::Unexpected => true,
     }

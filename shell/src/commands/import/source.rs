@@ -1,6 +1,7 @@
-//! The Redis server that `skink import --from` reads: what kind it is, its databases, and whether it is being written.
+//! The Redis server that `skink import --from` reads: what kind it is, and its databases.
 
 use super::keyspace::Keyspace;
+use super::writers::{MAX_DATABASES, WriterDetector};
 use crate::client::{AccessArguments, Client, ClientError, Connector, RedisUrl, Reply, Timeouts};
 use crate::config::cli::MigrationArguments;
 use crate::dump::pages::PageError::{Refused, Unexpected, Unsupported};
@@ -8,9 +9,6 @@ use crate::dump::pages::{self, PageError};
 use crate::terminal::report;
 use std::collections::BTreeMap;
 use std::error::Error;
-
-/// A server that seems to have more databases is taken to ignore `SELECT`.
-const MAX_DATABASES: u32 = 1 << 17;
 
 /// A connection to the source. Only reads are sent on it.
 pub struct Source {
@@ -20,27 +18,7 @@ pub struct Source {
     /// The database that the URL names.
     only: Option<u32>,
     selected: u32,
-    /// What the source reported when the import began.
-    info: Info,
-}
-
-/// The fields of `INFO`. There are none if the user may not run it.
-#[derive(Default)]
-struct Info(BTreeMap<String, String>);
-
-impl Info {
-    fn number(&self, name: &str) -> u64 {
-        self.0.get(name).and_then(|value| value.parse().ok()).unwrap_or(0)
-    }
-
-    /// Returns the databases that have keys.
-    fn databases(&self) -> impl Iterator<Item = u32> {
-        self.0.keys().filter_map(|name| name.strip_prefix("db")?.parse().ok())
-    }
-
-    fn is(&self, name: &str, value: &str) -> bool {
-        self.0.get(name).is_some_and(|actual| actual == value)
-    }
+    detector: WriterDetector,
 }
 
 impl Source {
@@ -59,11 +37,17 @@ impl Source {
             error => with_source_options(&error),
         })?;
         let only = url.database;
-        let mut source =
-            Source { client, max_value_len, has_field_expiry: false, only, selected: 0, info: Info::default() };
+        let mut source = Source {
+            client,
+            max_value_len,
+            has_field_expiry: false,
+            only,
+            selected: 0,
+            detector: WriterDetector::default(),
+        };
         source.check_kind()?;
         source.has_field_expiry = source.keyspace().knows(&[b"HPEXPIRETIME", b"", b"FIELDS", b"1", b""])?;
-        source.info = source.read_info()?;
+        source.detector = WriterDetector::new(source.keyspace().info()?, only);
         source.warn();
         Ok(source)
     }
@@ -89,20 +73,10 @@ impl Source {
         Err(Unsupported(reason.into()))
     }
 
-    fn read_info(&mut self) -> Result<Info, PageError> {
-        let text = match self.keyspace().request(&[b"INFO"]) {
-            Ok(Reply::Verbatim(text) | Reply::Bulk(text)) => String::from_utf8_lossy(&text).into_owned(),
-            Ok(_) | Err(Refused(_)) => String::new(),
-            Err(error) => return Err(error),
-        };
-        let fields = text.lines().take(MAX_DATABASES as usize).filter_map(|line| line.split_once(':'));
-        Ok(Info(fields.map(|(name, value)| (name.into(), value.into())).collect()))
-    }
-
     fn warn(&self) {
-        let info = &self.info;
+        let info = self.detector.info();
         let warnings = [
-            (info.0.is_empty(), "the source refuses INFO, so only the comparison can reveal writers"),
+            (!info.counts_changes(), "the source refuses INFO persistence, so a writer may go unnoticed"),
             (info.is("master_link_status", "down"), "the source is a replica without a master, so it may lack writes"),
             (info.number("number_of_libraries") > 0, "functions are not copied: Skink lacks FUNCTION; use EVAL"),
             (
@@ -127,6 +101,7 @@ impl Source {
             client: &mut self.client,
             max_value_len: self.max_value_len,
             has_field_expiry: self.has_field_expiry,
+            detector: Some((&mut self.detector, self.selected)),
         }
     }
 
@@ -152,13 +127,14 @@ impl Source {
                 Err(Refused(text))
                     if self.only.is_none()
                         && text.starts_with("ERR ")
-                        && self.info.databases().all(|listed| listed < database) =>
+                        && self.detector.info().databases().all(|listed| listed < database) =>
                 {
                     return Ok(sizes);
                 }
                 selected => selected?,
             }
             let size = self.keyspace().size()?;
+            self.detector.check_size(database, size)?;
             if size > 0 {
                 sizes.insert(database, size);
             }
@@ -172,24 +148,6 @@ impl Source {
         let types = self.keyspace().pipeline(keys.iter().map(|key| vec![&b"TYPE"[..], key]))?;
         let exists = |reply: &Reply| matches!(reply, Reply::Status(name) if name != "none");
         Ok(keys.into_iter().zip(types).filter(|(_, reply)| !exists(reply)).map(|(key, _)| key).collect())
-    }
-
-    /// Returns whether a client has certainly written to the copied databases since the start. Warns if one may have.
-    pub fn was_written(&mut self) -> Result<bool, PageError> {
-        let info = self.read_info()?;
-        let [after, before] = [&info, &self.info].map(|info| info.number("rdb_changes_since_last_save"));
-        // A save subtracts the changes from before it began.
-        let has_changed = after > before || (1..before).contains(&after) && self.info.is("rdb_bgsave_in_progress", "0");
-        // The counter covers all databases, and on a replica also the keys that expire.
-        let is_certain = self.only.is_none() && self.info.is("role", "master");
-        if has_changed && !is_certain {
-            report::warn("the source changed during the import; check that the writers of these keys are stopped");
-        } else if !has_changed && info.number("rdb_saves") != self.info.number("rdb_saves") {
-            report::warn(
-                "the source saved during the import, which can hide late writes; check that its writers are stopped",
-            );
-        }
-        Ok(has_changed && is_certain)
     }
 }
 

@@ -88,7 +88,12 @@ impl Target {
 
     /// Returns a reader of the selected database.
     pub fn keyspace(&mut self) -> Keyspace<'_> {
-        Keyspace { client: &mut self.client, max_value_len: self.max_value_len, has_field_expiry: false }
+        Keyspace {
+            client: &mut self.client,
+            max_value_len: self.max_value_len,
+            has_field_expiry: false,
+            detector: None,
+        }
     }
 
     /// Connects to the next server that answers.

@@ -9,6 +9,7 @@ use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::process::Command;
+use std::time::Duration;
 
 fn address(redis: &RedisServer) -> String {
     redis.wire().stream().peer_addr().unwrap().to_string()
@@ -205,6 +206,70 @@ fn comparison_reports_each_kind_of_difference() {
     assert_has(&import(&from, skink.address(), &["--replace"], 1), "stop its writers");
 }
 
+/// Longer than the interval at which an import looks for writers.
+const CHECK_PAUSE: Duration = Duration::from_millis(600);
+
+/// Returns a relay to `source` that runs `script` at `master` before the `nth` request named `command`.
+fn disturb(source: &RedisServer, (command, nth): (&str, usize), master: &RedisServer, script: &str) -> String {
+    let (master, script) = (address(master), script.to_string());
+    relay(&address(source), command, nth, move || {
+        execute(Wire::connect(&master), &script);
+        std::thread::sleep(CHECK_PAUSE);
+        true
+    })
+}
+
+#[test]
+#[ignore = "needs redis72-server"]
+fn writer_stops_the_copy_and_the_comparison() {
+    let _watchdog = Watchdog::minutes(5, "writer_stops_the_copy_and_the_comparison");
+    let (source, skink) = (RedisServer::start(), Server::start(&[]));
+    execute(source.wire(), &format!("RPUSH list {}", format!("{:01000} ", 0).repeat(3000)));
+    execute(source.wire(), "ACL SETUSER blind on >pass ~* +@read +select");
+    for (user, database, step, script) in [
+        ("", "", ("LRANGE", 2), "LSET list 0 a"),
+        ("", "", ("SCAN", 1), "SAVE; LSET list 0 b"),
+        ("", "/0", ("SCAN", 1), "SET a 1"),
+        ("blind:pass@", "", ("SCAN", 1), "SET b 1"),
+        ("", "", ("SCAN", 2), "SET c 1"),
+    ] {
+        let from = format!("{user}{}{database}", disturb(&source, step, &source, script));
+        let text = import(&from, skink.address(), &["--replace"], 1);
+        assert_eq!(query::<bool>(&skink, "EXISTS list"), step == ("SCAN", 2), "{script}");
+        assert!(text.contains("a client wrote to the source") && !text.contains("missing"), "{text}");
+    }
+    // Only the comparison reveals this writer.
+    let set_all = |value| String::from_iter((0..150).map(|key| format!("SET {key} {value};"))) + "DEL list";
+    execute(source.wire(), &set_all(1));
+    let from = format!("blind:pass@{}", disturb(&source, ("SCAN", 2), &source, &set_all(2)));
+    assert_has(&import(&from, skink.address(), &["--replace"], 1), "100 keys have changed");
+
+    execute(skink.wire(), "FLUSHDB");
+    let from = disturb(&source, ("SCAN", 1), &source, "SELECT 1; SET other 1") + "/0";
+    assert_has(&import(&from, skink.address(), &[], 0), "check that the writers");
+}
+
+#[test]
+#[ignore = "needs redis-server and valkey-server"]
+fn expiry_saves_and_idle_workers_are_not_writers() {
+    let _watchdog = Watchdog::minutes(5, "expiry_saves_and_idle_workers_are_not_writers");
+    for program in ["redis-server", "valkey-server"] {
+        let skink = Server::start(&[]);
+        let [master, replica] =
+            [(); 2].map(|()| RedisServer::start_program(program, &["--repl-diskless-sync-delay", "0"]));
+        execute(replica.wire(), &format!("REPLICAOF {}", address(&master).replace(':', " ")));
+        execute(master.wire(), "SET a 1; XGROUP CREATE s g 0 MKSTREAM; XGROUP CREATECONSUMER s g c; WAIT 1 0");
+        let idle = "BRPOP q 0.5; XREADGROUP GROUP g c BLOCK 1 STREAMS s >; GET lease; PUBLISH c m; BGSAVE";
+        for (source, script) in [(&replica, "BRPOP q 0.5; GET lease"), (&master, idle)] {
+            execute(master.wire(), "SET lease 1 PX 500; WAIT 1 0");
+            let text = import(&disturb(source, ("SCAN", 1), &master, script), skink.address(), &["--replace"], 0);
+            assert!(!text.contains("changed"), "{text}");
+        }
+        let from = disturb(&replica, ("SCAN", 1), &master, "INCR a; WAIT 1 0");
+        assert_has(&import(&from, skink.address(), &["--replace"], 1), "a client wrote to the source");
+    }
+}
+
 #[test]
 #[ignore = "needs redis72-server"]
 fn keys_may_expire_at_any_step() {
@@ -307,7 +372,7 @@ fn unreachable_databases_and_hidden_writes_are_reported() {
     execute(source.wire(), "SET a 1; SAVE");
     let wire = std::sync::Mutex::new(Some(source.wire()));
     let relay = relay(&from, "INFO", 2, move || {
-        execute(wire.lock().unwrap().take().unwrap(), "SET a 2; SAVE");
+        execute(wire.lock().unwrap().take().unwrap(), "SET a 1; SAVE");
         true
     });
     assert_has(&import(&relay, skink.address(), &[], 0), "can hide late writes");

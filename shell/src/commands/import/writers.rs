@@ -1,0 +1,119 @@
+//! Detects clients that write to the source of an import, from `INFO` and the sizes of its databases.
+//!
+//! Only proof stops an import, so that it succeeds once the writers of its keys are stopped. Doubt is a warning.
+
+use crate::dump::pages::PageError;
+use crate::terminal::report;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+const CHANGES: &str = "rdb_changes_since_last_save";
+/// A server that seems to have more databases is taken to ignore `SELECT`.
+pub const MAX_DATABASES: u32 = 1 << 17;
+
+/// The fields of `INFO`. There are none if the user may not run it.
+#[derive(Default)]
+pub struct Info(BTreeMap<String, String>);
+
+impl Info {
+    pub fn parse(text: &str) -> Info {
+        let fields = text.lines().take(MAX_DATABASES as usize).filter_map(|line| line.split_once(':'));
+        Info(fields.map(|(name, value)| (name.into(), value.into())).collect())
+    }
+
+    pub fn number(&self, name: &str) -> u64 {
+        self.0.get(name).and_then(|value| value.parse().ok()).unwrap_or(0)
+    }
+
+    pub fn is(&self, name: &str, value: &str) -> bool {
+        self.0.get(name).is_some_and(|actual| actual == value)
+    }
+
+    pub fn counts_changes(&self) -> bool {
+        self.0.contains_key(CHANGES)
+    }
+
+    /// Returns the databases that have keys.
+    pub fn databases(&self) -> impl Iterator<Item = u32> {
+        self.0.keys().filter_map(|name| name.strip_prefix("db")?.parse().ok())
+    }
+
+    /// Adds up a count in lines like `db0:keys=2,expires=1` over all databases.
+    fn total(&self, name: &str) -> u64 {
+        let lines = self.databases().filter_map(|number| self.0.get(&format!("db{number}")));
+        let pairs = lines.flat_map(|line| line.split(','));
+        pairs.filter_map(|pair| pair.strip_prefix(name)?.strip_prefix('=')?.parse().ok()).fold(0, u64::saturating_add)
+    }
+}
+
+/// Compares each observation of the source with the previous one. Proof of a write is [`PageError::Written`].
+#[derive(Default)]
+pub struct WriterDetector {
+    /// The database to copy, unless all are.
+    only: Option<u32>,
+    info: Info,
+    sizes: BTreeMap<u32, u64>,
+    checked: Option<Instant>,
+    warned: BTreeSet<&'static str>,
+}
+
+impl WriterDetector {
+    pub fn new(info: Info, only: Option<u32>) -> WriterDetector {
+        WriterDetector { only, info, ..WriterDetector::default() }
+    }
+
+    /// Returns the latest `INFO`.
+    pub fn info(&self) -> &Info {
+        &self.info
+    }
+
+    pub fn is_due(&self) -> bool {
+        self.checked.is_some_and(|checked| checked.elapsed() >= CHECK_INTERVAL)
+    }
+
+    /// Checks a database's number of keys, which expiry can only lower.
+    pub fn check_size(&mut self, database: u32, size: u64) -> Result<(), PageError> {
+        self.checked = Some(Instant::now());
+        match self.sizes.insert(database, size) {
+            Some(before) if size > before => Err(PageError::Written),
+            _ => Ok(()),
+        }
+    }
+
+    pub fn check_info(&mut self, info: Info) -> Result<(), PageError> {
+        if !info.counts_changes() {
+            return Ok(());
+        }
+        let before = std::mem::replace(&mut self.info, info);
+        let after = &self.info;
+        let mut changes = match after.number(CHANGES).checked_sub(before.number(CHANGES)) {
+            Some(growth) => growth,
+            // A save subtracts the changes from before it began.
+            None if before.is("rdb_bgsave_in_progress", "0") => after.number(CHANGES),
+            None => 0,
+        };
+        // The counter covers all databases.
+        let mut is_proof = self.only.is_none();
+        if !before.is("role", "master") {
+            // A replica also counts each key and hash field that expires. `INFO` has no number of such fields.
+            let expired = before.total("expires").saturating_sub(after.total("expires"));
+            changes = changes.saturating_sub(expired);
+            is_proof &= before.databases().next().is_some()
+                && ["subexpiry", "keys_with_volatile_items"].iter().all(|name| before.total(name) == 0);
+        }
+        let warning = if changes > 0 && is_proof {
+            return Err(PageError::Written);
+        } else if changes > 0 {
+            "the source changed during the import; check that the writers of these keys are stopped"
+        } else if after.number("rdb_saves") != before.number("rdb_saves") {
+            "the source saved during the import, which can hide late writes; check that its writers are stopped"
+        } else {
+            return Ok(());
+        };
+        if self.warned.insert(warning) {
+            report::warn(warning);
+        }
+        Ok(())
+    }
+}

@@ -91,4 +91,17 @@ fn killing_one_replica_of_each_shard_preserves_writes() {
     let keys = writers.stop();
     assert!(!keys.is_empty());
     assert_present(&proxy, &keys, str::to_string);
+    assert_documented_commands(&proxy);
+}
+
+/// Checks the guide's table of what passes through twemproxy.
+fn assert_documented_commands(proxy: &str) {
+    let run = |line: &str| redis::Cmd::new().arg(Vec::from_iter(line.split(' '))).exec(&mut connect(proxy)?);
+    let script = "EVAL return(redis.call('XADD',KEYS[1],'*','f','v')) 1 x";
+    for line in ["HSET h f v", "SADD s a", "ZADD z 1 a", "RPUSH l a", "LMOVE l {l}:2 LEFT LEFT", script] {
+        wait_until(line, || run(line).is_ok(), || format!("{:?}", run(line)));
+    }
+    for line in ["MULTI", "BRPOP l 1", "XLEN x", "EVAL return 0", "SCRIPT LOAD return", "PUBLISH c m", "SUBSCRIBE c"] {
+        assert!(run(line).is_err_and(|error| error.is_io_error()), "{line}");
+    }
 }

@@ -47,7 +47,7 @@ pub struct RecoveryReport {
     pub batches_per_second: u64,
     /// Estimated time remaining; `None` if there is no estimate.
     pub time_left: Option<Duration>,
-    /// When the first request was answered.
+    /// When the first request was answered, if that was before the replica was up to date.
     pub first_answer: Option<Duration>,
     /// Time spent installing all segments up front, in the modes that do so.
     pub installation: Option<Duration>,

@@ -44,8 +44,7 @@ pub(super) struct RecoveryTracker {
     backlog: Backlog,
     /// When the hand-off of this cut began.
     handing: Option<(Instance, Instant)>,
-    /// The value of `first_answer` in the last published report.
-    told_answer: Option<Duration>,
+    has_answered: bool,
 }
 
 impl RecoveryTracker {
@@ -61,15 +60,19 @@ impl RecoveryTracker {
             looked,
             backlog: Backlog::default(),
             handing: None,
-            told_answer: None,
+            has_answered: false,
         }
     }
 
     /// Records that a request was answered.
     pub(super) fn answered(&mut self) {
-        if self.report.first_answer.is_none() {
+        if !self.has_answered {
+            self.has_answered = true;
             let elapsed = self.began.elapsed();
-            self.report.first_answer = Some(elapsed);
+            // A later answer tells only how long the replica was idle.
+            if self.report.state != RecoveryState::UpToDate {
+                self.report.first_answer = Some(elapsed);
+            }
             tracing::info!(ms = elapsed.as_millis() as u64, "first request answered");
         }
     }
@@ -85,10 +88,7 @@ impl RecoveryTracker {
             return self.look(node);
         }
         if self.report.state == RecoveryState::UpToDate {
-            // The first request may come later.
-            let has_news =
-                std::mem::replace(&mut self.told_answer, self.report.first_answer) != self.report.first_answer;
-            return has_news.then(|| self.report.clone());
+            return None;
         }
         let (now, executed) = (Instant::now(), progress_of(node).get());
         // The target falls if the peer that reported it turns out to have diverged.
@@ -147,7 +147,6 @@ impl RecoveryTracker {
                 }
             }
         }
-        self.told_answer = self.report.first_answer;
         Some(self.report.clone())
     }
 

@@ -115,6 +115,15 @@ impl Counters {
         Histogram::merged(self.threads.iter().map(|thread| histogram(thread)))
     }
 
+    /// Returns the number of error replies by code, since the start.
+    pub(crate) fn errors(&self) -> BTreeMap<&'static str, u64> {
+        let mut errors = BTreeMap::<&str, u64>::new();
+        for thread in &self.threads {
+            thread.errors.lock().iter().for_each(|(code, count)| *errors.entry(code).or_default() += count);
+        }
+        errors
+    }
+
     pub(crate) fn since_start(&self) -> Totals {
         self.since(&Totals::default())
     }
@@ -139,10 +148,7 @@ impl Counters {
             };
             (spec.name, totals)
         });
-        let mut errors = BTreeMap::<&str, u64>::new();
-        for thread in &self.threads {
-            thread.errors.lock().iter().for_each(|(code, count)| *errors.entry(code).or_default() += count);
-        }
+        let mut errors = self.errors();
         errors.retain(|code, count| {
             *count -= base.errors.get(code).unwrap_or(&0);
             *count > 0

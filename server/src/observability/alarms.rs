@@ -1,15 +1,18 @@
 //! The alarms that the server detects itself (connection limit, users, certificates, low disk space), and the rows of
 //! `SHOW ALARMS`.
 
+use crate::activity::trouble::Counts;
 use crate::context::ServerContext;
 use crate::net::tls::NotAfter;
 use crate::statement::show::{AlarmRow, to_table};
 use skink_replication::paxos::ReplicaId;
 use skink_replication::runtime::Replica;
 use skink_replication::types::alarm::{Alarm, Alarms};
+use skink_replication::types::metrics::Histogram;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Remaining validity below which a certificate raises an alarm. ACME clients renew a 90-day certificate 30 days ahead.
@@ -19,6 +22,7 @@ const EXPIRY_WARNING: Duration = Duration::from_secs(14 * 24 * 3600);
 pub(crate) async fn watch(server: Arc<ServerContext>) {
     let alarms = server.replica.alarms();
     let mut turned_away = 0;
+    let mut long_scripts = Duration::ZERO;
     loop {
         let limit = server.admission.limit();
         let (mut open, mut refused, mut evicted) = (0, 0, 0);
@@ -47,8 +51,30 @@ pub(crate) async fn watch(server: Arc<ServerContext>) {
         let (memory, _) = super::process::resident_memory();
         server.samples.lock().record_memory(memory);
         server.samples.lock().record_traffic(&server.counters);
+        if server.replica.awaits_long_script() {
+            long_scripts += CHECK_INTERVAL;
+        }
+        server.trouble.lock().record(Instant::now(), trouble_counts(&server, long_scripts));
         tokio::time::sleep(CHECK_INTERVAL).await;
     }
+}
+
+/// Returns the counters that the console judges. The names in capitals are error codes.
+fn trouble_counts(server: &ServerContext, long_scripts: Duration) -> Counts {
+    let over_a_second = |histogram: Histogram| -> u64 {
+        histogram.buckets().iter().filter(|(bound, _)| *bound > 1.0).map(|(_, count)| count).sum()
+    };
+    let mut counts = server.counters.errors();
+    counts.extend([
+        ("requests", server.counters.sum(|thread| &thread.requests)),
+        ("slow_reads", over_a_second(server.counters.merged(|thread| &thread.reads))),
+        ("slow_writes", over_a_second(server.counters.merged(|thread| &thread.writes))),
+        ("aborted_calls", server.aborted_calls.load(Ordering::Relaxed)),
+        ("deliveries_returned", server.redelivery.returned.load(Ordering::Relaxed)),
+        ("deliveries_dropped", server.redelivery.dropped.load(Ordering::Relaxed)),
+        ("long_scripts_ms", long_scripts.as_millis() as u64),
+    ]);
+    counts
 }
 
 /// Warns if writing another fifth of the disk would get writes refused. A large disk may be shared with other data, so

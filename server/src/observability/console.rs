@@ -3,7 +3,7 @@
 //! | path | answers | needs the permission for |
 //! | --- | --- | --- |
 //! | `/` and the files in `console/assets` | the page | `SHOW STATUS` |
-//! | `/api/status` | replicas, alarms, recovery and the segment map | `SHOW STATUS` |
+//! | `/api/status` | replicas, alarms, recent trouble, recovery and the segment map | `SHOW STATUS` |
 //! | `/api/history` | the latest events | `SHOW HISTORY` |
 //!
 //! The page draws its charts from `/metrics`. Nothing here has access to keys or values.

@@ -21,7 +21,7 @@ use hyper::header::CONTENT_TYPE;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::rt::TokioIo;
 use skink_replication::cluster::status::Condition;
 use skink_replication::types::alarm::Alarm;
 use std::collections::VecDeque;
@@ -38,10 +38,8 @@ use tokio_rustls::TlsAcceptor;
 
 /// Connections at the same time. A new one evicts the oldest, so that idle sockets cannot keep a health check waiting.
 pub(crate) const MAX_CONNECTIONS: usize = 64;
-/// Timeout for a whole connection.
+/// Timeout for a whole connection. A busy browser can take seconds to send its request, and does not retry it.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
-/// Timeout for the request header. An idle client occupies a slot that others may need.
-const HEAD_TIMEOUT: Duration = Duration::from_secs(1);
 /// Back-off after an accept error, which usually means too many open files.
 const PAUSE: Duration = Duration::from_millis(50);
 
@@ -131,7 +129,7 @@ async fn connect(stream: TcpStream, server: Server) -> io::Result<()> {
     let visitor = Visitor { address, is_local: address.is_loopback() || address == own, uses_tls: false };
     if let Some(tls) = server.get().and_then(|server| server.tls.as_ref()) {
         let mut first = [0];
-        tokio::time::timeout(HEAD_TIMEOUT, stream.peek(&mut first)).await??;
+        stream.peek(&mut first).await?;
         if first == [HANDSHAKE] {
             let stream = TlsAcceptor::from(tls.get()).accept(stream).await?;
             return converse(stream, Visitor { uses_tls: true, ..visitor }, &server).await;
@@ -145,7 +143,7 @@ async fn converse(stream: impl AsyncRead + AsyncWrite + Unpin, visitor: Visitor,
         Ok::<_, Infallible>(answer(&request, visitor, server.get()).await.map(Full::new))
     });
     let mut builder = http1::Builder::new();
-    builder.keep_alive(false).timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT);
+    builder.keep_alive(false);
     builder.serve_connection(TokioIo::new(stream), service).await.map_err(io::Error::other)
 }
 

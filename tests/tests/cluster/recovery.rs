@@ -61,9 +61,8 @@ fn run(test: &'static str, mode: &'static str) {
     );
     let missed: u64 = row(&cluster, late, "old_batches").parse().unwrap();
     assert!(missed >= ((ROUNDS - 1) * KEYS) as u64, "{missed}");
-    for time in ["first_answer_ms", "up_to_date_ms"] {
-        assert!(row(&cluster, late, time).parse::<u64>().is_ok(), "{time}");
-    }
+    let time = |name| row(&cluster, late, name).parse::<u64>().ok();
+    assert!(time("first_answer_ms").unwrap_or(0) <= time("up_to_date_ms").unwrap());
     let steps = ["dependency log loaded", "first request answered", "up to date"];
     let of_mode = match mode {
         "handoff" => Some("hand-off complete"),

@@ -4,6 +4,8 @@ use crate::context::ServerContext;
 use crate::observability::info;
 use crate::statement::ShowTopic;
 use serde_json::{Value, json};
+use skink_engine::command::ClusterVersion;
+use skink_engine::key::Space;
 use skink_replication::runtime::Replica;
 
 /// The part of the history that the console shows.
@@ -14,6 +16,7 @@ pub(super) fn status(server: &ServerContext) -> Value {
     let recovery = info::show(server, ShowTopic::Recovery).into_iter().skip(1);
     let recovery: Value = recovery.filter_map(|row| <[String; 2]>::try_from(row).ok()).map(<(_, _)>::from).collect();
     let (source, percent) = segments(replica);
+    let recent = server.trouble.lock().recent();
     json!({
         "version": info::SKINK_VERSION,
         "replica": replica.status().own.to_string(),
@@ -23,6 +26,10 @@ pub(super) fn status(server: &ServerContext) -> Value {
         "clients": server.admission.counts().open,
         "replicas": table(server, ShowTopic::Replicas),
         "alarms": table(server, ShowTopic::Alarms),
+        "cluster_version": u16::from(engine.decided_version()),
+        "max_cluster_version": u16::from(ClusterVersion::NEWEST),
+        "deliveries_open": engine.key_count_in(Space::DELIVERIES),
+        "recent": recent,
         "recovery": recovery,
         "segments": { "source": source, "percent": percent },
     })

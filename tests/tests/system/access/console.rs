@@ -1,4 +1,4 @@
-//! The web console: who may see it, and what a browser shows during a recovery.
+//! The web console: who may see it, and what a browser shows during a recovery and in trouble.
 
 use super::acl::login;
 use super::monitoring::metrics_address;
@@ -12,7 +12,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use skink_tests::browser::Browser;
-use skink_tests::cluster::Addresses;
+use skink_tests::cluster::{Addresses, wait_until};
 use skink_tests::{Cluster, Server, Watchdog};
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -54,6 +54,25 @@ fn console_without_passwords_resists_dns_rebinding() {
         }
     }
     assert_eq!(get(&server, "/metrics", "Host: db1.example").0, 200);
+}
+
+#[test]
+fn console_waits_for_a_busy_browser() {
+    let server = Server::start(&["--metrics-listen", "127.0.0.1:0"]);
+    let stream = TcpStream::connect(metrics_address(&server.log()).unwrap()).unwrap();
+    std::thread::sleep(Duration::from_millis(1500));
+    assert_eq!(exchange(stream, "/icon.svg", "Host: localhost").0, 200);
+}
+
+#[test]
+fn console_takes_no_idle_time_for_recovery_time() {
+    let server = Server::start(&["--metrics-listen", "127.0.0.1:0"]);
+    let status = || get(&server, "/api/status", "Host: localhost").1;
+    wait_until("the recovery", || status().contains("up to date"), status);
+    for _ in 0..10 {
+        server.wire().say("INCR k");
+    }
+    assert!(status().contains(r#""first_answer_ms":"""#), "{}", status());
 }
 
 #[test]
@@ -111,11 +130,11 @@ fn console_is_no_way_around_client_certificates() {
 
 #[test]
 #[ignore = "needs chromium"]
-fn browser_shows_segments_filling_in_during_a_recovery() {
+fn browser_shows_recovery_and_trouble() {
     const FULL: &str = "document.querySelectorAll('#map .full').length";
     const HOSTILE: &str = "<img src=x onerror=alert(1)>";
     let shows = |id: &str, text: &str| format!("document.getElementById('{id}').textContent.includes('{text}')");
-    let _watchdog = Watchdog::minutes(10, "browser_shows_segments_filling_in_during_a_recovery");
+    let _watchdog = Watchdog::minutes(10, "browser_shows_recovery_and_trouble");
     // The address must survive a restart.
     let console = Addresses::free().client(1);
     let options = ["--segments", "64", "--recovery-rate-mb", "8"];
@@ -127,6 +146,7 @@ fn browser_shows_segments_filling_in_during_a_recovery() {
     let mut browser = Browser::open(&format!("http://{console}/"));
     browser.wait_until(&shows("state", "serving"));
     browser.wait_until(&shows("history", HOSTILE));
+    browser.wait_until("document.images[0].naturalWidth > 0");
     cluster.kill9(3);
     browser.wait_until(&shows("state", "no answer"));
     let (mut wire, mut random, mut value) = (cluster.wire(1), StdRng::seed_from_u64(1), vec![0; 70_000]);
@@ -136,9 +156,11 @@ fn browser_shows_segments_filling_in_during_a_recovery() {
         assert_eq!(wire.insist(&[b"SET", format!("secret:{number}").as_bytes(), &value]), b"+OK\r\n");
     }
     cluster.restart(3);
+    cluster.wire(3).insist_on("STRLEN secret:0");
 
     browser.wait_until(&format!("{} && {FULL} > 0 && {FULL} < 64", shows("caption", "received from replica")));
     browser.wait_until(&format!("{} && {FULL} == 64", shows("recovery-state", "up to date")));
+    browser.wait_until(&shows("recovery", "First answer"));
     browser.wait_until(&shows("history", "bytes from replica"));
     browser.wait_until(&shows("history", "is the leader"));
     browser.wait_until(&format!(
@@ -148,9 +170,29 @@ fn browser_shows_segments_filling_in_during_a_recovery() {
     for command in ["SET k v", "GET k"] {
         cluster.wire(3).insist_on(command);
     }
-    for series in ["all requests", "read requests", "write requests", "reads", "writes", "WAL syncs"] {
+    for series in ["errors", "all requests", "read requests", "write requests", "reads", "writes", "WAL syncs"] {
         browser.wait_until(&format!("document.querySelector('[data-series=\"{series}\"]').getAttribute('d') != ''"));
     }
+
+    // A script of another replica's client holds up the whole cluster.
+    std::thread::scope(|scope| {
+        let script = scope.spawn(|| wire.call(&[b"EVAL", b"while true do end -- secret", b"1", b"secret"]));
+        browser.wait_until(&shows("notices", "Long scripts"));
+        let kill = || cluster.wire(2).say("SCRIPT KILL").starts_with('+');
+        wait_until("the end of the script", || script.is_finished() || kill(), String::new);
+    });
+    // A page that is opened later shows this replica's trouble, without routine errors or the codes of scripts.
+    let mut wire = cluster.wire(3);
+    wire.insist(&[b"EVALSHA", &[b'0'; 40], b"0"]);
+    wire.insist(&[b"EVAL", b"return {err = 'secret code'}", b"0"]);
+    wire.insist(&[b"EVAL", b"redis.call('SET', string.rep('secret', 9999), 1)", b"0"]);
+    for _ in 0..100 {
+        wire.insist_on("LLEN k");
+    }
+    browser.evaluate("window.isOld = true; location.reload()");
+    browser.wait_until(&format!("!window.isOld && {}", shows("notices", "Aborted scripts: 1.")));
+    browser.wait_until(&format!("{} && !{}", shows("notices", "WRONGTYPE 100"), shows("notices", "NOSCRIPT")));
+    browser.wait_until(&format!("document.querySelector('#state.bad') != null && {}", shows("history", "abort")));
     assert_eq!(browser.evaluate("document.images.length == 1 && !document.body.innerText.includes('secret')"), true);
 
     // The page shows the alarm of a replica that has lost its peers.

@@ -15,9 +15,16 @@ const HISTOGRAMS = {
   "WAL syncs": "skink_wal_sync_seconds",
 };
 const STATE_COLORS = { serving: "good", saving: "good", "catching up": "busy", installing: "busy" };
-const EVENT_COLORS = { flush: "bad", alarm: "busy", recovery: "good", command: "blue" };
+const EVENT_COLORS = {
+  flush: "bad", abort: "bad", alarm: "busy", redelivery: "busy", recovery: "good", command: "blue",
+};
+/** The error codes with which the server fails a valid request. */
+const FAILURES = ["CLOCKAHEAD", "CLUSTERDOWN", "DAMAGED", "DISKFULL", "TRYAGAIN", "UNCERTAIN"];
+/** The error codes that working applications expect. */
+const ROUTINE = ["BUSYGROUP", "CONDITIONFAILED", "KEYEXISTS", "NOPROTO", "NOSCRIPT", "NOTFOUND", "UNBLOCKED"];
 
 const byId = (id) => document.getElementById(id);
+const sum = (numbers) => numbers.reduce((total, number) => total + number, 0);
 const pill = (text, color) => element("span", `pill ${color}`, text);
 const cell = (classes, ...children) => element("td", classes, ...children);
 const notice = (color, ...children) => element("p", `notice ${color}`, ...children);
@@ -65,8 +72,43 @@ function showReplicas({ replica, replicas, alarms }) {
       cell("dim", ...(own.length ? own : [known("none")])));
   };
   fill("replicas", replicas.map(row));
-  fill("notices", alarms.map((it) =>
-    notice("bad", element("b", "", `Replica ${it.replica}, ${it.alarm}: `), `${it.detail}. To fix it, ${it.action}.`)));
+}
+
+/** Shows the signs of trouble and the alarms. Returns the color of the worst, if there is any. */
+function showTrouble({ recent, alarms, cluster_version, max_cluster_version, deliveries_open }) {
+  const notices = alarms.map(({ replica, alarm, detail, action }) =>
+    ["bad", `Replica ${replica}, ${alarm}:`, `${detail}. To fix it, ${action}.`]);
+  const sign = (name, value, color, advice) => {
+    if (color) notices.push([color, `${name}: ${value}.`, advice]);
+    return fact(name, value, color || "");
+  };
+  const counter = (name, value, color, advice) => sign(name, count(value ?? 0), value > 0 && color, advice);
+  const held = recent.long_scripts_ms ?? 0;
+  fill("cluster", [
+    sign("Long scripts in the last 5 minutes", duration(held), held >= 1000 ? "bad" : held > 0 && "busy",
+      "Writes at every replica waited for them. SHOW SCRIPTS in the shell names them."),
+    fact("Unconfirmed jobs", count(deliveries_open)),
+    sign("Cluster version", cluster_version, cluster_version < max_cluster_version && "busy",
+      "The upgrade is unfinished. Once every replica runs the new release, run skink upgrade --finalize."),
+  ]);
+  const codes = Object.keys(recent).filter((name) => /^[A-Z]+$/.test(name) && recent[name] && !ROUTINE.includes(name));
+  const errors = sum(codes.map((code) => recent[code]));
+  const percent = Math.min(100, (100 * errors) / (recent.requests || 1));
+  // Libraries probe for commands when they connect, so a few invalid requests are normal.
+  const color = codes.some((code) => FAILURES.includes(code)) ? "bad" : errors >= 100 && percent >= 5 && "busy";
+  fill("recent", [
+    sign("Errors", `${count(errors)} (${+percent.toFixed(1)} %)`, color,
+      `By code: ${codes.map((code) => `${code} ${count(recent[code])}`).join(", ")}.`),
+    counter("Requests over 1 s", recent.slow_reads + recent.slow_writes || 0, recent.slow_writes ? "bad" : "busy",
+      "SHOW SLOWLOG in the shell lists them."),
+    counter("Aborted scripts", recent.aborted_calls, "bad",
+      "Scripts or large requests exceeded a limit or were killed. The history names them and their clients."),
+    counter("Returned jobs", recent.deliveries_returned, "busy",
+      "Their delivery was not confirmed, so they are back in their queues and may run twice."),
+    counter("Dropped jobs", recent.deliveries_dropped, "bad", "They could not return: their key is no longer a list."),
+  ]);
+  fill("notices", notices.map(([color, title, text]) => notice(color, element("b", "", title), " ", text)));
+  return ["bad", "busy"].find((worst) => notices.some(([color]) => color === worst));
 }
 
 function showRecovery(it) {
@@ -100,9 +142,11 @@ async function pollStatus() {
   const status = await (await get("api/status")).json();
   const state = status.replicas.find((it) => it.replica === status.replica)?.state ?? "removed";
   document.body.classList.remove("offline");
-  document.title = `Skink replica ${status.replica}: ${state}`;
+  const trouble = showTrouble(status);
+  const summary = trouble ? `${state}, needs attention` : state;
+  document.title = `Skink replica ${status.replica}: ${summary}`;
   fill("name", [`replica ${status.replica}`]);
-  showState(state, STATE_COLORS[state] ?? "bad");
+  showState(summary, state in STATE_COLORS ? trouble ?? STATE_COLORS[state] : "bad");
   fill("totals", [
     fact("Keys", count(status.keys)),
     fact("Data", bytes(status.live_bytes)),
@@ -151,15 +195,18 @@ async function pollMetrics() {
   const metrics = await get("metrics").then((response) => response.text()).then(parseMetrics, () => undefined);
   const sample = { time: performance.now() };
   scrape = metrics && { metrics, time: sample.time };
-  const growth = (name) => metrics.get(name) - before.metrics.get(name);
+  const growth = (name) => metrics.get(name) - (before.metrics.get(name) ?? 0);
   // A counter falls when the replica restarts.
   if (before && metrics && Object.values(COUNTERS).every((name) => growth(name) >= 0)) {
     const seconds = (sample.time - before.time) / 1e3;
     for (const [label, name] of Object.entries(COUNTERS)) sample[label] = growth(name) / seconds;
+    const isError = (name) => name.startsWith("skink_error_replies") && !ROUTINE.includes(name.split('"')[1]);
+    sample.errors = sum([...metrics.keys()].filter(isError).map(growth)) / seconds;
     for (const [label, name] of Object.entries(HISTOGRAMS)) sample[label] = percentile(name, before.metrics, metrics);
   }
   if (samples.push(sample) > SAMPLES) samples.shift();
-  chart("throughput", samples, { "all requests": "dim", "read requests": "good", "write requests": "blue" }, compact);
+  const rates = { errors: "bad", "all requests": "dim", "read requests": "good", "write requests": "blue" };
+  chart("throughput", samples, rates, compact);
   chart("latency", samples, { reads: "good", writes: "blue", "WAL syncs": "busy" }, duration);
   return 1000;
 }

@@ -176,9 +176,9 @@ pub enum CommandError {
     /// Like [`CommandError::Other`], for a limit.
     #[error("{0}")]
     TooLarge(Box<str>),
-    /// The key holds another type than the command works on.
+    /// The key holds this type, and the command works on another.
     #[error("Operation against a key holding the wrong kind of value")]
-    WrongType,
+    WrongType(ValueType),
     /// A command, or those of one transaction together, would exceed a limit.
     #[error("{}", .limit.message(*.max))]
     OverLimit {
@@ -282,7 +282,7 @@ impl CommandError {
     /// Returns the error code: the first word of an error reply, which clients use to classify it.
     pub fn code(&self) -> &'static str {
         match self {
-            CommandError::WrongType | CommandError::NotAHyperLogLog => "WRONGTYPE",
+            CommandError::WrongType(_) | CommandError::NotAHyperLogLog => "WRONGTYPE",
             CommandError::CorruptHyperLogLog => "INVALIDOBJ",
             CommandError::KeyExists => "KEYEXISTS",
             CommandError::KeyMissing => "NOTFOUND",

@@ -162,6 +162,12 @@ impl Tree {
         self.touch();
     }
 
+    /// Sets the expiry time in milliseconds since the Unix epoch, or 0 for none.
+    pub(super) fn set_expiry(&mut self, expires_at_ms: u64) {
+        self.expires_at_ms = expires_at_ms;
+        self.touch();
+    }
+
     /// Makes saving rewrite the head, which `WATCH` notices, even if nothing changes.
     pub(super) fn touch(&mut self) {
         self.root.is_changed = true;

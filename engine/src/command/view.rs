@@ -31,7 +31,7 @@ impl Stored<'_> {
     /// [`CommandError::WrongType`] if it has another.
     #[inline]
     pub fn of_type(self, value_type: ValueType) -> Result<Self, CommandError> {
-        if self.value_type == value_type { Ok(self) } else { Err(CommandError::WrongType) }
+        if self.value_type == value_type { Ok(self) } else { Err(CommandError::WrongType(self.value_type)) }
     }
 
     pub(super) fn to_integer(self) -> Option<i64> {

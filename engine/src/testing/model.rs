@@ -15,6 +15,7 @@ mod hyperloglog;
 mod keyspace;
 mod list;
 mod matching;
+mod row;
 mod set;
 mod sort;
 mod sorted_set;
@@ -107,6 +108,7 @@ impl Model {
             Action::Bitmap(command) => execution.bitmap(command),
             Action::HyperLogLog(command) => execution.hyperloglog(command),
             Action::Hash(command) => execution.hash(command),
+            Action::Row(command) => execution.row(command),
             Action::List(command) => execution.lists(command),
             Action::Delivery(command) => execution.delivery(command),
             Action::Set(command) => execution.sets(command),
@@ -171,8 +173,14 @@ fn is_visible(record: &Record, now_ms: u64) -> bool {
 pub fn agree(model: &Reply, reply: &Reply) -> bool {
     match (model, reply) {
         (Reply::Status(UNSPECIFIED), _) => {
-            matches!(reply, Reply::Bytes(_) | Reply::Integer(_) | Reply::Collection { .. })
+            matches!(reply, Reply::Bytes(_) | Reply::Integer(_) | Reply::Array(_) | Reply::Collection { .. })
         }
+        // Of several keys with wrong types, a command may report any.
+        (Reply::Failed(CommandError::WrongType(_)), Reply::Failed(CommandError::WrongType(_))) => true,
+        (
+            Reply::RolledBack { index: expected, error: CommandError::WrongType(_) },
+            Reply::RolledBack { index, error: CommandError::WrongType(_) },
+        ) => index == expected,
         (Reply::Array(parts), _) => match &parts[..] {
             [Reply::Status(SOME_OF), Reply::Set(all)] => {
                 scan_step(reply).is_some_and(|(_, keys)| keys.into_iter().all(|key| all.contains(&Reply::Bytes(key))))
@@ -204,6 +212,7 @@ fn names(command: &Command) -> Vec<&Bytes> {
         Action::Bitmap(command) => bitmap::names(command),
         Action::HyperLogLog(command) => hyperloglog::names(command),
         Action::Hash(command) => vec![&command.key],
+        Action::Row(command) => vec![&command.key],
         Action::List(command) => list::names(command),
         Action::Delivery(command) => delivery::names(command),
         Action::Set(command) => set::names(command),
@@ -238,7 +247,7 @@ impl Execution<'_> {
     /// Returns a visible record, which must be a string.
     fn get_string(&self, name: &Bytes) -> Checked<Option<Record>> {
         match self.get(name) {
-            Some(record) if record.value_type != ValueType::String => Err(CommandError::WrongType),
+            Some(record) if record.value_type != ValueType::String => Err(CommandError::WrongType(record.value_type)),
             other => Ok(other),
         }
     }

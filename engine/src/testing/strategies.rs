@@ -12,6 +12,7 @@ mod hash;
 mod hyperloglog;
 mod keyspace;
 mod list;
+mod row;
 mod set;
 mod sort;
 mod sorted_set;
@@ -20,6 +21,7 @@ mod string;
 mod transaction;
 
 pub use database::{order, pattern, range};
+pub use row::row_command;
 
 use super::state::{Record, Records};
 use crate::command::sorted_set::SortedSetOperation;
@@ -54,7 +56,7 @@ pub struct Step {
 /// have commands of newer cluster versions; the other strategies generate those of the oldest.
 pub fn history(len: RangeInclusive<usize>) -> impl Strategy<Value = Vec<Step>> {
     // Half of the histories favor one collection type, so that its collections grow and its commands meet.
-    let families = collection_commands().into_iter().chain([delivery::command()]);
+    let families = collection_commands().into_iter().chain([delivery::command(), row_command()]);
     let families = families.map(|family| prop_oneof![2 => family.clone(), 1 => family.prop_map(newer_relative)]);
     let favoring = families.map(|family| prop_oneof![5 => family, 1 => command()].boxed());
     prop_oneof![history_of(command(), len.clone()), Union::new(favoring.map(|it| history_of(it, len.clone())))]

@@ -2,16 +2,16 @@
 //! messages and transactions ask for another shape.
 
 use crate::resp::Frame;
-use crate::statement::Literal;
+use crate::statement::{Literal, read_command};
 use bytes::Bytes;
-use skink_engine::command::{Entry, Reply, Versioned};
+use skink_engine::command::{CommandError, Entry, Reply, Versioned};
 use skink_engine::key::ValueType;
 use std::time::Duration;
 
 /// The start of the error for a range that does not fit in one reply.
 pub const RESULT_TOO_LARGE: &str = "ERR result exceeds the reply limit of 65536 rows or 32 MiB";
 
-/// How a reply is presented. A reply that a shape does not apply to, such as an error, keeps its plain form.
+/// How a reply is presented. A reply that a shape does not apply to keeps its plain form.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Shape {
     /// As Redis replies.
@@ -22,6 +22,8 @@ pub enum Shape {
     Attempt,
     /// For a read that tells a blocking command when to execute.
     Probe,
+    /// For a statement without rows. A read of one collection gets only its elements.
+    Statement,
     /// A range as an array of [key, value, revision, expiry in milliseconds since 1970 or nil]. In all shapes, the
     /// value of a collection is [type, size], or [type, size, first elements].
     Rows,
@@ -78,6 +80,17 @@ impl Shape {
                 entries.into_iter().map(|it| row(it.key.clone(), value_of(&it, None), &it.version)).collect(),
             ),
             (Shape::RowsOf(keys), Reply::Array(replies)) => rows_of(keys, replies),
+            (Shape::RowsOf(keys), reply @ (Reply::Value(_) | Reply::Missing | Reply::Collection { .. })) => {
+                rows_of(keys, vec![reply])
+            }
+            (Shape::Statement, Reply::Collection { elements: Some(elements), .. }) => plain(*elements),
+            (Shape::Statement, Reply::Collection { entry, elements: None }) => {
+                let (name, command) = (entry.value_type.name(), read_command(entry.value_type));
+                Frame::error(format!("NOPERM reading a {name} needs permission to run '{command}'"))
+            }
+            (Shape::Statement | Shape::Rows | Shape::RowsOf(_), Reply::Failed(error)) => {
+                Frame::error(format!("{} {}", error.code(), statement_error(&error)))
+            }
             (Shape::Transaction(shapes), Reply::Transaction(replies)) => {
                 let mut replies = replies.into_iter();
                 let frames = shapes.iter().filter_map(|shape| match shape {
@@ -121,9 +134,24 @@ fn plain(reply: Reply) -> Frame {
         Reply::Collection { entry, elements } => value_of(&entry, elements),
         Reply::Failed(error) => Frame::error(format!("{} {error}", error.code())),
         Reply::RolledBack { index, error } => {
-            Frame::error(format!("{} transaction rolled back at command {}: {error}", error.code(), index + 1))
+            let text = statement_error(&error);
+            Frame::error(format!("{} transaction rolled back at command {}: {text}", error.code(), index + 1))
         }
     }
+}
+
+/// Returns the text of a statement's error. Unlike Redis's, that for a wrong type says what works instead.
+fn statement_error(error: &CommandError) -> String {
+    let CommandError::WrongType(value_type) = error else { return error.to_string() };
+    let forms = match value_type {
+        ValueType::String => "READ 'key', UPDATE 'key' = 'value' or DELETE 'key'",
+        ValueType::Hash => "READ field FROM 'key', UPDATE 'key' SET field = 'value' or DELETE field FROM 'key'",
+        ValueType::List => "READ 'key' LIMIT 10, or commands such as RPUSH, LSET and LREM",
+        ValueType::Set => "READ 'key' LIMIT 10, or commands such as SADD and SREM",
+        ValueType::SortedSet => "READ 'key' LIMIT 10, or commands such as ZADD and ZREM",
+        ValueType::Stream => "READ 'key' DESC LIMIT 10, or commands such as XADD and XDEL",
+    };
+    format!("the key holds a {}; use {forms}", value_type.name())
 }
 
 fn rows_of(keys: &[Bytes], replies: Vec<Reply>) -> Frame {

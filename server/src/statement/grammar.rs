@@ -1,4 +1,4 @@
-//! The statement parser. It uses one token of lookahead and no recursion.
+//! The statement parser. It uses no recursion, and one token of lookahead except to tell fields from keys.
 
 use super::error::Failure;
 use super::token::{Token, Tokens, shown};
@@ -7,12 +7,15 @@ use super::{Located, ShowTopic, Statement, StatementKind};
 use bytes::Bytes;
 use skink_engine::command::{
     Command, Condition, DatabaseCommand, Expiry, KeyspaceCommand, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, MAX_RANGE_LIMIT,
-    Put, PutMode, RangeQuery, StringCommand, Unmet,
+    Order, Put, PutMode, RangeQuery, RowCommand, RowOperation, StringCommand, Unmet,
 };
 use skink_engine::position::Revision;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
+
+/// A function that parses one part of a statement.
+type Rule<T> = fn(&mut Tokens<'_>) -> Result<T, Failure>;
 
 /// Parses all statements up to the end of the text.
 pub(super) fn statements(tokens: &mut Tokens<'_>) -> Result<Vec<Located>, Failure> {
@@ -136,60 +139,92 @@ fn command(tokens: &mut Tokens<'_>) -> Result<Option<Statement>, Failure> {
 
 fn put(tokens: &mut Tokens<'_>, mode: PutMode) -> Result<Command, Failure> {
     let key = key(tokens)?;
-    tokens.require_symbol("=")?;
-    let mut put = Put::new(mode, key, value(tokens)?);
-    let mut expiry = None;
+    if tokens.symbol("=")? {
+        let put = Put::new(mode, key, value(tokens)?);
+        let (expiry, condition) = options(tokens, mode, condition)?;
+        return Ok(Put { expiry, condition, ..put }.into());
+    }
+    tokens.require_keyword("SET")?;
+    let entries = list(tokens, "fields", |tokens| {
+        let field = field(tokens)?;
+        tokens.require_symbol("=")?;
+        Ok((field, value(tokens)?))
+    })?;
+    let (expiry, revision) = options(tokens, mode, revision)?;
+    Ok(RowCommand { key, operation: RowOperation::Set { entries, mode, revision, expiry } }.into())
+}
+
+/// Parses the optional `EXPIRE` and `IF` of a write, in either order.
+fn options<T>(tokens: &mut Tokens<'_>, mode: PutMode, after_if: Rule<T>) -> Result<(Expiry, Option<T>), Failure> {
+    let (mut expiry, mut condition) = (None, None);
     loop {
         if expiry.is_none() && tokens.keyword("EXPIRE")? {
             expiry = Some(self::expiry(tokens)?);
-        } else if mode != PutMode::Create && put.condition.is_none() && tokens.keyword("IF")? {
-            put.condition = Some(condition(tokens)?);
+        } else if mode != PutMode::Create && condition.is_none() && tokens.keyword("IF")? {
+            condition = Some(after_if(tokens)?);
         } else {
-            break;
+            let unless_given = if mode == PutMode::Create { Expiry::Never } else { Expiry::Keep };
+            return Ok((expiry.unwrap_or(unless_given), condition));
         }
     }
-    let unless_given = if mode == PutMode::Create { Expiry::Never } else { Expiry::Keep };
-    put.expiry = expiry.unwrap_or(unless_given);
-    Ok(put.into())
 }
 
 fn read(tokens: &mut Tokens<'_>) -> Result<Statement, Failure> {
-    let is_stale = tokens.keyword("STALE")?;
-    if tokens.keyword("WHERE")? {
-        let query = where_clause::selection(tokens, u32::MAX - 1)?;
-        return Ok(Statement::Command {
-            command: DatabaseCommand::ReadRange(query).into(),
-            kind: StatementKind::ReadWhere,
-            is_stale,
-        });
-    }
-    let (key, keys) = keys(tokens)?;
-    let (command, kind) = if keys.is_empty() {
-        (StringCommand::Read { key }.into(), StatementKind::Read)
+    // A field may have that name too.
+    let is_field = tokens.is_at("STALE")? && fields_from(&mut tokens.clone()).is_some();
+    let is_stale = !is_field && tokens.keyword("STALE")?;
+    let (command, kind) = if let Some(fields) = fields_from(tokens) {
+        (RowCommand { key: key(tokens)?, operation: RowOperation::Get { fields } }.into(), StatementKind::Read)
+    } else if let Some(command) = where_clause::read(tokens)? {
+        (command.into(), StatementKind::ReadWhere)
     } else {
-        (StringCommand::ReadMany { keys: [vec![key], keys].concat() }.into(), StatementKind::ReadMany)
+        match <[Bytes; 1]>::try_from(list(tokens, "keys", key)?) {
+            Ok([key]) => (read_one(tokens, key)?, StatementKind::Read),
+            Err(keys) => (StringCommand::ReadMany { keys }.into(), StatementKind::ReadMany),
+        }
     };
     Ok(Statement::Command { command, kind, is_stale })
 }
 
-fn delete(tokens: &mut Tokens<'_>) -> Result<Command, Failure> {
-    if tokens.keyword("WHERE")? {
-        let query = where_clause::selection(tokens, MAX_RANGE_LIMIT)?;
-        return Ok(DatabaseCommand::DeleteRange(RangeQuery { with_values: false, ..query }).into());
+/// Parses the optional direction and `LIMIT` after the only key of a `READ`, in either order.
+fn read_one(tokens: &mut Tokens<'_>, key: Bytes) -> Result<Command, Failure> {
+    let mut order = where_clause::direction(tokens)?;
+    let limit = where_clause::limit(tokens, MAX_RANGE_LIMIT)?;
+    if order.is_none() {
+        order = where_clause::direction(tokens)?;
     }
-    let (key, keys) = keys(tokens)?;
-    if !keys.is_empty() {
-        if tokens.is_at("IF")? {
-            let (_, offset) = tokens.peek()?;
-            return Err(Failure::new(offset, "IF requires exactly one key")
-                .hint("delete each key with a condition of its own, between BEGIN and COMMIT"));
+    Ok(match (order.unwrap_or(Order::Ascending), limit) {
+        (Order::Ascending, None) => StringCommand::Read { key }.into(),
+        // The connection adds the types that its user may read.
+        (order, limit) => {
+            RowCommand { key, operation: RowOperation::Elements { types: Vec::new(), order, limit } }.into()
         }
-        return Ok(KeyspaceCommand::Delete { keys: [vec![key], keys].concat() }.into());
-    }
-    Ok(match tokens.keyword("IF")? {
-        true => KeyspaceCommand::DeleteIf { key, condition: condition(tokens)?, unmet: Unmet::Fail }.into(),
-        false => KeyspaceCommand::Delete { keys: vec![key] }.into(),
     })
+}
+
+fn delete(tokens: &mut Tokens<'_>) -> Result<Command, Failure> {
+    if let Some(fields) = fields_from(tokens) {
+        let key = key(tokens)?;
+        let revision = if tokens.keyword("IF")? { Some(revision(tokens)?) } else { None };
+        return Ok(RowCommand { key, operation: RowOperation::Delete { fields, revision } }.into());
+    }
+    if tokens.keyword("WHERE")? {
+        return Ok(where_clause::delete(tokens)?.into());
+    }
+    let keys = list(tokens, "keys", key)?;
+    if let [key] = &keys[..]
+        && tokens.keyword("IF")?
+    {
+        return Ok(
+            KeyspaceCommand::DeleteIf { key: key.clone(), condition: condition(tokens)?, unmet: Unmet::Fail }.into()
+        );
+    }
+    if tokens.is_at("IF")? {
+        let (_, offset) = tokens.peek()?;
+        return Err(Failure::new(offset, "IF requires exactly one key")
+            .hint("delete each key with a condition of its own, between BEGIN and COMMIT"));
+    }
+    Ok(KeyspaceCommand::Delete { keys }.into())
 }
 
 fn increment(tokens: &mut Tokens<'_>) -> Result<Command, Failure> {
@@ -209,16 +244,18 @@ fn condition(tokens: &mut Tokens<'_>) -> Result<Condition, Failure> {
     if tokens.keyword("VALUE")? {
         tokens.require_symbol("=")?;
         Ok(Condition::ValueIs(value(tokens)?))
-    } else if tokens.keyword("REVISION")? {
-        tokens.require_symbol("=")?;
-        let (number, offset) = tokens.number("a number")?;
-        let revision = number
-            .parse()
-            .map_err(|_| Failure::new(offset, format!("{} is not a revision", shown(number.as_bytes()))))?;
-        Ok(Condition::RevisionIs(Revision::from_raw(revision)))
     } else {
-        Err(tokens.unexpected())
+        revision(tokens).map(Condition::RevisionIs)
     }
+}
+
+/// Parses a condition such as `REVISION = 42`.
+fn revision(tokens: &mut Tokens<'_>) -> Result<Revision, Failure> {
+    tokens.require_keyword("REVISION")?;
+    tokens.require_symbol("=")?;
+    let (number, offset) = tokens.number("a number")?;
+    let revision = number.parse().map(Revision::from_raw);
+    revision.map_err(|_| Failure::new(offset, format!("{} is not a revision", shown(number.as_bytes()))))
 }
 
 /// Parses the expiry after `EXPIRE`.
@@ -249,27 +286,51 @@ fn expiry(tokens: &mut Tokens<'_>) -> Result<Expiry, Failure> {
     }
 }
 
-/// Parses a comma-separated list of keys, and returns the first and the rest.
-fn keys(tokens: &mut Tokens<'_>) -> Result<(Bytes, Vec<Bytes>), Failure> {
-    let first = key(tokens)?;
-    let mut more = Vec::new();
+/// Parses a comma-separated list of at least one item. `plural` names the items in errors.
+fn list<T>(tokens: &mut Tokens<'_>, plural: &str, item: Rule<T>) -> Result<Vec<T>, Failure> {
+    let mut items = vec![item(tokens)?];
     while tokens.symbol(",")? {
         let (_, offset) = tokens.peek()?;
-        more.push(key(tokens)?);
-        if more.len() >= MAX_KEYS_PER_COMMAND {
-            return Err(Failure::new(offset, format!("a statement names at most {MAX_KEYS_PER_COMMAND} keys")));
+        items.push(item(tokens)?);
+        if items.len() > MAX_KEYS_PER_COMMAND {
+            return Err(Failure::new(offset, format!("a statement names at most {MAX_KEYS_PER_COMMAND} {plural}")));
         }
     }
-    Ok((first, more))
+    Ok(items)
+}
+
+/// Takes a list of fields and the `FROM` after it, if they come next. Only `FROM` tells them from keys or keywords.
+fn fields_from(tokens: &mut Tokens<'_>) -> Option<Vec<Bytes>> {
+    let mut ahead = tokens.clone();
+    let fields = list(&mut ahead, "fields", field).ok()?;
+    if !ahead.keyword("FROM").ok()? {
+        return None;
+    }
+    *tokens = ahead;
+    Some(fields)
+}
+
+/// Parses a field. Without quotes it must be ASCII, so that typographic quotes and spaces do not become part of it.
+fn field(tokens: &mut Tokens<'_>) -> Result<Bytes, Failure> {
+    let (field, offset) = tokens.require("a field, as a word or in single quotes", |token| match token {
+        Token::Word(word) if word.is_ascii() => Some(Bytes::copy_from_slice(word)),
+        Token::Text(text) => Some(text.clone()),
+        _ => None,
+    })?;
+    count_name(tokens, offset).map(|()| field)
 }
 
 fn key(tokens: &mut Tokens<'_>) -> Result<Bytes, Failure> {
     let (key, offset) = tokens.text("a key in single quotes", "key", MAX_KEY_LEN)?;
+    count_name(tokens, offset).map(|()| key)
+}
+
+fn count_name(tokens: &mut Tokens<'_>, offset: usize) -> Result<(), Failure> {
     tokens.keys += 1;
     if tokens.keys > MAX_KEYS_PER_TEXT {
-        return Err(Failure::new(offset, format!("a request may name at most {MAX_KEYS_PER_TEXT} keys")));
+        return Err(Failure::new(offset, format!("a request may name at most {MAX_KEYS_PER_TEXT} keys and fields")));
     }
-    Ok(key)
+    Ok(())
 }
 
 fn value(tokens: &mut Tokens<'_>) -> Result<Bytes, Failure> {

@@ -1,7 +1,7 @@
 //! Transactions: the statements between `BEGIN` and `COMMIT` become one command.
 
 use super::{Statement, StatementKind};
-use skink_engine::command::{Command, Transaction};
+use skink_engine::command::{Action, Command, DatabaseCommand, Transaction};
 use thiserror::Error;
 
 /// A statement that violates the transaction structure.
@@ -35,6 +35,9 @@ pub enum GroupProblem {
     /// A read that may be stale, in a transaction.
     #[error("READ STALE is not allowed between BEGIN and COMMIT: a transaction reads one state; remove STALE")]
     StaleRead,
+    /// An order by size, in a transaction.
+    #[error("ORDER BY SIZE is not allowed between BEGIN and COMMIT, where it would hold up all writes")]
+    SizeOrder,
 }
 
 /// An open transaction.
@@ -67,6 +70,9 @@ pub fn group(statements: Vec<Statement>) -> Result<Vec<Statement>, GroupError> {
             (Some(_), Statement::Begin) => return refuse(GroupProblem::BeginInsideTransaction),
             (Some(_), Statement::Command { is_stale: true, .. }) => return refuse(GroupProblem::StaleRead),
             (Some(mut begun), Statement::Command { command, kind, is_stale: false }) => {
+                if let Action::Database(DatabaseCommand::RankBySize(_)) = command.action {
+                    return refuse(GroupProblem::SizeOrder);
+                }
                 begun.commands.push(command);
                 begun.kinds.push(kind);
                 Some(begun)

@@ -19,6 +19,18 @@ impl fmt::Display for Literal<'_> {
     }
 }
 
+/// Writes the name of a field: without quotes if it is an identifier, and otherwise as a [`Literal`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Field<'a>(pub &'a [u8]);
+
+impl fmt::Display for Field<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let is_identifier =
+            !self.0.is_empty() && self.0.iter().all(|byte| byte.is_ascii_alphanumeric() || *byte == b'_');
+        if is_identifier { self.0.escape_ascii().fmt(f) } else { Literal(self.0).fmt(f) }
+    }
+}
+
 /// Returns whether a terminal shows the character as itself. Control, invisible and bidirectional formatting characters
 /// are not printable.
 pub fn is_printable(character: char) -> bool {

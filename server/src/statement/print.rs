@@ -4,7 +4,7 @@ use super::{Literal, ShowTopic, Statement};
 use bytes::Bytes;
 use skink_engine::command::{
     Action, Command, Condition, DatabaseCommand, Expiry, KeyspaceCommand, Order, Pattern, Put, PutMode, RangeQuery,
-    StringCommand, Transaction, Unmet,
+    RowCommand, RowOperation, StringCommand, Transaction, Unmet,
 };
 use std::ops::Bound;
 use std::os::unix::ffi::OsStrExt;
@@ -42,6 +42,11 @@ fn command_text(command: &Command) -> Option<String> {
             format!("READ WHERE {}", selection(query)?)
         }
         Action::Database(DatabaseCommand::DeleteRange(query)) => format!("DELETE WHERE {}", selection(query)?),
+        Action::Database(DatabaseCommand::RankBySize(query)) => {
+            let conditions = conditions(query).map(|text| format!(" WHERE {text}")).unwrap_or_default();
+            format!("READ{conditions} ORDER BY SIZE{}", direction_and_limit(query.order, Some(query.limit)))
+        }
+        Action::Row(command) => row_text(command)?,
         Action::Database(DatabaseCommand::Count) => "COUNT".to_string(),
         Action::Database(DatabaseCommand::CountRange(query)) => format!("COUNT WHERE {}", conditions(query)?),
         Action::Keyspace(KeyspaceCommand::DeleteIf { key, condition, unmet: Unmet::Fail }) => {
@@ -72,22 +77,52 @@ fn put_text(put: &Put) -> Option<String> {
     if put.return_previous || put.unmet != Unmet::Fail {
         return None;
     }
-    let (keyword, unless_given) = match put.mode {
+    write_text(
+        put.mode,
+        &format!("{} = {}", Literal(&put.key), Literal(&put.value)),
+        put.expiry,
+        put.condition.as_ref(),
+    )
+}
+
+fn row_text(command: &RowCommand) -> Option<String> {
+    let key = Literal(&command.key);
+    Some(match &command.operation {
+        RowOperation::Set { entries, mode, revision, expiry } => {
+            let entries = entries.iter().map(|(field, value)| format!("{} = {}", Literal(field), Literal(value)));
+            let change = format!("{key} SET {}", Vec::from_iter(entries).join(", "));
+            write_text(*mode, &change, *expiry, revision.map(Condition::RevisionIs).as_ref())?
+        }
+        RowOperation::Delete { fields, revision } => {
+            let condition = condition_text(revision.map(Condition::RevisionIs).as_ref())?;
+            format!("DELETE {} FROM {key}{condition}", list(fields))
+        }
+        RowOperation::Get { fields } => format!("READ {} FROM {key}", list(fields)),
+        RowOperation::Elements { order, limit, .. } => format!("READ {key}{}", direction_and_limit(*order, *limit)),
+    })
+}
+
+fn direction_and_limit(order: Order, limit: Option<u32>) -> String {
+    let limit = limit.map(|limit| format!(" LIMIT {limit}")).unwrap_or_default();
+    if order == Order::Descending { format!(" DESC{limit}") } else { limit }
+}
+
+fn write_text(mode: PutMode, change: &str, expiry: Expiry, condition: Option<&Condition>) -> Option<String> {
+    let (keyword, unless_given) = match mode {
         PutMode::Create => ("CREATE", Expiry::Never),
         PutMode::Update => ("UPDATE", Expiry::Keep),
         PutMode::Upsert => ("UPSERT", Expiry::Keep),
     };
-    if put.mode == PutMode::Create && put.condition.is_some() {
+    if mode == PutMode::Create && condition.is_some() {
         return None;
     }
-    let expiry = match put.expiry {
+    let expiry = match expiry {
         expiry if expiry == unless_given => String::new(),
         Expiry::Never => " EXPIRE NEVER".to_string(),
         Expiry::InMs(in_ms) if in_ms > 0 => format!(" EXPIRE {}", duration(in_ms)),
         _ => return None,
     };
-    let condition = condition_text(put.condition.as_ref())?;
-    Some(format!("{keyword} {} = {}{expiry}{condition}", Literal(&put.key), Literal(&put.value)))
+    Some(format!("{keyword} {change}{expiry}{}", condition_text(condition)?))
 }
 
 /// Formats a duration in the largest unit that gives a whole number.

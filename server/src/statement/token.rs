@@ -36,6 +36,7 @@ pub(super) enum Token<'a> {
 }
 
 /// The tokens of a text.
+#[derive(Clone)]
 pub(super) struct Tokens<'a> {
     input: Input<'a>,
     limits: Limits,
@@ -43,7 +44,7 @@ pub(super) struct Tokens<'a> {
     next: Option<(Token<'a>, usize)>,
     /// The alternatives tried without success at this position.
     expected: Vec<&'static str>,
-    /// How many keys the text has named so far.
+    /// How many keys and fields the text has named so far.
     pub(super) keys: usize,
 }
 

@@ -3,7 +3,8 @@
 use super::error::Failure;
 use super::token::Tokens;
 use bytes::Bytes;
-use skink_engine::command::{MAX_KEY_LEN, MAX_RANGE_LIMIT, Order, Pattern, Range, RangeQuery};
+use skink_engine::command::database::MAX_RANKED_KEYS;
+use skink_engine::command::{DatabaseCommand, MAX_KEY_LEN, MAX_RANGE_LIMIT, Order, Pattern, Range, RangeQuery};
 use std::ops::Bound;
 
 /// Parses the conditions after `WHERE`, joined by `AND`.
@@ -29,23 +30,71 @@ pub(super) fn conditions(tokens: &mut Tokens<'_>) -> Result<RangeQuery, Failure>
     }
 }
 
-/// Parses the conditions, an optional `ORDER BY KEY` and an optional `LIMIT`. Without a limit, all rows are requested.
-pub(super) fn selection(tokens: &mut Tokens<'_>, max_limit: u32) -> Result<RangeQuery, Failure> {
-    let mut query = RangeQuery { limit: u32::MAX, ..conditions(tokens)? };
-    if tokens.keyword("ORDER")? {
-        tokens.require_keyword("BY")?;
+/// Parses the rest of a `READ` of a range, if one comes next.
+pub(super) fn read(tokens: &mut Tokens<'_>) -> Result<Option<DatabaseCommand>, Failure> {
+    let has_conditions = tokens.keyword("WHERE")?;
+    if !has_conditions && !tokens.is_at("ORDER")? {
+        return Ok(None);
+    }
+    let query = if has_conditions { conditions(tokens)? } else { RangeQuery::new(Range::all(), 0) };
+    let is_ordered = order_by(tokens)?;
+    if is_ordered && tokens.keyword("SIZE")? {
+        let order = direction(tokens)?.unwrap_or(Order::Ascending);
+        let limit = limit(tokens, MAX_RANKED_KEYS)?
+            .ok_or_else(|| tokens.unexpected().hint("the largest keys are ORDER BY SIZE DESC LIMIT 10"))?;
+        Ok(Some(DatabaseCommand::RankBySize(RangeQuery { order, limit, with_values: false, ..query })))
+    } else if has_conditions {
+        Ok(Some(DatabaseCommand::ReadRange(in_key_order(tokens, query, is_ordered, u32::MAX - 1)?)))
+    } else {
+        Err(tokens.unexpected().hint("ORDER BY KEY needs a condition, such as WHERE KEY LIKE '%'"))
+    }
+}
+
+/// Parses the rest of a `DELETE WHERE`.
+pub(super) fn delete(tokens: &mut Tokens<'_>) -> Result<DatabaseCommand, Failure> {
+    let query = RangeQuery { with_values: false, ..conditions(tokens)? };
+    let is_ordered = order_by(tokens)?;
+    in_key_order(tokens, query, is_ordered, MAX_RANGE_LIMIT).map(DatabaseCommand::DeleteRange)
+}
+
+/// Takes `ORDER BY`, if it comes next.
+fn order_by(tokens: &mut Tokens<'_>) -> Result<bool, Failure> {
+    if tokens.keyword("ORDER")? { tokens.require_keyword("BY").map(|()| true) } else { Ok(false) }
+}
+
+/// Parses the rest of `ORDER BY KEY` if `is_ordered`, and an optional `LIMIT`. Without one, all rows are requested.
+fn in_key_order(
+    tokens: &mut Tokens<'_>,
+    mut query: RangeQuery,
+    is_ordered: bool,
+    max_limit: u32,
+) -> Result<RangeQuery, Failure> {
+    if is_ordered {
         tokens.require_keyword("KEY")?;
-        if !tokens.keyword("ASC")? && tokens.keyword("DESC")? {
-            query.order = Order::Descending;
-        }
+        query.order = direction(tokens)?.unwrap_or(Order::Ascending);
     }
-    if tokens.keyword("LIMIT")? {
-        let (number, offset) = tokens.number("a number")?;
-        let limit = number.parse().ok().filter(|limit| *limit <= max_limit);
-        query.limit =
-            limit.ok_or_else(|| Failure::new(offset, format!("LIMIT must be a number from 0 to {max_limit}")))?;
+    Ok(RangeQuery { limit: limit(tokens, max_limit)?.unwrap_or(u32::MAX), ..query })
+}
+
+/// Parses an optional `ASC` or `DESC`.
+pub(super) fn direction(tokens: &mut Tokens<'_>) -> Result<Option<Order>, Failure> {
+    Ok(if tokens.keyword("ASC")? {
+        Some(Order::Ascending)
+    } else {
+        tokens.keyword("DESC")?.then_some(Order::Descending)
+    })
+}
+
+/// Parses an optional `LIMIT`.
+pub(super) fn limit(tokens: &mut Tokens<'_>, max: u32) -> Result<Option<u32>, Failure> {
+    if !tokens.keyword("LIMIT")? {
+        return Ok(None);
     }
-    Ok(query)
+    let (number, offset) = tokens.number("a number")?;
+    match number.parse() {
+        Ok(limit) if limit <= max => Ok(Some(limit)),
+        _ => Err(Failure::new(offset, format!("LIMIT must be a number from 0 to {max}"))),
+    }
 }
 
 fn comparison(tokens: &mut Tokens<'_>) -> Result<Range, Failure> {

@@ -53,9 +53,11 @@ fn in_statement(unit: &[Token<'_>], typed: &Token<'_>, keys: KeySource<'_>) -> O
     let previous = unit.last()?;
     let follows_key = unit.iter().rev().nth(1).is_some_and(|token| token.is_any(&["KEY", "<", ">"]));
     let takes_key = previous.is_any(&["CREATE", "READ", "STALE", "UPDATE", "UPSERT", "DELETE", "INCREMENT"])
-        || previous.is_any(&[",", "<", ">", "BETWEEN"])
+        || previous.is_any(&[",", "<", ">", "BETWEEN", "FROM"])
         || previous.is_any(&["="]) && follows_key
         || previous.is_any(&["AND"]) && typed.kind == Kind::OpenText;
+    // Only fields and values follow `SET`.
+    let takes_key = takes_key && (previous.is_any(&["FROM"]) || !unit.iter().any(|token| token.is_any(&["SET"])));
     Some(match typed.kind {
         Kind::OpenText | Kind::Word if takes_key && (typed.text.is_empty() || typed.text.starts_with('\'')) => {
             let prefix = typed.text.get(1..).unwrap_or_default().replace("''", "'");
@@ -63,8 +65,11 @@ fn in_statement(unit: &[Token<'_>], typed: &Token<'_>, keys: KeySource<'_>) -> O
         }
         Kind::OpenText | Kind::Number => return None,
         _ if previous.is_any(&["SHOW"]) => matching(typed, syntax::topics()),
+        _ if previous.is_any(&["HOT"]) => matching(typed, ["COMMANDS", "KEYS"]),
+        _ if previous.is_any(&["COMMANDS", "KEYS"]) => matching(typed, ["FOR", "LIMIT"]),
         _ if previous.is_any(&["EXPLAIN"]) => matching(typed, STATEMENT_KEYWORDS),
         _ if previous.is_any(&["WHERE"]) => matching(typed, ["KEY"]),
+        _ if matches!(unit, [.., order, _] if order.is_any(&["ORDER"])) => matching(typed, ["KEY", "SIZE"]),
         _ if typed.text.is_empty() => return None,
         _ => matching(typed, INNER_KEYWORDS),
     })
@@ -147,6 +152,7 @@ mod tests {
             ("COUNT; getr", "getrange"),
             ("client setn", "setname"),
             ("SHOW REC", "RECOVERY"),
+            ("SHOW HOT K", "KEYS"),
             ("EXPLAIN DE", "DELETE"),
             ("read /* x */\nwh", "where"),
             ("READ 'é' li", "like limit"),
@@ -157,10 +163,15 @@ mod tests {
             ("DEL x a", r#""a b" "a\xff""#),
             ("READ 'x', 'it''", "'it''s'"),
             ("DELETE WHERE KEY >= 'a", "'a b' X'61ff'"),
+            ("READ name FROM 'us", "'user:1' 'user:2'"),
+            ("DELETE age fr", "from"),
+            ("UPDATE 'k' SE", "SET"),
+            ("READ ORDER BY ", "KEY SIZE"),
             ("GET none", ""),
         ] {
             assert_eq!(candidates(text).as_deref(), Some(expected), "{text}");
         }
+        assert_eq!(candidates("UPDATE 'k' SET a = 1, 'us"), None);
         for text in ["", "SET k us", "MSET a us", "UPSERT 'a' = 'us", "-- re", "READ 'a'", "UPSERT 'a' = 1 EXPIRE 1s"] {
             assert_eq!(candidates(text), None, "{text}");
         }

@@ -7,8 +7,8 @@ use skink_engine::command::{Action, Command, DatabaseCommand};
 use skink_server::resp::split_inline;
 use skink_server::statement::{Limits, Statement, StatementError, is_printable, parse_script};
 
-const READ_HINT: &str = "there are no tables; read keys with READ 'key'; or READ WHERE KEY LIKE 'prefix%'; and switch \
-    databases with .use N";
+const READ_HINT: &str = "there are no tables; read keys with READ 'key'; or READ WHERE KEY LIKE 'prefix%'; fields with \
+    READ field FROM 'key'; and switch databases with .use N";
 const USE_HINT: &str =
     "the databases are numbered 0 to 15; .use N switches to one, and INFO keyspace counts their keys";
 
@@ -18,8 +18,8 @@ const SQL_HINTS: [(&[&str], &str); 15] = [
     (&["SELECT", "WITH", "READ *", "READ FROM", "SHOW TABLES"], READ_HINT),
     (&["USE", "SHOW DATABASES", "CREATE DATABASE"], USE_HINT),
     (&["INSERT", "REPLACE", "UPSERT INTO"], "write a key with CREATE 'key' = 'value'; or UPSERT 'key' = 'value';"),
-    (&["UPDATE _ SET"], "there are no tables; change a key with UPDATE 'key' = 'value';"),
-    (&["DELETE FROM", "DELETE *"], "there are no tables; delete keys with DELETE 'a', 'b';"),
+    (&["UPDATE _ SET"], "there are no tables; change a hash with UPDATE 'key' SET field = 'value';"),
+    (&["DELETE FROM", "DELETE *"], "there are no tables; use DELETE 'a', 'b'; or DELETE field FROM 'key';"),
     (&["DEL FROM _"], "delete keys with DELETE 'a', 'b'; quote 'FROM' if it is a key"),
     (&["DEL WHERE _", "UNLINK WHERE _"], "delete a range with DELETE WHERE KEY ..; quote 'WHERE' if it is a key"),
     (&["DROP", "TRUNCATE"], "there are no tables; DELETE 'a', 'b'; deletes keys, and FLUSHDB empties a database"),
@@ -42,6 +42,7 @@ pub fn sql_hint(text: &[u8]) -> Option<&'static str> {
         ["SET", _, "=", option, ..] => {
             ["NX", "XX", "IFEQ", "IFNE", "GET", "EX", "PX", "EXAT", "PXAT", "KEEPTTL"].contains(option)
         }
+        ["UPDATE", key, ..] => key.contains('\''),
         _ => false,
     };
     // Spaces inside a quoted key would shift the words.
@@ -197,9 +198,17 @@ mod tests {
         for text in ["select 1;", "SELECT 0 FROM t", "DEL FROM t", "SET a = 1", "count(*);", "\\dt", "SET NAMES utf8"] {
             assert!(sql_hint(text.as_bytes()).is_some(), "{text}");
         }
-        for text in
-            ["SELECT 1", "DEL from", "DEL 'FROM' t", "SET a =", "SET a = EX 1", "SET 'a = b' c", "SET names x", ""]
-        {
+        for text in [
+            "SELECT 1",
+            "DEL from",
+            "DEL 'FROM' t",
+            "SET a =",
+            "SET a = EX 1",
+            "SET 'a = b' c",
+            "SET names x",
+            "",
+            "UPDATE 'k' SET a = b",
+        ] {
             assert_eq!(sql_hint(text.as_bytes()), None, "{text}");
         }
     }

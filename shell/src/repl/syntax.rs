@@ -7,9 +7,9 @@ use skink_server::redis::table;
 use skink_server::statement::ShowTopic;
 
 /// Keywords that appear inside statements, other than the topics of `SHOW`.
-pub const INNER_KEYWORDS: [&str; 19] = [
-    "AND", "ASC", "BETWEEN", "BY", "DESC", "EXPIRE", "HOLD", "IF", "KEY", "LIKE", "LIMIT", "NEVER", "ORDER", "RELEASE",
-    "REVISION", "STALE", "TO", "VALUE", "WHERE",
+pub const INNER_KEYWORDS: [&str; 22] = [
+    "AND", "ASC", "BETWEEN", "BY", "DESC", "EXPIRE", "FROM", "HOLD", "IF", "KEY", "LIKE", "LIMIT", "NEVER", "ORDER",
+    "RELEASE", "REVISION", "SET", "SIZE", "STALE", "TO", "VALUE", "WHERE",
 ];
 
 /// The kind of unit that a token belongs to.
@@ -181,7 +181,7 @@ fn classify(word: &Token<'_>, language: Language, first: &str, position: usize) 
 
 /// Returns the topics of `SHOW`.
 pub fn topics() -> Vec<&'static str> {
-    ShowTopic::ALL.into_iter().map(ShowTopic::keyword).collect()
+    ShowTopic::ALL.into_iter().map(ShowTopic::keyword).chain(["CLIENTS", "HOT", "SCRIPT"]).collect()
 }
 
 /// Returns the subcommands of a Redis command, in lower case.
@@ -227,6 +227,7 @@ mod tests {
             ("", "upsert 'it''s'=5 EXPIRE 1s; -- get", "K(upsert) T('it''s')=N(5) K(EXPIRE) N(1s); C(-- get)"),
             ("", r#"SET key "a\"b" 1s 1; client id"#, r#"K(SET) key T("a\"b") 1s N(1); K(client) K(id)"#),
             ("GET a\nREAD 'a\n", "where', X'00' /* a /* b */ c", "T(where'), T(X'00') C(/* a /* b */ c)"),
+            ("", "READ a FROM 'k'; UPDATE 'k' SET a=1", "K(READ) a K(FROM) T('k'); K(UPDATE) T('k') K(SET) a=N(1)"),
             ("", "GETT where\n.mode csv", "GETT where\nK(.mode) csv"),
         ] {
             assert_eq!(marked(earlier, line, ["K(", "T(", "N(", "C(", ")"]), expected);

@@ -106,7 +106,10 @@ fn check_flags(Step { command, context }: &Step, state: &MapState, outcome: &Out
         let is_moved = key.space == Space::DELIVERIES;
         assert!(shrinks || is_moved || !command.only_deletes(), "{command:?} does not only delete");
         if command.sets_expiry() {
-            assert!(expires_at_ms != 0 || command.is_transaction(), "{command:?} sets no expiry");
+            assert!(
+                expires_at_ms != 0 || !key.space.is_database() || command.is_transaction(),
+                "{command:?} sets no expiry"
+            );
         } else {
             let is_kept = state.entries().values().any(|record| record.expires_at_ms == expires_at_ms);
             assert!(expires_at_ms == 0 || is_kept, "{command:?} sets an expiry");

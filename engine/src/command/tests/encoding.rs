@@ -16,7 +16,7 @@ use crate::command::string::SubsequenceOutput;
 use crate::command::{
     Action, Apply, BitmapCommand, ClusterVersion, Command, Condition, DatabaseCommand, DeliveryCommand, Effect, Expiry,
     Flush, Guard, HyperLogLogCommand, KeyEvent, KeyspaceCommand, Message, Order, OrphanPart, Pattern, Precondition,
-    Publish, Put, PutMode, Range, RangeQuery, StringCommand, Transaction, TreeId, Unmet,
+    Publish, Put, PutMode, Range, RangeQuery, RowCommand, RowOperation, StringCommand, Transaction, TreeId, Unmet,
 };
 use crate::key::{KeyBuf, Space, ValueType};
 use crate::position::Revision;
@@ -66,7 +66,19 @@ pub(super) fn samples() -> Vec<Command> {
     all.extend(delivery().map(Command::from));
     all.extend([Flush::Database(other), Flush::All].map(apply));
     all.push(Action::SetNotifications("Egx".parse().unwrap()).into());
+    all.push(DatabaseCommand::RankBySize(RangeQuery::new(Range::all(), 2)).into());
+    all.extend(row().map(|operation| RowCommand { key: key(), operation }.into()));
     all
+}
+
+fn row() -> [RowOperation; 4] {
+    let (entries, revision) = (vec![("field".into(), "value".into())], Some(Revision::from_raw(7)));
+    [
+        RowOperation::Set { entries, mode: PutMode::Update, revision, expiry: Expiry::InMs(500) },
+        RowOperation::Delete { fields: keys(), revision },
+        RowOperation::Get { fields: keys() },
+        RowOperation::Elements { types: vec![ValueType::Hash], order: Order::Descending, limit: Some(3) },
+    ]
 }
 
 fn apply(flush: Flush) -> Command {

@@ -82,7 +82,10 @@ fn probe_counts_what_the_read_would_return() {
     );
     session.run(on_group(GroupOp::Destroy));
     assert!(matches!(session.run(probe.clone()), Reply::Failed(CommandError::NoGroup(_))));
-    assert_eq!(Session::with("key", "string").run(probe), Reply::Failed(CommandError::WrongType));
+    assert_eq!(
+        Session::with("key", "string").run(probe),
+        Reply::Failed(CommandError::WrongType(crate::key::ValueType::String))
+    );
 }
 
 #[test]

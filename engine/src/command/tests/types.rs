@@ -39,11 +39,17 @@ fn only_commands_that_need_another_type_fail() {
             Action::Apply(_) => continue,
             Action::Publish(_) | Action::Finalize(_) | Action::SetNotifications(_) => false,
             Action::Keyspace(KeyspaceCommand::DeleteIf { condition, .. }) => compares_value(condition),
-            Action::Keyspace(_) | Action::Database(_) | Action::Transaction(_) | Action::Hash(_) => false,
+            Action::Keyspace(_) | Action::Database(_) | Action::Transaction(_) | Action::Hash(_) | Action::Row(_) => {
+                false
+            }
         };
         let (mut session, mut model) = with_hash();
         let reply = session.run(command.clone());
-        assert_eq!(reply == Reply::Failed(CommandError::WrongType), needs_other, "{command:?}: {reply:?}");
+        assert_eq!(
+            reply == Reply::Failed(CommandError::WrongType(ValueType::Hash)),
+            needs_other,
+            "{command:?}: {reply:?}"
+        );
         assert!(agree(&model.execute(&command, session.context), &reply), "{command:?}: {reply:?}");
         assert_same(&model, &session.state, &command);
     }

@@ -15,7 +15,7 @@ impl Execution<'_> {
     pub(super) fn load<T: DeserializeOwned + Default>(&self, name: &Bytes, value_type: ValueType) -> Checked<T> {
         match self.get(name) {
             None => Ok(T::default()),
-            Some(record) if record.value_type != value_type => Err(CommandError::WrongType),
+            Some(record) if record.value_type != value_type => Err(CommandError::WrongType(record.value_type)),
             Some(record) => Ok(postcard::from_bytes::<(u64, T)>(&record.value).expect("the model wrote it").1),
         }
     }

@@ -1,7 +1,8 @@
 //! The model's commands on whole databases and on ranges. Every range fits one page.
 
-use super::{Checked, Execution, ONE_OF, SOME_OF, entry, matches};
+use super::{Checked, Execution, ONE_OF, SOME_OF, UNSPECIFIED, entry, matches};
 use crate::command::{CommandError, DatabaseCommand, Entry, Limit, MAX_RANGE_LIMIT, Order, Range, RangeQuery, Reply};
+use crate::key::ValueType;
 use crate::testing::state::Record;
 use bytes::Bytes;
 use std::ops::RangeBounds;
@@ -19,6 +20,7 @@ impl Execution<'_> {
             DatabaseCommand::ListRange(query) => {
                 Reply::Array(self.read_range(query).into_iter().map(|entry| Reply::Bytes(entry.key)).collect())
             }
+            DatabaseCommand::RankBySize(query) => self.rank_by_size(query),
             DatabaseCommand::CountRange(query) => Reply::Integer(self.selected(query).count() as i64),
             DatabaseCommand::DeleteRange(query) => {
                 let names: Vec<Bytes> =
@@ -60,6 +62,20 @@ impl Execution<'_> {
             selected.reverse();
         }
         selected.into_iter()
+    }
+
+    fn rank_by_size(&self, query: &RangeQuery) -> Reply {
+        let mut selected: Vec<_> = self.selected(query).collect();
+        // The bytes of a collection depend on its tree's encoding.
+        if selected.iter().any(|(_, record)| record.value_type != ValueType::String) {
+            return Reply::Status(UNSPECIFIED);
+        }
+        selected.sort_by_key(|(name, record)| (record.value.len(), *name));
+        let rows = query.order.arrange(selected.into_iter()).take(query.limit as usize).map(|(name, record)| {
+            let bytes = Reply::count(record.value.len() as u64);
+            Reply::Array(vec![Reply::Bytes(name.clone()), Reply::Status("string"), bytes, Reply::Null])
+        });
+        Reply::Array(rows.collect())
     }
 
     fn read_range(&self, query: &RangeQuery) -> Vec<Entry> {

@@ -33,7 +33,7 @@ pub(super) fn read() -> impl Strategy<Value = DatabaseCommand> {
 }
 
 /// Generates a range query, including empty and inverted ranges.
-fn range_query() -> impl Strategy<Value = RangeQuery> {
+pub(super) fn range_query() -> impl Strategy<Value = RangeQuery> {
     let limit = prop_oneof![5 => 0..6_u32, 1 => Just(u32::MAX)];
     (range(), of(pattern()), limit, any::<bool>(), order()).prop_map(|(range, pattern, limit, with_values, order)| {
         RangeQuery { range, pattern, limit, with_values, order }

@@ -210,7 +210,9 @@ impl Waiter {
             return Some(Step::Attempt(self.command.clone()));
         }
         let is_group = matches!(self.sources.awaited, Awaited::GroupEntry(_));
-        if let Some(gone) = failures.find(|reply| is_group || **reply != Reply::Failed(CommandError::WrongType)) {
+        if let Some(gone) =
+            failures.find(|reply| is_group || !matches!(reply, Reply::Failed(CommandError::WrongType(_))))
+        {
             return Some(Step::Answer(Shape::Plain.present(gone.clone())));
         }
         if !self.ticket.claim(probed.iter().map(sources::supply)) {

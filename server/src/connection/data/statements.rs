@@ -16,7 +16,7 @@ use crate::redis::{AdminRequest, Shape};
 use crate::resp::ReplyWriter;
 use crate::statement::{self, Limits, ShowTopic, Statement, StatementKind, read_command};
 use bytes::Bytes;
-use skink_engine::command::{Action, Command, KeyspaceCommand, StringCommand};
+use skink_engine::command::{Action, Command, KeyspaceCommand, RowCommand, RowOperation, StringCommand};
 use skink_engine::key::{Space, ValueType};
 use std::collections::VecDeque;
 use std::net::IpAddr;
@@ -164,21 +164,29 @@ fn one_line(text: &str) -> String {
     text.lines().map(str::trim_end).filter(|line| !line.is_empty()).collect::<Vec<_>>().join(" | ")
 }
 
-/// Extends a statement's reads of named keys to collections, and returns its reply shape. Only rows have elements, and
-/// only of the types that the user may read.
+/// Extends a statement's reads of named keys to collections, and returns its reply shape. Only rows and reads with
+/// `LIMIT` or `DESC` have elements, and only of the types that the user may read.
 fn prepare(command: &mut Command, rows: bool, auth: &Auth) -> Shape {
     let keys = match &mut command.action {
         Action::String(StringCommand::Read { key }) if rows => vec![key.clone()],
         Action::String(StringCommand::ReadMany { keys }) => keys.clone(),
+        Action::Row(RowCommand { key, operation: RowOperation::Get { .. } | RowOperation::Elements { .. } }) => {
+            vec![key.clone()]
+        }
         Action::Transaction(transaction) => {
             return Shape::Transaction(transaction.commands.iter_mut().map(|part| prepare(part, rows, auth)).collect());
         }
-        _ => return if rows { Shape::Rows } else { Shape::Plain },
+        _ => return if rows { Shape::Rows } else { Shape::Statement },
     };
     let may_read = |kind| auth.authorize(|| [Needs::commands(&[read_command(kind)]).and_keys_of(command)]).is_ok();
-    let types = ValueType::COLLECTIONS.into_iter().filter(|kind| rows && may_read(*kind)).collect();
-    let shape = if rows { Shape::RowsOf(keys.clone()) } else { Shape::Plain };
-    command.action = KeyspaceCommand::Read { keys, types }.into();
+    let has_elements = rows || matches!(command.action, Action::Row(_));
+    let readable = ValueType::COLLECTIONS.into_iter().filter(|kind| has_elements && may_read(*kind)).collect();
+    let shape = if rows { Shape::RowsOf(keys.clone()) } else { Shape::Statement };
+    match &mut command.action {
+        Action::Row(RowCommand { operation: RowOperation::Elements { types, .. }, .. }) => *types = readable,
+        Action::Row(_) => {}
+        action => *action = KeyspaceCommand::Read { keys, types: readable }.into(),
+    }
     shape
 }
 

@@ -46,7 +46,7 @@ impl TakeOutcome {
         match result {
             Ok(Reply::Bytes(_) | Reply::Array(_)) => TakeOutcome::Element,
             Ok(Reply::Null | Reply::NullArray) => TakeOutcome::Empty,
-            Ok(Reply::Failed(CommandError::WrongType)) | Err(WriteError::Refused(_)) => TakeOutcome::Failed,
+            Ok(Reply::Failed(CommandError::WrongType(_))) | Err(WriteError::Refused(_)) => TakeOutcome::Failed,
             Ok(_) | Err(WriteError::Uncertain(_)) => TakeOutcome::Uncertain,
         }
     }

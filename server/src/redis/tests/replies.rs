@@ -87,11 +87,14 @@ fn failures_have_their_codes_in_every_shape() {
             CommandError::ConditionFailed { revision: None },
             "-CONDITIONFAILED the condition does not hold; the key does not exist\r\n",
         ),
-        (CommandError::WrongType, "-WRONGTYPE Operation against a key holding the wrong kind of value\r\n"),
         (CommandError::NotAnInteger, "-ERR value is not an integer or out of range\r\n"),
         (CommandError::IntegerOverflow, "-ERR increment or decrement would overflow\r\n"),
         (CommandError::TooManyKeys { max: 5 }, "-ERR the command names more than 5 keys\r\n"),
     ];
+    let wrong_type =
+        |shape| encode(&Reply::Failed(CommandError::WrongType(ValueType::Hash)), &shape, ProtocolVersion::Resp2);
+    assert_eq!(wrong_type(Shape::Plain), "-WRONGTYPE Operation against a key holding the wrong kind of value\r\n");
+    assert!(wrong_type(Shape::Statement).starts_with("-WRONGTYPE the key holds a hash; use "));
     for (error, bytes) in cases {
         for shape in [Shape::Plain, Shape::Rows, Shape::RowsOf(vec![]), Shape::Transaction(vec![])] {
             assert_eq!(encode(&Reply::Failed(error.clone()), &shape, ProtocolVersion::Resp2), bytes);

@@ -1,14 +1,14 @@
 //! Property tests: parsing never panics, and printed statements parse back to the original.
 
 use super::one;
-use crate::statement::{Limits, Literal, ShowTopic, Statement, StatementKind, group, parse, parse_script};
+use crate::statement::{Field, Limits, Literal, ShowTopic, Statement, StatementKind, group, parse, parse_script};
 use bytes::Bytes;
 use proptest::collection::vec;
 use proptest::prelude::{Just, Strategy, any, prop_assert, prop_assert_eq, prop_oneof, proptest};
 use proptest::sample::select;
 use skink_engine::command::{
     Command, Condition, DatabaseCommand, Expiry, KeyspaceCommand, Order, Pattern, Put, PutMode, Range, RangeQuery,
-    StringCommand, Unmet,
+    RowCommand, RowOperation, StringCommand, Unmet,
 };
 use skink_engine::position::Revision;
 use std::ffi::OsStr;
@@ -52,6 +52,32 @@ fn put() -> impl Strategy<Value = (Put, StatementKind)> {
     })
 }
 
+fn row() -> impl Strategy<Value = (Command, StatementKind)> {
+    let parts = (put(), vec((bytes(), bytes()), 1..4), proptest::option::of(0..=65_536_u32), 0..5);
+    let rows = parts.prop_map(|((put, kind), entries, limit, form)| {
+        let revision = if let Some(Condition::RevisionIs(revision)) = put.condition { Some(revision) } else { None };
+        let (fields, types) = (entries.iter().map(|(field, _)| field.clone()).collect(), Vec::new());
+        let order = if form == 3 && limit.is_some() { Order::Ascending } else { Order::Descending };
+        let (operation, kind) = match form {
+            0 => (RowOperation::Set { entries, mode: put.mode, revision, expiry: put.expiry }, kind),
+            1 => (RowOperation::Delete { fields, revision }, StatementKind::Delete),
+            2 => (RowOperation::Get { fields }, StatementKind::Read),
+            _ => (RowOperation::Elements { types, order, limit }, StatementKind::Read),
+        };
+        (RowCommand { key: put.key, operation }.into(), kind)
+    });
+    rows.boxed()
+}
+
+fn size_order() -> impl Strategy<Value = Statement> {
+    let query = prop_oneof![range_query(), Just(RangeQuery::new(Range::all(), 0))];
+    let statements = (query, 0..=1000_u32, any::<bool>()).prop_map(|(query, limit, is_stale)| {
+        let command = DatabaseCommand::RankBySize(RangeQuery { limit, with_values: false, ..query }).into();
+        Statement::Command { command, kind: StatementKind::ReadWhere, is_stale }
+    });
+    statements.boxed()
+}
+
 fn range_query() -> impl Strategy<Value = RangeQuery> {
     let bound =
         || prop_oneof![Just(Bound::Unbounded), bytes().prop_map(Bound::Included), bytes().prop_map(Bound::Excluded),];
@@ -69,6 +95,7 @@ fn range_query() -> impl Strategy<Value = RangeQuery> {
 fn command() -> impl Strategy<Value = Statement> {
     let statement = |(command, kind)| Statement::Command { command, kind, is_stale: false };
     prop_oneof![
+        6 => row(),
         4 => put().prop_map(|(put, kind)| (Command::from(put), kind)),
         1 => bytes().prop_map(|key| (Command::from(StringCommand::Read { key }), StatementKind::Read)),
         1 => vec(bytes(), 2..5)
@@ -111,6 +138,7 @@ fn statement() -> impl Strategy<Value = Statement> {
     let folder = vec(1..=u8::MAX, 1..12).prop_map(|name| OsStr::from_bytes(&name).into());
     prop_oneof![
         8 => command(),
+        1 => size_order(),
         1 => command().prop_map(stale_if_it_reads),
         1 => command().prop_map(|statement| Statement::Explain(Box::new(statement))),
         1 => select(ShowTopic::ALL.to_vec()).prop_map(Statement::Show),
@@ -151,6 +179,11 @@ const SOUP: &[&str] = &[
     "VALUE",
     "REVISION",
     "BY",
+    "SET",
+    "FROM",
+    "ORDER",
+    "SIZE",
+    "DESC",
     "'k'",
     "'v'",
     "''",
@@ -183,6 +216,16 @@ const SOUP: &[&str] = &[
     "!",
     "banana",
 ];
+
+#[test]
+fn fields_may_be_named_like_keywords() {
+    for name in SOUP.iter().map(|word| word.as_bytes()) {
+        for form in ["READ # FROM 'k'", "READ #, # FROM 'k'", "DELETE # FROM 'k'", "UPDATE 'k' SET # = '1', # = '2'"] {
+            let parsed = one(form.replace('#', &Field(name).to_string()));
+            assert_eq!(parsed.to_text(), Some(form.replace('#', &Literal(name).to_string())));
+        }
+    }
+}
 
 proptest! {
     #[test]

@@ -44,6 +44,7 @@ impl Printer {
             (View::Caption(text, expiry), _) => {
                 writeln!(out, "{text}, expires in {}", expiry.to_text(None, self.now_ms))
             }
+            (View::Warning(text), _) if self.in_terminal => writeln!(out, "warning: {text}"),
             // The session prints these on stderr.
             (View::Error(_) | View::Warning(_), _) => Ok(()),
         }

@@ -222,6 +222,7 @@ fn redis_version_and_replies_change_at_finalization() {
         ("COMMAND INFO zrank", ":3", ":-3"),
         ("WAITAOF 1 0 0", "needs cluster version 7", ":1"),
         ("ZRANK z a WITHSCORE", "needs cluster version 7", short),
+        ("STATEMENT CREATE'row'SET'f'=1", "needs cluster version 7", "+OK"),
         ("ZSCORE z a", long, short),
         ("ZSCAN z 0", long, short),
         ("EVAL return(redis.call('ECHO',0.1)) 0", long, short),

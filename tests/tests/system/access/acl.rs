@@ -302,6 +302,22 @@ fn transaction_changes_the_connection_only_if_it_commits() {
 }
 
 #[test]
+fn statements_do_not_bypass_a_denied_category() {
+    let folder = tempfile::tempdir().unwrap();
+    let server = start(folder.path(), &format!("{ADMIN}user app on >app ~* +@all -@hash\n"));
+    let [mut admin, mut app] = ["admin", "app"].map(|user| login(server.wire(), user));
+    admin.exchange("HSET h f secret", ":1");
+    for text in ["READ 'h' LIMIT 1", "READ 'h' DESC", "READ f FROM 'h'", "UPSERT 'h' SET f = 1", "DELETE f FROM 'h'"] {
+        for text in [text.to_string(), format!("{text}; {text}"), format!("BEGIN; {text}; COMMIT")] {
+            let plain = String::from_utf8(app.call(&[b"STATEMENT", text.as_bytes()])).unwrap();
+            let rows = String::from_utf8(app.call(&[b"STATEMENT", b"ROWS", text.as_bytes()])).unwrap();
+            assert!(plain.contains("-NOPERM") && !plain.contains("secret") && !rows.contains("secret"), "{text}");
+        }
+    }
+    assert!(admin.say("HGET h f").contains("secret"));
+}
+
+#[test]
 fn statements_show_only_the_types_that_the_user_may_read() {
     let folder = tempfile::tempdir().unwrap();
     let server = start(folder.path(), "user app on >app ~* +@all -hgetall\n");

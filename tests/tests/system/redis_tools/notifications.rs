@@ -43,7 +43,7 @@ XADD k 1 f v; XGROUP CREATE k g 0; XREADGROUP GROUP g a STREAMS k >; XREADGROUP 
     XCLAIM k g c 0 1; XAUTOCLAIM k g d 0 0; XACK k g 1; XDEL k 1; XDEL k 1";
 
 /// Writes that Redis 7.2 lacks, each with its equivalent there. They run in this order.
-const EQUIVALENTS: [[&str; 2]; 8] = [
+const EQUIVALENTS: [[&str; 2]; 12] = [
     ["CREATE k 1", "SET k 1"],
     ["UPDATE k 2", "SET k 2"],
     ["DELETE k", "DEL k"],
@@ -52,6 +52,10 @@ const EQUIVALENTS: [[&str; 2]; 8] = [
     ["DELIFEQ k 1", "DEL k"],
     ["SET k 1 IFNE 2", "SET k 1"],
     ["DELEX k IFEQ 1", "DEL k"],
+    ["STATEMENT CREATE\t'k'SET\tf=1\tEXPIRE\t1h", "HSET k f 1; EXPIRE k 3600"],
+    ["STATEMENT UPDATE\t'k'SET\tf=2", "HSET k f 2"],
+    ["STATEMENT UPSERT\t'k'SET\tf=3\tEXPIRE\tNEVER", "HSET k f 3; PERSIST k"],
+    ["STATEMENT DELETE\tf\tFROM'k'", "HDEL k f"],
 ];
 
 fn parse(line: &str) -> Vec<Vec<String>> {

@@ -310,6 +310,8 @@ fn long_results_are_paged() {
     let mut terminal = open("sed 's/^/paged /'");
     assert!(!terminal.resize().read_until("READ WHERE KEY > '' LIMIT 3;\r", "(3 rows)").contains("paged"));
     terminal.send(long, "paged (30 rows)").send("", "skink> ");
+    server.wire().say(&format!("RPUSH list{}", " x".repeat(1001)));
+    terminal.send("READ 'list';\r", "paged warning: showing 1,000").send("", "skink> ");
     assert!(!terminal.read_until(&format!(".pager off\r{long}"), "(30 rows)").contains("paged"));
     open("no-such-pager").resize().send(long, "cannot start the pager").send("", "(30 rows)");
     // This pager quits early. A cursor that stayed open would fail the second read.

@@ -1,0 +1,42 @@
+//! The model's commands of statements on one collection, composed of the equivalent Redis commands.
+
+use super::{Checked, Execution, UNSPECIFIED, entry};
+use crate::command::hash::HashOperation;
+use crate::command::keyspace::ExpiryRule;
+use crate::command::{CommandError, Condition, HashCommand, PutMode, Reply, RowCommand, RowOperation};
+use crate::key::ValueType;
+use crate::position::Revision;
+use bytes::Bytes;
+
+impl Execution<'_> {
+    pub(super) fn row(&mut self, RowCommand { key, operation }: &RowCommand) -> Checked {
+        let on_hash = |operation| HashCommand { key: key.clone(), operation };
+        match (operation.clone(), self.get(key)) {
+            (RowOperation::Set { mode: PutMode::Create, .. }, Some(_)) => Err(CommandError::KeyExists),
+            (RowOperation::Set { mode: PutMode::Update, .. }, None) => Err(CommandError::KeyMissing),
+            (RowOperation::Set { entries, revision, expiry, .. }, before) => {
+                self.check_row(key, revision)?;
+                self.expires_at(expiry, before.as_ref())?.ok_or(CommandError::InvalidExpiry)?;
+                let reply = self.hash(&on_hash(HashOperation::Set { entries, counts: false }))?;
+                self.set_expiry(key, expiry, ExpiryRule::Always).map(|_| reply)
+            }
+            (RowOperation::Delete { fields, revision }, _) => {
+                self.check_row(key, revision)?;
+                self.hash(&on_hash(HashOperation::Delete { fields }))
+            }
+            (_, None) => Ok(Reply::Missing),
+            (RowOperation::Get { fields }, Some(record)) => {
+                let values = self.hash(&on_hash(HashOperation::GetMany { fields }))?;
+                Ok(Reply::Collection { entry: entry(key, &record, false).into(), elements: Some(values.into()) })
+            }
+            (_, Some(record)) if record.value_type == ValueType::String => Ok(Reply::Value(record.version())),
+            (RowOperation::Elements { .. }, Some(_)) => Ok(Reply::Status(UNSPECIFIED)),
+        }
+    }
+
+    fn check_row(&self, key: &Bytes, revision: Option<Revision>) -> Checked<()> {
+        self.load::<Vec<(Bytes, Bytes)>>(key, ValueType::Hash)?;
+        let Some(revision) = revision else { return Ok(()) };
+        self.unmet(key, &Condition::RevisionIs(revision))?.map_or(Ok(()), Err)
+    }
+}

@@ -1,0 +1,35 @@
+//! Strategies for the commands that only statements have.
+
+use super::collection::{key_with, member};
+use super::database::range_query;
+use super::{expiry, in_database, key, order, revision, value};
+use crate::command::{Command, DatabaseCommand, PutMode, RowCommand, RowOperation};
+use crate::key::ValueType;
+use proptest::collection::vec;
+use proptest::option::{of, weighted};
+use proptest::prelude::{BoxedStrategy, Strategy, prop_oneof};
+use proptest::sample::select;
+
+/// Generates a command that only statements have. It needs cluster version 7.
+pub fn row_command() -> BoxedStrategy<Command> {
+    let mode = select(vec![PutMode::Create, PutMode::Update, PutMode::Upsert]);
+    let on_hash = prop_oneof![
+        4 => (vec((member(), value()), 1..6), mode, weighted(0.2, revision()), expiry())
+            .prop_map(|(entries, mode, revision, expiry)| RowOperation::Set { entries, mode, revision, expiry }),
+        2 => (vec(member(), 1..6), weighted(0.2, revision()))
+            .prop_map(|(fields, revision)| RowOperation::Delete { fields, revision }),
+        1 => vec(member(), 1..6).prop_map(|fields| RowOperation::Get { fields }),
+    ];
+    let elements = (order(), of(0..6_u32)).prop_map(|(order, limit)| RowOperation::Elements {
+        types: ValueType::COLLECTIONS.into(),
+        order,
+        limit,
+    });
+    let command = |(key, operation)| RowCommand { key, operation };
+    prop_oneof![
+        7 => in_database((key_with('h'), on_hash).prop_map(command)),
+        2 => in_database((key(), elements).prop_map(command)),
+        1 => in_database(range_query().prop_map(DatabaseCommand::RankBySize)),
+    ]
+    .boxed()
+}

@@ -21,7 +21,7 @@ pub(crate) mod phase;
 mod report;
 pub(crate) mod speedy;
 
-pub use crate::core::options::{RecoveryMode, UnknownMode};
+pub use crate::core::options::RecoveryMode;
 pub(crate) use checkpoint_transfer::MAX_PAUSE;
 pub(crate) use classic::install_all_segments;
 pub use report::{Fallback, HandoffReport, OutOfOrderCounts, RecoveryReport, RecoveryState, TransferReport};

@@ -88,7 +88,7 @@ use skink_engine::position::Instance;
 use stall::Pulse;
 use standalone::Standalone;
 use startup_connector::StartupConnector;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::thread::{JoinHandle, Thread};
@@ -702,11 +702,6 @@ impl Replica {
         }
         ranges.retain(|range| !range.is_blank());
         ranges
-    }
-
-    /// Returns the path of the data directory.
-    pub fn root(&self) -> PathBuf {
-        self.shared.engine.directory().root().to_path_buf()
     }
 
     /// Ends [`Replica::wait_for_shutdown_request`], and has no other effect.

@@ -18,7 +18,7 @@ use crate::files::page::PAGE_LEN;
 use crate::key::{Generation, SegmentId};
 use crate::pacing::disk_space::DiskSpace;
 use crate::pacing::writeback::DiskCache;
-use crate::position::{Instance, LogPosition};
+use crate::position::LogPosition;
 use crate::segment::{Place, Totals, check_segment_file};
 use crate::store::Store;
 use std::io;
@@ -191,11 +191,6 @@ impl Receiver {
 }
 
 impl Incoming {
-    /// Returns the last instance included in the checkpoint.
-    pub fn instance(&self) -> Instance {
-        self.manifest.instance
-    }
-
     /// Returns what to request next: the first incomplete segment and its missing byte range.
     pub fn missing(&self) -> Option<(SegmentId, Range<u64>)> {
         let mut files = self.manifest.files().map(|(id, cut)| (id, self.received[id.index()]..cut.length));

@@ -209,11 +209,6 @@ impl Manifest {
         self.segments.iter().map(|cut| cut.totals.spaces.keys()).sum()
     }
 
-    /// Returns the highest incarnation in the deduplication window, or 0 if the window is empty.
-    pub fn last_incarnation(&self) -> u64 {
-        self.proxies.iter().map(|position| position.incarnation).max().unwrap_or(0)
-    }
-
     /// Returns the sum of the segments' digests, which is equal on all replicas at the same instance.
     pub fn digest(&self) -> u64 {
         self.segments.iter().fold(0, |sum, cut| sum.wrapping_add(cut.totals.digest))

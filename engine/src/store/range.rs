@@ -205,11 +205,6 @@ impl PinnedCut {
         self.segments.iter().map(|cut| u64::from(cut.totals.spaces.of(space).keys)).sum()
     }
 
-    /// Returns the number of keys in a space that have an expiry.
-    pub fn expiring_count_in(&self, space: Space) -> u64 {
-        self.segments.iter().map(|cut| u64::from(cut.totals.spaces.of(space).expiring)).sum()
-    }
-
     pub(super) fn store(&self) -> &Store {
         &self.store
     }

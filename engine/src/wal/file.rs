@@ -437,14 +437,4 @@ impl LogFiles {
         let newest = self.shared.lock().newest;
         self.list().is_ok_and(|files| files.first().copied() < newest)
     }
-
-    /// Returns the disk space used by the WAL's files, in bytes.
-    ///
-    /// # Errors
-    /// Disk errors.
-    pub fn disk_bytes(&self) -> Result<u64, Fault> {
-        let names = self.environment.disk.list(&self.folder).map_err(Fault::io("listing", &self.folder))?;
-        let sizes = names.iter().filter_map(|name| self.environment.disk.metadata(&self.folder.join(name)).ok());
-        Ok(sizes.map(|metadata| metadata.allocated).sum())
-    }
 }

@@ -3,9 +3,7 @@
 use crate::constants::sizes::MAX_BODY_LEN;
 use crate::paxos;
 use std::fmt;
-use std::str::FromStr;
 use std::time::Duration;
-use thiserror::Error;
 
 /// Default number of batches that a server executes before it handles heartbeats and messages again.
 pub const DEFAULT_SLICE_BATCHES: usize = 64;
@@ -149,19 +147,6 @@ impl fmt::Display for RecoveryMode {
     }
 }
 
-impl FromStr for RecoveryMode {
-    type Err = UnknownMode;
-
-    fn from_str(name: &str) -> Result<RecoveryMode, UnknownMode> {
-        RecoveryMode::ALL.into_iter().find(|mode| mode.to_string() == name).ok_or_else(|| UnknownMode(name.to_owned()))
-    }
-}
-
-/// The error for an unknown recovery mode name.
-#[derive(Debug, Clone, PartialEq, Eq, Error)]
-#[error("unknown recovery mode {0:?}: expected classic, speedy, on-demand or handoff")]
-pub struct UnknownMode(String);
-
 /// Returns the maximum bytes of headers in a sync to a follower that lacks the whole retained log. They may arrive as
 /// one message, and become one frame in one file of its WAL (rule 1).
 pub(crate) fn max_sync_len(log_file_len: u64) -> u64 {
@@ -173,11 +158,7 @@ mod tests {
     use super::RecoveryMode;
 
     #[test]
-    fn mode_names_round_trip() {
-        for mode in RecoveryMode::ALL {
-            assert_eq!(mode.to_string().parse(), Ok(mode));
-        }
-        assert!("fast".parse::<RecoveryMode>().is_err());
+    fn handoff_is_the_default_mode() {
         assert_eq!(RecoveryMode::default(), RecoveryMode::Handoff);
     }
 }

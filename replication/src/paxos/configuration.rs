@@ -88,11 +88,6 @@ impl Ballot {
         ReplicaId::new(self.replica)
     }
 
-    /// Returns the ballot number.
-    pub fn number(self) -> u32 {
-        self.number
-    }
-
     /// Returns `replica`'s ballot with the next number.
     pub(super) fn next(self, replica: ReplicaId) -> Ballot {
         Ballot { number: self.number + 1, replica: replica.0 }

@@ -76,7 +76,7 @@ fn check(engine: &Arc<Engine>) {
     for (database, count, _) in FILLED {
         let space = Space::database(database).unwrap();
         assert_eq!(engine.key_count_in(space), count);
-        assert_eq!([engine.expiring_count_in(space), cut.expiring_count_in(space)], [count / 2; 2]);
+        assert_eq!(engine.expiring_count_in(space), count / 2);
     }
     check_view(&cut);
     check_view(&lock(engine, 0..4));

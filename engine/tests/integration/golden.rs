@@ -12,8 +12,8 @@ use skink_engine::backup::verify::verify;
 use skink_engine::command::hash::HashOperation;
 use skink_engine::command::keyspace::ExpiryRule;
 use skink_engine::command::{
-    ClusterVersion, Command, Condition, Context, DatabaseCommand, Expiry, HashCommand, KeyspaceCommand, Put, PutMode,
-    Range, RangeQuery, Reply, StringCommand, Unmet,
+    Action, ClusterVersion, Command, Condition, Context, DatabaseCommand, Expiry, HashCommand, KeyspaceCommand, Put,
+    PutMode, Range, RangeQuery, Reply, Settings, StringCommand, Unmet,
 };
 use skink_engine::directory::manifest::{Manifest, ProxyPosition};
 use skink_engine::engine::{Engine, EngineOptions};
@@ -32,6 +32,8 @@ const BLOCK: usize = 4096;
 const DIRECTORY: &str = "version-4/directory";
 /// Written by 0.2.0, with the same keys in database 0 and no others.
 const DIRECTORY_WITHOUT_SPACES: &str = "version-3/directory";
+/// The files of [`DIRECTORY`] that change when its upgrade is finalized and it takes another checkpoint.
+const FINALIZED: &str = "version-5/directory";
 const LOG: &str = "version-1/log";
 const TIME_MS: u64 = 1_700_000_000_000;
 const OPTIONS: EngineOptions = EngineOptions {
@@ -247,6 +249,25 @@ fn written_directory_matches_fixture() {
     let (environment, disk) = environment();
     make_directory(&environment);
     expect_fixtures(DIRECTORY, &files_of(&disk, root(), is_of_directory));
+}
+
+#[test]
+fn files_written_at_version_7_match_fixture_and_are_readable() {
+    let (environment, disk) = environment();
+    put_directory(&disk, DIRECTORY);
+    let settings = Settings { version: ClusterVersion::V7, notifications: "Egx".parse().unwrap() };
+    let (engine, opened) = Engine::open(environment.clone(), root(), OPTIONS).unwrap();
+    engine.record_version(settings.version).unwrap();
+    let actions = [Action::Finalize(settings.version), Action::SetNotifications(settings.notifications)];
+    execute(&engine, &actions.map(Command::from), 73);
+    let cut =
+        engine.cut(Instance::new(74).unwrap(), TIME_MS + 74, opened.writer.end(), PROXIES.to_vec(), ORDERING.to_vec());
+    engine.checkpoint(&cut, true).unwrap();
+    let changed = ["FORMAT", "checkpoints/0000000000000074/MANIFEST"].map(Path::new);
+    expect_fixtures(FINALIZED, &files_of(&disk, root(), |name| changed.contains(&name)));
+    drop((engine, opened, cut));
+    let (engine, _) = Engine::open(environment, root(), OPTIONS).unwrap();
+    assert_eq!((engine.format().version, engine.settings(), engine.key_count()), (settings.version, settings, 67));
 }
 
 #[test]

@@ -509,4 +509,32 @@ mod tests {
         assert_eq!(newest.encode(), [&[3], &old[1..], &tail, &[1, 9]].concat());
         assert_eq!(Label::decode(&newest.encode()), Ok(newest));
     }
+
+    #[test]
+    fn label_and_announcement_of_version_7_keep_their_encoding() {
+        let founding = Some(Founding {
+            cluster: 6,
+            seed: 8,
+            segments: 4,
+            max_value_len: 300,
+            disks: vec![(replica(2), 9)],
+            version: ClusterVersion::V7,
+        });
+        let announcement = Announcement { founding: founding.clone(), ..formation(2, 9, &[1, 2]).announcement() };
+        let bytes = [7, 2, 1, 2, 9, 1, 6, 8, 4, 172, 2, 1, 2, 9, 0, 0, 0, 0, 0, 7];
+        assert_eq!(announcement.encode(), bytes);
+        assert_eq!(Announcement::decode(&bytes), Ok(announcement));
+        let label = Label {
+            own: replica(2),
+            disk: 9,
+            incarnation: 1,
+            founding,
+            is_made: true,
+            joined: None,
+            log_file_len: None,
+        };
+        let bytes = [4, 2, 9, 1, 1, 6, 8, 4, 172, 2, 1, 2, 9, 1, 0, 0, 7];
+        assert_eq!(label.encode(), bytes);
+        assert_eq!(Label::decode(&bytes), Ok(label));
+    }
 }

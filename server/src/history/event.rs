@@ -168,6 +168,14 @@ mod tests {
     use super::{Actor, Event, Kind, MAX_DETAIL_LEN};
 
     #[test]
+    fn events_of_version_7_keep_their_encoding() {
+        for (kind, tag) in [(Kind::Redelivery, 11), (Kind::Abort, 12)] {
+            let event = Event { time_ms: 5, ..Event::new(kind, "d").by(Actor::new("u", None)).at_revision(7) };
+            assert_eq!(postcard::to_stdvec(&event).unwrap(), [5, tag, 1, 1, b'u', 0, 1, 7, 1, b'd']);
+        }
+    }
+
+    #[test]
     fn hostile_fields_are_bounded_and_printable() {
         let event = Event::new(Kind::Command, format!("a{}", "ä".repeat(1000))).by(Actor::new("a\n\x1b[2Jb", None));
         let [time, _, user, _, _, detail] = Event { time_ms: u64::MAX, ..event }.row();

@@ -5,9 +5,18 @@ mod recording;
 
 use execution::{Execution, History};
 use skink_engine::command::database::MAX_EXAMINED_KEYS;
-use skink_engine::command::{ClusterVersion, MAX_EFFECTS};
+use skink_engine::command::{ClusterVersion, Command, MAX_DRAFT_MEMORY, MAX_EFFECTS};
+use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::fs;
+
+/// All keyspace events of version 7.
+const EVENTS: &str = "copy_to del expire expired move_from move_to new persist rename_from rename_to \
+    append incrby incrbyfloat pfadd set setbit setrange hdel hincrby hincrbyfloat hset \
+    linsert lpop lpush lrem lset ltrim rpop rpush sortstore sadd sdiffstore sinterstore spop srem sunionstore \
+    geosearchstore zadd zdiffstore zincr zinterstore zpopmax zpopmin zrangestore zrem zremrangebylex zremrangebyrank \
+    zremrangebyscore zunionstore xadd xdel xgroup-create xgroup-createconsumer xgroup-delconsumer xgroup-destroy \
+    xgroup-setid xsetid xtrim";
 
 #[test]
 fn version_6_reproduces_its_trace() {
@@ -16,7 +25,28 @@ fn version_6_reproduces_its_trace() {
     assert_eq!([MAX_EFFECTS, MAX_EXAMINED_KEYS], [1 << 20; 2]);
 }
 
-fn replay(version: ClusterVersion) {
+#[test]
+fn version_7_reproduces_its_trace() {
+    assert_eq!(replay(ClusterVersion::V7), EVENTS.split(' ').map(String::from).collect());
+    // Reaching these limits takes too long.
+    assert_eq!([MAX_EFFECTS, MAX_EXAMINED_KEYS, MAX_DRAFT_MEMORY], [1 << 20, 1 << 20, 512 << 20]);
+}
+
+/// Returns the samples of the encoding test, which has one for every variant of a version's commands.
+fn samples(version: ClusterVersion) -> Vec<Command> {
+    let decode = |line: &str| {
+        let bytes: Vec<u8> = line.split(' ').map(|word| u8::from_str_radix(&word[..2], 16).unwrap()).collect();
+        postcard::from_bytes(&bytes).unwrap()
+    };
+    fs::read_to_string(crate::golden::fixtures(&format!("commands/{version}.txt")))
+        .unwrap()
+        .lines()
+        .map(decode)
+        .collect()
+}
+
+/// Checks a trace, and that it has every command of its version. Returns the names of its keyspace events.
+fn replay(version: ClusterVersion) -> BTreeSet<String> {
     let path = crate::golden::fixtures(&format!("traces/{version}.zst"));
     if !path.exists() && std::env::var_os("SKINK_REGENERATE_GOLDEN").is_some_and(|value| value == "1") {
         let encoded = postcard::to_stdvec(&recording::record(version)).unwrap();
@@ -25,6 +55,11 @@ fn replay(version: ClusterVersion) {
     let file = fs::File::open(path).expect("record the trace of a new version with SKINK_REGENERATE_GOLDEN=1");
     let histories: Vec<History> =
         postcard::from_bytes(&zstd::decode_all(file).unwrap()).expect("released commands keep their encoding");
+    for sample in samples(version) {
+        let mut steps = histories.iter().flat_map(|history| &history.steps);
+        assert!(steps.any(|step| step.command == sample), "the trace of version {version} lacks {sample:?}");
+    }
+    let mut events = BTreeSet::new();
     for History { name, first_revision, steps, observations } in histories {
         let mut execution = Execution::new(version, first_revision);
         for (index, (step, expected)) in steps.iter().zip(observations).enumerate() {
@@ -37,7 +72,9 @@ fn replay(version: ClusterVersion) {
                 abbreviate(&reply),
             );
         }
+        events.append(&mut execution.events);
     }
+    events
 }
 
 fn abbreviate(value: &impl Debug) -> String {

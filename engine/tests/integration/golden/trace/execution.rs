@@ -3,13 +3,15 @@
 
 use serde::{Deserialize, Serialize};
 use skink_engine::command::{
-    Access, ClusterVersion, Command, CommandError, Context, Entry, Footprint, Form, Item, Keys, Reply, Sequence,
-    Versioned,
+    Access, ClusterVersion, Command, CommandError, Context, Entry, Footprint, Form, Item, Keys, Message, Reply,
+    Sequence, Versioned,
 };
 use skink_engine::engine::{Engine, EngineOptions, Identity};
 use skink_engine::env::Environment;
 use skink_engine::position::Revision;
 use skink_engine::testing::state::MapState;
+use std::collections::BTreeSet;
+use std::sync::Arc;
 use tempfile::TempDir;
 use xxhash_rust::xxh3::Xxh3Default;
 
@@ -37,6 +39,7 @@ pub struct Step {
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Observation {
     footprint_hash: [u8; 2],
+    /// From version 7, it also covers the messages and the settings.
     reply_hash: [u8; 3],
     reply_bytes: usize,
     work: u64,
@@ -45,11 +48,13 @@ pub struct Observation {
 
 /// The state of one history.
 pub struct Execution {
-    pub engine: Engine,
+    pub engine: Arc<Engine>,
     /// The next step's revision, and the previous step's time.
     pub context: Context,
-    /// Measures work, which the engine reports only for collections.
-    mirror: MapState,
+    /// Measures work, which the engine reports only for collections, and yields messages, which it reports by instance.
+    pub mirror: MapState,
+    /// The names of the keyspace events so far.
+    pub events: BTreeSet<String>,
     _folder: TempDir,
 }
 
@@ -66,12 +71,28 @@ impl Execution {
         };
         let (engine, _) = Engine::open(Environment::real(), &folder.path().join("data"), options).unwrap();
         let context = Context { revision: first_revision, now_ms: 0, max_value_len: MAX_VALUE_LEN };
-        Execution { engine, context, mirror: MapState::at(ClusterVersion::V6), _folder: folder }
+        Execution {
+            engine: Arc::new(engine),
+            context,
+            mirror: MapState::at(version),
+            events: BTreeSet::new(),
+            _folder: folder,
+        }
     }
 
     pub fn execute(&mut self, Step { elapsed_ms, command }: &Step) -> (Reply, Observation) {
         self.context.now_ms += elapsed_ms;
         let mut reply = self.engine.execute(command, self.context).unwrap();
+        let mut hasher = Hasher::default();
+        if self.engine.version() >= ClusterVersion::V7 {
+            let messages = self.mirror.evaluate(command, self.context).messages;
+            hasher.bytes(postcard::to_stdvec(&(&messages, self.engine.settings())).unwrap());
+            for message in messages {
+                if let Message::Event(event) = message {
+                    self.events.insert(event.name.into());
+                }
+            }
+        }
         let (_, mut work) = self.mirror.execute_with_work(command, self.context);
         self.context.revision = Revision::from_raw(self.context.revision.get() + 1);
         // Replicas need not agree on scans.
@@ -85,7 +106,7 @@ impl Execution {
         let digest = self.engine.segment_cuts().iter().map(|cut| cut.totals.digest).fold(0, u64::wrapping_add);
         let observation = Observation {
             footprint_hash: truncate(Hasher::default().footprint(command).0.digest()),
-            reply_hash: truncate(Hasher::default().reply(&reply).0.digest()),
+            reply_hash: truncate(hasher.reply(&reply).0.digest()),
             reply_bytes: reply.data_len(),
             work,
             state_digest: truncate(digest),

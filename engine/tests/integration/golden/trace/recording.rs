@@ -1,5 +1,7 @@
 //! Chooses the commands of a new golden trace. A trace stores its commands, so changes here affect no existing one.
 
+mod version_7;
+
 use super::execution::{Execution, History, MAX_VALUE_LEN, Step};
 use bytes::Bytes;
 use proptest::strategy::{Strategy, ValueTree};
@@ -14,9 +16,10 @@ use skink_engine::command::sorted_set::{Rule, Selection, SortedSetOperation};
 use skink_engine::command::stream::{GroupOperation, Keep, NewId, Progress, Reader, StreamId, StreamOperation, Trim};
 use skink_engine::command::string::SubsequenceOutput;
 use skink_engine::command::{
-    ClusterVersion, Command, CommandError, DatabaseCommand, Double, Expiry, Guard, HashCommand, HyperLogLogCommand,
-    KeyspaceCommand, Limit, ListCommand, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, Order, Pattern, Precondition, Put, PutMode,
-    Range, RangeQuery, Reply, SetCommand, SortedSetCommand, StreamCommand, StringCommand, Transaction,
+    Action, ClusterVersion, Command, CommandError, DatabaseCommand, Double, Expiry, Guard, HashCommand,
+    HyperLogLogCommand, KeyspaceCommand, Limit, ListCommand, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, Order, Pattern,
+    Precondition, Put, PutMode, Range, RangeQuery, Reply, SetCommand, SortedSetCommand, StreamCommand, StringCommand,
+    Transaction,
 };
 use skink_engine::engine::OrphanCursor;
 use skink_engine::key::{Space, ValueType};
@@ -37,6 +40,7 @@ const STREAM_MS: u64 = 10 * START_MS;
 
 /// Executes commands with this engine, and returns them with their results.
 pub fn record(version: ClusterVersion) -> Vec<History> {
+    assert_eq!(version, ClusterVersion::NEWEST, "a trace comes from the release that defines its version");
     let (mut runner, mut histories) = (TestRunner::deterministic(), Vec::new());
     let mut add = |name: &str, first_revision, scenario: &dyn Fn(&mut Recorder<'_>)| {
         let history = History { name: name.into(), first_revision, steps: Vec::new(), observations: Vec::new() };
@@ -49,10 +53,16 @@ pub fn record(version: ClusterVersion) -> Vec<History> {
     let (low, high) = (Revision::from_raw(1), Instance::new(1 << 20).unwrap().revision(0));
     add("every variant", high, &|recorder| every_variant(recorder, version));
     for number in 0..12 {
-        add(&format!("small values {number}"), low, &|recorder| recorder.run_random(&strategies::command(), 300));
+        add(&format!("small values {number}"), low, &|recorder| {
+            recorder.set_notifications(if number % 3 == 0 { "" } else { "AnKE" });
+            recorder.run_random(&strategies::command(), 300);
+        });
     }
     for (number, family) in strategies::collection_commands().iter().enumerate() {
-        add(&format!("small collections {number}"), low, &|recorder| recorder.run_random(family, 300));
+        add(&format!("small collections {number}"), low, &|recorder| {
+            recorder.set_notifications("AnKE");
+            recorder.run_random(family, 300);
+        });
     }
     add("large collections", high, &large_collections);
     for (value_type, _) in TYPES {
@@ -62,6 +72,18 @@ pub fn record(version: ClusterVersion) -> Vec<History> {
     add("HyperLogLogs", high, &hyperloglogs);
     add("transactions and scripts", high, &transactions);
     add("limits", high, &limits);
+    for number in 0..10 {
+        add(&format!("new commands {number}"), low, &version_7::new_commands);
+    }
+    add("deliveries", high, &version_7::deliveries);
+    add("large calls", high, &version_7::large_calls);
+    add("notification flags", high, &version_7::notification_flags);
+    add("replies of Redis 7.2", high, &version_7::replies);
+    add("consumers", high, &version_7::consumers);
+    add("approximate trims", high, &version_7::trims);
+    add("raised limits", high, &version_7::raised_limits);
+    add("rows", high, &version_7::rows);
+    add("ends and sizes", high, &version_7::ends_and_sizes);
     histories
 }
 
@@ -92,6 +114,10 @@ impl Recorder<'_> {
             let command = self.draw(commands.prop_filter("only flat commands can be decoded", Command::is_flat));
             self.run(command);
         }
+    }
+
+    fn set_notifications(&mut self, flags: &str) {
+        self.run(Action::SetNotifications(flags.parse().unwrap()));
     }
 
     fn exceed(&mut self, expected: Limit, command: impl Into<Command>) {
@@ -168,18 +194,16 @@ fn insert(value_type: ValueType, key: &Bytes, elements: impl Iterator<Item = Byt
 
 /// Runs each sample of the encoding test on a key of each type.
 fn every_variant(recorder: &mut Recorder<'_>, version: ClusterVersion) {
-    let samples = std::fs::read_to_string(crate::golden::fixtures(&format!("commands/{version}.txt"))).unwrap();
     let key = Bytes::from("key");
     for value_type in ValueType::COLLECTIONS.into_iter().chain([ValueType::String]) {
+        recorder.set_notifications("AnKE");
         let mut is_changed = true;
-        for line in samples.lines() {
+        for sample in super::samples(version) {
             if is_changed {
                 let elements = ["field", "member", "element", "pivot", "key", "from", "to"].map(Bytes::from);
                 recorder.run(delete(&key));
                 recorder.run(insert(value_type, &key, elements.into_iter()));
             }
-            let bytes: Vec<u8> = line.split(' ').map(|word| u8::from_str_radix(&word[..2], 16).unwrap()).collect();
-            let sample: Command = postcard::from_bytes(&bytes).unwrap();
             is_changed = !recorder.run(sample.clone()).is_failure() && !sample.is_read_only();
         }
     }
@@ -187,6 +211,7 @@ fn every_variant(recorder: &mut Recorder<'_>, version: ClusterVersion) {
 
 /// Runs random commands on large collections, which are restored often because many commands destroy them.
 fn large_collections(recorder: &mut Recorder<'_>) {
+    recorder.set_notifications("AnKE");
     let original = |initial: char, len: u64| Bytes::from(format!("{initial}:{len}"));
     // These lie on both sides of the sizes at which replies or algorithms change.
     let lens = [40, 128, 129, 256, 257, 512, 513, 1500];
@@ -363,9 +388,7 @@ fn limits(recorder: &mut Recorder<'_>) {
     for (value_type, _) in TYPES {
         // Find the longest element that the type accepts, without recording the attempts.
         let add = |len: usize| insert(value_type, &key, [long(len)].into_iter()).parts()[0].clone();
-        let is_accepted = |len: &usize| {
-            !MapState::at(ClusterVersion::V6).execute(&add(*len), recorder.execution.context).is_failure()
-        };
+        let is_accepted = |len: &usize| !MapState::new().execute(&add(*len), recorder.execution.context).is_failure();
         let too_long = Vec::from_iter(0..2 * MAX_VALUE_LEN).partition_point(is_accepted);
         recorder.run(add(too_long));
         recorder.run(add(too_long - 1));

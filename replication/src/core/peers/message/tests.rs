@@ -1,6 +1,6 @@
 //! Tests that every kind of message round-trips and keeps its encoding, and that malformed input is rejected.
 
-use super::handoff::{sample_of_changes, samples as handoffs};
+use super::handoff::{CutOffer, Handoff, sample_of_changes, samples as handoffs};
 use super::{PeerMessage, ScriptMessage, StateDigest, Transfer, UsersFingerprint};
 use crate::batch::{Refusal, WriteError};
 use crate::cluster::status::{Condition, ReplicaStatus, Role};
@@ -15,11 +15,28 @@ use crate::types::header::{BatchId, Content, Header};
 use crate::types::wire::WireVersion;
 use bytes::Bytes;
 use proptest::prelude::*;
+use skink_engine::command::{ClusterVersion, Settings};
 use skink_engine::position::Instance;
 use std::sync::Arc;
 
 /// Returns at least one sample of every kind and nested variant. The Paxos tests cover the kinds of [`Message`].
 fn samples() -> Vec<PeerMessage> {
+    let settings = Settings { version: ClusterVersion::V7, notifications: "Egx".parse().unwrap() };
+    let offer = CutOffer { instance: Instance::new(70_000).unwrap(), time_ms: 300, fast_forward: None, settings };
+    let aborted =
+        Refusal::ScriptAborted { script: Box::new(*b"0123456789abcdefghij"), reason: "why".into(), run_ms: 1500 };
+    let mut samples = samples_of_version_6();
+    samples.extend([
+        PeerMessage::Handoff(Handoff::Pinned(offer)),
+        PeerMessage::Script(ScriptMessage::Ran { id: 300, outcomes: vec![Err(aborted.into())] }),
+        PeerMessage::Script(ScriptMessage::Running),
+        PeerMessage::Script(ScriptMessage::Withdraw { id: 300 }),
+        PeerMessage::Busy,
+    ]);
+    samples
+}
+
+fn samples_of_version_6() -> Vec<PeerMessage> {
     let id = BatchId { proxy: 65_537, incarnation: 3, sequence: 300 };
     let at = Instance::new(70_000).unwrap();
     let header = Header { id, time_ms: 1, content: Content::CheckpointMarker };
@@ -118,27 +135,34 @@ fn every_message_round_trips() {
 
 #[test]
 fn every_message_is_written_as_in_the_golden_file() {
-    let version = WireVersion::OLDEST;
-    let encoded: Vec<_> = samples().iter().map(|message| (golden::name(message), bytes_of(message, version))).collect();
+    check_golden("peer-messages.txt", WireVersion::new(6), &samples_of_version_6());
+    check_golden("peer-messages-7.txt", WireVersion::new(7), &samples());
+}
+
+fn check_golden(file: &str, version: WireVersion, samples: &[PeerMessage]) {
+    let encoded: Vec<_> = samples.iter().map(|message| (golden::name(message), bytes_of(message, version))).collect();
     // Check that the samples cover every kind.
     for kind in 0..=u8::MAX {
         let decoded = PeerMessage::decode(&Bytes::from(vec![version.get(), kind]), version);
         let is_known = !decoded.is_err_and(|error| error.to_string().contains("unknown kind"));
         assert_eq!(is_known, encoded.iter().any(|(_, bytes)| bytes[1] == kind), "kind {kind}");
     }
-    golden::check("peer-messages.txt", &encoded);
+    golden::check(file, &encoded);
 }
 
 #[test]
-fn samples_cover_every_handoff_message() {
-    let (version, samples) = (WireVersion::NEWEST, samples());
-    // Higher variant numbers take two bytes.
-    for step in 0..128 {
-        let decoded = PeerMessage::decode(&Bytes::from(vec![version.get(), 12, step]), version);
-        // Only an existing variant fails with an unexpected end of input.
-        let is_known = !decoded.is_err_and(|error| !error.to_string().contains("Hit the end of buffer"));
-        let is_sample = samples.iter().any(|it| bytes_of(it, version).starts_with(&[version.get(), 12, step]));
-        assert_eq!(is_known, is_sample, "step {step}");
+fn samples_cover_every_nested_variant() {
+    let version = WireVersion::NEWEST;
+    let encoded: Vec<_> = samples().iter().map(|message| bytes_of(message, version)).collect();
+    for kind in [super::kind::HANDOFF, super::kind::SCRIPT] {
+        // Higher variant numbers take two bytes.
+        for variant in 0..128 {
+            let start = [version.get(), kind, variant];
+            let decoded = PeerMessage::decode(&Bytes::copy_from_slice(&start), version);
+            // Only an existing variant fails with an unexpected end of input.
+            let is_known = !decoded.is_err_and(|error| !error.to_string().contains("Hit the end of buffer"));
+            assert_eq!(is_known, encoded.iter().any(|bytes| bytes.starts_with(&start)), "{start:?}");
+        }
     }
 }
 
@@ -151,8 +175,13 @@ fn rejects_truncated_messages_and_other_versions() {
             matches!(message, PeerMessage::Payload { .. } | PeerMessage::Transfer(_) | PeerMessage::Note(_));
         for len in 0..bytes.len() {
             let decoded = PeerMessage::decode(&Bytes::copy_from_slice(&bytes[..len]), version);
+            // Without its settings, an offer is one of cluster version 6.
+            let is_older_offer = decoded.as_ref().is_ok_and(|shorter| {
+                matches!(shorter, PeerMessage::Handoff(Handoff::Pinned(_)))
+                    && bytes_of(shorter, version) == bytes[..len]
+            });
             // Raw bytes take their length from the frame, so truncation is not detectable here.
-            assert!(decoded.is_err() || carries_bytes, "{message:?} cut to {len}");
+            assert!(decoded.is_err() || carries_bytes || is_older_offer, "{message:?} cut to {len}");
         }
         let error = PeerMessage::decode(&bytes.clone().into(), other).unwrap_err();
         assert!(
@@ -176,7 +205,7 @@ fn rejects_status_with_out_of_range_instance() {
 
 proptest! {
     #[test]
-    fn garbage_is_an_error_or_small(bytes in proptest::collection::vec(any::<u8>(), 0..200), kind in 0_u8..26) {
+    fn garbage_is_an_error_or_small(bytes in proptest::collection::vec(any::<u8>(), 0..200), kind in 0_u8..27) {
         let bytes: Vec<u8> = [WireVersion::NEWEST.get(), kind].into_iter().chain(bytes).collect();
         if let Ok(PeerMessage::Propose(headers)) = PeerMessage::decode(&bytes.into(), WireVersion::NEWEST) {
             prop_assert!(headers.len() < 200);

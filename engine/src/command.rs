@@ -13,8 +13,8 @@
 //! applied, which makes each command atomic.
 //!
 //! Payloads hold the postcard encoding of these types, so variants and fields are part of the format
-//! (`docs/reference/formats.md`). Never add a field. Add a variant at the end, and describe it with the newest
-//! [`ClusterVersion`].
+//! (`docs/reference/formats.md`). Never add a field. Add a variant at the end, and describe it with a
+//! [`ClusterVersion`] that is not released yet.
 
 // The families.
 mod apply;
@@ -27,6 +27,7 @@ pub mod hyperloglog;
 pub mod keyspace;
 pub mod list;
 mod publish;
+mod row;
 pub mod set;
 pub mod sort;
 pub mod sorted_set;
@@ -89,6 +90,7 @@ pub use pending::PendingWrite;
 pub use publish::Publish;
 pub use range::{Order, Range, RangeQuery};
 pub use reply::{CommandError, Corruption, Entry, Reply, Versioned};
+pub use row::{RowCommand, RowOperation};
 pub use script_index::ScriptId;
 pub use sequence::{Form, Item, Sequence};
 pub use set::SetCommand;
@@ -163,6 +165,40 @@ pub enum Action {
     Apply(Box<Apply>),
     /// Selects the keyspace notifications: [`Reply::Written`]. It is never part of a transaction.
     SetNotifications(Notifications),
+    /// The command of a statement on one collection.
+    Row(RowCommand),
+}
+
+/// Implements the conversion of each family's command into its variant of [`Action`].
+macro_rules! into_action {
+    ($($variant:ident($family:ty),)*) => {
+        $(impl From<$family> for Action {
+            #[inline]
+            fn from(command: $family) -> Action {
+                Action::$variant(command.into())
+            }
+        })*
+    };
+}
+
+into_action! {
+    Transaction(Transaction),
+    Database(DatabaseCommand),
+    Keyspace(KeyspaceCommand),
+    String(StringCommand),
+    Bitmap(BitmapCommand),
+    HyperLogLog(HyperLogLogCommand),
+    Hash(HashCommand),
+    List(ListCommand),
+    Set(SetCommand),
+    SortedSet(SortedSetCommand),
+    Geo(GeoCommand),
+    Sort(SortCommand),
+    Stream(StreamCommand),
+    Publish(Publish),
+    Delivery(DeliveryCommand),
+    Apply(Apply),
+    Row(RowCommand),
 }
 
 /// A transaction is described and evaluated through its parts, so here it stands for a nested one.
@@ -182,6 +218,7 @@ impl Action {
             Action::Bitmap(command) => command.describe(),
             Action::HyperLogLog(command) => command.describe(),
             Action::Hash(command) => command.describe(),
+            Action::Row(command) => command.describe(),
             Action::List(command) => command.describe(),
             Action::Set(command) => command.describe(),
             Action::SortedSet(command) => command.describe(),
@@ -205,6 +242,7 @@ impl Action {
             Action::Bitmap(command) => command.evaluate(cx),
             Action::HyperLogLog(command) => command.evaluate(cx),
             Action::Hash(command) => command.evaluate(cx),
+            Action::Row(command) => command.evaluate(cx),
             Action::List(command) => command.evaluate(cx),
             Action::Set(command) => command.evaluate(cx),
             Action::SortedSet(command) => command.evaluate(cx),

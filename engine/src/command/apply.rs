@@ -4,7 +4,7 @@
 //! for each record, however it was computed. The command names no keys, so it conflicts with all others.
 
 use super::database::Flush;
-use super::{Action, CommandError, Context, Effect, Guard, MAX_KEY_LEN, Message, Reply, max_record_value_len};
+use super::{CommandError, Context, Effect, Guard, MAX_KEY_LEN, Message, Reply, max_record_value_len};
 use serde::{Deserialize, Serialize};
 
 /// The work of writing one record. It makes a checkpoint follow soon, so that recovery rarely replays a large call.
@@ -22,12 +22,6 @@ pub struct Apply {
     pub messages: Vec<Message>,
     /// The widest flush among the commands, for the report of a point-in-time restore.
     pub flush: Option<Flush>,
-}
-
-impl From<Apply> for Action {
-    fn from(command: Apply) -> Action {
-        Action::Apply(Box::new(command))
-    }
 }
 
 impl Apply {

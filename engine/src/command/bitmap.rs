@@ -9,7 +9,7 @@ use super::ClusterVersion::V6;
 use super::description::Cost;
 use super::evaluation::{Evaluated, Evaluation};
 use super::string::{or_empty, string};
-use super::{Action, CommandError, Description, EventClass, Keys, Limit, Reply, Usage};
+use super::{CommandError, Description, EventClass, Keys, Limit, Reply, Usage};
 use crate::key::ValueType;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -80,13 +80,6 @@ pub enum BitOperator {
     Xor,
     /// Sets the bits that no operand has.
     Not,
-}
-
-impl From<BitmapCommand> for Action {
-    #[inline]
-    fn from(command: BitmapCommand) -> Action {
-        Action::Bitmap(command)
-    }
 }
 
 impl BitmapCommand {

@@ -8,16 +8,19 @@ use super::description::Cost;
 use super::evaluation::{Evaluated, Evaluation};
 use super::sizes::MAX_PAGE_BYTES;
 use super::{
-    Action, CommandError, Description, Entry, EventClass, Keys, Limit, MAX_EFFECTS, MAX_RANGE_LIMIT, Pattern, Range,
-    RangeQuery, Reply, Stored, Usage, Walk,
+    CommandError, Description, Entry, EventClass, Head, Keys, Limit, MAX_EFFECTS, MAX_RANGE_LIMIT, Order, Pattern,
+    Range, RangeQuery, Reply, Stored, Usage, Walk,
 };
 use crate::key::{Key, KeyHash, Space};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 /// The most keys that [`DatabaseCommand::DeleteRange`] examines, including those that have expired or do not match its
 /// pattern. Also about the most expired keys that [`DatabaseCommand::RandomKey`] passes over.
 pub const MAX_EXAMINED_KEYS: usize = 1 << 20;
+/// The most keys that [`DatabaseCommand::RankBySize`] returns, and holds in memory.
+pub const MAX_RANKED_KEYS: u32 = 1000;
 /// A random key is chosen among this many neighbors. The first key after a random cursor would favor the keys that
 /// follow wide gaps.
 const SAMPLE_LEN: usize = 16;
@@ -50,6 +53,9 @@ pub enum DatabaseCommand {
     Flush,
     /// Deletes all keys of all databases: [`Reply::Written`].
     FlushAll,
+    /// Replies with the keys of a range in the query's order of their bytes, and then of their names. Each is an array
+    /// of its name, its type, the bytes of its string or of its tree's entries, and its number of elements or null.
+    RankBySize(RangeQuery),
 }
 
 /// What a command has emptied. A wider flush is greater.
@@ -61,19 +67,13 @@ pub enum Flush {
     All,
 }
 
-impl From<DatabaseCommand> for Action {
-    #[inline]
-    fn from(command: DatabaseCommand) -> Action {
-        Action::Database(command)
-    }
-}
-
 impl DatabaseCommand {
     pub(super) fn describe(&self) -> Description<'_> {
         let (since, keys, usage) = match self {
             Self::ReadRange(query) | Self::ListRange(query) | Self::CountRange(query) => {
                 (V6, Keys::Range(query), Usage::Read)
             }
+            Self::RankBySize(query) => (V7, Keys::Range(query), Usage::Read),
             Self::DeleteRange(query) => (V6, Keys::Range(query), Usage::Take),
             Self::Scan { pattern, .. } => (V6, Keys::Scan(pattern.as_ref()), Usage::Read),
             Self::RandomKey { .. } => (V6, Keys::Scan(None), Usage::Read),
@@ -103,6 +103,7 @@ impl DatabaseCommand {
                 })?;
                 Ok(Reply::Integer(count))
             }
+            Self::RankBySize(query) => rank_by_size(cx, query),
             Self::DeleteRange(query) => delete_range(cx, query),
             Self::Scan { cursor, limit, pattern, type_name } => {
                 scan(cx, *cursor, *limit, pattern.as_ref(), type_name.as_deref())
@@ -173,6 +174,28 @@ fn list_range(cx: &mut Evaluation<'_>, query: &RangeQuery) -> Evaluated {
         Ok(Walk::On)
     })?;
     Ok(Reply::Array(keys))
+}
+
+fn rank_by_size(cx: &mut Evaluation<'_>, query: &RangeQuery) -> Evaluated {
+    let mut ranked = BTreeMap::new();
+    walk(cx, query, |_, key, matched| {
+        let Some(stored) = matched else { return Ok(Walk::On) };
+        let (bytes, elements) =
+            Head::of(stored).map_or((stored.value.len() as u64, None), |head| (head.data_len, Some(head.elements)));
+        ranked.insert((bytes, Bytes::copy_from_slice(key)), (stored.value_type, elements));
+        if ranked.len() > query.limit.min(MAX_RANKED_KEYS) as usize {
+            match query.order {
+                Order::Ascending => ranked.pop_last(),
+                Order::Descending => ranked.pop_first(),
+            };
+        }
+        Ok(Walk::On)
+    })?;
+    let rows = query.order.arrange(ranked.into_iter()).map(|((bytes, key), (value_type, elements))| {
+        let elements = elements.map_or(Reply::Null, Reply::count);
+        Reply::Array(vec![Reply::Bytes(key), Reply::Status(value_type.name()), Reply::count(bytes), elements])
+    });
+    Ok(Reply::Array(rows.collect()))
 }
 
 fn delete_range(cx: &mut Evaluation<'_>, query: &RangeQuery) -> Evaluated {

@@ -17,7 +17,7 @@ use super::description::Cost;
 use super::evaluation::{Evaluated, Evaluation};
 use super::list::{self, Side};
 use super::{
-    Action, Command, CommandError, Description, EventClass, Keys, KeyspaceCommand, Order, Range, Reply, Usage, Walk,
+    Command, CommandError, Description, EventClass, Keys, KeyspaceCommand, Order, Range, Reply, Usage, Walk,
     max_record_value_len,
 };
 use crate::key::{Key, Space, ValueType};
@@ -84,12 +84,6 @@ pub const DROPPED: Reply = Reply::Integer(0);
 pub fn confirm(slots: &[Slot]) -> Command {
     let keys = slots.iter().map(|slot| Bytes::copy_from_slice(&slot.0)).collect();
     Command::new(Space::DELIVERIES, KeyspaceCommand::Delete { keys })
-}
-
-impl From<DeliveryCommand> for Action {
-    fn from(command: DeliveryCommand) -> Action {
-        Action::Delivery(command)
-    }
 }
 
 impl DeliveryCommand {

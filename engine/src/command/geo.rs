@@ -10,7 +10,7 @@ use super::collection::pay_for_sort;
 use super::description::Cost;
 use super::evaluation::{Evaluated, Evaluation};
 use super::sorted_set::{Computed, Edge, Selection, SortedSet};
-use super::{Action, CommandError, Description, Double, Float, Form, Item, Keys, Limit, Order, Reply, Sequence};
+use super::{CommandError, Description, Double, Float, Form, Item, Keys, Limit, Order, Reply, Sequence};
 use super::{Usage, Walk};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -80,12 +80,6 @@ pub enum SearchOutput {
     Reply { distance: bool, score: bool, position: bool },
     /// Replaces a key by a sorted set of their distances or positions, and replies with their number.
     Store { destination: Bytes, distances: bool },
-}
-
-impl From<GeoCommand> for Action {
-    fn from(command: GeoCommand) -> Action {
-        Action::Geo(command)
-    }
 }
 
 impl GeoCommand {

@@ -10,7 +10,7 @@ use super::evaluation::{Evaluated, Evaluation};
 use super::missing::TryEach;
 use super::tree::Tree;
 use super::view::parse_integer;
-use super::{Action, CommandError, Description, EventClass, Float, Form, Item, Keys, Limit, Reply, Sequence, Usage};
+use super::{CommandError, Description, EventClass, Float, Form, Item, Keys, Limit, Reply, Sequence, Usage};
 use super::{shared, varint};
 use crate::key::ValueType;
 use bytes::Bytes;
@@ -70,12 +70,6 @@ pub enum Parts {
     Values,
     /// Each field, followed by its value.
     Both,
-}
-
-impl From<HashCommand> for Action {
-    fn from(command: HashCommand) -> Action {
-        Action::Hash(command)
-    }
 }
 
 impl HashCommand {
@@ -193,12 +187,12 @@ fn split(mut value: &[u8]) -> (u64, &[u8]) {
     (varint::take(&mut value).unwrap_or_default(), value)
 }
 
-fn position(_key: &[u8], value: &[u8]) -> u64 {
+pub(super) fn position(_key: &[u8], value: &[u8]) -> u64 {
     split(value).0
 }
 
 impl Parts {
-    fn push(self, cx: &mut Evaluation<'_>, to: &mut Sequence, key: &[u8], value: &[u8]) -> Evaluated<()> {
+    pub(super) fn push(self, cx: &mut Evaluation<'_>, to: &mut Sequence, key: &[u8], value: &[u8]) -> Evaluated<()> {
         if self != Parts::Values {
             to.push(cx, Item::Bytes(member_of(key)))?;
         }
@@ -206,7 +200,7 @@ impl Parts {
     }
 }
 
-pub(super) struct Hash(Tree);
+pub(super) struct Hash(pub(super) Tree);
 
 impl Hash {
     pub(super) fn open(cx: &mut Evaluation<'_>, key: &Bytes) -> Evaluated<Hash> {
@@ -217,7 +211,7 @@ impl Hash {
         Ok(self.0.get(cx, &member_key(&[], field))?.map(|value| split(value).1))
     }
 
-    fn set(&mut self, cx: &mut Evaluation<'_>, field: &[u8], value: &[u8]) -> Evaluated<()> {
+    pub(super) fn set(&mut self, cx: &mut Evaluation<'_>, field: &[u8], value: &[u8]) -> Evaluated<()> {
         let (key, mut stored) = (member_key(&[], field), Vec::with_capacity(value.len() + 10));
         match self.0.get(cx, &key)? {
             Some(old) => varint::put(&mut stored, split(old).0),

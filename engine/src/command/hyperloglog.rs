@@ -7,7 +7,7 @@ pub use sketch::register_of;
 use super::ClusterVersion::V6;
 use super::description::Cost;
 use super::evaluation::{Evaluated, Evaluation};
-use super::{Action, Description, EventClass, Keys, Limit, Reply, Usage};
+use super::{Description, EventClass, Keys, Limit, Reply, Usage};
 use crate::key::ValueType;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -28,12 +28,6 @@ pub enum HyperLogLogCommand {
     Count { keys: Vec<Bytes> },
     /// Replaces the first key by the union of all: [`Reply::Written`].
     Merge { keys: Vec<Bytes> },
-}
-
-impl From<HyperLogLogCommand> for Action {
-    fn from(command: HyperLogLogCommand) -> Action {
-        Action::HyperLogLog(command)
-    }
 }
 
 impl HyperLogLogCommand {

@@ -5,7 +5,7 @@ use super::description::Cost;
 use super::evaluation::{Evaluated, Evaluation};
 use super::tree::{OrphanPart, Tree, reap};
 use super::{
-    Action, CommandError, Condition, Description, EventClass, Expiry, Head, Keys, Reply, Stored, Unmet, Usage, preview,
+    CommandError, Condition, Description, EventClass, Expiry, Head, Keys, Order, Reply, Stored, Unmet, Usage, preview,
 };
 use crate::key::{Key, Space, ValueType, record_len};
 use bytes::Bytes;
@@ -92,13 +92,6 @@ pub enum Property {
     Size,
 }
 
-impl From<KeyspaceCommand> for Action {
-    #[inline]
-    fn from(command: KeyspaceCommand) -> Action {
-        Action::Keyspace(command)
-    }
-}
-
 impl KeyspaceCommand {
     pub(super) fn describe(&self) -> Description<'_> {
         let transfer = |source, destination, database| Keys::Transfer {
@@ -141,7 +134,8 @@ impl KeyspaceCommand {
                 (Some(error), Unmet::Fail) => return Err(error.into()),
             },
             Self::Read { keys, types } => {
-                Reply::Array(keys.iter().map(|key| preview::read(cx, key, types)).collect::<Evaluated<_>>()?)
+                let read = |key| preview::read(cx, key, types, Order::Ascending, None);
+                Reply::Array(keys.iter().map(read).collect::<Evaluated<_>>()?)
             }
             Self::Exists { keys } => {
                 Reply::Integer(keys.iter().map(|key| Ok(i64::from(cx.lookup(key)?.is_some()))).sum::<Evaluated<_>>()?)

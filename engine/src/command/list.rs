@@ -5,7 +5,7 @@ use super::collection::{Indexes, reply_with};
 use super::description::Cost;
 use super::evaluation::{Evaluated, Evaluation};
 use super::tree::Tree;
-use super::{Action, CommandError, Description, EventClass, Form, Item, Keys, Order, Reply, Sequence, Usage, Walk};
+use super::{CommandError, Description, EventClass, Form, Item, Keys, Order, Reply, Sequence, Usage, Walk};
 use crate::key::ValueType;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -76,12 +76,6 @@ impl Side {
             Side::Left => (0..count.min(list.len()), Order::Ascending),
             Side::Right => (list.len().saturating_sub(count)..list.len(), Order::Descending),
         }
-    }
-}
-
-impl From<ListCommand> for Action {
-    fn from(command: ListCommand) -> Action {
-        Action::List(command)
     }
 }
 

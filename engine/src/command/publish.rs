@@ -17,12 +17,6 @@ pub struct Publish {
     pub is_sharded: bool,
 }
 
-impl From<Publish> for Action {
-    fn from(command: Publish) -> Action {
-        Action::Publish(command)
-    }
-}
-
 impl Publish {
     /// It counts as a write, so that every replica executes it.
     #[inline(always)]

@@ -8,7 +8,7 @@ use super::evaluation::{Evaluated, Evaluation};
 use super::missing::TryEach;
 use super::tree::{Tree, WORK_PER_ENTRY};
 use super::view::parse_integer;
-use super::{Action, Description, EventClass, Form, Item, Keys, Limit, Order, Reply, Sequence, Usage, Walk};
+use super::{Description, EventClass, Form, Item, Keys, Limit, Order, Reply, Sequence, Usage, Walk};
 use crate::key::ValueType;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -63,12 +63,6 @@ pub enum SetOperator {
     Intersection,
     /// The members of the first source and of no other.
     Difference,
-}
-
-impl From<SetCommand> for Action {
-    fn from(command: SetCommand) -> Action {
-        Action::Set(command)
-    }
 }
 
 impl SetCommand {

@@ -9,7 +9,7 @@ use super::set::numeric_order;
 use super::sorted_set::{Page, SortedSet};
 use super::tree::Tree;
 use super::{
-    Action, CommandError, Description, Double, EventClass, Form, Item, Keys, Limit, MAX_KEY_LEN, Order, Reply, Sequence,
+    CommandError, Description, Double, EventClass, Form, Item, Keys, Limit, MAX_KEY_LEN, Order, Reply, Sequence,
 };
 use super::{Usage, Walk};
 use crate::key::ValueType;
@@ -51,12 +51,6 @@ pub enum Lookup {
     /// It is the string, or this field of the hash, whose key is the element between a prefix and a suffix. A key of
     /// another type counts as missing.
     Key { prefix: Bytes, suffix: Bytes, field: Option<Bytes> },
-}
-
-impl From<SortCommand> for Action {
-    fn from(command: SortCommand) -> Action {
-        Action::Sort(Box::new(command))
-    }
 }
 
 /// A string's place in [`Strings`].

@@ -20,9 +20,7 @@ use super::description::Cost;
 use super::evaluation::{Evaluated, Evaluation};
 use super::missing::TryEach;
 use super::set::SetOperator;
-use super::{
-    Action, CommandError, Description, Double, EventClass, Form, Item, Keys, Order, Reply, Sequence, Usage, Walk,
-};
+use super::{CommandError, Description, Double, EventClass, Form, Item, Keys, Order, Reply, Sequence, Usage, Walk};
 use bytes::Bytes;
 use computed::Operand;
 use serde::{Deserialize, Serialize};
@@ -169,12 +167,6 @@ pub enum Aggregate {
     Sum,
     Min,
     Max,
-}
-
-impl From<SortedSetCommand> for Action {
-    fn from(command: SortedSetCommand) -> Action {
-        Action::SortedSet(command)
-    }
 }
 
 impl SortedSetCommand {

@@ -24,7 +24,7 @@ use super::ClusterVersion::{self, V6, V7};
 use super::description::Cost;
 use super::evaluation::{Evaluated, Evaluation};
 use super::missing::TryEach;
-use super::{Action, CommandError, Description, Keys, Order, Reply, Usage};
+use super::{CommandError, Description, Keys, Order, Reply, Usage};
 use bytes::Bytes;
 use entries::Stream;
 use serde::{Deserialize, Serialize};
@@ -187,12 +187,6 @@ pub enum DeliveryTime {
     AgoMs(i64),
     /// This many milliseconds after the Unix epoch.
     AtMs(i64),
-}
-
-impl From<StreamCommand> for Action {
-    fn from(command: StreamCommand) -> Action {
-        Action::Stream(command)
-    }
 }
 
 impl StreamCommand {

@@ -124,13 +124,6 @@ impl Put {
     }
 }
 
-impl From<StringCommand> for Action {
-    #[inline]
-    fn from(command: StringCommand) -> Action {
-        Action::String(command)
-    }
-}
-
 impl From<Put> for Action {
     #[inline]
     fn from(command: Put) -> Action {

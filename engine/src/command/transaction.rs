@@ -78,13 +78,6 @@ impl Command {
     }
 }
 
-impl From<Transaction> for Action {
-    #[inline]
-    fn from(command: Transaction) -> Action {
-        Action::Transaction(command)
-    }
-}
-
 impl Transaction {
     /// Creates a transaction that applies only where `guard` says.
     pub fn guarded(guard: Guard, commands: Vec<Command>) -> Transaction {

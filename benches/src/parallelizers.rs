@@ -117,7 +117,7 @@ impl Executor for BusyExecutor {
 fn execute(kind: Kind, batches: &[Batch]) -> Result<Duration> {
     let command = |key: &[u8; 8]| {
         let command = Command::from(Put::new(PutMode::Upsert, key.to_vec(), ""));
-        LocalCommand { command, is_ordered: true }
+        LocalCommand::ordered(command)
     };
     let work = batches.iter().zip(1..).filter_map(|(batch, number)| {
         let commands = batch.iter().map(command).collect();

@@ -70,18 +70,12 @@ impl Backups {
     /// Copies the newest checkpoint into a new folder, verifying every record. The manifest is written last, so an
     /// interrupted copy is never mistaken for a backup.
     ///
+    /// It first calls `take_checkpoint`, but only after the folder is created and the free space is checked, so a
+    /// refused backup does not rotate the retained checkpoints.
+    ///
     /// # Errors
     /// Fails if the folder exists or is inside a data directory, if its disk lacks space, on corruption, or on an IO
     /// error. The partial copy is then removed; newly created parent folders and files added by other programs remain.
-    pub(crate) fn backup(&self, folder: &Path) -> Result<BackupInfo, Fault> {
-        self.backup_after(folder, || Ok(()))
-    }
-
-    /// Like [`Backups::backup`], but calls `take_checkpoint` first. The call happens only after the folder is created
-    /// and the free space is checked, so a refused backup does not rotate the retained checkpoints.
-    ///
-    /// # Errors
-    /// Those of [`Backups::backup`] and of `take_checkpoint`.
     pub(crate) fn backup_after(
         &self,
         folder: &Path,

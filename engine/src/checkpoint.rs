@@ -38,15 +38,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Disk usage of the state, excluding the WAL.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct SpaceReport {
-    /// Bytes of segment files and index images, including those that only checkpoints reference.
-    pub files: u64,
-    /// Bytes of live records.
-    pub live: u64,
-}
-
 /// The checkpoints of one data directory.
 pub(crate) struct Checkpoints {
     data: Arc<OpenDirectory>,
@@ -264,28 +255,6 @@ impl Checkpoints {
     /// Performs one step of removing retired checkpoints, and returns whether it removed anything.
     pub(crate) fn remove_one(&self) -> Result<bool, Fault> {
         self.retention.lock().remove_one()
-    }
-
-    /// Measures the state's disk usage.
-    ///
-    /// # Errors
-    /// Fails on an IO error.
-    pub(crate) fn space(&self) -> Result<SpaceReport, Fault> {
-        let live = self.store.live_bytes();
-        let retention = self.retention.lock();
-        let mut files = 0;
-        let mut seen = hashbrown::HashSet::with_hasher(std::hash::RandomState::new());
-        for folder in
-            [self.data.directory.segments(), self.data.directory.images()].into_iter().chain(retention.folders())
-        {
-            for name in self.data.disk().list(&folder).map_err(Fault::io("listing", &folder))? {
-                // Hard links have the same name in every folder. Images with the same name can differ, but are small.
-                if seen.insert(name.clone()) {
-                    files += self.data.disk().metadata(&folder.join(name)).map_or(0, |metadata| metadata.allocated);
-                }
-            }
-        }
-        Ok(SpaceReport { files, live })
     }
 
     /// Returns whether files replaced by compaction take so much space, relative to the live data, that a checkpoint

@@ -47,7 +47,7 @@ pub(crate) mod tests;
 
 pub use crate::backup::{BackupInfo, Outgoing};
 pub use crate::checkpoint::transfer::{CheckedIncoming, Incoming};
-pub use crate::checkpoint::{CheckpointInfo, Cut, MAX_HOLD, PinnedCheckpoint, SpaceReport};
+pub use crate::checkpoint::{CheckpointInfo, Cut, MAX_HOLD, PinnedCheckpoint};
 pub use crate::directory::create::{EngineOptions, Identity};
 pub use crate::maintenance::{Compaction, CompactionStatus};
 pub use crate::pacing::debt::Gauges;
@@ -60,6 +60,7 @@ use crate::backup::Backups;
 use crate::backup::archive::Archive;
 use crate::checkpoint::Checkpoints;
 use crate::checkpoint::transfer::Receiver;
+use crate::command::script_index::{INDEX_NAME, IndexEntry, ScriptId};
 use crate::command::{Access, ClusterVersion, Command, NotFinalized, Reply};
 use crate::command::{Context, ReadTime, Settings, Size, Stored};
 use crate::directory::manifest::{Manifest, ProxyPosition};
@@ -188,6 +189,18 @@ impl Engine {
         commands: impl Iterator<Item = (&'c Command, Context)> + Clone,
     ) -> Result<Vec<Reply>, Fault> {
         self.store.execute_group(commands)
+    }
+
+    /// Returns the source of a script that the local state has.
+    pub fn script(&self, id: &ScriptId) -> Result<Option<Vec<u8>>, Fault> {
+        self.store.read(Key::new(Space::SCRIPTS, id), 0, |stored| stored.map(|source| source.value.to_vec()))
+    }
+
+    /// Lists the scripts that the local state has.
+    pub fn script_ids(&self) -> Result<Vec<ScriptId>, Fault> {
+        self.store.read(Key::new(Space::SCRIPTS, INDEX_NAME), 0, |stored| {
+            IndexEntry::decode_all(stored.map_or(&[], |index| index.value)).iter().map(|entry| entry.id).collect()
+        })
     }
 
     /// Counts the commands on collections that share a key with an earlier one, and so would gain from a group.
@@ -429,11 +442,6 @@ impl Engine {
         self.space.is_disk_full()
     }
 
-    /// Measures the state's disk usage.
-    pub fn space(&self) -> Result<SpaceReport, Fault> {
-        self.checkpoints.space()
-    }
-
     /// Returns whether files replaced by compaction take so much space, relative to the live data, that a checkpoint
     /// should be taken to free them.
     pub fn wants_space(&self) -> bool {
@@ -576,7 +584,7 @@ impl Engine {
     /// Copies the newest checkpoint into a new folder, verifying every record. The manifest is written last, so an
     /// interrupted copy is never mistaken for a backup.
     pub fn backup(&self, folder: &Path) -> Result<BackupInfo, Fault> {
-        self.backups.backup(folder)
+        self.backup_after(folder, || Ok(()))
     }
 
     /// Like [`Engine::backup`], but calls `take_checkpoint` first. The call happens only after the folder is created

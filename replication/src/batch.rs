@@ -11,6 +11,7 @@ pub mod round;
 use crate::constants::sizes::{HEADER_RESERVE, MAX_PLAIN_LEN};
 use crate::types::encoding::extend;
 use crate::types::header::{Content, Digests, Header};
+use crate::types::metrics::Stopwatch;
 use bytes::Bytes;
 use compression::Compression;
 use serde::{Deserialize, Serialize};
@@ -37,13 +38,31 @@ pub fn max_len(engine: &Engine, max_message_len: Option<usize>) -> usize {
 }
 
 /// A command of a batch, as held by the replica that received it from a client.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone)]
 pub struct LocalCommand {
     /// The command.
     pub command: Command,
     /// Whether the command is part of the payload. A read that waits for earlier writes on its connection is not: only
     /// this replica executes it, at its position in the batch.
     pub is_ordered: bool,
+    /// Measures the execution of a command that may be slow.
+    pub stopwatch: Option<Stopwatch>,
+}
+
+impl LocalCommand {
+    /// Wraps a command of the payload.
+    pub fn ordered(command: Command) -> LocalCommand {
+        LocalCommand { command, is_ordered: true, stopwatch: None }
+    }
+
+    /// Passes the command to `execute`, with its stopwatch running.
+    #[inline]
+    pub(crate) fn timed<T>(&self, execute: impl FnOnce(&Command) -> T) -> T {
+        match &self.stopwatch {
+            Some(stopwatch) => stopwatch.time(|| execute(&self.command)),
+            None => execute(&self.command),
+        }
+    }
 }
 
 /// A batch on the replica that created it, where its commands need no decoding.
@@ -190,6 +209,8 @@ pub enum Refusal {
         script: Box<ScriptId>,
         /// What has ended it, and what to do.
         reason: Box<str>,
+        /// For how many milliseconds its call has run.
+        run_ms: u32,
     },
 }
 
@@ -243,7 +264,7 @@ pub(crate) fn commands(
     corrupt: impl FnOnce(String) -> Fault,
 ) -> Result<Vec<LocalCommand>, Fault> {
     check(header, payload).map_err(corrupt)?;
-    Ok(decode(payload)?.into_iter().map(|command| LocalCommand { command, is_ordered: true }).collect())
+    Ok(decode(payload)?.into_iter().map(LocalCommand::ordered).collect())
 }
 
 impl crate::types::header::BatchId {
@@ -272,7 +293,7 @@ mod tests {
     }
 
     fn ordered(commands: &[Command]) -> Vec<LocalCommand> {
-        commands.iter().map(|command| LocalCommand { command: command.clone(), is_ordered: true }).collect()
+        commands.iter().map(|command| LocalCommand::ordered(command.clone())).collect()
     }
 
     #[test]
@@ -303,7 +324,7 @@ mod tests {
         fn payload_round_trips(commands in commands(0..50), repeat in 1_usize..20) {
             let commands: Vec<Command> = std::iter::repeat_n(commands, repeat).flatten().collect();
             let mut local = ordered(&commands);
-            local.push(LocalCommand { command: Command::from(DatabaseCommand::Count), is_ordered: false });
+            local.push(LocalCommand { command: Command::from(DatabaseCommand::Count), is_ordered: false, stopwatch: None });
             let (_, payload) = BatchEncoder::default().encode(&local, |key| KeyHash::of(key, 1));
             prop_assert_eq!(decode(&payload).unwrap(), commands);
         }

@@ -5,7 +5,10 @@
 pub(crate) mod blocking;
 pub(crate) mod clients;
 pub(crate) mod counters;
+pub(crate) mod feed;
 pub(crate) mod health;
 pub(crate) mod pubsub;
 pub(crate) mod samples;
+pub(crate) mod scripts;
 pub(crate) mod slow_log;
+pub(crate) mod trouble;

@@ -33,6 +33,7 @@ pub(crate) use sentinel::SentinelConnection;
 
 use crate::activity::clients::{Client, Usage};
 use crate::activity::counters::ThreadCounters;
+use crate::activity::feed::FeedReader;
 use crate::activity::pubsub::subscriptions::Subscriptions;
 use crate::config::sizes::{MAX_OUTPUT, SMALL_INPUT};
 use crate::config::timeouts::{HALF_CLOSE_TIME, MIN_RETURN_DELAY};
@@ -57,12 +58,13 @@ use pipeline::input::{Input, InputBudget, OUT_OF_REQUEST_MEMORY};
 use pipeline::operation::OperationResult;
 use pipeline::output::OutputBudget;
 use session::auth::Auth;
-use session::{Session, local, pubsub};
-use skink_replication::batch::WriteError;
+use session::{Session, local, monitor, pubsub};
+use skink_replication::batch::{Refusal, WriteError};
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 /// Number of requests to start before yielding to other connections.
 const MAX_BURST: usize = 128;
@@ -115,6 +117,7 @@ pub(crate) struct Connection {
     scripts: ScriptCalls,
     blocking: Option<Box<Blocking>>,
     subscriptions: Subscriptions,
+    monitor: Option<FeedReader>,
     statements: PendingStatements,
     export: Lease<export::Snapshot>,
     backup: Lease<backup::Transfer>,
@@ -138,6 +141,7 @@ impl Connection {
             scripts: ScriptCalls::default(),
             blocking: None,
             subscriptions: context.server.broker.subscriptions(client.id()),
+            monitor: None,
             statements: PendingStatements::default(),
             export: Lease::default(),
             backup: Lease::default(),
@@ -244,6 +248,7 @@ impl Connection {
             protocol: self.pipeline.output().version(),
             database: self.session.database().unwrap_or_default(),
             stale_reads: self.session.stale_reads(),
+            is_monitor: self.monitor.is_some(),
             subscriptions: self.subscriptions.counts(),
         };
         self.client.set_usage(usage, self.auth.user().map(|user| user.name()));
@@ -267,6 +272,8 @@ impl Connection {
             return false;
         }
         if let Some(request) = self.pipeline.take_deferred() {
+            // The request's own time counts from this reading.
+            self.pipeline.calls_mut().now();
             self.execute(request);
         } else if let Some((command, shape)) = self.statements.pop() {
             self.execute(Request::Execute { command, shape });
@@ -331,6 +338,7 @@ impl Connection {
             return Poll::Ready(Err(io::ErrorKind::PermissionDenied.into()));
         }
         progressed |= self.deliver_messages(cx, pubsub::MESSAGE_OUTPUT)?;
+        progressed |= self.deliver_feed(cx)?;
         self.pipeline.output_mut().shrink();
         if has_more {
             cx.waker().wake_by_ref();
@@ -376,8 +384,16 @@ impl Connection {
                     self.watches.invalidate();
                 }
             }
+            let run_time = match &outcome {
+                Ok(answer) => answer.run_us.map(Duration::from_micros),
+                Err(WriteError::Refused(Refusal::ScriptAborted { run_ms, .. })) => {
+                    Some(Duration::from_millis((*run_ms).into()))
+                }
+                Err(WriteError::Refused(Refusal::Rejected(_))) => None,
+                Err(_) => Some(Duration::ZERO),
+            };
             let invalid = |error| WriteError::Uncertain(format!("the leader's answer is invalid: {error}"));
-            self.pipeline.answer_script_call(outcome.and_then(|answer| answer.into_reply().map_err(invalid)));
+            self.pipeline.answer_script_call(outcome.and_then(|answer| answer.into_reply().map_err(invalid)), run_time);
         }
         true
     }
@@ -388,6 +404,7 @@ impl Connection {
             return Ok(false);
         }
         let reply_start = self.pipeline.output().len();
+        self.pipeline.calls_mut().forget_time();
         // A client that closes its sending side at once still gets what is there.
         let is_new = self.blocking.as_ref().is_some_and(|blocking| blocking.waiter().is_new());
         if self.is_waiting() && !is_new {
@@ -432,6 +449,25 @@ impl Connection {
                 tracing::warn!(client = %self.client.address(), "subscriber disconnected: {loss}");
             }
             io::Error::other(loss)
+        })
+    }
+
+    /// Moves the lines of `MONITOR` to the output. Returns whether there were any. An error ends the connection.
+    #[inline]
+    fn deliver_feed(&mut self, cx: &Context<'_>) -> io::Result<bool> {
+        let Some(reader) = &mut self.monitor else { return Ok(false) };
+        // A shutdown does not wait for unread lines.
+        if self.context.drain.stage() != Stage::Serving && !self.pipeline.calls().is_waiting() {
+            return Err(io::ErrorKind::ConnectionAborted.into());
+        }
+        if self.state != State::Open {
+            return Ok(false);
+        }
+        monitor::deliver(cx, reader, &mut self.auth, &mut self.pipeline).map_err(|reason| {
+            if self.context.server.warning_limiter.may_log() {
+                tracing::warn!(client = %self.client.address(), "monitor disconnected: {reason}");
+            }
+            io::Error::other(reason)
         })
     }
 

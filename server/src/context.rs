@@ -5,9 +5,12 @@ pub(crate) mod reconfigure;
 use crate::activity::blocking::registry::Registry;
 use crate::activity::clients::Clients;
 use crate::activity::counters::Counters;
+use crate::activity::feed::Feed;
 use crate::activity::pubsub::Broker;
 use crate::activity::samples::Samples;
+use crate::activity::scripts::ScriptStatistics;
 use crate::activity::slow_log::SlowLog;
+use crate::activity::trouble::Trouble;
 use crate::auth::control::AccessControl;
 use crate::config::ServerConfig;
 use crate::history::{History, Monitor};
@@ -58,8 +61,14 @@ pub struct ServerContext {
     pub counters: Counters,
     /// Their current rates, and the peak of memory.
     pub(crate) samples: Mutex<Samples>,
+    /// The recent signs of trouble.
+    pub(crate) trouble: Mutex<Trouble>,
     /// The latest slow requests.
     pub slow_log: SlowLog,
+    /// The commands that `MONITOR` shows.
+    pub(crate) feed: Arc<Feed>,
+    /// The statistics of the scripts that have run here.
+    pub(crate) scripts: Arc<ScriptStatistics>,
     /// The users, and the record of what they were denied.
     pub access: AccessControl,
     /// TLS, if there is a certificate.

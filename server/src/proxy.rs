@@ -39,6 +39,7 @@ use skink_replication::batch::{BatchEncoder, BatchOutcome, LocalBatch, LocalComm
 use skink_replication::node::{ReadView, ReadyReads};
 use skink_replication::runtime::Replica;
 use skink_replication::types::header::{Content, Digests};
+use skink_replication::types::metrics::Stopwatch;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
@@ -275,7 +276,7 @@ impl Proxy {
     /// writes. `bytes` is the approximate size of the command and its reply.
     pub fn submit(&self, command: Command, is_ordered: bool, size: usize, bytes: usize, mailbox: &Rc<Mailbox>) {
         let mut state = self.state.borrow_mut();
-        let local = LocalCommand { command, is_ordered };
+        let local = LocalCommand { command, is_ordered, stopwatch: None };
         // Read the clock once for all commands that arrive before the next flush.
         let (since, request_time) = *state.turn.get_or_insert_with(|| (Instant::now(), self.replica.request_time()));
         let (owner, position) = (Rc::clone(mailbox), mailbox.reserve());
@@ -294,6 +295,13 @@ impl Proxy {
     pub fn observe_last(&self, observer: Observer) {
         if let Some(last) = self.state.borrow_mut().pending.back_mut() {
             last.observer = Some(observer);
+        }
+    }
+
+    /// Sets the stopwatch of the command that was just submitted.
+    pub fn time_last(&self, stopwatch: Stopwatch) {
+        if let Some(last) = self.state.borrow_mut().pending.back_mut() {
+            last.local.stopwatch = Some(stopwatch);
         }
     }
 

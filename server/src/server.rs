@@ -237,7 +237,10 @@ pub fn start_reporting(config: ServerConfig, on_waiting: fn()) -> Result<Running
         waiters: Registry::shared(Arc::clone(replica.engine().changes())),
         counters: Counters::new(io_threads),
         samples: Default::default(),
+        trouble: Default::default(),
         slow_log: SlowLog::default(),
+        feed: Arc::default(),
+        scripts: Arc::default(),
         warning_limiter: LogLimiter::default(),
         aborted_calls: 0.into(),
         lua_memory: 0.into(),
@@ -288,11 +291,6 @@ impl RunningServer {
     /// A handle that reloads its files from another thread.
     pub fn reloader(&self) -> Reloader {
         Reloader { context: Arc::clone(&self.context) }
-    }
-
-    /// Returns the replica.
-    pub fn replica(&self) -> &Arc<Replica> {
-        &self.context.replica
     }
 
     /// Blocks until the server has stopped.

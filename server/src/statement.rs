@@ -4,6 +4,8 @@
 //! CREATE 'user:1' = 'Ann' [EXPIRE 60s];                     durations: 500ms 60s 5m 2h 7d
 //! READ 'user:1' [, 'user:2' ...];
 //! READ WHERE <keys> [ORDER BY KEY [ASC | DESC]] [LIMIT 10];
+//! READ [WHERE <keys>] ORDER BY SIZE [ASC | DESC] LIMIT 10;
+//! READ 'log' [ASC | DESC] [LIMIT 10];                       the elements of a collection
 //! READ STALE ..;                                            from this replica's possibly stale state
 //! COUNT [WHERE <keys>];
 //! UPDATE 'user:1' = 'Bob' [EXPIRE 60s | EXPIRE NEVER] [IF VALUE = 'Ann' | IF REVISION = 42];
@@ -11,6 +13,8 @@
 //! DELETE 'user:1' [, 'user:2' ...];   DELETE 'user:1' [IF ..];
 //! DELETE WHERE <keys> [ORDER BY ..] [LIMIT 10];
 //! INCREMENT 'visits' [BY -5];
+//! CREATE | UPDATE | UPSERT 'user:1' SET name = 'Ann', age = 30 [EXPIRE ..] [IF REVISION = 42];
+//! READ name, age FROM 'user:1';   DELETE age FROM 'user:1' [IF REVISION = 42];
 //! BEGIN; ... ; COMMIT;                                      all or nothing; or ROLLBACK
 //! EXPLAIN <one of the above>;
 //! SHOW STATUS | REPLICAS | ALARMS | SEGMENTS | CHECKPOINTS | RECOVERY | CONFIG | HISTORY [LIMIT 10];
@@ -34,6 +38,7 @@ mod hint;
 mod literal;
 mod print;
 pub mod show;
+pub mod survey;
 mod token;
 mod where_clause;
 
@@ -42,7 +47,7 @@ mod tests;
 
 pub use error::StatementError;
 pub use group::{GroupError, GroupProblem, group};
-pub use literal::{Literal, is_printable};
+pub use literal::{Field, Literal, is_printable};
 
 use error::Failure;
 use skink_engine::command::{Command, DEFAULT_MAX_VALUE_LEN};
@@ -109,11 +114,11 @@ pub enum Statement {
 pub enum StatementKind {
     /// `CREATE`: returns a revision.
     Create,
-    /// `READ` of one key: returns a value or null.
+    /// `READ` of one key: returns a value, elements or null.
     Read,
     /// `READ` of several keys: returns a value or null for each, in the order given.
     ReadMany,
-    /// `READ WHERE`: returns entries.
+    /// `READ` of a range: returns entries.
     ReadWhere,
     /// `COUNT`, with or without `WHERE`: returns a number.
     Count,
@@ -121,7 +126,7 @@ pub enum StatementKind {
     Update,
     /// `UPSERT`: returns a revision.
     Upsert,
-    /// `DELETE`: returns the number of keys deleted.
+    /// `DELETE`: returns the number of keys or fields deleted.
     Delete,
     /// `INCREMENT`: returns the new value.
     Increment,
@@ -160,6 +165,10 @@ pub enum ShowTopic {
     Recovery,
     /// The effective configuration.
     Config,
+    /// This replica's slow and delayed requests.
+    SlowLog,
+    /// The statistics of the scripts that this replica has run.
+    Scripts,
     /// The event history, newest first.
     History {
         /// The maximum number of events; `u32::MAX` for all.
@@ -169,7 +178,7 @@ pub enum ShowTopic {
 
 impl ShowTopic {
     /// All topics.
-    pub const ALL: [ShowTopic; 9] = [
+    pub const ALL: [ShowTopic; 11] = [
         ShowTopic::Status,
         ShowTopic::Replicas,
         ShowTopic::Alarms,
@@ -178,6 +187,8 @@ impl ShowTopic {
         ShowTopic::Restorable,
         ShowTopic::Recovery,
         ShowTopic::Config,
+        ShowTopic::SlowLog,
+        ShowTopic::Scripts,
         ShowTopic::History { limit: u32::MAX },
     ];
 
@@ -192,6 +203,8 @@ impl ShowTopic {
             ShowTopic::Restorable => "RESTORABLE",
             ShowTopic::Recovery => "RECOVERY",
             ShowTopic::Config => "CONFIG",
+            ShowTopic::SlowLog => "SLOWLOG",
+            ShowTopic::Scripts => "SCRIPTS",
             ShowTopic::History { .. } => "HISTORY",
         }
     }

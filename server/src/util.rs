@@ -4,6 +4,15 @@ pub(crate) mod hot_reload;
 pub(crate) mod log_limiter;
 pub(crate) mod signal;
 
+/// Returns two lowercase hexadecimal digits for each byte.
+pub(crate) fn hex(bytes: &[u8]) -> String {
+    bytes
+        .iter()
+        .flat_map(|byte| [byte >> 4, byte & 15])
+        .filter_map(|digit| char::from_digit(digit.into(), 16))
+        .collect()
+}
+
 /// Parses exactly `2 * N` hexadecimal digits.
 pub(crate) fn parse_hex<const N: usize>(text: &[u8]) -> Option<[u8; N]> {
     let digit = |at: usize| char::from(text[at]).to_digit(16).unwrap_or(0) as u8;

@@ -172,6 +172,17 @@ impl Client {
         Ok(reply)
     }
 
+    /// Returns the next line after `MONITOR`, or `None` if none has begun to arrive.
+    ///
+    /// # Errors
+    /// Fails if the connection has ended.
+    pub fn try_receive(&mut self) -> Result<Option<Reply>, ClientError> {
+        if self.stream.buffer().is_empty() && self.is_closed() {
+            return Err(ClientError::Closed { address: self.address.clone() });
+        }
+        if self.stream.buffer().is_empty() { Ok(None) } else { self.exchange(&mut Budget::default()).map(Some) }
+    }
+
     /// Returns the server's `HOST:PORT`.
     pub fn address(&self) -> &str {
         &self.address

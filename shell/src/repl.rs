@@ -14,6 +14,7 @@ mod dot;
 mod encoding;
 mod help;
 mod helper;
+mod hot;
 mod input_history;
 mod interactive;
 mod interrupt;
@@ -25,6 +26,7 @@ mod script;
 mod selection;
 mod session;
 mod split;
+mod survey;
 mod syntax;
 mod transaction;
 

@@ -194,12 +194,6 @@ impl Retention {
         &self.holds
     }
 
-    /// Returns the folders of all retained, held and retired checkpoints.
-    pub(super) fn folders(&self) -> impl Iterator<Item = PathBuf> {
-        let kept = self.checkpoints.iter().map(|checkpoint| &checkpoint.folder);
-        kept.chain(self.holds.detached().map(|(_, folder)| folder)).chain(&self.retired).map(|folder| folder.path())
-    }
-
     /// Retains a committed checkpoint as the newest one.
     pub(super) fn push(&mut self, folder: PathBuf, manifest: &Manifest) {
         self.checkpoints.push(RetainedCheckpoint::new(folder, manifest));

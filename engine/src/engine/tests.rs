@@ -79,6 +79,21 @@ fn keys(reply: Reply) -> Vec<String> {
     entries.iter().map(|entry| String::from_utf8(entry.key.to_vec()).unwrap()).collect()
 }
 
+/// Returns the disk space of the segment files, images and checkpoints. Hard links have the same name, and count once.
+fn allocated_bytes(engine: &Engine) -> u64 {
+    let (disk, directory) = (&engine.environment().disk, engine.directory());
+    let mut folders = vec![directory.segments(), directory.images()];
+    folders.extend(disk.list(&directory.checkpoints()).unwrap().iter().map(|name| directory.checkpoints().join(name)));
+    let mut sizes = std::collections::BTreeMap::new();
+    for folder in folders {
+        for name in disk.list(&folder).unwrap() {
+            let allocated = disk.metadata(&folder.join(&name)).unwrap().allocated;
+            sizes.entry(name).or_insert(allocated);
+        }
+    }
+    sizes.values().sum()
+}
+
 #[test]
 fn overwrite_preserves_newer_out_of_order_write() {
     let folder = tempfile::tempdir().unwrap();

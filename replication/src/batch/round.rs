@@ -49,13 +49,18 @@ pub(crate) struct Completed {
     pub(crate) has_writes: bool,
     /// The script in which it has ended, if any.
     pub(crate) script: Option<ScriptId>,
+    pub(crate) run_time: Duration,
 }
+
+/// Learns of an aborted script, and whether the end of its round has interrupted it.
+pub type AbortObserver = Box<dyn Fn(ScriptId, bool) + Send>;
 
 #[derive(Default, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Stage {
     #[default]
     BetweenCalls,
-    InCall,
+    /// Since this time on the monotonic clock.
+    InCall(Duration),
     Finished,
 }
 
@@ -69,6 +74,7 @@ pub(crate) struct Results {
     pub(crate) transactions: Vec<Command>,
     /// Their header content and payload, if the last is large. Encoding it would stall the replica's thread.
     pub(crate) encoded: Option<(Content, Bytes)>,
+    pub(crate) abort_observer: Option<AbortObserver>,
 }
 
 /// Tells the node which script a round is running.
@@ -179,6 +185,11 @@ impl Round {
         CurrentScript(Arc::clone(&self.results))
     }
 
+    /// Sets the observer of aborts. Only the node knows whether a cancelled call is aborted, or runs again.
+    pub fn observe_aborts(&self, observer: AbortObserver) {
+        self.results.lock().abort_observer = Some(observer);
+    }
+
     /// Runs the next call, and returns `false` if there is none. A call may run again in a later round, so `run` must
     /// have no effects outside the draft.
     pub fn run_next(&mut self, run: impl FnOnce(&Bytes, &mut Draft) -> Ending) -> bool {
@@ -188,7 +199,7 @@ impl Round {
             return false;
         }
         let Some(call) = self.calls.next() else { return false };
-        self.results.lock().stage = Stage::InCall;
+        self.results.lock().stage = Stage::InCall(now);
         let (mut reply, mut transaction) = match run(&call, &mut self.draft) {
             Ending::Commit(reply) | Ending::Discard(reply) if reply.len() > MAX_CALL_LEN => {
                 (Err(reply_too_long(MAX_CALL_LEN)), None)
@@ -226,7 +237,8 @@ impl Round {
         if fits {
             self.batch_capacity -= batch_len;
             self.reply_capacity -= reply_len;
-            results.calls.push(Completed { reply, script, has_writes: transaction.is_some() });
+            let run_time = self.clock.elapsed().saturating_sub(now);
+            results.calls.push(Completed { reply, script, run_time, has_writes: transaction.is_some() });
             results.transactions.extend(transaction);
             results.encoded = encoded;
         }

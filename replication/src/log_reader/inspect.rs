@@ -187,8 +187,7 @@ mod tests {
         let replica = Replica::start(environment.clone(), &root, ReplicaOptions::default()).unwrap();
         let mut encoder = BatchEncoder::default();
         let mut execute = |commands: Vec<Command>| {
-            let commands: Vec<LocalCommand> =
-                commands.into_iter().map(|command| LocalCommand { command, is_ordered: true }).collect();
+            let commands: Vec<LocalCommand> = commands.into_iter().map(LocalCommand::ordered).collect();
             let (content, payload) = encoder.encode(&commands, |key| replica.engine().hash(key));
             let (told, done) = mpsc::channel();
             let batch = LocalBatch { proxy: 1, time_ms: 1, commands, content, payload };

@@ -78,7 +78,9 @@ impl Executor for OnEngine {
 
     fn execute_group(&self, commands: Remaining<'_>, time_ms: u64) -> Result<Vec<Reply>, Fault> {
         let context = |revision| Context { revision, now_ms: time_ms, max_value_len: self.max_value_len };
-        self.engine.execute_group(commands.map(|(command, revision)| (command, context(revision))))
+        // A command can be timed only if it executes alone.
+        let untimed = commands.take_while(|(local, _)| local.stopwatch.is_none());
+        self.engine.execute_group(untimed.map(|(local, revision)| (&local.command, context(revision))))
     }
 
     fn repeated_collections(&self, commands: &[LocalCommand]) -> usize {

@@ -109,7 +109,8 @@ impl Batch {
         }
         let index = self.indexes.as_ref().map_or(number as u16, |indexes| indexes[number]);
         let revision = self.work.instance.revision(index);
-        let reply = executor.execute(&self.work.commands[number].command, revision, self.work.time_ms)?;
+        let reply =
+            self.work.commands[number].timed(|command| executor.execute(command, revision, self.work.time_ms))?;
         assert!(self.replies[number].set(self.room.keep(reply)).is_ok(), "E1: a command is executed once");
         Ok(())
     }

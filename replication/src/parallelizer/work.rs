@@ -25,7 +25,7 @@ pub struct Remaining<'a> {
 }
 
 impl<'a> Iterator for Remaining<'a> {
-    type Item = (&'a Command, Revision);
+    type Item = (&'a LocalCommand, Revision);
 
     #[inline]
     fn next(&mut self) -> Option<Self::Item> {
@@ -34,7 +34,7 @@ impl<'a> Iterator for Remaining<'a> {
         if local.is_ordered && !self.commands.is_empty() {
             self.revision = revision.instance().revision(revision.index().saturating_add(1));
         }
-        Some((&local.command, revision))
+        Some((local, revision))
     }
 }
 
@@ -130,8 +130,8 @@ pub fn execute_in_order(work: &Work<'_>, executor: &dyn Executor, replies: &mut 
         } else if (replies.len() - executed).is_multiple_of(PREFETCH_COUNT) {
             executor.prefetch(&remaining.commands[..remaining.commands.len().min(PREFETCH_COUNT)]);
         }
-        let Some((command, revision)) = remaining.next() else { return Ok(()) };
-        replies.push(room.keep(executor.execute(command, revision, work.time_ms)?));
+        let Some((local, revision)) = remaining.next() else { return Ok(()) };
+        replies.push(room.keep(local.timed(|command| executor.execute(command, revision, work.time_ms))?));
     }
 }
 
@@ -167,7 +167,7 @@ mod tests {
         }
         let commands =
             [vec![Command::from(DatabaseCommand::Count); 6], vec![Command::from(DatabaseCommand::FlushAll)]].concat();
-        let commands: Vec<_> = commands.into_iter().map(|command| LocalCommand { command, is_ordered: true }).collect();
+        let commands: Vec<_> = commands.into_iter().map(LocalCommand::ordered).collect();
         let mut replies = Vec::new();
         execute_in_order(
             &Work { instance: Instance::ZERO.next(), time_ms: 0, commands: &commands },
@@ -181,7 +181,7 @@ mod tests {
 
     #[test]
     fn ordered_commands_keep_their_payload_index() {
-        let local = |command, is_ordered| LocalCommand { command, is_ordered };
+        let local = |command, is_ordered| LocalCommand { command, is_ordered, stopwatch: None };
         let commands = [
             local(Command::from(DatabaseCommand::FlushAll), true),
             local(Command::from(DatabaseCommand::Count), false),

@@ -3,8 +3,9 @@
 //! With a single writer, an update is a plain load and store. The types of the Prometheus client take a lock or use
 //! read-modify-write instructions, which is too costly for every request.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Inclusive upper bounds of the histogram buckets, in microseconds.
 const BOUNDS_US: [u64; 19] = [
@@ -74,6 +75,27 @@ impl Histogram {
 #[inline]
 pub fn rounded_micros(duration: Duration) -> u64 {
     duration.as_secs().saturating_mul(1_000_000).saturating_add(u64::from((duration.subsec_nanos() + 500) / 1000))
+}
+
+/// Adds up the time that other threads spend on one request. Clones share the total.
+#[derive(Debug, Clone, Default)]
+pub struct Stopwatch {
+    total_us: Arc<AtomicU64>,
+}
+
+impl Stopwatch {
+    /// Runs `work`, and adds its duration.
+    pub fn time<T>(&self, work: impl FnOnce() -> T) -> T {
+        let began = Instant::now();
+        let result = work();
+        self.total_us.fetch_add(rounded_micros(began.elapsed()), Ordering::Relaxed);
+        result
+    }
+
+    /// Returns the total.
+    pub fn elapsed(&self) -> Duration {
+        Duration::from_micros(self.total_us.load(Ordering::Relaxed))
+    }
 }
 
 #[cfg(test)]

@@ -37,8 +37,7 @@ fn commands() -> Vec<Command> {
 }
 
 fn encode(commands: &[Command]) -> (Content, Bytes) {
-    let local: Vec<LocalCommand> =
-        commands.iter().map(|command| LocalCommand { command: command.clone(), is_ordered: true }).collect();
+    let local: Vec<LocalCommand> = commands.iter().map(|command| LocalCommand::ordered(command.clone())).collect();
     BatchEncoder::default().encode(&local, |key| KeyHash::of(key, 0x1122_3344_5566_7788))
 }
 

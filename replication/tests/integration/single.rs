@@ -51,10 +51,7 @@ fn until(what: &str, mut is_so: impl FnMut() -> bool) {
 
 /// Builds batch `number`, which writes its own key and the count.
 fn batch(replica: &Replica, number: u64) -> LocalBatch {
-    let put = |key: String, value: String| LocalCommand {
-        command: Command::from(Put::new(PutMode::Upsert, key, value)),
-        is_ordered: true,
-    };
+    let put = |key: String, value: String| LocalCommand::ordered(Command::from(Put::new(PutMode::Upsert, key, value)));
     let value = format!("{number} {}", "x".repeat((number * 37 % 3000) as usize));
     let commands = vec![put(format!("key{number:06}"), value), put(COUNT.into(), number.to_string())];
     let engine = replica.engine();

@@ -36,6 +36,7 @@ pub(crate) struct Usage {
     pub(crate) protocol: ProtocolVersion,
     pub(crate) database: Space,
     pub(crate) stale_reads: bool,
+    pub(crate) is_monitor: bool,
     /// The numbers of its channels, patterns and shard channels.
     pub(crate) subscriptions: [usize; 3],
 }
@@ -154,6 +155,7 @@ impl Client {
         let [name, library_name, library_version] =
             [&details.name, &details.library_name, &details.library_version].map(|text| String::from_utf8_lossy(text));
         let flags = [
+            (usage.is_monitor, 'O'),
             (usage.client_type() == ClientType::Subscriber, 'P'),
             (usage.queued.is_some(), 'x'),
             (usage.is_blocked, 'b'),
@@ -190,7 +192,7 @@ impl Client {
 
     fn is_idle_for(&self, timeout: Duration) -> bool {
         let usage = self.details.lock().usage;
-        let is_waiting = usage.is_waiting || usage.client_type() == ClientType::Subscriber;
+        let is_waiting = usage.is_waiting || usage.is_monitor || usage.client_type() == ClientType::Subscriber;
         !is_waiting && usage.output_bytes == 0 && usage.active_at.elapsed() > timeout
     }
 }
@@ -239,6 +241,7 @@ impl Clients {
             protocol: ProtocolVersion::default(),
             database: Space::DEFAULT,
             stale_reads: false,
+            is_monitor: false,
             subscriptions: [0; 3],
         };
         let [name, library_name, library_version] = [const { Bytes::new() }; 3];

@@ -1,4 +1,6 @@
 //! The slow log: the latest requests that took at least a threshold from dispatch to reply.
+//!
+//! One slow request delays many others. Those are kept in a list of their own, so that they cannot displace it.
 
 use super::clients::Client;
 use crate::redis::{CommandSpec, Secrets};
@@ -14,7 +16,7 @@ pub(crate) const MAX_LEN: usize = 10_000;
 /// Arguments and bytes per argument that an entry keeps, as in Redis.
 const MAX_ARGUMENTS: usize = 32;
 const MAX_ARGUMENT_LEN: usize = 128;
-const REDACTED: &[u8] = b"(redacted)";
+pub(super) const REDACTED: &[u8] = b"(redacted)";
 
 /// Appends the start of a request's arguments to `out`, without secrets. Every request needs this before its duration
 /// is known, so it only copies.
@@ -33,7 +35,7 @@ pub(crate) fn capture(spec: &CommandSpec, arguments: &[Bytes], out: &mut BytesMu
 }
 
 /// Returns how many leading arguments cannot be a password.
-fn public_arguments(spec: &CommandSpec, arguments: &[Bytes]) -> usize {
+pub(super) fn public_arguments(spec: &CommandSpec, arguments: &[Bytes]) -> usize {
     // Tools for Redis try to set `requirepass` and `masterauth`.
     let names_secret = |name: &Bytes| {
         name.windows(4).any(|part| part.eq_ignore_ascii_case(b"pass") || part.eq_ignore_ascii_case(b"auth"))
@@ -48,7 +50,10 @@ fn public_arguments(spec: &CommandSpec, arguments: &[Bytes]) -> usize {
 /// A slow request.
 pub(crate) struct SlowRequest {
     pub(crate) answered_at: SystemTime,
+    /// From dispatch to reply.
     pub(crate) duration_us: u64,
+    /// The part of that in which the request itself executed, if it is known.
+    pub(crate) own_us: Option<u64>,
     /// The output of [`capture`].
     pub(crate) captured: Box<[u8]>,
     pub(crate) client: Arc<Client>,
@@ -57,6 +62,11 @@ pub(crate) struct SlowRequest {
 }
 
 impl SlowRequest {
+    /// Returns the duration for `SLOWLOG GET`.
+    pub(crate) fn reported_us(&self) -> u64 {
+        self.own_us.unwrap_or(self.duration_us)
+    }
+
     /// Returns the arguments, with notes on what was omitted.
     pub(crate) fn arguments(&self) -> Vec<Vec<u8>> {
         fn split_number(bytes: &[u8]) -> Option<(usize, &[u8])> {
@@ -85,8 +95,10 @@ pub(crate) struct SlowLog {
 }
 
 struct Entries {
-    /// With their IDs, newest first.
+    /// The requests that were slow themselves, with their IDs, newest first.
     requests: VecDeque<(u64, Arc<SlowRequest>)>,
+    /// Those that were slow only because they waited, newest first.
+    delayed: VecDeque<Arc<SlowRequest>>,
     next_id: u64,
     max_len: usize,
 }
@@ -94,7 +106,7 @@ struct Entries {
 impl Default for SlowLog {
     /// Creates a log with the default settings of Redis.
     fn default() -> SlowLog {
-        let entries = Entries { requests: VecDeque::new(), next_id: 0, max_len: 128 };
+        let entries = Entries { requests: VecDeque::new(), delayed: VecDeque::new(), next_id: 0, max_len: 128 };
         SlowLog { threshold_us: AtomicI64::new(10_000), entries: Mutex::new(entries) }
     }
 }
@@ -120,17 +132,29 @@ impl SlowLog {
         let mut entries = self.entries.lock();
         entries.max_len = max_len;
         entries.requests.truncate(max_len);
+        entries.delayed.truncate(max_len);
     }
 
     pub(crate) fn push(&self, request: SlowRequest) {
         let request = Arc::new(request);
-        let Entries { requests, next_id, max_len } = &mut *self.entries.lock();
-        requests.push_front((*next_id, request));
-        requests.truncate(*max_len);
-        *next_id += 1;
+        let Entries { requests, delayed, next_id, max_len } = &mut *self.entries.lock();
+        if self.is_slow(request.reported_us()) {
+            requests.push_front((*next_id, request));
+            requests.truncate(*max_len);
+            *next_id += 1;
+        } else {
+            delayed.push_front(request);
+            delayed.truncate(*max_len);
+        }
     }
 
-    /// Returns up to `count` requests with their IDs, newest first.
+    /// Returns the requests that were slow themselves, and then the delayed ones.
+    pub(crate) fn all(&self) -> Vec<Arc<SlowRequest>> {
+        let entries = self.entries.lock();
+        entries.requests.iter().map(|(_, request)| request).chain(&entries.delayed).cloned().collect()
+    }
+
+    /// Returns up to `count` requests that were slow themselves, with their IDs, newest first.
     pub(crate) fn latest(&self, count: usize) -> Vec<(u64, Arc<SlowRequest>)> {
         self.entries.lock().requests.iter().take(count).cloned().collect()
     }
@@ -140,6 +164,8 @@ impl SlowLog {
     }
 
     pub(crate) fn clear(&self) {
-        self.entries.lock().requests.clear();
+        let mut entries = self.entries.lock();
+        entries.requests.clear();
+        entries.delayed.clear();
     }
 }

@@ -8,7 +8,7 @@ use crate::redis::{
 };
 use crate::statement::{ShowTopic, Statement, StatementKind};
 use bytes::Bytes;
-use skink_engine::command::{self, Access, Command, Pattern, Range, RangeQuery, Usage};
+use skink_engine::command::{self, Access, Action, Command, Expiry, Pattern, Range, RangeQuery, RowOperation, Usage};
 use smallvec::SmallVec;
 
 /// The commands that are equivalent to `READ WHERE`.
@@ -131,6 +131,8 @@ impl<'a> Needs<'a> {
             // Both show other clients' names and addresses.
             Statement::Show(ShowTopic::History { .. }) => Needs::commands(&["acl|log"]),
             Statement::Show(ShowTopic::Config) => Needs::commands(&["config|get"]),
+            Statement::Show(ShowTopic::SlowLog) => Needs::commands(&["slowlog|get"]).and_read_all_keys(),
+            Statement::Show(ShowTopic::Scripts) => Needs::commands(&["script|show"]).and_read_all_keys(),
             Statement::Checkpoint => Needs::commands(&["checkpoint"]),
             Statement::Hold(_) => Needs::commands(&["checkpoint|hold"]).and_read_all_keys(),
             Statement::Release => Needs::commands(&["checkpoint|release"]),
@@ -156,6 +158,17 @@ impl<'a> Needs<'a> {
 
     fn of_kind(kind: &StatementKind, command: &'a Command) -> Vec<Needs<'a>> {
         let names: &[&str] = match kind {
+            _ if let Action::Row(row) = &command.action => match &row.operation {
+                RowOperation::Set { expiry: Expiry::InMs(_) | Expiry::AtMs(_), .. } => &["hset", "expire"],
+                RowOperation::Set { expiry: Expiry::Never, .. } if *kind != StatementKind::Create => {
+                    &["hset", "persist"]
+                }
+                RowOperation::Set { .. } => &["hset"],
+                RowOperation::Delete { .. } => &["hdel"],
+                RowOperation::Get { fields } if fields.len() == 1 => &["hget"],
+                RowOperation::Get { .. } => &["hmget"],
+                RowOperation::Elements { .. } => &["get"],
+            },
             StatementKind::Create | StatementKind::Update | StatementKind::Upsert => &["set"],
             StatementKind::Read => &["get"],
             StatementKind::ReadMany => &["mget"],
@@ -175,7 +188,7 @@ impl<'a> Needs<'a> {
         vec![Needs::commands(names).and_keys_of(command)]
     }
 
-    fn and_read_all_keys(mut self) -> Needs<'a> {
+    pub(crate) fn and_read_all_keys(mut self) -> Needs<'a> {
         self.keys.push((Keys::All, KeyAccess::READ));
         self
     }

@@ -32,7 +32,7 @@ impl PasswordHash {
     }
 
     fn to_hex(self) -> String {
-        self.0.iter().map(|byte| format!("{byte:02x}")).collect()
+        crate::util::hex(&self.0)
     }
 }
 

@@ -79,6 +79,7 @@ pub(super) fn execute(
         }
         R::ConfigSet(pairs) => settings::set(context, &pairs, client.address(), pipeline),
         R::ConfigResetStat => {
+            server.scripts.reset();
             server.counters.reset();
             pipeline.ok();
         }

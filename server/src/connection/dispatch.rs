@@ -53,6 +53,7 @@ impl Connection {
         let queued_lens = is_queued.then(|| transaction::detach(&mut arguments));
         let longest = arguments.iter().map(Bytes::len).max().unwrap_or(0);
         let max = self.context.server.max_value_len();
+        let monitored = self.context.server.feed.wants(spec).then(|| arguments.to_vec());
         let mut request = spec.parse(arguments);
         match &mut request {
             Ok(Request::Execute { command: Command { database, .. }, .. } | Request::Script { database, .. }) => {
@@ -69,6 +70,12 @@ impl Connection {
             && let Err(denial) = self.auth.authorize(needs)
         {
             return self.deny(&request, &denial);
+        }
+        if self.monitor.is_some() && (spec.needs_database() || matches!(request, Ok(Request::Execute { .. }))) {
+            return self.reject("ERR Replica can't interact with the keyspace");
+        }
+        if let Some(arguments) = monitored {
+            self.context.server.feed.push(self.database().unwrap_or_default(), self.client.address(), spec, &arguments);
         }
         match request {
             request if let Some(lens) = queued_lens => {

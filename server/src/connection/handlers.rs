@@ -67,6 +67,10 @@ impl Connection {
                 pipeline.calls_mut().set_reply_mode(mode);
                 pipeline.ok();
             }
+            R::Monitor => {
+                self.monitor.get_or_insert_with(|| server.feed.reader(self.client.id()));
+                pipeline.ok();
+            }
             R::Multi => self.transaction.begin(pipeline),
             R::Exec => self.prepare_exec(),
             R::Discard => self.discard(),
@@ -258,6 +262,7 @@ impl Connection {
         self.export.close();
         self.backup.close();
         self.subscriptions.clear();
+        self.monitor = None;
         self.pipeline.calls_mut().reset_reply_mode();
         self.pipeline.reply(|writer| writer.simple("RESET"));
         self.pipeline.output_mut().set_version(ProtocolVersion::default());

@@ -25,8 +25,8 @@ use consumer::Consumer;
 use operation::{Effect, Operation, OperationResult};
 use output::Output;
 use skink_engine::command::{
-    Access, Action, Command, CommandError, DeliveryCommand, Estimate, MAX_KEY_LEN, MAX_REPLY_LEN, Reply, Size,
-    StringCommand,
+    Access, Action, Command, CommandError, DeliveryCommand, Estimate, Footprint, MAX_KEY_LEN, MAX_REPLY_LEN, Reply,
+    Size, StringCommand,
 };
 use skink_engine::key::{Key, ValueType};
 use skink_engine::position::Instance;
@@ -36,12 +36,14 @@ use std::fmt::Display;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// Number of unanswered requests at which the server stops reading from a connection.
 const MAX_QUEUE_LEN: usize = 2048;
 /// The [work](Command::work) of local reads after which a connection yields to the others: a few milliseconds.
 const MAX_SLICE_WORK: u64 = 16 << 20;
+/// The estimated bytes and work from which the execution of a logged command is timed.
+const MIN_TIMED_BYTES: usize = 128 << 10;
 
 /// An unanswered request.
 enum Entry {
@@ -252,7 +254,7 @@ impl Pipeline {
     }
 
     /// Answers the oldest script call. The reply is already in memory, so it does not wait for capacity.
-    pub(super) fn answer_script_call(&mut self, outcome: CallOutcome) {
+    pub(super) fn answer_script_call(&mut self, outcome: CallOutcome, run_time: Option<Duration>) {
         while self.answer_oldest() {}
         let Some(Entry::Script { bytes, access }) = self.queue.pop_front() else { unreachable!("a call is queued") };
         self.script_calls -= 1;
@@ -260,6 +262,7 @@ impl Pipeline {
         let reply_start = self.output.len();
         self.output.write_outcome(outcome, access, |output, reply| output.write_encoded(&reply));
         self.output.update_charge();
+        self.calls.add_own_time(run_time);
         self.calls.advance();
         self.account(reply_start);
     }
@@ -443,7 +446,12 @@ impl Pipeline {
             is_take = true;
         }
         self.queue.push_back(Entry::Logged { shape, bytes, access, is_take });
+        // Other commands take far too little time to be worth two clock reads.
+        let may_be_slow = bytes >= MIN_TIMED_BYTES || command.footprint(&mut |_, _| ()) == Footprint::Everything;
         self.context.proxy.submit(command, access == Access::Write, size, bytes, &self.mailbox);
+        if may_be_slow {
+            self.context.proxy.time_last(self.calls.stopwatch());
+        }
     }
 
     /// Queues a read behind the proxy's read barrier. No logged command may be unanswered.
@@ -559,9 +567,11 @@ impl Pipeline {
                 self.logged -= 1;
             }
             (Some(Entry::Read { command, shape, freshness, .. }), Some(Delivery::ReadReady(Ok(_view)))) => {
+                let began = self.calls.now();
                 if self.read_local(&command, &shape, freshness) == LocalRead::NeedsLog {
                     self.read_through_log(command, shape);
                 }
+                self.calls.end_execution(began);
             }
             (Some(Entry::Read { command, shape, .. }), Some(Delivery::Read(result, _charge))) => {
                 match result.transpose() {

@@ -3,6 +3,7 @@
 pub(super) mod auth;
 pub(super) mod hello;
 pub(super) mod local;
+pub(super) mod monitor;
 pub(super) mod pubsub;
 
 use bytes::Bytes;

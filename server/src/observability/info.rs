@@ -5,6 +5,7 @@ mod replication;
 mod requests;
 mod restorable;
 pub(crate) mod sentinel;
+pub(super) mod slow;
 
 pub(crate) use replication::{REDIS_ROLE, role};
 
@@ -164,6 +165,7 @@ fn sections(server: &ServerContext) -> Vec<(&'static str, Fields)> {
                 ("pubsub_channels", server.broker.name_count(SubscriptionKind::Channel).to_string()),
                 ("pubsub_patterns", server.broker.name_count(SubscriptionKind::Pattern).to_string()),
                 ("pubsubshard_channels", server.broker.name_count(SubscriptionKind::Shard).to_string()),
+                ("aborted_calls", count(&server.aborted_calls)),
                 ("deliveries_open", engine.key_count_in(Space::DELIVERIES).to_string()),
                 ("deliveries_returned", count(&server.redelivery.returned)),
                 ("deliveries_dropped", count(&server.redelivery.dropped)),
@@ -406,6 +408,8 @@ pub(crate) fn show(server: &ServerContext, topic: ShowTopic) -> Vec<Vec<String>>
             let names = Event::COLUMNS.map(String::from);
             std::iter::once(names).chain(events.iter().map(|event| event.row())).map(Vec::from).collect()
         }
+        ShowTopic::SlowLog => slow::request_rows(&server.slow_log),
+        ShowTopic::Scripts => slow::script_rows(server),
         ShowTopic::Restorable => restorable::rows(replica),
         ShowTopic::Recovery => {
             let report = replica.recovery();

@@ -5,6 +5,7 @@ use crate::activity::slow_log::SlowLog;
 use crate::context::ServerContext;
 use crate::redis::{ServerQuery, command_info};
 use crate::resp::Frame;
+use crate::util::parse_hex;
 use skink_replication::runtime::Replica;
 use std::time::UNIX_EPOCH;
 
@@ -19,6 +20,11 @@ pub(crate) fn answer(server: &ServerContext, query: ServerQuery) -> Frame {
         ServerQuery::ConfigGet(patterns) => info::config(server, &patterns),
         ServerQuery::SlowLogGet(count) => slow_requests(&server.slow_log, count),
         ServerQuery::SlowLogLen => Frame::Integer(server.slow_log.len() as i64),
+        ServerQuery::ScriptShow(digest) => match parse_hex(&digest).map(|id| info::slow::script_source(server, &id)) {
+            Some(Ok(Some(source))) => Frame::bulk(source),
+            Some(Ok(None)) | None => Frame::error("NOSCRIPT No matching script."),
+            Some(Err(fault)) => Frame::error(format!("ERR {fault}")),
+        },
         ServerQuery::LastSave => Frame::Integer(info::last_save(server) as i64),
         ServerQuery::Role => info::role(),
     }
@@ -35,7 +41,7 @@ fn slow_requests(log: &SlowLog, count: Option<usize>) -> Frame {
         Frame::Array(vec![
             Frame::Integer(id as i64),
             Frame::Integer(request.answered_at.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs() as i64),
-            Frame::Integer(request.duration_us as i64),
+            Frame::Integer(request.reported_us() as i64),
             Frame::Array(request.arguments().into_iter().map(Frame::bulk).collect()),
             Frame::bulk(request.client.address().to_string()),
             Frame::bulk(request.client_name.clone()),

@@ -104,7 +104,7 @@ mod tests {
             .in_flight
             .insert(1, InFlight { owners, bytes: 10, payload_bytes: 5, since: start, until: at(1), sent: start });
         for request_time in [at(2), at(9)] {
-            let local = LocalCommand { command: Command::from(DatabaseCommand::Flush), is_ordered: true };
+            let local = LocalCommand::ordered(Command::from(DatabaseCommand::Flush));
             state.pending.push_back(Pending {
                 size: 0,
                 local,

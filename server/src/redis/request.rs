@@ -66,6 +66,8 @@ pub enum ConnectionRequest {
     ClientStaleReads(bool),
     /// `CLIENT REPLY`.
     ClientReply(ReplyMode),
+    /// `MONITOR`.
+    Monitor,
     /// `MULTI`.
     Multi,
     /// `EXEC`.
@@ -146,6 +148,8 @@ pub enum ServerQuery {
     SlowLogGet(Option<usize>),
     /// `SLOWLOG LEN`.
     SlowLogLen,
+    /// `SCRIPT SHOW` with a digest in hexadecimal.
+    ScriptShow(Bytes),
 }
 
 /// A request that acts on the server or waits for it, and leaves the connection unchanged.

@@ -7,9 +7,8 @@ use crate::redis::{ScriptName, ScriptRequest};
 use crate::resp::ProtocolVersion;
 use crate::util::parse_hex;
 use bytes::Bytes;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use skink_engine::command::{Access, Command, Precondition, share, shared_bytes};
+use skink_engine::command::{Access, ClusterVersion, Command, Precondition, share, shared_bytes};
 use skink_engine::key::Space;
 use skink_engine::position::Revision;
 use skink_replication::constants::sizes::MAX_CALL_LEN;
@@ -88,14 +87,17 @@ pub(crate) struct Answer {
     pub(crate) denial: Option<Denial>,
     /// The most destructive flush and its revision, for the history.
     pub(crate) flush: Option<(Command, Revision)>,
+    /// For how many microseconds the call has run. From cluster version 7, this follows the other fields as a varint.
+    #[serde(skip)]
+    pub(crate) run_us: Option<u64>,
 }
 
 pub(crate) fn encode(message: &impl Serialize) -> Bytes {
     postcard::to_stdvec(message).expect("every message has an encoding").into()
 }
 
-/// Decodes a call or an answer, whose values share `bytes`.
-pub(crate) fn decode<T: DeserializeOwned>(bytes: &Bytes) -> postcard::Result<T> {
+/// Decodes a call, whose values share `bytes`.
+pub(crate) fn decode(bytes: &Bytes) -> postcard::Result<Call> {
     share(bytes, || postcard::from_bytes(bytes))
 }
 
@@ -110,11 +112,40 @@ pub(crate) fn compress_reply(reply: Bytes) -> io::Result<Bytes> {
 }
 
 impl Answer {
+    pub(crate) fn encode(&self, version: ClusterVersion) -> Bytes {
+        match self.run_us {
+            Some(run_us) if version >= ClusterVersion::V7 => encode(&(self, run_us)),
+            _ => encode(self),
+        }
+    }
+
+    /// Decodes an answer, whose reply shares `bytes`.
+    pub(crate) fn decode(bytes: &Bytes) -> postcard::Result<Answer> {
+        let (answer, rest) = share(bytes, || postcard::take_from_bytes(bytes))?;
+        Ok(Answer { run_us: postcard::from_bytes(rest).ok(), ..answer })
+    }
+
     /// Returns the reply to send to the client.
     pub(crate) fn into_reply(self) -> io::Result<Bytes> {
         match self.reply.split_first() {
             Some((&COMPRESSED, rest)) => zstd::bulk::decompress(rest, MAX_LONG_REPLY_LEN).map(Bytes::from),
             _ => Ok(self.reply),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Answer, ClusterVersion};
+
+    #[test]
+    fn answer_has_the_encoding_of_each_release() {
+        let answer = Answer { reply: ":1".into(), run_us: Some(300), ..Answer::default() };
+        for (version, bytes, run_us) in
+            [(ClusterVersion::V6, &b"\x02:1\0\0\0"[..], None), (ClusterVersion::V7, b"\x02:1\0\0\0\xac\x02", Some(300))]
+        {
+            assert_eq!(answer.encode(version), bytes);
+            assert_eq!(Answer::decode(&bytes.into()).unwrap().run_us, run_us);
         }
     }
 }

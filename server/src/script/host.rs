@@ -1,6 +1,7 @@
 //! Runs the commands of one call on the round's draft, with the checks that a connection would make.
 
 use super::lua::{Abort, Host};
+use crate::activity::feed::Feed;
 use crate::auth::denials::Denial;
 use crate::auth::needs::Needs;
 use crate::auth::user::User;
@@ -33,12 +34,14 @@ const CANCEL_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 pub(super) struct Environment {
     /// Weak, because a stuck script must not keep the data directory open.
     server: Weak<ServerContext>,
+    feed: Arc<Feed>,
     is_cancelled: Arc<AtomicBool>,
 }
 
 impl Environment {
     pub(super) fn new(server: Weak<ServerContext>) -> Environment {
-        Environment { server, is_cancelled: Arc::default() }
+        let feed = server.upgrade().map(|server| Arc::clone(&server.feed)).unwrap_or_default();
+        Environment { server, feed, is_cancelled: Arc::default() }
     }
 
     pub(super) fn begin_round(&mut self, is_cancelled: Arc<AtomicBool>) {
@@ -172,6 +175,8 @@ impl Host for ScriptHost<'_, '_> {
             Err(_) => return Ok(Frame::error("ERR Unknown Redis command called from script")),
         };
         let longest = arguments.iter().map(Bytes::len).max().unwrap_or(0);
+        let feed = &self.execution.environment.feed;
+        let monitored = feed.wants(spec).then(|| arguments.to_vec());
         let request = spec.parse(arguments);
         let max = self.execution.draft.context().max_value_len;
         if let Err(denial) = self.execution.authorize(spec, &request) {
@@ -183,6 +188,9 @@ impl Host for ScriptHost<'_, '_> {
         let writes = || matches!(&request, Ok(Request::Execute { command, .. }) if !command.is_read_only());
         if self.access == Access::Read && (spec.flags.has(Flags::WRITE) || writes()) {
             return Ok(Frame::error(READ_ONLY));
+        }
+        if let Some(arguments) = monitored {
+            feed.push(self.database, "lua", spec, &arguments);
         }
         match request {
             Ok(Request::Execute { .. }) if longest > max => {

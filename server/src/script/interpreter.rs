@@ -3,11 +3,13 @@
 use super::call::{self, Answer, Body, Call, Step};
 use super::host::{Environment, Execution, ScriptHost};
 use super::lua::{self, Abort, Script, Sha, Vm};
+use crate::activity::scripts::ScriptStatistics;
 use crate::auth::user::User;
 use crate::context::ServerContext;
 use crate::proxy::errors::refusal_text;
 use crate::redis::{ScriptName, ScriptRequest};
 use crate::resp::{Frame, ProtocolVersion, ReplyWriter};
+use crate::util::hex;
 use bytes::{Bytes, BytesMut};
 use skink_engine::command::{Access, ClusterVersion, Command, DatabaseCommand, Flush, Reply, Transaction};
 use skink_engine::engine::Draft;
@@ -15,10 +17,12 @@ use skink_engine::key::Space;
 use skink_replication::batch::Refusal;
 use skink_replication::batch::round::{CurrentScript, Ending, Round, reply_too_long};
 use skink_replication::constants::sizes::MAX_CALL_LEN;
+use skink_replication::types::metrics::rounded_micros;
 use std::collections::HashMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Instant;
 
 /// The parsed permissions of callers are forgotten when there are this many.
 const MAX_USERS: usize = 1024;
@@ -29,8 +33,10 @@ const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
 /// Lets the server's replica run scripts whenever it leads.
 pub(crate) fn attach(server: &Arc<ServerContext>) {
     let weak = Arc::downgrade(server);
+    let statistics = Arc::clone(&server.scripts);
     server.replica.set_interpreter(lua::STACK_SIZE, move || {
-        let mut interpreter = Interpreter { environment: Environment::new(weak.clone()), users: HashMap::new() };
+        let environment = Environment::new(weak.clone());
+        let mut interpreter = Interpreter { environment, users: HashMap::new(), statistics: Arc::clone(&statistics) };
         let mut vm = None;
         Box::new(move |round| interpreter.run_round(round, &mut vm))
     });
@@ -40,6 +46,7 @@ struct Interpreter {
     environment: Environment,
     /// By their rules; `None` if those are invalid.
     users: HashMap<Bytes, Option<User>>,
+    statistics: Arc<ScriptStatistics>,
 }
 
 impl Interpreter {
@@ -47,6 +54,8 @@ impl Interpreter {
         let is_cancelled = Arc::clone(round.cancel_flag());
         self.environment.begin_round(Arc::clone(&is_cancelled));
         let current_script = round.current_script();
+        let statistics = Arc::clone(&self.statistics);
+        round.observe_aborts(Box::new(move |sha, is_interrupted| statistics.count_abort(sha, is_interrupted)));
         while round.run_next(|call, draft| {
             // A call changes nothing but the draft and the VM, and a panic discards both.
             let run = AssertUnwindSafe(|| {
@@ -71,6 +80,7 @@ impl Interpreter {
         draft: &mut Draft,
         current_script: &CurrentScript,
     ) -> Result<Ending, String> {
+        let began = Instant::now();
         let Call { rules, version, watched, body } =
             call::decode(call).map_err(|error| format!("invalid call: {error}"))?;
         if self.users.len() >= MAX_USERS {
@@ -92,6 +102,7 @@ impl Interpreter {
         let mut run = CallRun {
             vm,
             current_script,
+            statistics: &self.statistics,
             execution,
             version,
             cluster_version,
@@ -116,12 +127,13 @@ impl Interpreter {
         }
         let CallRun { reply, has_watched_key_changed, execution: Execution { denial, draft, .. }, .. } = run;
         let reply = call::compress_reply(reply.freeze()).map_err(|error| error.to_string())?;
-        let mut answer = Answer { reply, has_watched_key_changed, denial, flush: None };
+        let run_us = Some(rounded_micros(began.elapsed()));
+        let mut answer = Answer { reply, has_watched_key_changed, denial, flush: None, run_us };
         if result.is_err() {
-            return Ok(Ending::Discard(call::encode(&answer)));
+            return Ok(Ending::Discard(answer.encode(cluster_version)));
         }
         answer.flush = draft.flush().map(|flush| (flush_command(flush), draft.context().revision));
-        Ok(Ending::Commit(call::encode(&answer)))
+        Ok(Ending::Commit(answer.encode(cluster_version)))
     }
 }
 
@@ -136,6 +148,7 @@ fn flush_command(flush: Flush) -> Command {
 struct CallRun<'a> {
     vm: &'a mut Vm,
     current_script: &'a CurrentScript,
+    statistics: &'a ScriptStatistics,
     execution: Execution<'a>,
     version: ProtocolVersion,
     cluster_version: ClusterVersion,
@@ -192,27 +205,33 @@ impl CallRun<'_> {
             self.compile(source).map_err(Abort)?;
         }
         let reply = match request {
-            ScriptRequest::Run { script, keys, arguments, access } => match self.find(script, disk_space.is_ok())? {
-                Ok(script) if *access == Access::Read && script.has_shebang && !script.is_read_only => {
-                    Frame::error("ERR Can not execute a script with write flag using *_ro command.")
+            ScriptRequest::Run { script: name, keys, arguments, access } => {
+                match self.find(name, disk_space.is_ok())? {
+                    Ok(script) if *access == Access::Read && script.has_shebang && !script.is_read_only => {
+                        Frame::error("ERR Can not execute a script with write flag using *_ro command.")
+                    }
+                    Ok(script) => {
+                        self.current_script.set(Some(script.sha));
+                        self.vm.set_cluster_version(self.cluster_version);
+                        let access = if script.is_read_only { Access::Read } else { *access };
+                        let mut host = ScriptHost { execution: &mut self.execution, database, access };
+                        let mut writer = ReplyWriter::new(&mut self.reply, self.version).at(self.cluster_version);
+                        let source = if let ScriptName::Source(source) = name { &source[..] } else { &[] };
+                        let mut run = self.statistics.begin(script.sha, source);
+                        let result = self.vm.run(&script, keys, arguments, &mut host, &mut writer);
+                        run.is_interrupted = self.execution.environment.server().is_err();
+                        return result;
+                    }
+                    Err(error) => Frame::error(error),
                 }
-                Ok(script) => {
-                    self.current_script.set(Some(script.sha));
-                    self.vm.set_cluster_version(self.cluster_version);
-                    let access = if script.is_read_only { Access::Read } else { *access };
-                    let mut host = ScriptHost { execution: &mut self.execution, database, access };
-                    let mut writer = ReplyWriter::new(&mut self.reply, self.version).at(self.cluster_version);
-                    return self.vm.run(&script, keys, arguments, &mut host, &mut writer);
-                }
-                Err(error) => Frame::error(error),
-            },
+            }
             ScriptRequest::Load(source) => match self.compile(source) {
                 Ok((sha, _)) => {
                     if !self.execution.on_draft(|draft| draft.has_script(&sha))? {
                         disk_space.map_err(|refusal| Abort(refusal_text(&refusal)))?;
                     }
                     self.execution.on_draft(|draft| draft.pin_script(sha, source))?;
-                    Frame::bulk(lua::hex(&sha))
+                    Frame::bulk(hex(&sha))
                 }
                 Err(error) => Frame::error(error),
             },

@@ -45,11 +45,6 @@ pub fn sha1(source: &[u8]) -> Sha {
     Sha1::digest(source).into()
 }
 
-/// Returns a digest as 40 lowercase hexadecimal digits.
-pub fn hex(sha: &Sha) -> String {
-    sha.iter().flat_map(|byte| [byte >> 4, byte & 15]).filter_map(|digit| char::from_digit(digit.into(), 16)).collect()
-}
-
 /// Ends a script at once and without effects; the script cannot catch it. Holds the error reply with its code.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Abort(pub String);

@@ -120,5 +120,5 @@ fn instance<const N: usize>(name: String, address: &Endpoint, flags: &str, more:
 
 /// Returns an ID of 40 hexadecimal digits, on which all sentinels agree.
 fn run_id(address: &Endpoint) -> String {
-    Sha256::digest(address.to_string()).iter().take(20).map(|byte| format!("{byte:02x}")).collect()
+    crate::util::hex(&Sha256::digest(address.to_string())[..20])
 }

@@ -34,14 +34,15 @@ pub fn ask<T: DeserializeOwned>(client: &mut Client, topic: ShowTopic) -> Result
     }
 }
 
-fn rows<T: DeserializeOwned>(reply: &Reply) -> Result<Vec<T>, String> {
+/// Reads the rows of a reply. The error says why it is malformed.
+pub(crate) fn rows<T: DeserializeOwned>(reply: &Reply) -> Result<Vec<T>, String> {
     let table = cells(reply).ok_or("not a table")?;
     let (names, rows) = table.split_first().ok_or("no column names")?;
     rows.iter().map(|row| from_fields(names.iter().zip(row)).map_err(|error| error.to_string())).collect()
 }
 
 /// Returns the cells of each row, sanitized for a terminal because the server is untrusted.
-pub(super) fn cells(table: &Reply) -> Option<Vec<Vec<String>>> {
+pub(crate) fn cells(table: &Reply) -> Option<Vec<Vec<String>>> {
     let text = |cell: &Reply| match cell {
         Reply::Bulk(bytes) => Some(sanitize(&String::from_utf8_lossy(bytes)).replace('\n', " ")),
         _ => None,

@@ -7,8 +7,10 @@ const HELP: &str = "\
 Statements end with a semicolon. Keywords are case-insensitive; strings are 'quoted' or hex, as in X'00ff':
   CREATE 'user:1' = 'Ann' [EXPIRE 60s];       fails if the key exists
   READ 'user:1', 'user:2';                    shows strings, hashes, lists, sets, sorted sets and streams
+  READ 'events' [DESC] [LIMIT 10];            the first or last elements of a collection
   READ WHERE KEY LIKE 'user:%' LIMIT 10;      in key order; also =, <, <=, >, >=, BETWEEN, joined by AND
   READ WHERE KEY < 'user:5' ORDER BY KEY DESC;
+  READ ORDER BY SIZE DESC LIMIT 10;           the keys with the most bytes; also after WHERE
   READ STALE 'user:1';                        reads this replica's local state, which may lag
   COUNT [WHERE KEY LIKE 'user:%'];
   UPDATE 'user:1' = 'Bob' [EXPIRE 60s | EXPIRE NEVER] [IF VALUE = 'Ann' | IF REVISION = 42];
@@ -16,9 +18,17 @@ Statements end with a semicolon. Keywords are case-insensitive; strings are 'quo
   DELETE 'user:1' [IF VALUE = 'Bob'];
   DELETE WHERE KEY LIKE 'tmp:%' [LIMIT 10];   atomic; fails if more than 65536 keys match
   INCREMENT 'visits' [BY -5];
+  CREATE 'user:2' SET name = 'Ann', age = 30 [EXPIRE 60s];
+  READ name, age FROM 'user:2';               shows fields of a hash, and its revision
+  UPDATE 'user:2' SET age = 31 [EXPIRE 60s | EXPIRE NEVER] [IF REVISION = 42];
+  UPSERT 'user:2' SET age = 31;               creates the hash or sets its fields
+  DELETE age FROM 'user:2' [IF REVISION = 42];
   BEGIN; ...; COMMIT;                         an atomic transaction
   EXPLAIN <statement>;   SHOW STATUS | REPLICAS | ALARMS | SEGMENTS | CHECKPOINTS | RECOVERY | CONFIG;
   SHOW HISTORY [LIMIT 10];   SHOW RESTORABLE;
+  SHOW CLIENTS | SLOWLOG | SCRIPTS [LIMIT 5]; asks all replicas
+  SHOW HOT KEYS | HOT COMMANDS [FOR 5s] [LIMIT 20];
+  SHOW SCRIPT '930269f3';                     shows the source of the script whose SHA starts like this
   CHECKPOINT [HOLD <seconds> | RELEASE];
   COMPACT;                                    frees the space of overwritten and deleted values
   BACKUP TO 'name';                           creates a backup in the server's backup directory

@@ -11,9 +11,10 @@ mod printer;
 mod redis;
 mod view;
 
+pub use cell::Cell;
 pub use printer::Printer;
 pub use redis::{reply_json, reply_of_command};
-pub use view::{View, page_of_records, views};
+pub use view::{Grid, View, page_of_records, views};
 
 /// The output format for the results of statements.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

@@ -7,14 +7,14 @@ use super::mistakes::{self, parse_all};
 use super::render::{Mode, Printer, View, reply_json, reply_of_command, views};
 use super::script::{self, Source};
 use super::split::{Splitter, Unit};
-use super::{ShellError, cursor, help, transaction};
+use super::{ShellError, cursor, help, survey, transaction};
 use crate::client::Reply;
 use crate::terminal::report;
 use crate::terminal::sanitize::sanitize;
 use bytes::Bytes;
 use skink_server::redis::{self, Flags, RESULT_TOO_LARGE, table};
 use skink_server::resp::{Arguments, ProtocolError, split_inline};
-use skink_server::statement::{Limits, Statement, StatementError, parse_script};
+use skink_server::statement::{self, Limits, Statement, StatementError, parse_script};
 use std::fs::File;
 use std::io::{self, Write};
 use std::path::Path;
@@ -24,6 +24,8 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 const MAX_READ_DEPTH: usize = 16;
 
 const NO_SUBSCRIPTIONS: &str = "ERR the shell cannot subscribe\nhint: use redis-cli to watch a channel";
+const NO_MONITOR: &str =
+    "ERR the shell cannot stream commands\nhint: use SHOW HOT KEYS; or SHOW HOT COMMANDS; or run redis-cli monitor";
 
 const COMMAND_IN_BLOCK: &str = "SYNTAX only statements are allowed between BEGIN and COMMIT, so the transaction has \
     failed\nhint: end it with ROLLBACK; then use statements such as UPSERT 'key' = 'value'; or MULTI for commands";
@@ -152,6 +154,9 @@ impl Session {
                 Ok(words) if redis::find(&words).is_ok_and(|command| command.changes_subscriptions()) => {
                     return self.refuse(NO_SUBSCRIPTIONS, origin);
                 }
+                Ok(words) if redis::find(&words).is_ok_and(|command| command.name == "monitor") => {
+                    return self.refuse(NO_MONITOR, origin);
+                }
                 Ok(words) => self.command(&words, line, &origin, out)?,
             },
             Unit::Dot(line) => return self.dot(dot::parse(line), origin, out),
@@ -182,6 +187,18 @@ impl Session {
     }
 
     fn statement(&mut self, text: &[u8], origin: &Origin, out: &mut dyn Write) -> Result<Outcome, ShellError> {
+        match statement::survey::parse(text) {
+            Ok(None) => {}
+            Ok(Some(survey)) => {
+                self.watchable = Some(Unit::Statement(text.to_vec()));
+                let views = survey::run(&mut self.connection, &survey)?;
+                return self.print(views, origin, out);
+            }
+            Err(error) => {
+                self.watchable = None;
+                return Ok(origin.failed(&format!("SYNTAX {}", explain(error, text, origin))));
+            }
+        }
         // The server's parse is authoritative. The shell parses too, to interpret the reply and to show the position of
         // a syntax error, which does not fit in a one-line RESP error.
         let parsed = parse_all(text);
@@ -197,13 +214,20 @@ impl Session {
             return Ok(origin.failed(&with_location(error, parsed.map_err(|error| explain(error, text, origin)))));
         }
         let statements: Vec<Statement> = parsed.unwrap_or_default();
+        self.print(views(&statements, &reply), origin, out)
+    }
+
+    fn print(&self, views: Vec<View>, origin: &Origin, out: &mut dyn Write) -> Result<Outcome, ShellError> {
         let mut outcome = Outcome::Done;
-        for view in views(&statements, &reply) {
-            match &view {
+        // A pager or a pipe may still be showing rows later, so stderr is safe only before the first.
+        for view in &views {
+            match view {
                 View::Error(error) => outcome = origin.failed(error),
-                View::Warning(text) => out.flush().map(|()| report::warn(text)).map_err(ShellError::Output)?,
+                View::Warning(text) if !self.settings.in_terminal => report::warn(text),
                 _ => {}
             }
+        }
+        for view in views {
             self.printer().view(&view, out).map_err(ShellError::Output)?;
         }
         Ok(outcome)
@@ -228,6 +252,11 @@ impl Session {
             reply => reply_of_command(&arguments, reply, self.settings.in_terminal, out),
         };
         written.map_err(ShellError::Output)?;
+        if let Ok(command) = redis::find(words)
+            && let Some(warning) = survey::scope_warning(&mut self.connection, command.name)
+        {
+            self.print(vec![View::Warning(warning)], origin, out)?;
+        }
         let failure = arguments.first().and_then(|name| transaction::failure(name, &reply));
         Ok(failure.map_or(Outcome::Done, |failure| origin.failed(&failure)))
     }

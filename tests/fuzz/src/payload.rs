@@ -6,8 +6,7 @@ use skink_engine::key::KeyHash;
 use skink_replication::batch::{BatchEncoder, LocalCommand, decode};
 
 fn encode(commands: &[Command]) -> Bytes {
-    let local: Vec<LocalCommand> =
-        commands.iter().map(|command| LocalCommand { command: command.clone(), is_ordered: true }).collect();
+    let local: Vec<LocalCommand> = commands.iter().map(|command| LocalCommand::ordered(command.clone())).collect();
     BatchEncoder::default().encode(&local, |key| KeyHash::of(key, 1)).1
 }
 

@@ -1,11 +1,14 @@
 //! Fuzz target for the statement parser.
 
-use skink_server::statement::{Limits, parse, parse_script};
+use skink_server::statement::{Limits, parse, parse_script, survey};
 
 const LIMITS: Limits = Limits { max_text_len: 1 << 16, max_statements: 64, max_value_len: 1 << 12 };
 
 /// Parses arbitrary text, and checks that each statement survives printing and parsing again.
 pub fn statement(data: &[u8]) {
+    if let Err(error) = survey::parse(data) {
+        assert!(error.offset <= data.len(), "{error}");
+    }
     match parse_script(data, LIMITS) {
         Ok(_) => {}
         Err(error) => assert!(error.offset <= data.len() && !error.to_string().is_empty()),
@@ -29,6 +32,10 @@ pub fn seeds() -> Vec<Vec<u8>> {
         "UPDATE 'k' = 'it''s' EXPIRE NEVER IF VALUE = 'x';",
         "UPSERT 'k' = '' IF REVISION = 42;",
         "DELETE 'a', 'b'; DELETE 'c' IF VALUE = X'';",
+        "CREATE 'k' SET name = 'Ann', X'00' = 30 EXPIRE 1h; UPDATE 'k' SET 'a b' = 1, if = 2 IF REVISION = 42;",
+        "READ STALE name, 'a b' FROM 'k'; READ stale FROM 'k'; DELETE where, from FROM 'k' IF REVISION = 42;",
+        "READ 'k' DESC LIMIT 10; READ 'k' LIMIT 0 ASC;",
+        "READ ORDER BY SIZE DESC LIMIT 10; READ WHERE KEY > 'a' ORDER BY SIZE LIMIT 1;",
         "BEGIN; INCREMENT 'n' BY -5; COMMIT;",
         "BEGIN; READ 'n'; ROLLBACK; EXPLAIN READ 'k';",
         "SHOW STATUS; CHECKPOINT; BACKUP TO '/tmp/x';",

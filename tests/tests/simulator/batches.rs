@@ -42,7 +42,7 @@ const TAG: &[u8] = b"tag/";
 /// Returns the tag command that identifies a batch.
 fn tag(at: usize, proxy: u16, number: u64) -> LocalCommand {
     let key = format!("tag/{at}/{proxy}");
-    LocalCommand { command: Command::from(Put::new(PutMode::Upsert, key, number.to_string())), is_ordered: true }
+    LocalCommand::ordered(Command::from(Put::new(PutMode::Upsert, key, number.to_string())))
 }
 
 /// Returns the batch number in the tag of these commands.

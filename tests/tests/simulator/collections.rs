@@ -9,20 +9,25 @@ use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 use skink_engine::command::keyspace::ExpiryRule;
 use skink_engine::command::stream::{GroupOperation, StreamOperation};
 use skink_engine::command::{
-    Action, Command, Expiry, Footprint, KeyspaceCommand, Put, PutMode, StreamCommand, StringCommand, Transaction,
+    Action, ClusterVersion, Command, Expiry, Footprint, KeyspaceCommand, Put, PutMode, StreamCommand, StringCommand,
+    Transaction,
 };
 use skink_engine::key::{KeyBuf, ValueType};
 use skink_engine::testing::model::Model;
-use skink_engine::testing::strategies::{collection_commands, databases};
+use skink_engine::testing::strategies::{collection_commands, databases, row_command};
 use skink_replication::batch::LocalCommand;
 
 thread_local! {
     static FAMILIES: Vec<BoxedStrategy<Command>> = collection_commands();
+    static ROWS: BoxedStrategy<Command> = row_command();
 }
 
 /// Generates a command, a pipeline or a transaction, on collections of one type.
 pub fn request(random: &mut Random, known: &Model, number: u64) -> Request {
-    let family = FAMILIES.with(|all| all[random.below(all.len() as u64) as usize].clone());
+    let mut family = FAMILIES.with(|all| all[random.below(all.len() as u64) as usize].clone());
+    if number.is_multiple_of(8) && known.settings().version >= ClusterVersion::V7 {
+        family = ROWS.with(Clone::clone);
+    }
     let seed = [random.below(u64::MAX), number].map(u64::to_le_bytes).concat();
     let mut runner = TestRunner::new_with_rng(Config::default(), TestRng::from_seed(RngAlgorithm::XorShift, &seed));
     let count = if random.percent(70) { 1 } else { random.between(2, 4) };
@@ -47,7 +52,11 @@ pub fn request(random: &mut Random, known: &Model, number: u64) -> Request {
         ];
     }
     let may_be_local = commands.len() == 1 && !commands[0].parts().iter().any(shows_idle_times);
-    let local = |command: Command| LocalCommand { is_ordered: may_be_local || !command.is_read_only(), command };
+    let local = |command: Command| LocalCommand {
+        is_ordered: may_be_local || !command.is_read_only(),
+        command,
+        stopwatch: None,
+    };
     Request { tracked: None, commands: commands.into_iter().map(local).collect() }
 }
 

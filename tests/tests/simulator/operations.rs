@@ -43,7 +43,7 @@ impl Request {
 }
 
 fn ordered(command: Command) -> LocalCommand {
-    LocalCommand { command, is_ordered: true }
+    LocalCommand::ordered(command)
 }
 
 fn put(key: &str, value: Bytes) -> Command {
@@ -149,7 +149,11 @@ fn on_value(random: &mut Random, number: u64) -> Request {
         0..45 => (Action::Get, vec![ordered(Command::from(StringCommand::Read { key }))]),
         45..60 => (Action::Set(value.clone()), vec![ordered(put(&object, value))]),
         60..65 => {
-            let read = LocalCommand { command: Command::from(StringCommand::Read { key }), is_ordered: false };
+            let read = LocalCommand {
+                command: Command::from(StringCommand::Read { key }),
+                is_ordered: false,
+                stopwatch: None,
+            };
             (Action::SetAndGet(value.clone()), vec![ordered(put(&object, value)), read])
         }
         65..80 => {

@@ -117,7 +117,7 @@ impl World {
         let operation = self.clients.next_operation();
         self.note(|| format!("{at} is asked as {operation}: {command:?}"));
         if let Some(process) = &mut self.machines[at].process {
-            process.proxy(QUEUE_PROXY).writes.push_back((operation, vec![LocalCommand { command, is_ordered: true }]));
+            process.proxy(QUEUE_PROXY).writes.push_back((operation, vec![LocalCommand::ordered(command)]));
         }
         self.wake(at);
         operation

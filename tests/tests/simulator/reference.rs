@@ -284,11 +284,11 @@ impl Reference {
         let local = match number.and_then(|number| batches.commands(number)) {
             Some(local) => local.to_vec(),
             // Sweeps are proposed by the nodes and have no tag.
-            None => commands.into_iter().map(|command| LocalCommand { command, is_ordered: true }).collect(),
+            None => commands.into_iter().map(LocalCommand::ordered).collect(),
         };
         let mut replies = Vec::with_capacity(local.len());
         let mut index = 0;
-        for (at, LocalCommand { command, is_ordered }) in local.iter().enumerate() {
+        for (at, LocalCommand { command, is_ordered, .. }) in local.iter().enumerate() {
             let revision = instance.revision(index);
             let context = Context { revision, now_ms: self.time_ms, max_value_len: MAX_VALUE_LEN as usize };
             if let Action::Finalize(_) | Action::SetNotifications(_) = command.action {

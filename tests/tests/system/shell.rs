@@ -13,6 +13,8 @@ mod output;
 #[cfg(feature = "second-tier")]
 mod ranges;
 #[cfg(feature = "second-tier")]
+mod surveys;
+#[cfg(feature = "second-tier")]
 mod terminal;
 
 use skink_tests::server::verify;

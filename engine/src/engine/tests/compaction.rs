@@ -132,7 +132,8 @@ fn keys_deleted_during_compaction_leave_no_allocated_space() {
     };
     while engine.maintain(&delete_nearly_all).unwrap() {}
     assert!(is_deleted.get() && engine.key_count() == 1);
-    assert!(engine.space().unwrap().files < 256 << 10, "{:?}", engine.space());
+    let bytes = super::allocated_bytes(engine);
+    assert!(bytes < 256 << 10, "{bytes}");
 }
 
 #[test]

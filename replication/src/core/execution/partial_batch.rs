@@ -242,7 +242,8 @@ impl PartialBatch {
         // Skipping the command would make it run after commands that must follow it.
         let Some(loaded) = &self.loaded else { panic!("E1: executing a command that is not loaded") };
         let local = &loaded.commands[number];
-        let reply = executor.execute(&local.command, work.instance.revision(loaded.indexes[number]), work.time_ms)?;
+        let revision = work.instance.revision(loaded.indexes[number]);
+        let reply = local.timed(|command| executor.execute(command, revision, work.time_ms))?;
         if let Some(slot) = self.replies.as_mut().and_then(|replies| replies.get_mut(number)) {
             *slot = Some(self.room.keep(reply));
         }

@@ -266,7 +266,7 @@ mod tests {
         for _ in 0..2 {
             assert!(!own.are_given_up());
             let put = Put::new(PutMode::Upsert, "k", vec![0; super::MAX_UNAWAITED / 2]);
-            let commands = vec![LocalCommand { command: Command::from(put), is_ordered: true }];
+            let commands = vec![LocalCommand::ordered(Command::from(put))];
             let payload = "compressed".into();
             let batch = LocalBatch { proxy: 7, time_ms: 1, commands, content: Content::CheckpointMarker, payload };
             let id = own.add(7, batch, Some(Box::new(drop)), 0);

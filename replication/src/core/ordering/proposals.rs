@@ -48,8 +48,7 @@ impl Ordering {
 
     /// Builds a batch of the node's own commands.
     pub(crate) fn own_batch(&mut self, cx: &Context, commands: Vec<Command>) -> LocalBatch {
-        let commands: Vec<LocalCommand> =
-            commands.into_iter().map(|command| LocalCommand { command, is_ordered: true }).collect();
+        let commands: Vec<LocalCommand> = commands.into_iter().map(LocalCommand::ordered).collect();
         let (content, payload) = self.encoder.encode(&commands, |key| cx.engine.hash(key));
         LocalBatch { proxy: 0, time_ms: cx.clock().now_ms(), commands, content, payload }
     }

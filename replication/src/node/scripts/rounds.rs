@@ -351,18 +351,28 @@ impl Rounds {
     fn propose(&mut self, core: &mut Core, recovery: &Recovery, running: Running, cause: Option<Cause>) -> State {
         let since = running.charged_since(core);
         let Running { handle, mut groups, guard, clock_ms, .. } = running;
-        let Results { stage, script, mut calls, mut transactions, encoded } = handle.end();
-        let cause = cause.filter(|_| stage == Stage::InCall);
-        if cause.is_some() {
+        let Results { stage, script, mut calls, mut transactions, encoded, abort_observer } = handle.end();
+        let mut interruption = None;
+        let finished_calls = calls.len();
+        if let (Some(_), Stage::InCall(began)) = (cause, stage) {
+            interruption = cause;
             let text = format!(
                 "the {} ran for more than {} ms, so it had no effect; do less in each call, \
                  or raise --script-timeout-ms",
                 subject(script),
                 core.cx.script_timeout().as_millis()
             );
-            calls.push(Completed { reply: Err(Refusal::Rejected(text)), has_writes: false, script });
+            let run_time = core.cx.elapsed().saturating_sub(began);
+            calls.push(Completed { reply: Err(Refusal::Rejected(text)), has_writes: false, script, run_time });
         }
-        self.runaways.review(&core.cx, &mut calls, since, cause);
+        for (number, call) in calls.iter().enumerate() {
+            if let (Err(Refusal::Rejected(_)), Some(script), Some(observe)) =
+                (&call.reply, call.script, &abort_observer)
+            {
+                observe(script, number == finished_calls);
+            }
+        }
+        self.runaways.review(&core.cx, &mut calls, since, interruption);
         // The groups in which no call has run wait for the next round.
         let mut begun_groups = 0;
         let mut covered_calls = 0;
@@ -393,7 +403,7 @@ impl Rounds {
         };
         let batch = match encoded {
             Some((content, payload)) => {
-                let commands = transactions.into_iter().map(|command| LocalCommand { command, is_ordered: true });
+                let commands = transactions.into_iter().map(LocalCommand::ordered);
                 LocalBatch { proxy: 0, time_ms: clock_ms, commands: commands.collect(), content, payload }
             }
             None => LocalBatch { time_ms: clock_ms, ..core.ordering.own_batch(&core.cx, transactions) },

@@ -104,7 +104,9 @@ impl Runaways {
             if let (Err(Refusal::Rejected(text)), Some(script)) = (&call.reply, call.script)
                 && cx.allows_long_scripts()
             {
-                call.reply = Err(Refusal::ScriptAborted { script: Box::new(script), reason: text.as_str().into() });
+                let run_ms = u32::try_from(call.run_time.as_millis()).unwrap_or(u32::MAX);
+                call.reply =
+                    Err(Refusal::ScriptAborted { script: Box::new(script), reason: text.as_str().into(), run_ms });
             }
         }
     }

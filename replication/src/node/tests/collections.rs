@@ -98,7 +98,7 @@ fn finish(mut cluster: Cluster) {
 
 /// Returns the round trips until replica 3 answers a batch, and the keys that it has requested.
 fn cost(mut cluster: Cluster, commands: Vec<Command>) -> (usize, usize) {
-    let local = |command: Command| LocalCommand { is_ordered: !command.is_read_only(), command };
+    let local = |command: Command| LocalCommand { is_ordered: !command.is_read_only(), command, stopwatch: None };
     let answer = cluster.submit(3, commands.into_iter().map(local).collect());
     let taken = round_trips(&mut cluster, |_| answer.lock().is_some());
     assert!(!answer.lock().take().unwrap().unwrap().iter().any(Reply::is_failure));
@@ -220,7 +220,7 @@ fn node_that_the_donor_lacks_is_corruption() {
     }
     restart(&mut cluster);
     cluster.faults.insert(super::cluster::id(3), None);
-    cluster.submit(3, vec![LocalCommand { command: get("new"), is_ordered: false }]);
+    cluster.submit(3, vec![LocalCommand { command: get("new"), is_ordered: false, stopwatch: None }]);
     cluster.until("it stops", |cluster| !cluster.runs(3));
     assert!(cluster.faults.values().flatten().any(|fault| fault.contains("T2")), "{:?}", cluster.faults);
 }

@@ -85,7 +85,7 @@ fn large_backlog_executes_before_short_write() {
     let follower = leader % 3 + 1;
     let before = cluster.node(follower).executed();
     let put = |number| Command::from(Put::new(PutMode::Upsert, format!("{number}"), "v"));
-    cluster.submit(leader, (0..600).map(|number| LocalCommand { command: put(number), is_ordered: true }).collect());
+    cluster.submit(leader, (0..600).map(|number| LocalCommand::ordered(put(number))).collect());
     vote(&mut cluster, leader);
     cluster.write(leader, "second");
     cluster.cycle(id(leader));

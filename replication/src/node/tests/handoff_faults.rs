@@ -41,7 +41,7 @@ fn multi_key_read_after_write_blocks_nothing() {
     let put = Command::from(Put::new(PutMode::Upsert, "new", "new"));
     let keys = ["busy/7", "quiet"].map(Into::into).to_vec();
     let commands = [(put, true), (Command::from(StringCommand::ReadMany { keys }), false)];
-    let batch = commands.map(|(command, is_ordered)| LocalCommand { command, is_ordered }).to_vec();
+    let batch = commands.map(|(command, is_ordered)| LocalCommand { command, is_ordered, stopwatch: None }).to_vec();
     let answer = cluster.submit(3, batch);
     serves(&mut cluster, "other", "busy/9");
     cluster.until("both are answered", |_| answer.lock().is_some());

@@ -22,8 +22,7 @@ fn back_after(meanwhile: impl FnOnce(&mut Cluster)) -> Cluster {
 }
 
 fn replies(cluster: &mut Cluster, number: u8, commands: Vec<Command>) -> Vec<Reply> {
-    let answer = cluster
-        .submit(number, commands.into_iter().map(|command| LocalCommand { command, is_ordered: true }).collect());
+    let answer = cluster.submit(number, commands.into_iter().map(LocalCommand::ordered).collect());
     cluster.until("it is answered", |_| answer.lock().is_some());
     answer.lock().take().unwrap().unwrap()
 }

@@ -91,7 +91,7 @@ fn replies(cluster: &mut Cluster, commands: Vec<LocalCommand>) -> Vec<Reply> {
 }
 
 fn reply(cluster: &mut Cluster, command: Command) -> Reply {
-    replies(cluster, vec![LocalCommand { command, is_ordered: true }]).remove(0)
+    replies(cluster, vec![LocalCommand::ordered(command)]).remove(0)
 }
 
 #[test]
@@ -142,8 +142,12 @@ fn multi_key_delete_follows_all_earlier_overwrites() {
 #[test]
 fn read_in_overwrite_batch_sees_earlier_writes() {
     let mut cluster = back(RecoveryMode::Speedy, overwrites(0..OLD));
-    let local = LocalCommand { command: Command::from(StringCommand::Read { key: "key/4".into() }), is_ordered: false };
-    let replies = replies(&mut cluster, vec![LocalCommand { command: set("key/5", 1), is_ordered: true }, local]);
+    let local = LocalCommand {
+        command: Command::from(StringCommand::Read { key: "key/4".into() }),
+        is_ordered: false,
+        stopwatch: None,
+    };
+    let replies = replies(&mut cluster, vec![LocalCommand::ordered(set("key/5", 1)), local]);
     assert!(matches!(&replies[1], Reply::Value(version) if version.value == "594"), "{replies:?}");
 }
 

@@ -60,9 +60,8 @@ fn workers_replay_fewer_commands_with_clients() {
     cluster.until("it serves", |cluster| cluster.serves(1));
     cluster.node(1).core.cx.options.checkpoint_log_bytes = u64::MAX;
     let command = Command::from(StringCommand::Increment { key: "counter".into(), by: 1 });
-    let answers: Vec<_> = (0..60)
-        .map(|_| cluster.submit(1, vec![LocalCommand { command: command.clone(), is_ordered: true }; 100]))
-        .collect();
+    let answers: Vec<_> =
+        (0..60).map(|_| cluster.submit(1, vec![LocalCommand::ordered(command.clone()); 100])).collect();
     cluster.until("all are answered", |_| answers.iter().all(|answer| answer.lock().is_some()));
     cluster.kill(1);
     cluster.heal();
@@ -156,7 +155,7 @@ fn pool_groups_a_batch_only_if_its_commands_share_collections() {
         let push = |number: i64| {
             let operation = ListOperation::Push { side: Side::Left, elements: vec!["a".into()], only_if_exists: false };
             let command = ListCommand::One { key: format!("{instance}/{}", number % lists).into(), operation }.into();
-            LocalCommand { command, is_ordered: true }
+            LocalCommand::ordered(command)
         };
         let (commands, mut done) = ((0..100).map(push).collect(), Vec::new());
         let work = Work { instance: Instance::new(instance).unwrap(), time_ms: 0, commands, is_awaited: true };

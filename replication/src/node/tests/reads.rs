@@ -75,9 +75,12 @@ fn keyless_command_does_not_await_old_commands() {
     cluster.node(3).core.cx.options.slice_batches = 0;
     let answers: Vec<_> = busy(400).iter().map(|key| cluster.update(1, key)).collect();
     cluster.until("all are answered", |_| answers.iter().all(|answer| answer.lock().is_some()));
-    let put = LocalCommand { command: Command::from(Put::new(PutMode::Upsert, "new", "")), is_ordered: true };
-    let nothing =
-        LocalCommand { command: Command::from(StringCommand::ReadMany { keys: Vec::new() }), is_ordered: false };
+    let put = LocalCommand::ordered(Command::from(Put::new(PutMode::Upsert, "new", "")));
+    let nothing = LocalCommand {
+        command: Command::from(StringCommand::ReadMany { keys: Vec::new() }),
+        is_ordered: false,
+        stopwatch: None,
+    };
     for commands in [vec![put, nothing.clone()], vec![nothing]] {
         let answer = cluster.submit(3, commands);
         cluster.until("it is answered", |_| answer.lock().is_some());
@@ -97,11 +100,12 @@ fn partial_batch_executes_once_after_abandoning_clients() {
     cluster.node(3).core.cx.options.out_of_order_lag = usize::MAX;
     let answers: Vec<_> = busy(20).iter().map(|key| cluster.update(1, key)).collect();
     cluster.until("all are answered", |_| answers.iter().all(|answer| answer.lock().is_some()));
-    let read = LocalCommand { command: Command::from(StringCommand::Read { key: "other".into() }), is_ordered: false };
-    let count = LocalCommand {
-        command: Command::from(StringCommand::Increment { key: "count".into(), by: 1 }),
-        is_ordered: true,
+    let read = LocalCommand {
+        command: Command::from(StringCommand::Read { key: "other".into() }),
+        is_ordered: false,
+        stopwatch: None,
     };
+    let count = LocalCommand::ordered(Command::from(StringCommand::Increment { key: "count".into(), by: 1 }));
     cluster.submit(3, vec![read, count]);
     cluster.run(5);
     let instance = cluster.node(1).executed();

@@ -27,7 +27,7 @@ fn restarted(members: u8, mode: RecoveryMode, last: Vec<Command>) -> Cluster {
         cluster.kill(members);
     }
     for batch in std::iter::repeat_n(vec![put_many(0..200, "old")], 10).chain([last]) {
-        let commands = batch.into_iter().map(|command| LocalCommand { command, is_ordered: true });
+        let commands = batch.into_iter().map(LocalCommand::ordered);
         let answer = cluster.submit(1, commands.collect());
         cluster.until("it is answered", |_| answer.lock().is_some());
     }

@@ -93,7 +93,7 @@ impl Case {
     fn submit(&mut self, commands: &[Command]) {
         self.batches += 1;
         let instance = Instance::new(self.batches).unwrap();
-        let local = |command: &Command| LocalCommand { command: command.clone(), is_ordered: true };
+        let local = |command: &Command| LocalCommand::ordered(command.clone());
         let work = Work { instance, time_ms: 0, commands: commands.iter().map(local).collect(), is_awaited: true };
         let mut footprints = Footprints::of(commands, |key| KeyHash::of(key, 1));
         if let Some(finder) = &mut self.finder {

@@ -105,7 +105,7 @@ fn command(random: &mut StdRng) -> LocalCommand {
         _ => single_command(random),
     };
     let is_ordered = !command.is_read_only() || random.random_bool(0.5);
-    LocalCommand { command, is_ordered }
+    LocalCommand { command, is_ordered, stopwatch: None }
 }
 
 fn work(instance: u64, commands: Vec<LocalCommand>) -> Work {
@@ -117,7 +117,7 @@ fn hash(key: Key<'_>) -> KeyHash {
 }
 
 fn ordered(commands: impl IntoIterator<Item = Command>) -> Vec<LocalCommand> {
-    commands.into_iter().map(|command| LocalCommand { command, is_ordered: true }).collect()
+    commands.into_iter().map(LocalCommand::ordered).collect()
 }
 
 struct Bench {

@@ -203,7 +203,9 @@ impl Router<'_> {
             None if command.action == DatabaseCommand::Count.into() => {
                 operation::count(replica, command.database, shape, is_stale)
             }
-            None if command.is_over_ranges() => operation::read_range(self.context, command, shape, is_stale),
+            None if command.is_over_ranges() => {
+                operation::read_range(self.context, command, shape, is_stale, self.pipeline.calls_mut().stopwatch())
+            }
             // What remains is a transaction or a `SORT` that may read any key.
             None if replica.is_current() => return self.pipeline.submit_logged_read(command, shape),
             None => operation::submit_when_recovered(replica, command, shape),

@@ -8,6 +8,9 @@
 //!
 //! Replies keep the order of requests, so calls form a queue. A request costs no allocation and at most one clock read:
 //! the end of one is the start of the next, and queued requests share a reading.
+//!
+//! A request's own time is that of its execution: on this thread, under a [`Stopwatch`] on another, or in the leader's
+//! script round. The rest of its duration is waiting.
 
 use crate::activity::clients::Client;
 use crate::activity::counters::ThreadCounters;
@@ -16,11 +19,11 @@ use crate::connection::ThreadContext;
 use crate::redis::{CommandSpec, ReplyMode};
 use bytes::{Buf, Bytes, BytesMut};
 use skink_engine::command::{Access, Reply};
-use skink_replication::types::metrics::rounded_micros;
+use skink_replication::types::metrics::{Stopwatch, rounded_micros};
 use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::{Instant, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 /// A buffer of captured arguments that grew beyond this many bytes is freed when it is empty.
 const SMALL_CAPTURE: usize = 64 << 10;
@@ -30,6 +33,9 @@ struct Call {
     /// `None` if the command is unknown or has the wrong number of arguments.
     spec: Option<&'static CommandSpec>,
     started: Instant,
+    /// Its own time so far, without that on `stopwatch`; `None` if it is unknown.
+    own_time: Option<Duration>,
+    stopwatch: Option<Stopwatch>,
     /// The bytes that it has in [`Calls::captured`]; `None` if it was denied.
     captured_len: Option<usize>,
     /// How it accesses keys, if it does.
@@ -96,7 +102,8 @@ impl Calls {
         self.clock.1 = false;
     }
 
-    fn now(&mut self) -> Instant {
+    /// Returns the clock reading, and takes one if there is none.
+    pub(crate) fn now(&mut self) -> Instant {
         if !self.clock.1 {
             self.clock = (Instant::now(), true);
         }
@@ -112,7 +119,16 @@ impl Calls {
         if self.reply_mode == ReplyMode::Skip {
             self.reply_mode = ReplyMode::On;
         }
-        self.calls.push_back(Call { spec, started, captured_len: None, access: None, ends_at: None, is_silent });
+        self.calls.push_back(Call {
+            spec,
+            started,
+            own_time: Some(Duration::ZERO),
+            stopwatch: None,
+            captured_len: None,
+            access: None,
+            ends_at: None,
+            is_silent,
+        });
     }
 
     /// Handles `CLIENT REPLY`, which is the newest request.
@@ -190,8 +206,28 @@ impl Calls {
         }
         if queued == 0 {
             // It has executed since the last reading.
-            self.forget_time();
+            let began = self.now();
+            self.end_execution(began);
         }
+    }
+
+    /// Records that the oldest request has executed on this thread since `began`.
+    pub(crate) fn end_execution(&mut self, began: Instant) {
+        self.forget_time();
+        let time = self.now() - began;
+        self.add_own_time(Some(time));
+    }
+
+    /// Adds to the own time of the oldest request. `None` is an unknown time.
+    pub(crate) fn add_own_time(&mut self, time: Option<Duration>) {
+        if let Some(call) = self.calls.front_mut() {
+            call.own_time = call.own_time.zip(time).map(|(before, time)| before.saturating_add(time));
+        }
+    }
+
+    /// Returns the stopwatch for work that other threads do for the newest request.
+    pub(crate) fn stopwatch(&mut self) -> Stopwatch {
+        self.calls.back_mut().map(|call| call.stopwatch.get_or_insert_default().clone()).unwrap_or_default()
     }
 
     /// Records that an entry has left the pipeline's queue.
@@ -223,9 +259,11 @@ impl Calls {
             None => {}
         }
         if captured_len > 0 && slow_log.is_slow(duration_us) {
+            let elsewhere = call.stopwatch.as_ref().map_or(Duration::ZERO, Stopwatch::elapsed);
             slow_log.push(SlowRequest {
                 answered_at: SystemTime::now(),
                 duration_us,
+                own_us: call.own_time.map(|time| rounded_micros(time.saturating_add(elsewhere).min(duration))),
                 captured: self.captured[..captured_len].into(),
                 client: Arc::clone(&self.client),
                 client_name: self.client.name(),

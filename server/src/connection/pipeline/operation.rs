@@ -20,6 +20,7 @@ use skink_engine::key::Space;
 use skink_replication::batch::{Refusal, WriteError};
 use skink_replication::node::{ReadBatch, ReadSet, ReadView, ReadyReads};
 use skink_replication::runtime::Replica;
+use skink_replication::types::metrics::Stopwatch;
 use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
@@ -182,7 +183,13 @@ pub(crate) fn await_permit(context: &ThreadContext, demand: Demand, command: Com
 
 /// Runs a range read on a blocking thread, against a cut pinned between two batches. The cut is up to date unless
 /// `is_stale` is set.
-pub(crate) fn read_range(context: &Rc<ThreadContext>, command: Command, shape: Shape, is_stale: bool) -> Operation {
+pub(crate) fn read_range(
+    context: &Rc<ThreadContext>,
+    command: Command,
+    shape: Shape,
+    is_stale: bool,
+    stopwatch: Stopwatch,
+) -> Operation {
     let (context, command) = (Rc::clone(context), Arc::new(command));
     Box::pin(async move {
         let replica = &context.server.replica;
@@ -207,7 +214,8 @@ pub(crate) fn read_range(context: &Rc<ThreadContext>, command: Command, shape: S
                 settled_ms: if uses_local_clock(replica, is_stale) { now_ms } else { cut.time_ms() },
             };
             let command = Arc::clone(&command);
-            match run_blocking(move || (cut.read_local(&command, time).transpose(), permit)).await {
+            let stopwatch = stopwatch.clone();
+            match run_blocking(move || (stopwatch.time(|| cut.read_local(&command, time)).transpose(), permit)).await {
                 Ok((Some(result), _)) => return OperationResult::LocalRead(result, shape),
                 Ok((None, _)) => is_settled = true,
                 Err(error) => return OperationResult::Frame(Frame::error(format!("ERR the read failed: {error}"))),

@@ -5,7 +5,9 @@ use crate::redis::error::invalid;
 use crate::redis::rules::{AFTER_ALL, AT_ONCE, InMulti, LOCAL, REPORT};
 use crate::redis::table::Release::{self, V0_2, V0_3, V0_4};
 use crate::redis::table::{AtV6, CommandSpec, Flags, Requested, Row, Secrets};
-use crate::redis::{AdminRequest, CommandFilter, CommandQuery, ExportRequest, Request, RequestError, ServerQuery};
+use crate::redis::{
+    AdminRequest, CommandFilter, CommandQuery, ConnectionRequest, ExportRequest, Request, RequestError, ServerQuery,
+};
 use crate::resp::Frame;
 use bytes::Bytes;
 
@@ -71,6 +73,11 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         .runs(AFTER_ALL, "Confirms that earlier writes are durable.", waitaof)
         .in_categories(&["slow", "connection"])
         .with_v6(AtV6::Missing),
+    row(V0_4, "monitor", 1, ADMIN.and(Flags::REVEALS_ALL)).runs(
+        AFTER_ALL.in_multi(InMulti::Fails("ERR MONITOR isn't allowed for DENY BLOCKING client")),
+        "Streams the commands of this replica's clients and scripts.",
+        |_| Ok(ConnectionRequest::Monitor),
+    ),
     row(V0_2, "slowlog", -2, ADMIN).container("The log of slow commands.", SLOWLOG_SUBCOMMANDS),
     row(V0_2, "latency", -2, ADMIN).container("Latency monitoring commands.", LATENCY_SUBCOMMANDS),
 ];

@@ -4,8 +4,8 @@ use super::READ;
 use crate::redis::arguments::ArgumentReader;
 use crate::redis::error::invalid;
 use crate::redis::key_specs::KeySpec;
-use crate::redis::rules::LOCAL;
-use crate::redis::table::Release::{self, V0_3};
+use crate::redis::rules::{AFTER_ALL, LOCAL};
+use crate::redis::table::Release::{self, V0_3, V0_4};
 use crate::redis::table::{CommandSpec, Flags, Parsed, Row};
 use crate::redis::{Request, ServerQuery};
 use crate::resp::Frame;
@@ -83,6 +83,11 @@ const SUBCOMMANDS: &[CommandSpec] = &[
     row(V0_3, "script|flush [ASYNC|SYNC]", -2, SCRIPTING).on_leader("Removes all scripts.", flush),
     row(V0_3, "script|kill", 2, SCRIPTING)
         .on_leader("Ends the busy script, and discards its writes.", |_| request(ScriptRequest::Kill)),
+    row(V0_4, "script|show sha1", 3, SCRIPTING.and(Flags::REVEALS_ALL)).runs(
+        AFTER_ALL,
+        "Returns a script's source, if this replica has it.",
+        |mut reader| Ok(ServerQuery::ScriptShow(reader.required()?).into()),
+    ),
     row(V0_3, "script|debug NO", 3, SCRIPTING).runs(LOCAL, "Has no effect: there is no Lua debugger.", |mut reader| {
         match reader.take_keyword("NO") {
             true => Ok(ServerQuery::Constant(Frame::OK).into()),

@@ -2,8 +2,9 @@
 
 use super::errors::{self, PRELUDE_CHUNK};
 use super::limits::{Reservation, check_limits};
-use super::{hex, sha1};
+use super::sha1;
 use crate::redis::redis_version;
+use crate::util::hex;
 use crate::util::log_limiter::LogLimiter;
 use bytes::Bytes;
 use mlua::{Function, Lua, LuaString, Table};

@@ -1,7 +1,8 @@
 //! Gives errors the form that they have in Redis, both for a script that catches them and for the client.
 
 use super::limits::{abort, out_of_memory, root_cause};
-use super::{Abort, Sha, hex};
+use super::{Abort, Sha};
+use crate::util::hex;
 use mlua::{Error, Lua, Value};
 use std::borrow::Cow;
 

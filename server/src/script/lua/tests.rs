@@ -3,9 +3,10 @@
 use super::compiler::MAX_CACHED_SCRIPTS;
 use super::from_lua::MAX_DEPTH;
 use super::limits::{MAX_EXPANSION, Reservation, V6_MAX_MEMORY, root_cause};
-use super::{Abort, Host, MAX_SOURCE_LEN, STACK_SIZE, Vm, hex, sha1, to_lua};
+use super::{Abort, Host, MAX_SOURCE_LEN, STACK_SIZE, Vm, sha1, to_lua};
 use crate::resp::ProtocolVersion::{Resp2, Resp3};
 use crate::resp::{Arguments, Frame, ProtocolVersion, ReplyWriter};
+use crate::util::hex;
 use bytes::{Bytes, BytesMut};
 use mlua::{Function, LuaString, Value};
 use skink_engine::command::{ClusterVersion, Form, Item, Sequence};

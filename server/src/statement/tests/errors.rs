@@ -34,7 +34,7 @@ hint: strings are in single quotes: 'user:1'",
         ),
         (
             "COUNT;\n  UPDATE 'user:1' 'Bob'",
-            "expected =, but found the string 'Bob'
+            "expected = or SET, but found the string 'Bob'
 LINE 2:   UPDATE 'user:1' 'Bob'
                           ^",
         ),
@@ -124,7 +124,8 @@ LINE 1: INCREMENT 'k' BY 9223372036854775808
         ),
         (
             "SHOW SEGMENT",
-            "expected STATUS, REPLICAS, ALARMS, SEGMENTS, CHECKPOINTS, RESTORABLE, RECOVERY, CONFIG or HISTORY, \
+            "expected STATUS, REPLICAS, ALARMS, SEGMENTS, CHECKPOINTS, RESTORABLE, RECOVERY, CONFIG, SLOWLOG, \
+             SCRIPTS or HISTORY, \
              but found SEGMENT
 LINE 1: SHOW SEGMENT
              ^
@@ -168,6 +169,27 @@ hint: did you mean READ?",
 }
 
 #[test]
+fn mistakes_in_fields_and_orders_are_named() {
+    for (text, expected) in [
+        ("UPDATE 'k' SET a = b", "hint: strings are in single quotes: 'b'"),
+        ("UPDATE 'k' SET ‘a’ = 1", "expected a field"),
+        ("UPDATE 'k' SET a = 1 IF VALUE = 1", "expected REVISION, but found VALUE"),
+        ("CREATE 'k' SET a = 1 IF REVISION = 1", "but found IF"),
+        ("READ a FROM k", "hint: strings are in single quotes: 'k'"),
+        ("DELETE FROM 'k'", "but found FROM"),
+        ("DELETE 'a', FROM 'k'", "but found FROM"),
+        ("READ 'k' LIMIT 65537", "from 0 to 65536"),
+        ("READ ORDER BY SIZE DESC", "expected LIMIT"),
+        ("READ ORDER BY SIZE LIMIT 1001", "from 0 to 1000"),
+        ("READ ORDER BY KEY", "needs a condition"),
+        ("DELETE WHERE KEY > '' ORDER BY SIZE LIMIT 1", "expected KEY, but found SIZE"),
+        ("BEGIN; READ ORDER BY SIZE LIMIT 1; COMMIT", "hold up all writes"),
+    ] {
+        assert!(error(text).contains(expected), "{}", error(text));
+    }
+}
+
+#[test]
 #[ignore = "slow: takes several seconds"]
 fn oversized_input_is_rejected_with_position() {
     let key = "k".repeat(4097);
@@ -193,7 +215,10 @@ fn oversized_input_is_rejected_with_position() {
     assert_eq!(error.message, "a statement names at most 65536 keys");
     let most = format!("READ ''{};", ",''".repeat(65_535)).repeat(16);
     let error = parse(format!("{most} READ ''").as_bytes(), Limits::default()).unwrap_err();
-    assert_eq!((error.message.as_str(), error.offset), ("a request may name at most 1048576 keys", most.len() + 6));
+    assert_eq!(
+        (error.message.as_str(), error.offset),
+        ("a request may name at most 1048576 keys and fields", most.len() + 6)
+    );
 }
 
 #[test]

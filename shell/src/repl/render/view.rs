@@ -7,8 +7,10 @@ use super::redis;
 use crate::client::{Collection, Reply};
 use crate::terminal::numbers::thousands;
 use crate::terminal::sanitize::sanitize;
+use bytes::Bytes;
+use skink_engine::command::{Action, Command, DatabaseCommand, Order, RowCommand, RowOperation};
 use skink_engine::key::ValueType;
-use skink_server::statement::{Literal, Statement, StatementKind, read_command};
+use skink_server::statement::{Field, Literal, Statement, StatementKind, read_command};
 
 /// The columns of a range. A read of named strings has the first four.
 const RECORD_COLUMNS: [&str; 6] = ["key", "value", "revision", "expires in", "type", "size"];
@@ -22,7 +24,7 @@ pub enum View {
     Message(String),
     /// A line above a collection's table, and the key's expiry. The modes for programs omit it.
     Caption(String, Cell),
-    /// A note on stderr that the preceding table is incomplete.
+    /// A note that the preceding table is incomplete.
     Warning(String),
     /// An error.
     Error(String),
@@ -52,12 +54,13 @@ impl Grid {
 /// Converts the reply to `statements` into views. `statements` is empty if the shell could not parse the text.
 pub fn views(statements: &[Statement], reply: &Reply) -> Vec<View> {
     match (statements, reply) {
-        ([Statement::Command { kind: StatementKind::Transaction(kinds), .. }], Reply::Array(replies))
+        ([Statement::Command { command, kind: StatementKind::Transaction(kinds), .. }], Reply::Array(replies))
             if kinds.len() == replies.len() && !kinds.is_empty() =>
         {
-            kinds.iter().zip(replies).flat_map(|(kind, reply)| views_of_kind(kind, reply)).collect()
+            let parts = command.parts().iter().zip(kinds).zip(replies);
+            parts.flat_map(|((part, kind), reply)| views_of_command(part, kind, reply)).collect()
         }
-        ([Statement::Command { kind, .. }], reply) => views_of_kind(kind, reply),
+        ([Statement::Command { command, kind, .. }], reply) => views_of_command(command, kind, reply),
         ([Statement::Show(_)], Reply::Array(rows)) if let Some(grid) = shown_grid(rows) => vec![View::Grid(grid)],
         ([Statement::Backup { .. } | Statement::Compact], Reply::Array(fields)) if fields.len().is_multiple_of(2) => {
             let pairs = fields.chunks_exact(2).map(|pair| (pair[0].clone(), pair[1].clone()));
@@ -70,14 +73,27 @@ pub fn views(statements: &[Statement], reply: &Reply) -> Vec<View> {
     }
 }
 
-fn views_of_kind(kind: &StatementKind, reply: &Reply) -> Vec<View> {
+fn views_of_command(command: &Command, kind: &StatementKind, reply: &Reply) -> Vec<View> {
+    let (grid, order, limit) = match &command.action {
+        Action::Row(RowCommand { operation: RowOperation::Elements { order, limit, .. }, .. }) => {
+            (None, *order, *limit)
+        }
+        Action::Row(RowCommand { operation: RowOperation::Get { fields }, .. }) => {
+            (fields_grid(fields, reply), Order::Ascending, None)
+        }
+        Action::Database(DatabaseCommand::RankBySize(_)) => (sizes_grid(reply), Order::Ascending, None),
+        _ => (None, Order::Ascending, None),
+    };
+    if let Some(grid) = grid {
+        return vec![View::Grid(grid)];
+    }
     let (StatementKind::Read | StatementKind::ReadMany, Some(records)) = (kind, records(reply)) else {
         return vec![view(Some(kind), reply)];
     };
     let (mut rows, mut views) = (Vec::new(), Vec::new());
     for record in &records {
         match Collection::of(record.value) {
-            Some(collection) => views.extend(record.views(collection, *kind == StatementKind::ReadMany)),
+            Some(collection) => views.extend(record.views(collection, *kind == StatementKind::ReadMany, order, limit)),
             None => rows.push(record.cells(cell(record.value))),
         }
     }
@@ -108,6 +124,31 @@ fn view(kind: Option<&StatementKind>, reply: &Reply) -> View {
         }
         (_, reply) => View::Message(redis::tree(reply).trim_end().to_string()),
     }
+}
+
+/// Shows the chosen fields of a hash as one row.
+fn fields_grid(fields: &[Bytes], reply: &Reply) -> Option<Grid> {
+    let row = |record: &Record<'_>| {
+        let values = record.value.items()?.get(2)?.items().filter(|values| values.len() == fields.len())?;
+        Some(
+            values
+                .iter()
+                .map(cell)
+                .chain([Cell::Integer(record.revision), Cell::Expires(record.expires_at_ms)])
+                .collect(),
+        )
+    };
+    // In JSON, a second column of that name would hide the first.
+    let name = |field: &Bytes| if field == "revision" { Literal(field).to_string() } else { Field(field).to_string() };
+    let mut grid = Grid::counted(&RECORD_COLUMNS[2..4], records(reply)?.iter().map(row).collect::<Option<_>>()?);
+    grid.columns.splice(..0, fields.iter().map(name));
+    Some(grid)
+}
+
+fn sizes_grid(reply: &Reply) -> Option<Grid> {
+    let columns = ["key", "type", "bytes", "elements"];
+    let row = |row: &Reply| Some(row.items().filter(|cells| cells.len() == columns.len())?.iter().map(cell).collect());
+    Some(Grid::counted(&columns, reply.items()?.iter().map(row).collect::<Option<_>>()?))
 }
 
 /// Converts the rows of a range to a table. Returns `None` for any other reply.
@@ -153,7 +194,7 @@ impl Record<'_> {
     }
 
     /// Shows the key's collection as a table, which starts with a column for the key if `names_key`.
-    fn views(&self, collection: Collection, names_key: bool) -> Vec<View> {
+    fn views(&self, collection: Collection, names_key: bool, order: Order, limit: Option<u32>) -> Vec<View> {
         let (key, value_type, amount) = (Literal(self.key), collection.value_type, amount(&collection));
         let name = value_type.name();
         let Some(elements) = collection.elements else {
@@ -165,7 +206,7 @@ impl Record<'_> {
             ValueType::Set => (&["key", "member"], "SSCAN"),
             ValueType::SortedSet => (&["key", "member", "score"], "ZRANGE"),
             ValueType::Hash => (&["key", "field", "value"], "HSCAN"),
-            ValueType::Stream => (&["key", "id", "field", "value"], "XRANGE"),
+            ValueType::Stream => (&["key", "id", "fields"], "XRANGE"),
         };
         let mut rows = Vec::new();
         let mut add = |first: Option<Cell>, strings: &[Vec<u8>]| {
@@ -175,9 +216,14 @@ impl Record<'_> {
         for (index, element) in (0..).zip(&elements) {
             match (value_type, element.split_first()) {
                 (_, None) => {}
+                (ValueType::List, _) if order == Order::Descending => {
+                    add(Some(Cell::Integer(collection.size as i64 - 1 - index)), element)
+                }
                 (ValueType::List, _) => add(Some(Cell::Integer(index)), element),
                 (ValueType::Stream, Some((id, fields))) => {
-                    fields.chunks_exact(2).for_each(|pair| add(Some(Cell::Bytes(id.clone())), pair));
+                    let pairs =
+                        fields.chunks_exact(2).map(|pair| format!("{} = {}", Field(&pair[0]), Literal(&pair[1])));
+                    add(None, &[id.clone(), Vec::from_iter(pairs).join(", ").into()]);
                 }
                 _ => add(None, element),
             }
@@ -185,9 +231,10 @@ impl Record<'_> {
         let caption = sanitize(&format!("{key}: {name}, {amount}, revision {}", self.revision));
         let grid = Grid::counted(&columns[usize::from(!names_key)..], rows);
         let mut views = vec![View::Caption(caption, Cell::Expires(self.expires_at_ms)), View::Grid(grid)];
-        if (elements.len() as u64) < collection.size {
+        if limit.is_none() && (elements.len() as u64) < collection.size {
             let shown = thousands(elements.len() as u64);
-            views.push(View::Warning(format!("showing {shown} of the {amount} of {key}; use {pager} to read all")));
+            let advice = format!("use {pager} to read all, or READ {key} [DESC] LIMIT n");
+            views.push(View::Warning(format!("showing {shown} of the {amount} of {key}; {advice}")));
         }
         views
     }

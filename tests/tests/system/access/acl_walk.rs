@@ -103,6 +103,8 @@ const SHARED: &[(Needs, &str)] = &[
     (Both, "EVAL return 2 rw:2 KEY, EVALSHA x 1 KEY"),
     (Read, "EVAL_RO return 1 KEY, EVALSHA_RO x 2 rw:2 KEY"),
     (ReadRange, "KEYS KEY*, SCAN 0 MATCH KEY* COUNT 1000"),
+    (ReadAll, "SCRIPT SHOW x"),
+    (ReadAll, "MONITOR"),
     (ReadAll, "KEYS *, KEYS *:1, KEYS r*, SCAN 0 COUNT 1000, SCAN 0 MATCH rw:* MATCH *, DBSIZE, SLOWLOG GET"),
     (ReadAll, "RANDOMKEY"),
     (WriteAll, "FLUSHALL, FLUSHDB"),
@@ -138,6 +140,18 @@ const STATEMENTS: &[(Needs, &str, &str)] = &[
     (Both, "del", "DELETE 'KEY' IF VALUE = '2'"),
     (Both, "scan del flushdb", "DELETE WHERE KEY LIKE 'KEY%'"),
     (Both, "multi exec scan del flushdb", "BEGIN; DELETE WHERE KEY = 'KEY' ORDER BY KEY DESC LIMIT 1; COMMIT"),
+    (Write, "hset", "CREATE 'KEY' SET f = 1"),
+    (Write, "hset expire", "UPSERT 'KEY' SET f = 1 EXPIRE 99s"),
+    (Write, "hset persist", "UPDATE 'KEY' SET f = 1 EXPIRE NEVER"),
+    (Both, "hset", "UPDATE 'KEY' SET f = 1 IF REVISION = 2"),
+    (Write, "multi exec hset hdel", "BEGIN; UPSERT 'KEY' SET f = 1; DELETE f FROM 'KEY'; COMMIT"),
+    (Write, "hdel", "DELETE f FROM 'KEY'"),
+    (Both, "hdel", "DELETE f FROM 'KEY' IF REVISION = 2"),
+    (Read, "hget", "READ f FROM 'KEY'"),
+    (Read, "hmget", "READ STALE f, g FROM 'KEY'"),
+    (Read, "get", "READ 'KEY' DESC LIMIT 1"),
+    (ReadRange, "scan get", "READ WHERE KEY LIKE 'KEY%' ORDER BY SIZE LIMIT 9"),
+    (ReadAll, "scan get", "READ ORDER BY SIZE DESC LIMIT 9"),
     (Both, "incrby", "INCREMENT 'KEY'"),
     (Read, "get", "READ 'KEY'"),
     (Read, "get", "READ STALE 'KEY'"),
@@ -202,12 +216,14 @@ fn requests(table: &'static [(Needs, &str)]) -> impl Iterator<Item = (Needs, &'s
 
 fn statements() -> Vec<(Needs, &'static str, String)> {
     let show = ShowTopic::ALL.map(|topic| {
-        let command = match topic {
-            ShowTopic::Config => "config|get",
-            ShowTopic::History { .. } => "acl|log",
-            _ => "info",
+        let (needs, command) = match topic {
+            ShowTopic::Config => (NoKey, "config|get"),
+            ShowTopic::History { .. } => (NoKey, "acl|log"),
+            ShowTopic::SlowLog => (ReadAll, "slowlog|get"),
+            ShowTopic::Scripts => (ReadAll, "script|show"),
+            _ => (NoKey, "info"),
         };
-        (NoKey, command, format!("SHOW {}", topic.keyword()))
+        (needs, command, format!("SHOW {}", topic.keyword()))
     });
     STATEMENTS.iter().map(|(needs, commands, text)| (*needs, *commands, text.to_string())).chain(show).collect()
 }

@@ -60,13 +60,18 @@ fn sources_and_arguments_are_hidden_from_other_users() {
     let [mut admin, mut app, mut spy] = ["admin", "app", "spy"].map(|user| login(server.wire(), user));
     admin.exchange("CONFIG SET slowlog-log-slower-than 0", "+OK");
     check(&mut admin, r#"EVAL "return redis.call('FLUSHALL') -- HIDDEN" 1 HIDDEN HIDDEN"#, "+OK");
-    load(&mut app, "return 'HIDDEN'");
+    let sha = load(&mut app, "return 'HIDDEN'");
     app.exchange(&format!("{CALL} GET HIDDEN; EVAL HIDDEN 0; EVAL error(ARGV[1]) 0 HIDDEN"), "-ERR; -ERR; -ERR");
     app.exchange("EVAL return{err=ARGV[1]} 0 HIDDEN", "-HIDDEN");
     assert_eq!(eval(&mut spy, "return #KEYS + #ARGV"), ":0");
     for request in ["SLOWLOG GET 99", "ACL LOG", "CLIENT LIST", "INFO everything", "STATEMENT 'SHOW HISTORY'"] {
         check(&mut spy, request, "");
         assert!(!spy.words().contains("HIDDEN"), "{request}");
+    }
+    for request in ["STATEMENT 'SHOW SLOWLOG'", "STATEMENT 'SHOW SCRIPTS'", &format!("SCRIPT SHOW {sha}")] {
+        check(&mut spy, request, "-NOPERM");
+        check(&mut admin, request, "");
+        assert!(admin.words().contains("HIDDEN"), "{request}");
     }
     assert!(!server.log().contains("HIDDEN") && admin.say("SLOWLOG GET 99").contains("HIDDEN"));
 }

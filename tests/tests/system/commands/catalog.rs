@@ -336,6 +336,7 @@ const SCRIPTS: &[(&str, &str)] = &[
     ("SCRIPT FLUSH", "+OK"),
     ("EVALSHA_RO 930269f31393d0be681588b6ab08dccee7d6bb67 0", "-NOSCRIPT..."),
     ("SCRIPT KILL", "-NOTBUSY..."),
+    ("SCRIPT SHOW x", "-NOSCRIPT No matching script."),
     ("SCRIPT DEBUG NO", "+OK"),
     ("SCRIPT DEBUG YES", "-ERR Skink has no Lua debugger..."),
     ("SCRIPT HELP", "[..."),
@@ -401,8 +402,8 @@ fn catalog_covers_every_command() {
         names.remove(&words[0]);
         names.remove(&words.join(" "));
     }
-    // These are answered with push frames, and have tests of their own.
-    names.retain(|name| !name.ends_with("subscribe"));
+    // These are answered with a stream of frames, and have tests of their own.
+    names.retain(|name| !name.ends_with("subscribe") && name != "monitor");
     assert!(names.is_empty(), "not tried: {names:?}");
 }
 

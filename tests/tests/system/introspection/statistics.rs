@@ -3,7 +3,7 @@
 use super::text;
 use crate::access::monitoring::{get, metrics_address};
 use skink_tests::cluster::{others, wait_until};
-use skink_tests::wire::pipeline;
+use skink_tests::wire::{pipeline, request};
 use skink_tests::{Cluster, Server, Watchdog, tools};
 use std::net::{TcpListener, TcpStream};
 use std::process::{Child, Command, Stdio};
@@ -16,22 +16,103 @@ fn slow_log(server: &Server) -> Vec<SlowEntry> {
     redis::cmd("SLOWLOG").arg("GET").arg(-1).query(&mut server.connect()).unwrap()
 }
 
+/// Runs for `ARGV[1]` milliseconds.
+const BUSY: &str = "#!lua\n--[[\n  Keeps busy\n]]
+    local function now() local time = redis.call('TIME') return time[1] * 1000 + time[2] / 1000 end
+    local deadline = now() + ARGV[1] + 2
+    while now() < deadline do end";
+
+fn show(server: &Server, topic: &str) -> Vec<Vec<String>> {
+    let rows: Vec<_> = redis::cmd("STATEMENT").arg(format!("SHOW {topic}")).query(&mut server.connect()).unwrap();
+    rows[1..].to_vec()
+}
+
+/// Returns the own time and the wait of the request that starts with `command`, in milliseconds.
+fn times(server: &Server, command: &str) -> (f64, f64) {
+    let rows = show(server, "SLOWLOG");
+    let row = rows.iter().find(|row| row[4].starts_with(command)).unwrap_or_else(|| panic!("{command}: {rows:?}"));
+    (row[1].parse().unwrap(), row[2].parse().unwrap())
+}
+
 #[test]
-fn slow_log_measures_until_the_reply() {
-    let _watchdog = Watchdog::minutes(5, "slow_log_measures_until_the_reply");
+fn slow_script_is_not_displaced_by_the_requests_that_it_delays() {
+    let _watchdog = Watchdog::minutes(5, "slow_script_is_not_displaced_by_the_requests_that_it_delays");
+    let cluster = Cluster::start(&[]);
+    cluster.wait_for_stable_leader();
+    let server = cluster.server(cluster.follower());
+    let mut wire = server.wire();
+    wire.exchange("CLIENT SETNAME ann; CONFIG SET slowlog-log-slower-than 300000", "+OK; +OK");
+    wire.insist(&[b"EVAL", BUSY.as_bytes(), b"0", b"300"]);
+    // Enough delayed requests to fill the log.
+    wire.send(&[request(&[b"EVAL", BUSY.as_bytes(), b"0", b"400"]), pipeline(&["INCR n"; 300])].concat());
+    (0..=300).for_each(|_| drop(wire.reply()));
+    let log = slow_log(server);
+    let (_, time, us, _, address, name) = log.iter().find(|entry| entry.3.last().unwrap() == "300").unwrap();
+    assert!(*time > 1_700_000_000 && *us >= 300_000, "{log:?}");
+    assert_eq!((address, name.as_str()), (&wire.stream().local_addr().unwrap().to_string(), "ann"));
+    assert!(times(server, "EVAL").0 >= 300.0);
+    assert!(log.len() < 100, "waiting is not slow: {log:?}");
+}
+
+#[test]
+fn show_scripts_counts_calls_and_aborts_and_includes_a_running_script() {
+    let _watchdog = Watchdog::minutes(5, "show_scripts_counts_calls_and_aborts_and_includes_a_running_script");
+    let server = Server::start(&["--script-timeout-ms", "120000"]);
+    let (mut wire, mut admin) = (server.wire(), server.wire());
+    let row = |first_line: &str| show(&server, "SCRIPTS").into_iter().find(|row| row[5] == first_line);
+    let figures = |first_line| [1, 2, 3, 4].map(|column| row(first_line).unwrap()[column].parse::<f64>().unwrap());
+    wire.call(&[b"SCRIPT", b"LOAD", BUSY.as_bytes()]);
+    assert_eq!(figures("Keeps busy"), [0.0; 4]);
+    let sha = row("Keeps busy").unwrap().remove(0);
+    assert_eq!(text(&mut admin, &format!("SCRIPT SHOW {sha}")), BUSY);
+    wire.exchange(&format!("MULTI; EVALSHA {sha} 0 20; EVALSHA {sha} 0 40; EXEC"), "+OK; +QUEUED; +QUEUED; *2");
+    let [calls, own_ms, longest_ms, aborts] = figures("Keeps busy");
+    assert!((calls, aborts) == (2.0, 0.0) && longest_ms >= 40.0 && own_ms >= longest_ms + 20.0);
+
+    // The state never has this script, because it is aborted.
+    let endless = "while true do end";
+    wire.send(&request(&[b"EVAL", endless.as_bytes(), b"0"]));
+    let scripts = || format!("{:?}", show(&server, "SCRIPTS"));
+    wait_until("the running script", || row(endless).is_some() && figures(endless)[2] >= 100.0, scripts);
+    admin.exchange("SCRIPT KILL", "+OK");
+    wire.exchange("EVAL return(1) 0", "-ERR Script killed; :1");
+    wait_until("one aborted call", || matches!(figures(endless), [1.0, _, _, 1.0]), scripts);
+    assert_eq!(text(&mut admin, &format!("SCRIPT SHOW {}", row(endless).unwrap()[0])), endless);
+    assert!(times(&server, "EVAL while").0 >= 100.0);
+    admin.exchange("CONFIG RESETSTAT", "+OK");
+    assert_eq!(figures("Keeps busy"), [0.0; 4]);
+}
+
+#[test]
+fn slow_log_has_the_own_time_of_reads_writes_and_ranges() {
+    let _watchdog = Watchdog::minutes(5, "slow_log_has_the_own_time_of_reads_writes_and_ranges");
+    let (cluster, standalone) = (Cluster::start(&["--workers", "2"]), Server::start(&["--workers", "1"]));
+    cluster.wait_for_stable_leader();
+    for server in [cluster.server(cluster.follower()), &standalone] {
+        let mut wire = server.wire();
+        wire.insist_on(&format!("SADD set {}", Vec::from_iter((0..10_000).map(|number| number.to_string())).join(" ")));
+        wire.say("CONFIG SET slowlog-log-slower-than 0");
+        for line in ["SMEMBERS set", "SUNIONSTORE copy set", "KEYS *", "FLUSHDB"] {
+            wire.insist_on(line);
+            assert!(times(server, line).0 > 0.0, "{line}");
+        }
+        wire.insist_on("SET k v");
+        assert_eq!(times(server, "SET").0, 0.0, "the WAL and the quorum count as waiting");
+    }
+}
+
+#[test]
+fn slow_log_shows_waiting_until_it_is_disabled() {
+    let _watchdog = Watchdog::minutes(5, "slow_log_shows_waiting_until_it_is_disabled");
     let server = Server::start(&[]);
     let mut wire = server.wire();
-    wire.say("CLIENT SETNAME ann");
-    wire.say("CONFIG SET slowlog-log-slower-than 300000");
     wire.say("WAIT 1 300");
-    let log = slow_log(&server);
-    let (_, time, us, _, address, name) = log.iter().find(|entry| entry.3 == ["WAIT", "1", "300"]).unwrap();
-    assert!(*time > 1_700_000_000 && *us >= 300_000 && log.iter().all(|entry| entry.2 >= 300_000), "{log:?}");
-    assert_eq!((address, name.as_str()), (&wire.stream().local_addr().unwrap().to_string(), "ann"));
+    assert!(times(&server, "WAIT 1 300").1 >= 300.0);
     wire.say("CONFIG SET slowlog-log-slower-than -1");
     wire.say("SLOWLOG RESET");
     wire.say("WAIT 1 20");
     assert_eq!(wire.say("SLOWLOG LEN"), ":0\\r\\n");
+    assert!(show(&server, "SLOWLOG").is_empty());
 }
 
 #[test]
@@ -130,8 +211,7 @@ fn wait_for_a_quorum_is_slow_and_an_election_is_counted() {
     std::thread::sleep(Duration::from_millis(300));
     cluster.server(other).resume();
     wire.reply();
-    let log = slow_log(cluster.server(observer));
-    assert!(log.iter().any(|entry| entry.3 == ["SET", "k", "second"] && entry.2 >= 300_000), "{log:?}");
+    assert!(times(cluster.server(observer), "SET k second").1 >= 300.0);
     cluster.server(observer).wait_for_info("leader_changes", |count| count > changes);
 }
 

@@ -3,6 +3,7 @@
 use super::{Replica, donor, receive, receiver, root, sent};
 use crate::backup::verify::verify;
 use crate::engine::PinnedCheckpoint;
+use crate::engine::tests::allocated_bytes;
 use crate::env::Disk;
 use crate::error::Fault;
 use crate::key::SegmentId;
@@ -54,13 +55,13 @@ fn pin_retains_only_its_checkpoint_files() {
     super::pull(&mut incoming, &pinned).unwrap();
     assert_eq!(incoming.finish().unwrap().manifest().digest(), pinned.manifest().digest());
 
-    let taken = donor.engine.space().unwrap().files;
+    let taken = allocated_bytes(&donor.engine);
     drop(pinned);
     donor.write(0..1, "one more");
     donor.checkpoint();
     while donor.engine.remove_obsolete_file().unwrap() {}
     assert_eq!(folders(&donor).len(), 2, "{:?}", folders(&donor));
-    assert!(donor.engine.space().unwrap().files < taken);
+    assert!(allocated_bytes(&donor.engine) < taken);
     donor.check("the pin is gone");
 }
 

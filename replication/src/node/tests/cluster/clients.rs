@@ -31,7 +31,7 @@ impl Cluster {
 
     /// Submits a command at a replica.
     pub(in crate::node::tests) fn execute(&mut self, number: u8, command: Command) -> Answer<BatchOutcome> {
-        self.submit(number, vec![LocalCommand { command, is_ordered: true }])
+        self.submit(number, vec![LocalCommand::ordered(command)])
     }
 
     /// Submits a batch at a replica.

@@ -66,7 +66,7 @@ fn kill_from_any_replica_discards_only_the_busy_call() {
         let kill = kill(&mut cluster, at);
         run_script(round, at, || assert!(has_killed(&mut cluster, &kill)));
         let outcomes = wait(&mut cluster, &answer);
-        let [Ok(_), Err(WriteError::Refused(Refusal::ScriptAborted { script, reason }))] = &outcomes[..] else {
+        let [Ok(_), Err(WriteError::Refused(Refusal::ScriptAborted { script, reason, .. }))] = &outcomes[..] else {
             panic!("{outcomes:?}")
         };
         assert!(**script == [at; 20] && reason.starts_with("Script killed by user"), "{outcomes:?}");

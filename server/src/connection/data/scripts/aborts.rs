@@ -7,7 +7,8 @@ use crate::context::ServerContext;
 use crate::history::{Actor, Event, Kind};
 use crate::resp::Frame;
 use crate::script::interpreter::NOT_BUSY;
-use crate::script::lua::{self, Sha};
+use crate::script::lua::Sha;
+use crate::util::hex;
 use skink_engine::command::ClusterVersion;
 use skink_replication::batch::round::{CallOutcome, KILL_CALL, KILLED};
 use std::sync::Arc;
@@ -28,7 +29,7 @@ impl Caller {
     /// Counts, logs and records a call that has exceeded a limit or was killed.
     pub(crate) fn report_abort(&self, server: &ServerContext, script: Option<&Sha>, reason: &str) {
         let total = server.aborted_calls.fetch_add(1, Ordering::Relaxed) + 1;
-        let subject = script.map_or_else(|| "request".into(), |sha| format!("script {}", lua::hex(sha)));
+        let subject = script.map_or_else(|| "request".into(), |sha| format!("script {}", hex(sha)));
         let name = match &*self.client.name() {
             [] => String::new(),
             name => format!(" ({:.40})", String::from_utf8_lossy(name)),

@@ -7,7 +7,7 @@ use super::aborts::Caller;
 use crate::connection::admin::audit;
 use crate::connection::pipeline::operation::unless_stalled;
 use crate::context::ServerContext;
-use crate::script::call::{self, Answer};
+use crate::script::call::Answer;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use skink_engine::command::Reply;
@@ -94,13 +94,13 @@ impl SentGroup {
 fn decode(server: &ServerContext, caller: &Caller, outcome: CallOutcome) -> Result<Answer, WriteError> {
     match &outcome {
         Err(WriteError::Refused(Refusal::Rejected(reason))) => caller.report_abort(server, None, reason),
-        Err(WriteError::Refused(Refusal::ScriptAborted { script, reason })) => {
+        Err(WriteError::Refused(Refusal::ScriptAborted { script, reason, .. })) => {
             caller.report_abort(server, Some(script), reason)
         }
         _ => {}
     }
     let invalid = |error| WriteError::Uncertain(format!("the leader's answer is invalid: {error}"));
-    let answer: Answer = call::decode(&outcome?).map_err(invalid)?;
+    let answer = Answer::decode(&outcome?).map_err(invalid)?;
     if let Some((flush, revision)) = &answer.flush
         && let Some(record) = audit::mass_deletion(&server.history, || caller.actor.clone(), flush)
     {

@@ -1,0 +1,227 @@
+//! Asks all replicas in parallel, each on a new connection, and merges their rows into one table.
+
+use super::connection::{Connection, Resend};
+use super::render::{Cell, Grid, View};
+use super::{ShellError, hot};
+use crate::client::info::Info;
+use crate::client::show::{self, ReplicaRow};
+use crate::client::{Access, Client, ClientError, Reply, Timeouts};
+use crate::terminal::sanitize::sanitize;
+use skink_engine::key::Space;
+use skink_server::statement::survey::{Subject, Survey};
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+const TIMEOUTS: Timeouts = Timeouts { connect: Duration::from_secs(5), silence: Duration::from_secs(5) };
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+const INTEGER_COLUMNS: [&str; 7] = ["replica", "id", "db", "age", "idle", "calls", "aborts"];
+const INVALID_REPLY: &str = "its reply is invalid";
+
+/// Values by column name.
+type Row = BTreeMap<String, Vec<u8>>;
+
+/// Runs a survey. A warning names each replica that did not answer; if none did, the result is an error.
+///
+/// # Errors
+/// Fails if the shell's own connection does, or after Ctrl-C.
+pub fn run(connection: &mut Connection, survey: &Survey) -> Result<Vec<View>, ShellError> {
+    let replicas = match replicas(connection)? {
+        Ok(replicas) => replicas,
+        Err(error) => return Ok(vec![View::Error(error)]),
+    };
+    let (mut connector, current) = connection.server();
+    connector.select(Space::DEFAULT);
+    let (_, access) = connector.servers().iter().find(|(address, _)| *address == current).expect("it is in the list");
+    let is_alone = replicas.len() == 1;
+    // Dropping this ends the threads that still observe a replica.
+    let interest = Arc::new(());
+    let mut threads = Vec::new();
+    for replica in &replicas {
+        let (number, advertised) = (replica.replica, replica.address.clone());
+        let (access, current) = (access.clone(), current.clone());
+        let (subject, interest) = (survey.subject.clone(), Arc::downgrade(&interest));
+        threads.push(std::thread::spawn(move || {
+            let client = if is_alone {
+                Client::connect_as(&access, &current, TIMEOUTS).map_err(reason)
+            } else {
+                // Through a tunnel, only the shell's own address works.
+                let advertised = advertised.ok_or_else(|| "its address is unknown".to_string());
+                let direct = advertised.and_then(|address| connect(&access, &address, number));
+                direct.or_else(|error| connect(&access, &current, number).or(Err(error)))
+            };
+            let mut rows = Vec::new();
+            let result = client.and_then(|mut client| ask(&mut client, &subject, &interest, &mut rows));
+            (number, rows, result)
+        }));
+    }
+    let (mut merged, mut warnings) = (Vec::new(), Vec::new());
+    for thread in threads {
+        while !thread.is_finished() {
+            connection.pause(POLL_INTERVAL)?;
+        }
+        let (number, rows, result) = thread.join().expect("asking a replica does not panic");
+        if let Err(reason) = result {
+            let what = if rows.is_empty() { "could not be asked" } else { "is shown only in part" };
+            warnings.push(View::Warning(format!("replica {number} {what}: {reason}")));
+        }
+        for mut row in rows {
+            row.insert("replica".into(), number.to_string().into());
+            merged.push(row);
+        }
+    }
+    let is_unanswered = merged.is_empty() && warnings.len() == replicas.len();
+    let result = if is_unanswered { View::Error("ERR no replica could be asked".into()) } else { view(survey, merged) };
+    Ok(std::iter::once(result).chain(warnings).collect())
+}
+
+/// Returns a warning if the reply to this command describes only one of several replicas.
+pub fn scope_warning(connection: &mut Connection, command: &str) -> Option<String> {
+    let topic = match command {
+        _ if connection.is_in_transaction() => return None,
+        "slowlog|get" | "slowlog|len" => "SLOWLOG",
+        "client|list" => "CLIENTS",
+        _ => return None,
+    };
+    let warning = format!("this is only the replica at {}; SHOW {topic}; asks all replicas", connection.address());
+    let is_alone = matches!(replicas(connection), Ok(Ok(replicas)) if replicas.len() == 1);
+    (!is_alone).then_some(warning)
+}
+
+fn replicas(connection: &mut Connection) -> Result<Result<Vec<ReplicaRow>, String>, ShellError> {
+    Ok(match connection.request(&[b"STATEMENT", b"SHOW REPLICAS"], Resend::Harmless)? {
+        Reply::Error(error) => Err(error),
+        reply => show::rows(&reply).map_err(|reason| format!("ERR the list of replicas is invalid: {reason}")),
+    })
+}
+
+/// Connects to a replica and checks its number: a loopback address, for example, can lead to another one.
+fn connect(access: &Access, address: &str, number: u64) -> Result<Client, String> {
+    let mut client = Client::connect_as(access, address, TIMEOUTS).map_err(reason)?;
+    if Info::ask(&mut client)?.field("replica_id") == Some(number.to_string()) {
+        Ok(client)
+    } else {
+        Err(format!("its address {address} leads to another server; set its --advertise"))
+    }
+}
+
+/// Adds one replica's rows. The error says why some or all are missing.
+fn ask(client: &mut Client, subject: &Subject, interest: &Weak<()>, rows: &mut Vec<Row>) -> Result<(), String> {
+    match subject {
+        Subject::Clients => {
+            for line in text(client, &[b"CLIENT", b"LIST"])?.lines() {
+                let fields = line.split(' ').filter_map(|field| field.split_once('='));
+                rows.push(fields.map(|(name, value)| (name.into(), value.into())).collect());
+            }
+        }
+        Subject::SlowLog => *rows = table(client, "SHOW SLOWLOG")?,
+        Subject::Scripts => *rows = table(client, "SHOW SCRIPTS")?,
+        Subject::Script(prefix) => {
+            let mut shas = vec![prefix.clone().into_bytes()];
+            if prefix.len() < 40 {
+                shas = table(client, "SHOW SCRIPTS")?.into_iter().filter_map(|mut row| row.remove("sha")).collect();
+            }
+            // Two are enough to show that the prefix is ambiguous.
+            for sha in shas.into_iter().filter(|sha| sha.starts_with(prefix.as_bytes())).take(2) {
+                match text(client, &[b"SCRIPT", b"SHOW", &sha]) {
+                    Err(error) if error.starts_with("NOSCRIPT") => {}
+                    source => rows.push(Row::from([("source".into(), source?.into())])),
+                }
+            }
+        }
+        Subject::HotKeys(duration) | Subject::HotCommands(duration) => {
+            let mut tally = if matches!(subject, Subject::HotKeys(_)) { hot::keys() } else { hot::commands() };
+            let result = observe(client, *duration, interest, &mut tally);
+            rows.extend(tally.into_rows());
+            return result;
+        }
+    }
+    Ok(())
+}
+
+fn observe(client: &mut Client, duration: Duration, interest: &Weak<()>, tally: &mut hot::Tally) -> Result<(), String> {
+    request(client, &[b"MONITOR"])?;
+    let started = Instant::now();
+    while started.elapsed() < duration && interest.strong_count() > 0 {
+        match client.try_receive() {
+            Ok(Some(Reply::Status(line))) => tally.add(&line).ok_or(INVALID_REPLY)?,
+            Ok(_) => std::thread::sleep(POLL_INTERVAL),
+            Err(ClientError::Closed { .. }) => {
+                let elapsed = started.elapsed();
+                return Err(format!("it ended MONITOR after {elapsed:.1?}; the shell may have read too slowly"));
+            }
+            Err(error) => return Err(reason(error)),
+        }
+    }
+    // Tells a quiet replica from one that has hung in the meantime.
+    request(client, &[b"QUIT"]).map(drop)
+}
+
+fn reason(error: ClientError) -> String {
+    match error {
+        ClientError::NothingListens { address } => format!("no server is listening on {address}"),
+        error => error.to_string(),
+    }
+}
+
+fn request(client: &mut Client, arguments: &[&[u8]]) -> Result<Reply, String> {
+    match client.request(arguments).map_err(reason)? {
+        Reply::Error(error) if error.starts_with("SYNTAX ") || error.starts_with("ERR unknown ") => {
+            Err("it runs a release before 0.4.0".into())
+        }
+        Reply::Error(error) => Err(error),
+        reply => Ok(reply),
+    }
+}
+
+fn text(client: &mut Client, arguments: &[&[u8]]) -> Result<String, String> {
+    match request(client, arguments)? {
+        Reply::Bulk(text) | Reply::Verbatim(text) => Ok(String::from_utf8_lossy(&text).into_owned()),
+        _ => Err(INVALID_REPLY.into()),
+    }
+}
+
+fn table(client: &mut Client, statement: &str) -> Result<Vec<Row>, String> {
+    let table = show::cells(&request(client, &[b"STATEMENT", statement.as_bytes()])?).ok_or(INVALID_REPLY)?;
+    let mut rows = table.into_iter();
+    let names = rows.next().ok_or(INVALID_REPLY)?;
+    Ok(rows.map(|row| names.iter().cloned().zip(row.into_iter().map(String::into_bytes)).collect()).collect())
+}
+
+fn view(survey: &Survey, mut rows: Vec<Row>) -> View {
+    let columns = match survey.subject {
+        Subject::Clients => "replica id addr name user db age idle flags cmd lib-name",
+        Subject::HotKeys(_) => "replica db key calls last_client",
+        Subject::HotCommands(_) => "replica db command calls last_client",
+        Subject::SlowLog => "replica time own_ms wait_ms client command",
+        Subject::Scripts => "replica sha calls own_ms longest_ms aborts first_line",
+        Subject::Script(_) => return source(&rows),
+    };
+    let number = |row: &Row, column: &str| std::str::from_utf8(row.get(column)?).ok()?.parse::<f64>().ok();
+    // The bits of numbers that are not negative have the same order as their values.
+    rows.sort_by_cached_key(|row| {
+        Reverse(["own_ms", "wait_ms", "calls"].map(|column| number(row, column).map(f64::to_bits)))
+    });
+    let cell = |row: &Row, column: &str| match number(row, column) {
+        Some(number) if INTEGER_COLUMNS.contains(&column) => Cell::Integer(number as i64),
+        _ => row.get(column).cloned().map_or(Cell::Null, Cell::Bytes),
+    };
+    let rows = rows.iter().take(survey.limit).map(|row| columns.split(' ').map(|column| cell(row, column)).collect());
+    View::Grid(Grid { columns: columns.split(' ').map(String::from).collect(), rows: rows.collect(), counted: true })
+}
+
+fn source(rows: &[Row]) -> View {
+    let mut sources: Vec<_> = rows.iter().filter_map(|row| row.get("source")).collect();
+    sources.dedup();
+    match sources[..] {
+        [] => {
+            View::Error("NOSCRIPT no such script was found\nhint: give a whole SHA, or one from SHOW SCRIPTS;".into())
+        }
+        [source] => {
+            let source = String::from_utf8_lossy(source).replace("\r\n", "\n").replace('\t', "    ");
+            View::Message(sanitize(source.trim_end()))
+        }
+        _ => View::Error("ERR several scripts match; give more of the SHA".into()),
+    }
+}

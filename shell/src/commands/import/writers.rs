@@ -93,8 +93,8 @@ impl WriterDetector {
             None if before.is("rdb_bgsave_in_progress", "0") => after.number(CHANGES),
             None => 0,
         };
-        // The counter covers all databases.
-        let mut is_proof = self.only.is_none();
+        // The counter covers all databases, so it says nothing about one of them if another is in use.
+        let mut is_proof = self.only.is_none_or(|only| before.databases().chain(after.databases()).eq([only, only]));
         if !before.is("role", "master") {
             // A replica also counts each key and hash field that expires. `INFO` has no number of such fields.
             let expired = before.total("expires").saturating_sub(after.total("expires"));

@@ -229,7 +229,7 @@ fn writer_stops_the_copy_and_the_comparison() {
     for (user, database, step, script) in [
         ("", "", ("LRANGE", 2), "LSET list 0 a"),
         ("", "", ("SCAN", 1), "SAVE; LSET list 0 b"),
-        ("", "/0", ("SCAN", 1), "SET a 1"),
+        ("", "/0", ("SCAN", 1), "RPUSH queue job; LPOP queue"),
         ("blind:pass@", "", ("SCAN", 1), "SET b 1"),
         ("", "", ("SCAN", 2), "SET c 1"),
     ] {

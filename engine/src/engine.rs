@@ -184,11 +184,14 @@ impl Engine {
     ///
     /// The group ends at about 1 MiB, or before a command that must execute alone, so it may be empty. Nothing that
     /// conflicts with any of the commands may run meanwhile. If the disk is full, the group has no effect.
-    pub fn execute_group<'c>(
+    ///
+    /// `measure` is called for each command in turn, and its result is held while that command is evaluated.
+    pub fn execute_group<'c, T>(
         &self,
         commands: impl Iterator<Item = (&'c Command, Context)> + Clone,
+        measure: impl FnMut() -> T,
     ) -> Result<Vec<Reply>, Fault> {
-        self.store.execute_group(commands)
+        self.store.execute_group(commands, measure)
     }
 
     /// Returns the source of a script that the local state has.

@@ -11,7 +11,7 @@ pub mod round;
 use crate::constants::sizes::{HEADER_RESERVE, MAX_PLAIN_LEN};
 use crate::types::encoding::extend;
 use crate::types::header::{Content, Digests, Header};
-use crate::types::metrics::Stopwatch;
+use crate::types::metrics::{Lap, Stopwatch};
 use bytes::Bytes;
 use compression::Compression;
 use serde::{Deserialize, Serialize};
@@ -55,13 +55,10 @@ impl LocalCommand {
         LocalCommand { command, is_ordered: true, stopwatch: None }
     }
 
-    /// Passes the command to `execute`, with its stopwatch running.
+    /// Starts the stopwatch, if there is one.
     #[inline]
-    pub(crate) fn timed<T>(&self, execute: impl FnOnce(&Command) -> T) -> T {
-        match &self.stopwatch {
-            Some(stopwatch) => stopwatch.time(|| execute(&self.command)),
-            None => execute(&self.command),
-        }
+    pub(crate) fn start_lap(&self) -> Option<Lap<'_>> {
+        self.stopwatch.as_ref().map(Stopwatch::start)
     }
 }
 

@@ -389,7 +389,7 @@ impl Connection {
                 Err(WriteError::Refused(Refusal::ScriptAborted { run_ms, .. })) => {
                     Some(Duration::from_millis((*run_ms).into()))
                 }
-                Err(WriteError::Refused(Refusal::Rejected(_))) => None,
+                Err(WriteError::Refused(Refusal::Rejected(_)) | WriteError::Uncertain(_)) => None,
                 Err(_) => Some(Duration::ZERO),
             };
             let invalid = |error| WriteError::Uncertain(format!("the leader's answer is invalid: {error}"));

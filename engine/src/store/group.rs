@@ -115,9 +115,10 @@ impl View for GroupView<'_> {
 
 impl Store {
     /// See [`Engine::execute_group`](crate::engine::Engine::execute_group).
-    pub(crate) fn execute_group<'c>(
+    pub(crate) fn execute_group<'c, T>(
         &self,
         mut commands: impl Iterator<Item = (&'c Command, Context)> + Clone,
+        mut measure: impl FnMut() -> T,
     ) -> Result<Vec<Reply>, Fault> {
         let (effects, revisions, index) = Default::default();
         let mut changes = Changes { store: self, effects, revisions, index, len: 0 };
@@ -132,6 +133,7 @@ impl Store {
                 let next = commands.clone().take(PREFETCH_COUNT).map(|(command, _)| command);
                 prefetch(self, next.filter(|command| !command.reaches_nodes()));
             }
+            let _measurement = measure();
             // A fault is classified and reported when its command executes alone.
             let Ok((Outcome { reply, effects, messages }, work)) = changes.evaluate(command, context, &mut trees)
             else {

@@ -78,9 +78,8 @@ impl Executor for OnEngine {
 
     fn execute_group(&self, commands: Remaining<'_>, time_ms: u64) -> Result<Vec<Reply>, Fault> {
         let context = |revision| Context { revision, now_ms: time_ms, max_value_len: self.max_value_len };
-        // A command can be timed only if it executes alone.
-        let untimed = commands.take_while(|(local, _)| local.stopwatch.is_none());
-        self.engine.execute_group(untimed.map(|(local, revision)| (&local.command, context(revision))))
+        let mut laps = commands.clone().map(|(local, _)| local.start_lap());
+        self.engine.execute_group(commands.map(|(local, revision)| (&local.command, context(revision))), || laps.next())
     }
 
     fn repeated_collections(&self, commands: &[LocalCommand]) -> usize {

@@ -109,8 +109,10 @@ impl Batch {
         }
         let index = self.indexes.as_ref().map_or(number as u16, |indexes| indexes[number]);
         let revision = self.work.instance.revision(index);
-        let reply =
-            self.work.commands[number].timed(|command| executor.execute(command, revision, self.work.time_ms))?;
+        let local = &self.work.commands[number];
+        let lap = local.start_lap();
+        let reply = executor.execute(&local.command, revision, self.work.time_ms)?;
+        drop(lap);
         assert!(self.replies[number].set(self.room.keep(reply)).is_ok(), "E1: a command is executed once");
         Ok(())
     }

@@ -131,7 +131,8 @@ pub fn execute_in_order(work: &Work<'_>, executor: &dyn Executor, replies: &mut 
             executor.prefetch(&remaining.commands[..remaining.commands.len().min(PREFETCH_COUNT)]);
         }
         let Some((local, revision)) = remaining.next() else { return Ok(()) };
-        replies.push(room.keep(local.timed(|command| executor.execute(command, revision, work.time_ms))?));
+        let _lap = local.start_lap();
+        replies.push(room.keep(executor.execute(&local.command, revision, work.time_ms)?));
     }
 }
 

@@ -83,13 +83,23 @@ pub struct Stopwatch {
     total_us: Arc<AtomicU64>,
 }
 
+/// A running [`Stopwatch`].
+pub struct Lap<'a> {
+    stopwatch: &'a Stopwatch,
+    began: Instant,
+}
+
+impl Drop for Lap<'_> {
+    fn drop(&mut self) {
+        self.stopwatch.total_us.fetch_add(rounded_micros(self.began.elapsed()), Ordering::Relaxed);
+    }
+}
+
 impl Stopwatch {
-    /// Runs `work`, and adds its duration.
-    pub fn time<T>(&self, work: impl FnOnce() -> T) -> T {
-        let began = Instant::now();
-        let result = work();
-        self.total_us.fetch_add(rounded_micros(began.elapsed()), Ordering::Relaxed);
-        result
+    /// Counts the time until the result is dropped.
+    #[must_use]
+    pub fn start(&self) -> Lap<'_> {
+        Lap { stopwatch: self, began: Instant::now() }
     }
 
     /// Returns the total.

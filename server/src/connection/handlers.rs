@@ -323,7 +323,8 @@ impl Connection {
             let selection = Selection::Cursor { database: command.database, query: query.clone(), is_stale };
             export::begin(&mut self.export, &self.context, &mut self.pipeline, selection);
         } else {
-            self.pipeline.error("ERR a cursor reads exactly one READ WHERE, on a connection without a WATCH");
+            self.pipeline
+                .error("ERR a cursor reads exactly one READ WHERE in key order, on a connection without a WATCH");
         }
     }
 

@@ -42,7 +42,7 @@ use std::time::{Duration, Instant};
 const MAX_QUEUE_LEN: usize = 2048;
 /// The [work](Command::work) of local reads after which a connection yields to the others: a few milliseconds.
 const MAX_SLICE_WORK: u64 = 16 << 20;
-/// The estimated bytes and work from which the execution of a logged command is timed.
+/// The estimated bytes and work from which a logged command on strings is timed.
 const MIN_TIMED_BYTES: usize = 128 << 10;
 
 /// An unanswered request.
@@ -446,8 +446,10 @@ impl Pipeline {
             is_take = true;
         }
         self.queue.push_back(Entry::Logged { shape, bytes, access, is_take });
-        // Other commands take far too little time to be worth two clock reads.
-        let may_be_slow = bytes >= MIN_TIMED_BYTES || command.footprint(&mut |_, _| ()) == Footprint::Everything;
+        // What a command does to a collection cannot be foreseen. Short strings are not worth two clock reads.
+        let may_be_slow = command.reaches_nodes()
+            || bytes >= MIN_TIMED_BYTES
+            || command.footprint(&mut |_, _| ()) == Footprint::Everything;
         self.context.proxy.submit(command, access == Access::Write, size, bytes, &self.mailbox);
         if may_be_slow {
             self.context.proxy.time_last(self.calls.stopwatch());

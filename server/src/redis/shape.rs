@@ -145,7 +145,9 @@ fn statement_error(error: &CommandError) -> String {
     let CommandError::WrongType(value_type) = error else { return error.to_string() };
     let forms = match value_type {
         ValueType::String => "READ 'key', UPDATE 'key' = 'value' or DELETE 'key'",
-        ValueType::Hash => "READ field FROM 'key', UPDATE 'key' SET field = 'value' or DELETE field FROM 'key'",
+        ValueType::Hash => {
+            "READ field FROM 'key', UPDATE 'key' SET field = 'value', DELETE field FROM 'key' or HINCRBY"
+        }
         ValueType::List => "READ 'key' LIMIT 10, or commands such as RPUSH, LSET and LREM",
         ValueType::Set => "READ 'key' LIMIT 10, or commands such as SADD and SREM",
         ValueType::SortedSet => "READ 'key' LIMIT 10, or commands such as ZADD and ZREM",

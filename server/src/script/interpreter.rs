@@ -242,7 +242,11 @@ impl CallRun<'_> {
                 }
                 Frame::Array(replies)
             }
-            ScriptRequest::Flush => self.execution.on_draft(Draft::remove_scripts).map(|()| Frame::OK)?,
+            ScriptRequest::Flush => {
+                self.execution.on_draft(Draft::remove_scripts)?;
+                self.statistics.reset();
+                Frame::OK
+            }
             // This request has waited for its turn, so any script that was running has ended.
             ScriptRequest::Kill => Frame::error(NOT_BUSY),
         };

@@ -110,10 +110,9 @@ fn connect(access: &Access, address: &str, number: u64) -> Result<Client, String
 fn ask(client: &mut Client, subject: &Subject, interest: &Weak<()>, rows: &mut Vec<Row>) -> Result<(), String> {
     match subject {
         Subject::Clients => {
-            for line in text(client, &[b"CLIENT", b"LIST"])?.lines() {
-                let fields = line.split(' ').filter_map(|field| field.split_once('='));
-                rows.push(fields.map(|(name, value)| (name.into(), value.into())).collect());
-            }
+            // The name only tells this connection from the application's, so the user need not have the permission.
+            client.request(&[b"CLIENT", b"SETNAME", b"skink-shell"]).map_err(reason)?;
+            *rows = clients(client)?;
         }
         Subject::SlowLog => *rows = table(client, "SHOW SLOWLOG")?,
         Subject::Scripts => *rows = table(client, "SHOW SCRIPTS")?,
@@ -132,12 +131,29 @@ fn ask(client: &mut Client, subject: &Subject, interest: &Weak<()>, rows: &mut V
         }
         Subject::HotKeys(duration) | Subject::HotCommands(duration) => {
             let mut tally = if matches!(subject, Subject::HotKeys(_)) { hot::keys() } else { hot::commands() };
+            let name_of = |mut row: Row| Some((row.remove("addr")?, row.remove("name")?));
+            let names: BTreeMap<_, _> = match clients(client) {
+                Err(error) if error.starts_with("NOPERM") => BTreeMap::new(),
+                clients => clients?.into_iter().filter_map(name_of).collect(),
+            };
             let result = observe(client, *duration, interest, &mut tally);
-            rows.extend(tally.into_rows());
+            for mut row in tally.into_rows() {
+                let name = row.get("last_client").and_then(|address| names.get(address));
+                row.insert("name".into(), name.cloned().unwrap_or_default());
+                rows.push(row);
+            }
             return result;
         }
     }
     Ok(())
+}
+
+fn clients(client: &mut Client) -> Result<Vec<Row>, String> {
+    let row = |line: &str| {
+        let fields = line.split(' ').filter_map(|field| field.split_once('='));
+        fields.map(|(name, value)| (name.into(), value.into())).collect()
+    };
+    Ok(text(client, &[b"CLIENT", b"LIST"])?.lines().map(row).collect())
 }
 
 fn observe(client: &mut Client, duration: Duration, interest: &Weak<()>, tally: &mut hot::Tally) -> Result<(), String> {
@@ -192,19 +208,21 @@ fn table(client: &mut Client, statement: &str) -> Result<Vec<Row>, String> {
 fn view(survey: &Survey, mut rows: Vec<Row>) -> View {
     let columns = match survey.subject {
         Subject::Clients => "replica id addr name user db age idle flags cmd lib-name",
-        Subject::HotKeys(_) => "replica db key calls last_client",
-        Subject::HotCommands(_) => "replica db command calls last_client",
+        Subject::HotKeys(_) => "replica db key calls last_client name",
+        Subject::HotCommands(_) => "replica db command calls last_client name",
         Subject::SlowLog => "replica time own_ms wait_ms client command",
         Subject::Scripts => "replica sha calls own_ms longest_ms aborts first_line",
         Subject::Script(_) => return source(&rows),
     };
     let number = |row: &Row, column: &str| std::str::from_utf8(row.get(column)?).ok()?.parse::<f64>().ok();
-    // The bits of numbers that are not negative have the same order as their values.
     rows.sort_by_cached_key(|row| {
-        Reverse(["own_ms", "wait_ms", "calls"].map(|column| number(row, column).map(f64::to_bits)))
+        // A request whose own time is unknown may be the cause. Fractions of a millisecond do not outrank a wait.
+        let own_ms = number(row, "own_ms").or(number(row, "wait_ms"));
+        Reverse([own_ms, number(row, "wait_ms"), number(row, "calls")].map(|figure| figure.unwrap_or(0.0) as u64))
     });
     let cell = |row: &Row, column: &str| match number(row, column) {
         Some(number) if INTEGER_COLUMNS.contains(&column) => Cell::Integer(number as i64),
+        Some(number) if column.ends_with("_ms") && number.is_finite() => Cell::Decimal(format!("{number:.3}")),
         _ => row.get(column).cloned().map_or(Cell::Null, Cell::Bytes),
     };
     let rows = rows.iter().take(survey.limit).map(|row| columns.split(' ').map(|column| cell(row, column)).collect());
@@ -223,5 +241,19 @@ fn source(rows: &[Row]) -> View {
             View::Message(sanitize(source.trim_end()))
         }
         _ => View::Error("ERR several scripts match; give more of the SHA".into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Cell, Row, Subject, Survey, View, view};
+
+    #[test]
+    fn possible_causes_precede_the_longest_waits() {
+        let times = [("0.200", "11.000"), ("0.000", "900.000"), ("", "30.000"), ("40.000", "1.000")];
+        let rows = times.map(|(own, wait)| Row::from([("own_ms".into(), own.into()), ("wait_ms".into(), wait.into())]));
+        let View::Grid(grid) = view(&Survey { subject: Subject::SlowLog, limit: 3 }, rows.into()) else { panic!() };
+        let waits = Vec::from_iter(grid.rows.iter().map(|row| row[3].clone()));
+        assert_eq!(waits, ["1.000", "30.000", "900.000"].map(|wait| Cell::Decimal(wait.into())));
     }
 }

@@ -94,7 +94,7 @@ impl Replica {
         let mut replies = Vec::new();
         while let rest @ [(first, context), ..] = &batch[replies.len()..] {
             let commands = rest.iter().take(*lens.next().unwrap()).map(|(command, context)| (command, *context));
-            let group = self.on_full_disk(|engine| engine.execute_group(commands.clone()));
+            let group = self.on_full_disk(|engine| engine.execute_group(commands.clone(), || ()));
             if group.is_empty() {
                 replies.push(self.on_full_disk(|engine| engine.execute(first, *context)));
             }
@@ -229,6 +229,6 @@ fn nothing_is_grouped_out_of_order_or_during_a_handoff() {
     adopting.engine.set_adopting(true);
     for replica in [ahead, adopting] {
         let commands = batch.iter().map(|(command, context)| (command, *context));
-        assert_eq!(replica.engine.execute_group(commands).unwrap(), []);
+        assert_eq!(replica.engine.execute_group(commands, || ()).unwrap(), []);
     }
 }

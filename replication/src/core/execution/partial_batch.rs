@@ -243,7 +243,9 @@ impl PartialBatch {
         let Some(loaded) = &self.loaded else { panic!("E1: executing a command that is not loaded") };
         let local = &loaded.commands[number];
         let revision = work.instance.revision(loaded.indexes[number]);
-        let reply = local.timed(|command| executor.execute(command, revision, work.time_ms))?;
+        let lap = local.start_lap();
+        let reply = executor.execute(&local.command, revision, work.time_ms)?;
+        drop(lap);
         if let Some(slot) = self.replies.as_mut().and_then(|replies| replies.get_mut(number)) {
             *slot = Some(self.room.keep(reply));
         }

@@ -215,7 +215,11 @@ pub(crate) fn read_range(
             };
             let command = Arc::clone(&command);
             let stopwatch = stopwatch.clone();
-            match run_blocking(move || (stopwatch.time(|| cut.read_local(&command, time)).transpose(), permit)).await {
+            let read = move || {
+                let _lap = stopwatch.start();
+                (cut.read_local(&command, time).transpose(), permit)
+            };
+            match run_blocking(read).await {
                 Ok((Some(result), _)) => return OperationResult::LocalRead(result, shape),
                 Ok((None, _)) => is_settled = true,
                 Err(error) => return OperationResult::Frame(Frame::error(format!("ERR the read failed: {error}"))),

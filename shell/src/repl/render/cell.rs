@@ -12,6 +12,8 @@ pub enum Cell {
     Text(String),
     /// An integer.
     Integer(i64),
+    /// The digits of a number with a fraction.
+    Decimal(String),
     /// A key's expiry time, in milliseconds since the Unix epoch; `None` for never.
     Expires(Option<i64>),
     /// No value.
@@ -24,7 +26,7 @@ impl Cell {
     pub fn to_text(&self, max_chars: Option<usize>, now_ms: u64) -> String {
         match self {
             Cell::Bytes(bytes) => bytes_text(bytes, max_chars),
-            Cell::Text(text) => bytes_text(text.as_bytes(), max_chars),
+            Cell::Text(text) | Cell::Decimal(text) => bytes_text(text.as_bytes(), max_chars),
             Cell::Integer(number) => number.to_string(),
             Cell::Expires(None) => "never".to_string(),
             Cell::Expires(Some(at_ms)) => time_left(*at_ms, now_ms),
@@ -34,7 +36,7 @@ impl Cell {
 
     /// Returns whether the cell is numeric, and so right-aligned.
     pub fn is_number(&self) -> bool {
-        matches!(self, Cell::Integer(_))
+        matches!(self, Cell::Integer(_) | Cell::Decimal(_))
     }
 
     /// Formats the cell as JSON. Bytes that are not UTF-8 become `{"hex":"..."}`.
@@ -45,6 +47,7 @@ impl Cell {
                 Err(_) => format!("{{\"hex\":\"{}\"}}", hexadecimal(bytes)),
             },
             Cell::Text(text) => json_string(text),
+            Cell::Decimal(digits) => digits.clone(),
             Cell::Integer(number) | Cell::Expires(Some(number)) => json_integer(*number),
             Cell::Expires(None) | Cell::Null => "null".to_string(),
         }

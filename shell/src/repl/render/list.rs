@@ -51,7 +51,7 @@ pub fn write_csv_row(row: &[Cell], in_terminal: bool, out: &mut dyn Write) -> io
 fn csv_field(cell: &Cell) -> Vec<u8> {
     let bytes = match cell {
         Cell::Bytes(bytes) => bytes.as_slice(),
-        Cell::Text(text) => text.as_bytes(),
+        Cell::Text(text) | Cell::Decimal(text) => text.as_bytes(),
         Cell::Integer(number) | Cell::Expires(Some(number)) => return number.to_string().into_bytes(),
         Cell::Expires(None) | Cell::Null => return Vec::new(),
     };

@@ -81,6 +81,8 @@ fn show_scripts_counts_calls_and_aborts_and_includes_a_running_script() {
     assert!(times(&server, "EVAL while").0 >= 100.0);
     admin.exchange("CONFIG RESETSTAT", "+OK");
     assert_eq!(figures("Keeps busy"), [0.0; 4]);
+    admin.exchange("EVAL return(1) 0; SCRIPT FLUSH", ":1; +OK");
+    assert_eq!(scripts(), "[]");
 }
 
 #[test]
@@ -92,7 +94,11 @@ fn slow_log_has_the_own_time_of_reads_writes_and_ranges() {
         let mut wire = server.wire();
         wire.insist_on(&format!("SADD set {}", Vec::from_iter((0..10_000).map(|number| number.to_string())).join(" ")));
         wire.say("CONFIG SET slowlog-log-slower-than 0");
-        for line in ["SMEMBERS set", "SUNIONSTORE copy set", "KEYS *", "FLUSHDB"] {
+        wire.insist_on("SORT set STORE list");
+        // These execute as a group.
+        wire.exchange("RPUSH list a; LTRIM list 0 5000; RPUSH list b", ":; +OK; :");
+        assert!(times(server, "LTRIM").0 > 0.0);
+        for line in ["SMEMBERS set", "ZUNIONSTORE copy 1 set", "ZREMRANGEBYRANK copy 0 2000", "KEYS *", "FLUSHDB"] {
             wire.insist_on(line);
             assert!(times(server, line).0 > 0.0, "{line}");
         }

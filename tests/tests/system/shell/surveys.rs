@@ -28,7 +28,8 @@ fn follower_shows_the_work_of_other_replicas() {
             }
             shell.join().unwrap()
         });
-        let is_expected = |row: &str| row.starts_with(&format!("{busy}|")) && row.contains(expected);
+        let is_expected =
+            |row: &str| row.starts_with(&format!("{busy}|")) && row.contains(expected) && row.contains("worker");
         assert!(answer.out.lines().any(is_expected), "{}{}", answer.out, answer.err);
         assert!(answer.err.contains(&format!("replica {down} could not be asked")), "{}", answer.err);
     }

@@ -103,7 +103,6 @@ const SHARED: &[(Needs, &str)] = &[
     (Both, "EVAL return 2 rw:2 KEY, EVALSHA x 1 KEY"),
     (Read, "EVAL_RO return 1 KEY, EVALSHA_RO x 2 rw:2 KEY"),
     (ReadRange, "KEYS KEY*, SCAN 0 MATCH KEY* COUNT 1000"),
-    (ReadAll, "SCRIPT SHOW x"),
     (ReadAll, "MONITOR"),
     (ReadAll, "KEYS *, KEYS *:1, KEYS r*, SCAN 0 COUNT 1000, SCAN 0 MATCH rw:* MATCH *, DBSIZE, SLOWLOG GET"),
     (ReadAll, "RANDOMKEY"),
@@ -112,6 +111,7 @@ const SHARED: &[(Needs, &str)] = &[
 
 /// The other requests.
 const OWN: &[(Needs, &str)] = &[
+    (ReadAll, "SCRIPT SHOW x"),
     // Unlike in Redis, every user may check the role, as Sentinel clients do.
     (Nothing, "ROLE"),
     (Nothing, "STATEMENT BEGIN;ROLLBACK"),

@@ -391,6 +391,7 @@ fn every_shared_command_is_compared() {
     .concat();
     let compared: BTreeSet<String> = random::names()
         .chain(super::pubsub::names())
+        .chain(["monitor"])
         .map(String::from)
         .chain(super::collections::names())
         .chain(super::scripts::names())
@@ -403,4 +404,23 @@ fn every_shared_command_is_compared() {
         })
         .collect();
     assert!(all.len() > 60 && missing.is_empty(), "{missing:?}");
+}
+
+#[test]
+#[ignore = "needs redis72-server"]
+fn monitor_shows_the_same_lines() {
+    let _watchdog = Watchdog::minutes(5, "monitor_shows_the_same_lines");
+    let (redis, skink) = (RedisServer::start(), Server::start(&[]));
+    let observe = |mut monitor: Wire, mut client: Wire| {
+        client.exchange("SELECT 2", "+OK");
+        monitor.exchange("MONITOR", "+OK");
+        client.call(&[b"set", b"key", &Vec::from_iter(0..=u8::MAX)]);
+        for line in ["AUTH secret", "CONFIG GET port", "EVAL redis.call('INCR','n') 0", "MULTI", "GET n", "EXEC"] {
+            client.say(line);
+        }
+        let address = client.stream().local_addr().unwrap().to_string();
+        // Each line starts with its time.
+        [(); 7].map(|()| monitor.words().split_once(' ').unwrap().1.replace(&address, "client"))
+    };
+    assert_eq!(observe(skink.wire(), skink.wire()), observe(redis.wire(), redis.wire()));
 }

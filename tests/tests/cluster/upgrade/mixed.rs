@@ -134,7 +134,7 @@ fn each_release_leads_and_recovers_the_other() {
 }
 
 /// Returns requests that need cluster version 7, each with a part of its error before that, and its integer reply
-/// after. They are quick even on a busy machine, and leave no key behind.
+/// after. They leave no key behind.
 fn large_calls() -> [(String, &'static str, u32); 4] {
     let script = |source: &str| format!("EVAL {} 0", source.replace(' ', "\t"));
     let many_keys = "local t = {} for i = 1, 2000 do t[i] = i end
@@ -154,7 +154,9 @@ fn assert_refuses_large_calls(cluster: &mut Cluster, leader: usize) {
     cluster.make_leader(leader);
     let mut wire = cluster.wire(1);
     for (request, error, _) in large_calls() {
-        let reply = wire.insist_on(&request);
+        // On a busy machine, the unoptimized previous release can reach its longest time limit before the other limit.
+        let reply = (0..5).map(|_| wire.insist_on(&request)).find(|reply| !reply.contains("ran for more than"));
+        let reply = reply.expect("one attempt ends within the time limit");
         assert!(reply.starts_with("-ERR") && reply.contains(error), "{request:.200}: {reply}");
     }
     let reply = increment_in_transaction(&mut wire, 66);

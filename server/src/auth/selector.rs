@@ -168,11 +168,9 @@ impl Selector {
     }
 
     /// Returns the rules for a script's commands, without those that an older leader might reject: they name none of
-    /// Skink's commands, or only new ones of which scripts can call at most the help.
+    /// Skink's commands, or only those of 0.4.0. Of those, scripts can call nothing but `UPGRADE HELP`.
     pub(super) fn effective_rules(&self) -> Vec<u8> {
-        let matters = |spec: &&CommandSpec| {
-            spec.since != Release::V0_4 || (spec.rules.in_scripts && !spec.name.ends_with("|help"))
-        };
+        let matters = |spec: &&CommandSpec| spec.since != Release::V0_4;
         let has_effect =
             |name: &str| name == "@all" || named_commands(name).is_ok_and(|specs| specs.iter().any(matters));
         let mut rules = self.command_rules.clone();

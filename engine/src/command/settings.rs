@@ -7,8 +7,10 @@ use super::{Action, AtomicVersion, ClusterVersion, Notifications};
 use serde::{Deserialize, Serialize};
 use std::sync::atomic::{AtomicU16, Ordering};
 
-/// The replicated settings. The default is what files and messages of cluster version 6 imply.
+/// The replicated settings. The default is what files and messages of cluster version 6 imply, and decoding
+/// rejects any other settings at that version.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "(ClusterVersion, Notifications)")]
 pub struct Settings {
     /// The cluster version.
     pub version: ClusterVersion,
@@ -29,6 +31,18 @@ impl Settings {
             Action::SetNotifications(notifications) => Settings { notifications, ..self },
             _ => self,
         }
+    }
+}
+
+impl TryFrom<(ClusterVersion, Notifications)> for Settings {
+    type Error = &'static str;
+
+    fn try_from((version, notifications): (ClusterVersion, Notifications)) -> Result<Settings, &'static str> {
+        let settings = Settings { version, notifications };
+        if version == ClusterVersion::V6 && settings != Settings::default() {
+            return Err("cluster version 6 has no settings");
+        }
+        Ok(settings)
     }
 }
 

@@ -217,7 +217,7 @@ impl Manifest {
 
 #[cfg(test)]
 mod tests {
-    use super::{ClusterVersion, MAX_ORDERING_LEN, Manifest, Settings, Shape};
+    use super::{ClusterVersion, MAGIC, MAX_ORDERING_LEN, Manifest, Settings, Shape, VERSION, page};
     use crate::position::{Instance, LogPosition};
     use crate::segment::SegmentCut;
 
@@ -253,6 +253,17 @@ mod tests {
             assert_eq!(body(file), [body(manifest.encode()), tail.to_vec()].concat());
             assert_eq!(Manifest::read(disk.as_ref(), folder).unwrap(), manifest);
             assert_eq!(Manifest::read_parts(disk.as_ref(), folder).unwrap(), parts);
+        }
+    }
+
+    #[test]
+    fn decode_rejects_notifications_at_version_6() {
+        let manifest = manifest(2, Vec::new());
+        let spaces: Vec<_> = manifest.segments.iter().map(|cut| &cut.totals.spaces).collect();
+        for (version, is_valid) in [(ClusterVersion::V7, true), (ClusterVersion::V6, false)] {
+            let settings = Settings { version, ..manifest.settings };
+            let file = page::encode_version(MAGIC, VERSION, &(&manifest, &spaces, settings));
+            assert_eq!(Manifest::decode(&file).is_ok(), is_valid, "version {version}");
         }
     }
 

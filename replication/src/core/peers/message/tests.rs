@@ -203,6 +203,17 @@ fn rejects_status_with_out_of_range_instance() {
     assert!(PeerMessage::decode(&bytes.into(), WireVersion::NEWEST).is_err());
 }
 
+#[test]
+fn rejects_offer_with_notifications_at_version_6() {
+    let offer = CutOffer { instance: Instance::ZERO, time_ms: 300, fast_forward: None, settings: Settings::default() };
+    let fields = bytes_of(&PeerMessage::Handoff(Handoff::Pinned(offer)), WireVersion::NEWEST);
+    for (version, is_valid) in [(ClusterVersion::V7, true), (ClusterVersion::V6, false)] {
+        let settings = Settings { version, notifications: "Egx".parse().unwrap() };
+        let bytes = postcard::to_extend(&settings, fields.clone()).unwrap();
+        assert_eq!(PeerMessage::decode(&bytes.into(), WireVersion::NEWEST).is_ok(), is_valid, "version {version}");
+    }
+}
+
 proptest! {
     #[test]
     fn garbage_is_an_error_or_small(bytes in proptest::collection::vec(any::<u8>(), 0..200), kind in 0_u8..27) {

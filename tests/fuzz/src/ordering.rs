@@ -43,6 +43,7 @@ pub fn ordering(data: &[u8]) {
 pub fn seeds() -> Vec<Vec<u8>> {
     let golden = [
         include_str!("../../../replication/tests/golden/peer-messages.txt"),
+        include_str!("../../../replication/tests/golden/peer-messages-7.txt"),
         include_str!("../../../replication/tests/golden/ordering-frames-3.txt"),
     ];
     let lines = golden.iter().flat_map(|text| text.lines());

@@ -1,7 +1,7 @@
 //! Fuzz target for batch payloads, which replicas receive from their peers.
 
 use bytes::Bytes;
-use skink_engine::command::{Command, DatabaseCommand, Put, PutMode, StringCommand, Transaction};
+use skink_engine::command::{ClusterVersion, Command, DatabaseCommand, Put, PutMode, StringCommand, Transaction};
 use skink_engine::key::KeyHash;
 use skink_replication::batch::{BatchEncoder, LocalCommand, decode};
 
@@ -28,7 +28,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
         guard: None,
         drafted: None,
     });
-    vec![
+    let mut seeds = vec![
         encode(std::slice::from_ref(&put)).to_vec(),
         encode(&[
             transaction,
@@ -37,5 +37,16 @@ pub fn seeds() -> Vec<Vec<u8>> {
         ])
         .to_vec(),
         encode(&vec![put; 200]).to_vec(),
-    ]
+    ];
+    seeds.extend(include_str!("../../../engine/tests/golden/commands/7.txt").lines().map(golden_payload));
+    seeds
+}
+
+/// Returns the payload of one golden command. Each word of `line` starts with a byte in hexadecimal.
+fn golden_payload(line: &str) -> Vec<u8> {
+    let (tag, count) = (2 * ClusterVersion::V7 as u8, 1);
+    let mut payload = vec![tag, count];
+    payload.extend(line.split(' ').filter_map(|word| u8::from_str_radix(word.get(..2)?, 16).ok()));
+    assert!(decode(&Bytes::copy_from_slice(&payload)).is_ok(), "a golden command must decode: {line}");
+    payload
 }

@@ -40,49 +40,21 @@ pub(super) fn suggest<'k>(word: &[u8], expected: &[&'k str]) -> Option<&'k str> 
     }
     let keywords = expected.iter().filter(|keyword| keyword.bytes().all(|byte| byte.is_ascii_uppercase()));
     keywords
-        .map(|keyword| (distance(word.as_bytes(), keyword.as_bytes()), *keyword))
+        .map(|keyword| (strsim::osa_distance(&word, keyword), *keyword))
         // Allow one edit for a short keyword and two for a long one.
         .filter(|(distance, keyword)| *distance <= if keyword.len() < 5 { 1 } else { 2 })
         .min()
         .map(|(_, keyword)| keyword)
 }
 
-/// Returns the edit distance, counting insertions, deletions, substitutions and adjacent transpositions.
-fn distance(a: &[u8], b: &[u8]) -> usize {
-    let mut rows = vec![vec![0_usize; b.len() + 1]; a.len() + 1];
-    for i in 0..=a.len() {
-        for j in 0..=b.len() {
-            rows[i][j] = if i == 0 || j == 0 {
-                i + j
-            } else {
-                let replaced = rows[i - 1][j - 1] + usize::from(a[i - 1] != b[j - 1]);
-                let mut least = replaced.min(rows[i - 1][j] + 1).min(rows[i][j - 1] + 1);
-                if i > 1 && j > 1 && a[i - 1] == b[j - 2] && a[i - 2] == b[j - 1] {
-                    least = least.min(rows[i - 2][j - 2] + 1);
-                }
-                least
-            };
-        }
-    }
-    rows[a.len()][b.len()]
-}
-
 #[cfg(test)]
 mod tests {
-    use super::{distance, suggest};
-
-    #[test]
-    fn distance_counts_edits() {
-        assert_eq!(distance(b"DELETE", b"DELETE"), 0);
-        assert_eq!(distance(b"DELTE", b"DELETE"), 1);
-        assert_eq!(distance(b"DLEETE", b"DELETE"), 1);
-        assert_eq!(distance(b"", b"IF"), 2);
-        assert_eq!(distance(b"READ", b"CREATE"), 3);
-    }
+    use super::suggest;
 
     #[test]
     fn suggests_only_close_expected_keywords() {
         assert_eq!(suggest(b"delet", &["CREATE", "DELETE"]), Some("DELETE"));
+        assert_eq!(suggest(b"raed", &["CREATE", "READ"]), Some("READ"));
         assert_eq!(suggest(b"select", &["CREATE", "READ"]), Some("READ"));
         assert_eq!(suggest(b"select", &["EXPIRE"]), None);
         assert_eq!(suggest(b"of", &["IF", "a key"]), Some("IF"));

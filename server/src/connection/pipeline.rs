@@ -42,7 +42,8 @@ use std::time::{Duration, Instant};
 const MAX_QUEUE_LEN: usize = 2048;
 /// The [work](Command::work) of local reads after which a connection yields to the others: a few milliseconds.
 const MAX_SLICE_WORK: u64 = 16 << 20;
-/// The estimated bytes and work from which a logged command on strings is timed.
+/// The estimated bytes and work from which a logged command on strings is timed. Timing all of them would add about 4 %
+/// to the instructions of a pipelined `SET`.
 const MIN_TIMED_BYTES: usize = 128 << 10;
 
 /// An unanswered request.

@@ -29,7 +29,7 @@ use super::storage::LogHandle;
 use super::transition::Candidacy;
 use crate::types::header::BatchId;
 use skink_engine::position::Instance;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// Protocol settings.
@@ -116,6 +116,8 @@ pub struct Protocol {
     pub(super) heard: BTreeMap<ReplicaId, u32>,
     /// The current heartbeat round.
     pub(super) round: u32,
+    /// The peers that have replied in that round, and follow no ballot above this replica's promise.
+    pub(super) supporters: BTreeSet<ReplicaId>,
     /// Log length covered by the newest local checkpoint.
     pub(super) checkpoint: usize,
     /// The promise of the last checkpoint that was installed.
@@ -169,6 +171,7 @@ impl Protocol {
             high_water: HighWaterMarks::default(),
             heard: BTreeMap::new(),
             round: 0,
+            supporters: BTreeSet::new(),
             checkpoint,
             installed_promise: Ballot::NONE,
             delivered: checkpoint,

@@ -35,6 +35,10 @@ impl Protocol {
         if self.is_admitted(peer, session, incarnation) && self.options.rules.hold(Rule::Reconnected) {
             self.with_object(|object| object.reconnected(peer.pid()));
         }
+        if self.role.leads {
+            // This round's request was lost. A leader that ends the round without a quorum of replies is deposed.
+            self.send_heartbeat(peer, Sign::Request { round: self.round });
+        }
         self.liveness.meet(&self.options.ticks);
         self.session_opened(peer);
         if self.leader() == Some(peer) {
@@ -265,6 +269,9 @@ impl Protocol {
             // quorum that would elect it.
             if self.candidacy == Candidacy::Abstains && !(is_happy && ballot == leader) {
                 return;
+            }
+            if round == self.round && leader <= self.role.promise {
+                self.supporters.insert(peer);
             }
         }
         let message = object::sign_to_object(sign, peer, self.own, &self.configuration);

@@ -21,11 +21,12 @@ impl Protocol {
             return;
         }
         let needs = self.log.lock().present_cycle();
-        let (is_in_vain, is_silent) = (self.cannot_win_election(), self.withholds_heartbeats());
+        let is_in_vain = self.cannot_win_election();
         for message in outgoing {
             let outgoing = from_object(message, &self.configuration);
             if let Some((_, Outgoing::Sign(Sign::Request { round }))) = outgoing {
                 self.round = round;
+                self.supporters.clear();
             }
             match outgoing {
                 // A Prepare would make its recipient treat this replica as leader again.
@@ -34,22 +35,28 @@ impl Protocol {
                 Some((peer, Outgoing::Ordered(Message::Prepare { ballot, .. })))
                     if self.sessions.get(peer).is_some_and(|session| session.has_waiting_promise(ballot)) => {}
                 Some((peer, Outgoing::Ordered(message))) => self.send_after(peer, message, needs),
-                Some((peer, Outgoing::Sign(mut sign))) if !is_silent => {
-                    // OmniPaxos reports a ballot taken outside an election only from its next round on. Until then, the
-                    // followers would conclude that they have no leader.
-                    let ballot = self.role.promise;
-                    if let Sign::Reply { round, leader, .. } = sign
-                        && self.role.leads
-                        && leader < ballot
-                    {
-                        sign = Sign::Reply { round, ballot, leader: ballot, is_happy: true };
-                    }
-                    let heartbeat = Heartbeat { configuration: self.configuration.id(), sign };
-                    self.effects.push(Effect::SendHeartbeat { peer, heartbeat });
-                }
-                Some((_, Outgoing::Sign(_))) | None => {}
+                Some((peer, Outgoing::Sign(sign))) => self.send_heartbeat(peer, sign),
+                None => {}
             }
         }
+    }
+
+    pub(super) fn send_heartbeat(&mut self, peer: ReplicaId, mut sign: Sign) {
+        if self.withholds_heartbeats() {
+            return;
+        }
+        // OmniPaxos replies with what it knew when its last round ended. If a leader has taken its ballot or reached a
+        // quorum since then, such a reply would make its followers elect another.
+        let ballot = self.role.promise;
+        let has_quorum = self.supporters.len() + 1 >= self.configuration.majority();
+        if let Sign::Reply { round, leader, .. } = sign
+            && self.role.leads
+            && (leader < ballot || leader == ballot && has_quorum)
+        {
+            sign = Sign::Reply { round, ballot, leader: ballot, is_happy: true };
+        }
+        let heartbeat = Heartbeat { configuration: self.configuration.id(), sign };
+        self.effects.push(Effect::SendHeartbeat { peer, heartbeat });
     }
 
     fn withholds_heartbeats(&self) -> bool {

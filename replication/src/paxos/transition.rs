@@ -139,6 +139,10 @@ impl Protocol {
 
     /// Tries to become leader immediately, without waiting for an election.
     pub fn campaign(&mut self) {
+        if self.role.promise == Ballot::NONE {
+            // Skip the ballot number that all members start with, or one with a higher id would win the next round.
+            self.with_object(Object::try_become_leader);
+        }
         self.with_object(Object::try_become_leader);
     }
 }

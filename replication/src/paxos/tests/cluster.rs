@@ -60,6 +60,14 @@ pub(super) fn configuration(members: usize) -> Configuration {
 
 impl Cluster {
     pub(super) fn new(members: usize, options: Options) -> Cluster {
+        let mut cluster = Cluster::disconnected(members, options);
+        cluster.connect_all();
+        cluster.settle(&(0..members).collect::<Vec<_>>());
+        cluster
+    }
+
+    /// Creates a cluster whose members have no sessions yet.
+    pub(super) fn disconnected(members: usize, options: Options) -> Cluster {
         let member = |index| Member {
             protocol: Protocol::start(
                 replica(index),
@@ -73,19 +81,21 @@ impl Cluster {
             effects: Vec::new(),
             stored: 0,
         };
-        let mut cluster = Cluster {
+        Cluster {
             members: (0..members).map(member).collect(),
             options,
             session: 0,
             wires: BTreeMap::new(),
             beats: VecDeque::new(),
             broken: None,
-        };
-        for a in 0..members {
-            (a + 1..members).for_each(|b| cluster.connect(a, b));
         }
-        cluster.settle(&(0..members).collect::<Vec<_>>());
-        cluster
+    }
+
+    pub(super) fn connect_all(&mut self) {
+        for a in 0..self.len() {
+            (a + 1..self.len()).for_each(|b| self.connect(a, b));
+        }
+        self.pass_heartbeats(&(0..self.len()).collect::<Vec<_>>());
     }
 
     /// Creates a cluster with one rule disabled.
@@ -216,6 +226,11 @@ impl Cluster {
     /// Ticks these members and delivers their heartbeats.
     pub(super) fn tick(&mut self, who: &[usize]) {
         who.iter().for_each(|index| self.event(*index, Event::Tick));
+        self.pass_heartbeats(who);
+    }
+
+    /// Delivers the heartbeats among these members, and drops all others.
+    fn pass_heartbeats(&mut self, who: &[usize]) {
         while let Some((from, to, heartbeat)) = self.beats.pop_front() {
             if who.contains(&from) && who.contains(&to) && !self.is_broken(from, to) {
                 self.event(to, Event::HeartbeatReceived { peer: replica(from), heartbeat });

@@ -56,6 +56,64 @@ fn follower_does_not_preempt_new_leader() {
     }
 }
 
+/// Lets each member run alone for some ticks, so that its heartbeats are lost and its rounds end at its own time.
+fn run_apart(cluster: &mut Cluster, ticks: [usize; 3]) {
+    for index in ALL {
+        cluster.live(ticks[index], &[index]);
+    }
+}
+
+/// Returns combinations of ticks that put each member anywhere in its first or second round.
+fn offsets() -> impl Iterator<Item = [usize; 3]> {
+    const TICKS: [usize; 6] = [1, 5, 9, 10, 14, 19];
+    TICKS.into_iter().flat_map(|a| TICKS.into_iter().flat_map(move |b| TICKS.map(|c| [a, b, c])))
+}
+
+/// Waits until a member leads, and returns whether it then keeps its ballot while only `survivors` run.
+fn keeps_lead(cluster: &mut Cluster, leader: usize, survivors: &[usize]) -> bool {
+    cluster.settle(&ALL);
+    assert!((0..100).any(|_| cluster.live(1, &ALL) == Some(leader)));
+    let ballot = cluster.promise(leader);
+    cluster.live(50, survivors) == Some(leader) && cluster.promise(leader) == ballot
+}
+
+/// The founder with the highest number wins the first round.
+#[test]
+fn first_leader_is_not_deposed() {
+    for ticks in offsets() {
+        for survivors in [&ALL[..], &[0, 2], &[1, 2]] {
+            let mut cluster = Cluster::disconnected(3, Options::default());
+            run_apart(&mut cluster, ticks);
+            cluster.connect_all();
+            assert!(keeps_lead(&mut cluster, 2, survivors), "{ticks:?}, {survivors:?}");
+        }
+    }
+}
+
+#[test]
+fn leader_that_regains_its_quorum_is_not_deposed() {
+    for ticks in offsets() {
+        for survivors in [&ALL[..], &[0, 2], &[1, 2]] {
+            let mut cluster = Cluster::new(3, Options::default());
+            assert_eq!(cluster.live(30, &ALL), Some(2));
+            run_apart(&mut cluster, ticks.map(|ticks| 30 + ticks));
+            cluster.connect_all();
+            assert!(keeps_lead(&mut cluster, 2, survivors), "{ticks:?}, {survivors:?}");
+        }
+    }
+}
+
+/// The previous leader campaigns as soon as a new configuration starts.
+#[test]
+fn first_candidate_of_a_configuration_is_not_deposed() {
+    for leader in ALL {
+        let mut cluster = Cluster::new(3, Options::default());
+        cluster.protocol(leader).campaign();
+        cluster.take(leader);
+        assert!(keeps_lead(&mut cluster, leader, &ALL), "{leader}");
+    }
+}
+
 /// Creates five replicas: 0 leads, and only 2 has received the Prepare of candidate 1.
 fn heard_by_one(rules: Rules) -> Cluster {
     let mut cluster = Cluster::new(5, Options { rules, ..Options::default() });

@@ -354,21 +354,6 @@ impl Cluster {
         agreed().unwrap_or_else(|| self.leader_of(replicas))
     }
 
-    /// Waits until the leader has stayed the same for a second. Even an idle new cluster sometimes elects again, about
-    /// one heartbeat round after its first election.
-    ///
-    /// # Panics
-    /// Panics on timeout.
-    pub fn wait_for_stable_leader(&self) {
-        let changes = || REPLICAS.map(|replica| self.info(replica, "leader_changes"));
-        let is_stable = || {
-            let before = (self.leader(), changes());
-            std::thread::sleep(Duration::from_secs(1));
-            (self.leader(), changes()) == before
-        };
-        wait_until("a stable leader", is_stable, || self.tell(changes()));
-    }
-
     /// Returns a follower.
     ///
     /// # Panics

@@ -143,7 +143,6 @@ fn solo_large_script_causes_no_election_and_fails_no_writer() {
     let _watchdog = Watchdog::minutes(10, "solo_large_script_causes_no_election_and_fails_no_writer");
     let cluster = Cluster::start(&[]);
     cluster.assert_states_equal();
-    cluster.wait_for_stable_leader();
     let elections = || REPLICAS.map(|replica| cluster.server(replica).info("leader_changes"));
     let before = elections();
     let (progress, must_stop) = (&Progress::default(), &AtomicBool::new(false));
@@ -190,7 +189,6 @@ fn wait_for_first_record(server: &Server, text: &str) {
 fn solo_replica_killed_while_it_applies_a_large_script_has_all_or_none() {
     let _watchdog = Watchdog::minutes(10, "solo_replica_killed_while_it_applies_a_large_script_has_all_or_none");
     let mut cluster = Cluster::start(&[]);
-    cluster.wait_for_stable_leader();
     let (mut caller, victim) = (cluster.wire(cluster.leader()), cluster.follower());
     send_script(&mut caller, SET_MANY, &["first"]);
     wait_for_first_record(cluster.server(victim), "first");

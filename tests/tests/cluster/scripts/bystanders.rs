@@ -25,7 +25,6 @@ fn solo_long_script_fails_no_other_client() {
     let options = ["--request-timeout-ms", "2000", "--metrics-listen", "127.0.0.1:0"];
     let cluster = Cluster::start_with_sentinels(&[SMALL, &options].concat());
     cluster.assert_states_equal();
-    cluster.wait_for_stable_leader();
     let leader = cluster.server(cluster.leader());
     let health = || {
         REPLICAS.map(|replica| {

@@ -118,7 +118,6 @@ fn solo_endless_script_causes_no_election() {
     let _watchdog = Watchdog::minutes(5, "solo_endless_script_causes_no_election");
     let cluster = Cluster::start(&[SMALL, PATIENT, &["--script-timeout-ms", "2000"]].concat());
     cluster.assert_states_equal();
-    cluster.wait_for_stable_leader();
     let changes = || REPLICAS.map(|replica| cluster.server(replica).info("leader_changes"));
     let (before, mut wire) = (changes(), cluster.wire(cluster.follower()));
     wire.send(&request(&[b"EVAL", b"redis.call('SET', 'k', 'v') while true do end", b"0"]).repeat(2));
@@ -146,7 +145,6 @@ fn solo_follower_kills_an_endless_script_while_writers_wait() {
     let _watchdog = Watchdog::minutes(5, "solo_follower_kills_an_endless_script_while_writers_wait");
     let cluster = Cluster::start(SMALL);
     cluster.assert_states_equal();
-    cluster.wait_for_stable_leader();
     let changes = || REPLICAS.map(|replica| cluster.server(replica).info("leader_changes"));
     let (before, leader) = (changes(), cluster.leader());
     let followers = others(leader);

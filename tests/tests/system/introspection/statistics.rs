@@ -38,7 +38,6 @@ fn times(server: &Server, command: &str) -> (f64, f64) {
 fn slow_script_is_not_displaced_by_the_requests_that_it_delays() {
     let _watchdog = Watchdog::minutes(5, "slow_script_is_not_displaced_by_the_requests_that_it_delays");
     let cluster = Cluster::start(&[]);
-    cluster.wait_for_stable_leader();
     let server = cluster.server(cluster.follower());
     let mut wire = server.wire();
     wire.exchange("CLIENT SETNAME ann; CONFIG SET slowlog-log-slower-than 300000", "+OK; +OK");
@@ -89,7 +88,6 @@ fn show_scripts_counts_calls_and_aborts_and_includes_a_running_script() {
 fn slow_log_has_the_own_time_of_reads_writes_and_ranges() {
     let _watchdog = Watchdog::minutes(5, "slow_log_has_the_own_time_of_reads_writes_and_ranges");
     let (cluster, standalone) = (Cluster::start(&["--workers", "2"]), Server::start(&["--workers", "1"]));
-    cluster.wait_for_stable_leader();
     for server in [cluster.server(cluster.follower()), &standalone] {
         let mut wire = server.wire();
         wire.insist_on(&format!("SADD set {}", Vec::from_iter((0..10_000).map(|number| number.to_string())).join(" ")));

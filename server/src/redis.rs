@@ -62,6 +62,6 @@ pub fn parse(arguments: Arguments) -> Result<Request, RequestError> {
 pub(crate) fn redis_version(version: ClusterVersion) -> &'static str {
     match version {
         ClusterVersion::V6 => "7.0.0",
-        ClusterVersion::V7 => "7.2.0",
+        ClusterVersion::V7 | ClusterVersion::V8 => "7.2.0",
     }
 }

@@ -19,13 +19,15 @@ pub enum ClusterVersion {
     V6 = 6,
     /// The version of release 0.4.0.
     V7 = 7,
+    /// The version of release 0.5.0.
+    V8 = 8,
 }
 
 impl ClusterVersion {
     /// The version of the previous release.
     pub const OLDEST: ClusterVersion = ClusterVersion::V6;
     /// The version of a new cluster, and of one whose upgrade is finalized.
-    pub const NEWEST: ClusterVersion = ClusterVersion::V7;
+    pub const NEWEST: ClusterVersion = ClusterVersion::V8;
 
     /// Checks that a cluster at this version can execute a command that needs the version `needed`.
     ///
@@ -51,6 +53,7 @@ impl TryFrom<u16> for ClusterVersion {
             ..6 => Err(UnsupportedVersion::Older),
             6 => Ok(ClusterVersion::V6),
             7 => Ok(ClusterVersion::V7),
+            8 => Ok(ClusterVersion::V8),
             _ => Err(UnsupportedVersion::Newer(number)),
         }
     }

@@ -1,4 +1,4 @@
-# Adds jobs from within a Sidekiq 6 process, and counts their runs in its memory. Run it with `sidekiq --require`.
+# Adds jobs from within a Sidekiq 7 process, and counts their runs in its memory. Run it with `sidekiq --require`.
 #
 #   SENTINELS=HOST:PORT,...     the sentinels
 #   ALIAS=HOST:PORT=HOST:PORT   connect to the second address when the sentinels name the first
@@ -19,7 +19,7 @@ RUNS = Thread::Queue.new
 PERMITS = Thread::Queue.new
 
 class CountedJob
-  include Sidekiq::Worker
+  include Sidekiq::Job
 
   def perform(number)
     RUNS << number
@@ -29,18 +29,18 @@ end
 
 def node(address)
   host, port = address.split(":")
-  { host: host, port: port }
+  { host: host, port: Integer(port) }
 end
 
 # Sentinels know Valkey's first primary by its proxy's address. Clients bypass the proxy, as they do with Skink.
 module AddressAlias
-  def resolve
+  def resolve_master
     named, actual = ENV.fetch("ALIAS").split("=").map { |address| node(address) }
     primary = super
-    primary == named ? actual : primary
+    named == { host: primary.host, port: primary.port } ? RedisClient::Config.new(**actual, **@client_config) : primary
   end
 end
-Redis::Client::Connector::Sentinel.prepend(AddressAlias)
+RedisClient::SentinelConfig.prepend(AddressAlias)
 
 def now
   Process.clock_gettime(Process::CLOCK_MONOTONIC)
@@ -52,7 +52,7 @@ end
 
 def retrying
   yield
-rescue Redis::BaseError, ConnectionPool::TimeoutError => error
+rescue RedisClient::Error, ConnectionPool::TimeoutError => error
   report("error", error.message[/.*/])
   sleep 0.05
   retry
@@ -97,7 +97,6 @@ end
 
 $stdout.sync = true
 Thread.abort_on_exception = true
-Redis.silence_deprecations = true
 Sidekiq.configure_server do |config|
   sentinels = ENV.fetch("SENTINELS").split(",").map { |address| node(address) }
   config.logger.level = Logger::FATAL

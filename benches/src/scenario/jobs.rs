@@ -75,12 +75,13 @@ impl Fault {
     }
 }
 
-/// Describes the versions of Sidekiq, its Redis client and Ruby. Fails unless Sidekiq 6 is installed.
+/// Describes the versions of Sidekiq, its Redis client and Ruby. Fails unless Sidekiq 7 is installed.
 pub fn sidekiq_versions() -> Result<String> {
-    let versions = r#"puts "Sidekiq #{Sidekiq::VERSION} with redis-rb #{Redis::VERSION} on Ruby #{RUBY_VERSION}""#;
+    let versions =
+        r#"puts "Sidekiq #{Sidekiq::VERSION} with redis-client #{RedisClient::VERSION} on Ruby #{RUBY_VERSION}""#;
     machine::output("ruby", &["-r", "sidekiq", "-e", versions])
-        .filter(|versions| versions.starts_with("Sidekiq 6."))
-        .ok_or_else(|| "Sidekiq 6 is not installed".into())
+        .filter(|versions| versions.starts_with("Sidekiq 7."))
+        .ok_or_else(|| "Sidekiq 7 is not installed".into())
 }
 
 /// Installs the pinned BullMQ unless it is present, and describes the versions. Fails without Node or npm.

@@ -7,14 +7,18 @@ class AtomicEnqueuer
     end
   LUA
 
+  def initialize(config)
+    @config = config
+  end
+
   def enqueue_jobs(sets = %w[retry schedule])
-    Sidekiq.redis do |redis|
+    @config.redis do |redis|
       sets.each do |set|
-        while !@terminated && (entry = redis.zrangebyscore(set, "-inf", Time.now.to_f, limit: [0, 1]).first)
+        while !@terminated && (entry = redis.call("ZRANGE", set, "-inf", Time.now.to_f, "BYSCORE", "LIMIT", 0, 1).first)
           # Edit the job here, because Lua's cjson would round large integers.
           job = { "queue" => "default" }.merge(Sidekiq.load_json(entry), "enqueued_at" => Time.now.to_f)
           queue = job["queue"]
-          redis.eval(MOVE, [set, "queues", "queue:#{queue}"], [entry, queue, Sidekiq.dump_json(job)])
+          redis.call("EVAL", MOVE, 3, set, "queues", "queue:#{queue}", entry, queue, Sidekiq.dump_json(job))
         end
       end
     end

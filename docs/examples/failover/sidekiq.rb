@@ -6,5 +6,5 @@ redis = { url: "redis://skink", sentinels: sentinels, role: :master }
 Sidekiq.configure_client { |config| config.redis = redis }
 Sidekiq.configure_server do |config|
   config.redis = redis
-  config.options[:scheduled_enq] = AtomicEnqueuer
+  config[:scheduled_enq] = AtomicEnqueuer
 end

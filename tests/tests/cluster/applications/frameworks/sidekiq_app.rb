@@ -3,11 +3,8 @@
 require "sidekiq"
 require "sidekiq/api"
 
-# Sidekiq 6.4 uses calls that its Redis client has deprecated.
-Redis.silence_deprecations = true if defined?(Redis)
-
 class Flaky
-  include Sidekiq::Worker
+  include Sidekiq::Job
   sidekiq_retry_in { 1 }
 
   def perform(name, failures)

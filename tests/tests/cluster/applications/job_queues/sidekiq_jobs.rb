@@ -4,13 +4,12 @@ require "sidekiq"
 Sidekiq.logger.level = :error
 require "./sidekiq"
 
-# Sidekiq 6.4 uses calls that its Redis client has deprecated.
-Redis.silence_deprecations = true
-Sidekiq.redis = { url: ENV["REDIS_URL"] } if ENV["REDIS_URL"]
-Sidekiq.options[:poll_interval_average] = 0.5
+# Assigning connection settings merges them, so the guide's sentinels would stay. Without any, Sidekiq uses REDIS_URL.
+Sidekiq.default_configuration.instance_variable_get(:@redis_config).clear if ENV["REDIS_URL"]
+Sidekiq.default_configuration[:poll_interval_average] = 0.5
 
 class Record
-  include Sidekiq::Worker
+  include Sidekiq::Job
 
   def perform(name, seconds)
     File.write("Sidekiq.runs", "#{name}\n", mode: "a")
@@ -28,7 +27,7 @@ unless Sidekiq.server?
     Sidekiq::Client.push_bulk("class" => Record, "args" => jobs.take(45))
     Sidekiq::Client.push_bulk("class" => Record, "args" => jobs.drop(45), "at" => Time.now.to_f)
     print jobs.map { |name, _| "#{name}\n" }.join
-  rescue Redis::BaseError => error
+  rescue RedisClient::Error => error
     warn error.inspect
     sleep 0.2
   end

@@ -1,9 +1,9 @@
 //! The cluster version: which commands, records, files and messages the replicas may use.
 //!
-//! The version is part of the replicated state. A release supports its own version and that of the previous release. At
-//! the older one it writes exactly what the previous release writes, so the two can run side by side and open each
-//! other's directories. [`Action::Finalize`](super::Action::Finalize) raises the version for good. That command
-//! conflicts with all others, so every replica changes its version at the same point of the log.
+//! The version is part of the replicated state. At an older version, a release writes exactly what the release of that
+//! version writes, so the two can run side by side and open each other's directories.
+//! [`Action::Finalize`](super::Action::Finalize) raises the version for good. That command conflicts with all others,
+//! so every replica changes its version at the same point of the log.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -24,7 +24,7 @@ pub enum ClusterVersion {
 }
 
 impl ClusterVersion {
-    /// The version of the previous release.
+    /// The oldest version that this release can run at.
     pub const OLDEST: ClusterVersion = ClusterVersion::V6;
     /// The version of a new cluster, and of one whose upgrade is finalized.
     pub const NEWEST: ClusterVersion = ClusterVersion::V8;

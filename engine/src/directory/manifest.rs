@@ -25,7 +25,10 @@ const MAX_LEN: u64 = 16 << 20;
 /// The most parts of its archive that a backup's manifest lists. At 38 bytes each, they fill under half of [`MAX_LEN`].
 const MAX_PARTS: usize = 200_000;
 /// The newest format version: a [`Manifest`], each segment's counts per space, and the replicated settings.
-pub(crate) const VERSION: u32 = 5;
+pub(crate) const VERSION: u32 = 6;
+/// The format that is written at cluster version 7, with the same fields. Each cluster version needs its own number,
+/// because a release takes an unknown cluster version in a known format for corruption.
+const VERSION_AT_7: u32 = 5;
 /// The format that is written at cluster version 6, which it does not state.
 const VERSION_WITHOUT_CLUSTER_VERSION: u32 = 4;
 /// The oldest format that is read. It has no counts per space either, and all its keys are in space 0.
@@ -121,7 +124,8 @@ impl Manifest {
         let spaces: Vec<&SpaceCounts> = self.segments.iter().map(|cut| &cut.totals.spaces).collect();
         match self.settings.version {
             ClusterVersion::V6 => page::encode_version(MAGIC, VERSION_WITHOUT_CLUSTER_VERSION, &(self, spaces, tail)),
-            _ => page::encode_version(MAGIC, VERSION, &(self, spaces, self.settings, tail)),
+            ClusterVersion::V7 => page::encode_version(MAGIC, VERSION_AT_7, &(self, spaces, self.settings, tail)),
+            ClusterVersion::V8 => page::encode_version(MAGIC, VERSION, &(self, spaces, self.settings, tail)),
         }
     }
 
@@ -178,6 +182,7 @@ impl Manifest {
                 let ((manifest, spaces, tail), padding) = page::decode_version(MAGIC, format, bytes)?;
                 ((manifest, spaces, Settings::default(), tail), padding)
             }
+            Some(format @ VERSION_AT_7) => page::decode_version(MAGIC, format, bytes)?,
             _ => page::decode_version(MAGIC, VERSION, bytes)?,
         };
         if padding.iter().any(|&byte| byte != 0) {
@@ -238,7 +243,7 @@ mod tests {
 
     #[test]
     fn list_of_parts_is_optional_and_follows_the_fields() {
-        for version in [ClusterVersion::V6, ClusterVersion::V7] {
+        for version in [ClusterVersion::V6, ClusterVersion::V7, ClusterVersion::V8] {
             check_list_of_parts(Manifest { settings: Settings::at(version), ..manifest(2, Vec::new()) });
         }
     }

@@ -32,8 +32,6 @@ const BLOCK: usize = 4096;
 const DIRECTORY: &str = "version-4/directory";
 /// Written by 0.2.0, with the same keys in database 0 and no others.
 const DIRECTORY_WITHOUT_SPACES: &str = "version-3/directory";
-/// The files of [`DIRECTORY`] that change when its upgrade is finalized and it takes another checkpoint.
-const FINALIZED: &str = "version-5/directory";
 const LOG: &str = "version-1/log";
 const TIME_MS: u64 = 1_700_000_000_000;
 const OPTIONS: EngineOptions = EngineOptions {
@@ -252,10 +250,16 @@ fn written_directory_matches_fixture() {
 }
 
 #[test]
-fn files_written_at_version_7_match_fixture_and_are_readable() {
+fn files_written_at_later_versions_match_fixtures_and_are_readable() {
+    check_finalized(ClusterVersion::V7, "version-5/directory");
+    check_finalized(ClusterVersion::V8, "version-6/directory");
+}
+
+/// Checks the files of [`DIRECTORY`] that change when it is raised to `version` and takes another checkpoint.
+fn check_finalized(version: ClusterVersion, fixture: &str) {
     let (environment, disk) = environment();
     put_directory(&disk, DIRECTORY);
-    let settings = Settings { version: ClusterVersion::V7, notifications: "Egx".parse().unwrap() };
+    let settings = Settings { version, notifications: "Egx".parse().unwrap() };
     let (engine, opened) = Engine::open(environment.clone(), root(), OPTIONS).unwrap();
     engine.record_version(settings.version).unwrap();
     let actions = [Action::Finalize(settings.version), Action::SetNotifications(settings.notifications)];
@@ -264,7 +268,7 @@ fn files_written_at_version_7_match_fixture_and_are_readable() {
         engine.cut(Instance::new(74).unwrap(), TIME_MS + 74, opened.writer.end(), PROXIES.to_vec(), ORDERING.to_vec());
     engine.checkpoint(&cut, true).unwrap();
     let changed = ["FORMAT", "checkpoints/0000000000000074/MANIFEST"].map(Path::new);
-    expect_fixtures(FINALIZED, &files_of(&disk, root(), |name| changed.contains(&name)));
+    expect_fixtures(fixture, &files_of(&disk, root(), |name| changed.contains(&name)));
     drop((engine, opened, cut));
     let (engine, _) = Engine::open(environment, root(), OPTIONS).unwrap();
     assert_eq!((engine.format().version, engine.settings(), engine.key_count()), (settings.version, settings, 67));
@@ -283,7 +287,7 @@ fn older_manifest_version_is_refused() {
         *crc = crc32fast::hash(checked).to_le_bytes();
         disk.open(&path, Open::ReadWrite).unwrap().write_all_at(&bytes, 0).unwrap();
         let refusal = Engine::open(environment, root(), OPTIONS).err().unwrap().to_string();
-        let expected = format!("older version of skink: it has format version {version}, this program reads version 5");
+        let expected = format!("older version of skink: it has format version {version}, this program reads version 6");
         assert!(refusal.contains(&expected), "{refusal}");
     }
 }

@@ -144,16 +144,17 @@ impl Found {
     }
 }
 
-/// Implements the encoding of a type that may hold a [`Founding`]. Format `$new` appends the founding's cluster version
-/// to format `$old`, which stands for cluster version 6.
+/// Implements the encoding of a type that may hold a [`Founding`]. It has a format number for each cluster version,
+/// so that an older release reports a newer format. All but the first append the founding's cluster version.
 macro_rules! coded {
-    ($($name:ident: $what:literal, $old:literal, $new:literal),*) => {
+    ($($name:ident: $what:literal, $v6:literal, $v7:literal, $v8:literal),*) => {
         $(impl $name {
             /// Encodes the value as a format version byte followed by postcard.
             pub fn encode(&self) -> Vec<u8> {
                 match self.founding.as_ref().map(|founding| founding.version) {
-                    None | Some(ClusterVersion::V6) => extend(vec![$old], self),
-                    Some(version) => extend(vec![$new], &(self, version)),
+                    None | Some(ClusterVersion::V6) => extend(vec![$v6], self),
+                    Some(version @ ClusterVersion::V7) => extend(vec![$v7], &(self, version)),
+                    Some(version @ ClusterVersion::V8) => extend(vec![$v8], &(self, version)),
                 }
             }
 
@@ -163,10 +164,10 @@ macro_rules! coded {
             /// The bytes are malformed or have an unsupported version.
             pub fn decode(bytes: &[u8]) -> Result<$name, String> {
                 let (mut value, version): ($name, _) = match bytes.split_first() {
-                    Some(($old, body)) => (decode_body($what, body)?, ClusterVersion::V6),
-                    Some(($new, body)) => decode_body($what, body)?,
+                    Some(($v6, body)) => (decode_body($what, body)?, ClusterVersion::V6),
+                    Some(($v7 | $v8, body)) => decode_body($what, body)?,
                     Some((format, _)) => {
-                        return Err(format!("{} has version {format}, this program reads version {}", $what, $new));
+                        return Err(format!("{} has version {format}, this program reads version {}", $what, $v8));
                     }
                     None => return Err(format!("{} is empty", $what)),
                 };
@@ -179,7 +180,7 @@ macro_rules! coded {
     };
 }
 
-coded!(Label: "a label", 3, 4, Announcement: "an announcement", 6, 7);
+coded!(Label: "a label", 3, 4, 5, Announcement: "an announcement", 6, 7, 8);
 
 fn decode_body<'a, T: Deserialize<'a>>(what: &str, body: &'a [u8]) -> Result<T, String> {
     match postcard::take_from_bytes(body) {
@@ -237,9 +238,9 @@ impl Bootstrap {
         Bootstrap { wish: restored.wish, restored: Some(restored), version: ClusterVersion::OLDEST, ..self }
     }
 
-    /// Records that a member runs the previous release, so that the cluster must start at that release's version.
-    pub fn note_previous_release(&mut self) {
-        self.version = ClusterVersion::OLDEST;
+    /// Records the newest version that a member supports. The cluster starts at no later one.
+    pub fn limit_version(&mut self, supported: ClusterVersion) {
+        self.version = self.version.min(supported);
     }
 
     /// Returns the announcement to send to peers.
@@ -397,12 +398,11 @@ mod tests {
 
     #[test]
     fn cluster_is_founded_at_newest_version_that_all_members_support() {
-        for (version, format) in [(ClusterVersion::V6, 6), (ClusterVersion::V7, 7)] {
+        for (version, format) in [(ClusterVersion::V6, 6), (ClusterVersion::V7, 7), (ClusterVersion::V8, 8)] {
             let mut first = formation(1, 11, &[1, 2]);
             let mut second = formation(2, 22, &[1, 2]);
-            if version == ClusterVersion::V6 {
-                first.note_previous_release();
-            }
+            first.limit_version(version);
+            first.limit_version(ClusterVersion::NEWEST);
             let found = first.heard(replica(2), &second.announcement()).unwrap().unwrap();
             let bytes = formed(&found.founding, &first).encode();
             assert_eq!(bytes[0], format);
@@ -503,7 +503,7 @@ mod tests {
             log_file_len: None,
         };
         let old = [1, 2, 9, 1, 1, 7, 8, 4, 172, 2, 1, 2, 172, 2, 1];
-        assert_eq!(Label::decode(&old).unwrap_err(), "a label has version 1, this program reads version 4");
+        assert_eq!(Label::decode(&old).unwrap_err(), "a label has version 1, this program reads version 5");
         let tail = [1, 2, 2, 2, 3, 5, 1, 3, 3, b'c', b':', b'1'];
         let newest = Label { log_file_len: Some(9), ..label(Some(joined)) };
         assert_eq!(newest.encode(), [&[3], &old[1..], &tail, &[1, 9]].concat());
@@ -511,17 +511,22 @@ mod tests {
     }
 
     #[test]
-    fn label_and_announcement_of_version_7_keep_their_encoding() {
+    fn labels_and_announcements_keep_their_encoding() {
+        check_encoding(ClusterVersion::V7, 4, 7);
+        check_encoding(ClusterVersion::V8, 5, 8);
+    }
+
+    fn check_encoding(version: ClusterVersion, label_format: u8, announcement_format: u8) {
         let founding = Some(Founding {
             cluster: 6,
             seed: 8,
             segments: 4,
             max_value_len: 300,
             disks: vec![(replica(2), 9)],
-            version: ClusterVersion::V7,
+            version,
         });
         let announcement = Announcement { founding: founding.clone(), ..formation(2, 9, &[1, 2]).announcement() };
-        let bytes = [7, 2, 1, 2, 9, 1, 6, 8, 4, 172, 2, 1, 2, 9, 0, 0, 0, 0, 0, 7];
+        let bytes = [announcement_format, 2, 1, 2, 9, 1, 6, 8, 4, 172, 2, 1, 2, 9, 0, 0, 0, 0, 0, version as u8];
         assert_eq!(announcement.encode(), bytes);
         assert_eq!(Announcement::decode(&bytes), Ok(announcement));
         let label = Label {
@@ -533,7 +538,7 @@ mod tests {
             joined: None,
             log_file_len: None,
         };
-        let bytes = [4, 2, 9, 1, 1, 6, 8, 4, 172, 2, 1, 2, 9, 1, 0, 0, 7];
+        let bytes = [label_format, 2, 9, 1, 1, 6, 8, 4, 172, 2, 1, 2, 9, 1, 0, 0, version as u8];
         assert_eq!(label.encode(), bytes);
         assert_eq!(Label::decode(&bytes), Ok(label));
     }

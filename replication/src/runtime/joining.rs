@@ -311,8 +311,10 @@ fn form(
         for event in events.drain(..) {
             match event {
                 TransportEvent::Discovered { peer, blob, is_outgoing, version } => {
-                    if !version.supports(ClusterVersion::NEWEST) && cluster.peers.contains_key(&peer) {
-                        formation.note_previous_release();
+                    if cluster.peers.contains_key(&peer)
+                        && let Ok(supported) = ClusterVersion::try_from(u16::from(version.get()))
+                    {
+                        formation.limit_version(supported);
                     }
                     if is_outgoing && !announcement.reached.contains(&peer) {
                         announcement.reached.push(peer);

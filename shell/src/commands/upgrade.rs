@@ -40,8 +40,10 @@ pub fn run(arguments: &UpgradeArguments) -> Result<ExitCode, UpgradeError> {
     arguments.connection.connect.reject_database()?;
     let connector = arguments.connection.connector()?;
     let mut client = connector.connect(Timeouts::default())?;
+    let mut begins_redelivery = false;
     if arguments.finalize {
         client = find_upgraded_server(&connector, client)?;
+        begins_redelivery = ask(&mut client)?.cluster_version() < ClusterVersion::V7.into();
         match client.request(&[b"UPGRADE", b"FINALIZE"]) {
             Err(error) => return Err(UpgradeError::Uncertain(error.to_string())),
             Ok(Reply::Error(text)) if text.starts_with("UNCERTAIN") => return Err(UpgradeError::Uncertain(text)),
@@ -56,7 +58,7 @@ pub fn run(arguments: &UpgradeArguments) -> Result<ExitCode, UpgradeError> {
         return Ok(report::output(&text));
     }
     let mut text = format!("cluster version {version}: the upgrade is finalized\n");
-    if arguments.finalize {
+    if begins_redelivery {
         text += &describe_redelivery(&mut client);
     }
     Ok(report::output(&text))

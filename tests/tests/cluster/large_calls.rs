@@ -35,7 +35,7 @@ fn send_script(wire: &mut Wire, source: &str, arguments: &[&str]) {
 }
 
 /// Sends a transaction of `thousands` times 1,000 increments, and returns the [words](Wire::words) of its result.
-pub fn increment_in_transaction(wire: &mut Wire, thousands: usize) -> String {
+fn increment_in_transaction(wire: &mut Wire, thousands: usize) -> String {
     wire.exchange("MULTI", "+OK");
     for _ in 0..thousands {
         wire.send(&pipeline(&["INCR count"; 1000]));

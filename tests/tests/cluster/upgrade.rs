@@ -1,4 +1,4 @@
-//! The rolling upgrade from 0.3.0, which has cluster version 6: the way there, the way back, and finalization.
+//! The rolling upgrade from 0.4.0, which has cluster version 7: the way there, the way back, and finalization.
 
 mod directories;
 mod mixed;
@@ -26,11 +26,11 @@ fn finalize(server: &Server) {
     // A member that has stalled for half a second counts as unreachable.
     let is_finalized = || {
         let Ended { code, text } = try_finalize(server);
-        assert!(text.contains(if code == Some(0) { "cluster version 7" } else { "is unreachable" }), "{text}");
+        assert!(text.contains(if code == Some(0) { "cluster version 8" } else { "is unreachable" }), "{text}");
         code == Some(0)
     };
     wait_until("finalization", is_finalized, || try_finalize(server).text);
-    assert_eq!(version(server), 7);
+    assert_eq!(version(server), 8);
 }
 
 /// Returns the cluster version of a server of this release, once it has executed all that was acknowledged.
@@ -110,5 +110,5 @@ fn assert_no_way_back(server: &mut Server) {
     assert!(refusal.status.code() == Some(2) && refusal.text.contains("newer version of skink"), "{refusal:?}");
     assert!(files(server.data()) == before);
     restart_as(server, Release::Current);
-    assert_eq!(version(server), 7);
+    assert_eq!(version(server), 8);
 }

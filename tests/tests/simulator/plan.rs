@@ -119,7 +119,11 @@ impl Plan {
             // A flush deletes jobs, and runs with collections are the slowest already.
             queues: seed % 29 % 2 == 1 && is_usual && !flushes && !collections || is_about_jobs,
             retention: (seed % 23 == 2 && is_usual && !loses_syncs).then_some(RETENTION),
-            version: if seed % 7 < 3 && is_usual { ClusterVersion::OLDEST } else { ClusterVersion::NEWEST },
+            version: match seed % 7 {
+                0 if is_usual => ClusterVersion::V6,
+                1 | 2 if is_usual => ClusterVersion::V7,
+                _ => ClusterVersion::NEWEST,
+            },
             gate: if seed % 5 < 2 { Gate::Strict } else { Gate::Eager },
             rules,
             bug,

@@ -197,6 +197,7 @@ fn bitmap() -> Vec<BitmapCommand> {
         destination: "to".into(),
         sources: keys(),
     }));
+    all.push(Action::Finalize(ClusterVersion::V8).into());
     all
 }
 
@@ -217,16 +218,18 @@ fn golden_path(version: ClusterVersion) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/golden/commands/{version}.txt"))
 }
 
-/// Every variant has a sample, so a new one that claims to be of the oldest version fails here.
+/// Every variant has a sample, so a new one that claims to be of a released version fails here.
 #[test]
-fn commands_of_oldest_version_are_exactly_those_of_its_release() {
+fn commands_of_released_versions_are_exactly_those_of_their_releases() {
     let parse = |line: &str| line.split(' ').map(|word| u8::from_str_radix(&word[..2], 16).unwrap()).collect();
-    let golden = fs::read_to_string(golden_path(ClusterVersion::OLDEST)).unwrap();
-    let released: BTreeSet<Vec<u8>> = golden.lines().map(parse).collect();
-    for command in samples() {
-        assert_eq!(command.since() == ClusterVersion::OLDEST, released.contains(&encode(&command)), "{command:?}");
+    for version in [ClusterVersion::V6, ClusterVersion::V7] {
+        let golden = fs::read_to_string(golden_path(version)).unwrap();
+        let released: BTreeSet<Vec<u8>> = golden.lines().map(parse).collect();
+        for command in samples() {
+            assert_eq!(command.since() <= version, released.contains(&encode(&command)), "{command:?}");
+        }
+        assert!(released.is_subset(&samples().iter().map(encode).collect()), "a released command has lost its sample");
     }
-    assert!(released.is_subset(&samples().iter().map(encode).collect()), "a released command has lost its sample");
 }
 
 #[test]

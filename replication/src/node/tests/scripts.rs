@@ -15,7 +15,7 @@ use crate::node::{Channel, Output, Step};
 use crate::paxos::{Ballot, MembershipChange};
 use crate::types::wire::WireVersion;
 use bytes::Bytes;
-use skink_engine::command::{Command, Expiry, Put, PutMode, Reply, StringCommand};
+use skink_engine::command::{ClusterVersion, Command, Expiry, Put, PutMode, Reply, StringCommand};
 use skink_engine::engine::Draft;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -140,7 +140,8 @@ fn deadline_keeps_complete_calls_fails_the_running_one_and_yields_to_writes() {
 fn deadline_is_short_and_counts_writes_twice_until_the_upgrade_is_finalized() {
     for (is_finalized, write_ticks, expected) in [(false, 0, 100), (false, 30, 70), (false, 100, 50), (true, 100, 150)]
     {
-        let mut cluster = if is_finalized { three().0 } else { unfinalized(3, RecoveryMode::Handoff) };
+        let mut cluster =
+            if is_finalized { three().0 } else { unfinalized(ClusterVersion::V6, 3, RecoveryMode::Handoff) };
         let leader = cluster.leader().unwrap();
         cluster.node(leader).core.cx.options.script_timeout = Duration::from_millis(1500);
         let (_, mut round) = begin(&mut cluster, leader, &["n"]);

@@ -7,7 +7,7 @@ use crate::core::options::RecoveryMode;
 use crate::node::Output;
 use crate::paxos::SessionNumber;
 use crate::types::wire::WireVersion;
-use skink_engine::command::ClusterVersion::{self, V6, V7};
+use skink_engine::command::ClusterVersion::{self, V7, V8};
 use skink_engine::command::{Action, DatabaseCommand};
 use skink_engine::directory::Format;
 use skink_engine::engine::{Engine, EngineOptions};
@@ -15,9 +15,9 @@ use skink_engine::position::Instance;
 use std::path::Path;
 use std::sync::Arc;
 
-pub(super) fn unfinalized(members: u8, recovery: RecoveryMode) -> Cluster {
+pub(super) fn unfinalized(version: ClusterVersion, members: u8, recovery: RecoveryMode) -> Cluster {
     let mut cluster = Cluster::on(members, recovery, |environment| {
-        Engine::open(environment.clone(), Path::new("/data"), EngineOptions { version: V6, ..ENGINE }).unwrap();
+        Engine::open(environment.clone(), Path::new("/data"), EngineOptions { version, ..ENGINE }).unwrap();
         Instance::ZERO
     });
     cluster.check_equal(&Vec::from_iter(1..=members));
@@ -47,14 +47,14 @@ fn versions(cluster: &mut Cluster, number: u8) -> [ClusterVersion; 3] {
 /// Gives replica 1 a session in which the stopped replica 3 runs the previous release.
 fn connect_previous_release(cluster: &mut Cluster) -> SessionNumber {
     let session = SessionNumber::new(1000);
-    cluster.node(1).connected(id(3), session, 1, WireVersion::OLDEST);
+    cluster.node(1).connected(id(3), session, 1, WireVersion::new(7));
     cluster.node(1).take_outputs();
     session
 }
 
 #[test]
 fn finalization_names_every_member_that_is_not_ready() {
-    let mut cluster = unfinalized(5, RecoveryMode::Handoff);
+    let mut cluster = unfinalized(V7, 5, RecoveryMode::Handoff);
     cluster.kill(3);
     cluster.kill(4);
     cluster.check_equal(&[1, 2, 5]);
@@ -67,7 +67,7 @@ fn finalization_names_every_member_that_is_not_ready() {
 
 #[test]
 fn finalization_is_refused_if_it_would_be_left_pending() {
-    let mut cluster = unfinalized(3, RecoveryMode::Handoff);
+    let mut cluster = unfinalized(V7, 3, RecoveryMode::Handoff);
     // The sessions stay open, but no status has arrived for a second.
     cluster.advance_clock(1, 1000);
     cluster.node(1).tick().unwrap();
@@ -78,32 +78,32 @@ fn finalization_is_refused_if_it_would_be_left_pending() {
     cluster.leave_free(2, 0);
     let answer = finalize(&mut cluster, 2);
     assert!(outcome(&mut cluster, &answer).unwrap_err().starts_with("the disk is full"));
-    assert_eq!(versions(&mut cluster, 3), [V6; 3]);
+    assert_eq!(versions(&mut cluster, 3), [V7; 3]);
 }
 
 #[test]
 fn client_command_of_newer_version_is_refused_until_finalization() {
-    let mut cluster = unfinalized(3, RecoveryMode::Handoff);
-    let answer = cluster.execute(1, Action::Finalize(V7).into());
+    let mut cluster = unfinalized(V7, 3, RecoveryMode::Handoff);
+    let answer = cluster.execute(1, Action::Finalize(V8).into());
     assert!(outcome(&mut cluster, &answer).unwrap_err().contains("skink upgrade --finalize"));
-    assert_eq!(versions(&mut cluster, 1), [V6; 3]);
+    assert_eq!(versions(&mut cluster, 1), [V7; 3]);
     let answer = finalize(&mut cluster, 1);
     outcome(&mut cluster, &answer).unwrap();
-    for command in [Action::Finalize(V7).into(), DatabaseCommand::FlushAll.into()] {
+    for command in [Action::Finalize(V8).into(), DatabaseCommand::FlushAll.into()] {
         let answer = cluster.execute(1, command);
         outcome(&mut cluster, &answer).unwrap();
     }
     cluster.power_cut(1);
     cluster.start(1);
-    assert_eq!(versions(&mut cluster, 1), [V6, V7, V6], "replay begins at the checkpoint's version");
+    assert_eq!(versions(&mut cluster, 1), [V7, V8, V7], "replay begins at the checkpoint's version");
     cluster.check_equal(&[1, 2, 3]);
-    assert_eq!(versions(&mut cluster, 1), [V7; 3]);
+    assert_eq!(versions(&mut cluster, 1), [V8; 3]);
 }
 
 #[test]
 fn replica_that_misses_finalization_gets_version_with_state() {
     for recovery in RecoveryMode::ALL {
-        let mut cluster = unfinalized(3, recovery);
+        let mut cluster = unfinalized(V7, 3, recovery);
         let answer = finalize(&mut cluster, 1);
         cluster.kill(3);
         outcome(&mut cluster, &answer).unwrap();
@@ -111,14 +111,14 @@ fn replica_that_misses_finalization_gets_version_with_state() {
         cluster.check_equal(&[1, 2]);
         cluster.heal();
         cluster.check_equal(&[1, 2, 3]);
-        assert_eq!(versions(&mut cluster, 3), [V7; 3], "{recovery:?}");
+        assert_eq!(versions(&mut cluster, 3), [V8; 3], "{recovery:?}");
         assert!(recovery != RecoveryMode::Handoff || cluster.node(3).handoff().is_some());
     }
 }
 
 #[test]
 fn finalization_during_handoff_takes_effect_after_it() {
-    let mut cluster = unfinalized(3, RecoveryMode::Handoff);
+    let mut cluster = unfinalized(V7, 3, RecoveryMode::Handoff);
     cluster.kill(3);
     write(&mut cluster, &busy(1000));
     cluster.check_equal(&[1, 2]);
@@ -129,18 +129,18 @@ fn finalization_during_handoff_takes_effect_after_it() {
     let answer = finalize(&mut cluster, 1);
     outcome(&mut cluster, &answer).unwrap();
     assert!(!cluster.node(3).handoff().unwrap().is_done);
-    assert_eq!(versions(&mut cluster, 3), [V6; 3]);
-    cluster.check_equal(&[1, 2, 3]);
     assert_eq!(versions(&mut cluster, 3), [V7; 3]);
+    cluster.check_equal(&[1, 2, 3]);
+    assert_eq!(versions(&mut cluster, 3), [V8; 3]);
 }
 
 #[test]
 fn session_with_previous_release_ends_at_finalization() {
-    let mut cluster = unfinalized(3, RecoveryMode::Handoff);
+    let mut cluster = unfinalized(V7, 3, RecoveryMode::Handoff);
     cluster.kill(3);
     let session = connect_previous_release(&mut cluster);
     let node = cluster.node(1);
-    for (version, is_open) in [(V6, true), (V7, false)] {
+    for (version, is_open) in [(V7, true), (V8, false)] {
         node.core.cx.engine.record_version(version).unwrap();
         node.end_cycle().unwrap();
         assert_eq!(node.core.cx.peers.is_open(id(3), session), is_open);

@@ -1,9 +1,10 @@
 //! Clusters in which both releases run.
 
 use super::{assert_no_way_back, copy, finalize, restart_as, try_finalize, version, wait_until_healthy, watchdog};
+use crate::SMALL;
 use crate::disks::{lose_disk, wait_until_back};
-use crate::large_calls::increment_in_transaction;
 use crate::load::Progress;
+use crate::restarts::PATIENT;
 use crate::scripts::{SHUTTING_DOWN, bank, patient};
 use skink_tests::Release::{self, Current, Previous};
 use skink_tests::cluster::{REPLICAS, others, wait_until};
@@ -16,7 +17,7 @@ const SCRIPTS: u64 = 5;
 
 /// Starts a cluster of the previous release, with a large collection of every type.
 fn start(options: &[&str]) -> Cluster {
-    let cluster = Cluster::start_releases([Previous; 3], &patient(options));
+    let cluster = Cluster::start_releases([Previous; 3], &[SMALL, PATIENT, options].concat());
     wait_until_healthy(&cluster);
     fill(cluster.server(1), "large", 0..100);
     cluster
@@ -34,7 +35,7 @@ fn switch(cluster: &mut Cluster, replica: usize, release: Release) {
     cluster.server_mut(replica).stop();
     restart_as(cluster.server_mut(replica), release);
     wait_until_healthy(cluster);
-    assert_eq!(cluster.info(replica, "max_cluster_version").is_some(), release == Current);
+    assert_eq!(cluster.server(replica).info("max_cluster_version"), if release == Current { 8 } else { 7 });
 }
 
 /// Runs `step` under load. Then checks the digests of all replicas and the acknowledged writes, and returns the errors
@@ -53,9 +54,7 @@ fn under_load(cluster: &mut Cluster, step: impl FnOnce(&mut Cluster, &Progress))
 
 fn planned(cluster: &mut Cluster, step: impl FnOnce(&mut Cluster)) {
     let (errors, unacknowledged) = under_load(cluster, |cluster, _| step(cluster));
-    // The previous release has another code for this refusal.
-    let previous = SHUTTING_DOWN.replace("TRYAGAIN", "ERR");
-    assert!(errors.iter().all(|error| error.starts_with(SHUTTING_DOWN) || error.starts_with(&previous)), "{errors:?}");
+    assert!(errors.iter().all(|error| error.starts_with(SHUTTING_DOWN)), "{errors:?}");
     assert_eq!(unacknowledged, 0, "a reply was lost");
 }
 
@@ -77,9 +76,9 @@ fn upgrade_rollback_and_finalization_leave_no_write_uncertain() {
             }
         });
     }
-    assert_eq!(REPLICAS.map(|replica| version(cluster.server(replica))), [6; 3]);
-    planned(&mut cluster, |cluster| finalize(cluster.server(cluster.follower())));
     assert_eq!(REPLICAS.map(|replica| version(cluster.server(replica))), [7; 3]);
+    planned(&mut cluster, |cluster| finalize(cluster.server(cluster.follower())));
+    assert_eq!(REPLICAS.map(|replica| version(cluster.server(replica))), [8; 3]);
     cluster.finish();
 }
 
@@ -120,7 +119,7 @@ fn each_release_leads_and_recovers_the_other() {
             lose_disk(cluster, alone);
             wait_until_back(cluster, alone);
         });
-        assert_eq!(version(cluster.server(1)), 6);
+        assert_eq!(version(cluster.server(1)), 7);
     }
     // Every replica starts from a directory in which the other release has crashed.
     under_load(&mut cluster, |cluster, _| {
@@ -133,35 +132,34 @@ fn each_release_leads_and_recovers_the_other() {
     cluster.finish();
 }
 
-/// Returns requests that need cluster version 7, each with a part of its error before that, and its integer reply
-/// after. They leave no key behind.
-fn large_calls() -> [(String, &'static str, u32); 4] {
+/// Checks at `replica` that what came with cluster version 7 works while `leader` leads. Leaves no key behind.
+fn assert_has_version_7_features(cluster: &mut Cluster, replica: usize, leader: usize) {
     let script = |source: &str| format!("EVAL {} 0", source.replace(' ', "\t"));
     let many_keys = "local t = {} for i = 1, 2000 do t[i] = i end
-        for i = 1, 66 do redis.call('MSET', unpack(t)) end return redis.call('DEL', unpack(t))";
-    let rewrites = "for i = 1, 300 do redis.call('SETBIT', 'bits', 8e6 - i, 1) end return redis.call('DEL', 'bits')";
+        for i = 1, 66 do redis.call('MSET', unpack(t)) end return 1000";
     let names: String = (0..70_000).map(|number| format!(" {number}")).collect();
-    [
-        (script(many_keys), "more than 65536 keys or commands", 1000),
-        (script(rewrites), "would write more than 269484032 bytes", 1),
-        (script("return #('x'):rep(2^20):rep(65) / 2^20"), "memory limit of 64 MiB", 65),
-        (format!("DEL{names}"), "names more than 65536 keys", 0),
-    ]
-}
-
-/// Checks this at replica 1, which runs this release, while `leader` leads.
-fn assert_refuses_large_calls(cluster: &mut Cluster, leader: usize) {
+    let cases = [
+        ("CONFIG SET notify-keyspace-events Ex", "+OK"),
+        (&script(many_keys), ":1000"),
+        (&format!("DEL{names}"), ":1000"),
+        (&script("return #('x'):rep(2^20):rep(65) / 2^20"), ":65"),
+        ("STATEMENT CREATE'row'SET'f'=1", "+OK"),
+        ("DEL row", ":1"),
+        ("RPUSH queue:a job", ":1"),
+        ("RPOP queue:a", "$3"),
+        ("WAITAOF 1 0 0", "*2"),
+        ("CONFIG SET notify-keyspace-events Eg", "+OK"),
+    ];
     cluster.make_leader(leader);
-    let mut wire = cluster.wire(1);
-    for (request, error, _) in large_calls() {
-        // On a busy machine, the unoptimized previous release can reach its longest time limit before the other limit.
-        let reply = (0..5).map(|_| wire.insist_on(&request)).find(|reply| !reply.contains("ran for more than"));
-        let reply = reply.expect("one attempt ends within the time limit");
-        assert!(reply.starts_with("-ERR") && reply.contains(error), "{request:.200}: {reply}");
+    let mut wire = cluster.wire(replica);
+    for (request, start) in cases {
+        let reply = wire.insist_on(request);
+        assert!(reply.starts_with(start), "{request:.200}: {reply}");
     }
-    let reply = increment_in_transaction(&mut wire, 66);
-    assert!(reply.starts_with("-EXECABORT"), "{reply:.200}");
-    assert_eq!(wire.insist_on("EXISTS 1 bits count"), ":0\\r\\n");
+    // A stall can return the job.
+    cluster.server(replica).wait_for_info("deliveries_open", |open| open == 0);
+    wire.insist_on("DEL queue:a");
+    cluster.assert_states_equal();
 }
 
 /// Checks that replica 1 refuses to finalize because of exactly these members.
@@ -174,7 +172,7 @@ fn assert_blocked_by(cluster: &Cluster, members: &[usize]) {
         Vec::from_iter(REPLICAS.into_iter().filter(is_named)) == members
     };
     wait_until("the refusal", names_only_those, || try_finalize(cluster.server(1)).text);
-    assert_eq!(version(cluster.server(1)), 6);
+    assert_eq!(version(cluster.server(1)), 7);
 }
 
 #[test]
@@ -185,8 +183,8 @@ fn finalization_needs_every_member_and_excludes_the_previous_release() {
     let (expected, old_data) = (contents(cluster.server(1)), cluster.folder().join("old"));
     switch(&mut cluster, 1, Current);
     assert_blocked_by(&cluster, &[2, 3]);
-    assert_refuses_large_calls(&mut cluster, 3);
-    assert_refuses_large_calls(&mut cluster, 1);
+    assert_has_version_7_features(&mut cluster, 1, 3);
+    assert_has_version_7_features(&mut cluster, 3, 1);
     switch(&mut cluster, 2, Current);
     assert_blocked_by(&cluster, &[3]);
     switch(&mut cluster, 3, Current);
@@ -199,11 +197,8 @@ fn finalization_needs_every_member_and_excludes_the_previous_release() {
     switch(&mut cluster, 1, Current);
 
     finalize(cluster.server(1));
-    for (request, _, reply) in large_calls() {
-        assert_eq!(cluster.wire(1).insist_on(&request), format!(":{reply}\\r\\n"), "{request:.200}");
-    }
     for replica in REPLICAS {
-        assert_eq!(version(cluster.server(replica)), 7);
+        assert_eq!(version(cluster.server(replica)), 8);
         cluster.kill9(replica);
         assert_no_way_back(cluster.server_mut(replica));
         wait_until_healthy(&cluster);
@@ -241,7 +236,7 @@ fn joining_replica_takes_the_version_of_the_cluster() {
             assert!(contents(cluster.server(replica)) == expected);
         };
         replace(&mut cluster, 1, Current);
-        assert_eq!(version(cluster.server(1)), 6);
+        assert_eq!(version(cluster.server(1)), 7);
         switch(&mut cluster, 2, Current);
         replace(&mut cluster, 3, Previous);
         switch(&mut cluster, 3, Current);
@@ -261,6 +256,6 @@ fn joining_replica_takes_the_version_of_the_cluster() {
         });
         let add = || run(["replica", "add", &member, "--connect", &addresses.client(1)]);
         wait_until("replica 4 to be added", || add().code == Some(0), || add().text);
-        assert_eq!(version(&added.join().unwrap()), 7);
+        assert_eq!(version(&added.join().unwrap()), 8);
     }
 }

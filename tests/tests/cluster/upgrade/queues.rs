@@ -72,7 +72,7 @@ fn run_pipelines(cluster: &Cluster, numbers: Range<usize>) {
 /// Runs jobs and pipelines in a new cluster, and compares its digests. Returns whether replica 3 led after every step.
 fn run_led_by_replica_3(releases: [Release; 3], workers: &str) -> bool {
     let mut cluster = Cluster::start_releases(releases, &patient(&["--workers", workers]));
-    assert_eq!(version(cluster.server(2)), 6, "a cluster that both releases found starts at the older version");
+    assert_eq!(version(cluster.server(2)), 7, "a cluster that both releases found starts at the older version");
     cluster.make_leader(3);
     wait_until_healthy(&cluster);
     fill(cluster.server(3), "shared", 0..100);

@@ -2,6 +2,7 @@
 
 use super::{assert_no_way_back, copy, finalize, mark, restart_as, restore, try_restore, version, watchdog};
 use crate::SMALL;
+use crate::redelivery::pop_without_reading;
 use skink_tests::Release::{self, Current, Previous};
 use skink_tests::Server;
 use skink_tests::collections::{contents, execute, fill};
@@ -53,12 +54,9 @@ fn either_release_opens_the_directory_until_finalization() {
         restart_as(&mut server, release);
         assert!(contents(&server) == expected, "round {round}");
     }
-    assert_eq!(version(&server), 6);
-    let set_flags = "CONFIG SET notify-keyspace-events ; CONFIG SET notify-keyspace-events KEA";
-    server.wire().exchange(set_flags, "+OK; -ERR this command needs cluster version 7");
+    assert_eq!(version(&server), 7);
     let expected = contents(&server);
     finalize(&server);
-    server.wire().exchange(set_flags, "+OK; +OK");
     for end in ends {
         end(&mut server);
         assert_no_way_back(&mut server);
@@ -81,7 +79,7 @@ fn restores_keep_the_version_of_their_point() {
         server.kill9();
         restart_as(&mut server, serving);
         write(&server, round);
-        points.push((mark(&server), contents(&server), 6));
+        points.push((mark(&server), contents(&server), 7));
         mark(&server);
         back_up(fetching, &server, &backups);
         let (point, expected, _) = points.last().unwrap();
@@ -95,7 +93,7 @@ fn restores_keep_the_version_of_their_point() {
         let mut restored = restore(Current, source, flags);
         assert_eq!(version(&restored), expected_version, "{source:?} {flags:?}");
         restored.kill9();
-        if expected_version == 6 {
+        if expected_version == 7 {
             restart_as(&mut restored, Previous);
         } else {
             assert_no_way_back(&mut restored);
@@ -106,22 +104,22 @@ fn restores_keep_the_version_of_their_point() {
         assert_restores(&backups, &[], &contents(server), version);
         assert_restores(&backups, &["--on-demand"], &contents(server), version);
     };
-    assert_newest_backup_restores(&server, 6);
+    assert_newest_backup_restores(&server, 7);
 
     // No checkpoint is requested between these points, so a restore replays the finalization.
     points.drain(1..);
-    points.push((mark(&server), contents(&server), 6));
+    points.push((mark(&server), contents(&server), 7));
     finalize(&server);
     write(&server, 4);
-    points.push((mark(&server), contents(&server), 7));
+    points.push((mark(&server), contents(&server), 8));
     mark(&server);
     server.kill9();
     copy(server.data(), &crashed);
     server.restart();
     back_up(Current, &server, &backups);
     assert_verifies(Current, &backups);
-    assert_newest_backup_restores(&server, 7);
-    assert_restores(&crashed, &["--force-new-cluster"], &contents(&server), 7);
+    assert_newest_backup_restores(&server, 8);
+    assert_restores(&crashed, &["--force-new-cluster"], &contents(&server), 8);
     for (point, expected, version) in &points {
         assert_restores(&backups, &["--until", point], expected, *version);
         assert_restores(&crashed, &["--until", point], expected, *version);
@@ -130,6 +128,9 @@ fn restores_keep_the_version_of_their_point() {
         let ended = try_restore(Previous, &backups, &refused, flags);
         assert!(ended.code == Some(1) && !refused.exists(), "{flags:?}: {ended:?}");
     }
+    // An operator must not be told that an intact backup is corrupt.
+    let text = try_restore(Previous, &backups, &refused, &[]).text;
+    assert!(text.contains("newer version of skink"), "{text}");
 }
 
 #[test]
@@ -186,56 +187,17 @@ fn previous_release_accepts_the_shipped_configurations() {
 
 #[test]
 #[ignore = "builds the previous release"]
-fn redelivery_begins_with_finalization() {
-    let _watchdog = watchdog("redelivery_begins_with_finalization");
+fn open_deliveries_and_settings_survive_each_change_of_release() {
+    let _watchdog = watchdog("open_deliveries_and_settings_survive_each_change_of_release");
     let folder = tempfile::tempdir().unwrap();
     let mut server = start_previous(folder.path());
-    let pop = "RPUSH queue:a job; BRPOP queue:a 0; EXPORT BEGIN; EXPORT DELIVERIES";
-    server.stop();
-    restart_as(&mut server, Current);
-    server.wire().exchange(pop, ":1; *2 queue:a job; *16; :0");
-    for release in [Previous, Current] {
+    for (release, flags) in [(Current, "gE"), (Previous, "xK")] {
+        server.wire().exchange(&format!("CONFIG SET notify-keyspace-events {flags}"), "+OK");
+        let _stuck = pop_without_reading(&server, "queue:a");
         server.kill9();
         restart_as(&mut server, release);
-        server.wire().exchange("LLEN queue:a", ":0");
+        server.wire().exchange("CONFIG GET notify-keyspace-events", &format!("*2 notify-keyspace-events {flags}"));
+        server.wait_for_info("deliveries_returned", |returned| returned == 1);
     }
-    let text = super::try_finalize(&server).text;
-    assert!(text.contains("match queue:*,rq:queue:*,celery* (--redeliver)"), "{text}");
-    let _stuck = crate::redelivery::pop_without_reading(&server, "queue:a");
-}
-
-#[test]
-#[ignore = "builds the previous release"]
-fn redis_version_and_replies_change_at_finalization() {
-    let _watchdog = watchdog("redis_version_and_replies_change_at_finalization");
-    let folder = tempfile::tempdir().unwrap();
-    let mut server = start_previous(folder.path());
-    execute(&server, ["ZADD z 0.1 a", "XGROUP CREATE s g 0 MKSTREAM", "XGROUP CREATECONSUMER s g c"]);
-    server.stop();
-    restart_as(&mut server, Current);
-    let (long, short) = ("0.10000000000000001", r"0.1\r");
-    let cases = [
-        ("INFO server", "redis_version:7.0.0", "redis_version:7.2.0"),
-        ("HELLO", "7.0.0", "7.2.0"),
-        ("EVAL return(redis.REDIS_VERSION) 0", "7.0.0", "7.2.0"),
-        ("COMMAND INFO waitaof", "$-1", "waitaof"),
-        ("COMMAND INFO zrank", ":3", ":-3"),
-        ("WAITAOF 1 0 0", "needs cluster version 7", ":1"),
-        ("ZRANK z a WITHSCORE", "needs cluster version 7", short),
-        ("STATEMENT CREATE'row'SET'f'=1", "needs cluster version 7", "+OK"),
-        ("ZSCORE z a", long, short),
-        ("ZSCAN z 0", long, short),
-        ("EVAL return(redis.call('ECHO',0.1)) 0", long, short),
-        ("EVAL return(redis.call('ZSCORE','z','a')) 0", long, short),
-        ("XREADGROUP GROUP g d BLOCK 1 STREAMS s >", "*-1", "*-1"),
-        ("XINFO CONSUMERS s g", r"*1\r\n*6", r"*2\r\n*8"),
-    ];
-    let mut wire = server.wire();
-    let mut check = |request: &str, part: &str| {
-        let reply = wire.say(request);
-        assert!(reply.contains(part), "{request}: {reply}");
-    };
-    cases.iter().for_each(|(request, before, _)| check(request, before));
-    finalize(&server);
-    cases.iter().for_each(|(request, _, after)| check(request, after));
+    server.wire().exchange("LRANGE queue:a 0 -1", "*2 job job");
 }

@@ -21,6 +21,10 @@ use std::sync::Arc;
 
 /// Returns at least one sample of every kind and nested variant. The Paxos tests cover the kinds of [`Message`].
 fn samples() -> Vec<PeerMessage> {
+    samples_of_version_7()
+}
+
+fn samples_of_version_7() -> Vec<PeerMessage> {
     let settings = Settings { version: ClusterVersion::V7, notifications: "Egx".parse().unwrap() };
     let offer = CutOffer { instance: Instance::new(70_000).unwrap(), time_ms: 300, fast_forward: None, settings };
     let aborted =
@@ -136,7 +140,8 @@ fn every_message_round_trips() {
 #[test]
 fn every_message_is_written_as_in_the_golden_file() {
     check_golden("peer-messages.txt", WireVersion::new(6), &samples_of_version_6());
-    check_golden("peer-messages-7.txt", WireVersion::new(7), &samples());
+    check_golden("peer-messages-7.txt", WireVersion::new(7), &samples_of_version_7());
+    check_golden("peer-messages-8.txt", WireVersion::new(8), &samples());
 }
 
 fn check_golden(file: &str, version: WireVersion, samples: &[PeerMessage]) {

@@ -7,6 +7,7 @@ use crate::constants::sizes::CALL_WINDOW_BYTES;
 use crate::core::options::RecoveryMode;
 use crate::node::tests::cluster::Cluster;
 use crate::node::tests::upgrade::unfinalized;
+use skink_engine::command::ClusterVersion;
 use std::time::Duration;
 
 /// Ticks between the short limit and the timeout of [`patient`], and beyond both.
@@ -171,7 +172,7 @@ fn size_limit_shortens_the_time_limit_only_after_a_long_call() {
 
 #[test]
 fn version_6_has_no_short_limit_and_no_new_refusal() {
-    let cluster = &mut patient(unfinalized(1, RecoveryMode::Classic));
+    let cluster = &mut patient(unfinalized(ClusterVersion::V6, 1, RecoveryMode::Classic));
     let (answer, round) = begin(cluster, 1, &["n"]);
     run_script(round, 1, || cluster.run(ENDLESS));
     let outcomes = wait(cluster, &answer);

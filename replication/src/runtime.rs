@@ -30,6 +30,7 @@ mod notices;
 mod options;
 mod probe;
 mod recovery_tracker;
+mod request_clock;
 mod responder;
 mod restored;
 mod script_threads;
@@ -43,6 +44,7 @@ pub use crate::core::context::output::{BatchReply, CheckpointReply};
 pub use expiry_guard::ClockAhead;
 pub use notices::Notice;
 pub use options::{ClusterOptions, ReplicaOptions};
+pub use request_clock::RequestClock;
 pub(crate) use restored::is_unused_restore;
 pub use script_threads::Interpreter;
 pub use statistics::Statistics;
@@ -444,10 +446,9 @@ impl Replica {
         if self.is_clustered() { self.shared.pulse.age(&*self.shared.clock) } else { Duration::ZERO }
     }
 
-    /// Returns the time on the request clock, which stands still while requests wait for a long script or command. Use
-    /// it for every timeout that such a wait must not trigger.
-    pub fn request_time(&self) -> Duration {
-        self.shared.request_time()
+    /// Returns the request clock. This needs exclusive access, which code inside a script round never has.
+    pub fn request_clock(&mut self) -> RequestClock {
+        RequestClock::new(Arc::clone(&self.shared))
     }
 
     /// Returns whether the leader runs a long script. A write that is submitted now waits for it, and cannot be

@@ -60,6 +60,7 @@ use pipeline::output::OutputBudget;
 use session::auth::Auth;
 use session::{Session, local, monitor, pubsub};
 use skink_replication::batch::{Refusal, WriteError};
+use skink_replication::runtime::RequestClock;
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -74,6 +75,7 @@ pub(crate) struct ThreadContext {
     pub(crate) server: Arc<ServerContext>,
     pub(crate) counters: Arc<ThreadCounters>,
     pub(crate) drain: Drain,
+    request_clock: RequestClock,
     proxy: Rc<Proxy>,
     deliveries: Deliveries,
     input_budget: Rc<InputBudget>,
@@ -81,9 +83,23 @@ pub(crate) struct ThreadContext {
 }
 
 impl ThreadContext {
-    pub(crate) fn new(server: Arc<ServerContext>, proxy: Rc<Proxy>, counters: Arc<ThreadCounters>) -> ThreadContext {
+    pub(crate) fn new(
+        server: Arc<ServerContext>,
+        request_clock: RequestClock,
+        proxy: Rc<Proxy>,
+        counters: Arc<ThreadCounters>,
+    ) -> ThreadContext {
         let (drain, input_budget, output_budget) = Default::default();
-        ThreadContext { server, counters, drain, proxy, deliveries: Deliveries::new(), input_budget, output_budget }
+        ThreadContext {
+            server,
+            counters,
+            drain,
+            request_clock,
+            proxy,
+            deliveries: Deliveries::new(),
+            input_budget,
+            output_budget,
+        }
     }
 }
 

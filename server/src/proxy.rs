@@ -37,7 +37,7 @@ use skink_engine::command::{Command, Reply};
 use skink_engine::error::Fault;
 use skink_replication::batch::{BatchEncoder, BatchOutcome, LocalBatch, LocalCommand, Refusal, WriteError};
 use skink_replication::node::{ReadView, ReadyReads};
-use skink_replication::runtime::Replica;
+use skink_replication::runtime::{Replica, RequestClock};
 use skink_replication::types::header::{Content, Digests};
 use skink_replication::types::metrics::Stopwatch;
 use std::cell::{Cell, RefCell};
@@ -225,6 +225,7 @@ struct State {
 pub struct Proxy {
     id: u32,
     replica: Arc<Replica>,
+    request_clock: RequestClock,
     /// The largest batch that fits the WAL, in bytes. No command is larger.
     max_batch_len: usize,
     quota: Quota,
@@ -243,6 +244,7 @@ impl Proxy {
         id: u32,
         proxies: usize,
         replica: Arc<Replica>,
+        request_clock: RequestClock,
         counters: Arc<ThreadCounters>,
     ) -> (Rc<Proxy>, mpsc::UnboundedReceiver<Outcome>) {
         let (outcomes, receiver) = mpsc::unbounded_channel();
@@ -253,6 +255,7 @@ impl Proxy {
         let proxy = Proxy {
             id,
             replica,
+            request_clock,
             max_batch_len,
             quota,
             state,
@@ -278,7 +281,7 @@ impl Proxy {
         let mut state = self.state.borrow_mut();
         let local = LocalCommand { command, is_ordered, stopwatch: None };
         // Read the clock once for all commands that arrive before the next flush.
-        let (since, request_time) = *state.turn.get_or_insert_with(|| (Instant::now(), self.replica.request_time()));
+        let (since, request_time) = *state.turn.get_or_insert_with(|| (Instant::now(), self.request_clock.now()));
         let (owner, position) = (Rc::clone(mailbox), mailbox.reserve());
         let pending = Pending { local, owner, position, size, bytes, since, request_time, observer: None };
         state.pending.push_back(pending);

@@ -35,7 +35,7 @@ use listener::Listener;
 use skink_engine::directory::Directory;
 use skink_engine::env::Environment;
 use skink_engine::error::Fault;
-use skink_replication::runtime::Replica;
+use skink_replication::runtime::{Replica, RequestClock};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -103,6 +103,7 @@ fn hint(error: &io::Error, flag: &str) -> String {
 pub struct RunningServer {
     listeners: Vec<Arc<Listener>>,
     context: Arc<ServerContext>,
+    request_clock: RequestClock,
     threads: Vec<JoinHandle<()>>,
     /// The other ends of the IO threads' [`ShutdownSignals`].
     drained: std::sync::mpsc::Receiver<()>,
@@ -198,7 +199,9 @@ pub fn start_reporting(config: ServerConfig, on_waiting: fn()) -> Result<Running
     }
     let replica = Replica::start(environment, &config.data, replica_options);
     bootstrap_listeners.into_iter().for_each(BootstrapListener::close);
-    let replica = Arc::new(replica?);
+    let mut replica = replica?;
+    let request_clock = replica.request_clock();
+    let replica = Arc::new(replica);
     // A replica that has just joined a cluster has that cluster's number of segments.
     let connection_capacity = connection_capacity(&config, replica.engine().segment_count())?;
     let max_connections = config.max_connections.min(connection_capacity);
@@ -265,8 +268,9 @@ pub fn start_reporting(config: ServerConfig, on_waiting: fn()) -> Result<Running
         senders.push(sender);
         let context = Arc::clone(&context);
         let signals = ShutdownSignals { drained: drained_sender.clone(), replica_stopped: replica_stopped.subscribe() };
+        let request_clock = request_clock.clone();
         // Proxy 0 is the replica itself.
-        let run = move || io_thread::run(number as u32 + 1, context, receiver, signals);
+        let run = move || io_thread::run(number as u32 + 1, context, request_clock, receiver, signals);
         let builder = std::thread::Builder::new().name(format!("skink-io-{number}"));
         threads.push(builder.spawn(run).map_err(StartError::Thread)?);
     }
@@ -274,7 +278,7 @@ pub fn start_reporting(config: ServerConfig, on_waiting: fn()) -> Result<Running
         listener.start(Arc::clone(&sentinel.admission), Some(sentinel), senders.clone()).map_err(StartError::Thread)?;
     }
     listener.start(Arc::clone(&context.admission), None, senders).map_err(StartError::Thread)?;
-    Ok(RunningServer { listeners, context, threads, drained, replica_stopped, http })
+    Ok(RunningServer { listeners, context, request_clock, threads, drained, replica_stopped, http })
 }
 
 impl RunningServer {
@@ -301,7 +305,7 @@ impl RunningServer {
         let ServerContext { replica, sentinel, redelivery, .. } = self.context.as_ref();
         replica.wait_for_shutdown_request();
         // Until workers have recorded their jobs, they need all their connections, and may open new ones.
-        redelivery.finish();
+        redelivery.finish(&self.request_clock);
         replica.transfer_leadership();
         sentinel.iter().for_each(|sentinel| sentinel.announce_master(&Topology::of(replica)));
         // The IO threads begin to drain when no more connections can come.

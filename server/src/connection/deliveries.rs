@@ -91,11 +91,11 @@ async fn delete_confirmed(context: &ThreadContext) {
 
 /// Runs the ledger's barriers and counts this server's failures, until the ledger is idle.
 async fn end_quiet_periods(context: &ThreadContext) {
-    let ThreadContext { server, deliveries, .. } = context;
+    let ThreadContext { server, deliveries, request_clock, .. } = context;
     let refused_commands = || server.counters.sum(|counters| &counters.refused);
     while !deliveries.ledger.borrow().is_idle(server.started.elapsed()) {
         let (began, refused) = (server.started.elapsed(), refused_commands());
-        let request_time = server.replica.request_time();
+        let request_time = request_clock.now();
         let mut has_passed = None;
         if deliveries.ledger.borrow().needs_barrier(began) {
             let no_keys = ReadSet::keys(std::iter::empty(), |key| server.replica.engine().hash(key));
@@ -104,7 +104,7 @@ async fn end_quiet_periods(context: &ThreadContext) {
         }
         // After a stall, this also lets the connections notice which clients have given up.
         sleep(CONFIRMATION_INTERVAL).await;
-        let waited = server.replica.request_time().saturating_sub(request_time);
+        let waited = request_clock.now().saturating_sub(request_time);
         if server.replica.stalled_for().max(waited) >= UNREADY_AFTER_STALL {
             deliveries.stalls.update(|count| count + 1);
         }
@@ -123,10 +123,10 @@ pub(crate) async fn return_overdue(context: Rc<ThreadContext>) {
     let delay = MIN_RETURN_DELAY.max(2 * replica.request_timeout().unwrap_or_default());
     let mut current = None;
     loop {
-        let began = replica.request_time();
+        let began = context.request_clock.now();
         sleep(RETURN_INTERVAL).await;
         // Neither a long script, which holds back confirmations, nor a pause of the process makes anything overdue.
-        let elapsed = replica.request_time().saturating_sub(began).min(RETURN_INTERVAL);
+        let elapsed = context.request_clock.now().saturating_sub(began).min(RETURN_INTERVAL);
         let mut returner = current.take().unwrap_or_else(|| Returner::new(delay));
         if !replica.leads() || replica.engine().key_count_in(Space::DELIVERIES) == 0 {
             continue;

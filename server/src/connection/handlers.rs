@@ -161,7 +161,7 @@ impl Connection {
         if preparation.changes_subscriptions() && self.context.server.sends_clients_elsewhere() {
             return self.router().send_elsewhere();
         }
-        self.pipeline.start(preparation.run(&self.context.server, pubsub::Next::Answer(request)));
+        self.pipeline.start(preparation.run(&self.context, pubsub::Next::Answer(request)));
     }
 
     fn answer_and_apply(&mut self, request: LocalRequest, prepared: Option<&mut Prepared>) {
@@ -189,7 +189,7 @@ impl Connection {
             return self.exec(None);
         }
         let preparation = Preparation::of(self.transaction.pubsub_requests(), &self.subscriptions);
-        self.pipeline.start(preparation.run(&self.context.server, pubsub::Next::Exec));
+        self.pipeline.start(preparation.run(&self.context, pubsub::Next::Exec));
     }
 
     fn exec(&mut self, mut prepared: Option<Prepared>) {

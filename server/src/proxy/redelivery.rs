@@ -23,7 +23,7 @@ use parking_lot::Mutex;
 use skink_engine::command::delivery::Slot;
 use skink_engine::command::list::{ListOperation, Side};
 use skink_engine::command::{Action, ClusterVersion, Command, DeliveryCommand, ListCommand, Matcher};
-use skink_replication::runtime::Replica;
+use skink_replication::runtime::{Replica, RequestClock};
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Once};
 use std::time::Duration;
@@ -125,11 +125,11 @@ impl Redelivery {
     }
 
     /// Lets no more takes start, and blocks for a limited time until the IO threads have confirmed their deliveries.
-    pub(crate) fn finish(&self) {
+    pub(crate) fn finish(&self, request_clock: &RequestClock) {
         let Some(TakePermit(holders)) = self.permit.lock().take() else { return };
-        let deadline = self.replica.request_time() + CONFIRMING_TIME;
+        let deadline = request_clock.now() + CONFIRMING_TIME;
         while Arc::strong_count(&holders) > 1 && !self.replica.has_stopped() {
-            if self.replica.request_time() >= deadline {
+            if request_clock.now() >= deadline {
                 return tracing::warn!("stopping with unconfirmed deliveries; their jobs will return to their queues");
             }
             std::thread::sleep(Duration::from_millis(10));

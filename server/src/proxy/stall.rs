@@ -55,7 +55,7 @@ impl Proxy {
     /// Fails the commands that have exceeded the request timeout by more than `REQUEST_GRACE`.
     pub(super) fn fail_overdue(&self) {
         if let Some(timeout) = self.replica.request_timeout() {
-            let count = self.state.borrow_mut().fail_overdue(self.replica.request_time(), timeout + REQUEST_GRACE);
+            let count = self.state.borrow_mut().fail_overdue(self.request_clock.now(), timeout + REQUEST_GRACE);
             self.counters.refused.add(count as u64);
         }
     }

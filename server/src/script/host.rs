@@ -20,6 +20,8 @@ use skink_engine::command::sort::Lookup;
 use skink_engine::command::{Access, Action, Command, CommandError, KeyspaceCommand, Reply};
 use skink_engine::engine::{Draft, DraftError};
 use skink_engine::key::Space;
+use skink_replication::paxos::ReplicaId;
+use std::collections::BTreeSet;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -64,6 +66,8 @@ pub(super) struct Execution<'a> {
     /// `None` has all permissions.
     pub(super) user: Option<&'a User>,
     pub(super) denial: Option<Denial>,
+    /// The peers for which `PUBSUB` no longer waits.
+    pub(super) silent_peers: BTreeSet<ReplicaId>,
 }
 
 impl Execution<'_> {
@@ -148,11 +152,12 @@ impl ScriptHost<'_, '_> {
     }
 
     /// Answers `PUBSUB`. Blocks until the other replicas have answered or timed out, or the round is cancelled.
-    fn survey(&self, question: Question) -> Result<Frame, Abort> {
+    fn survey(&mut self, question: Question) -> Result<Frame, Abort> {
         let server = self.execution.environment.server()?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
         runtime.expect("a runtime without IO or threads needs no system resources").block_on(async {
-            let mut survey = pin!(server.broker.survey(&server.replica, question));
+            let mut survey =
+                pin!(server.broker.survey_in_round(&server.replica, question, &mut self.execution.silent_peers));
             loop {
                 if let Ok(reply) = tokio::time::timeout(CANCEL_CHECK_INTERVAL, &mut survey).await {
                     return Ok(reply);

@@ -18,7 +18,7 @@ use skink_replication::batch::Refusal;
 use skink_replication::batch::round::{CurrentScript, Ending, Round, reply_too_long};
 use skink_replication::constants::sizes::MAX_CALL_LEN;
 use skink_replication::types::metrics::rounded_micros;
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -93,7 +93,8 @@ impl Interpreter {
             }
             None => None,
         };
-        let execution = Execution { environment: &self.environment, draft, user, denial: None };
+        let execution =
+            Execution { environment: &self.environment, draft, user, denial: None, silent_peers: BTreeSet::new() };
         // Without a server, the round is over and its replies are dropped.
         let cluster_version = self
             .environment

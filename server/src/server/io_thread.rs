@@ -13,6 +13,7 @@ use crate::net::socket::Socket;
 use crate::observability::alarms;
 use crate::proxy::Proxy;
 use crate::sentinel::{Sentinel, cut_off_refusal, cut_off_uncertainty};
+use skink_replication::runtime::RequestClock;
 use std::io::ErrorKind;
 use std::net::TcpStream;
 use std::rc::Rc;
@@ -31,6 +32,7 @@ pub struct ShutdownSignals {
 pub fn run(
     proxy: u32,
     server: Arc<ServerContext>,
+    request_clock: RequestClock,
     mut sockets: mpsc::UnboundedReceiver<Accepted>,
     signals: ShutdownSignals,
 ) {
@@ -61,12 +63,13 @@ pub fn run(
         }
         let proxies = server.config.effective_io_threads();
         let counters = server.counters.of_thread(proxy as usize - 1);
-        let (proxy, outcomes) = Proxy::new(proxy, proxies, Arc::clone(&server.replica), Arc::clone(&counters));
+        let (proxy, outcomes) =
+            Proxy::new(proxy, proxies, Arc::clone(&server.replica), request_clock.clone(), Arc::clone(&counters));
         tokio::task::spawn_local(Rc::clone(&proxy).run(outcomes));
         if let Some(sentinel) = server.sentinel.clone() {
             tokio::task::spawn_local(fail_requests_when_cut_off(sentinel, Rc::clone(&proxy)));
         }
-        let context = Rc::new(ThreadContext::new(server, proxy, counters));
+        let context = Rc::new(ThreadContext::new(server, request_clock, proxy, counters));
         let confirmations = tokio::task::spawn_local(deliveries::confirm(Rc::clone(&context)));
         if is_first {
             tokio::task::spawn_local(deliveries::return_overdue(Rc::clone(&context)));

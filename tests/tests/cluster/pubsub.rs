@@ -176,3 +176,24 @@ fn replica_that_is_cut_off_disconnects_its_subscribers() {
     publisher.insist_on("PUBLISH c new");
     wire.exchange("", "*3 message c new");
 }
+
+#[test]
+#[ignore = "runs alone: a busy machine causes elections"]
+fn solo_script_does_not_wait_for_a_silent_follower() {
+    let _watchdog = Watchdog::minutes(5, "solo_script_does_not_wait_for_a_silent_follower");
+    let cluster = Cluster::start(&[SMALL, PATIENT].concat());
+    cluster.assert_states_equal();
+    let leader = cluster.leader();
+    let _subscribers = [1, 2, 3].map(|replica| subscriber(&cluster, replica));
+    let mut caller = cluster.wire(leader);
+    let mut bystanders = [(); 32].map(|()| cluster.wire(leader));
+    cluster.server(others(leader)[0]).pause();
+    // These take all permits, and keep them while a long script runs.
+    bystanders.iter_mut().for_each(|wire| wire.exchange("PUBSUB NUMSUB c", ""));
+    // A wait for each command would exceed the script timeout.
+    let source = b"local n for i = 1, 100 do n = redis.call('PUBSUB', 'NUMSUB', 'c')[2] end return n";
+    assert_eq!(String::from_utf8_lossy(&caller.call(&[b"EVAL", source, b"0"])), ":2\r\n");
+    bystanders.iter_mut().for_each(|wire| wire.exchange("", "*2 c :"));
+    cluster.server(others(leader)[0]).resume();
+    wait_for_reply(&cluster, leader, "EVAL return(redis.call('PUBSUB','NUMSUB','c')) 0", "*2 c :3");
+}

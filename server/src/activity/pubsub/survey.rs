@@ -9,19 +9,21 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use skink_engine::command::Pattern;
-use skink_replication::cluster::status::Condition;
+use skink_replication::cluster::status::{ClusterStatus, Condition};
 use skink_replication::paxos::ReplicaId;
-use skink_replication::runtime::Replica;
-use std::collections::{BTreeMap, HashMap, VecDeque};
-use std::time::Duration;
+use skink_replication::runtime::{Replica, RequestClock};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::time::{Duration, Instant};
 use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::time::timeout;
 
 /// The time after which a replica that has not answered is left out.
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(2);
+/// How often a survey checks whether to keep waiting for a replica.
+const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 /// The most bytes in a question or in one replica's answer.
 const MAX_NOTE_BYTES: usize = 8 << 20;
-/// The most surveys in progress, which bounds the memory of their notes.
+/// The most surveys in progress outside script rounds, which bounds the memory of their notes.
 const MAX_SURVEYS: usize = 16;
 /// The number and the bytes of unhandled notes at which further ones are dropped.
 const MAX_RECEIVED: usize = 1024;
@@ -71,8 +73,13 @@ impl Surveys {
         }
     }
 
-    /// Sends a question to the reachable peers.
-    fn send(&self, replica: &Replica, question: &Question) -> Vec<oneshot::Receiver<Answer>> {
+    /// Sends a question to the reachable peers that are awaited.
+    fn send(
+        &self,
+        replica: &Replica,
+        question: &Question,
+        mut is_awaited: impl FnMut(ReplicaId) -> bool,
+    ) -> Vec<(ReplicaId, oneshot::Receiver<Answer>)> {
         let (status, id) = (replica.status(), rand::random());
         let note = Note::Question(id, question.clone()).encode();
         let mut waiting = self.waiting.lock();
@@ -81,10 +88,14 @@ impl Surveys {
             let (sender, receiver) = oneshot::channel();
             waiting.insert((peer, id), sender);
             replica.send_note(peer, note.clone());
-            receiver
+            (peer, receiver)
         };
         let reachable = status.replicas.iter().filter(|member| member.condition != Condition::Unreachable);
-        reachable.map(|member| member.replica).filter(|peer| *peer != status.own).map(ask).collect()
+        reachable
+            .map(|member| member.replica)
+            .filter(|peer| *peer != status.own && is_awaited(*peer))
+            .map(ask)
+            .collect()
     }
 }
 
@@ -92,25 +103,59 @@ fn fit_in_note(names: &[Bytes]) -> bool {
     names.iter().map(|name| name.len() + 8).sum::<usize>() <= MAX_NOTE_BYTES
 }
 
-/// Waits for an answer until a deadline on the request clock.
-async fn receive_by<T>(replica: &Replica, deadline: Duration, mut answer: oneshot::Receiver<T>) -> Option<T> {
+fn is_in_contact(status: &ClusterStatus, peer: ReplicaId) -> bool {
+    !status.overdue.contains(&peer) && !status.peer_overdue.contains(&(peer, status.own))
+}
+
+/// Waits for an answer for as long as it is awaited.
+async fn receive_while<T>(mut answer: oneshot::Receiver<T>, mut is_awaited: impl FnMut() -> bool) -> Option<T> {
     loop {
-        match timeout(deadline.saturating_sub(replica.request_time()), &mut answer).await {
+        match timeout(CHECK_INTERVAL, &mut answer).await {
             Ok(result) => return result.ok(),
-            Err(_) if replica.request_time() >= deadline => return None,
-            Err(_) => {}
+            Err(_) if is_awaited() => {}
+            Err(_) => return None,
         }
     }
 }
 
 impl Broker {
-    /// Returns the reply to a question.
-    pub(crate) async fn survey(&self, replica: &Replica, question: Question) -> Frame {
+    /// Returns the reply to a connection's question.
+    pub(crate) async fn survey(&self, replica: &Replica, clock: &RequestClock, question: Question) -> Frame {
         let _permit = self.surveys.permits.acquire().await;
+        let mut deadline = None;
+        let is_awaited = |_| clock.now() < *deadline.get_or_insert_with(|| clock.now() + SURVEY_TIMEOUT);
+        self.gather(replica, question, is_awaited).await
+    }
+
+    /// Returns the reply to a script's question. All writes wait meanwhile, so a peer that is late or out of contact
+    /// joins `left_out`, and is not asked again. This takes no permit, because their holders wait on the request clock.
+    pub(crate) async fn survey_in_round(
+        &self,
+        replica: &Replica,
+        question: Question,
+        left_out: &mut BTreeSet<ReplicaId>,
+    ) -> Frame {
+        let mut asked_at = None;
+        let is_awaited = |peer| {
+            let is_late = asked_at.get_or_insert_with(Instant::now).elapsed() >= SURVEY_TIMEOUT;
+            if is_late || !is_in_contact(&replica.status(), peer) {
+                left_out.insert(peer);
+            }
+            !left_out.contains(&peer)
+        };
+        self.gather(replica, question, is_awaited).await
+    }
+
+    /// Adds up the answers. `is_awaited` is called before a peer is asked, and regularly until it has answered.
+    async fn gather(
+        &self,
+        replica: &Replica,
+        question: Question,
+        mut is_awaited: impl FnMut(ReplicaId) -> bool,
+    ) -> Frame {
         let Some(mut total) = self.answer(&question).await else { return Frame::error(TOO_LARGE) };
-        let deadline = replica.request_time() + SURVEY_TIMEOUT;
-        for answer in self.surveys.send(replica, &question) {
-            let Some(answer) = receive_by(replica, deadline, answer).await else { continue };
+        for (peer, answer) in self.surveys.send(replica, &question, &mut is_awaited) {
+            let Some(answer) = receive_while(answer, || is_awaited(peer)).await else { continue };
             let Some(counts) = answer else { return Frame::error(TOO_LARGE) };
             for (name, count) in counts {
                 total.entry(name).and_modify(|sum| *sum = sum.saturating_add(count)).or_insert(count);

@@ -8,6 +8,7 @@ use super::auth::Auth;
 use crate::activity::pubsub::registry::Loss;
 use crate::activity::pubsub::subscriptions::Subscriptions;
 use crate::auth::needs::Needs;
+use crate::connection::ThreadContext;
 use crate::connection::pipeline::Pipeline;
 use crate::connection::pipeline::operation::{self, Operation, OperationResult};
 use crate::context::ServerContext;
@@ -69,12 +70,13 @@ impl Preparation {
         self.adds || self.removes
     }
 
-    pub(crate) fn run(self, server: &Arc<ServerContext>, next: Next) -> Operation {
-        let server = Arc::clone(server);
+    pub(crate) fn run(self, context: &ThreadContext, next: Next) -> Operation {
+        let server = Arc::clone(&context.server);
+        let request_clock = context.request_clock.clone();
         Box::pin(async move {
             let mut replies = VecDeque::new();
             for question in self.questions.into_iter().take(MAX_QUESTIONS) {
-                replies.push_back(server.broker.survey(&server.replica, question).await);
+                replies.push_back(server.broker.survey(&server.replica, &request_clock, question).await);
             }
             let confirmed = if self.adds { confirm_horizon(&server).await } else { Ok(()) };
             // Messages that this replica has released still belong to the subscriptions that end.

@@ -99,6 +99,24 @@ fn solo_received_jobs_are_confirmed_however_the_client_continues() {
     assert_settles(&server, "queue:a", "*0");
 }
 
+#[test]
+#[ignore = "a stall would return jobs"]
+fn solo_failed_pops_of_another_client_return_no_confirmed_job() {
+    let _watchdog = Watchdog::minutes(5, "solo_failed_pops_of_another_client_return_no_confirmed_job");
+    let server = Server::start(&[SMALL, &["--io-threads", "1"]].concat());
+    server.wire().exchange("SET queue:text v", "+OK");
+    for _ in 0..30 {
+        // Closing a socket with an unread reply resets the connection.
+        let mut other = server.wire();
+        other.exchange("PING", "");
+        other.stream().peek(&mut [0]).unwrap();
+        let mut worker = worker(&server, "queue:a");
+        worker.exchange("BRPOP queue:empty 0.001", "*-1");
+        other.exchange(&["LPOP queue:text"; 50].join("; "), "");
+    }
+    assert_settles(&server, "queue:a", "*0");
+}
+
 /// Returns a client that has received the only job of a queue.
 fn worker(server: &Server, queue: &str) -> Wire {
     let mut wire = server.wire();

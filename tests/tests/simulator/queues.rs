@@ -3,6 +3,8 @@
 //! Like Sidekiq, the first consumer has a job as soon as its reply arrives. Like Celery, the others first record it
 //! with a write at any replica, and reconnect if that fails. They then drop the job, but only where redelivery promises
 //! to return it: the replica that delivered it has crashed or counted an incident within the quiet period.
+//!
+//! Another client pops from a string, and resets its connection before the error arrives.
 
 use crate::checkers::jobs::{job_of, queued};
 use crate::deliveries::{QUIET_PERIOD, RETURN_DELAY};
@@ -20,6 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 pub const QUEUES: [&str; 2] = ["queue:0", "queue:1"];
+const NOT_A_LIST: &str = "queue:text";
 const CONSUMERS: usize = 4;
 /// The producer pauses at this many queued jobs, because some hand-offs send one record at a time.
 const BACKLOG: usize = 8;
@@ -31,6 +34,7 @@ const PATIENCE: u64 = 800 * MS;
 #[derive(Debug, Clone)]
 pub enum Event {
     Produce,
+    FailPop,
     Consume(Box<Consumer>, State),
     Settle,
 }
@@ -84,6 +88,7 @@ impl World {
     pub fn plan_queues(&mut self) {
         self.plan_in(START, Next::Queue(Event::Produce));
         self.plan_in(START, Next::Queue(Event::Settle));
+        self.plan_in(START, Next::Queue(Event::FailPop));
         for number in 0..CONSUMERS {
             let consumer = Box::new(Consumer { records_jobs: number > 0, ..Consumer::default() });
             self.plan_in(START, Next::Queue(Event::Consume(consumer, State::Disconnected)));
@@ -94,8 +99,10 @@ impl World {
         match event {
             Event::Settle => return self.settle_deliveries(),
             // The clients stop with the faults, seconds before the final checks.
-            Event::Produce | Event::Consume(_, State::Idle) if self.now > self.plan.faulty_ms * MS => {}
+            Event::Produce | Event::FailPop | Event::Consume(_, State::Idle) if self.now > self.plan.faulty_ms * MS => {
+            }
             Event::Produce => self.produce(),
+            Event::FailPop => self.fail_pop(),
             Event::Consume(mut consumer, state) => {
                 let state = self.consume(&mut consumer, state);
                 let longest = match state {
@@ -141,6 +148,24 @@ impl World {
         self.plan_in(pause, Next::Queue(Event::Produce));
     }
 
+    fn fail_pop(&mut self) {
+        let at = self.any_machine();
+        self.queues.last_connection += 1;
+        if let Some(process) = &mut self.machines[at].process
+            && process.engine.decided_version() >= ClusterVersion::V7
+            && process.proxy(QUEUE_PROXY).in_flight == 0
+        {
+            let slot = process.deliveries.ledger.begin_take(self.queues.last_connection, Incidents::default());
+            process.deliveries.ledger.close(self.queues.last_connection);
+            let keys = vec![NOT_A_LIST.into()];
+            let take = DeliveryCommand::Take { keys, is_kept: vec![true], side: Side::Left, slot, names_key: false };
+            self.submit_for_queue(at, Put::new(PutMode::Upsert, NOT_A_LIST, "text").into());
+            self.submit_for_queue(at, take.into());
+        }
+        let pause = self.random.timing.between(MS, 150 * MS);
+        self.plan_in(pause, Next::Queue(Event::FailPop));
+    }
+
     /// Returns the process to which a consumer is connected, unless it has ended.
     fn server_of(&mut self, consumer: &Consumer) -> Option<&mut Process> {
         let machine = &mut self.machines[consumer.at];
@@ -166,6 +191,12 @@ impl World {
             }
             // The worker exits, and another starts.
             State::Idle if self.random.workload.percent(10) => self.disconnect(consumer),
+            // A blocking pop confirms the last job when it begins, and takes the next one later.
+            State::Idle if self.random.workload.percent(30) => {
+                let Some(process) = self.server_of(consumer) else { return State::Disconnected };
+                process.deliveries.ledger.begin_pop(consumer.connection);
+                State::Idle
+            }
             State::Idle => self.pop(consumer),
             State::Popping { operation, since } => self.await_pop(consumer, operation, since),
             // The connection breaks before the reply arrives.

@@ -13,9 +13,10 @@
 //! with further requests, Celery on another connection, and drop it if one fails. They pop again on the same connection
 //! only if all have succeeded.
 //!
-//! A confirmed slot is overwritten by the next take, so a busy consumer adds no command. All commands on a slot pass
-//! through one proxy, which keeps them in order (O3). An abandoned slot is never used again, and the leader returns its
-//! element.
+//! A confirmed slot is overwritten by its consumer's next take, so a busy consumer adds no command. No other consumer
+//! gets a slot until it is known to be empty: its take could fail unnoticed, and leave the old record to be returned.
+//! All commands on a slot pass through one proxy, which keeps them in order (O3). An abandoned slot is never used
+//! again, and the leader returns its element.
 
 use skink_engine::command::delivery::{self, Slot};
 use skink_engine::command::{Command, CommandError, Reply};
@@ -85,7 +86,7 @@ impl Delivery {
     }
 }
 
-/// The unconfirmed deliveries of one connection, oldest first.
+/// The deliveries of one connection, oldest first.
 #[derive(Default)]
 struct Consumer {
     taking: VecDeque<Delivery>,
@@ -94,6 +95,8 @@ struct Consumer {
     /// With the end of the quiet period.
     arrived: VecDeque<(Delivery, Duration)>,
     doubtful: Vec<Slot>,
+    /// Slots whose record, if any, may be deleted, or overwritten by this consumer.
+    confirmed: Vec<Slot>,
     has_closed: bool,
 }
 
@@ -103,8 +106,8 @@ pub struct Ledger {
     last_slot: u128,
     /// Slots without a record. Reusing them keeps tombstones few.
     free: Vec<Slot>,
-    /// Slots whose record, if any, may be overwritten or deleted.
-    confirmed: Vec<Slot>,
+    /// Confirmed slots that no take may overwrite.
+    to_delete: Vec<Slot>,
     deletions_in_flight: usize,
     consumers: BTreeMap<u64, Consumer>,
     /// The end of the latest quiet period.
@@ -118,7 +121,7 @@ impl Ledger {
             quiet_period,
             last_slot: random,
             free: Vec::new(),
-            confirmed: Vec::new(),
+            to_delete: Vec::new(),
             deletions_in_flight: 0,
             consumers: BTreeMap::new(),
             busy_until: Duration::ZERO,
@@ -128,18 +131,19 @@ impl Ledger {
     /// Confirms the deliveries that have arrived at a consumer, because it asks for another element.
     pub fn begin_pop(&mut self, consumer: u64) {
         if let Some(consumer) = self.consumers.get_mut(&consumer) {
-            self.confirmed.append(&mut consumer.doubtful);
-            self.confirmed.extend(consumer.arrived.drain(..).map(|(delivery, _)| delivery.slot));
+            consumer.confirmed.append(&mut consumer.doubtful);
+            consumer.confirmed.extend(consumer.arrived.drain(..).map(|(delivery, _)| delivery.slot));
         }
     }
 
     /// Returns the slot for a take that is submitted now.
     pub fn begin_take(&mut self, consumer: u64, incidents: Incidents) -> Slot {
-        let slot = self.confirmed.pop().or_else(|| self.free.pop()).unwrap_or_else(|| {
+        let consumer = self.consumers.entry(consumer).or_default();
+        let slot = consumer.confirmed.pop().or_else(|| self.free.pop()).unwrap_or_else(|| {
             self.last_slot = self.last_slot.wrapping_add(1);
             Slot(self.last_slot.to_be_bytes())
         });
-        self.consumers.entry(consumer).or_default().taking.push_back(Delivery { slot, incidents });
+        consumer.taking.push_back(Delivery { slot, incidents });
         slot
     }
 
@@ -150,7 +154,7 @@ impl Ledger {
         match outcome {
             TakeOutcome::Element => consumer.sent.push_back((delivery, reply_end)),
             TakeOutcome::Empty => self.free.push(delivery.slot),
-            TakeOutcome::Failed => self.confirmed.push(delivery.slot),
+            TakeOutcome::Failed => self.to_delete.push(delivery.slot),
             TakeOutcome::Uncertain => {}
         }
     }
@@ -166,9 +170,9 @@ impl Ledger {
 
     /// Abandons the deliveries of a closed connection, except for those that a quiet period may still confirm.
     pub fn close(&mut self, consumer: u64) {
-        if let Some(Consumer { arrived, .. }) = self.consumers.remove(&consumer)
-            && !arrived.is_empty()
-        {
+        let Some(Consumer { arrived, confirmed, .. }) = self.consumers.remove(&consumer) else { return };
+        self.to_delete.extend(confirmed);
+        if !arrived.is_empty() {
             self.consumers.insert(consumer, Consumer { arrived, has_closed: true, ..Consumer::default() });
         }
     }
@@ -184,7 +188,7 @@ impl Ledger {
         self.consumers.retain(|_, consumer| {
             while let Some((delivery, _)) = consumer.arrived.pop_front_if(|(_, end)| *end <= began) {
                 if has_passed && !delivery.is_doubtful(incidents, consumer.has_closed) {
-                    self.confirmed.push(delivery.slot);
+                    self.to_delete.push(delivery.slot);
                 } else {
                     consumer.doubtful.push(delivery.slot);
                 }
@@ -195,7 +199,8 @@ impl Ledger {
 
     /// Takes the confirmed slots that no take has reused. Each deletion must be [finished](Ledger::finish_deletion).
     pub fn begin_deletions(&mut self) -> Vec<Deletion> {
-        let slots = std::mem::take(&mut self.confirmed);
+        let mut slots = std::mem::take(&mut self.to_delete);
+        slots.extend(self.consumers.values_mut().flat_map(|consumer| consumer.confirmed.drain(..)));
         let deletions: Vec<_> = slots.chunks(SLOTS_PER_DELETION).map(|slots| Deletion(slots.to_vec())).collect();
         self.deletions_in_flight += deletions.len();
         deletions
@@ -204,17 +209,136 @@ impl Ledger {
     /// Frees the slots of a deletion, or keeps them for another attempt if it is not known to have executed.
     pub fn finish_deletion(&mut self, Deletion(slots): Deletion, has_executed: bool) {
         self.deletions_in_flight -= 1;
-        if has_executed { self.free.extend(slots) } else { self.confirmed.extend(slots) }
+        if has_executed { self.free.extend(slots) } else { self.to_delete.extend(slots) }
     }
 
     /// Returns whether there is nothing to do until the next pop. A ledger stays busy for a quiet period after its last
     /// delivery, so that a shutdown lets workers finish the jobs that they have prefetched.
     pub fn is_idle(&self, now: Duration) -> bool {
-        let is_settled =
-            |consumer: &Consumer| consumer.taking.is_empty() && consumer.sent.is_empty() && consumer.arrived.is_empty();
+        let is_settled = |consumer: &Consumer| {
+            consumer.taking.is_empty()
+                && consumer.sent.is_empty()
+                && consumer.arrived.is_empty()
+                && consumer.confirmed.is_empty()
+        };
         now >= self.busy_until
-            && self.confirmed.is_empty()
+            && self.to_delete.is_empty()
             && self.deletions_in_flight == 0
             && self.consumers.values().all(is_settled)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::TakeOutcome::{Element, Empty, Failed, Uncertain};
+    use super::{Duration, Incidents, Ledger, Slot};
+
+    const QUIET: Duration = Duration::from_secs(2);
+    const WORKER: u64 = 1;
+    const OTHER: u64 = 2;
+    const REPLY_END: u64 = 10;
+
+    fn take(ledger: &mut Ledger, consumer: u64) -> Slot {
+        ledger.begin_pop(consumer);
+        ledger.begin_take(consumer, Incidents::default())
+    }
+
+    /// Returns a ledger whose worker has acknowledged `len` bytes of a job's reply, and the job's slot.
+    fn delivered(len: u64) -> (Ledger, Slot) {
+        let mut ledger = Ledger::new(0, QUIET);
+        let slot = take(&mut ledger, WORKER);
+        ledger.finish_take(WORKER, Element, REPLY_END);
+        ledger.acknowledge(WORKER, len, Duration::ZERO);
+        (ledger, slot)
+    }
+
+    fn delete(ledger: &mut Ledger, has_executed: bool) -> Vec<Slot> {
+        let mut slots = Vec::new();
+        for deletion in ledger.begin_deletions() {
+            slots.extend(&deletion.0);
+            ledger.finish_deletion(deletion, has_executed);
+        }
+        slots
+    }
+
+    #[test]
+    fn confirmed_job_is_deleted_whatever_becomes_of_the_take_of_another_consumer() {
+        let confirmations: [fn(&mut Ledger); 5] = [
+            |ledger| ledger.begin_pop(WORKER),
+            |ledger| ledger.finish_barrier(QUIET, true, Incidents::default()),
+            |ledger| {
+                ledger.begin_pop(WORKER);
+                ledger.close(WORKER);
+            },
+            |ledger| {
+                ledger.begin_pop(WORKER);
+                delete(ledger, false);
+            },
+            |ledger| {
+                take(ledger, WORKER);
+                ledger.finish_take(WORKER, Failed, 2 * REPLY_END);
+            },
+        ];
+        for (number, confirm) in confirmations.into_iter().enumerate() {
+            for outcome in [None, Some(Element), Some(Empty), Some(Failed), Some(Uncertain)] {
+                let (mut ledger, slot) = delivered(REPLY_END);
+                confirm(&mut ledger);
+                take(&mut ledger, OTHER);
+                if let Some(outcome) = outcome {
+                    ledger.finish_take(OTHER, outcome, REPLY_END);
+                }
+                ledger.close(OTHER);
+                assert!(!ledger.is_idle(QUIET), "{number}: {outcome:?}");
+                assert!(delete(&mut ledger, true).contains(&slot), "{number}: {outcome:?}");
+                assert!(ledger.is_idle(QUIET), "{number}: {outcome:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn busy_consumer_reuses_its_slot_and_others_get_it_once_it_is_empty() {
+        let (mut ledger, slot) = delivered(REPLY_END);
+        assert_ne!(take(&mut ledger, OTHER), slot);
+        assert_eq!(take(&mut ledger, WORKER), slot);
+        assert_eq!(delete(&mut ledger, true), []);
+        ledger.finish_take(WORKER, Empty, 2 * REPLY_END);
+        assert_eq!(take(&mut ledger, OTHER), slot);
+    }
+
+    #[test]
+    fn job_that_has_not_arrived_is_neither_overwritten_nor_deleted() {
+        let (mut ledger, slot) = delivered(REPLY_END - 1);
+        let uncertain = take(&mut ledger, WORKER);
+        assert_ne!(uncertain, slot);
+        ledger.finish_take(WORKER, Uncertain, 2 * REPLY_END);
+        ledger.finish_barrier(QUIET, true, Incidents::default());
+        ledger.close(WORKER);
+        assert_eq!(delete(&mut ledger, true), []);
+        assert!(![slot, uncertain].contains(&take(&mut ledger, OTHER)));
+    }
+
+    #[test]
+    fn quiet_period_confirms_unless_the_client_may_have_dropped_its_job() {
+        let none = Incidents::default();
+        for (has_passed, incidents, confirms_open, confirms_closed) in [
+            (true, none, true, true),
+            (false, none, false, false),
+            (true, Incidents { leader_changes: 1, ..none }, true, true),
+            (true, Incidents { peer_failures: 1, ..none }, true, false),
+            (true, Incidents { stalls: 1, ..none }, true, false),
+            (true, Incidents { peer_failures: 1, leader_changes: 1, ..none }, false, false),
+            (true, Incidents { outages: 1, ..none }, false, false),
+            (true, Incidents { refusals: 1, ..none }, false, false),
+        ] {
+            for (has_closed, confirms) in [(false, confirms_open), (true, confirms_closed)] {
+                let (mut ledger, slot) = delivered(REPLY_END);
+                if has_closed {
+                    ledger.close(WORKER);
+                }
+                assert!(!ledger.needs_barrier(QUIET / 2) && ledger.needs_barrier(QUIET));
+                ledger.finish_barrier(QUIET, has_passed, incidents);
+                assert_eq!(delete(&mut ledger, true) == [slot], confirms, "{incidents:?}, closed: {has_closed}");
+            }
+        }
     }
 }

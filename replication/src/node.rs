@@ -42,7 +42,7 @@ pub use crate::core::peers::message;
 pub use cycle::Step;
 
 use crate::batch::progress::Progress;
-use crate::batch::round::{GroupReply, Interest};
+use crate::batch::round::{GroupReply, Interest, Owner};
 use crate::batch::{LocalBatch, Refusal, WriteError};
 use crate::cluster::status::ReplicaStatus;
 use crate::constants::timeouts::STATUS_TICKS;
@@ -576,8 +576,8 @@ impl Node {
 
     /// Submits consecutive script calls of one client, within the limits in [`round`](crate::batch::round). They are
     /// not ordered with any other request that is still unanswered.
-    pub fn submit_calls(&mut self, calls: Vec<Bytes>, interest: Option<Interest>, reply: GroupReply) {
-        self.scripts.submit(&mut self.core, calls, interest, reply);
+    pub fn submit_calls(&mut self, owner: Owner, calls: Vec<Bytes>, interest: Option<Interest>, reply: GroupReply) {
+        self.scripts.submit(&mut self.core, owner, calls, interest, reply);
     }
 
     /// Proposes a local batch. During a hand-off, also requests its keys from the donor.

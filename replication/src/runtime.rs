@@ -51,7 +51,7 @@ pub use statistics::Statistics;
 
 pub(crate) use job::Job;
 
-use crate::batch::round::{GroupReply, Interest};
+use crate::batch::round::{GroupReply, Interest, Owner};
 use crate::batch::{LocalBatch, Refusal, WriteError};
 use crate::cluster::status::{ClusterStatus, Condition, Incidents, PublishedStatus};
 use crate::constants::sizes::MAX_BODY_LEN;
@@ -543,8 +543,8 @@ impl Replica {
 
     /// Submits script calls, as [`Node::submit_calls`] does. `reply` is called on
     /// whichever thread is running the replica, and must not block.
-    pub fn submit_calls(&self, calls: Vec<Bytes>, interest: Option<Interest>, reply: GroupReply) {
-        self.shared.push(Job::Calls(calls, interest, reply)).unwrap_or_else(Job::refuse);
+    pub fn submit_calls(&self, owner: Owner, calls: Vec<Bytes>, interest: Option<Interest>, reply: GroupReply) {
+        self.shared.push(Job::Calls(owner, calls, interest, reply)).unwrap_or_else(Job::refuse);
     }
 
     /// Sets the receiver of all later notices. It runs on the thread that drives the replica, and must not block.

@@ -80,11 +80,11 @@ impl History {
 
     /// Returns the latest `limit` events, newest first.
     pub(crate) fn latest(&self, limit: usize) -> Vec<Arc<Event>> {
-        let events = self.state.lock().events.newest_of_each_kind(limit);
+        let events = self.state.lock().events.newest_of_each_series(limit);
         events.into_values().rev().take(limit).collect()
     }
 
-    /// Returns when the latest event of a kind happened, in milliseconds since 1970.
+    /// Returns when the latest event of a kind and without a user happened, in milliseconds since 1970.
     pub(crate) fn latest_time_ms(&self, kind: Kind) -> Option<u64> {
         self.state.lock().events.latest_time_ms(kind)
     }
@@ -156,7 +156,7 @@ impl History {
         };
         let mut state = self.state.lock();
         state.has_unsaved = false;
-        let events = state.events.newest_of_each_kind(usize::MAX);
+        let events = state.events.newest_of_each_series(usize::MAX);
         drop(state);
         store.save(&events)
     }

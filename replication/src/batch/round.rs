@@ -8,6 +8,7 @@ use crate::constants::sizes::MAX_CALL_LEN;
 use crate::types::header::Content;
 use bytes::Bytes;
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 use skink_engine::command::{Action, Command, Guard, ScriptId};
 use skink_engine::engine::{Draft, Engine};
 use skink_engine::env::Clock;
@@ -21,8 +22,23 @@ pub(crate) const TIME_SLICE: Duration = Duration::from_millis(5);
 /// The one call that is not opaque: alone in its group, it overtakes all others and kills the running script. Needs
 /// cluster version 7.
 pub const KILL_CALL: &[u8] = b"";
-/// The reply to [`KILL_CALL`] if a script was busy. Otherwise the reply is empty.
+/// The reply to [`KILL_CALL`] if it has killed a script. If none was busy, the reply is empty.
 pub const KILLED: &[u8] = b"killed";
+/// The reply to [`KILL_CALL`] if the busy script is not its owner's to kill.
+pub const KILL_DENIED: &[u8] = b"denied";
+
+/// Identifies a user at all replicas.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UserId(pub [u8; 16]);
+
+/// The user that has sent a group of calls.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Owner {
+    /// Its identity.
+    pub user: UserId,
+    /// Whether it may kill the calls of other users.
+    pub is_admin: bool,
+}
 
 /// The reply to a call, or why there is none.
 pub type CallOutcome = Result<Bytes, WriteError>;
@@ -109,8 +125,10 @@ impl RoundHandle {
         self.is_writing.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn script(&self) -> Option<ScriptId> {
-        self.results.lock().script
+    /// Returns the number and the script of the call that is running, if one is.
+    pub(crate) fn current_call(&self) -> Option<(usize, Option<ScriptId>)> {
+        let results = self.results.lock();
+        matches!(results.stage, Stage::InCall(_)).then(|| (results.calls.len(), results.script))
     }
 
     pub(crate) fn completed_calls(&self) -> usize {

@@ -14,7 +14,7 @@ mod rounds;
 mod runaways;
 
 use crate::batch::Refusal;
-use crate::batch::round::{GroupReply, Interest, KILL_CALL};
+use crate::batch::round::{GroupReply, Interest, KILL_CALL, Owner};
 use crate::constants::timeouts::BUSY_LEASE_TICKS;
 use crate::core::Core;
 use crate::core::peers::message::ScriptMessage;
@@ -23,7 +23,7 @@ use crate::recovery::Recovery;
 use bytes::Bytes;
 use forwarding::Forwarding;
 use links::{Links, Route};
-use rounds::Rounds;
+use rounds::{Group, Rounds};
 
 /// A node's part in script calls.
 #[derive(Default)]
@@ -38,15 +38,23 @@ pub(super) struct Scripts {
 }
 
 impl Scripts {
-    pub(super) fn submit(&mut self, core: &mut Core, calls: Vec<Bytes>, interest: Option<Interest>, reply: GroupReply) {
-        self.forwarding.add(core, calls, interest, reply);
+    pub(super) fn submit(
+        &mut self,
+        core: &mut Core,
+        owner: Owner,
+        calls: Vec<Bytes>,
+        interest: Option<Interest>,
+        reply: GroupReply,
+    ) {
+        self.forwarding.add(core, owner, calls, interest, reply);
     }
 
     pub(super) fn received(&mut self, core: &mut Core, peer: ReplicaId, message: ScriptMessage) {
         let Some(route) = Route::to(&core.cx, peer) else { return };
         match message {
-            ScriptMessage::Run { id, ballot, calls } => {
-                self.rounds.add(core, &mut self.links, route, id, ballot, calls)
+            ScriptMessage::Run { id, ballot, calls, owner } => {
+                let group = Group::new(route, id, ballot, owner, calls, core.cx.now);
+                self.rounds.add(core, &mut self.links, group)
             }
             ScriptMessage::Ran { id, outcomes } => self.forwarding.answered(&mut core.cx, route, id, outcomes),
             ScriptMessage::Closing => {

@@ -1,6 +1,6 @@
 //! Jobs for the replica thread, and their queue.
 
-use crate::batch::round::{GroupReply, Interest};
+use crate::batch::round::{GroupReply, Interest, Owner};
 use crate::batch::{LocalBatch, Refusal};
 use crate::core::context::output::{BatchReply, CheckpointReply};
 use crate::node::{ChangeReply, ReadBatch, ReadyReads};
@@ -22,7 +22,7 @@ pub(crate) struct Queue {
 
 pub(crate) enum Job {
     Batch(Box<LocalBatch>, BatchReply),
-    Calls(Vec<Bytes>, Option<Interest>, GroupReply),
+    Calls(Owner, Vec<Bytes>, Option<Interest>, GroupReply),
     Pin(Box<dyn FnOnce(PinnedCut) + Send>),
     Checkpoint(CheckpointReply),
     /// The checkpoint in progress has completed (`Some`), or has failed or been abandoned (`None`).
@@ -48,7 +48,7 @@ impl Job {
     pub(super) fn refuse(self) {
         match self {
             Job::Batch(_, reply) | Job::FinalizeUpgrade(reply) => reply(Err(Refusal::ShuttingDown.into())),
-            Job::Calls(calls, _, reply) => reply(vec![Err(Refusal::ShuttingDown.into()); calls.len()]),
+            Job::Calls(_, calls, _, reply) => reply(vec![Err(Refusal::ShuttingDown.into()); calls.len()]),
             Job::Checkpoint(reply) => reply(Err(SHUTTING_DOWN.into())),
             Job::Current(batch) => (batch.callback)(ReadyReads::Rest, Err(Refusal::ShuttingDown)),
             Job::ChangeMembers(_, reply) => reply(Err(Refusal::ShuttingDown.into())),

@@ -6,8 +6,10 @@
 use super::denials::Denial;
 use super::needs::Needs;
 use super::selector::Selector;
+use crate::redis::{is_in_category, table};
 use bytes::Bytes;
 use sha2::{Digest, Sha256};
+use skink_replication::batch::round::{Owner, UserId};
 use skink_replication::runtime::UsersFingerprint;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -62,6 +64,7 @@ pub(crate) struct User {
     has_all_commands_and_keys: bool,
     /// One line for each selector. Parentheses would be ambiguous, because a pattern may end with one.
     rules: Bytes,
+    owner: Owner,
 }
 
 impl User {
@@ -69,7 +72,22 @@ impl User {
         let is_unrestricted = selectors.iter().any(Selector::is_unrestricted);
         let has_all_commands_and_keys = selectors.iter().any(Selector::has_all_commands_and_keys);
         let rules = selectors.iter().map(Selector::effective_rules).collect::<Vec<_>>().join(&b'\n').into();
-        User { name: name.into(), is_enabled, passwords, selectors, is_unrestricted, has_all_commands_and_keys, rules }
+        let is_allowed =
+            |command| selectors.iter().any(|selector| selector.check(&Needs::commands(&[command])).is_ok());
+        let is_admin =
+            table::with_subcommands().filter(|spec| is_in_category(spec, "admin")).all(|spec| is_allowed(spec.name));
+        let digest = Sha256::digest(name);
+        let owner = Owner { user: UserId(std::array::from_fn(|at| digest[at])), is_admin };
+        User {
+            name: name.into(),
+            is_enabled,
+            passwords,
+            selectors,
+            is_unrestricted,
+            has_all_commands_and_keys,
+            rules,
+            owner,
+        }
     }
 
     /// Returns a user that has these [rules](User::rules) and cannot log in, or `None` if they are invalid.
@@ -84,6 +102,11 @@ impl User {
     /// Returns the user's permissions as text, without its name or passwords.
     pub(crate) fn rules(&self) -> &Bytes {
         &self.rules
+    }
+
+    /// Returns what the leader knows the user by: a hash of its name, and whether it has all commands of `@admin`.
+    pub(crate) fn owner(&self) -> Owner {
+        self.owner
     }
 
     /// Returns the name, which has no spaces or control characters.

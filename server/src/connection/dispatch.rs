@@ -118,7 +118,7 @@ impl Connection {
             Request::Script { request: ScriptRequest::Kill, .. }
                 if self.context.server.replica.engine().decided_version() >= ClusterVersion::V7 =>
             {
-                self.pipeline.start(aborts::kill(&self.context.server, self.auth.actor()))
+                self.pipeline.start(aborts::kill(&self.context.server, Caller::of(&self.auth)))
             }
             Request::Script { database, request } => {
                 let watched = self.watches.absences();

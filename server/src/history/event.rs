@@ -1,4 +1,4 @@
-//! Events, and the bounded collection that holds the latest ones of each kind.
+//! Events, and the bounded collection that holds the latest ones of each kind and user.
 
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
@@ -7,8 +7,10 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// Events kept of each kind, so that a flood of one kind evicts no other.
-pub(super) const MAX_EVENTS_PER_KIND: usize = 500;
+/// Events kept of each kind and user, so that a flood evicts none of another kind or user.
+pub(super) const MAX_EVENTS_PER_SERIES: usize = 500;
+/// Events kept of all users together. One user can fill only four series.
+pub(super) const MAX_USER_EVENTS: usize = 5000;
 /// Maximum bytes of an event's detail.
 pub(super) const MAX_DETAIL_LEN: usize = 300;
 /// Maximum bytes of a user name.
@@ -126,10 +128,15 @@ fn printable(text: &str, max_len: usize) -> String {
 /// Events by sequence number, which gives their order even if the clock jumps.
 pub(super) type Numbered = BTreeMap<u64, Arc<Event>>;
 
-/// The latest events of each kind.
+/// The events that evict each other: those of one kind, and of one user or of the server.
+type Series = (Kind, Option<String>);
+
+/// The latest events of each series.
 #[derive(Default)]
 pub(super) struct Events {
-    by_kind: BTreeMap<Kind, VecDeque<(u64, Arc<Event>)>>,
+    /// No series is empty.
+    by_series: BTreeMap<Series, VecDeque<(u64, Arc<Event>)>>,
+    user_events: usize,
     next_number: u64,
 }
 
@@ -139,33 +146,66 @@ impl Events {
     }
 
     fn insert(&mut self, number: u64, event: Arc<Event>) {
-        let events = self.by_kind.entry(event.kind).or_default();
-        if events.len() == MAX_EVENTS_PER_KIND {
+        let series = (event.kind, event.actor.as_ref().map(|actor| actor.user.clone()));
+        let events = self.by_series.entry(series).or_default();
+        if events.len() == MAX_EVENTS_PER_SERIES {
             events.pop_front();
+        } else if event.actor.is_some() {
+            self.user_events += 1;
         }
         events.push_back((number, event));
         self.next_number = number.saturating_add(1);
+        if self.user_events > MAX_USER_EVENTS {
+            self.shorten_longest_user_series();
+        }
+    }
+
+    /// Of equally long series, the one with the latest event is shortened: that is where a flood is.
+    fn shorten_longest_user_series(&mut self) {
+        let of_users = self.by_series.iter_mut().filter(|((_, user), _)| user.is_some()).map(|(_, events)| events);
+        if let Some(events) = of_users.max_by_key(|events| (events.len(), events.back().map(|(number, _)| *number))) {
+            events.pop_front();
+            self.user_events -= 1;
+        }
+        self.by_series.retain(|_, events| !events.is_empty());
     }
 
     /// Puts stored events, which keep their numbers, before the present ones.
     pub(super) fn prepend(&mut self, stored: Numbered) {
-        let recent = std::mem::take(self).newest_of_each_kind(usize::MAX);
+        let recent = std::mem::take(self).newest_of_each_series(usize::MAX);
         stored.into_iter().for_each(|(number, event)| self.insert(number, event));
         recent.into_values().for_each(|event| self.insert(self.next_number, event));
     }
 
     pub(super) fn latest_time_ms(&self, kind: Kind) -> Option<u64> {
-        self.by_kind.get(&kind)?.back().map(|(_, event)| event.time_ms)
+        self.by_series.get(&(kind, None))?.back().map(|(_, event)| event.time_ms)
     }
 
-    pub(super) fn newest_of_each_kind(&self, limit: usize) -> Numbered {
-        self.by_kind.values().flat_map(|events| events.iter().rev().take(limit).cloned()).collect()
+    pub(super) fn newest_of_each_series(&self, limit: usize) -> Numbered {
+        self.by_series.values().flat_map(|events| events.iter().rev().take(limit).cloned()).collect()
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Actor, Event, Kind, MAX_DETAIL_LEN};
+    use super::{Actor, Event, Events, Kind, MAX_DETAIL_LEN, MAX_EVENTS_PER_SERIES, MAX_USER_EVENTS};
+
+    #[test]
+    fn floods_of_many_users_are_bounded_and_spare_the_others() {
+        let mut events = Events::default();
+        for _ in 0..MAX_EVENTS_PER_SERIES {
+            events.push(Event::new(Kind::Election, "kept"));
+        }
+        for _ in 0..100 {
+            events.push(Event::new(Kind::Command, "kept").by(Actor::new("admin", None)));
+        }
+        for number in 0..30_000 {
+            events.push(Event::new(Kind::Command, "flood").by(Actor::new(&(number / 1000).to_string(), None)));
+        }
+        let all = events.newest_of_each_series(usize::MAX);
+        assert_eq!(all.len(), MAX_EVENTS_PER_SERIES + MAX_USER_EVENTS);
+        assert_eq!(all.values().filter(|event| event.detail == "kept").count(), MAX_EVENTS_PER_SERIES + 100);
+    }
 
     #[test]
     fn events_of_version_7_keep_their_encoding() {

@@ -262,7 +262,7 @@ fn remove(path: &Path) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::event::{Actor, Event, Events, Kind, MAX_DETAIL_LEN, MAX_EVENTS_PER_KIND};
+    use super::super::event::{Actor, Event, Events, Kind, MAX_DETAIL_LEN, MAX_EVENTS_PER_SERIES, MAX_USER_EVENTS};
     use super::{MAX_BYTES, MAX_OPEN_ATTEMPTS, Store};
     use std::fs;
     use std::path::Path;
@@ -279,18 +279,25 @@ mod tests {
 
     fn saved(folder: &Path, events: &Events) -> Store {
         let (mut store, _) = Store::open(folder).unwrap();
-        store.save(&events.newest_of_each_kind(usize::MAX)).unwrap();
+        store.save(&events.newest_of_each_series(usize::MAX)).unwrap();
         store
     }
 
     #[test]
     fn largest_history_fits_and_an_oversized_database_is_rewritten() {
-        use Kind::{Alarm, Backup, Checkpoint, Command, Election, Flush, Membership, Recovery, Server};
+        use Kind::{
+            Alarm, Backup, BackupFinished, Checkpoint, Command, Election, Membership, Recovery, Redelivery, Server,
+        };
         let (data, mut events) = (tempfile::tempdir().unwrap(), Events::default());
-        let kinds = [Server, Recovery, Election, Membership, Checkpoint, Backup, Alarm, Command, Flush];
+        let kinds =
+            [Server, Recovery, Election, Membership, Checkpoint, Backup, BackupFinished, Alarm, Command, Redelivery];
         let long = "x".repeat(MAX_DETAIL_LEN);
-        for kind in kinds.repeat(MAX_EVENTS_PER_KIND + 1) {
-            events.push(Event::new(kind, &long).by(Actor::new(&long, "2001:db8::1".parse().ok())));
+        for kind in kinds.repeat(MAX_EVENTS_PER_SERIES + 1) {
+            events.push(Event::new(kind, &long));
+        }
+        for number in 0..=MAX_USER_EVENTS {
+            let user = format!("{}{long}", number % 50);
+            events.push(Event::new(Command, &long).by(Actor::new(&user, "2001:db8::1".parse().ok())));
         }
         let folder = data.path().join("history");
         let mut store = saved(&folder, &events);
@@ -298,12 +305,15 @@ mod tests {
         assert!(bytes < MAX_BYTES / 2, "{bytes} bytes");
 
         fs::File::options().write(true).open(folder.join("1/db")).unwrap().set_len(MAX_BYTES + 1).unwrap();
-        events.push(Event::new(Flush, "last"));
-        store.save(&events.newest_of_each_kind(usize::MAX)).unwrap();
+        events.push(Event::new(Server, "last"));
+        store.save(&events.newest_of_each_series(usize::MAX)).unwrap();
         let names: Vec<_> = fs::read_dir(&folder).unwrap().map(|entry| entry.unwrap().file_name()).collect();
         assert_eq!(names, ["2"]);
         let details = stored(&folder, |_| ());
-        assert_eq!((details.len(), details.last().unwrap().as_str()), (kinds.len() * MAX_EVENTS_PER_KIND, "last"));
+        assert_eq!(
+            (details.len(), details.last().unwrap().as_str()),
+            (kinds.len() * MAX_EVENTS_PER_SERIES + MAX_USER_EVENTS, "last")
+        );
     }
 
     #[test]

@@ -16,6 +16,7 @@ use skink_engine::command::Action;
 use skink_engine::engine::CheckpointInfo;
 use skink_engine::error::Fault;
 use skink_replication::batch::WriteError;
+use skink_replication::batch::round::Owner;
 use skink_replication::node::{Channel as NodeChannel, Output, Step};
 use skink_replication::paxos::{Leadership, MembershipChange, Rules};
 use skink_replication::types::wire::WireVersion;
@@ -153,7 +154,7 @@ impl World {
                     node.checkpoint_done(info.as_ref());
                 }
                 Input::IncomingChecked(checked) => node.incoming_checked(checked)?,
-                Input::Calls(calls, reply) => node.submit_calls(calls, None, reply),
+                Input::Calls(calls, reply) => node.submit_calls(Owner::default(), calls, None, reply),
                 Input::CloseCalls => node.close_calls(),
                 Input::Barrier(reads) => node.when_current(reads),
                 Input::Finalize => node.finalize_upgrade(Box::new(drop)),

@@ -3,7 +3,7 @@
 use skink_tests::Server;
 use skink_tests::cluster::wait_until;
 use skink_tests::small_disk::SmallDisk;
-use skink_tests::wire::pipeline;
+use skink_tests::wire::{pipeline, request};
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 
@@ -107,6 +107,29 @@ fn administration_is_recorded_without_polling_or_secrets_and_survives_restarts()
     assert_eq!(statement::<Vec<Vec<String>>>(&server, "show history limit 2").len(), 3);
     server.stop();
     server.assert_verifies();
+}
+
+#[test]
+fn flood_of_one_user_evicts_no_event_of_another() {
+    let users = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&users, "user default on nopass ~* +@all\nuser app on >secret ~* +@all -@admin\n").unwrap();
+    let mut server = Server::start(&["--acl-file", users.path().to_str().unwrap()]);
+    let mut wire = server.wire();
+    let mut requests = pipeline(&["FLUSHDB", "EXPORT BEGIN", "EXPORT END", "EVAL redis.call('GET',('k'):rep(5000)) 0"]);
+    requests.extend(request(&[b"STATEMENT", b"DELETE WHERE KEY LIKE 'a%'"]));
+    for (user, repeats) in [("default", 1), ("app", 510)] {
+        wire.exchange(&format!("AUTH {user} secret"), "+OK");
+        wire.send(&requests.repeat(repeats));
+        (0..5 * repeats).for_each(|_| drop(wire.reply()));
+    }
+    server.wire().exchange("SCRIPT KILL", "-NOTBUSY");
+    server.stop();
+    server.restart();
+    for kind in ["flush", "command", "abort", "delete"] {
+        let events = events(&server, kind);
+        let counts = ["default", "app"].map(|user| events.iter().filter(|event| event[2] == user).count());
+        assert_eq!(counts, [1, 500], "{kind}");
+    }
 }
 
 #[test]

@@ -15,7 +15,7 @@
 pub mod handoff;
 
 use super::users::UsersFingerprint;
-use crate::batch::round::CallOutcome;
+use crate::batch::round::{CallOutcome, Owner};
 use crate::cluster::metadata::LogSummary;
 use crate::cluster::status::ReplicaStatus;
 use crate::paxos::{Ballot, Envelope, MembershipChange, ReplicaId, Request};
@@ -113,6 +113,9 @@ pub enum ScriptMessage {
         ballot: Ballot,
         /// The calls.
         calls: Vec<Bytes>,
+        /// Their user. Before wire version 8 it is not sent, and so unknown.
+        #[serde(skip)]
+        owner: Option<Owner>,
     },
     /// The response to `Run`.
     Ran {
@@ -217,6 +220,7 @@ mod kind {
     pub const NOTE: u8 = 24;
     pub const SCRIPT: u8 = 25;
     pub const BUSY: u8 = 26;
+    pub const OWNED_RUN: u8 = 30;
 }
 
 #[derive(Serialize, Deserialize)]
@@ -273,6 +277,11 @@ impl PeerMessage {
             PeerMessage::Ping(sent) => (extend(head(kind::PING), sent), none),
             PeerMessage::Pong(sent) => (extend(head(kind::PONG), sent), none),
             PeerMessage::Note(bytes) => (head(kind::NOTE), bytes.clone()),
+            PeerMessage::Script(ScriptMessage::Run { id, ballot, calls, owner: Some(owner) })
+                if version.supports(ClusterVersion::V8) =>
+            {
+                (extend(head(kind::OWNED_RUN), &(id, ballot, owner, calls)), none)
+            }
             PeerMessage::Script(message) => (extend(head(kind::SCRIPT), message), none),
             PeerMessage::Busy => (head(kind::BUSY), none),
             PeerMessage::Change(change) => (extend(head(kind::CHANGE), change), none),
@@ -341,6 +350,10 @@ impl PeerMessage {
             kind::PING => PeerMessage::Ping(whole(&rest)?),
             kind::PONG => PeerMessage::Pong(whole(&rest)?),
             kind::NOTE => PeerMessage::Note(rest),
+            kind::OWNED_RUN if version.supports(ClusterVersion::V8) => {
+                let (id, ballot, owner, calls) = whole(&rest)?;
+                PeerMessage::Script(ScriptMessage::Run { id, ballot, calls, owner: Some(owner) })
+            }
             kind::SCRIPT => PeerMessage::Script(whole(&rest)?),
             kind::BUSY if version.supports(ClusterVersion::V7) => whole(&rest).map(|()| PeerMessage::Busy)?,
             kind::CHANGE => PeerMessage::Change(whole(&rest)?),

@@ -11,7 +11,7 @@
 
 use super::links::{Links, Route};
 use super::{group_size, is_kill, overloaded};
-use crate::batch::round::{CallOutcome, GroupReply, Interest};
+use crate::batch::round::{CallOutcome, GroupReply, Interest, Owner};
 use crate::batch::{Refusal, WriteError};
 use crate::constants::sizes::{CALL_WINDOW_BYTES, MAX_WAITING_BYTES};
 use crate::constants::timeouts::{DEPOSED_PART, LEADER_TIMEOUTS};
@@ -24,6 +24,7 @@ use bytes::Bytes;
 use std::collections::BTreeMap;
 
 struct Group {
+    owner: Owner,
     calls: Vec<Bytes>,
     interest: Option<Interest>,
     reply: GroupReply,
@@ -64,9 +65,16 @@ impl Forwarding {
         self.waiting.len() + self.sent.len()
     }
 
-    pub(super) fn add(&mut self, core: &mut Core, calls: Vec<Bytes>, interest: Option<Interest>, reply: GroupReply) {
+    pub(super) fn add(
+        &mut self,
+        core: &mut Core,
+        owner: Owner,
+        calls: Vec<Bytes>,
+        interest: Option<Interest>,
+        reply: GroupReply,
+    ) {
         self.bytes += group_size(&calls);
-        let group = Group { calls, interest, reply, added: core.cx.now };
+        let group = Group { owner, calls, interest, reply, added: core.cx.now };
         if let Some(refusal) = core.refusal() {
             return self.fail(&mut core.cx, group, refusal.into());
         }
@@ -93,7 +101,8 @@ impl Forwarding {
             && let Some((id, group)) = self.take_sendable()
         {
             let ballot = core.paxos().promise();
-            links.send(&mut core.cx, route, ScriptMessage::Run { id, ballot, calls: group.calls.clone() });
+            let run = ScriptMessage::Run { id, ballot, calls: group.calls.clone(), owner: Some(group.owner) };
+            links.send(&mut core.cx, route, run);
             self.sent_bytes += group_size(&group.calls);
             self.sent.insert(id, Sent { group, route, ballot, since: core.cx.now, is_withdrawn: false });
         }

@@ -13,9 +13,9 @@
 //! extended to the duration of the last commit, for as long as no proposal waits.
 
 use super::links::{Links, Route};
-use super::runaways::{Cause, Runaways, subject};
+use super::runaways::{Cause, Kill, Runaways, Suspect, is_busy, subject};
 use super::{group_size, is_kill, overloaded};
-use crate::batch::round::{CallOutcome, Completed, Results, Round, RoundHandle, Stage, TIME_SLICE};
+use crate::batch::round::{CallOutcome, Completed, Owner, Results, Round, RoundHandle, Stage, TIME_SLICE, UserId};
 use crate::batch::{self, BatchOutcome, LocalBatch, LocalCommand, Refusal, WriteError};
 use crate::constants::sizes::{MAX_BODY_LEN, MAX_GROUP_CALLS, MAX_ROUND_CALLS, MAX_WAITING_BYTES};
 use crate::constants::timeouts::{
@@ -41,10 +41,11 @@ const MAX_EXTENSION: Duration = Duration::from_millis(100);
 const EXTENSION_PART: u32 = 10;
 
 /// Calls of one client.
-struct Group {
+pub(super) struct Group {
     origin: Route,
     id: u64,
     ballot: Ballot,
+    owner: Option<Owner>,
     calls: Vec<Bytes>,
     /// The tick at which it arrived.
     since: u64,
@@ -52,6 +53,17 @@ struct Group {
 }
 
 impl Group {
+    pub(super) fn new(
+        origin: Route,
+        id: u64,
+        ballot: Ballot,
+        owner: Option<Owner>,
+        calls: Vec<Bytes>,
+        since: u64,
+    ) -> Group {
+        Group { origin, id, ballot, owner, calls, since, is_withdrawn: false }
+    }
+
     fn answer(self, core: &mut Core, links: &mut Links, outcomes: Vec<CallOutcome>) {
         links.send(&mut core.cx, self.origin, ScriptMessage::Ran { id: self.id, outcomes });
     }
@@ -130,24 +142,15 @@ pub(super) struct Rounds {
 }
 
 impl Rounds {
-    pub(super) fn add(
-        &mut self,
-        core: &mut Core,
-        links: &mut Links,
-        origin: Route,
-        id: u64,
-        ballot: Ballot,
-        calls: Vec<Bytes>,
-    ) {
-        let group = Group { origin, id, ballot, calls, since: core.cx.now, is_withdrawn: false };
-        let is_member = match origin {
+    pub(super) fn add(&mut self, core: &mut Core, links: &mut Links, group: Group) {
+        let is_member = match group.origin {
             Route::Own => true,
             Route::Peer(peer, _) => core.configuration().has_member(peer),
         };
         if !is_member || !group.is_current(core) || !(1..=MAX_GROUP_CALLS).contains(&group.calls.len()) {
             group.decline(core, links);
         } else if is_kill(&group.calls) {
-            self.runaways.add_kill(origin, id);
+            self.runaways.add_kill(Kill { origin: group.origin, id: group.id, owner: group.owner });
         } else if self.queued_bytes > MAX_WAITING_BYTES {
             group.refuse(core, links, overloaded());
         } else {
@@ -235,12 +238,16 @@ impl Rounds {
         }
         let max_drain = core.cx.options.request_timeout / DRAIN_PART;
         let max_run = core.cx.script_timeout();
-        let interruption = match &self.state {
-            State::Running(running) => {
-                self.runaways.interruption(&core.cx, &running.handle, running.charged_since(core))
-            }
-            _ => None,
-        };
+        let mut is_interrupted = false;
+        if let State::Running(running) = &self.state
+            && is_busy(&core.cx, running.charged_since(core))
+            && let Some((number, script)) = running.handle.current_call()
+        {
+            let suspect = Suspect { user: user_of_call(&running.groups, number), script };
+            self.runaways.deny_kills(&mut core.cx, links, suspect);
+            is_interrupted = self.runaways.interruption(&core.cx, suspect, running.charged_since(core)).is_some();
+        }
+        let is_overdue = matches!(&self.state, State::Running(running) if is_late(core, running.charged_since(core), running.write_ticks, max_run));
         self.state = match std::mem::take(&mut self.state) {
             State::Yielding { until } if core.cx.now >= until => State::Open,
             State::Holding { since } if is_late(core, since, 0, max_drain) => yield_after(core, since),
@@ -249,18 +256,14 @@ impl Rounds {
                 self.put_back(running.groups);
                 State::Open
             }
-            State::Running(running)
-                if running.handle.is_finished()
-                    || interruption.is_some()
-                    || is_late(core, running.charged_since(core), running.write_ticks, max_run) =>
-            {
-                self.propose(core, recovery, running, Some(interruption.unwrap_or(Cause::Timeout)))
+            State::Running(running) if running.handle.is_finished() || is_interrupted || is_overdue => {
+                self.propose(core, recovery, running, is_overdue)
             }
             // Commit the finished calls now, before their clients time out. The long call restarts in a later round.
             State::Running(running)
                 if self.busy_until > 0 && running.handle.completed_calls() >= running.groups[0].calls.len() =>
             {
-                self.propose(core, recovery, running, None)
+                self.propose(core, recovery, running, false)
             }
             state => state,
         };
@@ -347,13 +350,16 @@ impl Rounds {
     }
 
     /// Ends a round, proposes the writes of its complete calls, and returns the next state. A call that is still
-    /// running is aborted for `cause`, or else starts again in a later round.
-    fn propose(&mut self, core: &mut Core, recovery: &Recovery, running: Running, cause: Option<Cause>) -> State {
+    /// running is aborted if the round is overdue or the call is a runaway, or else starts again in a later round.
+    fn propose(&mut self, core: &mut Core, recovery: &Recovery, running: Running, is_overdue: bool) -> State {
         let since = running.charged_since(core);
         let Running { handle, mut groups, guard, clock_ms, .. } = running;
         let Results { stage, script, mut calls, mut transactions, encoded, abort_observer } = handle.end();
         let mut interruption = None;
         let finished_calls = calls.len();
+        // Only now is it certain which call was running.
+        let suspect = Suspect { user: user_of_call(&groups, finished_calls), script };
+        let cause = self.runaways.interruption(&core.cx, suspect, since).or(is_overdue.then_some(Cause::Timeout));
         if let (Some(_), Stage::InCall(began)) = (cause, stage) {
             interruption = cause;
             let text = format!(
@@ -372,7 +378,8 @@ impl Rounds {
                 observe(script, number == finished_calls);
             }
         }
-        self.runaways.review(&core.cx, &mut calls, since, interruption);
+        let last_user = user_of_call(&groups, calls.len().saturating_sub(1));
+        self.runaways.review(&core.cx, &mut calls, last_user, since, interruption);
         // The groups in which no call has run wait for the next round.
         let mut begun_groups = 0;
         let mut covered_calls = 0;
@@ -478,6 +485,12 @@ impl Running {
             && core.paxos().promise() == self.ballot
             && core.paxos().accepted().next() == self.guard.revision.instance()
     }
+}
+
+/// Returns the user of a round's call, if it is known. Calls are numbered from 0.
+fn user_of_call(groups: &[Group], number: usize) -> Option<UserId> {
+    let mut owners = groups.iter().flat_map(|group| std::iter::repeat_n(group.owner, group.calls.len()));
+    owners.nth(number)?.map(|owner| owner.user)
 }
 
 /// Returns whether this replica leads, can propose, and has nothing left to recover (L4).

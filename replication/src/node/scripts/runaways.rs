@@ -1,22 +1,23 @@
 //! Ends runaway scripts before the script timeout: by `SCRIPT KILL`, and by the short time limit.
 //!
 //! A kill applies only to the round in which it arrives, and only once that is busy. A round starts no call that late,
-//! so the victim is the call that has kept it running.
+//! so the victim is the call that has kept it running. Only an administrator may kill the call of another user.
 //!
 //! A script that has held back writes in vain gets a penalty: for a while it has the short limit, so that retries do
-//! not repeat the whole stall. A call under the short limit never earns a penalty, so each one expires.
+//! not repeat the whole stall. A call under the short limit never earns a penalty, so each one expires. A penalty
+//! applies only to the user that has earned it, because users share scripts.
 
 use super::links::{Links, Route};
 use crate::batch::Refusal;
-use crate::batch::round::{Completed, KILLED, RoundHandle};
+use crate::batch::round::{Completed, KILL_DENIED, KILLED, Owner, UserId};
 use crate::constants::timeouts::{SCRIPT_BUSY_TIME, SCRIPT_PENALTY_TIME, SHORT_SCRIPT_TIMEOUT};
 use crate::core::context::Context;
 use crate::core::peers::message::ScriptMessage;
 use bytes::Bytes;
 use skink_engine::command::ScriptId;
 
-/// All scripts have the short limit while this many have a penalty for a timeout. A client that formats its arguments
-/// into the source never sends the same script twice.
+/// All of a user's scripts have the short limit while this many have a penalty for a timeout. A client that formats its
+/// arguments into the source never sends the same script twice.
 const MAX_TIMED_OUT_SCRIPTS: usize = 3;
 
 /// Why a call is aborted.
@@ -32,9 +33,31 @@ pub(super) enum Cause {
     OtherLimit,
 }
 
-struct Penalty {
+/// A script, as called by one user.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Suspect {
+    /// `None` stands for all clients of replicas whose wire version names no users.
+    pub(super) user: Option<UserId>,
     /// `None` stands for all large requests without a script.
-    script: Option<ScriptId>,
+    pub(super) script: Option<ScriptId>,
+}
+
+/// An unanswered `SCRIPT KILL`.
+pub(super) struct Kill {
+    pub(super) origin: Route,
+    pub(super) id: u64,
+    pub(super) owner: Option<Owner>,
+}
+
+impl Kill {
+    /// If either user is unknown, the kill is allowed: an endless loop must stay killable during an upgrade.
+    fn may_end(&self, suspect: Suspect) -> bool {
+        self.owner.zip(suspect.user).is_none_or(|(owner, victim)| owner.is_admin || owner.user == victim)
+    }
+}
+
+struct Penalty {
+    suspect: Suspect,
     cause: Cause,
     /// The tick at which it expires.
     until: u64,
@@ -42,33 +65,34 @@ struct Penalty {
 
 #[derive(Default)]
 pub(super) struct Runaways {
-    /// The origins and ids of the kills that wait for the running round to become busy.
-    waiting_kills: Vec<(Route, u64)>,
+    /// The kills that wait for the running round to become busy.
+    waiting_kills: Vec<Kill>,
     /// Those that have ended a round. They wait for its guard, because the call runs again if that fails.
-    proposed_kills: Vec<(Route, u64)>,
+    proposed_kills: Vec<Kill>,
     /// Oldest first. There are few, because each has taken a busy round.
     penalties: Vec<Penalty>,
 }
 
 impl Runaways {
-    pub(super) fn add_kill(&mut self, origin: Route, id: u64) {
-        self.waiting_kills.push((origin, id));
+    pub(super) fn add_kill(&mut self, kill: Kill) {
+        self.waiting_kills.push(kill);
     }
 
     /// Returns why a round whose time counts from the tick `since` must end early, if it must.
-    pub(super) fn interruption(&self, cx: &Context, round: &RoundHandle, since: u64) -> Option<Cause> {
-        if cx.now <= since + cx.options.ticks(SCRIPT_BUSY_TIME) {
+    pub(super) fn interruption(&self, cx: &Context, suspect: Suspect, since: u64) -> Option<Cause> {
+        if !is_busy(cx, since) {
             return None;
         }
-        if !self.waiting_kills.is_empty() {
+        if self.waiting_kills.iter().any(|kill| kill.may_end(suspect)) {
             return Some(Cause::Kill);
         }
-        self.short_limit(cx, round.script()).filter(|_| is_long(cx, since))
+        self.short_limit(cx, suspect).filter(|_| is_long(cx, since))
     }
 
-    fn short_limit(&self, cx: &Context, script: Option<ScriptId>) -> Option<Cause> {
-        let active = || self.penalties.iter().filter(|penalty| cx.now < penalty.until);
-        let own = active().find(|penalty| penalty.script == script).map(|penalty| match penalty.cause {
+    fn short_limit(&self, cx: &Context, suspect: Suspect) -> Option<Cause> {
+        let active =
+            || self.penalties.iter().filter(|penalty| penalty.suspect.user == suspect.user && cx.now < penalty.until);
+        let own = active().find(|penalty| penalty.suspect == suspect).map(|penalty| match penalty.cause {
             Cause::Kill => (penalty.until, "an earlier call was killed"),
             Cause::OtherLimit => (penalty.until, "an earlier call exceeded a size limit"),
             Cause::Timeout | Cause::ShortTimeout { .. } => (penalty.until, "an earlier call timed out"),
@@ -78,16 +102,24 @@ impl Runaways {
         Some(Cause::ShortTimeout { reason, until })
     }
 
-    /// Completes the errors of a round's aborted calls, and gives the last one its penalty. `interruption` is set if
-    /// that call has not ended by itself.
-    pub(super) fn review(&mut self, cx: &Context, calls: &mut [Completed], since: u64, interruption: Option<Cause>) {
+    /// Completes the errors of a round's aborted calls, and gives the last one, which `user` has sent, its penalty.
+    /// `interruption` is set if that call has not ended by itself.
+    pub(super) fn review(
+        &mut self,
+        cx: &Context,
+        calls: &mut [Completed],
+        user: Option<UserId>,
+        since: u64,
+        interruption: Option<Cause>,
+    ) {
         if let Some(Completed { reply: Err(Refusal::Rejected(text)), script, .. }) = calls.last_mut() {
             let cause = interruption.unwrap_or(Cause::OtherLimit);
+            let suspect = Suspect { user, script: *script };
             let subject = subject(*script);
             let short_ms = SHORT_SCRIPT_TIMEOUT.as_millis();
             if cause == Cause::Kill {
                 *text = "Script killed by user with SCRIPT KILL... It had no effect".into();
-                self.proposed_kills.append(&mut self.waiting_kills);
+                self.proposed_kills.extend(self.waiting_kills.extract_if(.., |kill| kill.may_end(suspect)));
             } else if let Cause::ShortTimeout { reason, until } = cause {
                 let seconds = cx.options.tick.mul_f64((until - cx.now) as f64).as_secs() + 1;
                 *text = format!(
@@ -95,7 +127,7 @@ impl Runaways {
                      because {reason} (see SHOW HISTORY); do less in each call, or retry when it expires in {seconds} s"
                 );
             }
-            if (cause == Cause::Kill || is_long(cx, since)) && self.penalize(cx, *script, cause) {
+            if (cause == Cause::Kill || is_long(cx, since)) && self.penalize(cx, suspect, cause) {
                 let seconds = SCRIPT_PENALTY_TIME.as_secs();
                 *text += &format!("; for the next {seconds} s, this {subject} has a time limit of {short_ms} ms");
             }
@@ -112,27 +144,34 @@ impl Runaways {
     }
 
     /// Gives a script the short limit, and returns whether it had a longer one.
-    fn penalize(&mut self, cx: &Context, script: Option<ScriptId>, cause: Cause) -> bool {
+    fn penalize(&mut self, cx: &Context, suspect: Suspect, cause: Cause) -> bool {
         let has_long_limit = cx.allows_long_scripts()
             && cx.script_timeout() > SHORT_SCRIPT_TIMEOUT
-            && self.short_limit(cx, script).is_none();
+            && self.short_limit(cx, suspect).is_none();
         if has_long_limit {
             self.penalties.retain(|penalty| cx.now < penalty.until);
-            self.penalties.push(Penalty { script, cause, until: cx.now + cx.options.ticks(SCRIPT_PENALTY_TIME) });
+            self.penalties.push(Penalty { suspect, cause, until: cx.now + cx.options.ticks(SCRIPT_PENALTY_TIME) });
         }
         has_long_limit
     }
 
+    /// Answers the waiting kills that may not end the busy call.
+    pub(super) fn deny_kills(&mut self, cx: &mut Context, links: &mut Links, suspect: Suspect) {
+        for Kill { origin, id, .. } in self.waiting_kills.extract_if(.., |kill| !kill.may_end(suspect)) {
+            links.send(cx, origin, ScriptMessage::Ran { id, outcomes: vec![Ok(KILL_DENIED.into())] });
+        }
+    }
+
     /// Tells the waiting kills that no script is busy. Call this while no round runs.
     pub(super) fn dismiss_kills(&mut self, cx: &mut Context, links: &mut Links) {
-        for (origin, id) in self.waiting_kills.drain(..) {
+        for Kill { origin, id, .. } in self.waiting_kills.drain(..) {
             links.send(cx, origin, ScriptMessage::Ran { id, outcomes: vec![Ok(Bytes::new())] });
         }
     }
 
     /// Answers the kills that have ended the last round. If its calls run again, they are declined, and so sent again.
     pub(super) fn settle_kills(&mut self, cx: &mut Context, links: &mut Links, runs_again: bool) {
-        for (origin, id) in self.proposed_kills.drain(..) {
+        for Kill { origin, id, .. } in self.proposed_kills.drain(..) {
             let outcomes = if runs_again { Vec::new() } else { vec![Ok(KILLED.into())] };
             links.send(cx, origin, ScriptMessage::Ran { id, outcomes });
         }
@@ -142,6 +181,11 @@ impl Runaways {
 /// Names a call in an error.
 pub(super) fn subject(script: Option<ScriptId>) -> &'static str {
     if script.is_some() { "script" } else { "request" }
+}
+
+/// Returns whether a round whose time counts from the tick `since` has run for long enough to be killed.
+pub(super) fn is_busy(cx: &Context, since: u64) -> bool {
+    cx.now > since + cx.options.ticks(SCRIPT_BUSY_TIME)
 }
 
 fn is_long(cx: &Context, since: u64) -> bool {

@@ -6,7 +6,7 @@ use super::cluster::{Answer, Cluster, id};
 use super::cycle::at_rest;
 use super::handoff::{busy, missed, report, slow};
 use super::upgrade::unfinalized;
-use crate::batch::round::{CallOutcome, Ending, Round};
+use crate::batch::round::{CallOutcome, Ending, Owner, Round};
 use crate::batch::{BatchOutcome, Refusal, WriteError};
 use crate::constants::sizes::MAX_GROUP_CALLS;
 use crate::core::options::RecoveryMode;
@@ -39,16 +39,24 @@ pub(super) fn finish(mut round: Round) {
 }
 
 pub(super) fn call(cluster: &mut Cluster, at: u8, keys: &[&str]) -> Outcomes {
+    call_as(cluster, at, Owner::default(), keys)
+}
+
+fn call_as(cluster: &mut Cluster, at: u8, owner: Owner, keys: &[&str]) -> Outcomes {
     let answer = Outcomes::default();
     let (told, calls) = (Arc::clone(&answer), keys.iter().map(|key| key.to_string().into()).collect());
-    cluster.node(at).submit_calls(calls, None, Box::new(move |outcomes| *told.lock() = Some(outcomes)));
+    cluster.node(at).submit_calls(owner, calls, None, Box::new(move |outcomes| *told.lock() = Some(outcomes)));
     answer
 }
 
 /// Submits calls, and returns their round before it runs.
 fn begin(cluster: &mut Cluster, at: u8, keys: &[&str]) -> (Outcomes, Round) {
+    begin_as(cluster, at, Owner::default(), keys)
+}
+
+fn begin_as(cluster: &mut Cluster, at: u8, owner: Owner, keys: &[&str]) -> (Outcomes, Round) {
     cluster.rounds = Some(Vec::new());
-    let answer = call(cluster, at, keys);
+    let answer = call_as(cluster, at, owner, keys);
     cluster.until("a round begins", |cluster| cluster.rounds.as_ref().is_some_and(|it| !it.is_empty()));
     (answer, cluster.rounds.take().unwrap().remove(0))
 }
@@ -216,7 +224,12 @@ fn calls_of_clients_that_leave_during_a_long_round_do_not_run() {
     let (_, round) = begin(&mut cluster, leader, &["n"]);
     let client: Arc<dyn Send + Sync> = Arc::new(());
     for at in 1..=3 {
-        cluster.node(at).submit_calls(vec!["n".into()], Some(Arc::downgrade(&client)), Box::new(drop));
+        cluster.node(at).submit_calls(
+            Owner::default(),
+            vec!["n".into()],
+            Some(Arc::downgrade(&client)),
+            Box::new(drop),
+        );
     }
     cluster.run(50);
     let patient = call(&mut cluster, leader, &["n"]);
@@ -603,7 +616,7 @@ fn invalid_script_messages_have_no_effect() {
     let (mut cluster, leader, follower) = three();
     let (answer, round) = begin(&mut cluster, follower, &["n"]);
     let (ballot, other) = (cluster.node(leader).core.paxos().promise(), follower % 3 + 1);
-    let run = |ballot, count| ScriptMessage::Run { id: u64::MAX, ballot, calls: vec!["n".into(); count] };
+    let run = |ballot, count| ScriptMessage::Run { id: u64::MAX, ballot, calls: vec!["n".into(); count], owner: None };
     let ran = |id, count| ScriptMessage::Ran { id, outcomes: vec![Ok("9".into()); count] };
     for (from, to, message) in [
         (other, leader, run(ballot, 0)),

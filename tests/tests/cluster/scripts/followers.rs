@@ -176,3 +176,44 @@ fn solo_follower_kills_an_endless_script_while_writers_wait() {
     drop(caller);
     cluster.finish();
 }
+
+#[test]
+#[ignore = "runs alone: a busy machine causes elections"]
+fn solo_kills_and_penalties_belong_to_their_user() {
+    let _watchdog = Watchdog::minutes(5, "solo_kills_and_penalties_belong_to_their_user");
+    let mut users = tempfile::NamedTempFile::new().unwrap();
+    writeln!(users, "user default on nopass ~* +@all\nuser admin on >secret +@admin +script|kill").unwrap();
+    for name in ["one", "two"] {
+        writeln!(users, "user {name} on >secret ~* +@all -@admin +client").unwrap();
+    }
+    let certificates = Certificates::create();
+    let security = ["--acl-file", users.path().to_str().unwrap(), "--peer-cert", &certificates.path("replica-1.pem")];
+    let cluster = Cluster::start(&[SMALL, PATIENT, &security].concat());
+    cluster.assert_states_equal();
+    let leader = cluster.leader();
+    let login = |replica, user: &str| {
+        let mut wire = cluster.wire(replica);
+        wire.exchange(&format!("AUTH {user} secret"), "+OK");
+        wire
+    };
+    let source = "redis.log(redis.LOG_WARNING, 'spinning for ' .. ARGV[1]) while true do end";
+    let sha = load_script(&mut cluster.wire(leader), source);
+    let log = || cluster.server(leader).log();
+    for (user, stranger, killer) in [("one", "two", "one"), ("two", "one", "admin")] {
+        let mut caller = login(others(leader)[0], user);
+        caller.exchange(&format!("EVALSHA {sha} 0 {user}"), "");
+        wait_until("the script to start", || log().contains(&format!("spinning for {user}")), log);
+        for replica in REPLICAS {
+            login(replica, stranger).exchange("SCRIPT KILL", "-NOPERM the running script belongs to another user");
+        }
+        // Longer than the short limit, which the other user may have earned.
+        std::thread::sleep(Duration::from_secs(1));
+        login(others(leader)[1], killer).exchange("SCRIPT KILL", "+OK");
+        caller.exchange("", "-ERR Script killed by user");
+    }
+    login(leader, "one").exchange(&format!("EVALSHA {sha} 0 one"), "-ERR the script ran for more than 1000 ms");
+    let history = cluster.show(others(leader)[1], "HISTORY");
+    for (user, detail) in [("admin", "SCRIPT KILL"), ("two", "SCRIPT KILL; denied")] {
+        assert!(history.iter().any(|row| row[2] == user && row[5] == detail), "{history:?}");
+    }
+}

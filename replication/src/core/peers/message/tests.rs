@@ -2,6 +2,7 @@
 
 use super::handoff::{CutOffer, Handoff, sample_of_changes, samples as handoffs};
 use super::{PeerMessage, ScriptMessage, StateDigest, Transfer, UsersFingerprint};
+use crate::batch::round::{Owner, UserId};
 use crate::batch::{Refusal, WriteError};
 use crate::cluster::status::{Condition, ReplicaStatus, Role};
 use crate::golden;
@@ -21,7 +22,14 @@ use std::sync::Arc;
 
 /// Returns at least one sample of every kind and nested variant. The Paxos tests cover the kinds of [`Message`].
 fn samples() -> Vec<PeerMessage> {
-    samples_of_version_7()
+    let mut samples = samples_of_version_7();
+    samples.push(run_by(Some(Owner { user: UserId(*b"0123456789abcdef"), is_admin: true })));
+    samples
+}
+
+fn run_by(owner: Option<Owner>) -> PeerMessage {
+    let ballot = Ballot::new(300, ReplicaId::FIRST);
+    PeerMessage::Script(ScriptMessage::Run { id: 300, ballot, calls: vec!["call".into()], owner })
 }
 
 fn samples_of_version_7() -> Vec<PeerMessage> {
@@ -103,7 +111,7 @@ fn samples_of_version_6() -> Vec<PeerMessage> {
     let mut outcomes =
         vec![Ok("reply".into()), Err(WriteError::Uncertain("why".into())), Err(Refusal::ShuttingDown.into())];
     outcomes.extend(refusals.map(|kind| Err(kind("why".into()).into())));
-    let run = ScriptMessage::Run { id: 300, ballot: promise, calls: vec!["call".into()] };
+    let run = ScriptMessage::Run { id: 300, ballot: promise, calls: vec!["call".into()], owner: None };
     let ran = ScriptMessage::Ran { id: 300, outcomes };
     samples.extend([run, ran, ScriptMessage::Closing, ScriptMessage::Closed].map(PeerMessage::Script));
     samples
@@ -142,6 +150,12 @@ fn every_message_is_written_as_in_the_golden_file() {
     check_golden("peer-messages.txt", WireVersion::new(6), &samples_of_version_6());
     check_golden("peer-messages-7.txt", WireVersion::new(7), &samples_of_version_7());
     check_golden("peer-messages-8.txt", WireVersion::new(8), &samples());
+}
+
+#[test]
+fn calls_have_no_owner_at_version_7() {
+    let version = WireVersion::new(7);
+    assert_eq!(bytes_of(&run_by(Some(Owner::default())), version), bytes_of(&run_by(None), version));
 }
 
 fn check_golden(file: &str, version: WireVersion, samples: &[PeerMessage]) {
@@ -221,7 +235,7 @@ fn rejects_offer_with_notifications_at_version_6() {
 
 proptest! {
     #[test]
-    fn garbage_is_an_error_or_small(bytes in proptest::collection::vec(any::<u8>(), 0..200), kind in 0_u8..27) {
+    fn garbage_is_an_error_or_small(bytes in proptest::collection::vec(any::<u8>(), 0..200), kind in 0_u8..31) {
         let bytes: Vec<u8> = [WireVersion::NEWEST.get(), kind].into_iter().chain(bytes).collect();
         if let Ok(PeerMessage::Propose(headers)) = PeerMessage::decode(&bytes.into(), WireVersion::NEWEST) {
             prop_assert!(headers.len() < 200);

@@ -1,12 +1,14 @@
 //! `SCRIPT KILL` and the short time limit.
 
-use super::{Outcomes, begin, call, count, increment, interpret, settle, three, values, wait};
-use crate::batch::round::{Ending, KILL_CALL, KILLED, Round};
+use super::{Outcomes, begin, begin_as, call, call_as, count, increment, interpret, settle, three, values, wait};
+use crate::batch::round::{Ending, KILL_CALL, KILL_DENIED, KILLED, Owner, Round, UserId};
 use crate::batch::{Refusal, WriteError};
 use crate::constants::sizes::CALL_WINDOW_BYTES;
 use crate::core::options::RecoveryMode;
+use crate::node::message::{PeerMessage, ScriptMessage};
 use crate::node::tests::cluster::Cluster;
 use crate::node::tests::upgrade::unfinalized;
+use crate::types::wire::WireVersion;
 use skink_engine::command::ClusterVersion;
 use std::time::Duration;
 
@@ -15,9 +17,15 @@ const SLOW: usize = 120;
 const ENDLESS: usize = 220;
 /// Stands for a large plain request.
 const NO_SCRIPT: u8 = 0;
+const OTHER: Owner = Owner { user: UserId([1; 16]), is_admin: false };
+const ADMIN: Owner = Owner { user: UserId([2; 16]), is_admin: true };
 
 fn kill(cluster: &mut Cluster, at: u8) -> Outcomes {
-    call(cluster, at, &[str::from_utf8(KILL_CALL).unwrap()])
+    kill_as(cluster, at, Owner::default())
+}
+
+fn kill_as(cluster: &mut Cluster, at: u8, owner: Owner) -> Outcomes {
+    call_as(cluster, at, owner, &[str::from_utf8(KILL_CALL).unwrap()])
 }
 
 fn has_killed(cluster: &mut Cluster, kill: &Outcomes) -> bool {
@@ -73,6 +81,48 @@ fn kill_from_any_replica_discards_only_the_busy_call() {
         assert!(**script == [at; 20] && reason.starts_with("Script killed by user"), "{outcomes:?}");
         wait(&mut cluster, &write).unwrap();
         assert_eq!(values(&mut cluster, &queued), [before + 3]);
+    }
+}
+
+#[test]
+fn only_its_user_or_an_administrator_kills_a_call() {
+    let (mut cluster, leader, follower) = three();
+    for (script, caller_at, killer_at, killer) in [(1, leader, follower, OTHER), (2, follower, leader, ADMIN)] {
+        let (answer, round) = begin_as(&mut cluster, caller_at, OTHER, &["n"]);
+        run_script(round, script, || {
+            let denied = kill(&mut cluster, killer_at);
+            assert_eq!(wait(&mut cluster, &denied), [Ok(KILL_DENIED.into())]);
+            let allowed = kill_as(&mut cluster, killer_at, killer);
+            assert!(has_killed(&mut cluster, &allowed));
+        });
+        wait(&mut cluster, &answer).remove(0).unwrap_err();
+    }
+}
+
+#[test]
+fn kill_from_a_replica_that_names_no_user_ends_any_call() {
+    let (mut cluster, leader, follower) = three();
+    let (answer, round) = begin_as(&mut cluster, leader, OTHER, &["n"]);
+    let ballot = cluster.node(leader).core.paxos().promise();
+    let kill = ScriptMessage::Run { id: u64::MAX, ballot, calls: vec![KILL_CALL.into()], owner: None };
+    cluster.say(follower, leader, |_| PeerMessage::Script(kill).encode(WireVersion::NEWEST).0);
+    run_script(round, 1, || {
+        let error = wait(&mut cluster, &answer).remove(0).unwrap_err().to_string();
+        assert!(error.contains("Script killed"), "{error}");
+    });
+}
+
+#[test]
+fn penalties_apply_only_to_their_user() {
+    let cluster = &mut patient(Cluster::new(1));
+    for script in NO_SCRIPT..3 {
+        expect(cluster, script, ENDLESS, "for the next 300 s");
+    }
+    for script in NO_SCRIPT..=3 {
+        let (answer, round) = begin_as(cluster, 1, OTHER, &["n"]);
+        run_script(round, script, || cluster.run(SLOW));
+        wait(cluster, &answer).remove(0).unwrap();
+        expect(cluster, script, SLOW, "this short time limit");
     }
 }
 

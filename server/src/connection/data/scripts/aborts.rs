@@ -10,20 +10,26 @@ use crate::script::interpreter::NOT_BUSY;
 use crate::script::lua::Sha;
 use crate::util::hex;
 use skink_engine::command::ClusterVersion;
-use skink_replication::batch::round::{CallOutcome, KILL_CALL, KILLED};
+use skink_replication::batch::WriteError;
+use skink_replication::batch::round::{CallOutcome, KILL_CALL, KILL_DENIED, KILLED, Owner};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use tokio::sync::oneshot;
 
+const NOT_OWNER: &str = "NOPERM the running script belongs to another user; kill it as that user, or as one that has \
+    all commands of @admin";
+
 /// The client that has sent a call.
 pub(crate) struct Caller {
     pub(super) actor: Actor,
+    pub(super) owner: Owner,
     client: Arc<Client>,
 }
 
 impl Caller {
     pub(crate) fn of(auth: &Auth) -> Caller {
-        Caller { actor: auth.actor(), client: Arc::clone(auth.client()) }
+        let owner = auth.user().map(|user| user.owner()).unwrap_or_default();
+        Caller { actor: auth.actor(), owner, client: Arc::clone(auth.client()) }
     }
 
     /// Counts, logs and records a call that has exceeded a limit or was killed.
@@ -46,15 +52,27 @@ impl Caller {
 }
 
 /// Asks the leader to kill the busy script. Needs cluster version 7.
-pub(crate) fn kill(server: &ServerContext, actor: Actor) -> Operation {
-    server.history.record(Event::new(Kind::Command, "SCRIPT KILL").by(actor));
+pub(crate) fn kill(server: &ServerContext, Caller { actor, owner, .. }: Caller) -> Operation {
+    let history = Arc::clone(&server.history);
     let (sender, receiver) = oneshot::channel();
-    let reply = move |mut outcomes: Vec<CallOutcome>| drop(sender.send(outcomes.remove(0)));
-    server.replica.submit_calls(vec![KILL_CALL.into()], None, Box::new(reply));
+    // It is recorded here, because the client may have left.
+    let reply = move |mut outcomes: Vec<CallOutcome>| {
+        let outcome = outcomes.remove(0);
+        let record = |detail| history.record(Event::new(Kind::Command, detail).by(actor));
+        match &outcome {
+            Ok(reply) if reply == KILLED => record("SCRIPT KILL"),
+            Ok(reply) if reply == KILL_DENIED => record("SCRIPT KILL; denied"),
+            Err(WriteError::Uncertain(_)) => record("SCRIPT KILL; the outcome is unknown"),
+            Ok(_) | Err(WriteError::Refused(_)) => {}
+        }
+        drop(sender.send(outcome));
+    };
+    server.replica.submit_calls(owner, vec![KILL_CALL.into()], None, Box::new(reply));
     let outcome = unless_stalled(Arc::clone(&server.replica), receiver, |errors| errors.uncertain);
     Box::pin(async move {
         match outcome.await {
             Ok(Ok(reply)) if reply == KILLED => OperationResult::Frame(Frame::OK),
+            Ok(Ok(reply)) if reply == KILL_DENIED => OperationResult::Frame(Frame::error(NOT_OWNER)),
             Ok(Ok(_)) => OperationResult::Frame(Frame::error(NOT_BUSY)),
             Ok(Err(error)) => OperationResult::Refused(error.for_read()),
             Err(_) => OperationResult::Close,

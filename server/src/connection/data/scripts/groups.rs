@@ -66,6 +66,7 @@ impl SentGroup {
         let group = backlog.lock().next_group();
         let (sender, receiver) = oneshot::channel();
         let (weak_server, backlog) = (Arc::downgrade(server), Arc::downgrade(backlog));
+        let owner = caller.owner;
         let interest = backlog.clone();
         let reply = move |outcomes: Vec<CallOutcome>| {
             let Some(server) = weak_server.upgrade() else { return };
@@ -79,7 +80,7 @@ impl SentGroup {
             }
             drop(sender.send(Ok(GroupAnswer { outcomes, next })));
         };
-        server.replica.submit_calls(group, Some(interest), Box::new(reply));
+        server.replica.submit_calls(owner, group, Some(interest), Box::new(reply));
         SentGroup(receiver)
     }
 

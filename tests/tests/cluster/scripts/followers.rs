@@ -196,13 +196,12 @@ fn solo_kills_and_penalties_belong_to_their_user() {
         wire.exchange(&format!("AUTH {user} secret"), "+OK");
         wire
     };
-    let source = "redis.log(redis.LOG_WARNING, 'spinning for ' .. ARGV[1]) while true do end";
-    let sha = load_script(&mut cluster.wire(leader), source);
-    let log = || cluster.server(leader).log();
+    let sha = load_script(&mut cluster.wire(leader), "while true do end");
     for (user, stranger, killer) in [("one", "two", "one"), ("two", "one", "admin")] {
         let mut caller = login(others(leader)[0], user);
-        caller.exchange(&format!("EVALSHA {sha} 0 {user}"), "");
-        wait_until("the script to start", || log().contains(&format!("spinning for {user}")), log);
+        caller.exchange(&format!("EVALSHA {sha} 0"), "");
+        let kill = || login(leader, stranger).say("SCRIPT KILL");
+        wait_until("the script to start", || !kill().starts_with("-NOTBUSY"), kill);
         for replica in REPLICAS {
             login(replica, stranger).exchange("SCRIPT KILL", "-NOPERM the running script belongs to another user");
         }
@@ -211,7 +210,7 @@ fn solo_kills_and_penalties_belong_to_their_user() {
         login(others(leader)[1], killer).exchange("SCRIPT KILL", "+OK");
         caller.exchange("", "-ERR Script killed by user");
     }
-    login(leader, "one").exchange(&format!("EVALSHA {sha} 0 one"), "-ERR the script ran for more than 1000 ms");
+    login(leader, "one").exchange(&format!("EVALSHA {sha} 0"), "-ERR the script ran for more than 1000 ms");
     let history = cluster.show(others(leader)[1], "HISTORY");
     for (user, detail) in [("admin", "SCRIPT KILL"), ("two", "SCRIPT KILL; denied")] {
         assert!(history.iter().any(|row| row[2] == user && row[5] == detail), "{history:?}");

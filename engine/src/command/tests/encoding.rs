@@ -68,6 +68,7 @@ pub(super) fn samples() -> Vec<Command> {
     all.push(Action::SetNotifications("Egx".parse().unwrap()).into());
     all.push(DatabaseCommand::RankBySize(RangeQuery::new(Range::all(), 2)).into());
     all.extend(row().map(|operation| RowCommand { key: key(), operation }.into()));
+    all.push(Action::Finalize(ClusterVersion::V8).into());
     all
 }
 
@@ -197,7 +198,6 @@ fn bitmap() -> Vec<BitmapCommand> {
         destination: "to".into(),
         sources: keys(),
     }));
-    all.push(Action::Finalize(ClusterVersion::V8).into());
     all
 }
 

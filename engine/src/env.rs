@@ -153,6 +153,21 @@ pub trait Clock: Send + Sync + 'static {
     fn now_ms(&self) -> u64;
     /// Returns monotonic time since an arbitrary point, for measuring durations.
     fn elapsed(&self) -> Duration;
+
+    /// Returns the machine's own time since 1970-01-01 UTC. In a cluster, [`Clock::now_ms`] may differ from it.
+    fn system_time(&self) -> Duration {
+        Duration::from_millis(self.now_ms())
+    }
+
+    /// Returns [`Clock::system_time`] in milliseconds.
+    fn system_ms(&self) -> u64 {
+        u64::try_from(self.system_time().as_millis()).unwrap_or(0)
+    }
+
+    /// Returns whether data may be deleted because of [`Clock::now_ms`]. A replica first compares it with its peers'.
+    fn is_trusted(&self) -> bool {
+        true
+    }
 }
 
 /// The disk, clock and random source that the engine uses.

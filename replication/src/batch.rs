@@ -67,8 +67,6 @@ impl LocalCommand {
 pub struct LocalBatch {
     /// The proxy that created the batch.
     pub proxy: u32,
-    /// The proxy's clock, in milliseconds since 1970.
-    pub time_ms: u64,
     /// The commands, including local reads.
     pub commands: Vec<LocalCommand>,
     /// The content of the header.

@@ -19,6 +19,7 @@ use crate::core::context::Context;
 use crate::core::execution::Execution;
 use crate::core::ordering::batches::STATE_REPLACED;
 use crate::core::ordering::{Ordering, rollback_detection};
+use crate::core::peers::clocks::Clocks;
 use crate::core::peers::statuses::PeerStatuses;
 use crate::paxos::{Barrier, Configuration, Delivered, Protocol};
 use skink_engine::error::Fault;
@@ -36,7 +37,9 @@ pub(crate) struct Core {
     is_increment_deferred: bool,
 }
 impl Core {
-    pub(crate) fn new(cx: Context, ordering: Ordering, progress: Progress) -> Core {
+    pub(crate) fn new(mut cx: Context, ordering: Ordering, progress: Progress) -> Core {
+        cx.peers.clocks = Clocks::new(progress.time_ms);
+        cx.compare_clocks(ordering.configuration());
         let execution = Execution::new(progress, ordering.paxos.accepted());
         Core { cx, ordering, execution, is_increment_deferred: false }
     }

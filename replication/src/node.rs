@@ -83,6 +83,7 @@ use skink_engine::error::Fault;
 use skink_engine::key::KeyBuf;
 use skink_engine::position::Instance;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// No sweep starts while this many batches, or bytes, are outstanding without a waiter. Well below the limit at which
 /// writes are rejected.
@@ -245,21 +246,21 @@ impl Node {
         // Report at once on regaining a quorum, so that a recovering peer lets this replica lead.
         let has_quorum_again =
             core.cx.peers.statuses.tick(core.cx.id, core.ordering.configuration(), &reach, now, time);
-        if has_quorum_again || now.is_multiple_of(STATUS_TICKS) {
+        let is_report_due = core.cx.peers.statuses.take_report_due(now);
+        if has_quorum_again || is_report_due {
             let status = self.status_message();
             self.core.cx.broadcast(Channel::Control, &status);
         }
         let overdue = self.overdue_members();
         self.core.cx.report_overdue(&overdue);
         // Startup inflates the first samples of the round-trip time, so take more of them.
-        if now < STATUS_TICKS || now.is_multiple_of(STATUS_TICKS) {
+        if now < STATUS_TICKS || is_report_due {
             self.core.cx.broadcast(Channel::Control, &PeerMessage::Ping(time));
         }
     }
 
     fn status_message(&self) -> PeerMessage {
-        let cx = &self.core.cx;
-        PeerMessage::Status(self.reported_status(), cx.peers.clocks.machine_ms(cx.clock()))
+        PeerMessage::Status(self.reported_status(), self.core.cx.clock().system_ms())
     }
 
     /// Records that the process has resumed after a long stall, such as a suspension or a VM migration. The peers may
@@ -275,9 +276,9 @@ impl Node {
         self.core.ordering.paxos.set_candidacy(self.health.candidacy(&self.core, &self.recovery));
     }
 
-    /// Returns, once per change, the milliseconds to add to the local clock so that it matches the majority's.
-    pub fn take_clock_shift(&mut self) -> Option<i64> {
-        self.core.cx.peers.clocks.take_shift()
+    /// Records how long a [`Step::Write`] of `len` bytes has taken.
+    pub fn on_wal_write(&mut self, len: usize, duration: Duration) {
+        self.health.disk_speed.on_write(len, duration);
     }
 
     /// Reads the rest of the WAL and resumes Paxos, if the scan was deferred.
@@ -425,6 +426,7 @@ impl Node {
             PeerMessage::Alarms(_) | PeerMessage::Users(_) | PeerMessage::Addresses(_) | PeerMessage::Overdue(_) => {
                 true
             }
+            PeerMessage::WalLatency(_) => true,
             // A call must be answered, even if either end has just been removed.
             PeerMessage::Script(_) => true,
             PeerMessage::Transfer(_) if core.cx.peers.is_ahead(peer) => true,
@@ -455,8 +457,13 @@ impl Node {
                 core.cx.peers.statuses.renew(peer, time);
                 core.cx.request_clock.on_busy();
             }
-            PeerMessage::Ping(sent) => core.cx.send(peer, PeerMessage::Pong(sent)),
-            PeerMessage::Pong(sent) => core.cx.peers.link(peer).on_round_trip(time.saturating_sub(sent)),
+            PeerMessage::Ping(sent) => core.cx.answer_ping(peer, sent),
+            PeerMessage::Pong(sent) => {
+                core.cx.peers.link(peer).on_round_trip(time.saturating_sub(sent));
+                core.cx.peers.clocks.on_pong(peer, sent);
+            }
+            PeerMessage::Clock { system_ms, agreed_ms } => self.on_peer_clock(peer, system_ms, agreed_ms),
+            PeerMessage::WalLatency(latency) => core.cx.peers.wal_latencies.on_report(peer, latency),
             PeerMessage::Propose(headers) => core.ordering.enqueue(&mut core.cx, headers),
             PeerMessage::Payload { id, bytes } => {
                 if core.ordering.payloads.last_asked(&id).is_some() {
@@ -495,6 +502,7 @@ impl Node {
         match message {
             // Paxos messages are held together with their session.
             PeerMessage::Order(_) => false,
+            PeerMessage::Clock { .. } | PeerMessage::WalLatency(_) => false,
             PeerMessage::Ping(_) | PeerMessage::Pong(_) | PeerMessage::Note(_) | PeerMessage::Script(_) => false,
             PeerMessage::Payload { .. } | PeerMessage::Status(..) | PeerMessage::Busy | PeerMessage::Digest(_) => false,
             PeerMessage::Summary(_)
@@ -511,14 +519,18 @@ impl Node {
         }
     }
 
-    fn on_peer_status(&mut self, peer: ReplicaId, status: ReplicaStatus, time_ms: u64) {
+    fn on_peer_clock(&mut self, peer: ReplicaId, system_ms: u64, agreed_ms: Option<u64>) {
         let (gate, Core { cx, ordering, .. }) = (self.gate(), &mut self.core);
-        let clock = cx.engine.environment().clock.as_ref();
-        cx.peers.statuses.on_report(peer, status, clock.elapsed());
-        cx.peers.clocks.on_report(peer, time_ms, clock);
+        cx.peers.clocks.on_report(peer, system_ms, agreed_ms, cx.elapsed());
         if !cx.peers.clocks.are_compared() {
             ordering.compare_clocks(cx, gate);
         }
+    }
+
+    fn on_peer_status(&mut self, peer: ReplicaId, status: ReplicaStatus, time_ms: u64) {
+        self.core.cx.peers.statuses.on_report(peer, status, self.core.cx.elapsed());
+        self.on_peer_clock(peer, time_ms, None);
+        let ordering = &self.core.ordering;
         // A leader that lacks decided entries was partitioned, and the peers have moved on. It learns that before it
         // sees their ballot, which it would otherwise pre-empt.
         if ordering.leads() && status.decided > ordering.paxos.accepted() {

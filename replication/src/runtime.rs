@@ -84,7 +84,7 @@ use skink_engine::command::ReadTime;
 use skink_engine::directory::Directory;
 use skink_engine::engine::Engine;
 use skink_engine::engine::PinnedCut;
-use skink_engine::env::Environment;
+use skink_engine::env::{Clock, Environment};
 use skink_engine::error::{Fault, disk_space_advice};
 use skink_engine::position::Instance;
 use stall::Pulse;
@@ -498,7 +498,7 @@ impl Replica {
     /// # Errors
     /// The ordered time is far ahead of the clocks.
     pub fn admit_expiry(&self) -> Result<(), ClockAhead> {
-        self.shared.expiry_guard.check(self.shared.clock.machine_ms(), &self.shared.alarms)
+        self.shared.expiry_guard.check(self.shared.clock.system_ms(), &self.shared.alarms)
     }
 
     /// Submits a batch. `reply` is called once the batch is executed or refused, on whichever thread is running the
@@ -619,6 +619,11 @@ impl Replica {
         let settled_ms = self.shared.settled_ms.load(Ordering::Acquire);
         let clock = self.shared.engine.environment().clock.now_ms();
         ReadTime { now_ms: clock.max(settled_ms).max(self.order_time_ms()), settled_ms }
+    }
+
+    /// Returns the cluster time since 1970: the median of the members' clocks, or the local one until that is known.
+    pub fn cluster_time(&self) -> Duration {
+        self.shared.clock.now()
     }
 
     /// Returns the ordered time in milliseconds since 1970. It is at least the time of the last batch answered here.

@@ -377,7 +377,6 @@ impl Proxy {
             state.pending_bytes -= bytes;
             let engine = self.replica.engine();
             let (content, payload) = state.encoder.encode(&commands, |key| engine.hash(key));
-            let time_ms = engine.environment().clock.now_ms();
             state.last_batch += 1;
             let number = state.last_batch;
             // Execute inline if this thread has nothing else to do until the batch completes.
@@ -390,7 +389,7 @@ impl Proxy {
             state.in_flight.insert(number, in_flight);
             state.overlap.sent(now);
             let outcomes = self.outcomes.clone();
-            let batch = LocalBatch { proxy: self.id, time_ms, commands, content, payload };
+            let batch = LocalBatch { proxy: self.id, commands, content, payload };
             let reply = Box::new(move |outcome: BatchOutcome| {
                 for (index, observer) in observers {
                     observer(outcome.as_ref().map(|replies| replies.get(index).unwrap_or(&Reply::Missing)));

@@ -63,6 +63,8 @@ tests:
       - {series: 'skink_alarm{name="corruption"}', values: 1x5}
       - {series: 'skink_alarm{name="divergence"}', values: 1x5}
       - {series: 'skink_alarm{name="clock_ahead"}', values: 1x5}
+      - {series: 'skink_alarm{name="clock_skew"}', values: 1x5}
+      - {series: 'skink_alarm{name="slow_disk"}', values: 1x5}
       - {series: 'skink_alarm{name="low_disk"}', values: 1x5}
       - {series: 'skink_alarm{name="disk_full"}', values: 1x5}
       - {series: 'skink_alarm{name="majority_lost"}', values: 1x5}
@@ -79,6 +81,8 @@ tests:
           - {labels: '{alertname="SkinkDataAtRisk"}', value: 4}
           - {labels: '{alertname="SkinkDiskLow"}', value: 1}
           - {labels: '{alertname="SkinkClockAhead"}', value: 1}
+          - {labels: '{alertname="SkinkClockSkew"}', value: 1}
+          - {labels: '{alertname="SkinkDiskSlow"}', value: 1}
           - {labels: '{alertname="SkinkDiskFull"}', value: 1}
           - {labels: '{alertname="SkinkConnectionsExhausted"}', value: 1}
           - {labels: '{alertname="SkinkUsersOutOfDate"}', value: 2}

@@ -69,6 +69,20 @@ groups:
         annotations:
           summary: "The ordered time on {{ $labels.instance }} is ahead of the clocks, so keys expire at wrong times."
           description: See "Wrong clock" in disaster-recovery.md.
+      - alert: SkinkClockSkew
+        expr: skink_alarm{name="clock_skew"} == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The clock of {{ $labels.instance }} is more than 0.25 s from the cluster time."
+          description: Synchronize all machines with the same time server.
+      - alert: SkinkDiskSlow
+        expr: skink_alarm{name="slow_disk"} == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is much slower than those of the other replicas."
+          description: Check the disk and its IO limits, or replace it.
       - alert: SkinkScriptStuck
         expr: skink_alarm{name="script_stuck"} == 1
         for: 1m

@@ -1,4 +1,4 @@
-//! Control groups, version 1 or 2, that limit a server's memory or slow down its disk reads. Creating one needs root.
+//! Control groups, version 1 or 2, that limit a server's memory or slow down its disk. Creating one needs root.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -25,14 +25,23 @@ impl Cgroup {
     /// Creates a group that reads `bytes_per_second` from the disk that holds `path`. Returns `None` if the machine has
     /// no usable IO controller, or `path` is not on a block device.
     pub fn with_slow_reads(path: &Path, bytes_per_second: u64) -> Option<Cgroup> {
+        Cgroup::with_io_limit(path, "blkio.throttle.read_bps_device", "rbps=", bytes_per_second)
+    }
+
+    /// Like [`Cgroup::with_slow_reads`], but limits the number of writes.
+    pub fn with_slow_writes(path: &Path, writes_per_second: u64) -> Option<Cgroup> {
+        Cgroup::with_io_limit(path, "blkio.throttle.write_iops_device", "wiops=", writes_per_second)
+    }
+
+    fn with_io_limit(path: &Path, v1_file: &str, v2_key: &str, limit: u64) -> Option<Cgroup> {
         let device = fs::metadata(path).ok()?.dev();
         let device =
             PathBuf::from(format!("/sys/dev/block/{}:{}", rustix::fs::major(device), rustix::fs::minor(device)));
         // Limits apply to whole disks.
         let disk = if device.join("partition").exists() { device.join("..") } else { device };
         let disk = fs::read_to_string(disk.join("dev")).ok()?;
-        let [v1, v2] = ["", "rbps="].map(|key| format!("{} {key}{bytes_per_second}", disk.trim()));
-        Cgroup::create(("blkio", "blkio.throttle.read_bps_device", &v1), ("io", "io.max", &v2))
+        let [v1, v2] = ["", v2_key].map(|key| format!("{} {key}{limit}", disk.trim()));
+        Cgroup::create(("blkio", v1_file, &v1), ("io", "io.max", &v2))
     }
 
     fn create(v1: Limit<'_>, v2: Limit<'_>) -> Option<Cgroup> {

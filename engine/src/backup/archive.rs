@@ -266,7 +266,8 @@ impl Archive {
             .into_iter()
             .find_map(|spans| chain(oldest.mark.instance, spans).pop());
         let end = last.map_or(oldest.mark, |span| span.extent.to);
-        let horizon_ms = self.data.environment.clock.now_ms().saturating_sub(millis(retention));
+        let clock = &self.data.environment.clock;
+        let horizon_ms = if clock.is_trusted() { clock.now_ms().saturating_sub(millis(retention)) } else { 0 };
         let is_expired = next.mark.time_ms.min(end.time_ms) < horizon_ms && Arc::strong_count(&self.pins) == 1;
         if is_expired {
             self.drop_oldest(upkeep)?;

@@ -85,6 +85,10 @@ const _: () = {
 
 /// Ticks between two status reports. A replica hears from each peer twice in a heartbeat round.
 pub(crate) const STATUS_TICKS: u64 = 10;
+/// Time after which a report is due however few ticks have passed. A replica skips ticks while it waits for its disk.
+pub(crate) const MAX_STATUS_INTERVAL: Duration = Duration::from_millis(150);
+/// Ticks to wait at startup for a majority of clocks to agree, once a majority of them is known.
+pub(crate) const CLOCK_AGREEMENT_TICKS: u64 = 20;
 /// Age at which a peer's status is no longer recent, and the peer is out of contact. It allows for several late
 /// reports.
 pub(crate) const CONTACT_TIMEOUT: Duration = Duration::from_millis(500);
@@ -114,6 +118,8 @@ pub(crate) const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(5);
 
 const _: () = {
     assert!(3 * STATUS_TICKS <= ticks(CONTACT_TIMEOUT) && 3 * STATUS_TICKS <= PROGRESS_TIMEOUT_TICKS);
+    assert!(STATUS_TICKS < ticks(MAX_STATUS_INTERVAL) && 3 * ticks(MAX_STATUS_INTERVAL) <= ticks(CONTACT_TIMEOUT));
+    assert!(STATUS_TICKS < CLOCK_AGREEMENT_TICKS, "every clock is read again");
     assert!(MAX_FAILOVER_TICKS < ISOLATION_TICKS, "an ordinary election is not reported as an outage");
     assert!(ticks(CONTACT_TIMEOUT) <= STALL_DOUBT_TICKS, "every peer in contact reports after a stall");
     assert!(STATUS_TICKS < ALARM_DELAY_TICKS, "a corrupt replica reports once more");
@@ -129,10 +135,14 @@ const _: () = {
 pub(crate) const BROKEN_LINK_TICKS: u64 = 60;
 /// Ticks for which the leader must be recovering. That spans several status reports.
 pub(crate) const RECOVERING_TICKS: u64 = 30;
+/// Ticks for which the leader's disk must count as slow, which already takes seconds of slow writes.
+pub(crate) const SLOW_DISK_TICKS: u64 = 100;
 /// Additional ticks per better candidate, so that its ballot arrives first.
 pub(crate) const TAKEOVER_STAGGER_TICKS: u64 = 30;
 /// Ticks without a reason to take over after which the wait, which doubles with each takeover, is reset.
 pub(crate) const TAKEOVER_RESET_TICKS: u64 = 1000;
+/// The same for slow disks. If the leader's load is the cause, each new leader takes many seconds to show it.
+pub(crate) const SLOW_DISK_RESET_TICKS: u64 = 60_000;
 /// From the failure of a link to the best candidate's takeover.
 const TAKEOVER_TICKS: u64 = ticks(CONTACT_TIMEOUT) + BROKEN_LINK_TICKS;
 

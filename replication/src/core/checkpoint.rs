@@ -239,8 +239,8 @@ impl Checkpoints {
         if !is_due || core.refusal().is_some() || !core.execution.is_in_order() {
             return;
         }
-        let (time_ms, content) = (core.cx.clock().now_ms(), Content::CheckpointMarker);
-        let batch = LocalBatch { proxy: 0, time_ms, commands: Vec::new(), content, payload: Bytes::new() };
+        let content = Content::CheckpointMarker;
+        let batch = LocalBatch { proxy: 0, commands: Vec::new(), content, payload: Bytes::new() };
         if let Some(id) = core.ordering.submit(&mut core.cx, gate, OWN_PROXY, batch, None) {
             self.markers.insert(id, std::mem::take(&mut self.wanted));
         }

@@ -4,10 +4,11 @@ pub(crate) mod output;
 mod request_clock;
 
 use crate::core::options::NodeOptions;
-use crate::core::peers::message::PeerMessage;
+use crate::core::peers::clocks::Timestamp;
+use crate::core::peers::message::{PeerMessage, WalLatency};
 use crate::core::peers::users::UsersFingerprint;
 use crate::core::peers::{Peers, Session};
-use crate::paxos::ReplicaId;
+use crate::paxos::{Configuration, ReplicaId};
 use crate::types::alarm::AlarmSet;
 use crate::types::header::BatchId;
 use bytes::Bytes;
@@ -60,6 +61,16 @@ impl Context {
 
     pub(crate) fn clock(&self) -> &dyn Clock {
         self.engine.environment().clock.as_ref()
+    }
+
+    /// Returns the cluster time, for a new batch or script round.
+    pub(crate) fn timestamp(&self) -> Timestamp {
+        self.peers.clocks.timestamp(self.clock())
+    }
+
+    /// Updates the cluster time from the members' clocks.
+    pub(crate) fn compare_clocks(&mut self, configuration: &Configuration) {
+        self.peers.clocks.compare(self.id, configuration, self.engine.environment().clock.as_ref(), self.now);
     }
 
     /// Returns the monotonic time.
@@ -144,6 +155,24 @@ impl Context {
     pub(crate) fn send_payload(&mut self, peer: ReplicaId, id: BatchId, bytes: Bytes) {
         let channel = if bytes.len() <= SMALL_PAYLOAD { Channel::Control } else { Channel::Payload };
         self.send_on(channel, peer, &PeerMessage::Payload { id, bytes });
+    }
+
+    /// Answers a ping, and adds a reading of the clocks, whose age the peer can then bound by the round trip.
+    pub(crate) fn answer_ping(&mut self, peer: ReplicaId, sent: Duration) {
+        self.send(peer, PeerMessage::Pong(sent));
+        if self.peers.supports(peer, ClusterVersion::V8) {
+            let (system_ms, agreed_ms) = (self.clock().system_ms(), self.peers.clocks.agreed_ms(self.clock()));
+            self.send(peer, PeerMessage::Clock { system_ms, agreed_ms });
+        }
+    }
+
+    /// Sends this replica's WAL latency to the peers that do not have it yet.
+    pub(crate) fn report_wal_latency(&mut self, latency: Option<WalLatency>) {
+        for peer in self.peers.connected().collect::<Vec<_>>() {
+            if self.peers.supports(peer, ClusterVersion::V8) && self.peers.wal_latencies.must_send(peer, &latency) {
+                self.send(peer, PeerMessage::WalLatency(latency));
+            }
+        }
     }
 
     /// Sends this replica's active alarms to the peers that do not have them yet.

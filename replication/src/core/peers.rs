@@ -14,7 +14,9 @@ use crate::types::wire::WireVersion;
 use alarms::PeerAlarms;
 use clocks::Clocks;
 use link::Link;
+use message::WalLatency;
 use reports::Reports;
+use skink_engine::command::ClusterVersion;
 use statuses::PeerStatuses;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -43,6 +45,7 @@ pub(crate) struct Peers {
     ahead: BTreeMap<ReplicaId, u32>,
     pub(crate) statuses: PeerStatuses,
     pub(crate) clocks: Clocks,
+    pub(crate) wal_latencies: Reports<Option<WalLatency>>,
     pub(crate) alarms: PeerAlarms,
     pub(crate) users: Reports<UsersFingerprint>,
     /// The members that each replica has not heard from recently.
@@ -58,6 +61,8 @@ impl Peers {
         self.alarms.on_connect(peer);
         self.users.forget(peer);
         self.overdue.forget(peer);
+        self.clocks.forget(peer);
+        self.wal_latencies.forget(peer);
     }
 
     pub(crate) fn close(&mut self, peer: ReplicaId) {
@@ -67,6 +72,8 @@ impl Peers {
         self.alarms.on_disconnect(peer);
         self.users.forget(peer);
         self.overdue.forget(peer);
+        self.clocks.forget(peer);
+        self.wal_latencies.forget(peer);
     }
 
     /// Records what a peer advertises. If that is new, warns of settings that conflict with those of replica `own`.
@@ -88,6 +95,11 @@ impl Peers {
 
     pub(crate) fn session(&self, peer: ReplicaId) -> Option<&Session> {
         self.sessions.get(&peer)
+    }
+
+    /// Returns whether a peer is connected, and knows the messages of a version.
+    pub(crate) fn supports(&self, peer: ReplicaId, version: ClusterVersion) -> bool {
+        self.session(peer).is_some_and(|session| session.version.supports(version))
     }
 
     /// Returns the measurements of the session with a peer.

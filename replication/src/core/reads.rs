@@ -118,7 +118,7 @@ impl WaitingReads {
     /// Releases the reads that are ready, after executing their dependencies out of order where possible.
     pub(crate) fn release(&mut self, core: &mut Core, recovery: &mut impl Overtaking) -> Result<(), Fault> {
         // With a wrong clock, live keys could appear expired.
-        if core.cx.peers.clocks.are_in_doubt() {
+        if !core.cx.peers.clocks.are_compared() {
             return Ok(());
         }
         let engine = Arc::clone(&core.cx.engine);

@@ -190,7 +190,7 @@ mod tests {
             let commands: Vec<LocalCommand> = commands.into_iter().map(LocalCommand::ordered).collect();
             let (content, payload) = encoder.encode(&commands, |key| replica.engine().hash(key));
             let (told, done) = mpsc::channel();
-            let batch = LocalBatch { proxy: 1, time_ms: 1, commands, content, payload };
+            let batch = LocalBatch { proxy: 1, commands, content, payload };
             replica.submit(batch, Box::new(move |outcome| drop(told.send(outcome))));
             done.recv().unwrap().unwrap();
         };

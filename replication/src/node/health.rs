@@ -1,6 +1,7 @@
 //! Health and leader eligibility: a replica defers to its peers while it is recovering, its disk is full, its state is
 //! corrupt or it is shutting down.
 
+mod disk_speed;
 mod incidents;
 mod readiness;
 mod state_loss;
@@ -15,6 +16,7 @@ use crate::core::Core;
 use crate::core::checkpoint::Checkpoints;
 use crate::paxos::{Candidacy, Rule};
 use crate::recovery::Recovery;
+use disk_speed::DiskSpeed;
 use incidents::IncidentCounter;
 use readiness::Readiness;
 use skink_engine::error::Fault;
@@ -42,10 +44,11 @@ pub(crate) struct Health {
     readiness: Readiness,
     state_loss: StateLoss,
     incidents: IncidentCounter,
+    pub(crate) disk_speed: DiskSpeed,
 }
 
 impl Health {
-    /// Tracks whether recovery is complete, and whether the disk is full.
+    /// Tracks whether recovery is complete, and whether the disk is full or slow.
     pub(crate) fn tick(&mut self, core: &mut Core, recovery: &mut Recovery, checkpoints: &Checkpoints) {
         self.readiness = self.readiness.next(core, recovery, checkpoints);
         self.state_loss.tick(core, recovery);
@@ -56,6 +59,8 @@ impl Health {
         self.leaderless_recovering = if abstains { count_leaderless(core, self.leaderless_recovering) } else { 0 };
         self.watch_disk_space(core);
         self.incidents.tick(core);
+        self.disk_speed.tick(core.cx.elapsed());
+        core.cx.report_wal_latency(self.disk_speed.latency());
     }
 
     pub(crate) fn incidents(&self) -> Incidents {

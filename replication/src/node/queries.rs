@@ -3,7 +3,7 @@
 use super::Node;
 use crate::batch::WriteError;
 use crate::cluster::status::{ClusterStatus, Condition, Incidents, ReplicaStatus};
-use crate::core::peers::clocks::OrderedTime;
+use crate::core::peers::clocks::{OrderedTime, TimeSource};
 use crate::parallelizer::driver::ParallelExecutor;
 use crate::parallelizer::pool::TimeSlices;
 use crate::paxos::{Configuration, Heartbeat, Leadership, MembershipChange, ReplicaId};
@@ -173,7 +173,7 @@ impl Node {
     }
 
     /// Returns the number of bytes that wait for the next WAL write.
-    pub(crate) fn unwritten_bytes(&self) -> usize {
+    pub fn unwritten_bytes(&self) -> usize {
         self.core.ordering.wal.gathered()
     }
 
@@ -269,8 +269,28 @@ impl Node {
 
     /// Returns the ordered time, for comparison with the members' clocks.
     pub(crate) fn ordered_time(&self) -> OrderedTime {
-        let elapsed_ms = self.core.cx.elapsed().as_millis() as u64;
-        self.core.cx.peers.clocks.ordered_time(self.read_time_ms(), self.configuration().majority(), elapsed_ms)
+        let cx = &self.core.cx;
+        cx.peers.clocks.ordered_time(self.read_time_ms(), self.configuration().majority(), cx.elapsed())
+    }
+
+    /// Returns the cluster time in milliseconds since the Unix epoch, or `None` until the clocks have been compared.
+    pub fn cluster_time_ms(&self) -> Option<u64> {
+        self.core.cx.peers.clocks.are_compared().then(|| self.core.cx.timestamp().ms())
+    }
+
+    /// Returns where the cluster time comes from, so that other threads can read it.
+    pub(crate) fn time_source(&self) -> TimeSource {
+        self.core.cx.peers.clocks.source()
+    }
+
+    /// Describes how the system clock differs from the cluster time, if they do not agree.
+    pub(crate) fn clock_skew(&self) -> Option<String> {
+        self.core.cx.peers.clocks.skew(self.core.cx.clock())
+    }
+
+    /// Describes this replica's disk, if it is much slower than those of a quorum.
+    pub(crate) fn slow_disk(&self) -> Option<String> {
+        self.health.disk_speed.problem(&self.core)
     }
 
     /// Returns the start position of the next WAL file that will be needed.

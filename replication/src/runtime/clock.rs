@@ -1,69 +1,76 @@
-//! The replica's clock, corrected for skew.
-//!
-//! Expiry is evaluated against the ordered time, which never goes back. One batch from a replica whose clock is an hour
-//! ahead would expire every key with less than an hour to live, and then no key would expire for an hour. A replica
-//! whose clock is far from the majority's therefore follows the majority.
+//! The cluster time for all threads of a replica: for reads, `TIME`, the expiry scan and the archive's retention.
 
+use crate::core::peers::clocks::{Origin, TimeSource};
 use skink_engine::env::Clock;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::Duration;
 
-/// The system clock plus a correction.
+/// Stands for a [`TimeSource`] without an origin.
+const NO_ORIGIN: i64 = i64::MIN;
+
+/// A clock that follows the node's [`TimeSource`].
 pub(super) struct AgreedClock {
     machine: Arc<dyn Clock>,
-    ahead_ms: AtomicI64,
+    origin_us: AtomicI64,
+    is_known: AtomicBool,
 }
 
 impl AgreedClock {
     pub(super) fn new(machine: Arc<dyn Clock>) -> AgreedClock {
-        AgreedClock { machine, ahead_ms: AtomicI64::new(0) }
+        AgreedClock { machine, origin_us: AtomicI64::new(NO_ORIGIN), is_known: AtomicBool::new(false) }
     }
 
-    /// The machine's clock without the correction.
-    pub(super) fn machine_ms(&self) -> u64 {
-        self.machine.now_ms()
+    pub(super) fn follow(&self, source: TimeSource) {
+        self.origin_us.store(source.origin().map_or(NO_ORIGIN, |origin| origin.us), Ordering::Release);
+        self.is_known.store(source != TimeSource::Unknown, Ordering::Release);
     }
 
-    /// Sets the correction, in milliseconds.
-    pub(super) fn shift(&self, ms: i64) {
-        self.ahead_ms.store(ms, Ordering::Relaxed);
-        match ms {
-            0 => tracing::info!("the system clock agrees with the majority of replicas again"),
-            _ => tracing::warn!(
-                ms,
-                "the system clock is far from the majority of replicas, so this replica follows their time; \
-                 synchronize all machines with the same time server"
-            ),
+    fn origin(&self) -> Option<Origin> {
+        Some(Origin { us: self.origin_us.load(Ordering::Acquire) }).filter(|origin| origin.us != NO_ORIGIN)
+    }
+
+    /// Returns the time since the Unix epoch.
+    pub(super) fn now(&self) -> Duration {
+        match self.origin() {
+            Some(origin) => Duration::from_micros(origin.time_us_at(self.elapsed())),
+            None => self.system_time(),
         }
     }
 }
 
 impl Clock for AgreedClock {
     fn now_ms(&self) -> u64 {
-        self.machine.now_ms().saturating_add_signed(self.ahead_ms.load(Ordering::Relaxed))
+        self.origin().map_or_else(|| self.machine.now_ms(), |origin| origin.time_ms_at(self.elapsed()))
     }
 
     fn elapsed(&self) -> Duration {
         self.machine.elapsed()
     }
+
+    fn system_time(&self) -> Duration {
+        self.machine.system_time()
+    }
+
+    fn is_trusted(&self) -> bool {
+        self.is_known.load(Ordering::Acquire)
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{AgreedClock, Clock};
+    use super::{AgreedClock, Clock, Origin, TimeSource};
     use skink_engine::env::sim::SimClock;
     use std::sync::Arc;
 
     #[test]
-    fn shift_affects_wall_time_not_elapsed_time() {
+    fn source_affects_neither_system_time_nor_elapsed_time() {
         let machine = SimClock::default();
         machine.advance(1000);
         let clock = AgreedClock::new(Arc::new(machine.clone()));
-        clock.shift(-400);
-        assert_eq!(clock.now_ms(), 600);
-        clock.shift(100);
-        machine.advance(1);
-        assert_eq!((clock.now_ms(), clock.elapsed()), (1101, machine.elapsed()));
+        assert_eq!((clock.now_ms(), clock.is_trusted()), (1000, false));
+        clock.follow(TimeSource::Agreed(Origin { us: 100_007 }));
+        assert_eq!((clock.now_ms(), clock.now().as_micros(), clock.is_trusted()), (1100, 1_100_007, true));
+        assert_eq!((clock.system_ms(), clock.elapsed()), (1000, machine.elapsed()));
     }
 }

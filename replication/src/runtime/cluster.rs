@@ -287,9 +287,7 @@ impl Runner {
             self.poll_links();
             self.tick_roster();
         }
-        if let Some(shift_ms) = self.node.take_clock_shift() {
-            self.shared.clock.shift(shift_ms);
-        }
+        self.shared.clock.follow(self.node.time_source());
         Ok(())
     }
 
@@ -360,8 +358,10 @@ impl Runner {
                 |peer| DONATION_BACKLOG.saturating_sub(self.transport.lock().backlog(peer, Channel::Payload));
             let write_started = (step == Step::Write).then(Instant::now);
             next = self.node.run(step, &link_capacity)?;
-            if let (Some(started), Some(Step::Vote)) = (write_started, next) {
-                self.shared.statistics.wal_syncs.record(started.elapsed(), 1);
+            if let (Some(started), Some(len), Some(Step::Vote)) = (write_started, write_len, next) {
+                let duration = started.elapsed();
+                self.shared.statistics.wal_syncs.record(duration, 1);
+                self.node.on_wal_write(len, duration);
             }
             if step == Step::End || step == Step::AnswerDecided && self.node.has_outputs() {
                 self.publish_progress();

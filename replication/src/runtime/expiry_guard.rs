@@ -53,8 +53,8 @@ impl ExpiryGuard {
     }
 
     /// Compares the ordered time with the clocks, and updates the alarm.
-    pub(super) fn check(&self, machine_ms: u64, alarms: &Alarms) -> Result<(), ClockAhead> {
-        let ahead = self.time.lock().excess_ms(machine_ms).map(|ms| ClockAhead { seconds: ms / 1000 });
+    pub(super) fn check(&self, system_ms: u64, alarms: &Alarms) -> Result<(), ClockAhead> {
+        let ahead = self.time.lock().excess_ms(system_ms).map(|ms| ClockAhead { seconds: ms / 1000 });
         alarms.update(Alarm::ClockAhead, ahead.map(|ahead| ahead.to_string()));
         ahead.map_or(Ok(()), Err)
     }

@@ -5,6 +5,7 @@ use crate::cluster::status::Condition;
 use crate::constants::timeouts::SCRIPT_STUCK_TIMEOUT;
 use crate::node::Node;
 use crate::types::alarm::Alarm;
+use skink_engine::env::Clock;
 
 /// Raises and clears the alarms that follow from the node's state, and reports all active alarms to the peers.
 pub(super) fn check(shared: &Shared, node: &mut Node) {
@@ -19,7 +20,9 @@ pub(super) fn check(shared: &Shared, node: &mut Node) {
     }
     summary(Alarm::Divergence, node.is_state_disputed());
     alarms.update(Alarm::DiskFull, full_disk(shared, node));
-    shared.expiry_guard.check(shared.clock.machine_ms(), alarms).ok();
+    shared.expiry_guard.check(shared.clock.system_ms(), alarms).ok();
+    alarms.update(Alarm::ClockSkew, node.clock_skew());
+    alarms.update(Alarm::SlowDisk, node.slow_disk());
     // The node also finds corruption itself, while it serves a peer. Only a single server clears it: see `Corruption`.
     if let Some(fault) = node.corruption().filter(|_| shared.options.cluster.is_some())
         && !alarms.active().contains(Alarm::Corruption)

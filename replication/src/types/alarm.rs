@@ -45,11 +45,15 @@ pub enum Alarm {
     StateLost = 12,
     /// A script has passed its deadline, and cannot be interrupted.
     ScriptStuck = 13,
+    /// The system clock differs from the cluster time.
+    ClockSkew = 14,
+    /// WAL writes take much longer than on a quorum of other replicas.
+    SlowDisk = 15,
 }
 
 impl Alarm {
     /// Every alarm.
-    pub const ALL: [Alarm; 14] = [
+    pub const ALL: [Alarm; 16] = [
         Alarm::Corruption,
         Alarm::Divergence,
         Alarm::DiskFull,
@@ -64,6 +68,8 @@ impl Alarm {
         Alarm::MajorityLost,
         Alarm::StateLost,
         Alarm::ScriptStuck,
+        Alarm::ClockSkew,
+        Alarm::SlowDisk,
     ];
 
     /// The name used in logs, metrics and `skink status`.
@@ -83,6 +89,8 @@ impl Alarm {
             Alarm::MajorityLost => "majority_lost",
             Alarm::StateLost => "state_lost",
             Alarm::ScriptStuck => "script_stuck",
+            Alarm::ClockSkew => "clock_skew",
+            Alarm::SlowDisk => "slow_disk",
         }
     }
 
@@ -103,6 +111,8 @@ impl Alarm {
             Alarm::MajorityLost => "too many replicas have new, empty disks, so the cluster cannot form a quorum",
             Alarm::StateLost => "no replica has the complete state, so none can recover from another",
             Alarm::ScriptStuck => "a script cannot be interrupted, and occupies a core",
+            Alarm::ClockSkew => "the system clock differs from the cluster time",
+            Alarm::SlowDisk => "the disk is much slower than those of the other replicas, so one of them should lead",
         }
     }
 
@@ -131,6 +141,8 @@ impl Alarm {
             }
             Alarm::UsersDiffer => "give every replica the same --acl-file or --password-file",
             Alarm::ScriptStuck => "find its client with SLOWLOG GET at each replica and stop it, then restart this one",
+            Alarm::ClockSkew => "synchronize all machines with the same time server; no restart is needed",
+            Alarm::SlowDisk => "check the disk, its IO limits and what else uses it, or replace it",
             Alarm::UsersInvalid => "correct the file; no restart is needed",
             Alarm::MajorityLost => {
                 "erase no other disk, and follow \"Lost majority\" in the disaster recovery guide \
@@ -147,6 +159,7 @@ impl Alarm {
     fn hold_time(self) -> Duration {
         match self {
             Alarm::DiskFull | Alarm::LowDisk | Alarm::ClockAhead | Alarm::ConnectionLimit => Duration::from_secs(1),
+            Alarm::ClockSkew | Alarm::SlowDisk => Duration::from_secs(1),
             _ => Duration::ZERO,
         }
     }

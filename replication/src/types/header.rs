@@ -101,7 +101,7 @@ pub enum Content {
 pub struct Header {
     /// The batch's identity.
     pub id: BatchId,
-    /// The proxy's clock when it created the batch, in milliseconds since 1970; made monotonic at delivery (E2).
+    /// The cluster time when the batch was submitted, in milliseconds since 1970; made monotonic at delivery (E2).
     pub time_ms: u64,
     /// The entry that the header describes.
     pub content: Content,

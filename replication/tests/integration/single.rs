@@ -56,7 +56,7 @@ fn batch(replica: &Replica, number: u64) -> LocalBatch {
     let commands = vec![put(format!("key{number:06}"), value), put(COUNT.into(), number.to_string())];
     let engine = replica.engine();
     let (content, payload) = BatchEncoder::default().encode(&commands, |key| engine.hash(key));
-    LocalBatch { proxy: 1, time_ms: engine.environment().clock.now_ms(), commands, content, payload }
+    LocalBatch { proxy: 1, commands, content, payload }
 }
 
 /// The outcome of each batch, by number.

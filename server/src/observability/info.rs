@@ -29,7 +29,6 @@ use std::fmt::Write;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 /// The version of Skink.
 pub(crate) const SKINK_VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -101,7 +100,7 @@ fn sections(server: &ServerContext) -> Vec<(&'static str, Fields)> {
                 ("executable", path(std::env::current_exe().ok())),
                 ("config_file", path(server.config.config_file.clone())),
                 ("io_threads_active", u8::from(server.config.effective_io_threads() > 1).to_string()),
-                ("server_time_usec", UNIX_EPOCH.elapsed().unwrap_or_default().as_micros().to_string()),
+                ("server_time_usec", server.replica.cluster_time().as_micros().to_string()),
                 ("tcp_port", server.address.port().to_string()),
                 ("uptime_in_seconds", server.started.elapsed().as_secs().to_string()),
                 ("uptime_in_days", (server.started.elapsed().as_secs() / 86_400).to_string()),
@@ -234,9 +233,9 @@ pub(crate) fn redis_version(server: &ServerContext) -> &'static str {
     crate::redis::redis_version(server.replica.engine().decided_version())
 }
 
-/// Returns the reply to `TIME`: this machine's seconds and microseconds since the Unix epoch.
-pub(crate) fn time() -> Frame {
-    let now = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
+/// Returns the reply to `TIME`: the cluster time, in seconds and microseconds since the Unix epoch.
+pub(crate) fn time(server: &ServerContext) -> Frame {
+    let now = server.replica.cluster_time();
     Frame::Array(vec![Frame::bulk(now.as_secs().to_string()), Frame::bulk(now.subsec_micros().to_string())])
 }
 
@@ -244,7 +243,7 @@ pub(crate) fn time() -> Frame {
 /// does.
 pub(crate) fn last_save(server: &ServerContext) -> u64 {
     match server.replica.statistics().last_checkpoint_ms.load(Ordering::Relaxed) / 1000 {
-        0 => (SystemTime::now() - server.started.elapsed()).duration_since(UNIX_EPOCH).unwrap_or_default().as_secs(),
+        0 => server.replica.cluster_time().saturating_sub(server.started.elapsed()).as_secs(),
         seconds => seconds,
     }
 }

@@ -13,7 +13,7 @@ use std::time::UNIX_EPOCH;
 pub(crate) fn answer(server: &ServerContext, query: ServerQuery) -> Frame {
     match query {
         ServerQuery::Constant(_) | ServerQuery::Ping(_) => query.constant_reply().expect("the reply is constant"),
-        ServerQuery::Time => info::time(),
+        ServerQuery::Time => info::time(server),
         ServerQuery::Info(sections) => Frame::bulk(info::info(server, &sections)),
         ServerQuery::Command(query) => command_info::reply(&query, server.replica.engine().decided_version()),
         ServerQuery::Help(spec) => command_info::help(spec),

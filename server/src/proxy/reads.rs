@@ -219,7 +219,7 @@ impl Proxy {
         self.submit(command, false, size, (size + estimate.reply_bytes).min(MAX_REPLY_LEN), &mailbox);
         std::future::poll_fn(|context| mailbox.poll(context)).await;
         let Some(Delivery::Reply(result, _)) = mailbox.take() else { unreachable!("a command gets a reply") };
-        // The log ignores the time of a badly skewed clock, so cap it at the ordered time.
+        // The cluster time may have been set back meanwhile, so cap it at the ordered time.
         let settled_ms = now_ms.min(self.replica.order_time_ms());
         result.map_err(WriteError::for_read).inspect(|_| owner.account.settled_ms.store(settled_ms, Ordering::Relaxed))
     }

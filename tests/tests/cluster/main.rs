@@ -73,7 +73,7 @@ mod scripts;
 #[cfg(feature = "second-tier")]
 mod sentinel;
 #[cfg(feature = "second-tier")]
-mod slow_reads;
+mod slow_disks;
 #[cfg(feature = "second-tier")]
 mod stalls;
 #[cfg(feature = "second-tier")]

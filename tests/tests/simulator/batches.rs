@@ -56,6 +56,11 @@ pub fn batch_of(commands: &[Command]) -> Option<u64> {
 }
 
 impl Batches {
+    /// Returns the number of the last batch.
+    pub fn last(&self) -> u64 {
+        self.last
+    }
+
     /// Creates a batch from these operations and returns its number.
     pub fn add(&mut self, at: usize, life: u64, proxy: u16, operations: Vec<(u64, Vec<LocalCommand>)>) -> u64 {
         self.last += 1;

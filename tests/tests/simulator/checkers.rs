@@ -5,6 +5,7 @@ pub mod agreement;
 pub mod e1;
 pub mod e2;
 pub mod e3;
+pub mod expiry;
 pub mod jobs;
 pub mod linearizability;
 pub mod messages;

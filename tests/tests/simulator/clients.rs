@@ -214,8 +214,7 @@ impl World {
             let Some(process) = &mut self.machines[at].process else { return };
             let engine = &process.engine;
             let (content, payload) = process.encoder.encode(&commands, |key| engine.hash(key));
-            let time_ms = engine.environment().clock.now_ms();
-            let batch = LocalBatch { proxy: u32::from(proxy), time_ms, commands, content, payload };
+            let batch = LocalBatch { proxy: u32::from(proxy), commands, content, payload };
             let again = (bug == Some(InjectedBug::BatchesGetTwoIds)).then(|| LocalBatch {
                 commands: batch.commands.clone(),
                 content: batch.content.clone(),

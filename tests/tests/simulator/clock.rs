@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
 /// The start of virtual time, in milliseconds since the Unix epoch.
-const START_MS: u64 = 1_700_000_000_000;
+pub const START_MS: u64 = 1_700_000_000_000;
 
 /// A clock that its machine reads and the simulator sets.
 #[derive(Debug, Clone, Default)]
@@ -15,8 +15,6 @@ pub struct WallClock {
     now_ms: Arc<AtomicU64>,
     /// This machine's skew from the virtual time.
     ahead_ms: Arc<AtomicI64>,
-    /// The correction that the process applies when its clock is far from those of its peers.
-    shift_ms: Arc<AtomicI64>,
 }
 
 impl WallClock {
@@ -34,17 +32,12 @@ impl WallClock {
     pub fn jump(&self, ahead_ms: i64) {
         self.ahead_ms.store(ahead_ms, Ordering::Relaxed);
     }
-
-    /// Sets the process's correction.
-    pub fn shift(&self, shift_ms: i64) {
-        self.shift_ms.store(shift_ms, Ordering::Relaxed);
-    }
 }
 
 impl Clock for WallClock {
     fn now_ms(&self) -> u64 {
         let now_ms = START_MS + self.now_ms.load(Ordering::Relaxed);
-        now_ms.saturating_add_signed(self.ahead_ms.load(Ordering::Relaxed) + self.shift_ms.load(Ordering::Relaxed))
+        now_ms.saturating_add_signed(self.ahead_ms.load(Ordering::Relaxed))
     }
 
     fn elapsed(&self) -> Duration {

@@ -231,7 +231,9 @@ impl World {
             81..86 => self.fill_disk(a, long),
             86..92 => {
                 let ahead = self.random.damage.between(0, 20_000) as i64 - 10_000;
-                self.machines[a].clock.jump(ahead);
+                // Only a majority of the clocks moves the log's time.
+                let machines = if self.random.damage.percent(30) { &self.machines[..] } else { &self.machines[a..=a] };
+                machines.iter().for_each(|machine| machine.clock.jump(ahead));
             }
             // Corruption would prevent lost synced writes from ever being injected.
             92..96 if !self.plan.loses_syncs && self.may_lose_disk(a) && !self.may_soon_be_two() => self.flip_bit(a),

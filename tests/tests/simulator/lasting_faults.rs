@@ -16,6 +16,8 @@ use std::time::Duration;
 pub const CLIENT_PAUSE: u64 = 150 * MS;
 /// The time after which the transport ends a silent session.
 const SILENCE: u64 = 3000 * MS;
+/// The time of a WAL write on a slow disk. Heartbeats are still answered in time.
+const SLOW_WRITE: u64 = 80 * MS;
 const FOREVER: u64 = 3_600_000 * MS;
 /// Progress is required in each of these windows. Together they outlast the sessions of silent links.
 const WINDOW_MS: u64 = 1000;
@@ -44,15 +46,24 @@ enum Fault {
     RecoveringLeader,
     /// The same, and the link between the old and the new leader breaks.
     UnreachableRecoveringLeader,
+    /// The leader's disk becomes slow. With five members, so does another.
+    SlowLeaderDisk,
+    /// So many disks become slow that every quorum has one.
+    SlowDisks,
+    /// The leader's disk is slow for three seconds.
+    BrieflySlowDisk,
 }
 
-const FAULTS: [Fault; 6] = [
+const FAULTS: [Fault; 9] = [
     Fault::BrokenLink,
     Fault::Rivals,
     Fault::IsolatedLeader,
     Fault::IsolatedFollower,
     Fault::RecoveringLeader,
     Fault::UnreachableRecoveringLeader,
+    Fault::SlowLeaderDisk,
+    Fault::SlowDisks,
+    Fault::BrieflySlowDisk,
 ];
 
 impl Fault {
@@ -65,7 +76,27 @@ impl Fault {
             Fault::IsolatedFollower => (0, 0),
             Fault::RecoveringLeader => (2000, 4),
             Fault::UnreachableRecoveringLeader => (7000, 5),
+            Fault::SlowLeaderDisk => (8500, 1),
+            Fault::SlowDisks => (5000, 0),
+            Fault::BrieflySlowDisk => (2000, 0),
         }
+    }
+}
+
+/// Returns a plan in which each member has a client that writes and one that calls scripts.
+pub fn plan(seed: u64, members: usize) -> Plan {
+    Plan {
+        members,
+        clients: members,
+        spares: 0,
+        loses_syncs: false,
+        flushes: false,
+        collections: false,
+        scripts: true,
+        queues: false,
+        retention: None,
+        has_lasting_faults: true,
+        ..Plan::of_seed(seed, Rules::default(), None)
     }
 }
 
@@ -87,7 +118,7 @@ pub fn node_options(plan: &Plan, options: NodeOptions) -> NodeOptions {
 
 impl World {
     /// Returns the leader that a replica follows.
-    fn leader_of(&self, at: usize) -> Result<usize, String> {
+    pub fn leader_of(&self, at: usize) -> Result<usize, String> {
         let leader = self.machines[at].process.as_ref().and_then(|process| process.node.status().leader);
         leader.map(index).ok_or_else(|| format!("STUCK: {at} knows no leader"))
     }
@@ -148,6 +179,20 @@ impl World {
                 self.break_link(leader, self.leader_of(followers[0])?);
                 Ok((1, members - 1))
             }
+            Fault::SlowLeaderDisk | Fault::SlowDisks => {
+                let count = match fault {
+                    Fault::SlowDisks => self.random.faults.between(members as u64 / 2, members as u64 - 1) as usize,
+                    _ => members / 2 - 1,
+                };
+                followers[..count].iter().chain([&leader]).for_each(|at| self.machines[*at].write_delay = SLOW_WRITE);
+                Ok((1, 1))
+            }
+            Fault::BrieflySlowDisk => {
+                self.machines[leader].write_delay = SLOW_WRITE;
+                self.run_for(3000)?;
+                self.machines[leader].write_delay = 0;
+                Ok((members, members))
+            }
         }
     }
 
@@ -160,6 +205,9 @@ impl World {
         self.run_for(settle_ms)?;
         if self.progress.elections > max_elections {
             return Err(format!("UNREST: {} elections", self.progress.elections));
+        }
+        if fault == Fault::SlowLeaderDisk && self.machines[self.leader_of(0)?].write_delay > 0 {
+            return Err("SLOW: a replica with a slow disk leads".into());
         }
         for window in 0..WINDOWS {
             self.progress = Progress::default();
@@ -182,21 +230,7 @@ fn run(fault: Fault, seed: u64, rules: Rules) -> Result<(), String> {
     // Four hand-offs are expensive to simulate, so they are rarer.
     let is_large = if has_slow_donors { seed % 7 == 6 } else { (seed + fault as u64) % 3 == 2 };
     let members = if is_large { 5 } else { 3 };
-    let mut world = World::new(Plan {
-        members,
-        clients: members,
-        spares: 0,
-        loses_syncs: false,
-        flushes: false,
-        collections: false,
-        scripts: true,
-        queues: false,
-        retention: None,
-        rules,
-        has_lasting_faults: true,
-        has_slow_donors,
-        ..Plan::of_seed(seed, Rules::default(), None)
-    });
+    let mut world = World::new(Plan { rules, has_slow_donors, ..plan(seed, members) });
     let path = std::env::var_os("SKINK_SIM_TRACE");
     world.trace = path.as_ref().map(|_| String::new());
     let result = world.run_with_lasting(fault);

@@ -49,6 +49,8 @@ pub struct Machine {
     pub index: usize,
     pub disk: SimDisk,
     pub clock: WallClock,
+    /// The time that each WAL write takes on top of the usual.
+    pub write_delay: u64,
     /// The machine's own random number state, which keeps runs deterministic however often it restarts.
     random: Arc<AtomicU64>,
     pub process: Option<Process>,
@@ -90,6 +92,7 @@ impl Machine {
             index,
             disk: SimDisk::new(seed, MAX_FILE_LEN),
             clock,
+            write_delay: 0,
             random: Arc::new(AtomicU64::new(seed << 8)),
             process: None,
             life: 0,
@@ -184,7 +187,6 @@ impl Machine {
     /// Ends the process, dropping all its in-flight work.
     pub fn end_process(&mut self) {
         self.life += 1;
-        self.clock.shift(0);
         if let Some(process) = self.process.take() {
             self.recoveries.add(&process.node);
         }

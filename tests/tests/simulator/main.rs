@@ -50,6 +50,7 @@ mod trace_hash;
 mod upgrade;
 mod watch;
 mod world;
+mod wrong_clocks;
 
 use campaign::{Done, Recoveries, number, one_run};
 use injected_bugs::InjectedBug;

@@ -84,10 +84,11 @@ impl World {
         let asked =
             self.clients.operations.get(&operation).and_then(|it| Some((it.request.read()?.clone(), it.invoked)));
         let (Some((command, invoked)), Some(process)) = (asked, &mut self.machines[at].process) else { return Ok(()) };
-        let clock_ms = process.engine.environment().clock.now_ms();
+        let uses_local_clock = self.plan.bug == Some(InjectedBug::ReadsUseLocalClock);
+        let system_ms = process.engine.environment().clock.now_ms();
+        let clock_ms = process.node.cluster_time_ms().filter(|_| !uses_local_clock).unwrap_or(system_ms);
         let settled_ms = process.settled_ms;
         let now_ms = clock_ms.max(settled_ms).max(process.node.read_time_ms());
-        let uses_local_clock = self.plan.bug == Some(InjectedBug::ReadsUseLocalClock);
         let time = if uses_local_clock { ReadTime::at(now_ms) } else { ReadTime { now_ms, settled_ms } };
         match view.read_local(&process.engine, &command, time) {
             Ok(Some(reply)) => {

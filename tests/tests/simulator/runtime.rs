@@ -129,7 +129,15 @@ impl World {
         } else {
             self.random.timing.between(80, 500)
         };
-        usual.max(self.machines[at].slow_until.saturating_sub(self.now))
+        let machine = &mut self.machines[at];
+        let duration = usual.max(machine.slow_until.saturating_sub(self.now));
+        let Some(process) = machine.process.as_mut().filter(|it| it.node.unwritten_bytes() > 0) else {
+            return duration;
+        };
+        process
+            .node
+            .on_wal_write(process.node.unwritten_bytes(), Duration::from_micros(duration + machine.write_delay));
+        duration + machine.write_delay
     }
 
     fn gather(&mut self, at: usize) -> Result<(), Fault> {
@@ -183,10 +191,7 @@ impl World {
             }
         }
         self.hand_in(at);
-        let Machine { process: Some(process), clock, .. } = &mut self.machines[at] else { return Ok(()) };
-        if let Some(shift_ms) = process.node.take_clock_shift() {
-            clock.shift(shift_ms);
-        }
+        let Some(process) = &mut self.machines[at].process else { return Ok(()) };
         if std::mem::take(&mut process.is_tick_due) {
             process.node.tick()?;
             if process.wants_space {

@@ -234,7 +234,8 @@ impl World {
             seen.push(evaluate(draft, StringCommand::Read { key: TAG.into() }.into())?);
         }
         self.note(|| format!("run {number} of call {call} in {:?}: {seen:?}", draft.context()));
-        self.checkers.scripts.runs.push(Run { call, revision: draft.context().revision, has_writes, seen });
+        let (revision, now_ms) = (draft.context().revision, draft.context().now_ms);
+        self.checkers.scripts.runs.push(Run { call, revision, now_ms, has_writes, seen });
         Ok(if commits { Ending::Commit(encode(number)) } else { Ending::Discard(encode(number)) })
     }
 }

@@ -6,13 +6,14 @@ use crate::backup::verify::verify;
 use crate::engine::tests::{options, put};
 use crate::engine::{Engine, Opened, Outgoing};
 use crate::env::sim::{Faults, SimClock, SimDisk, environment};
-use crate::env::{Disk, Environment, Open};
+use crate::env::{Clock, Disk, Environment, Open};
 use crate::error::Fault;
 use crate::key::SegmentId;
 use crate::position::Instance;
 use std::num::NonZeroUsize;
 use std::ops::Range;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 const HOUR_MS: u64 = 3_600_000;
@@ -326,5 +327,37 @@ fn interrupted_remote_backup_keeps_its_history() {
         if is_done {
             break;
         }
+    }
+}
+
+/// A clock that is far ahead.
+struct FastClock {
+    is_trusted: bool,
+}
+
+impl Clock for FastClock {
+    fn now_ms(&self) -> u64 {
+        1_000_000 * HOUR_MS
+    }
+
+    fn elapsed(&self) -> Duration {
+        Duration::ZERO
+    }
+
+    fn is_trusted(&self) -> bool {
+        self.is_trusted
+    }
+}
+
+#[test]
+fn history_expires_only_by_a_trusted_clock() {
+    for is_trusted in [false, true] {
+        let mut replica = Replica::new(1);
+        replica.hours(4, 1000);
+        let before = replica.ranges();
+        replica.environment.clock = Arc::new(FastClock { is_trusted });
+        let replica = replica.power_cut();
+        replica.maintain().unwrap();
+        assert_eq!(replica.ranges() != before, is_trusted);
     }
 }

@@ -103,10 +103,11 @@ impl OwnBatches {
     }
 
     /// Adds a batch and returns its id, or `None` while the incarnation is unknown.
-    pub(crate) fn add(
+    pub(super) fn add(
         &mut self,
         proxy: u32,
         batch: LocalBatch,
+        time_ms: u64,
         reply: Option<BatchReply>,
         now: u64,
     ) -> Option<BatchId> {
@@ -114,7 +115,7 @@ impl OwnBatches {
         let sequence = self.sequences.entry(proxy).or_default();
         *sequence += 1;
         let id = BatchId { proxy, incarnation, sequence: *sequence };
-        let LocalBatch { time_ms, commands, content, payload, .. } = batch;
+        let LocalBatch { commands, content, payload, .. } = batch;
         let header = Arc::new(Header { id, time_ms, content });
         let outstanding = Outstanding {
             header,
@@ -132,7 +133,7 @@ impl OwnBatches {
     }
 
     /// Sets the time of all batches. None of them may have been proposed yet.
-    pub(crate) fn set_time(&mut self, time_ms: u64) {
+    pub(super) fn set_time(&mut self, time_ms: u64) {
         self.outstanding.values_mut().for_each(|it| Arc::make_mut(&mut it.header).time_ms = time_ms);
     }
 
@@ -251,8 +252,8 @@ mod tests {
     fn batch_stays_given_up_until_decided() {
         let mut own = OwnBatches::new(Some(4));
         let (commands, content, payload) = (Vec::new(), Content::CheckpointMarker, Default::default());
-        let batch = LocalBatch { proxy: 7, time_ms: 1, commands, content, payload };
-        let id = own.add(7, batch, Some(Box::new(drop)), 0).unwrap();
+        let batch = LocalBatch { proxy: 7, commands, content, payload };
+        let id = own.add(7, batch, 1, Some(Box::new(drop)), 0).unwrap();
         assert_eq!(own.expired(5, 5).unknown.len(), 1);
         assert!(own.are_given_up());
         own.decided([id].into_iter());
@@ -268,8 +269,8 @@ mod tests {
             let put = Put::new(PutMode::Upsert, "k", vec![0; super::MAX_UNAWAITED / 2]);
             let commands = vec![LocalCommand::ordered(Command::from(put))];
             let payload = "compressed".into();
-            let batch = LocalBatch { proxy: 7, time_ms: 1, commands, content: Content::CheckpointMarker, payload };
-            let id = own.add(7, batch, Some(Box::new(drop)), 0);
+            let batch = LocalBatch { proxy: 7, commands, content: Content::CheckpointMarker, payload };
+            let id = own.add(7, batch, 1, Some(Box::new(drop)), 0);
             own.decided(id.into_iter());
             assert_eq!(own.expired(5, 5).decided.len(), 1);
         }
@@ -279,12 +280,12 @@ mod tests {
     #[test]
     fn detects_batches_this_replica_did_not_create() {
         let mut own = OwnBatches::new(Some(4));
-        let batch = |time_ms| {
+        let batch = || {
             let (commands, content, payload) = (Vec::new(), Content::CheckpointMarker, Default::default());
-            LocalBatch { proxy: 7, time_ms, commands, content, payload }
+            LocalBatch { proxy: 7, commands, content, payload }
         };
-        own.add(7, batch(10), None, 0);
-        own.add(7, batch(20), None, 0);
+        own.add(7, batch(), 10, None, 0);
+        own.add(7, batch(), 20, None, 0);
         let can_have_made = |own: &OwnBatches, incarnation, sequence, time_ms| {
             let id = BatchId { proxy: 7, incarnation, sequence };
             own.can_have_made(&Header { id, time_ms, content: Content::CheckpointMarker })

@@ -7,6 +7,7 @@ use crate::constants::timeouts::REPROPOSE_TICKS;
 use crate::core::context::output::{BatchReply, Channel};
 use crate::core::context::{Context, SMALL_PAYLOAD};
 use crate::core::ordering::proposal_queue::ProposalQueue;
+use crate::core::peers::clocks::Timestamp;
 use crate::core::peers::message::PeerMessage;
 use crate::paxos::{Leadership, ReplicaId, Request};
 use crate::types::header::{BatchId, Content, Header};
@@ -50,10 +51,10 @@ impl Ordering {
     pub(crate) fn own_batch(&mut self, cx: &Context, commands: Vec<Command>) -> LocalBatch {
         let commands: Vec<LocalCommand> = commands.into_iter().map(LocalCommand::ordered).collect();
         let (content, payload) = self.encoder.encode(&commands, |key| cx.engine.hash(key));
-        LocalBatch { proxy: 0, time_ms: cx.clock().now_ms(), commands, content, payload }
+        LocalBatch { proxy: 0, commands, content, payload }
     }
 
-    /// Assigns an id to a local batch and proposes it. Returns `None` while the incarnation is unknown.
+    /// Assigns an id and the time to a local batch and proposes it. Returns `None` while the incarnation is unknown.
     pub(crate) fn submit(
         &mut self,
         cx: &mut Context,
@@ -62,9 +63,8 @@ impl Ordering {
         batch: LocalBatch,
         reply: Option<BatchReply>,
     ) -> Option<BatchId> {
-        self.compare_clocks(cx, gate);
-        let batch = LocalBatch { time_ms: cx.peers.clocks.checked_time(batch.time_ms, cx.clock()), ..batch };
-        self.submit_with_checked_time(cx, gate, proxy, batch, reply)
+        let time = cx.timestamp();
+        self.submit_at(cx, gate, proxy, batch, time, reply)
     }
 
     /// Returns a number for a local proxy that is unique across the cluster.
@@ -72,16 +72,17 @@ impl Ordering {
         u32::from(self.id.get()) << 16 | u32::from(proxy)
     }
 
-    /// Like `submit`, but keeps the batch's time, however long ago it was checked.
-    pub(crate) fn submit_with_checked_time(
+    /// Like `submit`, for a batch that was drafted at an earlier time.
+    pub(crate) fn submit_at(
         &mut self,
         cx: &mut Context,
         gate: ProposalGate,
         proxy: u16,
         batch: LocalBatch,
+        time: Timestamp,
         reply: Option<BatchReply>,
     ) -> Option<BatchId> {
-        let id = self.batches.add(self.global_proxy(proxy), batch, reply, cx.request_clock.now())?;
+        let id = self.batches.add(self.global_proxy(proxy), batch, time.ms(), reply, cx.request_clock.now())?;
         if let Some(own) = self.batches.get(&id) {
             self.broadcast_payload(cx, &own.header, &own.payload);
             self.propose(cx, gate, vec![Arc::clone(&own.header)]);
@@ -92,9 +93,10 @@ impl Ordering {
 
     /// Compares all clocks. When that first establishes the time, proposes the batches that were waiting for it.
     pub(crate) fn compare_clocks(&mut self, cx: &mut Context, gate: ProposalGate) {
-        let clock = cx.engine.environment().clock.as_ref();
-        if cx.peers.clocks.compare_all(self.configuration().members(), clock, cx.now) {
-            self.batches.set_time(cx.peers.clocks.agreed_ms(clock));
+        let were_compared = cx.peers.clocks.are_compared();
+        cx.compare_clocks(self.configuration());
+        if cx.peers.clocks.are_compared() && !were_compared {
+            self.batches.set_time(cx.timestamp().ms());
             self.propose_all(cx, gate);
         }
     }

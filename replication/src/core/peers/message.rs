@@ -94,6 +94,15 @@ pub enum PeerMessage {
     Ping(Duration),
     /// The response to `Ping`, with the same time.
     Pong(Duration),
+    /// Follows each `Pong`. Times are in milliseconds since the Unix epoch. From wire version 8.
+    Clock {
+        /// The sender's system clock.
+        system_ms: u64,
+        /// Its cluster time, if a majority has agreed on that.
+        agreed_ms: Option<u64>,
+    },
+    /// The sender's WAL latency whenever it changes; `None` if it has written too little. From wire version 8.
+    WalLatency(Option<WalLatency>),
     /// Bytes for the server on top of the receiver. They are not ordered, and may be lost.
     Note(Bytes),
     /// A message about script calls.
@@ -147,6 +156,15 @@ impl From<Request> for PeerMessage {
     fn from(request: Request) -> PeerMessage {
         PeerMessage::Ask(request)
     }
+}
+
+/// The mean time of a replica's WAL writes, in the last few seconds that had any.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WalLatency {
+    /// The mean of the fastest second.
+    pub best: Duration,
+    /// The mean of the slowest second.
+    pub worst: Duration,
 }
 
 /// The sum of the segments' digests at an instance.
@@ -220,6 +238,8 @@ mod kind {
     pub const NOTE: u8 = 24;
     pub const SCRIPT: u8 = 25;
     pub const BUSY: u8 = 26;
+    pub const CLOCK: u8 = 28;
+    pub const WAL_LATENCY: u8 = 29;
     pub const OWNED_RUN: u8 = 30;
 }
 
@@ -276,6 +296,8 @@ impl PeerMessage {
             PeerMessage::Diverged(instance) => (extend(head(kind::DIVERGED), instance), none),
             PeerMessage::Ping(sent) => (extend(head(kind::PING), sent), none),
             PeerMessage::Pong(sent) => (extend(head(kind::PONG), sent), none),
+            PeerMessage::Clock { system_ms, agreed_ms } => (extend(head(kind::CLOCK), &(system_ms, agreed_ms)), none),
+            PeerMessage::WalLatency(latency) => (extend(head(kind::WAL_LATENCY), latency), none),
             PeerMessage::Note(bytes) => (head(kind::NOTE), bytes.clone()),
             PeerMessage::Script(ScriptMessage::Run { id, ballot, calls, owner: Some(owner) })
                 if version.supports(ClusterVersion::V8) =>
@@ -349,6 +371,11 @@ impl PeerMessage {
             kind::DIVERGED => PeerMessage::Diverged(whole(&rest)?),
             kind::PING => PeerMessage::Ping(whole(&rest)?),
             kind::PONG => PeerMessage::Pong(whole(&rest)?),
+            kind::CLOCK if version.supports(ClusterVersion::V8) => {
+                let (system_ms, agreed_ms) = whole(&rest)?;
+                PeerMessage::Clock { system_ms, agreed_ms }
+            }
+            kind::WAL_LATENCY if version.supports(ClusterVersion::V8) => PeerMessage::WalLatency(whole(&rest)?),
             kind::NOTE => PeerMessage::Note(rest),
             kind::OWNED_RUN if version.supports(ClusterVersion::V8) => {
                 let (id, ballot, owner, calls) = whole(&rest)?;

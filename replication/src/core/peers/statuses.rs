@@ -1,7 +1,9 @@
 //! The statuses that peers have reported, and what they imply about the quorum.
 
 use crate::cluster::status::{Condition, ReplicaStatus, Role};
-use crate::constants::timeouts::{CONTACT_TIMEOUT, ISOLATION_TICKS, PEER_FAILURE_TIMEOUT, UNREACHABLE_TIMEOUT};
+use crate::constants::timeouts::{
+    CONTACT_TIMEOUT, ISOLATION_TICKS, MAX_STATUS_INTERVAL, PEER_FAILURE_TIMEOUT, STATUS_TICKS, UNREACHABLE_TIMEOUT,
+};
 use crate::core::peers::message::PeerMessageError;
 use crate::paxos::{Configuration, ReplicaId};
 use skink_engine::position::Instance;
@@ -17,6 +19,8 @@ pub(crate) struct PeerStatuses {
     heard: BTreeMap<ReplicaId, (ReplicaStatus, Duration)>,
     /// The clock's time at the last tick.
     time: Duration,
+    /// Its time at this replica's last periodic report.
+    reported: Duration,
     /// The last decode error of each peer.
     decode_error: BTreeMap<ReplicaId, PeerMessageError>,
     /// The tick since which too few peers are reachable for a quorum.
@@ -92,6 +96,15 @@ impl PeerStatuses {
         self.leaderless_since = is_leaderless.then(|| self.leaderless_since.unwrap_or(now));
         self.voteless_since = is_voteless.then(|| self.voteless_since.unwrap_or(now));
         has_quorum_again
+    }
+
+    /// Returns whether this replica must report its own status at the current tick, `now`.
+    pub(crate) fn take_report_due(&mut self, now: u64) -> bool {
+        let is_due = now.is_multiple_of(STATUS_TICKS) || self.time >= self.reported + MAX_STATUS_INTERVAL;
+        if is_due {
+            self.reported = self.time;
+        }
+        is_due
     }
 
     /// Returns whether a quorum is reachable and a leader has been heard from.

@@ -12,7 +12,10 @@
 
 use super::Health;
 use crate::cluster::status::{Condition, Role};
-use crate::constants::timeouts::{BROKEN_LINK_TICKS, RECOVERING_TICKS, TAKEOVER_RESET_TICKS, TAKEOVER_STAGGER_TICKS};
+use crate::constants::timeouts::{
+    BROKEN_LINK_TICKS, RECOVERING_TICKS, SLOW_DISK_RESET_TICKS, SLOW_DISK_TICKS, TAKEOVER_RESET_TICKS,
+    TAKEOVER_STAGGER_TICKS,
+};
 use crate::core::Core;
 use crate::paxos::{Ballot, Candidacy, Leadership, ReplicaId, Rule};
 use crate::recovery::Recovery;
@@ -26,6 +29,14 @@ struct Rank {
     is_up_to_date: bool,
     /// The voters that it exchanges messages with, including itself.
     reach: usize,
+    /// Whether it is in a quorum whose disks are much faster than the leader's.
+    has_faster_disk: bool,
+}
+
+impl Rank {
+    fn of(core: &Core, member: ReplicaId, is_up_to_date: bool, faster: &[ReplicaId]) -> Rank {
+        Rank { is_up_to_date, reach: reach(core, member), has_faster_disk: faster.contains(&member) }
+    }
 }
 
 /// Tracks how long this replica has outranked the leader.
@@ -36,6 +47,8 @@ pub(crate) struct Takeover {
     /// The last of those ticks.
     last: u64,
     doublings: u32,
+    /// Takeovers from a slow disk count separately, so that they never delay one that ends an outage.
+    disk_doublings: u32,
     /// The last ballot whose leader was seen up to date. If it lags later, that is due to load, which would follow the
     /// lead to any other replica.
     recovered: Option<Ballot>,
@@ -43,28 +56,37 @@ pub(crate) struct Takeover {
 
 impl Takeover {
     pub(crate) fn tick(&mut self, core: &mut Core, recovery: &Recovery, health: &Health) {
-        if is_successor(core) && recovery.is_up_to_date(core) && could_lead(core, recovery, health) {
+        if is_successor(core, health) && recovery.is_up_to_date(core) && could_lead(core, recovery, health) {
             tracing::info!("the leader is shutting down; taking over");
             return core.ordering.paxos.campaign();
         }
-        let own = Rank { is_up_to_date: recovery.is_up_to_date(core), reach: reach(core, core.cx.id) };
+        let faster =
+            core.ordering.leader().and_then(|it| health.disk_speed.faster_quorum(core, it)).unwrap_or_default();
+        let own = Rank::of(core, core.cx.id, recovery.is_up_to_date(core), &faster);
         let has_quorum = own.reach >= core.configuration().majority();
         let Some(leader) = self.observe_leader(core).filter(|leader| has_quorum && own > *leader) else {
             self.waited = 0;
             if core.cx.now >= self.last + TAKEOVER_RESET_TICKS {
                 self.doublings = 0;
             }
+            if core.cx.now >= self.last + SLOW_DISK_RESET_TICKS {
+                self.disk_doublings = 0;
+            }
             return;
         };
         (self.waited, self.last) = (self.waited + 1, core.cx.now);
-        let (rule, timeout, reason) = if own.is_up_to_date == leader.is_up_to_date {
-            (Rule::PreferConnected, BROKEN_LINK_TICKS, "reaches fewer members than this replica (check the network)")
+        let rules = core.cx.options.order.rules;
+        let (is_enabled, timeout, doublings, reason) = if own.is_up_to_date != leader.is_up_to_date {
+            (rules.hold(Rule::PreferUpToDate), RECOVERING_TICKS, &mut self.doublings, "is still recovering")
+        } else if own.reach != leader.reach {
+            let reason = "reaches fewer members than this replica (check the network)";
+            (rules.hold(Rule::PreferConnected), BROKEN_LINK_TICKS, &mut self.doublings, reason)
         } else {
-            (Rule::PreferUpToDate, RECOVERING_TICKS, "is still recovering")
+            (true, SLOW_DISK_TICKS, &mut self.disk_doublings, "has a much slower disk than its peers")
         };
-        let wait = (timeout << self.doublings) + better_candidates(core, own) * TAKEOVER_STAGGER_TICKS;
-        if self.waited >= wait && could_lead(core, recovery, health) && core.cx.options.order.rules.hold(rule) {
-            (self.waited, self.doublings) = (0, MAX_DOUBLINGS.min(self.doublings + 1));
+        let wait = (timeout << *doublings) + better_candidates(core, own, &faster) * TAKEOVER_STAGGER_TICKS;
+        if self.waited >= wait && could_lead(core, recovery, health) && is_enabled {
+            (self.waited, *doublings) = (0, MAX_DOUBLINGS.min(*doublings + 1));
             tracing::warn!("the leader {reason}; taking over");
             core.ordering.paxos.campaign();
         }
@@ -78,7 +100,7 @@ impl Takeover {
             self.recovered = ballot;
         }
         let is_up_to_date = condition != Condition::CatchingUp || self.recovered == ballot;
-        Some(Rank { is_up_to_date, reach: reach(core, leader) })
+        Some(Rank::of(core, leader, is_up_to_date, &[]))
     }
 }
 
@@ -98,20 +120,22 @@ fn reach(core: &Core, from: ReplicaId) -> usize {
 }
 
 /// Returns the number of peers that should take over before this replica. The lower id wins a tie.
-fn better_candidates(core: &Core, own: Rank) -> u64 {
+fn better_candidates(core: &Core, own: Rank, faster: &[ReplicaId]) -> u64 {
     let is_better = |peer: &ReplicaId| {
-        let rank = Rank { is_up_to_date: core.statuses().serves_now(*peer), reach: reach(core, *peer) };
+        let rank = Rank::of(core, *peer, core.statuses().serves_now(*peer), faster);
         core.statuses().recent_condition(*peer).is_some() && (rank > own || rank == own && *peer < core.cx.id)
     };
     other_members(core).filter(is_better).count() as u64
 }
 
-/// Returns whether the leader is shutting down and this replica has the highest id of those that serve. If the
-/// members' views differ so that none takes over, an ordinary election follows, because that leader abstains.
-fn is_successor(core: &Core) -> bool {
+/// Returns whether the leader is shutting down and this replica has the highest id of those that serve, with slow
+/// disks last. If the members' views differ so that none takes over, an ordinary election follows, because that leader
+/// abstains.
+fn is_successor(core: &Core, health: &Health) -> bool {
     let statuses = core.statuses();
+    let priority = |member| (health.disk_speed.faster_quorum(core, member).is_none(), member);
     core.ordering.leader().is_some_and(|leader| statuses.recent_condition(leader) == Some(Condition::Stopped))
-        && !other_members(core).any(|member| member > core.cx.id && statuses.serves_now(member))
+        && !other_members(core).any(|member| priority(member) > priority(core.cx.id) && statuses.serves_now(member))
         && core.ordering.reaches_majority(&core.cx.peers)
 }
 

@@ -24,6 +24,7 @@ use crate::constants::timeouts::{
 use crate::core::Core;
 use crate::core::context::output::{Channel, Output};
 use crate::core::ordering::proposals::{ProposalGate, ROUND_PROXY};
+use crate::core::peers::clocks::Timestamp;
 use crate::core::peers::message::{PeerMessage, ScriptMessage};
 use crate::node::requests::write_refusal;
 use crate::paxos::{Ballot, Leadership, Rule};
@@ -94,7 +95,7 @@ struct Running {
     /// The guard of the first transaction.
     guard: Guard,
     /// The time for the header. Unlike the guard's, it may be behind the log's.
-    clock_ms: u64,
+    time: Timestamp,
     /// When it began, on the monotonic clock and in ticks.
     began: Duration,
     since: u64,
@@ -334,8 +335,8 @@ impl Rounds {
         self.put_back(skipped);
         let cx = &core.cx;
         let ballot = groups.first()?.ballot;
-        let clock_ms = cx.peers.clocks.checked_time(cx.clock().now_ms(), cx.clock());
-        let now_ms = clock_ms.max(core.execution.progress().time_ms);
+        let time = cx.timestamp();
+        let now_ms = time.ms().max(core.execution.progress().time_ms);
         let guard = Guard { revision: core.executed().next().revision(0), now_ms };
         let max_len = batch::max_len(&cx.engine, (!core.paxos().is_standalone()).then_some(MAX_BODY_LEN));
         let (round, handle) = Round::new(&cx.engine, guard, max_len, calls);
@@ -346,14 +347,14 @@ impl Rounds {
         let began = cx.elapsed();
         self.busy_until = 0;
         core.cx.emit(Output::RunRound(Box::new(round)));
-        Some(Running { handle, groups, ballot, guard, clock_ms, began, since: core.cx.now, write_ticks: 0 })
+        Some(Running { handle, groups, ballot, guard, time, began, since: core.cx.now, write_ticks: 0 })
     }
 
     /// Ends a round, proposes the writes of its complete calls, and returns the next state. A call that is still
     /// running is aborted if the round is overdue or the call is a runaway, or else starts again in a later round.
     fn propose(&mut self, core: &mut Core, recovery: &Recovery, running: Running, is_overdue: bool) -> State {
         let since = running.charged_since(core);
-        let Running { handle, mut groups, guard, clock_ms, .. } = running;
+        let Running { handle, mut groups, guard, time, .. } = running;
         let Results { stage, script, mut calls, mut transactions, encoded, abort_observer } = handle.end();
         let mut interruption = None;
         let finished_calls = calls.len();
@@ -411,15 +412,15 @@ impl Rounds {
         let batch = match encoded {
             Some((content, payload)) => {
                 let commands = transactions.into_iter().map(LocalCommand::ordered);
-                LocalBatch { proxy: 0, time_ms: clock_ms, commands: commands.collect(), content, payload }
+                LocalBatch { proxy: 0, commands: commands.collect(), content, payload }
             }
-            None => LocalBatch { time_ms: clock_ms, ..core.ordering.own_batch(&core.cx, transactions) },
+            None => core.ordering.own_batch(&core.cx, transactions),
         };
         let slot = Arc::new(Mutex::new(None));
         self.proposed = Some(Proposed { groups, calls, outcome: Arc::clone(&slot), at: core.cx.elapsed() });
         let reply = Box::new(move |outcome| *slot.lock() = Some(outcome));
         let gate = recovery.proposal_gate(core);
-        core.ordering.submit_with_checked_time(&mut core.cx, gate, ROUND_PROXY, batch, Some(reply));
+        core.ordering.submit_at(&mut core.cx, gate, ROUND_PROXY, batch, time, Some(reply));
         // The held writes carry the time of their arrival. Advance the log's time first, or a lock that one of them takes
         // could have expired before it is acknowledged.
         if self.busy_until > 0 {

@@ -41,11 +41,7 @@ fn alarms_reach_peers_and_only_corruption_outlives_session() {
 fn ordered_time_is_ahead_until_most_clocks_agree() {
     let mut cluster = Cluster::new(3);
     let is_ahead = |cluster: &mut Cluster| {
-        // A clock that seems set back is believed only after a second.
-        for _ in 0..2 {
-            [1, 2, 3].into_iter().for_each(|number| cluster.advance_clock(number, 1000));
-            cluster.run(15);
-        }
+        cluster.run(30);
         [1, 2, 3].map(|number| {
             let node = cluster.node(number);
             node.ordered_time().excess_ms(node.machine_ms()).is_some()

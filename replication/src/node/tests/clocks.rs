@@ -23,9 +23,9 @@ fn skewed_clock_does_not_advance_ordered_time() {
         cluster.advance_clock(3, HOUR);
         cluster.start(3);
         cluster.put(3, "before any session");
-        cluster.put(3, "before the runtime has set its clock");
+        cluster.put(3, "after the clocks are compared");
         assert_eq!(cluster.node(3).time_ms(), before);
-        assert_eq!(cluster.node(3).take_clock_shift(), Some(-HOUR.cast_signed()));
+        assert_eq!(cluster.node(3).cluster_time_ms(), Some(before));
     }
 }
 
@@ -36,7 +36,7 @@ fn reads_use_donor_time_when_clock_lags() {
     cluster.put(1, "before");
     cluster.check_equal(&[1, 2, 3]);
     cluster.kill(3);
-    cluster.advance_clock(1, 3000);
+    [1, 2].into_iter().for_each(|number| cluster.advance_clock(number, 3000));
     write(&mut cluster, &busy(900));
     cluster.check_equal(&[1, 2]);
     let (instance, time_ms) = (cluster.node(1).executed(), cluster.node(1).time_ms());

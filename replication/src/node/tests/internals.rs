@@ -12,7 +12,7 @@ use skink_engine::position::Instance;
 
 impl Node {
     pub(super) fn machine_ms(&self) -> u64 {
-        self.core.cx.peers.clocks.machine_ms(self.core.cx.clock())
+        self.core.cx.clock().system_ms()
     }
 
     pub(super) fn is_up_to_date(&self) -> bool {

@@ -80,8 +80,8 @@ fn key_expired_by_early_command_is_not_read() {
     let mut cluster = back_after(|cluster| {
         let put = Put { expiry: Expiry::InMs(1000), ..Put::new(PutMode::Upsert, "brief", "v") };
         replies(cluster, 1, vec![Command::from(put)]);
-        cluster.advance_clock(1, 3000);
-        cluster.put(1, "by a clock that is ahead");
+        [1, 2].into_iter().for_each(|number| cluster.advance_clock(number, 3000));
+        cluster.put(1, "by clocks that are ahead");
     });
     let delete = Command::from(KeyspaceCommand::Delete { keys: vec!["brief".into()] });
     assert_eq!(replies(&mut cluster, 3, vec![delete]), [Reply::Integer(0)]);

@@ -47,6 +47,8 @@ pub enum Observation {
 pub struct Run {
     pub call: usize,
     pub revision: Revision,
+    /// The time of its round.
+    pub now_ms: u64,
     pub has_writes: bool,
     pub seen: Vec<Observation>,
 }

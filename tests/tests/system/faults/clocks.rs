@@ -1,11 +1,13 @@
-//! Clocks that were ahead: writes that set an expiry are refused until the clocks catch up, and everything else works.
+//! Wrong clocks. One of three does no harm. After a majority was ahead, writes that set an expiry are refused until the
+//! clocks catch up, and everything else works.
 
 use super::process::Process;
 use rustix::process::Signal;
-use skink_tests::Watchdog;
 use skink_tests::cluster::{Addresses, REPLICAS};
 use skink_tests::wire::pipeline;
+use skink_tests::{Watchdog, Wire};
 use std::path::PathBuf;
+use std::time::{Duration, Instant, UNIX_EPOCH};
 use tempfile::TempDir;
 
 const OK: &str = "+OK\\r\\n";
@@ -93,7 +95,8 @@ fn expiry_is_refused_only_if_majority_is_behind() {
     let _watchdog = Watchdog::minutes(5, "expiry_is_refused_only_if_majority_is_behind");
     let machines = Machines::new();
     let servers = REPLICAS.map(|replica| machines.start(replica, if replica == 3 { "-365d" } else { "+0" }, true));
-    servers[0].wait_for_status(&[], 0, &[]);
+    servers[0].wait_for_status(&[], 1, &["alarm clock_skew on replica 3"]);
+    servers.iter().for_each(|server| assert_eq!(server.wire().insist_on("SET k 0"), OK));
     for offset in ["-365d", "+365d"] {
         machines.set_clock(3, offset);
         for server in servers.iter().cycle().take(30) {
@@ -139,8 +142,91 @@ fn replica_that_missed_clock_jump_refuses_expiry() {
     }
 }
 
+/// Asserts that a script returns the right time, in milliseconds since the Unix epoch.
+fn assert_right_time(wire: &mut Wire, script: &str) {
+    assert_is_now(script, || integer(&wire.insist(&[b"EVAL", script.as_bytes(), b"0"])));
+}
+
+/// Asserts that `time_ms` returns a time during its call, within the tolerated skew.
+fn assert_is_now(what: &str, time_ms: impl FnOnce() -> i64) {
+    let now_ms = || UNIX_EPOCH.elapsed().unwrap().as_millis() as i64;
+    let (before, found, after) = (now_ms(), time_ms(), now_ms());
+    assert!((before - 250..=after + 250).contains(&found), "{what} is off by {} ms", found - before);
+}
+
+fn integer(reply: &[u8]) -> i64 {
+    let reply = String::from_utf8_lossy(reply);
+    reply.trim_matches([':', '\r', '\n']).parse().unwrap_or_else(|_| panic!("{reply}"))
+}
+
+/// Asserts that writes, reads and scripts at a replica all use the right time.
+fn assert_uses_right_time(server: &Process) {
+    let (mut wire, mut deadline) = (server.wire(), 0);
+    assert_is_now("the start of a TTL", || {
+        assert_eq!(wire.insist_on("SET lock v PX 600000"), OK);
+        deadline = integer(&wire.insist(&[b"PEXPIRETIME", b"lock"]));
+        deadline - 600_000
+    });
+    assert_is_now("the time of a read", || deadline - integer(&wire.insist(&[b"PTTL", b"lock"])));
+    assert_right_time(&mut wire, "return tonumber(redis.call('XADD', 's', '*', 'f', 'v'):match('%d+'))");
+    assert_right_time(&mut wire, "local time = redis.call('TIME') return time[1] * 1000 + time[2] / 1000");
+}
+
+#[test]
+#[ignore = "needs libfaketime"]
+fn steps_of_one_clock_do_not_enter_the_log_through_scripts() {
+    let _watchdog = Watchdog::minutes(5, "steps_of_one_clock_do_not_enter_the_log_through_scripts");
+    let machines = Machines::new();
+    let servers = REPLICAS.map(|replica| machines.start(replica, "+0", true));
+    servers[0].wait_for_status(&[], 0, &[]);
+    assert_eq!(servers[0].wire().insist_on("SET session v EX 3600"), OK);
+    // One of them leads.
+    for (replica, server) in REPLICAS.into_iter().zip(&servers) {
+        let mut wire = server.wire();
+        for offset in ["+1d", "+0", "-1d", "+0"].repeat(4) {
+            machines.set_clock(replica, offset);
+            let began = Instant::now();
+            while began.elapsed() < Duration::from_millis(50) {
+                assert_eq!(integer(&wire.insist(&[b"EVAL", b"return redis.call('EXISTS', 'session')", b"0"])), 1);
+            }
+        }
+    }
+    servers.iter().for_each(assert_uses_right_time);
+}
+
+#[test]
+#[ignore = "needs libfaketime"]
+fn offset_of_one_clock_only_raises_an_alarm() {
+    let _watchdog = Watchdog::minutes(5, "offset_of_one_clock_only_raises_an_alarm");
+    let machines = Machines::new();
+    let servers = REPLICAS.map(|replica| machines.start(replica, "+0", true));
+    servers[0].wait_for_status(&[], 0, &[]);
+    for (replica, server) in REPLICAS.into_iter().zip(&servers) {
+        assert!(!server.log().contains("clock_skew"), "{}", server.log());
+        for offset in ["+4", "-4"] {
+            machines.set_clock(replica, offset);
+            assert_uses_right_time(server);
+            server.wait_for_alarm("clock_skew", true);
+            // An idle log falls behind, and no longer hides a slow clock.
+            std::thread::sleep(Duration::from_millis(400));
+            assert_uses_right_time(server);
+        }
+        machines.set_clock(replica, "+0");
+    }
+    servers[0].wait_for_status(&[], 0, &[]);
+
+    // The two replicas that are left disagree, and one of them has just started.
+    let [first, second, third] = servers;
+    drop((second, third));
+    for offset in ["-1d", "+1d"] {
+        let second = machines.start(2, offset, true);
+        [&second, &first].into_iter().for_each(assert_uses_right_time);
+        second.wait_for_alarm("clock_skew", true);
+    }
+}
+
 /// Returns whether the expiry of `k` shows that the ordered time has jumped.
 fn is_next_year(server: &Process) -> bool {
     let seconds: u64 = server.wire().insist_on("EXPIRETIME k").trim_matches([':', '\\', 'r', 'n']).parse().unwrap_or(0);
-    seconds > std::time::UNIX_EPOCH.elapsed().unwrap().as_secs() + 300 * 24 * 3600
+    seconds > UNIX_EPOCH.elapsed().unwrap().as_secs() + 300 * 24 * 3600
 }

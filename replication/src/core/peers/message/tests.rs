@@ -1,7 +1,7 @@
 //! Tests that every kind of message round-trips and keeps its encoding, and that malformed input is rejected.
 
 use super::handoff::{CutOffer, Handoff, sample_of_changes, samples as handoffs};
-use super::{PeerMessage, ScriptMessage, StateDigest, Transfer, UsersFingerprint};
+use super::{PeerMessage, ScriptMessage, StateDigest, Transfer, UsersFingerprint, WalLatency};
 use crate::batch::round::{Owner, UserId};
 use crate::batch::{Refusal, WriteError};
 use crate::cluster::status::{Condition, ReplicaStatus, Role};
@@ -24,6 +24,9 @@ use std::sync::Arc;
 fn samples() -> Vec<PeerMessage> {
     let mut samples = samples_of_version_7();
     samples.push(run_by(Some(Owner { user: UserId(*b"0123456789abcdef"), is_admin: true })));
+    samples.push(PeerMessage::Clock { system_ms: 1 << 40, agreed_ms: Some(300) });
+    let [best, worst] = [1500, 2000].map(std::time::Duration::from_millis);
+    samples.push(PeerMessage::WalLatency(Some(WalLatency { best, worst })));
     samples
 }
 

@@ -41,7 +41,7 @@ impl Cluster {
             crate::batch::BatchEncoder::default().encode(&commands, |key| node.core.cx.engine.hash(key));
         let answer: Answer<BatchOutcome> = Answer::default();
         let told = Arc::clone(&answer);
-        let batch = LocalBatch { proxy: 1, time_ms: node.machine_ms().max(1), commands, content, payload };
+        let batch = LocalBatch { proxy: 1, commands, content, payload };
         node.submit(1, batch, Box::new(move |outcome| *told.lock() = Some(outcome)));
         self.take(id(number));
         answer

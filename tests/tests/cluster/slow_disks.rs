@@ -1,9 +1,9 @@
-//! A cold page cache on a slow disk: commands wait for seconds, and the leader stays.
+//! Slow disks. A leader stays while commands wait for a cold page cache, and yields if its WAL writes are slow.
 
 use crate::SMALL;
 use rustix::fs::{Advice, fadvise};
 use skink_tests::cgroup::Cgroup;
-use skink_tests::cluster::REPLICAS;
+use skink_tests::cluster::{REPLICAS, others, wait_until};
 use skink_tests::wire::request;
 use skink_tests::{Cluster, Watchdog};
 use std::path::Path;
@@ -65,5 +65,29 @@ fn reads_that_wait_for_the_disk_cause_no_election() {
         std::thread::sleep(Duration::from_secs(1));
         assert_eq!(elections(), before, "{}", command.escape_ascii());
     }
+    cluster.finish();
+}
+
+#[test]
+#[ignore = "needs root to slow down disk writes with a cgroup"]
+fn solo_leader_with_slow_writes_yields() {
+    let _watchdog = Watchdog::minutes(5, "solo_leader_with_slow_writes_yields");
+    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    // A much lower limit makes the leader miss heartbeats, which causes an ordinary election.
+    let groups = [30, 1_000_000].map(|writes_per_second| Cgroup::with_slow_writes(folder.path(), writes_per_second));
+    let [slow, fast] = groups.map(|it| it.expect("this test needs root, the cgroup IO controller and a block device"));
+    let cluster = Cluster::start_on(SMALL, |_: &Path, replica| folder.path().join(format!("data-{replica}")));
+    let old = cluster.leader();
+    let (server, follower) = (cluster.server(old), others(old)[0]);
+    let write_until = |what: &str, is_so: &dyn Fn() -> bool| {
+        let write = || (0..10).all(|_| cluster.wire(follower).insist_on("SET k v") == "+OK\\r\\n");
+        wait_until(what, || write() && is_so(), || server.log());
+    };
+    std::fs::write(slow.processes(), server.pid().to_string()).unwrap();
+    write_until("another replica leads", &|| cluster.leader() != old);
+    write_until("an alarm says why", &|| server.log().contains("alarm slow_disk raised"));
+    std::fs::write(fast.processes(), server.pid().to_string()).unwrap();
+    write_until("the alarm is cleared", &|| server.log().contains("alarm slow_disk cleared"));
+    assert_ne!(cluster.leader(), old);
     cluster.finish();
 }

@@ -195,7 +195,7 @@ impl Checkpoints {
         }
         // The older checkpoint is only a fallback, and is not worth much space.
         let affordable = (self.store.live_bytes() / 4).max(Tolerance::IDLE.replaced);
-        let keep = if self.space.is_disk_full() || self.bytes_of_older_checkpoint() > affordable { 1 } else { 2 };
+        let keep = if self.space.is_short() || self.bytes_of_older_checkpoint() > affordable { 1 } else { 2 };
         self.retention.lock().retire_all_but(keep)?;
         while self.remove_one()? {
             between()?;
@@ -261,7 +261,7 @@ impl Checkpoints {
     /// should be taken to free them.
     pub(crate) fn wants_space(&self) -> bool {
         let replaced = self.replaced_bytes();
-        if self.space.is_disk_full() {
+        if self.space.is_short() {
             return replaced > 0 || self.data.log_files.has_old();
         }
         replaced > self.store.live_bytes() / 2 + self.debt.tolerance().replaced

@@ -70,7 +70,7 @@ use crate::error::Fault;
 use crate::key::{Key, KeyBuf, KeyHash, SegmentId, Space};
 use crate::maintenance::Maintenance;
 use crate::pacing::debt::Debt;
-use crate::pacing::disk_space::DiskSpace;
+pub use crate::pacing::disk_space::{DiskSpace, Headroom};
 use crate::pacing::writeback::Writeback;
 use crate::position::{Instance, LogPosition, Revision};
 use crate::segment::SegmentCut;
@@ -424,6 +424,17 @@ impl Engine {
     }
 
     // Disk space
+
+    /// Returns the account of the disk's free space.
+    pub fn disk_space(&self) -> &DiskSpace {
+        &self.space
+    }
+
+    /// Evaluates a write on the current state without changing it, and returns the bytes of its records. Returns `None`
+    /// if the state cannot be read or memory is short.
+    pub fn measure_write(&self, command: &Command, now_ms: u64) -> Option<u64> {
+        self.store.measure_write(command, now_ms)
+    }
 
     /// Checks that there is space for a new write, for the writes in flight and for the next WAL file.
     pub fn check_disk_space(&self, only_deletes: bool) -> Result<(), Fault> {

@@ -8,7 +8,7 @@ mod buffer;
 mod limits;
 pub mod map;
 mod mapped;
-mod memory;
+pub mod memory;
 mod owner;
 mod real;
 pub mod sim;

@@ -117,7 +117,8 @@ impl Maintenance {
             return Ok(true);
         }
         let is_full = self.space.is_disk_full();
-        if self.reclaim_disk_space(is_full)? {
+        let is_short = is_full || self.space.is_short();
+        if self.reclaim_disk_space(is_short)? {
             return Ok(true);
         }
         if self.serve_request(progress)? {
@@ -148,7 +149,7 @@ impl Maintenance {
             let tolerated = if is_reaping_on_full_disk {
                 // A tombstone takes a tenth of what it frees, and tombstones may use only half of the reserve.
                 (live / 7).min(2 * self.space.disk_space_reserve() / self.store.segments().len() as u64)
-            } else if is_full || installed.is_nearly_full() {
+            } else if is_short || installed.is_nearly_full() {
                 live / 7
             } else if self.store.has_long_lived_pin() {
                 // The pin keeps the old file, so compaction frees only what was written since.

@@ -10,6 +10,7 @@ mod generations;
 mod group;
 mod handoff;
 mod layout;
+mod long_nodes;
 mod orphans;
 mod outbox;
 mod pins;
@@ -39,6 +40,7 @@ use crate::segment::{Guard, Place, Segment, SegmentCut, backup_backed_len};
 use generations::Generations;
 use handoff::HandoffReceiver;
 use layout::Layout;
+use long_nodes::LongNodes;
 use outbox::Outbox;
 use parking_lot::Mutex;
 use pins::Pins;
@@ -58,6 +60,7 @@ pub(crate) struct Store {
     segments: Vec<Segment>,
     layout: Layout,
     pins: Pins,
+    long_nodes: LongNodes,
     changes: Arc<ChangeFeed>,
     outbox: Mutex<Outbox>,
     /// Expired keys that commands have looked for, while subscribers wait for `expired` events.
@@ -91,6 +94,7 @@ impl Store {
             segments: cuts.map(|(number, cut)| Segment::waiting(SegmentId(number as u16), *cut)).collect(),
             layout: Layout::new(next_generation),
             pins: Pins::default(),
+            long_nodes: LongNodes::default(),
             changes: Arc::default(),
             outbox: Mutex::default(),
             expired_reads: Mutex::default(),

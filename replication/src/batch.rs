@@ -4,6 +4,7 @@
 //! zstd. If so, the plain length follows as 4 bytes (little-endian). The rest is postcard's encoding of the commands as
 //! a sequence.
 
+pub mod admission;
 mod compression;
 pub(crate) mod progress;
 pub mod round;
@@ -159,6 +160,14 @@ pub fn decode(payload: &Bytes) -> Result<Vec<Command>, PayloadError> {
         return Err(fail(format!("invalid uncompressed length {len}")));
     }
     decode_plain(&compression::decompress(compressed, len).map_err(fail)?.into())
+}
+
+/// Returns the bytes of a payload without its compression.
+pub(crate) fn plain_len(payload: &[u8]) -> usize {
+    match postcard::take_from_bytes::<u16>(payload) {
+        Ok((tag, &[a, b, c, d, ..])) if !tag.is_multiple_of(2) => u32::from_le_bytes([a, b, c, d]) as usize,
+        _ => payload.len(),
+    }
 }
 
 fn decode_plain(plain: &Bytes) -> Result<Vec<Command>, PayloadError> {

@@ -41,6 +41,7 @@ pub use crate::core::peers::clocks::MAX_LEAD_MS;
 pub use crate::core::peers::message;
 pub use cycle::Step;
 
+use crate::batch::admission::Resources;
 use crate::batch::progress::Progress;
 use crate::batch::round::{GroupReply, Interest, Owner};
 use crate::batch::{LocalBatch, Refusal, WriteError};
@@ -373,6 +374,16 @@ impl Node {
         self.core.cx.report_alarms(alarms);
     }
 
+    /// Sends this replica's disk space and memory to the peers that do not have them yet.
+    pub(crate) fn report_resources(&mut self, resources: Resources) {
+        self.core.cx.report_resources(resources);
+    }
+
+    /// Sets whether a peer should lead, because a call's writes fit on a quorum but not on this replica's disk.
+    pub(crate) fn set_yields_for_space(&mut self, yields: bool) {
+        self.health.set_yields_for_space(yields);
+    }
+
     /// Reports this replica's users to the peers, and returns the connected members that have reported other users.
     pub(crate) fn compare_users(&mut self, users: UsersFingerprint) -> Vec<ReplicaId> {
         self.core.cx.report_users(users);
@@ -423,10 +434,12 @@ impl Node {
         let is_accepted = match &message {
             PeerMessage::Order(_) | PeerMessage::Summary(_) | PeerMessage::Diverged(_) => true,
             // These are sent only once, perhaps before the sender is known as a member here.
-            PeerMessage::Alarms(_) | PeerMessage::Users(_) | PeerMessage::Addresses(_) | PeerMessage::Overdue(_) => {
-                true
-            }
-            PeerMessage::WalLatency(_) => true,
+            PeerMessage::Alarms(_)
+            | PeerMessage::Resources(_)
+            | PeerMessage::WalLatency(_)
+            | PeerMessage::Users(_)
+            | PeerMessage::Addresses(_)
+            | PeerMessage::Overdue(_) => true,
             // A call must be answered, even if either end has just been removed.
             PeerMessage::Script(_) => true,
             PeerMessage::Transfer(_) if core.cx.peers.is_ahead(peer) => true,
@@ -448,6 +461,7 @@ impl Node {
             }
             PeerMessage::Diverged(instance) => self.isolate(peer, instance),
             PeerMessage::Alarms(alarms) => core.cx.peers.alarms.on_report(peer, alarms),
+            PeerMessage::Resources(resources) => core.cx.emit(Output::Resources(peer, resources)),
             PeerMessage::Users(users) => core.cx.peers.users.on_report(peer, users),
             PeerMessage::Overdue(members) => core.cx.peers.overdue.on_report(peer, members),
             PeerMessage::Addresses(addresses) => core.cx.peers.on_addresses(core.cx.id, peer, addresses),
@@ -508,6 +522,7 @@ impl Node {
             PeerMessage::Summary(_)
             | PeerMessage::Diverged(_)
             | PeerMessage::Alarms(_)
+            | PeerMessage::Resources(_)
             | PeerMessage::Users(_)
             | PeerMessage::Addresses(_)
             | PeerMessage::Overdue(_) => false,

@@ -18,7 +18,6 @@ mod background;
 mod clock;
 mod cluster;
 mod corruption;
-mod disk_space;
 mod expiry_guard;
 mod health;
 mod job;
@@ -31,6 +30,7 @@ mod options;
 mod probe;
 mod recovery_tracker;
 mod request_clock;
+mod resources;
 mod responder;
 mod restored;
 mod script_threads;
@@ -51,6 +51,7 @@ pub use statistics::Statistics;
 
 pub(crate) use job::Job;
 
+use crate::batch::admission::{Admission, Basis, Denial, KeyGrowth, Reservation};
 use crate::batch::round::{GroupReply, Interest, Owner};
 use crate::batch::{LocalBatch, Refusal, WriteError};
 use crate::cluster::status::{ClusterStatus, Condition, Incidents, PublishedStatus};
@@ -69,7 +70,6 @@ use crate::types::alarm::Alarms;
 use bytes::Bytes;
 use clock::AgreedClock;
 use corruption::Corruption;
-use disk_space::DiskSpaceCheck;
 use expiry_guard::ExpiryGuard;
 use job::{Queue, SHUTTING_DOWN};
 use joining::Joined;
@@ -77,10 +77,11 @@ use leadership_transfer::LeadershipTransfer;
 use log_preparation::LogPreparation;
 use notices::Notices;
 use parking_lot::Mutex;
+use resources::ResourceMonitor;
 use responder::SharedTransport;
 use script_threads::{ScriptThreads, Setup};
 use skink_engine::backup::archive::{Extent, Mark};
-use skink_engine::command::ReadTime;
+use skink_engine::command::{Demand, ReadTime};
 use skink_engine::directory::Directory;
 use skink_engine::engine::Engine;
 use skink_engine::engine::PinnedCut;
@@ -133,7 +134,7 @@ pub(crate) struct Shared {
     users: Mutex<Option<UsersFingerprint>>,
     pub(crate) corruption: Corruption,
     expiry_guard: ExpiryGuard,
-    disk_space: Mutex<DiskSpaceCheck>,
+    admission: Arc<Admission>,
     pulse: Pulse,
     notices: Notices,
     script_threads: ScriptThreads,
@@ -145,6 +146,7 @@ pub(crate) struct Shared {
 impl Shared {
     fn new(engine: Arc<Engine>, options: ReplicaOptions, node: &Node, waker: Waker, clock: Arc<AgreedClock>) -> Shared {
         Shared {
+            admission: Admission::new(Arc::clone(&engine)),
             engine,
             options,
             queue: Mutex::default(),
@@ -168,7 +170,6 @@ impl Shared {
             users: Mutex::default(),
             corruption: Corruption::default(),
             expiry_guard: ExpiryGuard::new(node.ordered_time()),
-            disk_space: Mutex::default(),
             pulse: Pulse::default(),
             notices: Notices::default(),
             script_threads: ScriptThreads::default(),
@@ -371,12 +372,14 @@ impl Replica {
         run: impl FnOnce() -> Result<(), Fault> + Send + 'static,
     ) -> Result<Replica, Fault> {
         let ends = Arc::clone(&shared);
+        let monitor = ResourceMonitor::start(Arc::clone(&shared))?;
         let thread = spawn("skink-replica", move || {
             let shared = ends;
             // A panic means a broken invariant. Catch it so that callers do not wait for a dead thread.
             let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(run));
             shared.must_stop.store(true, Ordering::Release);
             shared.close();
+            drop(monitor);
             let result = result.unwrap_or_else(|_| Err(broken_invariant()));
             if let Err(fault) = &result
                 && !matches!(fault, Fault::StartAgain(_))
@@ -469,13 +472,32 @@ impl Replica {
         Some(self.shared.options.cluster.as_ref()?.request_timeout)
     }
 
-    /// Checks whether a write would be accepted now.
+    /// Checks whether the local disk has space for a small write.
     ///
     /// # Errors
     /// [`Refusal::DiskFull`] if disk space is too low, or an earlier write is blocked on it.
     pub fn admit(&self, only_deletes: bool) -> Result<(), Refusal> {
-        let now_ms = self.engine().environment().clock.now_ms();
-        self.shared.disk_space.lock().admit(self.engine(), now_ms, only_deletes)?;
+        self.shared.admission.check_own_disk(only_deletes)?;
+        self.check_not_stalled()
+    }
+
+    /// Returns the admission control for writes.
+    pub fn admission(&self) -> &Admission {
+        &self.shared.admission
+    }
+
+    /// Admits a write, as [`Admission::reserve`] does.
+    ///
+    /// # Errors
+    /// The write is not admitted, or an earlier one is blocked on disk space.
+    #[inline]
+    pub fn reserve(&self, demand: Demand, basis: Basis, growth: KeyGrowth) -> Result<Reservation, Denial> {
+        self.check_not_stalled().map_err(Denial::Refused)?;
+        self.shared.admission.reserve(demand, basis, growth)
+    }
+
+    #[inline]
+    fn check_not_stalled(&self) -> Result<(), Refusal> {
         if self.is_stalled() {
             return Err(Refusal::DiskFull("the disk is full: an earlier write is waiting; free some space".into()));
         }

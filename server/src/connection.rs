@@ -101,6 +101,14 @@ impl ThreadContext {
             output_budget,
         }
     }
+
+    /// Counts a refusal as this server's failure, unless the write was only too large for a disk with space. A worker may
+    /// drop the job that it could not record, so such failures make unconfirmed jobs return.
+    fn count_if_disk_full(&self, refusal: &Refusal) {
+        if matches!(refusal, Refusal::DiskFull(_)) && self.server.replica.admission().is_nearly_full() {
+            self.counters.refused.add(1);
+        }
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -399,6 +407,9 @@ impl Connection {
                 if answer.has_watched_key_changed {
                     self.watches.invalidate();
                 }
+            }
+            if let Err(WriteError::Refused(refusal)) = &outcome {
+                self.context.count_if_disk_full(refusal);
             }
             let run_time = match &outcome {
                 Ok(answer) => answer.run_us.map(Duration::from_micros),

@@ -35,6 +35,7 @@ use reads::{ReadQueue, Reads};
 use reply_memory::{ReplyAccount, UnitReplies};
 use skink_engine::command::{Command, Reply};
 use skink_engine::error::Fault;
+use skink_replication::batch::admission::Reservation;
 use skink_replication::batch::{BatchEncoder, BatchOutcome, LocalBatch, LocalCommand, Refusal, WriteError};
 use skink_replication::node::{ReadView, ReadyReads};
 use skink_replication::runtime::{Replica, RequestClock};
@@ -194,6 +195,7 @@ struct Pending {
     /// The same on the request clock.
     request_time: Duration,
     observer: Option<Observer>,
+    reservation: Option<Reservation>,
 }
 
 /// A result from the replica.
@@ -283,7 +285,8 @@ impl Proxy {
         // Read the clock once for all commands that arrive before the next flush.
         let (since, request_time) = *state.turn.get_or_insert_with(|| (Instant::now(), self.request_clock.now()));
         let (owner, position) = (Rc::clone(mailbox), mailbox.reserve());
-        let pending = Pending { local, owner, position, size, bytes, since, request_time, observer: None };
+        let pending =
+            Pending { local, owner, position, size, bytes, since, request_time, observer: None, reservation: None };
         state.pending.push_back(pending);
         state.bytes += bytes;
         let was_short = state.pending_bytes < MAX_BATCH_BYTES;
@@ -298,6 +301,14 @@ impl Proxy {
     pub fn observe_last(&self, observer: Observer) {
         if let Some(last) = self.state.borrow_mut().pending.back_mut() {
             last.observer = Some(observer);
+        }
+    }
+
+    /// Keeps the reservation of the write that was just submitted, until it has been executed or has failed.
+    #[inline]
+    pub fn reserve_last(&self, reservation: Reservation) {
+        if let Some(last) = self.state.borrow_mut().pending.back_mut() {
+            last.reservation = Some(reservation);
         }
     }
 
@@ -360,6 +371,7 @@ impl Proxy {
             let (mut len, mut bytes) = (0, 0);
             let since = state.pending.front().map_or_else(Instant::now, |first| first.since);
             let (mut until, mut observers) = (Duration::ZERO, Vec::new());
+            let mut reservations = None;
             // Two limits apply: the batch must fit the WAL, and all its replies are in memory at once.
             while commands.len() < MAX_BATCH_COMMANDS && len.max(bytes) < MAX_BATCH_BYTES {
                 let next_len = state.pending.front().map_or(0, |next| next.size);
@@ -371,6 +383,9 @@ impl Proxy {
                 bytes += next.bytes;
                 until = next.request_time;
                 observers.extend(next.observer.map(|observer| (commands.len(), observer)));
+                if let Some(reservation) = next.reservation {
+                    reservation.add_to(&mut reservations);
+                }
                 commands.push(next.local);
                 owners.push((next.owner, next.position));
             }
@@ -391,6 +406,7 @@ impl Proxy {
             let outcomes = self.outcomes.clone();
             let batch = LocalBatch { proxy: self.id, commands, content, payload };
             let reply = Box::new(move |outcome: BatchOutcome| {
+                drop(reservations);
                 for (index, observer) in observers {
                     observer(outcome.as_ref().map(|replies| replies.get(index).unwrap_or(&Reply::Missing)));
                 }

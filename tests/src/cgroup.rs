@@ -3,6 +3,7 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 const ROOT: &str = "/sys/fs/cgroup";
 
@@ -64,6 +65,13 @@ impl Cgroup {
         fs::create_dir(&folder).ok()?;
         let group = Cgroup { folder };
         fs::write(group.folder.join(file), value).ok().map(|()| group)
+    }
+
+    /// Returns a command that runs `program` in the group.
+    pub fn command(&self, program: &Path) -> Command {
+        let mut command = Command::new("sh");
+        command.args(["-c", r#"echo $$ > "$0" && exec "$@""#]).arg(self.processes()).arg(program);
+        command
     }
 
     /// Returns the file to which a process ID is written to move that process into the group.

@@ -3,6 +3,7 @@
 //! Each cluster has its own loopback addresses. Concurrent tests therefore do not collide, and a restarted replica
 //! finds its ports free, because outgoing connections never use those addresses.
 
+use crate::cgroup::Cgroup;
 use crate::forwarder::Network;
 use crate::server::Refusal;
 use crate::{Certificates, Release, Server, Wire};
@@ -290,6 +291,19 @@ impl Cluster {
     /// Panics if it does not start.
     pub fn restart(&mut self, replica: usize) {
         self.server_mut(replica).restart();
+    }
+
+    /// Restarts all replicas, each with its own limit on memory in MiB.
+    ///
+    /// # Panics
+    /// Panics if the machine has no usable memory controller.
+    pub fn limit_memory(&mut self, mib: [u64; 3]) {
+        self.kill9_all();
+        for (server, mib) in self.servers.iter_mut().zip(mib) {
+            server.set_cgroup(Cgroup::with_memory(mib << 20).expect("this test needs root and a memory cgroup"));
+        }
+        self.restart_all();
+        self.leader();
     }
 
     /// Restarts all replicas.

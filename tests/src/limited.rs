@@ -9,13 +9,8 @@ use std::process::{Child, Command, Stdio};
 
 /// Returns a command that runs `skink` under `ulimit` with the arguments in `limit`.
 pub fn command(limit: &str) -> Command {
-    after(&format!("ulimit {limit}"))
-}
-
-/// Returns a command that runs `skink` in a shell that has run `setup`.
-fn after(setup: &str) -> Command {
     let mut command = Command::new("sh");
-    command.args(["-c", &format!("{setup} && exec \"$0\" \"$@\"")]).arg(binary::skink());
+    command.args(["-c", &format!("ulimit {limit} && exec \"$0\" \"$@\"")]).arg(binary::skink());
     command
 }
 
@@ -50,7 +45,7 @@ impl LimitedServer {
     /// # Panics
     /// Panics if the server does not start.
     pub fn start_in(cgroup: &Cgroup, folder: &Path, options: &[&str]) -> LimitedServer {
-        let command = after(&format!("echo $$ > '{}'", cgroup.processes().display()));
+        let command = cgroup.command(binary::skink());
         LimitedServer::spawn(serving(command, folder, options), folder)
     }
 

@@ -1,5 +1,6 @@
 //! Runs the real server as a child process.
 
+use crate::cgroup::Cgroup;
 use crate::{Release, Wire, watchdog};
 use rustix::process::{Pid, Signal, kill_process};
 use std::ffi::OsStr;
@@ -18,6 +19,7 @@ const PATIENCE: Duration = Duration::from_secs(120);
 pub struct Server {
     child: Child,
     release: Release,
+    cgroup: Option<Cgroup>,
     address: String,
     data: PathBuf,
     log: PathBuf,
@@ -68,13 +70,18 @@ impl Server {
     pub fn try_release_on(release: Release, data: &Path, options: &[&str]) -> Result<Server, Refusal> {
         let log = data.with_extension("log");
         let options: Vec<String> = options.iter().map(ToString::to_string).collect();
-        let (child, address) = spawn(release, data, &log, &options)?;
-        Ok(Server { child, release, address, data: data.to_path_buf(), log, options, _folder: None })
+        let (child, address) = spawn(release, None, data, &log, &options)?;
+        Ok(Server { child, release, cgroup: None, address, data: data.to_path_buf(), log, options, _folder: None })
     }
 
     /// Selects the binary for all later restarts.
     pub fn set_release(&mut self, release: Release) {
         self.release = release;
+    }
+
+    /// Selects the control group for all later restarts.
+    pub fn set_cgroup(&mut self, cgroup: Cgroup) {
+        self.cgroup = Some(cgroup);
     }
 
     /// Returns the listen address.
@@ -230,7 +237,7 @@ impl Server {
     /// Panics if the server is still running.
     pub fn try_restart(&mut self) -> Result<(), Refusal> {
         assert!(!self.is_alive(), "the server still runs");
-        (self.child, self.address) = spawn(self.release, &self.data, &self.log, &self.options)?;
+        (self.child, self.address) = spawn(self.release, self.cgroup.as_ref(), &self.data, &self.log, &self.options)?;
         Ok(())
     }
 
@@ -240,7 +247,7 @@ impl Server {
     /// Panics if the server is still running.
     pub fn kill9_while_starting(&mut self, after: Duration) {
         assert!(!self.is_alive(), "the server still runs");
-        self.child = process(self.release, &self.data, &self.log, &self.options);
+        self.child = process(self.release, self.cgroup.as_ref(), &self.data, &self.log, &self.options);
         std::thread::sleep(after);
         self.kill9();
     }
@@ -314,11 +321,12 @@ pub struct Refusal {
     pub text: String,
 }
 
-fn process(release: Release, data: &Path, log: &Path, options: &[String]) -> Child {
+fn process(release: Release, cgroup: Option<&Cgroup>, data: &Path, log: &Path, options: &[String]) -> Child {
     let stderr = OpenOptions::new().create(true).append(true).open(log).expect("a file for the log");
     let has_address = options.iter().any(|option| option == "--listen");
     let listen: &[&str] = if has_address { &[] } else { &["--listen", "127.0.0.1:0"] };
-    let child = Command::new(release.binary())
+    let child = cgroup
+        .map_or_else(|| Command::new(release.binary()), |cgroup| cgroup.command(release.binary()))
         .arg("serve")
         .arg("--data")
         .arg(data)
@@ -336,9 +344,15 @@ fn process(release: Release, data: &Path, log: &Path, options: &[String]) -> Chi
     child
 }
 
-fn spawn(release: Release, data: &Path, log: &Path, options: &[String]) -> Result<(Child, String), Refusal> {
+fn spawn(
+    release: Release,
+    cgroup: Option<&Cgroup>,
+    data: &Path,
+    log: &Path,
+    options: &[String],
+) -> Result<(Child, String), Refusal> {
     let before = std::fs::metadata(log).map_or(0, |metadata| metadata.len() as usize);
-    let mut child = process(release, data, log, options);
+    let mut child = process(release, cgroup, data, log, options);
     let line = ready_line(child.stdout.take().expect("stdout is a pipe"));
     if let Some(address) = line.as_deref().and_then(address_in) {
         return Ok((child, address.to_string()));

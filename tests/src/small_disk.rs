@@ -2,7 +2,7 @@
 
 use std::fs::File;
 use std::io::Write;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use tempfile::TempDir;
 
@@ -39,12 +39,20 @@ impl SmallDisk {
     /// # Panics
     /// As [`SmallDisk::mount`].
     pub fn mount_that_stalls(mb: u32) -> SmallDisk {
-        let folder = tempfile::tempdir().expect("a folder for the disk");
+        SmallDisk::mount_image_in(&std::env::temp_dir(), mb)
+    }
+
+    /// Mounts a loopback ext4 file system of `mb` MiB, whose image is in `parent`.
+    ///
+    /// # Panics
+    /// As [`SmallDisk::mount`].
+    pub fn mount_image_in(parent: &Path, mb: u32) -> SmallDisk {
+        let folder = tempfile::tempdir_in(parent).expect("a folder for the disk");
         let image = folder.path().join("image");
         let file = File::create(&image).expect("a file in a new folder");
         file.set_len(u64::from(mb) << 20).expect("a file with a hole");
         let image = image.to_str().expect("a temporary path is text");
-        let made = Command::new("mkfs.ext4").args(["-q", "-F", image]).stdin(Stdio::null()).output();
+        let made = Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0", image]).stdin(Stdio::null()).output();
         assert!(made.as_ref().is_ok_and(|output| output.status.success()), "cannot create a file system: {made:?}");
         Self::mount_in(folder, &["-o", "loop", image])
     }

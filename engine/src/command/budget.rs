@@ -1,11 +1,15 @@
 //! The limits of one command or transaction. They are counts, not times, so every replica refuses the same commands.
 //! Exceeding one cancels the whole transaction.
+//!
+//! A unit of any limit also takes at most a few bytes of memory. An evaluation that no other replica repeats therefore
+//! [claims](memory::claim) memory as it spends.
 
 use super::sizes::BACKLOG_FACTOR;
 use super::{
     CommandError, MAX_EFFECTS, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, MAX_RANGE_LIMIT, MAX_REPLY_LEN, MAX_WORK,
     MAX_WRITTEN_LEN,
 };
+use crate::env::memory::{self, CLAIM_STEP, Purpose};
 
 /// A resource of which a command or transaction may use only so much.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -81,18 +85,25 @@ pub(super) struct Budget {
     max_value_len: usize,
     allowance: Allowance,
     spent: [u64; Limit::ALL.len()],
+    /// The units for which memory has been claimed, or `None` if the evaluation must not depend on local memory.
+    claimed: Option<u64>,
     /// The number of tree ids given out.
     pub(super) trees: u32,
 }
 
 impl Budget {
     pub(super) fn new(max_value_len: usize) -> Budget {
-        Budget { max_value_len, allowance: Allowance::Standard, spent: Default::default(), trees: 0 }
+        Budget { max_value_len, allowance: Allowance::Standard, spent: Default::default(), claimed: None, trees: 0 }
+    }
+
+    /// Returns a budget that also fails if this replica is short of memory. An ordered write must not have one (E2).
+    pub(super) fn local(max_value_len: usize) -> Budget {
+        Budget { claimed: Some(0), ..Budget::new(max_value_len) }
     }
 
     /// Returns a fresh budget for the next command of the call whose totals this holds.
     pub(super) fn next_in_call(&self) -> Budget {
-        Budget { allowance: Allowance::Call, spent: Default::default(), ..*self }
+        Budget { allowance: Allowance::Call, spent: Default::default(), claimed: Some(0), ..*self }
     }
 
     /// Adds what such a command has spent, and fails if a total is over its limit.
@@ -115,7 +126,23 @@ impl Budget {
     pub(super) fn spend(&mut self, limit: Limit, amount: u64) -> Result<(), CommandError> {
         let spent = &mut self.spent[limit as usize];
         *spent = spent.saturating_add(amount);
-        if *spent > limit.max(self.max_value_len) { self.check_allowance(limit) } else { Ok(()) }
+        if *spent > limit.max(self.max_value_len).min(CLAIM_STEP as u64) { self.check(limit) } else { Ok(()) }
+    }
+
+    fn check(&mut self, limit: Limit) -> Result<(), CommandError> {
+        if self.spent(limit) > limit.max(self.max_value_len) {
+            self.check_allowance(limit)?;
+        }
+        if let Some(claimed) = &mut self.claimed {
+            let spent: u64 = self.spent.iter().sum();
+            if spent >= *claimed + CLAIM_STEP as u64 {
+                // Work that is paid in advance mostly takes time. No single allocation is much longer than a value.
+                let len = ((spent - *claimed) as usize).min(CLAIM_STEP + self.max_value_len);
+                memory::claim(Purpose::Request, len).map_err(CommandError::OutOfMemory)?;
+                *claimed = spent;
+            }
+        }
+        Ok(())
     }
 
     #[cold]

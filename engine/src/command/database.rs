@@ -4,6 +4,7 @@
 //! keys that they delete and those that they pass over on the way are therefore limited.
 
 use super::ClusterVersion::{V6, V7};
+use super::demand::WorstCase;
 use super::description::Cost;
 use super::evaluation::{Evaluated, Evaluation};
 use super::sizes::MAX_PAGE_BYTES;
@@ -82,7 +83,12 @@ impl DatabaseCommand {
             Self::FlushAll => (V6, Keys::All, Usage::Delete),
         };
         // These name no keys, so they have no value to give an expiry to, or to estimate a cost from.
-        Description { since, keys, usage, sets_expiry: false, cost: Cost::SMALL }
+        let cost = Cost::SMALL.at_worst(match self {
+            Self::DeleteRange(_) | Self::Flush => WorstCase::DeletesKeys,
+            Self::FlushAll => WorstCase::RewritesScripts,
+            _ => WorstCase::None,
+        });
+        Description { since, keys, usage, sets_expiry: false, cost }
     }
 
     pub(super) fn evaluate(&self, cx: &mut Evaluation<'_>) -> Evaluated {

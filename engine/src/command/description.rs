@@ -2,6 +2,7 @@
 //! its [`Description`], which has no defaults and does not allocate.
 
 use super::delivery::Slot;
+use super::demand::WorstCase;
 use super::tree::{OrphanPart, WORK_PER_ENTRY};
 use super::{
     ClusterVersion, Command, MAX_KEYS_PER_COMMAND, MAX_REPLY_LEN, MAX_WORK, MAX_WRITTEN_LEN, Pattern, RangeQuery,
@@ -132,6 +133,8 @@ pub(super) struct Cost {
     pub(super) elements: u64,
     /// Whether it may rewrite another leaf for each of those elements.
     pub(super) is_scattered: bool,
+    /// What else it may write or hold, if only evaluating it can tell.
+    pub(super) worst_case: WorstCase,
 }
 
 /// The size of a key's value, which estimates start from.
@@ -143,6 +146,10 @@ pub struct Size {
     pub elements: u64,
     /// Their bytes.
     pub data_len: u64,
+    /// The bytes of the collection's longest node, if that is known to be long.
+    pub longest_node: u64,
+    /// The bytes by which the value may be larger, because this replica cannot see all writes to it.
+    pub unseen_len: u64,
 }
 
 impl Size {
@@ -154,10 +161,22 @@ impl Size {
 
 impl Cost {
     /// The cost follows from the command's own size.
-    pub(super) const SMALL: Cost =
-        Cost { returns_values: false, rewrites: None, work: 0, work_on_values: None, elements: 0, is_scattered: false };
+    pub(super) const SMALL: Cost = Cost {
+        returns_values: false,
+        rewrites: None,
+        work: 0,
+        work_on_values: None,
+        elements: 0,
+        is_scattered: false,
+        worst_case: WorstCase::None,
+    };
     pub(super) const RETURNS: Cost = Cost { returns_values: true, ..Cost::SMALL };
     pub(super) const REWRITES: Cost = Cost { rewrites: Some(0), ..Cost::SMALL };
+
+    /// The same cost, with a worst case.
+    pub(super) const fn at_worst(self, worst_case: WorstCase) -> Cost {
+        Cost { worst_case, ..self }
+    }
 
     /// It passes up to this many elements of each collection.
     pub(super) const fn examines(elements: u64) -> Cost {
@@ -215,7 +234,7 @@ impl Usage {
         }
     }
 
-    fn may_grow(self) -> bool {
+    pub(super) fn may_grow(self) -> bool {
         match self {
             Usage::Overwrite | Usage::Write | Usage::Update => true,
             Usage::Inspect | Usage::Read | Usage::Delete | Usage::Take => false,
@@ -276,7 +295,7 @@ impl<'a> Description<'a> {
 
     /// Returns the usage that decides how the command changes the state.
     #[inline]
-    fn effect(&self) -> Usage {
+    pub(super) fn effect(&self) -> Usage {
         match self.keys {
             Keys::Transfer { .. } | Keys::Indirect { destination: Some(_), .. } => Usage::Write,
             _ => self.usage,
@@ -440,7 +459,7 @@ impl Estimate {
         let mut lens = smallvec::SmallVec::<[usize; 2]>::new();
         let add = |total: &mut usize, more: usize, max| *total = total.saturating_add(more).min(max);
         description.named_keys(part.database, |key, _| {
-            let Size { value_len, elements, data_len } = size_of(key);
+            let Size { value_len, elements, data_len, .. } = size_of(key);
             let visited = cost.elements.min(elements);
             let visited_bytes = (data_len / elements.max(1) * visited) as usize;
             lens.push(if visited == 0 { value_len } else { visited_bytes });

@@ -87,6 +87,11 @@ pub fn evaluate(command: &Command, view: &dyn View, context: Context) -> Result<
     evaluate_within(command, view, context, &mut Budget::new(context.max_value_len), None)
 }
 
+/// Like [`evaluate`], outside the log. The command fails if this replica is short of memory.
+pub(crate) fn evaluate_locally(command: &Command, view: &dyn View, context: Context) -> Result<Outcome, Fault> {
+    evaluate_within(command, view, context, &mut Budget::local(context.max_value_len), None)
+}
+
 /// Like [`evaluate`], but also returns the units of [work](Limit::Work) done.
 pub(crate) fn evaluate_with_work(
     command: &Command,
@@ -103,7 +108,9 @@ pub(crate) fn evaluate_on_trees(
     context: Context,
     trees: Option<&mut OpenTrees>,
 ) -> Result<(Outcome, u64), Fault> {
-    let mut budget = Budget::new(context.max_value_len);
+    // Only the replica of its client executes a read that waits behind writes.
+    let mut budget =
+        if command.is_read_only() { Budget::local(context.max_value_len) } else { Budget::new(context.max_value_len) };
     let outcome = evaluate_within(command, view, context, &mut budget, trees)?;
     Ok((outcome, budget.spent(Limit::Work).min(super::MAX_WORK)))
 }

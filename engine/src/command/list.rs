@@ -2,6 +2,7 @@
 
 use super::ClusterVersion::{self, V6};
 use super::collection::{Indexes, reply_with};
+use super::demand::WorstCase;
 use super::description::Cost;
 use super::evaluation::{Evaluated, Evaluation};
 use super::tree::Tree;
@@ -152,9 +153,9 @@ impl ListOperation {
             Self::Push { .. } | Self::Set { .. } => (V6, Usage::Write, Cost::SMALL),
             Self::Pop { count, .. } => (V6, Usage::Take, Cost::returns(count.unwrap_or(1))),
             Self::Insert { .. } => (V6, Usage::Write, Cost::examines(u64::MAX)),
-            Self::Remove { .. } => (V6, Usage::Delete, Cost::examines(u64::MAX)),
+            Self::Remove { .. } => (V6, Usage::Delete, Cost::examines(u64::MAX).at_worst(WorstCase::RewritesNodes)),
             // An element can be trimmed only once, so pushing it has paid for that.
-            Self::Trim(_) => (V6, Usage::Delete, Cost::SMALL),
+            Self::Trim(_) => (V6, Usage::Delete, Cost::SMALL.at_worst(WorstCase::DeletesNodes)),
             Self::Get { .. } => (V6, Usage::Read, Cost::returns(1)),
             Self::Range(indexes) => (V6, Usage::Read, Cost::returns(indexes.max_len())),
             Self::Find { max_len, .. } => (V6, Usage::Read, Cost::examines(*max_len)),

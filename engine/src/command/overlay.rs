@@ -3,7 +3,7 @@
 use super::sizes::CHANGE_OVERHEAD;
 use super::{Effect, Effects, Order, Range, Settings, Stored, View, Walk};
 use crate::error::Fault;
-use crate::key::{Key, KeyBuf, Space, ValueType};
+use crate::key::{Key, KeyBuf, Space, ValueType, record_len};
 use crate::position::Revision;
 use bytes::Bytes;
 use std::collections::btree_map::{BTreeMap, Entry};
@@ -51,6 +51,7 @@ pub(super) struct Layer {
     flushed_at: Option<Revision>,
     spaces: BTreeMap<Space, Changes>,
     memory: usize,
+    records_len: u64,
 }
 
 impl Layer {
@@ -65,9 +66,15 @@ impl Layer {
         self.memory
     }
 
+    /// Returns the bytes that the changes of the latest revision take in segments.
+    pub(super) fn records_len(&self) -> u64 {
+        self.records_len
+    }
+
     /// Prepares for changes of a higher revision.
     pub(super) fn end_revision(&mut self) {
         self.memory = 0;
+        self.records_len = 0;
     }
 
     /// Returns an overlay whose further changes have this revision.
@@ -155,10 +162,12 @@ impl<'a> Overlay<'a> {
             Entry::Occupied(earlier) if earlier.get().revision == self.revision => {
                 change.existed = earlier.get().existed;
                 self.layer.memory -= earlier.get().value_len();
+                self.layer.records_len -= record_len(earlier.key().len(), earlier.get().value_len());
             }
             _ => self.layer.memory += CHANGE_OVERHEAD + entry.key().len(),
         }
         self.layer.memory += change.value_len();
+        self.layer.records_len += record_len(entry.key().len(), change.value_len());
         entry.insert_entry(change);
         Ok(existed)
     }

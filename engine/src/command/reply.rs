@@ -1,6 +1,7 @@
 //! Replies to commands, and command errors.
 
 use super::{Limit, Sequence};
+use crate::env::memory::OutOfMemory;
 use crate::key::ValueType;
 use crate::position::Revision;
 use bytes::Bytes;
@@ -270,6 +271,9 @@ pub enum CommandError {
     /// The stream for which a consumer waits has been deleted or replaced.
     #[error("the stream key no longer exists")]
     StreamGone,
+    /// A read or a draft does not fit in this replica's memory. An ordered write never has this error.
+    #[error(transparent)]
+    OutOfMemory(OutOfMemory),
 }
 
 impl CommandError {

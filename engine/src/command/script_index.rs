@@ -17,6 +17,8 @@ use bytes::Bytes;
 pub type ScriptId = [u8; 20];
 
 pub(crate) const INDEX_NAME: &[u8] = b"";
+/// The most bytes in the sources of the pinned scripts, and in those of the others.
+pub(crate) const MAX_CLASS_LEN: usize = 16 << 20;
 
 #[derive(Clone, Copy)]
 pub(crate) struct IndexEntry {

@@ -2,6 +2,7 @@
 
 use super::ClusterVersion::V6;
 use super::collection::{member_of, pay_for_sort, walk_as_redis};
+use super::demand::WorstCase;
 use super::description::Cost;
 use super::evaluation::{Evaluated, Evaluation};
 use super::hash::Hash;
@@ -100,6 +101,9 @@ impl SortCommand {
         let mut cost = if self.destination.is_some() { Cost::copies(u64::MAX) } else { Cost::returns(u64::MAX) };
         // Sorting an element of 16 bytes takes about 256 units.
         cost.work_on_values = Some(|lens| lens.iter().map(|len| (*len as u64).saturating_mul(16)).sum());
+        if is_indirect || self.get.len() > 1 {
+            cost.worst_case = WorstCase::Unbounded;
+        }
         Description { since: V6, keys, usage: Usage::Read, sets_expiry: false, cost }
     }
 

@@ -16,6 +16,7 @@ pub(super) use stored::SortedSet;
 
 use super::ClusterVersion::{self, V6, V7};
 use super::collection::{Indexes, MemberScan, Sample};
+use super::demand::WorstCase;
 use super::description::Cost;
 use super::evaluation::{Evaluated, Evaluation};
 use super::missing::TryEach;
@@ -278,7 +279,7 @@ impl SortedSetOperation {
             Self::Increment { .. } => (V6, Usage::Update, Cost::SMALL),
             Self::Remove(members) => (V6, Usage::Delete, Cost::changes(members.len() as u64)),
             // A member can be removed only once, so adding it has paid for that.
-            Self::RemoveRange(_) => (V6, Usage::Delete, Cost::SMALL),
+            Self::RemoveRange(_) => (V6, Usage::Delete, Cost::SMALL.at_worst(WorstCase::RewritesNodes)),
             Self::Pop { count, .. } => {
                 (V6, Usage::Take, Cost { is_scattered: true, ..Cost::returns(count.unwrap_or(1)) })
             }

@@ -73,6 +73,8 @@ pub(crate) struct Stepwise {
     /// What the commands of the open transaction have spent.
     budget: Budget,
     form: Form,
+    peak_work: u64,
+    only_deletes: bool,
     flush: Option<Flush>,
     /// Its messages, and the bytes that they take.
     messages: Vec<Message>,
@@ -90,6 +92,8 @@ impl Stepwise {
             trees: OpenTrees::default(),
             budget: Budget::new(context.max_value_len),
             form: Form::Commands { commands: Vec::new(), journal: Some(Journal::default()) },
+            peak_work: 0,
+            only_deletes: true,
             flush: None,
             messages: Vec::new(),
             message_memory: 0,
@@ -114,12 +118,24 @@ impl Stepwise {
         self.flush
     }
 
-    /// Estimates the bytes of the records and messages that the open transaction will log.
+    /// Estimates the bytes of memory that the records and messages of the open transaction take.
     pub(crate) fn record_memory(&self) -> usize {
-        match self.form {
-            Form::Commands { .. } => 0,
-            Form::Records => self.message_memory + self.layer.memory(),
-        }
+        self.message_memory + self.layer.memory()
+    }
+
+    /// Returns the bytes that the records of the open transaction take in segments.
+    pub(crate) fn records_len(&self) -> u64 {
+        self.layer.records_len()
+    }
+
+    /// Returns the most work of any write of the open transaction.
+    pub(crate) fn peak_work(&self) -> u64 {
+        self.peak_work
+    }
+
+    /// Returns whether no write of the open transaction can grow the state.
+    pub(crate) fn only_deletes(&self) -> bool {
+        self.only_deletes
     }
 
     /// Returns whether the effects so far leave a key with a version, or `None` if they do not affect it.
@@ -164,6 +180,8 @@ impl Stepwise {
         if effects.is_empty() && messages.is_empty() {
             return Ok(reply);
         }
+        self.peak_work = self.peak_work.max(budget.spent(Limit::Work));
+        self.only_deletes = self.only_deletes && command.only_deletes();
         if !self.can_log_records() {
             self.budget = budget;
         } else if self.budget.add(&budget).is_err() {
@@ -210,6 +228,8 @@ impl Stepwise {
         let flush = self.flush.take();
         let messages = std::mem::take(&mut self.messages);
         self.message_memory = 0;
+        self.peak_work = 0;
+        self.only_deletes = true;
         let (commands, journal) = match &mut self.form {
             Form::Commands { commands, journal } => (std::mem::take(commands), journal.replace(Journal::default())),
             Form::Records => {

@@ -21,6 +21,7 @@ mod info;
 pub use id::{Interval, StreamId};
 
 use super::ClusterVersion::{self, V6, V7};
+use super::demand::WorstCase;
 use super::description::Cost;
 use super::evaluation::{Evaluated, Evaluation};
 use super::missing::TryEach;
@@ -201,7 +202,8 @@ impl StreamCommand {
             Self::Read { keys, count, reader, .. } => {
                 // A consumer is usually near the end, so the length of the stream must not throttle it.
                 let (usage, most) = if reader.is_some() { (Usage::Update, 1024) } else { (Usage::Read, u64::MAX) };
-                (Keys::Listed(keys), (V6, usage, Cost::returns(most.min(*count))))
+                let worst_case = if *count > most { WorstCase::RewritesNodes } else { WorstCase::None };
+                (Keys::Listed(keys), (V6, usage, Cost::returns(most.min(*count)).at_worst(worst_case)))
             }
             Self::MissingConsumers { keys, .. } => (Keys::Listed(keys), (V7, Usage::Read, Cost::SMALL)),
             Self::LastIds { keys } | Self::Probe { keys, .. } => (Keys::Listed(keys), (V6, Usage::Read, Cost::SMALL)),
@@ -231,8 +233,9 @@ impl StreamOperation {
     fn describe(&self) -> (ClusterVersion, Usage, Cost) {
         match self {
             // An entry can be trimmed only once, so adding it has paid for that.
+            Self::Add { trim: Some(_), .. } => (V6, Usage::Write, Cost::SMALL.at_worst(WorstCase::DeletesNodes)),
             Self::Add { .. } | Self::SetId { .. } | Self::CreateGroup { .. } => (V6, Usage::Write, Cost::SMALL),
-            Self::Trim(_) => (V6, Usage::Delete, Cost::SMALL),
+            Self::Trim(_) => (V6, Usage::Delete, Cost::SMALL.at_worst(WorstCase::DeletesNodes)),
             Self::Delete(ids) => (V6, Usage::Delete, Cost::changes(ids.as_ref().map_or(0, Vec::len) as u64)),
             Self::Length => (V6, Usage::Inspect, Cost::SMALL),
             Self::Range { ids, .. } if ids.first >= ids.last => (V6, Usage::Read, Cost::returns(1)),
@@ -287,7 +290,9 @@ impl GroupOperation {
     fn describe(&self) -> (ClusterVersion, Usage, Cost) {
         match self {
             Self::SetId(_) | Self::CreateConsumer(_) => (V6, Usage::Write, Cost::SMALL),
-            Self::Destroy | Self::DeleteConsumer(_) => (V6, Usage::Delete, Cost::examines(u64::MAX)),
+            Self::Destroy | Self::DeleteConsumer(_) => {
+                (V6, Usage::Delete, Cost::examines(u64::MAX).at_worst(WorstCase::RewritesNodes))
+            }
             Self::Acknowledge(ids) => (V6, Usage::Delete, Cost::changes(ids.as_ref().map_or(0, Vec::len) as u64)),
             Self::Claim(claim) => {
                 let count = claim.as_ref().map_or(0, |(_, ids, _)| ids.len() as u64);

@@ -128,7 +128,9 @@ impl Transaction {
                 })?;
             let error = match reply {
                 // The limits are the transaction's, so they cancel all commands in both modes.
-                Reply::Failed(CommandError::OverLimit { .. }) => return Ok(Outcome::without_effect(reply)),
+                Reply::Failed(CommandError::OverLimit { .. } | CommandError::OutOfMemory(_)) => {
+                    return Ok(Outcome::without_effect(reply));
+                }
                 Reply::Failed(error) if self.all_or_nothing => error,
                 Reply::Entries { entries, is_truncated: true } if self.all_or_nothing => {
                     CommandError::TooManyRows { count: entries.len() }

@@ -6,8 +6,10 @@ mod tests;
 
 use super::Engine;
 use crate::command::{
-    Command, CommandError, Context, Flush, Footprint, Guard, MAX_DRAFT_MEMORY, MAX_KEYS_PER_COMMAND, Reply, Stepwise,
+    Command, CommandError, Context, Flush, Footprint, Guard, MAX_DRAFT_MEMORY, MAX_KEYS_PER_COMMAND, MAX_WORK, Reply,
+    Stepwise,
 };
+use crate::env::memory::{self, CLAIM_STEP, MemoryBudget, OutOfMemory, Purpose};
 use crate::error::Fault;
 use crate::store::view_of;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -28,6 +30,12 @@ pub enum DraftError {
     Fault(#[from] Fault),
 }
 
+impl From<OutOfMemory> for DraftError {
+    fn from(error: OutOfMemory) -> DraftError {
+        DraftError::OverLimit(error.to_string())
+    }
+}
+
 /// A sequence of guarded transactions, of which the last is open. Each command sees the effects of all earlier ones.
 ///
 /// Between two commands, a draft holds no lock and does not keep the engine open. If anything executes in the meantime,
@@ -39,6 +47,9 @@ pub struct Draft {
     /// The bytes and the keys of the open transaction's commands.
     size: usize,
     keys: usize,
+    memory: MemoryBudget,
+    /// The bytes of the open transaction for which memory has been claimed.
+    claimed: usize,
     is_writing: Arc<AtomicBool>,
 }
 
@@ -49,7 +60,36 @@ impl Draft {
         let max_value_len = engine.format().shape.max_value_len as usize;
         let context = Context { revision: first.revision, now_ms: first.now_ms, max_value_len };
         let steps = Stepwise::new(context, engine.version());
-        Draft { engine: Arc::downgrade(engine), steps, max_size, size: 0, keys: 0, is_writing: Arc::default() }
+        Draft {
+            engine: Arc::downgrade(engine),
+            steps,
+            max_size,
+            size: 0,
+            keys: 0,
+            memory: MemoryBudget::UNLIMITED,
+            claimed: 0,
+            is_writing: Arc::default(),
+        }
+    }
+
+    /// Limits the draft to what a replica with this memory can execute.
+    pub fn set_memory(&mut self, memory: MemoryBudget) {
+        self.memory = memory;
+    }
+
+    /// Returns the memory that limits the draft.
+    pub fn memory(&self) -> MemoryBudget {
+        self.memory
+    }
+
+    /// Returns the bytes that the records of the open transaction will take in segments.
+    pub fn records_len(&self) -> u64 {
+        self.steps.records_len()
+    }
+
+    /// Returns whether no write of the open transaction can grow the state.
+    pub fn only_deletes(&self) -> bool {
+        self.steps.only_deletes()
     }
 
     /// Returns a flag that is set while a write is evaluated. If it has effects, the followers repeat that work.
@@ -106,14 +146,17 @@ impl Draft {
             self.keys += keys;
         }
         let reply = evaluated.map_err(|fault| engine.as_corruption(fault))?;
-        if let Reply::Failed(error @ CommandError::OverLimit { .. }) = &reply {
+        if let Reply::Failed(error @ (CommandError::OverLimit { .. } | CommandError::OutOfMemory(_))) = &reply {
             return Err(DraftError::OverLimit(error.to_string()));
         }
         self.check_size()?;
+        self.check_memory()?;
+        // The caller encodes the reply, and may convert it for a script.
+        memory::claim(Purpose::Request, 2 * reply.data_len())?;
         Ok(reply)
     }
 
-    /// Checks that the commands of the open transaction fit in a batch, or else its records in memory.
+    /// Checks that the commands of the open transaction fit in a batch, or else makes it log its records.
     fn check_size(&mut self) -> Result<(), DraftError> {
         if let Some(excess) = self.excess_of_commands() {
             if !self.steps.can_log_records() {
@@ -121,12 +164,27 @@ impl Draft {
             }
             self.steps.log_records();
         }
-        if self.steps.record_memory() > MAX_DRAFT_MEMORY + self.context().max_value_len {
+        Ok(())
+    }
+
+    /// Checks that every replica has the memory to execute the open transaction, and that this one has it now.
+    fn check_memory(&mut self) -> Result<(), DraftError> {
+        let (used, max) = (self.steps.record_memory(), self.memory.scale(MAX_DRAFT_MEMORY));
+        if used > max + self.context().max_value_len {
+            let advice = if max < MAX_DRAFT_MEMORY { ", or give every replica 2 GiB of memory" } else { "" };
             return Err(DraftError::OverLimit(format!(
                 "the changes of one call exceeded the memory limit of {} MiB, so they had no effect; change fewer \
-                 keys or jobs at a time",
-                MAX_DRAFT_MEMORY >> 20
+                 keys or jobs at a time{advice}",
+                max >> 20
             )));
+        }
+        // Evaluating a command again may take a byte for each unit of its work, however little it writes.
+        if self.steps.peak_work() > self.memory.scale(MAX_WORK as usize) as u64 && self.steps.can_log_records() {
+            self.steps.log_records();
+        }
+        if used + self.size >= self.claimed + CLAIM_STEP {
+            self.claimed = used + self.size;
+            memory::claim(Purpose::Request, CLAIM_STEP)?;
         }
         Ok(())
     }
@@ -152,6 +210,7 @@ impl Draft {
     pub fn close(&mut self) -> Result<Option<Command>, Fault> {
         self.size = 0;
         self.keys = 0;
+        self.claimed = 0;
         if !self.has_writes() {
             return Ok(None);
         }

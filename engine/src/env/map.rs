@@ -168,6 +168,15 @@ impl Reader {
     }
 }
 
+/// Returns the free pages of the heap to the kernel. Other allocators than glibc's do that by themselves.
+pub(super) fn trim_heap() {
+    // SAFETY: the call is thread-safe, and touches no memory that is in use.
+    #[cfg(target_env = "gnu")]
+    unsafe {
+        libc::malloc_trim(0)
+    };
+}
+
 /// Bounds on how far a file grows ahead of its tail, and the step in which pages are prefaulted.
 const GROW_MIN: u64 = 64 << 10;
 const GROW_MAX: u64 = 1 << 20;
@@ -395,7 +404,9 @@ impl Appender {
             // Grow ahead by an eighth of the file, so that small databases stay small, and by only a small fraction of
             // the free space, so that all segments together cannot exhaust it.
             let room = self.file().free_bytes()? / GROW_PARTS;
-            let ahead = (end / 8).clamp(GROW_MIN, GROW_MAX).min(room);
+            // A large write is admitted by its exact size, and may need the rest of a small disk for other segments.
+            let is_tight = room < GROW_MAX && end - self.tail() >= GROW_MIN;
+            let ahead = if is_tight { 0 } else { (end / 8).clamp(GROW_MIN, GROW_MAX).min(room) };
             let capacity = self.capacity;
             let wanted =
                 (end + ahead).next_multiple_of(if ahead < GROW_MIN { BLOCK as u64 } else { GROW_MIN }).min(capacity);

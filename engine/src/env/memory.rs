@@ -1,6 +1,187 @@
-//! The memory that this process may use, including its page cache: the machine's, or less under a cgroup limit.
+//! The memory budget, which follows from what the process may use: the machine's memory, or less under a cgroup limit.
+//!
+//! ```text
+//! heap:  0 ------------------ 60 % ------------ 70 % ------------ 80 % ------------ 100 %
+//!                             large requests    medium ones       long replies of   the rest is for
+//!                             are refused       are refused       writes are lost   the log
+//! ```
+//!
+//! A replica cannot refuse what is in the log, so [`MemoryBudget`] limits each write before it is ordered. Everything
+//! else [claims](claim) its memory. A claim is checked against the measured heap, which also covers the copies of a
+//! buffer, the index and fragmentation. Nothing here may change the effects of an ordered command (E2).
 
+use super::Limits;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use std::fs::File;
+use std::os::unix::fs::FileExt;
 use std::path::Path;
+use std::sync::LazyLock;
+use std::time::Instant;
+use thiserror::Error;
+
+/// The smallest supported memory, in bytes. One command at the limits of the cluster version may take over half of it.
+pub const MIN_MEMORY: u64 = 1 << 30;
+/// From this many bytes on, no limit is [scaled](MemoryBudget::scale) down.
+const FULL_MEMORY: u64 = 2 << 30;
+/// The bytes for the process itself and for the buffers of the log, whose sizes the protocol fixes.
+const FIXED_MEMORY: u64 = 512 << 20;
+/// A buffer of up to this many bytes needs no claim, so ordinary requests go on while memory is short.
+pub const SMALL_BUFFER: usize = 64 << 10;
+/// A buffer of more than this many bytes is refused first.
+const LARGE_BUFFER: usize = 1 << 20;
+/// A computation claims its memory in steps of this many bytes, and the first step is free.
+pub const CLAIM_STEP: usize = 4 << 20;
+/// After free memory was returned to the kernel, that is not tried again for this multiple of the time that it took.
+const TRIM_PAUSE_FACTOR: u32 = 4;
+
+/// The bytes that a process may use, including its page cache, and the limits that follow from them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct MemoryBudget(u64);
+
+impl MemoryBudget {
+    /// A budget that lowers no limit.
+    pub const UNLIMITED: MemoryBudget = MemoryBudget(u64::MAX);
+
+    /// Returns the budget of a process that may use `bytes` bytes.
+    pub fn new(bytes: u64) -> MemoryBudget {
+        MemoryBudget(bytes)
+    }
+
+    /// Returns the budget of this process, which is read once.
+    pub fn of_process() -> MemoryBudget {
+        MemoryBudget(Limits::of_process().memory)
+    }
+
+    /// Returns the bytes that the process may use.
+    pub fn bytes(self) -> u64 {
+        self.0
+    }
+
+    /// Scales a limit in bytes to this budget: all of it from 2 GiB on, a third at 1 GiB, and at least a quarter.
+    pub fn scale(self, limit: usize) -> usize {
+        let variable = self.0.min(FULL_MEMORY).saturating_sub(FIXED_MEMORY);
+        let scaled = limit as u64 * variable / (FULL_MEMORY - FIXED_MEMORY);
+        (scaled as usize).max(limit / 4)
+    }
+
+    /// Returns the most bytes that a write may be estimated to take. A larger one is drafted.
+    pub fn max_estimated_write(self) -> u64 {
+        self.0.max(FIXED_MEMORY) / 16
+    }
+
+    /// Returns the most bytes that a write which cannot be drafted may take.
+    pub fn max_measured_write(self) -> u64 {
+        3 * self.max_estimated_write()
+    }
+
+    /// Returns the bytes of one replica's writes in flight at which further large ones wait.
+    pub fn max_writes_in_flight(self) -> u64 {
+        self.max_estimated_write() / 2
+    }
+
+    /// Returns the size of the heap, in bytes, that a claim must not exceed.
+    fn max_heap(self, purpose: Purpose, len: usize) -> u64 {
+        let tenths = match purpose {
+            Purpose::Request if len > LARGE_BUFFER => 6,
+            Purpose::Request => 7,
+            Purpose::WriteReply => 8,
+        };
+        self.0 / 10 * tenths
+    }
+}
+
+/// What memory is claimed for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Purpose {
+    /// A request that has had no effect, or the reply to a read.
+    Request,
+    /// The reply to an executed write, whose loss leaves the client uncertain.
+    WriteReply,
+}
+
+/// A claim was refused.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
+#[error(
+    "out of memory: too little of the server's {} MiB is free, so the request had no effect; try again later, process \
+     less data at a time, or give the server more memory",
+    .0.bytes() >> 20
+)]
+pub struct OutOfMemory(MemoryBudget);
+
+/// What is known about the heap of this process.
+struct Heap {
+    /// Kept open, so that a lack of descriptors cannot disable the budget.
+    statm: Option<File>,
+    /// The bytes at the last measurement, plus those claimed since.
+    estimate: u64,
+    next_trim: Instant,
+}
+
+static HEAP: LazyLock<Mutex<Heap>> = LazyLock::new(|| {
+    Mutex::new(Heap { statm: File::open("/proc/self/statm").ok(), estimate: 0, next_trim: Instant::now() })
+});
+
+impl Heap {
+    /// Returns the resident bytes that no file backs, if the kernel tells.
+    fn resident(&self) -> Option<u64> {
+        let mut text = [0; 128];
+        let len = self.statm.as_ref()?.read_at(&mut text, 0).ok()?;
+        let mut pages = str::from_utf8(&text[..len]).ok()?.split(' ').skip(1).map(|field| field.parse::<u64>().ok());
+        let (resident, file_backed) = (pages.next()??, pages.next()??);
+        Some(resident.saturating_sub(file_backed) * rustix::param::page_size() as u64)
+    }
+
+    /// Measures the heap. If it has more than `tolerated` bytes, first returns its free parts to the kernel.
+    fn measure(&mut self, tolerated: u64) {
+        self.estimate = self.resident().unwrap_or(0);
+        let began = Instant::now();
+        if self.estimate > tolerated && began >= self.next_trim {
+            super::map::trim_heap();
+            self.next_trim = Instant::now() + began.elapsed() * TRIM_PAUSE_FACTOR;
+            self.estimate = self.resident().unwrap_or(0);
+        }
+    }
+}
+
+/// Asks for a buffer of `len` bytes. A claim needs no release, because the next measurement replaces it.
+///
+/// # Errors
+/// The heap would exceed the part of the budget that this purpose may use.
+#[inline]
+pub fn claim(purpose: Purpose, len: usize) -> Result<(), OutOfMemory> {
+    claim_growth(purpose, 0, len)
+}
+
+/// Like [`claim`], for a buffer that grows from `old_len` to `new_len` bytes.
+///
+/// # Errors
+/// As [`claim`].
+#[inline]
+pub fn claim_growth(purpose: Purpose, old_len: usize, new_len: usize) -> Result<(), OutOfMemory> {
+    if new_len <= SMALL_BUFFER || new_len <= old_len { Ok(()) } else { claim_from_heap(purpose, old_len, new_len) }
+}
+
+fn claim_from_heap(purpose: Purpose, old_len: usize, new_len: usize) -> Result<(), OutOfMemory> {
+    let budget = MemoryBudget::of_process();
+    let growth = (new_len - old_len) as u64;
+    let tolerated = budget.max_heap(purpose, new_len).checked_sub(growth).ok_or(OutOfMemory(budget))?;
+    let mut heap = HEAP.lock();
+    if heap.estimate > tolerated || growth > LARGE_BUFFER as u64 {
+        heap.measure(tolerated);
+    }
+    if heap.estimate > tolerated {
+        return Err(OutOfMemory(budget));
+    }
+    heap.estimate += growth;
+    Ok(())
+}
+
+/// Measures the heap, and trims it if it exceeds a third of the budget: the allocator keeps what one thread has freed
+/// from the others. Call this several times a second.
+pub fn maintain() {
+    HEAP.lock().measure(MemoryBudget::of_process().bytes() / 3);
+}
 
 /// Returns the limit in bytes, or `u64::MAX` if it is unknown. `read` returns the contents of a file.
 pub(super) fn limit(read: impl Fn(&Path) -> Option<String>) -> u64 {
@@ -26,7 +207,21 @@ pub(super) fn limit(read: impl Fn(&Path) -> Option<String>) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use super::{MemoryBudget, Purpose, SMALL_BUFFER, claim};
     use std::path::Path;
+
+    #[test]
+    fn limits_scale_between_a_quarter_and_all() {
+        let scaled = [0, 512, 1024, 1280, 2048, 1 << 30].map(|mib| MemoryBudget::new(mib << 20).scale(600 << 20) >> 20);
+        assert_eq!(scaled, [150, 150, 200, 300, 600, 600]);
+    }
+
+    #[test]
+    fn claims_are_checked_against_the_budget_and_need_no_release() {
+        let total = MemoryBudget::of_process().bytes() as usize;
+        assert!(claim(Purpose::Request, total / 10 * 6 - SMALL_BUFFER).is_err(), "the heap is not empty");
+        assert!((0..100).all(|_| claim(Purpose::Request, total / 20).is_ok()));
+    }
 
     fn limit(files: &[(&str, &str)]) -> u64 {
         super::limit(|path| files.iter().find(|(name, _)| Path::new(name) == path).map(|(_, text)| text.to_string()))

@@ -5,7 +5,8 @@ use super::snapshot::with_nodes;
 use super::view::Locked;
 use crate::command::{Action, Command, DatabaseCommand, Footprint, Keys, KeyspaceCommand, Reply, evaluate_with_work};
 use crate::command::{
-    Context, Effect, Effects, Head, Message, Outcome, ReadTime, Size, Stored, View, evaluate, read_local,
+    CommandError, Context, Effect, Effects, Head, MAX_WRITTEN_LEN, Message, Outcome, ReadTime, Size, Stored, View,
+    evaluate, evaluate_locally, read_local,
 };
 use crate::error::Fault;
 use crate::key::{Key, SegmentId, Space, record_len};
@@ -102,6 +103,15 @@ impl Store {
         with_nodes(self, command, |view| evaluate(command, view, context)).map(drop)
     }
 
+    /// See [`Engine::measure_write`](crate::engine::Engine::measure_write).
+    pub(crate) fn measure_write(&self, command: &Command, now_ms: u64) -> Option<u64> {
+        let max_value_len = self.data.format.shape.max_value_len as usize;
+        let context = Context { revision: Instance::MAX.revision(0), now_ms, max_value_len };
+        let outcome = with_nodes(self, command, |view| evaluate_locally(command, view, context)).ok()??;
+        let is_complete = !matches!(outcome.reply, Reply::Failed(CommandError::OutOfMemory(_)));
+        is_complete.then(|| outcome.effects.iter().map(effect_len).sum())
+    }
+
     pub(crate) fn collection_work(&self) -> u64 {
         self.collection_work.load(Ordering::Relaxed)
     }
@@ -169,10 +179,14 @@ impl Store {
         let hash = self.hash(key);
         let segment = &self.segments[hash.segment(self.place.segments).index()];
         let Ok(guard) = segment.lock_soon(&self.place) else { return Size::default() };
-        let Some(guard) = guard else { return Size::of_string(self.data.format.shape.max_value_len as usize) };
+        let Some(guard) = guard else {
+            let value_len = self.data.format.shape.max_value_len as usize;
+            return Size { value_len, unseen_len: MAX_WRITTEN_LEN as u64, ..Size::default() };
+        };
         let stored = guard.installed().newest(hash, key).ok().flatten().and_then(|record| record.stored_unverified());
-        let (elements, data_len) = stored.and_then(Head::of).map_or((0, 0), |head| (head.elements, head.data_len));
-        Size { value_len: stored.map_or(0, |stored| stored.value.len()), elements, data_len }
+        let size = Size::of_string(stored.map_or(0, |stored| stored.value.len()));
+        let Some(Head { tree, elements, data_len, .. }) = stored.and_then(Head::of) else { return size };
+        Size { elements, data_len, longest_node: tree.map_or(0, |tree| self.long_nodes.longest(tree)), ..size }
     }
 
     /// Returns the revision of a key's newest version, even if it is expired or a tombstone. Returns `None` if there is
@@ -293,6 +307,7 @@ impl Store {
             }
         }
         for (at, effect) in effects.iter().enumerate() {
+            self.long_nodes.record(effect);
             let revision = revision_at(at);
             let (key, content) = match effect {
                 Effect::Put { key, value_type, value, expires_at_ms } => (

@@ -7,6 +7,7 @@
 //! Each instance is released at most once: either with all of its messages, or as part of a gap.
 
 use crate::command::Message;
+use crate::env::memory::MemoryBudget;
 use crate::position::{Instance, Revision};
 use std::collections::BTreeMap;
 
@@ -35,7 +36,7 @@ pub(super) struct Outbox {
 impl Outbox {
     /// Holds the messages of an executed command. A replica whose state is replaced may execute a command again.
     pub(super) fn record(&mut self, messages: Vec<Message>, revision: Revision) {
-        if self.bytes > MAX_HELD_BYTES {
+        if self.bytes > MemoryBudget::of_process().scale(MAX_HELD_BYTES) {
             self.record_gap(revision.instance());
         } else if revision.instance() > self.released {
             self.held.entry(revision).or_insert_with(|| {

@@ -3,6 +3,7 @@
 //! Calls and replies are opaque here. The node keeps a handle, and its runtime runs the [`Round`], possibly on
 //! a thread that never returns. The node can therefore end a round at any time, and keep the calls that are complete.
 
+use super::admission::{Admission, Denial, Reservation};
 use super::{Refusal, WriteError, encode_large};
 use crate::constants::sizes::MAX_CALL_LEN;
 use crate::types::header::Content;
@@ -68,6 +69,16 @@ pub(crate) struct Completed {
     pub(crate) run_time: Duration,
 }
 
+/// The writes of one call, ready for the round's batch.
+struct Writes {
+    transaction: Command,
+    /// The bytes that they take of the batch's capacity.
+    batch_len: usize,
+    /// The whole batch, if they are large.
+    encoded: Option<(Content, Bytes)>,
+    reservation: Option<Reservation>,
+}
+
 /// Learns of an aborted script, and whether the end of its round has interrupted it.
 pub type AbortObserver = Box<dyn Fn(ScriptId, bool) + Send>;
 
@@ -90,6 +101,8 @@ pub(crate) struct Results {
     pub(crate) transactions: Vec<Command>,
     /// Their header content and payload, if the last is large. Encoding it would stall the replica's thread.
     pub(crate) encoded: Option<(Content, Bytes)>,
+    /// Their disk space.
+    pub(crate) reservation: Option<Reservation>,
     pub(crate) abort_observer: Option<AbortObserver>,
 }
 
@@ -148,6 +161,8 @@ impl RoundHandle {
 impl Drop for RoundHandle {
     fn drop(&mut self) {
         self.is_cancelled.store(true, Ordering::SeqCst);
+        // A stuck script would keep it, and with it the data directory.
+        self.results.lock().reservation = None;
     }
 }
 
@@ -155,6 +170,8 @@ impl Drop for RoundHandle {
 pub struct Round {
     calls: std::vec::IntoIter<Bytes>,
     draft: Draft,
+    /// Weak, because a stuck script must not keep the data directory open.
+    admission: Weak<Admission>,
     /// The most bytes in the batch.
     max_len: usize,
     /// The bytes left for transactions, and for replies.
@@ -181,6 +198,7 @@ impl Round {
         let round = Round {
             calls: calls.into_iter(),
             draft,
+            admission: Weak::new(),
             max_len,
             batch_capacity: max_len,
             reply_capacity: MAX_CALL_LEN,
@@ -191,6 +209,12 @@ impl Round {
             is_cancelled: Arc::clone(&handle.is_cancelled),
         };
         (round, handle)
+    }
+
+    /// Limits the calls to the disk space and memory that the cluster has.
+    pub(crate) fn set_admission(&mut self, admission: &Arc<Admission>) {
+        self.draft.set_memory(admission.smallest_memory());
+        self.admission = Arc::downgrade(admission);
     }
 
     /// Returns the flag that is set at the deadline, and before the state changes. Later results are ignored.
@@ -218,49 +242,65 @@ impl Round {
         }
         let Some(call) = self.calls.next() else { return false };
         self.results.lock().stage = Stage::InCall(now);
-        let (mut reply, mut transaction) = match run(&call, &mut self.draft) {
+        let ending = run(&call, &mut self.draft);
+        let had_writes = self.draft.has_writes();
+        let outcome = match ending {
             Ending::Commit(reply) | Ending::Discard(reply) if reply.len() > MAX_CALL_LEN => {
-                (Err(reply_too_long(MAX_CALL_LEN)), None)
+                Some((Err(reply_too_long(MAX_CALL_LEN)), None))
             }
-            Ending::Commit(reply) => match self.draft.close() {
-                Ok(transaction) => (Ok(reply), transaction),
-                Err(fault) => (Err(Refusal::Unavailable(format!("{fault}; the request was not executed"))), None),
+            Ending::Commit(reply) => match self.close_call() {
+                Ok(writes) => Some((Ok(reply), writes)),
+                Err(Denial::Refused(refusal)) => Some((Err(refusal), None)),
+                Err(Denial::Wait | Denial::Evaluate) => None,
             },
-            Ending::Discard(reply) => (Ok(reply), None),
-            Ending::Refuse(refusal) => (Err(refusal), None),
+            Ending::Discard(reply) => Some((Ok(reply), None)),
+            Ending::Refuse(refusal) => Some((Err(refusal), None)),
         };
-        let mut encoded = None;
-        let batch_len = match &transaction {
-            Some(large @ Command { action: Action::Apply(_), .. }) => {
-                let earlier = self.results.lock().transactions.clone();
-                encoded = encode_large(&Vec::from_iter(earlier.iter().chain([large])), self.max_len);
-                if encoded.is_none() {
-                    reply = Err(changes_too_long(self.max_len));
-                    transaction = None;
-                }
-                0
-            }
-            transaction => transaction.as_ref().map_or(0, Command::size),
-        };
-        // The first call always fits. Any other that does not is left for the next round.
-        let reply_len = reply.as_ref().map_or(0, Bytes::len);
-        let fits = batch_len <= self.batch_capacity && reply_len <= self.reply_capacity;
-        // No later call may see writes that will not happen, or follow a large one.
-        if !fits || self.draft.has_writes() {
-            self.calls = Default::default();
-        }
         let mut results = self.results.lock();
         results.stage = Stage::BetweenCalls;
         let script = results.script.take();
-        if fits {
+        // The first call always fits. One that does not, or that must wait for disk space, is left for a later round.
+        let fits = |(reply, writes): &(Result<Bytes, Refusal>, Option<Writes>)| {
+            reply.as_ref().map_or(0, Bytes::len) <= self.reply_capacity
+                && writes.as_ref().is_none_or(|writes| writes.batch_len <= self.batch_capacity)
+        };
+        let Some((reply, writes)) = outcome.filter(fits) else {
+            self.calls = Default::default();
+            return true;
+        };
+        // No later call may see writes that will not happen, or follow a large one.
+        if had_writes && writes.as_ref().is_none_or(|writes| writes.encoded.is_some()) {
+            self.calls = Default::default();
+        }
+        self.reply_capacity -= reply.as_ref().map_or(0, Bytes::len);
+        let run_time = self.clock.elapsed().saturating_sub(now);
+        results.calls.push(Completed { reply, script, run_time, has_writes: writes.is_some() });
+        if let Some(Writes { transaction, batch_len, encoded, reservation }) = writes {
             self.batch_capacity -= batch_len;
-            self.reply_capacity -= reply_len;
-            let run_time = self.clock.elapsed().saturating_sub(now);
-            results.calls.push(Completed { reply, script, run_time, has_writes: transaction.is_some() });
-            results.transactions.extend(transaction);
+            results.transactions.push(transaction);
             results.encoded = encoded;
+            if let Some(reservation) = reservation {
+                reservation.add_to(&mut results.reservation);
+            }
         }
         true
+    }
+
+    /// Closes the current call's transaction and admits it. Returns `None` if it has no writes.
+    fn close_call(&mut self) -> Result<Option<Writes>, Denial> {
+        let (records_len, only_deletes) = (self.draft.records_len(), self.draft.only_deletes());
+        let failed = |fault| Denial::Refused(Refusal::Unavailable(format!("{fault}; the request was not executed")));
+        let Some(transaction) = self.draft.close().map_err(failed)? else { return Ok(None) };
+        let (batch_len, encoded) = if let Action::Apply(_) = transaction.action {
+            let earlier = self.results.lock().transactions.clone();
+            let encoded = encode_large(&Vec::from_iter(earlier.iter().chain([&transaction])), self.max_len);
+            (0, Some(encoded.ok_or_else(|| Denial::Refused(changes_too_long(self.max_len)))?))
+        } else {
+            (transaction.size(), None)
+        };
+        let wal_len = encoded.as_ref().map_or(batch_len, |(_, payload)| payload.len()) as u64;
+        let reservation = self.admission.upgrade().map(|it| it.reserve_draft(wal_len, records_len, only_deletes));
+        Ok(Some(Writes { transaction, batch_len, encoded, reservation: reservation.transpose()? }))
     }
 }
 

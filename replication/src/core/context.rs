@@ -3,6 +3,7 @@
 pub(crate) mod output;
 mod request_clock;
 
+use crate::batch::admission::Resources;
 use crate::core::options::NodeOptions;
 use crate::core::peers::clocks::Timestamp;
 use crate::core::peers::message::{PeerMessage, WalLatency};
@@ -189,6 +190,15 @@ impl Context {
         for peer in self.peers.connected().collect::<Vec<_>>() {
             if self.peers.users.must_send(peer, &users) {
                 self.send(peer, PeerMessage::Users(users));
+            }
+        }
+    }
+
+    /// Sends this replica's disk space and memory to the peers that do not have them yet.
+    pub(crate) fn report_resources(&mut self, resources: Resources) {
+        for (peer, session) in self.peers.sessions().collect::<Vec<_>>() {
+            if session.version.supports(ClusterVersion::V8) && self.peers.resources.must_send(peer, &resources) {
+                self.send(peer, PeerMessage::Resources(resources));
             }
         }
     }

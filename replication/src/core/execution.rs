@@ -61,6 +61,8 @@ pub(crate) struct Execution {
     current: Option<Current>,
     /// The disk-full error that blocks execution.
     blocked_by: Option<String>,
+    /// When blocked execution is tried again, on the monotonic clock.
+    retry_at: Duration,
     /// Whether all segments are installed, or execution has stopped waiting for them.
     are_installed: bool,
     /// During a hand-off, the instance of the donor's cut. In-order execution is paused while this is set.
@@ -93,6 +95,7 @@ impl Execution {
             backlog: Backlog::default(),
             current: None,
             blocked_by: None,
+            retry_at: Duration::ZERO,
             are_installed: false,
             snapshot_index: None,
             skipped: Instance::ZERO,

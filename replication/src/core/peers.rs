@@ -8,6 +8,7 @@ mod reports;
 pub(crate) mod statuses;
 pub(crate) mod users;
 
+use crate::batch::admission::Resources;
 use crate::paxos::{ReplicaId, SessionNumber};
 use crate::types::address::Advertised;
 use crate::types::wire::WireVersion;
@@ -48,6 +49,7 @@ pub(crate) struct Peers {
     pub(crate) wal_latencies: Reports<Option<WalLatency>>,
     pub(crate) alarms: PeerAlarms,
     pub(crate) users: Reports<UsersFingerprint>,
+    pub(crate) resources: Reports<Resources>,
     /// The members that each replica has not heard from recently.
     pub(crate) overdue: Reports<Vec<ReplicaId>>,
     /// The addresses that this replica and its peers have advertised. They outlast a session.
@@ -59,6 +61,7 @@ impl Peers {
         self.sessions.insert(peer, session);
         self.links.remove(&peer);
         self.alarms.on_connect(peer);
+        self.resources.forget(peer);
         self.users.forget(peer);
         self.overdue.forget(peer);
         self.clocks.forget(peer);

@@ -29,6 +29,8 @@ pub(crate) struct Health {
     full_since: Option<u64>,
     /// The last tick at which the disk was full while a quorum of peers had space.
     others_had_space: Option<u64>,
+    /// Whether a call waits for a leader with a larger disk.
+    yields_for_space: bool,
     /// Ticks with a full disk and no other leader.
     leaderless: u64,
     /// The tick until which, after a stall, it cannot know whether it is up to date.
@@ -112,6 +114,13 @@ impl Health {
         self.leaderless = count_leaderless(core, self.leaderless);
     }
 
+    pub(crate) fn set_yields_for_space(&mut self, yields: bool) {
+        if yields && !self.yields_for_space {
+            tracing::warn!("a write fits on a quorum's disks but not on this replica's; letting another replica lead");
+        }
+        self.yields_for_space = yields;
+    }
+
     /// Records that the process has resumed after a long stall, and cannot know for a while whether it is up to date.
     pub(crate) fn on_stall(&mut self, now: u64) {
         self.doubtful_until = now + STALL_DOUBT_TICKS;
@@ -150,6 +159,7 @@ impl Health {
         // Without the start of its configuration, the replica could not order anything.
         let abstains = core.lacks_initial_state()
             || self.has_successor(core)
+            || self.yields_for_space && another_serves()
             // Sessions that ended during a stall say nothing about which peers serve now.
             || core.cx.now < self.doubtful_until
             || others_may_lead && needs_checkpoint(core, recovery)

@@ -264,7 +264,7 @@ pub mod simulated {
             let mut executed = Vec::new();
             if self.slots.is_empty() && work::prefers_groups(&work.commands, &self.executor) {
                 let inline = work::Work { instance: work.instance, time_ms: work.time_ms, commands: &work.commands };
-                let result = work::execute_in_order(&inline, &self.executor, &mut executed);
+                let result = work::execute_in_order(&inline, &self.executor, work.is_awaited, &mut executed);
                 self.inline_fault = result.err().filter(|fault| !fault.is_transient());
             }
             let mut replies: Vec<_> = executed.into_iter().map(Some).collect();

@@ -68,7 +68,7 @@ pub struct Work {
     pub time_ms: u64,
     /// The batch's commands.
     pub commands: Vec<LocalCommand>,
-    /// Whether a client is waiting for the replies. If not, long replies are dropped, because the replies of all
+    /// Whether a client is waiting for the replies. If not, they are dropped, because the replies of all
     /// batches in a time slice are held at once.
     pub is_awaited: bool,
 }
@@ -96,10 +96,11 @@ struct Batch {
 impl Batch {
     /// Creates a batch whose first commands have already been executed, with the replies in `executed`.
     fn new(work: Work, executed: Vec<Reply>) -> Batch {
+        let room = ReplyBudget::new(work.is_awaited, &executed);
         let mut replies: Vec<OnceLock<Reply>> = executed.into_iter().map(OnceLock::from).collect();
         replies.resize_with(work.commands.len(), OnceLock::new);
         let indexes = work.commands.iter().any(|local| !local.is_ordered).then(|| revision_indexes(&work.commands));
-        Batch { room: ReplyBudget::new(work.is_awaited), work, indexes, replies }
+        Batch { room, work, indexes, replies }
     }
 
     /// Executes a command unless it has already been executed.
@@ -319,11 +320,7 @@ impl Pool {
         let is_sample = self.inline_batches.is_multiple_of(SAMPLE_INTERVAL);
         self.inline_batches += 1;
         let begin = is_sample.then(sync::now_ns);
-        execute_in_order(&view, &*self.executor, replies)?;
-        if !is_awaited {
-            let no_capacity = ReplyBudget::new(false);
-            *replies = std::mem::take(replies).into_iter().map(|reply| no_capacity.keep(reply)).collect();
-        }
+        execute_in_order(&view, &*self.executor, *is_awaited, replies)?;
         if let Some(begin) = begin {
             self.cost_ns = learn_cost(self.cost_ns, sync::now_ns() - begin, commands.len());
         }

@@ -2,6 +2,7 @@
 
 use crate::batch::LocalCommand;
 use skink_engine::command::{Command, CommandError, Reply};
+use skink_engine::env::memory::{self, MemoryBudget, Purpose};
 use skink_engine::error::Fault;
 use skink_engine::position::{Instance, Revision};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -66,29 +67,52 @@ pub trait Executor: Sync {
 
 /// Bounds the memory used by a batch's replies. A proxy sizes a batch by its expected replies, but a write ordered just
 /// before the batch can make each reply megabytes long. Every replica builds the replies, including during replay.
-#[derive(Debug, Default)]
-pub(crate) struct ReplyBudget {
-    taken: AtomicUsize,
+#[derive(Debug)]
+pub(crate) enum ReplyBudget {
+    /// No client waits here, so no reply is kept.
+    Unawaited,
+    /// With the bytes of the long replies that are kept.
+    Awaited(AtomicUsize),
+}
+
+impl Default for ReplyBudget {
+    fn default() -> ReplyBudget {
+        ReplyBudget::new(true, &[])
+    }
 }
 
 impl ReplyBudget {
     /// Replies up to this many bytes are always kept; a full batch of them takes a few tens of megabytes.
     const SHORT: usize = 1024;
-    /// Byte budget for longer replies. It is far above what a proxy aims for, because the proxy of a recovering replica
-    /// does not know how long the values are.
+    /// Byte budget for longer replies, before it is [scaled](MemoryBudget::scale). It is far above what a proxy aims
+    /// for, because the proxy of a recovering replica does not know how long the values are.
     const ALL: usize = 512 << 20;
 
-    /// Creates the budget for one batch. If no client awaits the batch, no long replies are kept.
-    pub(crate) fn new(is_awaited: bool) -> ReplyBudget {
-        ReplyBudget { taken: if is_awaited { 0 } else { Self::ALL }.into() }
+    /// Creates the budget for one batch, whose first commands have the replies `kept`.
+    pub(crate) fn new(is_awaited: bool, kept: &[Reply]) -> ReplyBudget {
+        if is_awaited {
+            ReplyBudget::Awaited(kept.iter().map(Reply::size).sum::<usize>().into())
+        } else {
+            ReplyBudget::Unawaited
+        }
     }
 
-    /// Returns `reply`, or a `ReplyLost` error if earlier replies have used up the budget.
+    /// Returns `reply`, or a `ReplyLost` error if nobody awaits it or there is no memory for it.
     #[inline]
     pub(crate) fn keep(&self, reply: Reply) -> Reply {
-        let size = reply.size();
-        let has_capacity = size <= Self::SHORT || self.taken.fetch_add(size, Ordering::Relaxed) < Self::ALL;
-        if has_capacity { reply } else { Reply::Failed(CommandError::ReplyLost) }
+        if let ReplyBudget::Awaited(taken) = self
+            && let size = reply.size()
+            && (size <= Self::SHORT || Self::take(taken, size))
+        {
+            return reply;
+        }
+        Reply::Failed(CommandError::ReplyLost)
+    }
+
+    fn take(taken: &AtomicUsize, size: usize) -> bool {
+        let before = taken.fetch_add(size, Ordering::Relaxed);
+        before < MemoryBudget::of_process().scale(Self::ALL)
+            && memory::claim_growth(Purpose::WriteReply, before, before + size).is_ok()
     }
 }
 
@@ -104,14 +128,20 @@ pub(crate) fn prefers_groups(commands: &[LocalCommand], executor: &dyn Executor)
 }
 
 /// Executes a batch sequentially on the calling thread and appends one reply per command. Commands that already have a
-/// reply are skipped, so after a transient fault a second call resumes where the first one stopped.
+/// reply are skipped, so after a transient fault a second call resumes where the first one stopped. Unless the batch
+/// `is_awaited`, each reply is dropped at once, and is only a placeholder.
 ///
 /// # Errors
 /// Any fault returned by the executor.
-pub fn execute_in_order(work: &Work<'_>, executor: &dyn Executor, replies: &mut Vec<Reply>) -> Result<(), Fault> {
+pub fn execute_in_order(
+    work: &Work<'_>,
+    executor: &dyn Executor,
+    is_awaited: bool,
+    replies: &mut Vec<Reply>,
+) -> Result<(), Fault> {
     let executed = replies.len();
     replies.reserve(work.commands.len() - executed);
-    let room = ReplyBudget { taken: replies.iter().map(Reply::size).sum::<usize>().into() };
+    let budget = ReplyBudget::new(is_awaited, replies);
     let mut remaining = Remaining { commands: work.commands, revision: work.instance.revision(0) };
     remaining.by_ref().take(executed).for_each(drop);
     let count = remaining.commands.len();
@@ -121,7 +151,7 @@ pub fn execute_in_order(work: &Work<'_>, executor: &dyn Executor, replies: &mut 
             match executor.execute_group(remaining.clone(), work.time_ms) {
                 Ok(group) => {
                     remaining.by_ref().take(group.len()).for_each(drop);
-                    replies.extend(group.into_iter().map(|reply| room.keep(reply)));
+                    replies.extend(group.into_iter().map(|reply| budget.keep(reply)));
                 }
                 // Single commands may still fit on the disk.
                 Err(fault) if fault.is_transient() => forms_groups = false,
@@ -132,7 +162,7 @@ pub fn execute_in_order(work: &Work<'_>, executor: &dyn Executor, replies: &mut 
         }
         let Some((local, revision)) = remaining.next() else { return Ok(()) };
         let _lap = local.start_lap();
-        replies.push(room.keep(executor.execute(&local.command, revision, work.time_ms)?));
+        replies.push(budget.keep(executor.execute(&local.command, revision, work.time_ms)?));
     }
 }
 
@@ -160,7 +190,7 @@ mod tests {
         impl Executor for Long {
             fn execute(&self, command: &Command, _: Revision, _: u64) -> Result<Reply, Fault> {
                 Ok(if command.is_read_only() {
-                    Reply::Bytes(vec![0; super::ReplyBudget::ALL / 4].into())
+                    Reply::Bytes(vec![0; super::MemoryBudget::of_process().scale(super::ReplyBudget::ALL) / 4].into())
                 } else {
                     Reply::Null
                 })
@@ -169,15 +199,14 @@ mod tests {
         let commands =
             [vec![Command::from(DatabaseCommand::Count); 6], vec![Command::from(DatabaseCommand::FlushAll)]].concat();
         let commands: Vec<_> = commands.into_iter().map(LocalCommand::ordered).collect();
-        let mut replies = Vec::new();
-        execute_in_order(
-            &Work { instance: Instance::ZERO.next(), time_ms: 0, commands: &commands },
-            &Long,
-            &mut replies,
-        )
-        .unwrap();
-        let are_lost: Vec<bool> = replies.iter().map(Reply::is_failure).collect();
-        assert_eq!(are_lost, [false, false, false, false, true, true, false]);
+        let are_lost = |is_awaited| {
+            let work = Work { instance: Instance::ZERO.next(), time_ms: 0, commands: &commands };
+            let mut replies = Vec::new();
+            execute_in_order(&work, &Long, is_awaited, &mut replies).unwrap();
+            replies.iter().map(Reply::is_failure).collect::<Vec<_>>()
+        };
+        assert_eq!(are_lost(true), [false, false, false, false, true, true, false]);
+        assert_eq!(are_lost(false), [true; 7]);
     }
 
     #[test]
@@ -192,7 +221,7 @@ mod tests {
         let record = Record(Mutex::default());
         let work = Work { instance: Instance::ZERO.next(), time_ms: 0, commands: &commands };
         let mut replies = Vec::new();
-        execute_in_order(&work, &record, &mut replies).unwrap();
+        execute_in_order(&work, &record, true, &mut replies).unwrap();
         let indexes: Vec<u16> =
             record.0.into_inner().into_iter().filter(|(_, is_read)| !is_read).map(|(index, _)| index).collect();
         assert_eq!((indexes, replies.len()), (vec![0, 1, 2], 4));

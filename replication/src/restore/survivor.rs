@@ -207,7 +207,7 @@ impl Survivor {
                 interrupt.check()?;
                 let commands = read_commands(&self.files, &mut reader, &batch.header, batch.payload)?;
                 let work = Work { instance: batch.instance, time_ms: batch.time_ms, commands: &commands };
-                execute_in_order(&work, &executor, &mut Vec::new())?;
+                execute_in_order(&work, &executor, false, &mut Vec::new())?;
             }
             while engine.maintain(&|_| ())? {}
         }

@@ -304,7 +304,7 @@ impl Worker {
         loop {
             let engine = &self.shared.engine;
             let is_urgent = self.shared.must_stop.load(Ordering::Acquire)
-                || engine.is_disk_full()
+                || engine.disk_space().is_short()
                 || engine.debt().debt() >= URGENT_DEBT;
             if is_urgent || Instant::now() >= end {
                 return Ok(());
@@ -434,7 +434,7 @@ impl Worker {
         let file_bytes = engine.file_bytes();
         // Run one step only, so that queued jobs keep priority.
         self.has_more_work = self.tend()?;
-        if engine.file_bytes() < file_bytes && engine.is_disk_full() {
+        if engine.file_bytes() < file_bytes && engine.disk_space().is_short() {
             self.space.note_compaction(Instant::now());
         }
         let wants_space = || engine.backup_backed_count() == 0 && engine.wants_space();

@@ -14,8 +14,8 @@ use super::log_preparation::LogPreparation;
 use super::members::Roster;
 use super::recovery_tracker::RecoveryTracker;
 use super::responder::SharedTransport;
-use super::{Job, Notice, ReplicaOptions, Shared, health};
-use crate::cluster::status::PublishedStatus;
+use super::{Job, Notice, ReplicaOptions, Shared, health, resources};
+use crate::cluster::status::{Condition, PublishedStatus};
 use crate::constants::timeouts::{
     ELECTION_TICKS, FETCH_RETRY_TICKS, LEADER_PROBE_TICKS, PAXOS_RESEND_TICKS, STALL_THRESHOLD,
     STANDALONE_DISK_FULL_TIMEOUT, STOP_TIMEOUT, STOP_TIMEOUT_WITH_QUORUM, TICK, WAL_STALL_TICKS,
@@ -298,6 +298,9 @@ impl Runner {
                 self.sessions.insert(peer, (session, version));
                 self.node.connected(peer, session, incarnation, version);
                 self.node.advertise_to(peer);
+                if !version.supports(ClusterVersion::V8) {
+                    self.shared.admission.on_report(peer, None);
+                }
             }
             TransportEvent::Disconnected { peer, session } => {
                 tracing::info!(%peer, "disconnected");
@@ -328,6 +331,8 @@ impl Runner {
             }
             Job::Current(batch) => self.node.when_current(batch),
             Job::Pin(reply) => reply(self.shared.engine.pin(self.node.executed(), self.node.time_ms())),
+            // The background thread finds the same keys again.
+            Job::Sweep(_) | Job::Reap(..) if !self.shared.admission.allows_cleanup() => {}
             Job::Sweep(keys) => self.node.sweep(keys),
             Job::Reap(commands, reply) => self.node.propose_cleanup(commands, Some(reply)),
             Job::Damaged(fault) => self.node.on_corruption(fault),
@@ -379,6 +384,9 @@ impl Runner {
     }
 
     fn send(&mut self) {
+        if let Some(resources) = self.shared.admission.take_report() {
+            self.node.report_resources(resources);
+        }
         for output in self.node.take_outputs() {
             match output {
                 Output::Send { peer, session, channel, head, body } => {
@@ -429,7 +437,11 @@ impl Runner {
                     }
                     reply(outcomes);
                 }
-                Output::RunRound(round) => self.shared.script_threads.run(round),
+                Output::Resources(peer, resources) => self.shared.admission.on_report(peer, Some(resources)),
+                Output::RunRound(mut round) => {
+                    round.set_admission(&self.shared.admission);
+                    self.shared.script_threads.run(round);
+                }
                 Output::ReleaseReads(callback, ready_reads, result) => {
                     if result.is_ok() && ready_reads != ReadyReads::Some(Vec::new()) {
                         self.watch.answered();
@@ -475,6 +487,7 @@ impl Runner {
         shared.expiry_guard.publish(self.node.ordered_time());
         shared.awaits_long_script.store(self.node.awaits_long_script(), Ordering::Relaxed);
         shared.leads.store(self.node.leads(), Ordering::Relaxed);
+        shared.admission.set_executed(self.node.settled());
         let statistics = &shared.statistics;
         statistics.instance.store(self.node.settled().get(), Ordering::Relaxed);
         let (commands, batches, writes) = self.node.counts();
@@ -515,7 +528,12 @@ impl Runner {
             let (statistics, is_running) = (&self.shared.statistics, self.is_stopping.is_none());
             statistics.is_serving.store(is_running && self.node.is_serving(), Ordering::Relaxed);
             statistics.is_ready.store(is_running && self.node.is_ready(), Ordering::Relaxed);
-            *self.shared.cluster_status.lock() = PublishedStatus::now(self.node.status());
+            let status = self.node.status();
+            let is_recovering =
+                matches!(self.node.own_status().condition, Condition::CatchingUp | Condition::Installing);
+            self.shared.admission.set_members(resources::presence(&status), !is_recovering);
+            self.node.set_yields_for_space(self.shared.admission.is_yielding());
+            *self.shared.cluster_status.lock() = PublishedStatus::now(status);
         }
     }
 }

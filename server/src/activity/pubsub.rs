@@ -23,6 +23,7 @@ use parking_lot::Mutex;
 use registry::{Limits, Loss, Registry};
 use skink_engine::command::{Command, MAX_WORK, Message};
 use skink_engine::engine::Published;
+use skink_engine::env::memory::MemoryBudget;
 use skink_engine::position::Instance;
 use skink_replication::runtime::{Notice, Replica};
 use std::collections::VecDeque;
@@ -66,7 +67,7 @@ struct Inbox {
 impl Inbox {
     fn push(&mut self, event: Event) {
         if let Event::Message(instance, _) = event
-            && self.bytes > MAX_INBOX_BYTES
+            && self.bytes > MemoryBudget::of_process().scale(MAX_INBOX_BYTES)
         {
             // Every subscriber must go, so routing the backlog would only delay that.
             self.events.retain(|event| matches!(event, Event::Marker(_)));
@@ -96,7 +97,8 @@ pub(crate) struct Broker {
 impl Broker {
     /// Creates the broker that listens to `replica`.
     pub(crate) fn attach(replica: &Replica) -> Arc<Broker> {
-        let (registry, surveys) = (Registry::shared(LIMITS), Surveys::new());
+        let limits = Limits { total_bytes: MemoryBudget::of_process().scale(LIMITS.total_bytes), ..LIMITS };
+        let (registry, surveys) = (Registry::shared(limits), Surveys::new());
         let (inbox, is_busy, has_events, horizon) = Default::default();
         let broker = Arc::new(Broker { registry, inbox, is_busy, has_events, surveys, horizon });
         let listener = Arc::clone(&broker);

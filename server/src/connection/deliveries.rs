@@ -13,6 +13,7 @@ use crate::proxy::{Delivery, Mailbox, Proxy};
 use skink_engine::command::delivery::{DROPPED, RETURNED};
 use skink_engine::command::{Command, Reply};
 use skink_engine::key::Space;
+use skink_replication::batch::admission::Basis;
 use skink_replication::cluster::status::Incidents;
 use skink_replication::node::ReadSet;
 use std::cell::{Cell, RefCell};
@@ -136,10 +137,16 @@ pub(crate) async fn return_overdue(context: Rc<ThreadContext>) {
         let Ok((commands, returner)) = step.await else { continue };
         current = Some(returner);
         match commands {
-            Ok(commands) if replica.admit(false).is_ok() => {
+            Ok(mut commands) => {
+                // The returns that have no space wait for a later step.
+                let reserve = |command: &Command| {
+                    let (demand, growth) = replica.admission().estimate(command, command.size());
+                    replica.reserve(demand, Basis::Measured, growth).ok()
+                };
+                let reservations: Vec<_> = commands.iter().map_while(reserve).collect();
+                commands.truncate(reservations.len());
                 report_returns(&context.server, &execute(&context.proxy, commands).await);
             }
-            Ok(_) => {}
             Err(fault) => drop(report_fault(replica, &fault)),
         }
     }

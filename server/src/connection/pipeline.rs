@@ -30,6 +30,7 @@ use skink_engine::command::{
 };
 use skink_engine::key::{Key, ValueType};
 use skink_engine::position::Instance;
+use skink_replication::batch::admission::Reservation;
 use skink_replication::batch::round::CallOutcome;
 use std::collections::VecDeque;
 use std::fmt::Display;
@@ -85,6 +86,14 @@ struct Growth {
     total: usize,
     /// The largest growth by a single write.
     largest: usize,
+}
+
+/// What is known about a write that has been admitted.
+pub(super) struct Admitted {
+    /// Its [size](Command::size).
+    pub(super) size: usize,
+    pub(super) estimate: Estimate,
+    pub(super) reservation: Reservation,
 }
 
 /// The requests of a connection, from their start until their replies are sent.
@@ -376,12 +385,11 @@ impl Pipeline {
         self.reply(|writer| frame.write(writer));
     }
 
-    /// Sends a write of this [size](Command::size) through the replicated log. If it needs a permit and none is
-    /// available, it waits for one and is then routed again.
+    /// Sends a write through the replicated log. If it needs a permit and none is available, it waits for one and is
+    /// then routed again.
     pub(super) fn submit_write(
         &mut self,
-        size: usize,
-        estimate: Estimate,
+        Admitted { size, estimate, reservation }: Admitted,
         command: Command,
         shape: Shape,
         mut permit: Option<Permit>,
@@ -401,6 +409,7 @@ impl Pipeline {
             }
         }
         self.submit(size, estimate, command, shape, Access::Write);
+        self.context.proxy.reserve_last(reservation);
         if let Some(permit) = permit {
             self.balance = Balance::default();
             // The observer holds the permit, so its release does not depend on the client staying or reading.

@@ -22,6 +22,7 @@ use crate::statement::show::{Installation, to_fields};
 use bytes::Bytes;
 use skink_engine::command::{Access, ClusterVersion, Command, Footprint, Pattern};
 use skink_engine::engine::Engine;
+use skink_engine::env::memory::MemoryBudget;
 use skink_engine::key::Space;
 use skink_replication::parallelizer::Kind;
 use skink_replication::types::alarm::Alarm;
@@ -274,6 +275,8 @@ fn memory(server: &ServerContext) -> Fields {
         ("used_memory_lua_human", human(lua)),
         ("total_system_memory", system.to_string()),
         ("total_system_memory_human", human(system)),
+        ("memory_budget", MemoryBudget::of_process().bytes().to_string()),
+        ("smallest_member_memory", server.replica.admission().smallest_memory().bytes().to_string()),
         ("mem_clients_normal", buffers.sum::<usize>().to_string()),
         // One record is the index.
         ("number_of_cached_scripts", engine.key_count_in(Space::SCRIPTS).saturating_sub(1).to_string()),

@@ -1,14 +1,12 @@
 //! The error replies for requests that the replica refuses or fails.
 
-use skink_engine::command::Command;
 use skink_engine::error::Fault;
 use skink_replication::batch::{Refusal, WriteError};
 use skink_replication::runtime::Replica;
 use skink_replication::types::alarm::Alarm;
 
-/// Checks a write against the replica's disk space and clock. The error is the reply.
-pub(crate) fn admit(replica: &Replica, command: &Command, sets_expiry: bool) -> Result<(), String> {
-    replica.admit(command.only_deletes()).map_err(|refusal| refusal_text(&refusal))?;
+/// Checks a write against the replica's clock. The error is the reply.
+pub(crate) fn check_clock(replica: &Replica, sets_expiry: bool) -> Result<(), String> {
     if sets_expiry && let Err(ahead) = replica.admit_expiry() {
         return Err(format!("CLOCKAHEAD nothing was executed: {ahead}; {}", Alarm::ClockAhead.action()));
     }

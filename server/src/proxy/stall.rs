@@ -114,6 +114,7 @@ mod tests {
                 since: start,
                 request_time,
                 observer: None,
+                reservation: None,
             });
         }
         (state.bytes, state.pending_bytes) = (24, 14);

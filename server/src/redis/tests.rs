@@ -1,5 +1,6 @@
 //! Tests across all command families: request parsing, reply encoding, and their consistency.
 
+mod demand;
 mod replies;
 mod requests;
 mod semantics;

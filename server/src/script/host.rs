@@ -8,7 +8,7 @@ use crate::auth::user::User;
 use crate::context::ServerContext;
 use crate::history::{Event, Kind};
 use crate::observability::queries;
-use crate::proxy::errors::{admit, report_fault};
+use crate::proxy::errors::{check_clock, report_fault};
 use crate::redis::{
     self, AdminRequest, CommandSpec, ConnectionRequest, Flags, LocalRequest, PubSubRequest, Question, Request,
     RequestError, Shape,
@@ -84,9 +84,7 @@ impl Execution<'_> {
         let server = self.environment.server()?;
         let mut shape = Shape::Plain;
         server.replica.engine().check_version(command).map_err(|error| Abort(format!("ERR {error}")))?;
-        if !command.is_read_only() {
-            admit(&server.replica, command, command.sets_expiry()).map_err(Abort)?;
-        }
+        check_clock(&server.replica, command.sets_expiry()).map_err(Abort)?;
         if command.message().is_some() {
             server.broker.count_receivers(command, &mut shape).map_err(|error| Abort(error.into()))?;
         }

@@ -13,6 +13,7 @@ use crate::util::hex;
 use bytes::{Bytes, BytesMut};
 use skink_engine::command::{Access, ClusterVersion, Command, DatabaseCommand, Flush, Reply, Transaction};
 use skink_engine::engine::Draft;
+use skink_engine::env::memory::{self, Purpose};
 use skink_engine::key::Space;
 use skink_replication::batch::Refusal;
 use skink_replication::batch::round::{CurrentScript, Ending, Round, reply_too_long};
@@ -180,6 +181,7 @@ impl CallRun<'_> {
     }
 
     fn step(&mut self, step: &Step) -> Result<(), Abort> {
+        let earlier_len = self.reply.len();
         match step {
             Step::Script(database, request) => self.script(*database, request)?,
             Step::Command(command) => {
@@ -188,15 +190,23 @@ impl CallRun<'_> {
             }
             Step::Answered(reply) => self.reply.extend_from_slice(reply),
         }
+        // The answer is a copy of the reply, or its compressed form.
+        memory::claim_growth(Purpose::Request, earlier_len, self.reply.len().min(MAX_CALL_LEN))
+            .map_err(|error| Abort(format!("ERR {error}")))?;
         if self.reply.len() <= MAX_CALL_LEN {
             return Ok(());
         }
-        let max_len = if self.cluster_version >= ClusterVersion::V7 { call::MAX_LONG_REPLY_LEN } else { MAX_CALL_LEN };
+        let max_len = if self.cluster_version >= ClusterVersion::V7 {
+            self.execution.draft.memory().scale(call::MAX_LONG_REPLY_LEN)
+        } else {
+            MAX_CALL_LEN
+        };
         if self.reply.len() > max_len { Err(Abort(refusal_text(&reply_too_long(max_len)))) } else { Ok(()) }
     }
 
     fn script(&mut self, database: Space, request: &ScriptRequest) -> Result<(), Abort> {
-        let disk_space = self.execution.environment.server()?.replica.admit(false);
+        // Ends a long transaction of scripts once the round is cancelled.
+        self.execution.environment.server()?;
         if let ScriptRequest::Run { script: ScriptName::Source(source), .. } | ScriptRequest::Load(source) = request
             && source.len() > lua::MAX_SOURCE_LEN
             && self.cluster_version >= ClusterVersion::V7
@@ -206,32 +216,30 @@ impl CallRun<'_> {
             self.compile(source).map_err(Abort)?;
         }
         let reply = match request {
-            ScriptRequest::Run { script: name, keys, arguments, access } => {
-                match self.find(name, disk_space.is_ok())? {
-                    Ok(script) if *access == Access::Read && script.has_shebang && !script.is_read_only => {
-                        Frame::error("ERR Can not execute a script with write flag using *_ro command.")
-                    }
-                    Ok(script) => {
-                        self.current_script.set(Some(script.sha));
-                        self.vm.set_cluster_version(self.cluster_version);
-                        let access = if script.is_read_only { Access::Read } else { *access };
-                        let mut host = ScriptHost { execution: &mut self.execution, database, access };
-                        let mut writer = ReplyWriter::new(&mut self.reply, self.version).at(self.cluster_version);
-                        let source = if let ScriptName::Source(source) = name { &source[..] } else { &[] };
-                        let mut run = self.statistics.begin(script.sha, source);
-                        let result = self.vm.run(&script, keys, arguments, &mut host, &mut writer);
-                        run.is_interrupted = self.execution.environment.server().is_err();
-                        return result;
-                    }
-                    Err(error) => Frame::error(error),
+            ScriptRequest::Run { script: name, keys, arguments, access } => match self.find(name)? {
+                Ok(script) if *access == Access::Read && script.has_shebang && !script.is_read_only => {
+                    Frame::error("ERR Can not execute a script with write flag using *_ro command.")
                 }
-            }
+                Ok(script) => {
+                    self.current_script.set(Some(script.sha));
+                    self.vm.set_memory_limit(self.cluster_version, self.execution.draft.memory());
+                    let access = if script.is_read_only { Access::Read } else { *access };
+                    let mut host = ScriptHost { execution: &mut self.execution, database, access };
+                    let mut writer = ReplyWriter::new(&mut self.reply, self.version).at(self.cluster_version);
+                    let source = if let ScriptName::Source(source) = name { &source[..] } else { &[] };
+                    let mut run = self.statistics.begin(script.sha, source);
+                    let result = self.vm.run(&script, keys, arguments, &mut host, &mut writer);
+                    run.is_interrupted = self.execution.environment.server().is_err();
+                    return result;
+                }
+                Err(error) => Frame::error(error),
+            },
             ScriptRequest::Load(source) => match self.compile(source) {
                 Ok((sha, _)) => {
-                    if !self.execution.on_draft(|draft| draft.has_script(&sha))? {
-                        disk_space.map_err(|refusal| Abort(refusal_text(&refusal)))?;
+                    // On a full disk, a client must still be able to load a stored script that deletes.
+                    if self.has_headroom()? || !self.execution.on_draft(|draft| draft.has_script(&sha))? {
+                        self.execution.on_draft(|draft| draft.pin_script(sha, source))?;
                     }
-                    self.execution.on_draft(|draft| draft.pin_script(sha, source))?;
                     Frame::bulk(hex(&sha))
                 }
                 Err(error) => Frame::error(error),
@@ -255,12 +263,14 @@ impl CallRun<'_> {
         Ok(())
     }
 
-    /// Returns a compiled script, or the error reply. A new one is stored if `may_store`.
-    fn find(&mut self, name: &ScriptName, may_store: bool) -> Result<Result<Script, String>, Abort> {
+    /// Returns a compiled script, or the error reply. A new one is stored unless the disk is full.
+    fn find(&mut self, name: &ScriptName) -> Result<Result<Script, String>, Abort> {
         match name {
             ScriptName::Source(source) => {
                 let compiled = self.compile(source);
-                if may_store && let Ok((sha, _)) = &compiled {
+                if self.has_headroom()?
+                    && let Ok((sha, _)) = &compiled
+                {
                     self.execution
                         .on_draft(|draft| draft.cache_script(*sha, source, |cached| self.vm.last_use(cached)))?;
                 }
@@ -276,6 +286,10 @@ impl CallRun<'_> {
                 Ok(source.ok_or_else(|| NO_SCRIPT.into()).and_then(|source| self.vm.compile(sha, &source)))
             }
         }
+    }
+
+    fn has_headroom(&self) -> Result<bool, Abort> {
+        Ok(self.execution.environment.server()?.replica.admission().has_headroom())
     }
 
     fn compile(&mut self, source: &[u8]) -> Result<(Sha, Script), String> {

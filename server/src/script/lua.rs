@@ -26,6 +26,7 @@ use limits::{Limits, MAX_MEMORY, Reservation, V6_MAX_MEMORY, check_limits, out_o
 use mlua::{Lua, LuaOptions, MultiValue, StdLib, Value};
 use sha1::{Digest, Sha1};
 use skink_engine::command::ClusterVersion;
+use skink_engine::env::memory::MemoryBudget;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -92,9 +93,14 @@ impl Vm {
         self.limits.set_cancel_flag(flag);
     }
 
-    /// From now on, scripts have the memory limit of `version`. A new VM has that of the oldest version.
-    pub fn set_cluster_version(&mut self, version: ClusterVersion) {
-        self.limits.set_max_memory(if version >= ClusterVersion::V7 { MAX_MEMORY } else { V6_MAX_MEMORY });
+    /// From now on, scripts have the memory limit of `version`, scaled to `memory`. A new VM has that of the oldest
+    /// version.
+    pub fn set_memory_limit(&mut self, version: ClusterVersion, memory: MemoryBudget) {
+        self.limits.set_max_memory(if version >= ClusterVersion::V7 {
+            memory.scale(MAX_MEMORY)
+        } else {
+            V6_MAX_MEMORY
+        });
     }
 
     /// Returns a compiled script, unless the bounded cache has dropped it.

@@ -6,6 +6,7 @@ use crate::config::sizes::MEMORY_PER_IO_THREAD;
 use crate::net::admission;
 use crate::observability::http;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use skink_engine::env::memory::{MIN_MEMORY, MemoryBudget};
 use skink_engine::error::Fault;
 
 /// Descriptors beside those listed in [`reserved_descriptors`]: standard streams, locks and listeners (16), the log and
@@ -81,6 +82,15 @@ pub(crate) fn connection_capacity(config: &ServerConfig, segments: usize) -> Res
 
 /// Checks the memory limits for a server.
 pub(crate) fn check_server_memory(config: &ServerConfig) -> Result<(), Fault> {
+    let memory = MemoryBudget::of_process().bytes();
+    if memory < MIN_MEMORY {
+        tracing::warn!(
+            "the server may use {} MiB of memory, and the smallest supported size is {} MiB: large requests are \
+             refused, and the kernel may still kill the process; raise the memory limit",
+            memory >> 20,
+            MIN_MEMORY >> 20
+        );
+    }
     check_memory(BASE_MEMORY + SERVER_MEMORY + MEMORY_PER_IO_THREAD * config.effective_io_threads() as u64)
 }
 

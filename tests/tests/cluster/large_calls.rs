@@ -1,6 +1,7 @@
 //! Scripts, transactions and commands whose size follows a backlog, on clusters with default settings.
 
 use crate::load::{Progress, Stop};
+use skink_tests::cgroup::Cgroup;
 use skink_tests::cluster::{PATIENCE, REPLICAS};
 use skink_tests::wire::{pipeline, request};
 use skink_tests::{Cluster, Server, Watchdog, Wire};
@@ -116,7 +117,11 @@ fn run_long_transaction(wire: &mut Wire) {
 #[ignore = "runs alone: each call must end within the default time limit"]
 fn solo_work_on_a_backlog_finishes() {
     let _watchdog = Watchdog::minutes(10, "solo_work_on_a_backlog_finishes");
-    let cluster = Cluster::start(&[]);
+    let mut cluster = Cluster::start(&[]);
+    // As in the Kubernetes manifest, where the machine allows it.
+    if Cgroup::with_memory(2 << 30).is_some() {
+        cluster.limit_memory([2048; 3]);
+    }
     let mut wire = cluster.wire(cluster.follower());
     move_due_jobs(&mut wire);
     search_in_transaction(&mut wire);

@@ -21,6 +21,8 @@ mod blocking;
 #[cfg(feature = "second-tier")]
 mod configuration;
 #[cfg(feature = "second-tier")]
+mod containment;
+#[cfg(feature = "second-tier")]
 mod damage;
 #[cfg(feature = "second-tier")]
 mod deployment;

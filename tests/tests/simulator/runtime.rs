@@ -268,7 +268,7 @@ impl World {
             {
                 return Err(format!("O2: {at} reports that {peer} has lost durable state"));
             }
-            Output::Forgot { .. } | Output::Note(..) => {}
+            Output::Forgot { .. } | Output::Note(..) | Output::Resources(..) => {}
             Output::Diverged { peer, instance } => {
                 return Err(format!("AGREEMENT: {at} finds that the log of {peer} differs at {instance}"));
             }

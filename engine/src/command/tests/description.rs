@@ -181,7 +181,12 @@ fn estimate_counts_returned_values_and_growth() {
 #[test]
 fn estimate_of_a_collection_follows_the_elements_visited() {
     let estimate = |command: Command| {
-        let it = command.estimate(&|_| Size { value_len: 256, elements: 1_000_000, data_len: 10_000_000 });
+        let it = command.estimate(&|_| Size {
+            value_len: 256,
+            elements: 1_000_000,
+            data_len: 10_000_000,
+            ..Size::default()
+        });
         (it.reply_bytes, it.rewritten_bytes, it.work > 1_000_000)
     };
     let list = |operation| ListCommand::One { key: "k".into(), operation }.into();

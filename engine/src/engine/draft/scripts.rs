@@ -4,7 +4,7 @@
 //! knows.
 
 use super::{Draft, DraftError, upgrade};
-use crate::command::script_index::{INDEX_NAME, IndexEntry, ScriptId};
+use crate::command::script_index::{INDEX_NAME, IndexEntry, MAX_CLASS_LEN, ScriptId};
 use crate::command::{Action, Command, KeyspaceCommand, Put, PutMode, Reply, StringCommand};
 use crate::key::{Key, Space};
 use bytes::Bytes;
@@ -13,8 +13,6 @@ use bytes::Bytes;
 const MAX_PINNED: usize = 10_000;
 /// Maximum number of other scripts, as in Redis 7.4.
 pub(super) const MAX_EVICTABLE: usize = 500;
-/// Maximum bytes of source in each of the two classes. A flush writes them all again.
-const MAX_CLASS_LEN: usize = 16 << 20;
 
 impl Draft {
     /// Returns whether a script is stored.

@@ -1,5 +1,6 @@
 //! The outputs of a node, which its runtime must perform in order.
 
+use crate::batch::admission::Resources;
 use crate::batch::round::{CallOutcome, GroupReply, Round};
 use crate::batch::{BatchOutcome, Refusal, WriteError};
 use crate::paxos::{Configuration, Heartbeat, Leadership, ReplicaId, SessionNumber};
@@ -224,6 +225,8 @@ pub enum Output {
     },
     /// Pass a peer's note to the server.
     Note(ReplicaId, Bytes),
+    /// Pass a peer's disk space and memory to admission.
+    Resources(ReplicaId, Resources),
     /// Answer a batch.
     Answer(BatchReply, BatchOutcome),
     /// Answer a group of script calls.

@@ -131,11 +131,12 @@ fn read(files: &LogFiles, wanted: &Receiver<Vec<OldBatch>>, results: &SyncSender
         let mut left = batches.len();
         for OldBatch { number, header, position } in batches {
             // In-order execution reads a payload again if this fails, and reports the fault with its position.
-            let commands = read(position).and_then(|body| batch::commands(&header, &body.into(), Fault::Refused).ok());
+            let body = read(position).filter(|body| batch::plain_len(body) <= MAX_BYTES);
+            let commands = body.and_then(|body| batch::commands(&header, &body.into(), Fault::Refused).ok());
             let len = commands.iter().flatten().map(|local| local.command.size()).sum::<usize>();
             bytes += len;
             left -= 1;
-            group.push(Decoded { number, commands: commands.filter(|_| len <= MAX_BYTES) });
+            group.push(Decoded { number, commands });
             if group.len() >= GROUP || bytes >= GROUP_BYTES || left == 0 {
                 if results.send(std::mem::take(&mut group)).is_err() {
                     return;

@@ -22,7 +22,6 @@ use crate::parallelizer::work::execute_in_order;
 use crate::paxos::{Barrier, Delivered, DeliveredContent, StopSign};
 use crate::types::deduplication::Verdict;
 use crate::types::header::{BatchId, Content, Header};
-use skink_engine::command::Action;
 use skink_engine::engine::Engine;
 use skink_engine::error::Fault;
 use skink_engine::position::{Instance, LogPosition};
@@ -35,6 +34,9 @@ const PREFETCH_START: usize = 128;
 const PREFETCH_STOP: usize = 16;
 /// This many next batches are not prefetched: they are executed before another thread could read them.
 const PREFETCH_SKIP: u64 = 8;
+/// Retrying a command that is blocked on disk space takes at most one part in this many of the time. Each attempt
+/// evaluates it again, and meanwhile no tick passes and no request times out.
+const RETRY_FACTOR: u32 = 10;
 /// Maximum prefetch distance, in batches.
 const PREFETCH_DISTANCE: u64 = 1024;
 
@@ -72,7 +74,8 @@ struct Batch<'h> {
     payload: Option<LogPosition>,
 }
 impl Execution {
-    /// Starts a time slice, unless replay is backing off. `arrived` payloads have arrived since the last one.
+    /// Starts a time slice, unless replay or a blocked command is backing off. `arrived` payloads have arrived since
+    /// the last one.
     pub(crate) fn begin_slice<'e>(
         &self,
         engine: &'e Engine,
@@ -81,6 +84,9 @@ impl Execution {
         arrived: usize,
         is_awaited: bool,
     ) -> Option<Slice<'e>> {
+        if self.is_full() && cx.elapsed() < self.retry_at {
+            return None;
+        }
         let options = &cx.options;
         let has_many = self.backlog.len() > self.out_of_order_lag(options) || self.backlog.is_growing_heavy();
         // A request takes several round trips, and a long time slice would delay each of them.
@@ -100,6 +106,21 @@ impl Execution {
     /// Executes decided batches whose payloads are available, until the time slice ends or a boundary is passed. After
     /// a boundary, call this again with the same slice.
     pub(crate) fn run(
+        &mut self,
+        slice: &mut Slice<'_>,
+        cx: &mut Context,
+        ordering: &mut Ordering,
+        partial: &mut dyn PartialBatches,
+    ) -> Result<Option<Boundary>, Fault> {
+        let retry_began = self.is_full().then(|| cx.elapsed());
+        let boundary = self.run_to_boundary(slice, cx, ordering, partial)?;
+        if let Some(began) = retry_began {
+            self.retry_at = began + (cx.elapsed() - began) * RETRY_FACTOR;
+        }
+        Ok(boundary)
+    }
+
+    fn run_to_boundary(
         &mut self,
         slice: &mut Slice<'_>,
         cx: &mut Context,
@@ -203,7 +224,8 @@ impl Execution {
         };
         let time_ms = self.progress.time_ms.max(batch.header.time_ms);
         let work = Work { instance: batch.instance, time_ms, commands: &current.commands };
-        let result = execute_in_order(&work, &OnEngine::new(&cx.engine), &mut current.replies);
+        let result =
+            execute_in_order(&work, &OnEngine::new(&cx.engine), current.waiter.is_some(), &mut current.replies);
         if result.is_err() {
             self.current = Some(current);
             return self.check_space(result);
@@ -360,9 +382,7 @@ impl Execution {
             let Some((commands, waiter)) = self.take_commands(cx, ordering, &batch, reader)? else { break };
             let (time_ms, _) = ahead.deliver(instance, &header);
             count += commands.len() as u64;
-            // A large call may be thousands of times longer than its payload, so it fills the slice.
-            let is_large = commands.last().is_some_and(|last| matches!(last.command.action, Action::Apply(_)));
-            bytes += if is_large { max_bytes } else { payload_len as usize };
+            bytes += long_commands_len(&commands).max(payload_len as usize);
             self.workers.submit(
                 pool::Work { instance, time_ms, commands, is_awaited: waiter.is_some() },
                 header,
@@ -390,6 +410,14 @@ impl Execution {
             }
         }
     }
+}
+
+/// Returns the bytes of the commands that can make a batch thousands of times longer than its payload: the transactions
+/// of a script round, and the command with which a proxy has closed the batch.
+fn long_commands_len(commands: &[LocalCommand]) -> usize {
+    let Some((last, earlier)) = commands.split_last() else { return 0 };
+    let drafted = earlier.iter().take_while(|local| local.command.guard().is_some());
+    drafted.chain([last]).map(|local| local.command.encoded_len()).sum()
 }
 
 /// Returns where to read a batch that has yet to be executed and whose payload is only in the WAL.

@@ -15,6 +15,7 @@
 pub mod handoff;
 
 use super::users::UsersFingerprint;
+use crate::batch::admission::Resources;
 use crate::batch::round::{CallOutcome, Owner};
 use crate::cluster::metadata::LogSummary;
 use crate::cluster::status::ReplicaStatus;
@@ -65,6 +66,8 @@ pub enum PeerMessage {
     Status(ReplicaStatus, u64),
     /// The sender's active alarms, whenever they change.
     Alarms(AlarmSet),
+    /// The sender's disk space and memory, whenever they change. From wire version 8.
+    Resources(Resources),
     /// The fingerprint of the sender's users, whenever it changes.
     Users(UsersFingerprint),
     /// The addresses at which clients reach the sender, once in each session.
@@ -238,6 +241,7 @@ mod kind {
     pub const NOTE: u8 = 24;
     pub const SCRIPT: u8 = 25;
     pub const BUSY: u8 = 26;
+    pub const RESOURCES: u8 = 27;
     pub const CLOCK: u8 = 28;
     pub const WAL_LATENCY: u8 = 29;
     pub const OWNED_RUN: u8 = 30;
@@ -269,6 +273,7 @@ impl PeerMessage {
             PeerMessage::AskOld { id, instance } => (extend(head(kind::ASK_OLD), &(id, instance)), none),
             PeerMessage::Status(status, time_ms) => (extend(head(kind::STATUS), &(status, time_ms)), none),
             PeerMessage::Alarms(alarms) => (extend(head(kind::ALARMS), alarms), none),
+            PeerMessage::Resources(resources) => (extend(head(kind::RESOURCES), resources), none),
             PeerMessage::Users(users) => (extend(head(kind::USERS), users), none),
             PeerMessage::Addresses(addresses) => (extend(head(kind::ADDRESSES), addresses), none),
             PeerMessage::Overdue(members) => (extend(head(kind::OVERDUE), members), none),
@@ -347,6 +352,7 @@ impl PeerMessage {
                 PeerMessage::Status(status, time_ms)
             }
             kind::ALARMS => PeerMessage::Alarms(whole(&rest)?),
+            kind::RESOURCES if version.supports(ClusterVersion::V8) => PeerMessage::Resources(whole(&rest)?),
             kind::USERS => PeerMessage::Users(whole(&rest)?),
             kind::ADDRESSES => {
                 let addresses: Advertised = whole(&rest)?;

@@ -355,7 +355,7 @@ impl Rounds {
     fn propose(&mut self, core: &mut Core, recovery: &Recovery, running: Running, is_overdue: bool) -> State {
         let since = running.charged_since(core);
         let Running { handle, mut groups, guard, time, .. } = running;
-        let Results { stage, script, mut calls, mut transactions, encoded, abort_observer } = handle.end();
+        let Results { stage, script, mut calls, mut transactions, encoded, reservation, abort_observer } = handle.end();
         let mut interruption = None;
         let finished_calls = calls.len();
         // Only now is it certain which call was running.
@@ -418,7 +418,10 @@ impl Rounds {
         };
         let slot = Arc::new(Mutex::new(None));
         self.proposed = Some(Proposed { groups, calls, outcome: Arc::clone(&slot), at: core.cx.elapsed() });
-        let reply = Box::new(move |outcome| *slot.lock() = Some(outcome));
+        let reply = Box::new(move |outcome| {
+            drop(reservation);
+            *slot.lock() = Some(outcome);
+        });
         let gate = recovery.proposal_gate(core);
         core.ordering.submit_at(&mut core.cx, gate, ROUND_PROXY, batch, time, Some(reply));
         // The held writes carry the time of their arrival. Advance the log's time first, or a lock that one of them takes

@@ -388,7 +388,7 @@ impl Cluster {
                     self.refused.insert(peer);
                     self.cut_off(peer.get());
                 }
-                Output::Note(..) => {}
+                Output::Note(..) | Output::Resources(..) => {}
                 Output::Answer(reply, outcome) => reply(outcome),
                 Output::AnswerCalls(reply, outcomes) => reply(outcomes),
                 Output::RunRound(round) => match &mut self.rounds {

@@ -158,7 +158,7 @@ fn parallel_execution_matches_sequential() {
                 let work = work(batch * 3, commands);
                 let view = work::Work { instance: work.instance, time_ms: work.time_ms, commands: &work.commands };
                 let mut replies = Vec::new();
-                execute_in_order(&view, &model, &mut replies).unwrap();
+                execute_in_order(&view, &model, true, &mut replies).unwrap();
                 expected.push((work.instance, replies));
                 bench.pool.submit(work, hash);
                 if random.random_bool(0.2) {

@@ -6,7 +6,7 @@ use crate::connection::pipeline::operation::{Effect, OperationResult, read_barri
 use crate::context::ServerContext;
 use crate::context::reconfigure::{self, NOTIFICATIONS};
 use crate::observability::info;
-use crate::proxy::errors::{admit, refusal_text, write_error_text};
+use crate::proxy::errors::{refusal_text, write_error_text};
 use crate::proxy::{Delivery, Mailbox};
 use crate::resp::Frame;
 use bytes::Bytes;
@@ -74,7 +74,7 @@ async fn write_flags(context: &ThreadContext, flags: Notifications) -> Result<()
     }
     let command = Command::from(Action::SetNotifications(flags));
     replica.engine().check_version(&command).map_err(|error| format!("ERR {error}"))?;
-    admit(replica, &command, false)?;
+    replica.admit(false).map_err(|refusal| refusal_text(&refusal))?;
     let (mailbox, size) = (Rc::<Mailbox>::default(), command.size());
     context.proxy.submit(command, true, size, size, &mailbox);
     std::future::poll_fn(|cx| mailbox.poll(cx)).await;

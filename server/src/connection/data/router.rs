@@ -5,7 +5,7 @@
 //! | Write, or a read behind an unanswered write | The replicated log |
 //! | Read of keys | The local state: immediately if it is known to be current, otherwise after a read barrier |
 //! | Range read or count | An operation, once earlier requests are answered |
-//! | Anything that may exceed the limits of those paths | A script call, from cluster version 7 |
+//! | Anything that may exceed the limits of those paths, the disk space or the memory | A script call, from cluster version 7 |
 //!
 //! The path depends on the replica's state. A command that would overtake earlier requests on its path is deferred, and
 //! routed again once they are answered.
@@ -15,16 +15,18 @@ use super::watch::{self, Watches};
 use crate::activity::clients::Client;
 use crate::connection::ThreadContext;
 use crate::connection::admin::audit;
-use crate::connection::pipeline::{Freshness, Pipeline, operation};
+use crate::connection::pipeline::{Admitted, Freshness, Pipeline, operation};
 use crate::connection::session::auth::Auth;
-use crate::proxy::errors::{admit, refusal_text};
+use crate::proxy::errors::{check_clock, refusal_text};
 use crate::proxy::throttle::Permit;
 use crate::redis::{Request, Shape};
 use crate::script::call::{Body, Step};
 use crate::sentinel::cut_off_refusal;
 use skink_engine::command::{
-    Access, Action, ClusterVersion, Command, DatabaseCommand, Footprint, MAX_KEYS_PER_COMMAND, Precondition,
+    Access, Action, ClusterVersion, Command, DatabaseCommand, Demand, Footprint, MAX_KEYS_PER_COMMAND, Precondition,
 };
+use skink_engine::env::memory::{self, Purpose};
+use skink_replication::batch::admission::{Basis, Denial};
 use skink_replication::constants::sizes::MAX_CALL_LEN;
 use skink_replication::runtime::Replica;
 use std::rc::Rc;
@@ -138,13 +140,43 @@ impl Router<'_> {
         }
         let replica = &self.context.server.replica;
         let sets_expiry = command.sets_expiry();
-        if let Err(error) = admit_write(replica, &command, size, sets_expiry) {
-            self.pipeline.error(error);
-        } else if !sets_expiry || replica.is_ordered_time_confirmed() {
-            let observer = audit::mass_deletion(&self.context.server.history, || self.auth.actor(), &command);
-            self.pipeline.submit_write(size, estimate, command, shape, permit, observer);
-        } else {
-            self.pipeline.hold_back(command, shape, operation::confirm_ordered_time);
+        if let Err(error) = check_write(replica, &command, size, sets_expiry) {
+            return self.pipeline.error(error);
+        }
+        if sets_expiry && !replica.is_ordered_time_confirmed() {
+            return self.pipeline.hold_back(command, shape, operation::confirm_ordered_time);
+        }
+        let (mut demand, growth) = replica.admission().estimate(&command, size);
+        let mut basis = Basis::Estimated;
+        let mut verdict = replica.reserve(demand, basis, growth);
+        if matches!(verdict, Err(Denial::Evaluate)) && self.pipeline.is_drained() {
+            if self.can_call(&command, &shape) {
+                return self.call_large(command, shape);
+            }
+            (demand, basis) = (measure(replica, &command, size, demand), Basis::Measured);
+            let (_, growth) = replica.admission().estimate(&command, size);
+            verdict = replica.reserve(demand, basis, growth);
+        }
+        // Besides executing the write, this replica encodes it and copies it to the WAL.
+        if verdict.is_ok()
+            && let Err(error) = memory::claim(Purpose::Request, demand.memory as usize + size)
+        {
+            self.context.counters.refused.add(1);
+            return self.pipeline.error(format_args!("ERR {error}"));
+        }
+        match verdict {
+            Ok(reservation) => {
+                let observer = audit::mass_deletion(&self.context.server.history, || self.auth.actor(), &command);
+                self.pipeline.submit_write(Admitted { size, estimate, reservation }, command, shape, permit, observer);
+            }
+            Err(Denial::Evaluate) => self.defer(command, shape),
+            Err(Denial::Wait) => self.pipeline.hold_back(command, shape, |context, command, shape| {
+                operation::await_admission(context, demand, basis, command, shape)
+            }),
+            Err(Denial::Refused(refusal)) => {
+                self.context.count_if_disk_full(&refusal);
+                self.pipeline.error(refusal_text(&refusal));
+            }
         }
     }
 
@@ -152,6 +184,8 @@ impl Router<'_> {
     fn can_call(&self, command: &Command, shape: &Shape) -> bool {
         let has_redis_reply = match &command.action {
             Action::Transaction(transaction) => !transaction.all_or_nothing && matches!(shape, Shape::Transaction(_)),
+            // A take gets its slot from the pipeline. In calls, those of all clients would share one.
+            Action::Delivery(_) => false,
             _ => *shape == Shape::Plain,
         };
         // The other paths allow a little more, and a standalone server may have much longer values.
@@ -246,13 +280,23 @@ impl Router<'_> {
     }
 }
 
-/// Checks a write against the size limits and the replica's condition. The error is the reply.
-fn admit_write(replica: &Replica, command: &Command, size: usize, sets_expiry: bool) -> Result<(), String> {
+/// Replaces the estimate for a write that cannot be drafted by what it would write now, if this replica can tell.
+#[cold]
+fn measure(replica: &Replica, command: &Command, size: usize, estimate: Demand) -> Demand {
+    let Some(records_len) = replica.engine().measure_write(command, replica.read_time().now_ms) else {
+        return estimate;
+    };
+    let bytes = size as u64 + records_len;
+    Demand { disk: bytes, memory: bytes, worst_case: 0, ..estimate }
+}
+
+/// Checks a write against the size limits and the replica's clock. The error is the reply.
+fn check_write(replica: &Replica, command: &Command, size: usize, sets_expiry: bool) -> Result<(), String> {
     let max = replica.max_batch_len();
     if size > max {
         return Err(format!("ERR the command takes {size} bytes in the log; at most {max} are allowed"));
     }
     // Reject it here: it would fail on every replica, after replicating a header of several megabytes.
     command.check_keys().map_err(|error| format!("ERR {error}"))?;
-    admit(replica, command, sets_expiry)
+    check_clock(replica, sets_expiry)
 }

@@ -19,6 +19,7 @@ use bytes::BytesMut;
 use groups::{Backlog, GroupAnswer, SentGroup};
 use parking_lot::Mutex;
 use skink_engine::command::{Command, Footprint, Precondition};
+use skink_engine::env::memory::{self, Purpose};
 use skink_replication::batch::WriteError;
 use skink_replication::constants::sizes::MAX_CALL_LEN;
 use std::pin::Pin;
@@ -81,6 +82,10 @@ impl ScriptCalls {
                 format!("a request with scripts or very many keys must have at most {MAX_CALL_LEN} bytes; split it");
             Caller::of(auth).report_abort(server, call.body.first_script().as_ref(), &reason);
             return pipeline.error(format_args!("ERR {reason}"));
+        }
+        // The message to the leader is another copy.
+        if let Err(error) = memory::claim(Purpose::Request, encoded.len()) {
+            return pipeline.error(format_args!("ERR {error}"));
         }
         pipeline.add_script_call(encoded.len(), access);
         self.trailing_commands = if is_command { self.trailing_commands + 1 } else { 0 };

@@ -4,6 +4,7 @@ use crate::config::sizes::{INPUT_BUDGET, SMALL_INPUT};
 use crate::net::socket::Socket;
 use crate::resp::{Arguments, ProtocolError, RequestDecoder, RequestLimits};
 use bytes::BytesMut;
+use skink_engine::env::memory::{self, Purpose};
 use std::cell::Cell;
 use std::io;
 use std::pin::Pin;
@@ -17,7 +18,7 @@ pub(crate) const ENTRY_OVERHEAD: usize = 256;
 
 /// The error for a request that exceeds the budget.
 pub(crate) const OUT_OF_REQUEST_MEMORY: &str =
-    "ERR out of request memory: other clients hold large requests or transactions; try again later";
+    "ERR out of request memory: other requests, transactions or replies hold too much of it; try again later";
 
 /// The request memory of one IO thread's connections.
 #[derive(Default)]
@@ -89,6 +90,9 @@ impl Input {
         let total = self.budget.used.get() - self.charged + charge;
         // A sole user may exceed the budget, because the maximum value size can be larger than it.
         if charge > self.charged && total > INPUT_BUDGET && total > charge {
+            return false;
+        }
+        if memory::claim_growth(Purpose::Request, self.charged, charge).is_err() {
             return false;
         }
         self.budget.used.set(total);

@@ -1,6 +1,8 @@
 //! Operations: long-running requests that block their own connection but no other.
 
-use crate::config::timeouts::{SCRIPT_CHECK_INTERVAL, STALL_CHECK_INTERVAL, THROTTLE_TIMEOUT};
+use crate::config::timeouts::{
+    ADMISSION_CHECK_INTERVAL, SCRIPT_CHECK_INTERVAL, STALL_CHECK_INTERVAL, THROTTLE_TIMEOUT,
+};
 use crate::connection::ThreadContext;
 use crate::connection::admin::backup::Transfer;
 use crate::connection::admin::export::Snapshot;
@@ -17,6 +19,7 @@ use skink_engine::command::{Command, Precondition, Reply};
 use skink_engine::engine::PinnedCut;
 use skink_engine::error::Fault;
 use skink_engine::key::Space;
+use skink_replication::batch::admission::Basis;
 use skink_replication::batch::{Refusal, WriteError};
 use skink_replication::node::{ReadBatch, ReadSet, ReadView, ReadyReads};
 use skink_replication::runtime::Replica;
@@ -72,7 +75,7 @@ pub(crate) enum OperationResult {
     WatchedKeyAppeared(Command, Shape),
     /// The whole state is available, so this read can be submitted to the replicated log.
     Submit(Command, Shape),
-    /// A write has waited for a script, for the ordered time or for messages to be routed, and is checked again.
+    /// A write has waited for a script, the ordered time, the routing of messages or admission, and is checked again.
     Retry(Command, Shape),
     /// A heavy write has waited for its permit, and is checked again.
     Admitted(Command, Shape, Permit),
@@ -159,6 +162,32 @@ pub(crate) fn await_routing(context: &Rc<ThreadContext>, command: Command, shape
     Box::pin(async move {
         broker.routed().await;
         OperationResult::Retry(command, shape)
+    })
+}
+
+/// Holds back a write until the writes in flight leave it enough disk space and memory.
+pub(crate) fn await_admission(
+    context: &Rc<ThreadContext>,
+    demand: skink_engine::command::Demand,
+    basis: Basis,
+    command: Command,
+    shape: Shape,
+) -> Operation {
+    let context = Rc::clone(context);
+    Box::pin(async move {
+        let replica = &context.server.replica;
+        let deadline = context.request_clock.now() + replica.request_timeout().unwrap_or(THROTTLE_TIMEOUT);
+        while context.request_clock.now() < deadline {
+            tokio::time::sleep(ADMISSION_CHECK_INTERVAL).await;
+            if replica.is_stalled() || !replica.admission().must_wait(demand, basis) {
+                return OperationResult::Retry(command, shape);
+            }
+        }
+        OperationResult::Refused(Refusal::Unavailable(
+            "earlier writes still hold the disk space or memory that this one needs; the request was not executed, try \
+             again later"
+                .into(),
+        ))
     })
 }
 

@@ -8,6 +8,7 @@ use crate::redis::Shape;
 use crate::resp::{ProtocolVersion, ReplyWriter};
 use bytes::BytesMut;
 use skink_engine::command::{Access, ClusterVersion, CommandError, Reply};
+use skink_engine::env::memory::{self, Purpose};
 use skink_engine::error::Fault;
 use skink_replication::batch::WriteError;
 use skink_replication::runtime::Replica;
@@ -18,6 +19,9 @@ use std::task::{Context, Poll, Waker};
 
 /// A buffer larger than this is freed when it is empty.
 const SMALL_OUTPUT: usize = 64 << 10;
+
+/// Replacing a reply of up to this many bytes by an error would save no memory.
+const SHORT_REPLY: usize = 256;
 
 /// The error that replaces a large read reply.
 const OUT_OF_REPLY_MEMORY: &str =
@@ -180,7 +184,7 @@ impl Output {
         if let Some(fault) = fault {
             self.writer().error(report_fault(replica, &fault));
         }
-        self.enforce_hard_limit(start, OUT_OF_REPLY_MEMORY);
+        self.enforce_hard_limit(start, Access::Read);
     }
 
     /// Writes the reply to a command that went through the replicated log.
@@ -213,21 +217,32 @@ impl Output {
             Err(error) if access == Access::Write => self.writer().error(write_error_text(&error)),
             Err(error) => self.writer().error(refusal_text(&error.for_read())),
         }
-        self.enforce_hard_limit(start, reply_lost(access));
+        self.enforce_hard_limit(start, access);
+    }
+
+    /// Returns whether there is memory for a message of `more` bytes.
+    pub(crate) fn can_hold(&self, more: usize) -> bool {
+        self.is_within_hard_limit(more) && memory::claim(Purpose::Request, more).is_ok()
     }
 
     /// Returns whether the output stays within the hard limit with `more` bytes.
-    pub(crate) fn can_hold(&self, more: usize) -> bool {
+    fn is_within_hard_limit(&self, more: usize) -> bool {
         let (len, others) = (self.len() + more, self.charged_to_others());
         len <= MAX_OUTPUT || others == 0 || others + len <= OUTPUT_HARD_LIMIT
     }
 
-    /// Replaces the reply at offset `start` with `error` if it exceeds the memory limit.
-    fn enforce_hard_limit(&mut self, start: usize, error: &str) {
-        if self.len() > start + MAX_OUTPUT && !self.can_hold(0) {
-            // Copy, so that the reply's memory is freed.
-            self.buffer = BytesMut::from(&self.buffer[..start]);
-            self.writer().error(error);
+    /// Replaces the reply at offset `start` with an error if it exceeds the memory limit.
+    fn enforce_hard_limit(&mut self, start: usize, access: Access) {
+        let len = self.len() - start;
+        if len <= SHORT_REPLY {
+            return;
+        }
+        let purpose = if access == Access::Write { Purpose::WriteReply } else { Purpose::Request };
+        if len > MAX_OUTPUT && !self.is_within_hard_limit(0)
+            || memory::claim_growth(purpose, start, self.len()).is_err()
+        {
+            self.discard(start);
+            self.writer().error(reply_lost(access));
         }
     }
 

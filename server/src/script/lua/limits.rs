@@ -5,12 +5,13 @@
 
 use super::Abort;
 use mlua::{Lua, VmState};
+use skink_engine::env::memory::{self, CLAIM_STEP, Purpose};
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// The bytes by which a script may grow the heap.
+/// The bytes by which a script may grow the heap, before they are scaled to the memory budget.
 pub(super) const MAX_MEMORY: usize = 256 << 20;
 /// The same at cluster version 6.
 pub(super) const V6_MAX_MEMORY: usize = 64 << 20;
@@ -88,6 +89,7 @@ impl Limits {
         // Luau does not collect when an allocation fails, and its incremental collector falls behind on long strings.
         if lua.used_memory() > self.collection_size.get() {
             lua.gc_collect()?;
+            memory::claim(Purpose::Request, CLAIM_STEP).map_err(|error| abort(lua, Abort(format!("ERR {error}"))))?;
             self.schedule_collection(lua);
         }
         Ok(())

@@ -10,6 +10,7 @@ use crate::util::hex;
 use bytes::{Bytes, BytesMut};
 use mlua::{Function, LuaString, Value};
 use skink_engine::command::{ClusterVersion, Form, Item, Sequence};
+use skink_engine::env::memory::MemoryBudget;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -230,10 +231,10 @@ fn aborts_cannot_be_caught() {
 fn memory_limit_follows_the_cluster_version() {
     with_vm(|vm| {
         let allocate = |mib| format!("return #('x'):rep(2^20):rep({mib}) / 2^20");
-        vm.set_cluster_version(ClusterVersion::V7);
+        vm.set_memory_limit(ClusterVersion::V7, MemoryBudget::UNLIMITED);
         expect(vm, &allocate(65), ":65");
         expect(vm, &allocate(257), "memory limit of 256 MiB");
-        vm.set_cluster_version(ClusterVersion::V6);
+        vm.set_memory_limit(ClusterVersion::V6, MemoryBudget::UNLIMITED);
         expect(vm, &allocate(65), "memory limit of 64 MiB");
     });
 }

@@ -2,6 +2,7 @@
 
 use super::handoff::{CutOffer, Handoff, sample_of_changes, samples as handoffs};
 use super::{PeerMessage, ScriptMessage, StateDigest, Transfer, UsersFingerprint, WalLatency};
+use crate::batch::admission::Resources;
 use crate::batch::round::{Owner, UserId};
 use crate::batch::{Refusal, WriteError};
 use crate::cluster::status::{Condition, ReplicaStatus, Role};
@@ -17,12 +18,22 @@ use crate::types::wire::WireVersion;
 use bytes::Bytes;
 use proptest::prelude::*;
 use skink_engine::command::{ClusterVersion, Settings};
+use skink_engine::engine::Headroom;
+use skink_engine::env::memory::MemoryBudget;
 use skink_engine::position::Instance;
 use std::sync::Arc;
 
 /// Returns at least one sample of every kind and nested variant. The Paxos tests cover the kinds of [`Message`].
 fn samples() -> Vec<PeerMessage> {
     let mut samples = samples_of_version_7();
+    samples.push(PeerMessage::Resources(Resources {
+        memory: MemoryBudget::new(1 << 30),
+        headroom: Headroom { writes: 1000, deletes: 2000 },
+        executed: Instance::new(70_000).unwrap(),
+        capacity: 3000,
+        admitted: 400,
+        refused: 5000,
+    }));
     samples.push(run_by(Some(Owner { user: UserId(*b"0123456789abcdef"), is_admin: true })));
     samples.push(PeerMessage::Clock { system_ms: 1 << 40, agreed_ms: Some(300) });
     let [best, worst] = [1500, 2000].map(std::time::Duration::from_millis);

@@ -1,0 +1,42 @@
+//! The trees in which this process has written a long node. A short command may rewrite or copy such a node, and a head
+//! tells only the average length of the elements. This is a hint for admission, and is not replicated.
+
+use crate::command::{Effect, NodeId, TreeId};
+use crate::key::Space;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+
+/// The bytes from which a node is long. The map therefore takes less than a thousandth of what the trees have held.
+const LONG_NODE: usize = 64 << 10;
+
+/// The bytes of each tree's longest node.
+#[derive(Default)]
+pub(super) struct LongNodes(Mutex<BTreeMap<TreeId, u32>>);
+
+impl LongNodes {
+    /// Takes note of an effect that is being applied.
+    #[inline]
+    pub(super) fn record(&self, effect: &Effect) {
+        match effect {
+            Effect::Put { key, value, .. } if value.len() >= LONG_NODE => {
+                if let Some(node) = NodeId::of(key.as_key()) {
+                    let mut trees = self.0.lock();
+                    let longest = trees.entry(node.tree()).or_default();
+                    *longest = (value.len() as u32).max(*longest);
+                }
+            }
+            Effect::Delete { key } if key.space == Space::ANCHORS => {
+                if let Some(anchor) = NodeId::of(key.as_key()) {
+                    self.0.lock().remove(&anchor.tree());
+                }
+            }
+            Effect::Flush => self.0.lock().clear(),
+            Effect::Put { .. } | Effect::Delete { .. } => {}
+        }
+    }
+
+    /// Returns the bytes of the longest node that a tree has had, or 0 if none was long.
+    pub(super) fn longest(&self, tree: TreeId) -> u64 {
+        self.0.lock().get(&tree).copied().unwrap_or(0).into()
+    }
+}

@@ -1,0 +1,80 @@
+//! The estimate by which a write is admitted covers what it writes.
+
+use crate::redis::{Request, parse};
+use bytes::Bytes;
+use skink_engine::command::{Command, Context, Growth, Transaction};
+use skink_engine::engine::{Engine, EngineOptions};
+use skink_engine::env::sim::environment;
+use skink_engine::position::Instance;
+
+const MAX_VALUE_LEN: usize = 1 << 20;
+
+/// Each line is a command, or a transaction of those between semicolons. `LONG` is 200,000 bytes, and the words after
+/// `*` are repeated with `#` from 1 to 3,000.
+const WRITES: &str = "
+    SET string LONG
+    APPEND string x
+    EXPIRE string 100
+    MSET * key# #
+    DEL * key#
+    SETBIT bits 4000000 1; BITOP NOT inverse bits; COPY inverse copy; RENAME string moved; COPY moved again
+    SADD odd * #1
+    SADD even * #2
+    SUNIONSTORE union odd even
+    ZUNIONSTORE scored 2 odd even
+    SADD new * #; ZUNIONSTORE twice 1 new; COPY twice thrice
+    SREM union * #1
+    SPOP even 500
+    ZADD ranks * # #
+    ZADD ranks 5 LONGa 5 LONGb 5 LONGc
+    ZADD ranks 5 w
+    ZRANGESTORE range ranks 0 -1
+    ZREMRANGEBYSCORE ranks 100 1000
+    RPUSH list * #
+    RPUSH list LONG
+    RPUSH list short
+    RPOP list
+    LMOVE list other RIGHT LEFT
+    SORT list STORE sorted
+    LTRIM sorted 0 5
+    HSET hash field LONG
+    EXPIRE hash 100
+    HSET hash * # #
+    COPY hash hash2
+    FLUSHDB";
+
+fn command(line: &str) -> Command {
+    let (start, repeated) = line.split_once('*').unwrap_or((line, ""));
+    let repeats = (1..=3000).map(|number| repeated.replace('#', &number.to_string()));
+    let text = start.replace("LONG", &"v".repeat(200_000)) + &repeats.collect::<String>();
+    match parse(text.split_whitespace().map(|word| Bytes::from(word.to_string())).collect()) {
+        Ok(Request::Execute { command, .. }) => command,
+        _ => panic!("{line} is not a command on keys"),
+    }
+}
+
+#[test]
+fn estimate_covers_the_written_bytes() {
+    let options =
+        EngineOptions { segments: 4, log_file_len: 2 << 20, max_value_len: MAX_VALUE_LEN as u32, ..Default::default() };
+    let (engine, _) = Engine::open(environment(1, 16 << 20).0, "/data".as_ref(), options).unwrap();
+    let mut too_low = Vec::new();
+    for (line, number) in WRITES.trim().lines().zip(1..) {
+        let mut commands: Vec<Command> = line.split(';').map(command).collect();
+        let write = match commands.len() {
+            1 => commands.remove(0),
+            _ => Transaction { preconditions: Vec::new(), commands, all_or_nothing: true, guard: None, drafted: None }
+                .into(),
+        };
+        let demand =
+            write.demand(write.size(), MAX_VALUE_LEN, &|key| (engine.size_of(key), Growth::default()), &mut |_, _| ());
+        let written = write.encoded_len() as u64 + engine.measure_write(&write, 0).unwrap();
+        if demand.disk + demand.worst_case < written {
+            too_low.push(format!("{line} writes {written} bytes: {demand:?}"));
+        }
+        let context =
+            Context { revision: Instance::new(number).unwrap().revision(0), now_ms: 0, max_value_len: MAX_VALUE_LEN };
+        assert!(!engine.execute(&write, context).unwrap().is_failure(), "{line}");
+    }
+    assert!(too_low.is_empty(), "{too_low:#?}");
+}

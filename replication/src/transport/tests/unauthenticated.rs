@@ -237,7 +237,7 @@ fn dialer_rejects_invalid_answers() {
     let answers: [(&[u8], &str); 4] = [
         (b"", "did not answer in time"),
         (b"\x07garbage", "does not speak the replication protocol"),
-        (b"\x01\x09\0\x08\0\x05\x05", "supports versions 8 to 9"),
+        (b"\x01\x63\0\x62\0\x05\x05", "supports versions 98 to 99"),
         (b"\x01\x09\0\x01\0\x05", "does not speak the replication protocol"),
     ];
     for (answer, text) in answers {

@@ -91,11 +91,12 @@ fn lead_and_recover(cluster: &mut Cluster, replica: usize, progress: &Progress) 
     cluster.kill9(replica);
     let (log_len, survivors) = (cluster.server(replica).log().len(), others(replica));
     progress.wait_for(&survivors, SCRIPTS);
-    // Donors judge a lag by the work charged. This is charged the maximum, and fails at once.
-    let costly = ["MULTI", "SET key value", "SRANDMEMBER large:set -100000000", "EXEC"];
+    // Donors offer a hand-off if the missed batches name 16,384 keys.
+    let absent: String = (0..200).map(|number| format!(" absent{number}")).collect();
     let mut wire = cluster.wire(survivors[0]);
-    let [.., reply] = costly.map(|command| wire.say(command));
-    assert!(reply.contains("units of work"), "{reply}");
+    for _ in 0..90 {
+        assert_eq!(wire.say(&format!("DEL{absent}")), ":0\\r\\n");
+    }
     fill_more(cluster.server(survivors[0]));
     cluster.restart(replica);
     progress.wait_for(&REPLICAS, SCRIPTS);

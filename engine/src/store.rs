@@ -61,6 +61,8 @@ pub(crate) struct Store {
     layout: Layout,
     pins: Pins,
     long_nodes: LongNodes,
+    /// Held, before any segment is locked, by a write that executes although memory is short.
+    large_write: Mutex<()>,
     changes: Arc<ChangeFeed>,
     outbox: Mutex<Outbox>,
     /// Expired keys that commands have looked for, while subscribers wait for `expired` events.
@@ -95,6 +97,7 @@ impl Store {
             layout: Layout::new(next_generation),
             pins: Pins::default(),
             long_nodes: LongNodes::default(),
+            large_write: Mutex::default(),
             changes: Arc::default(),
             outbox: Mutex::default(),
             expired_reads: Mutex::default(),

@@ -102,8 +102,8 @@ impl ThreadContext {
         }
     }
 
-    /// Counts a refusal as this server's failure, unless the write was only too large for a disk with space. A worker may
-    /// drop the job that it could not record, so such failures make unconfirmed jobs return.
+    /// Counts a refusal as this server's failure, unless the write was only too large for a disk with space. A worker
+    /// may drop the job that it could not record, so such failures make unconfirmed jobs return.
     fn count_if_disk_full(&self, refusal: &Refusal) {
         if matches!(refusal, Refusal::DiskFull(_)) && self.server.replica.admission().is_nearly_full() {
             self.counters.refused.add(1);

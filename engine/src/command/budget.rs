@@ -1,15 +1,15 @@
 //! The limits of one command or transaction. They are counts, not times, so every replica refuses the same commands.
 //! Exceeding one cancels the whole transaction.
 //!
-//! A unit of any limit also takes at most a few bytes of memory. An evaluation that no other replica repeats therefore
-//! [claims](memory::claim) memory as it spends.
+//! A unit of any limit also takes at most a few bytes of memory. An evaluation that may fail at this replica alone
+//! therefore [claims](memory::claim) memory as it spends.
 
 use super::sizes::BACKLOG_FACTOR;
 use super::{
     CommandError, MAX_EFFECTS, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, MAX_RANGE_LIMIT, MAX_REPLY_LEN, MAX_WORK,
     MAX_WRITTEN_LEN,
 };
-use crate::env::memory::{self, CLAIM_STEP, Purpose};
+use crate::env::memory::{self, CLAIM_STEP, OutOfMemory, Purpose};
 
 /// A resource of which a command or transaction may use only so much.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -87,16 +87,25 @@ pub(super) struct Budget {
     spent: [u64; Limit::ALL.len()],
     /// The units for which memory has been claimed, or `None` if the evaluation must not depend on local memory.
     claimed: Option<u64>,
+    /// The claim that has failed, if any.
+    pub(super) out_of_memory: Option<OutOfMemory>,
     /// The number of tree ids given out.
     pub(super) trees: u32,
 }
 
 impl Budget {
     pub(super) fn new(max_value_len: usize) -> Budget {
-        Budget { max_value_len, allowance: Allowance::Standard, spent: Default::default(), claimed: None, trees: 0 }
+        Budget {
+            max_value_len,
+            allowance: Allowance::Standard,
+            spent: Default::default(),
+            claimed: None,
+            out_of_memory: None,
+            trees: 0,
+        }
     }
 
-    /// Returns a budget that also fails if this replica is short of memory. An ordered write must not have one (E2).
+    /// Returns a budget that also fails if this replica is short of memory.
     pub(super) fn local(max_value_len: usize) -> Budget {
         Budget { claimed: Some(0), ..Budget::new(max_value_len) }
     }
@@ -138,7 +147,10 @@ impl Budget {
             if spent >= *claimed + CLAIM_STEP as u64 {
                 // Work that is paid in advance mostly takes time. No single allocation is much longer than a value.
                 let len = ((spent - *claimed) as usize).min(CLAIM_STEP + self.max_value_len);
-                memory::claim(Purpose::Request, len).map_err(CommandError::OutOfMemory)?;
+                if let Err(error) = memory::claim(Purpose::Request, len) {
+                    self.out_of_memory = Some(error);
+                    return Err(CommandError::OutOfMemory(error));
+                }
                 *claimed = spent;
             }
         }

@@ -18,6 +18,12 @@ const PATH_NODES: u64 = 4;
 const ELEMENT_OVERHEAD: u64 = 4;
 /// The same in the sorted set that a command computes from it, and in a consumer group's pending list.
 const INDEXED_OVERHEAD: u64 = 96;
+/// The bytes of the hash or score that orders a field or member.
+const SORT_KEY_LEN: u64 = 8;
+/// About the most stream entries that one command can make pending within its limit on work.
+const MAX_PENDING_ENTRIES: u64 = 1 << 18;
+/// The fewest bytes that a stream entry takes.
+const MIN_STREAM_ENTRY: u64 = 16;
 /// A node's tombstone is at most one part in this many of the node.
 const TOMBSTONE_PART: u64 = 6;
 /// Replacing a string by one of up to this many bytes is not reported as growth. Such writes do not add up.
@@ -30,8 +36,8 @@ pub struct Demand {
     pub disk: u64,
     /// Memory, for the command, its evaluation and its reply.
     pub memory: u64,
-    /// What it may take beyond that, of either. This does not add up over the writes in flight, because each element
-    /// can be removed only once. It is `u64::MAX` if there is no bound.
+    /// What it may take of either in a rare case, such as a trim that removes most of a collection. It is `u64::MAX` if
+    /// there is no bound.
     pub worst_case: u64,
     /// Whether it cannot grow the state, and so may use the disk's reserve.
     pub only_deletes: bool,
@@ -44,20 +50,26 @@ pub struct Growth {
     pub added: u64,
     /// The longest value or element that one of them writes.
     pub longest: u64,
+    /// Whether one of them has the disk space to remove any elements. Each element can be removed only once.
+    pub covers_removals: bool,
 }
 
 impl Growth {
     fn adds(len: u64) -> Growth {
-        Growth { added: len, longest: len }
+        Growth { added: len, longest: len, ..Growth::default() }
     }
 
     fn replaces(len: u64) -> Growth {
-        Growth { added: 0, longest: len }
+        Growth { longest: len, ..Growth::default() }
     }
 
     /// Returns the growth by these writes and `other`, in any order.
     pub fn and(self, other: Growth) -> Growth {
-        Growth { added: self.added + other.added, longest: self.longest.max(other.longest) }
+        Growth {
+            added: self.added + other.added,
+            longest: self.longest.max(other.longest),
+            covers_removals: self.covers_removals || other.covers_removals,
+        }
     }
 }
 
@@ -67,14 +79,25 @@ pub(super) enum WorstCase {
     None,
     /// It deletes any number of a collection's nodes.
     DeletesNodes,
-    /// It writes as much as the whole collection.
-    RewritesNodes,
+    /// It removes up to this many elements from anywhere, and rewrites their leaves.
+    RewritesNodes(u64),
+    /// It makes up to `entries` stream entries pending. Each repeats its consumer's name, of `name_len` bytes.
+    AddsPending {
+        entries: u32,
+        name_len: u32,
+    },
     /// It deletes any number of keys.
     DeletesKeys,
     /// It writes all stored scripts again.
     RewritesScripts,
     /// It multiplies other keys' values.
     Unbounded,
+}
+
+impl WorstCase {
+    pub(super) fn adds_pending(entries: u64, consumer: &[u8]) -> WorstCase {
+        WorstCase::AddsPending { entries: entries.min(MAX_PENDING_ENTRIES) as u32, name_len: consumer.len() as u32 }
+    }
 }
 
 /// A value as a command will find it. Lengths are in bytes.
@@ -87,6 +110,7 @@ struct Value {
     longest_record: u64,
     elements: u64,
     unseen_len: u64,
+    growth: Growth,
 }
 
 impl Value {
@@ -102,6 +126,7 @@ impl Value {
             longest_record: head.max(average).max(size.longest_node).min(len),
             elements: size.elements,
             unseen_len: size.unseen_len,
+            growth,
         }
     }
 
@@ -121,6 +146,8 @@ struct Estimator<'a, 'c> {
     /// The bytes of the records that the command carries or computes, and of the nodes that it rewrites on the way.
     written: u64,
     rewritten_nodes: u64,
+    /// Further disk space, which is rarely used.
+    margin: u64,
     reply: u64,
     /// The most that one part holds while it is evaluated.
     scratch: u64,
@@ -156,6 +183,7 @@ impl Command {
             earlier: self.is_transaction().then(HashMap::new),
             written: 0,
             rewritten_nodes: 0,
+            margin: 0,
             reply: 0,
             scratch: 0,
             worst_case: 0,
@@ -173,7 +201,7 @@ impl<'c> Estimator<'_, 'c> {
         // One long element must not make the writes to its collection wait for memory. They execute one at a time.
         let nodes = self.rewritten_nodes.saturating_sub(2 * self.max_value_len);
         Demand {
-            disk: size + self.written + self.rewritten_nodes,
+            disk: size + self.written + self.rewritten_nodes + self.margin,
             memory: size + evaluation + nodes,
             worst_case: self.worst_case,
             only_deletes: command.only_deletes(),
@@ -187,12 +215,12 @@ impl<'c> Estimator<'_, 'c> {
     }
 
     fn grow(&mut self, key: Key<'c>, growth: Growth) {
-        if growth.added == 0 && growth.longest <= SHORT_STRING {
+        if growth.added == 0 && growth.longest <= SHORT_STRING && !growth.covers_removals {
             return;
         }
         // No command writes more, and a chain of unions must not overflow.
         let max = 4 * MAX_WRITTEN_LEN as u64;
-        let growth = Growth { added: growth.added.min(max), longest: growth.longest.min(max) };
+        let growth = Growth { added: growth.added.min(max), longest: growth.longest.min(max), ..growth };
         (self.report)(key, growth);
         if let Some(earlier) = &mut self.earlier {
             let total = earlier.entry(key).or_default();
@@ -216,6 +244,10 @@ impl<'c> Estimator<'_, 'c> {
             }
             _ => None,
         };
+        // A script or another replica's client may enlarge the source before the copy is ordered.
+        if destination.is_some() && description.usage.access() == Access::Read {
+            self.margin += self.max_value_len;
+        }
         match (&part.action, description.keys) {
             (_, Keys::Entries(entries)) => {
                 for (key, (_, value)) in sources.into_iter().zip(entries) {
@@ -237,7 +269,9 @@ impl<'c> Estimator<'_, 'c> {
             WorstCase::RewritesScripts if self.value(Key::new(Space::SCRIPTS, INDEX_NAME)).len == 0 => 0,
             WorstCase::RewritesScripts => 2 * MAX_CLASS_LEN as u64,
             WorstCase::Unbounded => u64::MAX,
-            WorstCase::None | WorstCase::DeletesNodes | WorstCase::RewritesNodes => 0,
+            WorstCase::None | WorstCase::DeletesNodes | WorstCase::RewritesNodes(_) | WorstCase::AddsPending { .. } => {
+                0
+            }
         });
     }
 
@@ -266,7 +300,9 @@ impl<'c> Estimator<'_, 'c> {
         self.written += carried + padded.map_or(0, |padded| rewritten.max(padded));
         match (destination, sources, padded) {
             (Some(destination), ..) => self.grow(destination, Growth::replaces(moved)),
-            (None, [key], Some(padded)) => self.grow(*key, Growth { added: carried, longest: padded }),
+            (None, [key], Some(padded)) => {
+                self.grow(*key, Growth { added: carried, longest: padded, ..Growth::default() })
+            }
             (None, [key], None) => self.grow(*key, Growth::replaces(carried)),
             (None, ..) => {}
         }
@@ -282,7 +318,8 @@ impl<'c> Estimator<'_, 'c> {
         entries: u64,
     ) {
         let Description { cost, usage, .. } = *description;
-        let carried = carried * entries * 3 / 2;
+        let sort_keys = if cost.is_scattered { cost.elements.min(carried) * SORT_KEY_LEN } else { 0 };
+        let carried = (carried + sort_keys) * entries * 3 / 2;
         let (mut passed, mut copied) = (0, 0);
         for key in sources {
             let value = self.value(*key);
@@ -294,10 +331,11 @@ impl<'c> Estimator<'_, 'c> {
             }
             copied = copied.max(len);
             self.add_change(description, value, entries);
+            self.add_worst_case(cost.worst_case, *key, value, entries);
             if usage.may_grow() {
-                self.written += carried + if cost.returns_values { count * INDEXED_OVERHEAD } else { 0 };
+                self.written += carried;
                 let elements = if cost.is_scattered { cost.elements.max(1) } else { 1 };
-                self.grow(*key, Growth { added: carried, longest: carried / elements });
+                self.grow(*key, Growth { added: carried, longest: carried / elements, ..Growth::default() });
             }
         }
         self.reply += if cost.returns_values { passed } else { 0 };
@@ -331,10 +369,29 @@ impl<'c> Estimator<'_, 'c> {
         if description.usage == Usage::Take {
             self.written += cost.elements.saturating_mul(NODE_LEN).min(value.len) / TOMBSTONE_PART;
         }
-        self.worst_case = self.worst_case.saturating_add(match cost.worst_case {
+    }
+
+    /// Adds what a change to a collection writes at worst.
+    fn add_worst_case(&mut self, worst_case: WorstCase, key: Key<'c>, value: Value, entries: u64) {
+        let removal = match worst_case {
             WorstCase::DeletesNodes => (value.len / TOMBSTONE_PART).min(MAX_EFFECTS as u64 * INDEXED_OVERHEAD),
-            WorstCase::RewritesNodes => value.len,
-            WorstCase::None | WorstCase::DeletesKeys | WorstCase::RewritesScripts | WorstCase::Unbounded => 0,
-        });
+            // The entries of a sorted set's range are adjacent in one of its two orders.
+            WorstCase::RewritesNodes(count) => value.elements_len(count).min(value.len / entries),
+            WorstCase::AddsPending { entries, name_len } => {
+                let in_flight = (value.growth.added + value.growth.longest) / MIN_STREAM_ENTRY;
+                let longest = u64::from(name_len) * 3 / 2 + INDEXED_OVERHEAD;
+                let added = u64::from(entries).min(value.elements + in_flight) * longest;
+                self.rewritten_nodes += added;
+                return self.grow(key, Growth { added, longest, ..Growth::default() });
+            }
+            WorstCase::None | WorstCase::DeletesKeys | WorstCase::RewritesScripts | WorstCase::Unbounded => return,
+        };
+        if value.growth.covers_removals {
+            self.worst_case = self.worst_case.max(removal);
+        } else {
+            self.worst_case = self.worst_case.saturating_add(removal);
+            self.margin += removal;
+            self.grow(key, Growth { covers_removals: true, ..Growth::default() });
+        }
     }
 }

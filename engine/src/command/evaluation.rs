@@ -87,9 +87,16 @@ pub fn evaluate(command: &Command, view: &dyn View, context: Context) -> Result<
     evaluate_within(command, view, context, &mut Budget::new(context.max_value_len), None)
 }
 
-/// Like [`evaluate`], outside the log. The command fails if this replica is short of memory.
-pub(crate) fn evaluate_locally(command: &Command, view: &dyn View, context: Context) -> Result<Outcome, Fault> {
-    evaluate_within(command, view, context, &mut Budget::local(context.max_value_len), None)
+/// Like [`evaluate_with_work`], but if this replica is short of memory, the command has no effect and fails with
+/// [`CommandError::OutOfMemory`]. An ordered write must then be evaluated again (E2).
+#[inline]
+pub(crate) fn evaluate_locally(command: &Command, view: &dyn View, context: Context) -> Result<(Outcome, u64), Fault> {
+    let mut budget = Budget::local(context.max_value_len);
+    let outcome = evaluate_within(command, view, context, &mut budget, None)?;
+    if let Some(error) = budget.out_of_memory {
+        return Ok((Outcome::without_effect(Reply::Failed(CommandError::OutOfMemory(error))), 0));
+    }
+    Ok((outcome, budget.spent(Limit::Work).min(super::MAX_WORK)))
 }
 
 /// Like [`evaluate`], but also returns the units of [work](Limit::Work) done.

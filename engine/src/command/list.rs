@@ -153,7 +153,10 @@ impl ListOperation {
             Self::Push { .. } | Self::Set { .. } => (V6, Usage::Write, Cost::SMALL),
             Self::Pop { count, .. } => (V6, Usage::Take, Cost::returns(count.unwrap_or(1))),
             Self::Insert { .. } => (V6, Usage::Write, Cost::examines(u64::MAX)),
-            Self::Remove { .. } => (V6, Usage::Delete, Cost::examines(u64::MAX).at_worst(WorstCase::RewritesNodes)),
+            Self::Remove { count, .. } => {
+                let most = if *count == 0 { u64::MAX } else { count.unsigned_abs() };
+                (V6, Usage::Delete, Cost::examines(u64::MAX).at_worst(WorstCase::RewritesNodes(most)))
+            }
             // An element can be trimmed only once, so pushing it has paid for that.
             Self::Trim(_) => (V6, Usage::Delete, Cost::SMALL.at_worst(WorstCase::DeletesNodes)),
             Self::Get { .. } => (V6, Usage::Read, Cost::returns(1)),

@@ -43,7 +43,7 @@ pub(crate) fn read_local(
     max_value_len: usize,
 ) -> Result<Option<Reply>, Fault> {
     let watched = ObservedView { view, time, has_doubt: Cell::new(false) };
-    let outcome =
+    let (outcome, _) =
         evaluate_locally(command, &watched, Context { revision: Revision::ZERO, now_ms: time.now_ms, max_value_len })?;
     assert!(outcome.effects.is_empty(), "a local read must not write");
     Ok((!watched.has_doubt.get()).then_some(outcome.reply))

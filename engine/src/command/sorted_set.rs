@@ -279,7 +279,7 @@ impl SortedSetOperation {
             Self::Increment { .. } => (V6, Usage::Update, Cost::SMALL),
             Self::Remove(members) => (V6, Usage::Delete, Cost::changes(members.len() as u64)),
             // A member can be removed only once, so adding it has paid for that.
-            Self::RemoveRange(_) => (V6, Usage::Delete, Cost::SMALL.at_worst(WorstCase::RewritesNodes)),
+            Self::RemoveRange(_) => (V6, Usage::Delete, Cost::SMALL.at_worst(WorstCase::RewritesNodes(u64::MAX))),
             Self::Pop { count, .. } => {
                 (V6, Usage::Take, Cost { is_scattered: true, ..Cost::returns(count.unwrap_or(1)) })
             }

@@ -202,7 +202,8 @@ impl StreamCommand {
             Self::Read { keys, count, reader, .. } => {
                 // A consumer is usually near the end, so the length of the stream must not throttle it.
                 let (usage, most) = if reader.is_some() { (Usage::Update, 1024) } else { (Usage::Read, u64::MAX) };
-                let worst_case = if *count > most { WorstCase::RewritesNodes } else { WorstCase::None };
+                let worst_case =
+                    reader.as_ref().map_or(WorstCase::None, |it| WorstCase::adds_pending(*count, &it.consumer));
                 (Keys::Listed(keys), (V6, usage, Cost::returns(most.min(*count)).at_worst(worst_case)))
             }
             Self::MissingConsumers { keys, .. } => (Keys::Listed(keys), (V7, Usage::Read, Cost::SMALL)),
@@ -291,15 +292,18 @@ impl GroupOperation {
         match self {
             Self::SetId(_) | Self::CreateConsumer(_) => (V6, Usage::Write, Cost::SMALL),
             Self::Destroy | Self::DeleteConsumer(_) => {
-                (V6, Usage::Delete, Cost::examines(u64::MAX).at_worst(WorstCase::RewritesNodes))
+                (V6, Usage::Delete, Cost::examines(u64::MAX).at_worst(WorstCase::RewritesNodes(u64::MAX)))
             }
             Self::Acknowledge(ids) => (V6, Usage::Delete, Cost::changes(ids.as_ref().map_or(0, Vec::len) as u64)),
             Self::Claim(claim) => {
                 let count = claim.as_ref().map_or(0, |(_, ids, _)| ids.len() as u64);
-                (V6, Usage::Update, Cost { returns_values: true, ..Cost::changes(count) })
+                let worst_case =
+                    claim.as_ref().map_or(WorstCase::None, |(it, ..)| WorstCase::adds_pending(count, &it.consumer));
+                (V6, Usage::Update, Cost { returns_values: true, worst_case, ..Cost::changes(count) })
             }
-            Self::AutoClaim { count, .. } => {
-                (V6, Usage::Update, Cost { returns_values: true, ..Cost::changes(*count) })
+            Self::AutoClaim { count, claim, .. } => {
+                let worst_case = WorstCase::adds_pending(*count, &claim.consumer);
+                (V6, Usage::Update, Cost { returns_values: true, worst_case, ..Cost::changes(*count) })
             }
             Self::PendingSummary | Self::Consumers => (V6, Usage::Read, Cost::examines(64)),
             Self::Pending { count, min_idle_ms: 0, .. } => (V6, Usage::Read, Cost::examines(*count)),

@@ -70,8 +70,8 @@ impl MemoryBudget {
         self.0.max(FIXED_MEMORY) / 16
     }
 
-    /// Returns the most bytes that a write which cannot be drafted may take.
-    pub fn max_measured_write(self) -> u64 {
+    /// Returns the most bytes that a write may take at worst, unless it is drafted.
+    pub fn max_undrafted_write(self) -> u64 {
         3 * self.max_estimated_write()
     }
 
@@ -112,24 +112,22 @@ pub struct OutOfMemory(MemoryBudget);
 /// What is known about the heap of this process.
 struct Heap {
     /// Kept open, so that a lack of descriptors cannot disable the budget.
-    statm: Option<File>,
+    status: Option<File>,
     /// The bytes at the last measurement, plus those claimed since.
     estimate: u64,
     next_trim: Instant,
 }
 
 static HEAP: LazyLock<Mutex<Heap>> = LazyLock::new(|| {
-    Mutex::new(Heap { statm: File::open("/proc/self/statm").ok(), estimate: 0, next_trim: Instant::now() })
+    Mutex::new(Heap { status: File::open("/proc/self/status").ok(), estimate: 0, next_trim: Instant::now() })
 });
 
 impl Heap {
     /// Returns the resident bytes that no file backs, if the kernel tells.
     fn resident(&self) -> Option<u64> {
-        let mut text = [0; 128];
-        let len = self.statm.as_ref()?.read_at(&mut text, 0).ok()?;
-        let mut pages = str::from_utf8(&text[..len]).ok()?.split(' ').skip(1).map(|field| field.parse::<u64>().ok());
-        let (resident, file_backed) = (pages.next()??, pages.next()??);
-        Some(resident.saturating_sub(file_backed) * rustix::param::page_size() as u64)
+        let mut text = [0; 8192];
+        let len = self.status.as_ref()?.read_at(&mut text, 0).ok()?;
+        bytes_in_field(&String::from_utf8_lossy(&text[..len]), "RssAnon:")
     }
 
     /// Measures the heap. If it has more than `tolerated` bytes, first returns its free parts to the kernel.
@@ -183,12 +181,15 @@ pub fn maintain() {
     HEAP.lock().measure(MemoryBudget::of_process().bytes() / 3);
 }
 
+/// Parses a line such as `MemTotal: 1024 kB` in a file of `/proc`.
+fn bytes_in_field(text: &str, label: &str) -> Option<u64> {
+    let kib = text.lines().find_map(|line| line.strip_prefix(label))?.trim().strip_suffix(" kB")?;
+    kib.parse::<u64>().ok()?.checked_mul(1024)
+}
+
 /// Returns the limit in bytes, or `u64::MAX` if it is unknown. `read` returns the contents of a file.
 pub(super) fn limit(read: impl Fn(&Path) -> Option<String>) -> u64 {
-    let machine = read(Path::new("/proc/meminfo")).and_then(|text| {
-        let kib = text.lines().find_map(|line| line.strip_prefix("MemTotal:"))?.trim().strip_suffix(" kB")?;
-        kib.parse::<u64>().ok()?.checked_mul(1024)
-    });
+    let machine = read(Path::new("/proc/meminfo")).and_then(|text| bytes_in_field(&text, "MemTotal:"));
     let mut limit = machine.unwrap_or(u64::MAX);
     for line in read(Path::new("/proc/self/cgroup")).unwrap_or_default().lines() {
         let (root, names, group): (_, &[&str], _) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {

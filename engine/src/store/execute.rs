@@ -53,8 +53,24 @@ impl Store {
             self.publish(outcome.messages.clone(), context.revision);
             return Ok(outcome.reply.clone());
         }
+        let result = self.evaluate_and_apply(command, context, evaluate_locally);
+        if matches!(result, Ok(Reply::Failed(CommandError::OutOfMemory(_)))) && !command.is_read_only() {
+            // An ordered write cannot be refused (E2), but it need not run beside other large ones.
+            let _turn = self.large_write.lock();
+            return self.evaluate_and_apply(command, context, evaluate_with_work);
+        }
+        result
+    }
+
+    #[inline]
+    fn evaluate_and_apply(
+        &self,
+        command: &Command,
+        context: Context,
+        evaluate: impl Fn(&Command, &dyn View, Context) -> Result<(Outcome, u64), Fault>,
+    ) -> Result<Reply, Fault> {
         if command.reaches_nodes() {
-            let outcome = with_nodes(self, command, |view| evaluate_with_work(command, view, context))?;
+            let outcome = with_nodes(self, command, |view| evaluate(command, view, context))?;
             let (Outcome { reply, effects, messages }, work) =
                 outcome.expect("E1: no conflicting command runs at the same time");
             self.commit(&effects, |_| context.revision, work)?;
@@ -62,7 +78,7 @@ impl Store {
             return Ok(reply);
         }
         let mut locked = self.lock_for(command)?;
-        let mut outcome = evaluate(command, &locked, context)?;
+        let (mut outcome, _) = evaluate(command, &locked, context)?;
         if context.revision.instance().get() < self.ahead.load(Ordering::Relaxed) && command.is_blind() {
             outcome.effects = without_older(outcome.effects, &locked, context.revision)?;
         }
@@ -107,7 +123,7 @@ impl Store {
     pub(crate) fn measure_write(&self, command: &Command, now_ms: u64) -> Option<u64> {
         let max_value_len = self.data.format.shape.max_value_len as usize;
         let context = Context { revision: Instance::MAX.revision(0), now_ms, max_value_len };
-        let outcome = with_nodes(self, command, |view| evaluate_locally(command, view, context)).ok()??;
+        let (outcome, _) = with_nodes(self, command, |view| evaluate_locally(command, view, context)).ok()??;
         let is_complete = !matches!(outcome.reply, Reply::Failed(CommandError::OutOfMemory(_)));
         is_complete.then(|| outcome.effects.iter().map(effect_len).sum())
     }

@@ -6,8 +6,10 @@ use crate::key::Space;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 
-/// The bytes from which a node is long. The map therefore takes less than a thousandth of what the trees have held.
-const LONG_NODE: usize = 64 << 10;
+/// The bytes from which a node is long: twice the length at which it splits.
+const LONG_NODE: usize = 2 << 10;
+/// Beyond this many trees, the oldest is forgotten until it gets another long node.
+const MAX_TREES: usize = 1 << 16;
 
 /// The bytes of each tree's longest node.
 #[derive(Default)]
@@ -21,6 +23,9 @@ impl LongNodes {
             Effect::Put { key, value, .. } if value.len() >= LONG_NODE => {
                 if let Some(node) = NodeId::of(key.as_key()) {
                     let mut trees = self.0.lock();
+                    if trees.len() >= MAX_TREES {
+                        trees.pop_first();
+                    }
                     let longest = trees.entry(node.tree()).or_default();
                     *longest = (value.len() as u32).max(*longest);
                 }

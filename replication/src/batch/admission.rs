@@ -6,8 +6,8 @@
 //! ```
 //!
 //! All replicas admit writes at the same time, and learn of each other's only from [reports](Resources). Each therefore
-//! keeps its estimated writes within a share of the headroom. Only the leader's drafts, one at a time, may use all of it.
-//! See `docs/decisions/0031-admission.md`.
+//! keeps its estimated writes within a share of the headroom. Only the leader's drafts, one at a time, may use all of
+//! it. See `docs/decisions/0031-admission.md`.
 
 mod members;
 #[cfg(test)]
@@ -100,10 +100,11 @@ struct State {
     memory_in_flight: u64,
     /// For each key that writes in flight grow, their number and their growth.
     growth: FxHashMap<KeyHash, (usize, Growth)>,
-    /// The disk space of the reservations that have ended since `own` was measured, and since `report` was.
+    /// The disk space of the reservations that have ended since `own` was measured.
     released_since_own: u64,
-    released_since_report: u64,
     report: Option<Resources>,
+    /// [`Engine::written_bytes`] before that report was measured.
+    written_at_report: u64,
     /// The disk space for the largest write that was recently refused, and when that is forgotten.
     refused: (u64, Duration),
     yielding_since: Option<Duration>,
@@ -132,7 +133,7 @@ impl Admission {
             memory_in_flight: 0,
             growth: FxHashMap::default(),
             released_since_own: 0,
-            released_since_report: 0,
+            written_at_report: 0,
             report: None,
             refused: (0, Duration::ZERO),
             yielding_since: None,
@@ -201,7 +202,7 @@ impl Admission {
         state.own.writes.min(state.outlook.settled.writes) < 4 * u64::from(self.engine.format().shape.max_value_len)
     }
 
-    /// Returns whether the tombstones of expired keys and of orphans leave the half of the reserve that compaction needs.
+    /// Returns whether sweeping and reaping may go on. Their tombstones leave half of the reserve to compaction.
     pub(crate) fn allows_cleanup(&self) -> bool {
         self.current(0).outlook.settled.deletes > self.engine.disk_space().disk_space_reserve() / 4
     }
@@ -219,11 +220,11 @@ impl Admission {
         let share = (available / (SHARES_PER_MEMBER * state.members.count() as u64)).max(self.small_write);
         let budget = state.smallest_memory;
         match basis {
-            Basis::Estimated if disk.saturating_add(worst_case) > share => return Err(Denial::Evaluate),
-            Basis::Estimated if memory.saturating_add(worst_case) > budget.max_estimated_write() => {
+            Basis::Estimated if disk.max(worst_case) > share => return Err(Denial::Evaluate),
+            Basis::Estimated if memory > budget.max_estimated_write() || worst_case > budget.max_undrafted_write() => {
                 return Err(Denial::Evaluate);
             }
-            Basis::Measured if memory > budget.max_measured_write() => {
+            Basis::Measured if memory > budget.max_undrafted_write() => {
                 return Err(Denial::Refused(exceeds_memory(memory, budget)));
             }
             Basis::Estimated | Basis::Measured => {}
@@ -384,7 +385,7 @@ impl Admission {
 
     /// Measures the disk for the next report. `capacity` returns [`Resources::capacity`], and may take long.
     pub(crate) fn prepare_report(&self, capacity: impl FnOnce() -> u64) {
-        let released = self.current(0).released_since_report;
+        let written = self.engine.written_bytes();
         let (executed, headroom) = (self.executed(), self.engine.disk_space().headroom());
         let report = Resources {
             memory: own_memory(&self.engine),
@@ -394,8 +395,8 @@ impl Admission {
             admitted: 0,
             refused: 0,
         };
-        let mut state = self.state.lock();
-        state.released_since_report -= released;
+        let mut state = self.current(0);
+        state.written_at_report = written;
         state.report = Some(report);
         self.is_report_due.store(true, Ordering::Release);
     }
@@ -406,9 +407,15 @@ impl Admission {
             return None;
         }
         let state = self.state.lock();
-        // A write stays in the report until its headroom reflects that write.
-        let admitted = state.disk_in_flight + state.released_since_report;
-        Some(Resources { admitted, refused: state.refused.0, ..state.report? })
+        let report = state.report?;
+        let written = self.engine.written_bytes().saturating_sub(state.written_at_report);
+        Some(Resources {
+            headroom: report.headroom.after(written),
+            executed: self.executed(),
+            admitted: state.disk_in_flight,
+            refused: state.refused.0,
+            ..report
+        })
     }
 
     /// Begins to pass on the lead, unless that has recently failed. Returns whether it is in progress.
@@ -449,7 +456,6 @@ impl Reservation {
         state.disk_in_flight -= self.disk;
         state.memory_in_flight -= self.memory;
         state.released_since_own += self.disk;
-        state.released_since_report += self.disk;
         for (key, released) in &self.growth {
             let Entry::Occupied(mut entry) = state.growth.entry(*key) else { unreachable!("the growth was added") };
             let (count, total) = entry.get_mut();
@@ -478,8 +484,8 @@ fn own_memory(engine: &Engine) -> MemoryBudget {
 
 fn exceeds_memory(bytes: u64, budget: MemoryBudget) -> Refusal {
     Refusal::Rejected(format!(
-        "out of memory: the write needs {} MiB, which is too much for a replica with {} MiB, so it had no effect; change \
-         less at a time, or give every replica more memory",
+        "out of memory: the write needs {} MiB, which is too much for a replica with {} MiB, so it had no effect; \
+         change less at a time, or give every replica more memory",
         bytes >> 20,
         budget.bytes() >> 20
     ))

@@ -9,7 +9,10 @@ use skink_tests::wire::pipeline;
 use skink_tests::{Cluster, Wire};
 
 /// Sets `ARGV[1]` keys to values of `ARGV[2]` bytes.
-const FILL: &str = "local value = ('v'):rep(ARGV[2]) for i = 1, tonumber(ARGV[1]) do redis.call('SET', 'key' .. i, value) end return 1";
+const FILL: &str = "
+    local value = ('v'):rep(ARGV[2])
+    for i = 1, tonumber(ARGV[1]) do redis.call('SET', 'key' .. i, value) end
+    return 1";
 
 /// Returns the start of a reply as text.
 fn start_of(reply: &[u8]) -> String {

@@ -24,7 +24,7 @@ pub struct Resources {
     pub memory: MemoryBudget,
     /// What may still be written to its disk.
     pub headroom: Headroom,
-    /// An instance that it had executed before it measured that.
+    /// The instance up to which that accounts for its execution.
     pub executed: Instance,
     /// Its free space plus the size of its data directory.
     pub capacity: u64,

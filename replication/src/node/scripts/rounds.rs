@@ -248,7 +248,10 @@ impl Rounds {
             self.runaways.deny_kills(&mut core.cx, links, suspect);
             is_interrupted = self.runaways.interruption(&core.cx, suspect, running.charged_since(core)).is_some();
         }
-        let is_overdue = matches!(&self.state, State::Running(running) if is_late(core, running.charged_since(core), running.write_ticks, max_run));
+        let is_overdue = match &self.state {
+            State::Running(running) => is_late(core, running.charged_since(core), running.write_ticks, max_run),
+            _ => false,
+        };
         self.state = match std::mem::take(&mut self.state) {
             State::Yielding { until } if core.cx.now >= until => State::Open,
             State::Holding { since } if is_late(core, since, 0, max_drain) => yield_after(core, since),

@@ -5,7 +5,7 @@
 //! | Write, or a read behind an unanswered write | The replicated log |
 //! | Read of keys | The local state: immediately if it is known to be current, otherwise after a read barrier |
 //! | Range read or count | An operation, once earlier requests are answered |
-//! | Anything that may exceed the limits of those paths, the disk space or the memory | A script call, from cluster version 7 |
+//! | Anything that may exceed their limits, the disk or the memory | A script call, from cluster version 7 |
 //!
 //! The path depends on the replica's state. A command that would overtake earlier requests on its path is deferred, and
 //! routed again once they are answered.

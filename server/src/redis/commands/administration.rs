@@ -36,8 +36,11 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
             Ok(ServerQuery::Info(reader.all()).into())
         })
         .in_categories(&["slow", "dangerous"]),
-    row(V0_2, "time", 1, ANY_TIME.and(Flags::FAST))
-        .runs(LOCAL.in_scripts(), "Returns the server's time.", |_| Ok(ServerQuery::Time.into())),
+    row(V0_2, "time", 1, ANY_TIME.and(Flags::FAST)).runs(
+        LOCAL.in_scripts(),
+        "Returns the server's time, or in a cluster the cluster time.",
+        |_| Ok(ServerQuery::Time.into()),
+    ),
     row(V0_2, "checkpoint", -1, ADMIN)
         .runs(AFTER_ALL, "Takes a checkpoint and waits until it is durable.", |_| Ok(AdminRequest::Checkpoint.into()))
         .with_subcommands(CHECKPOINT_SUBCOMMANDS),

@@ -9,8 +9,8 @@ use skink_engine::position::Instance;
 
 const MAX_VALUE_LEN: usize = 1 << 20;
 
-/// Each line is a command, or a transaction of those between semicolons. `LONG` is 200,000 bytes, and the words after
-/// `*` are repeated with `#` from 1 to 3,000.
+/// Each line is a command, or a transaction of those between semicolons. `LONG` is 200,000 bytes, `MEDIUM` is 30,000,
+/// and the words after `*` are repeated with `#` from 1 to 3,000.
 const WRITES: &str = "
     SET string LONG
     APPEND string x
@@ -41,12 +41,19 @@ const WRITES: &str = "
     EXPIRE hash 100
     HSET hash * # #
     COPY hash hash2
+    ZADD skewed 0 MEDIUM * # #
+    ZRANGESTORE first skewed 0 0
+    XADD stream 1 a b; XADD stream 2 a b; XADD stream 3 a b; XADD stream 4 a b; XADD stream 5 a b; XADD stream 6 a b
+    XGROUP CREATE stream group 0
+    XREADGROUP GROUP group MEDIUM STREAMS stream >
+    XAUTOCLAIM stream group LONG 0 0
     FLUSHDB";
 
 fn command(line: &str) -> Command {
     let (start, repeated) = line.split_once('*').unwrap_or((line, ""));
     let repeats = (1..=3000).map(|number| repeated.replace('#', &number.to_string()));
-    let text = start.replace("LONG", &"v".repeat(200_000)) + &repeats.collect::<String>();
+    let text = start.replace("LONG", &"v".repeat(200_000)).replace("MEDIUM", &"v".repeat(30_000))
+        + &repeats.collect::<String>();
     match parse(text.split_whitespace().map(|word| Bytes::from(word.to_string())).collect()) {
         Ok(Request::Execute { command, .. }) => command,
         _ => panic!("{line} is not a command on keys"),
@@ -69,7 +76,10 @@ fn estimate_covers_the_written_bytes() {
         let demand =
             write.demand(write.size(), MAX_VALUE_LEN, &|key| (engine.size_of(key), Growth::default()), &mut |_, _| ());
         let written = write.encoded_len() as u64 + engine.measure_write(&write, 0).unwrap();
-        if demand.disk + demand.worst_case < written {
+        // The margin for a source that grows meanwhile must not hide a low estimate.
+        let copies: usize = ["COPY", "STORE", "BITOP"].iter().map(|word| line.matches(word).count()).sum();
+        let disk = demand.disk.saturating_sub((copies * MAX_VALUE_LEN) as u64);
+        if disk.max(demand.worst_case) < written {
             too_low.push(format!("{line} writes {written} bytes: {demand:?}"));
         }
         let context =

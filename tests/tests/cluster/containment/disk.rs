@@ -4,6 +4,7 @@ use super::{assert_flush_restores_service, assert_starts, fill, retry, send_all,
 use rand::Rng;
 use skink_tests::cluster::{REPLICAS, others, wait_until};
 use skink_tests::small_disk::SmallDisk;
+use skink_tests::wire::request;
 use skink_tests::{Cluster, Watchdog};
 
 const OPTIONS: &[&str] = &["--segments", "32", "--log-file-mb", "8", "--max-value-mb", "2"];
@@ -34,6 +35,15 @@ fn request_that_does_not_fit_has_no_effect() {
     assert_starts(&transaction(wire, copies("long", 30)), "-DISKFULL ");
     wire.exchange(&format!("RPUSH names{}", " long".repeat(30)), ":30");
     wire.exchange("SORT names BY nosort GET * STORE values; DBSIZE", "-DISKFULL; :2");
+
+    // Each pending entry repeats its consumer's name.
+    send_all(wire, vec!["XADD stream * a b".to_string(); 1000]);
+    wire.exchange("XGROUP CREATE stream group 0", "+OK");
+    assert_starts(&wire.say(&format!("XREADGROUP GROUP group {} STREAMS stream >", "c".repeat(60_000))), "-DISKFULL ");
+    // The average length of the members hides the long one.
+    let short: String = (1..1000).map(|number| format!(" {number} {number}")).collect();
+    wire.exchange(&format!("ZADD skewed 0 {}{short}", "m".repeat(60_000)), ":1000");
+    assert_starts(&transaction(wire, (0..500).map(|number| format!("ZRANGESTORE {number} skewed 0 0"))), "-DISKFULL ");
 
     // A draft may use most of the disk, and deleting its keys makes space for the next.
     for _ in 0..2 {
@@ -135,4 +145,34 @@ fn leader_with_space_refuses_what_its_followers_cannot_store() {
     assert_starts(&replies[79], "-DISKFULL ");
     assert_flush_restores_service(&cluster, 2_000_000);
     cluster.finish();
+}
+
+#[test]
+#[ignore = "needs root to mount a file system"]
+fn leader_that_refuses_writes_does_not_stop_scripts() {
+    let _watchdog = Watchdog::minutes(5, "leader_that_refuses_writes_does_not_stop_scripts");
+    let (disks, mut cluster) = start([DISK_MB; 3]);
+    cluster.make_leader(3);
+    cluster.assert_states_equal();
+    // This leaves a part of the reserve, so that nothing blocks the leader.
+    disks[2].put("reserve", 3 << 20);
+    disks[2].put("ballast", usize::MAX);
+    disks[2].remove("reserve");
+    cluster.wait_for_info(3, "writes_refused_for_disk_space", |refuses| refuses == "1");
+    let attempt = || fill(&mut cluster.wire(1), 1, 1);
+    wait_until("another leader to run the script", || attempt() == ":1", attempt);
+}
+
+#[test]
+#[ignore = "needs root to mount a file system"]
+fn copies_of_a_value_that_a_script_is_writing_fill_no_disk() {
+    let _watchdog = Watchdog::minutes(5, "copies_of_a_value_that_a_script_is_writing_fill_no_disk");
+    let (_disks, cluster) = start([DISK_MB; 3]);
+    let (mut caller, mut wire) = (cluster.wire(cluster.leader()), cluster.wire(cluster.follower()));
+    caller.send(&request(&[b"EVAL", b"redis.call('SETRANGE', 'long', 2000000, 'x') for i = 1, 3e6 do end", b"0"]));
+    // If the copies miss the script's first 0.2 s, the test is weaker but still passes.
+    std::thread::sleep(std::time::Duration::from_millis(30));
+    send_all(&mut wire, copies("long", 60));
+    caller.reply();
+    assert_flush_restores_service(&cluster, 2_000_000);
 }

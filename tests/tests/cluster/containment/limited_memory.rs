@@ -28,12 +28,12 @@ fn pipeline_on_a_value_that_has_just_grown_kills_no_replica() {
         let (mut writer, mut reader) = (cluster.wire(leader), cluster.wire(replica));
         let followers = || REPLICAS.into_iter().filter(|it| *it != leader).map(|it| cluster.server(it));
         followers().for_each(|server| server.pause());
-        writer.send(&request(&[b"SET", key.as_bytes(), &vec![b'v'; 8 << 20]]));
-        std::thread::sleep(Duration::from_millis(100));
+        writer.exchange(&format!("SETRANGE {key} 8388607 x"), "");
+        std::thread::sleep(Duration::from_millis(30));
         reader.send(&pipeline(&[&format!("GETEX {key} PERSIST")]).repeat(100));
         std::thread::sleep(Duration::from_millis(20));
         followers().for_each(|server| server.resume());
-        assert_eq!(writer.words(), "+OK");
+        assert_eq!(writer.words(), ":8388608");
         for reply in (0..100).map(|_| start_of(&reader.reply())) {
             assert!(reply.starts_with('$') || reply.starts_with("-UNCERTAIN the write was executed"), "{reply}");
         }
@@ -85,6 +85,27 @@ fn reads_and_unread_replies_stay_within_the_budget() {
     drop(hoarders);
     let read = || start_of(&cluster.wire(1).call(&[b"GET", b"long"]));
     wait_until("memory for a long reply", || read().starts_with("$15000001"), read);
+    cluster.finish();
+}
+
+/// The transactions are admitted while the script runs, when their keys are still short.
+#[test]
+#[ignore = "needs root and a memory cgroup"]
+fn workers_execute_underestimated_writes_one_at_a_time() {
+    let _watchdog = Watchdog::minutes(5, "workers_execute_underestimated_writes_one_at_a_time");
+    let mut cluster = Cluster::start(&["--workers", "4", "--request-timeout-ms", "60000"]);
+    cluster.limit_memory([512; 3]);
+    let leader = cluster.leader();
+    let (mut caller, wire) = (cluster.wire(leader), &mut cluster.wire(leader));
+    let grow = "for i = 0, 3 do redis.call('SETRANGE', i, 16000000, 'x') end for i = 1, 1e6 do end return 1";
+    caller.send(&request(&[b"EVAL", grow.as_bytes(), b"0"]));
+    std::thread::sleep(Duration::from_millis(30));
+    let transactions = (0..4).flat_map(|key| {
+        let copies = (0..20).map(move |number| format!("COPY {key} {key}:{number}"));
+        ["MULTI".to_string()].into_iter().chain(copies).chain(["EXEC".to_string()])
+    });
+    send_all(wire, transactions);
+    assert_eq!(caller.words(), ":1");
     cluster.finish();
 }
 

@@ -197,13 +197,13 @@ fn solo_kills_and_penalties_belong_to_their_user() {
         wire
     };
     let sha = load_script(&mut cluster.wire(leader), "while true do end");
-    for (user, stranger, killer) in [("one", "two", "one"), ("two", "one", "admin")] {
+    for (user, other, killer) in [("one", "two", "one"), ("two", "one", "admin")] {
         let mut caller = login(others(leader)[0], user);
         caller.exchange(&format!("EVALSHA {sha} 0"), "");
-        let kill = || login(leader, stranger).say("SCRIPT KILL");
+        let kill = || login(leader, other).say("SCRIPT KILL");
         wait_until("the script to start", || !kill().starts_with("-NOTBUSY"), kill);
         for replica in REPLICAS {
-            login(replica, stranger).exchange("SCRIPT KILL", "-NOPERM the running script belongs to another user");
+            login(replica, other).exchange("SCRIPT KILL", "-NOPERM the running script belongs to another user");
         }
         // Longer than the short limit, which the other user may have earned.
         std::thread::sleep(Duration::from_secs(1));

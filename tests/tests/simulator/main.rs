@@ -340,7 +340,7 @@ fn fault_schedule_is_independent_of_other_streams() {
 
 /// The rules whose absence this simulator must detect. The others show rarely here, if at all, and are left to the
 /// consensus simulator.
-const SHOWN: [Rule; 19] = [
+const SHOWN: [Rule; 18] = [
     Rule::MarkGap,
     Rule::OneFrame,
     Rule::GapInSync,
@@ -352,7 +352,6 @@ const SHOWN: [Rule; 19] = [
     Rule::KeepPayloads,
     Rule::DurableBeforeSend,
     Rule::DeliverDurable,
-    Rule::DurableFalls,
     Rule::Barrier,
     Rule::ContinueInstances,
     Rule::PendingWriteIsLast,

@@ -354,7 +354,8 @@ impl<'c> Estimator<'_, 'c> {
                 self.grow(key, Growth::adds(copied.max(carried)));
             }
             Some(key) => {
-                self.written += copied;
+                // The new collection also has a head.
+                self.written += copied + NODE_LEN;
                 self.grow(key, Growth::replaces(copied));
             }
         }

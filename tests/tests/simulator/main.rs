@@ -248,10 +248,11 @@ fn jobs_return_after_an_upgrade_under_every_recovery_mode() {
     for mode in RecoveryMode::ALL {
         let mut plans = (1..=MAX_SEEDS)
             .map(|seed| Plan::of_seed(seed, Rules::default(), None))
-            .filter(|plan| plan.queues && plan.version < ClusterVersion::V7 && plan.members == 3)
+            .filter(|plan| plan.queues && plan.members == 3)
             .filter(|plan| (0..plan.members).all(|at| plan.recovery(at) == mode));
         let is_covered = plans.any(|plan| {
-            let jobs = run_or_panic(plan.seed, Rules::default(), None).jobs;
+            let plan = Plan { version: ClusterVersion::V6, ..plan };
+            let jobs = campaign::run_plan(plan).unwrap_or_else(|what| panic!("{what}\n{plan:?}")).jobs;
             println!("{mode:?}, seed {}: {jobs:?}", plan.seed);
             jobs.returned > 0
         });

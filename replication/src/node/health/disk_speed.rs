@@ -70,7 +70,7 @@ impl DiskSpeed {
     }
 
     /// Returns the members whose disks are much faster than that of `member`, if they form a quorum. Otherwise, writes
-    /// wait for a slow disk whoever leads.
+    /// wait for a slow disk under any leader.
     pub(super) fn faster_quorum(&self, core: &Core, member: ReplicaId) -> Option<Vec<ReplicaId>> {
         let slow = self.latency_of(core, member)?;
         let is_faster = |other: &ReplicaId| self.latency_of(core, *other).is_some_and(|it| is_much_slower(slow, it));

@@ -217,7 +217,7 @@ impl Node {
         let gate = self.gate();
         let Node { core, checkpoints, recovery, donor, throttle, .. } = self;
         self.takeover.tick(core, recovery, &self.health);
-        self.scripts.tick(core);
+        self.scripts.tick(&mut core.cx, &core.ordering);
         self.flow.tick(core, recovery, checkpoints, self.scripts.waiting());
         checkpoints.tick(core, gate);
         throttle.tick(&core.cx.options, core.cx.elapsed(), core.ordering.wal.end());
@@ -313,7 +313,7 @@ impl Node {
         recovery.session_ended(core, peer);
         recovery.session_opened(core, peer, session, incarnation);
         self.checkpoints.digests.send_last(&mut core.cx, peer);
-        self.scripts.connected(core, peer, session);
+        self.scripts.connected(&mut core.cx, peer, session);
         // Exchange status at once: an election may be imminent, and a recovering replica defers to those that serve.
         let status = self.status_message();
         self.core.cx.send(peer, status);
@@ -466,7 +466,7 @@ impl Node {
             PeerMessage::Overdue(members) => core.cx.peers.overdue.on_report(peer, members),
             PeerMessage::Addresses(addresses) => core.cx.peers.on_addresses(core.cx.id, peer, addresses),
             PeerMessage::Note(bytes) => core.cx.emit(Output::Note(peer, bytes)),
-            PeerMessage::Script(message) => self.scripts.received(core, peer, message),
+            PeerMessage::Script(message) => self.scripts.received(&mut core.cx, &core.ordering, peer, message),
             PeerMessage::Busy => {
                 core.cx.peers.statuses.renew(peer, time);
                 core.cx.request_clock.on_busy();
@@ -604,7 +604,7 @@ impl Node {
     /// Submits consecutive script calls of one client, within the limits in [`round`](crate::batch::round). They are
     /// not ordered with any other request that is still unanswered.
     pub fn submit_calls(&mut self, owner: Owner, calls: Vec<Bytes>, interest: Option<Interest>, reply: GroupReply) {
-        self.scripts.submit(&mut self.core, owner, calls, interest, reply);
+        self.scripts.submit(&mut self.core.cx, &self.core.ordering, owner, calls, interest, reply);
     }
 
     /// Proposes a local batch. During a hand-off, also requests its keys from the donor.
@@ -785,7 +785,7 @@ impl Node {
     /// Refuses the local script calls that have not begun, and asks the peers to send no more. Each peer counts as
     /// [outstanding](Node::outstanding) until all its calls are answered.
     pub fn close_calls(&mut self) {
-        self.scripts.close(&mut self.core);
+        self.scripts.close(&mut self.core.cx);
     }
 
     /// Seals the WAL for a graceful shutdown. Otherwise, corruption of the last write before the next start would be
@@ -806,7 +806,7 @@ impl Node {
     pub fn shut_down(&mut self) {
         let cause = "the server is shutting down";
         requests::fail_all(&mut self.core, &mut self.reads, &mut self.recovery, &Refusal::ShuttingDown, cause);
-        self.scripts.shut_down(&mut self.core, cause);
+        self.scripts.shut_down(&mut self.core.cx, &self.core.ordering, cause);
         self.checkpoints.refuse(cause);
         self.members.answer(&mut self.core.cx, Err(WriteError::Uncertain(cause.into())));
     }

@@ -1,8 +1,8 @@
 //! Linearizable reads: each waits until the local state includes all writes acknowledged anywhere before it arrived.
 //!
 //! ```text
-//! gathering --one read index for all--> group --index known, headers up to it delivered--> answered
-//!                                                              '--key has unexecuted writes--> parked --> answered
+//! gathering --one read index for all--> requested --index known, headers up to it delivered--> answered
+//!                                                                  '--key has unexecuted writes--> parked --> answered
 //! ```
 //!
 //! Reads that arrive between two cycles share a read index. Each waits only for writes to its own keys. On a recovering
@@ -53,8 +53,8 @@ pub(crate) trait Overtaking {
 /// Parked reads that are rechecked per cycle for dependencies executed out of order.
 const MAX_TRIES: usize = 64;
 
-/// Read batches that share a read index.
-struct Group {
+/// A request for a read index, with the read batches that share it.
+struct IndexRequest {
     read: ReadId,
     index: Option<Instance>,
     batches: Vec<ReadBatch>,
@@ -105,7 +105,7 @@ impl Parked {
 #[derive(Default)]
 pub(crate) struct WaitingReads {
     gathering: Vec<ReadBatch>,
-    groups: VecDeque<Group>,
+    requests: VecDeque<IndexRequest>,
     /// Keyed by the awaited instance, then by parking order.
     parked: BTreeMap<(Instance, u64), Parked>,
     last_parked: u64,
@@ -169,20 +169,20 @@ impl WaitingReads {
         self.gathering.push(batch);
     }
 
-    /// Groups the newly arrived reads, and returns the id under which the caller must request their read index.
-    pub(crate) fn close_group(&mut self, now: u64) -> Option<ReadId> {
+    /// Returns the id under which the caller must request one read index for all newly arrived reads, if there are any.
+    pub(crate) fn start_index_request(&mut self, now: u64) -> Option<ReadId> {
         if self.gathering.is_empty() {
             return None;
         }
         let read = self.new_id();
         let batches = std::mem::take(&mut self.gathering);
-        self.groups.push_back(Group { read, index: None, batches, arrived: now });
+        self.requests.push_back(IndexRequest { read, index: None, batches, arrived: now });
         Some(read)
     }
 
     /// Returns the read batches that wait for a read index or for the headers up to it.
     pub(crate) fn batches(&self) -> impl Iterator<Item = &ReadBatch> {
-        self.groups.iter().flat_map(|group| &group.batches).chain(&self.gathering)
+        self.requests.iter().flat_map(|request| &request.batches).chain(&self.gathering)
     }
 
     pub(crate) fn new_id(&mut self) -> ReadId {
@@ -191,32 +191,32 @@ impl WaitingReads {
     }
 
     pub(crate) fn set_index(&mut self, read: ReadId, index: Instance) {
-        if let Some(group) = self.groups.iter_mut().find(|group| group.read == read) {
-            group.index = Some(index);
+        if let Some(request) = self.requests.iter_mut().find(|request| request.read == read) {
+            request.index = Some(index);
         }
     }
 
-    /// Returns the groups without a read index, which must be requested again from a new Paxos instance.
+    /// Returns the requests without a read index, which must be repeated to a new Paxos instance.
     pub(crate) fn unanswered(&self) -> Vec<ReadId> {
-        self.groups.iter().filter(|group| group.index.is_none()).map(|group| group.read).collect()
+        self.requests.iter().filter(|request| request.index.is_none()).map(|request| request.read).collect()
     }
 
     /// Discards the read indexes after a leader change, because entries that the old leader accepted may never be
     /// decided. Returns the ids to request again. Parked reads are unaffected: they wait for decided entries.
     pub(crate) fn forget_indexes(&mut self) -> Vec<ReadId> {
         let mut again = Vec::new();
-        for group in self.groups.iter_mut().filter(|group| group.index.is_some()) {
+        for request in self.requests.iter_mut().filter(|request| request.index.is_some()) {
             self.last_id += 1;
-            group.read = ReadId::new(self.last_id);
-            group.index = None;
-            again.push(group.read);
+            request.read = ReadId::new(self.last_id);
+            request.index = None;
+            again.push(request.read);
         }
         again
     }
 
     /// Returns the highest read index that is at most `delivered`.
     pub(crate) fn highest_index(&self, delivered: Instance) -> Option<Instance> {
-        self.groups.iter().filter_map(|group| group.index).filter(|index| *index <= delivered).max()
+        self.requests.iter().filter_map(|request| request.index).filter(|index| *index <= delivered).max()
     }
 
     /// Returns the reads that may be answered now. Headers are known up to `delivered`, and executed up to `executed`.
@@ -238,19 +238,19 @@ impl WaitingReads {
             }
         }
         self.try_parked(&mut released, ready);
-        let is_here = |group: &mut Group| group.index.is_some_and(|index| index <= delivered.max(executed));
-        let mut waiting = std::mem::take(&mut self.groups);
-        waiting.retain_mut(|group| {
-            if !is_here(group) {
+        let is_here = |request: &mut IndexRequest| request.index.is_some_and(|index| index <= delivered.max(executed));
+        let mut waiting = std::mem::take(&mut self.requests);
+        waiting.retain_mut(|request| {
+            if !is_here(request) {
                 return true;
             }
-            let index = group.index.unwrap_or(delivered);
-            for batch in std::mem::take(&mut group.batches) {
-                self.split(batch, index, group.arrived, &mut released, ready);
+            let index = request.index.unwrap_or(delivered);
+            for batch in std::mem::take(&mut request.batches) {
+                self.split(batch, index, request.arrived, &mut released, ready);
             }
             false
         });
-        self.groups = waiting;
+        self.requests = waiting;
         released
     }
 
@@ -316,15 +316,15 @@ impl WaitingReads {
     pub(crate) fn expired(&mut self, now: u64, ticks: u64) -> LateReads {
         let mut late = LateReads::default();
         let is_late = |arrived: u64| now.saturating_sub(arrived) >= ticks;
-        self.groups.retain_mut(|group| {
-            if is_late(group.arrived) {
-                let callback = std::mem::take(&mut group.batches).into_iter().map(|batch| batch.callback);
-                match group.index {
+        self.requests.retain_mut(|request| {
+            if is_late(request.arrived) {
+                let callback = std::mem::take(&mut request.batches).into_iter().map(|batch| batch.callback);
+                match request.index {
                     None => late.without_index.extend(callback),
                     Some(_) => late.without_headers.extend(callback),
                 }
             }
-            !is_late(group.arrived)
+            !is_late(request.arrived)
         });
         late
     }
@@ -337,9 +337,9 @@ impl WaitingReads {
 
     /// Removes all reads that are not parked, so that they can be rejected.
     pub(crate) fn drain(&mut self) -> Vec<ReadCallback> {
-        let groups = std::mem::take(&mut self.groups);
+        let requests = std::mem::take(&mut self.requests);
         let gathering = std::mem::take(&mut self.gathering);
-        groups.into_iter().flat_map(|group| group.batches).chain(gathering).map(|batch| batch.callback).collect()
+        requests.into_iter().flat_map(|request| request.batches).chain(gathering).map(|batch| batch.callback).collect()
     }
 
     /// Removes all parked reads, so that they can be rejected.
@@ -394,7 +394,7 @@ mod tests {
     fn batch_without_reads_waits_for_headers_and_releases_nothing() {
         let mut asked = Asked::default();
         asked.ask(1, &[]);
-        let read = asked.reads.close_group(0).unwrap();
+        let read = asked.reads.start_index_request(0).unwrap();
         asked.reads.set_index(read, at(5));
         assert_eq!(asked.take_ready(0, 4), []);
         assert_eq!(asked.take_ready(0, 5), [(1, ReadyReads::Some(Vec::new()))]);
@@ -405,13 +405,13 @@ mod tests {
         let mut asked = Asked::default();
         asked.ask(1, &[1]);
         asked.ask(2, &[2, 3]);
-        let first = asked.reads.close_group(0).unwrap();
-        assert!(asked.reads.close_group(0).is_none());
+        let first = asked.reads.start_index_request(0).unwrap();
+        assert!(asked.reads.start_index_request(0).is_none());
         asked.ask(3, &[1]);
-        let second = asked.reads.close_group(7).unwrap();
+        let second = asked.reads.start_index_request(7).unwrap();
         assert!(asked.take_ready(9, 9).is_empty(), "no read is released without an index");
         asked.reads.set_index(second, at(4));
-        assert_eq!(asked.take_ready(4, 4), [(3, ReadyReads::Rest)], "the later group is ready");
+        assert_eq!(asked.take_ready(4, 4), [(3, ReadyReads::Rest)], "the later request is ready");
         asked.reads.set_index(first, at(5));
         assert!(asked.take_ready(4, 4).is_empty(), "its index has not been delivered");
         let again = asked.reads.forget_indexes();
@@ -432,7 +432,7 @@ mod tests {
         asked.ask(1, &[1, 7, 2]);
         asked.ask(2, &[7, 8]);
         asked.ask(3, &[2]);
-        let read = asked.reads.close_group(0).unwrap();
+        let read = asked.reads.start_index_request(0).unwrap();
         asked.reads.set_index(read, at(8));
         assert!(asked.take_ready(2, 7).is_empty(), "R2: not until all headers are delivered");
         let some = |numbers: &[usize]| ReadyReads::Some(numbers.to_vec());
@@ -451,7 +451,7 @@ mod tests {
             asked.planning.batch(key(digest));
         }
         asked.ask(1, &[1]);
-        let read = asked.reads.close_group(0).unwrap();
+        let read = asked.reads.start_index_request(0).unwrap();
         asked.reads.set_index(read, at(4));
         assert_eq!(asked.take_ready(1, 4), [(1, ReadyReads::Some(Vec::new()))]);
         asked.planning.settle(3, 1);
@@ -467,18 +467,18 @@ mod tests {
             asked.planning.batch(key(digest));
         }
         asked.ask(1, &[1]);
-        let read = asked.reads.close_group(0).unwrap();
+        let read = asked.reads.start_index_request(0).unwrap();
         asked.reads.set_index(read, at(4));
         assert_eq!(asked.take_ready(2, 4), [(1, ReadyReads::Some(Vec::new()))]);
         asked.ask(2, &[1]);
-        assert!(asked.reads.close_group(7).is_some());
+        assert!(asked.reads.start_index_request(7).is_some());
         asked.ask(3, &[1]);
-        let read = asked.reads.close_group(7).unwrap();
+        let read = asked.reads.start_index_request(7).unwrap();
         asked.reads.set_index(read, at(8));
         let mut late = |now| {
-            let groups = asked.reads.expired(now, 5);
+            let late = asked.reads.expired(now, 5);
             let parked = asked.reads.expired_parked(now.min(5), 5);
-            (groups.without_index.len(), groups.without_headers.len(), parked.len())
+            (late.without_index.len(), late.without_headers.len(), parked.len())
         };
         assert_eq!(late(4), (0, 0, 0));
         assert_eq!(late(12), (1, 1, 1));

@@ -68,7 +68,7 @@ impl Node {
                 Ok((!self.donations().is_empty() || self.scripts.has_large_messages()).then_some(Step::Donate))
             }
             Step::Donate => {
-                self.scripts.send_large_messages(&mut self.core, link_capacity);
+                self.scripts.send_large_messages(&mut self.core.cx, link_capacity);
                 let (peers, (donor, mut source)) = (self.donations(), self.donor());
                 peers
                     .into_iter()
@@ -115,7 +115,7 @@ impl Node {
         recovery.begin_cycle(core);
         let is_learner = learner::is_learner(core, recovery);
         core.ordering.paxos.learn_ahead(is_learner);
-        if let Some(read) = self.reads.close_group(core.cx.request_clock.now()) {
+        if let Some(read) = self.reads.start_index_request(core.cx.request_clock.now()) {
             core.ordering.paxos.handle(Event::ReadArrived { read });
         }
         self.scripts.advance(core, recovery);

@@ -169,7 +169,7 @@ impl Node {
 
     /// Returns whether the leader of a working cluster runs a long script.
     pub(crate) fn awaits_long_script(&self) -> bool {
-        self.is_request_clock_paused() && self.scripts.is_round_long(&self.core)
+        self.is_request_clock_paused() && self.scripts.is_round_long(&self.core.cx)
     }
 
     /// Returns the number of bytes that wait for the next WAL write.
@@ -241,7 +241,7 @@ impl Node {
         self.core.has_heavy_backlog()
     }
 
-    /// Returns the number of local batches that are not yet executed, and of unanswered groups of script calls.
+    /// Returns the number of local batches that are not yet executed, and of unanswered submissions of script calls.
     pub fn outstanding(&self) -> usize {
         self.core.ordering.batches.len() + self.recovery.held_batches() + self.scripts.outstanding()
     }

@@ -5,6 +5,8 @@
 //! client <-- forwarding <--Ran--'
 //! ```
 //!
+//! Consecutive calls of one client travel together, as a *submission*.
+//!
 //! The leader's own clients take the same path, without the network. A replica needs no state to forward a call, so it
 //! serves scripts throughout its recovery.
 
@@ -17,13 +19,15 @@ use crate::batch::Refusal;
 use crate::batch::round::{GroupReply, Interest, KILL_CALL, Owner};
 use crate::constants::timeouts::BUSY_LEASE_TICKS;
 use crate::core::Core;
+use crate::core::context::Context;
+use crate::core::ordering::Ordering;
 use crate::core::peers::message::ScriptMessage;
 use crate::paxos::{ReplicaId, SessionNumber};
 use crate::recovery::Recovery;
 use bytes::Bytes;
 use forwarding::Forwarding;
 use links::{Links, Route};
-use rounds::{Group, Rounds};
+use rounds::{Rounds, Submission};
 
 /// A node's part in script calls.
 #[derive(Default)]
@@ -40,31 +44,32 @@ pub(super) struct Scripts {
 impl Scripts {
     pub(super) fn submit(
         &mut self,
-        core: &mut Core,
+        cx: &mut Context,
+        ordering: &Ordering,
         owner: Owner,
         calls: Vec<Bytes>,
         interest: Option<Interest>,
         reply: GroupReply,
     ) {
-        self.forwarding.add(core, owner, calls, interest, reply);
+        self.forwarding.add(cx, ordering, owner, calls, interest, reply);
     }
 
-    pub(super) fn received(&mut self, core: &mut Core, peer: ReplicaId, message: ScriptMessage) {
-        let Some(route) = Route::to(&core.cx, peer) else { return };
+    pub(super) fn received(&mut self, cx: &mut Context, ordering: &Ordering, peer: ReplicaId, message: ScriptMessage) {
+        let Some(route) = Route::to(cx, peer) else { return };
         match message {
             ScriptMessage::Run { id, ballot, calls, owner } => {
-                let group = Group::new(route, id, ballot, owner, calls, core.cx.now);
-                self.rounds.add(core, &mut self.links, group)
+                let submission = Submission::new(route, id, ballot, owner, calls, cx.now);
+                self.rounds.add(cx, ordering, &mut self.links, submission)
             }
-            ScriptMessage::Ran { id, outcomes } => self.forwarding.answered(&mut core.cx, route, id, outcomes),
+            ScriptMessage::Ran { id, outcomes } => self.forwarding.answered(cx, route, id, outcomes),
             ScriptMessage::Closing => {
                 if self.links.close(route) {
                     self.forwarding.confirm_when_answered(route);
                 }
             }
-            ScriptMessage::Running if core.ordering.leader() == Some(peer) => {
-                self.long_round_until = core.cx.now + BUSY_LEASE_TICKS;
-                self.forwarding.withdraw_abandoned(&mut core.cx, &mut self.links);
+            ScriptMessage::Running if ordering.leader() == Some(peer) => {
+                self.long_round_until = cx.now + BUSY_LEASE_TICKS;
+                self.forwarding.withdraw_abandoned(cx, &mut self.links);
             }
             ScriptMessage::Running => {}
             ScriptMessage::Withdraw { id } => self.rounds.withdraw(route, id),
@@ -75,20 +80,20 @@ impl Scripts {
     /// Forwards and answers calls, and ends a round that is finished, late or outdated. Call this in each cycle before
     /// anything is ordered or executed.
     pub(super) fn advance(&mut self, core: &mut Core, recovery: &Recovery) {
-        self.forwarding.send(core, &mut self.links);
-        self.receive_own(core);
+        self.forwarding.send(&mut core.cx, &core.ordering, &mut self.links);
+        self.receive_own(&mut core.cx, &core.ordering);
         self.rounds.advance(core, recovery, &mut self.links);
-        self.receive_own(core);
+        self.receive_own(&mut core.cx, &core.ordering);
     }
 
-    fn receive_own(&mut self, core: &mut Core) {
+    fn receive_own(&mut self, cx: &mut Context, ordering: &Ordering) {
         while let Some(message) = self.links.take_own() {
-            self.received(core, core.cx.id, message);
+            self.received(cx, ordering, cx.id, message);
         }
     }
 
-    pub(super) fn is_round_long(&self, core: &Core) -> bool {
-        core.cx.now < self.long_round_until
+    pub(super) fn is_round_long(&self, cx: &Context) -> bool {
+        cx.now < self.long_round_until
     }
 
     /// Returns whether the leader must order nothing.
@@ -101,12 +106,12 @@ impl Scripts {
         self.rounds.begin(core, recovery, &self.links, may_hold);
     }
 
-    pub(super) fn tick(&mut self, core: &mut Core) {
-        self.rounds.tick(core, &mut self.links);
-        self.receive_own(core);
-        self.forwarding.expire(core);
-        self.links.forget_ended_sessions(&core.cx);
-        self.unclosed.retain(|route| route.is_responsive(&core.cx) || route.is_new(&core.cx));
+    pub(super) fn tick(&mut self, cx: &mut Context, ordering: &Ordering) {
+        self.rounds.tick(cx, ordering, &mut self.links);
+        self.receive_own(cx, ordering);
+        self.forwarding.expire(cx, ordering);
+        self.links.forget_ended_sessions(cx);
+        self.unclosed.retain(|route| route.is_responsive(cx) || route.is_new(cx));
     }
 
     pub(super) fn has_work(&self, core: &Core) -> bool {
@@ -117,48 +122,48 @@ impl Scripts {
         self.links.has_large()
     }
 
-    pub(super) fn send_large_messages(&mut self, core: &mut Core, link_capacity: &dyn Fn(ReplicaId) -> usize) {
-        self.links.send_large(&mut core.cx, link_capacity);
+    pub(super) fn send_large_messages(&mut self, cx: &mut Context, link_capacity: &dyn Fn(ReplicaId) -> usize) {
+        self.links.send_large(cx, link_capacity);
     }
 
-    /// Returns the number of groups that wait for a round at this replica.
+    /// Returns the number of submissions that wait for a round at this replica.
     pub(super) fn waiting(&self) -> usize {
         self.rounds.waiting()
     }
 
-    /// Returns the number of local groups, and of peers, that a shutdown should wait for.
+    /// Returns the number of local submissions, and of peers, that a shutdown should wait for.
     pub(super) fn outstanding(&self) -> usize {
         self.forwarding.len() + self.unclosed.len()
     }
 
     /// Asks the peers to send no more calls, and to return those of this replica that have not begun. A call that
     /// outlasted its session would be uncertain.
-    pub(super) fn close(&mut self, core: &mut Core) {
+    pub(super) fn close(&mut self, cx: &mut Context) {
         self.links.close(Route::Own);
-        self.unclosed = core.cx.peers.connected().filter_map(|peer| Route::to(&core.cx, peer)).collect();
+        self.unclosed = cx.peers.connected().filter_map(|peer| Route::to(cx, peer)).collect();
         for route in &self.unclosed {
-            self.links.send(&mut core.cx, *route, ScriptMessage::Closing);
+            self.links.send(cx, *route, ScriptMessage::Closing);
         }
-        core.cx.wake();
+        cx.wake();
     }
 
     /// Handles a new session. Call this before the peer is sent a status.
-    pub(super) fn connected(&mut self, core: &mut Core, peer: ReplicaId, session: SessionNumber) {
+    pub(super) fn connected(&mut self, cx: &mut Context, peer: ReplicaId, session: SessionNumber) {
         if self.links.is_closing(Route::Own) {
-            self.links.send(&mut core.cx, Route::Peer(peer, session), ScriptMessage::Closing);
+            self.links.send(cx, Route::Peer(peer, session), ScriptMessage::Closing);
         }
     }
 
     /// Fails all local calls after the last cycle.
-    pub(super) fn shut_down(&mut self, core: &mut Core, cause: &str) {
-        self.rounds.decline_all(core, &mut self.links);
-        self.receive_own(core);
-        self.forwarding.shut_down(&mut core.cx, cause);
+    pub(super) fn shut_down(&mut self, cx: &mut Context, ordering: &Ordering, cause: &str) {
+        self.rounds.decline_all(cx, &mut self.links);
+        self.receive_own(cx, ordering);
+        self.forwarding.shut_down(cx, cause);
     }
 }
 
-/// Returns the memory that a group of calls takes, in bytes.
-fn group_size(calls: &[Bytes]) -> usize {
+/// Returns the memory that the calls of a submission take, in bytes.
+fn submission_size(calls: &[Bytes]) -> usize {
     calls.iter().map(|call| size_of::<Bytes>() + call.len()).sum()
 }
 

@@ -14,7 +14,8 @@
 
 use super::links::{Links, Route};
 use super::runaways::{Cause, Kill, Runaways, Suspect, is_busy, subject};
-use super::{group_size, is_kill, overloaded};
+use super::{is_kill, overloaded, submission_size};
+use crate::batch::admission::Reservation;
 use crate::batch::round::{CallOutcome, Completed, Owner, Results, Round, RoundHandle, Stage, TIME_SLICE, UserId};
 use crate::batch::{self, BatchOutcome, LocalBatch, LocalCommand, Refusal, WriteError};
 use crate::constants::sizes::{MAX_BODY_LEN, MAX_GROUP_CALLS, MAX_ROUND_CALLS, MAX_WAITING_BYTES};
@@ -22,16 +23,19 @@ use crate::constants::timeouts::{
     BUSY_LEASE_TICKS, BUSY_PART, BUSY_REPORT_TICKS, BUSY_THRESHOLD, DRAIN_PART, MAX_BUSY_TIME, MAX_YIELD, SCRIPT_PART,
 };
 use crate::core::Core;
-use crate::core::context::output::{Channel, Output};
+use crate::core::context::Context;
+use crate::core::context::output::{BatchReply, Channel, Output};
+use crate::core::ordering::Ordering;
 use crate::core::ordering::proposals::{ProposalGate, ROUND_PROXY};
 use crate::core::peers::clocks::Timestamp;
 use crate::core::peers::message::{PeerMessage, ScriptMessage};
 use crate::node::requests::write_refusal;
 use crate::paxos::{Ballot, Leadership, Rule};
 use crate::recovery::Recovery;
+use crate::types::header::Content;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use skink_engine::command::{Action, CommandError, Guard, Reply, Transaction};
+use skink_engine::command::{Action, Command, CommandError, Guard, Reply, ScriptId, Transaction};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,8 +45,8 @@ const MAX_EXTENSION: Duration = Duration::from_millis(100);
 /// With a short script timeout, it is one part in this many of that.
 const EXTENSION_PART: u32 = 10;
 
-/// Calls of one client.
-pub(super) struct Group {
+/// Consecutive calls of one client, as the leader has received them.
+pub(super) struct Submission {
     origin: Route,
     id: u64,
     ballot: Ballot,
@@ -53,7 +57,7 @@ pub(super) struct Group {
     is_withdrawn: bool,
 }
 
-impl Group {
+impl Submission {
     pub(super) fn new(
         origin: Route,
         id: u64,
@@ -61,36 +65,36 @@ impl Group {
         owner: Option<Owner>,
         calls: Vec<Bytes>,
         since: u64,
-    ) -> Group {
-        Group { origin, id, ballot, owner, calls, since, is_withdrawn: false }
+    ) -> Submission {
+        Submission { origin, id, ballot, owner, calls, since, is_withdrawn: false }
     }
 
-    fn answer(self, core: &mut Core, links: &mut Links, outcomes: Vec<CallOutcome>) {
-        links.send(&mut core.cx, self.origin, ScriptMessage::Ran { id: self.id, outcomes });
+    fn answer(self, cx: &mut Context, links: &mut Links, outcomes: Vec<CallOutcome>) {
+        links.send(cx, self.origin, ScriptMessage::Ran { id: self.id, outcomes });
     }
 
     /// Tells the origin that none of the calls has run, so that it may send them again.
-    fn decline(self, core: &mut Core, links: &mut Links) {
-        self.answer(core, links, Vec::new());
+    fn decline(self, cx: &mut Context, links: &mut Links) {
+        self.answer(cx, links, Vec::new());
     }
 
-    fn refuse(self, core: &mut Core, links: &mut Links, refusal: Refusal) {
+    fn refuse(self, cx: &mut Context, links: &mut Links, refusal: Refusal) {
         let outcomes = vec![Err(refusal.into()); self.calls.len()];
-        self.answer(core, links, outcomes);
+        self.answer(cx, links, outcomes);
     }
 
-    /// Returns whether this replica may still run the group. Followers already send to a leader that prepares.
-    fn is_current(&self, core: &Core) -> bool {
-        matches!(core.paxos().leadership(), Leadership::Leads | Leadership::Prepares)
-            && self.ballot == core.paxos().promise()
-            && self.origin.is_open(&core.cx)
+    /// Returns whether this replica may still run the submission. Followers already send to a leader that prepares.
+    fn is_current(&self, cx: &Context, ordering: &Ordering) -> bool {
+        matches!(ordering.paxos.leadership(), Leadership::Leads | Leadership::Prepares)
+            && self.ballot == ordering.paxos.promise()
+            && self.origin.is_open(cx)
             && !self.is_withdrawn
     }
 }
 
 struct Running {
     handle: RoundHandle,
-    groups: Vec<Group>,
+    submissions: Vec<Submission>,
     ballot: Ballot,
     /// The guard of the first transaction.
     guard: Guard,
@@ -120,18 +124,29 @@ enum State {
 
 /// A round whose batch is not executed yet.
 struct Proposed {
-    groups: Vec<Group>,
-    /// The first calls of those groups.
+    submissions: Vec<Submission>,
+    /// The first calls of those submissions.
     calls: Vec<Completed>,
     outcome: Arc<Mutex<Option<BatchOutcome>>>,
     /// When it was proposed, on the monotonic clock.
     at: Duration,
 }
 
+impl Proposed {
+    /// Returns the callback that stores the outcome of the round's batch. Until then it holds the batch's disk space.
+    fn batch_reply(&self, reservation: Option<Reservation>) -> BatchReply {
+        let slot = Arc::clone(&self.outcome);
+        Box::new(move |outcome| {
+            drop(reservation);
+            *slot.lock() = Some(outcome);
+        })
+    }
+}
+
 #[derive(Default)]
 pub(super) struct Rounds {
     /// Oldest first.
-    queue: VecDeque<Group>,
+    queue: VecDeque<Submission>,
     queued_bytes: usize,
     state: State,
     proposed: Option<Proposed>,
@@ -143,42 +158,46 @@ pub(super) struct Rounds {
 }
 
 impl Rounds {
-    pub(super) fn add(&mut self, core: &mut Core, links: &mut Links, group: Group) {
-        let is_member = match group.origin {
+    pub(super) fn add(&mut self, cx: &mut Context, ordering: &Ordering, links: &mut Links, submission: Submission) {
+        let is_member = match submission.origin {
             Route::Own => true,
-            Route::Peer(peer, _) => core.configuration().has_member(peer),
+            Route::Peer(peer, _) => ordering.configuration().has_member(peer),
         };
-        if !is_member || !group.is_current(core) || !(1..=MAX_GROUP_CALLS).contains(&group.calls.len()) {
-            group.decline(core, links);
-        } else if is_kill(&group.calls) {
-            self.runaways.add_kill(Kill { origin: group.origin, id: group.id, owner: group.owner });
+        if !is_member
+            || !submission.is_current(cx, ordering)
+            || !(1..=MAX_GROUP_CALLS).contains(&submission.calls.len())
+        {
+            submission.decline(cx, links);
+        } else if is_kill(&submission.calls) {
+            self.runaways.add_kill(Kill { origin: submission.origin, id: submission.id, owner: submission.owner });
         } else if self.queued_bytes > MAX_WAITING_BYTES {
-            group.refuse(core, links, overloaded());
+            submission.refuse(cx, links, overloaded());
         } else {
-            self.queued_bytes += group_size(&group.calls);
-            self.queue.push_back(group);
+            self.queued_bytes += submission_size(&submission.calls);
+            self.queue.push_back(submission);
         }
     }
 
-    /// Keeps a group from beginning. A call that is already running continues, so that its backlog is cleared.
+    /// Keeps a submission from beginning. A call that is already running continues, so that its backlog is cleared.
     pub(super) fn withdraw(&mut self, origin: Route, id: u64) {
-        let in_round = if let State::Running(running) = &mut self.state { &mut running.groups[..] } else { &mut [] };
-        let mut groups = in_round.iter_mut().chain(&mut self.queue);
-        if let Some(group) = groups.find(|group| (group.origin, group.id) == (origin, id)) {
-            group.is_withdrawn = true;
+        let in_round =
+            if let State::Running(running) = &mut self.state { &mut running.submissions[..] } else { &mut [] };
+        let mut submissions = in_round.iter_mut().chain(&mut self.queue);
+        if let Some(submission) = submissions.find(|submission| (submission.origin, submission.id) == (origin, id)) {
+            submission.is_withdrawn = true;
         }
     }
 
-    fn pop(&mut self) -> Option<Group> {
-        let group = self.queue.pop_front()?;
-        self.queued_bytes -= group_size(&group.calls);
-        Some(group)
+    fn pop(&mut self) -> Option<Submission> {
+        let submission = self.queue.pop_front()?;
+        self.queued_bytes -= submission_size(&submission.calls);
+        Some(submission)
     }
 
-    fn put_back(&mut self, groups: Vec<Group>) {
-        for group in groups.into_iter().rev() {
-            self.queued_bytes += group_size(&group.calls);
-            self.queue.push_front(group);
+    fn put_back(&mut self, submissions: Vec<Submission>) {
+        for submission in submissions.into_iter().rev() {
+            self.queued_bytes += submission_size(&submission.calls);
+            self.queue.push_front(submission);
         }
     }
 
@@ -188,6 +207,11 @@ impl Rounds {
 
     pub(super) fn holds_proposals(&self) -> bool {
         matches!(self.state, State::Holding { .. } | State::Running(_))
+    }
+
+    /// Returns whether the running or last round has run for long enough to make this replica busy.
+    fn is_round_long(&self) -> bool {
+        self.busy_until > 0
     }
 
     pub(super) fn has_work(&self, core: &Core) -> bool {
@@ -200,8 +224,7 @@ impl Rounds {
     }
 
     /// Accounts for a round's time. A long round makes this replica busy, until its batch is executed.
-    pub(super) fn tick(&mut self, core: &mut Core, links: &mut Links) {
-        let cx = &mut core.cx;
+    pub(super) fn tick(&mut self, cx: &mut Context, ordering: &Ordering, links: &mut Links) {
         if let State::Running(running) = &mut self.state {
             let threshold = BUSY_THRESHOLD.min(cx.options.request_timeout / BUSY_PART);
             if !cx.allows_long_scripts() {
@@ -209,7 +232,7 @@ impl Rounds {
             } else if cx.now >= running.since + cx.options.ticks(threshold) {
                 self.busy_until = cx.now + cx.options.ticks(MAX_BUSY_TIME);
             }
-        } else if self.proposed.is_none() || !core.ordering.leads() {
+        } else if self.proposed.is_none() || !ordering.leads() {
             return;
         }
         if cx.now < self.busy_until {
@@ -230,34 +253,36 @@ impl Rounds {
             && let Some(proposed) = self.proposed.take()
         {
             self.commit_time = core.cx.elapsed().saturating_sub(proposed.at);
-            self.settle(core, links, proposed, outcome);
+            self.settle(&mut core.cx, links, proposed, outcome);
         }
         if let State::Running(running) = &self.state
-            && has_waiting_proposals(core)
+            && has_waiting_proposals(&core.ordering)
         {
-            running.end_extension(core);
+            running.end_extension(&core.cx);
         }
         let max_drain = core.cx.options.request_timeout / DRAIN_PART;
         let max_run = core.cx.script_timeout();
         let mut is_interrupted = false;
         if let State::Running(running) = &self.state
-            && is_busy(&core.cx, running.charged_since(core))
+            && is_busy(&core.cx, running.charged_since(&core.cx))
             && let Some((number, script)) = running.handle.current_call()
         {
-            let suspect = Suspect { user: user_of_call(&running.groups, number), script };
+            let suspect = Suspect { user: user_of_call(&running.submissions, number), script };
             self.runaways.deny_kills(&mut core.cx, links, suspect);
-            is_interrupted = self.runaways.interruption(&core.cx, suspect, running.charged_since(core)).is_some();
+            is_interrupted = self.runaways.interruption(&core.cx, suspect, running.charged_since(&core.cx)).is_some();
         }
         let is_overdue = match &self.state {
-            State::Running(running) => is_late(core, running.charged_since(core), running.write_ticks, max_run),
+            State::Running(running) => is_late(&core.cx, running.charged_since(&core.cx), running.write_ticks, max_run),
             _ => false,
         };
         self.state = match std::mem::take(&mut self.state) {
             State::Yielding { until } if core.cx.now >= until => State::Open,
-            State::Holding { since } if is_late(core, since, 0, max_drain) => yield_after(core, since),
+            State::Holding { since } if is_late(&core.cx, since, 0, max_drain) => {
+                yield_after(&core.cx, &core.ordering, since)
+            }
             State::Holding { .. } if !can_run(core, recovery) || self.queue.is_empty() => State::Open,
             State::Running(running) if !running.is_current(core, recovery) => {
-                self.put_back(running.groups);
+                self.put_back(running.submissions);
                 State::Open
             }
             State::Running(running) if running.handle.is_finished() || is_interrupted || is_overdue => {
@@ -265,7 +290,7 @@ impl Rounds {
             }
             // Commit the finished calls now, before their clients time out. The long call restarts in a later round.
             State::Running(running)
-                if self.busy_until > 0 && running.handle.completed_calls() >= running.groups[0].calls.len() =>
+                if self.is_round_long() && running.handle.completed_calls() >= running.submissions[0].calls.len() =>
             {
                 self.propose(core, recovery, running, false)
             }
@@ -277,24 +302,24 @@ impl Rounds {
         self.prune_queue(core, recovery, links);
     }
 
-    /// Answers the waiting groups that cannot run here.
+    /// Answers the waiting submissions that cannot run here.
     fn prune_queue(&mut self, core: &mut Core, recovery: &Recovery, links: &mut Links) {
         // A shutdown cannot wait for the whole queue.
         if links.has_closing() {
             let (declined, kept): (Vec<_>, _) =
-                std::iter::from_fn(|| self.pop()).partition(|group| links.is_closing(group.origin));
-            for group in declined {
-                group.decline(core, links);
+                std::iter::from_fn(|| self.pop()).partition(|submission| links.is_closing(submission.origin));
+            for submission in declined {
+                submission.decline(&mut core.cx, links);
             }
             self.put_back(kept);
         }
-        while let Some(group) = self.pop() {
-            if !group.is_current(core) {
-                group.decline(core, links);
-            } else if let Some(refusal) = write_refusal(core, recovery).or_else(|| timeout(core, &group)) {
-                group.refuse(core, links, refusal);
+        while let Some(submission) = self.pop() {
+            if !submission.is_current(&core.cx, &core.ordering) {
+                submission.decline(&mut core.cx, links);
+            } else if let Some(refusal) = write_refusal(core, recovery).or_else(|| timeout(core, &submission)) {
+                submission.refuse(&mut core.cx, links, refusal);
             } else {
-                return self.put_back(vec![group]);
+                return self.put_back(vec![submission]);
             }
         }
     }
@@ -305,185 +330,171 @@ impl Rounds {
         if is_new_hold {
             self.state = State::Holding { since: core.cx.now };
         }
-        // An answer may submit its client's next group, which the next cycle can still take into this round.
+        // An answer may submit its client's next submission, which the next cycle can still take into this round.
         let is_answer =
             |output: &Output| matches!(output, Output::AnswerCalls(_, outcomes) if outcomes.iter().any(Result::is_ok));
         if matches!(self.state, State::Holding { .. }) && is_drained(core) && !core.cx.outputs().iter().any(is_answer) {
-            self.state = self.run(core, links).map_or(State::Open, State::Running);
+            self.state = match self.next_round(core, links) {
+                Some((round, running)) => {
+                    core.cx.emit(Output::RunRound(Box::new(round)));
+                    State::Running(running)
+                }
+                None => State::Open,
+            };
             // Proposals may have been held back in vain.
             core.cx.wake_if(!is_new_hold && !self.holds_proposals());
         }
     }
 
-    fn run(&mut self, core: &mut Core, links: &Links) -> Option<Running> {
+    /// Takes waiting submissions into a round, which the caller must pass to the runtime.
+    fn next_round(&mut self, core: &Core, links: &Links) -> Option<(Round, Running)> {
         // An earlier round's batch that has lost its instance must be ordered before any other of its proxy (O3).
         let proxy = core.ordering.global_proxy(ROUND_PROXY);
         if self.proposed.is_some() || core.ordering.batches.iter().any(|batch| batch.header.id.proxy == proxy) {
             return None;
         }
-        let mut groups = Vec::new();
+        let mut submissions = Vec::new();
         let mut skipped = Vec::new();
         let mut calls = Vec::new();
         while calls.len() < MAX_ROUND_CALLS
-            && let Some(group) = self.pop()
+            && let Some(submission) = self.pop()
         {
             // Replies must not pile up behind a slow link.
-            if group.is_current(core) && !links.is_congested(group.origin) {
-                calls.extend_from_slice(&group.calls);
-                groups.push(group);
+            if submission.is_current(&core.cx, &core.ordering) && !links.is_congested(submission.origin) {
+                calls.extend_from_slice(&submission.calls);
+                submissions.push(submission);
             } else {
-                skipped.push(group);
+                skipped.push(submission);
             }
         }
         self.put_back(skipped);
         let cx = &core.cx;
-        let ballot = groups.first()?.ballot;
+        let ballot = submissions.first()?.ballot;
         let time = cx.timestamp();
         let now_ms = time.ms().max(core.execution.progress().time_ms);
         let guard = Guard { revision: core.executed().next().revision(0), now_ms };
         let max_len = batch::max_len(&cx.engine, (!core.paxos().is_standalone()).then_some(MAX_BODY_LEN));
         let (round, handle) = Round::new(&cx.engine, guard, max_len, calls);
-        if !has_waiting_proposals(core) {
+        if !has_waiting_proposals(&core.ordering) {
             let max_extension = MAX_EXTENSION.min(cx.script_timeout() / EXTENSION_PART);
             handle.set_extension(self.commit_time.saturating_sub(TIME_SLICE).min(max_extension));
         }
         let began = cx.elapsed();
         self.busy_until = 0;
-        core.cx.emit(Output::RunRound(Box::new(round)));
-        Some(Running { handle, groups, ballot, guard, time, began, since: core.cx.now, write_ticks: 0 })
+        Some((round, Running { handle, submissions, ballot, guard, time, began, since: cx.now, write_ticks: 0 }))
     }
 
-    /// Ends a round, proposes the writes of its complete calls, and returns the next state. A call that is still
-    /// running is aborted if the round is overdue or the call is a runaway, or else starts again in a later round.
+    /// Ends a round, proposes the writes of its complete calls, and returns the next state.
     fn propose(&mut self, core: &mut Core, recovery: &Recovery, running: Running, is_overdue: bool) -> State {
-        let since = running.charged_since(core);
-        let Running { handle, mut groups, guard, time, .. } = running;
-        let Results { stage, script, mut calls, mut transactions, encoded, reservation, abort_observer } = handle.end();
-        let mut interruption = None;
-        let finished_calls = calls.len();
-        // Only now is it certain which call was running.
-        let suspect = Suspect { user: user_of_call(&groups, finished_calls), script };
-        let cause = self.runaways.interruption(&core.cx, suspect, since).or(is_overdue.then_some(Cause::Timeout));
-        if let (Some(_), Stage::InCall(began)) = (cause, stage) {
-            interruption = cause;
-            let text = format!(
-                "the {} ran for more than {} ms, so it had no effect; do less in each call, \
-                 or raise --script-timeout-ms",
-                subject(script),
-                core.cx.script_timeout().as_millis()
-            );
-            let run_time = core.cx.elapsed().saturating_sub(began);
-            calls.push(Completed { reply: Err(Refusal::Rejected(text)), has_writes: false, script, run_time });
+        let gate = recovery.proposal_gate(core);
+        let Core { cx, ordering, .. } = core;
+        let since = running.charged_since(cx);
+        let Running { handle, mut submissions, guard, time, .. } = running;
+        let mut results = handle.end();
+        self.review_calls(cx, &mut results, &submissions, since, is_overdue);
+
+        // The submissions in which no call has run wait for the next round.
+        let begun = count_begun(&submissions, results.calls.len());
+        self.put_back(submissions.split_off(begun));
+        if submissions.is_empty() {
+            return State::Yielding { until: cx.now + 1 };
         }
-        for (number, call) in calls.iter().enumerate() {
-            if let (Err(Refusal::Rejected(_)), Some(script), Some(observe)) =
-                (&call.reply, call.script, &abort_observer)
-            {
-                observe(script, number == finished_calls);
-            }
-        }
-        let last_user = user_of_call(&groups, calls.len().saturating_sub(1));
-        self.runaways.review(&core.cx, &mut calls, last_user, since, interruption);
-        // The groups in which no call has run wait for the next round.
-        let mut begun_groups = 0;
-        let mut covered_calls = 0;
-        while covered_calls < calls.len() {
-            covered_calls += groups[begun_groups].calls.len();
-            begun_groups += 1;
-        }
-        self.put_back(groups.split_off(begun_groups));
-        if groups.is_empty() {
-            return State::Yielding { until: core.cx.now + 1 };
-        }
-        // Even without writes, only the log can confirm that the state was current, and fix the time (L3).
-        if transactions.is_empty() {
-            transactions.push(Transaction::guarded(guard, Vec::new()).into());
-        }
-        // Only tests disable the rule, to show that their checkers notice.
-        if !core.cx.options.order.rules.hold(Rule::GuardRounds) {
-            for command in &mut transactions {
-                if let Action::Transaction(transaction) = &mut command.action {
-                    transaction.guard = None;
-                }
-            }
-        }
-        let next = match yield_after(core, since) {
+
+        // Decide this first, or the round's own batch would count as a waiting proposal.
+        let next = match yield_after(cx, ordering, since) {
             // Connections hold their writes back until they learn that the round is over.
-            State::Open if self.busy_until > 0 => State::Yielding { until: core.cx.now + 2 * BUSY_LEASE_TICKS },
+            State::Open if self.is_round_long() => State::Yielding { until: cx.now + 2 * BUSY_LEASE_TICKS },
             next => next,
         };
-        let batch = match encoded {
-            Some((content, payload)) => {
-                let commands = transactions.into_iter().map(LocalCommand::ordered);
-                LocalBatch { proxy: 0, commands: commands.collect(), content, payload }
-            }
-            None => core.ordering.own_batch(&core.cx, transactions),
-        };
-        let slot = Arc::new(Mutex::new(None));
-        self.proposed = Some(Proposed { groups, calls, outcome: Arc::clone(&slot), at: core.cx.elapsed() });
-        let reply = Box::new(move |outcome| {
-            drop(reservation);
-            *slot.lock() = Some(outcome);
-        });
-        let gate = recovery.proposal_gate(core);
-        core.ordering.submit_at(&mut core.cx, gate, ROUND_PROXY, batch, time, Some(reply));
-        // The held writes carry the time of their arrival. Advance the log's time first, or a lock that one of them takes
-        // could have expired before it is acknowledged.
-        if self.busy_until > 0 {
-            let empty = core.ordering.own_batch(&core.cx, Vec::new());
-            core.ordering.submit(&mut core.cx, gate, ROUND_PROXY, empty, None);
+
+        let batch = round_batch(cx, ordering, guard, results.transactions, results.encoded);
+        let proposed = Proposed { submissions, calls: results.calls, outcome: Arc::default(), at: cx.elapsed() };
+        let reply = proposed.batch_reply(results.reservation);
+        self.proposed = Some(proposed);
+        ordering.submit_at(cx, gate, ROUND_PROXY, batch, time, Some(reply));
+
+        // The held writes carry the time of their arrival. Advance the log's time first, or a lock that one of them
+        // takes could have expired before it is acknowledged.
+        if self.is_round_long() {
+            let empty = ordering.own_batch(cx, Vec::new());
+            ordering.submit(cx, gate, ROUND_PROXY, empty, None);
         }
         next
     }
 
+    /// Decides on the call that was running when its round ended: it is aborted if the round is overdue or the call is
+    /// a runaway, or else starts again in a later round. Then reports all aborted calls, and completes their errors.
+    fn review_calls(
+        &mut self,
+        cx: &Context,
+        results: &mut Results,
+        submissions: &[Submission],
+        since: u64,
+        is_overdue: bool,
+    ) {
+        let finished_calls = results.calls.len();
+        let mut interruption = None;
+        if let Stage::InCall(began) = results.stage {
+            // Only now is it certain which call was running.
+            let suspect = Suspect { user: user_of_call(submissions, finished_calls), script: results.script };
+            interruption = self.runaways.interruption(cx, suspect, since).or(is_overdue.then_some(Cause::Timeout));
+            if interruption.is_some() {
+                results.calls.push(interrupted_call(cx, results.script, began));
+            }
+        }
+        report_aborts(results, finished_calls);
+        let last_user = user_of_call(submissions, results.calls.len().saturating_sub(1));
+        self.runaways.review(cx, &mut results.calls, last_user, since, interruption);
+    }
+
     /// Answers the calls of a round, or queues them again if its guards have failed.
-    fn settle(&mut self, core: &mut Core, links: &mut Links, proposed: Proposed, outcome: BatchOutcome) {
+    fn settle(&mut self, cx: &mut Context, links: &mut Links, proposed: Proposed, outcome: BatchOutcome) {
         let has_applied = |reply: &Reply| {
             matches!(reply, Reply::Transaction(_) | Reply::Written(_) | Reply::Failed(CommandError::ReplyLost))
         };
         let error = match outcome {
             Ok(replies) if replies.iter().all(|reply| *reply == Reply::Aborted) => {
-                self.runaways.settle_kills(&mut core.cx, links, true);
-                return self.put_back(proposed.groups);
+                self.runaways.settle_kills(cx, links, true);
+                return self.put_back(proposed.submissions);
             }
             Ok(replies) if replies.iter().all(has_applied) => None,
             Ok(_) => Some(WriteError::Uncertain("L2: a script round applied only in part, which is a bug".into())),
             Err(error) => Some(error),
         };
-        self.runaways.settle_kills(&mut core.cx, links, false);
+        self.runaways.settle_kills(cx, links, false);
         let mut outcomes = proposed.calls.into_iter().map(|call| match &error {
             None => call.reply.map_err(WriteError::from),
             Some(error) if call.has_writes => Err(error.clone()),
             Some(error) => Err(error.clone().for_read().into()),
         });
-        for group in proposed.groups {
-            let outcomes = outcomes.by_ref().take(group.calls.len()).collect();
-            group.answer(core, links, outcomes);
+        for submission in proposed.submissions {
+            let outcomes = outcomes.by_ref().take(submission.calls.len()).collect();
+            submission.answer(cx, links, outcomes);
         }
     }
 
-    /// Returns all groups that have had no effect to their origins.
-    pub(super) fn decline_all(&mut self, core: &mut Core, links: &mut Links) {
+    /// Returns all submissions that have had no effect to their origins.
+    pub(super) fn decline_all(&mut self, cx: &mut Context, links: &mut Links) {
         if let State::Running(running) = std::mem::take(&mut self.state) {
-            self.put_back(running.groups);
+            self.put_back(running.submissions);
         }
-        while let Some(group) = self.pop() {
-            group.decline(core, links);
+        while let Some(submission) = self.pop() {
+            submission.decline(cx, links);
         }
     }
 }
 
 impl Running {
     /// Shortens the extension to the part that has passed.
-    fn end_extension(&self, core: &Core) {
-        let passed = core.cx.elapsed().saturating_sub(self.began + TIME_SLICE);
+    fn end_extension(&self, cx: &Context) {
+        let passed = cx.elapsed().saturating_sub(self.began + TIME_SLICE);
         self.handle.set_extension(self.handle.extension().min(passed));
     }
 
     /// Returns the tick from which the round's time counts. Its extension delays no write, and must not take time from
     /// the last call.
-    fn charged_since(&self, core: &Core) -> u64 {
-        self.since + self.handle.extension().div_duration_f64(core.cx.options.tick) as u64
+    fn charged_since(&self, cx: &Context) -> u64 {
+        self.since + self.handle.extension().div_duration_f64(cx.options.tick) as u64
     }
 
     /// Returns whether the round's instance is still free. Stop signs and barriers are not held back.
@@ -495,9 +506,73 @@ impl Running {
 }
 
 /// Returns the user of a round's call, if it is known. Calls are numbered from 0.
-fn user_of_call(groups: &[Group], number: usize) -> Option<UserId> {
-    let mut owners = groups.iter().flat_map(|group| std::iter::repeat_n(group.owner, group.calls.len()));
+fn user_of_call(submissions: &[Submission], number: usize) -> Option<UserId> {
+    let mut owners =
+        submissions.iter().flat_map(|submission| std::iter::repeat_n(submission.owner, submission.calls.len()));
     owners.nth(number)?.map(|owner| owner.user)
+}
+
+/// Returns how many of a round's submissions contain one of its first `calls` calls.
+fn count_begun(submissions: &[Submission], calls: usize) -> usize {
+    let mut begun = 0;
+    let mut covered_calls = 0;
+    while covered_calls < calls {
+        covered_calls += submissions[begun].calls.len();
+        begun += 1;
+    }
+    begun
+}
+
+/// Returns the result of a call that began at `began` and is aborted now. The error names the script timeout;
+/// [`Runaways::review`] replaces it if the cause is another.
+fn interrupted_call(cx: &Context, script: Option<ScriptId>, began: Duration) -> Completed {
+    let text = format!(
+        "the {} ran for more than {} ms, so it had no effect; do less in each call, or raise --script-timeout-ms",
+        subject(script),
+        cx.script_timeout().as_millis()
+    );
+    let run_time = cx.elapsed().saturating_sub(began);
+    Completed { reply: Err(Refusal::Rejected(text)), has_writes: false, script, run_time }
+}
+
+/// Tells the round's observer of each aborted script. The first `finished_calls` calls have ended by themselves.
+fn report_aborts(results: &Results, finished_calls: usize) {
+    let Some(observe) = &results.abort_observer else { return };
+    for (number, call) in results.calls.iter().enumerate() {
+        if let (Err(Refusal::Rejected(_)), Some(script)) = (&call.reply, call.script) {
+            let is_interrupted = number == finished_calls;
+            observe(script, is_interrupted);
+        }
+    }
+}
+
+/// Builds the batch of a round's transactions, which the script thread has already `encoded` if they are large.
+fn round_batch(
+    cx: &Context,
+    ordering: &mut Ordering,
+    guard: Guard,
+    mut transactions: Vec<Command>,
+    encoded: Option<(Content, Bytes)>,
+) -> LocalBatch {
+    // Even without writes, only the log can confirm that the state was current, and fix the time (L3).
+    if transactions.is_empty() {
+        transactions.push(Transaction::guarded(guard, Vec::new()).into());
+    }
+    // Only tests disable the rule, to show that their checkers notice.
+    if !cx.options.order.rules.hold(Rule::GuardRounds) {
+        for command in &mut transactions {
+            if let Action::Transaction(transaction) = &mut command.action {
+                transaction.guard = None;
+            }
+        }
+    }
+    match encoded {
+        Some((content, payload)) => {
+            let commands = transactions.into_iter().map(LocalCommand::ordered).collect();
+            LocalBatch { proxy: 0, commands, content, payload }
+        }
+        None => ordering.own_batch(cx, transactions),
+    }
 }
 
 /// Returns whether this replica leads, can propose, and has nothing left to recover (L4).
@@ -509,8 +584,8 @@ fn can_run(core: &Core, recovery: &Recovery) -> bool {
     can_propose && !core.is_replaying() && !recovery.phase().is_handoff() && !recovery.needs_written_wal()
 }
 
-fn has_waiting_proposals(core: &Core) -> bool {
-    core.ordering.queue().waiting() > 0
+fn has_waiting_proposals(ordering: &Ordering) -> bool {
+    ordering.queue().waiting() > 0
 }
 
 /// Returns whether the state reflects the whole log.
@@ -519,26 +594,26 @@ fn is_drained(core: &Core) -> bool {
 }
 
 /// Ticks are skipped while the process is paused, so a pause does not count against a script.
-fn is_late(core: &Core, since: u64, reserved_ticks: u64, limit: Duration) -> bool {
-    core.cx.now + reserved_ticks > since + core.cx.options.ticks(limit)
+fn is_late(cx: &Context, since: u64, reserved_ticks: u64, limit: Duration) -> bool {
+    cx.now + reserved_ticks > since + cx.options.ticks(limit)
 }
 
 /// Returns the state after a hold. If writes have waited beyond the time slice, they get as much time to themselves,
 /// but not so much that the waiting calls time out.
-fn yield_after(core: &Core, since: u64) -> State {
-    let excess = core.cx.now.saturating_sub(since + core.cx.options.ticks(TIME_SLICE));
-    if excess > 0 && has_waiting_proposals(core) {
-        let longest = MAX_YIELD.min(core.cx.options.request_timeout / SCRIPT_PART);
-        State::Yielding { until: core.cx.now + excess.min(core.cx.options.ticks(longest)) }
+fn yield_after(cx: &Context, ordering: &Ordering, since: u64) -> State {
+    let excess = cx.now.saturating_sub(since + cx.options.ticks(TIME_SLICE));
+    if excess > 0 && has_waiting_proposals(ordering) {
+        let longest = MAX_YIELD.min(cx.options.request_timeout / SCRIPT_PART);
+        State::Yielding { until: cx.now + excess.min(cx.options.ticks(longest)) }
     } else {
         State::Open
     }
 }
 
-/// Returns the error for a group that has waited too long. As for writes, a standalone server has no time limit unless
-/// its disk is full.
-fn timeout(core: &Core, group: &Group) -> Option<Refusal> {
-    if core.cx.now < core.cx.request_clock.restarted(group.since) + core.cx.options.request_ticks() {
+/// Returns the error for a submission that has waited too long. As for writes, a standalone server has no time limit
+/// unless its disk is full.
+fn timeout(core: &Core, submission: &Submission) -> Option<Refusal> {
+    if core.cx.now < core.cx.request_clock.restarted(submission.since) + core.cx.options.request_ticks() {
         return None;
     }
     let text = |why| format!("{why}; the request was not executed, try again later");

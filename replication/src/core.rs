@@ -1,8 +1,8 @@
 //! The replicated state machine itself: ordering and in-order execution.
 //!
 //! The [`Core`] joins [`ordering`], [`execution`] and their shared [`context`]. [`checkpoint`] and [`reads`] are built
-//! on top of it, as are recovery and membership in the layers above. Each of them owns its state and borrows the
-//! [`Core`] for the duration of a call.
+//! on top of it, as are recovery and membership in the layers above. Each of them owns its state. For the duration of
+//! a call it borrows the parts that it uses, or the [`Core`] if it needs all of them.
 
 pub(crate) mod checkpoint;
 pub(crate) mod context;
@@ -96,12 +96,6 @@ impl Core {
     /// Returns whether the state up to the start of the configuration is missing, as on a newly added replica.
     pub(crate) fn lacks_initial_state(&self) -> bool {
         self.executed() < self.configuration().start() && !self.execution.has_next()
-    }
-
-    /// Returns whether some segments are still only in the backup being restored. Until then no state is sent or
-    /// received.
-    pub(crate) fn needs_backup(&self) -> bool {
-        self.cx.engine.backup_backed_count() > 0
     }
 
     /// Returns whether the node is stalled on a full disk. It then takes no part in the cluster, and the runtime should

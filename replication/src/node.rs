@@ -135,7 +135,7 @@ impl Node {
         let ordering = Ordering::open(&cx, opened, &catalog, membership, start)?;
         let mut core = Core::new(cx, ordering, progress);
         if fast_forward.is_some() {
-            recovery.resume_handoff(&mut core, &mut checkpoints, checkpoint);
+            recovery.resume_handoff(&mut core.cx, &mut core.execution, &mut checkpoints, checkpoint);
         }
         // A restored state can be sent to peers only after a new cut has added the consensus state. If the membership
         // has changed since, this cut would wrongly mark the earlier log as finished; the stop sign triggers one
@@ -202,7 +202,8 @@ impl Node {
         }
         let Node { core, reads, checkpoints, recovery, health, .. } = self;
         core.cx.now += 1;
-        requests::advance_clock(core);
+        let is_paused = requests::is_clock_paused(core);
+        core.cx.request_clock.tick(core.cx.now, is_paused);
         // Expire requests first, because the next step clears the disk-full state in order to retry.
         requests::expire(core, reads, recovery);
         health.tick(core, recovery, checkpoints);
@@ -216,13 +217,17 @@ impl Node {
         self.tick_status();
         let gate = self.gate();
         let Node { core, checkpoints, recovery, donor, throttle, .. } = self;
-        self.takeover.tick(core, recovery, &self.health);
+        if self.takeover.tick(core, recovery, &self.health) {
+            core.ordering.paxos.campaign();
+        }
         self.scripts.tick(&mut core.cx, &core.ordering);
         self.flow.tick(core, recovery, checkpoints, self.scripts.waiting());
         checkpoints.tick(core, gate);
         throttle.tick(&core.cx.options, core.cx.elapsed(), core.ordering.wal.end());
-        recovery.download.tick(core);
-        checkpoints.save_received_state(core);
+        recovery.download.tick(&mut core.cx, core.execution.executed());
+        if checkpoints.take_save_due(core) {
+            checkpoints.cut_locally(core);
+        }
         donor.handoff.tick(core);
         recovery.tick_handoff(core);
         self.members.tick(core, recovery, checkpoints);
@@ -450,7 +455,7 @@ impl Node {
         match message {
             _ if !is_accepted => {}
             PeerMessage::Order(envelope) => {
-                members.heard_of(core, peer, envelope.configuration);
+                members.heard_of(&mut core.cx, &core.ordering, core.execution.executed(), peer, envelope.configuration);
                 if core.ordering.receive(peer, envelope) {
                     recovery.seek_donor_if_admitted(core, peer);
                 }
@@ -499,14 +504,21 @@ impl Node {
             PeerMessage::Transfer(Transfer::Declined { instance }) => {
                 self.donor.checkpoint.declined(&mut core.cx, peer, instance)
             }
-            PeerMessage::Transfer(transfer) => recovery.transfer_arrived(core, peer, transfer)?,
+            PeerMessage::Transfer(transfer) => {
+                recovery.transfer_arrived(&mut core.cx, &core.ordering, core.execution.executed(), peer, transfer)?
+            }
             PeerMessage::Handoff(message) if message.is_for_donor() => {
                 let (donor, mut source) = self.donor();
                 donor.handoff.request_arrived(&mut source, peer, message)?;
             }
             PeerMessage::Handoff(message) => recovery.handoff_arrived(core, checkpoints, peer, message)?,
-            PeerMessage::Change(change) => members.on_forwarded(core, recovery, checkpoints, peer, &change),
-            PeerMessage::ChangeRefused { configuration, why } => members.on_refused(core, configuration, why),
+            PeerMessage::Change(change) => {
+                let has_own_state = membership::has_saved_state(core, recovery, checkpoints);
+                members.on_forwarded(&mut core.cx, &mut core.ordering, has_own_state, peer, &change);
+            }
+            PeerMessage::ChangeRefused { configuration, why } => {
+                members.on_refused(&mut core.cx, &core.ordering, configuration, why)
+            }
         }
         Ok(())
     }
@@ -558,9 +570,10 @@ impl Node {
         if let Ok(heartbeat) = crate::paxos::Heartbeat::decode(bytes, version)
             && self.core.ordering.divergence.suspended(peer).is_none()
         {
-            self.members.heard_of(&mut self.core, peer, heartbeat.configuration);
-            self.core.ordering.paxos.handle(Event::HeartbeatReceived { peer, heartbeat });
-            self.core.cx.wake();
+            let Core { cx, ordering, execution, .. } = &mut self.core;
+            self.members.heard_of(cx, ordering, execution.executed(), peer, heartbeat.configuration);
+            ordering.paxos.handle(Event::HeartbeatReceived { peer, heartbeat });
+            cx.wake();
         }
     }
 
@@ -685,18 +698,22 @@ impl Node {
     /// Requests a checkpoint on all replicas. `reply` is called once the local one is durable, or on failure.
     pub fn checkpoint(&mut self, reply: CheckpointReply) {
         let gate = self.gate();
-        self.checkpoints.request(&mut self.core, gate, reply);
+        let Core { cx, ordering, execution, .. } = &mut self.core;
+        self.checkpoints.request(cx, ordering, execution, gate, reply);
     }
 
     /// Requests a checkpoint to release segment files that compaction has replaced. Call every tick until it is taken.
     pub fn free_space(&mut self) {
-        let gate = self.gate();
-        self.checkpoints.free_space(&mut self.core, gate);
+        if self.checkpoints.should_free_space(&self.core) {
+            let gate = self.gate();
+            self.checkpoints.take_soon(&mut self.core, gate);
+        }
     }
 
     /// Handles a finished checkpoint. `info` is `None` if it failed.
     pub fn checkpoint_done(&mut self, info: Option<&CheckpointInfo>) {
-        self.checkpoints.done(&mut self.core, info);
+        let Core { cx, ordering, execution, .. } = &mut self.core;
+        self.checkpoints.done(cx, ordering, execution, info);
     }
 
     /// Handles the result of verifying a received checkpoint.
@@ -728,7 +745,8 @@ impl Node {
     /// Handles a configuration reported by a peer. Returns whether to switch to it at once, which is allowed only while
     /// this replica is not a voter. The caller must first record the new membership durably.
     pub fn discovered(&mut self, peer: ReplicaId, configuration: &Configuration) -> bool {
-        let discovery = self.members.discovered(&mut self.core, peer, configuration);
+        let Core { cx, ordering, execution, .. } = &mut self.core;
+        let discovery = self.members.discovered(cx, ordering, execution.executed(), peer, configuration);
         if let Discovery::Leave = discovery {
             self.switch_configuration(configuration.clone(), None);
         }
@@ -767,7 +785,7 @@ impl Node {
                 core.ordering.paxos.campaign();
             }
         }
-        self.members.answer_if_in_force(core);
+        self.members.answer_if_in_force(&mut core.cx, core.ordering.configuration());
     }
 
     // ---- shutdown ----

@@ -29,7 +29,9 @@ pub use report::{Fallback, HandoffReport, OutOfOrderCounts, RecoveryReport, Reco
 use crate::batch::progress::Progress;
 use crate::cluster::status::{Condition, ReplicaStatus, Role};
 use crate::core::checkpoint::Checkpoints;
+use crate::core::context::Context;
 use crate::core::context::output::ReadSet;
+use crate::core::execution::Execution;
 use crate::core::ordering::Ordering;
 use crate::core::ordering::proposals::ProposalGate;
 use crate::core::peers::message::Transfer;
@@ -120,7 +122,7 @@ impl Recovery {
 
     /// Returns whether the state is complete, so that this replica may serve it to others (R3).
     pub(crate) fn has_complete_state(&self, core: &Core) -> bool {
-        !self.phase.is_handoff() && !self.download.is_receiving() && !core.needs_backup()
+        !self.phase.is_handoff() && !self.download.is_receiving() && !core.cx.needs_backup()
     }
 
     /// Returns whether a donor is sending its state.
@@ -211,7 +213,7 @@ impl Recovery {
             condition: self.condition(core),
             decided: paxos.decided(),
             executed: self.settled(core),
-            durable: if checkpoints.has_saved_all(core) { paxos.durable() } else { checkpoint },
+            durable: if checkpoints.has_saved_all(&core.cx) { paxos.durable() } else { checkpoint },
             checkpoint,
             debt: core.cx.engine.debt().debt(),
         }
@@ -253,7 +255,7 @@ impl Recovery {
 
     /// Notes what has changed since the last cycle: installed segments, the fetch window and the split point.
     pub(crate) fn begin_cycle(&mut self, core: &mut Core) {
-        self.segments.poll(core);
+        self.segments.poll(&core.cx, &mut core.execution);
         core.ordering.paxos.set_fetch_window(core.cx.peers.widest_window());
         let split = core.execution.split().or_else(|| core.known_decided());
         core.execution.set_split(split);
@@ -265,12 +267,11 @@ impl Recovery {
         self.has_own_barrier |= ordering.is_new() && delivered.iter().any(is_own);
     }
 
-    /// Lets a new replica accept requests during a hand-off or replay, once its barrier is delivered. Requests then
-    /// wait only for their own dependencies.
-    pub(crate) fn admit_new_replica(&self, core: &mut Core) -> Result<(), Fault> {
+    /// Returns whether a new replica may begin to accept requests during a hand-off or replay, because its barrier is
+    /// delivered. Requests then wait only for their own dependencies.
+    pub(crate) fn admits_new_replica(&self, core: &Core) -> bool {
         let replays = || core.execution.has_next() && core.is_behind() && !self.phase.is_seeking_donor();
-        let is_due = core.ordering.is_new() && self.has_own_barrier && (self.phase.is_handoff() || replays());
-        if is_due { core.increment_incarnation() } else { Ok(()) }
+        core.ordering.is_new() && self.has_own_barrier && (self.phase.is_handoff() || replays())
     }
 
     /// Borrows what out-of-order execution needs.
@@ -317,15 +318,17 @@ impl Recovery {
     /// Handles a message from the donor of a checkpoint.
     pub(crate) fn transfer_arrived(
         &mut self,
-        core: &mut Core,
+        cx: &mut Context,
+        ordering: &Ordering,
+        executed: Instance,
         from: ReplicaId,
         transfer: Transfer,
     ) -> Result<(), Fault> {
         // O4: a silent replica has requested nothing, except with its old disk, and a restart would mistake the
         // checkpoint's promise for its own vote. A replica that still holds its sessions has not asked either, and
         // would never release them.
-        let has_asked = !core.paxos().is_silent() && !self.phase.holds_sessions();
-        self.download.receive(core, from, transfer, has_asked)
+        let has_asked = !ordering.paxos.is_silent() && !self.phase.holds_sessions();
+        self.download.receive(cx, ordering.configuration(), executed, from, transfer, has_asked)
     }
 
     /// Replaces the state by a received checkpoint, if one is verified and nothing prevents it. The caller must then
@@ -335,16 +338,22 @@ impl Recovery {
         core: &mut Core,
         checkpoints: &mut Checkpoints,
     ) -> Result<Option<Offer>, Fault> {
-        let Some(offer) = self.download.install(core, checkpoints)? else { return Ok(None) };
-        self.replace_state(core, Progress::at(&offer.manifest));
-        self.segments.await_indexes(core, offer.manifest.files().map(|(_, cut)| cut.length).sum());
+        // The WAL must be fully written, because a restart continues from a durable position in it.
+        if core.ordering.wal.has_work() || core.execution.is_within_a_batch() || checkpoints.is_in_flight() {
+            return Ok(None);
+        }
+        let executed = core.executed();
+        let Some(offer) = self.download.install(&mut core.cx, &mut core.ordering, executed)? else { return Ok(None) };
+        self.replace_state(&mut core.execution, Progress::at(&offer.manifest));
+        let bytes = offer.manifest.files().map(|(_, cut)| cut.length).sum();
+        self.segments.await_indexes(&core.cx, &mut core.execution, bytes);
         self.abandon_handoff(core);
         checkpoints.installed(&offer.manifest, core.ordering.wal.end());
         Ok(Some(offer))
     }
 
-    fn replace_state(&mut self, core: &mut Core, progress: Progress) {
-        core.execution.install(progress);
+    fn replace_state(&mut self, execution: &mut Execution, progress: Progress) {
+        execution.install(progress);
         self.speedy.clear();
     }
 }

@@ -18,6 +18,7 @@ use crate::batch::LocalBatch;
 use crate::core::Core;
 use crate::core::context::Context;
 use crate::core::context::output::{CheckpointReply, Output};
+use crate::core::execution::Execution;
 use crate::core::options::max_sync_len;
 use crate::core::ordering::Ordering;
 use crate::core::ordering::proposals::{OWN_PROXY, ProposalGate};
@@ -159,13 +160,20 @@ impl Checkpoints {
     // ---- markers ----
 
     /// Requests a checkpoint on all replicas. `reply` is called once the local one is durable, or on failure.
-    pub(crate) fn request(&mut self, core: &mut Core, gate: ProposalGate, reply: CheckpointReply) {
-        match core.refusal() {
+    pub(crate) fn request(
+        &mut self,
+        cx: &mut Context,
+        ordering: &mut Ordering,
+        execution: &Execution,
+        gate: ProposalGate,
+        reply: CheckpointReply,
+    ) {
+        match ordering.refusal(&cx.peers) {
             Some(refusal) => reply(Err(refusal.to_string())),
             None => self.wanted.push(reply),
         }
-        core.cx.wake();
-        self.propose_marker(core, gate);
+        cx.wake();
+        self.propose_marker(cx, ordering, execution, gate);
     }
 
     pub(crate) fn tick(&mut self, core: &mut Core, gate: ProposalGate) {
@@ -186,11 +194,13 @@ impl Checkpoints {
             self.wanted.push(Box::new(|_| ()));
         } else if !core.ordering.leads() && is_due && self.has_failed {
             // The leader's checkpoint succeeded, so it may not propose another marker for a long time.
-            self.cut_if_possible(core);
+            if self.may_write_local_checkpoint(core) {
+                self.cut_locally(core);
+            }
         } else if !self.is_wanted() && self.last.is_next_due(core) && !core.cx.engine.is_disk_full() {
             self.cut_between_markers(core);
         }
-        self.propose_marker(core, gate);
+        self.propose_marker(&mut core.cx, &mut core.ordering, &core.execution, gate);
     }
 
     /// Times out the callers of a marker that cannot be ordered or executed.
@@ -234,14 +244,14 @@ impl Checkpoints {
         is_long && core.executed() > self.last.instance
     }
 
-    fn propose_marker(&mut self, core: &mut Core, gate: ProposalGate) {
+    fn propose_marker(&mut self, cx: &mut Context, ordering: &mut Ordering, execution: &Execution, gate: ProposalGate) {
         let is_due = !self.wanted.is_empty() && !self.is_in_flight() && self.markers.is_empty();
-        if !is_due || core.refusal().is_some() || !core.execution.is_in_order() {
+        if !is_due || ordering.refusal(&cx.peers).is_some() || !execution.is_in_order() {
             return;
         }
         let content = Content::CheckpointMarker;
         let batch = LocalBatch { proxy: 0, commands: Vec::new(), content, payload: Bytes::new() };
-        if let Some(id) = core.ordering.submit(&mut core.cx, gate, OWN_PROXY, batch, None) {
+        if let Some(id) = ordering.submit(cx, gate, OWN_PROXY, batch, None) {
             self.markers.insert(id, std::mem::take(&mut self.wanted));
         }
     }
@@ -279,10 +289,10 @@ impl Checkpoints {
         core.cx.emit(Output::Checkpoint { cut, replies, turn });
     }
 
-    /// Requests a checkpoint to release segment files that compaction has replaced. A checkpoint also trims the WAL, so
-    /// it is postponed while a member may need the log, unless the disk is full. The files kept meanwhile are only
-    /// those that the retained checkpoints refer to. Call every tick until the checkpoint is taken.
-    pub(crate) fn free_space(&mut self, core: &mut Core, gate: ProposalGate) {
+    /// Returns whether to take a checkpoint that releases segment files which compaction has replaced. A checkpoint
+    /// also trims the WAL, so it is postponed while a member may need the log, unless the disk is full. The files kept
+    /// meanwhile are only those that the retained checkpoints refer to. Call every tick until the checkpoint is taken.
+    pub(crate) fn should_free_space(&mut self, core: &Core) -> bool {
         // A member that is down returns by hand-off, if that is enabled, and then needs no log.
         let is_log_needed = match core.cx.options.recovery.uses_handoff() {
             true => core.statuses().is_any_catching_up(core.configuration()),
@@ -290,9 +300,7 @@ impl Checkpoints {
         };
         let is_due = !is_log_needed && !self.is_in_flight();
         let has_waited = is_due && core.cx.now >= *self.space_wanted.get_or_insert(core.cx.now) + MARKER_WAIT_TICKS;
-        if has_waited || is_due && core.ordering.leads() || core.cx.engine.is_disk_full() {
-            self.take_soon(core, gate);
-        }
+        has_waited || is_due && core.ordering.leads() || core.cx.engine.is_disk_full()
     }
 
     /// Takes a checkpoint unless one is in progress. The leader requests a cluster-wide one, unless its disk is full
@@ -301,7 +309,7 @@ impl Checkpoints {
         if !core.ordering.leads() || core.cx.engine.is_disk_full() {
             self.cut_between_markers(core);
         } else if !self.is_wanted() {
-            self.request(core, gate, Box::new(|_| ()));
+            self.request(&mut core.cx, &mut core.ordering, &core.execution, gate, Box::new(|_| ()));
         }
     }
 
@@ -314,19 +322,15 @@ impl Checkpoints {
         }
     }
 
-    /// Takes a local cut for a peer whose sync would be too long and that needs a newer checkpoint. A marker might need
-    /// that peer's vote.
-    pub(crate) fn cut_for_peer(&mut self, core: &mut Core, at_least: Instance) {
-        if core.cx.engine.last_checkpoint() < at_least && at_least <= core.executed() {
-            self.cut_if_possible(core);
-        }
+    /// Returns whether to take a local cut for a peer whose sync would be too long and that needs a newer checkpoint. A
+    /// marker might need that peer's vote.
+    pub(crate) fn should_cut_for_peer(&self, core: &Core, at_least: Instance) -> bool {
+        let would_help = core.cx.engine.last_checkpoint() < at_least && at_least <= core.executed();
+        would_help && self.may_write_local_checkpoint(core)
     }
 
-    /// Takes a local cut, unless something prevents it.
-    fn cut_if_possible(&mut self, core: &mut Core) {
-        if self.may_cut_locally(core) && !core.cx.engine.is_disk_full() {
-            self.cut_locally(core);
-        }
+    fn may_write_local_checkpoint(&self, core: &Core) -> bool {
+        self.may_cut_locally(core) && !core.cx.engine.is_disk_full()
     }
 
     fn may_cut_locally(&self, core: &Core) -> bool {
@@ -370,7 +374,7 @@ impl Checkpoints {
     pub(crate) fn last_cut(&mut self, core: &mut Core) -> Option<Cut> {
         let (instance, durable) = (core.executed(), core.cx.engine.last_checkpoint());
         // Compare with the last durable checkpoint, not the last cut, which may have failed or may still fail.
-        let has_news = instance > durable || !self.has_saved_all(core);
+        let has_news = instance > durable || !self.has_saved_all(&core.cx);
         let is_needed = instance >= core.configuration().start() && has_news && core.execution.is_in_order();
         let checkpoint = if is_needed { instance } else { durable };
         let decided = instance.get() + core.lag();
@@ -386,22 +390,28 @@ impl Checkpoints {
     }
 
     /// Handles a finished checkpoint. `info` is `None` if it failed.
-    pub(crate) fn done(&mut self, core: &mut Core, info: Option<&CheckpointInfo>) {
+    pub(crate) fn done(
+        &mut self,
+        cx: &mut Context,
+        ordering: &mut Ordering,
+        execution: &Execution,
+        info: Option<&CheckpointInfo>,
+    ) {
         self.in_flight = self.in_flight.saturating_sub(1);
         self.has_failed = info.is_none();
         if !self.is_in_flight() {
             self.cut_frame_bytes = 0;
         }
         if let Some(info) = info {
-            let begun = core.cx.elapsed();
-            core.ordering.paxos.handle(Event::CheckpointTaken { instance: info.instance });
-            core.ordering.wal_trimmed(core.cx.engine.log_files());
-            self.note_stall(&core.cx, begun);
+            let begun = cx.elapsed();
+            ordering.paxos.handle(Event::CheckpointTaken { instance: info.instance });
+            ordering.wal_trimmed(cx.engine.log_files());
+            self.note_stall(cx, begun);
         }
-        if !self.has_saved_all(core) && core.execution.snapshot_index().is_none() {
-            self.save_due.get_or_insert(core.cx.now + core.cx.options.handoff.cut_after);
+        if !self.has_saved_all(cx) && execution.snapshot_index().is_none() {
+            self.save_due.get_or_insert(cx.now + cx.options.handoff.cut_after);
         }
-        core.cx.wake();
+        cx.wake();
     }
 
     /// Returns the longest pause that the last checkpoint caused on the consensus thread, for taking the cut or
@@ -427,14 +437,12 @@ impl Checkpoints {
         self.save_due = Some(core.cx.now + core.cx.options.handoff.cut_after);
     }
 
-    /// Takes the cut that saves a hand-off, if it is due and no checkpoint has covered the received state meanwhile.
-    pub(crate) fn save_received_state(&mut self, core: &mut Core) {
-        if self.may_cut_locally(core)
+    /// Returns `true` once when the local cut that saves a hand-off is due and possible, unless a checkpoint has
+    /// covered the received state meanwhile.
+    pub(crate) fn take_save_due(&mut self, core: &Core) -> bool {
+        self.may_cut_locally(core)
             && self.save_due.take_if(|due| core.cx.now >= *due).is_some()
-            && !self.has_saved_all(core)
-        {
-            self.cut_locally(core);
-        }
+            && !self.has_saved_all(&core.cx)
     }
 
     /// Makes the pending cut due now, because a peer needs a checkpoint that includes the received state.
@@ -443,8 +451,8 @@ impl Checkpoints {
     }
 
     /// Returns whether everything received by hand-off is in a checkpoint.
-    pub(crate) fn has_saved_all(&self, core: &Core) -> bool {
-        core.cx.engine.last_checkpoint() >= self.received
+    pub(crate) fn has_saved_all(&self, cx: &Context) -> bool {
+        cx.engine.last_checkpoint() >= self.received
     }
 
     /// Records that a checkpoint from another replica has replaced the state.

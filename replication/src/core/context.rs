@@ -89,6 +89,12 @@ impl Context {
         if self.allows_long_scripts() { self.options.script_timeout } else { self.options.v6_script_timeout }
     }
 
+    /// Returns whether some segments are still only in the backup being restored. Until then no state is sent or
+    /// received.
+    pub(crate) fn needs_backup(&self) -> bool {
+        self.engine.backup_backed_count() > 0
+    }
+
     /// Opens the catalog of the data directory.
     pub(crate) fn catalog(&self) -> Result<Catalog, Fault> {
         Catalog::open(self.engine.environment(), &self.engine.directory().catalog())

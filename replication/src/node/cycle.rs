@@ -189,7 +189,9 @@ impl Node {
             // Do this run's initial WAL write while waiting for the donor's answer.
             return if self.recovery.phase().is_seeking_donor() { self.core.ordering.wal.begin() } else { Ok(()) };
         }
-        self.recovery.admit_new_replica(&mut self.core)?;
+        if self.recovery.admits_new_replica(&self.core) {
+            self.core.increment_incarnation()?;
+        }
         self.install_checkpoint()?;
         self.perform_effects()?;
 

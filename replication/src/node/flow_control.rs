@@ -14,7 +14,9 @@ use crate::cluster::status::Condition;
 use crate::constants::timeouts::{MAX_THROTTLE_HOLD, THROTTLE_PART};
 use crate::core::Core;
 use crate::core::checkpoint::Checkpoints;
+use crate::core::context::Context;
 use crate::core::options::NodeOptions;
+use crate::core::ordering::Ordering;
 use crate::core::ordering::proposals::{Ordered, ROUND_PROXY, is_own_proxy};
 use crate::paxos::ReplicaId;
 use crate::recovery::Recovery;
@@ -78,7 +80,7 @@ impl FlowControl {
         }
         // A round had its turn when it began, and its batch is useless anywhere but at the next instance.
         while let Some(header) = core.ordering.queue().next(core.ordering.global_proxy(ROUND_PROXY)).cloned() {
-            if !matches!(self.order(core, &header)?, Ordered::Appended) {
+            if !matches!(self.order(&mut core.cx, &mut core.ordering, &header)?, Ordered::Appended) {
                 break;
             }
         }
@@ -95,7 +97,7 @@ impl FlowControl {
             if self.is_holding {
                 break;
             }
-            match self.order(core, &header)? {
+            match self.order(&mut core.cx, &mut core.ordering, &header)? {
                 Ordered::Appended => proxies.push_back(proxy),
                 Ordered::LacksPayload => {}
                 Ordered::LogIsFull => break,
@@ -111,11 +113,11 @@ impl FlowControl {
         !self.window.is_shut()
     }
 
-    fn order(&mut self, core: &mut Core, header: &Arc<Header>) -> Result<Ordered, Fault> {
-        let ordered = core.ordering.order(&mut core.cx, header)?;
+    fn order(&mut self, cx: &mut Context, ordering: &mut Ordering, header: &Arc<Header>) -> Result<Ordered, Fault> {
+        let ordered = ordering.order(cx, header)?;
         // On a standalone replica, its own proxies already bound the backlog.
-        if matches!(ordered, Ordered::Appended) && !core.paxos().is_standalone() {
-            self.window.push(core.paxos().accepted(), header.cost(), core.cx.options.flow_window);
+        if matches!(ordered, Ordered::Appended) && !ordering.paxos.is_standalone() {
+            self.window.push(ordering.paxos.accepted(), header.cost(), cx.options.flow_window);
         }
         Ok(ordered)
     }
@@ -148,7 +150,7 @@ impl FlowControl {
     fn update_throttle(&mut self, core: &Core, checkpoints: &Checkpoints) {
         let (engine, statuses) = (&core.cx.engine, core.statuses());
         // What a recovery writes must not slow down the clients, here or on other replicas.
-        let is_recovering = core.is_replaying() || !checkpoints.has_saved_all(core);
+        let is_recovering = core.is_replaying() || !checkpoints.has_saved_all(&core.cx);
         if is_recovering {
             engine.forgive_debt();
         }

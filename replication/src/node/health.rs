@@ -14,6 +14,9 @@ use crate::constants::timeouts::{
 };
 use crate::core::Core;
 use crate::core::checkpoint::Checkpoints;
+use crate::core::context::Context;
+use crate::core::execution::Execution;
+use crate::core::ordering::wal::Wal;
 use crate::paxos::{Candidacy, Rule};
 use crate::recovery::Recovery;
 use disk_speed::DiskSpeed;
@@ -59,6 +62,7 @@ impl Health {
         }
         let abstains = recovery.is_recovering() || needs_checkpoint(core, recovery);
         self.leaderless_recovering = if abstains { count_leaderless(core, self.leaderless_recovering) } else { 0 };
+        retry_refused_writes(&core.cx, &mut core.ordering.wal, &mut core.execution);
         self.watch_disk_space(core);
         self.incidents.tick(core);
         self.disk_speed.tick(core.cx.elapsed());
@@ -83,19 +87,8 @@ impl Health {
 
     /// Tracks whether the disk is full. If a quorum of peers has space, this replica lets them lead; otherwise it keeps
     /// serving reads.
-    fn watch_disk_space(&mut self, core: &mut Core) {
-        let (now, engine) = (core.cx.now, &core.cx.engine);
-        if core.ordering.wal.has_refused_payload() && engine.check_disk_space(false).is_ok() {
-            core.ordering.wal.forget_refusal();
-        }
-        // During a hand-off it is incoming data that waits for space. Clear the state to request some and see whether
-        // it fits.
-        let is_check_due = core.execution.snapshot_index().is_some()
-            && core.execution.is_full()
-            && now.is_multiple_of(DISK_FULL_TICKS);
-        if is_check_due && (now.is_multiple_of(ABSTAIN_PERIOD_TICKS) || engine.check_disk_space(false).is_ok()) {
-            core.execution.set_blocked(None);
-        }
+    fn watch_disk_space(&mut self, core: &Core) {
+        let now = core.cx.now;
         if !core.lacks_disk_space() {
             (self.full_since, self.others_had_space, self.leaderless) = (None, None, 0);
             return;
@@ -203,6 +196,21 @@ impl Health {
              data directory to fetch the state from its peers"
         );
         self.corruption.take().map_or(Ok(()), |(fault, _)| Err(fault))
+    }
+}
+
+/// Clears the record of writes that did not fit on the disk, when it is worth trying them again.
+fn retry_refused_writes(cx: &Context, wal: &mut Wal, execution: &mut Execution) {
+    let (now, engine) = (cx.now, &cx.engine);
+    if wal.has_refused_payload() && engine.check_disk_space(false).is_ok() {
+        wal.forget_refusal();
+    }
+    // During a hand-off it is incoming data that waits for space. Clear the state to request some and see whether
+    // it fits.
+    let is_check_due =
+        execution.snapshot_index().is_some() && execution.is_full() && now.is_multiple_of(DISK_FULL_TICKS);
+    if is_check_due && (now.is_multiple_of(ABSTAIN_PERIOD_TICKS) || engine.check_disk_space(false).is_ok()) {
+        execution.set_blocked(None);
     }
 }
 

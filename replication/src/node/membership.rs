@@ -15,6 +15,7 @@ use crate::core::Core;
 use crate::core::checkpoint::Checkpoints;
 use crate::core::context::Context;
 use crate::core::context::output::{ChangeReply, Output};
+use crate::core::ordering::Ordering;
 use crate::core::peers::message::PeerMessage;
 use crate::paxos::{Ballot, ChangeError, Configuration, MembershipChange, ReplicaId, Request};
 use crate::recovery::Recovery;
@@ -123,8 +124,9 @@ impl Members {
             // A removal that is only waiting for the other members to apply it.
             _ if change.is_in_force(core.configuration()) => {}
             Some(leader) if leader == core.cx.id => {
-                if let Err(error) = self.propose(core, recovery, checkpoints, &change) {
-                    self.reject(core, error.to_string());
+                let has_own_state = has_saved_state(core, recovery, checkpoints);
+                if let Err(error) = self.propose(&mut core.cx, &mut core.ordering, has_own_state, &change) {
+                    self.reject(&mut core.cx, &core.ordering, error.to_string());
                 }
             }
             Some(leader) => core.cx.send(leader, PeerMessage::Change(change)),
@@ -135,12 +137,10 @@ impl Members {
 
     /// The leader rejected the pending change. That is final only if no earlier leader was asked: a later one could
     /// still adopt what that leader had proposed.
-    fn reject(&mut self, core: &mut Core, reason: String) {
-        let is_final = self.pending.as_ref().is_some_and(|pending| pending.proposed_in == Some(core.paxos().promise()));
-        self.answer(
-            &mut core.cx,
-            Err(if is_final { WriteError::rejected(reason) } else { WriteError::Uncertain(reason) }),
-        );
+    fn reject(&mut self, cx: &mut Context, ordering: &Ordering, reason: String) {
+        let is_final =
+            self.pending.as_ref().is_some_and(|pending| pending.proposed_in == Some(ordering.paxos.promise()));
+        self.answer(cx, Err(if is_final { WriteError::rejected(reason) } else { WriteError::Uncertain(reason) }));
     }
 
     /// Answers the pending change, if there is one.
@@ -150,37 +150,38 @@ impl Members {
         }
     }
 
+    /// On the leader, proposes a change. `has_own_state` is the result of [`has_saved_state`].
     fn propose(
         &mut self,
-        core: &mut Core,
-        recovery: &Recovery,
-        checkpoints: &Checkpoints,
+        cx: &mut Context,
+        ordering: &mut Ordering,
+        has_own_state: bool,
         change: &MembershipChange,
     ) -> Result<(), ChangeError> {
-        if !core.ordering.leads() {
+        if !ordering.leads() {
             return Err(ChangeError::NotLeader);
         }
-        let next = change.stop_sign(core.configuration())?;
-        match core.paxos().stop_sign() {
+        let next = change.stop_sign(ordering.configuration())?;
+        match ordering.paxos.stop_sign() {
             // A resubmission.
             Some(stop_sign) if stop_sign == next => return Ok(()),
             Some(_) => return Err(ChangeError::InProgress),
             None => {}
         }
-        let statuses = core.statuses();
-        change.check_reach(&next, |member| member == core.cx.id || statuses.has_vote(member))?;
-        let has_state = |member| match member == core.cx.id {
-            true => recovery.is_up_to_date(core) && checkpoints.has_saved_all(core),
+        let statuses = &cx.peers.statuses;
+        change.check_reach(&next, |member| member == cx.id || statuses.has_vote(member))?;
+        let has_state = |member| match member == cx.id {
+            true => has_own_state,
             // A replica that hangs or has lost power keeps its session for a few more seconds.
-            false => statuses.serves_now(member) && statuses.has_all(member, core.configuration().start()),
+            false => statuses.serves_now(member) && statuses.has_all(member, ordering.configuration().start()),
         };
         if let Err(error) = change.check_state(&next, has_state) {
-            return if self.defers(core.cx.now) { Ok(()) } else { Err(error) };
+            return if self.defers(cx.now) { Ok(()) } else { Err(error) };
         }
         self.deferred = None;
         tracing::info!(%change, configuration = next.configuration, "proposing a membership change");
-        core.cx.wake();
-        core.ordering.paxos.try_reconfigure(&next).map_err(|_| ChangeError::InProgress)
+        cx.wake();
+        ordering.paxos.try_reconfigure(&next).map_err(|_| ChangeError::InProgress)
     }
 
     /// Returns whether a change that cannot be made now should be postponed until it is resubmitted.
@@ -190,62 +191,61 @@ impl Members {
         self.deferred.is_some()
     }
 
-    /// Handles a membership change forwarded by a peer.
+    /// Handles a membership change forwarded by a peer. `has_own_state` is the result of [`has_saved_state`].
     pub(crate) fn on_forwarded(
         &mut self,
-        core: &mut Core,
-        recovery: &Recovery,
-        checkpoints: &Checkpoints,
+        cx: &mut Context,
+        ordering: &mut Ordering,
+        has_own_state: bool,
         peer: ReplicaId,
         change: &MembershipChange,
     ) {
-        let configuration = core.configuration().id();
-        match self.propose(core, recovery, checkpoints, change) {
+        let configuration = ordering.configuration().id();
+        match self.propose(cx, ordering, has_own_state, change) {
             // The peer resubmits the change to the new leader.
             Ok(()) | Err(ChangeError::NotLeader) => {}
-            Err(error) => core.cx.send(peer, PeerMessage::ChangeRefused { configuration, why: error.to_string() }),
+            Err(error) => cx.send(peer, PeerMessage::ChangeRefused { configuration, why: error.to_string() }),
         }
     }
 
     /// Handles the leader's rejection of a change. Ignores it if the change is already in effect, there or here.
-    pub(crate) fn on_refused(&mut self, core: &mut Core, configuration: u32, why: String) {
-        let is_in_force = |pending: &Pending| pending.change.is_in_force(core.configuration());
-        if configuration == core.configuration().id() && !self.pending.as_ref().is_some_and(is_in_force) {
-            self.reject(core, why);
+    pub(crate) fn on_refused(&mut self, cx: &mut Context, ordering: &Ordering, configuration: u32, why: String) {
+        let is_in_force = |pending: &Pending| pending.change.is_in_force(ordering.configuration());
+        if configuration == ordering.configuration().id() && !self.pending.as_ref().is_some_and(is_in_force) {
+            self.reject(cx, ordering, why);
         }
     }
 
     /// Answers the pending change if it is in effect. A removal waits until the remaining members can continue without
     /// the removed one: the operator will stop it next, and members still in the old configuration may need it for a
     /// quorum.
-    pub(crate) fn answer_if_in_force(&mut self, core: &mut Core) {
-        let Some(pending) = self.pending.as_ref().filter(|it| it.change.is_in_force(core.configuration())) else {
+    pub(crate) fn answer_if_in_force(&mut self, cx: &mut Context, configuration: &Configuration) {
+        let Some(pending) = self.pending.as_ref().filter(|it| it.change.is_in_force(configuration)) else {
             return;
         };
         let result = match &pending.change {
-            MembershipChange::Add { replica, address } => match core.configuration().address(*replica) {
+            MembershipChange::Add { replica, address } => match configuration.address(*replica) {
                 Some(other) if other != address => {
                     Err(WriteError::rejected(format!("replica {replica} has already been added with address {other}")))
                 }
                 _ => Ok(()),
             },
-            MembershipChange::Remove { .. } if self.has_majority_switched(core) => Ok(()),
+            MembershipChange::Remove { .. } if self.has_majority_switched(cx, configuration) => Ok(()),
             MembershipChange::Remove { .. } => return,
         };
-        self.answer(&mut core.cx, result);
+        self.answer(cx, result);
     }
 
     // ---- what the other members know ----
 
-    fn has_majority_switched(&self, core: &Core) -> bool {
-        self.behind(core).count() + core.configuration().majority() <= core.configuration().members().len()
+    fn has_majority_switched(&self, cx: &Context, configuration: &Configuration) -> bool {
+        self.behind(cx, configuration).count() + configuration.majority() <= configuration.members().len()
     }
 
     /// Returns the members that are not known to have switched to this configuration.
-    fn behind(&self, core: &Core) -> impl Iterator<Item = ReplicaId> {
-        let configuration = core.configuration();
+    fn behind(&self, cx: &Context, configuration: &Configuration) -> impl Iterator<Item = ReplicaId> {
         let is_behind =
-            |member: &ReplicaId| *member != core.cx.id && core.statuses().executed(*member) < configuration.start();
+            |member: &ReplicaId| *member != cx.id && cx.peers.statuses.executed(*member) < configuration.start();
         configuration
             .members()
             .iter()
@@ -258,8 +258,9 @@ impl Members {
     /// switch configuration or they may need its checkpoint to do so.
     pub(crate) fn awaited(&self, core: &Core) -> Vec<ReplicaId> {
         let may_help = self.pending.is_some() || core.executed() >= core.configuration().start();
-        let is_needed = core.ordering.is_removed() && may_help && !self.has_majority_switched(core);
-        if is_needed { self.behind(core).collect() } else { Vec::new() }
+        let is_needed =
+            core.ordering.is_removed() && may_help && !self.has_majority_switched(&core.cx, core.configuration());
+        if is_needed { self.behind(&core.cx, core.configuration()).collect() } else { Vec::new() }
     }
 
     /// Returns whether this replica should query its peers for the membership: it reaches no quorum or no leader, or it
@@ -281,33 +282,47 @@ impl Members {
     }
 
     /// Records that a peer is in the given configuration.
-    pub(crate) fn heard_of(&mut self, core: &mut Core, peer: ReplicaId, configuration: u32) {
-        if configuration > core.configuration().id()
-            && !core.ordering.is_removed()
-            && core.ordering.divergence.suspended(peer).is_none()
+    pub(crate) fn heard_of(
+        &mut self,
+        cx: &mut Context,
+        ordering: &Ordering,
+        executed: Instance,
+        peer: ReplicaId,
+        configuration: u32,
+    ) {
+        if configuration > ordering.configuration().id()
+            && !ordering.is_removed()
+            && ordering.divergence.suspended(peer).is_none()
         {
-            if !core.cx.peers.is_any_ahead() {
-                self.progress = (core.executed(), core.cx.now);
+            if !cx.peers.is_any_ahead() {
+                self.progress = (executed, cx.now);
             }
-            core.cx.peers.note_ahead(peer, configuration);
+            cx.peers.note_ahead(peer, configuration);
         }
     }
 
     /// Handles a configuration reported by a peer.
-    pub(crate) fn discovered(&mut self, core: &mut Core, peer: ReplicaId, configuration: &Configuration) -> Discovery {
-        let (own, is_removed) = (core.configuration().id(), core.ordering.is_removed());
+    pub(crate) fn discovered(
+        &mut self,
+        cx: &mut Context,
+        ordering: &Ordering,
+        executed: Instance,
+        peer: ReplicaId,
+        configuration: &Configuration,
+    ) -> Discovery {
+        let (own, is_removed) = (ordering.configuration().id(), ordering.is_removed());
         if is_removed && configuration.id() >= own {
             self.know_of_removal.insert(peer);
         }
         // If the report is ignored for now, a replica without a quorum asks again.
-        if configuration.id() <= own || is_removed || core.ordering.has_unread_wal() {
+        if configuration.id() <= own || is_removed || ordering.has_unread_wal() {
             return Discovery::Nothing;
         }
-        if configuration.has_member(core.cx.id) {
-            self.heard_of(core, peer, configuration.id());
-            return if core.paxos().is_silent() { Discovery::Join } else { Discovery::Nothing };
+        if configuration.has_member(cx.id) {
+            self.heard_of(cx, ordering, executed, peer, configuration.id());
+            return if ordering.paxos.is_silent() { Discovery::Join } else { Discovery::Nothing };
         }
-        if core.paxos().is_silent() {
+        if ordering.paxos.is_silent() {
             // This replica has a new disk, and was admitted by a peer that did not know of its removal yet.
             if !std::mem::replace(&mut self.is_waiting, true) {
                 tracing::warn!(
@@ -330,30 +345,32 @@ impl Members {
     // ---- time ----
 
     pub(crate) fn tick(&mut self, core: &mut Core, recovery: &Recovery, checkpoints: &Checkpoints) {
-        self.answer_if_in_force(core);
+        self.answer_if_in_force(&mut core.cx, core.ordering.configuration());
         if let Some(Pending { change, since, .. }) = &self.pending {
             let waited = core.cx.now.saturating_sub(*since);
             if core.cx.now >= core.cx.request_clock.restarted(*since) + core.cx.options.request_ticks() {
-                let cause = self.timeout_cause(core, change);
+                let cause = self.timeout_cause(&core.cx, core.configuration(), change);
                 self.answer(&mut core.cx, Err(WriteError::Uncertain(cause)));
             } else if waited.is_multiple_of(RESUBMIT_TICKS) {
                 self.submit(core, recovery, checkpoints);
             }
         }
-        self.ask_for_state(core, recovery);
+        if let Some((peer, at_least)) = self.next_checkpoint_request(core, recovery) {
+            core.cx.send(peer, Request::Checkpoint { at_least });
+        }
     }
 
-    fn timeout_cause(&self, core: &Core, change: &MembershipChange) -> String {
-        let ms = core.cx.options.request_timeout.as_millis();
-        if change.is_in_force(core.configuration()) {
-            let behind: Vec<String> = self.behind(core).map(|member| member.to_string()).collect();
+    fn timeout_cause(&self, cx: &Context, configuration: &Configuration, change: &MembershipChange) -> String {
+        let ms = cx.options.request_timeout.as_millis();
+        if change.is_in_force(configuration) {
+            let behind: Vec<String> = self.behind(cx, configuration).map(|member| member.to_string()).collect();
             format!(
                 "replica {} has been removed, but too few of the other replicas confirmed that within {ms} ms; before \
                  you stop it, check SHOW REPLICAS on replica {}",
                 change.replica(),
                 behind.join(", ")
             )
-        } else if core.cx.peers.is_any_ahead() {
+        } else if cx.peers.is_any_ahead() {
             format!(
                 "the membership has changed and this replica has not caught up within {ms} ms: check SHOW REPLICAS on \
                  another replica"
@@ -363,21 +380,22 @@ impl Members {
         }
     }
 
-    /// Requests a checkpoint if the log alone cannot bring this replica into the current configuration.
-    fn ask_for_state(&mut self, core: &mut Core, recovery: &Recovery) {
+    /// Returns the peer to ask for a checkpoint now, and the instance that it must reach, if the log alone cannot bring
+    /// this replica into the current configuration.
+    fn next_checkpoint_request(&mut self, core: &Core, recovery: &Recovery) -> Option<(ReplicaId, Instance)> {
         let (paxos, peers, now) = (core.paxos(), &core.cx.peers, core.cx.now);
         let has_donor = recovery.phase().handoff().is_some_and(|handoff| handoff.donor().is_some());
         if has_donor && paxos.stop_sign().is_some() && paxos.decided() == paxos.accepted() {
             // Nothing is executed until the hand-off completes; execution then reaches the stop sign by itself.
             self.progress.1 = now;
-            return;
+            return None;
         }
         if core.ordering.is_removed()
             || paxos.is_silent()
             || recovery.download.is_busy()
             || recovery.phase().holds_sessions()
         {
-            return;
+            return None;
         }
         let (at_least, candidates): (Instance, Vec<ReplicaId>) = if core.lacks_initial_state() {
             (core.configuration().start(), peers.connected().collect())
@@ -386,17 +404,23 @@ impl Members {
                 self.progress = (core.executed(), now);
             }
             if now.saturating_sub(self.progress.1) < MISSED_CHANGE_TICKS {
-                return;
+                return None;
             }
             (core.executed().next(), peers.connected().filter(|peer| peers.is_ahead(*peer)).collect())
         } else {
-            return;
+            return None;
         };
-        if now.saturating_sub(self.asked) >= REQUEST_TICKS
-            && let Some(peer) = candidates.get(self.tries % candidates.len().max(1))
-        {
-            (self.asked, self.tries) = (now, self.tries + 1);
-            core.cx.send(*peer, Request::Checkpoint { at_least });
+        if now.saturating_sub(self.asked) < REQUEST_TICKS {
+            return None;
         }
+        let peer = *candidates.get(self.tries % candidates.len().max(1))?;
+        (self.asked, self.tries) = (now, self.tries + 1);
+        Some((peer, at_least))
     }
+}
+
+/// Returns whether this replica counts among the members that have the full state: it is up to date, and would still
+/// have that state after a restart.
+pub(crate) fn has_saved_state(core: &Core, recovery: &Recovery, checkpoints: &Checkpoints) -> bool {
+    recovery.is_up_to_date(core) && checkpoints.has_saved_all(&core.cx)
 }

@@ -47,8 +47,8 @@ fn fail_parked_reads(cx: &mut Context, reads: Vec<ReleasedReads>, refusal: &Refu
     reads.into_iter().for_each(|it| cx.emit(Output::ReleaseReads(it.callback, it.ready_reads, Err(refusal.clone()))));
 }
 
-/// Advances the request clock by a tick, unless a busy member is all that requests wait for.
-pub(crate) fn advance_clock(core: &mut Core) {
+/// Returns whether the request clock is paused, because a busy member is all that requests wait for.
+pub(crate) fn is_clock_paused(core: &Core) -> bool {
     let cx = &core.cx;
     let is_working = |member: ReplicaId| {
         member == cx.id
@@ -57,11 +57,10 @@ pub(crate) fn advance_clock(core: &mut Core) {
                 && core.statuses().of(member).condition != Condition::DiskFull
     };
     let configuration = core.configuration();
-    let is_paused = cx.request_clock.is_any_busy()
+    cx.request_clock.is_any_busy()
         && !core.lacks_disk_space()
         && core.ordering.leader().is_some_and(is_working)
-        && configuration.members().iter().filter(|member| is_working(**member)).count() >= configuration.majority();
-    core.cx.request_clock.tick(core.cx.now, is_paused);
+        && configuration.members().iter().filter(|member| is_working(**member)).count() >= configuration.majority()
 }
 
 /// Fails the requests that have timed out. If no quorum responds, new requests are rejected until one does.

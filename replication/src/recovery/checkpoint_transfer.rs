@@ -11,11 +11,11 @@
 use super::TransferReport;
 use crate::cluster::metadata::OrderingMetadata;
 use crate::core::Core;
-use crate::core::checkpoint::Checkpoints;
 use crate::core::context::Context;
 use crate::core::context::output::Output;
+use crate::core::ordering::Ordering;
 use crate::core::peers::message::{PeerMessage, Transfer};
-use crate::paxos::ReplicaId;
+use crate::paxos::{Configuration, ReplicaId};
 use skink_engine::directory::manifest::Manifest;
 use skink_engine::engine::{CheckedIncoming, Incoming};
 use skink_engine::error::Fault;
@@ -142,38 +142,48 @@ impl Download {
     /// Handles a message from a donor. An offer is declined unless this replica `has_asked`.
     pub(super) fn receive(
         &mut self,
-        core: &mut Core,
+        cx: &mut Context,
+        configuration: &Configuration,
+        executed: Instance,
         from: ReplicaId,
         transfer: Transfer,
         has_asked: bool,
     ) -> Result<(), Fault> {
         let current = self.receiving_from(from).map(|it| (it.offer.manifest.instance, it));
         match (transfer, current) {
-            (Transfer::Begin { manifest }, _) => self.begin(core, from, &manifest, has_asked),
+            (Transfer::Begin { manifest }, _) => self.begin(cx, configuration, executed, from, &manifest, has_asked),
             (Transfer::Chunk { instance, segment, offset, bytes }, Some((current, receiving)))
                 if instance == current =>
             {
-                receiving.heard = core.cx.now;
+                receiving.heard = cx.now;
                 if let Err(fault) = receiving.incoming.write(SegmentId(segment), offset, &bytes) {
-                    decline(&mut core.cx, from, instance);
-                    self.end_receiving(&mut core.cx, true);
+                    decline(cx, from, instance);
+                    self.end_receiving(cx, true);
                     return not_taken(fault);
                 }
                 if let Some((report, began)) = &mut self.report {
                     report.bytes.0 += bytes.len() as u64;
-                    report.download = core.cx.elapsed().saturating_sub(*began);
+                    report.download = cx.elapsed().saturating_sub(*began);
                 }
                 Ok(())
             }
             (Transfer::End { instance }, Some((current, _))) if instance == current => {
-                self.end_receiving(&mut core.cx, false);
+                self.end_receiving(cx, false);
                 Ok(())
             }
             _ => Ok(()),
         }
     }
 
-    fn begin(&mut self, core: &mut Core, from: ReplicaId, manifest: &[u8], has_asked: bool) -> Result<(), Fault> {
+    fn begin(
+        &mut self,
+        cx: &mut Context,
+        configuration: &Configuration,
+        executed: Instance,
+        from: ReplicaId,
+        manifest: &[u8],
+        has_asked: bool,
+    ) -> Result<(), Fault> {
         let decoded = Manifest::decode(manifest).and_then(|manifest| {
             let metadata = OrderingMetadata::decode(&manifest.ordering)?.ok_or("the consensus state is missing")?;
             Ok(Offer { manifest, metadata })
@@ -185,20 +195,20 @@ impl Download {
                 return Ok(());
             }
         };
-        let (instance, now) = (offer.manifest.instance, core.cx.now);
-        let is_newer = instance > core.executed() && offer.metadata.configuration.id() >= core.configuration().id();
-        if !has_asked || !is_newer || self.is_busy() || core.needs_backup() {
-            decline(&mut core.cx, from, instance);
+        let (instance, now) = (offer.manifest.instance, cx.now);
+        let is_newer = instance > executed && offer.metadata.configuration.id() >= configuration.id();
+        if !has_asked || !is_newer || self.is_busy() || cx.needs_backup() {
+            decline(cx, from, instance);
             return Ok(());
         }
-        let incoming = core.cx.engine.begin_incoming(offer.manifest.clone());
+        let incoming = cx.engine.begin_incoming(offer.manifest.clone());
         self.too_large = matches!(incoming, Err(Fault::Full { .. })).then_some((instance, now));
         match incoming {
             Ok(incoming) => {
                 tracing::info!(peer = %from, instance = instance.get(), "receiving a checkpoint");
                 let bytes = (0, offer.manifest.files().map(|(_, cut)| cut.length).fold(0, u64::saturating_add));
                 let report = TransferReport { donor: from, bytes, download: Duration::ZERO, installation: None };
-                self.report = Some((report, core.cx.elapsed()));
+                self.report = Some((report, cx.elapsed()));
                 self.stage = Stage::Receiving(Receiving {
                     from,
                     offer,
@@ -209,7 +219,7 @@ impl Download {
                 Ok(())
             }
             Err(fault) => {
-                decline(&mut core.cx, from, instance);
+                decline(cx, from, instance);
                 not_taken(fault)
             }
         }
@@ -236,43 +246,45 @@ impl Download {
         Ok(())
     }
 
-    pub(crate) fn tick(&mut self, core: &mut Core) {
+    pub(crate) fn tick(&mut self, cx: &mut Context, executed: Instance) {
         let Stage::Receiving(Receiving { from, ref offer, heard, link_was_busy, .. }) = self.stage else { return };
         let instance = offer.manifest.instance;
-        if instance <= core.executed() {
+        if instance <= executed {
             tracing::info!(%instance, "checkpoint transfer cancelled: no longer needed");
-        } else if core.cx.now >= (heard.max(link_was_busy) + TRANSFER_IDLE_TICKS).min(heard + BUSY_LINK_TICKS) {
+        } else if cx.now >= (heard.max(link_was_busy) + TRANSFER_IDLE_TICKS).min(heard + BUSY_LINK_TICKS) {
             tracing::warn!("checkpoint transfer timed out; requesting it again");
         } else {
             return;
         }
-        decline(&mut core.cx, from, instance);
-        self.end_receiving(&mut core.cx, true);
+        decline(cx, from, instance);
+        self.end_receiving(cx, true);
     }
 
-    /// Installs the verified checkpoint as soon as nothing prevents it. The WAL must be fully written, because a
-    /// restart continues from a durable position in it.
-    pub(super) fn install(&mut self, core: &mut Core, checkpoints: &Checkpoints) -> Result<Option<Offer>, Fault> {
-        let is_blocked =
-            core.ordering.wal.has_work() || core.execution.is_within_a_batch() || checkpoints.is_in_flight();
-        if is_blocked || !matches!(self.stage, Stage::Verified(..)) {
+    /// Installs the verified checkpoint, if there is one and it is still needed.
+    pub(super) fn install(
+        &mut self,
+        cx: &mut Context,
+        ordering: &mut Ordering,
+        executed: Instance,
+    ) -> Result<Option<Offer>, Fault> {
+        if !matches!(self.stage, Stage::Verified(..)) {
             return Ok(None);
         }
         let Stage::Verified(offer, checked) = std::mem::take(&mut self.stage) else { return Ok(None) };
         let instance = offer.manifest.instance;
         // A replica that has since been removed no longer knows which part of its WAL a restart would need after this
         // checkpoint.
-        if instance <= core.executed() || core.ordering.is_removed() {
+        if instance <= executed || ordering.is_removed() {
             self.stage = Stage::Discarding;
-            core.cx.emit(Output::RemoveIncoming(checked));
+            cx.emit(Output::RemoveIncoming(checked));
             return Ok(None);
         }
-        let log_position = core.ordering.cut(instance);
-        if let Err(fault) = core.cx.engine.install(*checked, log_position, offer.metadata.encode()) {
+        let log_position = ordering.cut(instance);
+        if let Err(fault) = cx.engine.install(*checked, log_position, offer.metadata.encode()) {
             return not_taken(fault).map(|()| None);
         }
         if let Some((report, began)) = &mut self.report {
-            let took = core.cx.elapsed().saturating_sub(*began);
+            let took = cx.elapsed().saturating_sub(*began);
             report.installation = Some(took.saturating_sub(report.download));
             let (bytes, ms) = (report.bytes.1, took.as_millis() as u64);
             tracing::info!(%instance, bytes, ms, "installed checkpoint from another replica");

@@ -32,13 +32,16 @@ use crate::core::Core;
 use crate::core::checkpoint::Checkpoints;
 use crate::core::context::Context;
 use crate::core::context::output::ReadSet;
+use crate::core::execution::Execution;
 use crate::core::execution::partial_batch::keys_of_command;
+use crate::core::ordering::Ordering;
 use crate::core::ordering::batches::STATE_REPLACED;
 use crate::core::peers::message::handoff::{CutOffer, Handoff};
 use crate::core::reads::WaitingReads;
-use crate::paxos::{Delivered, DeliveredContent, ReplicaId, Request, SessionNumber};
+use crate::paxos::{DeliveredContent, ReplicaId, Request, SessionNumber};
 use crate::recovery::phase::{DonorRequest, Phase, Trigger};
 use crate::types::deduplication::Verdict;
+use crate::types::header::BatchId;
 use active::ActiveHandoff;
 use fast_forward::PendingFastForward;
 use skink_engine::error::Fault;
@@ -136,7 +139,10 @@ impl Recovery {
         session: SessionNumber,
         incarnation: u64,
     ) {
-        self.seek_donor_at(core, peer);
+        if self.asks_new_peer(core) {
+            // No batch from this replica's clients can be in any log yet.
+            self.ask_donor(core, peer, Trigger::Start);
+        }
         if let Some(handoff) = self.phase.handoff() {
             handoff.request_secondary(&mut core.cx, peer);
         }
@@ -183,27 +189,27 @@ impl Recovery {
             }
             (Handoff::Refused, _) if is_awaited => self.ask_next_donor(core, Fallback::Refused),
             (Handoff::SmallLag, None) if is_awaited => self.continue_without_donor(core, Fallback::SmallLag),
-            (Handoff::Refused, Some(_)) => self.refused_during_handoff(core, from)?,
+            (Handoff::Refused, Some(_)) => self.refused_during_handoff(&mut core.cx, from)?,
             (Handoff::Keys { instance, hashes, versions }, Some(handoff)) => {
-                handoff.apply_keys(core, from, instance, &hashes, &versions)?
+                handoff.apply_keys(&mut core.cx, &mut core.execution, from, instance, &hashes, &versions)?
             }
             (Handoff::Range { instance, part }, Some(handoff)) => {
-                handoff.apply_chunk(core, from, instance, &part, None)?
+                handoff.apply_chunk(&mut core.cx, &mut core.execution, from, instance, &part, None)?
             }
             (Handoff::Changes { instance, part, removals }, Some(handoff)) => {
-                handoff.apply_chunk(core, from, instance, &part, Some(&removals))?
+                handoff.apply_chunk(&mut core.cx, &mut core.execution, from, instance, &part, Some(&removals))?
             }
             _ => {}
         }
         Ok(())
     }
 
-    fn refused_during_handoff(&mut self, core: &mut Core, from: ReplicaId) -> Result<(), Fault> {
+    fn refused_during_handoff(&mut self, cx: &mut Context, from: ReplicaId) -> Result<(), Fault> {
         // After a fast-forward, a restart needs a donor too: the entries up to the cut are in neither the checkpoint
         // nor the WAL.
-        let can_replay = self.fast_forwarded <= core.cx.engine.last_checkpoint() && !self.download.is_receiving();
+        let can_replay = self.fast_forwarded <= cx.engine.last_checkpoint() && !self.download.is_receiving();
         let Some(handoff) = self.phase.handoff_mut() else { return Ok(()) };
-        let (cut, without_donor) = (handoff.snapshot_index(), handoff.ticks_without_donor(core.cx.now));
+        let (cut, without_donor) = (handoff.snapshot_index(), handoff.ticks_without_donor(cx.now));
         if without_donor >= STRANDED_TICKS && can_replay {
             return Err(Fault::StartAgain(format!(
                 "no replica can complete the hand-off at instance {cut}: recovering from the local checkpoint \
@@ -212,7 +218,7 @@ impl Recovery {
         }
         if without_donor >= DONOR_LOST_TICKS && !handoff.is_secondary(from) {
             // No donor completes a hand-off across a membership change, so fall back to a full checkpoint.
-            core.cx.send(from, Request::Checkpoint { at_least: cut.next() });
+            cx.send(from, Request::Checkpoint { at_least: cut.next() });
         } else if handoff.lose(from) {
             tracing::warn!(donor = %from, "hand-off donor cannot continue; trying another replica");
             self.search.allow_retry();
@@ -272,14 +278,15 @@ impl Recovery {
         core.cx.engine.adopt_settings(settings);
         // The effects of those payloads arrive as versions.
         core.ordering.paxos.skip_payloads(instance);
-        self.begin_handoff(core, checkpoints, Some(from), base, instance);
+        self.begin_handoff(&mut core.cx, &mut core.execution, checkpoints, Some(from), base, instance);
         self.release_held(core);
     }
 
     /// Starts the hand-off from `base` to a donor's cut. An incomplete earlier one is continued.
     fn begin_handoff(
         &mut self,
-        core: &mut Core,
+        cx: &mut Context,
+        execution: &mut Execution,
         checkpoints: &mut Checkpoints,
         donor: Option<ReplicaId>,
         base: Instance,
@@ -287,33 +294,39 @@ impl Recovery {
     ) {
         let before = self.phase.handoff();
         let base = before.map_or(base, ActiveHandoff::base);
-        let mut handoff = ActiveHandoff::new(donor, base, cut, core.cx.engine.segment_count(), core.cx.now);
+        let mut handoff = ActiveHandoff::new(donor, base, cut, cx.engine.segment_count(), cx.now);
         if let Some(before) = before {
             handoff.resume_from(before);
         }
-        for peer in core.cx.peers.connected().collect::<Vec<_>>() {
-            handoff.request_secondary(&mut core.cx, peer);
+        for peer in cx.peers.connected().collect::<Vec<_>>() {
+            handoff.request_secondary(cx, peer);
         }
         self.phase.begin_handoff(handoff);
         self.last_handoff = None;
         self.search.forget_fallback();
-        self.set_snapshot_index(core, Some(cut));
+        self.set_snapshot_index(cx, execution, Some(cut));
         checkpoints.handoff_started(cut);
-        core.cx.wake();
+        cx.wake();
     }
 
     /// Resumes the hand-off at startup, after a fast-forward whose state had not fully arrived.
-    pub(crate) fn resume_handoff(&mut self, core: &mut Core, checkpoints: &mut Checkpoints, base: Instance) {
-        let cut = core.executed();
+    pub(crate) fn resume_handoff(
+        &mut self,
+        cx: &mut Context,
+        execution: &mut Execution,
+        checkpoints: &mut Checkpoints,
+        base: Instance,
+    ) {
+        let cut = execution.executed();
         tracing::info!(%base, %cut, "hand-off is incomplete; it will resume when a donor connects");
         self.fast_forwarded = cut;
-        self.begin_handoff(core, checkpoints, None, base, cut);
-        self.phase.seek_donor(DonorRequest { peer: None, since: core.cx.now, trigger: Trigger::Start });
+        self.begin_handoff(cx, execution, checkpoints, None, base, cut);
+        self.phase.seek_donor(DonorRequest { peer: None, since: cx.now, trigger: Trigger::Start });
     }
 
-    fn set_snapshot_index(&mut self, core: &mut Core, snapshot_index: Option<Instance>) {
-        core.cx.engine.set_adopting(snapshot_index.is_some());
-        core.execution.set_snapshot_index(snapshot_index);
+    fn set_snapshot_index(&mut self, cx: &Context, execution: &mut Execution, snapshot_index: Option<Instance>) {
+        cx.engine.set_adopting(snapshot_index.is_some());
+        execution.set_snapshot_index(snapshot_index);
         self.speedy.set_snapshot_index(snapshot_index);
     }
 
@@ -339,11 +352,22 @@ impl Recovery {
         let whole = self.phase.handoff().filter(|it| it.is_whole() && has_headers_up_to(core, it.snapshot_index()));
         let Some(cut) = whole.map(ActiveHandoff::snapshot_index) else { return Ok(()) };
         while let Some((delivered, verdict)) = core.execution.skip_next(cut) {
-            skipped(core, &delivered, verdict)?;
+            match delivered.content {
+                DeliveredContent::Header { header, .. } => {
+                    skip_batch(&mut core.cx, &mut core.ordering, &header.id, verdict)
+                }
+                DeliveredContent::Barrier(barrier) => core.barrier_passed(barrier)?,
+                DeliveredContent::StopSign(_) => {
+                    return Err(Fault::Refused(format!(
+                        "received a hand-off across the membership change at instance {}: restart this replica",
+                        delivered.instance
+                    )));
+                }
+            }
         }
         self.last_handoff = self.phase.state_is_complete().and_then(|handoff| handoff.finish(&mut core.cx));
         core.cx.engine.note_state_replaced(cut);
-        self.set_snapshot_index(core, None);
+        self.set_snapshot_index(&core.cx, &mut core.execution, None);
         self.search.handoff_finished(core.execution.backlog().lag());
         checkpoints.handoff_finished(core);
         core.cx.wake();
@@ -359,7 +383,7 @@ impl Recovery {
             handoff.release_donors(&mut core.cx);
         }
         self.search.gap_closed();
-        self.set_snapshot_index(core, None);
+        self.set_snapshot_index(&core.cx, &mut core.execution, None);
     }
 
     /// Returns the progress of the current or last hand-off to this replica.
@@ -378,19 +402,9 @@ fn has_headers_up_to(core: &Core, snapshot_index: Instance) -> bool {
     core.execution.covered().min(core.paxos().deliverable()) >= snapshot_index
 }
 
-/// Handles an entry at or before the cut, which is not executed here.
-fn skipped(core: &mut Core, delivered: &Delivered, verdict: Verdict) -> Result<(), Fault> {
-    match &delivered.content {
-        DeliveredContent::Header { header, .. } => {
-            core.ordering.payloads.forget(&header.id);
-            let own = (verdict == Verdict::Execute).then(|| core.ordering.batches.take(&header.id)).flatten();
-            core.cx.answer_uncertain(own.and_then(|own| own.reply), STATE_REPLACED);
-            Ok(())
-        }
-        DeliveredContent::Barrier(barrier) => core.barrier_passed(*barrier),
-        DeliveredContent::StopSign(_) => Err(Fault::Refused(format!(
-            "received a hand-off across the membership change at instance {}: restart this replica",
-            delivered.instance
-        ))),
-    }
+/// Handles a batch at or before the cut, which is not executed here.
+fn skip_batch(cx: &mut Context, ordering: &mut Ordering, id: &BatchId, verdict: Verdict) {
+    ordering.payloads.forget(id);
+    let own = (verdict == Verdict::Execute).then(|| ordering.batches.take(id)).flatten();
+    cx.answer_uncertain(own.and_then(|own| own.reply), STATE_REPLACED);
 }

@@ -5,6 +5,8 @@
 //! execution lets the background thread go first.
 
 use crate::core::Core;
+use crate::core::context::Context;
+use crate::core::execution::Execution;
 use std::time::Duration;
 
 /// Ticks without a newly installed segment after which execution stops waiting: the rest are corrupt or in a backup.
@@ -28,33 +30,33 @@ pub(super) struct SegmentWait {
 }
 impl SegmentWait {
     /// Checks whether installation has finished, or makes no more progress.
-    pub(super) fn poll(&mut self, core: &mut Core) {
-        if core.execution.are_installed() {
+    pub(super) fn poll(&mut self, cx: &Context, execution: &mut Execution) {
+        if execution.are_installed() {
             return;
         }
-        let count = core.cx.engine.installed_count();
+        let count = cx.engine.installed_count();
         // Segments that are still in a backup are not installed in the background.
-        if count != self.installed && !core.needs_backup() {
-            (self.installed, self.changed) = (count, core.cx.now);
+        if count != self.installed && !cx.needs_backup() {
+            (self.installed, self.changed) = (count, cx.now);
         }
-        let is_stuck = core.cx.now >= self.changed + INSTALL_TICKS + self.reading_ticks.unwrap_or(0);
-        core.execution.set_installed(is_stuck || count == core.cx.engine.segment_count());
+        let is_stuck = cx.now >= self.changed + INSTALL_TICKS + self.reading_ticks.unwrap_or(0);
+        execution.set_installed(is_stuck || count == cx.engine.segment_count());
     }
 
     /// Makes execution wait for background indexing of a received checkpoint of `bytes` bytes. Without index images,
     /// installing a segment reads all of it; one batch needs most segments and would leave this thread unresponsive.
-    pub(super) fn await_indexes(&mut self, core: &mut Core, bytes: u64) {
-        if bytes > core.cx.options.out_of_order_bytes as u64 {
-            let reading_ticks = Some(bytes / core.cx.engine.segment_count() as u64 / SLOWEST_READING);
-            *self = SegmentWait { reading_ticks, installed: 0, changed: core.cx.now };
-            core.execution.set_installed(false);
+    pub(super) fn await_indexes(&mut self, cx: &Context, execution: &mut Execution, bytes: u64) {
+        if bytes > cx.options.out_of_order_bytes as u64 {
+            let reading_ticks = Some(bytes / cx.engine.segment_count() as u64 / SLOWEST_READING);
+            *self = SegmentWait { reading_ticks, installed: 0, changed: cx.now };
+            execution.set_installed(false);
         }
     }
 
     /// Returns whether in-order execution should wait for background installation. One batch installs dozens of
     /// segments, which would delay a payload that a client waits for, and every request if they are read from disk.
     pub(super) fn defers_execution(&self, core: &Core, expects_payload: bool, longest_wait: impl Fn() -> u64) -> bool {
-        let is_needed = || longest_wait() >= NEEDED_TICKS || core.needs_backup();
+        let is_needed = || longest_wait() >= NEEDED_TICKS || core.cx.needs_backup();
         let are_slow =
             || core.is_behind() && core.cx.engine.mean_installation_time() >= SLOW_INSTALLATION && !is_needed();
         !core.execution.are_installed() && (self.reading_ticks.is_some() || expects_payload || are_slow())

@@ -64,7 +64,7 @@ impl CheckpointDonor {
             return Ok(());
         }
         // The checkpoint predates a received hand-off, whose changes are not in the WAL either.
-        if !source.checkpoints.has_saved_all(source.core) {
+        if !source.checkpoints.has_saved_all(&source.core.cx) {
             source.checkpoints.save_now(now);
             return Ok(());
         }

@@ -440,7 +440,7 @@ pub(crate) fn fast_forward_for(
     // A replica stuck at the same position may be about to fast-forward too, whatever it last reported, and each would
     // rely on the other.
     let upto = if progress.instance > log_end { log_end.next() } else { log_end };
-    let complete = usize::from(checkpoints.has_saved_all(core))
+    let complete = usize::from(checkpoints.has_saved_all(&core.cx))
         + others.filter(|member| core.statuses().has_all(**member, upto)).count();
     (complete >= configuration.majority()).then(|| FastForward {
         instance: progress.instance,

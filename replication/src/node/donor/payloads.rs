@@ -69,7 +69,11 @@ impl PayloadDonor {
                     _ => {}
                 }
             }
-            Request::Checkpoint { at_least } => source.checkpoints.cut_for_peer(source.core, at_least),
+            Request::Checkpoint { at_least } => {
+                if source.checkpoints.should_cut_for_peer(source.core, at_least) {
+                    source.checkpoints.cut_locally(source.core);
+                }
+            }
         }
         source.core.ordering.paxos.handle(Event::Asked { peer, request });
         Ok(())

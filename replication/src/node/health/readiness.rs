@@ -33,7 +33,7 @@ impl Readiness {
     /// Returns the state that follows from the replica's present condition.
     pub(crate) fn next(self, core: &Core, recovery: &Recovery, checkpoints: &Checkpoints) -> Readiness {
         let (paxos, ordering) = (core.paxos(), &core.ordering);
-        let has_state = recovery.has_complete_state(core) && checkpoints.has_saved_all(core) && !ordering.is_new();
+        let has_state = recovery.has_complete_state(core) && checkpoints.has_saved_all(&core.cx) && !ordering.is_new();
         let votes = paxos.is_standalone() || !(paxos.is_silent() || ordering.is_removed() || core.lacks_disk_space());
         if !has_state || !votes {
             return Readiness::Recovering;

@@ -55,10 +55,12 @@ pub(crate) struct Takeover {
 }
 
 impl Takeover {
-    pub(crate) fn tick(&mut self, core: &mut Core, recovery: &Recovery, health: &Health) {
+    /// Counts a tick, and returns whether this replica should campaign now.
+    #[must_use]
+    pub(crate) fn tick(&mut self, core: &Core, recovery: &Recovery, health: &Health) -> bool {
         if is_successor(core, health) && recovery.is_up_to_date(core) && could_lead(core, recovery, health) {
             tracing::info!("the leader is shutting down; taking over");
-            return core.ordering.paxos.campaign();
+            return true;
         }
         let faster =
             core.ordering.leader().and_then(|it| health.disk_speed.faster_quorum(core, it)).unwrap_or_default();
@@ -72,7 +74,7 @@ impl Takeover {
             if core.cx.now >= self.last + SLOW_DISK_RESET_TICKS {
                 self.disk_doublings = 0;
             }
-            return;
+            return false;
         };
         (self.waited, self.last) = (self.waited + 1, core.cx.now);
         let rules = core.cx.options.order.rules;
@@ -85,11 +87,12 @@ impl Takeover {
             (true, SLOW_DISK_TICKS, &mut self.disk_doublings, "has a much slower disk than its peers")
         };
         let wait = (timeout << *doublings) + better_candidates(core, own, &faster) * TAKEOVER_STAGGER_TICKS;
-        if self.waited >= wait && could_lead(core, recovery, health) && is_enabled {
+        let takes_over = self.waited >= wait && could_lead(core, recovery, health) && is_enabled;
+        if takes_over {
             (self.waited, *doublings) = (0, MAX_DOUBLINGS.min(*doublings + 1));
             tracing::warn!("the leader {reason}; taking over");
-            core.ordering.paxos.campaign();
         }
+        takes_over
     }
 
     /// Returns the rank of the leader that this replica follows. One that is silent is left to an election.

@@ -143,7 +143,7 @@ fn transfer_on_slow_link_times_out_only_eventually() {
     let waits = |_: &u64| {
         node.on_long_message(donor);
         node.core.cx.now += 1;
-        node.recovery.download.tick(&mut node.core);
+        node.recovery.download.tick(&mut node.core.cx, node.core.execution.executed());
         node.recovery.download.is_receiving()
     };
     assert!((5900..6000).contains(&(0..10_000).take_while(waits).count()));

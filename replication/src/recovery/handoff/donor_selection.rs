@@ -136,7 +136,7 @@ impl Recovery {
             && self.phase.executes_in_order()
             && !core.paxos().is_silent()
             && !self.download.is_receiving()
-            && !core.needs_backup()
+            && !core.cx.needs_backup()
             && !core.execution.is_within_a_batch()
             // Compaction pauses during a hand-off, and it may be the only way to free space.
             && !core.execution.is_full()
@@ -152,15 +152,12 @@ impl Recovery {
         self.search.asked.is_none() && self.wants_donor(core)
     }
 
-    /// Asks a newly connected peer to act as donor, if this replica has just started.
-    pub(super) fn seek_donor_at(&mut self, core: &mut Core, peer: ReplicaId) {
+    /// Returns whether to ask a newly connected peer to act as donor, because this replica has just started.
+    pub(super) fn asks_new_peer(&self, core: &Core) -> bool {
         let has_just_started = core.execution.has_only_replayed_wal() && !self.speedy.has_executed();
         let lacks_donor = self.phase.handoff().is_some_and(|handoff| handoff.donor().is_none());
         let is_first = has_just_started && self.search.asked.is_none() && (lacks_donor || self.wants_donor(core));
-        if is_first || self.phase.request().is_some_and(|request| request.peer.is_none()) {
-            // No batch from this replica's clients can be in any log yet.
-            self.ask_donor(core, peer, Trigger::Start);
-        }
+        is_first || self.phase.request().is_some_and(|request| request.peer.is_none())
     }
 
     /// Requests a donor for a replica with an empty disk, if the leader has just admitted it. Its Paxos layer has

@@ -16,6 +16,7 @@ use crate::cluster::metadata::fast_forward::FastForward;
 use crate::core::Core;
 use crate::core::checkpoint::Checkpoints;
 use crate::core::context::Context;
+use crate::core::ordering::Ordering;
 use crate::core::peers::message::handoff::Handoff;
 use crate::paxos::{Candidacy, Event, ReplicaId};
 use crate::recovery::Recovery;
@@ -73,7 +74,7 @@ impl Recovery {
         let is_recent = instance > base && instance >= ahead && core.paxos().accepted() <= checked_log_end;
         let metadata = match record.metadata() {
             Ok(metadata) if is_recent && metadata.configuration.id() == core.configuration().id() => {
-                store(core, &record)?.map(|()| metadata)
+                store(&core.cx, &mut core.ordering, &record)?.map(|()| metadata)
             }
             Ok(_) => Err("it is stale or belongs to another configuration".into()),
             Err(what) => Err(what),
@@ -91,13 +92,13 @@ impl Recovery {
         }
         core.ordering.paxos.handle(Event::CheckpointInstalled { checkpoint: metadata.at(instance) });
         core.ordering.paxos.learn_incarnations(&metadata.incarnations);
-        self.replace_state(core, record.progress());
+        self.replace_state(&mut core.execution, record.progress());
         core.cx.engine.adopt_settings(settings);
         self.fast_forwarded = instance;
         self.search.gap_closed();
         checkpoints.requeue_skipped(&core.execution.progress().ids);
         core.on_state_received(&metadata)?;
-        self.begin_handoff(core, checkpoints, Some(donor), base, instance);
+        self.begin_handoff(&mut core.cx, &mut core.execution, checkpoints, Some(donor), base, instance);
         self.release_held(core);
         Ok(())
     }
@@ -105,8 +106,8 @@ impl Recovery {
 
 /// Stores the fast-forward in the catalog. This precedes the corresponding WAL frame, and a restart that finds only
 /// the record treats the fast-forward as made. The inner error reports a full disk.
-fn store(core: &mut Core, record: &FastForward) -> Result<Result<(), String>, Fault> {
-    match core.ordering.store_fast_forward(&core.cx.catalog()?, record) {
+fn store(cx: &Context, ordering: &mut Ordering, record: &FastForward) -> Result<Result<(), String>, Fault> {
+    match ordering.store_fast_forward(&cx.catalog()?, record) {
         Err(fault) if fault.is_transient() => Ok(Err(fault.to_string())),
         result => result.map(Ok),
     }

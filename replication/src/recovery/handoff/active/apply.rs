@@ -1,7 +1,8 @@
 //! Validates the keys and chunks that a donor sends, and applies them to the state.
 
 use super::{ActiveHandoff, END};
-use crate::core::Core;
+use crate::core::context::Context;
+use crate::core::execution::Execution;
 use crate::core::peers::message::handoff::{Chunk, Removals, Versions};
 use crate::parallelizer::work::PREFETCH_COUNT;
 use crate::paxos::ReplicaId;
@@ -35,7 +36,8 @@ impl ActiveHandoff {
     /// Applies the response to a key request.
     pub(crate) fn apply_keys(
         &mut self,
-        core: &mut Core,
+        cx: &mut Context,
+        execution: &mut Execution,
         from: ReplicaId,
         instance: Instance,
         hashes: &[u64],
@@ -44,7 +46,7 @@ impl ActiveHandoff {
         if self.donor != Some(from) || self.snapshot_index != instance {
             return Ok(());
         }
-        self.heard = core.cx.now;
+        self.heard = cx.now;
         if hashes.is_empty() {
             return Ok(());
         }
@@ -54,23 +56,23 @@ impl ActiveHandoff {
             self.distrust(from);
             return Ok(());
         }
-        if self.adopt(core, from, versions, |hash| hashes.contains(&hash))?.is_none() {
+        if self.adopt(&cx.engine, execution, from, versions, |hash| hashes.contains(&hash))?.is_none() {
             return Ok(());
         }
         // Delete the local keys with these hashes that the donor does not have.
         let sent: HashSet<Key<'_>> = versions.iter().flatten().map(|version| version.key).collect();
         for hash in &hashes {
-            let mut gone = core.cx.engine.keys_with(*hash, instance)?;
+            let mut gone = cx.engine.keys_with(*hash, instance)?;
             gone.retain(|key| !sent.contains(&key.as_key()));
-            if !self.delete(core, &gone)? {
+            if !self.delete(&cx.engine, execution, &gone)? {
                 return Ok(());
             }
         }
-        self.keys_arrived(&hashes, versions.len(), core.cx.now);
+        self.keys_arrived(&hashes, versions.len(), cx.now);
         if let Some(report) = &mut self.report {
             report.pulled_keys += hashes.len() as u64;
         }
-        core.cx.wake();
+        cx.wake();
         Ok(())
     }
 
@@ -78,7 +80,8 @@ impl ActiveHandoff {
     /// only changes.
     pub(crate) fn apply_chunk(
         &mut self,
-        core: &mut Core,
+        cx: &mut Context,
+        execution: &mut Execution,
         from: ReplicaId,
         instance: Instance,
         chunk: &Chunk,
@@ -89,48 +92,46 @@ impl ActiveHandoff {
         }
         let is_donor = self.donor == Some(from);
         if is_donor {
-            self.heard = core.cx.now;
+            self.heard = cx.now;
         }
         let (segment, digests) = (SegmentId(chunk.segment), u64::from(chunk.from)..chunk.to);
         let is_next = self.segments.get(segment.index()) == Some(&digests.start);
         if is_next && digests.is_empty() && !is_donor {
             self.primary_only.insert(segment.0);
             self.in_flight.remove(&segment.0);
-            core.cx.wake();
+            cx.wake();
             return Ok(());
         }
         if !is_next || digests.is_empty() || digests.end > END {
             return Ok(());
         }
-        let count = core.cx.engine.segment_count() as u16;
+        let count = cx.engine.segment_count() as u16;
         let is_in = |hash: KeyHash| hash.segment(count) == segment && digests.contains(&u64::from(hash.digest()));
         let left_out: FxHashSet<KeyHash> = chunk.left_out.iter().map(|hash| KeyHash::from_raw(*hash)).collect();
         let removed = removals.map_or(&[][..], |removals| &removals.removed);
         if removed.len() > MAX_REMOVED
-            || !removed.iter().map(|key| core.cx.engine.hash(key.as_key())).chain(left_out.iter().copied()).all(is_in)
+            || !removed.iter().map(|key| cx.engine.hash(key.as_key())).chain(left_out.iter().copied()).all(is_in)
         {
             self.distrust(from);
             return Ok(());
         }
-        let Some(received) = self.adopt(core, from, &chunk.versions, is_in)? else {
+        let Some(received) = self.adopt(&cx.engine, execution, from, &chunk.versions, is_in)? else {
             // The chunk must be requested again.
             self.in_flight.remove(&segment.0);
             return Ok(());
         };
         let settled = match removals {
-            Some(removals) => Some(Settled {
-                gone: self.still_here(&core.cx.engine, removed)?,
-                end: digests.end,
-                keys: removals.keys,
-            }),
-            None => self.compare(&core.cx.engine, segment, digests, received, &chunk.kept, &left_out)?,
+            Some(removals) => {
+                Some(Settled { gone: self.still_here(&cx.engine, removed)?, end: digests.end, keys: removals.keys })
+            }
+            None => self.compare(&cx.engine, segment, digests, received, &chunk.kept, &left_out)?,
         };
         let Some(Settled { gone, end, keys }) = settled else { return Ok(()) };
-        if !self.delete(core, &gone)? {
+        if !self.delete(&cx.engine, execution, &gone)? {
             return Ok(());
         }
         self.segments[segment.index()] = end;
-        self.chunk_arrived(&mut core.cx, segment.0, chunk.versions.len());
+        self.chunk_arrived(cx, segment.0, chunk.versions.len());
         let is_missing = |hash: &&KeyHash| u64::from(hash.digest()) < end && !self.pulled.contains(hash);
         let left_out: Vec<KeyHash> = left_out.iter().filter(is_missing).copied().collect();
         self.left_out.extend(&left_out);
@@ -140,19 +141,19 @@ impl ActiveHandoff {
             report.segments.0 += u64::from(end >= END);
             report.secondary_bytes += if is_donor { 0 } else { chunk.versions.len() as u64 };
         }
-        core.cx.wake();
+        cx.wake();
         Ok(())
     }
 
     /// Applies versions and returns their count per key hash, or `None` if they are invalid or the disk is full.
     fn adopt(
         &mut self,
-        core: &mut Core,
+        engine: &Engine,
+        execution: &mut Execution,
         from: ReplicaId,
         versions: &Versions,
         is_expected: impl Fn(KeyHash) -> bool,
     ) -> Result<Option<FxHashMap<KeyHash, u64>>, Fault> {
-        let engine = &core.cx.engine;
         let max_value_len = max_record_value_len(engine.format().shape.max_value_len as usize);
         let mut received: FxHashMap<KeyHash, u64> = FxHashMap::default();
         let mut ahead = versions.iter().flatten();
@@ -171,12 +172,12 @@ impl ActiveHandoff {
                 self.distrust(from);
                 return Ok(None);
             };
-            if !core.execution.check_space(engine.adopt(&version))? {
+            if !execution.check_space(engine.adopt(&version))? {
                 return Ok(None);
             }
             *received.entry(engine.hash(version.key)).or_default() += 1;
         }
-        core.execution.set_blocked(None);
+        execution.set_blocked(None);
         if let Some(report) = &mut self.report {
             report.versions += received.values().sum::<u64>();
             report.bytes += versions.len() as u64;
@@ -247,7 +248,7 @@ impl ActiveHandoff {
     }
 
     /// Deletes keys that are not in the cut. Returns `false` if the disk is full.
-    fn delete(&self, core: &mut Core, keys: &[KeyBuf]) -> Result<bool, Fault> {
-        core.execution.check_space(core.cx.engine.disown(keys, self.snapshot_index.revision(u16::MAX)))
+    fn delete(&self, engine: &Engine, execution: &mut Execution, keys: &[KeyBuf]) -> Result<bool, Fault> {
+        execution.check_space(engine.disown(keys, self.snapshot_index.revision(u16::MAX)))
     }
 }

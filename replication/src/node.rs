@@ -43,7 +43,7 @@ pub use cycle::Step;
 
 use crate::batch::admission::Resources;
 use crate::batch::progress::Progress;
-use crate::batch::round::{GroupReply, Interest, Owner};
+use crate::batch::round::{Interest, Owner, SubmissionReply};
 use crate::batch::{LocalBatch, Refusal, WriteError};
 use crate::cluster::status::ReplicaStatus;
 use crate::constants::timeouts::STATUS_TICKS;
@@ -616,7 +616,13 @@ impl Node {
 
     /// Submits consecutive script calls of one client, within the limits in [`round`](crate::batch::round). They are
     /// not ordered with any other request that is still unanswered.
-    pub fn submit_calls(&mut self, owner: Owner, calls: Vec<Bytes>, interest: Option<Interest>, reply: GroupReply) {
+    pub fn submit_calls(
+        &mut self,
+        owner: Owner,
+        calls: Vec<Bytes>,
+        interest: Option<Interest>,
+        reply: SubmissionReply,
+    ) {
         self.scripts.submit(&mut self.core.cx, &self.core.ordering, owner, calls, interest, reply);
     }
 

@@ -52,7 +52,7 @@ pub use statistics::Statistics;
 pub(crate) use job::Job;
 
 use crate::batch::admission::{Admission, Basis, Denial, KeyGrowth, Reservation};
-use crate::batch::round::{GroupReply, Interest, Owner};
+use crate::batch::round::{Interest, Owner, SubmissionReply};
 use crate::batch::{LocalBatch, Refusal, WriteError};
 use crate::cluster::status::{ClusterStatus, Condition, Incidents, PublishedStatus};
 use crate::constants::sizes::MAX_BODY_LEN;
@@ -565,7 +565,7 @@ impl Replica {
 
     /// Submits script calls, as [`Node::submit_calls`] does. `reply` is called on
     /// whichever thread is running the replica, and must not block.
-    pub fn submit_calls(&self, owner: Owner, calls: Vec<Bytes>, interest: Option<Interest>, reply: GroupReply) {
+    pub fn submit_calls(&self, owner: Owner, calls: Vec<Bytes>, interest: Option<Interest>, reply: SubmissionReply) {
         self.shared.push(Job::Calls(owner, calls, interest, reply)).unwrap_or_else(Job::refuse);
     }
 

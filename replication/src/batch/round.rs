@@ -20,8 +20,8 @@ use std::time::Duration;
 /// A round starts no further call after this time and its extension, because other writes wait for it.
 pub(crate) const TIME_SLICE: Duration = Duration::from_millis(5);
 
-/// The one call that is not opaque: alone in its group, it overtakes all others and kills the running script. Needs
-/// cluster version 7.
+/// The one call that is not opaque: alone in its submission, it overtakes all others and kills the running script.
+/// Needs cluster version 7.
 pub const KILL_CALL: &[u8] = b"";
 /// The reply to [`KILL_CALL`] if it has killed a script. If none was busy, the reply is empty.
 pub const KILLED: &[u8] = b"killed";
@@ -32,7 +32,7 @@ pub const KILL_DENIED: &[u8] = b"denied";
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UserId(pub [u8; 16]);
 
-/// The user that has sent a group of calls.
+/// The user that has sent a submission of calls.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Owner {
     /// Its identity.
@@ -44,8 +44,8 @@ pub struct Owner {
 /// The reply to a call, or why there is none.
 pub type CallOutcome = Result<Bytes, WriteError>;
 
-/// Receives the outcomes of the first calls of a group. There is at least one, and the other calls did not run.
-pub type GroupReply = Box<dyn FnOnce(Vec<CallOutcome>) + Send>;
+/// Receives the outcomes of the first calls of a submission. There is at least one, and the other calls did not run.
+pub type SubmissionReply = Box<dyn FnOnce(Vec<CallOutcome>) + Send>;
 
 /// A weak reference to a client's connection state. Once that is dropped, its calls behind a long round are withdrawn.
 pub type Interest = Weak<dyn Send + Sync>;

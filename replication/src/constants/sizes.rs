@@ -32,19 +32,19 @@ const _: () = {
 
 // Scripts
 
-/// The most calls that may be submitted together. It is a small part of a round, which several connections share.
-pub const MAX_GROUP_CALLS: usize = 128;
-/// The most bytes in such a group, and in the replies of a round. Either fits in a message on a link that is in use.
+/// The most calls in a submission. It is a small part of a round, which several connections share.
+pub const MAX_SUBMISSION_CALLS: usize = 128;
+/// The most bytes in a submission, and in the replies of a round. Either fits in a message on a link that is in use.
 pub const MAX_CALL_LEN: usize = 60 << 20;
-/// A round takes no further group once it has this many calls, which is more than fit in its time slice.
+/// A round takes no further submission once it has this many calls, which is more than fit in its time slice.
 pub(crate) const MAX_ROUND_CALLS: usize = 1024;
-/// No group is sent while this many bytes are unanswered, so that calls never fill the queue of a link.
+/// No submission is sent while this many bytes are unanswered, so that calls never fill the queue of a link.
 pub(crate) const CALL_WINDOW_BYTES: usize = 16 << 20;
-/// The bytes of waiting calls at which a replica, or the leader, refuses more. It holds a few of the largest groups.
+/// The bytes of waiting calls at which a replica, or the leader, refuses more. A few of the largest submissions fit.
 pub(crate) const MAX_WAITING_BYTES: usize = 256 << 20;
 
 const _: () = {
-    assert!(MAX_GROUP_CALLS < MAX_ROUND_CALLS);
+    assert!(MAX_SUBMISSION_CALLS < MAX_ROUND_CALLS);
     assert!(MAX_CALL_LEN < MAX_BODY_LEN && CALL_WINDOW_BYTES < MAX_BODY_LEN);
     assert!(CALL_WINDOW_BYTES + MAX_CALL_LEN <= MAX_WAITING_BYTES, "one follower cannot fill the leader's queue");
 };

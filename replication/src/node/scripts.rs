@@ -16,7 +16,7 @@ mod rounds;
 mod runaways;
 
 use crate::batch::Refusal;
-use crate::batch::round::{GroupReply, Interest, KILL_CALL, Owner};
+use crate::batch::round::{Interest, KILL_CALL, Owner, SubmissionReply};
 use crate::constants::timeouts::BUSY_LEASE_TICKS;
 use crate::core::Core;
 use crate::core::context::Context;
@@ -49,7 +49,7 @@ impl Scripts {
         owner: Owner,
         calls: Vec<Bytes>,
         interest: Option<Interest>,
-        reply: GroupReply,
+        reply: SubmissionReply,
     ) {
         self.forwarding.add(cx, ordering, owner, calls, interest, reply);
     }

@@ -1,6 +1,6 @@
 //! Jobs for the replica thread, and their queue.
 
-use crate::batch::round::{GroupReply, Interest, Owner};
+use crate::batch::round::{Interest, Owner, SubmissionReply};
 use crate::batch::{LocalBatch, Refusal};
 use crate::core::context::output::{BatchReply, CheckpointReply};
 use crate::node::{ChangeReply, ReadBatch, ReadyReads};
@@ -22,7 +22,7 @@ pub(crate) struct Queue {
 
 pub(crate) enum Job {
     Batch(Box<LocalBatch>, BatchReply),
-    Calls(Owner, Vec<Bytes>, Option<Interest>, GroupReply),
+    Calls(Owner, Vec<Bytes>, Option<Interest>, SubmissionReply),
     Pin(Box<dyn FnOnce(PinnedCut) + Send>),
     Checkpoint(CheckpointReply),
     /// The checkpoint in progress has completed (`Some`), or has failed or been abandoned (`None`).

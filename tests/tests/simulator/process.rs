@@ -7,7 +7,7 @@ use skink_engine::engine::{CheckedIncoming, CheckpointInfo, Cut, Engine, Incomin
 use skink_engine::error::Fault;
 use skink_engine::key::KeyBuf;
 use skink_engine::position::Instance;
-use skink_replication::batch::round::GroupReply;
+use skink_replication::batch::round::SubmissionReply;
 use skink_replication::batch::{BatchEncoder, LocalCommand};
 use skink_replication::node::{Node, ReadBatch};
 use skink_replication::paxos::{Configuration, MembershipChange, ReplicaId, SessionNumber};
@@ -45,7 +45,7 @@ pub enum Input {
     Sweep(Vec<KeyBuf>),
     Reap(Vec<Command>),
     Change(MembershipChange),
-    Calls(Vec<Bytes>, GroupReply),
+    Calls(Vec<Bytes>, SubmissionReply),
     CloseCalls,
     Barrier(ReadBatch),
     Finalize,

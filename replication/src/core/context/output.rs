@@ -1,7 +1,7 @@
 //! The outputs of a node, which its runtime must perform in order.
 
 use crate::batch::admission::Resources;
-use crate::batch::round::{CallOutcome, GroupReply, Round};
+use crate::batch::round::{CallOutcome, Round, SubmissionReply};
 use crate::batch::{BatchOutcome, Refusal, WriteError};
 use crate::paxos::{Configuration, Heartbeat, Leadership, ReplicaId, SessionNumber};
 use bytes::Bytes;
@@ -229,8 +229,8 @@ pub enum Output {
     Resources(ReplicaId, Resources),
     /// Answer a batch.
     Answer(BatchReply, BatchOutcome),
-    /// Answer a group of script calls.
-    AnswerCalls(GroupReply, Vec<CallOutcome>),
+    /// Answer a submission of script calls.
+    AnswerCalls(SubmissionReply, Vec<CallOutcome>),
     /// Run a script round, now or later, and drop it.
     RunRound(Box<Round>),
     /// Invoke a read callback.

@@ -117,9 +117,9 @@ pub enum PeerMessage {
 /// A message between the leader and a replica whose clients call scripts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ScriptMessage {
-    /// Asks the leader to run a group of calls, in order.
+    /// Asks the leader to run a submission of calls, in order.
     Run {
-        /// Identifies the group within the session.
+        /// Identifies the submission within the session.
         id: u64,
         /// The only ballot in which they may run.
         ballot: Ballot,
@@ -131,7 +131,7 @@ pub enum ScriptMessage {
     },
     /// The response to `Run`.
     Ran {
-        /// The group.
+        /// The submission.
         id: u64,
         /// The outcomes of its first calls. The others had no effect. Empty if the sender no longer leads.
         outcomes: Vec<CallOutcome>,
@@ -142,9 +142,9 @@ pub enum ScriptMessage {
     Closed,
     /// The sender's round is long and still runs. It repeats this until the round ends. From cluster version 7.
     Running,
-    /// Asks the leader to decline a group that has not begun, because its client has left. From cluster version 7.
+    /// Asks the leader to decline a submission that has not begun, because its client has left. From cluster version 7.
     Withdraw {
-        /// The group.
+        /// The submission.
         id: u64,
     },
 }

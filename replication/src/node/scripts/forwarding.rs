@@ -11,7 +11,7 @@
 
 use super::links::{Links, Route};
 use super::{is_kill, overloaded, submission_size};
-use crate::batch::round::{CallOutcome, GroupReply, Interest, Owner};
+use crate::batch::round::{CallOutcome, Interest, Owner, SubmissionReply};
 use crate::batch::{Refusal, WriteError};
 use crate::constants::sizes::{CALL_WINDOW_BYTES, MAX_WAITING_BYTES};
 use crate::constants::timeouts::{DEPOSED_PART, LEADER_TIMEOUTS};
@@ -28,7 +28,7 @@ struct LocalSubmission {
     owner: Owner,
     calls: Vec<Bytes>,
     interest: Option<Interest>,
-    reply: GroupReply,
+    reply: SubmissionReply,
     /// The tick at which it was added.
     added: u64,
 }
@@ -73,7 +73,7 @@ impl Forwarding {
         owner: Owner,
         calls: Vec<Bytes>,
         interest: Option<Interest>,
-        reply: GroupReply,
+        reply: SubmissionReply,
     ) {
         self.bytes += submission_size(&calls);
         let submission = LocalSubmission { owner, calls, interest, reply, added: cx.now };

@@ -18,7 +18,7 @@ use super::{is_kill, overloaded, submission_size};
 use crate::batch::admission::Reservation;
 use crate::batch::round::{CallOutcome, Completed, Owner, Results, Round, RoundHandle, Stage, TIME_SLICE, UserId};
 use crate::batch::{self, BatchOutcome, LocalBatch, LocalCommand, Refusal, WriteError};
-use crate::constants::sizes::{MAX_BODY_LEN, MAX_GROUP_CALLS, MAX_ROUND_CALLS, MAX_WAITING_BYTES};
+use crate::constants::sizes::{MAX_BODY_LEN, MAX_ROUND_CALLS, MAX_SUBMISSION_CALLS, MAX_WAITING_BYTES};
 use crate::constants::timeouts::{
     BUSY_LEASE_TICKS, BUSY_PART, BUSY_REPORT_TICKS, BUSY_THRESHOLD, DRAIN_PART, MAX_BUSY_TIME, MAX_YIELD, SCRIPT_PART,
 };
@@ -165,7 +165,7 @@ impl Rounds {
         };
         if !is_member
             || !submission.is_current(cx, ordering)
-            || !(1..=MAX_GROUP_CALLS).contains(&submission.calls.len())
+            || !(1..=MAX_SUBMISSION_CALLS).contains(&submission.calls.len())
         {
             submission.decline(cx, links);
         } else if is_kill(&submission.calls) {
@@ -330,7 +330,7 @@ impl Rounds {
         if is_new_hold {
             self.state = State::Holding { since: core.cx.now };
         }
-        // An answer may submit its client's next submission, which the next cycle can still take into this round.
+        // An answer may trigger its client's next submission, which the next cycle can still take into this round.
         let is_answer =
             |output: &Output| matches!(output, Output::AnswerCalls(_, outcomes) if outcomes.iter().any(Result::is_ok));
         if matches!(self.state, State::Holding { .. }) && is_drained(core) && !core.cx.outputs().iter().any(is_answer) {

@@ -8,7 +8,7 @@ use super::handoff::{busy, missed, report, slow};
 use super::upgrade::unfinalized;
 use crate::batch::round::{CallOutcome, Ending, Owner, Round};
 use crate::batch::{BatchOutcome, Refusal, WriteError};
-use crate::constants::sizes::MAX_GROUP_CALLS;
+use crate::constants::sizes::MAX_SUBMISSION_CALLS;
 use crate::core::options::RecoveryMode;
 use crate::node::message::{PeerMessage, ScriptMessage};
 use crate::node::{Channel, Output, Step};
@@ -620,7 +620,7 @@ fn invalid_script_messages_have_no_effect() {
     let ran = |id, count| ScriptMessage::Ran { id, outcomes: vec![Ok("9".into()); count] };
     for (from, to, message) in [
         (other, leader, run(ballot, 0)),
-        (other, leader, run(ballot, MAX_GROUP_CALLS + 1)),
+        (other, leader, run(ballot, MAX_SUBMISSION_CALLS + 1)),
         (other, leader, run(Ballot::NONE, 1)),
         (other, follower, run(ballot, 1)),
         (other, follower, ran(1, 0)),

@@ -1,11 +1,11 @@
 //! A connection's script calls.
 //!
 //! Calls reach the log on another path than commands do, so either kind waits until the other is answered. Consecutive
-//! calls travel as a group, and one group is in flight at a time. Many libraries multiplex all requests over one
+//! calls travel as a submission, of which one is in flight at a time. Many libraries multiplex all requests over one
 //! connection, so a cheap command behind an unanswered script becomes a call too, instead of costing its own commit.
 
 pub(crate) mod aborts;
-mod groups;
+mod submissions;
 
 use crate::connection::pipeline::Pipeline;
 use crate::connection::session::auth::Auth;
@@ -16,7 +16,6 @@ use crate::resp::{Frame, ProtocolVersion, ReplyWriter};
 use crate::script::call::{self, Answer, Body, Call, Step};
 use aborts::Caller;
 use bytes::BytesMut;
-use groups::{Backlog, GroupAnswer, SentGroup};
 use parking_lot::Mutex;
 use skink_engine::command::{Command, Footprint, Precondition};
 use skink_engine::env::memory::{self, Purpose};
@@ -25,8 +24,9 @@ use skink_replication::constants::sizes::MAX_CALL_LEN;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use submissions::{Backlog, SentSubmission, SubmissionAnswer};
 
-type InFlight = Pin<Box<dyn Future<Output = Result<GroupAnswer, WriteError>>>>;
+type InFlight = Pin<Box<dyn Future<Output = Result<SubmissionAnswer, WriteError>>>>;
 
 /// The unanswered calls.
 #[derive(Default)]
@@ -92,7 +92,7 @@ impl ScriptCalls {
         self.backlog.lock().calls.push_back(encoded);
     }
 
-    /// Sends the next group if none is in flight. Returns the outcomes of the oldest calls once they arrive.
+    /// Sends the next submission if none is in flight. Returns the outcomes of the oldest calls once they arrive.
     pub(crate) fn poll(
         &mut self,
         cx: &mut Context<'_>,
@@ -102,15 +102,15 @@ impl ScriptCalls {
     ) -> Poll<Vec<Result<Answer, WriteError>>> {
         let has_capacity = pipeline.output().has_capacity();
         if self.in_flight.is_none() && has_capacity {
-            self.in_flight = Some(self.send_group(Arc::clone(server), Caller::of(auth)));
+            self.in_flight = Some(self.send_submission(Arc::clone(server), Caller::of(auth)));
         }
-        let Some(Poll::Ready(answer)) = self.in_flight.as_mut().map(|group| group.as_mut().poll(cx)) else {
+        let Some(Poll::Ready(answer)) = self.in_flight.as_mut().map(|submission| submission.as_mut().poll(cx)) else {
             self.backlog.lock().has_capacity = has_capacity;
             return Poll::Pending;
         };
         self.in_flight = None;
         match answer {
-            Ok(GroupAnswer { outcomes, next }) => {
+            Ok(SubmissionAnswer { outcomes, next }) => {
                 if let Some(next) = next {
                     self.in_flight = Some(Box::pin(next.answer(Arc::clone(server))));
                 }
@@ -123,7 +123,7 @@ impl ScriptCalls {
         }
     }
 
-    fn send_group(&self, server: Arc<ServerContext>, caller: Caller) -> InFlight {
+    fn send_submission(&self, server: Arc<ServerContext>, caller: Caller) -> InFlight {
         let backlog = Arc::clone(&self.backlog);
         Box::pin(async move {
             // Any script may publish.
@@ -133,7 +133,7 @@ impl ScriptCalls {
             if let Some(duration) = server.replica.keeps_clients_waiting() {
                 return Err(StallErrors::of(duration).refused.into());
             }
-            SentGroup::send(&server, &backlog, caller).answer(server).await
+            SentSubmission::send(&server, &backlog, caller).answer(server).await
         })
     }
 }

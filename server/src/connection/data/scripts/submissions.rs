@@ -1,7 +1,7 @@
-//! Sends a connection's calls to the replica, one group at a time.
+//! Sends a connection's calls to the replica, one submission at a time.
 //!
-//! The answer to one group sends the next, on the replica's thread. If the connection did that, its calls would just
-//! miss the next round, and wait for a whole commit more.
+//! The answer to one submission sends the next, on the replica's thread. If the connection did that, its calls would
+//! just miss the next round, and wait for a whole commit more.
 
 use super::aborts::Caller;
 use crate::connection::admin::audit;
@@ -13,35 +13,35 @@ use parking_lot::Mutex;
 use skink_engine::command::Reply;
 use skink_replication::batch::round::CallOutcome;
 use skink_replication::batch::{Refusal, WriteError};
-use skink_replication::constants::sizes::{MAX_CALL_LEN, MAX_GROUP_CALLS};
+use skink_replication::constants::sizes::{MAX_CALL_LEN, MAX_SUBMISSION_CALLS};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use tokio::sync::oneshot;
 
-/// A group may always have this many bytes.
-const MIN_GROUP_LEN: usize = 128 << 10;
+/// A submission may always have this many bytes.
+const MIN_SUBMISSION_LEN: usize = 128 << 10;
 
 /// The calls that the replica has not answered.
 #[derive(Default)]
 pub(super) struct Backlog {
     /// Encoded, and oldest first.
     pub(super) calls: VecDeque<Bytes>,
-    /// Whether the connection has capacity for the replies of one more group.
+    /// Whether the connection has capacity for the replies of one more submission.
     pub(super) has_capacity: bool,
     /// The bytes of the calls in the last answer.
     answered_bytes: usize,
 }
 
 impl Backlog {
-    /// Calls that do not fit in their round are sent again, so a group is not much more than the last round took.
-    fn next_group(&self) -> Vec<Bytes> {
-        let max_len = (2 * self.answered_bytes).clamp(MIN_GROUP_LEN, MAX_CALL_LEN);
+    /// Calls that do not fit in their round are sent again, so a submission is not much more than the last round took.
+    fn next_submission(&self) -> Vec<Bytes> {
+        let max_len = (2 * self.answered_bytes).clamp(MIN_SUBMISSION_LEN, MAX_CALL_LEN);
         let mut len = 0;
         let fits = |call: &&Bytes| {
             len += call.len();
             len <= max_len.max(call.len())
         };
-        self.calls.iter().take(MAX_GROUP_CALLS).take_while(fits).cloned().collect()
+        self.calls.iter().take(MAX_SUBMISSION_CALLS).take_while(fits).cloned().collect()
     }
 
     /// Removes answered calls, and returns whether to send more at once.
@@ -51,19 +51,19 @@ impl Backlog {
     }
 }
 
-/// A group in flight.
-pub(super) struct SentGroup(oneshot::Receiver<Result<GroupAnswer, WriteError>>);
+/// A submission in flight.
+pub(super) struct SentSubmission(oneshot::Receiver<Result<SubmissionAnswer, WriteError>>);
 
-pub(super) struct GroupAnswer {
+pub(super) struct SubmissionAnswer {
     /// The outcomes of the first calls.
     pub(super) outcomes: Vec<Result<Answer, WriteError>>,
-    pub(super) next: Option<SentGroup>,
+    pub(super) next: Option<SentSubmission>,
 }
 
-impl SentGroup {
-    /// Sends the first calls of a backlog, which must have no group in flight.
-    pub(super) fn send(server: &Arc<ServerContext>, backlog: &Arc<Mutex<Backlog>>, caller: Caller) -> SentGroup {
-        let group = backlog.lock().next_group();
+impl SentSubmission {
+    /// Sends the first calls of a backlog, which must have no submission in flight.
+    pub(super) fn send(server: &Arc<ServerContext>, backlog: &Arc<Mutex<Backlog>>, caller: Caller) -> SentSubmission {
+        let submission = backlog.lock().next_submission();
         let (sender, receiver) = oneshot::channel();
         let (weak_server, backlog) = (Arc::downgrade(server), Arc::downgrade(backlog));
         let owner = caller.owner;
@@ -75,17 +75,17 @@ impl SentGroup {
             if let Some(backlog) = backlog.upgrade() {
                 let has_more = backlog.lock().remove(outcomes.len());
                 if has_more && !server.broker.is_busy() {
-                    next = Some(SentGroup::send(&server, &backlog, caller));
+                    next = Some(SentSubmission::send(&server, &backlog, caller));
                 }
             }
-            drop(sender.send(Ok(GroupAnswer { outcomes, next })));
+            drop(sender.send(Ok(SubmissionAnswer { outcomes, next })));
         };
-        server.replica.submit_calls(owner, group, Some(interest), Box::new(reply));
-        SentGroup(receiver)
+        server.replica.submit_calls(owner, submission, Some(interest), Box::new(reply));
+        SentSubmission(receiver)
     }
 
     /// Waits for the answer. An error applies to the whole backlog.
-    pub(super) async fn answer(self, server: Arc<ServerContext>) -> Result<GroupAnswer, WriteError> {
+    pub(super) async fn answer(self, server: Arc<ServerContext>) -> Result<SubmissionAnswer, WriteError> {
         let answer = unless_stalled(Arc::clone(&server.replica), self.0, |errors| errors.uncertain).await;
         answer.unwrap_or_else(|_| Err(WriteError::Uncertain("the replica has stopped".into())))
     }

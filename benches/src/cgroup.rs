@@ -1,18 +1,18 @@
 //! Limits the memory of servers, including their page cache, with a child of this process's cgroup.
 //!
-//! In cgroup v2, a group that holds processes cannot limit its children. This process then moves to a second child for
-//! the time of the limit, which works only if it is alone in a delegated group.
+//! In cgroup v2, a cgroup that holds processes cannot limit its children. This process then moves to a second child for
+//! the time of the limit, which works only if it is alone in a delegated cgroup.
 
 use crate::Result;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io, process, thread};
 
-/// A cgroup with a memory limit and no swap. Dropping it removes the group, whose processes must have exited.
+/// A cgroup with a memory limit and no swap. Dropping it removes the cgroup, whose processes must have exited.
 #[derive(Debug)]
 pub struct MemoryLimit {
     // Declared first, so that it is removed before the delegation ends.
-    group: Group,
+    directory: CgroupDirectory,
     version: Version,
     _delegation: Option<Delegation>,
 }
@@ -24,45 +24,45 @@ enum Version {
 }
 
 impl MemoryLimit {
-    /// Creates a group whose processes may use `bytes` together. Fails without permission or a memory controller.
+    /// Creates a cgroup whose processes may use `bytes` together. Fails without permission or a memory controller.
     pub fn new(bytes: u64) -> Result<Self> {
-        let (version, parent) = own_group(&fs::read_to_string("/proc/self/cgroup")?).ok_or("no memory cgroup")?;
+        let (version, parent) = own_cgroup(&fs::read_to_string("/proc/self/cgroup")?).ok_or("no memory cgroup")?;
         let is_delegated = || {
             let controllers = fs::read_to_string(parent.join("cgroup.subtree_control"));
             controllers.is_ok_and(|controllers| controllers.contains("memory"))
         };
         let delegation = (version == Version::V2 && !is_delegated()).then(|| Delegation::new(&parent)).transpose()?;
-        let limit = Self { group: Group::new(&parent, "servers")?, version, _delegation: delegation };
+        let limit = Self { directory: CgroupDirectory::new(&parent, "servers")?, version, _delegation: delegation };
         let (memory, swap) = match version {
             Version::V1 => ("memory.limit_in_bytes", "memory.swappiness"),
             Version::V2 => ("memory.max", "memory.swap.max"),
         };
-        write(&limit.group.0.join(memory), &bytes.to_string())?;
+        write(&limit.directory.0.join(memory), &bytes.to_string())?;
         // A kernel without swap has no such setting.
-        if limit.group.0.join(swap).exists() {
-            write(&limit.group.0.join(swap), "0")?;
+        if limit.directory.0.join(swap).exists() {
+            write(&limit.directory.0.join(swap), "0")?;
         }
         Ok(limit)
     }
 
-    /// Returns the file to which a process writes its id to join the group.
+    /// Returns the file to which a process writes its id to join the cgroup.
     pub fn members_file(&self) -> PathBuf {
-        self.group.0.join("cgroup.procs")
+        self.directory.0.join("cgroup.procs")
     }
 
     /// Returns how many processes the kernel has killed for exceeding the limit.
     pub fn kills(&self) -> u64 {
         let file = if self.version == Version::V1 { "memory.oom_control" } else { "memory.events" };
-        let events = fs::read_to_string(self.group.0.join(file)).unwrap_or_default();
+        let events = fs::read_to_string(self.directory.0.join(file)).unwrap_or_default();
         events.lines().find_map(|line| line.strip_prefix("oom_kill ")?.parse().ok()).unwrap_or(0)
     }
 }
 
 /// Finds the directory of this process's memory cgroup in the text of `/proc/self/cgroup`.
-fn own_group(memberships: &str) -> Option<(Version, PathBuf)> {
+fn own_cgroup(memberships: &str) -> Option<(Version, PathBuf)> {
     let path = |controller: &str| {
-        let mut groups = memberships.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'));
-        groups.find(|(controllers, _)| controllers.split(',').any(|it| it == controller)).map(|(_, path)| path)
+        let mut cgroups = memberships.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'));
+        cgroups.find(|(controllers, _)| controllers.split(',').any(|it| it == controller)).map(|(_, path)| path)
     };
     let v1 = path("memory").map(|path| (Version::V1, format!("/sys/fs/cgroup/memory{path}").into()));
     v1.or_else(|| path("").map(|path| (Version::V2, format!("/sys/fs/cgroup{path}").into())))
@@ -75,11 +75,11 @@ fn write(file: &Path, text: &str) -> Result<()> {
     Ok(written.map_err(|error| format!("{}: {error}", file.display()))?)
 }
 
-/// The directory of a child group, which is removed on drop.
+/// The directory of a child cgroup, which is removed on drop.
 #[derive(Debug)]
-struct Group(PathBuf);
+struct CgroupDirectory(PathBuf);
 
-impl Group {
+impl CgroupDirectory {
     fn new(parent: &Path, purpose: &str) -> Result<Self> {
         let path = parent.join(format!("skink-bench-{}-{purpose}", process::id()));
         fs::create_dir(&path).map_err(|error| format!("{}: {error}", path.display()))?;
@@ -87,7 +87,7 @@ impl Group {
     }
 }
 
-impl Drop for Group {
+impl Drop for CgroupDirectory {
     fn drop(&mut self) {
         // The kernel may take a moment to release the last process.
         for _ in 0..100 {
@@ -100,16 +100,16 @@ impl Drop for Group {
     }
 }
 
-/// A v2 group that passes the memory controller to its children, while this process is in one of them.
+/// A v2 cgroup that passes the memory controller to its children, while this process is in one of them.
 #[derive(Debug)]
 struct Delegation {
     parent: PathBuf,
-    leaf: Group,
+    leaf: CgroupDirectory,
 }
 
 impl Delegation {
     fn new(parent: &Path) -> Result<Self> {
-        let delegation = Self { parent: parent.to_owned(), leaf: Group::new(parent, "clients")? };
+        let delegation = Self { parent: parent.to_owned(), leaf: CgroupDirectory::new(parent, "clients")? };
         write(&delegation.leaf.0.join("cgroup.procs"), &process::id().to_string())?;
         write(&parent.join("cgroup.subtree_control"), "+memory")?;
         Ok(delegation)
@@ -126,13 +126,13 @@ impl Drop for Delegation {
 
 #[cfg(test)]
 mod tests {
-    use super::{Version, own_group};
+    use super::{Version, own_cgroup};
 
     #[test]
     fn memory_controller_of_v1_takes_precedence() {
         let hybrid = "5:cpu,cpuacct:/x\n4:memory:/a/b\n0::/c\n";
-        assert_eq!(own_group(hybrid), Some((Version::V1, "/sys/fs/cgroup/memory/a/b".into())));
-        assert_eq!(own_group("0::/c:d\n"), Some((Version::V2, "/sys/fs/cgroup/c:d".into())));
-        assert_eq!(own_group("1:cpu:/\n"), None);
+        assert_eq!(own_cgroup(hybrid), Some((Version::V1, "/sys/fs/cgroup/memory/a/b".into())));
+        assert_eq!(own_cgroup("0::/c:d\n"), Some((Version::V2, "/sys/fs/cgroup/c:d".into())));
+        assert_eq!(own_cgroup("1:cpu:/\n"), None);
     }
 }

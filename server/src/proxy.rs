@@ -53,8 +53,8 @@ use tokio::sync::{Notify, mpsc};
 /// How often commands waiting for a batch slot check whether the batches in flight are parked behind old commands.
 const SLOT_POLL_INTERVAL: Duration = Duration::from_millis(3);
 
-/// A result delivered to a connection's mailbox.
-pub enum Delivery {
+/// The result of one request, as it arrives in a connection's mailbox.
+pub enum Completion {
     /// The reply to a command. A large reply is charged to the memory budget until it is taken.
     Reply(Result<Reply, WriteError>, Option<Charge>),
     /// A read may be executed now, as long as the view is kept.
@@ -73,7 +73,7 @@ pub type Observer = Box<dyn FnOnce(Result<&Reply, &WriteError>) + Send>;
 #[derive(Default)]
 pub struct Mailbox {
     /// One slot per request, reserved on submission because replies arrive in any order.
-    replies: RefCell<VecDeque<Option<Delivery>>>,
+    replies: RefCell<VecDeque<Option<Completion>>>,
     reads: ReadQueue,
     /// Tracks how many replies the connection has taken.
     account: Arc<ReplyAccount>,
@@ -82,16 +82,16 @@ pub struct Mailbox {
 
 impl Mailbox {
     /// Takes the next reply, if it has arrived.
-    pub fn take(&self) -> Option<Delivery> {
+    pub fn take(&self) -> Option<Completion> {
         let mut replies = self.replies.borrow_mut();
-        if let Some(Some(Delivery::Retry)) = replies.front() {
-            return Some(Delivery::Retry);
+        if let Some(Some(Completion::Retry)) = replies.front() {
+            return Some(Completion::Retry);
         }
         let next = replies.pop_front_if(|next| next.is_some()).flatten();
         if next.is_some() {
             self.account.taken.fetch_add(1, Ordering::Relaxed);
         }
-        if let Some(Delivery::ReadReady(_) | Delivery::Read(..)) = next {
+        if let Some(Completion::ReadReady(_) | Completion::Read(..)) = next {
             self.reads.taken();
         }
         next
@@ -99,8 +99,9 @@ impl Mailbox {
 
     /// Releases the views of ready reads and marks them for retry, so that a slow client does not hold a view.
     pub fn release_views(&self) {
-        let is_held = |next: &&mut Option<Delivery>| matches!(next, Some(Delivery::ReadReady(Ok(ReadView::Held(_)))));
-        self.replies.borrow_mut().iter_mut().filter(is_held).for_each(|next| *next = Some(Delivery::Retry));
+        let is_held =
+            |next: &&mut Option<Completion>| matches!(next, Some(Completion::ReadReady(Ok(ReadView::Held(_)))));
+        self.replies.borrow_mut().iter_mut().filter(is_held).for_each(|next| *next = Some(Completion::Retry));
     }
 
     /// Returns an ordered time that the log reached before the next request, in milliseconds since the Unix epoch.
@@ -111,14 +112,14 @@ impl Mailbox {
     /// Marks all reads that have passed the barrier for retry.
     pub fn invalidate_reads(&self) {
         let has_passed =
-            |next: &&mut Option<Delivery>| matches!(next, Some(Delivery::ReadReady(Ok(_)) | Delivery::Read(..)));
-        self.replies.borrow_mut().iter_mut().filter(has_passed).for_each(|next| *next = Some(Delivery::Retry));
+            |next: &&mut Option<Completion>| matches!(next, Some(Completion::ReadReady(Ok(_)) | Completion::Read(..)));
+        self.replies.borrow_mut().iter_mut().filter(has_passed).for_each(|next| *next = Some(Completion::Retry));
     }
 
     /// Clears the retry marks at the head of the queue and returns their number.
     fn take_retries(&self) -> usize {
         let mut replies = self.replies.borrow_mut();
-        let count = replies.iter().take_while(|next| matches!(next, Some(Delivery::Retry))).count();
+        let count = replies.iter().take_while(|next| matches!(next, Some(Completion::Retry))).count();
         replies.iter_mut().take(count).for_each(|next| *next = None);
         count
     }
@@ -136,7 +137,7 @@ impl Mailbox {
         Poll::Pending
     }
 
-    /// Registers the caller's waker for any delivery, not only the next reply.
+    /// Registers the caller's waker for any completion, not only the next reply.
     pub fn listen(&self, context: &mut Context<'_>) {
         let waker = self.waker.take().filter(|waker| waker.will_wake(context.waker()));
         self.waker.set(Some(waker.unwrap_or_else(|| context.waker().clone())));
@@ -150,7 +151,7 @@ impl Mailbox {
     }
 
     /// Stores a reply in its slot and wakes the connection.
-    fn fill(&self, position: u64, reply: Delivery) {
+    fn fill(&self, position: u64, reply: Completion) {
         let at = position.checked_sub(self.taken()).and_then(|at| usize::try_from(at).ok());
         let mut replies = self.replies.borrow_mut();
         if let Some(position) = at.and_then(|at| replies.get_mut(at)) {
@@ -438,13 +439,13 @@ impl Proxy {
                 state.overlap.answered(sent, now);
                 self.counters.logged.record(now - since, owners.len() as u64);
                 owners.iter().zip(replies).for_each(|((owner, position), reply)| {
-                    owner.fill(*position, reply_memory::delivery(reply, &owner.account, &self.held));
+                    owner.fill(*position, reply_memory::completion(reply, &owner.account, &self.held));
                 });
             }
             Err(error) => {
                 self.counters.refused.add(owners.len() as u64);
                 for (owner, position) in &owners {
-                    owner.fill(*position, Delivery::Reply(Err(error.clone()), None));
+                    owner.fill(*position, Completion::Reply(Err(error.clone()), None));
                 }
             }
         }

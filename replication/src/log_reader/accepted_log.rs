@@ -28,8 +28,8 @@ pub(crate) enum Break {
     Corruption(Fault),
 }
 
-/// An instance as a replica would deliver it.
-pub(crate) struct Delivery {
+/// An entry of the log, with the time and the effect that a replica would give it.
+pub(crate) struct AcceptedEntry {
     pub(crate) instance: Instance,
     /// The ordered time.
     pub(crate) time_ms: u64,
@@ -37,7 +37,7 @@ pub(crate) struct Delivery {
     pub(crate) effect: Effect,
 }
 
-/// What a delivered instance does.
+/// What an entry does.
 pub(crate) enum Effect {
     /// Nothing: it is a marker, a barrier or a stop sign.
     None,
@@ -47,7 +47,7 @@ pub(crate) enum Effect {
     Batch(Arc<Header>, LogPosition),
 }
 
-impl Delivery {
+impl AcceptedEntry {
     /// Returns the state after this instance.
     pub(crate) fn mark(&self) -> Mark {
         Mark { instance: self.instance, time_ms: self.time_ms, digest: None }
@@ -65,8 +65,8 @@ impl Delivery {
 /// The accepted entries after a checkpoint, up to the first frame that does not continue them.
 pub(crate) struct AcceptedLog {
     /// The entries, up to the first that is missing or lacks its payload.
-    pub(crate) deliveries: Vec<Delivery>,
-    /// Whether such an entry cut `deliveries` short.
+    pub(crate) entries: Vec<AcceptedEntry>,
+    /// Whether such an entry cut `entries` short.
     pub(crate) has_gap: bool,
     /// The last instance that the checkpoint or a frame shows to be decided.
     pub(crate) decided: Instance,
@@ -89,7 +89,7 @@ impl AcceptedLog {
             is_single_server: configuration.members().len() == 1,
             payloads: HashMap::new(),
             log: AcceptedLog {
-                deliveries: Vec::new(),
+                entries: Vec::new(),
                 has_gap: false,
                 // A replica that joined a later configuration lacks everything before that configuration's start.
                 decided: checkpoint.max(configuration.start()),
@@ -114,17 +114,17 @@ impl AcceptedLog {
                 progress.pass(instance);
             }
             let id = header.map(|header| header.id);
-            log.deliveries.push(Delivery { instance, time_ms: progress.time_ms, id, effect });
+            log.entries.push(AcceptedEntry { instance, time_ms: progress.time_ms, id, effect });
         }
         log
     }
 
-    /// Returns the execution progress after the deliveries up to `last`.
+    /// Returns the execution progress after the entries up to `last`.
     pub(crate) fn progress(&self, manifest: &Manifest, last: Instance) -> Progress {
         let mut progress = Progress::at(manifest);
-        for delivery in self.deliveries.iter().take_while(|delivery| delivery.instance <= last) {
-            (progress.instance, progress.time_ms) = (delivery.instance, delivery.time_ms);
-            if let Some(id) = &delivery.id {
+        for entry in self.entries.iter().take_while(|entry| entry.instance <= last) {
+            (progress.instance, progress.time_ms) = (entry.instance, entry.time_ms);
+            if let Some(id) = &entry.id {
                 progress.ids.deliver(id);
             }
         }

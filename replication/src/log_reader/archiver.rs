@@ -10,7 +10,7 @@
 //! votes that were never decided: the span then ends early, and the archive continues at the next checkpoint.
 
 use crate::cluster::metadata::OrderingMetadata;
-use crate::log_reader::accepted_log::{AcceptedLog, Break, Delivery, fast_forward_target};
+use crate::log_reader::accepted_log::{AcceptedEntry, AcceptedLog, Break, fast_forward_target};
 use crate::paxos::Configuration;
 use skink_engine::backup::archive::Mark;
 use skink_engine::engine::{Cut, Engine};
@@ -44,10 +44,10 @@ pub fn archive(engine: &Engine, first: &Configuration, cut: &Cut, pause: &mut dy
         && progress.ids.to_manifest() == cut.proxies
         && fast_forward_target(engine.environment(), engine.directory(), manifest.instance)?.is_none();
     let (after, last) = (span.after(), if is_confirmed { cut.instance } else { cut.instance.min(log.certain) });
-    let deliveries = || log.deliveries.iter().filter(|it| after < it.instance && it.instance <= last);
+    let entries = || log.entries.iter().filter(|it| after < it.instance && it.instance <= last);
     let (mut reader, mut copied) = (BodyReader::new(files), 0);
-    for delivery in deliveries() {
-        let Some(batch) = delivery.read(files, &mut reader)? else { continue };
+    for entry in entries() {
+        let Some(batch) = entry.read(files, &mut reader)? else { continue };
         span.append(&batch)?;
         copied += batch.payload.len();
         if copied >= PAUSE_BYTES {
@@ -55,7 +55,7 @@ pub fn archive(engine: &Engine, first: &Configuration, cut: &Cut, pause: &mut dy
             pause();
         }
     }
-    if let Some(end) = deliveries().next_back().map(Delivery::mark) {
+    if let Some(end) = entries().next_back().map(AcceptedEntry::mark) {
         span.finish(
             Mark { digest: (end.instance == cut.instance).then(|| cut.digest()), ..end },
             cut.settings.version,

@@ -126,10 +126,10 @@ impl<'a> Replay<'a> {
                     }
                 }
             }
-            Piece::Wal { files, deliveries, .. } => {
+            Piece::Wal { files, entries, .. } => {
                 let mut reader = BodyReader::new(files);
-                for delivery in &deliveries[deliveries.partition_point(|it| it.instance <= self.instance)..] {
-                    let batch = match delivery.read(files, &mut reader) {
+                for entry in &entries[entries.partition_point(|it| it.instance <= self.instance)..] {
+                    let batch = match entry.read(files, &mut reader) {
                         Ok(Some(batch)) => batch,
                         Ok(None) => continue,
                         Err(fault) => return Stop::at(fault),

@@ -7,7 +7,7 @@
 //! | folder of backups | those of each backup | those of each backup |
 
 use super::target::{Target, format_range};
-use crate::log_reader::accepted_log::{AcceptedLog, Break, Delivery, membership};
+use crate::log_reader::accepted_log::{AcceptedEntry, AcceptedLog, Break, membership};
 use skink_engine::backup::archive::{self, Base, Extent, Span, Timeline};
 use skink_engine::directory::manifest::Manifest;
 use skink_engine::directory::{Directory, Format};
@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 /// A stretch of decided batches.
 pub(super) enum Piece {
     Span(Span),
-    Wal { extent: Extent, files: Box<LogFiles>, deliveries: Vec<Delivery> },
+    Wal { extent: Extent, files: Box<LogFiles>, entries: Vec<AcceptedEntry> },
 }
 
 impl AsRef<Extent> for Piece {
@@ -114,7 +114,7 @@ impl History {
             let (files, from) = (Box::new(directory.log_files(environment, format)), manifest.log_position);
             let (scan, scanned) = wal::salvage(&files, from, &files.index_from(from));
             let (configuration, _) = membership(environment, directory, &manifest)?;
-            let AcceptedLog { mut deliveries, certain, highest, end, .. } =
+            let AcceptedLog { mut entries, certain, highest, end, .. } =
                 AcceptedLog::read(&files, &scan, &manifest, configuration);
             match (scanned, end) {
                 // A held checkpoint has no claim on the WAL.
@@ -125,11 +125,11 @@ impl History {
                 }
                 (scanned, _) => scanned?,
             }
-            deliveries.retain(|delivery| delivery.instance <= certain);
-            if let Some((first, last)) = deliveries.first().zip(deliveries.last()) {
+            entries.retain(|entry| entry.instance <= certain);
+            if let Some((first, last)) = entries.first().zip(entries.last()) {
                 let extent = Extent { from: base.mark, to: last.mark(), first_ms: first.time_ms };
                 match format.can_replay_after(base.mark.instance) {
-                    true => self.pieces.push(Piece::Wal { extent, files, deliveries }),
+                    true => self.pieces.push(Piece::Wal { extent, files, entries }),
                     false => self.incompatible.push(extent),
                 }
                 self.pieces.sort_by_key(|piece| piece.as_ref().from.instance);

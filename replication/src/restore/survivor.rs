@@ -12,7 +12,7 @@ use super::{Error, Scope};
 use crate::batch::progress::Progress;
 use crate::batch::{self, LocalCommand};
 use crate::log_reader::accepted_log::{
-    AcceptedLog, Break, Delivery, Effect, fast_forward_target, membership, newest_usable_checkpoint,
+    AcceptedEntry, AcceptedLog, Break, Effect, fast_forward_target, membership, newest_usable_checkpoint,
 };
 use crate::parallelizer::driver::OnEngine;
 use crate::parallelizer::work::{Work, execute_in_order};
@@ -157,7 +157,7 @@ impl Survivor {
     ) -> Result<Option<LossCause>, Fault> {
         let mut reader = BodyReader::new(&self.files);
         let (mut last, mut cause) = (manifest.instance, log.has_gap.then_some(LossCause::Gap));
-        for &Delivery { instance, time_ms, ref effect, .. } in &log.deliveries {
+        for &AcceptedEntry { instance, time_ms, ref effect, .. } in &log.entries {
             interrupt.check()?;
             match effect {
                 Effect::None => {}

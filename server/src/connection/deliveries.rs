@@ -9,7 +9,7 @@ use crate::context::ServerContext;
 use crate::history::{Event, Kind};
 use crate::proxy::errors::report_fault;
 use crate::proxy::redelivery::{Deletion, Ledger, Returner, TakePermit};
-use crate::proxy::{Delivery, Mailbox, Proxy};
+use crate::proxy::{Completion, Mailbox, Proxy};
 use skink_engine::command::delivery::{DROPPED, RETURNED};
 use skink_engine::command::{Command, Reply};
 use skink_engine::key::Space;
@@ -177,7 +177,7 @@ async fn execute(proxy: &Proxy, commands: Vec<Command>) -> Vec<Option<Reply>> {
     let mut replies = Vec::with_capacity(count);
     while replies.len() < count {
         std::future::poll_fn(|cx| mailbox.poll(cx)).await;
-        let Some(Delivery::Reply(result, _)) = mailbox.take() else { unreachable!("only writes were submitted") };
+        let Some(Completion::Reply(result, _)) = mailbox.take() else { unreachable!("only writes were submitted") };
         replies.push(result.ok());
     }
     replies

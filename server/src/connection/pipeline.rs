@@ -16,7 +16,7 @@ use crate::config::sizes::{MAX_CONNECTION_BYTES, MAX_OUTPUT, MAX_THREAD_BYTES};
 use crate::proxy::errors::refusal_text;
 use crate::proxy::redelivery::TakeOutcome;
 use crate::proxy::throttle::{Balance, Demand, Permit};
-use crate::proxy::{Delivery, Mailbox, Observer, read_at_current_time};
+use crate::proxy::{Completion, Mailbox, Observer, read_at_current_time};
 use crate::redis::{Request, Shape, WaitsFor};
 use crate::resp::{Frame, ReplyWriter};
 use bytes::{Bytes, BytesMut};
@@ -548,22 +548,22 @@ impl Pipeline {
 
     /// Answers the request at the head of the queue. Returns `false` if there is none or its result has not arrived.
     fn answer_oldest(&mut self) -> bool {
-        let (bytes, delivery) = match self.queue.front() {
+        let (bytes, completion) = match self.queue.front() {
             None | Some(Entry::Script { .. }) => return false,
             Some(Entry::Encoded(reply)) => (reply.len(), None),
             Some(Entry::Logged { bytes, .. } | Entry::Read { bytes, .. }) => match self.mailbox.take() {
                 None => return false,
-                Some(Delivery::Retry) => {
+                Some(Completion::Retry) => {
                     self.retry_reads();
                     return false;
                 }
-                delivery => (*bytes, delivery),
+                completion => (*bytes, completion),
             },
         };
         let (replica, reply_start) = (&self.context.server.replica, self.output.len());
-        match (self.queue.pop_front(), delivery) {
+        match (self.queue.pop_front(), completion) {
             (Some(Entry::Encoded(reply)), _) => self.output.write_encoded(&reply),
-            (Some(Entry::Logged { shape, access, is_take, .. }), Some(Delivery::Reply(result, _charge))) => {
+            (Some(Entry::Logged { shape, access, is_take, .. }), Some(Completion::Reply(result, _charge))) => {
                 if let (Access::Write, Ok(Reply::Failed(error @ CommandError::OverLimit { .. }))) = (access, &result) {
                     self.exceeded_limits.push(error.clone());
                 }
@@ -578,23 +578,23 @@ impl Pipeline {
                 }
                 self.logged -= 1;
             }
-            (Some(Entry::Read { command, shape, freshness, .. }), Some(Delivery::ReadReady(Ok(_view)))) => {
+            (Some(Entry::Read { command, shape, freshness, .. }), Some(Completion::ReadReady(Ok(_view)))) => {
                 let began = self.calls.now();
                 if self.read_local(&command, &shape, freshness) == LocalRead::NeedsLog {
                     self.read_through_log(command, shape);
                 }
                 self.calls.end_execution(began);
             }
-            (Some(Entry::Read { command, shape, .. }), Some(Delivery::Read(result, _charge))) => {
+            (Some(Entry::Read { command, shape, .. }), Some(Completion::Read(result, _charge))) => {
                 match result.transpose() {
                     Some(result) => self.output.write_read(replica, result, &shape),
                     None => self.read_through_log(command, shape),
                 }
             }
-            (Some(Entry::Read { .. }), Some(Delivery::ReadReady(Err(refusal)))) => {
+            (Some(Entry::Read { .. }), Some(Completion::ReadReady(Err(refusal)))) => {
                 self.output.writer().error(refusal_text(&refusal));
             }
-            _ => unreachable!("deliveries arrive in request order"),
+            _ => unreachable!("completions arrive in request order"),
         }
         self.queued_bytes -= bytes;
         self.calls.advance();

@@ -10,7 +10,7 @@
 
 use super::overlap::Overlap;
 use super::reply_memory::{InlineReads, UnitReplies};
-use super::{Delivery, Mailbox, Outcome, Proxy, reply_memory};
+use super::{Completion, Mailbox, Outcome, Proxy, reply_memory};
 use skink_engine::command::KeyspaceCommand;
 use skink_engine::command::ReadTime;
 use skink_engine::command::{Command, MAX_REPLY_LEN, Reply};
@@ -150,7 +150,7 @@ impl Reads {
         for (owner, unit) in listed.chain(self.retries.drain(..)) {
             for PendingRead { position, bytes, .. } in unit {
                 freed += bytes;
-                owner.fill(position, Delivery::ReadReady(Err(refusal.clone())));
+                owner.fill(position, Completion::ReadReady(Err(refusal.clone())));
             }
         }
         for WaitingUnit { owner, reads } in
@@ -158,7 +158,7 @@ impl Reads {
         {
             for (position, bytes) in reads {
                 freed += bytes;
-                owner.fill(position, Delivery::ReadReady(Err(refusal.clone())));
+                owner.fill(position, Completion::ReadReady(Err(refusal.clone())));
             }
         }
         freed
@@ -218,7 +218,7 @@ impl Proxy {
         let (mailbox, size) = (Rc::<Mailbox>::default(), command.size());
         self.submit(command, false, size, (size + estimate.reply_bytes).min(MAX_REPLY_LEN), &mailbox);
         std::future::poll_fn(|context| mailbox.poll(context)).await;
-        let Some(Delivery::Reply(result, _)) = mailbox.take() else { unreachable!("a command gets a reply") };
+        let Some(Completion::Reply(result, _)) = mailbox.take() else { unreachable!("a command gets a reply") };
         // The cluster time may have been set back meanwhile, so cap it at the ordered time.
         let settled_ms = now_ms.min(self.replica.order_time_ms());
         result.map_err(WriteError::for_read).inspect(|_| owner.account.settled_ms.store(settled_ms, Ordering::Relaxed))
@@ -354,13 +354,13 @@ impl Proxy {
             let mut replies = replies.into_iter();
             for (position, bytes) in reads {
                 state.bytes -= bytes;
-                let delivery = match (replies.next(), result) {
-                    (Some((reply, held)), _) => Delivery::Read(reply, held),
+                let completion = match (replies.next(), result) {
+                    (Some((reply, held)), _) => Completion::Read(reply, held),
                     // The callback skipped this read because there was no memory for its reply.
-                    (None, Ok(view)) if view.is_immediate() => Delivery::Retry,
-                    (None, result) => Delivery::ReadReady(result.clone()),
+                    (None, Ok(view)) if view.is_immediate() => Completion::Retry,
+                    (None, result) => Completion::ReadReady(result.clone()),
                 };
-                owner.fill(position, delivery);
+                owner.fill(position, completion);
             }
         }
     }

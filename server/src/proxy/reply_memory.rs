@@ -9,7 +9,7 @@
 //! The read at the head of a connection's queue ignores the budget, which guarantees progress. Replies to commands from
 //! the replicated log are charged too, on arrival, since their size is unknown before.
 
-use super::Delivery;
+use super::Completion;
 use crate::config::sizes::{MAX_CONNECTION_BYTES, MAX_HELD_BYTES, MAX_THREAD_BYTES};
 use skink_engine::command::{Command, CommandError, Reply};
 use skink_engine::error::Fault;
@@ -69,15 +69,15 @@ impl Drop for Charge {
 }
 
 /// Wraps a command's reply for the mailbox and charges it, or drops it if too much memory is held by unread replies.
-pub(super) fn delivery(reply: Reply, account: &Arc<ReplyAccount>, thread: &Arc<AtomicUsize>) -> Delivery {
+pub(super) fn completion(reply: Reply, account: &Arc<ReplyAccount>, thread: &Arc<AtomicUsize>) -> Completion {
     let bytes = reply.size();
     if bytes <= SHORT_REPLY {
-        return Delivery::Reply(Ok(reply), None);
+        return Completion::Reply(Ok(reply), None);
     }
     let takes_much = bytes > LONG_REPLY || account.bytes.load(Ordering::Relaxed) >= MAX_CONNECTION_BYTES;
     match takes_much && thread.load(Ordering::Relaxed) >= MAX_HELD_BYTES {
-        true => Delivery::Reply(Ok(Reply::Failed(CommandError::ReplyLost)), None),
-        false => Delivery::Reply(Ok(reply), Some(Charge::new(account, thread, bytes))),
+        true => Completion::Reply(Ok(Reply::Failed(CommandError::ReplyLost)), None),
+        false => Completion::Reply(Ok(reply), Some(Charge::new(account, thread, bytes))),
     }
 }
 
@@ -126,7 +126,7 @@ pub(super) fn execute(
 #[cfg(test)]
 mod tests {
     use super::{
-        Delivery, InlineReads, MAX_CALLBACK_BYTES, MAX_CONNECTION_BYTES, MAX_HELD_BYTES, MAX_THREAD_BYTES,
+        Completion, InlineReads, MAX_CALLBACK_BYTES, MAX_CONNECTION_BYTES, MAX_HELD_BYTES, MAX_THREAD_BYTES,
         ReplyAccount, UnitReplies,
     };
     use skink_engine::command::{Command, Reply, StringCommand};
@@ -175,14 +175,15 @@ mod tests {
     #[test]
     fn unread_replies_are_bounded_without_hurting_readers() {
         let (value, thread) = (bytes::Bytes::from(vec![0; LEN / 2]), Arc::default());
-        let deliver = |account: &Arc<ReplyAccount>| super::delivery(Reply::Bytes(value.clone()), account, &thread);
-        let is_kept = |delivery: &Delivery| matches!(delivery, Delivery::Reply(Ok(Reply::Bytes(_)), _));
+        let complete = |account: &Arc<ReplyAccount>| super::completion(Reply::Bytes(value.clone()), account, &thread);
+        let is_kept = |completion: &Completion| matches!(completion, Completion::Reply(Ok(Reply::Bytes(_)), _));
         let accounts: Vec<Arc<ReplyAccount>> = (0..40).map(|_| Arc::default()).collect();
-        let waiting: Vec<Delivery> = accounts.iter().flat_map(|account| (0..2000).map(|_| deliver(account))).collect();
-        let kept = waiting.iter().filter(|delivery| is_kept(delivery)).count() * value.len();
+        let waiting: Vec<Completion> =
+            accounts.iter().flat_map(|account| (0..2000).map(|_| complete(account))).collect();
+        let kept = waiting.iter().filter(|completion| is_kept(completion)).count() * value.len();
         assert!((MAX_HELD_BYTES..MAX_HELD_BYTES + 40 * MAX_CONNECTION_BYTES).contains(&kept), "{kept}");
         assert!(thread.load(Ordering::Relaxed) >= kept, "no more is read from sockets");
-        assert!(is_kept(&deliver(&Arc::default())));
+        assert!(is_kept(&complete(&Arc::default())));
         drop(waiting);
         assert_eq!(thread.load(Ordering::Relaxed), 0);
     }

@@ -3,7 +3,7 @@
 //! A stalled replica cannot report its own stall, so the proxy tells clients to use another one. A slow replica times a
 //! request only from when it dequeues it, and in its own ticks, so the proxy also enforces a limit in real time.
 
-use super::{Delivery, InFlight, Proxy, State};
+use super::{Completion, InFlight, Proxy, State};
 use crate::config::timeouts::REQUEST_GRACE;
 use skink_replication::batch::{Refusal, WriteError};
 use std::time::Duration;
@@ -36,7 +36,7 @@ impl State {
         // The batches keep their slots, so that timeouts do not increase the load on the replica.
         for batch in self.in_flight.values_mut().filter(|batch| is_overdue(batch.until)) {
             for (owner, position) in batch.owners.drain(..) {
-                owner.fill(position, Delivery::Reply(Err(WriteError::Uncertain(why())), None));
+                owner.fill(position, Completion::Reply(Err(WriteError::Uncertain(why())), None));
                 count += 1;
             }
         }
@@ -44,7 +44,7 @@ impl State {
             self.bytes -= pending.bytes;
             self.pending_bytes -= pending.bytes;
             let refused = Refusal::Unavailable(format!("{}; the request was not executed", why()));
-            pending.owner.fill(pending.position, Delivery::Reply(Err(refused.into()), None));
+            pending.owner.fill(pending.position, Completion::Reply(Err(refused.into()), None));
             count += 1;
         }
         count
@@ -74,14 +74,14 @@ impl Proxy {
             state.bytes -= bytes;
             self.counters.refused.add(owners.len() as u64);
             for (owner, position) in owners {
-                owner.fill(position, Delivery::Reply(Err(uncertain.clone()), None));
+                owner.fill(position, Completion::Reply(Err(uncertain.clone()), None));
             }
         }
         self.counters.refused.add(state.pending.len() as u64);
         state.pending_bytes = 0;
         for pending in state.pending.drain(..) {
             state.bytes -= pending.bytes;
-            pending.owner.fill(pending.position, Delivery::Reply(Err(refused.clone().into()), None));
+            pending.owner.fill(pending.position, Completion::Reply(Err(refused.clone().into()), None));
         }
         state.bytes -= state.reads.refuse(refused);
     }
@@ -89,7 +89,7 @@ impl Proxy {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Delivery, InFlight, Mailbox, Pending, State};
+    use super::super::{Completion, InFlight, Mailbox, Pending, State};
     use skink_engine::command::{Command, DatabaseCommand};
     use skink_replication::batch::{LocalCommand, Refusal, WriteError};
     use std::rc::Rc;
@@ -120,8 +120,11 @@ mod tests {
         (state.bytes, state.pending_bytes) = (24, 14);
         let counts = [11, 12, 13, 14].map(|now| state.fail_overdue(at(now), Duration::from_secs(10)));
         assert_eq!(counts, [0, 1, 1, 0]);
-        assert!(matches!(mailbox.take(), Some(Delivery::Reply(Err(WriteError::Uncertain(_)), _))));
-        assert!(matches!(mailbox.take(), Some(Delivery::Reply(Err(WriteError::Refused(Refusal::Unavailable(_))), _))));
+        assert!(matches!(mailbox.take(), Some(Completion::Reply(Err(WriteError::Uncertain(_)), _))));
+        assert!(matches!(
+            mailbox.take(),
+            Some(Completion::Reply(Err(WriteError::Refused(Refusal::Unavailable(_))), _))
+        ));
         assert!(mailbox.take().is_none());
         assert_eq!((state.in_flight.len(), state.pending.len(), state.bytes, state.pending_bytes), (1, 1, 17, 7));
     }

@@ -37,7 +37,7 @@ enum Instruction {
 }
 
 /// Calls that a client waits for.
-struct Group {
+struct PendingCalls {
     at: usize,
     calls: Range<usize>,
     invoked: u64,
@@ -47,7 +47,7 @@ struct Group {
 pub struct Scripts {
     /// The instructions of each call.
     programs: Vec<Vec<Instruction>>,
-    groups: BTreeMap<usize, Group>,
+    pending: BTreeMap<usize, PendingCalls>,
     rounds: BTreeMap<u64, Box<Round>>,
     last_round: u64,
     /// Whether the event loop is running inside a call.
@@ -57,7 +57,7 @@ pub struct Scripts {
 
 impl Scripts {
     pub fn are_idle(&self) -> bool {
-        self.groups.is_empty()
+        self.pending.is_empty()
     }
 }
 
@@ -103,7 +103,7 @@ impl World {
         let teller = self.teller.clone();
         let reply = Box::new(move |outcomes| drop(teller.send(Told::Calls { client, outcomes })));
         self.input(at, Input::Calls(calls.clone().map(encode).collect(), reply));
-        self.scripts.groups.insert(client, Group { at, calls, invoked: self.history.stamp() });
+        self.scripts.pending.insert(client, PendingCalls { at, calls, invoked: self.history.stamp() });
     }
 
     fn instructions(&mut self, call: usize) -> Vec<Instruction> {
@@ -123,7 +123,7 @@ impl World {
     }
 
     pub fn calls_told(&mut self, client: usize, outcomes: &[CallOutcome]) -> Result<(), String> {
-        let Some(Group { at, calls, invoked }) = self.scripts.groups.remove(&client) else { return Ok(()) };
+        let Some(PendingCalls { at, calls, invoked }) = self.scripts.pending.remove(&client) else { return Ok(()) };
         if !(1..=calls.len()).contains(&outcomes.len()) {
             return Err(format!("SCRIPTS: calls {calls:?} have {} outcomes", outcomes.len()));
         }
@@ -149,7 +149,7 @@ impl World {
 
     /// Abandons the calls at a process that has ended.
     pub fn abandon_calls(&mut self, at: usize) {
-        let lost: Vec<_> = self.scripts.groups.extract_if(.., |_, group| group.at == at).collect();
+        let lost: Vec<_> = self.scripts.pending.extract_if(.., |_, pending| pending.at == at).collect();
         lost.into_iter().for_each(|(client, _)| self.plan_calls(client));
     }
 

@@ -46,8 +46,8 @@ pub(crate) enum Loss {
     Denied,
 }
 
-/// A message, with the pattern that it is delivered for, if any.
-pub(crate) struct Delivery<M = Publish> {
+/// A message for one subscription, with the pattern that it has matched, if any.
+pub(crate) struct MatchedMessage<M = Publish> {
     pub(super) pattern: Option<Bytes>,
     pub(super) message: M,
 }
@@ -65,7 +65,7 @@ struct Subscriber {
     /// The instance of its first subscription.
     since: Instance,
     subscriptions: usize,
-    queue: VecDeque<Delivery<Arc<Publish>>>,
+    queue: VecDeque<MatchedMessage<Arc<Publish>>>,
     /// The size of the messages in `queue`.
     bytes: usize,
     loss: Option<Loss>,
@@ -74,22 +74,26 @@ struct Subscriber {
 
 /// These methods keep `total`, the memory of all queues, up to date.
 impl Subscriber {
-    fn push(&mut self, delivery: Delivery<Arc<Publish>>, total: &mut usize) {
-        self.bytes += delivery.message.size();
+    fn push(&mut self, matched: MatchedMessage<Arc<Publish>>, total: &mut usize) {
+        self.bytes += matched.message.size();
         *total += ENTRY_BYTES;
-        self.queue.push_back(delivery);
+        self.queue.push_back(matched);
         self.waker.take().into_iter().for_each(Waker::wake);
     }
 
-    fn release(&mut self, Delivery { pattern, message }: Delivery<Arc<Publish>>, total: &mut usize) -> Delivery {
+    fn release(
+        &mut self,
+        MatchedMessage { pattern, message }: MatchedMessage<Arc<Publish>>,
+        total: &mut usize,
+    ) -> MatchedMessage {
         self.bytes -= message.size();
         *total -= ENTRY_BYTES + if Arc::strong_count(&message) == 1 { message.size() } else { 0 };
-        Delivery { pattern, message: Arc::unwrap_or_clone(message) }
+        MatchedMessage { pattern, message: Arc::unwrap_or_clone(message) }
     }
 
-    fn discard(&mut self, is_unwanted: impl Fn(&Delivery<Arc<Publish>>) -> bool, total: &mut usize) {
-        for delivery in std::mem::take(&mut self.queue) {
-            if is_unwanted(&delivery) { drop(self.release(delivery, total)) } else { self.queue.push_back(delivery) }
+    fn discard(&mut self, is_unwanted: impl Fn(&MatchedMessage<Arc<Publish>>) -> bool, total: &mut usize) {
+        for matched in std::mem::take(&mut self.queue) {
+            if is_unwanted(&matched) { drop(self.release(matched, total)) } else { self.queue.push_back(matched) }
         }
     }
 
@@ -180,7 +184,7 @@ impl Registry {
                 }
             }
         }
-        let has_ended = |Delivery { pattern, message }: &Delivery<Arc<Publish>>| {
+        let has_ended = |MatchedMessage { pattern, message }: &MatchedMessage<Arc<Publish>>| {
             let (kind, name) = pattern.as_ref().map_or((kind_of(message), &message.channel), |it| (Kind::Pattern, it));
             self.topics[kind as usize].get(name).is_none_or(|topic| !topic.subscribers.contains_key(&id))
         };
@@ -203,7 +207,9 @@ impl Registry {
             for (id, _) in topic.subscribers.iter().filter(|(_, since)| **since < instance) {
                 match subscribers.get_mut(id).filter(|it| it.loss.is_none()) {
                     Some(it) if it.bytes > limits.queue_bytes => it.lose(Loss::Slow, total),
-                    Some(it) => it.push(Delivery { pattern: pattern.cloned(), message: Arc::clone(&message) }, total),
+                    Some(it) => {
+                        it.push(MatchedMessage { pattern: pattern.cloned(), message: Arc::clone(&message) }, total)
+                    }
                     None => {}
                 }
             }
@@ -220,7 +226,7 @@ impl Registry {
     }
 
     /// Takes a subscriber's next messages until they reach `bytes`. The next message or its loss wakes `waker`.
-    pub(super) fn take(&mut self, id: u64, bytes: usize, waker: &Waker) -> Result<Vec<Delivery>, Loss> {
+    pub(super) fn take(&mut self, id: u64, bytes: usize, waker: &Waker) -> Result<Vec<MatchedMessage>, Loss> {
         let mut taken = Vec::new();
         let Some(subscriber) = self.subscribers.get_mut(&id) else { return Ok(taken) };
         let left = subscriber.bytes.saturating_sub(bytes);

@@ -3,7 +3,7 @@
 //! Changes are provisional until they are settled, because a transaction may abort. In between, the registry collects
 //! messages for both the old and the new subscriptions, and none are taken.
 
-use super::registry::{Delivery, Loss, Registry};
+use super::registry::{Loss, MatchedMessage, Registry};
 use crate::redis::SubscriptionKind as Kind;
 use crate::resp::{Frame, ProtocolVersion, ReplyWriter};
 use bytes::Bytes;
@@ -117,7 +117,7 @@ impl Subscriptions {
 
     /// Takes the next messages until they reach `bytes`. After an error, the connection must close. Another message or
     /// an error wakes `waker`.
-    pub(crate) fn take(&self, bytes: usize, waker: &Waker) -> Result<Vec<Delivery>, Loss> {
+    pub(crate) fn take(&self, bytes: usize, waker: &Waker) -> Result<Vec<MatchedMessage>, Loss> {
         self.registry.lock().take(self.id, if self.is_settled() { bytes } else { 0 }, waker)
     }
 }
@@ -128,7 +128,7 @@ impl Drop for Subscriptions {
     }
 }
 
-impl Delivery {
+impl MatchedMessage {
     /// Estimates the bytes of the encoding.
     pub(crate) fn size(&self) -> usize {
         self.message.size()

@@ -7,7 +7,7 @@ use crate::context::ServerContext;
 use crate::context::reconfigure::{self, NOTIFICATIONS};
 use crate::observability::info;
 use crate::proxy::errors::{refusal_text, write_error_text};
-use crate::proxy::{Delivery, Mailbox};
+use crate::proxy::{Completion, Mailbox};
 use crate::resp::Frame;
 use bytes::Bytes;
 use skink_engine::command::{Action, Command, Notifications, Pattern};
@@ -78,6 +78,6 @@ async fn write_flags(context: &ThreadContext, flags: Notifications) -> Result<()
     let (mailbox, size) = (Rc::<Mailbox>::default(), command.size());
     context.proxy.submit(command, true, size, size, &mailbox);
     std::future::poll_fn(|cx| mailbox.poll(cx)).await;
-    let Some(Delivery::Reply(result, _)) = mailbox.take() else { unreachable!("a command gets a reply") };
+    let Some(Completion::Reply(result, _)) = mailbox.take() else { unreachable!("a command gets a reply") };
     result.map(drop).map_err(|error| write_error_text(&error))
 }

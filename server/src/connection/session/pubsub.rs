@@ -138,13 +138,13 @@ pub(crate) fn deliver(
     let is_within_reply = pipeline.calls().oldest().is_some_and(|spec| spec.flags.has(Flags::PIECEWISE));
     let output = pipeline.output_mut();
     let bytes = if is_within_reply { 0 } else { bytes.saturating_sub(output.len()) };
-    let deliveries = subscriptions.take(bytes, cx.waker())?;
-    for delivery in &deliveries {
-        if !output.can_hold(delivery.size()) {
+    let messages = subscriptions.take(bytes, cx.waker())?;
+    for message in &messages {
+        if !output.can_hold(message.size()) {
             return Err(Loss::Slow);
         }
-        delivery.write(&mut output.writer());
+        message.write(&mut output.writer());
     }
     output.update_charge();
-    Ok(!deliveries.is_empty())
+    Ok(!messages.is_empty())
 }

@@ -64,6 +64,7 @@ impl Deletion {
     }
 }
 
+/// A popped job until it is confirmed. Its slot holds its record.
 struct Delivery {
     slot: Slot,
     /// The counts when its take began.

@@ -8,8 +8,6 @@ use std::io;
 use std::path::{Path, PathBuf};
 use thiserror::Error;
 
-const SYNCING: &str = "syncing";
-
 /// A storage error that is local to this replica.
 #[derive(Debug, Error)]
 pub enum Fault {
@@ -28,6 +26,8 @@ pub enum Fault {
     Io {
         /// The operation that failed.
         action: &'static str,
+        /// Whether it was a sync, whose data may be lost.
+        is_sync: bool,
         /// The affected file.
         path: PathBuf,
         /// The operating system's error.
@@ -98,7 +98,7 @@ impl Fault {
             if crate::env::is_disk_full(&source) {
                 Fault::Full { action, path, source }
             } else {
-                Fault::Io { action, path, source }
+                Fault::Io { action, is_sync: false, path, source }
             }
         }
     }
@@ -106,7 +106,7 @@ impl Fault {
     /// Returns a `map_err` adapter for a failed sync of `path`. The fault is fatal even on a full disk: the data may be
     /// lost, and a later sync would not report that.
     pub fn sync(path: &Path) -> impl FnOnce(io::Error) -> Fault + '_ {
-        move |source| Fault::Io { action: SYNCING, path: path.to_path_buf(), source }
+        move |source| Fault::Io { action: "syncing", is_sync: true, path: path.to_path_buf(), source }
     }
 
     /// Creates a [`Fault::Corrupt`].
@@ -135,13 +135,13 @@ impl Fault {
     /// Returns whether the operation was denied permission and so changed nothing. Always `false` for a sync, whose
     /// data may be lost.
     pub fn is_permission_denied(&self) -> bool {
-        matches!(self, Fault::Io { action, source, .. } if *action != SYNCING && source.kind() == io::ErrorKind::PermissionDenied)
+        matches!(self, Fault::Io { is_sync: false, source, .. } if source.kind() == io::ErrorKind::PermissionDenied)
     }
 
     /// Makes a full disk an ordinary IO error, for work that does not resume when space becomes available.
     pub fn into_final(self) -> Fault {
         match self {
-            Fault::Full { action, path, source } => Fault::Io { action, path, source },
+            Fault::Full { action, path, source } => Fault::Io { action, is_sync: false, path, source },
             fault => fault,
         }
     }

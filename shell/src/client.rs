@@ -8,6 +8,7 @@ mod collection;
 mod connector;
 mod decode;
 mod error;
+mod error_reply;
 pub(crate) mod info;
 pub(crate) mod recovery;
 mod reply;
@@ -22,6 +23,7 @@ pub use collection::{Collection, elements_of};
 pub use connector::{ConnectArguments, Connector};
 pub use decode::{Budget, DecodeError};
 pub use error::ClientError;
+pub use error_reply::{ErrorCode, GenericError, without_code};
 pub use reply::Reply;
 pub use servers::{RedisUrl, ServerList, parse_database};
 
@@ -94,12 +96,13 @@ impl Client {
         let mut client = Client { address: address.to_string(), stream, broken: false };
         match client.greet(&access.hello_request())? {
             Reply::Error(text)
-                if !access.has_password() && (text.starts_with("NOAUTH ") || text.starts_with("WRONGPASS ")) =>
+                if !access.has_password()
+                    && matches!(ErrorCode::of(&text), ErrorCode::NoAuth | ErrorCode::WrongPass) =>
             {
                 Err(ClientError::NeedsPassword { address: client.address })
             }
             // This error quotes the arguments, and with them the password.
-            Reply::Error(text) if text.starts_with("ERR unknown command") => {
+            Reply::Error(text) if GenericError::of(&text) == Some(GenericError::UnknownCommand) => {
                 let text = "it lacks the command HELLO; use Skink, or Redis 7 or newer".into();
                 Err(ClientError::Refused { address: client.address, text })
             }

@@ -228,7 +228,9 @@ impl Retention {
                 // An operator may have removed the old folder.
                 match if is_replacing { self.retire(old) } else { Ok(()) } {
                     // Retrying cannot help: the old folder blocks the next replacement until a restart removes it.
-                    Err(Fault::Full { action, path, source }) => Err(Fault::Io { action, path, source }),
+                    Err(Fault::Full { action, path, source }) => {
+                        Err(Fault::Io { action, is_sync: false, path, source })
+                    }
                     Err(fault) if fault.is_permission_denied() => Err(Fault::Refused(fault.to_string())),
                     result => result,
                 }

@@ -117,6 +117,7 @@ impl LogWriter {
             None => Ok(()),
             Some(what) => Err(Fault::Io {
                 action: "appending to",
+                is_sync: false,
                 path: self.file.path.clone(),
                 source: std::io::Error::other(format!("the WAL is disabled because an earlier write failed ({what})")),
             }),
@@ -226,7 +227,7 @@ impl LogWriter {
         if let Err(error) = result {
             self.poisoned = Some(error.to_string());
             // Never treat this as a full disk, even if the OS reports one: the file was preallocated.
-            return Err(Fault::Io { action: "writing", path: self.file.path.clone(), source: error });
+            return Err(Fault::Io { action: "writing", is_sync: false, path: self.file.path.clone(), source: error });
         }
         if head.kind != FrameKind::End {
             self.files.note_write_len(len);

@@ -32,6 +32,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use subscriptions::Subscriptions;
 use survey::Surveys;
+use thiserror::Error;
 use tokio::sync::{Notify, oneshot};
 
 const LIMITS: Limits = Limits { subscriptions: 1 << 18, name_len: 1024, queue_bytes: 32 << 20, total_bytes: 256 << 20 };
@@ -41,6 +42,13 @@ const BUSY_INBOX_BYTES: usize = 1 << 20;
 const MAX_INBOX_BYTES: usize = 128 << 20;
 /// How long routing runs before the connections of its thread have a turn.
 const TIME_SLICE: Duration = Duration::from_millis(1);
+
+/// Matching the messages of a command would take more than [`MAX_WORK`].
+#[derive(Debug, Error)]
+#[error(
+    "the transaction has too many messages to match with all patterns, so it had no effect; publish fewer at a time"
+)]
+pub(crate) struct TooManyMessages;
 
 enum Event {
     Message(Instance, Message),
@@ -151,13 +159,12 @@ impl Broker {
     }
 
     /// Puts the number of local subscribers of each of the command's messages into the shape of its reply. Returns the
-    /// units of [work](MAX_WORK) that this took at most. The error is the reply.
-    pub(crate) fn count_receivers(&self, command: &Command, shape: &mut Shape) -> Result<u64, &'static str> {
+    /// units of [work](MAX_WORK) that this took at most.
+    pub(crate) fn count_receivers(&self, command: &Command, shape: &mut Shape) -> Result<u64, TooManyMessages> {
         let registry = self.registry.lock();
         let work = command.messages().map(|message| registry.matching_work(message)).sum();
         if work > MAX_WORK {
-            return Err("ERR the transaction has too many messages to match with all patterns, so it had no effect; \
-                        publish fewer at a time");
+            return Err(TooManyMessages);
         }
         let shapes = match shape {
             Shape::Transaction(shapes) => &mut shapes[..],

@@ -8,7 +8,7 @@
 use super::Connection;
 use super::admin::audit;
 use super::data::scripts::aborts::{self, Caller};
-use super::data::transaction;
+use super::data::transaction::{self, QueueError};
 use crate::activity::pubsub::subscriptions;
 use crate::auth::denials::Denial;
 use crate::auth::needs::Needs;
@@ -82,8 +82,9 @@ impl Connection {
                 match self.transaction.queue(&self.context.server, spec, request, lens) {
                     Ok(()) => self.pipeline.reply(|writer| writer.simple("QUEUED")),
                     Err(error) => {
-                        if self.transaction.fails_at_limit(&error) {
-                            let reason = error.trim_start_matches("ERR ");
+                        if let QueueError::OverLimit(reason) = &error
+                            && !self.transaction.is_aborted()
+                        {
                             Caller::of(&self.auth).report_abort(&self.context.server, None, reason);
                         }
                         self.reject(error)
@@ -204,7 +205,7 @@ impl Connection {
         if spec.is_none_or(|spec| spec.rules.in_multi != InMulti::Ends) {
             return self.reject(error);
         }
-        self.abort_exec(error.to_string().trim_start_matches("ERR "));
+        self.abort_exec(error.without_code());
     }
 
     /// Rejects `EXEC`. A client that has sent it considers the transaction finished.

@@ -16,16 +16,21 @@ pub(crate) fn check_clock(replica: &Replica, sets_expiry: bool) -> Result<(), St
 /// Reports a failed read to the replica or the log, and returns the error reply. The file and offset in it help the
 /// administrator and reveal nothing secret.
 pub(crate) fn report_fault(replica: &Replica, fault: &Fault) -> String {
+    report_condition(replica, fault).unwrap_or_else(|| format!("ERR {fault}"))
+}
+
+/// Like [`report_fault`], but returns a reply only for the conditions that have an error code of their own.
+pub(crate) fn report_condition(replica: &Replica, fault: &Fault) -> Option<String> {
     match fault {
-        Fault::Full { .. } => format!("DISKFULL {fault}"),
-        Fault::Missing(_) => format!("TRYAGAIN {fault}; use another replica, or try again later"),
+        Fault::Full { .. } => Some(format!("DISKFULL {fault}")),
+        Fault::Missing(_) => Some(format!("TRYAGAIN {fault}; use another replica, or try again later")),
         Fault::Corrupt { .. } => {
             replica.on_corruption(fault);
-            format!("DAMAGED {fault}")
+            Some(format!("DAMAGED {fault}"))
         }
         _ => {
             tracing::error!(%fault, "a read failed");
-            format!("ERR {fault}")
+            None
         }
     }
 }

@@ -66,8 +66,8 @@ pub(super) fn invalid(text: impl Into<Cow<'static, str>>) -> RequestError {
 }
 
 impl RequestError {
-    /// Returns the text after `ERR`, for an error that the engine reports once it has looked at the key.
-    pub(super) fn without_code(&self) -> String {
+    /// Returns the text after `ERR`, for `EXECABORT`, or for the engine to report once it has looked at the key.
+    pub(crate) fn without_code(&self) -> String {
         self.to_string().trim_start_matches("ERR ").into()
     }
 

@@ -8,7 +8,7 @@ use crate::auth::user::User;
 use crate::context::ServerContext;
 use crate::history::{Event, Kind};
 use crate::observability::queries;
-use crate::proxy::errors::{check_clock, report_fault};
+use crate::proxy::errors::{check_clock, report_condition};
 use crate::redis::{
     self, AdminRequest, CommandSpec, ConnectionRequest, Flags, LocalRequest, PubSubRequest, Question, Request,
     RequestError, Shape,
@@ -54,7 +54,7 @@ impl Environment {
     pub(super) fn server(&self) -> Result<Arc<ServerContext>, Abort> {
         match self.server.upgrade() {
             Some(server) if !self.is_cancelled.load(Ordering::SeqCst) => Ok(server),
-            _ => Err(Abort("TRYAGAIN the script was cancelled, and had no effect".into())),
+            _ => Err(Abort::Unavailable("TRYAGAIN the script was cancelled, and had no effect".into())),
         }
     }
 }
@@ -74,8 +74,11 @@ impl Execution<'_> {
     /// Uses the draft. Only a fault in a round that is still current is real: any other may come from a torn state.
     pub(super) fn on_draft<T>(&mut self, with: impl FnOnce(&mut Draft) -> Result<T, DraftError>) -> Result<T, Abort> {
         with(self.draft).or_else(|error| match error {
-            DraftError::OverLimit(text) => Err(Abort(format!("ERR {text}"))),
-            DraftError::Fault(fault) => Err(Abort(report_fault(&self.environment.server()?.replica, &fault))),
+            DraftError::OverLimit(text) => Err(Abort::Rejected(text)),
+            DraftError::Fault(fault) => Err(match report_condition(&self.environment.server()?.replica, &fault) {
+                Some(reply) => Abort::Unavailable(reply),
+                None => Abort::Rejected(fault.to_string()),
+            }),
         })
     }
 
@@ -83,10 +86,10 @@ impl Execution<'_> {
     pub(super) fn execute(&mut self, command: &Command) -> Result<Frame, Abort> {
         let server = self.environment.server()?;
         let mut shape = Shape::Plain;
-        server.replica.engine().check_version(command).map_err(|error| Abort(format!("ERR {error}")))?;
-        check_clock(&server.replica, command.sets_expiry()).map_err(Abort)?;
+        server.replica.engine().check_version(command).map_err(|error| Abort::Rejected(error.to_string()))?;
+        check_clock(&server.replica, command.sets_expiry()).map_err(Abort::Unavailable)?;
         if command.message().is_some() {
-            server.broker.count_receivers(command, &mut shape).map_err(|error| Abort(error.into()))?;
+            server.broker.count_receivers(command, &mut shape).map_err(|error| Abort::Rejected(error.to_string()))?;
         }
         match self.on_draft(|draft| draft.evaluate(command))? {
             reply @ Reply::Failed(CommandError::ValueTooLong { len, .. }) if len > REDIS_MAX_VALUE_LEN => {
@@ -223,7 +226,7 @@ fn over_limit(error: &CommandError) -> Abort {
         CommandError::TooManyKeys { .. } => "; split the command",
         _ => "",
     };
-    Abort(format!("ERR {error}{advice}"))
+    Abort::Rejected(format!("{error}{advice}"))
 }
 
 fn denial_reply(denial: &Denial) -> Frame {

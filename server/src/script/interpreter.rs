@@ -6,7 +6,6 @@ use super::lua::{self, Abort, Script, Sha, Vm};
 use crate::activity::scripts::ScriptStatistics;
 use crate::auth::user::User;
 use crate::context::ServerContext;
-use crate::proxy::errors::refusal_text;
 use crate::redis::{ScriptName, ScriptRequest};
 use crate::resp::{Frame, ProtocolVersion, ReplyWriter};
 use crate::util::hex;
@@ -118,20 +117,21 @@ impl Interpreter {
             guard: None,
             drafted: None,
         };
-        let result = run.body(&check.into(), &body);
-        if let Err(Abort(error)) = &result {
-            // The caller's replica reports a refusal. The other codes are for temporary conditions of the server.
-            if let Some(reason) = error.strip_prefix("ERR ") {
-                return Ok(Ending::Refuse(Refusal::Rejected(reason.into())));
+        let is_aborted = match run.body(&check.into(), &body) {
+            Ok(()) => false,
+            // The caller's replica reports a refusal.
+            Err(Abort::Rejected(reason)) => return Ok(Ending::Refuse(Refusal::Rejected(reason))),
+            Err(Abort::Unavailable(error)) => {
+                run.reply.clear();
+                run.write(&Frame::error(error));
+                true
             }
-            run.reply.clear();
-            run.write(&Frame::error(error.clone()));
-        }
+        };
         let CallRun { reply, has_watched_key_changed, execution: Execution { denial, draft, .. }, .. } = run;
         let reply = call::compress_reply(reply.freeze()).map_err(|error| error.to_string())?;
         let run_us = Some(rounded_micros(began.elapsed()));
         let mut answer = Answer { reply, has_watched_key_changed, denial, flush: None, run_us };
-        if result.is_err() {
+        if is_aborted {
             return Ok(Ending::Discard(answer.encode(cluster_version)));
         }
         answer.flush = draft.flush().map(|flush| (flush_command(flush), draft.context().revision));
@@ -192,7 +192,7 @@ impl CallRun<'_> {
         }
         // The answer is a copy of the reply, or its compressed form.
         memory::claim_growth(Purpose::Request, earlier_len, self.reply.len().min(MAX_CALL_LEN))
-            .map_err(|error| Abort(format!("ERR {error}")))?;
+            .map_err(|error| Abort::Rejected(error.to_string()))?;
         if self.reply.len() <= MAX_CALL_LEN {
             return Ok(());
         }
@@ -201,19 +201,19 @@ impl CallRun<'_> {
         } else {
             MAX_CALL_LEN
         };
-        if self.reply.len() > max_len { Err(Abort(refusal_text(&reply_too_long(max_len)))) } else { Ok(()) }
+        if self.reply.len() > max_len { Err(Abort::Rejected(reply_too_long(max_len).to_string())) } else { Ok(()) }
     }
 
     fn script(&mut self, database: Space, request: &ScriptRequest) -> Result<(), Abort> {
         // Ends a long transaction of scripts once the round is cancelled.
         self.execution.environment.server()?;
         if let ScriptRequest::Run { script: ScriptName::Source(source), .. } | ScriptRequest::Load(source) = request
-            && source.len() > lua::MAX_SOURCE_LEN
+            && let Err(reason) = lua::check_source_len(source)
             && self.cluster_version >= ClusterVersion::V7
         {
             // Unlike the compiler's other errors, this is a limit (L5).
             self.current_script.set(Some(lua::sha1(source)));
-            self.compile(source).map_err(Abort)?;
+            return Err(Abort::Rejected(reason));
         }
         let reply = match request {
             ScriptRequest::Run { script: name, keys, arguments, access } => match self.find(name)? {

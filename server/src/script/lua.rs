@@ -15,6 +15,7 @@ mod to_lua;
 #[cfg(test)]
 mod tests;
 
+pub(super) use compiler::check_source_len;
 pub use compiler::{MAX_SOURCE_LEN, Script};
 
 use crate::resp::{Arguments, Frame, ProtocolVersion, ReplyWriter};
@@ -46,9 +47,14 @@ pub fn sha1(source: &[u8]) -> Sha {
     Sha1::digest(source).into()
 }
 
-/// Ends a script at once and without effects; the script cannot catch it. Holds the error reply with its code.
+/// Ends a script at once and without effects; the script cannot catch it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Abort(pub String);
+pub enum Abort {
+    /// The call has exceeded a limit, or cannot run as it is. Holds the reason, without an error code.
+    Rejected(String),
+    /// A condition of the server has ended the call. Holds the error reply, whose code names that condition.
+    Unavailable(String),
+}
 
 /// Executes a script's commands. `arguments` always starts with the command's name.
 pub trait Host {

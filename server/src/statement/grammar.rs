@@ -312,7 +312,7 @@ fn fields_from(tokens: &mut Tokens<'_>) -> Option<Vec<Bytes>> {
 
 /// Parses a field. Without quotes it must be ASCII, so that typographic quotes and spaces do not become part of it.
 fn field(tokens: &mut Tokens<'_>) -> Result<Bytes, Failure> {
-    let (field, offset) = tokens.require("a field, as a word or in single quotes", |token| match token {
+    let (field, offset) = tokens.require_quotable("a field, as a word or in single quotes", |token| match token {
         Token::Word(word) if word.is_ascii() => Some(Bytes::copy_from_slice(word)),
         Token::Text(text) => Some(text.clone()),
         _ => None,

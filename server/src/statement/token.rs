@@ -101,6 +101,18 @@ impl<'a> Tokens<'a> {
         }
     }
 
+    /// Like [`Tokens::require`], where a string is accepted: the error for a bare word suggests single quotes.
+    pub(super) fn require_quotable<T>(
+        &mut self,
+        what: &'static str,
+        wanted: impl FnOnce(&Token<'a>) -> Option<T>,
+    ) -> Result<(T, usize), Failure> {
+        match self.take(what, wanted)? {
+            Some(taken) => Ok(taken),
+            None => Err(self.mismatch(true)),
+        }
+    }
+
     /// Takes a keyword, if it comes next.
     pub(super) fn keyword(&mut self, keyword: &'static str) -> Result<bool, Failure> {
         Ok(self.take(keyword, |token| is_word(token, keyword).then_some(()))?.is_some())
@@ -123,7 +135,7 @@ impl<'a> Tokens<'a> {
 
     /// Takes a required string of at most `max_len` bytes. `what` and `noun` describe it in errors.
     pub(super) fn text(&mut self, what: &'static str, noun: &str, max_len: usize) -> Result<(Bytes, usize), Failure> {
-        let (text, offset) = self.require(what, |token| match token {
+        let (text, offset) = self.require_quotable(what, |token| match token {
             Token::Text(text) => Some(text.clone()),
             _ => None,
         })?;
@@ -153,13 +165,17 @@ impl<'a> Tokens<'a> {
 
     /// Builds the error for a token that matches none of the expected alternatives.
     pub(super) fn unexpected(&mut self) -> Failure {
+        self.mismatch(false)
+    }
+
+    /// `wants_text` says whether a string is one of the alternatives.
+    fn mismatch(&mut self, wants_text: bool) -> Failure {
         let expected = std::mem::take(&mut self.expected);
         let (token, offset) = match self.peek() {
             Ok((token, offset)) => (token.clone(), offset),
             Err(failure) => return failure,
         };
         let failure = Failure::new(offset, format!("expected {}, but found {}", listed(&expected), described(&token)));
-        let wants_text = expected.iter().any(|what| what.ends_with("in single quotes"));
         let bare = match token {
             Token::Word(word) => match hint::suggest(word, &expected) {
                 Some(keyword) => return failure.hint(format!("did you mean {keyword}?")),

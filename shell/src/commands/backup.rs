@@ -4,7 +4,7 @@
 
 mod remote;
 
-use crate::client::{Access, AccessError, ClientError, Connector};
+use crate::client::{Access, AccessError, ClientError, Connector, ErrorCode, GenericError};
 use crate::commands::verify::bytes;
 use crate::config::cli::BackupArguments;
 use crate::terminal::progress::{self, Unit};
@@ -56,8 +56,10 @@ impl From<Fault> for BackupError {
 impl BackupError {
     /// Returns whether the server is unavailable, as opposed to this command being set up wrongly.
     fn is_outage(&self) -> bool {
-        let is_denied =
-            |text: &str| ["WRONGPASS", "NOAUTH", "NOPERM", "ERR unknown"].iter().any(|it| text.starts_with(it));
+        let is_denied = |text: &str| {
+            matches!(ErrorCode::of(text), ErrorCode::WrongPass | ErrorCode::NoAuth | ErrorCode::NoPerm)
+                || GenericError::of(text) == Some(GenericError::UnknownCommand)
+        };
         match self {
             BackupError::Connect(ClientError::NeedsPassword { .. }) => false,
             BackupError::Connect(ClientError::Refused { text, .. }) | BackupError::Refused(text) => !is_denied(text),

@@ -16,7 +16,7 @@ mod server;
 
 pub use error::DemoError;
 
-use crate::client::Timeouts;
+use crate::client::{ErrorCode, Timeouts};
 use crate::commands::verify::bytes;
 use crate::config::cli::DemoArguments;
 use crate::terminal::numbers::thousands;
@@ -82,12 +82,12 @@ fn client_keys(client: u32, clients: u32, keys: u32) -> std::iter::StepBy<std::o
 
 /// Returns whether an error reply is transient, so that the request can be retried shortly.
 fn is_not_ready(error: &str) -> bool {
-    ["LOADING", "TRYAGAIN", "CLUSTERDOWN"].iter().any(|code| error.starts_with(code))
+    matches!(ErrorCode::of(error), ErrorCode::Loading | ErrorCode::TryAgain | ErrorCode::ClusterDown)
 }
 
 /// Returns whether an error reply means that a write timed out with an unknown outcome.
 fn is_late(error: &str) -> bool {
-    error.starts_with("UNCERTAIN")
+    ErrorCode::of(error) == ErrorCode::Uncertain
 }
 
 fn verify(name: &str, data: &Path) -> Result<(), DemoError> {

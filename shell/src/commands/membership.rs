@@ -9,7 +9,7 @@
 //! The command only observes while it waits, so interrupting it does not cancel the change.
 
 use crate::client::show::{self, ReplicaRow, ShowError};
-use crate::client::{AccessError, Client, ClientError, Connector, Reply, Timeouts};
+use crate::client::{AccessError, Client, ClientError, Connector, ErrorCode, Reply, Timeouts, without_code};
 use crate::config::cli::{ReplicaArguments, ReplicaCommand};
 use crate::config::settings::NewMember;
 use skink_replication::paxos::ReplicaId;
@@ -142,10 +142,10 @@ fn start_hint(replica: ReplicaId) -> String {
 
 fn change(client: &mut Client, request: &[&[u8]]) -> Result<(), ReplicaError> {
     match client.request(request)? {
-        Reply::Error(text) => {
-            let text = text.strip_prefix("ERR ").or(text.strip_prefix("CLUSTERDOWN ")).unwrap_or(&text);
-            Err(ReplicaError::Refused(text.to_string()))
-        }
+        Reply::Error(text) => Err(ReplicaError::Refused(match ErrorCode::of(&text) {
+            ErrorCode::Generic | ErrorCode::ClusterDown => without_code(&text).into(),
+            _ => text,
+        })),
         _ => Ok(()),
     }
 }

@@ -23,7 +23,7 @@ mod view;
 use crate::client::info::Info;
 use crate::client::recovery::{self, Recovery};
 use crate::client::show::{self, AlarmRow, ReplicaRow, RestorableRow, ShowError};
-use crate::client::{AccessError, Client, ClientError, Connector, Timeouts};
+use crate::client::{AccessError, Client, ClientError, Connector, GenericError, Timeouts};
 use crate::config::cli::StatusArguments;
 use crate::terminal::live::LiveArea;
 use crate::terminal::report;
@@ -83,7 +83,9 @@ impl NoAnswer {
     /// Returns whether a server is up but refused the connection at its connection limit.
     fn is_connection_limit(&self) -> bool {
         self.0.iter().any(|error| match error {
-            ShowError::Client(ClientError::Refused { text, .. }) => text.starts_with("ERR max number of clients"),
+            ShowError::Client(ClientError::Refused { text, .. }) => {
+                GenericError::of(text) == Some(GenericError::ConnectionLimit)
+            }
             _ => false,
         })
     }

@@ -1,7 +1,7 @@
 //! `skink upgrade`: shows the cluster version, or raises it at the end of a rolling upgrade.
 
 use crate::client::info::Info;
-use crate::client::{AccessError, Client, ClientError, Connector, Reply, Timeouts};
+use crate::client::{AccessError, Client, ClientError, Connector, ErrorCode, Reply, Timeouts, without_code};
 use crate::config::cli::UpgradeArguments;
 use crate::terminal::report;
 use skink_engine::command::ClusterVersion;
@@ -46,8 +46,13 @@ pub fn run(arguments: &UpgradeArguments) -> Result<ExitCode, UpgradeError> {
         begins_redelivery = ask(&mut client)?.cluster_version() < ClusterVersion::V7.into();
         match client.request(&[b"UPGRADE", b"FINALIZE"]) {
             Err(error) => return Err(UpgradeError::Uncertain(error.to_string())),
-            Ok(Reply::Error(text)) if text.starts_with("UNCERTAIN") => return Err(UpgradeError::Uncertain(text)),
-            Ok(Reply::Error(text)) => return Err(UpgradeError::Refused(text.trim_start_matches("ERR ").into())),
+            Ok(Reply::Error(text)) => {
+                return Err(match ErrorCode::of(&text) {
+                    ErrorCode::Uncertain => UpgradeError::Uncertain(text),
+                    ErrorCode::Generic => UpgradeError::Refused(without_code(&text).into()),
+                    _ => UpgradeError::Refused(text),
+                });
+            }
             Ok(_) => {}
         }
     }

@@ -2,7 +2,7 @@
 
 use super::rebuild::{StreamId, parse_id};
 use super::{CHUNK_WEIGHT, Element, Part, Value, owned, weight};
-use crate::client::{ClientError, Collection, Reply, elements_of};
+use crate::client::{ClientError, Collection, ErrorCode, Reply, elements_of};
 use PageError::{Refused, Unexpected};
 use skink_engine::key::ValueType;
 use std::collections::BTreeMap;
@@ -134,7 +134,7 @@ fn sized(
 ) -> Result<Vec<Element>, PageError> {
     let page = match read((*count).min(max_count) as u64) {
         // The page may exceed the server's limits, but one element does not.
-        Err(Refused(text)) if text.starts_with("ERR ") => read(1).or(Err(Refused(text)))?,
+        Err(Refused(text)) if ErrorCode::of(&text) == ErrorCode::Generic => read(1).or(Err(Refused(text)))?,
         page => page?,
     };
     let fitting = page.len() * PAGE_WEIGHT / page.iter().map(weight).sum::<usize>().max(1);

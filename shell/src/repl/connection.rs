@@ -7,7 +7,7 @@ use super::ShellError;
 use super::interrupt::Interrupt;
 use super::selection::Selection;
 use super::transaction::{Admission, Transaction};
-use crate::client::{Client, ClientError, Connector, Reply, Timeouts};
+use crate::client::{Client, ClientError, Connector, ErrorCode, Reply, Timeouts};
 use crate::terminal::report;
 use skink_engine::key::Space;
 use skink_server::redis::{Flags, table};
@@ -145,7 +145,9 @@ impl Connection {
             let result = self.send(client, arguments);
             self.has_failed = matches!(result, Err(ShellError::Client(_)));
             match result {
-                Ok(Reply::Error(text)) if others > 0 && text.starts_with("CLUSTERDOWN ") => self.client = None,
+                Ok(Reply::Error(text)) if others > 0 && ErrorCode::of(&text) == ErrorCode::ClusterDown => {
+                    self.client = None
+                }
                 Err(ShellError::Client(error)) if others > 0 && resend == Resend::Harmless => {
                     error.warn_if_unresponsive()
                 }

@@ -2,7 +2,7 @@
 //! meant for another database, so it must not run on any connection.
 
 use super::transaction::is;
-use crate::client::{Reply, parse_database};
+use crate::client::{ErrorCode, Reply, parse_database};
 use skink_engine::key::Space;
 
 /// The state of the latest change of database.
@@ -35,7 +35,7 @@ impl Selection {
             (b"SELECT" | b"RESET", _, _) | (b"EXEC", None, Selection::Queued(_)) => (Selection::Failed, None),
             (b"EXEC", Some(reply), Selection::Queued(queued)) => match reply {
                 Reply::Array(_) => (Selection::Settled, Some(queued)),
-                Reply::Error(error) if error.starts_with("UNCERTAIN ") => (Selection::Failed, None),
+                Reply::Error(error) if ErrorCode::of(error) == ErrorCode::Uncertain => (Selection::Failed, None),
                 _ => (Selection::Settled, None),
             },
             (b"DISCARD", None | Some(Reply::Status(_)), Selection::Queued(_)) => (Selection::Settled, None),

@@ -8,11 +8,11 @@ use super::render::{Mode, Printer, View, reply_json, reply_of_command, views};
 use super::script::{self, Source};
 use super::split::{Splitter, Unit};
 use super::{ShellError, cursor, help, survey, transaction};
-use crate::client::Reply;
+use crate::client::{ErrorCode, GenericError, Reply};
 use crate::terminal::report;
 use crate::terminal::sanitize::sanitize;
 use bytes::Bytes;
-use skink_server::redis::{self, Flags, RESULT_TOO_LARGE, table};
+use skink_server::redis::{self, Flags, table};
 use skink_server::resp::{Arguments, ProtocolError, split_inline};
 use skink_server::statement::{self, Limits, Statement, StatementError, parse_script};
 use std::fs::File;
@@ -207,7 +207,7 @@ impl Session {
         let resend = if only_reads { Resend::Harmless } else { Resend::Never };
         let reply = self.connection.request(&[b"STATEMENT", b"ROWS", text], resend)?;
         if let Reply::Error(error) = &reply {
-            if error.starts_with(RESULT_TOO_LARGE) {
+            if GenericError::of(error) == Some(GenericError::ResultTooLarge) {
                 let printer = self.printer();
                 return cursor::stream(&mut self.connection, text, printer, out).map(|()| Outcome::Done);
             }
@@ -399,15 +399,11 @@ fn explain(mut error: StatementError, text: &[u8], origin: &Origin) -> Statement
     error
 }
 
-/// Adds the source line and caret to a server error, if the local parser rejects the text too.
+/// Adds the source line and caret to the server's syntax error, if the local parser rejects the text too.
 fn with_location(error: &str, parsed: Result<Vec<Statement>, StatementError>) -> String {
     match parsed {
-        Err(place) if !error.starts_with("SYNTAX ") && !error.contains(&place.message) => error.to_string(),
-        Err(place) => {
-            let code = error.split(' ').next().filter(|code| code.bytes().all(|byte| byte.is_ascii_uppercase()));
-            code.map_or_else(|| place.to_string(), |code| format!("{code} {place}"))
-        }
-        Ok(_) => error.to_string(),
+        Err(place) if ErrorCode::of(error) == ErrorCode::Syntax => format!("SYNTAX {place}"),
+        _ => error.to_string(),
     }
 }
 
@@ -499,6 +495,8 @@ mod tests {
         let flat = format!("SYNTAX {}", error.to_string().replace('\n', " | "));
         let shown = with_location(&flat, parse_script(text, Limits::default()));
         assert!(shown.starts_with("SYNTAX expected") && shown.contains("\nLINE 1: READ user:1;\n"), "{shown}");
+        let quoting = format!("ERR no key is named '{}'", error.message);
+        assert_eq!(with_location(&quoting, parse_script(text, Limits::default())), quoting);
         let other = "READONLY the disk is full";
         assert_eq!(with_location(other, parse_script(text, Limits::default())), other);
         assert_eq!(with_location(other, parse_script(b"COUNT", Limits::default())), other);

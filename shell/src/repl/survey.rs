@@ -5,7 +5,7 @@ use super::render::{Cell, Grid, View};
 use super::{ShellError, hot};
 use crate::client::info::Info;
 use crate::client::show::{self, ReplicaRow};
-use crate::client::{Access, Client, ClientError, Reply, Timeouts};
+use crate::client::{Access, Client, ClientError, ErrorCode, GenericError, Reply, Timeouts};
 use crate::terminal::sanitize::sanitize;
 use skink_engine::key::Space;
 use skink_server::statement::survey::{Subject, Survey};
@@ -21,6 +21,21 @@ const INVALID_REPLY: &str = "its reply is invalid";
 
 /// Values by column name.
 type Row = BTreeMap<String, Vec<u8>>;
+
+/// Why a request to a replica has no result.
+enum Failure {
+    /// The replica has answered with this error, which has this code.
+    Refused(ErrorCode, String),
+    /// There is no usable reply, for this reason.
+    Other(String),
+}
+
+impl From<Failure> for String {
+    fn from(failure: Failure) -> String {
+        let (Failure::Refused(_, text) | Failure::Other(text)) = failure;
+        text
+    }
+}
 
 /// Runs a survey. A warning names each replica that did not answer; if none did, the result is an error.
 ///
@@ -124,7 +139,7 @@ fn ask(client: &mut Client, subject: &Subject, interest: &Weak<()>, rows: &mut V
             // Two are enough to show that the prefix is ambiguous.
             for sha in shas.into_iter().filter(|sha| sha.starts_with(prefix.as_bytes())).take(2) {
                 match text(client, &[b"SCRIPT", b"SHOW", &sha]) {
-                    Err(error) if error.starts_with("NOSCRIPT") => {}
+                    Err(Failure::Refused(ErrorCode::NoScript, _)) => {}
                     source => rows.push(Row::from([("source".into(), source?.into())])),
                 }
             }
@@ -133,7 +148,7 @@ fn ask(client: &mut Client, subject: &Subject, interest: &Weak<()>, rows: &mut V
             let mut tally = if matches!(subject, Subject::HotKeys(_)) { hot::keys() } else { hot::commands() };
             let name_of = |mut row: Row| Some((row.remove("addr")?, row.remove("name")?));
             let names: BTreeMap<_, _> = match clients(client) {
-                Err(error) if error.starts_with("NOPERM") => BTreeMap::new(),
+                Err(Failure::Refused(ErrorCode::NoPerm, _)) => BTreeMap::new(),
                 clients => clients?.into_iter().filter_map(name_of).collect(),
             };
             let result = observe(client, *duration, interest, &mut tally);
@@ -148,7 +163,7 @@ fn ask(client: &mut Client, subject: &Subject, interest: &Weak<()>, rows: &mut V
     Ok(())
 }
 
-fn clients(client: &mut Client) -> Result<Vec<Row>, String> {
+fn clients(client: &mut Client) -> Result<Vec<Row>, Failure> {
     let row = |line: &str| {
         let fields = line.split(' ').filter_map(|field| field.split_once('='));
         fields.map(|(name, value)| (name.into(), value.into())).collect()
@@ -171,7 +186,8 @@ fn observe(client: &mut Client, duration: Duration, interest: &Weak<()>, tally: 
         }
     }
     // Tells a quiet replica from one that has hung in the meantime.
-    request(client, &[b"QUIT"]).map(drop)
+    request(client, &[b"QUIT"])?;
+    Ok(())
 }
 
 fn reason(error: ClientError) -> String {
@@ -181,20 +197,22 @@ fn reason(error: ClientError) -> String {
     }
 }
 
-fn request(client: &mut Client, arguments: &[&[u8]]) -> Result<Reply, String> {
-    match client.request(arguments).map_err(reason)? {
-        Reply::Error(error) if error.starts_with("SYNTAX ") || error.starts_with("ERR unknown ") => {
-            Err("it runs a release before 0.4.0".into())
-        }
-        Reply::Error(error) => Err(error),
-        reply => Ok(reply),
+fn request(client: &mut Client, arguments: &[&[u8]]) -> Result<Reply, Failure> {
+    let error = match client.request(arguments).map_err(|error| Failure::Other(reason(error)))? {
+        Reply::Error(error) => error,
+        reply => return Ok(reply),
+    };
+    let code = ErrorCode::of(&error);
+    if code == ErrorCode::Syntax || GenericError::of(&error) == Some(GenericError::UnknownCommand) {
+        return Err(Failure::Other("it runs a release before 0.4.0".into()));
     }
+    Err(Failure::Refused(code, error))
 }
 
-fn text(client: &mut Client, arguments: &[&[u8]]) -> Result<String, String> {
+fn text(client: &mut Client, arguments: &[&[u8]]) -> Result<String, Failure> {
     match request(client, arguments)? {
         Reply::Bulk(text) | Reply::Verbatim(text) => Ok(String::from_utf8_lossy(&text).into_owned()),
-        _ => Err(INVALID_REPLY.into()),
+        _ => Err(Failure::Other(INVALID_REPLY.into())),
     }
 }
 

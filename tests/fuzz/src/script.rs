@@ -63,7 +63,7 @@ pub(crate) fn script(data: &[u8]) {
         let mut vm = Vm::new().expect("the VM starts");
         vm.set_cancel_flag(flag);
         // A panic in a library ends up as an abort that names no limit.
-        if let Err(Abort(text)) = run(&mut vm, CONVERSIONS.as_bytes(), &data) {
+        if let Err(Abort::Rejected(text) | Abort::Unavailable(text)) = run(&mut vm, CONVERSIONS.as_bytes(), &data) {
             assert!(text.contains("limit"), "{text}");
         }
         let _ = run(&mut vm, &data, &data);
@@ -75,7 +75,7 @@ pub(crate) fn script(data: &[u8]) {
 }
 
 fn run(vm: &mut Vm, source: &[u8], data: &Bytes) -> Result<(), Abort> {
-    let script = vm.compile(sha1(source), source).map_err(Abort)?;
+    let script = vm.compile(sha1(source), source).map_err(Abort::Rejected)?;
     for version in [ProtocolVersion::Resp2, ProtocolVersion::Resp3] {
         let (mut out, data) = (BytesMut::new(), std::slice::from_ref(data));
         vm.run(&script, data, data, &mut FuzzHost, &mut ReplyWriter::new(&mut out, version))?;

@@ -135,7 +135,7 @@ impl Router<'_> {
         if publishes {
             match broker.count_receivers(&command, &mut shape) {
                 Ok(work) => self.pipeline.add_work(work),
-                Err(error) => return self.pipeline.error(error),
+                Err(error) => return self.pipeline.error(format_args!("ERR {error}")),
             }
         }
         let replica = &self.context.server.replica;

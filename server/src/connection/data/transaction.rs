@@ -12,14 +12,13 @@ use crate::resp::{Arguments, Frame, ProtocolVersion, ReplyWriter};
 use bytes::{Bytes, BytesMut};
 use skink_engine::command::{ClusterVersion, CommandError, Precondition};
 use skink_engine::key::Space;
+use thiserror::Error;
 
 /// Maximum number of commands in a transaction at cluster version 6. Later, only the memory for requests bounds them.
 const MAX_COMMANDS: usize = 65_535;
 
-const TOO_LARGE: &str = "ERR the transaction is too large: it must have at most 65535 commands and fit in one log \
+const TOO_LARGE: &str = "the transaction is too large: it must have at most 65535 commands and fit in one log \
     write; use a pipeline without MULTI";
-
-const NOT_ALLOWED: &str = "ERR Command not allowed inside a transaction";
 
 /// The bytes of replies to a transaction's local requests after which those with long replies fail.
 const MAX_LOCAL_REPLIES_LEN: usize = 1 << 20;
@@ -28,6 +27,16 @@ const MIN_LOCAL_REPLY_LEN: usize = 256;
 
 const LOCAL_REPLIES_TOO_LONG: &str =
     "ERR the replies to INFO and other server commands in this transaction exceed 1 MiB; send them outside MULTI";
+
+/// Why a request cannot be queued. The error's text is the reply.
+#[derive(Debug, Error)]
+pub(crate) enum QueueError {
+    #[error("ERR Command not allowed inside a transaction")]
+    NotAllowed,
+    /// The request or the transaction exceeds a limit. Holds the reason.
+    #[error("ERR {0}")]
+    OverLimit(String),
+}
 
 /// A queued request.
 pub(crate) struct Queued {
@@ -165,12 +174,12 @@ impl Transaction {
         spec: &'static CommandSpec,
         request: Result<Request, RequestError>,
         lens: ArgumentLens,
-    ) -> Result<(), String> {
+    ) -> Result<(), QueueError> {
         let (len, request) = match request {
             // Redis would execute this command, so the client does not expect its transaction to run without it.
             Ok(Request::Execute { .. }) if lens.longest > server.max_value_len() => {
                 let error = CommandError::ValueTooLong { len: lens.longest as u64, max: server.max_value_len() };
-                return Err(format!("ERR {error}"));
+                return Err(QueueError::OverLimit(error.to_string()));
             }
             // A blocking command does not wait in a transaction.
             Ok(Request::Execute { command, .. }) => {
@@ -194,7 +203,7 @@ impl Transaction {
                         (lens.total, Ok(Request::Connection(request.into(), waits_for)))
                     }
                 }
-                _ => return Err(NOT_ALLOWED.into()),
+                _ => return Err(QueueError::NotAllowed),
             },
             Err(error) => {
                 let text = error.to_string();
@@ -204,12 +213,12 @@ impl Transaction {
         self.push(server, len, Queued { spec, request })
     }
 
-    /// Returns whether an error of [`Transaction::queue`] is the transaction's first, and is due to a limit.
-    pub(crate) fn fails_at_limit(&self, error: &str) -> bool {
-        matches!(self.0, State::Queuing { .. }) && error != NOT_ALLOWED
+    /// Returns whether an earlier error has aborted the open transaction.
+    pub(crate) fn is_aborted(&self) -> bool {
+        matches!(self.0, State::Aborted)
     }
 
-    fn push(&mut self, server: &ServerContext, len: usize, queued: Queued) -> Result<(), String> {
+    fn push(&mut self, server: &ServerContext, len: usize, queued: Queued) -> Result<(), QueueError> {
         let max_len = server.replica.max_batch_len();
         let max_commands = if allows_large(server) { usize::MAX } else { MAX_COMMANDS };
         match &mut self.0 {
@@ -219,10 +228,10 @@ impl Transaction {
                 Ok(())
             }
             State::Aborted if len <= max_len => Ok(()),
-            _ if allows_large(server) => Err(format!(
-                "ERR the transaction is too large: it must have at most {max_len} bytes; use a pipeline without MULTI"
-            )),
-            _ => Err(TOO_LARGE.into()),
+            _ if allows_large(server) => Err(QueueError::OverLimit(format!(
+                "the transaction is too large: it must have at most {max_len} bytes; use a pipeline without MULTI"
+            ))),
+            _ => Err(QueueError::OverLimit(TOO_LARGE.into())),
         }
     }
 

@@ -25,9 +25,7 @@ pub struct Script {
 
 impl Script {
     pub(super) fn compile(lua: &Lua, sha: Sha, source: &[u8]) -> Result<Script, String> {
-        if source.len() > MAX_SOURCE_LEN {
-            return Err(format!("ERR script is longer than {MAX_SOURCE_LEN} bytes; pass its data as arguments"));
-        }
+        check_source_len(source).map_err(|reason| format!("ERR {reason}"))?;
         let has_shebang = source.starts_with(b"#!");
         let start = if has_shebang { memchr::memchr(b'\n', source).ok_or("ERR Invalid script shebang")? } else { 0 };
         let (shebang, body) = source.split_at(start);
@@ -46,6 +44,14 @@ impl Script {
         })?;
         Ok(Script { is_read_only, has_shebang, function, sha, bytecode_len })
     }
+}
+
+/// Checks a source against [`MAX_SOURCE_LEN`]. The error has no code.
+pub(crate) fn check_source_len(source: &[u8]) -> Result<(), String> {
+    if source.len() > MAX_SOURCE_LEN {
+        return Err(format!("script is longer than {MAX_SOURCE_LEN} bytes; pass its data as arguments"));
+    }
+    Ok(())
 }
 
 /// Returns the function and the length of its bytecode.

@@ -17,6 +17,38 @@ pub(super) fn excerpt(text: &[u8]) -> Cow<'_, str> {
     String::from_utf8_lossy(&text[..text.len().min(MAX_EXCERPT_LEN)])
 }
 
+/// An error of the VM that a script must not see as it is.
+///
+/// Luau gives a message handler only a string, without the status of the call, so the text is the only signal. A
+/// script that raises the same words is treated alike. That is the safe side: it can abort only its own call (L5).
+enum LuauError<'a> {
+    /// An allocation has failed, or is larger than any that the VM attempts.
+    OutOfMemory,
+    /// A message handler has failed, which may hide a failed allocation.
+    HandlerFailed,
+    ReadOnlyTable,
+    /// The error's position is in the prelude, which the script's author does not know.
+    InPrelude {
+        message: &'a str,
+    },
+}
+
+impl LuauError<'_> {
+    fn of(text: &str) -> Option<LuauError<'_>> {
+        let is_too_large = text.ends_with("resulting string too large") || text.ends_with("error: block too big");
+        if text == "not enough memory" || is_too_large {
+            Some(LuauError::OutOfMemory)
+        } else if text == "error in error handling" {
+            Some(LuauError::HandlerFailed)
+        } else if text.ends_with("attempt to modify a readonly table") {
+            Some(LuauError::ReadOnlyTable)
+        } else {
+            let (_line, message) = text.strip_prefix(&PRELUDE_CHUNK[1..])?.split_once(' ')?;
+            Some(LuauError::InPrelude { message })
+        }
+    }
+}
+
 /// The message handler of every protected call. Returns the error as a script may see it, or aborts the script if an
 /// allocation failed.
 pub(super) fn translate(lua: &Lua, error: Value) -> mlua::Result<Value> {
@@ -30,23 +62,21 @@ pub(super) fn translate(lua: &Lua, error: Value) -> mlua::Result<Value> {
             }
             other => (line_at(lua, 2), other.to_string()),
         },
-        Value::String(text) => match &*excerpt(&text.as_bytes()) {
-            // Luau reports these two conditions only by their texts. The second may hide the first.
-            "not enough memory" => return Err(out_of_memory(lua)),
-            "error in error handling" => {
-                let text = "ERR script ran out of memory or stack while it handled an error, and had no effect; \
-                            use less of them";
-                return Err(abort(lua, Abort(text.into())));
-            }
-            text if text.ends_with("resulting string too large") || text.ends_with("error: block too big") => {
-                return Err(out_of_memory(lua));
-            }
-            text if text.ends_with("attempt to modify a readonly table") => (None, text.replace("attempt", "Attempt")),
-            text => match text.strip_prefix(&PRELUDE_CHUNK[1..]).and_then(|rest| rest.split_once(' ')) {
-                Some((_, message)) => (current_line(lua), message.to_owned()),
+        Value::String(text) => {
+            let bytes = text.as_bytes();
+            let text = excerpt(&bytes);
+            match LuauError::of(&text) {
+                Some(LuauError::OutOfMemory) => return Err(out_of_memory(lua)),
+                Some(LuauError::HandlerFailed) => {
+                    let reason = "script ran out of memory or stack while it handled an error, and had no effect; \
+                                  use less of them";
+                    return Err(abort(lua, Abort::Rejected(reason.into())));
+                }
+                Some(LuauError::ReadOnlyTable) => (None, text.replace("attempt", "Attempt")),
+                Some(LuauError::InPrelude { message }) => (current_line(lua), message.to_owned()),
                 None => return Ok(error),
-            },
-        },
+            }
+        }
         _ => return Ok(error),
     };
     let position = line.map(|line| format!("user_script:{line}: ")).unwrap_or_default();

@@ -93,10 +93,10 @@ impl Encoding<'_, '_> {
         }
         if self.out.buffered_len() > self.max_len {
             let text = format!(
-                "ERR script exceeded the reply limit of {} MiB and had no effect; return less at a time",
+                "script exceeded the reply limit of {} MiB and had no effect; return less at a time",
                 max_memory(self.lua) >> 20
             );
-            return Err(abort(self.lua, Abort(text)));
+            return Err(abort(self.lua, Abort::Rejected(text)));
         }
         Ok(())
     }

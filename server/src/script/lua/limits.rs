@@ -70,7 +70,9 @@ impl Limits {
             (None, Ok(_)) => Ok(()),
             (None, Err(error)) => Err(match root_cause(&error) {
                 mlua::Error::MemoryError(_) | mlua::Error::StackError => memory_abort(lua),
-                _ => Abort("ERR script failed while the VM handled its result or error, and had no effect".into()),
+                _ => {
+                    Abort::Rejected("script failed while the VM handled its result or error, and had no effect".into())
+                }
             }),
         }
     }
@@ -84,12 +86,13 @@ impl Limits {
 
     fn check(&self, lua: &Lua) -> mlua::Result<()> {
         if self.abort.borrow().is_some() || self.cancel_flag.borrow().load(Ordering::Relaxed) {
-            return Err(abort(lua, Abort("ERR script exceeded the time limit and had no effect".into())));
+            return Err(abort(lua, Abort::Rejected("script exceeded the time limit and had no effect".into())));
         }
         // Luau does not collect when an allocation fails, and its incremental collector falls behind on long strings.
         if lua.used_memory() > self.collection_size.get() {
             lua.gc_collect()?;
-            memory::claim(Purpose::Request, CLAIM_STEP).map_err(|error| abort(lua, Abort(format!("ERR {error}"))))?;
+            memory::claim(Purpose::Request, CLAIM_STEP)
+                .map_err(|error| abort(lua, Abort::Rejected(error.to_string())))?;
             self.schedule_collection(lua);
         }
         Ok(())
@@ -150,8 +153,8 @@ pub(super) fn max_memory(lua: &Lua) -> usize {
 }
 
 fn memory_abort(lua: &Lua) -> Abort {
-    Abort(format!(
-        "ERR script exceeded the memory limit of {} MiB and had no effect; process less data in each call",
+    Abort::Rejected(format!(
+        "script exceeded the memory limit of {} MiB and had no effect; process less data in each call",
         max_memory(lua) >> 20
     ))
 }

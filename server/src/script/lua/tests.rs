@@ -28,7 +28,7 @@ impl Host for FakeHost {
             b"map" => sequence(Form::Map),
             b"pairs" => sequence(Form::Pairs),
             b"members" => Frame::Set(vec![Frame::bulk("a")]),
-            b"abort" => return Err(Abort("ERR host".into())),
+            b"abort" => return Err(Abort::Rejected("host".into())),
             b"unreachable" => Frame::Boolean(self.0.swap(true, Ordering::Relaxed)),
             b"cancel soon" => {
                 let flag = self.0.clone();
@@ -63,7 +63,8 @@ fn run_as(vm: &mut Vm, version: ProtocolVersion, source: &str) -> String {
     assert!(!source.contains("unreachable") || !host.0.load(Ordering::Relaxed), "{source} went on");
     match result {
         Ok(()) => String::from_utf8_lossy(&out).trim_end().replace("\r\n", " ").replace(&hex(&sha), "SHA"),
-        Err(Abort(text)) => format!("aborted: {text}"),
+        Err(Abort::Rejected(reason)) => format!("aborted: ERR {reason}"),
+        Err(Abort::Unavailable(reply)) => format!("aborted: {reply}"),
     }
 }
 
@@ -212,6 +213,19 @@ const CATCHERS: [&str; 9] = [
     "pcall(table.sort, {1, 2}, f)",
     "pcall(string.gsub, 'a', 'a', f)",
 ];
+
+#[test]
+fn words_of_a_memory_error_abort_only_when_raised_as_a_string() {
+    with_vm(|vm| {
+        for words in ["not enough memory", "error in error handling", "resulting string too large"] {
+            expect(vm, &format!("pcall(error, '{words}', 0)"), "aborted: ERR script");
+            for source in [format!("return {{err = '{words}'}}"), format!("error({{err = '{words}'}})")] {
+                let reply = run_as(vm, Resp2, &source);
+                assert!(reply.starts_with(&format!("-{words}")), "{source}: {reply}");
+            }
+        }
+    });
+}
 
 #[test]
 fn aborts_cannot_be_caught() {

@@ -4,7 +4,7 @@
 //! pages; only that path explains an error.
 
 use super::writers::{Info, WriterDetector};
-use crate::client::{Budget, Client, Collection, Reply, elements_of};
+use crate::client::{Budget, Client, Collection, ErrorCode, Reply, elements_of};
 use crate::dump::pages::PageError::{self, Refused, Unexpected, Unsupported};
 use crate::dump::{Part, Rebuild, Value, check_lengths, pages};
 use skink_engine::command::MAX_KEY_LEN;
@@ -138,7 +138,7 @@ impl Keyspace<'_> {
     /// Returns whether the server knows a command, even if this user may not run it.
     pub fn knows(&mut self, request: &[&[u8]]) -> Result<bool, PageError> {
         let replies = self.pipeline([request.to_vec()].into_iter())?;
-        Ok(!matches!(&replies[..], [Reply::Error(text)] if text.starts_with("ERR ")))
+        Ok(!matches!(&replies[..], [Reply::Error(text)] if ErrorCode::of(text) == ErrorCode::Generic))
     }
 
     pub fn is_skink(&mut self) -> Result<bool, PageError> {
@@ -329,7 +329,7 @@ impl Keyspace<'_> {
 
 /// Returns whether an error reply concerns one request, unlike `LOADING`, for example.
 pub fn concerns_request(error: &str) -> bool {
-    matches!(error.split(' ').next(), Some("ERR" | "NOPERM" | "WRONGTYPE" | "NOGROUP"))
+    matches!(ErrorCode::of(error), ErrorCode::Generic | ErrorCode::NoPerm | ErrorCode::WrongType | ErrorCode::NoGroup)
 }
 
 /// Splits items into runs whose weights add up to at most `limit`, or that have one item.

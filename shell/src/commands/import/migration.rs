@@ -12,7 +12,7 @@ use super::keyspace::{KeyInfo, Keyspace, Scan, concerns_request, groups, unsigne
 use super::source::Source;
 use super::target::{Batch, Target, TargetError};
 use super::writes::{Writes, is_staging_key};
-use crate::client::{AccessError, ConnectArguments, RedisUrl, Timeouts};
+use crate::client::{AccessError, ConnectArguments, ErrorCode, RedisUrl, Timeouts};
 use crate::config::cli::{Existing, MigrationArguments};
 use crate::dump::pages::PageError;
 use crate::dump::{Record, Value};
@@ -43,7 +43,6 @@ const SHOWN_KEY_LEN: usize = 512;
 const SHOWN_KEPT: u64 = 20;
 /// The import stops at this many differences that only a writer explains.
 const MAX_MISMATCHES: u64 = 100;
-const NOT_COPIED: &str = "not copied";
 const RESTART_ADVICE: &str = "Then empty the destination's databases with FLUSHDB, and run the import again. Or run it \
     again with --replace, which keeps the keys that the source has deleted since, such as finished jobs";
 
@@ -99,6 +98,9 @@ pub enum Failure {
     /// The destination failed.
     #[error("cannot copy to the destination: {0}")]
     Destination(#[source] PageError),
+    /// Another client has changed a key that this import was building.
+    #[error("cannot copy to the destination: TRYAGAIN another client changed a staging key; run one import at a time")]
+    Disturbed,
     /// The options do not fit the servers.
     #[error("{0}")]
     Usage(String),
@@ -109,14 +111,20 @@ pub enum Failure {
 
 impl From<TargetError> for Failure {
     fn from(error: TargetError) -> Failure {
-        Failure::Destination(match error {
-            TargetError::Client(error) => error.into(),
-            TargetError::Refused { reply, .. } => PageError::Refused(reply.to_string()),
-            TargetError::Disturbed { .. } | TargetError::Exists { .. } => {
-                PageError::Refused("TRYAGAIN another client changed a staging key; run one import at a time".into())
-            }
-        })
+        match error {
+            TargetError::Client(error) => Failure::Destination(error.into()),
+            TargetError::Refused { reply, .. } => Failure::Destination(PageError::Refused(reply.to_string())),
+            TargetError::Disturbed { .. } | TargetError::Exists { .. } => Failure::Disturbed,
+        }
     }
+}
+
+/// How a key differs between the two sides.
+enum Difference {
+    /// The source's key cannot be copied, for this reason.
+    NotCopied(String),
+    /// The destination's key is not what the copy left, which a writer may explain.
+    Mismatch(String),
 }
 
 /// Copies and compares, and reports on stderr.
@@ -246,14 +254,19 @@ impl Migration {
     }
 
     /// Lists a difference, unless a writer turns out to be its cause.
-    fn report(&mut self, database: u32, key: &[u8], what: &str) -> Result<(), Failure> {
-        if what.starts_with(NOT_COPIED) {
-            self.uncopied += 1;
-        } else {
-            self.source.keyspace().check_writers()?;
-        }
+    fn report(&mut self, database: u32, key: &[u8], difference: Difference) -> Result<(), Failure> {
+        let what = match difference {
+            Difference::NotCopied(reason) => {
+                self.uncopied += 1;
+                format!("not copied: {reason}")
+            }
+            Difference::Mismatch(what) => {
+                self.source.keyspace().check_writers()?;
+                what
+            }
+        };
         self.differences += 1;
-        self.print(database, key, what);
+        self.print(database, key, &what);
         if self.differences >= self.uncopied + MAX_MISMATCHES { Err(Failure::Mismatches) } else { Ok(()) }
     }
 
@@ -273,10 +286,9 @@ impl Migration {
                         Pass::Copy => self.copy(from, infos)?,
                         Pass::Compare if to.is_some() => self.compare(from, infos)?,
                         Pass::Compare => {
-                            let what =
-                                format!("{NOT_COPIED}: Skink has databases 0 to 15; name a database in both URLs");
+                            let reason = "Skink has databases 0 to 15; name a database in both URLs";
                             for info in infos {
-                                self.report(from, &info.key, &what)?;
+                                self.report(from, &info.key, Difference::NotCopied(reason.into()))?;
                             }
                         }
                     }
@@ -356,9 +368,9 @@ impl Migration {
             if !is_equal
                 && self.difference(info)?.is_some()
                 && !self.has_expired(info)?
-                && let Some(what) = self.difference(info)?
+                && let Some(difference) = self.difference(info)?
             {
-                self.report(database, &info.key, &what)?;
+                self.report(database, &info.key, difference)?;
             }
             self.bar.inc(1);
         }
@@ -371,7 +383,7 @@ impl Migration {
     }
 
     /// Reads a key on both sides, and says how they differ.
-    fn difference(&mut self, info: &KeyInfo) -> Result<Option<String>, Failure> {
+    fn difference(&mut self, info: &KeyInfo) -> Result<Option<Difference>, Failure> {
         let hasher = self.hasher.clone();
         let digest = |mut side: Keyspace<'_>, info: &KeyInfo| {
             let mut digest = Digest::default();
@@ -386,15 +398,15 @@ impl Migration {
         };
         let original = match digest(self.source.keyspace(), info)? {
             Ok(original) => original,
-            Err(error) => return Ok(Some(format!("{NOT_COPIED}: {error}"))),
+            Err(error) => return Ok(Some(Difference::NotCopied(error.to_string()))),
         };
         let value_type = |info: &KeyInfo| info.shape.as_ref().ok().map(|shape| shape.value_type);
         let Some(copied) = self.ask(|mut target| target.describe(std::slice::from_ref(&info.key)))?.pop() else {
-            return Ok(Some("missing in the destination".into()));
+            return Ok(Some(Difference::Mismatch("missing in the destination".into())));
         };
         let copy = match self.ask(|target| digest(target, &copied))? {
             Ok(copy) => copy,
-            Err(error) => return Ok(Some(format!("unreadable in the destination: {error}"))),
+            Err(error) => return Ok(Some(Difference::Mismatch(format!("unreadable in the destination: {error}")))),
         };
         let what = if value_type(&copied) != value_type(info) {
             "the type differs"
@@ -407,7 +419,7 @@ impl Migration {
         } else {
             return Ok(None);
         };
-        Ok(Some(what.into()))
+        Ok(Some(Difference::Mismatch(what.into())))
     }
 
     /// Scans the destination. Returns the number of keys that both sides have, and the number that only the destination
@@ -439,7 +451,8 @@ impl Migration {
                             self.print(to.get().into(), &info.key, "only in the destination");
                         }
                     } else {
-                        self.report(to.get().into(), &info.key, "only in the destination")?;
+                        let difference = Difference::Mismatch("only in the destination".into());
+                        self.report(to.get().into(), &info.key, difference)?;
                     }
                 }
             }
@@ -464,9 +477,9 @@ fn concerns_key(error: &PageError) -> bool {
 /// Returns whether the destination is unavailable, so that the step may succeed later or on another server.
 fn is_transient(failure: &Failure) -> bool {
     match failure {
-        Failure::Destination(PageError::Client(_)) => true,
+        Failure::Destination(PageError::Client(_)) | Failure::Disturbed => true,
         Failure::Destination(PageError::Refused(text)) => {
-            matches!(text.split(' ').next(), Some("UNCERTAIN" | "CLUSTERDOWN" | "TRYAGAIN"))
+            matches!(ErrorCode::of(text), ErrorCode::Uncertain | ErrorCode::ClusterDown | ErrorCode::TryAgain)
         }
         _ => false,
     }
@@ -474,7 +487,7 @@ fn is_transient(failure: &Failure) -> bool {
 
 /// Returns whether the destination has rejected the contents of a write.
 fn is_rejection(failure: &Failure) -> bool {
-    matches!(failure, Failure::Destination(PageError::Refused(text)) if text.starts_with("ERR "))
+    matches!(failure, Failure::Destination(PageError::Refused(text)) if ErrorCode::of(text) == ErrorCode::Generic)
 }
 
 /// Sums of the keyed hashes of a value's elements. Their order matters only in a list.

@@ -2,7 +2,7 @@
 
 use super::keyspace::Keyspace;
 use super::writers::{MAX_DATABASES, WriterDetector};
-use crate::client::{AccessArguments, Client, ClientError, Connector, RedisUrl, Reply, Timeouts};
+use crate::client::{AccessArguments, Client, ClientError, Connector, ErrorCode, RedisUrl, Reply, Timeouts};
 use crate::config::cli::MigrationArguments;
 use crate::dump::pages::PageError::{Refused, Unexpected, Unsupported};
 use crate::dump::pages::{self, PageError};
@@ -126,7 +126,7 @@ impl Source {
                 // Any error may mean that there are no more databases, unless the source has listed one.
                 Err(Refused(text))
                     if self.only.is_none()
-                        && text.starts_with("ERR ")
+                        && ErrorCode::of(&text) == ErrorCode::Generic
                         && self.detector.info().databases().all(|listed| listed < database) =>
                 {
                     return Ok(sizes);

@@ -2,7 +2,7 @@
 
 use super::keyspace::Keyspace;
 use super::writes::Writes;
-use crate::client::{Client, ClientError, Connector, Reply, Timeouts};
+use crate::client::{Client, ClientError, Connector, ErrorCode, Reply, Timeouts};
 use crate::dump::Record;
 use skink_engine::command::DEFAULT_MAX_VALUE_LEN;
 use skink_engine::key::Space;
@@ -61,7 +61,7 @@ impl Target {
         let limit = match &reply {
             Reply::Map(settings) => settings.first().and_then(|(_, value)| value.number()),
             // Writing keys must not require an administrative permission.
-            Reply::Error(error) if error.starts_with("NOPERM ") => Some(DEFAULT_MAX_VALUE_LEN as u64),
+            Reply::Error(error) if ErrorCode::of(error) == ErrorCode::NoPerm => Some(DEFAULT_MAX_VALUE_LEN as u64),
             _ => None,
         };
         let max_value_len = limit.ok_or_else(|| refused("CONFIG GET", reply))? as usize;

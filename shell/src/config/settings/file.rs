@@ -114,15 +114,27 @@ fn line_of(text: &[u8], offset: usize) -> usize {
     1 + text.iter().take(offset).filter(|byte| **byte == b'\n').count()
 }
 
-/// Suggests a fix for an "unknown field" error: the right section, or the closest known name.
+/// The parser's error for a name that is no setting of its section.
+struct UnknownField<'a> {
+    name: &'a str,
+    expected: Vec<&'a str>,
+}
+
+impl UnknownField<'_> {
+    /// The `toml` crate keeps only the message of Serde's error, so its text is the only signal. It decides a hint.
+    fn of(message: &str) -> Option<UnknownField<'_>> {
+        let mut names = message.strip_prefix("unknown field ")?.split('`').skip(1).step_by(2);
+        Some(UnknownField { name: names.next()?, expected: names.collect() })
+    }
+}
+
+/// Suggests a fix for an unknown field: the right section, or the closest known name.
 fn hint(message: &str) -> Option<String> {
-    let names = message.strip_prefix("unknown field ")?;
-    let mut names = names.split('`').skip(1).step_by(2);
-    let unknown = names.next()?.replace('-', "_").to_ascii_lowercase();
+    let UnknownField { name, expected } = UnknownField::of(message)?;
+    let unknown = name.replace('-', "_").to_ascii_lowercase();
     if unknown == "secret_file" {
         return Some(NO_SECRET.into());
     }
-    let expected: Vec<&str> = names.collect();
     if CLUSTER_SETTINGS.contains(&unknown.as_str()) && !expected.contains(&"members") {
         return Some(format!("`{unknown}` belongs in the section [cluster]"));
     }
@@ -138,7 +150,7 @@ fn hint(message: &str) -> Option<String> {
 fn is_top_level(name: &str) -> bool {
     match toml::from_str::<Settings>(&format!("{name} = []")) {
         Ok(_) => true,
-        Err(error) => !error.message().starts_with("unknown field"),
+        Err(error) => UnknownField::of(error.message()).is_none(),
     }
 }
 

@@ -1,7 +1,7 @@
 //! The libraries against results recorded from Redis 7.0, and against hostile input.
 
-use crate::script::lua::STACK_SIZE;
 use crate::script::lua::limits::{Limits, root_cause};
+use crate::script::lua::{Abort, STACK_SIZE};
 use mlua::{BString, Error, Function, Lua, Value};
 use proptest::prelude::{any, proptest};
 use proptest::{collection::vec, num, sample::select};
@@ -168,7 +168,7 @@ fn exponential_output_exceeds_the_memory_limit() {
     let lua = vm();
     let source = "local it = {('a'):rep(1e6)} for i = 2, 9 do it[i] = it end cmsgpack.pack(it)";
     let abort = Limits::install(&lua).enforce(&lua, || lua.load(source).exec()).unwrap_err();
-    assert!(abort.0.contains("memory limit"), "{abort:?}");
+    assert!(matches!(&abort, Abort::Rejected(reason) if reason.contains("memory limit")), "{abort:?}");
 }
 
 #[test]
@@ -194,7 +194,7 @@ fn functions_notice_cancellation() {
         lua.remove_interrupt();
         limits.set_cancel_flag(Arc::new(true.into()));
         let abort = limits.enforce(&lua, || function.call("1")).unwrap_err();
-        assert!(abort.0.contains("time limit"), "{name}: {abort:?}");
+        assert!(matches!(&abort, Abort::Rejected(reason) if reason.contains("time limit")), "{name}: {abort:?}");
     }
 }
 

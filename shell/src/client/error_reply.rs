@@ -1,0 +1,116 @@
+//! The meaning of error replies. No other module looks into their text.
+
+use skink_server::redis::RESULT_TOO_LARGE;
+
+/// The first word of an error reply.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ErrorCode {
+    /// `ERR`: the request is invalid, or exceeds a limit.
+    Generic,
+    /// `CLUSTERDOWN`: the replica cannot reach a quorum.
+    ClusterDown,
+    /// `LOADING`: the server is starting.
+    Loading,
+    /// `NOAUTH`: the server needs a password.
+    NoAuth,
+    /// `NOGROUP`: there is no such consumer group.
+    NoGroup,
+    /// `NOPERM`: the user lacks a permission.
+    NoPerm,
+    /// `NOSCRIPT`: there is no such script.
+    NoScript,
+    /// `SYNTAX`: a statement cannot be parsed.
+    Syntax,
+    /// `TRYAGAIN`: the request was not executed, and may succeed later.
+    TryAgain,
+    /// `UNCERTAIN`: the write may or may not take effect.
+    Uncertain,
+    /// `WRONGPASS`: the user or the password is wrong.
+    WrongPass,
+    /// `WRONGTYPE`: the key has another type.
+    WrongType,
+    /// A code on which nothing depends.
+    Other,
+}
+
+impl ErrorCode {
+    /// Returns the code of an error reply.
+    pub fn of(error: &str) -> ErrorCode {
+        match error.split_once(' ').map_or(error, |(code, _)| code) {
+            "ERR" => ErrorCode::Generic,
+            "CLUSTERDOWN" => ErrorCode::ClusterDown,
+            "LOADING" => ErrorCode::Loading,
+            "NOAUTH" => ErrorCode::NoAuth,
+            "NOGROUP" => ErrorCode::NoGroup,
+            "NOPERM" => ErrorCode::NoPerm,
+            "NOSCRIPT" => ErrorCode::NoScript,
+            "SYNTAX" => ErrorCode::Syntax,
+            "TRYAGAIN" => ErrorCode::TryAgain,
+            "UNCERTAIN" => ErrorCode::Uncertain,
+            "WRONGPASS" => ErrorCode::WrongPass,
+            "WRONGTYPE" => ErrorCode::WrongType,
+            _ => ErrorCode::Other,
+        }
+    }
+}
+
+/// A condition that has only the code `ERR`, so that the words after it are the only signal.
+///
+/// None can get a code of its own: Redis and released versions of Skink send these replies, and client libraries
+/// recognize those of Redis by the same words.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum GenericError {
+    /// The server lacks the command or the subcommand.
+    UnknownCommand,
+    /// The server has refused the connection, because it has too many.
+    ConnectionLimit,
+    /// The result of a statement needs a cursor.
+    ResultTooLarge,
+}
+
+impl GenericError {
+    /// Returns the condition that an error reply reports, if it is one of these.
+    pub fn of(error: &str) -> Option<GenericError> {
+        if error.starts_with("ERR unknown ") {
+            Some(GenericError::UnknownCommand)
+        } else if error.starts_with("ERR max number of clients") {
+            Some(GenericError::ConnectionLimit)
+        } else if error.starts_with(RESULT_TOO_LARGE) {
+            Some(GenericError::ResultTooLarge)
+        } else {
+            None
+        }
+    }
+}
+
+/// Returns an error reply without its first word.
+pub fn without_code(error: &str) -> &str {
+    error.split_once(' ').map_or(error, |(_, message)| message)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{ErrorCode, GenericError};
+    use skink_server::redis::RequestError;
+
+    #[test]
+    fn code_is_the_whole_first_word() {
+        assert_eq!(ErrorCode::of("UNCERTAIN"), ErrorCode::Uncertain);
+        assert_eq!(ErrorCode::of("ERR UNCERTAIN is no key"), ErrorCode::Generic);
+        for error in ["UNCERTAINTY is high", "ERROR", " ERR x", ""] {
+            assert_eq!(ErrorCode::of(error), ErrorCode::Other, "{error}");
+        }
+    }
+
+    #[test]
+    fn recognizes_the_servers_unknown_commands() {
+        for error in [
+            RequestError::UnknownCommand { name: "x".into(), arguments: String::new() },
+            RequestError::UnknownSubcommand { subcommand: "x".into(), command: "BACKUP".into() },
+            RequestError::Unsupported { kind: "command", name: "x".into() },
+        ] {
+            assert_eq!(GenericError::of(&error.to_string()), Some(GenericError::UnknownCommand), "{error}");
+        }
+        assert_eq!(GenericError::of(&RequestError::Syntax.to_string()), None);
+    }
+}

@@ -5,8 +5,14 @@
 //!        '--evaluate (view, time)--> reply + effects --> the caller applies the effects
 //! ```
 //!
-//! Each family of commands is one module with an enum, its description and its evaluation. No code outside a family
-//! needs to know its commands.
+//! | Folder | Contents |
+//! | --- | --- |
+//! | [`family`] | The data types: what each command is and does. No code outside a family needs to know its commands. |
+//! | `tree` | The B+tree in which the families keep their collections |
+//! | `evaluation` | What both read and write through: views, limits, effects and transactions |
+//!
+//! The other modules are the vocabulary that these three share with their callers: descriptions, replies, ranges,
+//! patterns, notifications, sizes, settings and versions.
 //!
 //! Evaluation reads no clock, uses no randomness and does not depend on hash map order, so replicas that execute the
 //! same commands in the same order reach the same state (invariant E2). All effects are known before the first is
@@ -16,107 +22,74 @@
 //! (`docs/reference/formats.md`). Never add a field. Add a variant at the end, and describe it with a
 //! [`ClusterVersion`] that is not released yet.
 
-// The families.
-mod apply;
-pub mod bitmap;
-pub mod database;
-pub mod delivery;
-pub mod geo;
-pub mod hash;
-pub mod hyperloglog;
-pub mod keyspace;
-pub mod list;
-mod publish;
-mod row;
-pub mod set;
-pub mod sort;
-pub mod sorted_set;
-pub mod stream;
-pub mod string;
-mod transaction;
-
-// What they share.
-mod budget;
-pub mod collection;
-mod demand;
-mod description;
-mod double;
+// The three parts.
 mod evaluation;
-mod float;
-mod local_read;
-mod missing;
+pub mod family;
+mod tree;
+
+// The vocabulary.
+mod description;
+mod encoding;
 mod notification;
-mod options;
-mod overlay;
 mod pattern;
-mod pending;
-mod preview;
 mod range;
 mod reply;
-pub(crate) mod script_index;
-mod sequence;
 mod settings;
-mod shared;
 mod sizes;
-mod stepwise;
-mod tree;
-mod varint;
 mod version;
-mod view;
 
 #[cfg(test)]
 mod tests;
 
-pub use apply::Apply;
-pub use bitmap::BitmapCommand;
-pub use budget::Limit;
-pub use database::{DatabaseCommand, Flush};
-pub use delivery::DeliveryCommand;
-pub use demand::{Demand, Growth};
+pub use description::demand::{Demand, Growth};
 pub use description::{Access, Description, Estimate, Footprint, Keys, Size, Usage};
-pub use double::Double;
+pub use encoding::shared::{bytes as shared_bytes, share};
+pub use evaluation::apply::Apply;
+pub use evaluation::budget::Limit;
+pub use evaluation::local_read::ReadTime;
+pub(crate) use evaluation::local_read::read_local;
+pub use evaluation::pending::PendingWrite;
+pub(crate) use evaluation::stepwise::Stepwise;
+pub use evaluation::transaction::{Drafted, Guard, Precondition, Transaction};
+pub use evaluation::view::{Stored, View, Walk};
 pub use evaluation::{Context, Effect, Effects, Outcome, evaluate};
 pub(crate) use evaluation::{evaluate_locally, evaluate_on_trees, evaluate_with_work};
-pub use float::Float;
-pub use geo::GeoCommand;
-pub use hash::HashCommand;
-pub use hyperloglog::HyperLogLogCommand;
-pub use keyspace::KeyspaceCommand;
-pub use list::ListCommand;
-pub use local_read::ReadTime;
-pub(crate) use local_read::read_local;
+pub use family::bitmap::BitmapCommand;
+pub use family::database::{DatabaseCommand, Flush};
+pub use family::delivery::DeliveryCommand;
+pub use family::double::Double;
+pub use family::float::Float;
+pub use family::geo::GeoCommand;
+pub use family::hash::HashCommand;
+pub use family::hyperloglog::HyperLogLogCommand;
+pub use family::keyspace::KeyspaceCommand;
+pub use family::list::ListCommand;
+pub use family::options::{Condition, Expiry, Unmet};
+pub use family::publish::Publish;
+pub use family::row::{RowCommand, RowOperation};
+pub use family::script_index::ScriptId;
+pub use family::set::SetCommand;
+pub use family::sort::SortCommand;
+pub use family::sorted_set::SortedSetCommand;
+pub use family::stream::StreamCommand;
+pub use family::string::{Put, PutMode, StringCommand};
 pub use notification::{EventClass, InvalidNotifications, KeyEvent, Message, Notifications};
-pub use options::{Condition, Expiry, Unmet};
 pub use pattern::{Matcher, Pattern};
-pub use pending::PendingWrite;
-pub use publish::Publish;
 pub use range::{Order, Range, RangeQuery};
+pub use reply::sequence::{Form, Item, Sequence};
 pub use reply::{CommandError, Corruption, Entry, Reply, Versioned};
-pub use row::{RowCommand, RowOperation};
-pub use script_index::ScriptId;
-pub use sequence::{Form, Item, Sequence};
-pub use set::SetCommand;
 pub(crate) use settings::AtomicSettings;
 pub use settings::Settings;
-pub use shared::{bytes as shared_bytes, share};
 pub use sizes::{
     DEFAULT_MAX_VALUE_LEN, HIGHEST_MAX_VALUE_LEN, MAX_DRAFT_MEMORY, MAX_EFFECTS, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND,
     MAX_RANGE_LIMIT, MAX_REPLY_LEN, MAX_WORK, MAX_WRITTEN_LEN,
 };
-pub use sort::SortCommand;
-pub use sorted_set::SortedSetCommand;
-pub(crate) use stepwise::Stepwise;
-pub use stream::StreamCommand;
-pub use string::{Put, PutMode, StringCommand};
-pub use transaction::{Drafted, Guard, Precondition, Transaction};
 pub(crate) use tree::{CheckError, OpenTrees, check_collection};
 pub use tree::{Head, NodeId, OrphanPart, TreeId, max_record_value_len};
 pub(crate) use version::AtomicVersion;
 pub use version::{ClusterVersion, NotFinalized, UnsupportedVersion};
-pub use view::{Stored, View, Walk};
 
 use crate::key::Space;
-use evaluation::{Evaluated, Evaluation};
 use serde::{Deserialize, Serialize};
 
 /// One operation on the state. Converting an action into a command puts it in database 0.
@@ -201,62 +174,6 @@ into_action! {
     Delivery(DeliveryCommand),
     Apply(Apply),
     Row(RowCommand),
-}
-
-/// A transaction is described and evaluated through its parts, so here it stands for a nested one.
-impl Action {
-    /// Passes the description to `examine`. For strings, both are inlined, so only the part that it uses is computed.
-    #[inline(always)]
-    fn examine<'a, T>(&'a self, examine: impl FnOnce(Description<'a>) -> T) -> T {
-        if let Action::String(command) = self { examine(command.describe()) } else { examine(self.describe()) }
-    }
-
-    fn describe(&self) -> Description<'_> {
-        match self {
-            Action::Transaction(_) => Description::NOTHING,
-            Action::Database(command) => command.describe(),
-            Action::Keyspace(command) => command.describe(),
-            Action::String(command) => command.describe(),
-            Action::Bitmap(command) => command.describe(),
-            Action::HyperLogLog(command) => command.describe(),
-            Action::Hash(command) => command.describe(),
-            Action::Row(command) => command.describe(),
-            Action::List(command) => command.describe(),
-            Action::Set(command) => command.describe(),
-            Action::SortedSet(command) => command.describe(),
-            Action::Geo(command) => command.describe(),
-            Action::Sort(command) => command.describe(),
-            Action::Stream(command) => command.describe(),
-            Action::Publish(command) => command.describe(),
-            Action::Delivery(command) => command.describe(),
-            Action::Apply(_) | Action::SetNotifications(_) => Description::barrier(ClusterVersion::V7),
-            Action::Finalize(version) => Description::barrier(*version),
-        }
-    }
-
-    #[inline]
-    fn evaluate(&self, cx: &mut Evaluation<'_>) -> Evaluated {
-        match self {
-            Action::Transaction(_) | Action::Apply(_) => Err(CommandError::NestedTransaction.into()),
-            Action::Database(command) => command.evaluate(cx),
-            Action::Keyspace(command) => command.evaluate(cx),
-            Action::String(command) => command.evaluate(cx),
-            Action::Bitmap(command) => command.evaluate(cx),
-            Action::HyperLogLog(command) => command.evaluate(cx),
-            Action::Hash(command) => command.evaluate(cx),
-            Action::Row(command) => command.evaluate(cx),
-            Action::List(command) => command.evaluate(cx),
-            Action::Set(command) => command.evaluate(cx),
-            Action::SortedSet(command) => command.evaluate(cx),
-            Action::Geo(command) => command.evaluate(cx),
-            Action::Sort(command) => command.evaluate(cx),
-            Action::Stream(command) => command.evaluate(cx),
-            Action::Publish(command) => command.evaluate(cx),
-            Action::Delivery(command) => command.evaluate(cx),
-            // The settings are not a record, so the store changes them itself.
-            Action::Finalize(_) | Action::SetNotifications(_) => Ok(Reply::Written(cx.context.revision)),
-        }
-    }
 }
 
 impl<A: Into<Action>> From<A> for Command {

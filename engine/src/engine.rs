@@ -60,7 +60,7 @@ use crate::backup::Backups;
 use crate::backup::archive::Archive;
 use crate::checkpoint::Checkpoints;
 use crate::checkpoint::transfer::Receiver;
-use crate::command::script_index::{INDEX_NAME, IndexEntry, ScriptId};
+use crate::command::family::script_index::{INDEX_NAME, IndexEntry, ScriptId};
 use crate::command::{Access, ClusterVersion, Command, NotFinalized, Reply};
 use crate::command::{Context, ReadTime, Settings, Size, Stored};
 use crate::directory::manifest::{Manifest, ProxyPosition};
@@ -672,7 +672,8 @@ impl Engine {
         self.debt.set_reaper_behind(false);
     }
 
-    /// Lists the [deliveries](crate::command::delivery) that are neither confirmed nor returned, in no particular order.
+    /// Lists the [deliveries](crate::command::family::delivery) that are neither confirmed nor returned, in no
+    /// particular order.
     pub fn open_deliveries(&self) -> Result<Vec<OpenDelivery>, Fault> {
         self.store.open_deliveries()
     }

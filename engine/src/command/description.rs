@@ -1,14 +1,16 @@
 //! What is known about a command before it is evaluated. Locks, key digests, permissions and admission all follow from
 //! its [`Description`], which has no defaults and does not allocate.
 
-use super::delivery::Slot;
-use super::demand::WorstCase;
+pub(super) mod demand;
+
+use super::family::delivery::Slot;
 use super::tree::{OrphanPart, WORK_PER_ENTRY};
 use super::{
     ClusterVersion, Command, MAX_KEYS_PER_COMMAND, MAX_REPLY_LEN, MAX_WORK, MAX_WRITTEN_LEN, Pattern, RangeQuery,
 };
 use crate::key::{Key, Space};
 use bytes::Bytes;
+use demand::WorstCase;
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 

@@ -1,14 +1,38 @@
 //! Evaluation: what a family's code reads and writes through. It hides expired keys, checks types, and charges effects,
 //! work and reply bytes to the budget as they are produced.
+//!
+//! ```text
+//! evaluate --> Evaluation --> the command's family --> its tree, if it has one
+//!                 | reads a View, spends a Budget
+//!                 '--> Outcome: reply, effects, messages
+//! ```
+//!
+//! The modules in this folder are the same for all data types.
 
-use super::budget::{Allowance, Budget};
+// What one evaluation uses.
+pub(super) mod budget;
+pub(super) mod missing;
+pub(super) mod view;
+
+// Several commands as one.
+pub(super) mod apply;
+mod overlay;
+pub(super) mod stepwise;
+pub(super) mod transaction;
+
+// Reads outside the replicated log.
+pub(super) mod local_read;
+pub(super) mod pending;
+
+use super::encoding::shared;
 use super::{
     Action, ClusterVersion, Command, CommandError, EventClass, KeyEvent, Limit, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND,
-    Message, OpenTrees, Publish, Reply, Settings, Stored, TreeId, View, shared,
+    Message, OpenTrees, Publish, Reply, Settings, Stored, TreeId, View,
 };
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf, Space, ValueType};
 use crate::position::Revision;
+use budget::{Allowance, Budget};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
@@ -348,7 +372,7 @@ impl<'a> Evaluation<'a> {
     /// Deletes the keys of all databases. As in Redis, scripts stay loaded.
     pub(super) fn flush_all(&mut self) -> Evaluated<()> {
         self.effects = smallvec::smallvec![Effect::Flush];
-        super::script_index::rewrite(self)
+        super::family::script_index::rewrite(self)
     }
 
     /// Returns an id that no other tree has ever had.

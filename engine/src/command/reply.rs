@@ -1,5 +1,7 @@
 //! Replies to commands, and command errors.
 
+pub(super) mod sequence;
+
 use super::{Limit, Sequence};
 use crate::env::memory::OutOfMemory;
 use crate::key::ValueType;

@@ -6,7 +6,8 @@
 //!
 //! A small collection is only a head. Nodes and anchors are ordinary records in spaces of their own, so they are spread
 //! over the segments, compacted, copied and recovered like any key. A command [opens](Tree::open) a tree, changes it in
-//! memory, and [saves](Tree::save) it, which turns each changed node into one effect.
+//! memory, and [saves](Tree::save) it, which turns each changed node into one effect. The families decide what the
+//! entries mean. The tree reaches its records, and charges its work, through the command's [`Evaluation`].
 //!
 //! - **T1.** Only commands with the owner in their footprint touch its nodes.
 //! - **T2.** Every change rewrites the head and the path to it. A link names the revision of its node, so a node that
@@ -29,8 +30,8 @@ pub use orphan::OrphanPart;
 pub(super) use orphan::reap;
 pub use records::{Head, NodeId, TreeId, max_record_value_len};
 
+use super::evaluation::missing::add_missing;
 use super::evaluation::{Evaluated, Evaluation, Stop};
-use super::missing::add_missing;
 use super::{CommandError, Limit, MAX_KEY_LEN, Order, Stored, Walk};
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf, ValueType};

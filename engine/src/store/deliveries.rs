@@ -2,7 +2,7 @@
 //! a return has no effect unless the record still has the revision that was found.
 
 use super::Store;
-use crate::command::delivery::{Delivery, Slot};
+use crate::command::family::delivery::{Delivery, Slot};
 use crate::command::{Command, DeliveryCommand, Order, Range};
 use crate::error::Fault;
 use crate::key::Space;

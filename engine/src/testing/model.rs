@@ -26,11 +26,11 @@ mod transaction;
 pub use matching::matches;
 
 use super::state::{Record, Records, scan_step};
-use crate::command::collection::Indexes;
-use crate::command::hash::{HashOperation, Parts};
-use crate::command::list::ListOperation;
-use crate::command::set::SetOperation;
-use crate::command::stream::{StreamCommand, StreamOperation};
+use crate::command::family::collection::Indexes;
+use crate::command::family::hash::{HashOperation, Parts};
+use crate::command::family::list::ListOperation;
+use crate::command::family::set::SetOperation;
+use crate::command::family::stream::{StreamCommand, StreamOperation};
 use crate::command::{
     Action, ClusterVersion, Command, CommandError, Condition, Context, DatabaseCommand, Entry, Expiry, HashCommand,
     ListCommand, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, Range, RangeQuery, Reply, SetCommand, Settings, StringCommand,

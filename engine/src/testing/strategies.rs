@@ -24,7 +24,7 @@ pub use database::{order, pattern, range};
 pub use row::row_command;
 
 use super::state::{Record, Records};
-use crate::command::sorted_set::SortedSetOperation;
+use crate::command::family::sorted_set::SortedSetOperation;
 use crate::command::{
     Action, Command, Condition, Context, Expiry, MAX_KEY_LEN, Publish, SortedSetCommand, StreamCommand, Unmet,
 };

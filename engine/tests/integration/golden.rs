@@ -9,8 +9,8 @@ mod trace;
 
 use bytes::Bytes;
 use skink_engine::backup::verify::verify;
-use skink_engine::command::hash::HashOperation;
-use skink_engine::command::keyspace::ExpiryRule;
+use skink_engine::command::family::hash::HashOperation;
+use skink_engine::command::family::keyspace::ExpiryRule;
 use skink_engine::command::{
     Action, ClusterVersion, Command, Condition, Context, DatabaseCommand, Expiry, HashCommand, KeyspaceCommand, Put,
     PutMode, Range, RangeQuery, Reply, Settings, StringCommand, Unmet,

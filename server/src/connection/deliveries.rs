@@ -10,7 +10,7 @@ use crate::history::{Event, Kind};
 use crate::proxy::errors::report_fault;
 use crate::proxy::redelivery::{Deletion, Ledger, Returner, TakePermit};
 use crate::proxy::{Completion, Mailbox, Proxy};
-use skink_engine::command::delivery::{DROPPED, RETURNED};
+use skink_engine::command::family::delivery::{DROPPED, RETURNED};
 use skink_engine::command::{Command, Reply};
 use skink_engine::key::Space;
 use skink_replication::batch::admission::Basis;

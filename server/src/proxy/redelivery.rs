@@ -7,7 +7,7 @@
 //!
 //! A replica handles every failure by not confirming, so there are no sessions and no fencing. [`Ledger`] and
 //! [`Returner`] read no clock and send nothing; the IO threads and the simulator drive them. The commands are in
-//! [`skink_engine::command::delivery`].
+//! [`skink_engine::command::family::delivery`].
 
 mod ledger;
 mod returner;
@@ -20,8 +20,8 @@ use crate::config::timeouts::CONFIRMING_TIME;
 use crate::redis::quote;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use skink_engine::command::delivery::Slot;
-use skink_engine::command::list::{ListOperation, Side};
+use skink_engine::command::family::delivery::Slot;
+use skink_engine::command::family::list::{ListOperation, Side};
 use skink_engine::command::{Action, ClusterVersion, Command, DeliveryCommand, ListCommand, Matcher};
 use skink_replication::runtime::{Replica, RequestClock};
 use std::sync::atomic::AtomicU64;

@@ -4,7 +4,7 @@ use super::error::invalid;
 use super::{CommandSpec, RequestError};
 use crate::resp::{Arguments, parse_integer};
 use bytes::Bytes;
-use skink_engine::command::keyspace::TimeForm;
+use skink_engine::command::family::keyspace::TimeForm;
 use skink_engine::command::{Condition, Expiry};
 use skink_engine::key::Space;
 

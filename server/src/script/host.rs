@@ -15,8 +15,8 @@ use crate::redis::{
 };
 use crate::resp::{Arguments, Frame};
 use bytes::Bytes;
-use skink_engine::command::keyspace::Property;
-use skink_engine::command::sort::Lookup;
+use skink_engine::command::family::keyspace::Property;
+use skink_engine::command::family::sort::Lookup;
 use skink_engine::command::{Access, Action, Command, CommandError, KeyspaceCommand, Reply};
 use skink_engine::engine::{Draft, DraftError};
 use skink_engine::key::Space;

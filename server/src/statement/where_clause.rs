@@ -3,7 +3,7 @@
 use super::error::Failure;
 use super::token::Tokens;
 use bytes::Bytes;
-use skink_engine::command::database::MAX_RANKED_KEYS;
+use skink_engine::command::family::database::MAX_RANKED_KEYS;
 use skink_engine::command::{DatabaseCommand, MAX_KEY_LEN, MAX_RANGE_LIMIT, Order, Pattern, Range, RangeQuery};
 use std::ops::Bound;
 

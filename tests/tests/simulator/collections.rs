@@ -6,8 +6,8 @@ use crate::random::Random;
 use bytes::Bytes;
 use proptest::strategy::{BoxedStrategy, Strategy, ValueTree};
 use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
-use skink_engine::command::keyspace::ExpiryRule;
-use skink_engine::command::stream::{GroupOperation, StreamOperation};
+use skink_engine::command::family::keyspace::ExpiryRule;
+use skink_engine::command::family::stream::{GroupOperation, StreamOperation};
 use skink_engine::command::{
     Action, ClusterVersion, Command, Expiry, Footprint, KeyspaceCommand, Put, PutMode, StreamCommand, StringCommand,
     Transaction,

@@ -2,8 +2,10 @@
 
 use crate::random::Random;
 use bytes::Bytes;
-use skink_engine::command::bitmap::{BitOperator, BitRange, BitUnit, Field, FieldAction, FieldEncoding, Overflow};
-use skink_engine::command::string::SubsequenceOutput;
+use skink_engine::command::family::bitmap::{
+    BitOperator, BitRange, BitUnit, Field, FieldAction, FieldEncoding, Overflow,
+};
+use skink_engine::command::family::string::SubsequenceOutput;
 use skink_engine::command::{Action, BitmapCommand, Command, StringCommand};
 
 fn pick<T: Copy>(random: &mut Random, from: &[T]) -> T {

@@ -125,8 +125,8 @@ impl World {
 mod tests {
     use super::{Duration, Returner};
     use bytes::Bytes;
-    use skink_engine::command::delivery::{RETURNED, Slot};
-    use skink_engine::command::list::{ListOperation, Side};
+    use skink_engine::command::family::delivery::{RETURNED, Slot};
+    use skink_engine::command::family::list::{ListOperation, Side};
     use skink_engine::command::{Command, Context, DeliveryCommand, ListCommand, Reply};
     use skink_engine::engine::{Engine, EngineOptions};
     use skink_engine::env::sim::environment;

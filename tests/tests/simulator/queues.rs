@@ -13,7 +13,7 @@ use crate::plan::MS;
 use crate::process::{Process, QUEUE_PROXY};
 use crate::world::{Next, World};
 use bytes::Bytes;
-use skink_engine::command::list::{ListOperation, Side};
+use skink_engine::command::family::list::{ListOperation, Side};
 use skink_engine::command::{ClusterVersion, Command, DeliveryCommand, ListCommand, Put, PutMode, Reply};
 use skink_replication::batch::{LocalCommand, WriteError};
 use skink_replication::cluster::status::Incidents;

@@ -5,7 +5,7 @@
 use crate::computing_commands;
 use crate::random::Random;
 use bytes::Bytes;
-use skink_engine::command::keyspace::{ExpiryRule, Property};
+use skink_engine::command::family::keyspace::{ExpiryRule, Property};
 use skink_engine::command::{
     Command, Condition, DatabaseCommand, Expiry, KeyspaceCommand, Order, Precondition, Put, PutMode, Range, RangeQuery,
     StringCommand, Transaction, Unmet,

@@ -1,8 +1,8 @@
 //! Tests of the commands that compute on values: long inputs against the model, and the limits on work.
 
 use super::{Session, transaction};
-use crate::command::bitmap::{BitOperator, BitRange, BitUnit, Field, FieldAction, FieldEncoding, Overflow};
-use crate::command::string::SubsequenceOutput;
+use crate::command::family::bitmap::{BitOperator, BitRange, BitUnit, Field, FieldAction, FieldEncoding, Overflow};
+use crate::command::family::string::SubsequenceOutput;
 use crate::command::{BitmapCommand, Command, CommandError, Limit, MAX_WORK, Put, PutMode, Reply, StringCommand};
 use crate::key::Key;
 use crate::testing::model::Model;

@@ -1,9 +1,9 @@
 //! Checks that what a command's description says is true of its evaluation.
 
 use super::{read, transaction};
-use crate::command::collection::Indexes;
-use crate::command::keyspace::Property;
-use crate::command::list::ListOperation;
+use crate::command::family::collection::Indexes;
+use crate::command::family::keyspace::Property;
+use crate::command::family::list::ListOperation;
 use crate::command::{
     Access, Action, Command, Effect, Footprint, HyperLogLogCommand, KeyspaceCommand, ListCommand, MAX_REPLY_LEN,
     MAX_WRITTEN_LEN, Order, Outcome, Put, PutMode, Range, Reply, Settings, Size, Stored, StringCommand, View, Walk,

@@ -2,9 +2,9 @@
 
 use super::Session;
 use crate::command::ClusterVersion::{self, V6, V7};
-use crate::command::collection::MemberScan;
-use crate::command::set::SetOperation;
-use crate::command::stream::{Keep, NewId, StreamOperation, Trim};
+use crate::command::family::collection::MemberScan;
+use crate::command::family::set::SetOperation;
+use crate::command::family::stream::{Keep, NewId, StreamOperation, Trim};
 use crate::command::{Command, DEFAULT_MAX_VALUE_LEN, Reply, SetCommand, StreamCommand};
 use crate::testing::model::Model;
 use crate::testing::state::MapState;

@@ -8,11 +8,11 @@ mod collections;
 mod sorted_set;
 mod stream;
 
-use crate::command::bitmap::{BitOperator, BitRange, BitUnit, Field, FieldAction, FieldEncoding, Overflow};
-use crate::command::delivery::{Delivery, Slot};
-use crate::command::keyspace::{ExpiryRule, Property, TimeForm};
-use crate::command::list::Side;
-use crate::command::string::SubsequenceOutput;
+use crate::command::family::bitmap::{BitOperator, BitRange, BitUnit, Field, FieldAction, FieldEncoding, Overflow};
+use crate::command::family::delivery::{Delivery, Slot};
+use crate::command::family::keyspace::{ExpiryRule, Property, TimeForm};
+use crate::command::family::list::Side;
+use crate::command::family::string::SubsequenceOutput;
 use crate::command::{
     Action, Apply, BitmapCommand, ClusterVersion, Command, Condition, DatabaseCommand, DeliveryCommand, Effect, Expiry,
     Flush, Guard, HyperLogLogCommand, KeyEvent, KeyspaceCommand, Message, Order, OrphanPart, Pattern, Precondition,

@@ -1,7 +1,7 @@
 //! Tests of expiry: which times are valid, which writes preserve it, and how expired keys are hidden until swept.
 
 use super::{Session, put, read};
-use crate::command::keyspace::{ExpiryRule, TimeForm};
+use crate::command::family::keyspace::{ExpiryRule, TimeForm};
 use crate::command::{
     Command, CommandError, Condition, DatabaseCommand, Expiry, KeyspaceCommand, Put, PutMode, RangeQuery, Reply,
     StringCommand, Unmet,

@@ -1,7 +1,7 @@
 //! Tests of the limits on copying, and of the properties of a random key.
 
 use super::{Session, over, put};
-use crate::command::database::MAX_EXAMINED_KEYS;
+use crate::command::family::database::MAX_EXAMINED_KEYS;
 use crate::command::{
     ClusterVersion, Command, DatabaseCommand, Expiry, KeyspaceCommand, Limit, MAX_WRITTEN_LEN, Order, Put, PutMode,
     Range, Reply, Settings, Stored, Transaction, View, Walk, evaluate,

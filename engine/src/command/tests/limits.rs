@@ -2,11 +2,11 @@
 //! never reach.
 
 use super::{Session, over, put, transaction};
-use crate::command::budget::Budget;
-use crate::command::collection::Indexes;
-use crate::command::database::MAX_EXAMINED_KEYS;
+use crate::command::evaluation::budget::Budget;
 use crate::command::evaluation::{evaluate_part, evaluate_within};
-use crate::command::list::{ListOperation, Side};
+use crate::command::family::collection::Indexes;
+use crate::command::family::database::MAX_EXAMINED_KEYS;
+use crate::command::family::list::{ListOperation, Side};
 use crate::command::{
     Action, ClusterVersion, Command, Context, DatabaseCommand, Effect, Entry, Expiry, Limit, ListCommand, MAX_EFFECTS,
     MAX_RANGE_LIMIT, MAX_WORK, Order, Outcome, Pattern, Put, PutMode, Range, RangeQuery, Reply, Settings, Stored,

@@ -1,8 +1,8 @@
 //! A command must have the same outcome and charges whether or not its trees are already open.
 
-use crate::command::budget::Budget;
+use crate::command::evaluation::budget::Budget;
 use crate::command::evaluation::evaluate_part;
-use crate::command::list::{ListOperation, Side};
+use crate::command::family::list::{ListOperation, Side};
 use crate::command::{Command, Context, Limit, ListCommand, OpenTrees};
 use crate::position::Revision;
 use crate::testing::state::MapState;

@@ -1,11 +1,11 @@
 //! Tests of the work that commands on a large sorted set need.
 
 use super::Session;
-use crate::command::budget::Budget;
-use crate::command::collection::Indexes;
+use crate::command::evaluation::budget::Budget;
 use crate::command::evaluation::evaluate_part;
-use crate::command::set::SetOperator;
-use crate::command::sorted_set::{Aggregate, Edge, Output, Page, Rule, Selection, SortedSetOperation as Op};
+use crate::command::family::collection::Indexes;
+use crate::command::family::set::SetOperator;
+use crate::command::family::sorted_set::{Aggregate, Edge, Output, Page, Rule, Selection, SortedSetOperation as Op};
 use crate::command::{DEFAULT_MAX_VALUE_LEN, Double, Limit, MAX_WORK, Order, SortedSetCommand};
 
 #[test]

@@ -1,9 +1,9 @@
 //! Tests of what commands on streams cost, and of what waiting clients rely on.
 
 use super::Session;
-use crate::command::budget::Budget;
+use crate::command::evaluation::budget::Budget;
 use crate::command::evaluation::evaluate_part;
-use crate::command::stream::{
+use crate::command::family::stream::{
     Claim, GroupOperation as GroupOp, Interval, Keep, NewId, Progress, Reader, StreamId, StreamOperation as Op, Trim,
 };
 use crate::command::{CommandError, DEFAULT_MAX_VALUE_LEN, Limit, MAX_WORK, Order, Reply, StreamCommand};

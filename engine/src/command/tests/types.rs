@@ -3,8 +3,8 @@
 use super::against_model::assert_same;
 use super::encoding::samples;
 use super::{Session, put, transaction};
-use crate::command::hash::HashOperation;
-use crate::command::keyspace::{ExpiryRule, Property};
+use crate::command::family::hash::HashOperation;
+use crate::command::family::keyspace::{ExpiryRule, Property};
 use crate::command::{
     Action, CommandError, Condition, DeliveryCommand, Expiry, HashCommand, KeyspaceCommand, Reply, StringCommand,
 };

@@ -9,9 +9,10 @@
 
 use super::WORK_PER_ENTRY;
 use super::records::Nodes;
+use crate::command::encoding::varint;
+use crate::command::evaluation::missing::TryEach;
 use crate::command::evaluation::{Evaluated, Evaluation};
-use crate::command::missing::TryEach;
-use crate::command::{Limit, Order, Walk, varint};
+use crate::command::{Limit, Order, Walk};
 use crate::key::KeyBuf;
 use crate::position::Revision;
 use std::num::NonZero;

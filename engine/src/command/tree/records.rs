@@ -10,8 +10,9 @@
 //! length in bytes. Heads and nodes are padded with zeros, because only a record of equal length is updated in place.
 
 use super::node::{Link, Node};
+use crate::command::encoding::varint;
 use crate::command::evaluation::{Evaluated, Evaluation};
-use crate::command::{Limit, MAX_KEY_LEN, Stored, varint};
+use crate::command::{Limit, MAX_KEY_LEN, Stored};
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf, Space, ValueType};
 use crate::position::Revision;

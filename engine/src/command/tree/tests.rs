@@ -1,9 +1,9 @@
 //! Tests of the tree: its records after random histories, and the records that single commands read and write.
 
 use super::{Head, max_record_value_len};
-use crate::command::collection::Indexes;
-use crate::command::hash::{HashOperation, Parts};
-use crate::command::list::{ListOperation, Side};
+use crate::command::family::collection::Indexes;
+use crate::command::family::hash::{HashOperation, Parts};
+use crate::command::family::list::{ListOperation, Side};
 use crate::command::{
     ClusterVersion, Command, Context, Effect, HashCommand, KeyspaceCommand, ListCommand, Order, Range, Reply, Settings,
     Stored, View, Walk, evaluate,

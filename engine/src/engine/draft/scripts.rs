@@ -4,7 +4,7 @@
 //! knows.
 
 use super::{Draft, DraftError, upgrade};
-use crate::command::script_index::{INDEX_NAME, IndexEntry, MAX_CLASS_LEN, ScriptId};
+use crate::command::family::script_index::{INDEX_NAME, IndexEntry, MAX_CLASS_LEN, ScriptId};
 use crate::command::{Action, Command, KeyspaceCommand, Put, PutMode, Reply, StringCommand};
 use crate::key::{Key, Space};
 use bytes::Bytes;

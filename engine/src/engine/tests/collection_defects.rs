@@ -1,7 +1,7 @@
 //! Verification finds each defect that is planted in a collection whose records all have valid checksums.
 
 use super::reaping::{Bench, TINY_NODES};
-use crate::command::set::SetOperation;
+use crate::command::family::set::SetOperation;
 use crate::command::{Head, SetCommand, View};
 use crate::engine::Version;
 use crate::key::{KeyBuf, Space, ValueType};

@@ -1,10 +1,10 @@
 //! Tests of what becomes of an open delivery when its slot, its list or its database changes.
 
 use super::{context, options};
-use crate::command::database::FEW_KEYS;
-use crate::command::delivery::{DROPPED, RETURNED, Slot, confirm};
-use crate::command::keyspace::{ExpiryRule, TimeForm};
-use crate::command::list::{ListOperation, Side};
+use crate::command::family::database::FEW_KEYS;
+use crate::command::family::delivery::{DROPPED, RETURNED, Slot, confirm};
+use crate::command::family::keyspace::{ExpiryRule, TimeForm};
+use crate::command::family::list::{ListOperation, Side};
 use crate::command::{
     Command, Context, DatabaseCommand, DeliveryCommand, Expiry, Guard, KeyspaceCommand, ListCommand, MAX_KEY_LEN, Put,
     PutMode, Reply, StringCommand, Transaction,

@@ -1,7 +1,7 @@
 //! Full disks: rejected operations have no effect and leave no files, and background work terminates.
 
 use super::{context, get, put};
-use crate::command::list::{ListOperation, Side};
+use crate::command::family::list::{ListOperation, Side};
 use crate::command::{Command, DatabaseCommand, KeyspaceCommand, ListCommand, Put, PutMode, Transaction};
 use crate::engine::{Engine, EngineOptions, OrphanCursor};
 use crate::env::sim::{Faults, SimDisk, environment};

@@ -1,7 +1,7 @@
 //! Groups and drafted effects must leave exactly the state that single commands do.
 
 use super::full_disk::fill;
-use crate::command::list::{ListOperation, Side};
+use crate::command::family::list::{ListOperation, Side};
 use crate::command::{Command, Context, Guard, KeyspaceCommand, ListCommand, Reply, Settings};
 use crate::engine::{Among, Draft, Engine, EngineOptions, Identity};
 use crate::env::sim::{Faults, SimDisk, environment};

@@ -3,9 +3,9 @@
 use super::model::{check, instance};
 use super::options;
 use crate::backup::verify::verify;
-use crate::command::keyspace::ExpiryRule;
-use crate::command::list::{ListOperation, Side};
-use crate::command::sorted_set::{Rule, SortedSetOperation};
+use crate::command::family::keyspace::ExpiryRule;
+use crate::command::family::list::{ListOperation, Side};
+use crate::command::family::sorted_set::{Rule, SortedSetOperation};
 use crate::command::{
     Command, Context, Double, Expiry, Head, KeyspaceCommand, ListCommand, OrphanPart, Reply, SortedSetCommand,
 };

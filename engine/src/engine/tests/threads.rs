@@ -1,8 +1,8 @@
 //! Commands, maintenance and pins on several threads.
 
 use super::{context, options, put};
-use crate::command::collection::Indexes;
-use crate::command::list::{ListOperation, Side};
+use crate::command::family::collection::Indexes;
+use crate::command::family::list::{ListOperation, Side};
 use crate::command::{Command, DatabaseCommand, Item, ListCommand, Range, RangeQuery, ReadTime, Reply};
 use crate::engine::Engine;
 use crate::env::Environment;

@@ -1,7 +1,7 @@
 //! The model's commands on bits, which it handles one at a time.
 
 use super::{Checked, Execution, fail};
-use crate::command::bitmap::{BitOperator, BitRange, BitUnit, Field, FieldAction, Overflow};
+use crate::command::family::bitmap::{BitOperator, BitRange, BitUnit, Field, FieldAction, Overflow};
 use crate::command::{BitmapCommand, Reply};
 use bytes::Bytes;
 

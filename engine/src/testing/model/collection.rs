@@ -2,7 +2,7 @@
 //! form after the number of elements. The model knows nothing about trees.
 
 use super::{Checked, Execution, fail, matches};
-use crate::command::collection::{Indexes, MemberScan, Sample, member_hash};
+use crate::command::family::collection::{Indexes, MemberScan, Sample, member_hash};
 use crate::command::{ClusterVersion, CommandError, Form, Item, Reply, Sequence};
 use crate::key::ValueType;
 use crate::testing::state::Record;

@@ -1,8 +1,8 @@
 //! The model's deliveries, in terms of its pops and pushes.
 
 use super::{Checked, Execution};
-use crate::command::delivery::{DROPPED, Delivery, RETURNED};
-use crate::command::list::ListOperation;
+use crate::command::family::delivery::{DROPPED, Delivery, RETURNED};
+use crate::command::family::list::ListOperation;
 use crate::command::{DeliveryCommand, ListCommand, Reply};
 use crate::key::ValueType;
 use crate::testing::state::Record;

@@ -3,8 +3,8 @@
 
 use super::sorted_set::{Scores, listed};
 use super::{Checked, Execution, fail};
-use crate::command::geo::{Center, GeoOperation as Op, Point, Search, SearchOutput};
-use crate::command::sorted_set::Output;
+use crate::command::family::geo::{Center, GeoOperation as Op, Point, Search, SearchOutput};
+use crate::command::family::sorted_set::Output;
 use crate::command::{Form, GeoCommand, Item, Order, Reply, Sequence};
 use bytes::Bytes;
 

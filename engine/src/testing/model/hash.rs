@@ -3,7 +3,7 @@
 use super::collection::{choose, scan, strings};
 use super::string::integer;
 use super::{Checked, Execution, fail};
-use crate::command::hash::{HashOperation as Op, Parts};
+use crate::command::family::hash::{HashOperation as Op, Parts};
 use crate::command::{CommandError, Float, Form, HashCommand, Item, Reply, Sequence};
 use crate::key::ValueType;
 use bytes::Bytes;

@@ -2,7 +2,7 @@
 //! number of registers in use.
 
 use super::{Checked, Execution};
-use crate::command::hyperloglog::register_of;
+use crate::command::family::hyperloglog::register_of;
 use crate::command::{CommandError, HyperLogLogCommand, Reply};
 use bytes::Bytes;
 

@@ -2,7 +2,7 @@
 
 use super::string::integer;
 use super::{Checked, Execution, UNSPECIFIED, fail};
-use crate::command::keyspace::{ExpiryRule, Property, TimeForm};
+use crate::command::family::keyspace::{ExpiryRule, Property, TimeForm};
 use crate::command::{Expiry, KeyspaceCommand, Reply, Unmet};
 use crate::key::{KeyBuf, ValueType, record_len};
 use crate::testing::state::Record;

@@ -2,7 +2,7 @@
 
 use super::collection::{slice, strings};
 use super::{Checked, Execution, fail};
-use crate::command::list::{ListOperation as Op, Side};
+use crate::command::family::list::{ListOperation as Op, Side};
 use crate::command::{CommandError, Form, Item, ListCommand, Reply, Sequence};
 use crate::key::ValueType;
 use bytes::Bytes;

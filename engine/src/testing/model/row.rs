@@ -1,8 +1,8 @@
 //! The model's commands of statements on one collection, composed of the equivalent Redis commands.
 
 use super::{Checked, Execution, UNSPECIFIED, entry};
-use crate::command::hash::HashOperation;
-use crate::command::keyspace::ExpiryRule;
+use crate::command::family::hash::HashOperation;
+use crate::command::family::keyspace::ExpiryRule;
 use crate::command::{CommandError, Condition, HashCommand, PutMode, Reply, RowCommand, RowOperation};
 use crate::key::ValueType;
 use crate::position::Revision;

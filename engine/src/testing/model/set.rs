@@ -3,8 +3,8 @@
 use super::collection::{choose, scan, strings};
 use super::string::integer;
 use super::{Checked, Execution};
-use crate::command::collection::member_hash;
-use crate::command::set::{SetOperation as Op, SetOperator};
+use crate::command::family::collection::member_hash;
+use crate::command::family::set::{SetOperation as Op, SetOperator};
 use crate::command::{Form, Item, Reply, Sequence, SetCommand};
 use crate::key::ValueType;
 use bytes::Bytes;

@@ -1,7 +1,7 @@
 //! The model's `SORT`.
 
 use super::{Checked, Execution, fail, set, sorted_set};
-use crate::command::sort::Lookup;
+use crate::command::family::sort::Lookup;
 use crate::command::{Double, Form, Item, Order, Reply, Sequence, SortCommand};
 use crate::key::ValueType;
 use bytes::Bytes;

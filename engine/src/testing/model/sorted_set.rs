@@ -3,9 +3,11 @@
 use super::collection::{choose, scan, slice, strings};
 use super::set::Set;
 use super::{Checked, Execution, fail};
-use crate::command::collection::Indexes;
-use crate::command::set::SetOperator;
-use crate::command::sorted_set::{Aggregate, Edge, Output, Page, Rule, Selection, SortedSetOperation as Op, Updates};
+use crate::command::family::collection::Indexes;
+use crate::command::family::set::SetOperator;
+use crate::command::family::sorted_set::{
+    Aggregate, Edge, Output, Page, Rule, Selection, SortedSetOperation as Op, Updates,
+};
 use crate::command::{Double, Form, Item, Order, Reply, Sequence, SortedSetCommand};
 use crate::key::ValueType;
 use bytes::Bytes;

@@ -1,7 +1,7 @@
 //! The model's streams. A command works on copies, which are stored if it succeeds and they differ.
 
 use super::{Checked, Execution, fail};
-use crate::command::stream::{
+use crate::command::family::stream::{
     Claim, Deferred, DeliveryTime, GroupOperation as GroupOp, Keep, NewId, Reader, StreamId as Id,
     StreamOperation as Op, Trim,
 };

@@ -2,8 +2,8 @@
 //! its own tests against the digits of Redis.
 
 use super::{Checked, Execution, fail};
-use crate::command::keyspace::ExpiryRule;
-use crate::command::string::SubsequenceOutput;
+use crate::command::family::keyspace::ExpiryRule;
+use crate::command::family::string::SubsequenceOutput;
 use crate::command::{CommandError, Expiry, Float, Put, PutMode, Reply, StringCommand, Unmet};
 use bytes::Bytes;
 

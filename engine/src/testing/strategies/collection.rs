@@ -1,7 +1,7 @@
 //! Strategies that the collection types share.
 
 use super::{integer, key, pattern};
-use crate::command::collection::{Indexes, MemberScan, Sample};
+use crate::command::family::collection::{Indexes, MemberScan, Sample};
 use bytes::Bytes;
 use proptest::collection::vec;
 use proptest::option::{of, weighted};

@@ -2,8 +2,8 @@
 
 use super::collection::key_with;
 use super::{Step, databases, in_database, list, revision};
-use crate::command::delivery::{Slot, confirm};
-use crate::command::list::Side;
+use crate::command::family::delivery::{Slot, confirm};
+use crate::command::family::list::Side;
 use crate::command::{Action, Command, DatabaseCommand, DeliveryCommand, Transaction};
 use crate::position::Revision;
 use proptest::bool::weighted;

@@ -2,8 +2,8 @@
 
 use super::collection::{count, key_with, member, some};
 use super::order;
-use crate::command::geo::{Area, Center, GeoOperation as Op, Point, Search, SearchOutput};
-use crate::command::sorted_set::{Rule, SortedSetOperation};
+use crate::command::family::geo::{Area, Center, GeoOperation as Op, Point, Search, SearchOutput};
+use crate::command::family::sorted_set::{Rule, SortedSetOperation};
 use crate::command::{Action, Double, GeoCommand, SortedSetCommand};
 use proptest::prelude::{BoxedStrategy, Strategy, any, prop_oneof};
 use proptest::sample::select;

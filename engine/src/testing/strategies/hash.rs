@@ -3,7 +3,7 @@
 use super::collection::{key_with, member, sample, scan, some};
 use super::{integer, value};
 use crate::command::HashCommand;
-use crate::command::hash::{HashOperation as Op, Parts};
+use crate::command::family::hash::{HashOperation as Op, Parts};
 use proptest::prelude::{Just, Strategy, any, prop_oneof};
 use proptest::sample::select;
 

@@ -2,7 +2,7 @@
 
 use super::{condition, database, expiry, key, keys, unmet};
 use crate::command::KeyspaceCommand;
-use crate::command::keyspace::{ExpiryRule, Property, TimeForm};
+use crate::command::family::keyspace::{ExpiryRule, Property, TimeForm};
 use crate::key::ValueType;
 use proptest::option::of;
 use proptest::prelude::{Strategy, any, prop_oneof};

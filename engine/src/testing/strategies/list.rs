@@ -3,7 +3,7 @@
 use super::collection::{count, indexes, key_with, member, some};
 use super::integer;
 use crate::command::ListCommand;
-use crate::command::list::{ListOperation as Op, Side};
+use crate::command::family::list::{ListOperation as Op, Side};
 use proptest::collection::vec;
 use proptest::option::{of, weighted};
 use proptest::prelude::{Just, Strategy, prop_oneof};

@@ -2,7 +2,7 @@
 
 use super::collection::{count, key_with, member, sample, scan, some};
 use crate::command::SetCommand;
-use crate::command::set::{SetOperation as Op, SetOperator};
+use crate::command::family::set::{SetOperation as Op, SetOperator};
 use proptest::collection::vec;
 use proptest::option::of;
 use proptest::prelude::{Just, Strategy, prop_oneof};

@@ -3,9 +3,9 @@
 use super::collection::{key_with, some};
 use super::sorted_set::page;
 use super::{order, set, sorted_set, value};
-use crate::command::hash::HashOperation;
-use crate::command::list::{ListOperation, Side};
-use crate::command::sort::Lookup;
+use crate::command::family::hash::HashOperation;
+use crate::command::family::list::{ListOperation, Side};
+use crate::command::family::sort::Lookup;
 use crate::command::{Action, HashCommand, ListCommand, Put, PutMode, SortCommand};
 use bytes::Bytes;
 use proptest::collection::vec;

@@ -3,8 +3,10 @@
 use super::collection::{count, indexes, key_with, member, sample, scan, some};
 use super::order;
 use super::set::operator;
-use crate::command::set::SetOperation;
-use crate::command::sorted_set::{Aggregate, Edge, Output, Page, Rule, Selection, SortedSetOperation as Op, Updates};
+use crate::command::family::set::SetOperation;
+use crate::command::family::sorted_set::{
+    Aggregate, Edge, Output, Page, Rule, Selection, SortedSetOperation as Op, Updates,
+};
 use crate::command::{Action, Double, SetCommand, SortedSetCommand as Command};
 use proptest::collection::vec;
 use proptest::option::of;

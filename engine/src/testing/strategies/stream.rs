@@ -3,7 +3,7 @@
 use super::collection::{count, key_with, member, some};
 use super::{START_MS, integer, order};
 use crate::command::StreamCommand;
-use crate::command::stream::{
+use crate::command::family::stream::{
     Claim, Deferred, DeliveryTime, GroupOperation as GroupOp, Interval, Keep, NewId, Progress, Reader, StreamId,
     StreamOperation as Op, Trim,
 };

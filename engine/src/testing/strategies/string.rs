@@ -1,7 +1,7 @@
 //! Strategies for the commands on strings.
 
 use super::{MAX_VALUE_LEN, condition, expiry, integer, key, keys, unmet, value};
-use crate::command::string::SubsequenceOutput;
+use crate::command::family::string::SubsequenceOutput;
 use crate::command::{Put, PutMode, StringCommand};
 use proptest::collection::vec;
 use proptest::option::weighted;

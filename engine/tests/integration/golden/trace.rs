@@ -4,7 +4,7 @@ mod execution;
 mod recording;
 
 use execution::{Execution, History};
-use skink_engine::command::database::MAX_EXAMINED_KEYS;
+use skink_engine::command::family::database::MAX_EXAMINED_KEYS;
 use skink_engine::command::{ClusterVersion, Command, MAX_DRAFT_MEMORY, MAX_EFFECTS};
 use std::collections::BTreeSet;
 use std::fmt::Debug;

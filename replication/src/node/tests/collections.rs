@@ -8,8 +8,8 @@ use crate::core::peers::message::handoff::Handoff;
 use crate::node::message::PeerMessage;
 use crate::recovery::RecoveryMode;
 use bytes::Bytes;
-use skink_engine::command::hash::{HashOperation, Parts};
-use skink_engine::command::list::{ListOperation, Side};
+use skink_engine::command::family::hash::{HashOperation, Parts};
+use skink_engine::command::family::list::{ListOperation, Side};
 use skink_engine::command::{
     Command, DatabaseCommand, HashCommand, KeyspaceCommand, ListCommand, ReadTime, Reply, Transaction,
 };

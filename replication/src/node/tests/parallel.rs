@@ -8,7 +8,7 @@ use crate::parallelizer::driver::simulated::Simulated;
 use crate::parallelizer::driver::{OnEngine, ParallelExecutor};
 use crate::parallelizer::pool::{Done, Options, Pool, Work};
 use parking_lot::Mutex;
-use skink_engine::command::list::{ListOperation, Side};
+use skink_engine::command::family::list::{ListOperation, Side};
 use skink_engine::command::{Command, ListCommand, Reply, StringCommand};
 use skink_engine::error::Fault;
 use skink_engine::key::Key;

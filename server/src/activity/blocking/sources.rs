@@ -3,9 +3,9 @@
 use super::registry::Class;
 use crate::redis::{Awaited, Sources};
 use sha2::{Digest, Sha256};
-use skink_engine::command::list::ListOperation;
-use skink_engine::command::sorted_set::SortedSetOperation;
-use skink_engine::command::stream::StreamId;
+use skink_engine::command::family::list::ListOperation;
+use skink_engine::command::family::sorted_set::SortedSetOperation;
+use skink_engine::command::family::stream::StreamId;
 use skink_engine::command::{Action, Command, ListCommand, Reply, SortedSetCommand, StreamCommand, Transaction};
 
 /// Returns the class of the waiter of the client with this ID.

@@ -4,7 +4,7 @@ use crate::config::timeouts::CONFIRMATION_INTERVAL;
 use crate::connection::ThreadContext;
 use crate::net::socket::Socket;
 use crate::proxy::redelivery::TakeOutcome;
-use skink_engine::command::delivery::Slot;
+use skink_engine::command::family::delivery::Slot;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, ready};

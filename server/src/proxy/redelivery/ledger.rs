@@ -18,7 +18,7 @@
 //! All commands on a slot pass through one proxy, which keeps them in order (O3). An abandoned slot is never used
 //! again, and the leader returns its element.
 
-use skink_engine::command::delivery::{self, Slot};
+use skink_engine::command::family::delivery::{self, Slot};
 use skink_engine::command::{Command, CommandError, Reply};
 use skink_replication::batch::WriteError;
 use skink_replication::cluster::status::Incidents;

@@ -10,7 +10,9 @@ use crate::redis::table::{CommandSpec, Flags, Parsed, Row};
 use crate::resp::parse_integer;
 use bytes::Bytes;
 use skink_engine::command::BitmapCommand;
-use skink_engine::command::bitmap::{BitOperator, BitRange, BitUnit, Field, FieldAction, FieldEncoding, Overflow};
+use skink_engine::command::family::bitmap::{
+    BitOperator, BitRange, BitUnit, Field, FieldAction, FieldEncoding, Overflow,
+};
 
 const fn row(since: Release, usage: &'static str, arity: i32, flags: Flags) -> Row {
     Row { since, group: "bitmap", usage, arity, flags }

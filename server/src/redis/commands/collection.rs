@@ -5,7 +5,7 @@ use crate::redis::RequestError;
 use crate::redis::arguments::ArgumentReader;
 use crate::redis::error::invalid;
 use bytes::Bytes;
-use skink_engine::command::collection::{Indexes, MemberScan, Sample};
+use skink_engine::command::family::collection::{Indexes, MemberScan, Sample};
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 

@@ -10,8 +10,8 @@ use crate::redis::key_specs::{self, KeySpec};
 use crate::redis::table::Release::{self, V0_3};
 use crate::redis::table::{CommandSpec, Flags, Parsed, Row};
 use bytes::Bytes;
-use skink_engine::command::geo::{Area, Center, GeoOperation as Op, Point, Search, SearchOutput};
-use skink_engine::command::sorted_set::{Rule, SortedSetOperation, Updates};
+use skink_engine::command::family::geo::{Area, Center, GeoOperation as Op, Point, Search, SearchOutput};
+use skink_engine::command::family::sorted_set::{Rule, SortedSetOperation, Updates};
 use skink_engine::command::{Double, GeoCommand, Order, SortedSetCommand};
 
 type Checked<T> = Result<T, RequestError>;

@@ -6,7 +6,7 @@ use crate::redis::arguments::ArgumentReader;
 use crate::redis::table::Release::{self, V0_3};
 use crate::redis::table::{CommandSpec, Flags, Parsed, Row};
 use skink_engine::command::HashCommand;
-use skink_engine::command::hash::{HashOperation as Op, Parts};
+use skink_engine::command::family::hash::{HashOperation as Op, Parts};
 
 const fn row(since: Release, usage: &'static str, arity: i32, flags: Flags) -> Row {
     Row { since, group: "hash", usage, arity, flags }

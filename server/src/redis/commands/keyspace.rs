@@ -10,7 +10,7 @@ use crate::redis::error::{invalid, quote};
 use crate::redis::key_specs::{KeySpec, READS_ALL, READS_SECOND, WRITES_ALL};
 use crate::redis::table::Release::{self, V0_2, V0_3};
 use crate::redis::table::{CommandSpec, Flags, Parsed, Row};
-use skink_engine::command::keyspace::{ExpiryRule, Property, TimeForm};
+use skink_engine::command::family::keyspace::{ExpiryRule, Property, TimeForm};
 use skink_engine::command::{Condition, Expiry, KeyspaceCommand, Unmet};
 
 const fn row(since: Release, usage: &'static str, arity: i32, flags: Flags) -> Row {

@@ -8,8 +8,8 @@ use crate::redis::table::Release::{self, V0_3};
 use crate::redis::table::{CommandSpec, Flags, Parsed, Row};
 use crate::redis::{Awaited, RequestError, Sources};
 use skink_engine::command::ListCommand;
-use skink_engine::command::list::ListOperation as Op;
-use skink_engine::command::list::Side::{self, Left, Right};
+use skink_engine::command::family::list::ListOperation as Op;
+use skink_engine::command::family::list::Side::{self, Left, Right};
 
 const SIDES: &[(&str, Side)] = &[("LEFT", Left), ("RIGHT", Right)];
 const WRITES_TWO: &[KeySpec] = &[KeySpec::writes(1, 2)];

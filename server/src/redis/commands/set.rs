@@ -9,8 +9,8 @@ use crate::redis::key_specs::{KeySpec, READS_ALL};
 use crate::redis::table::Release::{self, V0_3};
 use crate::redis::table::{CommandSpec, Flags, Parsed, Row};
 use skink_engine::command::SetCommand;
-use skink_engine::command::set::SetOperation as Op;
-use skink_engine::command::set::SetOperator::{self, Difference, Intersection, Union};
+use skink_engine::command::family::set::SetOperation as Op;
+use skink_engine::command::family::set::SetOperator::{self, Difference, Intersection, Union};
 
 const STORES: &[KeySpec] = &[KeySpec::writes(1, 1), KeySpec::reads(2, -1)];
 

@@ -6,8 +6,8 @@ use crate::redis::key_specs::{KeySpec, Search};
 use crate::redis::table::Release::{self, V0_3};
 use crate::redis::table::{CommandSpec, Flags, Parsed, Row};
 use bytes::Bytes;
-use skink_engine::command::sort::Lookup;
-use skink_engine::command::sorted_set::Page;
+use skink_engine::command::family::sort::Lookup;
+use skink_engine::command::family::sorted_set::Page;
 use skink_engine::command::{Order, SortCommand};
 
 pub(super) const ORDERS: &[(&str, Order)] = &[("ASC", Order::Ascending), ("DESC", Order::Descending)];

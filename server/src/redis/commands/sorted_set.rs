@@ -9,10 +9,10 @@ use crate::redis::table::{AtV6, CommandSpec, Flags, Parsed, Row};
 use crate::redis::{Awaited, RequestError, Sources};
 use bytes::Bytes;
 use skink_engine::command::Order::{self, Ascending, Descending};
-use skink_engine::command::collection::Indexes;
-use skink_engine::command::set::SetOperator::{self, Difference, Intersection, Union};
-use skink_engine::command::sorted_set::SortedSetOperation as Op;
-use skink_engine::command::sorted_set::{Aggregate, Edge, Output, Page, Rule, Selection, Updates};
+use skink_engine::command::family::collection::Indexes;
+use skink_engine::command::family::set::SetOperator::{self, Difference, Intersection, Union};
+use skink_engine::command::family::sorted_set::SortedSetOperation as Op;
+use skink_engine::command::family::sorted_set::{Aggregate, Edge, Output, Page, Rule, Selection, Updates};
 use skink_engine::command::{Double, SortedSetCommand};
 
 pub(super) const NOT_A_FLOAT: &str = "value is not a valid float";

@@ -7,7 +7,7 @@ use crate::redis::key_specs::{KeySpec, READS_SECOND, Search, WRITES_SECOND};
 use crate::redis::table::Release::{self, V0_3};
 use crate::redis::table::{CommandSpec, Flags, Parsed, Row};
 use crate::redis::{Awaited, RequestError, Sources, quote};
-use skink_engine::command::stream::{
+use skink_engine::command::family::stream::{
     Claim, Deferred, DeliveryTime, GroupOperation as GroupOp, Interval, Keep, NewId, Progress, Reader, StreamId,
     StreamOperation as Op, Trim,
 };

@@ -8,8 +8,8 @@ use crate::redis::key_specs::{KeySpec, READS_ALL};
 use crate::redis::table::Release::{self, V0_2};
 use crate::redis::table::{CommandSpec, Flags, Parsed, Row};
 use bytes::Bytes;
-use skink_engine::command::keyspace::TimeForm;
-use skink_engine::command::string::SubsequenceOutput;
+use skink_engine::command::family::keyspace::TimeForm;
+use skink_engine::command::family::string::SubsequenceOutput;
 use skink_engine::command::{Expiry, Put, PutMode, StringCommand, Unmet};
 
 const WRITES_PAIRS: &[KeySpec] = &[KeySpec { step: 2, ..KeySpec::writes(1, -1) }];

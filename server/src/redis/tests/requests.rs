@@ -8,7 +8,7 @@ use super::arguments;
 use crate::redis::StatementReply;
 use crate::resp::{Arguments, Frame, ProtocolVersion};
 use bytes::Bytes;
-use skink_engine::command::keyspace::{ExpiryRule, Property, TimeForm};
+use skink_engine::command::family::keyspace::{ExpiryRule, Property, TimeForm};
 use skink_engine::command::{
     Command, Condition, DatabaseCommand, Expiry, KeyspaceCommand, MAX_RANGE_LIMIT, Order, Pattern, Put, PutMode, Range,
     RangeQuery, StringCommand, Unmet,

@@ -19,7 +19,7 @@ use crate::dump::{Record, Value};
 use crate::terminal::progress::{self, Unit};
 use crate::terminal::{report, sanitize::sanitize};
 use indicatif::ProgressBar;
-use skink_engine::command::collection::member_hash;
+use skink_engine::command::family::collection::member_hash;
 use skink_engine::key::{Space, ValueType};
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};

@@ -1,10 +1,10 @@
 //! Samples of the commands on hashes, lists and sets.
 
 use super::{key, keys};
-use crate::command::collection::{Indexes, MemberScan, Sample};
-use crate::command::hash::{HashOperation, Parts};
-use crate::command::list::{ListOperation, Side};
-use crate::command::set::{SetOperation, SetOperator};
+use crate::command::family::collection::{Indexes, MemberScan, Sample};
+use crate::command::family::hash::{HashOperation, Parts};
+use crate::command::family::list::{ListOperation, Side};
+use crate::command::family::set::{SetOperation, SetOperator};
 use crate::command::{HashCommand, ListCommand, Pattern, SetCommand};
 
 pub(super) const SAMPLE: Sample = Sample { count: Some(2), seed: 300 };

@@ -2,11 +2,13 @@
 
 use super::collections::{SAMPLE, scan};
 use super::{key, keys};
-use crate::command::collection::Indexes;
-use crate::command::geo::{Area, Center, GeoOperation, Point, Search, SearchOutput};
-use crate::command::set::SetOperator;
-use crate::command::sort::Lookup;
-use crate::command::sorted_set::{Aggregate, Edge, Output, Page, Rule, Selection, SortedSetOperation as Op, Updates};
+use crate::command::family::collection::Indexes;
+use crate::command::family::geo::{Area, Center, GeoOperation, Point, Search, SearchOutput};
+use crate::command::family::set::SetOperator;
+use crate::command::family::sort::Lookup;
+use crate::command::family::sorted_set::{
+    Aggregate, Edge, Output, Page, Rule, Selection, SortedSetOperation as Op, Updates,
+};
 use crate::command::{Double, GeoCommand, Order, SortCommand, SortedSetCommand};
 
 const PAGE: Page = Page { offset: 2, count: 3 };

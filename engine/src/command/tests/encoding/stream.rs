@@ -1,7 +1,7 @@
 //! Samples of the commands on streams.
 
 use super::{key, keys};
-use crate::command::stream::{
+use crate::command::family::stream::{
     Claim, DeliveryTime, GroupOperation as GroupOp, Interval, Keep, NewId, Progress, Reader, StreamId,
     StreamOperation as Op, Trim,
 };

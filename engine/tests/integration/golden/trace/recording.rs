@@ -6,15 +6,17 @@ use super::execution::{Execution, History, MAX_VALUE_LEN, Step};
 use bytes::Bytes;
 use proptest::strategy::{Strategy, ValueTree};
 use proptest::test_runner::TestRunner;
-use skink_engine::command::collection::{Indexes, MemberScan, Sample};
-use skink_engine::command::geo::Point;
-use skink_engine::command::hash::HashOperation;
-use skink_engine::command::keyspace::ExpiryRule;
-use skink_engine::command::list::{ListOperation, Side};
-use skink_engine::command::set::SetOperation;
-use skink_engine::command::sorted_set::{Rule, Selection, SortedSetOperation};
-use skink_engine::command::stream::{GroupOperation, Keep, NewId, Progress, Reader, StreamId, StreamOperation, Trim};
-use skink_engine::command::string::SubsequenceOutput;
+use skink_engine::command::family::collection::{Indexes, MemberScan, Sample};
+use skink_engine::command::family::geo::Point;
+use skink_engine::command::family::hash::HashOperation;
+use skink_engine::command::family::keyspace::ExpiryRule;
+use skink_engine::command::family::list::{ListOperation, Side};
+use skink_engine::command::family::set::SetOperation;
+use skink_engine::command::family::sorted_set::{Rule, Selection, SortedSetOperation};
+use skink_engine::command::family::stream::{
+    GroupOperation, Keep, NewId, Progress, Reader, StreamId, StreamOperation, Trim,
+};
+use skink_engine::command::family::string::SubsequenceOutput;
 use skink_engine::command::{
     Action, ClusterVersion, Command, CommandError, DatabaseCommand, Double, Expiry, Guard, HashCommand,
     HyperLogLogCommand, KeyspaceCommand, Limit, ListCommand, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, Order, Pattern,

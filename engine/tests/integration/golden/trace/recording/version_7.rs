@@ -3,15 +3,17 @@
 use super::{MAX_VALUE_LEN, Recorder, STREAM_MS, TYPES, copy, delete, insert, member, transaction};
 use bytes::Bytes;
 use proptest::strategy::Strategy;
-use skink_engine::command::collection::{Indexes, MemberScan};
-use skink_engine::command::delivery::{DROPPED, RETURNED, Slot, confirm};
-use skink_engine::command::hash::HashOperation;
-use skink_engine::command::keyspace::Property;
-use skink_engine::command::list::{ListOperation, Side};
-use skink_engine::command::set::SetOperation;
-use skink_engine::command::sorted_set::{Rule, Selection, SortedSetOperation};
-use skink_engine::command::stream::{Claim, GroupOperation, Keep, NewId, Reader, StreamId, StreamOperation, Trim};
-use skink_engine::command::string::SubsequenceOutput;
+use skink_engine::command::family::collection::{Indexes, MemberScan};
+use skink_engine::command::family::delivery::{DROPPED, RETURNED, Slot, confirm};
+use skink_engine::command::family::hash::HashOperation;
+use skink_engine::command::family::keyspace::Property;
+use skink_engine::command::family::list::{ListOperation, Side};
+use skink_engine::command::family::set::SetOperation;
+use skink_engine::command::family::sorted_set::{Rule, Selection, SortedSetOperation};
+use skink_engine::command::family::stream::{
+    Claim, GroupOperation, Keep, NewId, Reader, StreamId, StreamOperation, Trim,
+};
+use skink_engine::command::family::string::SubsequenceOutput;
 use skink_engine::command::{
     Action, Apply, ClusterVersion, Command, Context, DatabaseCommand, DeliveryCommand, Double, Effect, Expiry, Guard,
     HashCommand, KeyspaceCommand, ListCommand, MAX_KEY_LEN, Order, Outcome, Publish, Put, PutMode, Range, RangeQuery,

@@ -1,0 +1,174 @@
+//! The limits of one command or transaction. They are counts, not times, so every replica refuses the same commands.
+//! Exceeding one cancels the whole transaction.
+//!
+//! A unit of any limit also takes at most a few bytes of memory. An evaluation that may fail at this replica alone
+//! therefore [claims](memory::claim) memory as it spends.
+
+use crate::command::sizes::BACKLOG_FACTOR;
+use crate::command::{
+    CommandError, MAX_EFFECTS, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, MAX_RANGE_LIMIT, MAX_REPLY_LEN, MAX_WORK,
+    MAX_WRITTEN_LEN,
+};
+use crate::env::memory::{self, CLAIM_STEP, OutOfMemory, Purpose};
+
+/// A resource of which a command or transaction may use only so much.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Limit {
+    /// See [`MAX_WORK`].
+    Work,
+    /// See [`MAX_REPLY_LEN`].
+    ReplyBytes,
+    /// See [`MAX_WRITTEN_LEN`].
+    WrittenBytes,
+    /// See [`MAX_EFFECTS`].
+    Effects,
+    /// Keys that range deletions remove; see [`MAX_RANGE_LIMIT`].
+    RangeDeletions,
+}
+
+impl Limit {
+    const ALL: [Limit; 5] =
+        [Limit::Work, Limit::ReplyBytes, Limit::WrittenBytes, Limit::Effects, Limit::RangeDeletions];
+
+    /// Returns the limit's value. It always allows for one value of `max_value_len` bytes.
+    #[inline]
+    pub fn max(self, max_value_len: usize) -> u64 {
+        match self {
+            Limit::Work => MAX_WORK,
+            Limit::ReplyBytes => MAX_REPLY_LEN.max(max_value_len + MAX_KEY_LEN) as u64,
+            Limit::WrittenBytes => (MAX_WRITTEN_LEN + max_value_len) as u64,
+            Limit::Effects => MAX_EFFECTS as u64,
+            Limit::RangeDeletions => MAX_RANGE_LIMIT.into(),
+        }
+    }
+
+    /// Returns the error text for exceeding `max`.
+    pub(in crate::command) fn message(self, max: u64) -> String {
+        match self {
+            Limit::Work => format!(
+                "the command or transaction needs more than {max} units of work, so it had no effect; use shorter \
+                 values or ranges, or fewer keys, elements or commands at a time"
+            ),
+            Limit::ReplyBytes => {
+                format!("the reply would have more than {max} bytes; ask for fewer keys or elements at a time")
+            }
+            Limit::WrittenBytes => format!(
+                "the command or transaction would write more than {max} bytes, so it had no effect; split it, and \
+                 note that commands such as APPEND, EXPIRE and COPY each rewrite the whole value"
+            ),
+            Limit::Effects => format!(
+                "the command or transaction would change more than {max} keys, so it had no effect; to empty a large \
+                 database while others have keys, repeat \
+                 STATEMENT \"DELETE WHERE KEY LIKE '%' LIMIT {MAX_RANGE_LIMIT}\""
+            ),
+            Limit::RangeDeletions => format!(
+                "more than {max} keys match, so nothing was changed; add LIMIT {max}, and repeat until 0 keys \
+                 are deleted"
+            ),
+        }
+    }
+}
+
+/// Which limits apply. Cluster version 6 has only `Standard`.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Allowance {
+    Standard,
+    /// More work, for removing a long range of elements. Each can be removed only once, so this cannot be repeated.
+    LongRemoval,
+    /// More work, longer replies and any number of keys, for one command of a call. Only the leader evaluates it.
+    Call,
+}
+
+/// What a command or transaction has used of each [`Limit`].
+#[derive(Clone)]
+pub(in crate::command) struct Budget {
+    max_value_len: usize,
+    allowance: Allowance,
+    spent: [u64; Limit::ALL.len()],
+    /// The units for which memory has been claimed, or `None` if the evaluation must not depend on local memory.
+    claimed: Option<u64>,
+    /// The claim that has failed, if any.
+    pub(super) out_of_memory: Option<OutOfMemory>,
+    /// The number of tree ids given out.
+    pub(in crate::command) trees: u32,
+}
+
+impl Budget {
+    pub(in crate::command) fn new(max_value_len: usize) -> Budget {
+        Budget {
+            max_value_len,
+            allowance: Allowance::Standard,
+            spent: Default::default(),
+            claimed: None,
+            out_of_memory: None,
+            trees: 0,
+        }
+    }
+
+    /// Returns a budget that also fails if this replica is short of memory.
+    pub(super) fn local(max_value_len: usize) -> Budget {
+        Budget { claimed: Some(0), ..Budget::new(max_value_len) }
+    }
+
+    /// Returns a fresh budget for the next command of the call whose totals this holds.
+    pub(super) fn next_in_call(&self) -> Budget {
+        Budget { allowance: Allowance::Call, spent: Default::default(), claimed: Some(0), ..*self }
+    }
+
+    /// Adds what such a command has spent, and fails if a total is over its limit.
+    pub(super) fn add(&mut self, command: &Budget) -> Result<(), CommandError> {
+        self.trees = command.trees;
+        Limit::ALL.into_iter().try_for_each(|limit| self.spend(limit, command.spent(limit)))
+    }
+
+    pub(super) fn allow(&mut self, allowance: Allowance) {
+        self.allowance = self.allowance.max(allowance);
+    }
+
+    /// Returns the most keys that the command may name.
+    pub(super) fn max_keys(&self) -> usize {
+        if self.allowance == Allowance::Call { usize::MAX } else { MAX_KEYS_PER_COMMAND }
+    }
+
+    /// Adds to what is spent, and fails if the total is over the limit.
+    #[inline]
+    pub(in crate::command) fn spend(&mut self, limit: Limit, amount: u64) -> Result<(), CommandError> {
+        let spent = &mut self.spent[limit as usize];
+        *spent = spent.saturating_add(amount);
+        if *spent > limit.max(self.max_value_len).min(CLAIM_STEP as u64) { self.check(limit) } else { Ok(()) }
+    }
+
+    fn check(&mut self, limit: Limit) -> Result<(), CommandError> {
+        if self.spent(limit) > limit.max(self.max_value_len) {
+            self.check_allowance(limit)?;
+        }
+        if let Some(claimed) = &mut self.claimed {
+            let spent: u64 = self.spent.iter().sum();
+            if spent >= *claimed + CLAIM_STEP as u64 {
+                // Work that is paid in advance mostly takes time. No single allocation is much longer than a value.
+                let len = ((spent - *claimed) as usize).min(CLAIM_STEP + self.max_value_len);
+                if let Err(error) = memory::claim(Purpose::Request, len) {
+                    self.out_of_memory = Some(error);
+                    return Err(CommandError::OutOfMemory(error));
+                }
+                *claimed = spent;
+            }
+        }
+        Ok(())
+    }
+
+    #[cold]
+    fn check_allowance(&self, limit: Limit) -> Result<(), CommandError> {
+        let standard = limit.max(self.max_value_len);
+        let max = match (limit, self.allowance) {
+            (Limit::Work, Allowance::LongRemoval | Allowance::Call) => BACKLOG_FACTOR * MAX_WORK,
+            (Limit::ReplyBytes, Allowance::Call) => standard.max(BACKLOG_FACTOR * MAX_REPLY_LEN as u64),
+            _ => standard,
+        };
+        if self.spent(limit) > max { Err(CommandError::OverLimit { limit, max }) } else { Ok(()) }
+    }
+
+    pub(in crate::command) fn spent(&self, limit: Limit) -> u64 {
+        self.spent[limit as usize]
+    }
+}

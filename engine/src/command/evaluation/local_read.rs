@@ -1,0 +1,110 @@
+//! Local reads, which run outside the replicated log and evaluate expiry by the clock rather than by batch time.
+//!
+//! A command timestamped before a key expired may execute after the expiry and still find the key. It could, for
+//! example, renew a lease that a local read has just reported as gone. Only the replicated log can settle this. A local
+//! read therefore returns no result if it sees a key that has expired by the clock but not yet by the log's time.
+
+use crate::command::{Command, Context, Order, Range, Reply, Settings, Stored, View, Walk, evaluate_locally};
+use crate::error::Fault;
+use crate::key::{Key, Space};
+use crate::position::Revision;
+use std::cell::Cell;
+
+/// The time of a local read, in milliseconds since the Unix epoch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ReadTime {
+    /// The clock time, which is at least `settled_ms`.
+    pub now_ms: u64,
+    /// A lower bound on the time of every command that has yet to execute.
+    pub settled_ms: u64,
+}
+
+impl ReadTime {
+    /// Returns a read time that is already settled, so that no expiry is uncertain.
+    pub fn at(now_ms: u64) -> ReadTime {
+        ReadTime { now_ms, settled_ms: now_ms }
+    }
+
+    /// Returns whether a version's expiry is uncertain: it has expired by the clock, but a pending command may still
+    /// see it.
+    pub fn doubts(self, stored: &Stored<'_>) -> bool {
+        stored.is_visible_at(self.settled_ms) && !stored.is_visible_at(self.now_ms)
+    }
+}
+
+/// Evaluates a read-only command. Returns `None` if it reads a version whose expiry is [uncertain](ReadTime::doubts).
+///
+/// # Panics
+/// Panics if the command writes.
+pub(crate) fn read_local(
+    command: &Command,
+    view: &dyn View,
+    time: ReadTime,
+    max_value_len: usize,
+) -> Result<Option<Reply>, Fault> {
+    let watched = ObservedView { view, time, has_doubt: Cell::new(false) };
+    let (outcome, _) =
+        evaluate_locally(command, &watched, Context { revision: Revision::ZERO, now_ms: time.now_ms, max_value_len })?;
+    assert!(outcome.effects.is_empty(), "a local read must not write");
+    Ok((!watched.has_doubt.get()).then_some(outcome.reply))
+}
+
+/// A view that records whether any version it returned has an uncertain expiry.
+struct ObservedView<'v> {
+    view: &'v dyn View,
+    time: ReadTime,
+    has_doubt: Cell<bool>,
+}
+
+impl ObservedView<'_> {
+    fn show<'s>(&self, stored: Stored<'s>) -> Stored<'s> {
+        self.has_doubt.set(self.has_doubt.get() || self.time.doubts(&stored));
+        stored
+    }
+}
+
+impl View for ObservedView<'_> {
+    fn settings(&self) -> Settings {
+        self.view.settings()
+    }
+
+    fn note_expired(&self, key: Key<'_>) {
+        self.view.note_expired(key);
+    }
+
+    fn stored(&self, key: Key<'_>) -> Result<Option<Stored<'_>>, Fault> {
+        Ok(self.view.stored(key)?.map(|stored| self.show(stored)))
+    }
+
+    fn fetch(&self, key: Key<'_>, visit: &mut dyn FnMut(Stored<'_>)) -> Result<(), Fault> {
+        self.view.fetch(key, visit)
+    }
+
+    fn walk(
+        &self,
+        space: Space,
+        range: &Range,
+        order: Order,
+        visit: &mut dyn FnMut(&[u8], Stored<'_>) -> Walk,
+    ) -> Result<(), Fault> {
+        self.view.walk(space, range, order, &mut |key, stored| visit(key, self.show(stored)))
+    }
+
+    fn scan(
+        &self,
+        space: Space,
+        cursor: u64,
+        limit: usize,
+        visit: &mut dyn FnMut(&[u8], Stored<'_>),
+    ) -> Result<u64, Fault> {
+        self.view.scan(space, cursor, limit, &mut |key, stored| visit(key, self.show(stored)))
+    }
+
+    fn random_cursor(&self, seed: u64) -> u64 {
+        self.view.random_cursor(seed)
+    }
+
+    fn count(&self, space: Space) -> Result<u64, Fault> {
+        self.view.count(space)
+    }
+}

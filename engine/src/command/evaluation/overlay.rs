@@ -1,0 +1,304 @@
+//! A view that layers a transaction's changes over the state.
+
+use crate::command::sizes::CHANGE_OVERHEAD;
+use crate::command::{Effect, Effects, Order, Range, Settings, Stored, View, Walk};
+use crate::error::Fault;
+use crate::key::{Key, KeyBuf, Space, ValueType, record_len};
+use crate::position::Revision;
+use bytes::Bytes;
+use std::collections::btree_map::{BTreeMap, Entry};
+use std::ops::Bound;
+
+/// The latest change to a key.
+struct Change {
+    /// `None` deletes the key.
+    put: Option<Put>,
+    revision: Revision,
+    /// Whether the key had a version before this revision, or `None` if only the base knows that.
+    existed: Option<bool>,
+}
+
+struct Put {
+    value_type: ValueType,
+    value: Bytes,
+    expires_at_ms: u64,
+}
+
+impl Change {
+    fn shown(&self) -> Option<Stored<'_>> {
+        let &Put { value_type, ref value, expires_at_ms } = self.put.as_ref()?;
+        Some(Stored { value_type, value, revision: self.revision, expires_at_ms })
+    }
+
+    fn value_len(&self) -> usize {
+        self.put.as_ref().map_or(0, |put| put.value.len())
+    }
+}
+
+/// The changes to one space.
+#[derive(Default)]
+struct Changes {
+    by_name: BTreeMap<Bytes, Change>,
+    /// The net number of keys added. The base is counted only on request, because a transaction on individual keys
+    /// cannot access the rest of it.
+    added: i64,
+}
+
+/// The changes of an overlay without its base, which need not stay locked between two commands.
+#[derive(Default)]
+pub(super) struct Layer {
+    /// The revision of the last flush, which hides the base.
+    flushed_at: Option<Revision>,
+    spaces: BTreeMap<Space, Changes>,
+    memory: usize,
+    records_len: u64,
+}
+
+impl Layer {
+    /// Returns whether a key has a version, or `None` if that depends on the base.
+    pub(super) fn contains(&self, key: Key<'_>) -> Option<bool> {
+        let change = self.spaces.get(&key.space).and_then(|changes| changes.by_name.get(key.name));
+        change.map(|change| change.put.is_some()).or(self.flushed_at.map(|_| false))
+    }
+
+    /// Estimates the bytes that the changes of the latest revision take.
+    pub(super) fn memory(&self) -> usize {
+        self.memory
+    }
+
+    /// Returns the bytes that the changes of the latest revision take in segments.
+    pub(super) fn records_len(&self) -> u64 {
+        self.records_len
+    }
+
+    /// Prepares for changes of a higher revision.
+    pub(super) fn end_revision(&mut self) {
+        self.memory = 0;
+        self.records_len = 0;
+    }
+
+    /// Returns an overlay whose further changes have this revision.
+    pub(super) fn over(self, base: &dyn View, revision: Revision) -> Overlay<'_> {
+        Overlay { settings: base.settings(), base: self.flushed_at.is_none().then_some(base), revision, layer: self }
+    }
+
+    /// Returns the effects of the latest revision: one per key, in key order. A key that it has created and deleted
+    /// again has none.
+    pub(super) fn into_effects(
+        self,
+        revision: Revision,
+        is_in_base: impl Fn(Key<'_>) -> Result<bool, Fault>,
+    ) -> Result<Effects, Fault> {
+        let mut effects = Effects::from_iter((self.flushed_at == Some(revision)).then_some(Effect::Flush));
+        effects.reserve_exact(self.spaces.values().map(|changes| changes.by_name.len()).sum());
+        for (space, changes) in self.spaces {
+            for (name, change) in changes.by_name.into_iter().filter(|(_, change)| change.revision == revision) {
+                let key = KeyBuf::new(space, name);
+                if let Some(Put { value_type, value, expires_at_ms }) = change.put {
+                    effects.push(Effect::Put { key, value_type, value, expires_at_ms });
+                } else if change.existed.map_or_else(|| is_in_base(key.as_key()), Ok)? {
+                    effects.push(Effect::Delete { key });
+                }
+            }
+        }
+        Ok(effects)
+    }
+}
+
+pub(super) struct Overlay<'a> {
+    /// `None` is the empty state, which a flush leaves.
+    base: Option<&'a dyn View>,
+    settings: Settings,
+    revision: Revision,
+    layer: Layer,
+}
+
+impl<'a> Overlay<'a> {
+    pub(super) fn new(base: &'a dyn View, revision: Revision) -> Self {
+        Layer::default().over(base, revision)
+    }
+
+    /// Returns an overlay on nothing, for commands on strings. Their effects and replies depend on no setting.
+    pub(super) fn empty(revision: Revision) -> Self {
+        Overlay { base: None, settings: Settings::default(), revision, layer: Layer::default() }
+    }
+
+    pub(super) fn into_layer(self) -> Layer {
+        self.layer
+    }
+
+    pub(super) fn apply(&mut self, effects: Effects) -> Result<(), Fault> {
+        effects.into_iter().try_for_each(|effect| self.apply_one(effect).map(drop))
+    }
+
+    /// Applies an effect. Returns whether its key had a version, or `None` if only the base knows that.
+    pub(super) fn apply_one(&mut self, effect: Effect) -> Result<Option<bool>, Fault> {
+        let (KeyBuf { space, name }, put) = match effect {
+            Effect::Put { key, value_type, value, expires_at_ms } => {
+                (key, Some(Put { value_type, value, expires_at_ms }))
+            }
+            Effect::Delete { key } => (key, None),
+            Effect::Flush => {
+                self.base = None;
+                self.layer = Layer { flushed_at: Some(self.revision), ..Layer::default() };
+                return Ok(None);
+            }
+        };
+        // No command counts the other internal spaces.
+        let is_counted = space.is_database() || space == Space::DELIVERIES;
+        let changes = self.layer.spaces.entry(space).or_default();
+        let entry = changes.by_name.entry(name);
+        let existed = match (&entry, self.base) {
+            (Entry::Occupied(earlier), _) => Some(earlier.get().put.is_some()),
+            (Entry::Vacant(_), None) => Some(false),
+            (Entry::Vacant(new), Some(base)) if is_counted => Some(base.contains(Key::new(space, new.key()))?),
+            (Entry::Vacant(_), Some(_)) => None,
+        };
+        if is_counted {
+            changes.added += i64::from(put.is_some()) - i64::from(existed == Some(true));
+        }
+        let mut change = Change { put, revision: self.revision, existed };
+        match &entry {
+            Entry::Occupied(earlier) if earlier.get().revision == self.revision => {
+                change.existed = earlier.get().existed;
+                self.layer.memory -= earlier.get().value_len();
+                self.layer.records_len -= record_len(earlier.key().len(), earlier.get().value_len());
+            }
+            _ => self.layer.memory += CHANGE_OVERHEAD + entry.key().len(),
+        }
+        self.layer.memory += change.value_len();
+        self.layer.records_len += record_len(entry.key().len(), change.value_len());
+        entry.insert_entry(change);
+        Ok(existed)
+    }
+
+    /// See [`Layer::into_effects`].
+    pub(super) fn into_effects(self) -> Result<Effects, Fault> {
+        self.layer.into_effects(self.revision, |key| self.base.map_or(Ok(false), |base| base.contains(key)))
+    }
+
+    /// Returns the number of keys of a space that have been written or deleted.
+    pub(super) fn changed_keys(&self, space: Space) -> u64 {
+        self.changes(space).by_name.len() as u64
+    }
+
+    fn changes(&self, space: Space) -> &Changes {
+        static NONE: Changes = Changes { by_name: BTreeMap::new(), added: 0 };
+        self.layer.spaces.get(&space).unwrap_or(&NONE)
+    }
+
+    fn in_base(&self, key: Key<'_>) -> Result<Option<Stored<'a>>, Fault> {
+        self.base.map_or(Ok(None), |base| base.stored(key))
+    }
+}
+
+impl View for Overlay<'_> {
+    fn settings(&self) -> Settings {
+        self.settings
+    }
+
+    fn note_expired(&self, key: Key<'_>) {
+        if let Some(base) = self.base {
+            base.note_expired(key);
+        }
+    }
+
+    fn stored(&self, key: Key<'_>) -> Result<Option<Stored<'_>>, Fault> {
+        match self.changes(key.space).by_name.get(key.name) {
+            Some(change) => Ok(change.shown()),
+            None => self.in_base(key),
+        }
+    }
+
+    fn fetch(&self, key: Key<'_>, visit: &mut dyn FnMut(Stored<'_>)) -> Result<(), Fault> {
+        let Some(change) = self.changes(key.space).by_name.get(key.name) else {
+            return self.base.map_or(Ok(()), |base| base.fetch(key, visit));
+        };
+        change.shown().into_iter().for_each(visit);
+        Ok(())
+    }
+
+    fn walk(
+        &self,
+        space: Space,
+        range: &Range,
+        order: Order,
+        visit: &mut dyn FnMut(&[u8], Stored<'_>) -> Walk,
+    ) -> Result<(), Fault> {
+        let bounds = (range.start.as_ref(), range.end.as_ref());
+        // `BTreeMap::range` panics if the start is after the end.
+        let empty = match bounds {
+            (Bound::Included(start), Bound::Included(end)) => start > end,
+            (Bound::Included(start) | Bound::Excluded(start), Bound::Included(end) | Bound::Excluded(end)) => {
+                start >= end
+            }
+            _ => false,
+        };
+        if empty {
+            return Ok(());
+        }
+        let mut changes = order.arrange(self.changes(space).by_name.range::<Bytes, _>(bounds)).peekable();
+        let mut stopped = false;
+        if let Some(base) = self.base {
+            base.walk(space, range, order, &mut |key, stored| {
+                while let Some((changed, change)) = changes.next_if(|(changed, _)| order.compare(changed, key).is_lt())
+                {
+                    if let Some(stored) = change.shown()
+                        && visit(changed, stored) == Walk::Stop
+                    {
+                        stopped = true;
+                        return Walk::Stop;
+                    }
+                }
+                let walk = match changes.next_if(|(changed, _)| changed.as_ref() == key) {
+                    None => visit(key, stored),
+                    Some((_, change)) => change.shown().map_or(Walk::On, |stored| visit(key, stored)),
+                };
+                stopped = walk == Walk::Stop;
+                walk
+            })?;
+        }
+        for (changed, change) in changes {
+            if stopped {
+                break;
+            }
+            if let Some(stored) = change.shown() {
+                stopped = visit(changed, stored) == Walk::Stop;
+            }
+        }
+        Ok(())
+    }
+
+    fn scan(
+        &self,
+        space: Space,
+        cursor: u64,
+        limit: usize,
+        visit: &mut dyn FnMut(&[u8], Stored<'_>),
+    ) -> Result<u64, Fault> {
+        let changes = &self.changes(space).by_name;
+        // Keys created by the transaction are returned in the first step. Overwritten keys are returned at their
+        // position in the base, so that a scan begun before the transaction still sees them.
+        for (name, change) in changes.iter().take_while(|_| cursor == 0) {
+            if let Some(stored) = change.shown()
+                && self.in_base(Key::new(space, name))?.is_none()
+            {
+                visit(name, stored);
+            }
+        }
+        let Some(base) = self.base else { return Ok(0) };
+        base.scan(space, cursor, limit, &mut |name, stored| {
+            if let Some(stored) = changes.get(name).map_or(Some(stored), |change| change.shown()) {
+                visit(name, stored);
+            }
+        })
+    }
+
+    fn random_cursor(&self, seed: u64) -> u64 {
+        self.base.map_or(0, |base| base.random_cursor(seed))
+    }
+
+    fn count(&self, space: Space) -> Result<u64, Fault> {
+        Ok(self.base.map_or(Ok(0), |base| base.count(space))?.saturating_add_signed(self.changes(space).added))
+    }
+}

@@ -1,0 +1,48 @@
+//! Reads of what a decided command will write, before it is executed.
+
+use super::overlay::Overlay;
+use crate::command::{Command, Context, Effect, Effects, ReadTime, Reply, Stored, evaluate, read_local};
+use crate::error::Fault;
+use crate::key::Key;
+
+/// The effects of a [blind](Command::is_blind) command that has not been executed. They do not depend on the state, so
+/// a recovering replica can read one of its keys without installing the segments of the others.
+#[derive(Debug, Clone)]
+pub struct PendingWrite {
+    context: Context,
+    effects: Effects,
+}
+
+impl PendingWrite {
+    /// Evaluates a command. The result has no keys if the command is not blind, or fails, for example on an oversized
+    /// value.
+    pub fn of(command: &Command, context: Context) -> PendingWrite {
+        let outcome = command.is_blind().then(|| evaluate(command, &Overlay::empty(context.revision), context));
+        let effects = outcome.map(|outcome| outcome.expect("an empty view has no faults").effects);
+        PendingWrite { context, effects: effects.unwrap_or_default() }
+    }
+
+    /// Returns the part that writes `key`, if there is one.
+    pub fn only(&self, key: Key<'_>) -> Option<PendingWrite> {
+        let effect =
+            self.effects.iter().find(|it| matches!(it, Effect::Put { key: put, .. } if put.as_key() == key))?;
+        Some(PendingWrite { context: self.context, effects: smallvec::smallvec![effect.clone()] })
+    }
+
+    /// Returns the version that the command gives to `key`, even if it has expired.
+    pub fn stored(&self, key: Key<'_>) -> Option<Stored<'_>> {
+        self.effects.iter().find_map(|effect| match *effect {
+            Effect::Put { key: ref put, value_type, ref value, expires_at_ms } if put.as_key() == key => {
+                Some(Stored { value_type, value, revision: self.context.revision, expires_at_ms })
+            }
+            _ => None,
+        })
+    }
+
+    /// Like [`Engine::read_local`](crate::engine::Engine::read_local), on a state that has only these keys.
+    pub fn read_local(&self, command: &Command, time: ReadTime) -> Result<Option<Reply>, Fault> {
+        let mut view = Overlay::empty(self.context.revision);
+        view.apply(self.effects.clone())?;
+        read_local(command, &view, time, self.context.max_value_len)
+    }
+}

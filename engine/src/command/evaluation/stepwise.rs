@@ -1,0 +1,250 @@
+//! Evaluates consecutive transactions one command at a time, while a script decides what the commands are.
+//!
+//! Only commands with effects are kept. They are charged as [`Transaction`] charges them, so the finished transaction
+//! has the same effects when it executes, and cannot exceed a limit then (L2). Unless they are large, those effects
+//! stay attached to it.
+//!
+//! From cluster version 7, a transaction that outgrows those limits forgets its commands, and becomes an [`Apply`].
+
+use super::budget::Budget;
+use super::overlay::{Layer, Overlay};
+use super::transaction::WORK_PER_CHANGE;
+use super::{evaluate_part, evaluate_within};
+use crate::command::{
+    Apply, ClusterVersion, Command, Context, Drafted, Effect, Effects, Flush, Guard, Limit, Message, OpenTrees,
+    Outcome, Reply, Transaction, View,
+};
+use crate::error::Fault;
+use crate::key::Key;
+use std::sync::Arc;
+
+/// The transactions of a draft keep their outcomes until their writes and replies add up to this many bytes.
+const MAX_DRAFTED_LEN: u64 = 16 << 20;
+
+/// What the commands of a transaction have produced, in order.
+#[derive(Default)]
+struct Journal {
+    replies: Vec<Reply>,
+    /// With each, whether its key had a version, or `None` if only the base knows that.
+    effects: Vec<(Effect, Option<bool>)>,
+}
+
+impl Journal {
+    /// Returns the outcome that [`Transaction`] computes: the last effect on each key, in key order, except for keys
+    /// that were created and deleted again.
+    fn into_outcome(
+        mut self,
+        messages: Vec<Message>,
+        is_in_base: impl Fn(Key<'_>) -> Result<bool, Fault>,
+    ) -> Result<Outcome, Fault> {
+        self.effects.sort_by(|(one, _), (other, _)| one.key().cmp(&other.key()));
+        let (mut all, mut effects) = (self.effects.into_iter().peekable(), Effects::new());
+        while let Some((mut effect, existed)) = all.next() {
+            while let Some((later, _)) = all.next_if(|(later, _)| later.key() == effect.key()) {
+                effect = later;
+            }
+            match &effect {
+                Effect::Delete { key } if !existed.map_or_else(|| is_in_base(key.as_key()), Ok)? => {}
+                _ => effects.push(effect),
+            }
+        }
+        Ok(Outcome { reply: Reply::Transaction(self.replies), effects, messages })
+    }
+}
+
+/// How the open transaction will be logged.
+enum Form {
+    Commands {
+        commands: Vec<Command>,
+        /// `None` if they must be evaluated again.
+        journal: Option<Journal>,
+    },
+    /// As the changes in the layer.
+    Records,
+}
+
+pub(crate) struct Stepwise {
+    /// The context of the open transaction.
+    context: Context,
+    version: ClusterVersion,
+    /// The effects of all transactions, including the open one.
+    layer: Layer,
+    trees: OpenTrees,
+    /// What the commands of the open transaction have spent.
+    budget: Budget,
+    form: Form,
+    peak_work: u64,
+    only_deletes: bool,
+    flush: Option<Flush>,
+    /// Its messages, and the bytes that they take.
+    messages: Vec<Message>,
+    message_memory: usize,
+    /// The bytes that the closed transactions have written and replied.
+    closed_len: u64,
+}
+
+impl Stepwise {
+    pub(crate) fn new(context: Context, version: ClusterVersion) -> Stepwise {
+        Stepwise {
+            context,
+            version,
+            layer: Layer::default(),
+            trees: OpenTrees::default(),
+            budget: Budget::new(context.max_value_len),
+            form: Form::Commands { commands: Vec::new(), journal: Some(Journal::default()) },
+            peak_work: 0,
+            only_deletes: true,
+            flush: None,
+            messages: Vec::new(),
+            message_memory: 0,
+            closed_len: 0,
+        }
+    }
+
+    pub(crate) fn context(&self) -> Context {
+        self.context
+    }
+
+    /// Returns the number of commands in the open transaction, or `None` if it will be logged as records.
+    pub(crate) fn command_count(&self) -> Option<usize> {
+        match &self.form {
+            Form::Commands { commands, .. } => Some(commands.len()),
+            Form::Records => None,
+        }
+    }
+
+    /// Returns the widest flush of the open transaction.
+    pub(crate) fn flush(&self) -> Option<Flush> {
+        self.flush
+    }
+
+    /// Estimates the bytes of memory that the records and messages of the open transaction take.
+    pub(crate) fn record_memory(&self) -> usize {
+        self.message_memory + self.layer.memory()
+    }
+
+    /// Returns the bytes that the records of the open transaction take in segments.
+    pub(crate) fn records_len(&self) -> u64 {
+        self.layer.records_len()
+    }
+
+    /// Returns the most work of any write of the open transaction.
+    pub(crate) fn peak_work(&self) -> u64 {
+        self.peak_work
+    }
+
+    /// Returns whether no write of the open transaction can grow the state.
+    pub(crate) fn only_deletes(&self) -> bool {
+        self.only_deletes
+    }
+
+    /// Returns whether the effects so far leave a key with a version, or `None` if they do not affect it.
+    pub(crate) fn contains(&self, key: Key<'_>) -> Option<bool> {
+        self.layer.contains(key)
+    }
+
+    /// Returns whether a transaction may be logged as records.
+    pub(crate) fn can_log_records(&self) -> bool {
+        self.version >= ClusterVersion::V7
+    }
+
+    /// Makes the open transaction log its records instead of its commands.
+    pub(crate) fn log_records(&mut self) {
+        self.form = Form::Records;
+    }
+
+    /// Evaluates a command on `base` and all earlier effects, and adds it to the open transaction if it has any.
+    pub(crate) fn evaluate(&mut self, command: &Command, base: &dyn View) -> Result<Reply, Fault> {
+        let mut overlay = std::mem::take(&mut self.layer).over(base, self.context.revision);
+        let reply =
+            if command.is_read_only() { self.read(command, &overlay) } else { self.write(command, &mut overlay) };
+        self.layer = overlay.into_layer();
+        reply
+    }
+
+    fn read(&mut self, command: &Command, overlay: &Overlay<'_>) -> Result<Reply, Fault> {
+        let mut budget =
+            if self.can_log_records() { self.budget.next_in_call() } else { Budget::new(self.context.max_value_len) };
+        Ok(evaluate_within(command, overlay, self.context, &mut budget, Some(&mut self.trees))?.reply)
+    }
+
+    fn write(&mut self, command: &Command, overlay: &mut Overlay<'_>) -> Result<Reply, Fault> {
+        let mut budget = if self.can_log_records() { self.budget.next_in_call() } else { self.budget.clone() };
+        let scanned = if command.is_over_ranges() { overlay.changed_keys(command.database) } else { 0 };
+        let checked = command.check_keys_up_to(budget.max_keys());
+        if let Err(error) = checked.and_then(|()| budget.spend(Limit::Work, WORK_PER_CHANGE * scanned)) {
+            return Ok(Reply::Failed(error));
+        }
+        let Outcome { reply, effects, messages } =
+            evaluate_part(command, overlay, self.context, &mut budget, Some(&mut self.trees))?;
+        if effects.is_empty() && messages.is_empty() {
+            return Ok(reply);
+        }
+        self.peak_work = self.peak_work.max(budget.spent(Limit::Work));
+        self.only_deletes = self.only_deletes && command.only_deletes();
+        if !self.can_log_records() {
+            self.budget = budget;
+        } else if self.budget.add(&budget).is_err() {
+            self.log_records();
+        }
+        self.flush = self.flush.max(command.flush());
+        self.message_memory += messages.iter().map(Message::size).sum::<usize>();
+        self.messages.extend(messages);
+        self.record(command, &reply, effects, overlay)?;
+        Ok(reply)
+    }
+
+    fn len(&self) -> u64 {
+        self.closed_len + self.budget.spent(Limit::WrittenBytes) + self.budget.spent(Limit::ReplyBytes)
+    }
+
+    fn record(
+        &mut self,
+        command: &Command,
+        reply: &Reply,
+        effects: Effects,
+        overlay: &mut Overlay<'_>,
+    ) -> Result<(), Fault> {
+        let is_long = self.len() > MAX_DRAFTED_LEN;
+        let Form::Commands { commands, journal } = &mut self.form else { return overlay.apply(effects) };
+        commands.push(command.clone());
+        // The work of a range is only an upper bound here, because it counts the changes of earlier transactions.
+        if is_long || command.is_over_ranges() || effects.first() == Some(&Effect::Flush) {
+            *journal = None;
+        }
+        let Some(journal) = journal else { return overlay.apply(effects) };
+        journal.replies.push(reply.clone());
+        for effect in effects {
+            let existed = overlay.apply_one(effect.clone())?;
+            journal.effects.push((effect, existed));
+        }
+        Ok(())
+    }
+
+    /// Closes the open transaction, and opens one at the next revision. An [`Apply`] takes the changes with it, so
+    /// nothing may be evaluated after one.
+    pub(crate) fn close(&mut self, is_in_base: impl Fn(Key<'_>) -> Result<bool, Fault>) -> Result<Command, Fault> {
+        let guard = Guard::of(self.context);
+        let flush = self.flush.take();
+        let messages = std::mem::take(&mut self.messages);
+        self.message_memory = 0;
+        self.peak_work = 0;
+        self.only_deletes = true;
+        let (commands, journal) = match &mut self.form {
+            Form::Commands { commands, journal } => (std::mem::take(commands), journal.replace(Journal::default())),
+            Form::Records => {
+                let effects = std::mem::take(&mut self.layer).into_effects(guard.revision, is_in_base)?.into_vec();
+                return Ok(Apply { guard, effects, messages, flush }.into());
+            }
+        };
+        // A fault shows again when the transaction is evaluated.
+        let outcome = journal.and_then(|journal| journal.into_outcome(messages, is_in_base).ok());
+        let drafted = outcome.map(|outcome| Arc::new(Drafted { outcome, work: self.budget.spent(Limit::Work) }));
+        let next = guard.revision.index().checked_add(1).expect("a batch can number all transactions");
+        self.context.revision = guard.revision.instance().revision(next);
+        self.closed_len = self.len();
+        self.budget = Budget::new(self.context.max_value_len);
+        self.layer.end_revision();
+        Ok(Transaction { drafted, ..Transaction::guarded(guard, commands) }.into())
+    }
+}

@@ -1,0 +1,203 @@
+//! Transactions: commands are evaluated in sequence on an overlay that holds the earlier commands' writes.
+
+use super::budget::Budget;
+use super::evaluate_part;
+use super::missing::add_missing;
+use super::overlay::Overlay;
+use crate::command::{Action, Command, CommandError, Context, Keys, Limit, OpenTrees, Outcome, Reply, View};
+use crate::error::Fault;
+use crate::key::KeyBuf;
+use crate::position::Revision;
+use serde::{Deserialize, Deserializer, Serialize, de::Error};
+use std::cell::Cell;
+use std::sync::Arc;
+
+/// The work of iterating past a key that the transaction has changed.
+pub(super) const WORK_PER_CHANGE: u64 = 256;
+
+/// A requirement on a key that is checked before a transaction starts (`WATCH`).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Precondition {
+    /// The key.
+    pub key: KeyBuf,
+    /// The revision that must have last written the key, or `None` if the key must not exist.
+    pub revision: Option<Revision>,
+}
+
+/// The only position and time at which a transaction applies. The log before that position was decided when the
+/// transaction was [drafted](crate::engine::Draft), so there it meets exactly the state that its script read (L2).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Guard {
+    /// The transaction's revision.
+    pub revision: Revision,
+    /// The log's time at that revision, in milliseconds since the Unix epoch.
+    pub now_ms: u64,
+}
+
+impl Guard {
+    /// Returns the guard that passes in this context.
+    pub fn of(context: Context) -> Guard {
+        Guard { revision: context.revision, now_ms: context.now_ms }
+    }
+}
+
+/// Several commands that execute atomically.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Transaction {
+    /// If any of these fails, the transaction has no effect and the reply is [`Reply::Aborted`].
+    pub preconditions: Vec<Precondition>,
+    /// The commands, in order. A nested transaction fails with [`CommandError::NestedTransaction`].
+    #[serde(deserialize_with = "flat")]
+    pub commands: Vec<Command>,
+    /// Whether a failing command rolls back the transaction ([`Reply::RolledBack`]). Otherwise the other commands still
+    /// take effect, as in Redis.
+    pub all_or_nothing: bool,
+    /// If this differs from where the transaction executes, it has no effect and the reply is [`Reply::Aborted`].
+    pub guard: Option<Guard>,
+    /// Its outcome under the guard, if this process has drafted it. This is not part of the encoding.
+    #[serde(skip)]
+    pub drafted: Option<Arc<Drafted>>,
+}
+
+/// What evaluating a guarded transaction would produce, so that the leader need not do so a second time.
+#[derive(Debug, PartialEq)]
+pub struct Drafted {
+    pub(super) outcome: Outcome,
+    pub(super) work: u64,
+}
+
+impl Eq for Drafted {}
+
+impl Command {
+    /// Returns the drafted outcome and its units of [work](Limit::Work), if there is one and its guard passes.
+    #[inline]
+    pub(crate) fn drafted(&self, context: Context) -> Option<(&Outcome, u64)> {
+        let Action::Transaction(Transaction { guard, drafted: Some(drafted), .. }) = &self.action else { return None };
+        let passes = *guard == Some(Guard::of(context));
+        passes.then_some((&drafted.outcome, drafted.work))
+    }
+}
+
+impl Transaction {
+    /// Creates a transaction that applies only where `guard` says.
+    pub fn guarded(guard: Guard, commands: Vec<Command>) -> Transaction {
+        Transaction { preconditions: Vec::new(), commands, all_or_nothing: false, guard: Some(guard), drafted: None }
+    }
+
+    /// Returns the replies and the combined effects, or no effects if the transaction does not commit.
+    pub(super) fn evaluate(
+        &self,
+        view: &dyn View,
+        context: Context,
+        budget: &mut Budget,
+        trees: &mut OpenTrees,
+    ) -> Result<Outcome, Fault> {
+        if self.guard.is_some_and(|guard| guard != Guard::of(context)) {
+            return Ok(Outcome::without_effect(Reply::Aborted));
+        }
+        for Precondition { key, revision } in &self.preconditions {
+            let visible = view.stored(key.as_key())?.filter(|stored| stored.is_visible_at(context.now_ms));
+            if visible.map(|stored| stored.revision) != *revision {
+                return Ok(Outcome::without_effect(Reply::Aborted));
+            }
+        }
+        let mut overlay = Overlay::new(view, context.revision);
+        let mut replies = Vec::with_capacity(self.commands.len());
+        let mut messages = Vec::new();
+        let mut scan_budget = budget.clone();
+        for (index, command) in self.commands.iter().enumerate() {
+            // An iteration passes the keys that earlier commands have deleted, without seeing them.
+            if command.is_over_ranges()
+                && let Err(error) = budget.spend(Limit::Work, WORK_PER_CHANGE * overlay.changed_keys(command.database))
+            {
+                return Ok(Outcome::without_effect(Reply::Failed(error)));
+            }
+            // Scan results differ between replicas, so they must not affect whether the transaction commits (E2).
+            if let Keys::Scan(_) = command.action.describe().keys {
+                replies.push(evaluate_part(command, &overlay, context, &mut scan_budget, None)?.reply);
+                continue;
+            }
+            let Outcome { reply, effects, messages: own_messages } =
+                evaluate_part(command, &overlay, context, budget, Some(trees)).map_err(|mut fault| {
+                    let rest = self.commands[index + 1..].iter().filter(|it| it.reaches_nodes());
+                    add_missing(
+                        &mut fault,
+                        &mut rest.map(|it| Ok(evaluate_part(it, &overlay, context, budget, None).map(drop)?)),
+                    );
+                    fault
+                })?;
+            let error = match reply {
+                // The limits are the transaction's, so they cancel all commands in both modes.
+                Reply::Failed(CommandError::OverLimit { .. } | CommandError::OutOfMemory(_)) => {
+                    return Ok(Outcome::without_effect(reply));
+                }
+                Reply::Failed(error) if self.all_or_nothing => error,
+                Reply::Entries { entries, is_truncated: true } if self.all_or_nothing => {
+                    CommandError::TooManyRows { count: entries.len() }
+                }
+                reply => {
+                    replies.push(reply);
+                    messages.extend(own_messages);
+                    overlay.apply(effects)?;
+                    continue;
+                }
+            };
+            return Ok(Outcome::without_effect(Reply::RolledBack { index, error }));
+        }
+        Ok(Outcome { reply: Reply::Transaction(replies), effects: overlay.into_effects()?, messages })
+    }
+}
+
+thread_local! {
+    /// Whether a transaction's commands are being decoded.
+    static INSIDE: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Clears `INSIDE` when decoding ends, including by a panic.
+struct Inside;
+
+impl Drop for Inside {
+    fn drop(&mut self) {
+        INSIDE.set(false);
+    }
+}
+
+/// Decodes a transaction's commands, rejecting nested transactions, with which a payload could overflow the stack.
+fn flat<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Command>, D::Error> {
+    if INSIDE.replace(true) {
+        return Err(D::Error::custom("nested transaction"));
+    }
+    let inside = Inside;
+    let commands = Vec::deserialize(deserializer);
+    drop(inside);
+    commands
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::command::{Command, DatabaseCommand, Transaction};
+
+    fn transaction(commands: Vec<Command>) -> Command {
+        Command::from(Transaction {
+            preconditions: Vec::new(),
+            commands,
+            all_or_nothing: true,
+            guard: None,
+            drafted: None,
+        })
+    }
+
+    #[test]
+    fn decoding_rejects_nested_transactions() {
+        let flat = transaction(vec![DatabaseCommand::Count.into(), DatabaseCommand::FlushAll.into()]);
+        for _ in 0..2 {
+            assert_eq!(postcard::from_bytes(&postcard::to_stdvec(&flat).unwrap()), Ok(flat.clone()));
+            let nested = postcard::to_stdvec(&transaction(vec![flat.clone()])).unwrap();
+            assert!(postcard::from_bytes::<Command>(&nested).is_err());
+        }
+        // A million transactions, each nested as the first command of the previous one.
+        let head = postcard::to_stdvec(&transaction(Vec::new())).unwrap();
+        let deep: Vec<u8> = [head[0], head[1], 0, 1].repeat(1_000_000);
+        assert!(postcard::from_bytes::<Command>(&deep).is_err());
+    }
+}

@@ -1,0 +1,130 @@
+//! Read access to the state, as evaluation needs it.
+
+use crate::command::{CommandError, Entry, Head, Order, Range, Settings, Versioned};
+use crate::error::Fault;
+use crate::key::{Key, Space, ValueType};
+use crate::position::Revision;
+use bytes::Bytes;
+
+/// A key's current version, borrowed from the state.
+#[derive(Debug, Clone, Copy)]
+pub struct Stored<'a> {
+    /// The value's type.
+    pub value_type: ValueType,
+    /// The value.
+    pub value: &'a [u8],
+    /// The revision of the command that wrote it.
+    pub revision: Revision,
+    /// The expiry time in milliseconds since the Unix epoch, or 0 for none.
+    pub expires_at_ms: u64,
+}
+
+impl Stored<'_> {
+    /// Returns whether the version is unexpired at `now_ms`.
+    pub fn is_visible_at(&self, now_ms: u64) -> bool {
+        self.expires_at_ms == 0 || self.expires_at_ms > now_ms
+    }
+
+    /// Returns the version if its value has this type.
+    ///
+    /// # Errors
+    /// [`CommandError::WrongType`] if it has another.
+    #[inline]
+    pub fn of_type(self, value_type: ValueType) -> Result<Self, CommandError> {
+        if self.value_type == value_type { Ok(self) } else { Err(CommandError::WrongType(self.value_type)) }
+    }
+
+    pub(in crate::command) fn to_integer(self) -> Option<i64> {
+        parse_integer(self.value)
+    }
+
+    /// Returns the entry of a range read. It has the value only if that is wanted and a string.
+    pub fn to_entry(self, key: &[u8], with_value: bool) -> Entry {
+        let size = Head::of(self).map_or(self.value.len() as u64, |head| head.elements);
+        let value = if with_value && self.value_type == ValueType::String { self.value } else { &[] };
+        let version = Stored { value, ..self }.to_versioned();
+        Entry { key: Bytes::copy_from_slice(key), version, value_type: self.value_type, size }
+    }
+
+    /// Returns an owned copy.
+    pub fn to_versioned(self) -> Versioned {
+        Versioned {
+            value: Bytes::copy_from_slice(self.value),
+            revision: self.revision,
+            expires_at_ms: self.expires_at_ms,
+        }
+    }
+}
+
+/// Parses a decimal 64-bit integer, as Redis does: an optional minus, and no plus, spaces or leading zeros.
+pub(in crate::command) fn parse_integer(text: &[u8]) -> Option<i64> {
+    // `i64::MIN` has 20 characters. Reject longer values early, since they may be megabytes long.
+    let is_canonical = text.len() <= 20 && matches!(text, [b'0'] | [b'1'..=b'9', ..] | [b'-', b'1'..=b'9', ..]);
+    std::str::from_utf8(Some(text).filter(|_| is_canonical)?).ok()?.parse().ok()
+}
+
+/// Tells a range iteration whether to continue.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Walk {
+    /// Continue with the next entry.
+    On,
+    /// End the iteration.
+    Stop,
+}
+
+/// Read access to the state. A view includes expired keys; evaluation hides them. Its errors are storage faults.
+pub trait View {
+    /// Returns the state's settings.
+    fn settings(&self) -> Settings;
+
+    /// Records that a command has looked for a key that has expired. This does not affect the state.
+    fn note_expired(&self, _key: Key<'_>) {}
+
+    /// Returns a key's version, even if it has expired.
+    fn stored(&self, key: Key<'_>) -> Result<Option<Stored<'_>>, Fault>;
+
+    /// Visits a key's version if it has one. Unlike [`View::stored`], this can reach nodes and anchors, which are
+    /// outside the footprint.
+    fn fetch(&self, key: Key<'_>, visit: &mut dyn FnMut(Stored<'_>)) -> Result<(), Fault> {
+        self.stored(key).map(|stored| stored.into_iter().for_each(visit))
+    }
+
+    /// Returns whether a key has a version. It may be a node or an anchor.
+    fn contains(&self, key: Key<'_>) -> Result<bool, Fault> {
+        if key.space.is_database() {
+            return Ok(self.stored(key)?.is_some());
+        }
+        let mut is_found = false;
+        self.fetch(key, &mut |_| is_found = true).map(|()| is_found)
+    }
+
+    /// Visits the keys of a range of one space in `order`.
+    fn walk(
+        &self,
+        space: Space,
+        range: &Range,
+        order: Order,
+        visit: &mut dyn FnMut(&[u8], Stored<'_>) -> Walk,
+    ) -> Result<(), Fault>;
+
+    /// Visits about `limit` keys of one space from `cursor`, in a stable, implementation-defined order, or fewer if it
+    /// passes many records of other spaces. Returns the next cursor, or 0 at the end.
+    ///
+    /// A full scan, from cursor 0 back to 0, visits every key that exists throughout the scan.
+    fn scan(
+        &self,
+        space: Space,
+        cursor: u64,
+        limit: usize,
+        visit: &mut dyn FnMut(&[u8], Stored<'_>),
+    ) -> Result<u64, Fault>;
+
+    /// Maps a random number to a random cursor for [`View::scan`]. If this can be nonzero, the cursors of a scan must
+    /// ascend.
+    fn random_cursor(&self, _seed: u64) -> u64 {
+        0
+    }
+
+    /// Returns the number of keys in a space, including expired keys that have not been swept.
+    fn count(&self, space: Space) -> Result<u64, Fault>;
+}

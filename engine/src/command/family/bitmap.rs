@@ -1,0 +1,217 @@
+//! Commands that treat a value as an array of bits. Bit 0 is the most significant bit of the first byte, and a missing
+//! key is an empty array.
+
+mod fields;
+
+pub use fields::{Field, FieldAction, FieldEncoding, Overflow};
+
+use super::string::{or_empty, string};
+use crate::command::ClusterVersion::V6;
+use crate::command::description::Cost;
+use crate::command::evaluation::{Evaluated, Evaluation};
+use crate::command::{CommandError, Description, EventClass, Keys, Limit, Reply, Usage};
+use crate::key::ValueType;
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+/// A command on the bits of strings. It fails if it reads a key of another type.
+#[allow(missing_docs, reason = "each variant describes its fields")]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum BitmapCommand {
+    /// Reads and writes integers at bit offsets, in order (`BITFIELD`). Replies with an array of their results.
+    ///
+    /// The value is first padded with zeros to hold every field that may be written. The key keeps its expiry, and its
+    /// revision too unless the value grew or a field changed.
+    Fields { key: Bytes, fields: Vec<Field> },
+    /// The same for one field, whose result is the reply (`GETBIT`, `SETBIT`).
+    Field { key: Bytes, field: Field },
+    /// Counts the ones in a range (`BITCOUNT`).
+    Count { key: Bytes, range: BitRange },
+    /// Replies with the offset of the first such bit in a range, or -1 (`BITPOS`). Zeros follow a range without an end,
+    /// and fill a missing key whatever the range.
+    Find { key: Bytes, bit: bool, range: BitRange },
+    /// Replies with `if_missing` if the key does not exist, and otherwise fails with the text `error`. Redis looks at
+    /// the range of `BITCOUNT` and `BITPOS` only after it has found the key.
+    InvalidRange { key: Bytes, if_missing: i64, error: String },
+    /// Combines values, padded with zeros to the longest (`BITOP`), and replies with the result's length in bytes. The
+    /// destination loses its expiry, and an empty result deletes it.
+    Combine { operator: BitOperator, destination: Bytes, sources: Vec<Bytes> },
+}
+
+/// A range of a value. Both positions are inclusive, and negative ones count from the end.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BitRange {
+    /// The first position.
+    pub start: i64,
+    /// The last position, or `None` for the end of the value.
+    pub end: Option<i64>,
+    /// What the positions count.
+    pub unit: BitUnit,
+}
+
+impl BitRange {
+    /// The whole value.
+    pub const ALL: BitRange = BitRange { start: 0, end: None, unit: BitUnit::Byte };
+
+    /// Returns whether both positions count from the end and are in the wrong order. [`BitmapCommand::Count`] then
+    /// counts nothing, even if both would be clamped to the first position.
+    pub fn is_inverted_from_end(&self) -> bool {
+        self.end.is_some_and(|end| end < self.start && self.start < 0)
+    }
+}
+
+/// The unit of the positions in a [`BitRange`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum BitUnit {
+    /// Bytes.
+    Byte,
+    /// Bits.
+    Bit,
+}
+
+/// The operator of [`BitmapCommand::Combine`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum BitOperator {
+    /// Sets the bits that all operands have.
+    And,
+    /// Sets the bits that any operand has.
+    Or,
+    /// Sets the bits that an odd number of operands have.
+    Xor,
+    /// Sets the bits that no operand has.
+    Not,
+}
+
+impl BitmapCommand {
+    pub(super) fn describe(&self) -> Description<'_> {
+        let each_byte = |lens: &[usize]| lens.iter().copied().fold(0, usize::saturating_add) as u64;
+        let (since, keys, (usage, cost)) = match self {
+            Self::Fields { key, fields } => (V6, Keys::one(key), fields::describe(fields)),
+            Self::Field { key, field } => (V6, Keys::one(key), fields::describe(&[*field])),
+            Self::Count { key, .. } | Self::Find { key, .. } | Self::InvalidRange { key, .. } => {
+                (V6, Keys::one(key), (Usage::Read, Cost { work_on_values: Some(each_byte), ..Cost::SMALL }))
+            }
+            Self::Combine { destination, sources, .. } => {
+                let keys = Keys::transfer(sources, destination);
+                (V6, keys, (Usage::Read, Cost { work_on_values: Some(each_byte), ..Cost::REWRITES }))
+            }
+        };
+        // A string keeps its expiry when its bits change.
+        Description { since, keys, usage, sets_expiry: false, cost }
+    }
+
+    pub(super) fn evaluate(&self, cx: &mut Evaluation<'_>) -> Evaluated {
+        Ok(match self {
+            Self::Fields { key, fields } => Reply::Array(fields::evaluate(cx, key, fields)?),
+            Self::Field { key, field } => fields::evaluate(cx, key, &[*field])?.swap_remove(0),
+            Self::Count { key, range } => Reply::Integer(count(cx, or_empty(string(cx, key)?), *range)?),
+            Self::Find { key, bit, range } => Reply::Integer(match string(cx, key)? {
+                Some(stored) => find(cx, stored.value, *bit, *range)?,
+                None => -i64::from(*bit),
+            }),
+            Self::InvalidRange { key, if_missing, error } => match string(cx, key)? {
+                Some(_) => return Err(CommandError::Other(error.clone().into()).into()),
+                None => Reply::Integer(*if_missing),
+            },
+            Self::Combine { operator, destination, sources } => combine(cx, *operator, destination, sources)?,
+        })
+    }
+}
+
+/// The bits of a value that a range selects; at least one.
+struct Selection<'a> {
+    /// The bytes that contain them.
+    bytes: &'a [u8],
+    /// The offset of `bytes` in the value.
+    offset: usize,
+    /// The selected bits of the first byte and of the last.
+    masks: [u8; 2],
+}
+
+impl<'a> Selection<'a> {
+    /// Clamps a range to the value as Redis does. Returns `None` if it is empty.
+    fn new(value: &'a [u8], range: BitRange) -> Option<Selection<'a>> {
+        let unit_bits = if range.unit == BitUnit::Byte { 8 } else { 1 };
+        let len = value.len() as i64 * 8 / unit_bits;
+        let from_start = |position: i64| if position < 0 { (position + len).max(0) } else { position };
+        let (start, end) = (from_start(range.start), from_start(range.end.unwrap_or(-1)).min(len - 1));
+        if start > end {
+            return None;
+        }
+        let (first, last) = ((start * unit_bits) as usize, ((end + 1) * unit_bits - 1) as usize);
+        let masks = [0xff >> (first % 8), 0xff << (7 - last % 8)];
+        Some(Selection { bytes: &value[first / 8..=last / 8], offset: first / 8, masks })
+    }
+
+    /// Returns the selected bits of the byte at `index` in `bytes`.
+    fn mask(&self, index: usize) -> u8 {
+        let [first, last] = self.masks;
+        (if index == 0 { first } else { 0xff }) & (if index == self.bytes.len() - 1 { last } else { 0xff })
+    }
+}
+
+fn count(cx: &mut Evaluation<'_>, value: &[u8], range: BitRange) -> Evaluated<i64> {
+    let Some(Selection { bytes, masks, .. }) = Selection::new(value, range).filter(|_| !range.is_inverted_from_end())
+    else {
+        return Ok(0);
+    };
+    cx.spend(Limit::Work, bytes.len() as u64)?;
+    let (words, rest) = bytes.as_chunks::<8>();
+    let ones = |bytes: &[u8]| bytes.iter().map(|byte| i64::from(byte.count_ones())).sum::<i64>();
+    let in_words: i64 = words.iter().map(|word| i64::from(u64::from_ne_bytes(*word).count_ones())).sum();
+    Ok(in_words + ones(rest) - ones(&[bytes[0] & !masks[0], bytes[bytes.len() - 1] & !masks[1]]))
+}
+
+fn find(cx: &mut Evaluation<'_>, value: &[u8], bit: bool, range: BitRange) -> Evaluated<i64> {
+    let Some(selection) = Selection::new(value, range) else { return Ok(-1) };
+    let bytes = selection.bytes;
+    cx.spend(Limit::Work, bytes.len() as u64)?;
+    let without: u8 = if bit { 0 } else { 0xff };
+    // The first byte may have the bit only outside the range, so whole words are skipped from the second.
+    let skipped = bytes[1..].as_chunks::<8>().0.iter().take_while(|word| **word == [without; 8]).count();
+    let found = std::iter::once(0).chain(1 + 8 * skipped..bytes.len()).find_map(|index| {
+        let hits = (bytes[index] ^ without) & selection.mask(index);
+        (hits != 0).then(|| (selection.offset + index) as i64 * 8 + i64::from(hits.leading_zeros()))
+    });
+    Ok(found.unwrap_or(if !bit && range.end.is_none() { value.len() as i64 * 8 } else { -1 }))
+}
+
+fn combine(cx: &mut Evaluation<'_>, operator: BitOperator, destination: &Bytes, sources: &[Bytes]) -> Evaluated {
+    let mut operands = Vec::with_capacity(sources.len());
+    for key in sources {
+        // Looking a value up verifies its checksum, so stop at the first one too many.
+        let value = or_empty(string(cx, key)?);
+        cx.spend(Limit::Work, value.len() as u64)?;
+        operands.push(value);
+    }
+    let value = combined(operator, &operands);
+    let len = value.len();
+    if len > 0 {
+        cx.put(destination, ValueType::String, value.into(), 0)?;
+    } else if cx.lookup(destination)?.is_some() {
+        cx.delete(destination)?;
+    }
+    cx.notify_result(EventClass::String, "set", destination);
+    Ok(Reply::Integer(len as i64))
+}
+
+/// Takes time in proportion to the sum of the operands' lengths, however much they differ.
+fn combined(operator: BitOperator, operands: &[&[u8]]) -> Vec<u8> {
+    let lens = || operands.iter().map(|operand| operand.len());
+    let mut result = vec![0_u8; lens().max().unwrap_or(0)];
+    if operator == BitOperator::And {
+        result[..lens().min().unwrap_or(0)].fill(0xff);
+    }
+    for operand in operands {
+        let pairs = result.iter_mut().zip(*operand);
+        match operator {
+            BitOperator::And => pairs.for_each(|(byte, other)| *byte &= other),
+            BitOperator::Or | BitOperator::Not => pairs.for_each(|(byte, other)| *byte |= other),
+            BitOperator::Xor => pairs.for_each(|(byte, other)| *byte ^= other),
+        }
+    }
+    if operator == BitOperator::Not {
+        result.iter_mut().for_each(|byte| *byte = !*byte);
+    }
+    result
+}

@@ -1,0 +1,167 @@
+//! Deliveries: elements that have been popped from a list, but that their client may not have received.
+//!
+//! ```text
+//! list --Take--> record in a slot --the slot's next Take, or a deletion--> confirmed
+//!   ^---Return------'
+//! ```
+//!
+//! - **D1.** The command that pops an element writes its record.
+//! - **D2.** A record disappears only by its confirmation, by its return, or by `FLUSHALL`.
+//! - **D3.** A delivery is returned at most once.
+//!
+//! [`Space::DELIVERIES`] holds each record as a string without an expiry: the postcard encoding of a [`Delivery`].
+
+use super::collection::reply_with;
+use super::list::{self, Side};
+use crate::command::ClusterVersion::V7;
+use crate::command::description::Cost;
+use crate::command::evaluation::{Evaluated, Evaluation};
+use crate::command::{
+    Command, CommandError, Description, EventClass, Keys, KeyspaceCommand, Order, Range, Reply, Usage, Walk,
+    max_record_value_len,
+};
+use crate::key::{Key, Space, ValueType};
+use crate::position::Revision;
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+/// The name of a delivery's record. Only the proxy that has chosen a slot takes elements into it and confirms them.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Slot(pub [u8; 16]);
+
+impl Slot {
+    /// Returns the key of its record.
+    pub fn key(&self) -> Key<'_> {
+        Key::new(Space::DELIVERIES, &self.0)
+    }
+}
+
+/// The value of a delivery's record.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Delivery {
+    /// The list's database.
+    pub database: Space,
+    /// The list's name.
+    pub key: Bytes,
+    /// The side from which the element was popped.
+    pub side: Side,
+    /// The element.
+    pub element: Bytes,
+}
+
+impl Delivery {
+    /// Returns the record's value.
+    pub fn encode(&self) -> Bytes {
+        let buffer = Vec::with_capacity(self.key.len() + self.element.len() + 16);
+        postcard::to_extend(self, buffer).expect("every delivery has an encoding").into()
+    }
+
+    /// Decodes a record's value. Returns `None` if it is malformed.
+    pub fn decode(value: &[u8]) -> Option<Delivery> {
+        postcard::from_bytes(value).ok()
+    }
+}
+
+/// A command on lists and on the record of one delivery.
+#[allow(missing_docs, reason = "each variant describes its fields")]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DeliveryCommand {
+    /// Pops an element from the first list that exists, and stores it in `slot` if that list's flag in `is_kept` is
+    /// set. Unless the command fails, the slot's earlier record is gone. Replies as `BLPOP` does if `names_key` is set,
+    /// and otherwise as `LPOP` does.
+    Take { keys: Vec<Bytes>, is_kept: Vec<bool>, side: Side, slot: Slot, names_key: bool },
+    /// If `slot` has a record of this revision, deletes it and pushes its element back to the list `key`. Replies with
+    /// [`RETURNED`], with [`DROPPED`] if the key has another type, or with null if there is no such record.
+    Return { slot: Slot, revision: Revision, key: Bytes },
+}
+
+/// The reply to a return that has pushed its element.
+pub const RETURNED: Reply = Reply::Integer(1);
+/// The reply to a return that has discarded its element.
+pub const DROPPED: Reply = Reply::Integer(0);
+
+/// Returns the command that confirms the deliveries in these slots.
+pub fn confirm(slots: &[Slot]) -> Command {
+    let keys = slots.iter().map(|slot| Bytes::copy_from_slice(&slot.0)).collect();
+    Command::new(Space::DELIVERIES, KeyspaceCommand::Delete { keys })
+}
+
+impl DeliveryCommand {
+    pub(super) fn describe(&self) -> Description<'_> {
+        let (lists, slot, usage, cost) = match self {
+            // The element only moves, and consumers must be able to empty their queues on a full disk.
+            Self::Take { keys, slot, .. } => {
+                (&keys[..], slot, Usage::Take, Cost { returns_values: true, ..Cost::copies(1) })
+            }
+            Self::Return { slot, key, .. } => (std::slice::from_ref(key), slot, Usage::Write, Cost::SMALL),
+        };
+        Description { since: V7, keys: Keys::Delivery { lists, slot }, usage, sets_expiry: false, cost }
+    }
+
+    pub(super) fn evaluate(&self, cx: &mut Evaluation<'_>) -> Evaluated {
+        match self {
+            Self::Take { keys, is_kept, side, slot, names_key } => {
+                for (key, is_kept) in keys.iter().zip(is_kept) {
+                    let mut list = list::open(cx, key)?;
+                    let Reply::Bytes(element) = list::pop(cx, &mut list, *side, None)? else { continue };
+                    list.save(cx)?;
+                    cx.notify_change(EventClass::List, side.pop_event(), key);
+                    if *is_kept {
+                        let delivery =
+                            Delivery { database: cx.database, key: key.clone(), side: *side, element: element.clone() };
+                        store(cx, slot, &delivery)?;
+                    } else {
+                        clear(cx, slot)?;
+                    }
+                    let element = Reply::Bytes(element);
+                    return Ok(if *names_key { Reply::Array(vec![reply_with(cx, key)?, element]) } else { element });
+                }
+                clear(cx, slot)?;
+                Ok(if *names_key { Reply::NullArray } else { Reply::Null })
+            }
+            Self::Return { slot, revision, key } => {
+                let record = cx.view.stored(slot.key())?.filter(|record| record.revision == *revision);
+                let Some(delivery) = record.and_then(|record| Delivery::decode(record.value)) else {
+                    return Ok(Reply::Null);
+                };
+                clear(cx, slot)?;
+                if cx.lookup(key)?.is_some_and(|stored| stored.value_type != ValueType::List) {
+                    return Ok(DROPPED);
+                }
+                let mut list = list::open(cx, key)?;
+                list::push(cx, &mut list, delivery.side, &delivery.element)?;
+                list.save(cx)?;
+                cx.notify(EventClass::List, delivery.side.push_event(), key);
+                Ok(RETURNED)
+            }
+        }
+    }
+}
+
+fn store(cx: &mut Evaluation<'_>, slot: &Slot, delivery: &Delivery) -> Evaluated<()> {
+    let (value, max) = (delivery.encode(), max_record_value_len(cx.context.max_value_len));
+    if value.len() > max {
+        return Err(CommandError::ValueTooLong { len: value.len() as u64, max }.into());
+    }
+    cx.put_record(slot.key().to_buf(), ValueType::String, value, 0)
+}
+
+fn clear(cx: &mut Evaluation<'_>, slot: &Slot) -> Evaluated<()> {
+    if cx.view.stored(slot.key())?.is_some() {
+        cx.delete_record(slot.key().to_buf())?;
+    }
+    Ok(())
+}
+
+/// Writes all records again, so that they outlive a flush.
+pub(super) fn rewrite(cx: &mut Evaluation<'_>) -> Evaluated<()> {
+    let (view, mut result) = (cx.view, Ok(()));
+    if view.count(Space::DELIVERIES)? > 0 {
+        view.walk(Space::DELIVERIES, &Range::all(), Order::Ascending, &mut |name, record| {
+            let key = Key::new(Space::DELIVERIES, name).to_buf();
+            result = cx.put_record(key, ValueType::String, Bytes::copy_from_slice(record.value), 0);
+            if result.is_ok() { Walk::On } else { Walk::Stop }
+        })?;
+    }
+    result
+}

@@ -1,0 +1,106 @@
+//! Commands on HyperLogLogs: strings that estimate how many distinct elements were added to them.
+
+mod sketch;
+
+pub use sketch::register_of;
+
+use crate::command::ClusterVersion::V6;
+use crate::command::description::Cost;
+use crate::command::evaluation::{Evaluated, Evaluation};
+use crate::command::{Description, EventClass, Keys, Limit, Reply, Usage};
+use crate::key::ValueType;
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use sketch::{Encoded, MAX_LEN, Sketch};
+
+/// The work of adding an element, apart from hashing it.
+const WORK_PER_ELEMENT: u64 = 64;
+/// The work of merging or counting one byte, which usually holds about one register.
+const WORK_PER_BYTE: u64 = 8;
+
+/// A command on HyperLogLogs. A missing key counts as an empty one, and writes keep the expiry.
+#[allow(missing_docs, reason = "each variant describes its fields")]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum HyperLogLogCommand {
+    /// Adds elements. Replies with 1 if the key was created or changed, and otherwise with 0.
+    Add { key: Bytes, elements: Vec<Bytes> },
+    /// Replies with the estimated size of the union.
+    Count { keys: Vec<Bytes> },
+    /// Replaces the first key by the union of all: [`Reply::Written`].
+    Merge { keys: Vec<Bytes> },
+}
+
+impl HyperLogLogCommand {
+    #[inline(always)]
+    pub(super) fn describe(&self) -> Description<'_> {
+        let work: fn(&[usize]) -> u64 = |lens| lens.iter().map(|len| WORK_PER_BYTE * MAX_LEN.min(*len) as u64).sum();
+        let merging = |cost| Cost { work_on_values: Some(work), ..cost };
+        let (since, keys, usage, cost) = match self {
+            Self::Add { key, .. } => (V6, Keys::one(key), Usage::Write, Cost::REWRITES),
+            Self::Merge { keys } if !keys.is_empty() => {
+                (V6, Keys::transfer(keys, &keys[0]), Usage::Read, merging(Cost::REWRITES))
+            }
+            Self::Count { keys } | Self::Merge { keys } => (V6, Keys::Listed(keys), Usage::Read, merging(Cost::SMALL)),
+        };
+        Description { since, keys, usage, sets_expiry: false, cost }
+    }
+
+    pub(super) fn evaluate(&self, cx: &mut Evaluation<'_>) -> Evaluated {
+        match self {
+            Self::Add { key, elements } => add(cx, key, elements).map(|is_changed| Reply::Integer(is_changed.into())),
+            Self::Count { keys } => {
+                let cached = if let [key] = &keys[..] { read(cx, key)?.and_then(Encoded::cached_count) } else { None };
+                cached.map_or_else(|| Ok(union(cx, keys)?.count()), Ok).map(Reply::Integer)
+            }
+            Self::Merge { keys } => {
+                let sketch = union(cx, keys)?;
+                keys.first().map_or(Ok(()), |key| write(cx, key, sketch))?;
+                Ok(Reply::Written(cx.context.revision))
+            }
+        }
+    }
+}
+
+fn read<'a>(cx: &Evaluation<'a>, key: &[u8]) -> Evaluated<Option<Encoded<'a>>> {
+    Ok(cx.typed(key, ValueType::String)?.map(|stored| Encoded::new(stored.value)).transpose()?)
+}
+
+fn decode(cx: &mut Evaluation<'_>, encoded: Encoded<'_>) -> Evaluated<Sketch> {
+    cx.spend(Limit::Work, encoded.work())?;
+    Ok(encoded.decode()?)
+}
+
+fn write(cx: &mut Evaluation<'_>, key: &Bytes, sketch: Sketch) -> Evaluated<()> {
+    let expires_at_ms = cx.lookup(key)?.map_or(0, |stored| stored.expires_at_ms);
+    cx.put(key, ValueType::String, sketch.encode().into(), expires_at_ms)?;
+    cx.notify(EventClass::String, "pfadd", key);
+    Ok(())
+}
+
+fn add(cx: &mut Evaluation<'_>, key: &Bytes, elements: &[Bytes]) -> Evaluated<bool> {
+    let (mut sketch, mut is_changed) = match read(cx, key)? {
+        Some(_) if elements.is_empty() => return Ok(false),
+        Some(encoded) => (decode(cx, encoded)?, false),
+        None => (Sketch::EMPTY, true),
+    };
+    for element in elements {
+        cx.spend(Limit::Work, WORK_PER_ELEMENT + element.len() as u64 / 2)?;
+        is_changed |= sketch.raise(register_of(element));
+    }
+    if is_changed { write(cx, key, sketch).map(|()| true) } else { Ok(false) }
+}
+
+fn union(cx: &mut Evaluation<'_>, keys: &[Bytes]) -> Evaluated<Sketch> {
+    let mut union = Sketch::EMPTY;
+    for key in keys {
+        let Some(encoded) = read(cx, key)? else { continue };
+        let sketch = decode(cx, encoded)?;
+        let work = match &sketch {
+            Sketch::Sparse(registers) => WORK_PER_ELEMENT * registers.len() as u64,
+            Sketch::Dense(bytes) => WORK_PER_BYTE * bytes.len() as u64,
+        };
+        cx.spend(Limit::Work, work)?;
+        union.merge(sketch);
+    }
+    Ok(union)
+}

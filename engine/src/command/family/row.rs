@@ -1,0 +1,107 @@
+//! What statements do with a collection, and no Redis command does in one step: they treat a hash as a row, with a
+//! revision and an expiry, and read either end of a collection whose type they do not know.
+
+use super::hash::{Hash, HashOperation};
+use super::preview;
+use crate::command::ClusterVersion::V7;
+use crate::command::description::Cost;
+use crate::command::encoding::shared;
+use crate::command::evaluation::missing::TryEach;
+use crate::command::evaluation::{Evaluated, Evaluation};
+use crate::command::{
+    CommandError, Condition, Description, EventClass, Expiry, HashCommand, Keys, Order, PutMode, Reply, Usage,
+};
+use crate::key::ValueType;
+use crate::position::Revision;
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+/// The command of a statement on one collection.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RowCommand {
+    /// The collection.
+    pub key: Bytes,
+    /// What to do with it.
+    pub operation: RowOperation,
+}
+
+/// What a [`RowCommand`] does. A write with a `revision` fails unless that revision last wrote the key.
+#[allow(missing_docs, reason = "each variant describes its fields")]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RowOperation {
+    /// Sets fields of a hash, and its expiry, which must not have passed: [`Reply::Written`].
+    Set {
+        #[serde(deserialize_with = "shared::entries")]
+        entries: Vec<(Bytes, Bytes)>,
+        mode: PutMode,
+        revision: Option<Revision>,
+        expiry: Expiry,
+    },
+    /// Deletes fields of a hash, and replies with the number deleted.
+    Delete { fields: Vec<Bytes>, revision: Option<Revision> },
+    /// Replies with [`Reply::Missing`], or with a [`Reply::Collection`] that has a value or null for each field.
+    Get { fields: Vec<Bytes> },
+    /// Replies as [`KeyspaceCommand::Read`](crate::command::KeyspaceCommand::Read) does for one key, with the elements
+    /// in `order`. A `limit` replaces that command's bounds on their number and bytes.
+    Elements { types: Vec<ValueType>, order: Order, limit: Option<u32> },
+}
+
+impl RowCommand {
+    pub(super) fn describe(&self) -> Description<'_> {
+        let (usage, cost) = match &self.operation {
+            RowOperation::Set { entries, revision, .. } => {
+                (if revision.is_some() { Usage::Update } else { Usage::Write }, Cost::changes(entries.len() as u64))
+            }
+            RowOperation::Delete { fields, revision } => {
+                (if revision.is_some() { Usage::Take } else { Usage::Delete }, Cost::changes(fields.len() as u64))
+            }
+            RowOperation::Get { fields } => (Usage::Read, Cost::returns(fields.len() as u64)),
+            RowOperation::Elements { limit, .. } => {
+                (Usage::Read, Cost::returns(limit.map_or(preview::MAX_ELEMENTS, u64::from)))
+            }
+        };
+        let sets_expiry = matches!(self.operation, RowOperation::Set { expiry, .. } if expiry.is_time());
+        Description { since: V7, keys: Keys::one(&self.key), usage, sets_expiry, cost }
+    }
+
+    pub(super) fn evaluate(&self, cx: &mut Evaluation<'_>) -> Evaluated {
+        let (key, stored) = (&self.key, cx.lookup(&self.key)?);
+        let on_hash = |operation| HashCommand { key: key.clone(), operation };
+        match &self.operation {
+            RowOperation::Set { mode: PutMode::Create, .. } if stored.is_some() => Err(CommandError::KeyExists.into()),
+            RowOperation::Set { mode: PutMode::Update, .. } if stored.is_none() => Err(CommandError::KeyMissing.into()),
+            RowOperation::Set { entries, revision, expiry, .. } => {
+                check_hash(cx, key, *revision)?;
+                let expires_at_ms = expiry.resolve(cx.context.now_ms, stored)?.ok_or(CommandError::InvalidExpiry)?;
+                let mut hash = Hash::open(cx, key)?;
+                entries.iter().try_each(|(field, value)| hash.set(cx, field, value))?;
+                hash.0.set_expiry(expires_at_ms);
+                hash.0.save(cx)?;
+                cx.notify_change(EventClass::Hash, "hset", key);
+                if expiry.is_time() {
+                    cx.notify_change(EventClass::Generic, "expire", key);
+                } else if stored.is_some_and(|stored| stored.expires_at_ms != expires_at_ms) {
+                    cx.notify_change(EventClass::Generic, "persist", key);
+                }
+                Ok(Reply::Written(cx.context.revision))
+            }
+            RowOperation::Delete { fields, revision } => {
+                check_hash(cx, key, *revision)?;
+                on_hash(HashOperation::Delete { fields: fields.clone() }).evaluate(cx)
+            }
+            RowOperation::Get { fields } => {
+                let Some(stored) = stored else { return Ok(Reply::Missing) };
+                let values = on_hash(HashOperation::GetMany { fields: fields.clone() }).evaluate(cx)?;
+                Ok(Reply::Collection { entry: Box::new(stored.to_entry(key, false)), elements: Some(Box::new(values)) })
+            }
+            RowOperation::Elements { types, order, limit } => preview::read(cx, key, types, *order, *limit),
+        }
+    }
+}
+
+/// Fails if the key holds another type than a hash, or lacks the given revision.
+fn check_hash(cx: &Evaluation<'_>, key: &[u8], revision: Option<Revision>) -> Evaluated<()> {
+    let stored = cx.typed(key, ValueType::Hash)?;
+    let Some(revision) = revision else { return Ok(()) };
+    Condition::RevisionIs(revision).check(stored)?.map_or(Ok(()), |unmet| Err(unmet.into()))
+}

@@ -2,7 +2,7 @@
 //! a return has no effect unless the record still has the revision that was found.
 
 use super::Store;
-use crate::command::family::delivery::{Delivery, Slot};
+use crate::command::family::delivery::{DeliveryRecord, Slot};
 use crate::command::{Command, DeliveryCommand, Order, Range};
 use crate::error::Fault;
 use crate::key::Space;
@@ -43,7 +43,7 @@ impl Store {
         let OpenDelivery { revision, slot, .. } = open;
         self.read(slot.key(), 0, |record| {
             let record = record.filter(|record| record.revision == revision)?;
-            let Delivery { database, key, .. } = Delivery::decode(record.value)?;
+            let DeliveryRecord { database, key, .. } = DeliveryRecord::decode(record.value)?;
             Some(Command::new(database, DeliveryCommand::Return { slot, revision, key }))
         })
     }

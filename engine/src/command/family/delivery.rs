@@ -9,7 +9,7 @@
 //! - **D2.** A record disappears only by its confirmation, by its return, or by `FLUSHALL`.
 //! - **D3.** A delivery is returned at most once.
 //!
-//! [`Space::DELIVERIES`] holds each record as a string without an expiry: the postcard encoding of a [`Delivery`].
+//! [`Space::DELIVERIES`] holds each record as a string without an expiry: a [`DeliveryRecord`] in postcard encoding.
 
 use super::collection::reply_with;
 use super::list::{self, Side};
@@ -38,7 +38,7 @@ impl Slot {
 
 /// The value of a delivery's record.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Delivery {
+pub struct DeliveryRecord {
     /// The list's database.
     pub database: Space,
     /// The list's name.
@@ -49,7 +49,7 @@ pub struct Delivery {
     pub element: Bytes,
 }
 
-impl Delivery {
+impl DeliveryRecord {
     /// Returns the record's value.
     pub fn encode(&self) -> Bytes {
         let buffer = Vec::with_capacity(self.key.len() + self.element.len() + 16);
@@ -57,7 +57,7 @@ impl Delivery {
     }
 
     /// Decodes a record's value. Returns `None` if it is malformed.
-    pub fn decode(value: &[u8]) -> Option<Delivery> {
+    pub fn decode(value: &[u8]) -> Option<DeliveryRecord> {
         postcard::from_bytes(value).ok()
     }
 }
@@ -107,8 +107,12 @@ impl DeliveryCommand {
                     list.save(cx)?;
                     cx.notify_change(EventClass::List, side.pop_event(), key);
                     if *is_kept {
-                        let delivery =
-                            Delivery { database: cx.database, key: key.clone(), side: *side, element: element.clone() };
+                        let delivery = DeliveryRecord {
+                            database: cx.database,
+                            key: key.clone(),
+                            side: *side,
+                            element: element.clone(),
+                        };
                         store(cx, slot, &delivery)?;
                     } else {
                         clear(cx, slot)?;
@@ -121,7 +125,7 @@ impl DeliveryCommand {
             }
             Self::Return { slot, revision, key } => {
                 let record = cx.view.stored(slot.key())?.filter(|record| record.revision == *revision);
-                let Some(delivery) = record.and_then(|record| Delivery::decode(record.value)) else {
+                let Some(delivery) = record.and_then(|record| DeliveryRecord::decode(record.value)) else {
                     return Ok(Reply::Null);
                 };
                 clear(cx, slot)?;
@@ -138,7 +142,7 @@ impl DeliveryCommand {
     }
 }
 
-fn store(cx: &mut Evaluation<'_>, slot: &Slot, delivery: &Delivery) -> Evaluated<()> {
+fn store(cx: &mut Evaluation<'_>, slot: &Slot, delivery: &DeliveryRecord) -> Evaluated<()> {
     let (value, max) = (delivery.encode(), max_record_value_len(cx.context.max_value_len));
     if value.len() > max {
         return Err(CommandError::ValueTooLong { len: value.len() as u64, max }.into());

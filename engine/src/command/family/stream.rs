@@ -277,9 +277,9 @@ impl StreamOperation {
             Self::Info(count) => info::stream(cx, stream, *checked(count)?)?,
             Self::Groups => info::groups(cx, stream, None)?,
             Self::CreateGroup { name, progress, .. } => {
-                groups::Group::create(cx, stream, name, *checked(progress)?).map(|()| written)?
+                groups::ConsumerGroup::create(cx, stream, name, *checked(progress)?).map(|()| written)?
             }
-            Self::Group { name, operation } => match groups::Group::open(cx, stream, name)? {
+            Self::Group { name, operation } => match groups::ConsumerGroup::open(cx, stream, name)? {
                 Some(group) => operation.evaluate(cx, group)?,
                 None => operation.without_group(key, exists, name)?,
             },
@@ -311,7 +311,7 @@ impl GroupOperation {
         }
     }
 
-    fn evaluate(&self, cx: &mut Evaluation<'_>, mut group: groups::Group<'_>) -> Evaluated {
+    fn evaluate(&self, cx: &mut Evaluation<'_>, mut group: groups::ConsumerGroup<'_>) -> Evaluated {
         Ok(match self {
             Self::SetId(progress) => {
                 group.set_progress(cx, *checked(progress)?)?;

@@ -9,7 +9,7 @@ mod sorted_set;
 mod stream;
 
 use crate::command::family::bitmap::{BitOperator, BitRange, BitUnit, Field, FieldAction, FieldEncoding, Overflow};
-use crate::command::family::delivery::{Delivery, Slot};
+use crate::command::family::delivery::{DeliveryRecord, Slot};
 use crate::command::family::keyspace::{ExpiryRule, Property, TimeForm};
 use crate::command::family::list::Side;
 use crate::command::family::string::SubsequenceOutput;
@@ -258,10 +258,10 @@ fn encodings_match_newest_version() {
 #[test]
 fn delivery_record_keeps_its_encoding() {
     let delivery =
-        Delivery { database: Space::database(15).unwrap(), key: key(), side: Side::Right, element: "job".into() };
+        DeliveryRecord { database: Space::database(15).unwrap(), key: key(), side: Side::Right, element: "job".into() };
     let bytes = b"\x0f\x03key\x01\x03job";
     assert_eq!(delivery.encode(), bytes[..]);
-    assert_eq!(Delivery::decode(bytes), Some(delivery));
+    assert_eq!(DeliveryRecord::decode(bytes), Some(delivery));
 }
 
 #[test]

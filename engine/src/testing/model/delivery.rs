@@ -1,7 +1,7 @@
 //! The model's deliveries, in terms of its pops and pushes.
 
 use super::{Checked, Execution};
-use crate::command::family::delivery::{DROPPED, Delivery, RETURNED};
+use crate::command::family::delivery::{DROPPED, DeliveryRecord, RETURNED};
 use crate::command::family::list::ListOperation;
 use crate::command::{DeliveryCommand, ListCommand, Reply};
 use crate::key::ValueType;
@@ -25,7 +25,7 @@ impl Execution<'_> {
                 let [Reply::Bytes(key), Reply::Bytes(element)] = &pair[..] else { unreachable!("a pop's reply") };
                 if keys.iter().position(|other| other == key).is_some_and(|index| is_kept[index]) {
                     let delivery =
-                        Delivery { database: self.database, key: key.clone(), side, element: element.clone() };
+                        DeliveryRecord { database: self.database, key: key.clone(), side, element: element.clone() };
                     let record = Record::new(ValueType::String, delivery.encode());
                     self.model
                         .entries
@@ -37,7 +37,8 @@ impl Execution<'_> {
                 let Some(record) = self.model.get(slot.key(), 0).filter(|record| record.revision == revision) else {
                     return Ok(Reply::Null);
                 };
-                let Delivery { side, element, .. } = Delivery::decode(&record.value).expect("the model wrote it");
+                let DeliveryRecord { side, element, .. } =
+                    DeliveryRecord::decode(&record.value).expect("the model wrote it");
                 self.model.entries.remove(&slot.key().to_buf());
                 let operation = ListOperation::Push { side, elements: vec![element], only_if_exists: false };
                 Ok(if self.lists(&ListCommand::One { key, operation }).is_ok() { RETURNED } else { DROPPED })

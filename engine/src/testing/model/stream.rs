@@ -18,7 +18,7 @@ const KEY_REQUIRED: &str = "The XGROUP subcommand requires the key to exist. Not
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 struct Stream {
     entries: BTreeMap<Id, Vec<Bytes>>,
-    groups: BTreeMap<Bytes, Group>,
+    groups: BTreeMap<Bytes, ConsumerGroup>,
     last: Id,
     max_deleted: Id,
     added: u64,
@@ -28,7 +28,7 @@ struct Stream {
 }
 
 #[derive(Default, PartialEq, Serialize, Deserialize)]
-struct Group {
+struct ConsumerGroup {
     last: Id,
     read: Option<u64>,
     consumers: BTreeMap<Bytes, Consumer>,
@@ -200,7 +200,7 @@ impl Stream {
             Op::Groups => self.groups_info(None),
             Op::CreateGroup { creates_stream: false, .. } if !exists => fail(KEY_REQUIRED)?,
             Op::CreateGroup { name, progress, .. } => {
-                let mut group = Group::default();
+                let mut group = ConsumerGroup::default();
                 let reply = group.execute(self, &GroupOp::SetId(progress.clone()), context);
                 reply.and_then(|it| {
                     self.groups.insert(name.clone(), group).map_or(Ok(it), |_| Err(CommandError::GroupExists))
@@ -365,7 +365,7 @@ impl Pending {
     }
 }
 
-impl Group {
+impl ConsumerGroup {
     fn see(&mut self, name: &Bytes, seen_ms: u64, is_active: bool) {
         let active_ms = is_active.then_some(seen_ms).or_else(|| self.consumers.get(name)?.active_ms);
         self.consumers.insert(name.clone(), Consumer { seen_ms, active_ms });

@@ -1,7 +1,7 @@
 //! Delivers entries to clients: reads of several streams, with or without a group, and claims.
 
 use super::entries::Stream;
-use super::groups::{Activity, Deliveries, Group};
+use super::groups::{Activity, ConsumerGroup, Deliveries};
 use super::id::Path;
 use super::{Claim, Deferred, DeliveryTime, Interval, Progress, Reader, StreamId, checked, no_key_or_group};
 use crate::command::ClusterVersion::V7;
@@ -56,16 +56,16 @@ fn open_for_read<'a>(
     stream: &'a mut Stream,
     key: &[u8],
     group: &[u8],
-) -> Evaluated<Group<'a>> {
+) -> Evaluated<ConsumerGroup<'a>> {
     let missing = || no_key_or_group(key, group, " in XREADGROUP with GROUP option").into();
-    Group::open(cx, stream, group)?.ok_or_else(missing)
+    ConsumerGroup::open(cx, stream, group)?.ok_or_else(missing)
 }
 
 pub(super) fn missing_consumers(cx: &mut Evaluation<'_>, keys: &[Bytes], group: &[u8], consumer: &[u8]) -> Evaluated {
     let mut count = 0;
     for key in keys {
         let mut stream = Stream::open(cx, key)?;
-        if let Some(mut group) = Group::open(cx, &mut stream, group)? {
+        if let Some(mut group) = ConsumerGroup::open(cx, &mut stream, group)? {
             count += u64::from(group.consumer(cx, consumer)?.is_none());
         }
     }
@@ -83,7 +83,7 @@ pub(super) fn probe(cx: &mut Evaluation<'_>, keys: &[Bytes], group: &[u8]) -> Ev
         let last_id = if cx.version() >= V7 {
             open_for_read(cx, &mut stream, key, group)?.last_id()
         } else {
-            Group::open(cx, &mut stream, group)?.ok_or_else(gone)?.last_id()
+            ConsumerGroup::open(cx, &mut stream, group)?.ok_or_else(gone)?.last_id()
         };
         let new = Path::entries().ranks_of(cx, &mut stream.tree, Interval::after(last_id))?;
         counts.push(Reply::count(new.end - new.start));
@@ -92,7 +92,12 @@ pub(super) fn probe(cx: &mut Evaluation<'_>, keys: &[Bytes], group: &[u8]) -> Ev
 }
 
 impl Reader {
-    fn read_new(&self, cx: &mut Evaluation<'_>, group: &mut Group<'_>, count: u64) -> Evaluated<Option<Sequence>> {
+    fn read_new(
+        &self,
+        cx: &mut Evaluation<'_>,
+        group: &mut ConsumerGroup<'_>,
+        count: u64,
+    ) -> Evaluated<Option<Sequence>> {
         let (mut last_id, mut entries_read) = (group.last_id(), group.entries_read());
         if !group.stream.has_entries_after(cx, last_id)? {
             group.register_consumer(cx, &self.consumer)?;
@@ -113,7 +118,7 @@ impl Reader {
     fn read_pending(
         &self,
         cx: &mut Evaluation<'_>,
-        group: &mut Group<'_>,
+        group: &mut ConsumerGroup<'_>,
         after: StreamId,
         count: u64,
     ) -> Evaluated<Sequence> {
@@ -137,7 +142,7 @@ impl Claim {
     pub(super) fn listed(
         &self,
         cx: &mut Evaluation<'_>,
-        group: &mut Group<'_>,
+        group: &mut ConsumerGroup<'_>,
         ids: &[StreamId],
         last_id: StreamId,
     ) -> Evaluated {
@@ -152,7 +157,7 @@ impl Claim {
     pub(super) fn scan(
         &self,
         cx: &mut Evaluation<'_>,
-        group: &mut Group<'_>,
+        group: &mut ConsumerGroup<'_>,
         first: StreamId,
         count: u64,
     ) -> Evaluated {
@@ -178,7 +183,7 @@ impl Claim {
     fn attempt(
         &self,
         cx: &mut Evaluation<'_>,
-        group: &mut Group<'_>,
+        group: &mut ConsumerGroup<'_>,
         id: StreamId,
         claimed: &mut Sequence,
     ) -> Evaluated<bool> {

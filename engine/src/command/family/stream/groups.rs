@@ -70,8 +70,8 @@ impl Deliveries {
 /// The value of a pending entry: its consumer's name, and its deliveries.
 type Pending<Name = Bytes> = (Name, Deliveries);
 
-/// A group of an open stream.
-pub(super) struct Group<'a> {
+/// A consumer group of an open stream.
+pub(super) struct ConsumerGroup<'a> {
     pub(super) stream: &'a mut Stream,
     key: Path,
     state: State,
@@ -83,10 +83,14 @@ fn get<T: DeserializeOwned>(cx: &mut Evaluation<'_>, tree: &mut Tree, key: &[u8]
     postcard::from_bytes(value).map(Some).map_err(|_| tree.malformed().into())
 }
 
-impl<'a> Group<'a> {
-    pub(super) fn open(cx: &mut Evaluation<'_>, stream: &'a mut Stream, name: &[u8]) -> Evaluated<Option<Group<'a>>> {
+impl<'a> ConsumerGroup<'a> {
+    pub(super) fn open(
+        cx: &mut Evaluation<'_>,
+        stream: &'a mut Stream,
+        name: &[u8],
+    ) -> Evaluated<Option<ConsumerGroup<'a>>> {
         let key = Path::groups().bytes(name);
-        Ok(get(cx, &mut stream.tree, &key)?.map(|state| Group { stream, key, state }))
+        Ok(get(cx, &mut stream.tree, &key)?.map(|state| ConsumerGroup { stream, key, state }))
     }
 
     pub(super) fn create(

@@ -1,7 +1,7 @@
 //! The reports of `XINFO` and `XPENDING`. Where `full` is given, it is the most entries in each list of a full report.
 
 use super::entries::Stream;
-use super::groups::{Consumer, Group};
+use super::groups::{Consumer, ConsumerGroup};
 use super::id::Path;
 use super::{Interval, Trim};
 use crate::command::ClusterVersion::V7;
@@ -49,7 +49,9 @@ pub(super) fn groups(cx: &mut Evaluation<'_>, stream: &mut Stream, full: Option<
     let (positions, mut reports) = (stream.positions(cx)?, Vec::new());
     for rank in Path::groups().ranks(cx, &mut stream.tree)? {
         let name = Path::groups().name_at(cx, &mut stream.tree, rank)?;
-        let Some(mut group) = Group::open(cx, stream, &name)? else { return Err(stream.tree.malformed().into()) };
+        let Some(mut group) = ConsumerGroup::open(cx, stream, &name)? else {
+            return Err(stream.tree.malformed().into());
+        };
         let lag = positions.lag(group.last_id(), group.entries_read());
         let mut fields = vec![
             ("name", Reply::Bytes(name)),
@@ -71,7 +73,7 @@ pub(super) fn groups(cx: &mut Evaluation<'_>, stream: &mut Stream, full: Option<
 }
 
 /// Returns the consumers by name, each with its number of pending entries.
-fn list_consumers(cx: &mut Evaluation<'_>, group: &mut Group<'_>) -> Evaluated<Vec<(Bytes, Consumer, u64)>> {
+fn list_consumers(cx: &mut Evaluation<'_>, group: &mut ConsumerGroup<'_>) -> Evaluated<Vec<(Bytes, Consumer, u64)>> {
     let path = group.consumers();
     let all = path.ranks(cx, &mut group.stream.tree)?.map(|rank| {
         let name = path.name_at(cx, &mut group.stream.tree, rank)?;
@@ -81,7 +83,7 @@ fn list_consumers(cx: &mut Evaluation<'_>, group: &mut Group<'_>) -> Evaluated<V
     all.collect()
 }
 
-pub(super) fn consumers(cx: &mut Evaluation<'_>, group: &mut Group<'_>, full: Option<u64>) -> Evaluated {
+pub(super) fn consumers(cx: &mut Evaluation<'_>, group: &mut ConsumerGroup<'_>, full: Option<u64>) -> Evaluated {
     let reports = list_consumers(cx, group)?.into_iter().map(|(name, consumer, pending)| {
         let (mut fields, pending) = (vec![("name", Reply::Bytes(name))], Reply::count(pending));
         if let Some(count) = full {
@@ -103,7 +105,7 @@ pub(super) fn consumers(cx: &mut Evaluation<'_>, group: &mut Group<'_>, full: Op
     reports.collect::<Evaluated<_>>().map(Reply::Array)
 }
 
-pub(super) fn pending_summary(cx: &mut Evaluation<'_>, group: &mut Group<'_>) -> Evaluated {
+pub(super) fn pending_summary(cx: &mut Evaluation<'_>, group: &mut ConsumerGroup<'_>) -> Evaluated {
     let (path, tree) = (group.pending_ids(None), &mut group.stream.tree);
     let ranks = path.ranks(cx, tree)?;
     if ranks.is_empty() {
@@ -118,7 +120,7 @@ pub(super) fn pending_summary(cx: &mut Evaluation<'_>, group: &mut Group<'_>) ->
 
 pub(super) fn pending(
     cx: &mut Evaluation<'_>,
-    group: &mut Group<'_>,
+    group: &mut ConsumerGroup<'_>,
     ids: Interval,
     count: u64,
     consumer: Option<&[u8]>,
@@ -130,14 +132,19 @@ pub(super) fn pending(
     pending_rows(cx, group, consumer.flatten(), ids, count, true, idle_ms)
 }
 
-fn full_pending(cx: &mut Evaluation<'_>, group: &mut Group<'_>, consumer: Option<Consumer>, count: u64) -> Evaluated {
+fn full_pending(
+    cx: &mut Evaluation<'_>,
+    group: &mut ConsumerGroup<'_>,
+    consumer: Option<Consumer>,
+    count: u64,
+) -> Evaluated {
     pending_rows(cx, group, consumer, Interval::ALL, count, consumer.is_none(), Some)
 }
 
 /// Replies with up to `count` rows. `time` returns what a row shows for a delivery time, or `None` to skip the row.
 fn pending_rows(
     cx: &mut Evaluation<'_>,
-    group: &mut Group<'_>,
+    group: &mut ConsumerGroup<'_>,
     consumer: Option<Consumer>,
     ids: Interval,
     count: u64,

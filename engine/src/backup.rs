@@ -46,7 +46,7 @@ pub struct BackupInfo {
 }
 
 /// Copies checkpoints to backups and, during an on-demand restore, segments from a backup.
-pub(crate) struct Backups {
+pub struct Backups {
     data: Arc<OpenDirectory>,
     store: Arc<Store>,
     space: Arc<DiskSpace>,
@@ -67,16 +67,27 @@ impl Backups {
         Backups { data, store, space, writeback, checkpoints, archive }
     }
 
+    /// Pins the newest checkpoint and the archive, for a remote backup.
+    pub fn outgoing_backup(&self) -> Result<Outgoing, Fault> {
+        Ok(Outgoing::new(&self.data.environment, self.checkpoints.newest_checkpoint()?, Arc::clone(&self.archive)))
+    }
+
     /// Copies the newest checkpoint into a new folder, verifying every record. The manifest is written last, so an
     /// interrupted copy is never mistaken for a backup.
     ///
-    /// It first calls `take_checkpoint`, but only after the folder is created and the free space is checked, so a
-    /// refused backup does not rotate the retained checkpoints.
+    /// # Errors
+    /// Those of [`Backups::backup_after`].
+    pub fn backup(&self, folder: &Path) -> Result<BackupInfo, Fault> {
+        self.backup_after(folder, || Ok(()))
+    }
+
+    /// Like [`Backups::backup`], but first calls `take_checkpoint`. The call happens only after the folder is created
+    /// and the free space is checked, so a refused backup does not rotate the retained checkpoints.
     ///
     /// # Errors
     /// Fails if the folder exists or is inside a data directory, if its disk lacks space, on corruption, or on an IO
     /// error. The partial copy is then removed; newly created parent folders and files added by other programs remain.
-    pub(crate) fn backup_after(
+    pub fn backup_after(
         &self,
         folder: &Path,
         take_checkpoint: impl FnOnce() -> Result<(), Fault>,

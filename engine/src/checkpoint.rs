@@ -14,6 +14,7 @@ mod write;
 
 pub use holds::MAX_HOLD;
 pub(crate) use holds::held_instances;
+pub use images::Images;
 pub(crate) use pinned::block_hash;
 pub use pinned::{BLOCK_HASH_LEN, BLOCK_LEN, MAX_HASHED, PinnedCheckpoint};
 pub(crate) use retention::Retention;
@@ -31,7 +32,6 @@ use crate::position::Instance;
 use crate::segment::SegmentCut;
 use crate::store::Store;
 use holds::Release;
-use images::Images;
 use parking_lot::Mutex;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -39,7 +39,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// The checkpoints of one data directory.
-pub(crate) struct Checkpoints {
+pub struct Checkpoints {
     data: Arc<OpenDirectory>,
     store: Arc<Store>,
     space: Arc<DiskSpace>,
@@ -68,17 +68,18 @@ impl Checkpoints {
         Checkpoints { data, store, space, debt, writeback, images, writing, retention, last_checkpoint }
     }
 
-    pub(crate) fn images(&self) -> &Images {
+    /// Returns the index images of the segments.
+    pub fn images(&self) -> &Images {
         &self.images
     }
 
     /// Returns the instance of the last durable checkpoint.
-    pub(crate) fn last_checkpoint(&self) -> Instance {
+    pub fn last_checkpoint(&self) -> Instance {
         Instance::new(self.last_checkpoint.load(Ordering::Acquire)).unwrap_or_default()
     }
 
     /// Returns the instances and folders of the retained and held checkpoints, oldest first.
-    pub(crate) fn retained_checkpoints(&self) -> Vec<(Instance, PathBuf)> {
+    pub fn retained_checkpoints(&self) -> Vec<(Instance, PathBuf)> {
         let retention = self.retention.lock();
         let kept = retention.retained().iter().map(|checkpoint| (checkpoint.instance, &checkpoint.folder));
         retention.holds().detached().chain(kept).map(|(instance, folder)| (instance, folder.path())).collect()
@@ -88,7 +89,7 @@ impl Checkpoints {
     ///
     /// # Errors
     /// Fails if the manifest is corrupt, or on an IO error.
-    pub(crate) fn newest_checkpoint(&self) -> Result<PinnedCheckpoint, Fault> {
+    pub fn newest_checkpoint(&self) -> Result<PinnedCheckpoint, Fault> {
         PinnedCheckpoint::of_newest(&self.data.environment, &self.retention.lock())
     }
 
@@ -97,7 +98,7 @@ impl Checkpoints {
     ///
     /// # Errors
     /// Those of [`Checkpoints::newest_checkpoint`].
-    pub(crate) fn newest_checkpoint_at_once(&self) -> Result<Option<PinnedCheckpoint>, Fault> {
+    pub fn newest_checkpoint_at_once(&self) -> Result<Option<PinnedCheckpoint>, Fault> {
         self.retention
             .try_lock()
             .map(|retention| PinnedCheckpoint::of_newest(&self.data.environment, &retention))
@@ -124,7 +125,7 @@ impl Checkpoints {
     ///
     /// # Errors
     /// Fails on an IO error.
-    pub(crate) fn retire_unreadable(&self) -> Result<(), Fault> {
+    pub fn retire_unreadable(&self) -> Result<(), Fault> {
         self.retention.lock().retire_unreadable()
     }
 
@@ -132,7 +133,7 @@ impl Checkpoints {
     ///
     /// # Errors
     /// Returns [`Fault::Refused`] if the disk is low on space or too many checkpoints are held.
-    pub(crate) fn check_hold(&self) -> Result<(), Fault> {
+    pub fn check_hold(&self) -> Result<(), Fault> {
         self.check_hold_with(&self.retention.lock())
     }
 
@@ -147,7 +148,7 @@ impl Checkpoints {
     ///
     /// # Errors
     /// Those of [`Checkpoints::check_hold`], and IO errors.
-    pub(crate) fn hold_checkpoint(&self, timeout: Duration) -> Result<PathBuf, Fault> {
+    pub fn hold_checkpoint(&self, timeout: Duration) -> Result<PathBuf, Fault> {
         // A checkpoint in progress may be about to replace the newest folder.
         let _no_checkpoint = self.writing.lock();
         let mut retention = self.retention.lock();
@@ -159,7 +160,7 @@ impl Checkpoints {
     ///
     /// # Errors
     /// Fails on an IO error.
-    pub(crate) fn release_holds(&self) -> Result<(), Fault> {
+    pub fn release_holds(&self) -> Result<(), Fault> {
         self.retention.lock().release_holds(Release::Requested)
     }
 
@@ -226,7 +227,7 @@ impl Checkpoints {
     }
 
     /// Removes the older checkpoint if it keeps files that the newest one has replaced.
-    pub(crate) fn free_replaced_files(&self) -> Result<(), Fault> {
+    pub fn free_replaced_files(&self) -> Result<(), Fault> {
         self.remove_retired_checkpoints()?;
         if self.bytes_of_older_checkpoint() > 0 {
             self.drop_older_checkpoints()?;
@@ -259,7 +260,7 @@ impl Checkpoints {
 
     /// Returns whether files replaced by compaction take so much space, relative to the live data, that a checkpoint
     /// should be taken to free them.
-    pub(crate) fn wants_space(&self) -> bool {
+    pub fn wants_space(&self) -> bool {
         let replaced = self.replaced_bytes();
         if self.space.is_short() {
             return replaced > 0 || self.data.log_files.has_old();

@@ -10,7 +10,7 @@
 //! | Module | Purpose |
 //! | --- | --- |
 //! | `testing` | The reference model, generators and fuzz targets (feature `testing`) |
-//! | [`engine`] | The facade and its lock order; startup; restore |
+//! | [`engine`] | The parts of an open data directory and their lock order; startup; restore |
 //! | `maintenance` | Compaction, the expiry scan and the removal of obsolete files |
 //! | [`backup`] | Backups, the archive for point-in-time restore, and verification |
 //! | `checkpoint` | Writing, retaining, receiving and installing checkpoints |
@@ -40,10 +40,10 @@
 //! let (revision, now_ms) = (Instance::ZERO.next().revision(0), 1_700_000_000_000);
 //! let context = Context { revision, now_ms, max_value_len: DEFAULT_MAX_VALUE_LEN };
 //! let put = Command::new(Space::DEFAULT, Put::new(PutMode::Upsert, "greeting", "hello"));
-//! assert_eq!(engine.execute(&put, context)?, Reply::Written(revision));
+//! assert_eq!(engine.store().execute(&put, context)?, Reply::Written(revision));
 //!
 //! let key = Key::new(Space::DEFAULT, b"greeting");
-//! let value = engine.read(key, now_ms, |stored| stored.map(|stored| stored.value.to_vec()))?;
+//! let value = engine.store().read(key, now_ms, |stored| stored.map(|stored| stored.value.to_vec()))?;
 //! assert_eq!(value, Some(b"hello".to_vec()));
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```

@@ -1,5 +1,5 @@
-//! Background maintenance, one step at a time: write-behind, compaction, index images, the search for expired keys,
-//! and reclaiming disk space.
+//! Background maintenance, one step at a time: write-behind, compaction, index images, the search for expired keys
+//! and for orphans, and reclaiming disk space.
 
 mod obsolete_files;
 mod requests;
@@ -10,6 +10,7 @@ pub use requests::{Compaction, CompactionStatus};
 use crate::backup::Backups;
 use crate::backup::archive::Archive;
 use crate::checkpoint::{BackgroundWork, Checkpoints};
+use crate::command::Command;
 use crate::directory::OpenDirectory;
 use crate::error::Fault;
 use crate::key::KeyBuf;
@@ -17,7 +18,7 @@ use crate::pacing::debt::{Debt, Tolerance};
 use crate::pacing::disk_space::DiskSpace;
 use crate::pacing::writeback::{MIN_STEP, Writeback};
 use crate::segment::{Installed, Kind, Reading, Segment, SegmentCut};
-use crate::store::{self, Store};
+use crate::store::{self, OrphanCursor, Store};
 use parking_lot::Mutex;
 use requests::Requests;
 use std::cell::Cell;
@@ -25,7 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Steps of write-behind before each unit of other work.
-pub(crate) const WRITE_BEHIND_STEPS: usize = 16;
+const WRITE_BEHIND_STEPS: usize = 16;
 
 /// The longest time that maintenance skips a corrupt segment. On a full disk the segment cannot grow to end the pause.
 const CORRUPTION_PAUSE: Duration = Duration::from_secs(300);
@@ -43,7 +44,7 @@ pub(crate) struct Components {
 }
 
 /// Chooses and performs the next unit of background work.
-pub(crate) struct Maintenance {
+pub struct Maintenance {
     data: Arc<OpenDirectory>,
     store: Arc<Store>,
     space: Arc<DiskSpace>,
@@ -86,6 +87,11 @@ impl Maintenance {
         }
     }
 
+    #[cfg(test)]
+    pub(crate) fn writeback(&self) -> &Writeback {
+        &self.writeback
+    }
+
     /// Performs one unit of background work, within the IO budget, and returns whether there was any. A compaction
     /// calls `progress` with the number of bytes processed.
     ///
@@ -93,7 +99,7 @@ impl Maintenance {
     /// On a full disk, retry later. After corruption, the segment is skipped for five minutes or until it has grown by
     /// a quarter, by when the corrupt record may be dead; a segment still to be copied from a backup is not skipped.
     /// Any other fault is fatal.
-    pub(crate) fn maintain(&self, progress: &dyn Fn(u64)) -> Result<bool, Fault> {
+    pub fn maintain(&self, progress: &dyn Fn(u64)) -> Result<bool, Fault> {
         self.writeback.begin_work();
         self.debt.measure();
         let has_written = self.writeback.write_behind(WRITE_BEHIND_STEPS)?;
@@ -183,8 +189,15 @@ impl Maintenance {
         Ok(false)
     }
 
+    /// Charges a step of the caller's own background work to the IO budget, and lets write-behind keep up. A fault is
+    /// fatal.
+    pub fn pace(&self) -> Result<(), Fault> {
+        self.writeback.pause();
+        self.writeback.write_behind(WRITE_BEHIND_STEPS).map(drop)
+    }
+
     /// Asks maintenance to compact every segment file that holds dead bytes now, ahead of its other compactions.
-    pub(crate) fn request_compaction(&self) -> Compaction {
+    pub fn request_compaction(&self) -> Compaction {
         let cuts = self.store.segment_cuts().into_iter().enumerate();
         self.requests
             .add(cuts.filter(|(_, cut)| cut.dead_bytes() > 0).map(|(index, cut)| (index, cut.generation)).collect())
@@ -286,7 +299,7 @@ impl Maintenance {
     ///
     /// # Errors
     /// Fails on an IO error.
-    pub(crate) fn expired_keys(&self, cursor: u64, now_ms: u64, limit: usize) -> Result<(Vec<KeyBuf>, u64), Fault> {
+    pub fn expired_keys(&self, cursor: u64, now_ms: u64, limit: usize) -> Result<(Vec<KeyBuf>, u64), Fault> {
         let mut keys = Vec::new();
         let mut look = |index: usize, digest: u32, limit, found: &mut usize| {
             let segment = &self.store.segments()[index];
@@ -320,9 +333,29 @@ impl Maintenance {
         Ok((keys, next))
     }
 
+    /// Continues the search for the nodes of deleted collections by about `limit` records (at least 1), and returns the
+    /// commands that free them, to be ordered in this sequence. They may be lost, delayed or repeated.
+    ///
+    /// The cursor returns to its default at the end of a pass or after a fault. Nothing is read while there are no
+    /// orphans, during a hand-off, or while the disk is too full even for deletions.
+    pub fn find_orphans(&self, cursor: &mut OrphanCursor, limit: usize) -> Result<Vec<Command>, Fault> {
+        let found = match self.store.orphan_count() > 0 && self.space.check_disk_space(true).is_ok() {
+            true => store::find_orphans(&self.store, *cursor, limit),
+            false => Ok(Default::default()),
+        };
+        *cursor = found.as_ref().map(|(_, next)| *next).unwrap_or_default();
+        self.debt.set_reaper_behind(cursor.is_in_orphan());
+        found.map(|(commands, _)| commands)
+    }
+
+    /// Notes that this replica does not [search for orphans](Self::find_orphans), so that they cause no debt here.
+    pub fn stop_reaping(&self) {
+        self.debt.set_reaper_behind(false);
+    }
+
     /// Returns the latest corruption skipped since the previous call, by the expiry scan or by a compaction that ran
     /// during a checkpoint.
-    pub(crate) fn take_corruption(&self) -> Option<Fault> {
+    pub fn take_corruption(&self) -> Option<Fault> {
         self.progress.lock().unreported.take()
     }
 
@@ -333,7 +366,7 @@ impl Maintenance {
     ///
     /// # Errors
     /// Fails on an IO error.
-    pub(crate) fn remove_obsolete_file(&self) -> Result<bool, Fault> {
+    pub fn remove_obsolete_file(&self) -> Result<bool, Fault> {
         self.writeback.begin_work();
         let has_more = self.checkpoints.remove_one()?
             || self.obsolete_files.lock().remove_one(&self.data.environment, &self.data.directory)?;

@@ -21,15 +21,15 @@ mod view;
 
 pub use changes::ChangeFeed;
 pub use deliveries::OpenDelivery;
-pub use handoff::{Among, Found, Version};
+pub use handoff::{Among, Found, HandoffReceiver, Version};
 pub use orphans::OrphanCursor;
 pub(crate) use orphans::find_orphans;
 pub use outbox::Published;
-pub(crate) use prefetch::{prefetch, prefetch_keys};
 pub use range::PinnedCut;
 pub(crate) use snapshot::view_of;
 pub(crate) use view::scan;
 
+use crate::command::family::script_index::{INDEX_NAME, IndexEntry, ScriptId};
 use crate::command::{AtomicSettings, EventClass, Settings};
 use crate::directory::OpenDirectory;
 use crate::directory::manifest::Manifest;
@@ -38,7 +38,6 @@ use crate::key::{Generation, Key, KeyBuf, KeyHash, SegmentId, Space};
 use crate::position::Instance;
 use crate::segment::{Guard, Place, Segment, SegmentCut, backup_backed_len};
 use generations::Generations;
-use handoff::HandoffReceiver;
 use layout::Layout;
 use long_nodes::LongNodes;
 use outbox::Outbox;
@@ -53,8 +52,8 @@ use std::time::Duration;
 /// The most expired keys that wait for a prompt sweep. Further ones are left to the regular one.
 const MAX_EXPIRED_READS: usize = 16_384;
 
-/// The segments of one data directory.
-pub(crate) struct Store {
+/// The live state: the segments of one data directory.
+pub struct Store {
     data: Arc<OpenDirectory>,
     place: Place,
     segments: Vec<Segment>,
@@ -110,18 +109,24 @@ impl Store {
         }
     }
 
+    /// Returns the state's replicated settings.
     #[inline]
-    pub(crate) fn settings(&self) -> Settings {
+    pub fn settings(&self) -> Settings {
         self.settings.get()
     }
 
-    /// Sets the state's settings, whose version the data directory must have recorded. No command may be in flight.
-    pub(crate) fn set_settings(&self, settings: Settings) {
+    /// Sets the state's settings, for example to those of a donor's cut. No command may be in flight.
+    ///
+    /// # Panics
+    /// Panics unless their version is [recorded](crate::engine::Engine::record_version) (U2).
+    pub fn set_settings(&self, settings: Settings) {
         assert!(settings.version <= self.data.decided_version(), "U2: FORMAT has a version before the state has it");
         self.settings.set(settings);
     }
 
-    pub(crate) fn take_published(&self, executed: Instance, skipped: Instance) -> Published {
+    /// Takes the messages that have been published up to `executed`. Every command up to there must have been executed
+    /// here, except for those up to `skipped`, whose effects may have come from another replica.
+    pub fn take_published(&self, executed: Instance, skipped: Instance) -> Published {
         self.outbox.lock().release(executed, skipped)
     }
 
@@ -135,7 +140,9 @@ impl Store {
         }
     }
 
-    pub(crate) fn take_expired_reads(&self, now_ms: u64) -> Result<Vec<KeyBuf>, Fault> {
+    /// Takes the keys that commands have found expired, and that are still there at `now_ms`. Sweeping them emits their
+    /// `expired` events. There are none while those events are off.
+    pub fn take_expired_reads(&self, now_ms: u64) -> Result<Vec<KeyBuf>, Fault> {
         let (noted, mut expired) = (std::mem::take(&mut *self.expired_reads.lock()), Vec::new());
         for key in noted {
             // The command that looked for it may have replaced it.
@@ -146,6 +153,18 @@ impl Store {
         Ok(expired)
     }
 
+    /// Returns the source of a script that the local state has.
+    pub fn script(&self, id: &ScriptId) -> Result<Option<Vec<u8>>, Fault> {
+        self.read(Key::new(Space::SCRIPTS, id), 0, |stored| stored.map(|source| source.value.to_vec()))
+    }
+
+    /// Lists the scripts that the local state has.
+    pub fn script_ids(&self) -> Result<Vec<ScriptId>, Fault> {
+        self.read(Key::new(Space::SCRIPTS, INDEX_NAME), 0, |stored| {
+            IndexEntry::decode_all(stored.map_or(&[], |index| index.value)).iter().map(|entry| entry.id).collect()
+        })
+    }
+
     pub(crate) fn place(&self) -> &Place {
         &self.place
     }
@@ -154,7 +173,8 @@ impl Store {
         &self.segments
     }
 
-    pub(crate) fn changes(&self) -> &Arc<ChangeFeed> {
+    /// Returns the feed of changes to watched keys.
+    pub fn changes(&self) -> &Arc<ChangeFeed> {
         &self.changes
     }
 
@@ -167,7 +187,8 @@ impl Store {
         Generations { data, place, segments, layout, pins, is_adopting }
     }
 
-    pub(crate) fn handoff_receiver(&self) -> HandoffReceiver<'_> {
+    /// Returns the receiving side of a hand-off.
+    pub fn handoff_receiver(&self) -> HandoffReceiver<'_> {
         HandoffReceiver { place: &self.place, segments: &self.segments }
     }
 
@@ -178,14 +199,14 @@ impl Store {
     }
 
     /// Records that the state was replaced as of `instance`, so deletions up to that instance have no tombstones.
-    pub(crate) fn note_state_replaced(&self, instance: Instance) {
+    pub fn note_state_replaced(&self, instance: Instance) {
         self.tombstone_horizon.fetch_max(instance.get(), Ordering::AcqRel);
         self.changes.record_all();
     }
 
     /// Marks the start or end of receiving a hand-off. In between, write-behind is deferred and compaction is
     /// suspended, so that tombstones survive and older versions cannot resurrect deleted keys.
-    pub(crate) fn set_adopting(&self, is_adopting: bool) {
+    pub fn set_adopting(&self, is_adopting: bool) {
         self.is_adopting.store(is_adopting, Ordering::Release);
     }
 
@@ -194,14 +215,14 @@ impl Store {
     }
 
     /// Pins the current state, which is at the given instance and time. No command may be in flight.
-    pub(crate) fn pin(self: &Arc<Self>, instance: Instance, now_ms: u64) -> PinnedCut {
+    pub fn pin(self: &Arc<Self>, instance: Instance, now_ms: u64) -> PinnedCut {
         PinnedCut::new(self, instance, now_ms, false)
     }
 
     /// Like [`Store::pin`], for a long-lived pin that serves the whole state to a recovering replica. While it exists,
     /// the engine compacts less, since that would free nothing. Do not use it for client reads, which
     /// may keep some cut pinned at all times.
-    pub(crate) fn pin_long_lived(self: &Arc<Self>, instance: Instance, now_ms: u64) -> PinnedCut {
+    pub fn pin_long_lived(self: &Arc<Self>, instance: Instance, now_ms: u64) -> PinnedCut {
         PinnedCut::new(self, instance, now_ms, true)
     }
 
@@ -212,7 +233,7 @@ impl Store {
 
     /// Hashes a key with the cluster's seed.
     #[inline]
-    pub(crate) fn hash(&self, key: Key<'_>) -> KeyHash {
+    pub fn hash(&self, key: Key<'_>) -> KeyHash {
         KeyHash::of(key, self.place.seed)
     }
 
@@ -221,68 +242,79 @@ impl Store {
         self.segments[index].lock(&self.place)
     }
 
-    /// Returns for each segment whether it has been installed since startup.
-    pub(crate) fn installed(&self) -> impl Iterator<Item = bool> {
+    /// Returns the number of segments.
+    pub fn segment_count(&self) -> usize {
+        self.segments.len()
+    }
+
+    /// Returns the number of segments installed since startup.
+    pub fn installed_count(&self) -> usize {
+        self.installed().filter(|is_installed| *is_installed).count()
+    }
+
+    /// Returns for each segment, in order, whether it has been installed since startup.
+    pub fn installed(&self) -> impl Iterator<Item = bool> {
         self.segments.iter().map(Segment::is_installed)
     }
 
     /// Returns the number of keys, including expired keys that have not been swept.
-    pub(crate) fn key_count(&self) -> u64 {
+    pub fn key_count(&self) -> u64 {
         self.segments.iter().map(Segment::keys).sum()
     }
 
     /// Like [`Store::key_count`], but counts installed segments only.
-    pub(crate) fn installed_key_count(&self) -> u64 {
+    pub fn installed_key_count(&self) -> u64 {
         self.segments.iter().filter(|segment| segment.is_installed()).map(Segment::keys).sum()
     }
 
     /// Returns the number of keys that have an expiry.
-    pub(crate) fn expiring_count(&self) -> u64 {
+    pub fn expiring_count(&self) -> u64 {
         self.segments.iter().map(Segment::expiring_records).sum()
     }
 
     /// Returns the number of keys in a space, including expired keys that have not been swept.
-    pub(crate) fn key_count_in(&self, space: Space) -> u64 {
+    pub fn key_count_in(&self, space: Space) -> u64 {
         self.segments.iter().map(|segment| u64::from(segment.count(space).keys)).sum()
     }
 
     /// Returns the number of keys in a space that have an expiry.
-    pub(crate) fn expiring_count_in(&self, space: Space) -> u64 {
+    pub fn expiring_count_in(&self, space: Space) -> u64 {
         self.segments.iter().map(|segment| u64::from(segment.count(space).expiring)).sum()
     }
 
-    /// Returns the number of orphans, without a lock. It is exact while no command is in flight.
-    pub(crate) fn orphan_count(&self) -> u64 {
+    /// Returns the number of orphans: deleted collections whose nodes have not all been freed. Takes no lock, and is
+    /// exact while no command is in flight.
+    pub fn orphan_count(&self) -> u64 {
         self.key_count_in(Space::ANCHORS).saturating_sub(self.segments.iter().map(Segment::trees).sum())
     }
 
     /// Returns the total size of the live records, in bytes.
-    pub(crate) fn live_bytes(&self) -> u64 {
+    pub fn live_bytes(&self) -> u64 {
         self.segments.iter().map(Segment::live_bytes).sum()
     }
 
     /// Returns the current generation, length and totals of each segment.
-    pub(crate) fn segment_cuts(&self) -> Vec<SegmentCut> {
+    pub fn segment_cuts(&self) -> Vec<SegmentCut> {
         self.segments.iter().map(Segment::cut).collect()
     }
 
     /// Returns the number of dirty segment bytes. The WAL makes their contents recoverable.
-    pub(crate) fn unwritten_bytes(&self) -> u64 {
+    pub fn unwritten_bytes(&self) -> u64 {
         self.segments.iter().map(Segment::unwritten).sum()
     }
 
-    /// Returns the bytes of records that commands and hand-offs have written since startup.
-    pub(crate) fn written_bytes(&self) -> u64 {
+    /// Returns the bytes of records that commands and hand-offs have written since startup, uncompressed.
+    pub fn written_bytes(&self) -> u64 {
         self.segments.iter().map(Segment::written).sum()
     }
 
     /// Returns the total length of the current segment files, in bytes.
-    pub(crate) fn file_bytes(&self) -> u64 {
+    pub fn file_bytes(&self) -> u64 {
         self.segments.iter().map(Segment::length).sum()
     }
 
     /// Returns the number of segments that an on-demand restore has yet to copy from the backup.
-    pub(crate) fn backup_backed_count(&self) -> usize {
+    pub fn backup_backed_count(&self) -> usize {
         self.place.backup_backed.count()
     }
 
@@ -298,18 +330,26 @@ impl Store {
     }
 
     /// Returns the mean installation time of the installed segments.
-    pub(crate) fn mean_installation_time(&self) -> Duration {
+    pub fn mean_installation_time(&self) -> Duration {
         let times = self.segments.iter().filter_map(Segment::installation);
         let (sum, count) = times.fold((Duration::ZERO, 0), |(sum, count), took| (sum + took, count + 1));
         sum / count.max(1)
+    }
+
+    /// Installs a segment unless it is already installed.
+    ///
+    /// # Errors
+    /// Fails on corruption or an IO error.
+    pub fn install_segment(&self, segment: usize) -> Result<(), Fault> {
+        self.lock_segment(segment).map(drop)
     }
 
     /// Installs all segments that are not installed yet.
     ///
     /// # Errors
     /// Fails on corruption or an IO error.
-    pub(crate) fn install_all(&self) -> Result<(), Fault> {
-        (0..self.segments.len()).try_for_each(|segment| self.lock_segment(segment).map(drop))
+    pub fn install_all(&self) -> Result<(), Fault> {
+        (0..self.segments.len()).try_for_each(|segment| self.install_segment(segment))
     }
 
     /// Resets every segment to the checkpoint's cut and returns the number of files ever queued as garbage.
@@ -351,8 +391,9 @@ impl Store {
         }
     }
 
-    /// Turns [`Fault::Missing`] into corruption of the segment that lacks the record.
-    pub(crate) fn as_corruption(&self, fault: Fault) -> Fault {
+    /// Turns [`Fault::Missing`] into corruption of the segment that lacks the record, once the donor has not supplied
+    /// it either.
+    pub fn as_corruption(&self, fault: Fault) -> Fault {
         let Fault::Missing(keys) = &fault else { return fault };
         let Some(key) = keys.first().map(KeyBuf::as_key) else { return fault };
         let segment = &self.segments[self.hash(key).segment(self.place.segments).index()];
@@ -365,7 +406,7 @@ impl Store {
     ///
     /// # Errors
     /// Fails on corruption.
-    pub(crate) fn scrub(&self, segment: usize) -> Result<(), Fault> {
+    pub fn scrub(&self, segment: usize) -> Result<(), Fault> {
         let Some(guard) = self.segments[segment].lock_installed() else { return Ok(()) };
         let (file, cut) = (guard.installed().share(), guard.installed().cut());
         drop(guard);

@@ -597,7 +597,7 @@ impl Node {
         if let Err(refusal) = upgrade::check_members(cx, ordering.configuration()) {
             return cx.emit(Output::Answer(reply, Err(refusal.into())));
         }
-        if let Err(fault) = cx.engine.check_disk_space(true) {
+        if let Err(fault) = cx.engine.disk_space().check_disk_space(true) {
             return cx.emit(Output::Answer(reply, Err(Refusal::DiskFull(fault.to_string()).into())));
         }
         let batch = ordering.own_batch(cx, vec![Action::Finalize(ClusterVersion::NEWEST).into()]);
@@ -640,7 +640,9 @@ impl Node {
             .into_iter()
             .map(|key| Command::new(key.space, KeyspaceCommand::Sweep { keys: vec![key.name] }))
             .collect();
-        if self.core.ordering.leads() || self.core.cx.engine.settings().notifications.include(EventClass::Expired) {
+        if self.core.ordering.leads()
+            || self.core.cx.engine.store().settings().notifications.include(EventClass::Expired)
+        {
             self.propose_within_capacity(commands, None);
         }
     }
@@ -686,7 +688,7 @@ impl Node {
 
     /// Takes the messages that have been published since the last call, as far as the log is executed in order.
     pub fn take_published(&mut self) -> Published {
-        self.core.cx.engine.take_published(self.core.executed(), self.core.execution.skipped())
+        self.core.cx.engine.store().take_published(self.core.executed(), self.core.execution.skipped())
     }
 
     /// Returns a decided instance that is at least the read index of every read released so far.

@@ -166,7 +166,7 @@ impl Recovery {
         if core.ordering.is_removed() {
             Condition::Removed
         } else if core.lacks_disk_space()
-            || paxos.is_standalone() && core.cx.engine.is_disk_full()
+            || paxos.is_standalone() && core.cx.engine.disk_space().is_disk_full()
             || self.download.lacks_disk_space(core)
         {
             Condition::DiskFull
@@ -198,7 +198,7 @@ impl Recovery {
 
     /// Returns the status that this replica reports.
     pub(crate) fn status(&self, core: &Core, checkpoints: &Checkpoints) -> ReplicaStatus {
-        let (paxos, checkpoint) = (core.paxos(), core.cx.engine.last_checkpoint());
+        let (paxos, checkpoint) = (core.paxos(), core.cx.engine.checkpoints().last_checkpoint());
         let role = match paxos.leadership() {
             _ if paxos.is_silent() => Role::Silent,
             Leadership::Leads if paxos.is_standalone() => Role::Single,
@@ -215,7 +215,7 @@ impl Recovery {
             executed: self.settled(core),
             durable: if checkpoints.has_saved_all(&core.cx) { paxos.durable() } else { checkpoint },
             checkpoint,
-            debt: core.cx.engine.debt().debt(),
+            debt: core.cx.engine.debt().gauges().debt(),
         }
     }
 

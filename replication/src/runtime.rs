@@ -667,7 +667,7 @@ impl Replica {
     /// executes.
     pub fn pin_here(&self) -> PinnedCut {
         let instance = Instance::new(self.shared.statistics.instance.load(Ordering::Relaxed)).unwrap_or(Instance::ZERO);
-        self.shared.engine.pin(instance, self.read_time().settled_ms)
+        self.shared.engine.store().pin(instance, self.read_time().settled_ms)
     }
 
     /// Changes the membership. `reply` is called once the change is in force on this replica, or with the reason that
@@ -711,7 +711,7 @@ impl Replica {
 
     /// Returns the instance of the last durable checkpoint.
     pub fn last_checkpoint(&self) -> Instance {
-        self.shared.engine.last_checkpoint()
+        self.shared.engine.checkpoints().last_checkpoint()
     }
 
     /// Returns the ranges that a backup taken now could restore, oldest first. Performs no IO.
@@ -723,7 +723,7 @@ impl Replica {
         let own = own.filter(|own| own.durable >= own.executed && engine.archive().retention().is_some());
         if let Some(own) = own.filter(|own| !matches!(own.condition, Condition::CatchingUp | Condition::Installing))
             && let Some(last) = ranges.last_mut()
-            && (engine.last_checkpoint()..own.executed).contains(&last.to.instance)
+            && (engine.checkpoints().last_checkpoint()..own.executed).contains(&last.to.instance)
         {
             let time_ms = self.shared.settled_ms.load(Ordering::Acquire);
             last.to = Mark { instance: own.executed, time_ms, digest: None };

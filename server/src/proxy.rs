@@ -392,7 +392,7 @@ impl Proxy {
             }
             state.pending_bytes -= bytes;
             let engine = self.replica.engine();
-            let (content, payload) = state.encoder.encode(&commands, |key| engine.hash(key));
+            let (content, payload) = state.encoder.encode(&commands, |key| engine.store().hash(key));
             state.last_batch += 1;
             let number = state.last_batch;
             // Execute inline if this thread has nothing else to do until the batch completes.

@@ -203,7 +203,7 @@ pub fn start_reporting(config: ServerConfig, on_waiting: fn()) -> Result<Running
     let request_clock = replica.request_clock();
     let replica = Arc::new(replica);
     // A replica that has just joined a cluster has that cluster's number of segments.
-    let connection_capacity = connection_capacity(&config, replica.engine().segment_count())?;
+    let connection_capacity = connection_capacity(&config, replica.engine().store().segment_count())?;
     let max_connections = config.max_connections.min(connection_capacity);
     if max_connections < config.max_connections {
         tracing::warn!(
@@ -237,7 +237,7 @@ pub fn start_reporting(config: ServerConfig, on_waiting: fn()) -> Result<Running
         clients: Arc::default(),
         sentinel,
         broker: Broker::attach(&replica),
-        waiters: Registry::shared(Arc::clone(replica.engine().changes())),
+        waiters: Registry::shared(Arc::clone(replica.engine().store().changes())),
         counters: Counters::new(io_threads),
         samples: Default::default(),
         trouble: Default::default(),

@@ -33,7 +33,7 @@ pub(super) struct LinkedImages {
 }
 
 /// Builds index images, one at a time, and links them into checkpoints.
-pub(crate) struct Images {
+pub struct Images {
     data: Arc<OpenDirectory>,
     store: Arc<Store>,
     space: Arc<DiskSpace>,
@@ -56,7 +56,7 @@ impl Images {
     ///
     /// # Errors
     /// Fails on corruption or an IO error.
-    pub(crate) fn refresh_images(&self, tail: u64) -> Result<(), Fault> {
+    pub fn refresh_images(&self, tail: u64) -> Result<(), Fault> {
         for (index, segment) in self.store.segments().iter().enumerate() {
             let wants = segment.lock_installed().is_some_and(|guard| guard.installed().tail_after_image() > tail);
             if wants {

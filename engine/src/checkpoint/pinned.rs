@@ -114,7 +114,6 @@ impl PinnedCheckpoint {
 
 #[cfg(test)]
 mod tests {
-    use crate::engine::tests::checkpoints;
     use crate::engine::{Engine, EngineOptions};
     use crate::env::sim::environment;
     use std::path::Path;
@@ -124,8 +123,8 @@ mod tests {
         let (environment, ..) = environment(1, 4 << 20);
         let options = EngineOptions { segments: 1, log_file_len: 1 << 20, max_value_len: 1000, ..Default::default() };
         let (engine, _) = Engine::open(environment, Path::new("/data"), options).unwrap();
-        let is_given = || engine.newest_checkpoint_at_once().unwrap().is_some();
-        let held = checkpoints(&engine).retention.lock();
+        let is_given = || engine.checkpoints().newest_checkpoint_at_once().unwrap().is_some();
+        let held = engine.checkpoints().retention.lock();
         assert!(!is_given());
         drop(held);
         assert!(is_given());

@@ -78,7 +78,7 @@ impl Drop for IncomingFolder {
 }
 
 /// The receiving side of checkpoint transfers. The donor's side is a pinned checkpoint.
-pub(crate) struct Receiver {
+pub struct CheckpointReceiver {
     data: Arc<OpenDirectory>,
     store: Arc<Store>,
     space: Arc<DiskSpace>,
@@ -88,15 +88,15 @@ pub(crate) struct Receiver {
     is_receiving: Arc<AtomicBool>,
 }
 
-impl Receiver {
+impl CheckpointReceiver {
     pub(crate) fn new(
         data: Arc<OpenDirectory>,
         store: Arc<Store>,
         space: Arc<DiskSpace>,
         disk_cache: Arc<DiskCache>,
         checkpoints: Arc<Checkpoints>,
-    ) -> Receiver {
-        Receiver { data, store, space, disk_cache, checkpoints, is_receiving: Arc::default() }
+    ) -> CheckpointReceiver {
+        CheckpointReceiver { data, store, space, disk_cache, checkpoints, is_receiving: Arc::default() }
     }
 
     /// Starts receiving the checkpoint described by a donor's manifest.
@@ -105,7 +105,7 @@ impl Receiver {
     /// Returns [`Fault::InvalidPeerData`] if the manifest is invalid or has another cluster or shape, and
     /// [`Fault::Superseded`] if it is not newer than the last local checkpoint. Also fails during another transfer, on
     /// lack of space, or on an IO error.
-    pub(crate) fn begin_incoming(&self, manifest: Manifest) -> Result<Incoming, Fault> {
+    pub fn begin_incoming(&self, manifest: Manifest) -> Result<Incoming, Fault> {
         self.check_incoming(&manifest)?;
         if self.is_receiving.swap(true, Ordering::AcqRel) {
             return Err(Fault::Refused("another checkpoint is being received".into()));
@@ -173,7 +173,7 @@ impl Receiver {
     ///
     /// # Panics
     /// Panics if the checkpoint was received for another engine, or if `ordering` is too long.
-    pub(crate) fn install(
+    pub fn install(
         &self,
         incoming: CheckedIncoming,
         log_position: LogPosition,

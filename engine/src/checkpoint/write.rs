@@ -117,7 +117,7 @@ impl Checkpoints {
     ///
     /// # Panics
     /// Panics if `ordering` is longer than [`MAX_ORDERING_LEN`], which would make the checkpoint unreadable.
-    pub(crate) fn cut(
+    pub fn cut(
         &self,
         instance: Instance,
         time_ms: u64,
@@ -130,15 +130,12 @@ impl Checkpoints {
         Cut { instance, time_ms, settings: self.store.settings(), log_position, proxies, ordering, segments, replaced }
     }
 
-    /// Makes a cut durable as a checkpoint, then removes older checkpoints and the segment and WAL files that no
-    /// retained checkpoint needs. Call it from a single background thread. `is_clean_stop` records that the WAL ends at
-    /// the cut's position.
-    ///
-    /// If a donor's newer checkpoint was installed after the cut was taken, it already covers the cut, and the result
-    /// describes that checkpoint.
-    ///
-    /// # Errors
-    /// On a full disk, earlier checkpoints stay intact and the caller can retry later. Any other fault is fatal.
+    /// Abandons a cut that will not become a checkpoint, so that the files it references can be removed.
+    pub fn abandon(&self, cut: &Cut) {
+        self.store.layout().abandon_cut(cut.instance);
+    }
+
+    /// See [`Engine::checkpoint`](crate::engine::Engine::checkpoint). `work` takes turns with the checkpoint.
     pub(crate) fn checkpoint(
         &self,
         cut: &Cut,

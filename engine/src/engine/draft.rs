@@ -136,7 +136,7 @@ impl Draft {
         let evaluated = match footprint {
             Footprint::Keys => self.steps.evaluate(command, &view_of(&engine.store, command)),
             // Locking all segments would stop other clients' reads.
-            Footprint::Everything => self.steps.evaluate(command, &engine.pin(revision.instance(), now_ms)),
+            Footprint::Everything => self.steps.evaluate(command, &engine.store().pin(revision.instance(), now_ms)),
         };
         self.is_writing.store(false, Ordering::Relaxed);
 
@@ -145,7 +145,7 @@ impl Draft {
             self.size += command.size();
             self.keys += keys;
         }
-        let reply = evaluated.map_err(|fault| engine.as_corruption(fault))?;
+        let reply = evaluated.map_err(|fault| engine.store().as_corruption(fault))?;
         if let Reply::Failed(error @ (CommandError::OverLimit { .. } | CommandError::OutOfMemory(_))) = &reply {
             return Err(DraftError::OverLimit(error.to_string()));
         }

@@ -3,7 +3,7 @@
 use super::{Engine, EngineOptions};
 use crate::backup::archive::Archive;
 use crate::backup::{Backups, lazy_restore};
-use crate::checkpoint::transfer::Receiver;
+use crate::checkpoint::transfer::CheckpointReceiver;
 use crate::checkpoint::{Checkpoints, Retention};
 use crate::directory::OpenDirectory;
 use crate::directory::manifest::Manifest;
@@ -43,7 +43,7 @@ impl Engine {
     /// Fails if the directory is unusable or corrupt, or on an IO error.
     pub fn open(environment: Environment, root: &Path, options: EngineOptions) -> Result<(Engine, Opened), Fault> {
         let (engine, opened) = Engine::open_at_tail(environment, root, options, None)?;
-        engine.retire_unreadable()?;
+        engine.checkpoints().retire_unreadable()?;
         Ok((engine, opened))
     }
 
@@ -51,7 +51,7 @@ impl Engine {
     /// can be located. A caller that needs the rest [extends](LogScan::extend_back) the scan back to the manifest's
     /// position.
     ///
-    /// The caller must call [`Engine::retire_unreadable`] before writing anything.
+    /// The caller must call [`Checkpoints::retire_unreadable`] before writing anything.
     ///
     /// # Errors
     /// Those of [`Engine::open`].
@@ -132,7 +132,8 @@ impl Engine {
             retention,
         ));
         let cache = writeback.disk_cache();
-        let receiver = Receiver::new(data.clone(), store.clone(), space.clone(), cache.clone(), checkpoints.clone());
+        let receiver =
+            CheckpointReceiver::new(data.clone(), store.clone(), space.clone(), cache.clone(), checkpoints.clone());
         let archive = Arc::new(Archive::new(data.clone(), store.clone(), space.clone(), checkpoints.clone()));
         let backups = Arc::new(Backups::new(
             data.clone(),
@@ -153,8 +154,7 @@ impl Engine {
             backups: backups.clone(),
         };
         let maintenance = Maintenance::new(components, obsolete_files);
-        let engine =
-            Engine { data, store, space, debt, writeback, checkpoints, receiver, archive, backups, maintenance };
+        let engine = Engine { data, store, space, debt, checkpoints, receiver, archive, backups, maintenance };
         Ok((engine, Opened { manifest, log, writer }))
     }
 }

@@ -273,10 +273,11 @@ fn apply(data: OpenDirectory, rewrite: Rewrite<'_>) -> Result<Manifest, Fault> {
     let (engine, opened) = Engine::load(data.place(), data, None, None)?;
     let engine = Arc::new(engine);
     let (time_ms, proxies) = rewrite(&engine)?;
-    engine.refresh_images(UNINDEXED_TAIL)?;
-    let cut = engine.cut(opened.manifest.instance, time_ms, opened.manifest.log_position, proxies, Vec::new());
+    engine.checkpoints().images().refresh_images(UNINDEXED_TAIL)?;
+    let cut =
+        engine.checkpoints().cut(opened.manifest.instance, time_ms, opened.manifest.log_position, proxies, Vec::new());
     engine.checkpoint(&cut, true)?;
-    Ok(engine.newest_checkpoint()?.manifest().clone())
+    Ok(engine.checkpoints().newest_checkpoint()?.manifest().clone())
 }
 
 /// The number of the new cluster: different from the old one, and equal for all restores of the same state to the same

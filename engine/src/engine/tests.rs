@@ -20,7 +20,6 @@ mod syncs;
 mod threads;
 
 use super::{Engine, EngineOptions, Identity, Version};
-use crate::checkpoint::Checkpoints;
 use crate::command::{
     Command, Context, DatabaseCommand, KeyspaceCommand, Put, PutMode, Range, RangeQuery, Reply, StringCommand,
     Transaction,
@@ -31,7 +30,6 @@ use crate::key::{Space, ValueType};
 use crate::pacing::writeback::Writeback;
 use crate::position::{Instance, Revision};
 use crate::segment::{Place, Segment};
-use crate::store::Store;
 use crate::testing::state::scan_all;
 use bytes::Bytes;
 use std::cell::Cell;
@@ -42,16 +40,8 @@ pub(crate) fn options() -> EngineOptions {
     EngineOptions { segments: 4, log_file_len: 1 << 20, max_value_len: 100_000, ..EngineOptions::default() }
 }
 
-pub(crate) fn store(engine: &Engine) -> &Store {
-    &engine.store
-}
-
 pub(crate) fn writeback(engine: &Engine) -> &Writeback {
-    &engine.writeback
-}
-
-pub(crate) fn checkpoints(engine: &Engine) -> &Checkpoints {
-    &engine.checkpoints
+    engine.maintenance().writeback()
 }
 
 /// Opens an engine whose segment files hold at most 1 MiB.
@@ -66,12 +56,12 @@ fn context(number: u64) -> Context {
 
 pub(crate) fn put(engine: &Engine, number: u64, key: &str, value: impl Into<Bytes>) {
     let command = Command::from(Put::new(PutMode::Upsert, Bytes::from(key.to_string()), value));
-    let reply = engine.execute(&command, context(number)).unwrap();
+    let reply = engine.store().execute(&command, context(number)).unwrap();
     assert_eq!(reply, Reply::Written(context(number).revision));
 }
 
 pub(crate) fn get(engine: &Engine, key: &str) -> Option<Vec<u8>> {
-    engine.read(key.as_bytes().into(), 1_000, |stored| stored.map(|stored| stored.value.to_vec())).unwrap()
+    engine.store().read(key.as_bytes().into(), 1_000, |stored| stored.map(|stored| stored.value.to_vec())).unwrap()
 }
 
 fn keys(reply: Reply) -> Vec<String> {
@@ -98,12 +88,15 @@ fn allocated_bytes(engine: &Engine) -> u64 {
 fn overwrite_preserves_newer_out_of_order_write() {
     let folder = tempfile::tempdir().unwrap();
     let (engine, _) = Engine::open(Environment::real(), &folder.path().join("data"), options()).unwrap();
-    engine.note_ahead(Instance::new(5).unwrap());
+    engine.store().note_ahead(Instance::new(5).unwrap());
     put(&engine, 5, "a", "new");
     let entries = vec![("a".into(), "old".into()), ("b".into(), "old".into())];
-    engine.execute(&Command::from(StringCommand::PutMany { entries, only_if_none_exists: false }), context(3)).unwrap();
+    engine
+        .store()
+        .execute(&Command::from(StringCommand::PutMany { entries, only_if_none_exists: false }), context(3))
+        .unwrap();
     assert_eq!([get(&engine, "a"), get(&engine, "b")], [Some(b"new".to_vec()), Some(b"old".to_vec())]);
-    let revisions = ["a", "b", "c"].map(|key| engine.revision_of(key.as_bytes().into()));
+    let revisions = ["a", "b", "c"].map(|key| engine.store().revision_of(key.as_bytes().into()));
     assert_eq!(revisions, [Some(context(5).revision), Some(context(3).revision), None]);
 }
 
@@ -113,14 +106,16 @@ fn directory_opens_after_flush_exhausts_generations() {
     let open = || Engine::open(Environment::real(), &folder.path().join("data"), options()).unwrap();
     {
         let (engine, opened) = open();
-        engine.store.layout().set_next_generation(u32::MAX - 2);
+        engine.store().layout().set_next_generation(u32::MAX - 2);
         for number in [1, 2] {
-            engine.execute(&Command::from(DatabaseCommand::FlushAll), context(number)).unwrap();
+            engine.store().execute(&Command::from(DatabaseCommand::FlushAll), context(number)).unwrap();
         }
         put(&engine, 3, "key", "value");
-        let refusal = engine.execute(&Command::from(DatabaseCommand::FlushAll), context(4)).unwrap_err().to_string();
+        let refusal =
+            engine.store().execute(&Command::from(DatabaseCommand::FlushAll), context(4)).unwrap_err().to_string();
         assert!(refusal.contains("has run out of file generation numbers"), "{refusal}");
-        let cut = engine.cut(Instance::new(3).unwrap(), 1_000, opened.writer.end(), Vec::new(), Vec::new());
+        let cut =
+            engine.checkpoints().cut(Instance::new(3).unwrap(), 1_000, opened.writer.end(), Vec::new(), Vec::new());
         engine.checkpoint(&cut, true).unwrap();
     }
     assert_eq!(get(&open().0, "key"), Some(b"value".to_vec()));
@@ -139,26 +134,28 @@ fn checkpoint_restores_state() {
         for number in 0..1500 {
             put(&engine, 3001 + number, &expected[number as usize], "again");
         }
-        while engine.maintain(&|_| ()).unwrap() {}
-        let cut = engine.cut(Instance::new(4500).unwrap(), 1_000, opened.writer.end(), Vec::new(), Vec::new());
+        while engine.maintenance().maintain(&|_| ()).unwrap() {}
+        let cut =
+            engine.checkpoints().cut(Instance::new(4500).unwrap(), 1_000, opened.writer.end(), Vec::new(), Vec::new());
         engine.checkpoint(&cut, true).unwrap();
         put(&engine, 4501, "lost", "not in the checkpoint, and not in a log");
     }
     let (engine, opened) = Engine::open(Environment::real(), &root, options()).unwrap();
     assert_eq!(opened.manifest.instance.get(), 4500);
-    assert_eq!(engine.installed_count(), 0);
-    assert_eq!(engine.key_count(), 3000);
+    assert_eq!(engine.store().installed_count(), 0);
+    assert_eq!(engine.store().key_count(), 3000);
     assert_eq!(get(&engine, "lost"), None);
     for (number, key) in expected.iter().enumerate() {
         let value = if number < 1500 { "again".into() } else { format!("value {number}") };
         assert_eq!(get(&engine, key), Some(value.into_bytes()), "{key}");
     }
     let all = engine
+        .store()
         .execute(&Command::from(DatabaseCommand::ReadRange(RangeQuery::new(Range::all(), 10_000))), context(5000))
         .unwrap();
     assert_eq!(keys(all), expected);
     for segment in 0..4 {
-        engine.scrub(segment).unwrap();
+        engine.store().scrub(segment).unwrap();
     }
 }
 
@@ -170,7 +167,7 @@ fn compaction_keeps_live_data_and_pinned_versions() {
     for number in 0..1000 {
         put(&engine, number + 1, &format!("k{number:04}"), vec![1; 1000]);
     }
-    let pinned = engine.pin(Instance::new(1000).unwrap(), 1_000);
+    let pinned = engine.store().pin(Instance::new(1000).unwrap(), 1_000);
     for round in 0..4 {
         for number in 0..1000 {
             // Grow the value each round: one of the same length would be updated in place.
@@ -180,11 +177,14 @@ fn compaction_keeps_live_data_and_pinned_versions() {
     }
     for number in 0..500 {
         let key = Bytes::from(format!("k{number:04}"));
-        engine.execute(&Command::from(KeyspaceCommand::Delete { keys: vec![key] }), context(10_000 + number)).unwrap();
+        engine
+            .store()
+            .execute(&Command::from(KeyspaceCommand::Delete { keys: vec![key] }), context(10_000 + number))
+            .unwrap();
     }
-    let before = engine.segment_cuts();
-    while engine.maintain(&|_| ()).unwrap() {}
-    let after = engine.segment_cuts();
+    let before = engine.store().segment_cuts();
+    while engine.maintenance().maintain(&|_| ()).unwrap() {}
+    let after = engine.store().segment_cuts();
     for (before, after) in before.iter().zip(&after) {
         assert_eq!(before.totals, after.totals);
         assert!(after.generation > before.generation && after.length < before.length / 4);
@@ -196,7 +196,7 @@ fn compaction_keeps_live_data_and_pinned_versions() {
     assert_eq!(entries.len(), 1000);
     assert!(entries.iter().all(|entry| entry.version.value == vec![1; 1000]));
     assert_eq!(pinned.read_key(b"k0001".into(), |stored| stored.unwrap().value[0]).unwrap(), 1);
-    assert_eq!(keys(engine.execute(&query, context(20_000)).unwrap()).len(), 500);
+    assert_eq!(keys(engine.store().execute(&query, context(20_000)).unwrap()).len(), 500);
     drop(pinned);
 }
 
@@ -213,12 +213,12 @@ fn long_lived_pin_defers_compaction() {
         }
     };
     overwrite(0);
-    let pinned = engine.pin_long_lived(Instance::new(1000).unwrap(), 1_000);
+    let pinned = engine.store().pin_long_lived(Instance::new(1000).unwrap(), 1_000);
     (1..3).for_each(overwrite);
-    assert!(!engine.maintain(&|_| ()).unwrap(), "two thirds are dead");
-    let _of_a_read = engine.pin(Instance::new(3000).unwrap(), 1_000);
+    assert!(!engine.maintenance().maintain(&|_| ()).unwrap(), "two thirds are dead");
+    let _of_a_read = engine.store().pin(Instance::new(3000).unwrap(), 1_000);
     drop(pinned);
-    assert!(engine.maintain(&|_| ()).unwrap(), "read pins must not defer compaction");
+    assert!(engine.maintenance().maintain(&|_| ()).unwrap(), "read pins must not defer compaction");
 }
 
 /// If their tombstones were dropped, older versions from the donor would resurrect the keys.
@@ -235,21 +235,24 @@ fn deletes_during_handoff_survive_running_compaction() {
     let has_begun = Cell::new(false);
     let meanwhile = |_| {
         if !has_begun.replace(true) {
-            engine.set_adopting(true);
+            engine.store().set_adopting(true);
             for number in 0..1000 {
                 let key = Bytes::from(format!("k{number:04}"));
                 engine
+                    .store()
                     .execute(&Command::from(KeyspaceCommand::Delete { keys: vec![key] }), context(10_000 + number))
                     .unwrap();
             }
         }
     };
-    while engine.maintain(&meanwhile).unwrap() {}
+    while engine.maintenance().maintain(&meanwhile).unwrap() {}
     assert!(has_begun.get());
     for number in 0..1000 {
         let key = format!("k{number:04}");
         let revision = Instance::new(3000).unwrap().revision(0);
         engine
+            .store()
+            .handoff_receiver()
             .adopt(&Version {
                 key: key.as_bytes().into(),
                 value_type: ValueType::String,
@@ -276,11 +279,11 @@ fn retired_generations_are_kept_only_while_pinned() {
                 put(&engine, instance, &format!("k{number:04}"), vec![1; 1000 + 8 * round]);
             }
         }
-        while engine.maintain(&|_| ()).unwrap() {}
+        while engine.maintenance().maintain(&|_| ()).unwrap() {}
         Instance::new(instance).unwrap()
     };
-    let pin = |at| engine.pin(at, 1_000);
-    let kept = || engine.store.segments().iter().map(Segment::retired).max();
+    let pin = |at| engine.store().pin(at, 1_000);
+    let kept = || engine.store().segments().iter().map(Segment::retired).max();
     let mut pinned = pin(overwrite());
     for _ in 0..4 {
         let at = overwrite();
@@ -293,11 +296,11 @@ fn retired_generations_are_kept_only_while_pinned() {
     }
     drop(pinned);
     // Freeing what a hand-off pinned is slow and the unpinning thread serves clients, so maintenance does it.
-    let lasting = engine.pin_long_lived(overwrite(), 1_000);
+    let lasting = engine.store().pin_long_lived(overwrite(), 1_000);
     overwrite();
     drop(lasting);
     assert_eq!(kept(), Some(1));
-    engine.maintain(&|_| ()).unwrap();
+    engine.maintenance().maintain(&|_| ()).unwrap();
     assert_eq!(kept(), Some(0));
     // A generation created and replaced while a cut is pinned is not retained.
     let pinned = pin(overwrite());
@@ -317,10 +320,10 @@ fn segment_is_compacted_before_reaching_capacity() {
     for instance in 0..20_000_u64 {
         put(&engine, instance + 1, &format!("k{:04}", instance % 2400), vec![1; 1000 + 8 * (instance / 2400) as usize]);
         if instance % 100 == 0 {
-            while engine.maintain(&|_| ()).unwrap() {}
+            while engine.maintenance().maintain(&|_| ()).unwrap() {}
         }
     }
-    assert_eq!(engine.key_count(), 2400);
+    assert_eq!(engine.store().key_count(), 2400);
 }
 
 #[test]
@@ -330,19 +333,19 @@ fn scan_visits_keys_once_and_flush_clears_all() {
     for number in 0..5000 {
         put(&engine, number + 1, &format!("k{number}"), "v");
         if number == 3000 {
-            while engine.maintain(&|_| ()).unwrap() {}
+            while engine.maintenance().maintain(&|_| ()).unwrap() {}
         }
     }
-    let mut found = scan_all(Space::DEFAULT, 10, |command| engine.execute(command, context(6000)).unwrap());
+    let mut found = scan_all(Space::DEFAULT, 10, |command| engine.store().execute(command, context(6000)).unwrap());
     assert_eq!(found.len(), 5000);
     found.sort();
     found.dedup();
     assert_eq!(found.len(), 5000);
-    engine.execute(&Command::from(DatabaseCommand::FlushAll), context(7000)).unwrap();
-    assert_eq!((engine.key_count(), get(&engine, "k1")), (0, None));
+    engine.store().execute(&Command::from(DatabaseCommand::FlushAll), context(7000)).unwrap();
+    assert_eq!((engine.store().key_count(), get(&engine, "k1")), (0, None));
     put(&engine, 7001, "k1", "new");
     assert_eq!(get(&engine, "k1"), Some(b"new".to_vec()));
-    let revision = engine.read(b"k1".into(), 0, |stored| stored.unwrap().revision).unwrap();
+    let revision = engine.store().read(b"k1".into(), 0, |stored| stored.unwrap().revision).unwrap();
     assert!(revision > Revision::ZERO);
 }
 
@@ -353,13 +356,13 @@ fn flushed_files_are_removed_unless_cut_needs_them() {
     let engine = Arc::new(engine);
     let fill = |first: u64| (first..first + 99).for_each(|number| put(&engine, number, &format!("k{number}"), "v"));
     fill(1);
-    let cut = engine.cut(Instance::new(99).unwrap(), 1_000, opened.writer.end(), Vec::new(), Vec::new());
+    let cut = engine.checkpoints().cut(Instance::new(99).unwrap(), 1_000, opened.writer.end(), Vec::new(), Vec::new());
     for round in 1..=10 {
-        engine.execute(&Command::from(DatabaseCommand::FlushAll), context(100 * round)).unwrap();
+        engine.store().execute(&Command::from(DatabaseCommand::FlushAll), context(100 * round)).unwrap();
         fill(100 * round + 1);
-        drop(engine.pin(Instance::new(100 * round + 99).unwrap(), 1_000));
+        drop(engine.store().pin(Instance::new(100 * round + 99).unwrap(), 1_000));
     }
-    while engine.maintain(&|_| ()).unwrap() {}
+    while engine.maintenance().maintain(&|_| ()).unwrap() {}
     assert_eq!(std::fs::read_dir(engine.directory().segments()).unwrap().count(), 2 * 4);
     assert_eq!(engine.checkpoint(&cut, false).unwrap().keys, 99);
 }
@@ -373,9 +376,9 @@ fn single_key_transaction_locks_only_its_segments() {
     let commands = vec![write("a"), delete, write("b")];
     let transaction =
         Transaction { preconditions: Vec::new(), commands, all_or_nothing: true, guard: None, drafted: None };
-    let reply = engine.execute(&Command::from(transaction), context(1)).unwrap();
+    let reply = engine.store().execute(&Command::from(transaction), context(1)).unwrap();
     assert!(matches!(reply, Reply::Transaction(replies) if replies.len() == 3));
-    assert_eq!((get(&engine, "a"), get(&engine, "b"), engine.key_count()), (None, Some(b"v".to_vec()), 1));
+    assert_eq!((get(&engine, "a"), get(&engine, "b"), engine.store().key_count()), (None, Some(b"v".to_vec()), 1));
 }
 
 #[test]
@@ -385,17 +388,23 @@ fn uninstalled_segments_need_no_maintenance() {
     let (engine, opened) = Engine::open(Environment::real(), &root, options()).unwrap();
     put(&engine, 1, "k", "v");
     engine
-        .checkpoint(&engine.cut(Instance::new(1).unwrap(), 1_000, opened.writer.end(), Vec::new(), Vec::new()), true)
+        .checkpoint(
+            &engine.checkpoints().cut(Instance::new(1).unwrap(), 1_000, opened.writer.end(), Vec::new(), Vec::new()),
+            true,
+        )
         .unwrap();
     drop((engine, opened));
     let (engine, opened) = Engine::open(Environment::real(), &root, options()).unwrap();
-    assert!(!engine.maintain(&|_| ()).unwrap());
-    engine.refresh_images(0).unwrap();
-    engine.scrub(0).unwrap();
+    assert!(!engine.maintenance().maintain(&|_| ()).unwrap());
+    engine.checkpoints().images().refresh_images(0).unwrap();
+    engine.store().scrub(0).unwrap();
     engine
-        .checkpoint(&engine.cut(Instance::new(2).unwrap(), 1_000, opened.writer.end(), Vec::new(), Vec::new()), true)
+        .checkpoint(
+            &engine.checkpoints().cut(Instance::new(2).unwrap(), 1_000, opened.writer.end(), Vec::new(), Vec::new()),
+            true,
+        )
         .unwrap();
-    assert_eq!(engine.installed_count(), 0);
+    assert_eq!(engine.store().installed_count(), 0);
     assert_eq!(get(&engine, "k"), Some(b"v".to_vec()));
 }
 
@@ -424,7 +433,13 @@ fn checkpoint_preserves_ordering_state() {
     let root = folder.path().join("data");
     let (engine, opened) = Engine::open(Environment::real(), &root, options()).unwrap();
     assert!(opened.manifest.ordering.is_empty());
-    let cut = engine.cut(Instance::new(1).unwrap(), 1_000, opened.writer.end(), Vec::new(), b"promise".to_vec());
+    let cut = engine.checkpoints().cut(
+        Instance::new(1).unwrap(),
+        1_000,
+        opened.writer.end(),
+        Vec::new(),
+        b"promise".to_vec(),
+    );
     engine.checkpoint(&cut, false).unwrap();
     drop((engine, opened));
     let (_, opened) = Engine::open(Environment::real(), &root, options()).unwrap();
@@ -488,8 +503,10 @@ fn write_transaction_locks_only_its_segments() {
             drafted: None,
         })
     };
-    let reply = engine.execute(&transaction(commands(0)), context(1)).unwrap();
+    let reply = engine.store().execute(&transaction(commands(0)), context(1)).unwrap();
     assert_eq!(reply, Reply::Transaction(vec![Reply::Integer(5), Reply::Integer(1), Reply::Integer(7)]));
-    let Reply::Transaction(replies) = engine.execute(&transaction(commands(1)), context(2)).unwrap() else { panic!() };
+    let Reply::Transaction(replies) = engine.store().execute(&transaction(commands(1)), context(2)).unwrap() else {
+        panic!()
+    };
     assert_eq!(replies.last(), Some(&Reply::Integer(1)), "a count makes it lock every segment");
 }

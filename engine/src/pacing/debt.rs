@@ -107,7 +107,7 @@ struct State {
 }
 
 /// Measures the storage debt of one data directory.
-pub(crate) struct Debt {
+pub struct Debt {
     data: Arc<OpenDirectory>,
     store: Arc<Store>,
     state: Mutex<State>,
@@ -132,8 +132,9 @@ impl Debt {
         debt
     }
 
+    /// Scales the targets and allowances of the debt, whose unit is 32 MiB by default.
     #[cfg(any(test, feature = "testing"))]
-    pub(crate) fn set_unit(&self, bytes: u64) {
+    pub fn set_unit(&self, bytes: u64) {
         self.state.lock().unit = bytes;
         self.forgive();
         self.measure();
@@ -145,8 +146,8 @@ impl Debt {
         self.state.lock().unit.max(self.store.segments().len() as u64 * POPULATE_STEP)
     }
 
-    /// Measures the gauges. Takes no segment lock and performs no IO.
-    pub(crate) fn measure(&self) -> Gauges {
+    /// Measures how far background work has fallen behind. Takes no segment lock and performs no IO.
+    pub fn measure(&self) -> Gauges {
         let (dirty_target, state) = (self.dirty_target(), &mut *self.state.lock());
         let (store, unit) = (&self.store, state.unit);
         let (live, files, written) = (store.live_bytes(), store.segments().len(), store.written_bytes());
@@ -169,13 +170,14 @@ impl Debt {
         state.gauges
     }
 
-    /// Returns the result of the last measurement.
-    pub(crate) fn gauges(&self) -> Gauges {
+    /// Returns the result of the last measurement, by [`Debt::measure`] or by background work.
+    pub fn gauges(&self) -> Gauges {
         self.state.lock().gauges
     }
 
-    /// Forgives the current excess of all gauges. It is repaid gradually by later writes.
-    pub(crate) fn forgive(&self) {
+    /// Forgives the current excess of all gauges, for debt that comes from a recovery and not from writers. It is
+    /// repaid gradually by later writes.
+    pub fn forgive(&self) {
         let state = &mut *self.state.lock();
         [state.dirty, state.dead, state.checkpoint] = [Baseline::FORGIVEN; 3];
         state.orphans = None;

@@ -128,7 +128,7 @@ impl DiskSpace {
     ///
     /// # Errors
     /// Fails if the disk is nearly full.
-    pub(crate) fn check_disk_space(&self, only_deletes: bool) -> Result<(), Fault> {
+    pub fn check_disk_space(&self, only_deletes: bool) -> Result<(), Fault> {
         if only_deletes {
             return self.check_free(self.min_free_for_deletes(), "accepting writes in");
         }
@@ -136,7 +136,7 @@ impl DiskSpace {
     }
 
     /// Returns whether writes would still be accepted after using another `bytes` bytes.
-    pub(crate) fn has_space_for(&self, bytes: u64) -> bool {
+    pub fn has_space_for(&self, bytes: u64) -> bool {
         self.check_disk_space_beyond(bytes).is_ok()
     }
 
@@ -199,7 +199,7 @@ impl DiskSpace {
     ///
     /// # Errors
     /// Fails if the disk is nearly full.
-    pub(crate) fn check_disk_space_for_log_file(&self) -> Result<(), Fault> {
+    pub fn check_disk_space_for_log_file(&self) -> Result<(), Fault> {
         let needed = self.disk_space_reserve() + self.store.backup_backed_bytes() + self.data.format.log_file_len;
         self.check_free(needed.saturating_add(self.admitted.load(Ordering::Relaxed)), "creating WAL files in")
     }
@@ -211,7 +211,7 @@ impl DiskSpace {
     }
 
     /// Returns whether writes are refused for lack of space.
-    pub(crate) fn is_disk_full(&self) -> bool {
+    pub fn is_disk_full(&self) -> bool {
         self.check_disk_space(false).is_err()
     }
 

@@ -19,7 +19,9 @@ pub struct OpenDelivery {
 }
 
 impl Store {
-    pub(crate) fn open_deliveries(&self) -> Result<Vec<OpenDelivery>, Fault> {
+    /// Lists the [deliveries](crate::command::family::delivery) that are neither confirmed nor returned, in no
+    /// particular order.
+    pub fn open_deliveries(&self) -> Result<Vec<OpenDelivery>, Fault> {
         let mut found = Vec::new();
         for (index, segment) in self.segments.iter().enumerate() {
             if segment.count(Space::DELIVERIES).keys == 0 {
@@ -39,7 +41,9 @@ impl Store {
         Ok(found)
     }
 
-    pub(crate) fn return_command(&self, open: OpenDelivery) -> Result<Option<Command>, Fault> {
+    /// Returns the command that pushes a delivery's element back to its list, or `None` if it is no longer open. The
+    /// command may be lost, delayed or repeated.
+    pub fn return_command(&self, open: OpenDelivery) -> Result<Option<Command>, Fault> {
         let OpenDelivery { revision, slot, .. } = open;
         self.read(slot.key(), 0, |record| {
             let record = record.filter(|record| record.revision == revision)?;

@@ -25,7 +25,7 @@ impl Store {
     /// # Errors
     /// On a full disk, retry once space is available. After corruption or an IO error, the caller must not write to the
     /// engine again.
-    pub(crate) fn execute(&self, command: &Command, context: Context) -> Result<Reply, Fault> {
+    pub fn execute(&self, command: &Command, context: Context) -> Result<Reply, Fault> {
         if let Action::Database(DatabaseCommand::Count) = command.action {
             return Ok(Reply::Integer(i64::try_from(self.key_count_in(command.database)).unwrap_or(i64::MAX)));
         }
@@ -112,15 +112,17 @@ impl Store {
         revision.instance().get() > self.ahead.load(Ordering::Relaxed) && !self.is_adopting()
     }
 
-    pub(crate) fn dry_run(&self, command: &Command, context: Context) -> Result<(), Fault> {
+    /// Evaluates a command without any effect, to learn from [`Fault::Missing`] which records it needs.
+    pub fn dry_run(&self, command: &Command, context: Context) -> Result<(), Fault> {
         // The caller's context is only an estimate, which no guard would accept.
         let context =
             command.guard().map_or(context, |it| Context { revision: it.revision, now_ms: it.now_ms, ..context });
         with_nodes(self, command, |view| evaluate(command, view, context)).map(drop)
     }
 
-    /// See [`Engine::measure_write`](crate::engine::Engine::measure_write).
-    pub(crate) fn measure_write(&self, command: &Command, now_ms: u64) -> Option<u64> {
+    /// Evaluates a write on the current state without changing it, and returns the bytes of its records. Returns `None`
+    /// if the state cannot be read or memory is short.
+    pub fn measure_write(&self, command: &Command, now_ms: u64) -> Option<u64> {
         let max_value_len = self.data.format.shape.max_value_len as usize;
         let context = Context { revision: Instance::MAX.revision(0), now_ms, max_value_len };
         let (outcome, _) = with_nodes(self, command, |view| evaluate_locally(command, view, context)).ok()??;
@@ -128,12 +130,13 @@ impl Store {
         is_complete.then(|| outcome.effects.iter().map(effect_len).sum())
     }
 
-    pub(crate) fn collection_work(&self) -> u64 {
+    /// Returns the units of [work](crate::command::MAX_WORK) of the commands on collections executed since the start.
+    pub fn collection_work(&self) -> u64 {
         self.collection_work.load(Ordering::Relaxed)
     }
 
     /// Returns the number of expired keys removed since the start.
-    pub(crate) fn expired_count(&self) -> u64 {
+    pub fn expired_count(&self) -> u64 {
         self.expired.load(Ordering::Relaxed)
     }
 
@@ -145,7 +148,7 @@ impl Store {
     ///
     /// # Panics
     /// Panics if the command writes.
-    pub(crate) fn read_local(&self, command: &Command, time: ReadTime) -> Result<Option<Reply>, Fault> {
+    pub fn read_local(&self, command: &Command, time: ReadTime) -> Result<Option<Reply>, Fault> {
         let read = |view: &dyn View| read_local(command, view, time, self.data.format.shape.max_value_len as usize);
         if command.reaches_nodes() {
             with_nodes(self, command, read).map(Option::flatten)
@@ -156,7 +159,7 @@ impl Store {
 
     /// Announces that a command of `instance` is about to execute out of order. [Blind](Command::is_blind) writes of
     /// earlier instances may then follow it on the same keys, and leave newer versions unchanged (Thomas' write rule).
-    pub(crate) fn note_ahead(&self, instance: Instance) {
+    pub fn note_ahead(&self, instance: Instance) {
         self.ahead.fetch_max(instance.get(), Ordering::Relaxed);
     }
 
@@ -165,12 +168,7 @@ impl Store {
     /// # Errors
     /// Fails on corruption or an IO error.
     #[inline]
-    pub(crate) fn read<T>(
-        &self,
-        key: Key<'_>,
-        now_ms: u64,
-        f: impl FnOnce(Option<Stored<'_>>) -> T,
-    ) -> Result<T, Fault> {
+    pub fn read<T>(&self, key: Key<'_>, now_ms: u64, f: impl FnOnce(Option<Stored<'_>>) -> T) -> Result<T, Fault> {
         let hash = self.hash(key);
         let guard = self.lock_segment(hash.segment(self.place.segments).index())?;
         let stored = guard.installed().stored(hash, key)?;
@@ -191,7 +189,7 @@ impl Store {
     /// Returns the size of a key's value, even if it has expired, without verifying the value. The size is 0 if the key
     /// is absent or its record is corrupt, and the maximum value length if the segment's lock is not available
     /// promptly.
-    pub(crate) fn size_of(&self, key: Key<'_>) -> Size {
+    pub fn size_of(&self, key: Key<'_>) -> Size {
         let hash = self.hash(key);
         let segment = &self.segments[hash.segment(self.place.segments).index()];
         let Ok(guard) = segment.lock_soon(&self.place) else { return Size::default() };
@@ -207,7 +205,7 @@ impl Store {
 
     /// Returns the revision of a key's newest version, even if it is expired or a tombstone. Returns `None` if there is
     /// no version or it cannot be read.
-    pub(crate) fn revision_of(&self, key: Key<'_>) -> Option<Revision> {
+    pub fn revision_of(&self, key: Key<'_>) -> Option<Revision> {
         let hash = self.hash(key);
         let guard = self.lock_segment(hash.segment(self.place.segments).index()).ok()?;
         Some(guard.installed().newest(hash, key).ok()??.head.revision)

@@ -5,7 +5,7 @@
 //! the commands singly (E1), and a group takes effect completely or not at all (E3).
 
 use super::execute::effect_len;
-use super::{Store, prefetch, view_of};
+use super::{Store, view_of};
 use crate::command::{
     Action, Command, Context, Effect, Footprint, KeyspaceCommand, OpenTrees, Order, Outcome, Range, Reply, Settings,
     Stored, View, Walk, evaluate_on_trees, evaluate_with_work,
@@ -114,8 +114,14 @@ impl View for GroupView<'_> {
 }
 
 impl Store {
-    /// See [`Engine::execute_group`](crate::engine::Engine::execute_group).
-    pub(crate) fn execute_group<'c, T>(
+    /// Executes the first of these consecutive commands together, and returns their replies. The outcome is that of
+    /// [`Store::execute`], but a collection is read only once, and each changed record is written once.
+    ///
+    /// The group ends at about 1 MiB, or before a command that must execute alone, so it may be empty. Nothing that
+    /// conflicts with any of the commands may run meanwhile. If the disk is full, the group has no effect.
+    ///
+    /// `measure` is called for each command in turn, and its result is held while that command is evaluated.
+    pub fn execute_group<'c, T>(
         &self,
         mut commands: impl Iterator<Item = (&'c Command, Context)> + Clone,
         mut measure: impl FnMut() -> T,
@@ -131,7 +137,7 @@ impl Store {
         {
             if replies.len().is_multiple_of(PREFETCH_COUNT) {
                 let next = commands.clone().take(PREFETCH_COUNT).map(|(command, _)| command);
-                prefetch(self, next.filter(|command| !command.reaches_nodes()));
+                self.prefetch(next.filter(|command| !command.reaches_nodes()));
             }
             let _measurement = measure();
             // A fault is classified and reported when its command executes alone.
@@ -164,8 +170,8 @@ impl Store {
             && !matches!(command.action, Action::Keyspace(KeyspaceCommand::Sweep { .. }))
     }
 
-    /// See [`Engine::repeated_collections`](crate::engine::Engine::repeated_collections).
-    pub(crate) fn repeated_collections<'c>(&self, commands: impl Iterator<Item = &'c Command>) -> usize {
+    /// Counts the commands on collections that share a key with an earlier one, and so would gain from a group.
+    pub fn repeated_collections<'c>(&self, commands: impl Iterator<Item = &'c Command>) -> usize {
         // The hash of each key, and the first command that names it.
         let (mut seen, mut count) = (HashTable::<(u64, usize)>::new(), 0);
         for (number, command) in commands.filter(|command| command.reaches_nodes()).enumerate() {

@@ -155,7 +155,7 @@ impl PinnedCut {
 }
 
 /// The receiving side of a hand-off, which changes segments without executing commands.
-pub(crate) struct HandoffReceiver<'s> {
+pub struct HandoffReceiver<'s> {
     pub(super) place: &'s Place,
     pub(super) segments: &'s [Segment],
 }
@@ -170,7 +170,7 @@ impl HandoffReceiver<'_> {
     ///
     /// # Errors
     /// On a full disk, nothing is changed. Also fails on corruption or an IO error.
-    pub(crate) fn adopt(&self, version: &Version<'_>) -> Result<(), Fault> {
+    pub fn adopt(&self, version: &Version<'_>) -> Result<(), Fault> {
         let hash = KeyHash::of(version.key, self.place.seed);
         let mut guard = self.lock(hash.segment(self.place.segments))?;
         let newest = guard.installed().newest(hash, version.key)?;
@@ -191,7 +191,7 @@ impl HandoffReceiver<'_> {
     ///
     /// # Errors
     /// On a full disk, the remaining keys are not deleted. Also fails on corruption or an IO error.
-    pub(crate) fn disown(&self, keys: &[KeyBuf], revision: Revision) -> Result<(), Fault> {
+    pub fn disown(&self, keys: &[KeyBuf], revision: Revision) -> Result<(), Fault> {
         for key in keys.iter().map(KeyBuf::as_key) {
             let hash = KeyHash::of(key, self.place.seed);
             let mut guard = self.lock(hash.segment(self.place.segments))?;
@@ -205,7 +205,7 @@ impl HandoffReceiver<'_> {
     ///
     /// # Errors
     /// Fails on corruption or an IO error.
-    pub(crate) fn keys_with(&self, hash: KeyHash, upto: Instance) -> Result<Vec<KeyBuf>, Fault> {
+    pub fn keys_with(&self, hash: KeyHash, upto: Instance) -> Result<Vec<KeyBuf>, Fault> {
         let guard = self.lock(hash.segment(self.place.segments))?;
         let installed = guard.installed();
         let mut keys = Vec::new();
@@ -224,7 +224,7 @@ impl HandoffReceiver<'_> {
     ///
     /// # Errors
     /// Fails on corruption or an IO error.
-    pub(crate) fn keys_between(
+    pub fn keys_between(
         &self,
         segment: SegmentId,
         digests: Range<u64>,

@@ -37,7 +37,7 @@ impl OrphanCursor {
     }
 }
 
-/// See [`Engine::find_orphans`](crate::engine::Engine::find_orphans).
+/// See [`Maintenance::find_orphans`](crate::engine::Maintenance::find_orphans).
 pub(crate) fn find_orphans(
     store: &Store,
     cursor: OrphanCursor,

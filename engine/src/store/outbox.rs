@@ -51,7 +51,7 @@ impl Outbox {
         self.dropped = self.dropped.max(instance);
     }
 
-    /// See [`Engine::take_published`](crate::engine::Engine::take_published).
+    /// See [`Store::take_published`](super::Store::take_published).
     pub(super) fn release(&mut self, executed: Instance, skipped: Instance) -> Published {
         let missing = skipped.max(self.dropped);
         let mut published = Published { gap: (missing > self.released).then_some(missing), messages: Vec::new() };

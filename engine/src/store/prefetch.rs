@@ -16,44 +16,45 @@ use smallvec::SmallVec;
 /// that the CPU can have outstanding.
 const MAX_KEYS: usize = 32;
 
-/// Prefetches the memory needed by the commands that this thread will execute next.
-///
-/// Changes nothing and never waits for a lock. Skips segments that are locked or not installed, and all keys after
-/// the first 32.
-pub(crate) fn prefetch<'c>(store: &Store, commands: impl Iterator<Item = &'c Command>) {
-    let mut keys: SmallVec<[(KeyHash, Access); MAX_KEYS]> = SmallVec::new();
-    for command in commands {
-        command.footprint(&mut |key, access| {
-            if keys.len() < MAX_KEYS {
-                keys.push((store.hash(key), access));
-            }
-        });
+impl Store {
+    /// Prefetches the memory needed by the commands that this thread will execute next.
+    ///
+    /// Changes nothing and never waits for a lock. Skips segments that are locked or not installed, and all keys after
+    /// the first 32.
+    pub fn prefetch<'c>(&self, commands: impl Iterator<Item = &'c Command>) {
+        let mut keys: SmallVec<[(KeyHash, Access); MAX_KEYS]> = SmallVec::new();
+        for command in commands {
+            command.footprint(&mut |key, access| {
+                if keys.len() < MAX_KEYS {
+                    keys.push((self.hash(key), access));
+                }
+            });
+        }
+        self.prefetch_keys(&keys);
     }
-    prefetch_keys(store, &keys);
-}
 
-/// Like [`prefetch`], but takes key hashes.
-pub(crate) fn prefetch_keys(store: &Store, keys: &[(KeyHash, Access)]) {
-    // A single key has no other misses to overlap with.
-    if keys.len() < 2 {
-        return;
+    /// Like [`Store::prefetch`], but takes key hashes.
+    pub fn prefetch_keys(&self, keys: &[(KeyHash, Access)]) {
+        // A single key has no other misses to overlap with.
+        if keys.len() < 2 {
+            return;
+        }
+        let segment = |key: KeyHash| &self.segments[key.segment(self.place.segments).index()];
+        let mut needed: SmallVec<[Needed; 2 * MAX_KEYS]> = SmallVec::new();
+        needed.extend(keys.iter().filter_map(|(key, _)| segment(*key).slot_of(*key)));
+        ask_for(&needed);
+        needed.clear();
+        for (key, access) in keys {
+            segment(*key).records_of(*key, *access, &mut |record| needed.push(record));
+        }
+        needed.iter().for_each(|record| record.load());
+        ask_for(&needed);
     }
-    let segment = |key: KeyHash| &store.segments[key.segment(store.place.segments).index()];
-    let mut needed: SmallVec<[Needed; 2 * MAX_KEYS]> = SmallVec::new();
-    needed.extend(keys.iter().filter_map(|(key, _)| segment(*key).slot_of(*key)));
-    ask_for(&needed);
-    needed.clear();
-    for (key, access) in keys {
-        segment(*key).records_of(*key, *access, &mut |record| needed.push(record));
-    }
-    needed.iter().for_each(|record| record.load());
-    ask_for(&needed);
 }
 
 #[cfg(test)]
 mod tests {
     use crate::command::{Command, Context, Put, PutMode};
-    use crate::engine::tests::store;
     use crate::engine::{Engine, EngineOptions};
     use crate::env::sim::environment;
     use crate::position::Instance;
@@ -72,17 +73,17 @@ mod tests {
             let (engine, opened) = open();
             for (index, put) in puts.iter().enumerate() {
                 let revision = last.revision(index as u16);
-                engine.execute(put, Context { revision, now_ms: 1, max_value_len: 100 }).unwrap();
+                engine.store().execute(put, Context { revision, now_ms: 1, max_value_len: 100 }).unwrap();
             }
-            engine.prefetch(puts.iter());
-            let cut = engine.cut(last, 1, opened.writer.end(), Vec::new(), Vec::new());
+            engine.store().prefetch(puts.iter());
+            let cut = engine.checkpoints().cut(last, 1, opened.writer.end(), Vec::new(), Vec::new());
             engine.checkpoint(&cut, true).unwrap();
         }
         let (engine, _) = open();
-        engine.prefetch(puts.iter());
-        assert_eq!(engine.installed_count(), 0);
+        engine.store().prefetch(puts.iter());
+        assert_eq!(engine.store().installed_count(), 0);
         // This would deadlock if prefetching waited for a lock.
-        let _held: Vec<_> = (0..4).map(|index| store(&engine).lock_segment(index).unwrap()).collect();
-        engine.prefetch(puts.iter());
+        let _held: Vec<_> = (0..4).map(|index| engine.store().lock_segment(index).unwrap()).collect();
+        engine.store().prefetch(puts.iter());
     }
 }

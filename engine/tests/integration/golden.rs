@@ -179,10 +179,16 @@ fn execute(engine: &Engine, commands: &[Command], first: u64) -> u64 {
     for (instance, command) in (first..).zip(commands) {
         let revision = Instance::new(instance).unwrap().revision(3);
         let context = Context { revision, now_ms: TIME_MS + instance, max_value_len };
-        let reply = engine.execute(command, context).unwrap();
+        let reply = engine.store().execute(command, context).unwrap();
         assert!(!matches!(reply, Reply::Failed(_)), "{command:?}: {reply:?}");
         // Take a cut after each command to prevent in-place updates.
-        engine.cut(Instance::new(instance).unwrap(), TIME_MS + instance, LogPosition::new(0), Vec::new(), Vec::new());
+        engine.checkpoints().cut(
+            Instance::new(instance).unwrap(),
+            TIME_MS + instance,
+            LogPosition::new(0),
+            Vec::new(),
+            Vec::new(),
+        );
     }
     first + commands.len() as u64
 }
@@ -191,7 +197,7 @@ fn entries(engine: &Engine) -> Vec<(Bytes, Bytes, u64, u64)> {
     let query = Command::from(DatabaseCommand::ReadRange(RangeQuery::new(Range::all(), u32::MAX)));
     let revision = Instance::new(1).unwrap().revision(0);
     let context = Context { revision, now_ms: TIME_MS, max_value_len: OPTIONS.max_value_len as usize };
-    let Reply::Entries { entries, is_truncated: false } = engine.execute(&query, context).unwrap() else {
+    let Reply::Entries { entries, is_truncated: false } = engine.store().execute(&query, context).unwrap() else {
         panic!("no entries")
     };
     let of_entry = |entry: skink_engine::command::Entry| {
@@ -214,7 +220,7 @@ fn on_hash(engine: &Engine, index: u16, database: i64, operation: HashOperation)
     // This value length gives nodes their real size.
     let context =
         Context { revision: Instance::new(67).unwrap().revision(index), now_ms: TIME_MS, max_value_len: 1 << 20 };
-    engine.execute(&command, context).unwrap()
+    engine.store().execute(&command, context).unwrap()
 }
 
 /// Creates the data directory that the fixtures capture and returns its entries.
@@ -228,10 +234,16 @@ fn make_directory(environment: &Environment) -> Vec<(Bytes, Bytes, u64, u64)> {
             Reply::Integer(fields)
         );
     }
-    engine.refresh_images(0).unwrap();
+    engine.checkpoints().images().refresh_images(0).unwrap();
     let next = execute(&engine, &after_images(), next);
     let instance = Instance::new(next - 1).unwrap();
-    let cut = engine.cut(instance, TIME_MS + next - 1, opened.writer.end(), PROXIES.to_vec(), ORDERING.to_vec());
+    let cut = engine.checkpoints().cut(
+        instance,
+        TIME_MS + next - 1,
+        opened.writer.end(),
+        PROXIES.to_vec(),
+        ORDERING.to_vec(),
+    );
     engine.checkpoint(&cut, true).unwrap();
     entries(&engine)
 }
@@ -264,14 +276,22 @@ fn check_finalized(version: ClusterVersion, fixture: &str) {
     engine.record_version(settings.version).unwrap();
     let actions = [Action::Finalize(settings.version), Action::SetNotifications(settings.notifications)];
     execute(&engine, &actions.map(Command::from), 73);
-    let cut =
-        engine.cut(Instance::new(74).unwrap(), TIME_MS + 74, opened.writer.end(), PROXIES.to_vec(), ORDERING.to_vec());
+    let cut = engine.checkpoints().cut(
+        Instance::new(74).unwrap(),
+        TIME_MS + 74,
+        opened.writer.end(),
+        PROXIES.to_vec(),
+        ORDERING.to_vec(),
+    );
     engine.checkpoint(&cut, true).unwrap();
     let changed = ["FORMAT", "checkpoints/0000000000000074/MANIFEST"].map(Path::new);
     expect_fixtures(fixture, &files_of(&disk, root(), |name| changed.contains(&name)));
     drop((engine, opened, cut));
     let (engine, _) = Engine::open(environment, root(), OPTIONS).unwrap();
-    assert_eq!((engine.format().version, engine.settings(), engine.key_count()), (settings.version, settings, 67));
+    assert_eq!(
+        (engine.format().version, engine.store().settings(), engine.store().key_count()),
+        (settings.version, settings, 67)
+    );
 }
 
 #[test]
@@ -321,9 +341,9 @@ fn check_directory(name: &str, keys: u64) {
     assert_eq!(opened.manifest.ordering, ORDERING);
     assert!(opened.manifest.is_clean_stop && opened.log.frames.is_empty() && opened.log.torn == 0);
     assert_eq!(opened.manifest.keys(), keys);
-    assert_eq!((engine.key_count(), engine.orphan_count()), (keys, 0));
+    assert_eq!((engine.store().key_count(), engine.store().orphan_count()), (keys, 0));
     if name == DIRECTORY {
-        assert_eq!(engine.key_count_in(Space::ANCHORS), 1);
+        assert_eq!(engine.store().key_count_in(Space::ANCHORS), 1);
         for (database, _) in HASHES {
             assert_eq!(
                 on_hash(&engine, 0, database, HashOperation::Get { field: "field:1".into() }),
@@ -331,7 +351,10 @@ fn check_directory(name: &str, keys: u64) {
             );
         }
     }
-    assert_eq!((engine.key_count_in(Space::DEFAULT), engine.expiring_count_in(Space::DEFAULT)), (65, 3));
+    assert_eq!(
+        (engine.store().key_count_in(Space::DEFAULT), engine.store().expiring_count_in(Space::DEFAULT)),
+        (65, 3)
+    );
     let found = entries(&engine);
     assert_eq!(found, expected);
     let version = |key: &str| found.iter().find(|entry| entry.0 == key.as_bytes()).unwrap().clone();

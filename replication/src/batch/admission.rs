@@ -103,7 +103,7 @@ struct State {
     /// The disk space of the reservations that have ended since `own` was measured.
     released_since_own: u64,
     report: Option<Resources>,
-    /// [`Engine::written_bytes`] before that report was measured.
+    /// [`Store::written_bytes`](skink_engine::engine::Store::written_bytes) before that report was measured.
     written_at_report: u64,
     /// The disk space for the largest write that was recently refused, and when that is forgotten.
     refused: (u64, Duration),
@@ -155,16 +155,17 @@ impl Admission {
         let look_up = |key: Key<'_>| {
             // In this order, a write that is executed in between counts twice rather than not at all.
             let state = self.state.lock();
-            let (_, growth) = state.growth.get(&self.engine.hash(key)).copied().unwrap_or_default();
+            let (_, growth) = state.growth.get(&self.engine.store().hash(key)).copied().unwrap_or_default();
             let unseen_len = if state.is_up_to_date { state.outlook.admitted } else { u64::MAX };
             drop(state);
-            let size = self.engine.size_of(key);
+            let size = self.engine.store().size_of(key);
             (Size { unseen_len: unseen_len.clamp(size.unseen_len, MAX_WRITTEN_LEN as u64), ..size }, growth)
         };
         let mut grown = KeyGrowth::new();
         let max_value_len = self.engine.format().shape.max_value_len as usize;
-        let demand = command
-            .demand(size, max_value_len, &look_up, &mut |key, growth| grown.push((self.engine.hash(key), growth)));
+        let demand = command.demand(size, max_value_len, &look_up, &mut |key, growth| {
+            grown.push((self.engine.store().hash(key), growth))
+        });
         (demand, grown)
     }
 
@@ -246,7 +247,7 @@ impl Admission {
         only_deletes: bool,
     ) -> Result<Reservation, Denial> {
         // The space that is kept for compacting a segment grows too.
-        let growth = if only_deletes { 0 } else { records_len / self.engine.segment_count() as u64 };
+        let growth = if only_deletes { 0 } else { records_len / self.engine.store().segment_count() as u64 };
         let disk = wal_len + records_len + growth;
         let state = &mut *self.current(disk);
         let in_flight = state.disk_in_flight.saturating_add(state.outlook.admitted);
@@ -321,12 +322,16 @@ impl Admission {
     #[cold]
     fn measure(&self, state: &mut State, now: Duration) {
         let engine = &self.engine;
-        let refusal = |only_deletes| match engine.check_disk_space(only_deletes) {
+        let refusal = |only_deletes| match engine.disk_space().check_disk_space(only_deletes) {
             Err(fault) if fault.is_transient() => Some(fault.to_string()),
             // Admit the write if the check itself fails; the write will still detect a full disk.
             _ => None,
         };
-        state.members.add_sample(Sample { at: now, executed: self.executed(), written: engine.written_bytes() });
+        state.members.add_sample(Sample {
+            at: now,
+            executed: self.executed(),
+            written: engine.store().written_bytes(),
+        });
         state.own = engine.disk_space().headroom();
         state.refuses_writes = refusal(false);
         state.refuses_deletes = state.refuses_writes.as_ref().and_then(|_| refusal(true));
@@ -385,7 +390,7 @@ impl Admission {
 
     /// Measures the disk for the next report. `capacity` returns [`Resources::capacity`], and may take long.
     pub(crate) fn prepare_report(&self, capacity: impl FnOnce() -> u64) {
-        let written = self.engine.written_bytes();
+        let written = self.engine.store().written_bytes();
         let (executed, headroom) = (self.executed(), self.engine.disk_space().headroom());
         let report = Resources {
             memory: own_memory(&self.engine),
@@ -408,7 +413,7 @@ impl Admission {
         }
         let state = self.state.lock();
         let report = state.report?;
-        let written = self.engine.written_bytes().saturating_sub(state.written_at_report);
+        let written = self.engine.store().written_bytes().saturating_sub(state.written_at_report);
         Some(Resources {
             headroom: report.headroom.after(written),
             executed: self.executed(),

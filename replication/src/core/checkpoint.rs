@@ -59,7 +59,7 @@ struct IntervalStart {
     tick: u64,
     instance: Instance,
     log_position: LogPosition,
-    /// [`Engine::written_bytes`](skink_engine::engine::Engine::written_bytes).
+    /// [`Store::written_bytes`](skink_engine::engine::Store::written_bytes).
     written: u64,
 }
 
@@ -68,7 +68,8 @@ impl IntervalStart {
     /// are compressed and a short command can rewrite a long value.
     fn work_since(&self, core: &Core) -> u64 {
         let batches = core.executed().get().saturating_sub(self.instance.get());
-        let (logged, written) = (core.ordering.wal.end().since(self.log_position), core.cx.engine.written_bytes());
+        let (logged, written) =
+            (core.ordering.wal.end().since(self.log_position), core.cx.engine.store().written_bytes());
         logged.max(written - self.written).max(batches.saturating_mul(BATCH_WORK))
     }
 }
@@ -197,7 +198,7 @@ impl Checkpoints {
             if self.may_write_local_checkpoint(core) {
                 self.cut_locally(core);
             }
-        } else if !self.is_wanted() && self.last.is_next_due(core) && !core.cx.engine.is_disk_full() {
+        } else if !self.is_wanted() && self.last.is_next_due(core) && !core.cx.engine.disk_space().is_disk_full() {
             self.cut_between_markers(core);
         }
         self.propose_marker(&mut core.cx, &mut core.ordering, &core.execution, gate);
@@ -300,13 +301,13 @@ impl Checkpoints {
         };
         let is_due = !is_log_needed && !self.is_in_flight();
         let has_waited = is_due && core.cx.now >= *self.space_wanted.get_or_insert(core.cx.now) + MARKER_WAIT_TICKS;
-        has_waited || is_due && core.ordering.leads() || core.cx.engine.is_disk_full()
+        has_waited || is_due && core.ordering.leads() || core.cx.engine.disk_space().is_disk_full()
     }
 
     /// Takes a checkpoint unless one is in progress. The leader requests a cluster-wide one, unless its disk is full
     /// and a marker may not fit in its WAL.
     pub(crate) fn take_soon(&mut self, core: &mut Core, gate: ProposalGate) {
-        if !core.ordering.leads() || core.cx.engine.is_disk_full() {
+        if !core.ordering.leads() || core.cx.engine.disk_space().is_disk_full() {
             self.cut_between_markers(core);
         } else if !self.is_wanted() {
             self.request(&mut core.cx, &mut core.ordering, &core.execution, gate, Box::new(|_| ()));
@@ -325,12 +326,12 @@ impl Checkpoints {
     /// Returns whether to take a local cut for a peer whose sync would be too long and that needs a newer checkpoint. A
     /// marker might need that peer's vote.
     pub(crate) fn should_cut_for_peer(&self, core: &Core, at_least: Instance) -> bool {
-        let would_help = core.cx.engine.last_checkpoint() < at_least && at_least <= core.executed();
+        let would_help = core.cx.engine.checkpoints().last_checkpoint() < at_least && at_least <= core.executed();
         would_help && self.may_write_local_checkpoint(core)
     }
 
     fn may_write_local_checkpoint(&self, core: &Core) -> bool {
-        self.may_cut_locally(core) && !core.cx.engine.is_disk_full()
+        self.may_cut_locally(core) && !core.cx.engine.disk_space().is_disk_full()
     }
 
     fn may_cut_locally(&self, core: &Core) -> bool {
@@ -357,12 +358,18 @@ impl Checkpoints {
         self.in_flight += 1;
         (self.space_wanted, self.has_cut) = (None, true);
         self.cut_frame_bytes += core.ordering.wal.frame_bytes();
-        let (tick, written) = (core.cx.now, core.cx.engine.written_bytes());
+        let (tick, written) = (core.cx.now, core.cx.engine.store().written_bytes());
         self.interval = IntervalStart { tick, instance, log_position: core.ordering.wal.end(), written };
         core.execution.note_cut();
         core.ordering.wal.forget_frame_bytes();
         let (progress, metadata) = (core.execution.progress(), core.ordering_metadata().encode());
-        let cut = core.cx.engine.cut(instance, progress.time_ms, log_position, progress.ids.to_manifest(), metadata);
+        let cut = core.cx.engine.checkpoints().cut(
+            instance,
+            progress.time_ms,
+            log_position,
+            progress.ids.to_manifest(),
+            metadata,
+        );
         self.last = LastCut { instance, tick, segments: cut.segments.clone() };
         self.stall = core.cx.elapsed().saturating_sub(begun);
         cut
@@ -372,7 +379,7 @@ impl Checkpoints {
     /// is needed or the state is not in order, for example during a hand-off or a batch that waits for disk space. Logs
     /// a warning if the newest checkpoint lacks decided writes.
     pub(crate) fn last_cut(&mut self, core: &mut Core) -> Option<Cut> {
-        let (instance, durable) = (core.executed(), core.cx.engine.last_checkpoint());
+        let (instance, durable) = (core.executed(), core.cx.engine.checkpoints().last_checkpoint());
         // Compare with the last durable checkpoint, not the last cut, which may have failed or may still fail.
         let has_news = instance > durable || !self.has_saved_all(&core.cx);
         let is_needed = instance >= core.configuration().start() && has_news && core.execution.is_in_order();
@@ -452,7 +459,7 @@ impl Checkpoints {
 
     /// Returns whether everything received by hand-off is in a checkpoint.
     pub(crate) fn has_saved_all(&self, cx: &Context) -> bool {
-        cx.engine.last_checkpoint() >= self.received
+        cx.engine.checkpoints().last_checkpoint() >= self.received
     }
 
     /// Records that a checkpoint from another replica has replaced the state.

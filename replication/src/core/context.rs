@@ -92,7 +92,7 @@ impl Context {
     /// Returns whether some segments are still only in the backup being restored. Until then no state is sent or
     /// received.
     pub(crate) fn needs_backup(&self) -> bool {
-        self.engine.backup_backed_count() > 0
+        self.engine.store().backup_backed_count() > 0
     }
 
     /// Opens the catalog of the data directory.

@@ -27,7 +27,7 @@ const PAUSE_BYTES: usize = 4 << 20;
 /// Fails if the WAL is unreadable or the archive cannot be written. That only leaves a gap in the archive.
 pub fn archive(engine: &Engine, first: &Configuration, cut: &Cut, pause: &mut dyn FnMut()) -> Result<(), Fault> {
     let Some(mut span) = engine.archive().extend()?.filter(|span| span.after() < cut.instance) else { return Ok(()) };
-    let (manifest, files) = (engine.newest_checkpoint()?.manifest().clone(), engine.log_files());
+    let (manifest, files) = (engine.checkpoints().newest_checkpoint()?.manifest().clone(), engine.log_files());
     if manifest.instance > span.after() {
         // A donor's checkpoint was installed meanwhile.
         return Ok(());

@@ -188,7 +188,7 @@ mod tests {
         let mut encoder = BatchEncoder::default();
         let mut execute = |commands: Vec<Command>| {
             let commands: Vec<LocalCommand> = commands.into_iter().map(LocalCommand::ordered).collect();
-            let (content, payload) = encoder.encode(&commands, |key| replica.engine().hash(key));
+            let (content, payload) = encoder.encode(&commands, |key| replica.engine().store().hash(key));
             let (told, done) = mpsc::channel();
             let batch = LocalBatch { proxy: 1, commands, content, payload };
             replica.submit(batch, Box::new(move |outcome| drop(told.send(outcome))));
@@ -199,7 +199,7 @@ mod tests {
         execute(vec![put("a")]);
         execute(vec![Command::from(DatabaseCommand::FlushAll)]);
         let found = DependencyLogReport::read(&environment, &root).unwrap();
-        let digest = |key: &str| replica.engine().hash(key.as_bytes().into()).digest();
+        let digest = |key: &str| replica.engine().store().hash(key.as_bytes().into()).digest();
         let mut both = vec![digest("a"), digest("b")];
         both.sort_unstable();
         let touched: Vec<&Touched> = found.batches.iter().map(|batch| &batch.touched).collect();

@@ -152,9 +152,9 @@ impl FlowControl {
         // What a recovery writes must not slow down the clients, here or on other replicas.
         let is_recovering = core.is_replaying() || !checkpoints.has_saved_all(&core.cx);
         if is_recovering {
-            engine.forgive_debt();
+            engine.debt().forgive();
         }
-        let own = engine.measure_debt().debt();
+        let own = engine.debt().measure().debt();
         let debt_of = |replica: &ReplicaId| match statuses.recent_condition(*replica) {
             _ if *replica == core.cx.id => own,
             Some(_) => statuses.of(*replica).debt,
@@ -164,7 +164,7 @@ impl FlowControl {
         self.debt = cluster_debt(configuration.members().iter().map(debt_of).collect(), configuration.majority());
         let debt = if core.ordering.leads() && !is_recovering { self.debt } else { 0 };
         let max_hold = (core.cx.options.request_timeout / THROTTLE_PART).min(MAX_THROTTLE_HOLD);
-        self.throttle.tick(core.cx.elapsed(), engine.written_bytes(), debt, max_hold);
+        self.throttle.tick(core.cx.elapsed(), engine.store().written_bytes(), debt, max_hold);
     }
 
     /// Returns the storage debt of the cluster at the last tick, in percent.

@@ -202,14 +202,15 @@ impl Health {
 /// Clears the record of writes that did not fit on the disk, when it is worth trying them again.
 fn retry_refused_writes(cx: &Context, wal: &mut Wal, execution: &mut Execution) {
     let (now, engine) = (cx.now, &cx.engine);
-    if wal.has_refused_payload() && engine.check_disk_space(false).is_ok() {
+    if wal.has_refused_payload() && engine.disk_space().check_disk_space(false).is_ok() {
         wal.forget_refusal();
     }
     // During a hand-off it is incoming data that waits for space. Clear the state to request some and see whether
     // it fits.
     let is_check_due =
         execution.snapshot_index().is_some() && execution.is_full() && now.is_multiple_of(DISK_FULL_TICKS);
-    if is_check_due && (now.is_multiple_of(ABSTAIN_PERIOD_TICKS) || engine.check_disk_space(false).is_ok()) {
+    if is_check_due && (now.is_multiple_of(ABSTAIN_PERIOD_TICKS) || engine.disk_space().check_disk_space(false).is_ok())
+    {
         execution.set_blocked(None);
     }
 }

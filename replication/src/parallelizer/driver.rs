@@ -67,7 +67,11 @@ impl OnEngine {
 
 impl Executor for OnEngine {
     fn execute(&self, command: &Command, revision: Revision, time_ms: u64) -> Result<Reply, Fault> {
-        match self.engine.execute(command, Context { revision, now_ms: time_ms, max_value_len: self.max_value_len }) {
+        match self
+            .engine
+            .store()
+            .execute(command, Context { revision, now_ms: time_ms, max_value_len: self.max_value_len })
+        {
             // No state depends on a read, so corruption becomes an error reply, as it does for any other read.
             Err(Fault::Corrupt { path, offset, what }) if command.is_read_only() => {
                 Ok(Reply::Failed(CommandError::Corrupt(Box::new(Corruption { path, offset, what }))))
@@ -79,15 +83,17 @@ impl Executor for OnEngine {
     fn execute_group(&self, commands: Remaining<'_>, time_ms: u64) -> Result<Vec<Reply>, Fault> {
         let context = |revision| Context { revision, now_ms: time_ms, max_value_len: self.max_value_len };
         let mut laps = commands.clone().map(|(local, _)| local.start_lap());
-        self.engine.execute_group(commands.map(|(local, revision)| (&local.command, context(revision))), || laps.next())
+        self.engine
+            .store()
+            .execute_group(commands.map(|(local, revision)| (&local.command, context(revision))), || laps.next())
     }
 
     fn repeated_collections(&self, commands: &[LocalCommand]) -> usize {
-        self.engine.repeated_collections(commands.iter().map(|local| &local.command))
+        self.engine.store().repeated_collections(commands.iter().map(|local| &local.command))
     }
 
     fn prefetch(&self, commands: &[LocalCommand]) {
-        self.engine.prefetch(commands.iter().map(|local| &local.command));
+        self.engine.store().prefetch(commands.iter().map(|local| &local.command));
     }
 }
 
@@ -129,7 +135,7 @@ impl ParallelExecutor for Workers {
 
     fn submit(&mut self, work: Work) {
         let Workers { pool, engine, .. } = self;
-        pool.submit(work, |key| engine.hash(key));
+        pool.submit(work, |key| engine.store().hash(key));
     }
 
     fn join(&mut self, done: &mut Vec<Done>) -> Result<Option<String>, Fault> {

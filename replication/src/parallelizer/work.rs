@@ -47,7 +47,7 @@ pub trait Executor: Sync {
     /// A storage fault. The caller must stop.
     fn execute(&self, command: &Command, revision: Revision, time_ms: u64) -> Result<Reply, Fault>;
 
-    /// Executes none or more of the next commands as a [group](skink_engine::engine::Engine::execute_group), and returns
+    /// Executes none or more of the next commands as a [group](skink_engine::engine::Store::execute_group), and returns
     /// their replies.
     ///
     /// # Errors

@@ -201,7 +201,7 @@ impl Download {
             decline(cx, from, instance);
             return Ok(());
         }
-        let incoming = cx.engine.begin_incoming(offer.manifest.clone());
+        let incoming = cx.engine.checkpoint_receiver().begin_incoming(offer.manifest.clone());
         self.too_large = matches!(incoming, Err(Fault::Full { .. })).then_some((instance, now));
         match incoming {
             Ok(incoming) => {
@@ -280,7 +280,7 @@ impl Download {
             return Ok(None);
         }
         let log_position = ordering.cut(instance);
-        if let Err(fault) = cx.engine.install(*checked, log_position, offer.metadata.encode()) {
+        if let Err(fault) = cx.engine.checkpoint_receiver().install(*checked, log_position, offer.metadata.encode()) {
             return not_taken(fault).map(|()| None);
         }
         if let Some((report, began)) = &mut self.report {

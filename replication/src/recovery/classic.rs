@@ -14,8 +14,8 @@ pub(crate) fn install_all_segments(engine: &Engine, mode: RecoveryMode) -> Resul
     }
     let clock = &engine.environment().clock;
     let began = clock.elapsed();
-    engine.install_all()?;
+    engine.store().install_all()?;
     let took = clock.elapsed() - began;
-    tracing::info!(segments = engine.segment_count(), ms = took.as_millis() as u64, "all segments installed");
+    tracing::info!(segments = engine.store().segment_count(), ms = took.as_millis() as u64, "all segments installed");
     Ok(Some(took))
 }

@@ -117,7 +117,7 @@ impl Recovery {
         let Some(handoff) = self.phase.handoff_mut() else { return };
         let reading = commands.iter().filter(|local| !local.command.is_blind());
         handoff.prefetch(
-            reading.filter_map(|local| keys_of_command(&local.command, &|key| cx.engine.hash(key))).flatten(),
+            reading.filter_map(|local| keys_of_command(&local.command, &|key| cx.engine.store().hash(key))).flatten(),
             cx.now,
         );
     }
@@ -207,7 +207,8 @@ impl Recovery {
     fn refused_during_handoff(&mut self, cx: &mut Context, from: ReplicaId) -> Result<(), Fault> {
         // After a fast-forward, a restart needs a donor too: the entries up to the cut are in neither the checkpoint
         // nor the WAL.
-        let can_replay = self.fast_forwarded <= cx.engine.last_checkpoint() && !self.download.is_receiving();
+        let can_replay =
+            self.fast_forwarded <= cx.engine.checkpoints().last_checkpoint() && !self.download.is_receiving();
         let Some(handoff) = self.phase.handoff_mut() else { return Ok(()) };
         let (cut, without_donor) = (handoff.snapshot_index(), handoff.ticks_without_donor(cx.now));
         if without_donor >= STRANDED_TICKS && can_replay {
@@ -275,7 +276,7 @@ impl Recovery {
         tracing::info!(donor = %from, %instance, base = %self.settled(core), "hand-off started");
         // Take the time from the cut: reads do not wait for the headers that would supply it.
         core.execution.note_time_ahead(time_ms);
-        core.cx.engine.adopt_settings(settings);
+        core.cx.engine.store().set_settings(settings);
         // The effects of those payloads arrive as versions.
         core.ordering.paxos.skip_payloads(instance);
         self.begin_handoff(&mut core.cx, &mut core.execution, checkpoints, Some(from), base, instance);
@@ -294,7 +295,7 @@ impl Recovery {
     ) {
         let before = self.phase.handoff();
         let base = before.map_or(base, ActiveHandoff::base);
-        let mut handoff = ActiveHandoff::new(donor, base, cut, cx.engine.segment_count(), cx.now);
+        let mut handoff = ActiveHandoff::new(donor, base, cut, cx.engine.store().segment_count(), cx.now);
         if let Some(before) = before {
             handoff.resume_from(before);
         }
@@ -325,7 +326,7 @@ impl Recovery {
     }
 
     fn set_snapshot_index(&mut self, cx: &Context, execution: &mut Execution, snapshot_index: Option<Instance>) {
-        cx.engine.set_adopting(snapshot_index.is_some());
+        cx.engine.store().set_adopting(snapshot_index.is_some());
         execution.set_snapshot_index(snapshot_index);
         self.speedy.set_snapshot_index(snapshot_index);
     }
@@ -366,7 +367,7 @@ impl Recovery {
             }
         }
         self.last_handoff = self.phase.state_is_complete().and_then(|handoff| handoff.finish(&mut core.cx));
-        core.cx.engine.note_state_replaced(cut);
+        core.cx.engine.store().note_state_replaced(cut);
         self.set_snapshot_index(&core.cx, &mut core.execution, None);
         self.search.handoff_finished(core.execution.backlog().lag());
         checkpoints.handoff_finished(core);

@@ -28,7 +28,7 @@ pub(crate) fn is_learner(core: &Core, recovery: &Recovery) -> bool {
 /// commands take longer to write than to fetch.
 pub(crate) fn would_delay_first_answer(core: &Core, recovery: &Recovery, frame: &OrderingFrame) -> bool {
     let is_long = frame.suffix.as_ref().is_some_and(|suffix| suffix.entries.len() > core.cx.options.out_of_order_lag);
-    is_long && recovery.is_just_started(core) && !core.cx.engine.is_disk_full()
+    is_long && recovery.is_just_started(core) && !core.cx.engine.disk_space().is_disk_full()
 }
 
 /// Returns whether the write may be deferred: until the next tick, or once after startup for a few ticks. This

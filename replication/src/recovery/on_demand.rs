@@ -34,20 +34,20 @@ impl SegmentWait {
         if execution.are_installed() {
             return;
         }
-        let count = cx.engine.installed_count();
+        let count = cx.engine.store().installed_count();
         // Segments that are still in a backup are not installed in the background.
         if count != self.installed && !cx.needs_backup() {
             (self.installed, self.changed) = (count, cx.now);
         }
         let is_stuck = cx.now >= self.changed + INSTALL_TICKS + self.reading_ticks.unwrap_or(0);
-        execution.set_installed(is_stuck || count == cx.engine.segment_count());
+        execution.set_installed(is_stuck || count == cx.engine.store().segment_count());
     }
 
     /// Makes execution wait for background indexing of a received checkpoint of `bytes` bytes. Without index images,
     /// installing a segment reads all of it; one batch needs most segments and would leave this thread unresponsive.
     pub(super) fn await_indexes(&mut self, cx: &Context, execution: &mut Execution, bytes: u64) {
         if bytes > cx.options.out_of_order_bytes as u64 {
-            let reading_ticks = Some(bytes / cx.engine.segment_count() as u64 / SLOWEST_READING);
+            let reading_ticks = Some(bytes / cx.engine.store().segment_count() as u64 / SLOWEST_READING);
             *self = SegmentWait { reading_ticks, installed: 0, changed: cx.now };
             execution.set_installed(false);
         }
@@ -58,7 +58,7 @@ impl SegmentWait {
     pub(super) fn defers_execution(&self, core: &Core, expects_payload: bool, longest_wait: impl Fn() -> u64) -> bool {
         let is_needed = || longest_wait() >= NEEDED_TICKS || core.cx.needs_backup();
         let are_slow =
-            || core.is_behind() && core.cx.engine.mean_installation_time() >= SLOW_INSTALLATION && !is_needed();
+            || core.is_behind() && core.cx.engine.store().mean_installation_time() >= SLOW_INSTALLATION && !is_needed();
         !core.execution.are_installed() && (self.reading_ticks.is_some() || expects_payload || are_slow())
     }
 }

@@ -230,7 +230,7 @@ impl Speedy {
             let own = delivered.batch().and_then(|id| ordering.batches.get(&id));
             self.log.enter(
                 delivered,
-                own.map_or(LocalReads::None, |own| LocalReads::of(&own.commands, |key| cx.engine.hash(key))),
+                own.map_or(LocalReads::None, |own| LocalReads::of(&own.commands, |key| cx.engine.store().hash(key))),
             );
             self.own.extend(own.map(|_| delivered.instance));
         }

@@ -84,11 +84,11 @@ impl ClockReset {
         let (shift_ms, revision) = (self.shift_ms(time_ms, now_ms), instance.revision(0));
         let ahead_ms = time_ms.saturating_sub(now_ms);
         let mut report = ClockResetReport { old_time_ms: time_ms, ahead_ms, shift_ms, ..ClockResetReport::default() };
-        for (number, cut) in engine.segment_cuts().into_iter().enumerate() {
+        for (number, cut) in engine.store().segment_cuts().into_iter().enumerate() {
             if cut.totals.expiring_records == 0 {
                 continue;
             }
-            let (before, mut from) = (engine.pin(instance, time_ms), 0);
+            let (before, mut from) = (engine.store().pin(instance, time_ms), 0);
             while let Ok(digest) = u32::try_from(from) {
                 interrupt.check()?;
                 let (mut expired, mut shifted) = (Vec::new(), Vec::new());
@@ -112,13 +112,19 @@ impl ClockReset {
                 };
                 from = before.versions(SegmentId(number as u16), digest, Among::All, CHUNK, &|_| false, &mut visit)?;
                 report.dropped += expired.len() as u64;
-                engine.disown(&expired, revision)?;
+                engine.store().handoff_receiver().disown(&expired, revision)?;
                 for (key, value_type, value, expires_at_ms) in shifted {
-                    engine.adopt(&Version { key: key.as_key(), value_type, value: &value, revision, expires_at_ms })?;
+                    engine.store().handoff_receiver().adopt(&Version {
+                        key: key.as_key(),
+                        value_type,
+                        value: &value,
+                        revision,
+                        expires_at_ms,
+                    })?;
                 }
             }
             drop(before);
-            while engine.maintain(&|_| ())? {}
+            while engine.maintenance().maintain(&|_| ())? {}
         }
         Ok(report)
     }

@@ -166,14 +166,15 @@ impl<'a> Replay<'a> {
         }
         (self.instance, self.batches) = (instance, self.batches + 1);
         if self.batches.is_multiple_of(COMPACTION_INTERVAL) {
-            while self.engine.maintain(&|_| ())? {}
+            while self.engine.maintenance().maintain(&|_| ())? {}
         }
         Ok(ControlFlow::Continue(()))
     }
 
     /// Compares the state with a mark, if the replay is exactly there.
     fn check(&self, mark: Mark) -> Result<(), Fault> {
-        let digest = self.engine.segment_cuts().iter().fold(0_u64, |sum, cut| sum.wrapping_add(cut.totals.digest));
+        let digest =
+            self.engine.store().segment_cuts().iter().fold(0_u64, |sum, cut| sum.wrapping_add(cut.totals.digest));
         match mark.digest {
             Some(expected) if mark.instance == self.instance && expected != digest => Err(Fault::Refused(format!(
                 "the replayed state after instance {} differs from the one that was recorded there; the source mixes \

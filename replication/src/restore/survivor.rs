@@ -209,7 +209,7 @@ impl Survivor {
                 let work = Work { instance: batch.instance, time_ms: batch.time_ms, commands: &commands };
                 execute_in_order(&work, &executor, false, &mut Vec::new())?;
             }
-            while engine.maintain(&|_| ())? {}
+            while engine.maintenance().maintain(&|_| ())? {}
         }
         Ok(())
     }

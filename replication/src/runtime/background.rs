@@ -187,7 +187,7 @@ impl Worker {
     fn run(mut self) -> Result<(), Fault> {
         let engine = Arc::clone(&self.shared.engine);
         self.remove_obsolete_files()?;
-        if engine.backup_backed_count() == 0 {
+        if engine.store().backup_backed_count() == 0 {
             self.delay_bulk_installation();
         }
         self.has_more_work = !self.install_waiting();
@@ -222,8 +222,8 @@ impl Worker {
                         allow_denied(self.checkpoint(&cut, replies, is_requested))?;
                     }
                 }
-                Some(BackgroundJob::LastCheckpoint(_)) if engine.backup_backed_count() > 0 => {
-                    let segments = engine.backup_backed_count();
+                Some(BackgroundJob::LastCheckpoint(_)) if engine.store().backup_backed_count() > 0 => {
+                    let segments = engine.store().backup_backed_count();
                     tracing::warn!(
                         segments,
                         "shutting down without waiting for the restore to finish: the newest checkpoint lacks any \
@@ -231,11 +231,11 @@ impl Worker {
                     );
                 }
                 // A checkpoint that was in flight already covers this cut.
-                Some(BackgroundJob::LastCheckpoint(cut)) if cut.instance <= engine.last_checkpoint() => {
+                Some(BackgroundJob::LastCheckpoint(cut)) if cut.instance <= engine.checkpoints().last_checkpoint() => {
                     self.abandon(&cut)
                 }
                 Some(BackgroundJob::LastCheckpoint(cut)) => {
-                    match engine.refresh_images(LAST_IMAGE_TAIL) {
+                    match engine.checkpoints().images().refresh_images(LAST_IMAGE_TAIL) {
                         // Index images only speed up the next start, so corruption here is not fatal.
                         Err(fault @ Fault::Corrupt { .. }) => {
                             self.shared.report_corruption("a segment is damaged", fault)
@@ -265,20 +265,22 @@ impl Worker {
     fn install_waiting(&mut self) -> bool {
         let engine = Arc::clone(&self.shared.engine);
         // Segments that are still in a backup (lazy restore) are copied one at a time by maintenance.
-        if engine.backup_backed_count() > 0 || engine.installed_count() + self.uninstallable >= engine.segment_count() {
+        if engine.store().backup_backed_count() > 0
+            || engine.store().installed_count() + self.uninstallable >= engine.store().segment_count()
+        {
             return true;
         }
         self.uninstallable = 0;
-        for segment in 0..engine.segment_count() {
+        for segment in 0..engine.store().segment_count() {
             let state = self.common.state.lock();
             if state.is_closed || !state.jobs.is_empty() {
                 return false;
             }
             drop(state);
             // Maintenance cannot run meanwhile.
-            engine.forgive_debt();
+            engine.debt().forgive();
             // Report failures here, because the scrubber skips segments that are not installed.
-            if let Err(fault) = engine.install_segment(segment) {
+            if let Err(fault) = engine.store().install_segment(segment) {
                 self.uninstallable += 1;
                 match fault {
                     Fault::Corrupt { .. } => self.shared.report_corruption("a segment cannot be installed", fault),
@@ -291,8 +293,8 @@ impl Worker {
 
     /// Copies the segments that exist only in the backup (lazy restore), because a checkpoint needs all of them.
     fn bring_backup_backed(&self) -> Result<(), Fault> {
-        while self.shared.engine.backup_backed_count() > 0 && !self.common.state.lock().is_closed {
-            self.shared.engine.maintain(&|_| ())?;
+        while self.shared.engine.store().backup_backed_count() > 0 && !self.common.state.lock().is_closed {
+            self.shared.engine.maintenance().maintain(&|_| ())?;
         }
         Ok(())
     }
@@ -300,12 +302,12 @@ impl Worker {
     /// Waits for other replicas to checkpoint the same cut first. A checkpoint slows a replica down, so staggering them
     /// keeps a quorum at full speed. Compaction continues during the wait.
     fn await_turn(&mut self, turn: u32) -> Result<(), Fault> {
-        let end = Instant::now() + time_of_turns(turn, self.checkpoint_time, self.shared.engine.live_bytes());
+        let end = Instant::now() + time_of_turns(turn, self.checkpoint_time, self.shared.engine.store().live_bytes());
         loop {
             let engine = &self.shared.engine;
             let is_urgent = self.shared.must_stop.load(Ordering::Acquire)
                 || engine.disk_space().is_short()
-                || engine.debt().debt() >= URGENT_DEBT;
+                || engine.debt().gauges().debt() >= URGENT_DEBT;
             if is_urgent || Instant::now() >= end {
                 return Ok(());
             }
@@ -323,7 +325,7 @@ impl Worker {
 
     fn checkpoint(&mut self, cut: &Cut, replies: Vec<CheckpointReply>, is_requested: bool) -> Result<(), Fault> {
         let brought = self.bring_backup_backed();
-        if brought.is_err() || self.shared.engine.backup_backed_count() > 0 {
+        if brought.is_err() || self.shared.engine.store().backup_backed_count() > 0 {
             let why = match &brought {
                 Err(fault) => fault.to_string(),
                 Ok(()) => "the server is shutting down before the restore from its backup has finished".into(),
@@ -364,7 +366,7 @@ impl Worker {
             }
             Err(fault) => {
                 tracing::error!(%fault, "the checkpoint failed");
-                engine.abandon(cut);
+                engine.checkpoints().abandon(cut);
                 Err(fault.to_string())
             }
         };
@@ -388,7 +390,7 @@ impl Worker {
         let (engine, mut written) = (&self.shared.engine, Ok(()));
         let mut pace = || {
             if written.is_ok() {
-                written = engine.pace();
+                written = engine.maintenance().pace();
             }
         };
         if let Err(fault) = archiver::archive(engine, &self.first_configuration, cut, &mut pace) {
@@ -398,20 +400,20 @@ impl Worker {
     }
 
     fn abandon(&self, cut: &Cut) {
-        self.shared.engine.abandon(cut);
+        self.shared.engine.checkpoints().abandon(cut);
         let _ = self.shared.push(Job::CheckpointDone(None));
     }
 
     /// Runs one maintenance step. Returns whether there was a step to run.
     fn tend(&self) -> Result<bool, Fault> {
         let engine = &self.shared.engine;
-        if let Some(fault) = engine.take_corruption() {
+        if let Some(fault) = engine.maintenance().take_corruption() {
             self.shared.report_corruption("a segment is damaged", fault);
         }
-        match engine.maintain(&|_| ()) {
+        match engine.maintenance().maintain(&|_| ()) {
             // Keep running: no command has needed the segment, and the quorum may need this replica. During a lazy
             // restore the fault is fatal, because no checkpoint is possible without the whole backup.
-            Err(fault @ Fault::Corrupt { .. }) if engine.backup_backed_count() == 0 => {
+            Err(fault @ Fault::Corrupt { .. }) if engine.store().backup_backed_count() == 0 => {
                 self.shared.report_corruption("a segment cannot be compacted or indexed", fault);
                 Ok(true)
             }
@@ -420,7 +422,7 @@ impl Worker {
     }
 
     fn remove_obsolete_files(&self) -> Result<(), Fault> {
-        while allow_denied(self.shared.engine.remove_obsolete_file())? == Some(true) {}
+        while allow_denied(self.shared.engine.maintenance().remove_obsolete_file())? == Some(true) {}
         Ok(())
     }
 
@@ -431,13 +433,13 @@ impl Worker {
             self.has_more_work = true;
             return Ok(());
         }
-        let file_bytes = engine.file_bytes();
+        let file_bytes = engine.store().file_bytes();
         // Run one step only, so that queued jobs keep priority.
         self.has_more_work = self.tend()?;
-        if engine.file_bytes() < file_bytes && engine.disk_space().is_short() {
+        if engine.store().file_bytes() < file_bytes && engine.disk_space().is_short() {
             self.space.note_compaction(Instant::now());
         }
-        let wants_space = || engine.backup_backed_count() == 0 && engine.wants_space();
+        let wants_space = || engine.store().backup_backed_count() == 0 && engine.checkpoints().wants_space();
         if !self.common.wants_checkpoint.load(Ordering::Relaxed) && self.space.check(Instant::now(), wants_space) {
             self.common.wants_checkpoint.store(true, Ordering::Relaxed);
             self.shared.wake_up();
@@ -445,7 +447,10 @@ impl Worker {
         // Sweep even while compaction has work left, which can last for hours.
         allow_full(self.sweep())?;
         // On a full disk, tombstones must not take the space that compaction needs.
-        if !(engine.orphan_count() > 0 && engine.is_disk_full() && (self.has_more_work || wants_space())) {
+        if !(engine.store().orphan_count() > 0
+            && engine.disk_space().is_disk_full()
+            && (self.has_more_work || wants_space()))
+        {
             allow_full(self.reaper.step(&self.shared))?;
         }
         if self.has_more_work { Ok(()) } else { self.scrub() }
@@ -456,15 +461,16 @@ impl Worker {
         let begun = Instant::now();
         // The sweep rechecks each key at its ordered time; the local clock only selects candidates.
         let now_ms = engine.environment().clock.now_ms();
-        for keys in engine.take_expired_reads(now_ms)?.chunks(SWEEP_KEYS) {
+        for keys in engine.store().take_expired_reads(now_ms)?.chunks(SWEEP_KEYS) {
             let _ = self.shared.push(Job::Sweep(keys.to_vec()));
         }
         // Only the leader scans for expired keys.
-        if engine.expiring_count() == 0 || begun < self.sweep_due || !self.shared.leads.load(Ordering::Relaxed) {
+        if engine.store().expiring_count() == 0 || begun < self.sweep_due || !self.shared.leads.load(Ordering::Relaxed)
+        {
             return Ok(());
         }
         for _ in 0..MAX_LOOKS {
-            let (keys, cursor) = engine.expired_keys(self.sweep_cursor, now_ms, SWEEP_LOOK)?;
+            let (keys, cursor) = engine.maintenance().expired_keys(self.sweep_cursor, now_ms, SWEEP_LOOK)?;
             self.sweep_cursor = cursor;
             for keys in keys.chunks(SWEEP_KEYS) {
                 let _ = self.shared.push(Job::Sweep(keys.to_vec()));

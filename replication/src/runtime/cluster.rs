@@ -330,7 +330,7 @@ impl Runner {
                 self.node.submit(proxy, *batch, reply);
             }
             Job::Current(batch) => self.node.when_current(batch),
-            Job::Pin(reply) => reply(self.shared.engine.pin(self.node.executed(), self.node.time_ms())),
+            Job::Pin(reply) => reply(self.shared.engine.store().pin(self.node.executed(), self.node.time_ms())),
             // The background thread finds the same keys again.
             Job::Sweep(_) | Job::Reap(..) if !self.shared.admission.allows_cleanup() => {}
             Job::Sweep(keys) => self.node.sweep(keys),

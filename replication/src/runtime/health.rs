@@ -44,7 +44,7 @@ fn full_disk(shared: &Shared, node: &Node) -> Option<String> {
     if let Some(fault) = node.execution_blocked_by() {
         return Some(format!("accepted writes are waiting: {fault}"));
     }
-    match shared.engine.check_disk_space(false) {
+    match shared.engine.disk_space().check_disk_space(false) {
         Err(fault) if fault.is_transient() => Some(format!("writes are refused: {fault}")),
         _ => (node.own_status().condition == Condition::DiskFull)
             .then(|| "the disk is full: the log or an incoming checkpoint is waiting for space".to_string()),

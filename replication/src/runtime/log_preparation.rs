@@ -60,7 +60,7 @@ fn run(shared: &Shared) -> Result<(), Fault> {
         let next = LogPosition::new(shared.next_wal_file.load(Ordering::Acquire));
         let engine = &shared.engine;
         let files = engine.log_files();
-        let room = if files.needs_space(next) { engine.check_disk_space_for_log_file() } else { Ok(()) };
+        let room = if files.needs_space(next) { engine.disk_space().check_disk_space_for_log_file() } else { Ok(()) };
         match room.and_then(|()| files.prepare(next)) {
             // A nearly full disk only postpones preallocation: the writer creates the file itself, or rejects what does
             // not fit. Creating it here would take the space needed by accepted writes that are not yet executed.

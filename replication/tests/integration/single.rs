@@ -55,7 +55,7 @@ fn batch(replica: &Replica, number: u64) -> LocalBatch {
     let value = format!("{number} {}", "x".repeat((number * 37 % 3000) as usize));
     let commands = vec![put(format!("key{number:06}"), value), put(COUNT.into(), number.to_string())];
     let engine = replica.engine();
-    let (content, payload) = BatchEncoder::default().encode(&commands, |key| engine.hash(key));
+    let (content, payload) = BatchEncoder::default().encode(&commands, |key| engine.store().hash(key));
     LocalBatch { proxy: 1, commands, content, payload }
 }
 
@@ -78,7 +78,7 @@ fn submit(replica: &Replica, number: u64, outcomes: &Outcomes) {
 fn executed(replica: &Replica) -> u64 {
     let context = Context { revision: Revision::ZERO, now_ms: 0, max_value_len: 10_000 };
     let all = Command::from(DatabaseCommand::ReadRange(RangeQuery::new(Range::all(), 100_000)));
-    let Ok(Reply::Entries { entries, .. }) = replica.engine().execute(&all, context) else {
+    let Ok(Reply::Entries { entries, .. }) = replica.engine().store().execute(&all, context) else {
         panic!("cannot read the state")
     };
     let mut values: BTreeMap<String, String> = entries
@@ -150,7 +150,7 @@ fn life(environment: &Environment, disk: &SimDisk, random: &mut StdRng, is_there
         if is_in_order && result.is_ok() {
             let executed = replica.statistics().instance.load(Ordering::Relaxed);
             assert_eq!(replica.last_checkpoint().get(), executed, "a graceful shutdown leaves a checkpoint");
-            left = replica.engine().retained_checkpoints().pop();
+            left = replica.engine().checkpoints().retained_checkpoints().pop();
         }
         assert!(result.as_ref().err().is_none_or(|fault| matches!(fault, Fault::Io { .. })), "{result:?}");
     }
@@ -314,10 +314,12 @@ fn lazy_restore_with_expiring_keys_survives_full_disk() {
     for number in 0..200 {
         let put = Put::new(PutMode::Upsert, number.to_string(), vec![1; 9000]);
         let context = Context { revision: instance.revision(number), now_ms: 1, max_value_len: 10_000 };
-        engine.execute(&Command::from(Put { expiry: Expiry::AtMs(i64::MAX >> 2), ..put }), context).unwrap();
+        engine.store().execute(&Command::from(Put { expiry: Expiry::AtMs(i64::MAX >> 2), ..put }), context).unwrap();
     }
-    engine.checkpoint(&engine.cut(instance, 1, opened.writer.end(), Vec::new(), Vec::new()), false).unwrap();
-    engine.backup(Path::new("/backup")).unwrap();
+    engine
+        .checkpoint(&engine.checkpoints().cut(instance, 1, opened.writer.end(), Vec::new(), Vec::new()), false)
+        .unwrap();
+    engine.backups().backup(Path::new("/backup")).unwrap();
     let how = RestoreOptions { log_file_len: Some(128 << 10), is_on_demand: true };
     Engine::restore(&environment, Path::new("/backup"), root(), how).unwrap();
     let used = Faults::default().capacity - environment.disk.free_bytes(root()).unwrap();
@@ -325,7 +327,9 @@ fn lazy_restore_with_expiring_keys_survives_full_disk() {
     let replica = start(&environment).unwrap();
     std::thread::sleep(Duration::from_millis(500));
     disk.set_faults(Faults::default());
-    until("the backup is never copied", || replica.has_stopped() || replica.engine().backup_backed_count() == 0);
+    until("the backup is never copied", || {
+        replica.has_stopped() || replica.engine().store().backup_backed_count() == 0
+    });
     replica.stop();
     replica.wait().unwrap();
 }

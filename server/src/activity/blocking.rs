@@ -27,7 +27,7 @@ pub(crate) async fn run(registry: &Mutex<Registry>, replica: &Replica, reports: 
 
 async fn follow_changes(registry: &Mutex<Registry>, replica: &Replica) {
     loop {
-        for key in std::future::poll_fn(|cx| replica.engine().changes().poll_changed(cx)).await {
+        for key in std::future::poll_fn(|cx| replica.engine().store().changes().poll_changed(cx)).await {
             registry.lock().signal_key(&key);
         }
         tokio::task::yield_now().await;

@@ -139,7 +139,7 @@ fn request_checkpoint(
 fn compact(replica: &Arc<Replica>, client: Option<IpAddr>) -> Operation {
     let (replica, client) = (Arc::clone(replica), client_name(client));
     Box::pin(async move {
-        let size = || replica.engine().segment_cuts().iter().map(|cut| cut.length).sum::<u64>();
+        let size = || replica.engine().store().segment_cuts().iter().map(|cut| cut.length).sum::<u64>();
         let (started, bytes_before) = (Instant::now(), size());
         tracing::info!(%client, bytes_before, "compaction requested");
         if let Err(error) = compact_and_free(&replica).await {
@@ -158,7 +158,7 @@ fn compact(replica: &Arc<Replica>, client: Option<IpAddr>) -> Operation {
 }
 
 async fn compact_and_free(replica: &Arc<Replica>) -> Result<(), String> {
-    let compaction = replica.engine().request_compaction();
+    let compaction = replica.engine().maintenance().request_compaction();
     loop {
         match compaction.status() {
             CompactionStatus::Running => tokio::time::sleep(COMPACTION_POLL).await,
@@ -174,7 +174,7 @@ async fn free_replaced_files(replica: &Arc<Replica>) -> Result<(), String> {
     let checkpoint = request_checkpoint(replica).await.unwrap_or_else(|_| Err("the server is stopping".into()));
     checkpoint.map_err(|error| format!("the old files are freed by a checkpoint, which failed: {error}"))?;
     let replica = Arc::clone(replica);
-    run_blocking(move || replica.engine().free_replaced_files()).await?.map_err(|error| error.to_string())
+    run_blocking(move || replica.engine().checkpoints().free_replaced_files()).await?.map_err(|error| error.to_string())
 }
 
 /// Changes the members of the cluster.
@@ -226,7 +226,7 @@ fn run_backup(
         })?;
         let (started, shown) = (Instant::now(), folder.display());
         tracing::info!(%client, folder = %shown, "backup started");
-        let result = server.replica.engine().backup_after(&folder, || take_checkpoint(&server.replica));
+        let result = server.replica.engine().backups().backup_after(&folder, || take_checkpoint(&server.replica));
         let info = result.map_err(|error| {
             tracing::warn!(%client, folder = %shown, %error, "backup failed");
             server.history.record(Event::new(Kind::Backup, format_args!("failed: {error}")));
@@ -267,8 +267,8 @@ fn record_gaps(history: &History, left_out: &[Fault]) -> Vec<String> {
 fn hold(server: &Arc<ServerContext>, client: Option<IpAddr>, timeout: Duration) -> Operation {
     run(server, client, "the checkpoint cannot be held", move |server, client| {
         let engine = server.replica.engine();
-        let held = engine.check_hold().and_then(|()| take_checkpoint(&server.replica));
-        let folder = held.and_then(|()| engine.hold_checkpoint(timeout)).map_err(|error| {
+        let held = engine.checkpoints().check_hold().and_then(|()| take_checkpoint(&server.replica));
+        let folder = held.and_then(|()| engine.checkpoints().hold_checkpoint(timeout)).map_err(|error| {
             tracing::warn!(%client, %error, "checkpoint hold failed");
             error.to_string()
         })?;
@@ -282,7 +282,7 @@ fn hold(server: &Arc<ServerContext>, client: Option<IpAddr>, timeout: Duration) 
 fn release(server: &Arc<ServerContext>, client: Option<IpAddr>) -> Operation {
     run(server, client, "the holds cannot be released", |server, client| {
         tracing::info!(%client, "release of checkpoint holds requested");
-        server.replica.engine().release_holds().map(|()| Frame::OK).map_err(|error| error.to_string())
+        server.replica.engine().checkpoints().release_holds().map(|()| Frame::OK).map_err(|error| error.to_string())
     })
 }
 

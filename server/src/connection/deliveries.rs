@@ -99,7 +99,7 @@ async fn end_quiet_periods(context: &ThreadContext) {
         let request_time = request_clock.now();
         let mut has_passed = None;
         if deliveries.ledger.borrow().needs_barrier(began) {
-            let no_keys = ReadSet::keys(std::iter::empty(), |key| server.replica.engine().hash(key));
+            let no_keys = ReadSet::keys(std::iter::empty(), |key| server.replica.engine().store().hash(key));
             let barrier = read_barrier(Arc::clone(&server.replica), no_keys, false, |_| ()).await;
             has_passed = Some(matches!(barrier, Ok(Ok(()))));
         }
@@ -129,7 +129,7 @@ pub(crate) async fn return_overdue(context: Rc<ThreadContext>) {
         // Neither a long script, which holds back confirmations, nor a pause of the process makes anything overdue.
         let elapsed = context.request_clock.now().saturating_sub(began).min(RETURN_INTERVAL);
         let mut returner = current.take().unwrap_or_else(|| Returner::new(delay));
-        if !replica.leads() || replica.engine().key_count_in(Space::DELIVERIES) == 0 {
+        if !replica.leads() || replica.engine().store().key_count_in(Space::DELIVERIES) == 0 {
             continue;
         }
         let engine = Arc::clone(replica.engine());

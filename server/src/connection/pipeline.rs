@@ -434,7 +434,7 @@ impl Pipeline {
     pub(super) fn estimate(&self, command: &Command) -> Estimate {
         let engine = self.context.server.replica.engine();
         command.estimate(&|key| {
-            let size = engine.size_of(key);
+            let size = engine.store().size_of(key);
             Size { value_len: size.value_len.max(self.growth.largest), ..size }
         })
     }
@@ -493,12 +493,12 @@ impl Pipeline {
     fn read_local(&mut self, command: &Command, shape: &Shape, freshness: Freshness) -> LocalRead {
         let (replica, output) = (&self.context.server.replica, &mut self.output);
         let (engine, start, is_stale) = (replica.engine(), output.len(), freshness == Freshness::Stale);
-        self.work += command.work(&|key| engine.size_of(key));
+        self.work += command.work(&|key| engine.store().size_of(key));
         let result =
             read_at_current_time(replica, is_stale, self.mailbox.settled_ms(), |time| match (&command.action, shape) {
                 // GET copies the value from the segment straight into the output.
                 (Action::String(StringCommand::Read { key }), Shape::Plain) if key.len() <= MAX_KEY_LEN => {
-                    engine.read(Key::new(command.database, key), time.settled_ms, |stored| {
+                    engine.store().read(Key::new(command.database, key), time.settled_ms, |stored| {
                         if stored.is_some_and(|stored| time.doubts(&stored)) {
                             return None;
                         }
@@ -509,7 +509,7 @@ impl Pipeline {
                         Some(stored.map(|stored| stored.revision.instance()))
                     })
                 }
-                _ => Ok(engine.read_local(command, time)?.map(|reply| {
+                _ => Ok(engine.store().read_local(command, time)?.map(|reply| {
                     output.encode(reply, shape);
                     None
                 })),

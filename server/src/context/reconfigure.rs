@@ -53,7 +53,7 @@ static SETTINGS: [Setting; 6] = [
     },
     Setting {
         name: NOTIFICATIONS,
-        get: |server| Some(server.replica.engine().settings().notifications.to_string()),
+        get: |server| Some(server.replica.engine().store().settings().notifications.to_string()),
         prepare: |_, value| value.parse().map(Change::Notifications).map_err(|error| error.to_string()),
     },
     Setting {

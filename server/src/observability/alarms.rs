@@ -82,9 +82,9 @@ fn trouble_counts(server: &ServerContext, long_scripts: Duration) -> Counts {
 fn low_disk(server: &ServerContext) -> Option<String> {
     let (engine, disk) = (server.replica.engine(), rustix::fs::statvfs(&server.config.data).ok()?);
     let [free, capacity] = [disk.f_bavail, disk.f_blocks].map(|blocks| blocks.saturating_mul(disk.f_frsize));
-    let margin = (capacity / 5).min(engine.live_bytes().max(1 << 30));
+    let margin = (capacity / 5).min(engine.store().live_bytes().max(1 << 30));
     let detail = || format!("{}: {} of {} MiB are free", Alarm::LowDisk.summary(), free >> 20, capacity >> 20);
-    (!engine.has_space_for(margin)).then(detail)
+    (!engine.disk_space().has_space_for(margin)).then(detail)
 }
 
 fn check_certificate(alarms: &Alarms, expiry: Option<(NotAfter, &Path)>, now: Duration) {

@@ -21,7 +21,7 @@ use crate::statement::ShowTopic;
 use crate::statement::show::{Installation, to_fields};
 use bytes::Bytes;
 use skink_engine::command::{Access, ClusterVersion, Command, Footprint, Pattern};
-use skink_engine::engine::Engine;
+use skink_engine::engine::Store;
 use skink_engine::env::memory::MemoryBudget;
 use skink_engine::key::Space;
 use skink_replication::parallelizer::Kind;
@@ -54,11 +54,11 @@ fn is_working(server: &ServerContext) -> bool {
 }
 
 /// Returns a field for each database that has keys.
-fn keyspace(engine: &Engine) -> Fields {
+fn keyspace(store: &Store) -> Fields {
     let names = "db0 db1 db2 db3 db4 db5 db6 db7 db8 db9 db10 db11 db12 db13 db14 db15".split(' ');
     let field = |(name, database)| {
-        let keys = engine.key_count_in(database);
-        (keys > 0).then(|| (name, format!("keys={keys},expires={},avg_ttl=0", engine.expiring_count_in(database))))
+        let keys = store.key_count_in(database);
+        (keys > 0).then(|| (name, format!("keys={keys},expires={},avg_ttl=0", store.expiring_count_in(database))))
     };
     names.zip(Space::databases()).filter_map(field).collect()
 }
@@ -67,12 +67,13 @@ fn keyspace(engine: &Engine) -> Fields {
 fn sections(server: &ServerContext) -> Vec<(&'static str, Fields)> {
     let replica = &server.replica;
     let engine = replica.engine();
+    let store = engine.store();
     let statistics = replica.statistics();
     let count = |counter: &std::sync::atomic::AtomicU64| counter.load(Ordering::Relaxed).to_string();
     let status = replica.status();
     let has_failed = server.saving.load(Ordering::Relaxed);
     let is_loading = replication::is_catching_up(&status);
-    let debt = engine.debt();
+    let debt = engine.debt().gauges();
     let (totals, cpu) = (server.counters.since_reset(), process::cpu_time());
     let samples = *server.samples.lock();
     let largest = |bytes| server.clients.measure(bytes).max().unwrap_or(0).to_string();
@@ -154,7 +155,7 @@ fn sections(server: &ServerContext) -> Vec<(&'static str, Fields)> {
                 ("total_error_replies", totals.errors.values().sum::<u64>().to_string()),
                 ("keyspace_hits", totals.hits.to_string()),
                 ("keyspace_misses", totals.misses.to_string()),
-                ("expired_keys", engine.expired_count().to_string()),
+                ("expired_keys", store.expired_count().to_string()),
                 ("evicted_keys", "0".to_string()),
                 ("rejected_connections", server.admission.counts().refused.to_string()),
                 ("evicted_clients", server.admission.counts().evicted.to_string()),
@@ -166,7 +167,7 @@ fn sections(server: &ServerContext) -> Vec<(&'static str, Fields)> {
                 ("pubsub_patterns", server.broker.name_count(SubscriptionKind::Pattern).to_string()),
                 ("pubsubshard_channels", server.broker.name_count(SubscriptionKind::Shard).to_string()),
                 ("aborted_calls", count(&server.aborted_calls)),
-                ("deliveries_open", engine.key_count_in(Space::DELIVERIES).to_string()),
+                ("deliveries_open", store.key_count_in(Space::DELIVERIES).to_string()),
                 ("deliveries_returned", count(&server.redelivery.returned)),
                 ("deliveries_dropped", count(&server.redelivery.dropped)),
                 ("ordered_commands", count(&statistics.commands)),
@@ -206,11 +207,11 @@ fn sections(server: &ServerContext) -> Vec<(&'static str, Fields)> {
             vec![
                 ("alarms", replica.alarms().active().iter().map(Alarm::name).collect::<Vec<_>>().join(",")),
                 ("log_lines_dropped", count(&server.config.log_lines_dropped)),
-                ("segments", engine.segment_count().to_string()),
-                ("segments_installed", engine.installed_count().to_string()),
-                ("segments_in_backup", engine.backup_backed_count().to_string()),
-                ("live_bytes", engine.live_bytes().to_string()),
-                ("unwritten_bytes", engine.unwritten_bytes().to_string()),
+                ("segments", store.segment_count().to_string()),
+                ("segments_installed", store.installed_count().to_string()),
+                ("segments_in_backup", store.backup_backed_count().to_string()),
+                ("live_bytes", store.live_bytes().to_string()),
+                ("unwritten_bytes", store.unwritten_bytes().to_string()),
                 (
                     "storage_debt",
                     format!(
@@ -225,7 +226,7 @@ fn sections(server: &ServerContext) -> Vec<(&'static str, Fields)> {
         ("Retention", restorable::info(replica)),
         ("Cluster", vec![("cluster_enabled", "0".to_string())]),
     ];
-    all.push(("Keyspace", keyspace(engine)));
+    all.push(("Keyspace", keyspace(store)));
     all
 }
 
@@ -279,7 +280,7 @@ fn memory(server: &ServerContext) -> Fields {
         ("smallest_member_memory", server.replica.admission().smallest_memory().bytes().to_string()),
         ("mem_clients_normal", buffers.sum::<usize>().to_string()),
         // One record is the index.
-        ("number_of_cached_scripts", engine.key_count_in(Space::SCRIPTS).saturating_sub(1).to_string()),
+        ("number_of_cached_scripts", engine.store().key_count_in(Space::SCRIPTS).saturating_sub(1).to_string()),
         ("maxmemory", "0".to_string()),
         ("maxmemory_human", human(0)),
         ("maxmemory_policy", "noeviction".to_string()),
@@ -417,13 +418,14 @@ pub(crate) fn show(server: &ServerContext, topic: ShowTopic) -> Vec<Vec<String>>
             let report = replica.recovery();
             let mut fields = report.as_ref().map(|report| recovery::rows(report, statistics)).unwrap_or_default();
             let (keys_installed, keys) = recovery::keys(report.as_ref(), engine);
-            let (segments_installed, segments) = (engine.installed_count() as u64, engine.segment_count() as u64);
+            let (segments_installed, segments) =
+                (engine.store().installed_count() as u64, engine.store().segment_count() as u64);
             fields.extend(to_fields(&Installation { keys_installed, keys, segments_installed, segments }));
             pairs(fields)
         }
         ShowTopic::Segments => {
             let names = ["segment", "generation", "bytes", "keys", "live_bytes", "digest"].map(String::from).to_vec();
-            let rows = engine.segment_cuts().into_iter().enumerate().map(|(number, cut)| {
+            let rows = engine.store().segment_cuts().into_iter().enumerate().map(|(number, cut)| {
                 vec![
                     number.to_string(),
                     cut.generation.to_string(),
@@ -437,7 +439,7 @@ pub(crate) fn show(server: &ServerContext, topic: ShowTopic) -> Vec<Vec<String>>
         }
         ShowTopic::Checkpoints => {
             let names = ["instance", "folder"].map(String::from).to_vec();
-            let rows = engine.retained_checkpoints().into_iter();
+            let rows = engine.checkpoints().retained_checkpoints().into_iter();
             std::iter::once(names)
                 .chain(rows.map(|(instance, folder)| vec![instance.to_string(), folder.display().to_string()]))
                 .collect()
@@ -450,7 +452,7 @@ pub(crate) fn explain(server: &ServerContext, command: &Command, reads_stale: bo
     let engine = server.replica.engine();
     let mut lines = Vec::new();
     let footprint = command.footprint(&mut |key, access| {
-        let hash = engine.hash(key);
+        let hash = engine.store().hash(key);
         let segment = hash.segment(engine.format().shape.segments);
         lines.push(format!(
             "{} {}: segment {}, digest {:08x}",

@@ -194,7 +194,7 @@ fn work(page: &mut Page, server: &ServerContext) -> fmt::Result {
 }
 
 fn deliveries(page: &mut Page, server: &ServerContext) -> fmt::Result {
-    let open = server.replica.engine().key_count_in(Space::DELIVERIES);
+    let open = server.replica.engine().store().key_count_in(Space::DELIVERIES);
     page.gauge("skink_deliveries_open", "Popped jobs in the cluster whose delivery is not confirmed yet.", open)?;
     let help = "Unconfirmed jobs that this replica, as the leader, has returned to their queues.";
     page.counter("skink_deliveries_returned", help, server.redelivery.returned.load(Ordering::Relaxed))?;
@@ -204,23 +204,20 @@ fn deliveries(page: &mut Page, server: &ServerContext) -> fmt::Result {
 
 fn state(page: &mut Page, server: &ServerContext) -> fmt::Result {
     let engine = server.replica.engine();
-    page.gauge("skink_keys", "Keys, including expired keys not yet removed.", engine.key_count())?;
-    page.counter("skink_expired_keys", "Expired keys removed.", engine.expired_count())?;
-    page.gauge("skink_live_bytes", "Bytes of live records.", engine.live_bytes())?;
+    let store = engine.store();
+    page.gauge("skink_keys", "Keys, including expired keys not yet removed.", store.key_count())?;
+    page.counter("skink_expired_keys", "Expired keys removed.", store.expired_count())?;
+    page.gauge("skink_live_bytes", "Bytes of live records.", store.live_bytes())?;
     page.gauge(
         "skink_unwritten_bytes",
         "Dirty segment bytes not yet written back; they are durable in the WAL.",
-        engine.unwritten_bytes(),
+        store.unwritten_bytes(),
     )?;
     let help = "How far background work is behind; writes are throttled above 1.";
-    page.gauge("skink_storage_debt_ratio", help, f64::from(engine.debt().debt()) / 100.0)?;
-    page.gauge("skink_segments", "Segments.", engine.segment_count())?;
-    page.gauge("skink_segments_installed", "Segments installed since the start.", engine.installed_count())?;
-    page.gauge(
-        "skink_segments_in_backup",
-        "Segments that are still read from a backup.",
-        engine.backup_backed_count(),
-    )?;
+    page.gauge("skink_storage_debt_ratio", help, f64::from(engine.debt().gauges().debt()) / 100.0)?;
+    page.gauge("skink_segments", "Segments.", store.segment_count())?;
+    page.gauge("skink_segments_installed", "Segments installed since the start.", store.installed_count())?;
+    page.gauge("skink_segments_in_backup", "Segments that are still read from a backup.", store.backup_backed_count())?;
     let refuses = u32::from(server.replica.admit(false).is_err());
     page.gauge("skink_writes_refused_for_disk_space", "1 while writes are refused for lack of disk space.", refuses)?;
     let waits = u32::from(server.replica.is_stalled());

@@ -214,7 +214,7 @@ impl Proxy {
     /// recorded in `owner`, for which no other read may be issued until this one returns.
     pub async fn read_through_log(&self, command: Command, owner: &Mailbox) -> Result<Reply, Refusal> {
         let now_ms = self.replica.read_time().now_ms;
-        let estimate = command.estimate(&|key| self.replica.engine().size_of(key));
+        let estimate = command.estimate(&|key| self.replica.engine().store().size_of(key));
         let (mailbox, size) = (Rc::<Mailbox>::default(), command.size());
         self.submit(command, false, size, (size + estimate.reply_bytes).min(MAX_REPLY_LEN), &mailbox);
         std::future::poll_fn(|context| mailbox.poll(context)).await;
@@ -257,7 +257,7 @@ impl Proxy {
     fn pending_read(&self, command: &Command, bytes: usize, allows_stale: bool, position: u64) -> PendingRead {
         self.state.borrow_mut().bytes += bytes;
         let engine = self.replica.engine();
-        let touches = ReadSet::of(command, |key| engine.hash(key));
+        let touches = ReadSet::of(command, |key| engine.store().hash(key));
         PendingRead { command: command.clone(), touches, position, bytes, allows_stale }
     }
 
@@ -306,7 +306,7 @@ impl Proxy {
                 (Ok(view), Some(replica)) if view.is_immediate() => {
                     // In a cluster, only stale reads are served without consulting other replicas.
                     let is_stale = allows_stale && replica.is_clustered();
-                    let work_of = |command: &Command| command.work(&|key| replica.engine().size_of(key));
+                    let work_of = |command: &Command| command.work(&|key| replica.engine().store().size_of(key));
                     reply_memory::execute(&inline, &ready, &held, work_of, |command, settled_ms| {
                         read_at_current_time(&replica, is_stale, settled_ms, |time| {
                             view.read_local(replica.engine(), command, time)

@@ -40,7 +40,7 @@ impl World {
                 if later.instance > cut.instance =>
             {
                 waiting.append(&mut replies);
-                process.engine.abandon(&cut);
+                process.engine.checkpoints().abandon(&cut);
                 self.note(|| format!("{at} skips its checkpoint at {} for a later one", cut.instance));
                 self.input(at, Input::CheckpointDone(None));
             }
@@ -94,7 +94,7 @@ impl World {
     fn reap(&mut self, at: usize) -> Result<(), Fault> {
         let Some(process) = self.machines[at].process.as_mut().filter(|_| self.plan.collections) else { return Ok(()) };
         let limit = self.random.timing.between(1, 80) as usize;
-        let mut commands = process.engine.find_orphans(&mut process.orphan_cursor, limit)?;
+        let mut commands = process.engine.maintenance().find_orphans(&mut process.orphan_cursor, limit)?;
         match self.random.timing.below(10) {
             0 => commands.clear(),
             1 => process.late_reaps.clone_from(&commands),
@@ -111,20 +111,20 @@ impl World {
         let chance = self.random.timing.below(100);
         let Some(process) = &mut self.machines[at].process else { return Ok(()) };
         let engine = &process.engine;
-        if engine.maintain(&|_| ())? {
+        if engine.maintenance().maintain(&|_| ())? {
             return Ok(());
         }
         match chance {
             0..20 => engine.log_files().prepare(process.node.next_wal_file())?,
-            20..25 => engine.refresh_images(0)?,
-            25..28 => while engine.remove_obsolete_file()? {},
-            28..31 => engine.scrub(chance as usize % engine.segment_count())?,
+            20..25 => engine.checkpoints().images().refresh_images(0)?,
+            25..28 => while engine.maintenance().remove_obsolete_file()? {},
+            28..31 => engine.store().scrub(chance as usize % engine.store().segment_count())?,
             31 => process.wants_space = true,
             _ => {}
         }
-        if engine.expiring_count() > 0 {
+        if engine.store().expiring_count() > 0 {
             let now_ms = engine.environment().clock.now_ms();
-            let (keys, cursor) = engine.expired_keys(process.sweep_cursor, now_ms, 100)?;
+            let (keys, cursor) = engine.maintenance().expired_keys(process.sweep_cursor, now_ms, 100)?;
             process.sweep_cursor = cursor;
             if !keys.is_empty() {
                 self.input(at, Input::Sweep(keys));

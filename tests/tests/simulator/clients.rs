@@ -183,7 +183,7 @@ impl World {
             let numbers: Vec<u64> = operations.iter().map(|(operation, _)| *operation).collect();
             let only_deletes =
                 |operation: &u64| self.clients.operations.get(operation).is_some_and(|it| it.request.only_deletes());
-            let has_capacity = process.engine.check_disk_space(numbers.iter().all(only_deletes)).is_ok();
+            let has_capacity = process.engine.disk_space().check_disk_space(numbers.iter().all(only_deletes)).is_ok();
             let number = self.batches.add(at, life, proxy, operations);
             self.checkers.heard.handed_in.insert(number, self.history.stamp());
             for operation in numbers {
@@ -213,7 +213,7 @@ impl World {
             let commands = self.batches.commands(number).unwrap_or_default().to_vec();
             let Some(process) = &mut self.machines[at].process else { return };
             let engine = &process.engine;
-            let (content, payload) = process.encoder.encode(&commands, |key| engine.hash(key));
+            let (content, payload) = process.encoder.encode(&commands, |key| engine.store().hash(key));
             let batch = LocalBatch { proxy: u32::from(proxy), commands, content, payload };
             let again = (bug == Some(InjectedBug::BatchesGetTwoIds)).then(|| LocalBatch {
                 commands: batch.commands.clone(),

@@ -84,7 +84,7 @@ impl World {
                     outcome.get_or_init(|| result.is_ok());
                 }
             });
-            let read_sets = vec![ReadSet::keys(std::iter::empty(), |key| process.engine.hash(key))];
+            let read_sets = vec![ReadSet::keys(std::iter::empty(), |key| process.engine.store().hash(key))];
             self.input(at, Input::Barrier(ReadBatch { read_sets, allows_stale: false, callback }));
         }
     }
@@ -140,7 +140,7 @@ mod tests {
         let mut revisions = (1..).map(Revision::from_raw);
         let mut run = |command: Command| {
             let context = Context { revision: revisions.next().unwrap(), now_ms: 0, max_value_len: 100_000 };
-            engine.execute(&command, context).unwrap()
+            engine.store().execute(&command, context).unwrap()
         };
         let on_queue = |operation| Command::from(ListCommand::One { key: "queue".into(), operation });
         let jobs: [Bytes; 4] = [vec![0; 100_000].into(), "a".into(), "b".into(), "c".into()];

@@ -139,12 +139,12 @@ impl Machine {
         engine.archive().set_retention(plan.retention);
         // With so small a unit, storage falls behind and the leader throttles writes.
         if plan.seed % 8 == 5 {
-            engine.set_debt_unit(1 << 10);
+            engine.debt().set_unit(1 << 10);
         }
         let engine = Arc::new(engine);
         let before = (self.log.promise, self.log.end());
         let facts = OrderingMetadata::decode(&opened.manifest.ordering).ok().flatten();
-        let checkpoint = (engine.last_checkpoint(), facts.map_or(1, |facts| facts.configuration.id()));
+        let checkpoint = (engine.checkpoints().last_checkpoint(), facts.map_or(1, |facts| facts.configuration.id()));
         let start = engine.log_files().start()?;
         // Scan the WAL itself, even if the engine started from its sidecar index.
         let scan = wal::scan(engine.log_files(), opened.manifest.log_position, false)?;
@@ -173,7 +173,7 @@ impl Machine {
             let seen = Cell::new(0_u64);
             let hash = move |key: Key<'_>| {
                 seen.set(seen.get() + 1);
-                if confuses { KeyHash::from_raw(seen.get()) } else { hashes.hash(key) }
+                if confuses { KeyHash::from_raw(seen.get()) } else { hashes.store().hash(key) }
             };
             let parallel_executor = Simulated::new(kind, workers, seed, executor, hash);
             node.set_parallel_executor(Box::new(parallel_executor));
@@ -207,7 +207,7 @@ impl Machine {
 
     /// Updates the checkers' view after a checkpoint, local or from a donor, has become durable.
     pub fn checkpoint_changed(&mut self, engine: &Engine) -> Result<(), Fault> {
-        let newest = engine.newest_checkpoint()?;
+        let newest = engine.checkpoints().newest_checkpoint()?;
         let facts = OrderingMetadata::decode(&newest.manifest().ordering).unwrap_or_default();
         self.log.checkpoint = newest.manifest().instance;
         self.log.checkpoint_promise = facts.map_or(NO_PROMISE, |facts| (facts.configuration.id(), facts.promise));

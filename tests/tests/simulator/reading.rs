@@ -21,7 +21,7 @@ impl World {
         self.clients.last_question += 1;
         let question = self.clients.last_question;
         let engine = &process.engine;
-        let touches = reads.iter().map(|(_, command)| ReadSet::of(command, |key| engine.hash(key))).collect();
+        let touches = reads.iter().map(|(_, command)| ReadSet::of(command, |key| engine.store().hash(key))).collect();
         let teller = self.teller.clone();
         let tell = Arc::new(move |passes, result| drop(teller.send(Told::Reads { question, passes, result })));
         process.is_current |= process.node.is_current_standalone();

@@ -75,7 +75,7 @@ impl World {
             None if process.node.settled() < process.node.executed() || process.node.is_full() => return Ok(()),
             None => process.node.executed(),
         };
-        let (settings, expected) = (process.engine.settings(), self.reference.settings_at(instance));
+        let (settings, expected) = (process.engine.store().settings(), self.reference.settings_at(instance));
         if settings != expected {
             return Err(format!("SETTINGS: {at} has {settings:?} at {instance}, expected {expected:?}"));
         }

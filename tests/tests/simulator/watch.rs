@@ -29,7 +29,7 @@ impl World {
             (process.came_with, process.executed) = (executed, executed);
             if self.plan.bug == Some(InjectedBug::StateIsNotEmpty) && executed == Instance::ZERO {
                 let put = Command::from(Put::new(PutMode::Upsert, "nobody's", "value"));
-                process.engine.execute(&put, FIRST).map_err(|fault| fault.to_string())?;
+                process.engine.store().execute(&put, FIRST).map_err(|fault| fault.to_string())?;
             }
         }
         if !self.random.timing.percent(30) {
@@ -45,7 +45,7 @@ impl World {
     fn on_state_received(&mut self, at: usize) -> Result<(), Fault> {
         let machine = &mut self.machines[at];
         let Some(process) = &mut machine.process else { return Ok(()) };
-        let newest = process.engine.last_checkpoint();
+        let newest = process.engine.checkpoints().last_checkpoint();
         let executed = process.node.executed();
         if process.node.settled() < executed && executed > machine.log.floor() {
             process.came_with = executed;
@@ -121,7 +121,7 @@ impl World {
         if process.node.is_full() || !has_moved || !process.node.is_in_order() {
             return Ok(Ok(()));
         }
-        let digests: Vec<u64> = process.engine.segment_cuts().iter().map(|cut| cut.totals.digest).collect();
+        let digests: Vec<u64> = process.engine.store().segment_cuts().iter().map(|cut| cut.totals.digest).collect();
         self.hash.add((at, &digests));
         self.checkers.states.check(at, executed, digests)?;
         if self.random.timing.below(150) == 0 { self.look_at_every_key(at) } else { Ok(Ok(())) }

@@ -49,13 +49,13 @@ impl Replica {
     /// An hour later, executes the next instance, archives a payload of `len` bytes if given, and takes a checkpoint.
     fn hour(&self, len: Option<usize>) -> Result<(), Fault> {
         self.clock.advance(HOUR_MS);
-        let (instance, time_ms) = (self.engine.last_checkpoint().next(), self.environment.clock.now_ms());
+        let (instance, time_ms) = (self.engine.checkpoints().last_checkpoint().next(), self.environment.clock.now_ms());
         put(&self.engine, instance.get(), "key", instance.to_string());
         self.finish_hour(instance, time_ms, len)
     }
 
     fn finish_hour(&self, instance: Instance, time_ms: u64, len: Option<usize>) -> Result<(), Fault> {
-        let cut = self.engine.cut(instance, time_ms, self.opened.writer.end(), Vec::new(), Vec::new());
+        let cut = self.engine.checkpoints().cut(instance, time_ms, self.opened.writer.end(), Vec::new(), Vec::new());
         if let Some(len) = len
             && let Some(mut span) = self.engine.archive().extend()?.filter(|span| span.after() < instance)
         {
@@ -84,7 +84,7 @@ impl Replica {
     }
 
     fn maintain(&self) -> Result<(), Fault> {
-        while self.engine.maintain(&|_| ())? {}
+        while self.engine.maintenance().maintain(&|_| ())? {}
         Ok(())
     }
 
@@ -95,7 +95,8 @@ impl Replica {
 
     /// Adds a backup to a repository on another machine, and keeps only that one.
     fn back_up(&self, to: &Environment) -> Result<Added, Fault> {
-        let (repository, mut source) = (Repository::open(to, Path::new("/backups"))?, self.engine.outgoing_backup()?);
+        let (repository, mut source) =
+            (Repository::open(to, Path::new("/backups"))?, self.engine.backups().outgoing_backup()?);
         let added = repository.add(&source.manifest().clone(), &mut source, &|_, _| ())?;
         repository.prune(NonZeroUsize::MIN, &[])?;
         Ok(added)
@@ -134,7 +135,7 @@ fn history_resumes_at_a_new_base_after_a_gap() {
     replica.hour(None).unwrap();
     replica.hours(1, 10);
     assert_eq!(replica.ranges(), [(0, 1), (2, 3)]);
-    replica.engine.backup(Path::new("/backup")).unwrap();
+    replica.engine.backups().backup(Path::new("/backup")).unwrap();
     assert_eq!(replica.disk.list(Path::new("/backup/archive")).unwrap().len(), 4, "two bases and two spans");
     assert!(replica.damage("/backup").is_empty());
 }
@@ -165,7 +166,10 @@ fn power_cut_at_any_step_leaves_no_gap() {
         assert!(replica.damage("/data").is_empty(), "{changes}: {:?}", replica.damage("/data"));
         replica.hours(2, 10);
         let [(first, last)] = replica.ranges()[..] else { panic!("{changes}: {:?}", replica.ranges()) };
-        assert!(first <= last - 3 && last == replica.engine.last_checkpoint().get(), "{changes}: {first} to {last}");
+        assert!(
+            first <= last - 3 && last == replica.engine.checkpoints().last_checkpoint().get(),
+            "{changes}: {first} to {last}"
+        );
         let timeline = replica.engine.archive().timeline();
         assert_eq!(replica.files(), timeline.bases.len() + timeline.spans.len(), "{changes}");
     }
@@ -175,7 +179,7 @@ fn power_cut_at_any_step_leaves_no_gap() {
 fn merges_keep_every_batch_and_spare_the_spans_of_a_running_backup() {
     let (replica, (remote, ..)) = (Replica::new(1).with_long_retention(), environment(2, 4 << 20));
     replica.merged_hours(3);
-    let mut source = replica.engine.outgoing_backup().unwrap();
+    let mut source = replica.engine.backups().outgoing_backup().unwrap();
     replica.merged_hours(16);
     assert_eq!((replica.ranges(), replica.files()), (vec![(0, 19)], 2 + 3));
     assert_eq!(verify(&replica.environment, Path::new("/data")).unwrap().archived_batches, 19);
@@ -234,7 +238,7 @@ fn history_is_given_up_before_writes_are_refused() {
     replica.disk.set_faults(Faults { capacity: 24 << 20, ..Faults::default() });
     for _ in 0..16 {
         let _ = replica.hour(Some(2 << 20));
-        assert!(!replica.engine.is_disk_full());
+        assert!(!replica.engine.disk_space().is_disk_full());
     }
     assert!(matches!(replica.ranges()[..], [(first, last)] if first > 1 && last > first), "{:?}", replica.ranges());
 }
@@ -258,7 +262,7 @@ fn any_damage_to_a_span_is_reported_with_its_position() {
         assert_eq!(offset_of_damage(), shorter);
     }
     assert_eq!(replica.damage("/data").len(), 1);
-    replica.engine.backup(Path::new("/backup")).unwrap();
+    replica.engine.backups().backup(Path::new("/backup")).unwrap();
     assert!(replica.damage("/backup").is_empty(), "a backup leaves corrupt history out");
 }
 

@@ -69,15 +69,21 @@ impl Replica {
             self.instance += 1;
             put(&self.engine, self.instance, &format!("key:{key}"), vec![byte; len]);
         }
-        let position = self.engine.newest_checkpoint().unwrap().manifest().log_position;
-        let cut = self.engine.cut(Instance::new(self.instance).unwrap(), 1_000, position, Vec::new(), Vec::new());
+        let position = self.engine.checkpoints().newest_checkpoint().unwrap().manifest().log_position;
+        let cut = self.engine.checkpoints().cut(
+            Instance::new(self.instance).unwrap(),
+            1_000,
+            position,
+            Vec::new(),
+            Vec::new(),
+        );
         self.engine.checkpoint(&cut, false).unwrap();
-        self.engine.newest_checkpoint().unwrap()
+        self.engine.checkpoints().newest_checkpoint().unwrap()
     }
 
     fn execute(&mut self, command: &Command) -> crate::command::Reply {
         self.instance += 1;
-        self.engine.execute(command, context(self.instance)).unwrap()
+        self.engine.store().execute(command, context(self.instance)).unwrap()
     }
 }
 
@@ -195,13 +201,13 @@ fn built_and_shared_images_index_the_records() {
     Engine::restore(&environment, &second.folder, target, options_of_restore).unwrap();
     let (restored, _) = Engine::open(environment, target, EngineOptions { segments: 1, ..options() }).unwrap();
     let all = Command::from(DatabaseCommand::ReadRange(RangeQuery::new(KeyRange::all(), 10_000)));
-    assert_eq!(restored.execute(&all, context(9000)).unwrap(), replica.execute(&all));
+    assert_eq!(restored.store().execute(&all, context(9000)).unwrap(), replica.execute(&all));
     for key in (0..3000).map(|key| format!("key:{key}")) {
         assert_eq!(get(&restored, &key), get(&replica.engine, &key), "{key}");
     }
     // The version chain of a deleted key continues at its tombstone.
     put(&restored, 9001, "key:700", "again");
-    restored.scrub(0).unwrap();
+    restored.store().scrub(0).unwrap();
 }
 
 #[test]
@@ -217,7 +223,7 @@ fn on_demand_restore_keeps_its_backup_until_copied() {
     let prune = || Repository::open(&environment, root()).unwrap().prune(NonZeroUsize::MIN, &[]).unwrap();
     assert!(matches!(&prune().spared[..], [(_, why)] if why.contains("on-demand restore")));
     let (restored, _) = Engine::open(environment.clone(), target, EngineOptions { segments: 2, ..options() }).unwrap();
-    while restored.maintain(&|_| ()).unwrap() {}
+    while restored.maintenance().maintain(&|_| ()).unwrap() {}
     assert_eq!(prune().removed, [first.folder]);
     assert_eq!(get(&restored, "key:7"), Some(vec![1; 100]));
 }

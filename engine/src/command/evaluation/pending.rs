@@ -39,7 +39,7 @@ impl PendingWrite {
         })
     }
 
-    /// Like [`Engine::read_local`](crate::engine::Engine::read_local), on a state that has only these keys.
+    /// Like [`Store::read_local`](crate::engine::Store::read_local), on a state that has only these keys.
     pub fn read_local(&self, command: &Command, time: ReadTime) -> Result<Option<Reply>, Fault> {
         let mut view = Overlay::empty(self.context.revision);
         view.apply(self.effects.clone())?;

@@ -39,7 +39,7 @@ pub enum KeyspaceCommand {
     /// Replies with a property of a key, or with null if the key does not exist.
     Inspect { key: Bytes, property: Property },
     /// Frees nodes of deleted collections, which clients cannot observe. Replies with null. Only the leader's
-    /// [search](crate::engine::Engine::find_orphans) creates it.
+    /// [search](crate::engine::Maintenance::find_orphans) creates it.
     Reap { parts: Vec<OrphanPart> },
     /// Replies with an array of [`Reply::Value`], [`Reply::Missing`] or [`Reply::Collection`]. Collections of these
     /// `types` come with their first elements: about 1000, or fewer if they are long.

@@ -34,7 +34,7 @@ fn close(draft: &mut Draft) -> Option<(Context, Command)> {
 }
 
 fn execute(engine: &Engine, (context, command): (Context, Command)) {
-    let reply = engine.execute(&command, context).unwrap();
+    let reply = engine.store().execute(&command, context).unwrap();
     let Reply::Transaction(replies) = &reply else { panic!("{reply:?}") };
     assert!(!replies.iter().any(|reply| matches!(reply, Reply::Failed(_))), "{reply:?}");
 }
@@ -64,7 +64,7 @@ proptest! {
             }
             batch.into_iter().for_each(|transaction| execute(&engine, transaction));
             for (read, expected) in databases().into_iter().flat_map(|database| model.read_back(database, now_ms)) {
-                let reply = engine.execute(&read, draft.context()).unwrap();
+                let reply = engine.store().execute(&read, draft.context()).unwrap();
                 assert!(agree(&expected, &reply), "{read:?}: {reply:?} instead of {expected:?}");
             }
         }
@@ -84,19 +84,19 @@ fn guard_fails_at_any_other_revision_or_time() {
         [(instance.revision(1), 1000), (instance.next().revision(0), 1000), (context.revision, 1001)]
     {
         let elsewhere = Context { revision, now_ms, ..context };
-        assert_eq!(engine.execute(&command, elsewhere).unwrap(), Reply::Aborted);
+        assert_eq!(engine.store().execute(&command, elsewhere).unwrap(), Reply::Aborted);
         assert_eq!(Model::new().execute(&command, elsewhere), Reply::Aborted);
     }
-    assert_eq!(engine.key_count(), 0);
+    assert_eq!(engine.store().key_count(), 0);
     execute(&engine, (context, command));
-    assert_eq!(engine.key_count(), 1);
+    assert_eq!(engine.store().key_count(), 1);
 }
 
 /// A transaction that fails only when it executes would invalidate the later ones of its round (L2).
 #[test]
 fn draft_stops_exactly_where_execution_would_at_version_6() {
     let engine = open(1 << 20);
-    engine.adopt_settings(Settings::at(ClusterVersion::V6));
+    engine.store().set_settings(Settings::at(ClusterVersion::V6));
     let rewrite = StringCommand::WritePart { key: "key".into(), offset: 1_000_000, bytes: "x".into() }.into();
     for (command, instance) in [(put("key", "x"), 1), (rewrite, 2)] {
         let mut draft = begin(&engine, instance, 1000);
@@ -104,7 +104,7 @@ fn draft_stops_exactly_where_execution_would_at_version_6() {
         assert!((200..=MAX_KEYS_PER_COMMAND).contains(&count), "{count}");
         let guard = Guard { revision: context.revision, now_ms: context.now_ms };
         let repeated = |count| Command::from(Transaction::guarded(guard, vec![command.clone(); count]));
-        assert!(matches!(engine.execute(&repeated(count + 1), context).unwrap(), Reply::Failed(_)));
+        assert!(matches!(engine.store().execute(&repeated(count + 1), context).unwrap(), Reply::Failed(_)));
         execute(&engine, (context, repeated(count)));
     }
 }
@@ -131,13 +131,13 @@ fn scripts_outlive_flushes_until_they_are_removed() {
         draft.pin_script(id(number), &source).unwrap();
         draft.evaluate(&flush.into()).unwrap();
         execute(&engine, close(&mut draft).unwrap());
-        assert_eq!(engine.key_count(), 0);
+        assert_eq!(engine.store().key_count(), 0);
     }
     let mut draft = begin(&engine, 3, 1000);
     assert_eq!([1, 2, 3].map(|number| draft.script(&id(number)).unwrap()), [Some(source.clone()), Some(source), None]);
     draft.remove_scripts().unwrap();
     execute(&engine, close(&mut draft).unwrap());
-    assert_eq!(engine.key_count_in(Space::SCRIPTS), 0);
+    assert_eq!(engine.store().key_count_in(Space::SCRIPTS), 0);
 }
 
 #[test]
@@ -153,7 +153,7 @@ fn eviction_spares_pinned_and_recently_used_scripts() {
         [true, true, false, true]
     );
     execute(&engine, close(&mut draft).unwrap());
-    assert!(engine.key_count_in(Space::SCRIPTS) <= MAX_EVICTABLE as u64 + 2);
+    assert!(engine.store().key_count_in(Space::SCRIPTS) <= MAX_EVICTABLE as u64 + 2);
 }
 
 #[test]
@@ -214,8 +214,8 @@ fn call_beyond_any_limit_of_a_transaction_logs_only_its_last_record() {
         assert!((0..count).all(|_| !draft.evaluate(&command).unwrap().is_failure()));
         let (context, command) = close(&mut draft).unwrap();
         assert!(matches!(&command.action, Action::Apply(apply) if apply.effects.len() == 1));
-        assert_eq!(engine.execute(&command, context).unwrap(), Reply::Written(context.revision));
-        assert_eq!(engine.revision_of("key".into()), Some(context.revision));
+        assert_eq!(engine.store().execute(&command, context).unwrap(), Reply::Written(context.revision));
+        assert_eq!(engine.store().revision_of("key".into()), Some(context.revision));
     }
 }
 
@@ -238,12 +238,12 @@ fn misplaced_or_malformed_records_have_no_effect() {
     draft.evaluate(&put("key", "value")).unwrap();
     draft.evaluate(&Publish { channel: "channel".into(), message: "text".into(), is_sharded: false }.into()).unwrap();
     let (context, command) = close(&mut draft).unwrap();
-    assert_eq!(engine.execute(&command, Context { now_ms: 1001, ..context }).unwrap(), Reply::Aborted);
+    assert_eq!(engine.store().execute(&command, Context { now_ms: 1001, ..context }).unwrap(), Reply::Aborted);
     for invalid in [Effect::Flush, Effect::Delete { key: "key".into() }, Effect::Delete { key: [b'z'; 5000].into() }] {
         let Action::Apply(mut apply) = command.action.clone() else { panic!("{command:?}") };
         apply.effects.push(invalid);
-        assert!(engine.execute(&Action::Apply(apply).into(), context).unwrap().is_failure());
+        assert!(engine.store().execute(&Action::Apply(apply).into(), context).unwrap().is_failure());
     }
-    assert_eq!(engine.key_count(), 0);
-    assert_eq!(engine.take_published(Instance::MAX, Instance::ZERO).messages, []);
+    assert_eq!(engine.store().key_count(), 0);
+    assert_eq!(engine.store().take_published(Instance::MAX, Instance::ZERO).messages, []);
 }

@@ -20,7 +20,7 @@ fn with_keys(on: Environment, root: &str, count: u64) -> Engine {
     let options = EngineOptions { segments: 2, log_file_len: 128 << 10, max_value_len: 1000, ..Default::default() };
     let (engine, _) = Engine::open(on, Path::new(root), options).unwrap();
     (1..=count).for_each(|number| put(&engine, number, &format!("k{number}"), vec![1; 300]));
-    let cut = engine.cut(Instance::new(count).unwrap(), 0, LogPosition::ZERO, Vec::new(), Vec::new());
+    let cut = engine.checkpoints().cut(Instance::new(count).unwrap(), 0, LogPosition::ZERO, Vec::new(), Vec::new());
     engine.checkpoint(&cut, false).unwrap();
     engine
 }
@@ -41,11 +41,11 @@ fn one_of_two_racing_backups_succeeds_intact() {
             if path.starts_with(folder()) && touches.fetch_add(1, Ordering::Relaxed) == at {
                 // Succeeds only while it is empty, as if the other backup had checked before it was created.
                 let _ = names.remove_folder(folder());
-                told.set(other.backup(folder()).is_ok()).unwrap();
+                told.set(other.backups().backup(folder()).is_ok()).unwrap();
             }
             Ok(())
         });
-        let own = with_keys(Environment { disk: looking, ..plain.clone() }, "/data", 9).backup(folder());
+        let own = with_keys(Environment { disk: looking, ..plain.clone() }, "/data", 9).backups().backup(folder());
         let Some(&has_other_won) = outcome.get() else {
             assert!(at > 3 && own.is_ok());
             break;
@@ -66,11 +66,12 @@ fn superseded_backup_leaves_its_replacement_intact() {
         let is_source = path.starts_with("/data/checkpoints") && touch == Touch::Open(Open::Read);
         if is_segment && is_source && names.metadata(folder()).is_ok() && opened.fetch_add(1, Ordering::Relaxed) == 1 {
             crate::files::remove_folder(names.as_ref(), folder()).unwrap();
-            other.backup(folder()).unwrap();
+            other.backups().backup(folder()).unwrap();
         }
         Ok(())
     });
-    let fault = with_keys(Environment { disk: looking, ..plain.clone() }, "/data", 9).backup(folder()).unwrap_err();
+    let fault =
+        with_keys(Environment { disk: looking, ..plain.clone() }, "/data", 9).backups().backup(folder()).unwrap_err();
     assert!(fault.to_string().contains("was removed or replaced"), "{fault}");
     assert_eq!(keys_in_backup(&plain), 5);
 }
@@ -86,7 +87,7 @@ fn failed_backup_removes_only_its_own_files() {
         }
         Ok(())
     });
-    assert!(with_keys(Environment { disk: looking, ..plain }, "/data", 9).backup(folder()).is_err());
+    assert!(with_keys(Environment { disk: looking, ..plain }, "/data", 9).backups().backup(folder()).is_err());
     assert_eq!(disk.list(folder()).unwrap(), ["skink.toml"]);
 }
 
@@ -98,13 +99,16 @@ fn backup_tolerates_unsyncable_ancestor_directory() {
         Touch::SyncFolder if path == Path::new("/net") => Err(ErrorKind::InvalidInput.into()),
         _ => Ok(()),
     });
-    with_keys(Environment { disk: looking, ..plain }, "/data", 9).backup(Path::new("/net/host/today")).unwrap();
+    with_keys(Environment { disk: looking, ..plain }, "/data", 9)
+        .backups()
+        .backup(Path::new("/net/host/today"))
+        .unwrap();
 }
 
 #[test]
 fn restore_rejects_directory_with_replica_label() {
     let (environment, disk, _) = environment(1, 4 << 20);
-    with_keys(environment.clone(), "/data", 9).backup(folder()).unwrap();
+    with_keys(environment.clone(), "/data", 9).backups().backup(folder()).unwrap();
     let target = Path::new("/used");
     disk.create_folder(target).unwrap();
     crate::directory::label::write(&environment, target, b"of a founder").unwrap();

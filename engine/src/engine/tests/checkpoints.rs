@@ -24,7 +24,8 @@ fn root() -> &'static Path {
 
 fn checkpoint(environment: &Environment, instance: u64) -> bool {
     let Ok((engine, opened)) = Engine::open(environment.clone(), root(), options()) else { return false };
-    let cut = engine.cut(Instance::new(instance).unwrap(), 1_000, opened.writer.end(), Vec::new(), Vec::new());
+    let cut =
+        engine.checkpoints().cut(Instance::new(instance).unwrap(), 1_000, opened.writer.end(), Vec::new(), Vec::new());
     engine.checkpoint(&cut, true).is_ok()
 }
 
@@ -55,7 +56,7 @@ fn replacing_the_only_checkpoint_never_leaves_none() {
         |environment| checkpoint(environment, 0),
         |environment| {
             let (engine, opened) = Engine::open(environment.clone(), root(), options()).unwrap();
-            assert_eq!((opened.manifest.instance, engine.key_count()), (Instance::ZERO, 0));
+            assert_eq!((opened.manifest.instance, engine.store().key_count()), (Instance::ZERO, 0));
         },
     );
 }
@@ -79,11 +80,17 @@ fn failed_rename_loses_no_checkpoint() {
         let (engine, opened) =
             Engine::open(Environment { disk: Arc::clone(&disk), ..environment.clone() }, root(), options()).unwrap();
         for number in instance.min(1)..=instance {
-            let cut = engine.cut(Instance::new(number).unwrap(), 1_000, opened.writer.end(), Vec::new(), Vec::new());
+            let cut = engine.checkpoints().cut(
+                Instance::new(number).unwrap(),
+                1_000,
+                opened.writer.end(),
+                Vec::new(),
+                Vec::new(),
+            );
             assert_eq!(engine.checkpoint(&cut, false).is_err_and(|fault| !fault.is_transient()), is_final);
             let names = disk.list(&root().join("checkpoints")).unwrap();
             let counting = names.iter().filter(|name| !name.contains('.')).count();
-            assert!(is_final || counting == engine.retained_checkpoints().len(), "{names:?}");
+            assert!(is_final || counting == engine.checkpoints().retained_checkpoints().len(), "{names:?}");
         }
         drop((engine, opened));
         assert!(checkpoint(&environment, instance));
@@ -99,9 +106,14 @@ fn checkpoint_removal_is_atomic() {
             for instance in 1..3 {
                 put(&engine, instance, &format!("k{instance}"), "v");
                 put(&engine, instance, "both", format!("{instance}"));
-                engine.refresh_images(0).unwrap();
-                let cut =
-                    engine.cut(Instance::new(instance).unwrap(), 1_000, opened.writer.end(), Vec::new(), Vec::new());
+                engine.checkpoints().images().refresh_images(0).unwrap();
+                let cut = engine.checkpoints().cut(
+                    Instance::new(instance).unwrap(),
+                    1_000,
+                    opened.writer.end(),
+                    Vec::new(),
+                    Vec::new(),
+                );
                 engine.checkpoint(&cut, true).unwrap();
             }
         },
@@ -120,9 +132,11 @@ fn checkpoint_removal_is_atomic() {
 fn pending_cut_keeps_its_files() {
     let (environment, _, _) = environment(1, 4 << 20);
     let (engine, opened) = Engine::open(environment.clone(), root(), options()).unwrap();
-    let cut =
-        |instance| engine.cut(Instance::new(instance).unwrap(), 1_000, opened.writer.end(), Vec::new(), Vec::new());
-    let flush = |instance| engine.execute(&Command::from(DatabaseCommand::FlushAll), context(instance)).unwrap();
+    let cut = |instance| {
+        engine.checkpoints().cut(Instance::new(instance).unwrap(), 1_000, opened.writer.end(), Vec::new(), Vec::new())
+    };
+    let flush =
+        |instance| engine.store().execute(&Command::from(DatabaseCommand::FlushAll), context(instance)).unwrap();
     put(&engine, 1, "a", "1");
     let first = cut(1);
     flush(2);
@@ -147,11 +161,12 @@ fn replaced_file_keeps_only_checkpointed_data() {
         for key in 0..keys {
             put(&engine, first + key, &format!("k{key}"), vec![(first % 251) as u8; 900 + 8 * (first / 1000) as usize]);
         }
-        while engine.maintain(&|_| ()).unwrap() {}
+        while engine.maintenance().maintain(&|_| ()).unwrap() {}
     };
     write(1, 1200);
-    let cut = engine.cut(Instance::new(1200).unwrap(), 1_000, opened.writer.end(), Vec::new(), Vec::new());
-    let generations = || engine.segment_cuts().iter().map(|segment| segment.generation).collect::<Vec<_>>();
+    let cut =
+        engine.checkpoints().cut(Instance::new(1200).unwrap(), 1_000, opened.writer.end(), Vec::new(), Vec::new());
+    let generations = || engine.store().segment_cuts().iter().map(|segment| segment.generation).collect::<Vec<_>>();
     let named: Vec<_> = cut.segments.iter().map(|segment| segment.generation).collect();
 
     write(2000, 400);
@@ -171,7 +186,7 @@ fn replaced_file_keeps_only_checkpointed_data() {
     disk.power_cut();
     assert!(verify(&environment, root()).unwrap().is_clean());
     let (engine, _) = Engine::open(environment, root(), options()).unwrap();
-    assert_eq!((engine.key_count(), get(&engine, "k7")), (1200, Some(vec![1; 900])));
+    assert_eq!((engine.store().key_count(), get(&engine, "k7")), (1200, Some(vec![1; 900])));
 }
 
 /// A large backup takes minutes. If checkpoints paused meanwhile, the WAL would grow until writes were rejected.
@@ -189,7 +204,8 @@ fn checkpoints_continue_during_backup() {
             };
             let number = 10 + taken.fetch_add(1, Ordering::Relaxed);
             put(engine, number, "k1", vec![number as u8; 300]);
-            let cut = engine.cut(Instance::new(number).unwrap(), 0, LogPosition::ZERO, Vec::new(), Vec::new());
+            let cut =
+                engine.checkpoints().cut(Instance::new(number).unwrap(), 0, LogPosition::ZERO, Vec::new(), Vec::new());
             engine.checkpoint(&cut, false).unwrap();
             Ok(())
         })
@@ -197,10 +213,10 @@ fn checkpoints_continue_during_backup() {
     let environment = Environment { disk: looking, ..environment };
     let (opened, _) = Engine::open(environment.clone(), root(), options()).unwrap();
     (1..=9).for_each(|number| put(&opened, number, &format!("k{number}"), vec![1; 300]));
-    let cut = opened.cut(Instance::new(9).unwrap(), 0, LogPosition::ZERO, Vec::new(), Vec::new());
+    let cut = opened.checkpoints().cut(Instance::new(9).unwrap(), 0, LogPosition::ZERO, Vec::new(), Vec::new());
     opened.checkpoint(&cut, false).unwrap();
     let engine = engine.get_or_init(|| opened);
-    let made = engine.backup(Path::new("/backup")).unwrap();
+    let made = engine.backups().backup(Path::new("/backup")).unwrap();
     assert_eq!((made.instance.get(), made.keys), (9, 9));
     assert!(taken.load(Ordering::Relaxed) >= 2, "the checkpoint that is copied is no longer kept by then");
     let how = RestoreOptions { log_file_len: Some(128 << 10), ..RestoreOptions::default() };
@@ -216,10 +232,10 @@ fn acknowledged_backup_survives_power_cut() {
         let (environment, disk, _) = environment(seed, 4 << 20);
         let (engine, _) = Engine::open(environment.clone(), root(), options()).unwrap();
         put(&engine, 1, "k", vec![1; 300]);
-        let cut = engine.cut(Instance::new(1).unwrap(), 0, LogPosition::ZERO, Vec::new(), Vec::new());
+        let cut = engine.checkpoints().cut(Instance::new(1).unwrap(), 0, LogPosition::ZERO, Vec::new(), Vec::new());
         engine.checkpoint(&cut, false).unwrap();
         let backup = Path::new("/backups/of/today");
-        engine.backup(backup).unwrap();
+        engine.backups().backup(backup).unwrap();
         drop(engine);
         disk.power_cut();
         let how = RestoreOptions { log_file_len: Some(128 << 10), ..RestoreOptions::default() };
@@ -233,15 +249,16 @@ fn held_checkpoint_is_not_replaced() {
     let (engine, opened) = Engine::open(environment, root(), options()).unwrap();
     put(&engine, 1, "k", vec![1; 300]);
     let checkpoint = |time_ms| {
-        let cut = engine.cut(Instance::new(1).unwrap(), time_ms, opened.writer.end(), Vec::new(), Vec::new());
+        let cut =
+            engine.checkpoints().cut(Instance::new(1).unwrap(), time_ms, opened.writer.end(), Vec::new(), Vec::new());
         engine.checkpoint(&cut, false).unwrap();
     };
     checkpoint(10);
-    let held = engine.hold_checkpoint(std::time::Duration::from_secs(60)).unwrap();
+    let held = engine.checkpoints().hold_checkpoint(std::time::Duration::from_secs(60)).unwrap();
     let time_in_folder = || crate::directory::manifest::Manifest::read(&disk, &held).unwrap().time_ms;
     checkpoint(20);
     assert_eq!(time_in_folder(), 10);
-    engine.release_holds().unwrap();
+    engine.checkpoints().release_holds().unwrap();
     checkpoint(30);
     assert_eq!(time_in_folder(), 30);
 }

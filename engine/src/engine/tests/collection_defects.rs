@@ -57,7 +57,12 @@ fn report(plant: fn(&mut Planted)) -> String {
     };
     plant(&mut planted);
     for (key, Record { value_type, value, revision, expires_at_ms }) in planted.records {
-        bench.engine.adopt(&Version { key: key.as_key(), value_type, value: &value, revision, expires_at_ms }).unwrap();
+        bench
+            .engine
+            .store()
+            .handoff_receiver()
+            .adopt(&Version { key: key.as_key(), value_type, value: &value, revision, expires_at_ms })
+            .unwrap();
     }
     bench.damage().iter().map(ToString::to_string).collect()
 }

@@ -36,15 +36,15 @@ impl Bench {
     }
 
     fn run(&mut self, command: impl Into<Command>) -> Reply {
-        let reply = self.engine.execute(&command.into(), self.context).unwrap();
+        let reply = self.engine.store().execute(&command.into(), self.context).unwrap();
         self.context.revision = self.context.revision.instance().next().revision(0);
         reply
     }
 
     /// Returns the command that returns the only open delivery.
     fn return_command(&self) -> Command {
-        let [open] = self.engine.open_deliveries().unwrap().try_into().unwrap();
-        self.engine.return_command(open).unwrap().unwrap()
+        let [open] = self.engine.store().open_deliveries().unwrap().try_into().unwrap();
+        self.engine.store().return_command(open).unwrap().unwrap()
     }
 
     /// Empties the list. Asserts that it had these elements, and that no delivery is open.
@@ -54,7 +54,7 @@ impl Bench {
         for expected in elements.iter().map(|element| Reply::Bytes(Bytes::from(*element))).chain([Reply::Null]) {
             assert_eq!(self.run(pop.clone()), expected);
         }
-        assert_eq!(self.engine.open_deliveries().unwrap(), []);
+        assert_eq!(self.engine.store().open_deliveries().unwrap(), []);
     }
 }
 
@@ -77,9 +77,9 @@ fn element_returns_only_once() {
 #[test]
 fn overwritten_delivery_does_not_return() {
     let mut bench = Bench::new();
-    let (listed, late) = (bench.engine.open_deliveries().unwrap()[0], bench.return_command());
+    let (listed, late) = (bench.engine.store().open_deliveries().unwrap()[0], bench.return_command());
     bench.run(take(KEY, Side::Right));
-    assert_eq!(bench.engine.return_command(listed).unwrap(), None);
+    assert_eq!(bench.engine.store().return_command(listed).unwrap(), None);
     assert_eq!(bench.run(late), Reply::Null);
     assert_eq!(bench.run(bench.return_command()), RETURNED);
     bench.assert_settled(&["b", "c"]);
@@ -116,7 +116,7 @@ fn key_of_another_type_fails_take_and_drops_returned_element() {
     assert!(bench.run(take(KEY, Side::Left)).is_failure());
     assert_eq!(bench.run(bench.return_command()), DROPPED);
     assert_eq!(super::get(&bench.engine, "queue"), Some(b"text".to_vec()));
-    assert_eq!(bench.engine.open_deliveries().unwrap(), []);
+    assert_eq!(bench.engine.store().open_deliveries().unwrap(), []);
 }
 
 /// Flushing the only database that has keys replaces the whole state.
@@ -186,7 +186,7 @@ fn largest_element_returns_to_longest_key_in_its_database() {
     bench.run(Command::new(database, push(key.clone(), vec![element.clone()])));
     for _ in 0..2 {
         assert!(bench.run(Command::new(database, take(key.clone(), Side::Left))) == Reply::Bytes(element.clone()));
-        (0..bench.engine.segment_count()).for_each(|segment| bench.engine.scrub(segment).unwrap());
+        (0..bench.engine.store().segment_count()).for_each(|segment| bench.engine.store().scrub(segment).unwrap());
         assert_eq!(bench.run(bench.return_command()), RETURNED);
     }
 }

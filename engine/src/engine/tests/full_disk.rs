@@ -42,14 +42,17 @@ fn rejected_flush_has_no_effect() {
     for free in [0, 50_000, 100_000] {
         fill(&disk, free);
         for _ in 0..3 {
-            assert!(engine.execute(&flush, context(200)).unwrap_err().is_transient());
+            assert!(engine.store().execute(&flush, context(200)).unwrap_err().is_transient());
             assert_eq!(disk.paths(), paths);
-            assert_eq!(engine.key_count(), 100);
+            assert_eq!(engine.store().key_count(), 100);
         }
     }
     disk.set_faults(Faults::default());
-    assert!(!engine.execute(&flush, context(200)).unwrap().is_failure());
-    assert_eq!((engine.key_count(), get(&engine, "k1"), get(&engine, "new")), (1, None, Some(vec![1; 100_000])));
+    assert!(!engine.store().execute(&flush, context(200)).unwrap().is_failure());
+    assert_eq!(
+        (engine.store().key_count(), get(&engine, "k1"), get(&engine, "new")),
+        (1, None, Some(vec![1; 100_000]))
+    );
 }
 
 #[test]
@@ -67,7 +70,7 @@ fn write_after_flush_allocates_only_its_segment() {
         drafted: None,
     });
     fill(&disk, 200_000);
-    assert!(!engine.execute(&flush, context(1)).unwrap().is_failure());
+    assert!(!engine.store().execute(&flush, context(1)).unwrap().is_failure());
     assert_eq!(disk.list(Path::new("/data/segments")).unwrap().len(), 1);
 }
 
@@ -78,12 +81,12 @@ fn maintenance_terminates_without_space_for_image() {
         put(&engine, number + 1, &format!("k{number}"), vec![1; 90_000]);
     }
     fill(&disk, 0);
-    let steps = (0..20).take_while(|_| engine.maintain(&|_| ()).unwrap_or(false)).count();
+    let steps = (0..20).take_while(|_| engine.maintenance().maintain(&|_| ()).unwrap_or(false)).count();
     assert!(steps <= 1, "the same work was repeated {steps} times");
     assert_eq!(get(&engine, "k7"), Some(vec![1; 90_000]));
     // Once there is space, the image is written before shutdown.
     disk.set_faults(Faults::default());
-    engine.refresh_images(1000).unwrap();
+    engine.checkpoints().images().refresh_images(1000).unwrap();
     assert_eq!(disk.list(Path::new("/data/images")).unwrap(), ["0000.0.idx"]);
 }
 
@@ -97,7 +100,7 @@ fn failed_compaction_leaves_segment_unchanged() {
     // Compaction does not start while writes are rejected.
     for free in [0, 10_000, 400_000, 5_500_000] {
         fill(&disk, free);
-        assert!(!engine.maintain(&|_| ()).unwrap());
+        assert!(!engine.maintenance().maintain(&|_| ()).unwrap());
     }
     fill(&disk, 20 << 20);
     // During the compaction, a key is written and another process fills the disk.
@@ -106,17 +109,17 @@ fn failed_compaction_leaves_segment_unchanged() {
         before.get_or_init(|| {
             put(&engine, 281, "meanwhile", vec![1; 99_000]);
             fill(&disk, 0);
-            engine.segment_cuts()
+            engine.store().segment_cuts()
         });
     };
-    assert!(engine.maintain(&meanwhile).unwrap_err().is_transient());
+    assert!(engine.maintenance().maintain(&meanwhile).unwrap_err().is_transient());
     let before = before.into_inner().unwrap();
-    assert_eq!(engine.segment_cuts(), before);
+    assert_eq!(engine.store().segment_cuts(), before);
     let refused = disk.paths().iter().filter(|path| path.starts_with("/data/segments")).count();
     assert_eq!(refused, 1, "the partial file would take space from the next attempt");
     disk.set_faults(Faults::default());
-    while engine.maintain(&|_| ()).unwrap() {}
-    assert_eq!(engine.segment_cuts()[0].totals, before[0].totals);
+    while engine.maintenance().maintain(&|_| ()).unwrap() {}
+    assert_eq!(engine.store().segment_cuts()[0].totals, before[0].totals);
     assert_eq!(get(&engine, "k69"), Some(vec![23; 99_279]));
 }
 
@@ -128,11 +131,11 @@ fn spare_files_are_removed_when_space_is_low() {
         disk.open(&log.join(format!("spare-{number}.log")), Open::CreateNew).unwrap().allocate(1 << 20).unwrap();
     }
     let spares = || disk.list(log).unwrap().iter().filter(|name| name.starts_with("spare-")).count();
-    while engine.maintain(&|_| ()).unwrap() {}
+    while engine.maintenance().maintain(&|_| ()).unwrap() {}
     assert_eq!(spares(), 3);
     for (free, kept) in [(4 << 20, 2), (0, 1)] {
         fill(&disk, free);
-        while engine.maintain(&|_| ()).unwrap() {}
+        while engine.maintenance().maintain(&|_| ()).unwrap() {}
         assert_eq!(spares(), kept, "only as many as needed are removed, and the WAL keeps one");
     }
 }
@@ -149,9 +152,9 @@ fn spare_files_do_not_cause_rejected_writes() {
         put(&engine, number + 1, &format!("k{number}"), vec![1; 100_000]);
     }
     fill(&disk, 6 << 20);
-    assert!(engine.check_disk_space_for_log_file().is_ok() && engine.is_disk_full());
-    while engine.maintain(&|_| ()).unwrap() {}
-    assert!(!engine.is_disk_full());
+    assert!(engine.disk_space().check_disk_space_for_log_file().is_ok() && engine.disk_space().is_disk_full());
+    while engine.maintenance().maintain(&|_| ()).unwrap() {}
+    assert!(!engine.disk_space().is_disk_full());
 }
 
 #[test]
@@ -165,11 +168,11 @@ fn deletes_free_space_on_full_disk() {
         instance
     };
     let checkpoint = |at| {
-        let cut = engine.cut(Instance::new(at).unwrap(), 1, LogPosition::ZERO, Vec::new(), Vec::new());
+        let cut = engine.checkpoints().cut(Instance::new(at).unwrap(), 1, LogPosition::ZERO, Vec::new(), Vec::new());
         engine.checkpoint(&cut, false).unwrap();
     };
     let mut keys = 0;
-    while engine.check_disk_space(false).is_ok() {
+    while engine.disk_space().check_disk_space(false).is_ok() {
         put(&engine, next(), &format!("k{keys}"), vec![1; LEN]);
         keys += 1;
         if keys % 2000 == 0 {
@@ -177,20 +180,23 @@ fn deletes_free_space_on_full_disk() {
         }
     }
     for key in 0..keys / 2 {
-        assert!(engine.check_disk_space(true).is_ok(), "{key} of {keys} are deleted");
+        assert!(engine.disk_space().check_disk_space(true).is_ok(), "{key} of {keys} are deleted");
         let delete = Command::from(KeyspaceCommand::Delete { keys: vec![format!("k{key}").into()] });
-        engine.execute(&delete, context(next())).unwrap();
+        engine.store().execute(&delete, context(next())).unwrap();
     }
     let mut checkpoints = 0;
-    while engine.is_disk_full() {
-        let has_worked = engine.maintain(&|_| ()).unwrap();
+    while engine.disk_space().is_disk_full() {
+        let has_worked = engine.maintenance().maintain(&|_| ()).unwrap();
         if !has_worked {
-            assert!(engine.wants_space() && checkpoints < 50, "a checkpoint frees the replaced files");
+            assert!(engine.checkpoints().wants_space() && checkpoints < 50, "a checkpoint frees the replaced files");
             checkpoint(next());
             checkpoints += 1;
         }
     }
-    assert_eq!((engine.key_count(), get(&engine, &format!("k{}", keys - 1))), (keys - keys / 2, Some(vec![1; LEN])));
+    assert_eq!(
+        (engine.store().key_count(), get(&engine, &format!("k{}", keys - 1))),
+        (keys - keys / 2, Some(vec![1; LEN]))
+    );
 }
 
 #[test]
@@ -219,17 +225,17 @@ fn low_space_startup_removes_obsolete_files_first() {
 fn oversized_backup_is_rejected_up_front() {
     let (engine, disk) = open(4);
     (1..=20).for_each(|number| put(&engine, number, &format!("k{number}"), vec![1; 100_000]));
-    let cut = engine.cut(Instance::new(20).unwrap(), 1_000, LogPosition::ZERO, Vec::new(), Vec::new());
+    let cut = engine.checkpoints().cut(Instance::new(20).unwrap(), 1_000, LogPosition::ZERO, Vec::new(), Vec::new());
     engine.checkpoint(&cut, false).unwrap();
     let used = Faults::default().capacity - disk.free_bytes(Path::new("/")).unwrap();
     disk.set_faults(Faults { capacity: used + (5 << 20) + 100, ..Faults::default() });
-    let fault = engine.backup(Path::new("/backup")).unwrap_err().to_string();
+    let fault = engine.backups().backup(Path::new("/backup")).unwrap_err().to_string();
     assert!(
         fault.contains("has 5 MiB free, and the backup needs") && disk.metadata(Path::new("/backup")).is_err(),
         "{fault}"
     );
     disk.set_faults(Faults::default());
-    engine.backup(Path::new("/backup")).unwrap();
+    engine.backups().backup(Path::new("/backup")).unwrap();
 }
 
 /// Waiting for the usual share of dead bytes would let the tombstones use up the space that compaction needs.
@@ -238,14 +244,14 @@ fn reaped_nodes_are_compacted_early() {
     let (engine, disk) = open(2);
     let elements = vec![vec![1; 100_000].into(); 1000];
     let operation = ListOperation::Push { side: Side::Right, elements, only_if_exists: false };
-    engine.execute(&ListCommand::One { key: "list".into(), operation }.into(), context(1)).unwrap();
-    fill(&disk, engine.segment_cuts().iter().map(|cut| cut.length).max().unwrap() - (3 << 19));
-    engine.execute(&KeyspaceCommand::Delete { keys: vec!["list".into()] }.into(), context(2)).unwrap();
-    let (before, mut cursor) = (engine.file_bytes(), OrphanCursor::default());
-    while engine.live_bytes() > before - (9 << 20) {
-        engine.execute(&engine.find_orphans(&mut cursor, 1).unwrap()[0], context(3)).unwrap();
+    engine.store().execute(&ListCommand::One { key: "list".into(), operation }.into(), context(1)).unwrap();
+    fill(&disk, engine.store().segment_cuts().iter().map(|cut| cut.length).max().unwrap() - (3 << 19));
+    engine.store().execute(&KeyspaceCommand::Delete { keys: vec!["list".into()] }.into(), context(2)).unwrap();
+    let (before, mut cursor) = (engine.store().file_bytes(), OrphanCursor::default());
+    while engine.store().live_bytes() > before - (9 << 20) {
+        engine.store().execute(&engine.maintenance().find_orphans(&mut cursor, 1).unwrap()[0], context(3)).unwrap();
     }
-    assert!(engine.is_disk_full());
-    while engine.maintain(&|_| ()).unwrap() {}
-    assert!(engine.file_bytes() < before);
+    assert!(engine.disk_space().is_disk_full());
+    while engine.maintenance().maintain(&|_| ()).unwrap() {}
+    assert!(engine.store().file_bytes() < before);
 }

@@ -44,12 +44,12 @@ impl Replica {
             ..EngineOptions::default()
         };
         let (engine, _) = Engine::open(environment, Path::new("/data"), options).unwrap();
-        engine.adopt_settings(Settings { notifications: "KEAn".parse().unwrap(), ..engine.settings() });
+        engine.store().set_settings(Settings { notifications: "KEAn".parse().unwrap(), ..engine.store().settings() });
         Replica { engine: Arc::new(engine), disk, disk_faults: 0 }
     }
 
     fn state(&self) -> State {
-        let (cut, mut records) = (self.engine.pin(Instance::MAX, 0), BTreeSet::new());
+        let (cut, mut records) = (self.engine.store().pin(Instance::MAX, 0), BTreeSet::new());
         for segment in (0..SEGMENTS).map(SegmentId) {
             let mut from = 0;
             while let Ok(digest) = u32::try_from(from) {
@@ -60,13 +60,15 @@ impl Replica {
                 from = end.unwrap();
             }
         }
-        let totals = self.engine.segment_cuts().iter().map(|cut| cut.totals).collect();
-        State { records_and_tombstones: records, totals, work: self.engine.collection_work() }
+        let totals = self.engine.store().segment_cuts().iter().map(|cut| cut.totals).collect();
+        State { records_and_tombstones: records, totals, work: self.engine.store().collection_work() }
     }
 
     /// Runs `execute` on a full disk, which gains a little space after each failure. No failure may have an effect.
     fn on_full_disk<T>(&mut self, execute: impl Fn(&Engine) -> Result<T, Fault>) -> T {
-        let summary = |engine: &Engine| (engine.written_bytes(), engine.live_bytes(), engine.collection_work());
+        let summary = |engine: &Engine| {
+            (engine.store().written_bytes(), engine.store().live_bytes(), engine.store().collection_work())
+        };
         let (before, mut free) = (summary(&self.engine), 0);
         loop {
             fill(&self.disk, free);
@@ -82,7 +84,7 @@ impl Replica {
     }
 
     fn execute_singly(&self, batch: &[(Command, Context)]) -> Vec<Reply> {
-        batch.iter().map(|(command, context)| self.engine.execute(command, *context).unwrap()).collect()
+        batch.iter().map(|(command, context)| self.engine.store().execute(command, *context).unwrap()).collect()
     }
 
     /// Executes a batch in groups of at most these lengths. After an empty group, a command executes alone.
@@ -94,9 +96,9 @@ impl Replica {
         let mut replies = Vec::new();
         while let rest @ [(first, context), ..] = &batch[replies.len()..] {
             let commands = rest.iter().take(*lens.next().unwrap()).map(|(command, context)| (command, *context));
-            let group = self.on_full_disk(|engine| engine.execute_group(commands.clone(), || ()));
+            let group = self.on_full_disk(|engine| engine.store().execute_group(commands.clone(), || ()));
             if group.is_empty() {
-                replies.push(self.on_full_disk(|engine| engine.execute(first, *context)));
+                replies.push(self.on_full_disk(|engine| engine.store().execute(first, *context)));
             }
             replies.extend(group);
         }
@@ -106,7 +108,7 @@ impl Replica {
     fn assert_equals(&self, reference: &Replica, instance: u64) {
         assert_eq!(self.state(), reference.state());
         let messages =
-            |replica: &Replica| replica.engine.take_published(Instance::new(instance).unwrap(), Instance::ZERO);
+            |replica: &Replica| replica.engine.store().take_published(Instance::new(instance).unwrap(), Instance::ZERO);
         assert_eq!(messages(self), messages(reference));
     }
 }
@@ -185,7 +187,7 @@ proptest! {
                 }
                 let flushes: Vec<_> = batch.iter().map(Command::flush).collect();
                 replica.execute_in_groups(&batch_of(instance, guard.now_ms, batch), &mut [3].iter().cycle());
-                let messages = replica.engine.take_published(guard.revision.instance(), Instance::ZERO);
+                let messages = replica.engine.store().take_published(guard.revision.instance(), Instance::ZERO);
                 results.push((State { work: 0, ..replica.state() }, messages, flushes));
             }
             assert_eq!(results[0], results[1]);
@@ -209,7 +211,7 @@ fn group_writes_each_record_once_and_waits_for_space() {
     let batch = batch_of(1, 1000, vec![push("list"); 200]);
     assert_eq!(grouped.execute_in_groups(&batch, &mut [200].iter()), reference.execute_singly(&batch));
     grouped.assert_equals(&reference, 1);
-    assert_eq!(grouped.engine.written_bytes(), grouped.engine.live_bytes());
+    assert_eq!(grouped.engine.store().written_bytes(), grouped.engine.store().live_bytes());
     assert!(grouped.disk_faults > 1, "the disk must be full in the middle of the group");
 }
 
@@ -225,10 +227,10 @@ fn record_that_a_group_creates_and_deletes_leaves_a_tombstone() {
 fn nothing_is_grouped_out_of_order_or_during_a_handoff() {
     let batch = batch_of(1, 1000, [push("list"), push("list")]);
     let (ahead, adopting) = (Replica::open(), Replica::open());
-    ahead.engine.note_ahead(batch[0].1.revision.instance());
-    adopting.engine.set_adopting(true);
+    ahead.engine.store().note_ahead(batch[0].1.revision.instance());
+    adopting.engine.store().set_adopting(true);
     for replica in [ahead, adopting] {
         let commands = batch.iter().map(|(command, context)| (command, *context));
-        assert_eq!(replica.engine.execute_group(commands, || ()).unwrap(), []);
+        assert_eq!(replica.engine.store().execute_group(commands, || ()).unwrap(), []);
     }
 }

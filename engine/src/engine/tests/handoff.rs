@@ -20,7 +20,7 @@ fn cut_walk_respects_value_budget() {
     for number in 1..=400 {
         put(&engine, number, &format!("k{number}"), vec![1; 1000]);
     }
-    let cut = engine.pin(Instance::new(400).unwrap(), 0);
+    let cut = engine.store().pin(Instance::new(400).unwrap(), 0);
     let is_old = |revision: Revision| revision.instance().get() <= 100;
     let mut seen = Vec::new();
     for segment in (0..4).map(SegmentId) {
@@ -53,7 +53,7 @@ fn cut_tracks_tombstone_gc_horizon() {
     let (engine, opened) = Engine::open(Environment::real(), &root, options()).unwrap();
     let engine = Arc::new(engine);
     let tombstone_horizon = |number: u64| {
-        let cut = engine.pin(Instance::new(number).unwrap(), 0);
+        let cut = engine.store().pin(Instance::new(number).unwrap(), 0);
         (0..4).map(|segment| cut.tombstone_horizon(SegmentId(segment)).unwrap().get()).max().unwrap()
     };
     for number in 1..=2000 {
@@ -61,21 +61,21 @@ fn cut_tracks_tombstone_gc_horizon() {
     }
     let remove = |number: u64| {
         let command = Command::from(KeyspaceCommand::Delete { keys: vec![format!("key:{}", number - 2000).into()] });
-        engine.execute(&command, context(number)).unwrap();
+        engine.store().execute(&command, context(number)).unwrap();
     };
     (2001..=3500).for_each(remove);
     assert_eq!(tombstone_horizon(3500), 0, "the tombstones still exist");
-    while engine.maintain(&|_| ()).unwrap() {}
+    while engine.maintenance().maintain(&|_| ()).unwrap() {}
     assert!((3400..=3500).contains(&tombstone_horizon(3500)), "compaction dropped them: {}", tombstone_horizon(3500));
     (3501..=3600).for_each(remove);
     assert!(tombstone_horizon(3600) <= 3500);
-    engine.execute(&Command::from(DatabaseCommand::FlushAll), context(3601)).unwrap();
+    engine.store().execute(&Command::from(DatabaseCommand::FlushAll), context(3601)).unwrap();
     assert_eq!(tombstone_horizon(3601), 3601);
-    let cut = engine.cut(Instance::new(3700).unwrap(), 0, opened.writer.end(), Vec::new(), Vec::new());
+    let cut = engine.checkpoints().cut(Instance::new(3700).unwrap(), 0, opened.writer.end(), Vec::new(), Vec::new());
     engine.checkpoint(&cut, true).unwrap();
     drop((engine, opened));
     let engine = Arc::new(Engine::open(Environment::real(), &root, options()).unwrap().0);
-    let cut = engine.pin(Instance::new(3700).unwrap(), 0);
+    let cut = engine.store().pin(Instance::new(3700).unwrap(), 0);
     assert_eq!(cut.tombstone_horizon(SegmentId(1)).unwrap().get(), 3700, "deletions before a restart are unknown");
 }
 
@@ -124,7 +124,7 @@ impl Donor {
                 Some(len) => put(self.engine(), self.executed(), &key, vec![1; len]),
                 None => {
                     let command = Command::from(KeyspaceCommand::Delete { keys: vec![key.into()] });
-                    self.engine().execute(&command, context(self.executed())).unwrap();
+                    self.engine().store().execute(&command, context(self.executed())).unwrap();
                 }
             }
         }
@@ -132,12 +132,12 @@ impl Donor {
 
     fn checkpoint(&self) {
         let (engine, opened) = self.open.as_ref().unwrap();
-        let cut = engine.cut(at(self.executed()), 0, opened.writer.end(), Vec::new(), Vec::new());
+        let cut = engine.checkpoints().cut(at(self.executed()), 0, opened.writer.end(), Vec::new(), Vec::new());
         engine.checkpoint(&cut, true).unwrap();
     }
 
     fn pin(&self) -> PinnedCut {
-        self.engine().pin(at(self.executed()), 0)
+        self.engine().store().pin(at(self.executed()), 0)
     }
 
     fn state_at(&self, instance: u64) -> State {
@@ -193,7 +193,7 @@ fn changes_are_found_without_full_scan() {
         let base = donor.executed();
         donor.write((0..12_000).step_by(100), Some(1000));
         donor.write((base as usize % 97..10_000).step_by(1000), None);
-        donor.engine().refresh_images(0).unwrap();
+        donor.engine().checkpoints().images().refresh_images(0).unwrap();
         let looked_at: usize = donor.check_changes(&donor.pin(), base, 50).iter().sum();
         assert!((120..200).contains(&looked_at), "{looked_at} records");
     }
@@ -216,8 +216,12 @@ fn write_during_compaction_is_not_deletion() {
         written.set(written.get() + 1);
         put(&engine, written.get(), "k0", vec![1; 1016]);
     };
-    assert!(engine.maintain(&write).unwrap() && engine.segment_cuts()[0].generation.0 > 0 && written.get() > 900);
-    assert_eq!(engine.pin(at(written.get()), 0).tombstone_horizon(SegmentId(0)).unwrap(), Instance::ZERO);
+    assert!(
+        engine.maintenance().maintain(&write).unwrap()
+            && engine.store().segment_cuts()[0].generation.0 > 0
+            && written.get() > 900
+    );
+    assert_eq!(engine.store().pin(at(written.get()), 0).tombstone_horizon(SegmentId(0)).unwrap(), Instance::ZERO);
 }
 
 #[derive(Debug, Clone)]
@@ -243,8 +247,8 @@ fn step() -> impl Strategy<Value = Step> {
 fn take(donor: &mut Donor, step: &Step) {
     match *step {
         Step::Write(first, count, len) => donor.write(first..first + count, len),
-        Step::Maintain => while donor.engine().maintain(&|_| ()).unwrap() {},
-        Step::Image => donor.engine().refresh_images(0).unwrap(),
+        Step::Maintain => while donor.engine().maintenance().maintain(&|_| ()).unwrap() {},
+        Step::Image => donor.engine().checkpoints().images().refresh_images(0).unwrap(),
         Step::Checkpoint => donor.checkpoint(),
         Step::Restart => {
             donor.checkpoint();

@@ -30,7 +30,13 @@ fn interrupted_unsharing_leaves_directories_independent() {
             let (engine, opened) = open(root).unwrap();
             let found = get(&engine, "k0");
             (0..20).for_each(|key| put(&engine, instance, &format!("k{key}"), format!("{root} {instance}")));
-            let cut = engine.cut(Instance::new(instance).unwrap(), 0, opened.writer.end(), Vec::new(), Vec::new());
+            let cut = engine.checkpoints().cut(
+                Instance::new(instance).unwrap(),
+                0,
+                opened.writer.end(),
+                Vec::new(),
+                Vec::new(),
+            );
             engine.checkpoint(&cut, true).unwrap();
             found.map(|value| String::from_utf8(value).unwrap())
         };
@@ -59,7 +65,7 @@ fn finalization_disowns_linked_copies_and_survives_later_ones() {
     let (engine, _) = Engine::open(environment.clone(), Path::new("/data"), old).unwrap();
     let version_of = |root: &str| Directory::at(Path::new(root)).read_format(&environment).map(|format| format.version);
     link_copy(&disk);
-    engine.execute(&Action::Finalize(ClusterVersion::V7).into(), context(1)).unwrap();
+    engine.store().execute(&Action::Finalize(ClusterVersion::V7).into(), context(1)).unwrap();
     assert!(version_of("/copy").unwrap_err().to_string().contains("hard-link copy"));
 
     disk.hard_link(Path::new("/data/FORMAT"), Path::new("/copy/second")).unwrap();

@@ -39,7 +39,13 @@ impl One {
     }
 
     fn cut(&self) -> Cut {
-        self.engine.cut(Instance::new(self.writes).unwrap(), 1_000, self.writer.end(), Vec::new(), Vec::new())
+        self.engine.checkpoints().cut(
+            Instance::new(self.writes).unwrap(),
+            1_000,
+            self.writer.end(),
+            Vec::new(),
+            Vec::new(),
+        )
     }
 }
 
@@ -56,10 +62,10 @@ fn tail_after(meanwhile: impl Fn(&mut One)) -> u64 {
     disk.power_cut();
     assert!(verify(&environment, Path::new(ROOT)).unwrap().is_clean());
     let One { engine, .. } = One::open(&environment);
-    assert_eq!(engine.key_count(), 1000);
+    assert_eq!(engine.store().key_count(), 1000);
     (0..1000).for_each(|key| assert_eq!(get(&engine, &format!("k{key}")), Some(vec![1; 992])));
     assert_eq!(get(&engine, "k1000"), None);
-    engine.store.lock_segment(0).unwrap().installed().tail_after_image()
+    engine.store().lock_segment(0).unwrap().installed().tail_after_image()
 }
 
 #[test]
@@ -77,9 +83,9 @@ fn unopenable_new_image_is_not_corruption() {
     };
     let mut one = One::open(&Environment { disk: watched(disk, look), ..environment.clone() });
     one.write(0..4000, 1);
-    assert!(one.engine.maintain(&|_| ()).unwrap());
-    assert!(!one.engine.maintain(&|_| ()).unwrap(), "the refresh is not retried");
-    assert_eq!(one.engine.store.lock_segment(0).unwrap().installed().index_len(), (4000, 0));
+    assert!(one.engine.maintenance().maintain(&|_| ()).unwrap());
+    assert!(!one.engine.maintenance().maintain(&|_| ()).unwrap(), "the refresh is not retried");
+    assert_eq!(one.engine.store().lock_segment(0).unwrap().installed().index_len(), (4000, 0));
     one.engine.checkpoint(&one.cut(), false).unwrap();
     drop(one);
     assert_eq!(get(&One::open(&environment).engine, "k3999"), Some(vec![1; 992]));
@@ -89,8 +95,8 @@ fn unopenable_new_image_is_not_corruption() {
 fn refresh_with_pending_cut_builds_its_image() {
     let tail = tail_after(|one| {
         one.write(900..4000, 2);
-        assert!(one.engine.maintain(&|_| ()).unwrap());
-        assert!(!one.engine.maintain(&|_| ()).unwrap(), "the next one waits for the checkpoint");
+        assert!(one.engine.maintenance().maintain(&|_| ()).unwrap());
+        assert!(!one.engine.maintenance().maintain(&|_| ()).unwrap(), "the next one waits for the checkpoint");
     });
     assert_eq!(tail, 0);
 }
@@ -99,16 +105,16 @@ fn refresh_with_pending_cut_builds_its_image() {
 fn compacted_segment_leaves_image_for_pending_cut() {
     let tail = tail_after(|one| {
         (2..5).for_each(|byte| one.write(0..1000, byte));
-        let generation = one.engine.segment_cuts()[0].generation;
-        while one.engine.maintain(&|_| ()).unwrap() {}
-        assert_ne!(one.engine.segment_cuts()[0].generation, generation);
+        let generation = one.engine.store().segment_cuts()[0].generation;
+        while one.engine.maintenance().maintain(&|_| ()).unwrap() {}
+        assert_ne!(one.engine.store().segment_cuts()[0].generation, generation);
     });
     assert_eq!(tail, 0);
 }
 
 /// Corrupts the first record, which belongs to `k0`.
 fn damage_first(one: &One, disk: &SimDisk) {
-    let path = one.engine.store.place().segment_path(SegmentId(0), one.engine.segment_cuts()[0].generation);
+    let path = one.engine.store().place().segment_path(SegmentId(0), one.engine.store().segment_cuts()[0].generation);
     disk.flip_bit(&path, PAGE_LEN as u64 + 1, 0).unwrap();
 }
 
@@ -120,18 +126,18 @@ fn large_file_install_skips_covered_records() {
         one.write(keys, byte);
         one.engine.checkpoint(&one.cut(), false).unwrap();
     }
-    let cuts = one.engine.segment_cuts();
+    let cuts = one.engine.store().segment_cuts();
     damage_first(&one, &disk);
     drop(one);
     let mut one = One::open(&environment);
     for (key, byte) in [(0, 2), (55, 3), (100, 1), (2005, 3)] {
         assert_eq!(get(&one.engine, &format!("k{key}")).unwrap()[0], byte);
     }
-    one.engine.store.lock_segment(0).map(|guard| assert_eq!(vec![guard.installed().cut()], cuts)).unwrap();
-    assert!(one.engine.scrub(0).is_err());
+    one.engine.store().lock_segment(0).map(|guard| assert_eq!(vec![guard.installed().cut()], cuts)).unwrap();
+    assert!(one.engine.store().scrub(0).is_err());
     damage_first(&one, &disk);
     one.write(40..70, 4);
-    one.engine.scrub(0).unwrap();
+    one.engine.store().scrub(0).unwrap();
 }
 
 #[test]
@@ -141,18 +147,18 @@ fn corruption_during_refresh_does_not_fail_checkpoint() {
     one.write(0..1000, 1);
     damage_first(&one, &disk);
     one.engine.checkpoint(&one.cut(), false).unwrap();
-    assert_eq!(one.engine.last_checkpoint().get(), 1000);
+    assert_eq!(one.engine.checkpoints().last_checkpoint().get(), 1000);
 }
 
 #[test]
 fn large_delta_refreshes_without_awaiting_checkpoint() {
     let mut one = One::open(&environment(1, 64 << 20).0);
     one.write(0..10, 120);
-    one.engine.refresh_images(0).unwrap();
+    one.engine.checkpoints().images().refresh_images(0).unwrap();
     let _cut = one.cut();
     one.write(10..40_000, 120);
-    assert!(one.engine.maintain(&|_| ()).unwrap());
-    assert_eq!(one.engine.store.lock_segment(0).unwrap().installed().index_len(), (40_000, 0));
+    assert!(one.engine.maintenance().maintain(&|_| ()).unwrap());
+    assert_eq!(one.engine.store().lock_segment(0).unwrap().installed().index_len(), (40_000, 0));
 }
 
 #[test]
@@ -175,7 +181,7 @@ fn short_tail_reuses_image_without_resyncing() {
     }
     assert_eq!(syncs.load(Ordering::Relaxed), 1);
     drop(one);
-    let tail = One::open(&environment).engine.store.lock_segment(0).unwrap().installed().tail_after_image();
+    let tail = One::open(&environment).engine.store().lock_segment(0).unwrap().installed().tail_after_image();
     assert!((20_000..22_000).contains(&tail), "{tail}");
 }
 
@@ -187,14 +193,17 @@ fn rewriting_image_totals_does_not_block_commands() {
     let disk = watched(disk, move |path, touch| {
         let is_image = path.starts_with("/data/images") && touch == Touch::Open(Open::CreateNew);
         if let Some(engine) = there.get().and_then(Weak::upgrade).filter(|_| is_image) {
-            assert!(engine.store.segments()[0].slot_of(engine.hash(b"k7".into())).is_some(), "the segment is locked");
+            assert!(
+                engine.store().segments()[0].slot_of(engine.store().hash(b"k7".into())).is_some(),
+                "the segment is locked"
+            );
             counted.fetch_add(1, Ordering::Relaxed);
         }
         Ok(())
     });
     let mut one = One::open(&Environment { disk, ..environment });
     one.write(0..1000, 1);
-    one.engine.refresh_images(0).unwrap();
+    one.engine.checkpoints().images().refresh_images(0).unwrap();
     one.write(7..8, 1);
     let (cut, own) = (one.cut(), Arc::new(one.engine));
     engine.get_or_init(|| Arc::downgrade(&own));
@@ -209,11 +218,11 @@ fn refresh_merges_new_keys_in_order() {
     // Lexicographically, these sort before, between and after the existing keys.
     for keys in [200..500, 0..10, 10..200, 4990..5010, 500..3000, 200..210] {
         one.write(keys.clone(), 100);
-        one.engine.refresh_images(0).unwrap();
+        one.engine.checkpoints().images().refresh_images(0).unwrap();
         expected.extend(keys.map(|key| format!("k{key}").into_bytes()));
         expected.sort_unstable();
         expected.dedup();
-        let guard = one.engine.store.lock_segment(0).unwrap();
+        let guard = one.engine.store().lock_segment(0).unwrap();
         let installed = guard.installed();
         assert_eq!(installed.index_len(), (expected.len(), 0));
         let offsets = installed

@@ -55,7 +55,7 @@ impl Replica {
         self.done += 1;
         let context = Context { revision: instance(self.done).revision(0), now_ms: 1_000, max_value_len: 4096 };
         let expected = self.model.execute(command, context);
-        assert!(agree(&expected, &self.engine.execute(command, context).unwrap()), "{command:?}");
+        assert!(agree(&expected, &self.engine.store().execute(command, context).unwrap()), "{command:?}");
     }
 
     /// Puts these keys, and deletes every tenth one.
@@ -71,7 +71,7 @@ impl Replica {
 
     /// Overwrites enough data to trigger compaction, so that generations increase.
     fn compact(&mut self) {
-        let before = self.engine.segment_cuts();
+        let before = self.engine.store().segment_cuts();
         for round in 0..6 {
             for number in 0..60 {
                 // Vary the length to prevent in-place updates.
@@ -79,14 +79,20 @@ impl Replica {
                 self.execute(&Command::from(Put::new(PutMode::Upsert, format!("long {number}"), value)));
             }
         }
-        while self.engine.maintain(&|_| ()).unwrap() {}
-        let after = self.engine.segment_cuts();
+        while self.engine.maintenance().maintain(&|_| ()).unwrap() {}
+        let after = self.engine.store().segment_cuts();
         assert!(before.iter().zip(&after).any(|(before, after)| before.generation < after.generation));
     }
 
     fn cut(&self) -> crate::engine::Cut {
         let log_position = self.opened.writer.durable();
-        self.engine.cut(instance(self.done), 1_000, log_position, PROXIES.to_vec(), b"of this replica".to_vec())
+        self.engine.checkpoints().cut(
+            instance(self.done),
+            1_000,
+            log_position,
+            PROXIES.to_vec(),
+            b"of this replica".to_vec(),
+        )
     }
 
     fn checkpoint(&self) -> CheckpointInfo {
@@ -101,12 +107,12 @@ impl Replica {
     }
 
     fn install(&mut self, incoming: CheckedIncoming) -> Result<CheckpointInfo, Fault> {
-        self.engine.install(incoming, self.opened.writer.durable(), ORDERING.to_vec())
+        self.engine.checkpoint_receiver().install(incoming, self.opened.writer.durable(), ORDERING.to_vec())
     }
 
     /// Receives and installs the donor's newest checkpoint.
     fn follow(&mut self, donor: &Replica) -> CheckpointInfo {
-        let incoming = receive(&self.engine, &donor.engine.newest_checkpoint().unwrap()).unwrap();
+        let incoming = receive(&self.engine, &donor.engine.checkpoints().newest_checkpoint().unwrap()).unwrap();
         let info = self.install(incoming).unwrap();
         (self.model, self.done) = (donor.model.clone(), donor.done);
         info
@@ -117,7 +123,7 @@ impl Replica {
         let report = verify(&self.environment, root()).unwrap();
         assert!(report.is_clean(), "{label}: {:?}", report.damage);
         let context = Context { revision: instance(0).revision(0), now_ms: 0, max_value_len: 4096 };
-        check(&self.model, 0, |command| self.engine.execute(command, context).unwrap());
+        check(&self.model, 0, |command| self.engine.store().execute(command, context).unwrap());
     }
 
     fn names(&self, folder: &str) -> Vec<String> {
@@ -125,7 +131,7 @@ impl Replica {
     }
 
     fn generations(&self) -> Vec<u32> {
-        self.engine.segment_cuts().iter().map(|cut| cut.generation.0).collect()
+        self.engine.store().segment_cuts().iter().map(|cut| cut.generation.0).collect()
     }
 }
 
@@ -162,7 +168,7 @@ fn pull(incoming: &mut Incoming, from: &PinnedCheckpoint) -> Result<(), Fault> {
 }
 
 fn receive(engine: &Engine, from: &PinnedCheckpoint) -> Result<CheckedIncoming, Fault> {
-    let mut incoming = engine.begin_incoming(sent(from.manifest()))?;
+    let mut incoming = engine.checkpoint_receiver().begin_incoming(sent(from.manifest()))?;
     pull(&mut incoming, from)?;
     incoming.finish()
 }
@@ -170,7 +176,7 @@ fn receive(engine: &Engine, from: &PinnedCheckpoint) -> Result<CheckedIncoming, 
 #[test]
 fn donor_checkpoint_replaces_state() {
     let (mut donor, mut receiver) = (donor(), receiver(2));
-    let pinned = donor.engine.newest_checkpoint().unwrap();
+    let pinned = donor.engine.checkpoints().newest_checkpoint().unwrap();
     let incoming = receive(&receiver.engine, &pinned).unwrap();
     receiver.check("received, and not in use");
     let info = receiver.install(incoming).unwrap();
@@ -180,9 +186,12 @@ fn donor_checkpoint_replaces_state() {
     let of_theirs = (theirs.instance, theirs.digest(), theirs.keys());
     assert_eq!((info.instance, info.digest, info.keys), of_theirs);
     assert_eq!(info.new_bytes, pinned.files().iter().map(|(_, length)| length).sum::<u64>());
-    assert_eq!((receiver.engine.last_checkpoint(), receiver.engine.installed_count()), (theirs.instance, 0));
+    assert_eq!(
+        (receiver.engine.checkpoints().last_checkpoint(), receiver.engine.store().installed_count()),
+        (theirs.instance, 0)
+    );
     assert!(receiver.disk.metadata(&root().join("incoming")).is_err());
-    let ours = receiver.engine.newest_checkpoint().unwrap();
+    let ours = receiver.engine.checkpoints().newest_checkpoint().unwrap();
     let ours = ours.manifest();
     assert_eq!((ours.time_ms, &ours.proxies, ours.shape), (theirs.time_ms, &theirs.proxies, theirs.shape));
     assert_eq!((ours.ordering.as_slice(), ours.is_clean_stop), (ORDERING, false));
@@ -202,7 +211,7 @@ fn donor_checkpoint_replaces_state() {
     receiver.check("opened again");
     assert_eq!(receiver.opened.manifest.digest(), digest, "S3");
     let of_manifest = receiver.opened.manifest.files().map(|(id, cut)| format!("{id}.{}.seg", cut.generation));
-    while receiver.engine.remove_obsolete_file().unwrap() {}
+    while receiver.engine.maintenance().remove_obsolete_file().unwrap() {}
     assert_eq!(receiver.names("segments"), of_manifest.collect::<Vec<_>>());
 }
 
@@ -220,7 +229,7 @@ fn install_succeeds_despite_failed_cleanup() {
 fn flush_removes_images() {
     let mut replica = Replica::new(1);
     replica.write(0..100, "before");
-    replica.engine.refresh_images(0).unwrap();
+    replica.engine.checkpoints().images().refresh_images(0).unwrap();
     assert!(!replica.names("images").is_empty());
     replica.execute(&Command::from(DatabaseCommand::FlushAll));
     replica.checkpoint();
@@ -284,7 +293,7 @@ fn empty_replica_installs_checkpoint() {
 /// Returns a key that hashes to `segment`.
 fn key_of(engine: &Engine, segment: usize) -> String {
     let mut keys = (0..).map(|number| format!("key {number}"));
-    keys.find(|key| engine.hash(key.as_bytes().into()).segment(SEGMENTS).index() == segment).unwrap()
+    keys.find(|key| engine.store().hash(key.as_bytes().into()).segment(SEGMENTS).index() == segment).unwrap()
 }
 
 #[test]
@@ -302,7 +311,9 @@ fn donor_generations_do_not_collide_with_local_ones() {
     }
     donor.checkpoint();
     assert_eq!(donor.generations(), receiver.generations());
-    assert!(donor.engine.segment_cuts()[0].length == 0 && receiver.engine.segment_cuts()[2].length == 0);
+    assert!(
+        donor.engine.store().segment_cuts()[0].length == 0 && receiver.engine.store().segment_cuts()[2].length == 0
+    );
     let mut used = receiver.generations();
     for round in 0..3 {
         receiver.follow(&donor);
@@ -331,12 +342,12 @@ fn install_handles_empty_segments_and_files() {
     let mut donor = donor();
     donor.execute(&Command::from(DatabaseCommand::FlushAll));
     // A file that contains only its header.
-    donor.engine.store.lock_segment(1).unwrap().installed_mut().reserve(100).unwrap();
+    donor.engine.store().lock_segment(1).unwrap().installed_mut().reserve(100).unwrap();
     donor.checkpoint();
-    let lengths: Vec<u64> = donor.engine.segment_cuts().iter().map(|cut| cut.length).collect();
+    let lengths: Vec<u64> = donor.engine.store().segment_cuts().iter().map(|cut| cut.length).collect();
     let mut receiver = receiver(2);
     receiver.follow(&donor);
-    assert_eq!(receiver.engine.segment_cuts().iter().map(|cut| cut.length).collect::<Vec<_>>(), lengths);
+    assert_eq!(receiver.engine.store().segment_cuts().iter().map(|cut| cut.length).collect::<Vec<_>>(), lengths);
     receiver.check("installed");
     receiver.write(0..30, "new");
     receiver.check("written to");
@@ -352,7 +363,7 @@ fn pinned_cut_reads_state_before_install() {
             receiver.reopen();
         }
         let (before, at) = (receiver.model.clone(), instance(receiver.done));
-        let pins = [receiver.engine.pin(at, 1_000), receiver.engine.pin(at, 1_000)];
+        let pins = [receiver.engine.store().pin(at, 1_000), receiver.engine.store().pin(at, 1_000)];
         receiver.follow(&donor);
         receiver.write(0..20, "later");
         for pinned in pins {
@@ -378,13 +389,13 @@ fn install_supersedes_pending_cut() {
     // The donor's newer checkpoint already makes the cut's contents durable.
     let answer = receiver.engine.checkpoint(&cut, false).unwrap();
     assert_eq!((answer.instance, answer.digest, answer.new_bytes), (info.instance, info.digest, 0));
-    assert_eq!(receiver.engine.last_checkpoint(), info.instance);
+    assert_eq!(receiver.engine.checkpoints().last_checkpoint(), info.instance);
     receiver.check("its checkpoint was asked for");
     receiver.write(0..5, "later");
     receiver.checkpoint();
     receiver.reopen();
     receiver.check("opened again");
-    while receiver.engine.remove_obsolete_file().unwrap() {}
+    while receiver.engine.maintenance().remove_obsolete_file().unwrap() {}
     // Unreferenced files have been removed.
     assert_eq!(receiver.names("segments").len(), 3);
 }
@@ -392,7 +403,7 @@ fn install_supersedes_pending_cut() {
 #[test]
 fn newer_state_is_not_replaced() {
     let (donor, mut receiver) = (donor(), receiver(2));
-    let incoming = receive(&receiver.engine, &donor.engine.newest_checkpoint().unwrap()).unwrap();
+    let incoming = receive(&receiver.engine, &donor.engine.checkpoints().newest_checkpoint().unwrap()).unwrap();
     receiver.done = donor.done;
     receiver.write(0..1, "newer");
     let cut = receiver.cut();
@@ -403,7 +414,8 @@ fn newer_state_is_not_replaced() {
     assert_eq!(receiver.disk.paths(), before.iter().filter(kept).cloned().collect::<Vec<_>>());
     // Once a newer local checkpoint exists, even receiving is rejected.
     receiver.engine.checkpoint(&cut, false).unwrap();
-    let refusal = receive(&receiver.engine, &donor.engine.newest_checkpoint().unwrap()).map(drop).unwrap_err();
+    let refusal =
+        receive(&receiver.engine, &donor.engine.checkpoints().newest_checkpoint().unwrap()).map(drop).unwrap_err();
     assert!(refusal.to_string().contains("the local one is already at"), "{refusal}");
     receiver.check("refused");
 }
@@ -420,7 +432,7 @@ fn compaction_runs_concurrently_with_installs() {
             let context = Context { revision: instance(done).revision(0), now_ms: 1_000, max_value_len: 4096 };
             let command = Command::from(Put::new(PutMode::Upsert, format!("key {}", number % 50), vec![value; 4000]));
             for engine in engines {
-                engine.execute(&command, context).unwrap();
+                engine.store().execute(&command, context).unwrap();
             }
         }
         instance(done)
@@ -428,27 +440,28 @@ fn compaction_runs_concurrently_with_installs() {
     let commands = || {
         for round in 0..15 {
             let at = write(&[&donor], round);
-            donor.checkpoint(&donor.cut(at, 1_000, of_donor.writer.durable(), Vec::new(), Vec::new()), false).unwrap();
-            let incoming = receive(&receiver, &donor.newest_checkpoint().unwrap()).unwrap();
-            receiver.install(incoming, of_receiver.writer.durable(), Vec::new()).unwrap();
+            let cut = donor.checkpoints().cut(at, 1_000, of_donor.writer.durable(), Vec::new(), Vec::new());
+            donor.checkpoint(&cut, false).unwrap();
+            let incoming = receive(&receiver, &donor.checkpoints().newest_checkpoint().unwrap()).unwrap();
+            receiver.checkpoint_receiver().install(incoming, of_receiver.writer.durable(), Vec::new()).unwrap();
             write(&[&donor, &receiver], round + 100);
             assert_eq!(
-                donor.segment_cuts().iter().map(|cut| cut.totals).collect::<Vec<_>>(),
-                receiver.segment_cuts().iter().map(|cut| cut.totals).collect::<Vec<_>>(),
+                donor.store().segment_cuts().iter().map(|cut| cut.totals).collect::<Vec<_>>(),
+                receiver.store().segment_cuts().iter().map(|cut| cut.totals).collect::<Vec<_>>(),
                 "S3"
             );
         }
     };
     let compacted = AtomicUsize::new(0);
     meanwhile(commands, || {
-        donor.maintain(&|_| ()).unwrap();
-        if receiver.maintain(&|_| ()).unwrap() {
+        donor.maintenance().maintain(&|_| ()).unwrap();
+        if receiver.maintenance().maintain(&|_| ()).unwrap() {
             compacted.fetch_add(1, Ordering::Relaxed);
         }
     });
     assert!(compacted.into_inner() > 0);
     for segment in 0..usize::from(SEGMENTS) {
-        receiver.scrub(segment).unwrap();
+        receiver.store().scrub(segment).unwrap();
     }
     assert!(verify(&Environment::real(), &folder.path().join("receiver")).unwrap().is_clean());
 }

@@ -98,8 +98,8 @@ impl World {
     fn step(&mut self, step: Step) {
         let expected = self.model.execute(&step.command, step.context);
         // Prefetching must have no observable effect.
-        self.engine.prefetch([&step.command].into_iter());
-        let reply = self.engine.execute(&step.command, step.context).unwrap();
+        self.engine.store().prefetch([&step.command].into_iter());
+        let reply = self.engine.store().execute(&step.command, step.context).unwrap();
         assert!(agree(&expected, &reply), "{:?}\nexpected {expected:?}\nbut got {reply:?}", step.command);
         self.records.execute(&step.command, step.context);
         self.done.push(step);
@@ -109,19 +109,25 @@ impl World {
         match what {
             Between::Nothing => {}
             Between::Maintain => {
-                while self.engine.maintain(&|_| ()).unwrap() {}
-                self.engine.refresh_images(0).unwrap();
+                while self.engine.maintenance().maintain(&|_| ()).unwrap() {}
+                self.engine.checkpoints().images().refresh_images(0).unwrap();
             }
             Between::Compact => self.compact(),
             Between::Cut => {
                 let end = self.writer.end();
-                let cut = self.engine.cut(instance(self.done.len()), self.now_ms(), end, Vec::new(), Vec::new());
+                let cut = self.engine.checkpoints().cut(
+                    instance(self.done.len()),
+                    self.now_ms(),
+                    end,
+                    Vec::new(),
+                    Vec::new(),
+                );
                 self.cut = Some((cut, self.done.len(), self.records.clone()));
             }
             Between::Checkpoint => self.checkpoint(),
             Between::Reopen => self.reopen(),
             Between::Pin => {
-                let pin = self.engine.pin(instance(self.done.len()), self.now_ms());
+                let pin = self.engine.store().pin(instance(self.done.len()), self.now_ms());
                 self.pins.push((pin, self.model.clone(), self.now_ms()));
             }
             Between::Unpin => {
@@ -135,11 +141,11 @@ impl World {
 
     /// Compacts every segment unconditionally.
     fn compact(&self) {
-        for segment in self.engine.store.segments() {
-            let generation = self.engine.store.generations().allocate().unwrap();
+        for segment in self.engine.store().segments() {
+            let generation = self.engine.store().generations().allocate().unwrap();
             let is_pinned = || Some(!self.pins.is_empty());
             if let Some(old) =
-                compact(segment, generation, self.engine.store.layout().mutex(), &is_pinned, &|_, _| Ok(())).unwrap()
+                compact(segment, generation, self.engine.store().layout().mutex(), &is_pinned, &|_, _| Ok(())).unwrap()
             {
                 let (store, id) = (&self.engine.store, segment.id());
                 let (file, image) =
@@ -166,7 +172,7 @@ impl World {
     fn totals(&self, model: &MapState) -> Vec<Totals> {
         let mut all = vec![Totals::default(); 3];
         for (key, version) in model.entries() {
-            let hash = self.engine.hash(key.as_key());
+            let hash = self.engine.store().hash(key.as_key());
             let content = Content {
                 value: Some(&version.value),
                 value_type: version.value_type,
@@ -195,20 +201,20 @@ impl World {
         assert_eq!(at, instance(self.checkpointed));
         (self.engine, self.writer) = (engine, writer);
         for step in &self.done[self.checkpointed..] {
-            self.engine.execute(&step.command, step.context).unwrap();
+            self.engine.store().execute(&step.command, step.context).unwrap();
         }
         self.check_all();
     }
 
     fn check_all(&self) {
         let context = Context { revision: instance(0).revision(0), now_ms: 0, max_value_len: MAX_VALUE_LEN };
-        check(&self.model, 0, |command| self.engine.execute(command, context).unwrap());
+        check(&self.model, 0, |command| self.engine.store().execute(command, context).unwrap());
         assert_eq!(
-            self.engine.segment_cuts().iter().map(|cut| cut.totals).collect::<Vec<_>>(),
+            self.engine.store().segment_cuts().iter().map(|cut| cut.totals).collect::<Vec<_>>(),
             self.totals(&self.records)
         );
         for segment in 0..3 {
-            self.engine.scrub(segment).unwrap();
+            self.engine.store().scrub(segment).unwrap();
         }
     }
 

@@ -42,7 +42,7 @@ impl Rounds {
         opened.writer.seal().unwrap();
         // Let that WAL write age, so that the engine compacts as it does when idle.
         clock.advance(10_000);
-        engine.maintain(&|_| ()).unwrap();
+        engine.maintenance().maintain(&|_| ()).unwrap();
         let mut rounds = Rounds { engine: Arc::new(engine), disk, log_position: opened.writer.end(), done: 0 };
         rounds.write();
         rounds.checkpoint();
@@ -56,14 +56,22 @@ impl Rounds {
 
     /// Writes two more rounds and compacts every segment.
     fn compact(&mut self) {
-        let before = self.engine.segment_cuts();
+        let before = self.engine.store().segment_cuts();
         (0..2).for_each(|_| self.write());
-        while self.engine.maintain(&|_| ()).unwrap() {}
-        assert!(before.iter().zip(self.engine.segment_cuts()).all(|(old, new)| old.generation != new.generation));
+        while self.engine.maintenance().maintain(&|_| ()).unwrap() {}
+        assert!(
+            before.iter().zip(self.engine.store().segment_cuts()).all(|(old, new)| old.generation != new.generation)
+        );
     }
 
     fn checkpoint(&self) {
-        let cut = self.engine.cut(Instance::new(self.done).unwrap(), 0, self.log_position, Vec::new(), Vec::new());
+        let cut = self.engine.checkpoints().cut(
+            Instance::new(self.done).unwrap(),
+            0,
+            self.log_position,
+            Vec::new(),
+            Vec::new(),
+        );
         self.engine.checkpoint(&cut, false).unwrap();
     }
 
@@ -84,7 +92,7 @@ impl Rounds {
     /// Creates a state with an evicted checkpoint that holds the last links to its files.
     fn with_retired() -> Rounds {
         let mut rounds = Rounds::new();
-        let reader = rounds.engine.newest_checkpoint().unwrap();
+        let reader = rounds.engine.checkpoints().newest_checkpoint().unwrap();
         rounds.compact();
         rounds.checkpoint();
         rounds.write();
@@ -129,8 +137,8 @@ fn obsolete_files_are_removed_lazily_without_name_clashes() {
     rounds.has_round(1);
     rounds.compact();
     rounds.checkpoint();
-    while rounds.engine.remove_obsolete_file().unwrap() {}
-    let named = rounds.engine.newest_checkpoint().unwrap().manifest().clone();
+    while rounds.engine.maintenance().remove_obsolete_file().unwrap() {}
+    let named = rounds.engine.checkpoints().newest_checkpoint().unwrap().manifest().clone();
     let named: Vec<String> = named.files().map(|(id, cut)| format!("{id}.{}.seg", cut.generation)).collect();
     assert_eq!(rounds.names(), named);
     let durable = rounds.done;
@@ -162,20 +170,20 @@ fn evicted_checkpoint_names_are_unique_across_restarts() {
     crate::files::write_atomically(&rounds.disk, &Manifest::path(&left), b"bytes").unwrap();
     let rounds = rounds.reopen();
     rounds.checkpoint();
-    assert_eq!((rounds.engine.checkpoints.retired_count(), rounds.retired().len()), (2, 0));
+    assert_eq!((rounds.engine.checkpoints().retired_count(), rounds.retired().len()), (2, 0));
 }
 
 #[test]
 fn checkpoint_removal_resumes_after_power_cut() {
     let mut rounds = Rounds::with_retired();
     for steps in [0, 1, 20] {
-        assert!((0..steps).all(|_| rounds.engine.remove_obsolete_file().unwrap()));
+        assert!((0..steps).all(|_| rounds.engine.maintenance().remove_obsolete_file().unwrap()));
         rounds.disk.power_cut();
         rounds = rounds.reopen();
         rounds.has_round(rounds.done);
     }
     assert_eq!(rounds.retired().len(), 1);
-    while rounds.engine.remove_obsolete_file().unwrap() {}
+    while rounds.engine.maintenance().remove_obsolete_file().unwrap() {}
     assert!(rounds.retired().is_empty());
     rounds.has_round(rounds.done);
 }
@@ -183,15 +191,15 @@ fn checkpoint_removal_resumes_after_power_cut() {
 #[test]
 fn pinned_old_checkpoint_is_not_removed() {
     let mut rounds = Rounds::new();
-    let read = rounds.engine.newest_checkpoint().unwrap();
+    let read = rounds.engine.checkpoints().newest_checkpoint().unwrap();
     for _ in 0..2 {
         rounds.write();
         rounds.checkpoint();
     }
-    while rounds.engine.remove_obsolete_file().unwrap() {}
+    while rounds.engine.maintenance().remove_obsolete_file().unwrap() {}
     assert_eq!(rounds.retired().len(), 1);
     drop(read);
-    while rounds.engine.remove_obsolete_file().unwrap() {}
+    while rounds.engine.maintenance().remove_obsolete_file().unwrap() {}
     assert!(rounds.retired().is_empty());
 }
 
@@ -199,7 +207,7 @@ fn pinned_old_checkpoint_is_not_removed() {
 fn full_disk_removes_evicted_checkpoint_first() {
     let rounds = Rounds::with_retired();
     rounds.leave_free(3 << 20);
-    assert!(rounds.engine.is_disk_full());
-    while rounds.engine.maintain(&|_| ()).unwrap() {}
-    assert_eq!((rounds.retired().len(), rounds.engine.retained_checkpoints().len()), (0, 2));
+    assert!(rounds.engine.disk_space().is_disk_full());
+    while rounds.engine.maintenance().maintain(&|_| ()).unwrap() {}
+    assert_eq!((rounds.retired().len(), rounds.engine.checkpoints().retained_checkpoints().len()), (0, 2));
 }

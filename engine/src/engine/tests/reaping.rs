@@ -40,7 +40,7 @@ impl Bench {
 
     fn run(&mut self, command: impl Into<Command>) -> Reply {
         self.context.revision = self.context.revision.instance().next().revision(0);
-        let reply = self.engine.execute(&command.into(), self.context).unwrap();
+        let reply = self.engine.store().execute(&command.into(), self.context).unwrap();
         assert!(!reply.is_failure(), "{reply:?}");
         reply
     }
@@ -60,7 +60,7 @@ impl Bench {
     fn search(&self, limit: usize) -> Vec<Command> {
         let (mut cursor, mut commands) = (OrphanCursor::default(), Vec::new());
         loop {
-            commands.extend(self.engine.find_orphans(&mut cursor, limit).unwrap());
+            commands.extend(self.engine.maintenance().find_orphans(&mut cursor, limit).unwrap());
             if cursor == OrphanCursor::default() {
                 return commands;
             }
@@ -69,20 +69,21 @@ impl Bench {
 
     fn reap(&mut self, limit: usize) {
         self.search(limit).into_iter().for_each(|command| drop(self.run(command)));
-        assert_eq!(self.engine.orphan_count(), 0);
+        assert_eq!(self.engine.store().orphan_count(), 0);
     }
 
     /// Takes a checkpoint and verifies it.
     pub(super) fn damage(&self) -> Vec<Fault> {
-        let cut = self.engine.cut(self.context.revision.instance(), 0, self.log_end, Vec::new(), Vec::new());
+        let cut =
+            self.engine.checkpoints().cut(self.context.revision.instance(), 0, self.log_end, Vec::new(), Vec::new());
         self.engine.checkpoint(&cut, false).unwrap();
         verify(self.engine.environment(), Path::new("/data")).unwrap().damage
     }
 
     /// Returns the bytes of the segment files after maintenance.
     fn file_bytes(&self) -> u64 {
-        while self.engine.maintain(&|_| ()).unwrap() {}
-        self.engine.store.file_bytes()
+        while self.engine.maintenance().maintain(&|_| ()).unwrap() {}
+        self.engine.store().file_bytes()
     }
 }
 
@@ -93,7 +94,7 @@ proptest! {
         let (mut bench, mut model) = (Bench::new(TINY_NODES), Model::new());
         let (mut cursor, mut late) = (OrphanCursor::default(), Vec::new());
         for (step, (limit, fate)) in steps.into_iter().zip(plan) {
-            let mut reaps = bench.engine.find_orphans(&mut cursor, limit).unwrap();
+            let mut reaps = bench.engine.maintenance().find_orphans(&mut cursor, limit).unwrap();
             match fate {
                 0 => reaps.clear(),
                 1 => late.append(&mut reaps),
@@ -102,7 +103,7 @@ proptest! {
                 _ => {}
             }
             for command in [step.command].iter().chain(&reaps) {
-                let reply = bench.engine.execute(command, step.context).unwrap();
+                let reply = bench.engine.store().execute(command, step.context).unwrap();
                 assert!(agree(&model.execute(command, step.context), &reply), "{command:?}: {reply:?}");
             }
         }
@@ -122,9 +123,9 @@ fn lost_command_leaks_nothing() {
     let mut commands = bench.search(10);
     commands.remove(2);
     commands.into_iter().for_each(|command| drop(bench.run(command)));
-    assert_eq!((bench.engine.orphan_count(), bench.damage().len()), (1, 0));
+    assert_eq!((bench.engine.store().orphan_count(), bench.damage().len()), (1, 0));
     bench.reap(10);
-    assert_eq!(bench.engine.live_bytes(), 0);
+    assert_eq!(bench.engine.store().live_bytes(), 0);
 }
 
 #[test]
@@ -134,13 +135,13 @@ fn tree_with_a_head_is_never_reaped() {
     bench.run(KeyspaceCommand::Rename { source: "old".into(), destination: "new".into(), replace: true });
     bench.run(KeyspaceCommand::SetExpiry { key: "new".into(), expiry: Expiry::AtMs(5), rule: ExpiryRule::Always });
     bench.context.now_ms = 9;
-    let tree = bench.engine.read("new".into(), 0, |it| Head::of(it?)?.tree).unwrap().unwrap();
-    let before = bench.engine.segment_cuts();
+    let tree = bench.engine.store().read("new".into(), 0, |it| Head::of(it?)?.tree).unwrap().unwrap();
+    let before = bench.engine.store().segment_cuts();
     for owner in ["old", "new"] {
         let part = OrphanPart { tree, owner: owner.into(), previous: None, nodes: vec![tree.node(1)], is_last: true };
         bench.run(KeyspaceCommand::Reap { parts: vec![part] });
     }
-    assert_eq!((bench.engine.segment_cuts(), bench.search(10)), (before, Vec::new()));
+    assert_eq!((bench.engine.store().segment_cuts(), bench.search(10)), (before, Vec::new()));
 }
 
 #[test]
@@ -148,28 +149,34 @@ fn small_orphans_among_live_trees_share_commands() {
     let mut bench = Bench::new(TINY_NODES);
     (0..1200).for_each(|key| bench.push(&key.to_string(), 2));
     (0..1200).step_by(3).for_each(|key| bench.delete(&key.to_string()));
-    bench.engine.set_adopting(true);
+    bench.engine.store().set_adopting(true);
     assert_eq!(bench.search(2000), []);
-    bench.engine.set_adopting(false);
+    bench.engine.store().set_adopting(false);
     let commands = bench.search(2000);
     assert!(commands.len() <= 6 && commands.iter().all(Command::only_deletes), "{}", commands.len());
     bench.reap(2000);
-    assert_eq!([Space::ANCHORS, Space::NODES].map(|space| bench.engine.key_count_in(space)), [800, 1600]);
+    assert_eq!([Space::ANCHORS, Space::NODES].map(|space| bench.engine.store().key_count_in(space)), [800, 1600]);
 }
 
 #[test]
 fn writers_that_outrun_the_reaper_cause_debt() {
     let (mut bench, mut cursor) = (Bench::new(REAL_NODES), OrphanCursor::default());
-    bench.engine.set_debt_unit(10_000);
+    bench.engine.debt().set_unit(10_000);
     let debts = [(); 5].map(|()| {
         bench.push("list", 500);
         bench.delete("list");
-        bench.engine.find_orphans(&mut cursor, 5).unwrap().into_iter().for_each(|command| drop(bench.run(command)));
-        bench.engine.measure_debt().orphans
+        bench
+            .engine
+            .maintenance()
+            .find_orphans(&mut cursor, 5)
+            .unwrap()
+            .into_iter()
+            .for_each(|command| drop(bench.run(command)));
+        bench.engine.debt().measure().orphans
     });
     assert!(debts[0] == 0 && debts[4] > 100, "{debts:?}");
     bench.reap(500);
-    assert_eq!(bench.engine.measure_debt().orphans, 0);
+    assert_eq!(bench.engine.debt().measure().orphans, 0);
 }
 
 #[test]
@@ -179,7 +186,7 @@ fn space_returns_after_deletion() {
     bench.delete("list");
     assert!(bench.file_bytes() > 3_000_000);
     bench.reap(2000);
-    assert!(bench.file_bytes() < 20_000 && bench.engine.live_bytes() == 0);
+    assert!(bench.file_bytes() < 20_000 && bench.engine.store().live_bytes() == 0);
 }
 
 #[test]
@@ -196,7 +203,7 @@ fn disk_use_of_a_queue_levels_off() {
                 bench.run(ListCommand::One { key: "queue".into(), operation });
             }
             bench.reap(2000);
-            let (live, files) = (bench.engine.live_bytes(), bench.file_bytes());
+            let (live, files) = (bench.engine.store().live_bytes(), bench.file_bytes());
             assert!(live <= 130 * backlog as u64 && files < 400_000, "round {round}: {live} bytes of {files}");
         }
     }
@@ -218,7 +225,9 @@ fn churn_sorted_set(score: fn(u64, u64) -> u64) {
             (SIZE..members.len() as u64).map(|it| members.swap_remove((random(!(first + it)) % SIZE) as usize));
         bench.run(on_set(SortedSetOperation::Remove(excess.collect())));
         let files = bench.file_bytes();
-        sizes.extend((first + BATCH).is_multiple_of(SIZE).then(|| (bench.engine.live_bytes() / SIZE, files / SIZE)));
+        sizes.extend(
+            (first + BATCH).is_multiple_of(SIZE).then(|| (bench.engine.store().live_bytes() / SIZE, files / SIZE)),
+        );
     }
     println!("live and file bytes per member, fresh and after each turnover: {sizes:?}");
     let (fresh, halfway, last) = (sizes[0].0, sizes[8].0, sizes[16].0);

@@ -87,14 +87,14 @@ fn with_backup(seed: u64) -> (Environment, SimDisk, Model) {
                 )),
             };
             let expected = model.execute(&command, context);
-            assert!(agree(&expected, &engine.execute(&command, context).unwrap()));
+            assert!(agree(&expected, &engine.store().execute(&command, context).unwrap()));
         }
         number
     };
     write(0..30, "first");
-    engine.refresh_images(0).unwrap();
+    engine.checkpoints().images().refresh_images(0).unwrap();
     let done = write(20..40, "second");
-    let cut = engine.cut(instance(done), 1_000, opened.log_position, PROXIES.to_vec(), Vec::new());
+    let cut = engine.checkpoints().cut(instance(done), 1_000, opened.log_position, PROXIES.to_vec(), Vec::new());
     engine.checkpoint(&cut, false).unwrap();
     copy_folder(&disk, &Manifest::folder(&data().join("checkpoints"), instance(done)), backup());
     (environment, disk, model)
@@ -107,7 +107,7 @@ fn assert_restored(environment: &Environment, model: &Model, label: &str) {
     let engine = open(environment, target()).unwrap();
     assert_eq!(engine.format().shape.segments, 3, "{label}");
     let context = Context { revision: instance(0).revision(0), now_ms: 0, max_value_len: 4096 };
-    check(model, 0, |command| engine.execute(command, context).unwrap());
+    check(model, 0, |command| engine.store().execute(command, context).unwrap());
 }
 
 #[test]
@@ -131,7 +131,7 @@ fn restore_creates_independent_directory_at_backup_cut() {
     let names = disk.list(&Manifest::folder(&target().join("checkpoints"), instance(50))).unwrap();
     assert_eq!(names.iter().filter(|name| name.ends_with(".idx")).count(), 3, "{names:?}");
     put(&engine, 51, "new", "value");
-    let cut = engine.cut(instance(51), 2_000, opened.writer.end(), Vec::new(), Vec::new());
+    let cut = engine.checkpoints().cut(instance(51), 2_000, opened.writer.end(), Vec::new(), Vec::new());
     engine.checkpoint(&cut, true).unwrap();
     drop((engine, opened));
     let engine = open(&environment, target()).unwrap();
@@ -149,17 +149,22 @@ fn server_made_backup_is_restored() {
     for number in 0..40 {
         put(&engine, number + 1, &format!("k{number}"), vec![number as u8; 60_000 + number as usize]);
     }
-    engine.checkpoint(&engine.cut(instance(40), 1_000, opened.writer.end(), Vec::new(), Vec::new()), false).unwrap();
+    engine
+        .checkpoint(&engine.checkpoints().cut(instance(40), 1_000, opened.writer.end(), Vec::new(), Vec::new()), false)
+        .unwrap();
     // A data directory may contain only the engine's own files, even when reached through a symlink.
     std::os::unix::fs::symlink(root.join("log"), folder.path().join("link")).unwrap();
     for inside in ["data/x", "data/new/x/y", "data/segments/x", "data/checkpoints/x", "link/x"] {
         let (inside, names) = (folder.path().join(inside), environment.disk.list(&root).unwrap());
-        assert!(engine.backup(&inside).unwrap_err().to_string().contains("inside a data directory"), "{inside:?}");
+        assert!(
+            engine.backups().backup(&inside).unwrap_err().to_string().contains("inside a data directory"),
+            "{inside:?}"
+        );
         let refusal = Engine::open(environment.clone(), &inside, options()).err().unwrap().to_string();
         assert!(refusal.contains("inside another data directory"), "{refusal}");
         assert_eq!((inside.exists(), environment.disk.list(&root).unwrap()), (false, names));
     }
-    let made = engine.backup(&copy).unwrap();
+    let made = engine.backups().backup(&copy).unwrap();
     let restored = Engine::restore(&environment, &copy, &target, RestoreOptions::default()).unwrap();
     assert_eq!((restored.instance, restored.bytes), (made.instance, made.bytes));
     assert!(verify(&environment, &target).unwrap().is_clean());
@@ -183,14 +188,16 @@ fn backup_and_restore_skip_bad_images() {
     let environment = Environment::real();
     let (engine, opened) = Engine::open(environment.clone(), &root, options()).unwrap();
     (1..=40).for_each(|number| put(&engine, number, &format!("k{number}"), vec![1; 100]));
-    engine.refresh_images(0).unwrap();
-    engine.checkpoint(&engine.cut(instance(40), 1_000, opened.writer.end(), Vec::new(), Vec::new()), false).unwrap();
+    engine.checkpoints().images().refresh_images(0).unwrap();
+    engine
+        .checkpoint(&engine.checkpoints().cut(instance(40), 1_000, opened.writer.end(), Vec::new(), Vec::new()), false)
+        .unwrap();
     let an_image = |folder: &Path| {
         folder.join(environment.disk.list(folder).unwrap().iter().find(|name| name.ends_with(".idx")).unwrap())
     };
     let image = an_image(&Manifest::folder(&engine.directory().checkpoints(), instance(40)));
     environment.disk.open(&image, Open::ReadWrite).unwrap().write_all_at(b"damage", 20).unwrap();
-    engine.backup(&copy).unwrap();
+    engine.backups().backup(&copy).unwrap();
     assert!(verify(&environment, &copy).unwrap().is_clean());
     let image = an_image(&copy);
     std::fs::remove_file(&image).and_then(|()| std::fs::create_dir(&image)).unwrap();
@@ -238,24 +245,25 @@ proptest! {
         let mut model = Model::new();
         for Step { command, context } in &before {
             model.execute(command, *context);
-            engine.execute(command, *context).unwrap();
+            engine.store().execute(command, *context).unwrap();
         }
         if with_images {
-            engine.refresh_images(0).unwrap();
+            engine.checkpoints().images().refresh_images(0).unwrap();
         }
-        let cut = engine.cut(instance(before.len()), START_MS, opened.writer.end(), PROXIES.to_vec(), Vec::new());
+        let (last, log_end) = (instance(before.len()), opened.writer.end());
+        let cut = engine.checkpoints().cut(last, START_MS, log_end, PROXIES.to_vec(), Vec::new());
         engine.checkpoint(&cut, false).unwrap();
         copy_folder(&disk, &Manifest::folder(&data().join("checkpoints"), cut.instance), backup());
         // Writes after the cut are not part of the backup.
         for Step { command, context } in after.iter().rev() {
-            engine.execute(command, *context).unwrap();
+            engine.store().execute(command, *context).unwrap();
         }
         restore(&environment).unwrap();
         assert_restored(&environment, &model, "restored");
         let engine = open(&environment, target()).unwrap();
         for Step { command, context } in after {
             let expected = model.execute(&command, context);
-            let reply = engine.execute(&command, context).unwrap();
+            let reply = engine.store().execute(&command, context).unwrap();
             assert!(agree(&expected, &reply), "{command:?}\nexpected {expected:?}\nbut got {reply:?}");
         }
     }

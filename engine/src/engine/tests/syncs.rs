@@ -20,17 +20,17 @@ fn work(environment: &Environment) -> Result<(), Fault> {
     for round in 1..=4 {
         for key in 0..100 {
             let put = Put::new(PutMode::Upsert, format!("key{key}"), vec![1; 500 + 8 * round as usize]);
-            engine.execute(&Command::from(put), context(round))?;
+            engine.store().execute(&Command::from(put), context(round))?;
         }
         engine.log_files().prepare(writer.next_file())?;
         writer.append(FrameKind::Payload, &[&[7; 600_000]])?;
         writer.flush()?;
-        let cut = engine.cut(Instance::new(round).unwrap(), 0, writer.end(), Vec::new(), Vec::new());
+        let cut = engine.checkpoints().cut(Instance::new(round).unwrap(), 0, writer.end(), Vec::new(), Vec::new());
         engine.checkpoint(&cut, false)?;
-        while engine.maintain(&|_| ())? {}
-        engine.refresh_images(0)?;
+        while engine.maintenance().maintain(&|_| ())? {}
+        engine.checkpoints().images().refresh_images(0)?;
     }
-    engine.backup(Path::new("/backup"))?;
+    engine.backups().backup(Path::new("/backup"))?;
     drop((engine, writer));
     Engine::open(environment.clone(), root, options())?;
     for (is_on_demand, target) in [(false, Path::new("/restored")), (true, Path::new("/on-demand"))] {
@@ -38,7 +38,7 @@ fn work(environment: &Environment) -> Result<(), Fault> {
         Engine::restore(environment, Path::new("/backup"), target, how).map_err(|error| error.fault)?;
     }
     let (engine, _) = Engine::open(environment.clone(), Path::new("/on-demand"), options())?;
-    while engine.maintain(&|_| ())? {}
+    while engine.maintenance().maintain(&|_| ())? {}
     Ok(())
 }
 

@@ -45,15 +45,15 @@ fn flush_and_compaction_do_not_deadlock() {
             }
             let context = context(round * 1000 + 999);
             assert_eq!(
-                engine.execute(&Command::from(DatabaseCommand::FlushAll), context).unwrap(),
+                engine.store().execute(&Command::from(DatabaseCommand::FlushAll), context).unwrap(),
                 Reply::Written(context.revision)
             );
         }
     };
     meanwhile(commands, || {
-        engine.maintain(&|_| ()).unwrap();
+        engine.maintenance().maintain(&|_| ()).unwrap();
     });
-    assert_eq!(engine.key_count(), 0);
+    assert_eq!(engine.store().key_count(), 0);
 }
 
 #[test]
@@ -63,15 +63,15 @@ fn dropping_one_pin_preserves_another() {
     let (engine, _) = Engine::open(Environment::real(), &folder.path().join("data"), options()).unwrap();
     let engine = Arc::new(engine);
     let read = |number: u64| {
-        let pinned = engine.pin(Instance::new(number).unwrap(), 1_000);
-        engine.execute(&Command::from(DatabaseCommand::FlushAll), context(number)).unwrap();
+        let pinned = engine.store().pin(Instance::new(number).unwrap(), 1_000);
+        engine.store().execute(&Command::from(DatabaseCommand::FlushAll), context(number)).unwrap();
         put(&engine, number + 1, "k", "v");
         let query = Command::from(DatabaseCommand::ReadRange(RangeQuery::new(Range::all(), 10)));
         let Reply::Entries { entries, .. } = pinned.read(&query).unwrap() else { panic!() };
         assert!(entries.len() <= 1);
     };
     let commands = || (1..2000).for_each(|number| read(number * 10));
-    meanwhile(commands, || drop(engine.pin(Instance::ZERO, 1_000)));
+    meanwhile(commands, || drop(engine.store().pin(Instance::ZERO, 1_000)));
 }
 
 /// Client-facing threads call `value_len` and must stay responsive to report a stalled disk.
@@ -81,9 +81,12 @@ fn value_len_times_out_on_locked_segment() {
     let (engine, _) = Engine::open(environment, std::path::Path::new("/data"), options()).unwrap();
     put(&engine, 1, "key", "value");
     let lengths = engine
-        .read(b"key".into(), 0, |_| [engine.size_of(b"key".into()).value_len, engine.size_of(b"key".into()).value_len])
+        .store()
+        .read(b"key".into(), 0, |_| {
+            [engine.store().size_of(b"key".into()).value_len, engine.store().size_of(b"key".into()).value_len]
+        })
         .unwrap();
-    assert_eq!((lengths, engine.size_of(b"key".into()).value_len), ([options().max_value_len as usize; 2], 5));
+    assert_eq!((lengths, engine.store().size_of(b"key".into()).value_len), ([options().max_value_len as usize; 2], 5));
 }
 
 /// Each list has nodes in every segment, so holding one segment's lock while waiting for another would deadlock.
@@ -96,12 +99,13 @@ fn concurrent_commands_on_trees_see_whole_states() {
         let on_list = |operation| Command::from(ListCommand::One { key: key.into(), operation });
         let elements = (0..LEN).map(|number| vec![number; 8].into()).collect();
         let fill = on_list(ListOperation::Push { side: Side::Right, elements, only_if_exists: false });
-        engine.execute(&fill, context(first)).unwrap();
+        engine.store().execute(&fill, context(first)).unwrap();
         let rotate =
             ListCommand::Move { source: key.into(), from: Side::Left, destination: key.into(), to: Side::Right };
-        let write = |number| drop(engine.execute(&rotate.clone().into(), context(first + number)).unwrap());
+        let write = |number| drop(engine.store().execute(&rotate.clone().into(), context(first + number)).unwrap());
         let read = || {
-            let reply = engine.read_local(&on_list(ListOperation::Range(Indexes::ALL)), ReadTime::at(0)).unwrap();
+            let reply =
+                engine.store().read_local(&on_list(ListOperation::Range(Indexes::ALL)), ReadTime::at(0)).unwrap();
             let Some(Reply::Sequence(all)) = reply else { return reply.is_some() };
             let Some(Item::Bytes(&[start, ..])) = all.items().next() else { panic!("{all:?}") };
             let expected: Vec<_> = (start..LEN).chain(0..start).map(|number| [number; 8]).collect();

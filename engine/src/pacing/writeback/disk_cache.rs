@@ -66,7 +66,7 @@ impl DiskCache {
 #[cfg(test)]
 mod tests {
     use super::MAX_UNFLUSHED;
-    use crate::engine::tests::{put, store, writeback};
+    use crate::engine::tests::{put, writeback};
     use crate::engine::{Engine, EngineOptions, Identity, Opened};
     use crate::env::Open;
     use crate::env::sim::{Faults, SimDisk, environment};
@@ -89,13 +89,13 @@ mod tests {
             ..Default::default()
         };
         let (engine, opened) = Engine::open(environment, Path::new("/data"), options).unwrap();
-        engine.set_debt_unit(1);
+        engine.debt().set_unit(1);
         (1..=keys).for_each(|key| put(&engine, key, &format!("k{key}"), vec![1; VALUE_LEN]));
         (engine, opened, disk)
     }
 
     fn checkpoint(engine: &Engine) {
-        let cut = engine.cut(Instance::new(KEYS).unwrap(), 0, LogPosition::ZERO, Vec::new(), Vec::new());
+        let cut = engine.checkpoints().cut(Instance::new(KEYS).unwrap(), 0, LogPosition::ZERO, Vec::new(), Vec::new());
         engine.checkpoint(&cut, false).unwrap();
     }
 
@@ -122,15 +122,15 @@ mod tests {
     fn incoming_checkpoint_flushes_in_steps() {
         let ((donor, ..), (engine, _, disk)) = (open(KEYS), open(0));
         checkpoint(&donor);
-        let manifest = donor.newest_checkpoint().unwrap().manifest().clone();
+        let manifest = donor.checkpoints().newest_checkpoint().unwrap().manifest().clone();
         let cut = manifest.segments[0];
         let file = donor
             .environment()
             .disk
-            .open(&store(&donor).place().segment_path(SegmentId(0), cut.generation), Open::Read);
+            .open(&donor.store().place().segment_path(SegmentId(0), cut.generation), Open::Read);
         let mut bytes = vec![0; cut.length as usize];
         file.unwrap().read_exact_at(&mut bytes, 0).unwrap();
-        let mut incoming = engine.begin_incoming(manifest).unwrap();
+        let mut incoming = engine.checkpoint_receiver().begin_incoming(manifest).unwrap();
         for (number, part) in (0..).zip(bytes.chunks(1 << 20)) {
             incoming.write(SegmentId(0), number << 20, part).unwrap();
         }
@@ -142,7 +142,7 @@ mod tests {
         let (engine, _, disk) = open(KEYS);
         checkpoint(&engine);
         disk.set_faults(Faults { syncs_until_failure: Some(3), ..Faults::default() });
-        let fault = engine.backup(Path::new("/backup")).unwrap_err().to_string();
+        let fault = engine.backups().backup(Path::new("/backup")).unwrap_err().to_string();
         assert!(fault.starts_with("syncing /backup/") && fault.contains(".seg"), "the fourth sync: {fault}");
     }
 

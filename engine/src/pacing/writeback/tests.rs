@@ -1,6 +1,6 @@
 //! Tests of what write-behind writes, and of the debt that it pays.
 
-use crate::engine::tests::{get, put, store, writeback};
+use crate::engine::tests::{get, put, writeback};
 use crate::engine::{Engine, EngineOptions};
 use crate::env::map::POPULATE_STEP;
 use crate::env::sim::{Faults, SimDisk, environment};
@@ -25,7 +25,7 @@ impl Filled {
         let (environment, disk, _) = environment(1, 32 << 20);
         let options = EngineOptions { segments: 1, log_file_len: 1 << 20, max_value_len: 1000, ..Default::default() };
         let engine = Engine::open(environment, Path::new("/data"), options).unwrap().0;
-        engine.set_debt_unit(TARGET);
+        engine.debt().set_unit(TARGET);
         let mut filled = Filled { engine, disk, rounds: 0 };
         filled.insert();
         filled
@@ -43,9 +43,9 @@ impl Filled {
     }
 
     fn dirty(&self) -> u64 {
-        let guard = store(&self.engine).lock_segment(0).unwrap();
+        let guard = self.engine.store().lock_segment(0).unwrap();
         let dirty = guard.installed().length() - guard.installed().given();
-        assert_eq!(dirty, self.engine.unwritten_bytes());
+        assert_eq!(dirty, self.engine.store().unwritten_bytes());
         dirty
     }
 }
@@ -56,11 +56,11 @@ fn only_dirty_records_are_overwritten_in_place() {
     filled.write_behind();
     assert!((1..TARGET).contains(&filled.dirty()));
     let engine = &filled.engine;
-    let length = || engine.segment_cuts()[0].length;
-    let (before, written) = (length(), engine.written_bytes());
+    let length = || engine.store().segment_cuts()[0].length;
+    let (before, written) = (length(), engine.store().written_bytes());
     put(engine, KEYS + 1, &format!("k{KEYS}"), vec![2; 1000]);
     assert_eq!(length(), before, "the last record is dirty, so it is overwritten in place");
-    assert!(engine.written_bytes() > written + 1000, "a replay would still have to repeat it");
+    assert!(engine.store().written_bytes() > written + 1000, "a replay would still have to repeat it");
     put(engine, KEYS + 2, "k1", vec![3; 1000]);
     assert!(length() > before, "the first record was written back, so its update is appended");
     assert_eq!([get(engine, &format!("k{KEYS}")), get(engine, "k1")], [Some(vec![2; 1000]), Some(vec![3; 1000])]);
@@ -70,32 +70,33 @@ fn only_dirty_records_are_overwritten_in_place() {
 fn dirty_bytes_are_debt_until_written() {
     let mut filled = Filled::new();
     (0..3).for_each(|_| filled.insert());
-    let gauges = filled.engine.measure_debt();
+    let gauges = filled.engine.debt().measure();
     assert!(gauges.dirty > 70 && gauges.debt() == gauges.dirty, "{gauges:?}");
-    while filled.engine.maintain(&|_| ()).unwrap() {}
-    assert_eq!(filled.engine.measure_debt().debt(), 0);
+    while filled.engine.maintenance().maintain(&|_| ()).unwrap() {}
+    assert_eq!(filled.engine.debt().measure().debt(), 0);
 }
 
 #[test]
 fn many_small_segments_cause_no_lasting_debt() {
     let options = EngineOptions { segments: 64, log_file_len: 1 << 20, max_value_len: 1000, ..Default::default() };
     let engine = Engine::open(environment(1, 4 << 20).0, Path::new("/data"), options).unwrap().0;
-    engine.set_debt_unit(TARGET);
+    engine.debt().set_unit(TARGET);
     (1..=2000).for_each(|key| put(&engine, key, &format!("k{key}"), vec![1; 1000]));
-    while engine.maintain(&|_| ()).unwrap() {}
-    assert_eq!(engine.measure_debt().debt(), 0);
+    while engine.maintenance().maintain(&|_| ()).unwrap() {}
+    assert_eq!(engine.debt().measure().debt(), 0);
 }
 
 #[test]
 fn writes_during_pending_checkpoint_are_debt() {
     let mut filled = Filled::new();
-    assert_eq!(filled.engine.measure_debt().checkpoint, 0);
-    let cut = filled.engine.cut(Instance::new(KEYS).unwrap(), 0, LogPosition::ZERO, Vec::new(), Vec::new());
+    assert_eq!(filled.engine.debt().measure().checkpoint, 0);
+    let cut =
+        filled.engine.checkpoints().cut(Instance::new(KEYS).unwrap(), 0, LogPosition::ZERO, Vec::new(), Vec::new());
     (0..2).for_each(|_| filled.insert());
-    assert!(filled.engine.measure_debt().checkpoint > 40);
+    assert!(filled.engine.debt().measure().checkpoint > 40);
     filled.engine.checkpoint(&cut, false).unwrap();
     filled.insert();
-    assert_eq!(filled.engine.measure_debt().checkpoint, 0);
+    assert_eq!(filled.engine.debt().measure().checkpoint, 0);
 }
 
 #[test]
@@ -106,7 +107,7 @@ fn checkpoint_skips_data_already_on_disk() {
     filled.insert();
     let (dirty, before) = (filled.dirty(), filled.disk.written_back());
     let instance = Instance::new(filled.rounds * KEYS).unwrap();
-    let cut = filled.engine.cut(instance, 0, LogPosition::ZERO, Vec::new(), Vec::new());
+    let cut = filled.engine.checkpoints().cut(instance, 0, LogPosition::ZERO, Vec::new(), Vec::new());
     filled.engine.checkpoint(&cut, false).unwrap();
     let written = filled.disk.written_back() - before;
     assert!((dirty / 2..2 * dirty).contains(&written), "{written} bytes for {dirty}");
@@ -118,21 +119,21 @@ fn long_compaction_writes_its_output_as_it_goes() {
     (0..40).for_each(|_| filled.insert());
     filled.write_behind();
     put(&filled.engine, 100_000, "k1", "shorter");
-    let (_request, copied) = (filled.engine.request_compaction(), Cell::new(0));
-    filled.engine.maintain(&|bytes| copied.set(copied.get() + bytes)).unwrap();
+    let (_request, copied) = (filled.engine.maintenance().request_compaction(), Cell::new(0));
+    filled.engine.maintenance().maintain(&|bytes| copied.set(copied.get() + bytes)).unwrap();
     assert!(copied.get() > 12_000_000 && filled.dirty() < 5 << 20, "{} of {}", filled.dirty(), copied.get());
     assert_eq!(get(&filled.engine, "k1"), Some(b"shorter".to_vec()));
-    filled.engine.scrub(0).unwrap();
+    filled.engine.store().scrub(0).unwrap();
 }
 
 #[test]
 fn writeback_is_deferred_during_handoff() {
     let filled = Filled::new();
     let before = filled.dirty();
-    filled.engine.set_adopting(true);
+    filled.engine.store().set_adopting(true);
     filled.write_behind();
     assert_eq!(filled.dirty(), before);
-    filled.engine.set_adopting(false);
+    filled.engine.store().set_adopting(false);
     filled.write_behind();
     assert!(filled.dirty() < TARGET);
 }
@@ -141,6 +142,6 @@ fn writeback_is_deferred_during_handoff() {
 fn writeback_failure_is_fatal_even_for_enospc() {
     let filled = Filled::new();
     filled.disk.set_faults(Faults { syncs_until_full: Some(0), ..Faults::default() });
-    let fault = filled.engine.maintain(&|_| ()).unwrap_err();
+    let fault = filled.engine.maintenance().maintain(&|_| ()).unwrap_err();
     assert!(matches!(fault, Fault::Io { action: "syncing", .. }) && !fault.is_transient(), "{fault}");
 }

@@ -3,7 +3,7 @@
 use super::{Locked, PASSED_PER_KEY};
 use crate::backup::verify::verify;
 use crate::command::{Command, Context, DatabaseCommand, Order, Range, View, Walk};
-use crate::engine::tests::{options, store};
+use crate::engine::tests::options;
 use crate::engine::{Among, Engine, Found, Opened, Version};
 use crate::env::Environment;
 use crate::env::sim::environment;
@@ -31,18 +31,22 @@ fn open(environment: &Environment, root: &str) -> (Arc<Engine>, Opened) {
 
 fn fill(engine: &Engine) {
     for (database, count, value_type) in FILLED {
-        engine.refresh_images(0).unwrap();
+        engine.checkpoints().images().refresh_images(0).unwrap();
         for number in 0..count {
             let name = number.to_be_bytes();
             let (key, revision) = (Key::new(Space::database(database).unwrap(), &name), at(1).revision(0));
-            engine.adopt(&Version { key, value_type, value: HEAD, revision, expires_at_ms: number % 2 }).unwrap();
+            engine
+                .store()
+                .handoff_receiver()
+                .adopt(&Version { key, value_type, value: HEAD, revision, expires_at_ms: number % 2 })
+                .unwrap();
         }
     }
 }
 
 fn lock(engine: &Engine, segments: std::ops::Range<usize>) -> Locked<'_> {
-    let guards = segments.map(|index| store(engine).lock_segment(index).unwrap()).collect();
-    let mut locked = Locked { guards, store: store(engine), checked: RefCell::default() };
+    let guards = segments.map(|index| engine.store().lock_segment(index).unwrap()).collect();
+    let mut locked = Locked { guards, store: engine.store(), checked: RefCell::default() };
     locked.guards.iter_mut().for_each(|guard| guard.installed_mut().sort().unwrap());
     locked
 }
@@ -72,15 +76,15 @@ fn check_view(view: &dyn View) {
 }
 
 fn check(engine: &Arc<Engine>) {
-    let cut = engine.pin(at(1), 0);
+    let cut = engine.store().pin(at(1), 0);
     for (database, count, _) in FILLED {
         let space = Space::database(database).unwrap();
-        assert_eq!(engine.key_count_in(space), count);
-        assert_eq!(engine.expiring_count_in(space), count / 2);
+        assert_eq!(engine.store().key_count_in(space), count);
+        assert_eq!(engine.store().expiring_count_in(space), count / 2);
     }
     check_view(&cut);
     check_view(&lock(engine, 0..4));
-    (0..4).for_each(|segment| engine.scrub(segment).unwrap());
+    (0..4).for_each(|segment| engine.store().scrub(segment).unwrap());
 }
 
 #[test]
@@ -88,8 +92,8 @@ fn spaces_and_types_survive_restart_and_backup() {
     let (environment, ..) = environment(1, 4 << 20);
     let (engine, opened) = open(&environment, "/data");
     fill(&engine);
-    engine.checkpoint(&engine.cut(at(1), 0, opened.writer.end(), Vec::new(), Vec::new()), true).unwrap();
-    engine.backup(Path::new("/backup")).unwrap();
+    engine.checkpoint(&engine.checkpoints().cut(at(1), 0, opened.writer.end(), Vec::new(), Vec::new()), true).unwrap();
+    engine.backups().backup(Path::new("/backup")).unwrap();
     assert!(verify(&environment, Path::new("/backup")).unwrap().is_clean());
     drop((engine, opened));
     check(&open(&environment, "/data").0);
@@ -100,10 +104,10 @@ fn handoff_carries_spaces_and_types() {
     let (environment, ..) = environment(1, 4 << 20);
     let [donor, receiver] = ["/donor", "/receiver"].map(|root| open(&environment, root).0);
     fill(&donor);
-    let cut = donor.pin(at(1), 0);
+    let cut = donor.store().pin(at(1), 0);
     let mut adopt = |_, _, found: Found<'_>| {
         let Found::Version(version) = found else { panic!("{found:?}") };
-        receiver.adopt(&version).unwrap();
+        receiver.store().handoff_receiver().adopt(&version).unwrap();
     };
     for segment in (0..4).map(SegmentId) {
         cut.versions(segment, 0, Among::ChangedSince(at(0)), (1 << 20, 1 << 30), &|_| false, &mut adopt).unwrap();
@@ -115,11 +119,16 @@ fn handoff_carries_spaces_and_types() {
 fn expiry_and_flush_change_counts_but_not_pinned_cut() {
     let (engine, _) = open(&environment(1, 4 << 20).0, "/data");
     fill(&engine);
-    let cut = engine.pin(at(1), 0);
-    let counts = || FILLED.map(|(database, ..)| engine.key_count_in(Space::database(database).unwrap()));
-    engine.disown(&engine.expired_keys(0, 1, 1 << 20).unwrap().0, at(2).revision(0)).unwrap();
+    let cut = engine.store().pin(at(1), 0);
+    let counts = || FILLED.map(|(database, ..)| engine.store().key_count_in(Space::database(database).unwrap()));
+    engine
+        .store()
+        .handoff_receiver()
+        .disown(&engine.maintenance().expired_keys(0, 1, 1 << 20).unwrap().0, at(2).revision(0))
+        .unwrap();
     assert_eq!(counts(), FILLED.map(|(_, count, _)| count / 2));
     engine
+        .store()
         .execute(
             &Command::from(DatabaseCommand::FlushAll),
             Context { revision: at(3).revision(0), now_ms: 1, max_value_len: 1 },
@@ -144,6 +153,6 @@ fn scan_passes_bounded_number_of_records_in_few_steps() {
 #[should_panic(expected = "not in its footprint")]
 fn only_guard_does_not_serve_another_segment() {
     let (engine, _) = open(&environment(1, 4 << 20).0, "/data");
-    let other = (engine.hash("key".into()).segment(4).index() + 1) % 4;
+    let other = (engine.store().hash("key".into()).segment(4).index() + 1) % 4;
     let _ = lock(&engine, other..other + 1).stored("key".into());
 }

@@ -70,7 +70,7 @@ impl Machine {
             time_ms = header.time_ms;
             assert_eq!(instance.get(), header.instance, "the WAL continues from the checkpoint without gaps");
             for (index, command) in commands.iter().enumerate() {
-                engine.execute(command, context(instance, index, time_ms))?;
+                engine.store().execute(command, context(instance, index, time_ms))?;
             }
         }
         let writer = opened.writer;
@@ -140,11 +140,11 @@ impl Replica {
 
     fn execute(&mut self, machine: &Machine, batch: &Batch, replies: &[Reply]) -> Result<(), Fault> {
         for (index, (command, expected)) in batch.commands.iter().zip(replies).enumerate() {
-            let reply = match self.engine.execute(command, batch.context(index)) {
+            let reply = match self.engine.store().execute(command, batch.context(index)) {
                 // A logged command must be executed: free up space and retry, expecting the same result.
                 Err(fault) if fault.is_transient() => {
                     machine.disk.set_faults(Faults::default());
-                    self.engine.execute(command, batch.context(index))?
+                    self.engine.store().execute(command, batch.context(index))?
                 }
                 result => result?,
             };
@@ -168,18 +168,24 @@ impl Replica {
 
     pub fn maintain(&self, images: bool) -> Result<(), Fault> {
         for _ in 0..8 {
-            match self.engine.maintain(&|_| ()) {
+            match self.engine.maintenance().maintain(&|_| ()) {
                 Ok(true) => {}
                 Ok(false) => break,
                 Err(fault) if fault.is_transient() => break,
                 Err(fault) => return Err(fault),
             }
         }
-        if images { tolerate_full(self.engine.refresh_images(0)) } else { Ok(()) }
+        if images { tolerate_full(self.engine.checkpoints().images().refresh_images(0)) } else { Ok(()) }
     }
 
     pub fn cut(&mut self) {
-        self.cuts.push_back(self.engine.cut(self.instance, self.time_ms, self.writer.end(), Vec::new(), Vec::new()));
+        self.cuts.push_back(self.engine.checkpoints().cut(
+            self.instance,
+            self.time_ms,
+            self.writer.end(),
+            Vec::new(),
+            Vec::new(),
+        ));
     }
 
     pub fn checkpoint(&mut self) -> Result<(), Fault> {
@@ -191,8 +197,8 @@ impl Replica {
 
     /// Shuts down gracefully. Returns `false` if the disk was too full for the final checkpoint.
     pub fn stop(self) -> Result<bool, Fault> {
-        tolerate_full(self.engine.refresh_images(1000))?;
-        let cut = self.engine.cut(self.instance, self.time_ms, self.writer.end(), Vec::new(), Vec::new());
+        tolerate_full(self.engine.checkpoints().images().refresh_images(1000))?;
+        let cut = self.engine.checkpoints().cut(self.instance, self.time_ms, self.writer.end(), Vec::new(), Vec::new());
         match self.engine.checkpoint(&cut, true) {
             Ok(_) => Ok(true),
             Err(fault) if fault.is_transient() => Ok(false),
@@ -202,7 +208,7 @@ impl Replica {
 
     /// Reads everything in every way and compares it with the model.
     pub fn compare(&self, oracle: &Oracle) -> Result<(), Fault> {
-        assert_eq!(self.engine.key_count(), oracle.model.entries().len() as u64, "S3");
+        assert_eq!(self.engine.store().key_count(), oracle.model.entries().len() as u64, "S3");
         databases().into_iter().try_for_each(|database| self.compare_database(oracle, database))
     }
 
@@ -211,16 +217,18 @@ impl Replica {
         let (context, records) = (context(self.instance, 0, 0), oracle.model.visible(database, 0));
         let expected: Vec<_> = records.map(|(name, record)| entry(name, record, true)).collect();
         for (read, reply) in oracle.model.read_back(database, 0) {
-            assert_eq!(self.engine.execute(&read, context)?, reply, "{read:?}");
+            assert_eq!(self.engine.store().execute(&read, context)?, reply, "{read:?}");
         }
-        assert_eq!(self.engine.key_count_in(database), expected.len() as u64, "S3");
+        assert_eq!(self.engine.store().key_count_in(database), expected.len() as u64, "S3");
         for entry @ Entry { key, .. } in &expected {
-            let stored =
-                self.engine.read(Key::new(database, key), 0, |stored| stored.map(|it| it.to_entry(key, true)))?;
+            let stored = self
+                .engine
+                .store()
+                .read(Key::new(database, key), 0, |stored| stored.map(|it| it.to_entry(key, true)))?;
             assert_eq!(stored.as_ref(), Some(entry));
         }
         let mut fault = None;
-        let mut scanned = scan_all(database, 3, |command| match self.engine.execute(command, context) {
+        let mut scanned = scan_all(database, 3, |command| match self.engine.store().execute(command, context) {
             Ok(reply) => reply,
             Err(error) => {
                 fault = Some(error);

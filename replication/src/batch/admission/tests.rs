@@ -91,7 +91,12 @@ fn writes_count_until_the_peers_have_executed_them() {
 
     let executed = Instance::ZERO.next();
     let context = Context { revision: executed.revision(0), now_ms: 0, max_value_len: 2 << 20 };
-    bench.admission.engine.execute(&Put::new(PutMode::Upsert, "k", vec![0; 1_000_000]).into(), context).unwrap();
+    bench
+        .admission
+        .engine
+        .store()
+        .execute(&Put::new(PutMode::Upsert, "k", vec![0; 1_000_000]).into(), context)
+        .unwrap();
     bench.admission.set_executed(executed);
     drop(reservation);
     assert_eq!(bench.largest_draft(), 7);

@@ -28,7 +28,7 @@ impl LastCut {
         if replay < options.checkpoint_replay || core.is_replaying() || self.is_log_needed(core) {
             return false;
         }
-        let cost = cost(&self.segments, &engine.segment_cuts());
+        let cost = cost(&self.segments, &engine.store().segment_cuts());
         replay >= cost && core.cx.now >= self.tick + options.ticks(cost * TIME_PART)
     }
 

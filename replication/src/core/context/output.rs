@@ -83,13 +83,13 @@ impl ReadView {
         matches!(self, ReadView::Now | ReadView::Pending(_))
     }
 
-    /// Executes a released read, as [`Engine::read_local`] does.
+    /// Executes a released read, as [`Store::read_local`](skink_engine::engine::Store::read_local) does.
     ///
     /// # Errors
     /// Fails on corruption or an IO error.
     pub fn read_local(&self, engine: &Engine, command: &Command, time: ReadTime) -> Result<Option<Reply>, Fault> {
         match self {
-            ReadView::Later | ReadView::Held(_) | ReadView::Now => engine.read_local(command, time),
+            ReadView::Later | ReadView::Held(_) | ReadView::Now => engine.store().read_local(command, time),
             ReadView::Pending(write) => write.read_local(command, time),
         }
     }
@@ -100,7 +100,7 @@ impl ReadView {
     /// Fails on corruption or an IO error.
     pub fn read<T>(&self, engine: &Engine, key: Key<'_>, f: impl FnOnce(Option<Stored<'_>>) -> T) -> Result<T, Fault> {
         match self {
-            ReadView::Later | ReadView::Held(_) | ReadView::Now => engine.read(key, 0, f),
+            ReadView::Later | ReadView::Held(_) | ReadView::Now => engine.store().read(key, 0, f),
             ReadView::Pending(write) => Ok(f(write.stored(key))),
         }
     }

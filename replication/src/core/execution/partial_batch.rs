@@ -77,7 +77,7 @@ impl Loaded {
             Some(own) => (Some(own.commands.clone()), true),
             None => (ordering.read_commands(cx, instance, header, payload, reader)?, false),
         };
-        Ok(commands.map(|commands| (Loaded::new(commands, |key| cx.engine.hash(key)), is_own)))
+        Ok(commands.map(|commands| (Loaded::new(commands, |key| cx.engine.store().hash(key)), is_own)))
     }
 
     pub(crate) fn new(commands: Vec<LocalCommand>, hash: impl Fn(Key<'_>) -> KeyHash) -> Loaded {

@@ -287,7 +287,7 @@ impl Execution {
     ) {
         self.progress.deliver(instance, header);
         ordering.payloads.forget(&header.id);
-        let work = self.recent_work.add(instance, cx.engine.collection_work(), cx.options.handoff.lag);
+        let work = self.recent_work.add(instance, cx.engine.store().collection_work(), cx.options.handoff.lag);
         self.replay.add(header, commands, work);
         self.totals.cost += header.cost();
         self.totals.batches += 1;

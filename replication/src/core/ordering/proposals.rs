@@ -50,7 +50,7 @@ impl Ordering {
     /// Builds a batch of the node's own commands.
     pub(crate) fn own_batch(&mut self, cx: &Context, commands: Vec<Command>) -> LocalBatch {
         let commands: Vec<LocalCommand> = commands.into_iter().map(LocalCommand::ordered).collect();
-        let (content, payload) = self.encoder.encode(&commands, |key| cx.engine.hash(key));
+        let (content, payload) = self.encoder.encode(&commands, |key| cx.engine.store().hash(key));
         LocalBatch { proxy: 0, commands, content, payload }
     }
 

@@ -175,11 +175,11 @@ impl Ordering {
         let is_restored = metadata.is_none() && progress.instance > Instance::ZERO;
         let may_fast_forward = is_known && !is_restored && catalog.last_incarnation()?.is_some();
         // With no space to store the incarnation, take the normal path, which fails with a helpful error.
-        let may_fast_forward = may_fast_forward && !engine.is_disk_full();
+        let may_fast_forward = may_fast_forward && !engine.disk_space().is_disk_full();
         let of_tail = may_fast_forward.then(|| origin.recover_tail(engine.log_files(), &scan)).flatten();
         let is_deferred = of_tail.is_some();
         let (state, last) = of_tail.map_or_else(|| origin.recover(engine.log_files(), &mut scan), Ok)?;
-        engine.retire_unreadable()?;
+        engine.checkpoints().retire_unreadable()?;
         // The checkpoint's deduplication window lacks the batches that are only in the WAL.
         let used = progress.ids.last_incarnation().max(state.last_incarnation());
         // Both lack the batches that a lost disk had in flight. The new disk's incarnation exceeds all of those.

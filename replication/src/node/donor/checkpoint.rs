@@ -77,7 +77,9 @@ impl CheckpointDonor {
         }
         // Or the peer found corruption in a file that compaction has replaced, which is not checked here. A new cut has
         // no such files.
-        if let Some(ended) = failed.filter(|ended| ended.instance == source.core.cx.engine.last_checkpoint()) {
+        if let Some(ended) =
+            failed.filter(|ended| ended.instance == source.core.cx.engine.checkpoints().last_checkpoint())
+        {
             if ended.is_whole {
                 self.ended.insert(peer, Ended { is_whole: false, ..ended });
                 renew_checkpoint(source);
@@ -86,11 +88,11 @@ impl CheckpointDonor {
                 return Ok(());
             }
         }
-        let checkpoint = match source.core.cx.engine.newest_checkpoint_at_once() {
+        let checkpoint = match source.core.cx.engine.checkpoints().newest_checkpoint_at_once() {
             Ok(Some(checkpoint)) => checkpoint,
             Ok(None) => return Ok(()),
             Err(fault @ Fault::Corrupt { .. }) => {
-                self.cannot_donate(source, peer, source.core.cx.engine.last_checkpoint(), &fault);
+                self.cannot_donate(source, peer, source.core.cx.engine.checkpoints().last_checkpoint(), &fault);
                 return Ok(());
             }
             Err(fault) => return Err(fault),
@@ -189,7 +191,7 @@ fn send(cx: &mut Context, peer: ReplicaId, transfer: Transfer) {
 }
 
 fn renew_checkpoint(source: &mut Source<'_>) {
-    if !source.core.cx.engine.is_disk_full() {
+    if !source.core.cx.engine.disk_space().is_disk_full() {
         source.checkpoints.cut_between_markers(source.core);
     }
 }

@@ -115,7 +115,7 @@ impl HandoffDonor {
                 }
             }
             Handoff::PullRange { instance, base, segment, from }
-                if usize::from(segment) < cx.engine.segment_count() =>
+                if usize::from(segment) < cx.engine.store().segment_count() =>
             {
                 if let Some(answer) = self.pulled(peer, instance, base, segment, from, since) {
                     cx.send(peer, answer);
@@ -184,7 +184,7 @@ impl HandoffDonor {
         // disk may stay full for days.
         if now.is_multiple_of(CUT_IDLE_TICKS)
             && !self.cuts.is_empty()
-            && (core.lacks_disk_space() || core.cx.engine.is_disk_full())
+            && (core.lacks_disk_space() || core.cx.engine.disk_space().is_disk_full())
         {
             self.cuts.retain(|_, donated| now.saturating_sub(donated.taken) < CUT_IDLE_TICKS);
         }
@@ -241,7 +241,7 @@ impl HandoffDonor {
         let snapshot_index = if request.is_secondary { at_least } else { executed };
         self.cuts.insert(
             peer,
-            DonatedCut::new(core.cx.engine.pin_long_lived(executed, time_ms), snapshot_index, core.cx.now),
+            DonatedCut::new(core.cx.engine.store().pin_long_lived(executed, time_ms), snapshot_index, core.cx.now),
         );
         if request.is_secondary {
             return Some(Handoff::SecondaryPinned { snapshot_index, instance: executed });
@@ -252,7 +252,7 @@ impl HandoffDonor {
             instance: executed,
             time_ms,
             fast_forward,
-            settings: core.cx.engine.settings(),
+            settings: core.cx.engine.store().settings(),
         }))
     }
 

@@ -186,7 +186,7 @@ fn reused_batch_id_after_rollback_is_uncertain() {
     cluster.heal();
     let refusal = refusal(&mut cluster, &answer);
     assert!(matches!(&refusal, WriteError::Uncertain(_)), "{refusal:?}");
-    assert_eq!(cluster.node(leader).core.cx.engine.revision_of(b"never".into()), None);
+    assert_eq!(cluster.node(leader).core.cx.engine.store().revision_of(b"never".into()), None);
 }
 
 /// An operator who stops the last replica to use its checkpoint must not assume that it is complete.

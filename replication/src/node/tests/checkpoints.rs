@@ -123,7 +123,8 @@ fn headers_behind_slow_checkpoints_fit_one_wal_file() {
             }
         }
         let node = cluster.node(leader);
-        let bytes = node.core.ordering.paxos.ids_after(node.core.cx.engine.last_checkpoint()).len() * 200 * 4;
+        let bytes =
+            node.core.ordering.paxos.ids_after(node.core.cx.engine.checkpoints().last_checkpoint()).len() * 200 * 4;
         assert!(bytes <= file_len / 4 * 3, "{bytes} bytes of digests are behind the checkpoint");
         cluster.speed_up();
     }
@@ -145,10 +146,10 @@ fn request_for_newer_checkpoint_triggers_one() {
     let mut cluster = Cluster::new(3);
     cluster.put(1, "before");
     let at_least = cluster.node(1).executed();
-    assert!(cluster.node(1).core.cx.engine.last_checkpoint() < at_least);
+    assert!(cluster.node(1).core.cx.engine.checkpoints().last_checkpoint() < at_least);
     cluster.node(1).inject(id(2), Request::Checkpoint { at_least }).unwrap();
     cluster.take(id(1));
-    assert_eq!(cluster.node(1).core.cx.engine.last_checkpoint(), at_least);
+    assert_eq!(cluster.node(1).core.cx.engine.checkpoints().last_checkpoint(), at_least);
 }
 
 #[test]
@@ -159,11 +160,11 @@ fn follower_needing_space_awaits_leader_marker() {
     let follower = leader % 3 + 1;
     let cuts_within = |cluster: &mut Cluster, ticks| {
         cluster.put(leader, "more");
-        let before = cluster.node(follower).core.cx.engine.last_checkpoint();
+        let before = cluster.node(follower).core.cx.engine.checkpoints().last_checkpoint();
         (0..ticks).any(|_| {
             cluster.node(follower).free_space();
             cluster.run(1);
-            cluster.node(follower).core.cx.engine.last_checkpoint() > before
+            cluster.node(follower).core.cx.engine.checkpoints().last_checkpoint() > before
         })
     };
     cluster.run(20);
@@ -182,10 +183,10 @@ fn space_is_freed_while_member_is_down_if_it_returns_by_handoff() {
     cluster.run(30);
     cluster.kill(leader % 3 + 1);
     cluster.put(leader, "missed");
-    let before = cluster.node(leader).core.cx.engine.last_checkpoint();
+    let before = cluster.node(leader).core.cx.engine.checkpoints().last_checkpoint();
     cluster.node(leader).free_space();
     cluster.run(20);
-    assert!(cluster.node(leader).core.cx.engine.last_checkpoint() > before);
+    assert!(cluster.node(leader).core.cx.engine.checkpoints().last_checkpoint() > before);
 }
 
 /// A checkpoint truncates the log, which the absent member needs for its replay.
@@ -198,10 +199,10 @@ fn no_space_checkpoint_while_member_is_down() {
     let checkpoint_after_asking = |cluster: &mut Cluster| {
         cluster.node(leader).free_space();
         cluster.run(20);
-        cluster.node(leader).core.cx.engine.last_checkpoint()
+        cluster.node(leader).core.cx.engine.checkpoints().last_checkpoint()
     };
     cluster.kill(away);
-    let before = cluster.node(leader).core.cx.engine.last_checkpoint();
+    let before = cluster.node(leader).core.cx.engine.checkpoints().last_checkpoint();
     cluster.put(leader, "missed");
     assert_eq!(checkpoint_after_asking(&mut cluster), before);
     cluster.start(away);
@@ -228,7 +229,7 @@ fn after_a_failure(members: u8) -> (Cluster, u8) {
     cluster.node(leader).checkpoint(Box::new(|_| ()));
     cluster.until("all have cut", |cluster| cluster.turns.len() == usize::from(members));
     cluster.fail_checkpoints_of(leader);
-    assert!(cluster.node(leader).core.cx.engine.last_checkpoint() < cluster.node(leader).executed());
+    assert!(cluster.node(leader).core.cx.engine.checkpoints().last_checkpoint() < cluster.node(leader).executed());
     (cluster, leader)
 }
 
@@ -267,9 +268,11 @@ fn follower_retries_its_own_failed_checkpoint() {
     cluster.node(leader).checkpoint(Box::new(|_| ()));
     cluster.until("all have cut", |cluster| cluster.turns.len() == 3);
     cluster.fail_checkpoints_of(follower);
-    let executed = cluster.node(other).core.cx.engine.last_checkpoint();
-    assert!(cluster.node(follower).core.cx.engine.last_checkpoint() < executed);
-    cluster.until("there is one", |cluster| cluster.node(follower).core.cx.engine.last_checkpoint() == executed);
+    let executed = cluster.node(other).core.cx.engine.checkpoints().last_checkpoint();
+    assert!(cluster.node(follower).core.cx.engine.checkpoints().last_checkpoint() < executed);
+    cluster.until("there is one", |cluster| {
+        cluster.node(follower).core.cx.engine.checkpoints().last_checkpoint() == executed
+    });
 }
 
 #[test]
@@ -278,8 +281,10 @@ fn failed_checkpoint_is_retried_after_interval() {
         let (mut cluster, leader) = after_a_failure(members);
         let executed = cluster.node(leader).executed();
         cluster.run(400);
-        assert!(cluster.node(leader).core.cx.engine.last_checkpoint() < executed);
-        cluster.until("there is one", |cluster| cluster.node(leader).core.cx.engine.last_checkpoint() >= executed);
+        assert!(cluster.node(leader).core.cx.engine.checkpoints().last_checkpoint() < executed);
+        cluster.until("there is one", |cluster| {
+            cluster.node(leader).core.cx.engine.checkpoints().last_checkpoint() >= executed
+        });
         let taken = cluster.turns.len();
         cluster.run(1200);
         assert_eq!(cluster.turns.len(), taken, "and no other one");

@@ -476,14 +476,17 @@ impl Cluster {
         self.node(first).checkpoint(Box::new(move |result| *told.lock() = Some(result.is_ok())));
         self.until("a checkpoint is taken", |_| is_done.lock().is_some());
         assert_eq!(*is_done.lock(), Some(true));
-        let instance = self.node(first).core.cx.engine.last_checkpoint();
+        let instance = self.node(first).core.cx.engine.checkpoints().last_checkpoint();
         self.until("all have the checkpoint", |cluster| {
-            members.iter().all(|number| cluster.node(*number).core.cx.engine.last_checkpoint() == instance)
+            members
+                .iter()
+                .all(|number| cluster.node(*number).core.cx.engine.checkpoints().last_checkpoint() == instance)
         });
         let digests: BTreeSet<u64> = members
             .iter()
             .map(|number| {
-                let manifest = self.node(*number).core.cx.engine.newest_checkpoint().unwrap().manifest().clone();
+                let manifest =
+                    self.node(*number).core.cx.engine.checkpoints().newest_checkpoint().unwrap().manifest().clone();
                 manifest.segments.iter().fold(0, |sum: u64, segment| sum.wrapping_add(segment.totals.digest))
             })
             .collect();

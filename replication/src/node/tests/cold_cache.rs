@@ -26,7 +26,7 @@ fn rebooted(commands: usize) -> Cluster {
     let mut cluster = Cluster::new(3);
     [1, 2, 3].into_iter().for_each(|number| cluster.node(number).core.cx.options.checkpoint_log_bytes = 8 << 20);
     let engine = Arc::clone(&cluster.node(1).core.cx.engine);
-    let segment = |key: &str| engine.hash(key.as_bytes().into()).segment(2);
+    let segment = |key: &str| engine.store().hash(key.as_bytes().into()).segment(2);
     let keys = (0..).map(|number| format!("key/{number}")).filter(|key| segment(key) == segment("one"));
     write(&mut cluster, &keys.take(commands).collect::<Vec<_>>());
     (0..2).for_each(|_| cluster.put(3, "one"));
@@ -45,7 +45,7 @@ fn replay_leaves_slow_installs_to_background() {
     let answer = cluster.update(3, "one");
     cluster.until("it is answered", |_| matches!(*answer.lock(), Some(Ok(_))));
     assert!(cluster.node(3).executed().get() < 10 && cluster.node(3).core.cx.now < 100);
-    cluster.node(3).core.cx.engine.install_all().unwrap();
+    cluster.node(3).core.cx.engine.store().install_all().unwrap();
     cluster.check_equal(&[1, 2, 3]);
 }
 
@@ -65,7 +65,7 @@ fn time_slice_is_also_bounded_by_clock() {
     let mut cluster = rebooted(200);
     cluster.run(30);
     let node = cluster.node(3);
-    node.core.cx.engine.install_all().unwrap();
+    node.core.cx.engine.store().install_all().unwrap();
     node.recovery.begin_cycle(&mut node.core);
     let before = node.executed().get();
     node.execute_in_order().unwrap();
@@ -79,7 +79,7 @@ fn replay_slice_is_short_with_clients() {
         let mut cluster = rebooted(200);
         cluster.run(30);
         let node = cluster.node(3);
-        node.core.cx.engine.install_all().unwrap();
+        node.core.cx.engine.store().install_all().unwrap();
         node.recovery.begin_cycle(&mut node.core);
         if has_clients {
             node.core.execution.backoff.asked(node.core.cx.now);
@@ -96,7 +96,7 @@ fn replay_backs_off_after_slice_that_delayed_request() {
         let mut cluster = rebooted(200);
         cluster.run(30);
         let node = cluster.node(3);
-        node.core.cx.engine.install_all().unwrap();
+        node.core.cx.engine.store().install_all().unwrap();
         node.recovery.begin_cycle(&mut node.core);
         let mut turn = || {
             if has_clients {

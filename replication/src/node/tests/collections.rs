@@ -84,7 +84,7 @@ fn restart(cluster: &mut Cluster) {
     cluster.run(30);
     cluster.loses = Some(|message| matches!(message, PeerMessage::Handoff(Handoff::PullRange { .. })));
     cluster.heal();
-    cluster.node(3).core.cx.engine.install_all().unwrap();
+    cluster.node(3).core.cx.engine.store().install_all().unwrap();
     cluster.node(3).core.cx.options.out_of_order_bytes = 1 << 20;
     cluster.put(3, "ready");
 }
@@ -157,8 +157,8 @@ fn miss_blocks_an_overwrite_of_its_key_and_no_other_key() {
     let mut cluster = in_handoff(set("new", 0..FIELDS));
     call(&mut cluster, 3, hash("new", HashOperation::Length));
     let engine = &cluster.node(3).core.cx.engine;
-    assert!(matches!(engine.read_local(&get("new"), ReadTime::at(0)), Err(Fault::Missing(_))));
-    assert!(matches!(engine.pin(Instance::ZERO, 0).read(&get("new")), Err(Fault::Missing(_))));
+    assert!(matches!(engine.store().read_local(&get("new"), ReadTime::at(0)), Err(Fault::Missing(_))));
+    assert!(matches!(engine.store().pin(Instance::ZERO, 0).read(&get("new")), Err(Fault::Missing(_))));
     let loses = cluster.loses.replace(|message| matches!(message, PeerMessage::Handoff(_)));
     call(&mut cluster, 1, set("new", 0..1));
     let overwrite = cluster.write(3, "new");
@@ -211,12 +211,18 @@ fn node_that_the_donor_lacks_is_corruption() {
     for number in [1, 2] {
         let (mut nodes, core) = (Vec::new(), &cluster.node(number).core);
         for segment in (0..ENGINE.segments).map(skink_engine::key::SegmentId) {
-            let listed = core.cx.engine.keys_between(segment, 0..1 << 32, 1 << 20, Instance::MAX, &mut |_, key| {
-                nodes.extend(key.filter(|key| key.space == Space::NODES).map(|key| key.to_buf()));
-            });
+            let listed = core.cx.engine.store().handoff_receiver().keys_between(
+                segment,
+                0..1 << 32,
+                1 << 20,
+                Instance::MAX,
+                &mut |_, key| {
+                    nodes.extend(key.filter(|key| key.space == Space::NODES).map(|key| key.to_buf()));
+                },
+            );
             listed.unwrap();
         }
-        core.cx.engine.disown(&nodes, core.executed().revision(0)).unwrap();
+        core.cx.engine.store().handoff_receiver().disown(&nodes, core.executed().revision(0)).unwrap();
     }
     restart(&mut cluster);
     cluster.faults.insert(super::cluster::id(3), None);
@@ -243,5 +249,5 @@ fn few_costly_commands_cause_an_early_checkpoint() {
     cluster.node(1).core.cx.options.checkpoint_replay = Duration::from_millis(5);
     (0..3).for_each(|_| drop(call(&mut cluster, 1, set("old", 0..FIELDS))));
     cluster.run(20);
-    assert!(cluster.node(1).core.cx.engine.last_checkpoint() > Instance::ZERO);
+    assert!(cluster.node(1).core.cx.engine.checkpoints().last_checkpoint() > Instance::ZERO);
 }

@@ -213,9 +213,9 @@ fn scanned_keys_count_towards_donor_rate_limit() {
     cluster.check_equal(&[1, 2]);
     cluster.run(30);
     for number in [1, 2] {
-        cluster.node(number).core.cx.engine.install_all().unwrap();
+        cluster.node(number).core.cx.engine.store().install_all().unwrap();
         // Keys that are not in an index image are scanned all at once.
-        cluster.node(number).core.cx.engine.refresh_images(0).unwrap();
+        cluster.node(number).core.cx.engine.checkpoints().images().refresh_images(0).unwrap();
         let options = &mut cluster.node(number).core.cx.options.handoff;
         (options.part, options.per_tick) = (128 << 10, 128 << 10);
     }

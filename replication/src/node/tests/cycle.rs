@@ -135,6 +135,7 @@ fn full_proposal_queue_is_fair_to_replicas() {
     let many: Vec<_> = (0..3).flat_map(|_| 0..1000).map(|number| cluster.write(1, &format!("many/{number}"))).collect();
     let one = cluster.write(3, "one");
     cluster.until("it is answered", |_| one.lock().is_some());
-    let revision = cluster.node(3).core.cx.engine.read(b"one".into(), 0, |stored| stored.unwrap().revision).unwrap();
+    let revision =
+        cluster.node(3).core.cx.engine.store().read(b"one".into(), 0, |stored| stored.unwrap().revision).unwrap();
     assert!(revision.instance().get() < 20, "at {} behind {} of another one", revision.instance(), many.len());
 }

@@ -26,16 +26,21 @@ fn spoil(cluster: &mut Cluster, number: u8) {
     let node = cluster.node(number);
     let revision = node.executed().revision(100 + u16::from(number));
     let put = Put::new(PutMode::Upsert, "key/3".to_owned(), format!("of replica {number}"));
-    node.core.cx.engine.execute(&Command::from(put), Context { revision, now_ms: 1, max_value_len: 1 << 10 }).unwrap();
+    node.core
+        .cx
+        .engine
+        .store()
+        .execute(&Command::from(put), Context { revision, now_ms: 1, max_value_len: 1 << 10 })
+        .unwrap();
 }
 
 /// Writes a key, so that there is new data, and takes a checkpoint.
 fn mark(cluster: &mut Cluster, number: u8) {
     cluster.put(number, "before-the-marker");
-    let before = cluster.node(number).core.cx.engine.last_checkpoint();
+    let before = cluster.node(number).core.cx.engine.checkpoints().last_checkpoint();
     cluster.node(number).checkpoint(Box::new(|_| ()));
     let engine = Arc::clone(&cluster.node(number).core.cx.engine);
-    cluster.until("there is a checkpoint", |_| engine.last_checkpoint() > before);
+    cluster.until("there is a checkpoint", |_| engine.checkpoints().last_checkpoint() > before);
 }
 
 fn fault(cluster: &Cluster, number: u8) -> Option<&str> {
@@ -122,7 +127,8 @@ fn divergence_is_detected_after_restart() {
     let instance = cluster.node(3).executed();
     // Cut as at a marker whose digest messages are lost.
     (1..=3).for_each(|number| cluster.node(number).cut_as_at_marker());
-    cluster.until("it is durable", |cluster| cluster.node(3).core.cx.engine.last_checkpoint() == instance);
+    cluster
+        .until("it is durable", |cluster| cluster.node(3).core.cx.engine.checkpoints().last_checkpoint() == instance);
     cluster.kill(3);
     cluster.faults.insert(id(3), None);
     cluster.start(3);
@@ -144,7 +150,7 @@ fn removed_replicas_cannot_outvote_correct_state() {
     let mut cluster = cluster(5);
     mark(&mut cluster, 1);
     cluster.check_equal(&[1, 2, 3, 4, 5]);
-    let instance = cluster.node(1).core.cx.engine.last_checkpoint();
+    let instance = cluster.node(1).core.cx.engine.checkpoints().last_checkpoint();
     for wrong in [4, 5] {
         cluster
             .node(1)
@@ -194,7 +200,7 @@ fn new_session_receives_last_digest() {
     let mut cluster = cluster(3);
     cluster.cut_off(3);
     mark(&mut cluster, 1);
-    let instance = cluster.node(1).core.cx.engine.last_checkpoint();
+    let instance = cluster.node(1).core.cx.engine.checkpoints().last_checkpoint();
     cluster.heal();
     let digests = sent(&mut cluster, 1, 3);
     assert_eq!(digests.iter().map(|digest| digest.instance).collect::<Vec<_>>(), [instance]);
@@ -203,8 +209,8 @@ fn new_session_receives_last_digest() {
 #[test]
 fn differing_digest_is_answered_once() {
     let mut cluster = cluster(3);
-    let instance = cluster.node(1).core.cx.engine.last_checkpoint();
-    let manifest = cluster.node(1).core.cx.engine.newest_checkpoint().unwrap().manifest().clone();
+    let instance = cluster.node(1).core.cx.engine.checkpoints().last_checkpoint();
+    let manifest = cluster.node(1).core.cx.engine.checkpoints().newest_checkpoint().unwrap().manifest().clone();
     let own = manifest.segments.iter().fold(0, |sum: u64, segment| sum.wrapping_add(segment.totals.digest));
     let answers = |cluster: &mut Cluster, digest: u64| {
         cluster

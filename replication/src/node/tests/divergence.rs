@@ -52,7 +52,7 @@ fn assert_witness_stops(cluster: &mut Cluster, roles: &Roles) {
     assert!(read.lock().iter().all(|(_, is_answered)| !is_answered));
     cluster.put(roles.absent, "afterwards");
     cluster.check_equal(&[roles.rolled_back, roles.absent]);
-    assert_eq!(cluster.node(roles.absent).core.cx.engine.revision_of(b"lost/0".into()), None);
+    assert_eq!(cluster.node(roles.absent).core.cx.engine.store().revision_of(b"lost/0".into()), None);
 }
 
 #[test]
@@ -152,7 +152,7 @@ fn checkpoint_of_a_later_configuration_does_not_erase_conflicting_writes() {
         cluster.start(3);
         cluster.run(400);
         assert!(cluster.node(1).is_state_disputed() && cluster.node(3).is_state_disputed());
-        assert!(cluster.node(1).core.cx.engine.revision_of(b"stale/0".into()).is_some());
+        assert!(cluster.node(1).core.cx.engine.store().revision_of(b"stale/0".into()).is_some());
         assert!(cluster.node(1).is_serving() && !cluster.node(3).is_serving());
     }
 }

@@ -32,7 +32,7 @@ fn increment(cluster: &mut Cluster, batches: usize, len: usize, keys: usize) {
 }
 
 fn checkpoint(cluster: &mut Cluster) -> Instance {
-    cluster.node(1).core.cx.engine.last_checkpoint()
+    cluster.node(1).core.cx.engine.checkpoints().last_checkpoint()
 }
 
 #[test]

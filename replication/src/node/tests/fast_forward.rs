@@ -72,7 +72,7 @@ fn empty_replica_fast_forwards_before_receiving_headers() {
 #[test]
 fn stale_checkpoint_is_ignored_during_donor_search() {
     let mut cluster = missed(&busy(300));
-    let manifest = cluster.node(1).core.cx.engine.newest_checkpoint().unwrap().manifest().encode().into();
+    let manifest = cluster.node(1).core.cx.engine.checkpoints().newest_checkpoint().unwrap().manifest().encode().into();
     cluster.node(3).inject(id(1), crate::node::message::PeerMessage::Transfer(Transfer::Begin { manifest })).unwrap();
     assert!(!cluster.node(3).recovery.download.is_receiving());
     cluster.check_equal(&[1, 2, 3]);

@@ -205,7 +205,7 @@ fn spoil_checkpoint(cluster: &mut Cluster, number: u8, end: &str) {
 fn change_checkpoint(cluster: &mut Cluster, number: u8, end: &str, change: fn(&mut Vec<u8>)) {
     let engine = &cluster.node(number).core.cx.engine;
     let disk = &engine.environment().disk;
-    let folder = Manifest::folder(&engine.directory().checkpoints(), engine.last_checkpoint());
+    let folder = Manifest::folder(&engine.directory().checkpoints(), engine.checkpoints().last_checkpoint());
     for file in disk.list(&folder).unwrap().iter().filter(|file| file.ends_with(end)) {
         let mut bytes = disk.read(&folder.join(file), 16 << 20).unwrap();
         change(&mut bytes);
@@ -235,7 +235,7 @@ fn sole_donor_replaces_checkpoint_with_bad_manifest() {
         spoil_checkpoint(&mut cluster, 1, "MANIFEST");
         if is_gone {
             let engine = &cluster.node(1).core.cx.engine;
-            let folder = Manifest::folder(&engine.directory().checkpoints(), engine.last_checkpoint());
+            let folder = Manifest::folder(&engine.directory().checkpoints(), engine.checkpoints().last_checkpoint());
             engine.environment().disk.rename(&folder, Path::new("/elsewhere")).unwrap();
         }
         cluster.cut_off(2);
@@ -312,8 +312,8 @@ fn transferred_segments_are_installed_in_background() {
     cluster.heal();
     cluster.until("it is done", |cluster| cluster.node(3).transfer().is_some_and(|it| it.installation.is_some()));
     cluster.run(20);
-    assert_eq!((cluster.node(3).core.cx.engine.installed_count(), cluster.node(3).lag()), (0, 10));
-    cluster.node(3).core.cx.engine.install_all().unwrap();
+    assert_eq!((cluster.node(3).core.cx.engine.store().installed_count(), cluster.node(3).lag()), (0, 10));
+    cluster.node(3).core.cx.engine.store().install_all().unwrap();
     cluster.run(2);
     assert_eq!(cluster.node(3).lag(), 0);
 }

@@ -195,9 +195,9 @@ fn replaying_leader_does_not_throttle_itself() {
 /// Makes a replica run into storage debt, as if a checkpoint were stuck.
 fn run_into_debt(cluster: &mut Cluster, number: u8) {
     let engine = &cluster.node(number).core.cx.engine;
-    engine.set_debt_unit(1);
+    engine.debt().set_unit(1);
     // Everything that is written while this cut is pending counts.
-    engine.cut(Instance::ZERO, 0, LogPosition::ZERO, Vec::new(), Vec::new());
+    engine.checkpoints().cut(Instance::ZERO, 0, LogPosition::ZERO, Vec::new(), Vec::new());
 }
 
 #[test]
@@ -231,12 +231,12 @@ fn storage_debt_of_quorum_throttles_writes_but_not_checkpoints() {
 
     cluster.run(2);
     let held = cluster.write(leader, "held");
-    let before = cluster.node(leader).core.cx.engine.last_checkpoint();
+    let before = cluster.node(leader).core.cx.engine.checkpoints().last_checkpoint();
     cluster.node(leader).checkpoint(Box::new(drop));
     cluster.run(1);
-    assert!(held.lock().is_none() && cluster.node(leader).core.cx.engine.last_checkpoint() > before);
+    assert!(held.lock().is_none() && cluster.node(leader).core.cx.engine.checkpoints().last_checkpoint() > before);
 
-    [one, other].into_iter().for_each(|number| cluster.node(number).core.cx.engine.set_debt_unit(32 << 20));
+    [one, other].into_iter().for_each(|number| cluster.node(number).core.cx.engine.debt().set_unit(32 << 20));
     cluster.run(20);
     assert!(held.lock().is_some() && longest_wait(&mut cluster) < 5, "the throttle ends with the debt");
     cluster.check_equal(&[1, 2, 3]);

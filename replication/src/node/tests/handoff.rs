@@ -122,7 +122,7 @@ fn survives_disk_and_power_loss_after_two_handoffs() {
         }
         for back in [1, 2] {
             let (handed_over, node) = (report(&mut cluster, back).instance, cluster.node(back));
-            assert!(node.core.cx.engine.last_checkpoint() < handed_over, "test precondition");
+            assert!(node.core.cx.engine.checkpoints().last_checkpoint() < handed_over, "test precondition");
         }
         (1..=3).for_each(|number| cluster.power_cut(number));
         [1, 2].into_iter().for_each(|number| cluster.start(number));
@@ -238,7 +238,7 @@ fn handoff_applies_deletions_and_recreations() {
     assert!(report(&mut cluster, 3).is_done);
     let engine = std::sync::Arc::clone(&cluster.node(3).core.cx.engine);
     let is_there =
-        |number: usize| engine.read(format!("busy/{number}").as_bytes().into(), 0, |it| it.is_some()).unwrap();
+        |number: usize| engine.store().read(format!("busy/{number}").as_bytes().into(), 0, |it| it.is_some()).unwrap();
     let there: Vec<usize> = (0..500).filter(|number| is_there(*number)).collect();
     let expected: Vec<usize> = (0..10).chain([100]).chain(300..500).collect();
     assert_eq!(there, expected);

@@ -25,8 +25,8 @@ fn back_after(missed: Command) -> Cluster {
     cluster.run(30);
     cluster.heal();
     let engine = &cluster.node(3).core.cx.engine;
-    engine.install_all().unwrap();
-    engine.refresh_images(0).unwrap();
+    engine.store().install_all().unwrap();
+    engine.checkpoints().images().refresh_images(0).unwrap();
     (1..=2).for_each(|number| cluster.node(number).core.cx.options.handoff.per_tick = 1);
     cluster.until("it begins", |cluster| cluster.node(3).handoff().is_some());
     (1..=2).for_each(|number| cluster.node(number).core.cx.options.handoff.per_tick = 1 << 20);
@@ -63,8 +63,8 @@ fn wide_read_pulls_keys_in_bounded_groups() {
 #[test]
 fn missed_flush_deletes_keys_in_bounded_groups() {
     let mut cluster = back_after(Command::from(DatabaseCommand::FlushAll));
-    let most = most_in_a_cycle(&mut cluster, |cluster| cluster.node(3).core.cx.engine.key_count());
+    let most = most_in_a_cycle(&mut cluster, |cluster| cluster.node(3).core.cx.engine.store().key_count());
     assert!((1000..10_000).contains(&most), "{most}");
     cluster.check_equal(&[1, 2, 3]);
-    assert_eq!(cluster.node(3).core.cx.engine.key_count(), 300);
+    assert_eq!(cluster.node(3).core.cx.engine.store().key_count(), 300);
 }

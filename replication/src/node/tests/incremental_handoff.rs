@@ -67,9 +67,9 @@ fn deletions_apply_after_tombstones_are_collected() {
     cluster.check_equal(&[1, 2]);
     for number in [1, 2] {
         let (engine, executed) = (Arc::clone(&cluster.node(number).core.cx.engine), cluster.node(number).executed());
-        while engine.maintain(&|_| ()).unwrap() {}
+        while engine.maintenance().maintain(&|_| ()).unwrap() {}
         let tombstone_horizon =
-            engine.pin(executed, 0).tombstone_horizon(engine.hash(b"key/0".into()).segment(2)).unwrap();
+            engine.store().pin(executed, 0).tombstone_horizon(engine.store().hash(b"key/0".into()).segment(2)).unwrap();
         assert!(tombstone_horizon.get() > 1000, "test precondition");
     }
     rejoin(&mut cluster);
@@ -98,8 +98,10 @@ fn donor_sending_invalid_deletions_is_dropped() {
         cluster.heal();
         cluster.until("it has a donor", |cluster| cluster.node(3).handoff().is_some());
         let (before, engine) = (report(&mut cluster, 3), Arc::clone(&cluster.node(3).core.cx.engine));
-        let key =
-            keys(100..200).into_iter().find(|key| engine.hash(key.as_bytes().into()).segment(2).0 == segment).unwrap();
+        let key = keys(100..200)
+            .into_iter()
+            .find(|key| engine.store().hash(key.as_bytes().into()).segment(2).0 == segment)
+            .unwrap();
         let changes = changes_removing(before.instance, 0, vec![key.into(); times]);
         cluster.node(3).inject(before.donor, changes).unwrap();
         assert_eq!(report(&mut cluster, 3).segments.0, 0);

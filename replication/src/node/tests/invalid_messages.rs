@@ -58,7 +58,7 @@ fn unsolicited_donor_data_is_rejected() {
             revision,
             expires_at_ms: 0,
         });
-        let hashes = vec![cluster.node(3).core.cx.engine.hash(asked.as_bytes().into()).get()];
+        let hashes = vec![cluster.node(3).core.cx.engine.store().hash(asked.as_bytes().into()).get()];
         let message = PeerMessage::Handoff(Handoff::Keys { instance, hashes, versions: versions.finish() });
         cluster.say(before.donor.get(), 3, |version| {
             let (head, body) = message.encode(WireVersion::NEWEST);
@@ -68,7 +68,10 @@ fn unsolicited_donor_data_is_rejected() {
         assert_eq!(logged.count(&["ERROR", "donor sent unexpected data"]), 1, "{:?}", logged.lines());
         let engine = &cluster.node(3).core.cx.engine;
         assert!(
-            !engine.read(given.as_bytes().into(), 0, |stored| stored.is_some_and(|it| it.value == b"forged")).unwrap()
+            !engine
+                .store()
+                .read(given.as_bytes().into(), 0, |stored| stored.is_some_and(|it| it.value == b"forged"))
+                .unwrap()
         );
         cluster.check_equal(&[1, 2, 3]);
     }

@@ -27,7 +27,7 @@ fn restarted(mode: RecoveryMode, batches: usize) -> Cluster {
     busy(batches).chunks(10).for_each(|keys| write(&mut cluster, keys));
     cluster.run(30);
     cluster.heal();
-    cluster.node(3).core.cx.engine.install_all().unwrap();
+    cluster.node(3).core.cx.engine.store().install_all().unwrap();
     cluster
 }
 

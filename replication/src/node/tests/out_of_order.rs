@@ -87,7 +87,7 @@ fn key_expired_by_early_command_is_not_read() {
     assert_eq!(replies(&mut cluster, 3, vec![delete]), [Reply::Integer(0)]);
     let node = cluster.node(3);
     let is_read = |time_ms: u64| {
-        node.core.cx.engine.read(b"brief".into(), time_ms.max(node.machine_ms()), |it| it.is_some()).unwrap()
+        node.core.cx.engine.store().read(b"brief".into(), time_ms.max(node.machine_ms()), |it| it.is_some()).unwrap()
     };
     assert!(is_read(node.time_ms()), "in order it has not expired yet");
     assert!(!is_read(node.read_time_ms()));

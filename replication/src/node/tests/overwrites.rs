@@ -46,7 +46,7 @@ fn missed(mode: RecoveryMode, commands: impl IntoIterator<Item = Command>) -> Cl
 fn back(mode: RecoveryMode, commands: impl IntoIterator<Item = Command>) -> Cluster {
     let mut cluster = missed(mode, commands);
     cluster.heal();
-    cluster.node(3).core.cx.engine.install_all().unwrap();
+    cluster.node(3).core.cx.engine.store().install_all().unwrap();
     cluster.until("it has the headers", |cluster| cluster.node(3).core.execution.backlog().len() > OLD / 2);
     cluster
 }
@@ -62,6 +62,7 @@ fn value(cluster: &mut Cluster, key: &str) -> Option<Bytes> {
         .core
         .cx
         .engine
+        .store()
         .read(key.as_bytes().into(), 0, |it| it.map(|it| Bytes::copy_from_slice(it.value)))
         .unwrap()
 }
@@ -75,7 +76,7 @@ fn read(cluster: &mut Cluster, key: &str) -> Option<Bytes> {
     let tell = Arc::new(move |passes, _| {
         if passes != ReadyReads::Some(Vec::new()) {
             *sees.lock() =
-                engine.read(key.as_bytes().into(), 0, |it| it.map(|it| Bytes::copy_from_slice(it.value))).ok();
+                engine.store().read(key.as_bytes().into(), 0, |it| it.map(|it| Bytes::copy_from_slice(it.value))).ok();
         }
     });
     cluster.node(3).when_current(ReadBatch { read_sets: touches, allows_stale: false, callback: tell });

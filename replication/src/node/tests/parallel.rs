@@ -23,7 +23,7 @@ fn give_parallel_executor(cluster: &mut Cluster, number: u8) {
     let engine = Arc::clone(&node.core.cx.engine);
     let executor = OnEngine::new(&engine);
     node.set_parallel_executor(Box::new(Simulated::new(Kind::Table, 3, 7, executor, move |key: Key<'_>| {
-        engine.hash(key)
+        engine.store().hash(key)
     })));
 }
 
@@ -139,8 +139,13 @@ fn duplicate_batch_executes_once() {
     assert_eq!(cluster.node(leader).executed(), before.next().next());
     cluster.check_equal(&[1, 2, 3]);
     for number in 1..=3 {
-        let count =
-            cluster.node(number).core.cx.engine.read(b"counter".into(), 0, |stored| stored.unwrap().value.to_vec());
+        let count = cluster
+            .node(number)
+            .core
+            .cx
+            .engine
+            .store()
+            .read(b"counter".into(), 0, |stored| stored.unwrap().value.to_vec());
         assert_eq!(count.unwrap(), b"1", "O3 at replica {number}");
     }
 }
@@ -159,9 +164,9 @@ fn pool_groups_a_batch_only_if_its_commands_share_collections() {
         };
         let (commands, mut done) = ((0..100).map(push).collect(), Vec::new());
         let work = Work { instance: Instance::new(instance).unwrap(), time_ms: 0, commands, is_awaited: true };
-        pool.submit(work, |key| engine.hash(key));
+        pool.submit(work, |key| engine.store().hash(key));
         pool.join(&mut done).unwrap();
         assert_eq!(done[0].replies, Vec::from_iter((0..100).map(|number| Reply::Integer(number / lists + 1))));
-        assert_eq!((pool.handed_over(), engine.written_bytes()), (handed_over, engine.live_bytes()));
+        assert_eq!((pool.handed_over(), engine.store().written_bytes()), (handed_over, engine.store().live_bytes()));
     }
 }

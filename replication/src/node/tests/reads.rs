@@ -133,7 +133,7 @@ fn whole_state_read_sees_consistent_prefix() {
     missed(&mut cluster, &keys);
     cluster.until("it takes part", |cluster| cluster.node(3).status().leader.is_some());
     let engine = Arc::clone(&cluster.node(3).core.cx.engine);
-    let is_there = move |key: &str| engine.read(key.as_bytes().into(), 0, |stored| stored.is_some()).unwrap();
+    let is_there = move |key: &str| engine.store().read(key.as_bytes().into(), 0, |stored| stored.is_some()).unwrap();
     let seen: Arc<Mutex<Option<(bool, bool)>>> = Arc::default();
     let seen_when_told = Arc::clone(&seen);
     let tell = Arc::new(move |passes, _: Result<ReadView, _>| {
@@ -172,7 +172,8 @@ fn earlier_read_does_not_see_later_reads_dependencies() {
     let (slice_batches, out_of_order_lag) = (node.core.cx.options.slice_batches, node.core.cx.options.out_of_order_lag);
     (node.core.cx.options.slice_batches, node.core.cx.options.out_of_order_lag) = (0, usize::MAX);
     let engine = Arc::clone(&node.core.cx.engine);
-    let revision = move |key: &str| engine.read(key.as_bytes().into(), 0, |it| it.map(|it| it.revision)).unwrap();
+    let revision =
+        move |key: &str| engine.store().read(key.as_bytes().into(), 0, |it| it.map(|it| it.revision)).unwrap();
     let seen: Arc<Mutex<Vec<_>>> = Arc::default();
     let both = cluster.touches_all(&["x", "y"]);
     let read = |cluster: &mut Cluster, touches: ReadSet| {
@@ -344,8 +345,8 @@ impl Overtaken {
 
     fn until_overtaken(&mut self) {
         let engine = Arc::clone(&self.cluster.node(3).core.cx.engine);
-        let checkpoint = self.cluster.node(1).core.cx.engine.last_checkpoint();
-        self.cluster.until("the checkpoint is there", |_| engine.last_checkpoint() >= checkpoint);
+        let checkpoint = self.cluster.node(1).core.cx.engine.checkpoints().last_checkpoint();
+        self.cluster.until("the checkpoint is there", |_| engine.checkpoints().last_checkpoint() >= checkpoint);
     }
 
     /// Submits a read of the last key written, and returns where its result is recorded.
@@ -356,7 +357,7 @@ impl Overtaken {
         let engine = Arc::clone(&self.cluster.node(3).core.cx.engine);
         let tell = Arc::new(move |passes, result: Result<ReadView, _>| {
             if passes != ReadyReads::Some(Vec::new()) {
-                let is_there = engine.read(b"later".into(), 0, |stored| stored.is_some()).unwrap();
+                let is_there = engine.store().read(b"later".into(), 0, |stored| stored.is_some()).unwrap();
                 *told.lock() = Some((result.ok(), is_there));
             }
         });
@@ -418,7 +419,7 @@ fn one_batch_per_slice_until_segments_are_installed() {
     let node = cluster.node(3);
     // Make the backlog too small to trigger out-of-order execution.
     node.core.cx.options.out_of_order_lag = 32 * 1000;
-    assert_eq!(node.core.cx.engine.installed_count(), 0);
+    assert_eq!(node.core.cx.engine.store().installed_count(), 0);
     let mut turns = 0;
     while node.executed() < Instance::new(20).unwrap() {
         let before = node.executed();
@@ -429,8 +430,8 @@ fn one_batch_per_slice_until_segments_are_installed() {
         turns += 1;
         assert!(turns < 200, "it must know what is decided");
     }
-    assert_eq!(node.core.cx.engine.installed_count(), 1);
-    node.core.cx.engine.install_all().unwrap();
+    assert_eq!(node.core.cx.engine.store().installed_count(), 1);
+    node.core.cx.engine.store().install_all().unwrap();
     let before = node.executed();
     node.begin_cycle().unwrap();
     node.end_cycle().unwrap();

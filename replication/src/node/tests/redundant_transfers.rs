@@ -68,7 +68,9 @@ fn redundant_checkpoint_transfer_is_abandoned() {
     cluster.until("the hand-off has begun", |cluster| cluster.node(3).recovery.phase().is_handoff());
     assert_eq!(cluster.change(1, remove(4)), Ok(()));
     let at_least = cluster.node(1).configuration().start();
-    cluster.until("there is a checkpoint", |cluster| cluster.node(1).core.cx.engine.last_checkpoint() >= at_least);
+    cluster.until("there is a checkpoint", |cluster| {
+        cluster.node(1).core.cx.engine.checkpoints().last_checkpoint() >= at_least
+    });
     // Request a checkpoint, as the replica does when it briefly has no donor.
     cluster.node(3).core.cx.send_on(Channel::Control, id(1), &PeerMessage::Ask(Request::Checkpoint { at_least }));
     cluster.until("a checkpoint comes", |cluster| cluster.node(3).recovery.download.is_receiving());

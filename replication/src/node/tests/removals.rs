@@ -155,10 +155,10 @@ fn removed_replica_discards_checkpoint_in_flight() {
     while cluster.cycle(id(1)) {}
     cluster.receive(id(4)).unwrap();
     assert!(cluster.node(4).transfer().is_some_and(|it| it.bytes.0 == it.bytes.1), "test precondition");
-    let before = cluster.node(4).core.cx.engine.last_checkpoint();
+    let before = cluster.node(4).core.cx.engine.checkpoints().last_checkpoint();
     remove_while_paused(&mut cluster);
     cluster.run(10);
     cluster.kill(4);
     cluster.start(4);
-    assert_eq!(cluster.node(4).core.cx.engine.last_checkpoint(), before);
+    assert_eq!(cluster.node(4).core.cx.engine.checkpoints().last_checkpoint(), before);
 }

@@ -22,7 +22,7 @@ fn independent_new_commands_execute_during_replay() {
     let mut cluster = away(500);
     (1..=2).for_each(|number| cluster.node(number).core.cx.options.handoff.per_tick = 1);
     cluster.heal();
-    cluster.node(3).core.cx.engine.install_all().unwrap();
+    cluster.node(3).core.cx.engine.store().install_all().unwrap();
     cluster.put(3, "own");
     cluster.update(1, "busy/100");
     write(&mut cluster, &["free".into()]);
@@ -140,7 +140,7 @@ fn header_write_briefly_yields_to_client_payload() {
 fn back_slowly(cluster: &mut Cluster) {
     (1..=2).for_each(|number| cluster.node(number).core.cx.options.handoff.per_tick = 1);
     cluster.heal();
-    cluster.node(3).core.cx.engine.install_all().unwrap();
+    cluster.node(3).core.cx.engine.store().install_all().unwrap();
 }
 
 fn read(cluster: &mut Cluster, keys: &[impl AsRef<[u8]>]) -> Told {

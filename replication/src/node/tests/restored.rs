@@ -17,7 +17,7 @@ fn restored(keys: &[String], recovery: RecoveryMode) -> Cluster {
     before.put(1, "quiet");
     write(&mut before, keys);
     before.check_equal(&[1, 2, 3]);
-    before.node(1).core.cx.engine.backup(backup).unwrap();
+    before.node(1).core.cx.engine.backups().backup(backup).unwrap();
     let from = &before.machines[&id(1)].environment.disk;
     let restore = |environment: &Environment| {
         environment.disk.create_folder(backup).unwrap();
@@ -41,7 +41,7 @@ fn old_keys() -> Vec<String> {
 }
 
 fn are_backup_backed(cluster: &mut Cluster) -> [bool; 3] {
-    [1, 2, 3].map(|number| cluster.node(number).core.cx.engine.backup_backed_count() > 0)
+    [1, 2, 3].map(|number| cluster.node(number).core.cx.engine.store().backup_backed_count() > 0)
 }
 
 fn check_end(cluster: &mut Cluster) {

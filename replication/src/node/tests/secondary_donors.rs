@@ -47,7 +47,7 @@ fn secondary_donor_without_tombstones_sends_nothing() {
     let (donor, helper) = (before.donor.get(), 3 - before.donor.get());
     // Pick the last key of its segment, which is transferred late.
     let engine = Arc::clone(&cluster.node(helper).core.cx.engine);
-    let hash = |key: &str| engine.hash(key.as_bytes().into());
+    let hash = |key: &str| engine.store().hash(key.as_bytes().into());
     let last = busy(500).into_iter().max_by_key(|key| hash(key).digest()).unwrap();
     let segment = hash(&last).segment(2);
     let if_it_is_gone = Command::from(Transaction {
@@ -68,8 +68,8 @@ fn secondary_donor_without_tombstones_sends_nothing() {
     }
     cluster.until("all are answered", |_| answers.iter().all(|answer| answer.lock().is_some()));
     cluster.until("the helper has it", |cluster| cluster.node(helper).executed() == cluster.node(donor).executed());
-    while engine.maintain(&|_| ()).unwrap() {}
-    let tombstone_horizon = engine.pin(before.instance, 0).tombstone_horizon(segment).unwrap();
+    while engine.maintenance().maintain(&|_| ()).unwrap() {}
+    let tombstone_horizon = engine.store().pin(before.instance, 0).tombstone_horizon(segment).unwrap();
     assert!(tombstone_horizon > before.instance, "test precondition");
     cluster.node(helper).core.cx.options.handoff.per_tick = 1 << 20;
     let node = cluster.node(3);
@@ -77,7 +77,7 @@ fn secondary_donor_without_tombstones_sends_nothing() {
     cluster.run(30);
     cluster.node(donor).core.cx.options.handoff.per_tick = 1 << 20;
     cluster.check_equal(&[1, 2, 3]);
-    assert!(engine.read(b"witness".into(), 0, |it| it.is_none()).unwrap());
+    assert!(engine.store().read(b"witness".into(), 0, |it| it.is_none()).unwrap());
     assert_eq!(report(&mut cluster, 3).instance, before.instance, "it is the same hand-off");
 }
 

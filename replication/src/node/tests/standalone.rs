@@ -78,7 +78,10 @@ fn executes_each_once(reads_ahead: bool) {
     let lens = |cluster: &mut Cluster| {
         let engine = Arc::clone(&cluster.node(1).core.cx.engine);
         let len = |key| {
-            engine.read(format!("key/{key}").as_bytes().into(), 0, |it| it.map_or(0, |it| it.value.len())).unwrap()
+            engine
+                .store()
+                .read(format!("key/{key}").as_bytes().into(), 0, |it| it.map_or(0, |it| it.value.len()))
+                .unwrap()
         };
         (0..KEYS).map(len).collect::<Vec<_>>()
     };
@@ -104,6 +107,7 @@ fn executes_each_once(reads_ahead: bool) {
         let is_last = |value: &[u8]| value.ends_with(b"xyy");
         assert!(
             engine
+                .store()
                 .read(format!("key/{key}").as_bytes().into(), 0, |it| it.is_some_and(|it| is_last(it.value)))
                 .unwrap()
         );

@@ -41,7 +41,7 @@ fn outcome(cluster: &mut Cluster, answer: &Answer<BatchOutcome>) -> Result<(), S
 fn versions(cluster: &mut Cluster, number: u8) -> [ClusterVersion; 3] {
     let engine = &cluster.node(number).core.cx.engine;
     let format = engine.directory().read_format(engine.environment()).unwrap();
-    [engine.version(), format.version, engine.newest_checkpoint().unwrap().manifest().settings.version]
+    [engine.version(), format.version, engine.checkpoints().newest_checkpoint().unwrap().manifest().settings.version]
 }
 
 /// Gives replica 1 a session in which the stopped replica 3 runs the previous release.
@@ -156,7 +156,7 @@ fn receives_state(recovery: RecoveryMode, is_upgrade: bool) -> bool {
     let stop = |cluster: &mut Cluster, number| {
         let engine = &cluster.node(number).core.cx.engine;
         if is_upgrade {
-            let format = Format { upgraded_at: engine.last_checkpoint(), ..*engine.format() };
+            let format = Format { upgraded_at: engine.checkpoints().last_checkpoint(), ..*engine.format() };
             engine.directory().write_format(engine.environment(), &format).unwrap();
         }
         cluster.kill(number);

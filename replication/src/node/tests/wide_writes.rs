@@ -50,13 +50,14 @@ struct Seen {
 fn read(cluster: &mut Cluster, number: u8, keys: &[usize]) -> Seen {
     let command = Command::from(StringCommand::ReadMany { keys: keys.iter().copied().map(key).collect() });
     let (engine, seen) = (Arc::clone(&cluster.node(number).core.cx.engine), Answer::default());
-    let (read_sets, told) = (vec![ReadSet::of(&command, |key| engine.hash(key))], Arc::clone(&seen));
+    let (read_sets, told) = (vec![ReadSet::of(&command, |key| engine.store().hash(key))], Arc::clone(&seen));
     let callback = Arc::new(move |ready, view: Result<ReadView, _>| {
         if ready != ReadyReads::Some(Vec::new()) {
             let reply = view.unwrap().read_local(&engine, &command, ReadTime::at(0)).unwrap();
             let Some(Reply::Array(replies)) = reply else { panic!("{reply:?}") };
             let value = |reply| if let Reply::Value(it) = reply { it.value } else { Bytes::new() };
-            let (installed_segments, written_bytes) = (engine.installed_count(), engine.written_bytes());
+            let (installed_segments, written_bytes) =
+                (engine.store().installed_count(), engine.store().written_bytes());
             let values = replies.into_iter().map(value).collect();
             *told.lock() = Some(Seen { values, installed_segments, written_bytes });
         }

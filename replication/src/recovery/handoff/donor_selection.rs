@@ -216,7 +216,7 @@ impl Recovery {
     fn is_worth_holding(&self, core: &Core) -> bool {
         let backlog = core.execution.backlog();
         let keys = backlog.expected_commands(SAMPLE).saturating_mul(backlog.len()) / backlog.len().clamp(1, SAMPLE);
-        let records = core.cx.engine.key_count() + core.cx.engine.key_count_in(Space::NODES);
+        let records = core.cx.engine.store().key_count() + core.cx.engine.store().key_count_in(Space::NODES);
         let is_much = keys >= core.cx.options.handoff.busy_keys && keys as u64 >= records / 2;
         // Batches behind a barrier would not be answered in time. A leader would have to step down for a hand-off (R3).
         let can_be_answered = !self.speedy.has_barrier(core.execution.delivered());

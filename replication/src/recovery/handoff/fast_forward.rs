@@ -93,7 +93,7 @@ impl Recovery {
         core.ordering.paxos.handle(Event::CheckpointInstalled { checkpoint: metadata.at(instance) });
         core.ordering.paxos.learn_incarnations(&metadata.incarnations);
         self.replace_state(&mut core.execution, record.progress());
-        core.cx.engine.adopt_settings(settings);
+        core.cx.engine.store().set_settings(settings);
         self.fast_forwarded = instance;
         self.search.gap_closed();
         checkpoints.requeue_skipped(&core.execution.progress().ids);

@@ -83,8 +83,13 @@ impl OutOfOrder<'_> {
     fn missed(&mut self, id: CommandId, keys: Vec<KeyBuf>, demand: Demand) -> Result<(), Fault> {
         let engine = &self.core.cx.engine;
         // Asking for a record that has been handed over would get the same answer for ever.
-        if self.phase.handoff().zip(keys.first()).is_none_or(|(handoff, key)| handoff.has(engine.hash(key.as_key()))) {
-            return Err(engine.as_corruption(Fault::Missing(keys)));
+        if self
+            .phase
+            .handoff()
+            .zip(keys.first())
+            .is_none_or(|(handoff, key)| handoff.has(engine.store().hash(key.as_key())))
+        {
+            return Err(engine.store().as_corruption(Fault::Missing(keys)));
         }
         self.state.counts.misses += 1;
         if demand == Demand::Client {
@@ -94,7 +99,7 @@ impl OutOfOrder<'_> {
     }
 
     fn request_nodes(&mut self, id: CommandId, keys: &[KeyBuf]) {
-        let nodes: Vec<KeyHash> = keys.iter().map(|key| self.core.cx.engine.hash(key.as_key())).collect();
+        let nodes: Vec<KeyHash> = keys.iter().map(|key| self.core.cx.engine.store().hash(key.as_key())).collect();
         self.has_keys(nodes.iter().copied());
         self.state.awaited_nodes.insert(id, nodes);
     }
@@ -130,7 +135,10 @@ impl OutOfOrder<'_> {
             if !command.reaches_nodes() || has_nodes || self.awaits_nodes(id) {
                 continue;
             }
-            match engine.dry_run(command, Context { revision: instance.revision(u16::MAX), now_ms, max_value_len }) {
+            match engine
+                .store()
+                .dry_run(command, Context { revision: instance.revision(u16::MAX), now_ms, max_value_len })
+            {
                 Err(Fault::Missing(keys)) => self.request_nodes(id, &keys),
                 // Executing the command reports any other fault.
                 _ => self.request_nodes(id, &[]),

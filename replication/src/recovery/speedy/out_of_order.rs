@@ -190,7 +190,7 @@ impl<'a> OutOfOrder<'a> {
     fn last_written(&self, key: &ReadKey) -> Instance {
         let is_ahead = self.core.execution.last_out_of_order() > self.core.executed();
         is_ahead
-            .then(|| self.core.cx.engine.revision_of(key.key()))
+            .then(|| self.core.cx.engine.store().revision_of(key.key()))
             .flatten()
             .map_or(Instance::ZERO, |it| it.instance())
     }
@@ -218,7 +218,8 @@ impl<'a> OutOfOrder<'a> {
     /// Executes all old commands on a key up to `upto`, oldest first. Returns whether none remain.
     fn settle_chain(&mut self, digest: u32, upto: Instance, reader: &mut BodyReader<'_>) -> Result<bool, Fault> {
         let engine = Arc::clone(&self.core.cx.engine);
-        let (timer, misses, work) = (TimeSlice::begin(&engine), self.state.counts.misses, engine.collection_work());
+        let (timer, misses, work) =
+            (TimeSlice::begin(&engine), self.state.counts.misses, engine.store().collection_work());
         while self.state.loads_left > 0 && !self.state.is_full {
             let known = self.state.long_chains.remove(&digest);
             let is_new = known.is_none();
@@ -234,7 +235,7 @@ impl<'a> OutOfOrder<'a> {
                     chain.pop();
                 }
                 // The number of batches does not bound the time that commands on collections take.
-                if engine.collection_work() > work && timer.is_slow(0) {
+                if engine.store().collection_work() > work && timer.is_slow(0) {
                     (is_settled, self.state.loads_left) = (false, 0);
                 }
             }
@@ -348,7 +349,7 @@ impl<'a> OutOfOrder<'a> {
         let Some(entry) = self.state.log.get_mut(instance) else { return Ok(false) };
         let id = entry.header().map(|header| header.id);
         let (Some(part), Some(id)) = (&mut entry.part, id) else { return Ok(false) };
-        cx.engine.note_ahead(instance);
+        cx.engine.store().note_ahead(instance);
         match part.execute(
             number,
             &Work { instance, time_ms: entry.time_ms, commands: &[] },

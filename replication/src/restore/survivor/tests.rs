@@ -87,7 +87,7 @@ impl Fixture {
     fn set(&mut self, sequence: u64, value: &'static str) -> Entry {
         let command = Command::from(Put::new(PutMode::Upsert, "key", value));
         let commands = [LocalCommand::ordered(command)];
-        let (content, payload) = BatchEncoder::default().encode(&commands, |key| self.engine.hash(key));
+        let (content, payload) = BatchEncoder::default().encode(&commands, |key| self.engine.store().hash(key));
         let id = BatchId { proxy: 1, incarnation: 1, sequence };
         self.payloads.push((id, self.writer.append(FrameKind::Payload, &[&payload]).unwrap()));
         Entry::Header(Arc::new(Header { id, time_ms: sequence, content }))
@@ -106,7 +106,7 @@ impl Fixture {
         let request = Request { source, target, scope, revision_steps: None, clock_reset: None, options };
         let report = restore(&self.environment, request, &Interrupt::default())?;
         let (engine, _) = Engine::open(self.environment.clone(), target, OPTIONS).unwrap();
-        let value = engine.read(b"key".into(), 0, |stored| stored.map(|stored| stored.value.to_vec())).unwrap();
+        let value = engine.store().read(b"key".into(), 0, |stored| stored.map(|stored| stored.value.to_vec())).unwrap();
         Ok((report, String::from_utf8(value.unwrap_or_default()).unwrap()))
     }
 

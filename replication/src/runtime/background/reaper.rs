@@ -43,14 +43,14 @@ impl Reaper {
         let (engine, begun) = (&shared.engine, Instant::now());
         if !shared.leads.load(Ordering::Relaxed) {
             self.cursor = OrphanCursor::default();
-            engine.stop_reaping();
+            engine.maintenance().stop_reaping();
             return Ok(());
         }
         if begun < self.due || Arc::strong_count(&self.in_flight) > 1 {
             return Ok(());
         }
-        let limit = RECORDS + RECORDS_PER_PERCENT * usize::from(engine.debt().orphans.min(100));
-        let commands = match engine.find_orphans(&mut self.cursor, limit) {
+        let limit = RECORDS + RECORDS_PER_PERCENT * usize::from(engine.debt().gauges().orphans.min(100));
+        let commands = match engine.maintenance().find_orphans(&mut self.cursor, limit) {
             Err(fault @ Fault::Corrupt { .. }) => {
                 shared.report_corruption("deleted collections cannot be freed", fault);
                 self.due = begun + CORRUPTION_PAUSE;

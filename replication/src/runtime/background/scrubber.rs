@@ -13,14 +13,17 @@ impl Worker {
             return Ok(());
         }
         let engine = &self.shared.engine;
-        let segment = self.scrub_segment % engine.segment_count();
+        let segment = self.scrub_segment % engine.store().segment_count();
         self.scrub_segment = segment + 1;
-        let bytes = engine.segment_cuts()[segment].length;
+        let bytes = engine.store().segment_cuts()[segment].length;
         self.scrub_due = Instant::now() + Duration::from_secs_f64(bytes as f64 / rate as f64);
-        match engine.scrub(segment) {
+        match engine.store().scrub(segment) {
             // The scrubber skips segments that are not installed, such as those that could not be.
-            Ok(()) if self.shared.options.cluster.is_none() && engine.installed_count() == engine.segment_count() => {
-                self.shared.corruption.segment_verified(engine.segment_count(), &self.shared.alarms);
+            Ok(())
+                if self.shared.options.cluster.is_none()
+                    && engine.store().installed_count() == engine.store().segment_count() =>
+            {
+                self.shared.corruption.segment_verified(engine.store().segment_count(), &self.shared.alarms);
             }
             Ok(()) => {}
             Err(fault @ Fault::Corrupt { .. }) => self.shared.report_corruption("the scrubber found corruption", fault),

@@ -48,7 +48,7 @@ impl<'de> Deserialize<'de> for Encoded {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Touch {
     /// Only [blind](skink_engine::command::Command::is_blind) commands access the key. They can run in any order,
-    /// because a superseded one [changes nothing](skink_engine::engine::Engine::note_ahead).
+    /// because a superseded one [changes nothing](skink_engine::engine::Store::note_ahead).
     Overwrite,
     /// The key is written, and may also be read.
     Write,

@@ -50,7 +50,8 @@ impl Transfer {
     fn begin(server: &ServerContext, client: String, permit: OwnedSemaphorePermit) -> Result<Transfer, Fault> {
         let started = Instant::now();
         tracing::info!(%client, "remote backup started");
-        let source = take_checkpoint(&server.replica).and_then(|()| server.replica.engine().outgoing_backup());
+        let source =
+            take_checkpoint(&server.replica).and_then(|()| server.replica.engine().backups().outgoing_backup());
         let source = source.inspect_err(|error| report_failure(&server.history, &client, error))?;
         let history = Arc::clone(&server.history);
         Ok(Transfer { source, history, client, started, sent_bytes: 0, outcome: Outcome::Abandoned, _permit: permit })

@@ -61,7 +61,8 @@ pub(super) fn set(context: &Rc<ThreadContext>, pairs: &[(Bytes, Bytes)], client:
 async fn read_flags(replica: &Arc<Replica>) -> Result<Notifications, Refusal> {
     let source = Arc::clone(replica);
     let no_keys = ReadSet::Keys(Default::default());
-    let flags = read_barrier(Arc::clone(replica), no_keys, false, move |_| source.engine().settings().notifications);
+    let flags =
+        read_barrier(Arc::clone(replica), no_keys, false, move |_| source.engine().store().settings().notifications);
     flags.await.unwrap_or(Err(Refusal::ShuttingDown))
 }
 

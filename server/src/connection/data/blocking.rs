@@ -100,7 +100,7 @@ impl Blocking {
         // After a fault, the waiter repeats the probe through the router, which reports it.
         let read = |probe: &Command| {
             replica.engine().check_version(probe).ok()?;
-            replica.engine().read_local(probe, replica.read_time()).ok()?
+            replica.engine().store().read_local(probe, replica.read_time()).ok()?
         };
         let was_asleep = self.waiter.is_asleep();
         let step = self.waiter.advance(events, cx.waker(), read)?;

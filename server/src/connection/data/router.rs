@@ -129,7 +129,9 @@ impl Router<'_> {
             return self.call_large(command, shape);
         }
         let (broker, publishes) = (&self.context.server.broker, command.messages().next().is_some());
-        if broker.is_busy() && (publishes || self.context.server.replica.engine().settings().notifications.are_on()) {
+        if broker.is_busy()
+            && (publishes || self.context.server.replica.engine().store().settings().notifications.are_on())
+        {
             return self.pipeline.hold_back(command, shape, operation::await_routing);
         }
         if publishes {
@@ -283,7 +285,7 @@ impl Router<'_> {
 /// Replaces the estimate for a write that cannot be drafted by what it would write now, if this replica can tell.
 #[cold]
 fn measure(replica: &Replica, command: &Command, size: usize, estimate: Demand) -> Demand {
-    let Some(records_len) = replica.engine().measure_write(command, replica.read_time().now_ms) else {
+    let Some(records_len) = replica.engine().store().measure_write(command, replica.read_time().now_ms) else {
         return estimate;
     };
     let bytes = size as u64 + records_len;

@@ -182,7 +182,7 @@ fn read_revisions(context: &Rc<ThreadContext>, database: Space, keys: Vec<Bytes>
         loop {
             // The keys need not come from one snapshot, because EXEC checks them again.
             let read_set =
-                ReadSet::keys(keys.iter().map(|key| Key::new(database, key)), |key| replica.engine().hash(key));
+                ReadSet::keys(keys.iter().map(|key| Key::new(database, key)), |key| replica.engine().store().hash(key));
             let read = {
                 let (replica, keys, settled_ms) = (Arc::clone(replica), keys.clone(), mailbox.settled_ms());
                 move |view: &ReadView| revisions(&replica, view, database, &keys, settled_ms).transpose()
@@ -251,7 +251,7 @@ pub(crate) fn read_while_absent(
         let mut reply = None;
         // Reads that may return values use the log, which accounts for their reply memory, unless the disk is full.
         if covers_all_keys || replica.lacks_disk_space() {
-            let read_set = ReadSet::of(&guarded, |key| replica.engine().hash(key));
+            let read_set = ReadSet::of(&guarded, |key| replica.engine().store().hash(key));
             let read = {
                 let (replica, guarded, settled_ms) = (Arc::clone(replica), guarded.clone(), mailbox.settled_ms());
                 move |view: &ReadView| {

@@ -133,7 +133,7 @@ pub(crate) fn confirm_ordered_time(context: &Rc<ThreadContext>, command: Command
     let replica = Arc::clone(&context.server.replica);
     Box::pin(async move {
         // A read of no keys waits for the headers of old batches, but not for their execution.
-        let no_keys = ReadSet::keys(std::iter::empty(), |key| replica.engine().hash(key));
+        let no_keys = ReadSet::keys(std::iter::empty(), |key| replica.engine().store().hash(key));
         match read_barrier(Arc::clone(&replica), no_keys, false, |_| ()).await {
             Ok(Ok(())) => {
                 replica.confirm_ordered_time();
@@ -304,7 +304,7 @@ pub(crate) fn submit_when_recovered(replica: &Arc<Replica>, command: Command, sh
 pub(crate) fn count(replica: &Arc<Replica>, database: Space, shape: Shape, is_stale: bool) -> Operation {
     let counted_replica = Arc::clone(replica);
     let count = move |_: &ReadView| {
-        Reply::Integer(i64::try_from(counted_replica.engine().key_count_in(database)).unwrap_or(i64::MAX))
+        Reply::Integer(i64::try_from(counted_replica.engine().store().key_count_in(database)).unwrap_or(i64::MAX))
     };
     let counted = read_barrier(Arc::clone(replica), ReadSet::Everything, is_stale || replica.is_current(), count);
     Box::pin(async move {

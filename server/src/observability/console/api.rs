@@ -21,14 +21,14 @@ pub(super) fn status(server: &ServerContext) -> Value {
         "version": info::SKINK_VERSION,
         "replica": replica.status().own.to_string(),
         "uptime_seconds": server.started.elapsed().as_secs(),
-        "keys": engine.key_count(),
-        "live_bytes": engine.live_bytes(),
+        "keys": engine.store().key_count(),
+        "live_bytes": engine.store().live_bytes(),
         "clients": server.admission.counts().open,
         "replicas": table(server, ShowTopic::Replicas),
         "alarms": table(server, ShowTopic::Alarms),
         "cluster_version": u16::from(engine.decided_version()),
         "max_cluster_version": u16::from(ClusterVersion::NEWEST),
-        "deliveries_open": engine.key_count_in(Space::DELIVERIES),
+        "deliveries_open": engine.store().key_count_in(Space::DELIVERIES),
         "recent": recent,
         "recovery": recovery,
         "segments": { "source": source, "percent": percent },
@@ -53,9 +53,11 @@ fn segments(replica: &Replica) -> (String, Vec<u8>) {
         (_, Some(transfer)) => {
             let percent = transfer.bytes.0.saturating_mul(100) / transfer.bytes.1.max(1);
             let source = format!("installed; {percent} % of a checkpoint received from replica {}", transfer.donor);
-            (source, vec![0; engine.segment_count()])
+            (source, vec![0; engine.store().segment_count()])
         }
         (Some((handoff, percent)), None) => (format!("received from replica {}", handoff.donor), percent.to_vec()),
-        (None, None) => ("installed".into(), engine.installed().map(|is_here| 100 * u8::from(is_here)).collect()),
+        (None, None) => {
+            ("installed".into(), engine.store().installed().map(|is_here| 100 * u8::from(is_here)).collect())
+        }
     }
 }

@@ -58,7 +58,7 @@ fn installation(report: &RecoveryReport) -> Option<Duration> {
 
 /// Returns the number of installed keys and the total number of keys.
 pub(super) fn keys(report: Option<&RecoveryReport>, engine: &Engine) -> (u64, u64) {
-    report.and_then(handoff_keys).unwrap_or_else(|| (engine.installed_key_count(), engine.key_count()))
+    report.and_then(handoff_keys).unwrap_or_else(|| (engine.store().installed_key_count(), engine.store().key_count()))
 }
 
 /// During a hand-off, returns the number of keys received and an estimate of the total, assuming uniform hashing.

@@ -30,7 +30,7 @@ pub(super) fn request_rows(log: &SlowLog) -> Vec<Vec<String>> {
 pub(super) fn script_rows(server: &ServerContext) -> Vec<Vec<String>> {
     let mut scripts = server.scripts.snapshot();
     if server.replica.leads() {
-        for id in server.replica.engine().script_ids().unwrap_or_default() {
+        for id in server.replica.engine().store().script_ids().unwrap_or_default() {
             scripts.entry(id).or_default();
         }
     }
@@ -54,7 +54,7 @@ pub(super) fn script_rows(server: &ServerContext) -> Vec<Vec<String>> {
 pub(crate) fn script_source(server: &ServerContext, id: &ScriptId) -> Result<Option<Bytes>, Fault> {
     match server.scripts.source(id) {
         Some(source) => Ok(Some(source)),
-        None => Ok(server.replica.engine().script(id)?.map(Bytes::from)),
+        None => Ok(server.replica.engine().store().script(id)?.map(Bytes::from)),
     }
 }
 

@@ -30,14 +30,14 @@ impl Returner {
     /// Fails on corruption or an IO error.
     pub fn step(&mut self, engine: &Engine, elapsed: Duration) -> Result<Vec<Command>, Fault> {
         let age = |open| self.ages.get(&open).map_or(Duration::ZERO, |age| *age + elapsed);
-        self.ages = engine.open_deliveries()?.into_iter().map(|open| (open, age(open))).collect();
+        self.ages = engine.store().open_deliveries()?.into_iter().map(|open| (open, age(open))).collect();
         let (mut commands, mut bytes) = (Vec::new(), 0);
         for (open, age) in self.ages.iter().rev() {
             // Rounded down, so that small jobs of equal age return in the same step, which keeps their order.
             let sending_time = Duration::from_secs((TIME_PER_BYTE * open.len).as_secs());
             if *age >= self.delay + sending_time
                 && bytes < STEP_BYTES
-                && let Some(command) = engine.return_command(*open)?
+                && let Some(command) = engine.store().return_command(*open)?
             {
                 bytes += command.size() + open.len as usize;
                 commands.push(command);

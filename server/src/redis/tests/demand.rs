@@ -73,9 +73,13 @@ fn estimate_covers_the_written_bytes() {
             _ => Transaction { preconditions: Vec::new(), commands, all_or_nothing: true, guard: None, drafted: None }
                 .into(),
         };
-        let demand =
-            write.demand(write.size(), MAX_VALUE_LEN, &|key| (engine.size_of(key), Growth::default()), &mut |_, _| ());
-        let written = write.encoded_len() as u64 + engine.measure_write(&write, 0).unwrap();
+        let demand = write.demand(
+            write.size(),
+            MAX_VALUE_LEN,
+            &|key| (engine.store().size_of(key), Growth::default()),
+            &mut |_, _| (),
+        );
+        let written = write.encoded_len() as u64 + engine.store().measure_write(&write, 0).unwrap();
         // The margin for a source that grows meanwhile must not hide a low estimate.
         let copies: usize = ["COPY", "STORE", "BITOP"].iter().map(|word| line.matches(word).count()).sum();
         let disk = demand.disk.saturating_sub((copies * MAX_VALUE_LEN) as u64);
@@ -84,7 +88,7 @@ fn estimate_covers_the_written_bytes() {
         }
         let context =
             Context { revision: Instance::new(number).unwrap().revision(0), now_ms: 0, max_value_len: MAX_VALUE_LEN };
-        assert!(!engine.execute(&write, context).unwrap().is_failure(), "{line}");
+        assert!(!engine.store().execute(&write, context).unwrap().is_failure(), "{line}");
     }
     assert!(too_low.is_empty(), "{too_low:#?}");
 }

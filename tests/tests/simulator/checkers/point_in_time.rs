@@ -76,7 +76,7 @@ fn check_target(
     }
     let digests = model.entries().iter().map(|(key, record)| record_digest(key, record));
     let (engine, _) = Engine::open(environment.clone(), &folder, EngineOptions::default())?;
-    if engine.settings() != model.settings() || engine.format().version != engine.version() {
+    if engine.store().settings() != model.settings() || engine.format().version != engine.version() {
         return Err("the settings differ from the model's".into());
     }
     if s2::digest(&engine)?? != digests.fold(0, u64::wrapping_add) {

@@ -13,12 +13,12 @@ pub fn digest(engine: &Engine) -> Result<Result<u64, String>, Fault> {
     let mut sum = 0_u64;
     // Keys in any other database are wrong, and must show in the digest.
     let spaces = Space::databases().chain([Space::DELIVERIES]);
-    for database in spaces.filter(|space| databases().contains(space) || engine.key_count_in(*space) > 0) {
+    for database in spaces.filter(|space| databases().contains(space) || engine.store().key_count_in(*space) > 0) {
         let all = DatabaseCommand::ReadRange(RangeQuery::new(Range::all(), u32::MAX));
-        let reply = engine.execute(&Command::new(database, all), UNEXPIRED)?;
+        let reply = engine.store().execute(&Command::new(database, all), UNEXPIRED)?;
         let Reply::Entries { entries, is_truncated: false } = reply else { return Ok(Err(format!("S2: {reply:?}"))) };
         for entry in &entries {
-            sum = sum.wrapping_add(entry_digest(database, entry, |read| engine.execute(read, UNEXPIRED))?);
+            sum = sum.wrapping_add(entry_digest(database, entry, |read| engine.store().execute(read, UNEXPIRED))?);
         }
     }
     Ok(Ok(sum))

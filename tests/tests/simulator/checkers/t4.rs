@@ -50,7 +50,7 @@ pub fn check(world: &World) -> Result<Trees, String> {
     let processes = world.members().into_iter().filter_map(|at| world.machines[at].process.as_ref());
     for process in processes.filter(|it| it.node.executed() == world.last() && it.node.is_in_order()) {
         for space in [Space::NODES, Space::ANCHORS] {
-            let (found, expected) = (process.engine.key_count_in(space), keys(space).count() as u64);
+            let (found, expected) = (process.engine.store().key_count_in(space), keys(space).count() as u64);
             if found != expected {
                 return Err(format!("T4: space {space} has {found} records, expected {expected}"));
             }

@@ -28,7 +28,7 @@ fn folders(replica: &Replica) -> Vec<String> {
 #[test]
 fn pin_retains_only_its_checkpoint_files() {
     let mut donor = donor();
-    let pinned = donor.engine.newest_checkpoint().unwrap();
+    let pinned = donor.engine.checkpoints().newest_checkpoint().unwrap();
     let (expected, at) = (read_all(&pinned), pinned.manifest().instance);
     let log_start = donor.engine.log_files().start().unwrap();
     for round in 0..3 {
@@ -44,14 +44,15 @@ fn pin_retains_only_its_checkpoint_files() {
         assert!(report.is_clean() && report.checkpoints.len() == 2, "{report:?}");
     }
     assert!(donor.engine.log_files().start().unwrap() > log_start, "the pin does not retain WAL files");
-    let kept: Vec<_> = donor.engine.retained_checkpoints().iter().map(|(instance, _)| *instance).collect();
+    let kept: Vec<_> =
+        donor.engine.checkpoints().retained_checkpoints().iter().map(|(instance, _)| *instance).collect();
     assert!(kept.len() == 2 && !kept.contains(&at));
-    while donor.engine.remove_obsolete_file().unwrap() {}
+    while donor.engine.maintenance().remove_obsolete_file().unwrap() {}
     assert_eq!(folders(&donor).len(), 3, "{:?}", folders(&donor));
 
     // A transfer completes from the pinned checkpoint, however far the donor has advanced.
     let receiver = receiver(2);
-    let mut incoming = receiver.engine.begin_incoming(sent(pinned.manifest())).unwrap();
+    let mut incoming = receiver.engine.checkpoint_receiver().begin_incoming(sent(pinned.manifest())).unwrap();
     super::pull(&mut incoming, &pinned).unwrap();
     assert_eq!(incoming.finish().unwrap().manifest().digest(), pinned.manifest().digest());
 
@@ -59,7 +60,7 @@ fn pin_retains_only_its_checkpoint_files() {
     drop(pinned);
     donor.write(0..1, "one more");
     donor.checkpoint();
-    while donor.engine.remove_obsolete_file().unwrap() {}
+    while donor.engine.maintenance().remove_obsolete_file().unwrap() {}
     assert_eq!(folders(&donor).len(), 2, "{:?}", folders(&donor));
     assert!(allocated_bytes(&donor.engine) < taken);
     donor.check("the pin is gone");
@@ -71,7 +72,7 @@ fn replaced_checkpoint_stays_readable_while_pinned() {
     let mut donor = donor();
     let mut pins = Vec::new();
     for _ in 0..3 {
-        let pinned = donor.engine.newest_checkpoint().unwrap();
+        let pinned = donor.engine.checkpoints().newest_checkpoint().unwrap();
         pins.push((read_all(&pinned), pinned));
         donor.checkpoint();
     }
@@ -95,14 +96,14 @@ fn replaced_checkpoint_stays_readable_while_pinned() {
 #[test]
 fn pinned_checkpoint_is_obsolete_after_restart() {
     let mut donor = donor();
-    let pinned = donor.engine.newest_checkpoint().unwrap();
+    let pinned = donor.engine.checkpoints().newest_checkpoint().unwrap();
     for _ in 0..2 {
         donor.write(0..1, "more");
         donor.checkpoint();
     }
     assert_eq!(folders(&donor).len(), 3, "{:?}", folders(&donor));
     donor.reopen();
-    while donor.engine.remove_obsolete_file().unwrap() {}
+    while donor.engine.maintenance().remove_obsolete_file().unwrap() {}
     assert_eq!(folders(&donor).len(), 2, "{:?}", folders(&donor));
     donor.check("opened again");
     assert!(pinned.read(SegmentId(0), 0, 10).is_err());
@@ -112,7 +113,7 @@ fn pinned_checkpoint_is_obsolete_after_restart() {
 fn reads_are_bounded_and_checked() {
     fn is_send<T: Send + 'static>(_: &T) {}
     let donor = donor();
-    let pinned = donor.engine.newest_checkpoint().unwrap();
+    let pinned = donor.engine.checkpoints().newest_checkpoint().unwrap();
     is_send(&pinned);
     let (id, length) = pinned.files()[0];
     assert_eq!(pinned.read(id, 0, usize::MAX).unwrap().len() as u64, length.min(1 << 20));
@@ -130,6 +131,7 @@ fn reads_are_bounded_and_checked() {
     let fault = pinned.read(id, 4000, 2000).unwrap_err();
     assert!(matches!(fault, Fault::Corrupt { .. }), "{fault}");
     assert_eq!(pinned.read(id, 4000, 1000).unwrap().len(), 1000);
-    let fault = receive(&receiver(2).engine, &donor.engine.newest_checkpoint().unwrap()).map(drop).unwrap_err();
+    let fault =
+        receive(&receiver(2).engine, &donor.engine.checkpoints().newest_checkpoint().unwrap()).map(drop).unwrap_err();
     assert!(matches!(fault, Fault::Corrupt { .. }), "{fault}");
 }

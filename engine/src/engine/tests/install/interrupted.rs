@@ -25,7 +25,7 @@ fn look(receiver: &mut Replica, donor: &Replica, label: &str) -> Found {
     assert!(verify(&receiver.environment, root()).unwrap().is_clean(), "{label}");
     receiver.reopen();
     assert!(receiver.disk.metadata(&root().join("incoming")).is_err(), "{label}");
-    while receiver.engine.remove_obsolete_file().unwrap() {}
+    while receiver.engine.maintenance().remove_obsolete_file().unwrap() {}
     let found = if receiver.opened.manifest.instance.get() == donor.done as u64 { Found::New } else { Found::Old };
     if found == Found::New {
         assert_eq!(receiver.opened.manifest.ordering, ORDERING, "{label}");
@@ -57,7 +57,7 @@ fn power_cut_leaves_old_or_new_state() {
     let mut donor = Replica::new(1);
     donor.write(0..60, "of the donor");
     donor.checkpoint();
-    let pinned = donor.engine.newest_checkpoint().unwrap();
+    let pinned = donor.engine.checkpoints().newest_checkpoint().unwrap();
     let mut seen = Vec::new();
     for seed in 0..8 {
         for changes in 0.. {
@@ -85,7 +85,7 @@ fn power_cut_leaves_old_or_new_state() {
 #[test]
 fn failed_sync_fails_install() {
     let donor = donor();
-    let pinned = donor.engine.newest_checkpoint().unwrap();
+    let pinned = donor.engine.checkpoints().newest_checkpoint().unwrap();
     for syncs in 0.. {
         let label = format!("sync {syncs}");
         let mut receiver = receiver(3);
@@ -107,9 +107,10 @@ fn failed_sync_fails_install() {
 #[test]
 fn restart_discards_unfinished_transfer() {
     let (donor, mut receiver) = (donor(), receiver(2));
-    let pinned = donor.engine.newest_checkpoint().unwrap();
+    let pinned = donor.engine.checkpoints().newest_checkpoint().unwrap();
     for _ in 0..2 {
-        let mut incoming = receiver.engine.begin_incoming(super::sent(pinned.manifest())).unwrap();
+        let mut incoming =
+            receiver.engine.checkpoint_receiver().begin_incoming(super::sent(pinned.manifest())).unwrap();
         super::pull(&mut incoming, &pinned).unwrap();
         assert!(verify(&receiver.environment, root()).unwrap().incoming > 3 * 4096);
         // The process dies before it can clean up.
@@ -119,7 +120,7 @@ fn restart_discards_unfinished_transfer() {
         let report = verify(&receiver.environment, root()).unwrap();
         assert!(report.is_clean() && report.incoming == 0);
     }
-    while receiver.engine.remove_obsolete_file().unwrap() {}
+    while receiver.engine.maintenance().remove_obsolete_file().unwrap() {}
     assert!(receiver.disk.metadata(&root().join("incoming.old")).is_err());
     receiver.follow(&donor);
     receiver.check("installed");

@@ -21,18 +21,21 @@ fn expect_refused<T>(receiver: &Replica, before: &[PathBuf], result: Result<T, F
 #[test]
 fn incompatible_manifest_is_rejected() {
     let (donor, receiver) = (donor(), receiver(2));
-    let good = sent(donor.engine.newest_checkpoint().unwrap().manifest());
+    let good = sent(donor.engine.checkpoints().newest_checkpoint().unwrap().manifest());
     let before = receiver.disk.paths();
     let refusal = |change: &dyn Fn(&mut Manifest)| {
         let mut manifest = good.clone();
         change(&mut manifest);
-        expect_refused(&receiver, &before, receiver.engine.begin_incoming(manifest), "begun")
+        expect_refused(&receiver, &before, receiver.engine.checkpoint_receiver().begin_incoming(manifest), "begun")
     };
     assert!(refusal(&|manifest| manifest.shape.cluster = 7).contains("to cluster 0000000000000007"));
     assert!(refusal(&|manifest| manifest.shape.seed += 1).contains("same shape"));
     assert!(refusal(&|manifest| manifest.shape.max_value_len += 1).contains("same shape"));
     assert!(refusal(&|manifest| manifest.shape.segments += 1).contains("same shape"));
-    assert!(refusal(&|manifest| manifest.instance = receiver.engine.last_checkpoint()).contains("the local one"));
+    assert!(
+        refusal(&|manifest| manifest.instance = receiver.engine.checkpoints().last_checkpoint())
+            .contains("the local one")
+    );
     assert!(refusal(&|manifest| manifest.instance = Instance::ZERO).contains("the local one"));
     assert!(refusal(&|manifest| manifest.segments.truncate(2)).contains("manifest is invalid"));
     let too_much = vec![0; MAX_ORDERING_LEN + 1];
@@ -53,24 +56,27 @@ fn incompatible_manifest_is_rejected() {
 #[test]
 fn one_checkpoint_is_received_at_a_time() {
     let (donor, mut receiver) = (donor(), receiver(2));
-    let pinned = donor.engine.newest_checkpoint().unwrap();
-    let first = receiver.engine.begin_incoming(sent(pinned.manifest())).unwrap();
-    let refusal = receiver.engine.begin_incoming(sent(pinned.manifest())).map(drop).unwrap_err();
+    let pinned = donor.engine.checkpoints().newest_checkpoint().unwrap();
+    let first = receiver.engine.checkpoint_receiver().begin_incoming(sent(pinned.manifest())).unwrap();
+    let refusal = receiver.engine.checkpoint_receiver().begin_incoming(sent(pinned.manifest())).map(drop).unwrap_err();
     assert!(refusal.to_string().contains("another checkpoint is being received"), "{refusal}");
     drop(first);
     let incoming = receive(&receiver.engine, &pinned).unwrap();
-    assert!(receiver.engine.begin_incoming(sent(pinned.manifest())).is_err(), "it is not installed yet");
+    assert!(
+        receiver.engine.checkpoint_receiver().begin_incoming(sent(pinned.manifest())).is_err(),
+        "it is not installed yet"
+    );
     receiver.install(incoming).unwrap();
-    let again = receiver.engine.begin_incoming(sent(pinned.manifest())).map(drop).unwrap_err();
+    let again = receiver.engine.checkpoint_receiver().begin_incoming(sent(pinned.manifest())).map(drop).unwrap_err();
     assert!(again.to_string().contains("the local one"), "{again}");
 }
 
 #[test]
 fn chunks_must_be_ordered_and_in_bounds() {
     let (donor, receiver) = (donor(), receiver(2));
-    let pinned = donor.engine.newest_checkpoint().unwrap();
+    let pinned = donor.engine.checkpoints().newest_checkpoint().unwrap();
     let before = receiver.disk.paths();
-    let mut incoming = receiver.engine.begin_incoming(sent(pinned.manifest())).unwrap();
+    let mut incoming = receiver.engine.checkpoint_receiver().begin_incoming(sent(pinned.manifest())).unwrap();
     let (id, length) = pinned.files()[1];
     let bytes = pinned.read(id, 0, 10_000).unwrap();
     let mut refuse = |segment: SegmentId, offset: u64, bytes: &[u8], what: &str| {
@@ -92,7 +98,7 @@ fn chunks_must_be_ordered_and_in_bounds() {
     let text = expect_refused(&receiver, &before, incoming.finish(), "finished early");
     assert!(text.contains("segment 0000 has 0 of"), "{text}");
     // Chunks of different segments may be interleaved.
-    let mut incoming = receiver.engine.begin_incoming(sent(pinned.manifest())).unwrap();
+    let mut incoming = receiver.engine.checkpoint_receiver().begin_incoming(sent(pinned.manifest())).unwrap();
     let longest = pinned.files().iter().map(|(_, length)| *length).max().unwrap();
     for at in (0..longest).step_by(10_007) {
         for (id, _) in pinned.files().into_iter().filter(|(_, length)| at < *length) {
@@ -110,7 +116,7 @@ fn receive_changed(
     manifest: Manifest,
     change: impl Fn(SegmentId, &mut Vec<u8>),
 ) -> Result<(), Fault> {
-    let mut incoming = engine.begin_incoming(manifest)?;
+    let mut incoming = engine.checkpoint_receiver().begin_incoming(manifest)?;
     for (id, length) in from.files() {
         let mut bytes = from.read(id, 0, length as usize).unwrap();
         change(id, &mut bytes);
@@ -124,7 +130,7 @@ fn corrupt_transfer_is_rejected() {
     let (mut donor, receiver) = (Replica::new(1), receiver(2));
     donor.write(0..90, "value");
     donor.checkpoint();
-    let pinned = donor.engine.newest_checkpoint().unwrap();
+    let pinned = donor.engine.checkpoints().newest_checkpoint().unwrap();
     let good = sent(pinned.manifest());
     let before = receiver.disk.paths();
     let refuse = |result, label: &str| expect_refused(&receiver, &before, result, label);
@@ -198,7 +204,7 @@ fn donor_from_another_cluster_is_rejected() {
         EngineOptions { identity, ..super::options() },
     )
     .unwrap();
-    let pinned = donor.engine.newest_checkpoint().unwrap();
+    let pinned = donor.engine.checkpoints().newest_checkpoint().unwrap();
     let refusal = receive(&other, &pinned).map(drop).unwrap_err();
     assert!(refusal.to_string().contains("cluster"), "{refusal}");
 }
@@ -206,14 +212,15 @@ fn donor_from_another_cluster_is_rejected() {
 #[test]
 fn full_disk_preserves_old_state() {
     let donor = donor();
-    let pinned = donor.engine.newest_checkpoint().unwrap();
+    let pinned = donor.engine.checkpoints().newest_checkpoint().unwrap();
     let needed: u64 = pinned.files().iter().map(|(_, length)| length).sum();
     // Without enough space, the transfer is rejected before any file is created.
     let receiver = receiver(2);
     let (before, used) = (receiver.disk.paths(), u64::MAX - receiver.disk.free_bytes(root()).unwrap());
     for free in [0, needed, needed + (4 << 20) - 1] {
         receiver.disk.set_faults(Faults { capacity: used + free, ..Faults::default() });
-        let fault = receiver.engine.begin_incoming(sent(pinned.manifest())).map(drop).unwrap_err();
+        let fault =
+            receiver.engine.checkpoint_receiver().begin_incoming(sent(pinned.manifest())).map(drop).unwrap_err();
         assert!(fault.is_transient(), "{fault}");
         assert_eq!(receiver.disk.paths(), before);
     }
@@ -223,7 +230,7 @@ fn full_disk_preserves_old_state() {
         let label = format!("{free} bytes free");
         let mut receiver = super::receiver(2);
         let before = receiver.disk.paths();
-        let mut incoming = receiver.engine.begin_incoming(sent(pinned.manifest())).unwrap();
+        let mut incoming = receiver.engine.checkpoint_receiver().begin_incoming(sent(pinned.manifest())).unwrap();
         receiver.disk.set_faults(Faults { capacity: used + free, ..Faults::default() });
         if let Err(fault) = pull(&mut incoming, &pinned) {
             writes += 1;
@@ -253,7 +260,7 @@ fn full_disk_preserves_old_state() {
 #[test]
 fn install_without_space_for_manifest_changes_nothing() {
     let donor = donor();
-    let pinned = donor.engine.newest_checkpoint().unwrap();
+    let pinned = donor.engine.checkpoints().newest_checkpoint().unwrap();
     let len = pinned.manifest().encode().len() as u64;
     let mut receiver = receiver(2);
     let before = receiver.disk.paths();
@@ -275,7 +282,7 @@ fn install_without_space_for_manifest_changes_nothing() {
 
 #[test]
 fn older_checkpoint_is_evicted_if_that_suffices() {
-    let mut long = sent(donor().engine.newest_checkpoint().unwrap().manifest());
+    let mut long = sent(donor().engine.checkpoints().newest_checkpoint().unwrap().manifest());
     long.instance = Instance::new(10_000).unwrap();
     long.segments.iter_mut().for_each(|cut| cut.length = 1 << 20);
     let mut receiver = Replica::new(2);
@@ -283,14 +290,17 @@ fn older_checkpoint_is_evicted_if_that_suffices() {
         receiver.compact();
         receiver.checkpoint();
     }
-    let needed = (3 << 20) + receiver.engine.space.disk_space_reserve();
+    let needed = (3 << 20) + receiver.engine.disk_space().disk_space_reserve();
     let outcomes = [2 << 20, 20_000].map(|lacking| {
         receiver.disk.set_faults(Faults::default());
         let used = Faults::default().capacity - receiver.disk.free_bytes(root()).unwrap();
         receiver.disk.set_faults(Faults { capacity: used + needed - lacking, ..Faults::default() });
-        assert!(matches!(receiver.engine.begin_incoming(long.clone()), Err(Fault::Full { .. })));
-        while receiver.engine.maintain(&|_| ()).unwrap() {}
-        (receiver.names("checkpoints").len(), receiver.engine.begin_incoming(long.clone()).is_ok())
+        assert!(matches!(receiver.engine.checkpoint_receiver().begin_incoming(long.clone()), Err(Fault::Full { .. })));
+        while receiver.engine.maintenance().maintain(&|_| ()).unwrap() {}
+        (
+            receiver.names("checkpoints").len(),
+            receiver.engine.checkpoint_receiver().begin_incoming(long.clone()).is_ok(),
+        )
     });
     assert_eq!(outcomes, [(2, false), (1, true)]);
 }

@@ -21,7 +21,7 @@ fn restore(environment: &Environment) -> Result<RestoreInfo, RestoreError> {
 
 fn assert_has(engine: &Engine, model: &Model) {
     let context = Context { revision: instance(0).revision(0), now_ms: 0, max_value_len: 4096 };
-    check(model, 0, |command| engine.execute(command, context).unwrap());
+    check(model, 0, |command| engine.store().execute(command, context).unwrap());
 }
 
 /// Returns the number of segment files in the only checkpoint's folder.
@@ -39,19 +39,19 @@ fn state_is_readable_before_and_after_copy() {
     assert!(report.is_clean() && report.backup_backed_files == 3, "{report:?}");
     {
         let engine = open(&environment, target()).unwrap();
-        assert_eq!((engine.backup_backed_count(), linked(&disk)), (3, 0));
+        assert_eq!((engine.store().backup_backed_count(), linked(&disk)), (3, 0));
         assert_has(&engine, &model);
-        assert_eq!(engine.backup_backed_count(), 3, "a command copies nothing");
-        assert!(engine.maintain(&|_| ()).unwrap());
-        assert_eq!((engine.backup_backed_count(), linked(&disk)), (2, 1));
+        assert_eq!(engine.store().backup_backed_count(), 3, "a command copies nothing");
+        assert!(engine.maintenance().maintain(&|_| ()).unwrap());
+        assert_eq!((engine.store().backup_backed_count(), linked(&disk)), (2, 1));
         assert_has(&engine, &model);
     }
     let report = verify(&environment, target()).unwrap();
     assert!(report.is_clean() && report.backup_backed_files == 2, "{report:?}");
     let engine = open(&environment, target()).unwrap();
-    assert_eq!(engine.backup_backed_count(), 2, "restored segments are not copied again");
-    while engine.maintain(&|_| ()).unwrap() {}
-    assert_eq!((engine.backup_backed_count(), linked(&disk)), (0, 3));
+    assert_eq!(engine.store().backup_backed_count(), 2, "restored segments are not copied again");
+    while engine.maintenance().maintain(&|_| ()).unwrap() {}
+    assert_eq!((engine.store().backup_backed_count(), linked(&disk)), (0, 3));
     remove_all(&disk, backup());
     assert_has(&engine, &model);
     drop(engine);
@@ -67,9 +67,11 @@ fn checkpoint_copies_remaining_segments() {
     let context = Context { revision: instance(51).revision(0), now_ms: 1_000, max_value_len: 4096 };
     let command = Command::from(Put::new(PutMode::Upsert, "new", "value"));
     model.execute(&command, context);
-    engine.execute(&command, context).unwrap();
-    engine.checkpoint(&engine.cut(instance(51), 1_000, opened.writer.end(), Vec::new(), Vec::new()), false).unwrap();
-    assert_eq!(engine.backup_backed_count(), 0);
+    engine.store().execute(&command, context).unwrap();
+    engine
+        .checkpoint(&engine.checkpoints().cut(instance(51), 1_000, opened.writer.end(), Vec::new(), Vec::new()), false)
+        .unwrap();
+    assert_eq!(engine.store().backup_backed_count(), 0);
     drop((engine, opened));
     remove_all(&disk, backup());
     assert_restored(&environment, &model, "after a checkpoint");
@@ -85,17 +87,17 @@ fn power_cut_loses_no_backup_data() {
         disk.set_faults(Faults { changes_until_power_cut: Some(changes), ..Faults::default() });
         let attempt = || {
             let engine = open(&environment, target())?;
-            engine.install_all()?;
-            while engine.maintain(&|_| ())? {}
+            engine.store().install_all()?;
+            while engine.maintenance().maintain(&|_| ())? {}
             Ok::<_, crate::error::Fault>(())
         };
         let is_done = attempt().is_ok();
         disk.power_cut();
         {
             let engine = open(&environment, target()).unwrap();
-            left.push(engine.backup_backed_count());
+            left.push(engine.store().backup_backed_count());
             assert_has(&engine, &model);
-            while engine.maintain(&|_| ()).unwrap() {}
+            while engine.maintenance().maintain(&|_| ()).unwrap() {}
         }
         remove_all(&disk, backup());
         assert_restored(&environment, &model, &label);
@@ -132,11 +134,11 @@ fn power_cut_does_not_resurrect_partial_files() {
         remove_all(&disk, target());
         restore(&environment).unwrap();
         // One process creates files and is killed; the next recreates them and loses power.
-        open(&environment, target()).unwrap().install_all().unwrap();
+        open(&environment, target()).unwrap().store().install_all().unwrap();
         disk.set_faults(Faults { changes_until_power_cut: Some(changes), ..Faults::default() });
         let attempt = || {
             let engine = open(&environment, target())?;
-            while engine.maintain(&|_| ())? {}
+            while engine.maintenance().maintain(&|_| ())? {}
             Ok::<_, crate::error::Fault>(())
         };
         let _ = attempt();
@@ -152,16 +154,16 @@ fn space_is_reserved_for_uncopied_segments() {
     restore(&environment).unwrap();
     let engine = open(&environment, target()).unwrap();
     let used = u64::MAX - disk.free_bytes(target()).unwrap();
-    let backup_backed: u64 = engine.store.backup_backed_bytes();
+    let backup_backed: u64 = engine.store().backup_backed_bytes();
     let with_free = |free: u64| disk.set_faults(Faults { capacity: used + free, ..Faults::default() });
     // The next log file is not there yet.
-    let largest = engine.segment_cuts().iter().map(|cut| cut.totals.live_bytes).max().unwrap();
+    let largest = engine.store().segment_cuts().iter().map(|cut| cut.totals.live_bytes).max().unwrap();
     let needed = (4 << 20) + LOG_FILE_LEN + largest + backup_backed;
     with_free(needed - 1);
-    assert!(engine.check_disk_space(false).unwrap_err().is_transient());
+    assert!(engine.disk_space().check_disk_space(false).unwrap_err().is_transient());
     with_free(needed);
-    engine.check_disk_space(false).unwrap();
-    engine.install_all().unwrap();
+    engine.disk_space().check_disk_space(false).unwrap();
+    engine.store().install_all().unwrap();
 }
 
 #[test]
@@ -192,16 +194,16 @@ fn corrupt_backup_is_detected_and_not_copied() {
     let (environment, disk, model) = with_backup(6);
     restore(&environment).unwrap();
     let engine = open(&environment, target()).unwrap();
-    engine.install_all().unwrap();
+    engine.store().install_all().unwrap();
     let first = disk.list(backup()).unwrap().into_iter().find(|name| name.ends_with(".seg")).unwrap();
     disk.flip_bit(&backup().join(&first), 4096 + 60, 3).unwrap();
-    let fault = engine.maintain(&|_| ()).unwrap_err().to_string();
+    let fault = engine.maintenance().maintain(&|_| ()).unwrap_err().to_string();
     assert!(fault.contains(&format!("/backups/today/{first}")) && fault.contains("4096"), "{fault}");
-    assert_eq!((engine.backup_backed_count(), linked(&disk)), (3, 0));
+    assert_eq!((engine.store().backup_backed_count(), linked(&disk)), (3, 0));
     drop(engine);
     disk.flip_bit(&backup().join(&first), 4096 + 60, 3).unwrap();
     let engine = open(&environment, target()).unwrap();
-    while engine.maintain(&|_| ()).unwrap() {}
+    while engine.maintenance().maintain(&|_| ()).unwrap() {}
     assert_has(&engine, &model);
 }
 
@@ -213,22 +215,22 @@ fn flush_during_restore_is_preserved() {
         let (engine, opened) = Engine::open(environment.clone(), target(), super::options()).unwrap();
         let engine = std::sync::Arc::new(engine);
         for _ in 0..copied {
-            engine.maintain(&|_| ()).unwrap();
+            engine.maintenance().maintain(&|_| ()).unwrap();
         }
-        let pinned = engine.pin(instance(50), 1_000);
+        let pinned = engine.store().pin(instance(50), 1_000);
         let put = |key: u64| Command::from(Put::new(PutMode::Upsert, format!("new {key}"), "value"));
         let commands = std::iter::once(Command::from(DatabaseCommand::FlushAll)).chain((0..20).map(put));
         for (number, command) in (51..).zip(commands) {
             let context = Context { revision: instance(number).revision(0), now_ms: 1_000, max_value_len: 4096 };
             model.execute(&command, context);
-            engine.execute(&command, context).unwrap();
+            engine.store().execute(&command, context).unwrap();
         }
-        while engine.maintain(&|_| ()).unwrap() {}
+        while engine.maintenance().maintain(&|_| ()).unwrap() {}
         remove_all(&disk, backup());
         assert_has(&engine, &model);
         assert!(pinned.read_key(b"key 1".into(), |it| it.is_some()).unwrap());
         drop(pinned);
-        let cut = engine.cut(instance(71), 1_000, opened.writer.end(), Vec::new(), Vec::new());
+        let cut = engine.checkpoints().cut(instance(71), 1_000, opened.writer.end(), Vec::new(), Vec::new());
         engine.checkpoint(&cut, false).unwrap();
         drop((engine, opened));
         assert_restored(&environment, &model, "after a flush");
@@ -244,7 +246,7 @@ fn corrupt_images_are_skipped() {
     }
     restore(&environment).unwrap();
     let engine = open(&environment, target()).unwrap();
-    while engine.maintain(&|_| ()).unwrap() {}
+    while engine.maintenance().maintain(&|_| ()).unwrap() {}
     assert_has(&engine, &model);
     drop(engine);
     assert_restored(&environment, &model, "without images");
@@ -261,12 +263,12 @@ proptest! {
         for (number, Step { command, context }) in steps.into_iter().enumerate() {
             if number == at {
                 for _ in 0..copied {
-                    engine.maintain(&|_| ()).unwrap();
+                    engine.maintenance().maintain(&|_| ()).unwrap();
                 }
             }
             let context = Context { revision: instance(number + 51).revision(0), ..context };
             let expected = model.execute(&command, context);
-            let reply = engine.execute(&command, context).unwrap();
+            let reply = engine.store().execute(&command, context).unwrap();
             assert!(crate::testing::model::agree(&expected, &reply), "{command:?}\nexpected {expected:?}\nbut got {reply:?}");
         }
     }

@@ -82,11 +82,11 @@ impl Execution {
 
     pub fn execute(&mut self, Step { elapsed_ms, command }: &Step) -> (Reply, Observation) {
         self.context.now_ms += elapsed_ms;
-        let mut reply = self.engine.execute(command, self.context).unwrap();
+        let mut reply = self.engine.store().execute(command, self.context).unwrap();
         let mut hasher = Hasher::default();
         if self.engine.version() >= ClusterVersion::V7 {
             let messages = self.mirror.evaluate(command, self.context).messages;
-            hasher.bytes(postcard::to_stdvec(&(&messages, self.engine.settings())).unwrap());
+            hasher.bytes(postcard::to_stdvec(&(&messages, self.engine.store().settings())).unwrap());
             for message in messages {
                 if let Message::Event(event) = message {
                     self.events.insert(event.name.into());
@@ -103,7 +103,7 @@ impl Execution {
                 _ => {}
             }
         }
-        let digest = self.engine.segment_cuts().iter().map(|cut| cut.totals.digest).fold(0, u64::wrapping_add);
+        let digest = self.engine.store().segment_cuts().iter().map(|cut| cut.totals.digest).fold(0, u64::wrapping_add);
         let observation = Observation {
             footprint_hash: truncate(Hasher::default().footprint(command).0.digest()),
             reply_hash: truncate(hasher.reply(&reply).0.digest()),

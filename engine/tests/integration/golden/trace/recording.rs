@@ -237,7 +237,7 @@ fn large_collections(recorder: &mut Recorder<'_>) {
 fn churn(recorder: &mut Recorder<'_>, value_type: ValueType) {
     let (key, mut added) = (Bytes::from("key"), 0);
     let change = |recorder: &mut Recorder<'_>, added: u64, max_count: u64| {
-        let len = recorder.execution.engine.size_of(key[..].into()).elements;
+        let len = recorder.execution.engine.store().size_of(key[..].into()).elements;
         let (first, count) = recorder.draw((0..added, 1..=max_count.min(len / 8 + 1)));
         let choices = changes(value_type, &key, first..first + count, len);
         let command = recorder.draw(proptest::sample::select(choices));
@@ -251,7 +251,7 @@ fn churn(recorder: &mut Recorder<'_>, value_type: ValueType) {
             change(recorder, added, count.min(20));
         }
     }
-    assert!(recorder.execution.engine.key_count_in(Space::NODES) > 200, "a tree of at least three levels");
+    assert!(recorder.execution.engine.store().key_count_in(Space::NODES) > 200, "a tree of at least three levels");
     recorder.run(KeyspaceCommand::Read { keys: vec![key.clone()], types: vec![value_type] });
     for _ in 0..500 {
         if change(recorder, added, 200) == 0 {
@@ -338,8 +338,9 @@ fn orphans(recorder: &mut Recorder<'_>) {
         }
         recorder.run(DatabaseCommand::DeleteRange(RangeQuery::new(Range::all(), 10)));
         let mut cursor = OrphanCursor::default();
-        while recorder.execution.engine.orphan_count() > 0 {
-            let parts = [20, 50].map(|limit| recorder.execution.engine.find_orphans(&mut cursor, limit).unwrap());
+        while recorder.execution.engine.store().orphan_count() > 0 {
+            let parts =
+                [20, 50].map(|limit| recorder.execution.engine.maintenance().find_orphans(&mut cursor, limit).unwrap());
             for command in [1, 0, 1, 0].into_iter().flat_map(|index| parts[index].clone()) {
                 recorder.run(command);
             }
@@ -377,7 +378,7 @@ fn transactions(recorder: &mut Recorder<'_>) {
             let commands = recorder.draw(proptest::collection::vec(&family, 1..8));
             let reply = recorder.run(Transaction::guarded(guard, commands.clone()));
             assert_eq!(reply == Reply::Aborted, revision_error + time_error_ms > 0);
-            let revision = recorder.execution.engine.revision_of(b"h0"[..].into());
+            let revision = recorder.execution.engine.store().revision_of(b"h0"[..].into());
             let preconditions = vec![Precondition { key: "h0".into(), revision }];
             recorder.run(Transaction { preconditions, commands, all_or_nothing: true, guard: None, drafted: None });
         }

@@ -39,7 +39,7 @@ impl Cluster {
     pub(in crate::node::tests) fn fail_checkpoints_of(&mut self, number: u8) {
         let failed: Vec<_> = self.slow.as_mut().unwrap().extract_if(.., |(own, _)| own.get() == number).collect();
         for (_, cut) in failed {
-            self.node(number).core.cx.engine.abandon(&cut);
+            self.node(number).core.cx.engine.checkpoints().abandon(&cut);
             self.node(number).checkpoint_done(None);
         }
         self.speed_up();

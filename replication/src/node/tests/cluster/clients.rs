@@ -38,7 +38,7 @@ impl Cluster {
     pub(in crate::node::tests) fn submit(&mut self, number: u8, commands: Vec<LocalCommand>) -> Answer<BatchOutcome> {
         let node = self.node(number);
         let (content, payload) =
-            crate::batch::BatchEncoder::default().encode(&commands, |key| node.core.cx.engine.hash(key));
+            crate::batch::BatchEncoder::default().encode(&commands, |key| node.core.cx.engine.store().hash(key));
         let answer: Answer<BatchOutcome> = Answer::default();
         let told = Arc::clone(&answer);
         let batch = LocalBatch { proxy: 1, commands, content, payload };
@@ -102,7 +102,7 @@ impl Cluster {
     /// Returns the read set of a multi-key read.
     pub(in crate::node::tests) fn touches_all(&mut self, keys: &[impl AsRef<[u8]>]) -> ReadSet {
         let engine = &self.node(1).core.cx.engine;
-        ReadSet::keys(keys.iter().map(Key::from), |key| engine.hash(key))
+        ReadSet::keys(keys.iter().map(Key::from), |key| engine.store().hash(key))
     }
 
     /// Stores a fast-forward record on the disk of a stopped replica.
@@ -117,7 +117,7 @@ impl Cluster {
         let disk = self.machines[&id(number)].disk.clone();
         let engine = Arc::clone(&self.node(number).core.cx.engine);
         for path in disk.paths().into_iter().filter(|path| path.starts_with("/data/segments")) {
-            let length = engine.segment_cuts().iter().map(|cut| cut.length).max().unwrap_or_default();
+            let length = engine.store().segment_cuts().iter().map(|cut| cut.length).max().unwrap_or_default();
             for offset in (4096..length).step_by(16) {
                 let _ = disk.flip_bit(&path, offset, 3);
             }
@@ -129,7 +129,7 @@ impl Cluster {
         let disk = self.machines[&id(number)].disk.clone();
         let node = self.node(number);
         let engine = Arc::clone(&node.core.cx.engine);
-        let ids = node.core.ordering.paxos.ids_after(engine.last_checkpoint());
+        let ids = node.core.ordering.paxos.ids_after(engine.checkpoints().last_checkpoint());
         let positions: Vec<LogPosition> = ids.iter().filter_map(|id| node.core.ordering.paxos.payload(id)).collect();
         assert!(!positions.is_empty());
         for position in positions {
@@ -142,7 +142,8 @@ impl Cluster {
     pub(in crate::node::tests) fn has(&mut self, number: u8, keys: &[String]) {
         let node = self.node(number);
         for key in keys {
-            let is_there = node.core.cx.engine.read(key.as_bytes().into(), 0, |stored| stored.is_some()).unwrap();
+            let is_there =
+                node.core.cx.engine.store().read(key.as_bytes().into(), 0, |stored| stored.is_some()).unwrap();
             assert!(is_there, "{key} at replica {number}");
         }
     }

@@ -62,7 +62,7 @@ impl ActiveHandoff {
         // Delete the local keys with these hashes that the donor does not have.
         let sent: HashSet<Key<'_>> = versions.iter().flatten().map(|version| version.key).collect();
         for hash in &hashes {
-            let mut gone = cx.engine.keys_with(*hash, instance)?;
+            let mut gone = cx.engine.store().handoff_receiver().keys_with(*hash, instance)?;
             gone.retain(|key| !sent.contains(&key.as_key()));
             if !self.delete(&cx.engine, execution, &gone)? {
                 return Ok(());
@@ -105,12 +105,16 @@ impl ActiveHandoff {
         if !is_next || digests.is_empty() || digests.end > END {
             return Ok(());
         }
-        let count = cx.engine.segment_count() as u16;
+        let count = cx.engine.store().segment_count() as u16;
         let is_in = |hash: KeyHash| hash.segment(count) == segment && digests.contains(&u64::from(hash.digest()));
         let left_out: FxHashSet<KeyHash> = chunk.left_out.iter().map(|hash| KeyHash::from_raw(*hash)).collect();
         let removed = removals.map_or(&[][..], |removals| &removals.removed);
         if removed.len() > MAX_REMOVED
-            || !removed.iter().map(|key| cx.engine.hash(key.as_key())).chain(left_out.iter().copied()).all(is_in)
+            || !removed
+                .iter()
+                .map(|key| cx.engine.store().hash(key.as_key()))
+                .chain(left_out.iter().copied())
+                .all(is_in)
         {
             self.distrust(from);
             return Ok(());
@@ -161,21 +165,22 @@ impl ActiveHandoff {
             if number % PREFETCH_COUNT == 0 {
                 let next = ahead.by_ref().take(PREFETCH_COUNT);
                 let keys: SmallVec<[_; PREFETCH_COUNT]> =
-                    next.map(|version| (engine.hash(version.key), Access::Write)).collect();
-                engine.prefetch_keys(&keys);
+                    next.map(|version| (engine.store().hash(version.key), Access::Write)).collect();
+                engine.store().prefetch_keys(&keys);
             }
             let is_valid = |version: &Version<'_>| {
                 let fits = version.key.name.len() <= MAX_KEY_LEN && version.value.len() <= max_value_len;
-                fits && version.revision.instance() <= self.snapshot_index && is_expected(engine.hash(version.key))
+                fits && version.revision.instance() <= self.snapshot_index
+                    && is_expected(engine.store().hash(version.key))
             };
             let Some(version) = version.filter(is_valid) else {
                 self.distrust(from);
                 return Ok(None);
             };
-            if !execution.check_space(engine.adopt(&version))? {
+            if !execution.check_space(engine.store().handoff_receiver().adopt(&version))? {
                 return Ok(None);
             }
-            *received.entry(engine.hash(version.key)).or_default() += 1;
+            *received.entry(engine.store().hash(version.key)).or_default() += 1;
         }
         execution.set_blocked(None);
         if let Some(report) = &mut self.report {
@@ -197,7 +202,9 @@ impl ActiveHandoff {
         for key in removed {
             here.extend(
                 engine
-                    .keys_with(engine.hash(key.as_key()), self.snapshot_index)?
+                    .store()
+                    .handoff_receiver()
+                    .keys_with(engine.store().hash(key.as_key()), self.snapshot_index)?
                     .into_iter()
                     .filter(|other| other == key),
             );
@@ -221,8 +228,12 @@ impl ActiveHandoff {
         }
         let (mut gone, mut older) = (Vec::new(), Vec::new());
         let (mut doubtful, mut newer): (FxHashSet<KeyHash>, FxHashSet<KeyHash>) = Default::default();
-        let end =
-            engine.keys_between(segment, digests, MAX_LOOKED_AT, self.snapshot_index, &mut |hash, key| match key {
+        let end = engine.store().handoff_receiver().keys_between(
+            segment,
+            digests,
+            MAX_LOOKED_AT,
+            self.snapshot_index,
+            &mut |hash, key| match key {
                 // All keys with this hash are fetched from the donor.
                 _ if left_out.contains(&hash) => {}
                 None => drop(newer.insert(hash)),
@@ -234,7 +245,8 @@ impl ActiveHandoff {
                         None => gone.push(key.to_buf()),
                     }
                 }
-            })?;
+            },
+        )?;
         // With colliding hashes, it is unknown whether a locally overwritten key is among those that the donor counted.
         doubtful.extend(older.into_iter().filter(|hash| newer.contains(hash) && !self.pulled.contains(hash)));
         // If a hash has more keys here than on the donor, only the full keys can tell which. Request them, then the
@@ -249,6 +261,6 @@ impl ActiveHandoff {
 
     /// Deletes keys that are not in the cut. Returns `false` if the disk is full.
     fn delete(&self, engine: &Engine, execution: &mut Execution, keys: &[KeyBuf]) -> Result<bool, Fault> {
-        execution.check_space(engine.disown(keys, self.snapshot_index.revision(u16::MAX)))
+        execution.check_space(engine.store().handoff_receiver().disown(keys, self.snapshot_index.revision(u16::MAX)))
     }
 }

@@ -125,7 +125,7 @@ pub(super) fn deliveries(recorder: &mut Recorder<'_>) {
         }
         assert_eq!(recorder.run(put_back.clone()), reply);
         assert_eq!(recorder.run(put_back), Reply::Null);
-        assert_eq!(recorder.execution.engine.key_count_in(Space::DELIVERIES), open);
+        assert_eq!(recorder.execution.engine.store().key_count_in(Space::DELIVERIES), open);
     }
     recorder.refill(ValueType::List, [long(MAX_VALUE_LEN)]);
     assert_eq!(recorder.run(take(Side::Right, true)).data_len(), MAX_VALUE_LEN);
@@ -332,13 +332,13 @@ pub(super) fn rows(recorder: &mut Recorder<'_>) {
             assert_eq!(recorder.run(set(count, mode, None, Expiry::Never)).is_failure(), fails);
         }
         for expiry in [Expiry::InMs(100), Expiry::Keep, Expiry::Never] {
-            let revision = recorder.execution.engine.revision_of((&KEY).into());
+            let revision = recorder.execution.engine.store().revision_of((&KEY).into());
             assert!(!recorder.run(set(1, PutMode::Update, revision, expiry)).is_failure());
             recorder.run(set(1, PutMode::Upsert, revision, expiry));
             recorder.run(on_row(RowOperation::Get { fields: vec![member(1), member(count)] }));
         }
         assert!(recorder.run(set(1, PutMode::Upsert, None, Expiry::AtMs(1))).is_failure());
-        let revision = recorder.execution.engine.revision_of((&KEY).into());
+        let revision = recorder.execution.engine.store().revision_of((&KEY).into());
         for (deleted, revision, fails) in [(1, revision, false), (2, revision, true), (count, None, false)] {
             let fields = (0..deleted).map(member).collect();
             assert_eq!(recorder.run(on_row(RowOperation::Delete { fields, revision })).is_failure(), fails);

@@ -80,39 +80,110 @@ fn list_nodes(
     mut cursor: OrphanCursor,
     limit: usize,
 ) -> Result<(Vec<Command>, Option<OrphanCursor>), Fault> {
-    let (mut listing, mut orphans) = (Listing::new(store, Space::NODES), orphans.into_iter().peekable());
-    let (mut commands, mut parts, mut passed) = (Vec::new(), Vec::new(), 0);
-    let mut command_end = RECORDS_PER_COMMAND.min(limit);
-    while let Some((tree, owner)) = orphans.peek().cloned() {
+    let mut listing = Listing::new(store, Space::NODES);
+    let mut commands = ReapCommands::new(limit);
+    for (tree, owner) in orphans {
+        // Start at the tree's first node, unless the previous step stopped within this tree.
         if cursor.next < tree.node(1) {
             cursor = OrphanCursor { next: tree.node(1), previous: None };
         }
-        if passed >= limit {
-            return Ok((commands, Some(cursor)));
-        }
-        let mut nodes = Vec::new();
-        let is_last = loop {
-            match listing.first_from(cursor.next)?.filter(|(node, _)| node.tree() == tree) {
-                None => break true,
-                Some(_) if passed >= command_end => break false,
-                Some((node, kind)) => {
-                    nodes.extend((kind == Kind::Put).then_some(node));
-                    (cursor.next, passed) = (node.next(), passed + 1);
-                }
+        loop {
+            if commands.is_at_limit() {
+                return Ok((commands.finish(), Some(cursor)));
             }
-        };
-        passed += RECORDS_PER_TREE + owner.name.len() / NAME_BYTES_PER_RECORD;
-        let previous = cursor.previous;
-        cursor.previous = nodes.last().copied().or(previous);
-        parts.extend((is_last || !nodes.is_empty()).then_some(OrphanPart { tree, owner, previous, nodes, is_last }));
-        orphans.next_if(|_| is_last);
-        if passed >= command_end || orphans.peek().is_none() {
-            let parts = std::mem::take(&mut parts);
-            commands.extend((!parts.is_empty()).then(|| KeyspaceCommand::Reap { parts }.into()));
-            command_end = (passed + RECORDS_PER_COMMAND).min(limit);
+            let (part, listed) = next_part(&mut listing, &mut cursor, tree, &owner, commands.capacity())?;
+            let is_last = part.is_last;
+            commands.add(part, listed);
+            if is_last {
+                break;
+            }
         }
     }
-    Ok((commands, None))
+    Ok((commands.finish(), None))
+}
+
+/// Lists at most `max_listed` records of an orphan, and moves the cursor past them. Returns the part that has their
+/// nodes, and the number of records listed, which includes the tombstones of nodes that are already reaped.
+fn next_part(
+    listing: &mut Listing<'_>,
+    cursor: &mut OrphanCursor,
+    tree: TreeId,
+    owner: &KeyBuf,
+    max_listed: usize,
+) -> Result<(OrphanPart, usize), Fault> {
+    let previous = cursor.previous;
+    let mut nodes = Vec::new();
+    let mut listed = 0;
+    let mut is_last = true;
+    while let Some((node, kind)) = listing.first_from(cursor.next)?
+        && node.tree() == tree
+    {
+        if listed == max_listed {
+            is_last = false;
+            break;
+        }
+        if kind == Kind::Put {
+            nodes.push(node);
+            cursor.previous = Some(node);
+        }
+        cursor.next = node.next();
+        listed += 1;
+    }
+    Ok((OrphanPart { tree, owner: owner.clone(), previous, nodes, is_last }, listed))
+}
+
+/// Packs the parts of one step into commands of about [`RECORDS_PER_COMMAND`] records.
+struct ReapCommands {
+    commands: Vec<Command>,
+    /// The parts of the current command.
+    parts: Vec<OrphanPart>,
+    /// The records counted in this step.
+    records: usize,
+    /// The value of `records` at which the current command ends.
+    command_end: usize,
+    /// The value of `records` at which the step ends.
+    limit: usize,
+}
+
+impl ReapCommands {
+    fn new(limit: usize) -> ReapCommands {
+        let command_end = RECORDS_PER_COMMAND.min(limit);
+        ReapCommands { commands: Vec::new(), parts: Vec::new(), records: 0, command_end, limit }
+    }
+
+    fn is_at_limit(&self) -> bool {
+        self.records >= self.limit
+    }
+
+    /// Returns how many more records the current command takes.
+    fn capacity(&self) -> usize {
+        self.command_end.saturating_sub(self.records)
+    }
+
+    /// Adds a part for which `listed` records were listed.
+    fn add(&mut self, part: OrphanPart, listed: usize) {
+        self.records += listed + RECORDS_PER_TREE + part.owner.name.len() / NAME_BYTES_PER_RECORD;
+        // A part without nodes is needed only if it deletes the anchor.
+        if part.is_last || !part.nodes.is_empty() {
+            self.parts.push(part);
+        }
+        if self.records >= self.command_end {
+            self.end_command();
+        }
+    }
+
+    fn end_command(&mut self) {
+        if !self.parts.is_empty() {
+            let parts = std::mem::take(&mut self.parts);
+            self.commands.push(KeyspaceCommand::Reap { parts }.into());
+        }
+        self.command_end = (self.records + RECORDS_PER_COMMAND).min(self.limit);
+    }
+
+    fn finish(mut self) -> Vec<Command> {
+        self.end_command();
+        self.commands
+    }
 }
 
 /// The nodes or the anchors of all segments, in ascending order. An anchor appears as node 0 of its tree.
